@@ -99,7 +99,8 @@ faults! {
     /// The request was executed, but there is no memory for its response. It may have been a write, so the text must not
     /// sound as if it had been refused.
     Unsent = ResourceExhausted,
-        "kvorum: the request was executed, but there is no memory for its large response";
+        "kvorum: the request was executed, but there is no memory for its large response; read less at once, or raise \
+         --response-memory";
     /// There is no leader.
     NoLeader = Unavailable, "etcdserver: no leader";
     /// The leader changed while the request was in progress. A read can be retried.

@@ -285,10 +285,10 @@ impl Config {
             folder => folder.into(),
         };
         let (heartbeat, election) = ticks(settings)?;
-        let request_bytes_max = bytes(settings, "max-request-bytes");
         let limits = Limits {
-            request_bytes_max: usize::try_from(request_bytes_max).unwrap_or(usize::MAX),
+            request_bytes_max: usize::try_from(bytes(settings, "max-request-bytes")).unwrap_or(usize::MAX),
             txn_ops_max: size(settings, "max-txn-ops"),
+            response_bytes_max: space::response_max(settings),
         };
         let state = settings.value("initial-cluster-state");
         let gates = gates(settings);
@@ -355,6 +355,8 @@ fn gateway_limits(settings: &Settings) -> gateway::Limits {
     let ping_after = time(settings, "grpc-keepalive-interval");
     gateway::Limits {
         streams_max: u32::try_from(size(settings, "max-concurrent-streams")).unwrap_or(u32::MAX),
+        leaving_bytes_max: space::response_memory(settings),
+        backlog_bytes_max: space::response_memory(settings),
         ping_after: if ping_after.is_zero() { NEVER } else { ping_after },
         ping_time_max: time(settings, "grpc-keepalive-timeout"),
         slow_after: time(settings, "warning-unary-request-duration"),

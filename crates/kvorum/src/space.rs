@@ -1,4 +1,4 @@
-//! The settings for the quota of the database and for automatic compaction.
+//! The settings for memory, for the quota of the database, and for automatic compaction.
 
 use std::time::Duration;
 
@@ -13,6 +13,23 @@ const QUOTA_BYTES: u64 = 2 << 30;
 
 /// With less, reads and writes would wait for the disk all the time.
 const DATABASE_MEMORY_BYTES_MIN: u64 = 32 << 20;
+
+/// With less, a page of a range with a limit (128 MiB) could be refused, and Kubernetes could not start.
+const RESPONSE_MEMORY_BYTES_MIN: u64 = 256 << 20;
+
+/// etcd sends no larger message, and its clients accept none.
+const RESPONSE_BYTES_MAX: usize = (2 << 30) - 1;
+
+/// Memory for responses that clients have not read yet, in bytes.
+pub(crate) fn response_memory(settings: &Settings) -> usize {
+    let bytes = bytes(settings, "response-memory").max(RESPONSE_MEMORY_BYTES_MIN);
+    usize::try_from(bytes).unwrap_or(usize::MAX)
+}
+
+/// The maximum size of one response, in bytes.
+pub(crate) fn response_max(settings: &Settings) -> usize {
+    response_memory(settings).min(RESPONSE_BYTES_MAX)
+}
 
 /// Memory for the memtables, caches and filters of the database together, in bytes.
 pub(crate) fn database_memory(settings: &Settings) -> usize {

@@ -65,6 +65,20 @@ fn numbers_are_gos() {
 }
 
 #[test]
+fn responses_have_the_memory_they_are_given() {
+    for (flags, all, one) in [
+        ("", 256 << 20, 256 << 20),
+        ("--response-memory=1MiB", 256 << 20, 256 << 20),
+        ("--response-memory=8GiB", 8 << 30, (2 << 30) - 1),
+    ] {
+        let config = config(flags).expect(flags);
+        assert_eq!(config.gateway_limits.leaving_bytes_max, all, "{flags}");
+        assert_eq!(config.gateway_limits.backlog_bytes_max, all, "{flags}");
+        assert_eq!(config.limits.response_bytes_max, one, "{flags}");
+    }
+}
+
+#[test]
 fn the_database_has_the_memory_it_is_given() {
     for (flags, expect) in
         [("", 128 << 20), ("--database-memory=8GiB", 8 << 30), ("--database-memory=1MiB", 32 << 20)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::{Consistency, Fault, Header, Reply, V2Reply};
-use apply::{ROWS_BYTES_MAX, grows};
+use apply::grows;
 use bytes::Bytes;
 use command::{Command, Effect, Outcome, Refused};
 use consensus::{Kind, NotTaken};
@@ -34,7 +34,8 @@ pub(crate) const INLINE_BYTES_MAX: usize = 1 << 20;
 pub(crate) const LARGE_READS_MAX: usize = 32;
 /// The limit for their responses, in bytes. A larger one is read again as one of the huge reads.
 const LARGE_BYTES_MAX: usize = 8 << 20;
-/// Huge reads that run at once; more wait for their turn. Their responses are limited to [`ROWS_BYTES_MAX`].
+/// Huge reads that run at once; more wait for their turn. Their responses are limited by
+/// [`types::Limits::response_bytes_max`].
 pub(crate) const HUGE_READS_MAX: usize = 4;
 
 /// Permits for large reads.
@@ -202,7 +203,8 @@ impl Member {
         let first = Arc::clone(&read);
         match self.aside(move |replicated| first(replicated, LARGE_BYTES_MAX)).await? {
             Err(ReadError::TooLarge) => {
-                let second = move |replicated: &ReplicatedState| read(replicated, ROWS_BYTES_MAX);
+                let bytes_max = self.limits.response_bytes_max;
+                let second = move |replicated: &ReplicatedState| read(replicated, bytes_max);
                 aside(&self.huge_reads, &self.core.state, second).await
             }
             found => Ok(found),

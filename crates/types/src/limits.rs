@@ -7,10 +7,12 @@ pub struct Limits {
     pub request_bytes_max: usize,
     /// The maximum number of compares in a transaction, and of operations in each branch.
     pub txn_ops_max: usize,
+    /// The maximum size of the keys and values that a v3 read returns, in bytes.
+    pub response_bytes_max: usize,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { request_bytes_max: 1_572_864, txn_ops_max: 128 }
+        Self { request_bytes_max: 1_572_864, txn_ops_max: 128, response_bytes_max: 256 << 20 }
     }
 }

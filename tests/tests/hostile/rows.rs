@@ -6,6 +6,7 @@ use std::time::Duration;
 use ::tests::cluster::{Cluster, Settings, program};
 use ::tests::{client, until};
 use anyhow::{Context, ensure};
+use prost::Message;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
@@ -89,10 +90,37 @@ fn rows_that_nobody_can_send_cost_no_member_its_memory() -> anyhow::Result<()> {
     cluster.done()
 }
 
+#[test]
+fn an_operator_can_allow_larger_responses() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&Settings::new(&program()?, 1))?;
+    let client = cluster.member(0).client()?;
+    for number in 0..VALUES {
+        client.put(&format!("large/{number}"), &"v".repeat(VALUE_BYTES))?;
+    }
+    let address = cluster.member(0).address();
+    let ask = || {
+        let mut kv = KvClient::new(client::channel(address, PATIENCE)?).max_decoding_message_size(usize::MAX);
+        anyhow::Ok(client::runtime().block_on(kv.txn(read()))?.get_ref().encoded_len())
+    };
+    let refused = ask().err().context("it was answered with the default limit")?;
+    ensure!(refused.to_string().contains("--response-memory"), "{refused}");
+    cluster.member_mut(0).terminate()?;
+    cluster.member_mut(0).setup.flags.push("--response-memory=512MiB".to_owned());
+    cluster.restart(0)?;
+    let bytes = ask()?;
+    ensure!(bytes > RANGES * VALUES * VALUE_BYTES, "the response has only {bytes} bytes");
+    cluster.done()
+}
+
+fn read() -> TxnRequest {
+    let range = RangeRequest { key: "large/".into(), range_end: "large0".into(), ..RangeRequest::default() };
+    let range = RequestOp { request: Some(Request::RequestRange(range)) };
+    TxnRequest { success: vec![range; RANGES], ..TxnRequest::default() }
+}
+
 fn write_and_read(number: usize) -> TxnRequest {
     let put = PutRequest { key: "written".into(), value: number.to_string().into(), ..PutRequest::default() };
-    let range = RangeRequest { key: "large/".into(), range_end: "large0".into(), ..RangeRequest::default() };
-    let ranges = std::iter::repeat_n(Request::RequestRange(range), RANGES);
-    let ops = ranges.chain([Request::RequestPut(put)]).map(|request| RequestOp { request: Some(request) });
-    TxnRequest { success: ops.collect(), ..TxnRequest::default() }
+    let mut txn = read();
+    txn.success.push(RequestOp { request: Some(Request::RequestPut(put)) });
+    txn
 }

@@ -101,6 +101,13 @@ pub(super) static FLAGS: &[Flag] = &[
         "128MiB",
         "Memory for the database's caches and recent writes, at least 32MiB. More speeds up reads of a large database.",
     ),
+    flag(
+        Member,
+        "response-memory",
+        Bytes,
+        "256MiB",
+        "Memory for large responses that clients have not read yet, and as much for streams; at least 256MiB.",
+    ),
     ignored(Member, "backend-bbolt-freelist-type", Choice(&["array", "map", ""]), "map", BBOLT),
     older(
         Member,
