@@ -12,6 +12,8 @@ use tracing::warn;
 const LINES_MAX: u32 = 20;
 /// Calls that take long by design.
 const PATIENT: [&str; 3] = ["Lock", "Campaign", "Defragment"];
+/// Calls that can read any number of keys.
+const READING: [&str; 4] = ["Range", "Txn", "Hash", "HashKV"];
 
 /// A log of slow requests with a rate limit.
 #[derive(Default)]
@@ -51,7 +53,7 @@ impl SlowLog {
             ms(apply),
             ms(rest),
             ms(log_sync_p99),
-            hint(took, log_sync, apply)
+            hint(what, took, log_sync, apply)
         );
     }
 
@@ -71,11 +73,14 @@ impl SlowLog {
 }
 
 /// What probably caused most of the delay, and what to do about it.
-fn hint(took: Duration, log_sync: Duration, apply: Duration) -> &'static str {
+fn hint(what: &str, took: Duration, log_sync: Duration, apply: Duration) -> &'static str {
     if log_sync * 2 >= took {
         "the disk with this member's log is slow: use a faster disk, or a separate one with --wal-dir"
     } else if apply * 2 >= took {
         "applying took long: check for large transactions and ranges, and for other load on this machine's CPUs"
+    } else if READING.contains(&what) {
+        "it may have read many keys or large values; if not, check the other members' disks, the network between the \
+         members (etcd_network_peer_round_trip_time_seconds) and the load of this machine"
     } else {
         "neither log syncs nor applying took long: check the other members' disks, the network between the members \
          (etcd_network_peer_round_trip_time_seconds) and the load of this machine"
@@ -98,8 +103,9 @@ mod tests {
     #[test]
     fn the_hint_is_about_what_took_most() {
         let ms = Duration::from_millis;
-        assert!(hint(ms(412), ms(398), ms(3)).starts_with("the disk with this member's log"));
-        assert!(hint(ms(412), ms(3), ms(398)).starts_with("applying took long"));
-        assert!(hint(ms(412), ms(3), ms(4)).starts_with("neither"));
+        assert!(hint("Put", ms(412), ms(398), ms(3)).starts_with("the disk with this member's log"));
+        assert!(hint("Put", ms(412), ms(3), ms(398)).starts_with("applying took long"));
+        assert!(hint("Put", ms(412), ms(3), ms(4)).starts_with("neither"));
+        assert!(hint("Range", ms(412), ms(3), ms(4)).starts_with("it may have read many keys"));
     }
 }
