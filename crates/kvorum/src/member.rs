@@ -324,6 +324,9 @@ impl Keys {
         };
         let folder = &config.data_dir;
         let (clients, http) = (&config.listen_client_urls[..], &config.listen_client_http_urls[..]);
+        // No warning for metrics URLs: they serve no keys, and kubeadm always has one without TLS for its probes.
+        of_clients.tell_of_what_is_ignored(&[clients, http].concat());
+        of_peers.tell_of_what_is_ignored(&config.listen_peer_urls);
         let listened = [clients, http, &config.listen_metrics_urls[..]].concat();
         Ok(Self {
             clients: of_clients.server(&listened, folder, registry)?,

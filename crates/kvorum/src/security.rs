@@ -145,7 +145,6 @@ impl Security {
         data_dir: &Path,
         registry: &Registry,
     ) -> Result<Option<Arc<Server>>, SecurityError> {
-        self.tell_of_what_is_ignored(urls);
         let Some(url) = urls.iter().find(|url| url.scheme() == Scheme::Https) else { return Ok(None) };
         let missing = || match self.side {
             Side::Client => SecurityError::NothingForClients(url.clone()),
@@ -175,8 +174,9 @@ impl Security {
         };
         let server = Server::new(settings, registry).map_err(|source| self.in_files(source))?;
         info!(
-            listener = ?self.side, { "cert-file" } = ?self.cert, { "trusted-ca-file" } = ?self.trusted_ca,
-            { "client-cert-auth" } = asks, { "crl-file" } = ?self.crl, "TLS is set up"
+            listener = ?self.side, { "cert-file" } = text(self.cert.as_ref()),
+            { "trusted-ca-file" } = text(self.trusted_ca.as_ref()), { "client-cert-auth" } = asks,
+            { "crl-file" } = text(self.crl.as_ref()), "TLS is set up"
         );
         Ok(Some(server))
     }
@@ -253,7 +253,8 @@ impl Security {
         SecurityError::Files { flags, source }
     }
 
-    fn tell_of_what_is_ignored(&self, urls: &[MemberUrl]) {
+    /// Warns about settings that have no effect on `urls`.
+    pub(crate) fn tell_of_what_is_ignored(&self, urls: &[MemberUrl]) {
         if self.auto && !self.is_empty() {
             warn!(listener = ?self.side, "ignoring auto TLS since certs given");
         }
@@ -272,8 +273,11 @@ impl Security {
     }
 }
 
+fn text(path: Option<&PathBuf>) -> String {
+    path.map(|path| path.display().to_string()).unwrap_or_default()
+}
+
 fn both(cert: Option<&PathBuf>, key: Option<&PathBuf>) -> Result<Option<Pair>, SecurityError> {
-    let text = |path: Option<&PathBuf>| path.map(|path| path.display().to_string()).unwrap_or_default();
     match (cert, key) {
         (None, None) => Ok(None),
         (Some(cert), Some(key)) => Ok(Some(Pair { cert: cert.clone(), key: key.clone() })),

@@ -50,8 +50,12 @@ enum Loss {
 }
 
 impl Loss {
-    fn because(what: &str, error: impl std::error::Error) -> Self {
-        Self::Trouble(format!("{what}: {}", stdx::chain(&error)))
+    fn because(what: &str, error: &h2::Error) -> Self {
+        // A peer that is killed does not end TLS. The text of rustls for that sounds like a problem with TLS.
+        if error.get_io().is_some_and(|error| error.kind() == io::ErrorKind::UnexpectedEof) {
+            return Self::Trouble(format!("{what}: the peer closed the connection"));
+        }
+        Self::Trouble(format!("{what}: {}", stdx::chain(error)))
     }
 }
 
@@ -156,7 +160,8 @@ impl<'a> Pump<'a> {
         let wire =
             Wire::dial(&address, tls, dial_time_max, config.silence_max()).await.map_err(unreachable)?;
         let meter = Arc::clone(wire.meter());
-        let broken = |error| Loss::because(&format!("{url} does not respond like a member"), error);
+        let broken =
+            |error: h2::Error| Loss::because(&format!("{url} does not respond like a member"), &error);
         let mut builder = client::Builder::new();
         builder.max_send_buffer_size(SEND_BUFFER_BYTES_MAX).enable_push(false);
         let (mut requests, mut connection) = builder.handshake(wire).await.map_err(broken)?;
@@ -197,12 +202,12 @@ impl<'a> Pump<'a> {
         loop {
             let left = match self.hand_over(context) {
                 Ok(left) => left,
-                Err(error) => return Poll::Ready(Loss::because("the stream broke", error)),
+                Err(error) => return Poll::Ready(Loss::because("the stream broke", &error)),
             };
             if let Poll::Ready(ended) = Pin::new(&mut self.connection).poll(context) {
                 return Poll::Ready(ended.err().map_or_else(
                     || Loss::Trouble("the peer closed the connection".to_owned()),
-                    |error| Loss::because("the stream broke", error),
+                    |error| Loss::because("the stream broke", &error),
                 ));
             }
             // If the buffer is full, the connection wakes this task when it has made progress.

@@ -95,6 +95,9 @@ fn metrics_and_health_have_listeners_of_their_own() -> anyhow::Result<()> {
     let urls = format!("http://127.0.0.1:{plain},https://127.0.0.1:{over_tls}");
     let member = solo(&shop, &words(&["--listen-metrics-urls", &urls]))?;
     wait_healthy(&shop, &member)?;
+    member.line_with(&["TLS is set up", &format!(r#""cert-file":"{}""#, shop.word("server.pem"))])?;
+    let warning = |line: &str| line.contains("scheme is HTTP") && line.contains(&format!(":{plain}"));
+    ensure!(!member.log().lines().any(warning), "{}", member.log());
     let get = |who: Option<&str>, url: String| curl(&shop, who, &["-w", " %{http_code}", &url]);
     for (path, status) in [
         ("/health", "200"),
