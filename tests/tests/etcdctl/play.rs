@@ -64,6 +64,9 @@ fn play_all() -> anyhow::Result<Played> {
             waiting.extend([(script, Cast::Etcd(release)), (script, Cast::Ours(release))]);
         }
     }
+    // Keeps the runs of one script apart. Five runs of `check datascale` at the same time slow each other down so much
+    // that its final delete can exceed the request timeout on a busy machine.
+    waiting.make_contiguous().sort_by_key(|(_, cast)| *cast);
     let (waiting, plays) = (Mutex::new(waiting), Mutex::new(BTreeMap::new()));
     thread::scope(|scope| {
         let work = || {
