@@ -202,11 +202,11 @@ pub(crate) struct Watched<S> {
 }
 
 impl<S> Watched<S> {
-    /// Wraps a socket from which nothing has been read yet.
-    pub(crate) fn new(socket: S, activity: Arc<Activity>, limits: &Limits) -> Self {
+    /// Wraps a socket from which only `ahead` has been read yet.
+    pub(crate) fn new(socket: S, ahead: BytesMut, activity: Arc<Activity>, limits: &Limits) -> Self {
         Self {
             socket,
-            ahead: BytesMut::new(),
+            ahead,
             activity,
             preface_left: Some(PREFACE),
             wrote: false,

@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use api::{Caller, Code, Member};
+use bytes::BytesMut;
 use http::{Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -19,7 +20,7 @@ use tls::{Server, Session};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
@@ -36,7 +37,7 @@ use crate::refusal::Refusal;
 use crate::rpc::Rpc;
 use crate::slow::SlowLog;
 use crate::socket::{Arrived, Listener};
-use crate::{Limits, grpc, mux};
+use crate::{Limits, grpc, mux, startup};
 
 /// The pause after a failed accept (usually because there are too few file descriptors).
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -161,6 +162,7 @@ pub struct Gateway {
     is_monitor: bool,
     is_json_shut: bool,
     tracer: Option<Tracer>,
+    is_ready: Option<watch::Receiver<bool>>,
 }
 
 impl Gateway {
@@ -198,6 +200,7 @@ impl Gateway {
             is_monitor: false,
             is_json_shut: false,
             tracer: None,
+            is_ready: None,
         }
     }
 
@@ -211,6 +214,12 @@ impl Gateway {
     #[must_use]
     pub fn without_json(self) -> Self {
         Self { is_json_shut: true, ..self }
+    }
+
+    /// Answers only `/metrics` and health checks over HTTP/1 until `is_ready` is true. Other connections wait.
+    #[must_use]
+    pub fn held_until(self, is_ready: watch::Receiver<bool>) -> Self {
+        Self { is_ready: Some(is_ready), ..self }
     }
 
     /// A copy for a listener that only serves metrics and health checks.
@@ -332,17 +341,30 @@ impl Gateway {
         drop(slot);
     }
 
+    /// Waits until a connection may be served, and returns what was read from it meanwhile.
+    async fn admit(&mut self, stream: &mut (impl AsyncRead + Unpin), leave: &Leave) -> Option<BytesMut> {
+        let Some(is_ready) = self.is_ready.take().filter(|is_ready| !*is_ready.borrow()) else {
+            return Some(BytesMut::new());
+        };
+        // Boxed, so that later connections do not need memory for it.
+        let admitted =
+            Box::pin(leave.token().run_until_cancelled(startup::admit(stream, is_ready))).await??;
+        self.server.http1().keep_alive(!admitted.is_probe);
+        Some(admitted.received)
+    }
+
     /// Serves a connection until it ends.
-    async fn speak<S>(self, stream: S, mut connection: Connection, leave: Leave)
+    async fn speak<S>(mut self, mut stream: S, mut connection: Connection, leave: Leave)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
+        let Some(received) = self.admit(&mut stream, &leave).await else { return };
         let limits = self.shared.limits;
         let activity =
             Arc::new(Activity::new(Arc::clone(&self.shared.call_limit), self.shared.backlog.open()));
         connection.activity = Some(Arc::clone(&activity));
         let requests_leave = leave.clone();
-        let io = TokioIo::new(Lenient::new(Watched::new(stream, Arc::clone(&activity), &limits)));
+        let io = TokioIo::new(Lenient::new(Watched::new(stream, received, Arc::clone(&activity), &limits)));
         let service = service_fn(|request: Request<Incoming>| {
             let (shared, leave) = (Arc::clone(&self.shared), requests_leave.clone());
             let call = activity.begin(head_bytes(&request));

@@ -29,6 +29,7 @@ mod refusal;
 mod rpc;
 mod slow;
 mod socket;
+mod startup;
 mod stream;
 mod streams;
 mod txn_size;

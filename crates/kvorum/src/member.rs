@@ -103,6 +103,7 @@ pub struct Running {
     gateway_limits: gateway::Limits,
     browsers: gateway::Browsers,
     json_is_served: bool,
+    is_ready: watch::Sender<bool>,
     stop: watch::Sender<bool>,
     chores: Vec<JoinHandle<()>>,
     lanes: Lanes,
@@ -182,6 +183,7 @@ impl Running {
             gateway_limits: gateway_limits(config),
             browsers: config.browsers.clone(),
             json_is_served: config.json_is_served,
+            is_ready: watch::Sender::new(false),
             stop,
             chores,
             lanes,
@@ -202,9 +204,18 @@ impl Running {
         self.serve(&gateway, ports);
     }
 
-    /// Starts serving clients. Must be called only once.
+    /// Starts serving clients. Await [`Member::ready`] first.
     pub fn serve_clients(&mut self) {
-        let gateway = self.gateway().traced(self.tracer.clone());
+        self.is_ready.send_replace(true);
+        self.accept_clients();
+    }
+
+    /// Starts answering probes on the client ports. Everything else waits for [`Self::serve_clients`].
+    pub(crate) fn accept_clients(&mut self) {
+        if self.clients.is_empty() {
+            return;
+        }
+        let gateway = self.gateway().traced(self.tracer.clone()).held_until(self.is_ready.subscribe());
         let gateway = if self.json_is_served { gateway } else { gateway.without_json() };
         let ports = std::mem::take(&mut self.clients);
         self.serve(&gateway, ports);

@@ -195,6 +195,7 @@ async fn live(config: &Config, manager: &Manager) -> Result<Option<i32>, Box<dyn
     let member = running.member().clone();
     present(config, &member);
     running.serve_monitors();
+    running.accept_clients();
     manager.status("waiting for a leader, and catching up with the log");
     let ended = tokio::select! {
         () = member.ready() => None,

@@ -170,13 +170,14 @@ impl Applier {
         let machine = databases.activate(prepared, apply_state.machine.store())?;
         // Everything that was read from the old state is committed, so the new state contains it.
         let replicated = ReplicatedState::of(&machine);
+        // Tokens that were issued or revoked meanwhile are unknown. Clients without a valid token request a new one.
+        // This comes first, so that a revoked token never reads the new state.
+        self.parts.authenticator.forget_all();
         let old = self.parts.state.replace(Arc::clone(&replicated));
         self.parts.waits.resume(&old, &replicated);
         apply_state.machine = machine;
         self.parts.watch_queue.replace(apply_state.machine.mvcc());
         self.parts.write_space.measure(apply_state.machine.store());
-        // Tokens that were issued or revoked meanwhile are unknown. Clients without a valid token request a new one.
-        self.parts.authenticator.forget_all();
         self.parts.watch_queue.rouse();
         self.look_at_members();
         self.look_at_alarms();

@@ -1,5 +1,6 @@
 //! A running member: its parts, when it is ready to serve, and how it stops.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -167,23 +168,30 @@ impl Member {
         self.core.shared.ended().await
     }
 
-    /// Waits until this member can serve clients: the cluster knows its name and URLs, and there is a leader.
+    /// Waits until this member can serve clients: it has applied everything that was committed when it started, and
+    /// the cluster knows its name and URLs. Before that, its keys, users and members may be those of any earlier time.
     pub async fn ready(&self) {
-        // Polling is cheap enough here: a start is not a hot path.
-        let is_known = || {
-            let known = self.core.state.load().members.get(self.id);
-            known.is_some_and(|member| !member.client_urls.is_empty())
-        };
-        let mut look = tokio::time::interval(LOOK);
-        let mut told = Instant::now();
-        let shared = &self.core.shared;
-        while !is_known() || shared.leader() == MemberId(0) || self.compare_first && !shared.was_compared() {
-            look.tick().await;
-            if told.elapsed() >= START_TOLD {
-                told = Instant::now();
-                self.tell_what_is_missing();
+        let ready = async {
+            // Raft gives up on a read index if there is no leader for a long time.
+            while !matches!(self.core.confirm().await, Ok(Some(_))) {
+                tokio::time::sleep(LOOK).await;
             }
+            // Polling is cheap enough here: a start is not a hot path.
+            while !self.has_joined() {
+                tokio::time::sleep(LOOK).await;
+            }
+        };
+        let mut ready = pin!(ready);
+        while tokio::time::timeout(START_TOLD, &mut ready).await.is_err() {
+            self.tell_what_is_missing();
         }
+    }
+
+    /// Whether the cluster knows this member's client URLs, and the initial corruption check, if any, has run.
+    pub(crate) fn has_joined(&self) -> bool {
+        let known = self.core.state.load().members.get(self.id);
+        known.is_some_and(|member| !member.client_urls.is_empty())
+            && (!self.compare_first || self.core.shared.was_compared())
     }
 
     fn tell_what_is_missing(&self) {

@@ -271,7 +271,11 @@ impl api::Member for Member {
             Consistency::Serializable => self.catch_up(consistency).await,
             Consistency::Linearizable => self.linearize(consistency).await,
         };
-        ready.map_err(|fault| format!("RANGE ERROR:{fault}"))
+        ready.map_err(|fault| format!("RANGE ERROR:{fault}"))?;
+        if consistency == Consistency::Linearizable && !self.has_joined() {
+            return Err("kvorum: this member does not serve clients yet".to_owned());
+        }
+        Ok(())
     }
 
     fn stages(&self, span: Duration) -> api::Stages {

@@ -12,6 +12,7 @@ mod installing;
 mod membership;
 mod mistakes;
 mod paused;
+mod restart;
 mod serving;
 mod slow;
 mod transfer;

@@ -1,0 +1,48 @@
+//! Holds client connections while the member starts, and lets only probes through.
+//!
+//! INVARIANT: nothing is written to a held connection. gRPC clients count a connection as usable once it has answered
+//! the HTTP/2 preface, and would send calls here that other members can serve.
+
+use std::future::pending;
+
+use bytes::BytesMut;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+use tokio::sync::watch;
+
+/// The starts of the HTTP/1 requests that reveal and change no data.
+const PROBES: [&[u8]; 4] = [b"GET /metrics", b"GET /livez", b"GET /readyz", b"GET /health"];
+
+/// How much is read from a held connection, in order to notice that its client has left.
+const READ_BYTES_MAX: usize = 16 * 1024;
+
+/// A connection that may be served now.
+pub(crate) struct Admitted {
+    /// What was read from it meanwhile.
+    pub(crate) received: BytesMut,
+    /// The member is still starting: only the first request, a probe, may be answered.
+    pub(crate) is_probe: bool,
+}
+
+/// Waits until `is_ready` is true or the connection turns out to be a probe. `None` if the client has left, so that
+/// its request is not executed later.
+pub(crate) async fn admit(
+    stream: &mut (impl AsyncRead + Unpin),
+    mut is_ready: watch::Receiver<bool>,
+) -> Option<Admitted> {
+    let mut received = BytesMut::new();
+    let probe = async {
+        while !PROBES.iter().any(|probe| received.starts_with(probe)) {
+            if received.len() >= READ_BYTES_MAX {
+                pending::<()>().await;
+            }
+            stream.read_buf(&mut received).await.ok().filter(|length| *length > 0)?;
+        }
+        Some(true)
+    };
+    let is_probe = tokio::select! {
+        biased;
+        ready = is_ready.wait_for(|is_ready| *is_ready) => ready.ok().map(|_| false),
+        probe = probe => probe,
+    }?;
+    Some(Admitted { received, is_probe })
+}
