@@ -29,8 +29,8 @@ const FILES: &[&str] = &[
 
 fn main() -> Result<(), Box<dyn Error>> {
     #[allow(clippy::print_stdout, reason = "build scripts pass instructions to cargo on stdout")]
-    {
-        println!("cargo::rerun-if-changed=proto");
+    for file in FILES {
+        println!("cargo::rerun-if-changed=proto/{file}");
     }
     let descriptors = protox::compile(FILES, ["proto"])?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
