@@ -1,13 +1,12 @@
-//! A small tmpfs that can be filled, to test full disks. Mounting needs root; a test must report if it cannot mount
-//! one.
+//! A small tmpfs that can be filled, to test full disks. Mounting needs root, so the name of a test that uses it
+//! ends in `_needs_root`.
 
 use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Printed by tests that cannot mount a file system.
-pub const UNCHECKED: &str = "NOT CHECKED: this test fills a disk and has to mount one; run it as root";
+use anyhow::{Context, ensure};
 
 /// A mounted file system.
 pub struct Disk {
@@ -15,14 +14,15 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Mounts a file system of this size; `None` if mounting is not permitted.
-    pub fn mount(folder: &Path, bytes: u64) -> anyhow::Result<Option<Self>> {
+    /// Mounts a file system of this size.
+    pub fn mount(folder: &Path, bytes: u64) -> anyhow::Result<Self> {
         fs::create_dir_all(folder)?;
         let size = format!("size={bytes}");
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(folder);
-        let mounted = mount.output().is_ok_and(|output| output.status.success());
-        Ok(mounted.then(|| Self { folder: folder.to_owned() }))
+        let output = mount.output().context("run mount")?;
+        ensure!(output.status.success(), "this test needs root: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(Self { folder: folder.to_owned() })
     }
 
     /// The folder where it is mounted.

@@ -27,13 +27,14 @@ pub use client::Client;
 pub use cluster::Cluster;
 pub use markdown::{Table, table_after};
 pub use node::{Node, Program, Release};
+pub use port::free_port;
 pub use wait::until;
 
 use std::path::PathBuf;
 
-/// The root of the repository.
+/// The root of the repository. It is read when a test runs, because checkouts share their test programs.
 pub fn root() -> PathBuf {
-    let mut path = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
+    let mut path = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo runs the tests"));
     path.pop();
     path
 }

@@ -1,42 +1,55 @@
 //! Finds free ports.
+//!
+//! INVARIANT: a port is returned to one test only, among all running test processes. A port that a member will use
+//! later looks free, so each process claims whole blocks of ports until it exits.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::ops::Range;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixListener};
 use std::sync::{Mutex, PoisonError};
 
 use rand::RngExt as _;
 
 /// Below the kernel's range for outgoing connections, so that the port of a stopped member is still free when it
-/// restarts.
-const PORTS: Range<u16> = 10_000..30_000;
+/// restarts, and below the ports of compose.yaml.
+const PORTS: Range<u16> = 10_000..22_000;
+const BLOCK_PORTS: u16 = 16;
 
-/// Maximum number of ports that are tried.
-const TRIES_MAX: usize = 100;
+/// Maximum number of ports and blocks that are tried.
+const TRIES_MAX: usize = 1000;
 
-/// Ports that this process has already returned. A port that a member will use later looks free to parallel tests.
-static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-
-/// Two different free ports on loopback. Another process may take one before it is used; the caller must then try
-/// again with other ports.
-pub(crate) fn free_pair() -> io::Result<(u16, u16)> {
-    let first = free()?;
-    let second = free()?;
-    Ok((first.local_addr()?.port(), second.local_addr()?.port()))
+struct Claims {
+    /// An abstract socket for each block. Only one process can bind its name, and the kernel releases it at the exit.
+    locks: Vec<UnixListener>,
+    unused: Range<u16>,
 }
 
-fn free() -> io::Result<TcpListener> {
-    let mut last = io::Error::other("no port was tried");
+static CLAIMS: Mutex<Claims> = Mutex::new(Claims { locks: Vec::new(), unused: 0..0 });
+
+/// A port on loopback that no other test uses.
+pub fn free_port() -> io::Result<u16> {
+    let mut claims = CLAIMS.lock().unwrap_or_else(PoisonError::into_inner);
     for _ in 0..TRIES_MAX {
-        let port = rand::rng().random_range(PORTS);
-        if !GIVEN.lock().unwrap_or_else(PoisonError::into_inner).insert(port) {
+        if let Some(port) = claims.unused.next() {
+            if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
+                return Ok(port);
+            }
             continue;
         }
-        match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
-            Ok(listener) => return Ok(listener),
-            Err(error) => last = error,
+        let first = rand::rng().random_range(PORTS) / BLOCK_PORTS * BLOCK_PORTS;
+        if let Ok(lock) =
+            UnixListener::bind_addr(&SocketAddr::from_abstract_name(format!("kvorum-ports-{first}"))?)
+        {
+            claims.locks.push(lock);
+            claims.unused = first..first + BLOCK_PORTS;
         }
     }
-    Err(last)
+    Err(io::Error::other(format!("no port in {PORTS:?} is free")))
+}
+
+/// Two free ports.
+pub(crate) fn free_pair() -> io::Result<(u16, u16)> {
+    Ok((free_port()?, free_port()?))
 }

@@ -1,5 +1,5 @@
 //! Table tests of bootstrapping and its errors, with minimal fake members, discovery service and DNS server. Tests with
-//! real ones are in tests/tests/bootstrap.
+//! real ones are in tests/tests/e2e/bootstrap.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -287,7 +287,6 @@ impl Verified {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
 
     use super::*;
 
@@ -321,12 +320,11 @@ mod tests {
         let passwords = Passwords::new(1, 8);
         let hash: Arc<str> = passwords.hash(Secret::new("open"), COST).await.expect("not busy").into();
         assert_eq!(passwords.verify(&login("open"), Arc::clone(&hash)).await, Ok(true));
-        let began = Instant::now();
-        for _ in 0..1_000 {
-            assert_eq!(passwords.verify(&login("open"), Arc::clone(&hash)).await, Ok(true));
-        }
-        // A thousand comparisons would take a minute.
-        assert!(began.elapsed().as_secs() < 5, "{:?}", began.elapsed());
+        // A comparison runs on another thread, so only a cached result is there at the first poll.
+        let credentials = login("open");
+        let verified = std::pin::pin!(passwords.verify(&credentials, hash));
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        assert_eq!(verified.poll(&mut context), std::task::Poll::Ready(Ok(true)));
     }
 
     #[tokio::test]

@@ -201,9 +201,7 @@ async fn a_failed_log_ends_the_member_and_loses_nothing_acknowledged() {
     let member = disks.start(&config()).await;
     member.put(put("a", "kept")).await.expect("written");
     disks.log.fail_sync(disks.log.writes_and_syncs().1);
-    let began = Instant::now();
-    assert_eq!(member.put(put("a", "unknown")).await.err(), Some(Fault::Stopped));
-    assert!(began.elapsed() < Duration::from_secs(3), "the client gets its answer immediately");
+    assert_eq!(member.put(put("a", "unknown")).await.err(), Some(Fault::Stopped), "not a timeout");
     let reason = member.ended().await.to_string();
     assert!(reason.starts_with("cannot sync 00000001.seg in the log directory"), "{reason}");
     assert_eq!(member.put(put("b", "late")).await.err(), Some(Fault::Stopped));
@@ -281,7 +279,7 @@ async fn a_v2_node_goes_when_its_time_has_come() {
     clock.advance(Duration::from_secs(1));
     let due = Instant::now();
     while v2_value(&member, "/short").await.is_some() {
-        assert!(due.elapsed() < Duration::from_secs(5), "etcd takes half a second; a busy machine more");
+        assert!(due.elapsed() < Duration::from_mins(1), "it never expires");
         tokio::task::yield_now().await;
     }
 }

@@ -302,7 +302,7 @@ impl io::Write for Lines {
 async fn another_cluster_is_refused_on_both_sides_and_the_log_tells_once() {
     let lines = Lines::default();
     let writer = lines.clone();
-    let log = tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish();
+    let log = tracing_subscriber::fmt().with_writer(move || writer.clone()).finish();
     let _log = tracing::subscriber::set_default(log);
     let a = Node::start(config(1)).await;
     let b = Node::start(Config { cluster: ClusterId(0xdef), ..config(2) }).await;

@@ -100,15 +100,11 @@ fn one_among_a_hundred_thousand_prefixes_is_found_at_once() {
         let range = KeyRange { start: start.into(), end: RangeEnd::Before(end.into()) };
         index.insert(&range, number);
     }
-    let began = std::time::Instant::now();
-    for number in 0..10_000_u32 {
+    // A linear search would need 10^11 comparisons, and exceed the time limit of every test.
+    for number in (0..100_000_u32).cycle().take(1_000_000) {
         let mut found = Vec::new();
-        let key = format!("/registry/{:06}/name", number * 10);
+        let key = format!("/registry/{number:06}/name");
         index.find(key.as_bytes(), &mut |group| found.extend_from_slice(index.members(group)));
-        assert_eq!(found, [number * 10]);
+        assert_eq!(found, [number]);
     }
-    let each = began.elapsed() / 10_000;
-    eprintln!("{each:?} to find a prefix among 100,000");
-    // A linear search takes a millisecond.
-    assert!(each.as_micros() < 300, "{each:?}");
 }

@@ -17,7 +17,8 @@ const VARIANTS: usize = 8;
 static PANICS: AtomicUsize = AtomicUsize::new(0);
 
 fn corpus() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus")
+    // Read when the test runs, because checkouts share their test programs.
+    Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo runs the tests")).join("corpus")
 }
 
 fn inputs(target: &Target) -> Vec<(PathBuf, Vec<u8>)> {

@@ -1,12 +1,12 @@
 //! Simulates a slow disk for processes that use the system's C library: a small preloaded library delays each `fsync`
-//! and `fdatasync`. It needs a C compiler, but no privileges.
+//! and `fdatasync`. It needs a C compiler, so the name of a test that uses it ends in `_needs_cc`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 
 use super::Setup;
 
@@ -34,13 +34,15 @@ int fdatasync(int file) { lag(); return (int) syscall(SYS_fdatasync, file); }
 pub struct Lag(PathBuf);
 
 impl Lag {
-    /// Compiles the library in `folder`; `None` if there is no C compiler.
-    pub fn build(folder: &Path) -> anyhow::Result<Option<Self>> {
+    /// Compiles the library in `folder`.
+    pub fn build(folder: &Path) -> anyhow::Result<Self> {
         let (source, library) = (folder.join("lag.c"), folder.join("lag.so"));
         fs::write(&source, SOURCE).context("write the source of the slow disk")?;
         let mut compiler = Command::new("cc");
         let output = compiler.args(["-shared", "-fPIC", "-O1", "-o"]).arg(&library).arg(&source).output();
-        Ok(output.is_ok_and(|output| output.status.success()).then_some(Self(library)))
+        let output = output.context("this test needs a C compiler, cc")?;
+        ensure!(output.status.success(), "cc failed: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(Self(library))
     }
 
     /// Delays each sync of this member by `by`, from its next start.

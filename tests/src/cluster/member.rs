@@ -8,6 +8,8 @@ use std::process::ExitStatus;
 
 use anyhow::Context;
 use rustix::process::Signal;
+use time::OffsetDateTime;
+use time::format_description::well_known::Iso8601;
 
 use crate::client::Client;
 use crate::node::{Flavor, Program};
@@ -193,6 +195,15 @@ impl Member {
         found.with_context(|| {
             format!("{} never logged one of {words:?}; its log:\n{}", self.setup.name, self.log_tail())
         })
+    }
+
+    /// The time of the first log line that contains `text`.
+    pub fn logged_at(&self, text: &str) -> anyhow::Result<OffsetDateTime> {
+        let log = self.log();
+        let line =
+            log.lines().find(|line| line.contains(text)).with_context(|| format!("{text} is not logged"))?;
+        let line: serde_json::Value = serde_json::from_str(line)?;
+        Ok(OffsetDateTime::parse(line["ts"].as_str().context("a time")?, &Iso8601::DEFAULT)?)
     }
 
     /// Whether it has discarded the beginning of its raft log, so that a member that needs it gets a snapshot.

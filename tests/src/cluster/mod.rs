@@ -71,6 +71,12 @@ impl Settings {
         Self { linked: true, ..self }
     }
 
+    /// Stores the data on a real disk, where a sync takes time.
+    #[must_use]
+    pub fn on_disk(self) -> Self {
+        Self { on_disk: true, ..self }
+    }
+
     /// Sets heartbeat interval and election timeout, in milliseconds.
     #[must_use]
     pub fn pace(self, heartbeat_ms: u64, election_ms: u64) -> Self {
@@ -367,8 +373,8 @@ pub fn is_etcd(program: &Program) -> bool {
     program.flavor == Flavor::Etcd
 }
 
-/// The parent of temporary folders: in memory if possible, otherwise the usual folder for temporary files.
+/// The parent of temporary folders. /tmp is in memory on many systems, but /var/tmp must survive a reboot.
 fn place(on_disk: bool) -> PathBuf {
-    let memory = Path::new("/dev/shm");
-    if !on_disk && memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() }
+    let preferred = Path::new(if on_disk { "/var/tmp" } else { "/dev/shm" });
+    if preferred.is_dir() { preferred.to_owned() } else { std::env::temp_dir() }
 }

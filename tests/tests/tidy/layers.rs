@@ -12,7 +12,7 @@ use crate::tree::{Finding, Source};
 const HEADING: &str = "## The crates";
 
 /// Packages outside of the layers. They may use every crate, and no crate may use them.
-const BESIDE: [&str; 3] = ["tests", "fuzz", "bench"];
+const BESIDE: [&str; 4] = ["tests", "sim", "fuzz", "bench"];
 
 /// The file that contains the table.
 const DOCUMENT: &str = "docs/ARCHITECTURE.md";

@@ -12,7 +12,11 @@ const FUNCTION_LINES_MAX: usize = 75;
 const LONG_FILES: [(&str, &str); 0] = [];
 
 /// Forbidden words, with what to do instead. They are split, so that this file does not contain them.
-const FORBIDDEN: [(&str, &str); 5] = [
+const FORBIDDEN: [(&str, &str); 6] = [
+    (
+        concat!("env!(\"CARGO_", "MANIFEST_DIR"),
+        "checkouts share compiled programs; read the variable at run time",
+    ),
     (concat!("#[", "ignore"), "a test that does not run is useless; fix or remove it"),
     (concat!("todo", "!("), "no unfinished code on main"),
     (concat!("unimplemented", "!("), "no unfinished code on main"),

@@ -1,6 +1,8 @@
 //! Tests leases in a cluster: any member answers with the leader's times, and a new leader starts with the full TTL.
 
 use api::{Consistency, Member as _};
+use std::sync::LazyLock;
+use stdx::ManualClock;
 use types::LeaseId;
 
 use super::super::everything;
@@ -84,7 +86,8 @@ async fn without_a_leader_nobody_renews() {
 #[tokio::test]
 async fn a_crowd_ends_at_once_and_writes_go_on() {
     const CROWD: i64 = 5000;
-    let cluster = Cluster::of(3).await;
+    static CLOCK: LazyLock<Arc<ManualClock>> = LazyLock::new(|| Arc::new(ManualClock::new(0)));
+    let cluster = Cluster::with(3, |config| Config { clock: CLOCK.clone(), ..config }).await;
     let member = Arc::clone(cluster.member(cluster.follower().await));
     let mut grants = tokio::task::JoinSet::new();
     for id in 1..=CROWD {
@@ -98,18 +101,15 @@ async fn a_crowd_ends_at_once_and_writes_go_on() {
     grants.join_all().await;
     let count = || member.core.state.load().leases.len();
     assert_eq!(count(), CROWD as usize);
-    let mut slowest = Duration::ZERO;
+    // The benchmark `expiry` measures how much the writes are delayed.
     let began = Instant::now();
     while count() > 0 {
         assert!(began.elapsed() < PATIENCE, "{} never expire", count());
-        let asked = Instant::now();
+        CLOCK.advance(Duration::from_millis(100));
         member.put(super::super::put("other", "v")).await.expect("written");
-        slowest = slowest.max(asked.elapsed());
         // Reason to sleep: the polling interval.
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    // A busy machine may be slow, but waiting until all leases have ended would take longer than this.
-    assert!(slowest < Duration::from_secs(2), "a put took {slowest:?}");
     assert_eq!(everything(&member, Consistency::Linearizable).await.len(), 1);
     cluster.agree().await;
 }

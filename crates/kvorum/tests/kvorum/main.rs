@@ -1,0 +1,5 @@
+//! The `kvorum` program: its command line, its configuration file, and its process.
+
+mod command_line;
+mod config_file;
+mod process;

@@ -1,0 +1,6 @@
+//! The log through its public interface.
+
+mod damage;
+mod histories;
+mod model;
+mod power_loss;

@@ -1,0 +1,4 @@
+//! The watch hub through its public interface.
+
+mod cost;
+mod histories;

@@ -1,0 +1,151 @@
+//! etcdctl 3.4.23 and 3.5.1 with etcd of the same version, and with Kvorum: stdout, stderr and exit status may differ
+//! only as listed in docs/COMPATIBILITY.md. Also kvorumctl with Kvorum, which must behave like both.
+//!
+//! The commands are in the text files of `tests/etcdctl/`. Each file runs on new servers. The output is written to
+//! the target folder (`tmp/etcdctl/`). `ETCDCTL_ONLY` selects one file, `CLUSTER_OF=etcd` compares etcd with itself,
+//! to check the test.
+
+mod etcdutl;
+mod normal;
+mod own;
+mod play;
+mod process;
+mod script;
+mod stage;
+
+use std::collections::BTreeMap;
+use std::env;
+
+use ::tests::Release;
+use ::tests::allowed::{self, Allowed, Difference};
+use ::tests::answer::{Answer, differences};
+use anyhow::ensure;
+
+use crate::etcdctl::play::{Cast, Played};
+use crate::etcdctl::stage::Done;
+
+/// Minimum number of commands; fewer mean that something was skipped.
+const COMMANDS_MIN: usize = 200;
+
+/// Number of scripts that run in parallel, each with its own cluster.
+const WORKERS: usize = 4;
+
+/// The results of a comparison.
+#[derive(Debug, Default)]
+struct Findings {
+    commands: usize,
+    refused: Vec<String>,
+    used: BTreeMap<usize, usize>,
+}
+
+/// The script with `check perf` and `check datascale`, which take minutes and need the machine to themselves.
+const PERFORMANCE_CHECKS: &str = "check";
+
+#[test]
+fn etcdctl_and_kvorumctl_show_only_the_listed_differences() -> anyhow::Result<()> {
+    let only = env::var("ETCDCTL_ONLY").ok();
+    let is_wanted = |name: &str| only.as_ref().map_or(name != PERFORMANCE_CHECKS, |only| only == name);
+    compare(&play::all(is_wanted, WORKERS)?, only.is_none())
+}
+
+#[test]
+fn performance_checks_run_to_their_end() -> anyhow::Result<()> {
+    compare(&play::all(|name| name == PERFORMANCE_CHECKS, 2)?, false)
+}
+
+/// Compares etcd with Kvorum, and etcdctl with kvorumctl. If the run `is_whole`, each allowed difference must occur.
+fn compare(played: &Played, is_whole: bool) -> anyhow::Result<()> {
+    type Sides = fn(Release) -> [Cast; 2];
+    type Parts = fn(&Done) -> Answer;
+    let comparisons: [(&str, Sides, Parts); 2] = [
+        (
+            "## Differences that etcdctl shows",
+            |release| [Cast::Etcd(release), Cast::Ours(release)],
+            |done| done.answer.clone(),
+        ),
+        (
+            "## Differences between etcdctl and kvorumctl",
+            |release| [Cast::Ours(release), Cast::Kvorumctl],
+            said,
+        ),
+    ];
+    let mut report = Vec::new();
+    for (heading, sides, parts) in comparisons {
+        let allowed = allowed::rows(heading)?;
+        let mut findings = Findings::default();
+        for script in &played.scripts {
+            for release in play::releases(script) {
+                let name = format!("etcdctl {} {}", release.version(), script.name);
+                let sides = sides(release).map(|cast| played.of(script, cast));
+                let [Ok(theirs), Ok(ours)] = sides else {
+                    complain(&mut findings, &name, sides);
+                    continue;
+                };
+                for theirs in theirs {
+                    match ours.iter().find(|ours| ours.line == theirs.line) {
+                        Some(ours) => {
+                            judge(&mut findings, &name, &allowed, theirs, &parts(theirs), &parts(ours))
+                        }
+                        None => {
+                            findings.refused.push(format!("{name}.txt:{} ran on one side only", theirs.line))
+                        }
+                    }
+                }
+            }
+        }
+        report.append(&mut findings.refused);
+        let unused = allowed::unused(&allowed, &findings.used);
+        if is_whole && !unused.is_empty() {
+            report.push(format!("listed in docs/COMPATIBILITY.md, but never seen: {unused:?}"));
+        }
+        if findings.commands < if is_whole { COMMANDS_MIN } else { 1 } {
+            report.push(format!("{heading}: only {} commands were compared", findings.commands));
+        }
+    }
+    ensure!(report.is_empty(), "\n{}", report.join("\n"));
+    Ok(())
+}
+
+fn complain(findings: &mut Findings, name: &str, sides: [Result<&[Done], &str>; 2]) {
+    let errors = sides.into_iter().filter_map(Result::err);
+    findings.refused.extend(errors.map(|error| format!("{name}: {error}")));
+}
+
+/// The parts that scripts use: stdout, the exit status, and the message after `Error: `. The rest of stderr may
+/// differ.
+fn said(done: &Done) -> Answer {
+    let mut said = Answer::default();
+    for (part, value) in done.answer.parts() {
+        if part == "stderr" {
+            let error =
+                value.lines().find(|line| line.starts_with("Error: ") || line.starts_with("Error:  "));
+            said.add("error", error.unwrap_or_default());
+        } else {
+            said.add(part, value);
+        }
+    }
+    said
+}
+
+fn judge(
+    findings: &mut Findings,
+    name: &str,
+    allowed: &[Allowed],
+    done: &Done,
+    theirs: &Answer,
+    ours: &Answer,
+) {
+    findings.commands += 1;
+    let request = format!("{name}: {}", done.command);
+    let mut refused = Vec::new();
+    for (part, etcd, ours) in differences(theirs, ours) {
+        match allowed::find(allowed, Difference { request: &request, part, etcd, ours }) {
+            Some(row) => *findings.used.entry(row).or_default() += 1,
+            None => refused.push(format!("\n  {part}\n    etcd   {etcd:?}\n    Kvorum {ours:?}")),
+        }
+    }
+    if !refused.is_empty() {
+        let place = format!("{name}.txt:{} {}", done.line, done.command);
+        findings.refused.push(place + &refused.concat());
+    }
+}

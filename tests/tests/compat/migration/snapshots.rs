@@ -1,0 +1,147 @@
+//! Restores etcd's snapshots in Kvorum and Kvorum's snapshots in etcd, and compares the data after each step.
+
+use std::fs;
+use std::path::Path;
+use std::time::Instant;
+
+use ::tests::etcdctl::kvorumctl;
+use ::tests::{Cluster, Release};
+use anyhow::ensure;
+
+use crate::migration::data::{Filled, fill, first_difference, hashes, image, is_guarded, leases};
+use crate::migration::place::System;
+
+/// Prints how long something took, which is the interesting result of a large run.
+fn note(what: &str, since: Instant) {
+    eprintln!("{what}: {:.1} s", since.elapsed().as_secs_f64());
+}
+
+fn ensure_same(found: &Cluster, filled: &Filled, expected: (&str, &[String])) -> anyhow::Result<()> {
+    let shown = image(found, filled)?;
+    ensure!(shown == expected.0, "{:?}", first_difference(&shown, expected.0));
+    ensure!(leases(found)? == expected.1, "leases: {:?} and {:?}", leases(found)?, expected.1);
+    Ok(())
+}
+
+/// Checks that both tools print the same status of a file in all formats.
+fn ensure_same_status(system: System, file: &Path) -> anyhow::Result<()> {
+    let file = file.to_string_lossy().into_owned();
+    for form in ["simple", "json", "fields", "table"] {
+        let words = ["snapshot", "status", &file, "-w", form];
+        let (own, real) = (System::Kvorum.tool(&words)?, system.tool(&words)?);
+        ensure!(own == real, "{form}: {own} and {real}");
+    }
+    Ok(())
+}
+
+/// Checks that `hashkv FILE` returns the same hashes for etcd's file as etcd, at every revision.
+fn ensure_same_hashes(file: &Path, filled: &Filled, hashed: &[(u32, i64)]) -> anyhow::Result<()> {
+    let file = file.display().to_string();
+    for (revision, expected) in filled.revisions.iter().zip(hashed) {
+        let words = ["hashkv", &file, "-w", "json", &format!("--rev={revision}")];
+        let said: serde_json::Value = serde_json::from_str(&kvorumctl(&words)?)?;
+        let found = (said["hash"].as_u64(), said["compactRevision"].as_i64(), said["hashRevision"].as_i64());
+        ensure!(
+            found == (Some(expected.0.into()), Some(expected.1), Some(*revision)),
+            "{said} and {expected:?}"
+        );
+    }
+    let text = kvorumctl(&["hashkv", &file, "--rev=999999999"]).err().map(|error| error.to_string());
+    ensure!(text.as_ref().is_some_and(|text| text.contains("in the future")), "{text:?}");
+    Ok(())
+}
+
+fn there_and_back(release: Release) -> anyhow::Result<()> {
+    let system = System::Etcd(release);
+    let mut began = Instant::now();
+    let mut lap = |what: &str| {
+        note(&format!("{} {what}", release.version()), began);
+        began = Instant::now();
+    };
+    let mut etcd = Cluster::start(&system.settings()?)?;
+    let filled = fill(&etcd)?;
+    lap("etcd was filled");
+    let (expected, leased) = (image(&etcd, &filled)?, leases(&etcd)?);
+    let hashed = hashes(&etcd, &filled)?;
+    let saved = system.save(&etcd, "etcd.db")?;
+    lap("etcd was read and saved");
+    ensure_same_status(system, &saved)?;
+    ensure_same_hashes(&saved, &filled, &hashed)?;
+    lap("both tools read the file");
+    let kvorum = System::Kvorum.restored(&saved, &[])?;
+    lap("the file was restored here and started");
+    ensure_same(&kvorum, &filled, (&expected, &leased))?;
+    lap("Kvorum shows the same data");
+
+    // Back to etcd, with etcd's own tool.
+    let returned = system.save(&kvorum, "kvorum.db")?;
+    lap("etcdctl saved Kvorum's data");
+    ensure_same_status(system, &returned)?;
+    is_guarded(&kvorum)?;
+    etcd.member_mut(0).terminate()?;
+    let back = system.restored(&returned, &[])?;
+    // The file was in its folder.
+    kvorum.done()?;
+    lap("etcd restored that and started");
+    ensure_same(&back, &filled, (&expected, &leased))?;
+    // The history is identical, as etcd's hash shows.
+    ensure!(hashes(&back, &filled)? == hashed, "hashes: {:?} and {hashed:?}", hashes(&back, &filled)?);
+    is_guarded(&back)?;
+    lap("etcd shows the same data");
+
+    // After etcd has written to the database, our own data in it is outdated and must be ignored.
+    let (changed, leased) = (image(&back, &filled)?, leases(&back)?);
+    let saved = system.save(&back, "again.db")?;
+    let again = System::Kvorum.restored(&saved, &[])?;
+    back.done()?;
+    ensure_same(&again, &filled, (&changed, &leased))?;
+    again.done()?;
+
+    // The database file of a stopped member has no checksum.
+    let plain = etcd.member(0).data_dir().join("member/snap/db");
+    let refused = System::Kvorum.restored(&plain, &[]).map(|_| ()).expect_err("without a checksum");
+    ensure!(refused.to_string().contains("snapshot missing hash but --skip-hash-check=false"), "{refused}");
+    let plain = System::Kvorum.restored(&plain, &["--skip-hash-check"])?;
+    ensure_same(&plain, &filled, (&expected, &leased))?;
+    plain.done()?;
+    etcd.done()
+}
+
+#[test]
+fn what_etcd_3_4_saved_comes_here_and_goes_back() -> anyhow::Result<()> {
+    there_and_back(Release::Debian)
+}
+
+#[test]
+fn what_etcd_3_5_saved_comes_here_and_goes_back() -> anyhow::Result<()> {
+    there_and_back(Release::Pypi)
+}
+
+#[test]
+fn a_damaged_file_of_etcd_is_refused() -> anyhow::Result<()> {
+    let system = System::Etcd(Release::Debian);
+    let etcd = Cluster::start(&system.settings()?)?;
+    for number in 0..200 {
+        etcd.member(0).client()?.put(&format!("{number}"), &"x".repeat(100))?;
+    }
+    let file = etcd.folder().join("whole.db");
+    let endpoint = format!("--endpoints={}", etcd.member(0).setup.client_url());
+    system.tool(&[&endpoint, "snapshot", "save", &file.to_string_lossy()])?;
+    let whole = fs::read(&file)?;
+    // Damages a page. This is also detected when the checksum is skipped.
+    let mut bad = whole.clone();
+    for page in bad.chunks_mut(4096).skip(2) {
+        if let Some(kind) = page.get_mut(8).filter(|kind| **kind == 2) {
+            *kind = 0x42;
+        }
+    }
+    fs::write(&file, &bad)?;
+    for (flags, what) in [
+        (&[][..], "is damaged: its SHA-256 does not match"),
+        (&["--skip-hash-check"], "is damaged: it is neither a branch nor a leaf page"),
+    ] {
+        let refused = System::Kvorum.restored(&file, flags).map(|_| ()).expect_err("damaged");
+        ensure!(refused.to_string().contains(what), "{refused}");
+    }
+    etcd.done()
+}

@@ -1,0 +1,90 @@
+//! The v2 scenarios on v3 keys (`--v2-bridge-prefix`), compared with etcd's v2.
+//!
+//! Removed from both responses are the documented differences of the bridge (docs/COMPATIBILITY.md): `createdIndex`,
+//! the indexes of directories, and the times in wait responses. All other differences must be allowed for v2 in
+//! general.
+
+use std::env;
+use std::fmt::Write as _;
+
+use ::tests::answer::Answer;
+use ::tests::{Program, Release, allowed};
+use serde_json::Value;
+
+use crate::protocol::scenario::{self, Send, Step};
+use crate::protocol::{Against, run_all};
+
+/// Minimum number of requests.
+const REQUESTS_MIN: usize = 500;
+
+#[test]
+fn answers_of_the_bridge_are_those_of_v2_where_not_said_otherwise() {
+    if let Err(error) = compare() {
+        panic!("{error:#}");
+    }
+}
+
+fn compare() -> anyhow::Result<()> {
+    let only = env::var("COMPAT_ONLY").ok();
+    let mut scenarios = scenario::all(&tests::root().join("tests/compat"))?;
+    scenarios.retain(|scenario| is_about_keys(&scenario.name));
+    scenarios.retain(|scenario| only.as_ref().is_none_or(|only| *only == scenario.name));
+    let allowed = allowed::rows("## Allowed differences")?;
+    let against = Against { release: Release::Debian, bridged: true };
+    let findings = run_all(&scenarios, &allowed, &Program::etcd()?, &Program::kvorum()?, against);
+    let mut report = findings.refused.join("\n");
+    if findings.v2_requests < REQUESTS_MIN && only.is_none() {
+        writeln!(report, "{} requests are fewer than {REQUESTS_MIN}", findings.v2_requests)?;
+    }
+    eprintln!("the bridge: {} requests in {} scenarios", findings.v2_requests, scenarios.len());
+    anyhow::ensure!(report.is_empty(), "\n{report}");
+    Ok(())
+}
+
+/// Whether the scenario is about keys. The bridge does not affect members, users, and the history of the v2 keyspace.
+fn is_about_keys(name: &str) -> bool {
+    let is_other = ["v2-members", "v2-auth", "v2-history"].iter().any(|begin| name.starts_with(begin));
+    name.starts_with("v2-") && !is_other
+}
+
+/// Removes the documented differences of the bridge from a response.
+pub(crate) fn leave_out(answer: &mut Answer, step: &Step) {
+    let is_wait = step.title.contains("wait=") || matches!(step.send, Send::Stream { .. });
+    if step.title.starts_with("HEAD ") {
+        // The length of a body that is not sent, and that contains indexes of different lengths.
+        answer.rewrite("header content-length", |_| "<length>".to_owned());
+    }
+    answer.rewrite("body", |body| {
+        let lines =
+            body.split_inclusive('\n').map(|line| match serde_json::from_str::<Value>(line.trim_end()) {
+                Ok(mut told @ Value::Object(_)) => {
+                    if is_wait && told["action"] == "set" && told["node"]["dir"] == true {
+                        // When a directory replaces a file, the bridge does not report the file.
+                        told.as_object_mut().into_iter().for_each(|told| drop(told.remove("prevNode")));
+                    }
+                    strip(&mut told, is_wait);
+                    let end = if line.ends_with('\n') { "\n" } else { "" };
+                    format!("{told}{end}")
+                }
+                _ => line.to_owned(),
+            });
+        lines.collect()
+    });
+}
+
+fn strip(told: &mut Value, is_wait: bool) {
+    match told {
+        Value::Object(fields) => {
+            let is_directory = fields.get("dir").is_some();
+            fields.retain(|name, _| match name.as_str() {
+                "createdIndex" => false,
+                "modifiedIndex" => !is_directory,
+                "expiration" | "ttl" => !is_wait,
+                _ => true,
+            });
+            fields.values_mut().for_each(|value| strip(value, is_wait));
+        }
+        Value::Array(values) => values.iter_mut().for_each(|value| strip(value, is_wait)),
+        _ => {}
+    }
+}

@@ -1,0 +1,220 @@
+//! The data files in `tests/compat/`: requests in the order in which they are sent.
+//!
+//! Lines that start with `#` are comments. A line that starts with `>>>` starts a request:
+//!
+//! ```text
+//! >>> POST /v3/kv/put => 200            HTTP, followed by header lines and the body
+//! >>> grpc KV/Put => 0                  gRPC, followed by metadata lines and the message as JSON
+//! >>> grpc-bytes /a.B/C => 12           gRPC with any path, followed by the message's bytes with escapes
+//! >>> bytes of this or that => 400      HTTP; the following lines are sent unmodified, except for escapes
+//! >>> until GET /v2/keys/x => 404       repeated until the response has this status
+//! >>> 20 times PUT /v2/keys/x => 200    sent 20 times; the last response counts
+//! >>> open w grpc Watch/Watch => open   opens the stream `w`, followed by messages, one per line
+//! >>> open w POST /v3/watch => open     the same over HTTP, with a complete body
+//! >>> send w => open                    sends more messages
+//! >>> receive w 2 => open               waits for two messages; with `unread` they are not compared
+//! >>> head w => 200                     HTTP: waits for status and headers
+//! >>> silent w => silent                HTTP: nothing may arrive for a moment; the status is `told` if something does
+//! >>> end w => 0                        ends the request, then reads the remaining messages and the status
+//! >>> cancel w => open                  the client disconnects
+//! ```
+//!
+//! The number at the end is etcd's status. It is checked, so that a scenario cannot silently become wrong. `412/400`
+//! means 412 with etcd 3.4, and 400 with 3.5.
+//!
+//! `b"foo"` in a JSON body is the base64 of foo, `${repeat:x:9}` is nine x, and ids and ports are `${member}`,
+//! `${member-hex}`, `${peer}`, `${added}`, `${added-hex}`, `${token}`, `${token-NAME}` (see
+//! [`crate::protocol::exchange::Names`]).
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use ::tests::Release;
+use anyhow::{Context, bail};
+
+/// How a request is sent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Send {
+    /// HTTP with this method and target.
+    Http { method: String, target: String },
+    /// gRPC with the short name of a method.
+    Grpc { method: String },
+    /// gRPC with any path and any bytes.
+    GrpcBytes { path: String },
+    /// HTTP with any bytes.
+    Bytes,
+    /// An action on a stream that stays open between requests.
+    Stream { name: String, act: StreamAct },
+}
+
+impl Step {
+    /// The status that this version of etcd returns.
+    pub(crate) fn expected(&self, release: Release) -> &str {
+        let (older, newer) = self.status.split_once('/').unwrap_or((&self.status, &self.status));
+        match release {
+            Release::Debian => older,
+            Release::Pypi => newer,
+        }
+    }
+}
+
+/// An action on a stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum StreamAct {
+    /// Opens the stream. The target is the short name of a gRPC method, or an HTTP method and path.
+    Open { target: String },
+    /// Sends messages.
+    Send,
+    /// Receives this number of messages.
+    Receive { messages: usize },
+    /// Ends the request, and receives until the stream ends.
+    End,
+    /// Waits for status and headers.
+    Head,
+    /// Checks that nothing arrives for a moment.
+    Silent,
+    /// Closes the connection.
+    Cancel,
+}
+
+/// A request of a scenario.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Step {
+    /// Its line number in the file.
+    pub(crate) line: usize,
+    /// Its first line, which identifies it in reports and in the list of allowed differences.
+    pub(crate) title: String,
+    /// How it is sent.
+    pub(crate) send: Send,
+    /// Whether it is repeated until the response has the expected status.
+    pub(crate) until: bool,
+    /// How many times it is sent.
+    pub(crate) times: u32,
+    /// The HTTP or gRPC status that etcd returns.
+    pub(crate) status: String,
+    /// Header or metadata lines.
+    pub(crate) headers: Vec<(String, String)>,
+    /// The body or messages, if any.
+    pub(crate) body: Option<String>,
+}
+
+/// A data file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Scenario {
+    /// The file name without extension.
+    pub(crate) name: String,
+    /// Its requests.
+    pub(crate) steps: Vec<Step>,
+}
+
+/// All scenarios, sorted by name.
+pub(crate) fn all(folder: &Path) -> anyhow::Result<Vec<Scenario>> {
+    let entries = fs::read_dir(folder).with_context(|| format!("list {}", folder.display()))?;
+    let mut files: Vec<PathBuf> = entries.map(|entry| Ok(entry?.path())).collect::<anyhow::Result<_>>()?;
+    files.retain(|file| file.extension().is_some_and(|ending| ending == "txt"));
+    files.sort();
+    files.iter().map(|file| read(file)).collect()
+}
+
+fn read(file: &Path) -> anyhow::Result<Scenario> {
+    let name = file.file_stem().context("a file name")?.to_string_lossy().into_owned();
+    let text = fs::read_to_string(file).with_context(|| format!("read {}", file.display()))?;
+    parse(&name, &text)
+}
+
+pub(crate) fn parse(name: &str, text: &str) -> anyhow::Result<Scenario> {
+    let mut steps: Vec<Step> = Vec::new();
+    for (line, text) in (1..).zip(text.lines()) {
+        if let Some(first) = text.strip_prefix(">>> ") {
+            steps.push(first_line(line, first).with_context(|| format!("{name}.txt:{line}"))?);
+        } else if !text.starts_with('#')
+            && let Some(step) = steps.last_mut()
+        {
+            following_line(step, text);
+        }
+    }
+    for step in &mut steps {
+        step.body = step.body.take().map(|body| body.trim_end().to_owned()).filter(|body| !body.is_empty());
+    }
+    Ok(Scenario { name: name.to_owned(), steps })
+}
+
+fn first_line(line: usize, text: &str) -> anyhow::Result<Step> {
+    let (title, status) = text.rsplit_once(" => ").context("no ` => STATUS` at the end")?;
+    let (until, title) = title.strip_prefix("until ").map_or((false, title), |title| (true, title));
+    let (times, title) = match title.split_once(" times ") {
+        Some((times, title)) => (times.parse().context("a number")?, title),
+        None => (1, title),
+    };
+    let send = match title.split_once(' ') {
+        Some(("bytes", _)) => Send::Bytes,
+        Some(("grpc", method)) => Send::Grpc { method: method.to_owned() },
+        Some(("open", rest)) => {
+            let (name, target) = rest.split_once(' ').context("a stream has a name and a target")?;
+            stream(name, StreamAct::Open { target: target.to_owned() })
+        }
+        Some(("send", name)) => stream(name, StreamAct::Send),
+        Some(("receive", rest)) => {
+            let (name, messages) = rest.split_once(' ').context("a stream and a number of messages")?;
+            stream(name, StreamAct::Receive { messages: messages.parse().context("a number")? })
+        }
+        Some(("end", name)) => stream(name, StreamAct::End),
+        Some(("head", name)) => stream(name, StreamAct::Head),
+        Some(("silent", name)) => stream(name, StreamAct::Silent),
+        Some(("cancel", name)) => stream(name, StreamAct::Cancel),
+        Some(("grpc-bytes", path)) => Send::GrpcBytes { path: path.to_owned() },
+        Some((method, target)) if method.chars().all(|char| char.is_ascii_uppercase()) => {
+            Send::Http { method: method.to_owned(), target: target.to_owned() }
+        }
+        _ => bail!("`{title}` is not a request"),
+    };
+    let status = status.trim().to_owned();
+    Ok(Step { line, title: title.to_owned(), send, until, times, status, headers: Vec::new(), body: None })
+}
+
+fn stream(name: &str, act: StreamAct) -> Send {
+    Send::Stream { name: name.to_owned(), act }
+}
+
+fn following_line(step: &mut Step, text: &str) {
+    if step.body.is_none() && step.send != Send::Bytes {
+        if let Some((name, value)) = header(text) {
+            step.headers.push((name.to_owned(), value.to_owned()));
+            return;
+        }
+        if text.is_empty() {
+            return;
+        }
+    }
+    let body = step.body.get_or_insert_default();
+    if !body.is_empty() {
+        body.push('\n');
+    }
+    body.push_str(text);
+}
+
+fn header(line: &str) -> Option<(&str, &str)> {
+    let (name, value) = line.split_once(": ")?;
+    let is_name = name.chars().all(|char| char.is_ascii_alphanumeric() || char == '-');
+    (is_name && !name.is_empty()).then_some((name, value))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_is_read_as_its_reader_would() {
+        let text = "# remark\n>>> POST /a?b => 200\nX-A: b\n{\"x\": 1,\n \"y\": 2}\n\n# remark\n>>> until GET /c => 404\n>>> grpc KV/Put => 3\n";
+        let scenario = parse("s", text).expect("well-formed");
+        let [post, get, put] = scenario.steps.as_slice() else { panic!("three requests") };
+        assert_eq!(post.body.as_deref(), Some("{\"x\": 1,\n \"y\": 2}"));
+        assert_eq!((post.headers.len(), post.title.as_str(), post.line), (1, "POST /a?b", 2));
+        assert!(get.until && get.status == "404" && get.body.is_none());
+        assert_eq!(put.send, Send::Grpc { method: "KV/Put".to_owned() });
+        let open = parse("s", ">>> open w grpc Watch/Watch => open").expect("well-formed");
+        let target = StreamAct::Open { target: "grpc Watch/Watch".to_owned() };
+        assert_eq!(open.steps[0].send, Send::Stream { name: "w".to_owned(), act: target });
+        assert!(parse("s", ">>> POST /a").is_err() && parse("s", ">>> nonsense => 1").is_err());
+    }
+}

@@ -1,0 +1,209 @@
+//! The five classes of failure in etcd's documentation, from an operator's view: a few followers, the leader, a
+//! majority, a partition, and a failure during bootstrapping.
+
+use std::time::Duration;
+
+use ::tests::cluster::{Link, Settings, Writer, program};
+use ::tests::{Client, until};
+use ::tests::{Cluster, operator};
+use anyhow::ensure;
+
+/// A timeout for requests that fail without a majority.
+const SHORT: Duration = Duration::from_secs(2);
+
+/// A timeout that covers an election.
+const LONG: Duration = Duration::from_secs(15);
+
+#[test]
+fn a_few_followers_die_and_nobody_notices() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&Settings::new(&program()?, 5))?;
+    let leader = cluster.wait_leader()?;
+    let followers = cluster.others(leader);
+    let (dead, alive) = followers.split_at(2);
+    let at_leader = Writer::start(cluster.member(leader).address(), "leader-", LONG)?;
+    let at_follower = Writer::start(cluster.member(alive[0]).address(), "follower-", LONG)?;
+    for number in dead {
+        cluster.member_mut(*number).kill()?;
+        at_follower.wait_more(20)?;
+    }
+    at_leader.wait_more(20)?;
+    ensure!(cluster.leader() == Some(leader), "the leader changed");
+    cluster.start_all()?;
+    let reports = [at_leader.finish()?, at_follower.finish()?];
+    for report in reports {
+        report.all_acknowledged()?;
+        report.check(&cluster.member(dead[0]).client()?)?;
+    }
+    cluster.wait_equal(&[0, 1, 2, 3, 4])?;
+    cluster.done()
+}
+
+#[test]
+fn the_leader_dies_and_another_goes_on() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&Settings::new(&program()?, 3))?;
+    let old = cluster.wait_leader()?;
+    let others = cluster.others(old);
+    let writer = Writer::start(cluster.member(others[0]).address(), "k", LONG)?;
+    writer.wait_more(20)?;
+    cluster.member_mut(old).kill()?;
+    let new = cluster.wait_leader_of(&others)?;
+    writer.wait_more(20)?;
+    cluster.restart(old)?;
+    ensure!(cluster.wait_leader()? == new, "the old leader became leader again just because it restarted");
+    writer.wait_more(20)?;
+    let report = writer.finish()?;
+    report.check(&cluster.member(old).client()?)?;
+    cluster.wait_equal(&[0, 1, 2])?;
+    cluster.done()
+}
+
+#[test]
+fn a_majority_dies_and_comes_back() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&Settings::new(&program()?, 3))?;
+    let leader = cluster.wait_leader()?;
+    let others = cluster.others(leader);
+    let writer = Writer::start(cluster.member(leader).address(), "k", SHORT)?;
+    writer.wait_more(20)?;
+    let report = writer.finish()?;
+    for number in &others {
+        cluster.member_mut(*number).kill()?;
+    }
+    let alone = Client::patient(cluster.member(leader).address(), SHORT)?;
+    ensure!(alone.put("lonely", "x").is_err(), "a write without a majority was acknowledged");
+    ensure!(alone.get("k00000000").is_err(), "a linearizable read without a majority was answered");
+    ensure!(alone.get_here("k00000000")?.is_some(), "a serializable read needs no majority");
+    ensure!(!cluster.member(leader).is_healthy(), "it reports that it is healthy without a majority");
+    cluster.restart(others[0])?;
+    ensure!(cluster.member(leader).client()?.put("together", "x")? > 0, "a revision");
+    cluster.restart(others[1])?;
+    report.check(&cluster.member(others[1]).client()?)?;
+    cluster.wait_equal(&[0, 1, 2])?;
+    cluster.done()
+}
+
+#[test]
+fn a_majority_is_lost_for_good_and_the_survivor_makes_a_new_cluster() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&Settings::new(&program()?, 3))?;
+    let writer = Writer::start(cluster.member(0).address(), "k", SHORT)?;
+    writer.wait_more(20)?;
+    let report = writer.finish()?;
+    for number in [1, 2] {
+        cluster.member_mut(number).kill()?;
+        cluster.member(number).wipe()?;
+    }
+    cluster.member_mut(0).terminate()?;
+    cluster.member_mut(0).setup.flags.push("--force-new-cluster".to_owned());
+    cluster.restart(0)?;
+    let client = cluster.member(0).client()?;
+    ensure!(client.members()?.len() == 1, "the lost members are still in the list: {:?}", client.members()?);
+    report.check(&client)?;
+    cluster.member_mut(0).terminate()?;
+    cluster.member_mut(0).setup.flags.retain(|flag| flag != "--force-new-cluster");
+    cluster.restart(0)?;
+    report.check(&cluster.member(0).client()?)?;
+    let fourth = operator::add(&mut cluster, &[0])?;
+    let fifth = operator::add(&mut cluster, &[0, fourth])?;
+    report.check(&cluster.member(fifth).client()?)?;
+    cluster.wait_equal(&[0, fourth, fifth])?;
+    cluster.done()
+}
+
+#[test]
+fn a_partition_leaves_service_with_the_majority() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&Settings::new(&program()?, 3).linked())?;
+    let old = cluster.wait_leader()?;
+    let others = cluster.others(old);
+    let writer = Writer::start(cluster.member(others[0]).address(), "k", LONG)?;
+    writer.wait_more(20)?;
+    cluster.links().part(&[old], &others, Link::Silent);
+    let new = cluster.wait_leader_of(&others)?;
+    writer.wait_more(20)?;
+    cluster.member(new).client()?.put("side", "majority")?;
+    let parted = Client::patient(cluster.member(old).address(), SHORT)?;
+    ensure!(parted.get("side").is_err(), "a linearizable read was answered behind a partition");
+    ensure!(parted.put("other", "minority").is_err(), "a write was acknowledged behind a partition");
+    ensure!(parted.get_here("side")?.is_none(), "a partitioned member has received a value");
+    cluster.links().heal();
+    cluster.wait_leader()?;
+    let healed = until(LONG, || cluster.member(old).client().ok()?.get("side").ok()?);
+    ensure!(healed.as_deref() == Some("majority"), "after the partition it reads {healed:?}");
+    let report = writer.finish()?;
+    report.check(&cluster.member(old).client()?)?;
+    cluster.wait_equal(&[0, 1, 2])?;
+    cluster.done()
+}
+
+#[test]
+fn a_follower_behind_a_partition_disturbs_nobody() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&Settings::new(&program()?, 3).linked())?;
+    let leader = cluster.wait_leader()?;
+    let others = cluster.others(leader);
+    let (parted, kept) = (others[0], others[1]);
+    let writer = Writer::start(cluster.member(kept).address(), "k", LONG)?;
+    cluster.links().part(&[parted], &[leader, kept], Link::Cut);
+    let term = cluster.member(leader).client()?.status()?.raft_term;
+    let lost = until(LONG, || (!cluster.member(parted).is_healthy()).then_some(()));
+    ensure!(lost.is_some(), "it reports that it is healthy behind a partition");
+    writer.wait_more(100)?;
+    cluster.links().heal();
+    cluster.member_mut(parted).wait_ready()?;
+    writer.wait_more(100)?;
+    let report = writer.finish()?;
+    report.check(&cluster.member(parted).client()?)?;
+    cluster.wait_equal(&[0, 1, 2])?;
+    // In etcd 3.4, pre-vote is disabled by default, so the term may grow and the leader may change.
+    if !::tests::cluster::is_etcd(&program()?) {
+        report.all_acknowledged()?;
+        let now = cluster.member(leader).client()?.status()?.raft_term;
+        ensure!(now == term, "the reconnected follower started a new term: {term} before, {now} now");
+    }
+    cluster.done()
+}
+
+#[test]
+fn a_leader_that_hears_nothing_gives_way() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&Settings::new(&program()?, 3).linked())?;
+    let deaf = cluster.wait_leader()?;
+    let others = cluster.others(deaf);
+    for other in &others {
+        cluster.links().set(*other, deaf, Link::Silent);
+    }
+    cluster.wait_leader_of(&others)?;
+    let written = until(LONG, || cluster.member(others[0]).client().ok()?.put("k", "1").ok());
+    ensure!(written.is_some(), "two connected members of three reject writes");
+    let client = Client::patient(cluster.member(deaf).address(), SHORT)?;
+    if let Ok(value) = client.get("k") {
+        ensure!(value.as_deref() == Some("1"), "a stale read at the isolated leader: {value:?}");
+    }
+    cluster.links().heal();
+    cluster.wait_leader()?;
+    cluster.wait_ready()?;
+    cluster.wait_equal(&[0, 1, 2])?;
+    cluster.done()
+}
+
+#[test]
+fn a_failure_at_bootstrap_is_mended_and_goes_on() -> anyhow::Result<()> {
+    let mut cluster = Cluster::prepare(&Settings::new(&program()?, 3))?;
+    cluster.spawn(0)?;
+    let alone = Client::patient(cluster.member(0).address(), SHORT)?;
+    ensure!(alone.put("k", "1").is_err(), "one of three founders acknowledged a write");
+    ensure!(!cluster.member(0).is_healthy(), "one of three founders reports that it is healthy");
+    // The second member is started with an unknown name.
+    let right = cluster.member(1).setup.name.clone();
+    cluster.member_mut(1).setup.name = "stranger".to_owned();
+    cluster.spawn(1)?;
+    let status = cluster.member_mut(1).wait_ended()?;
+    ensure!(!status.success(), "with a wrong name it exited with {status}");
+    cluster.member(1).wait_logged(&["couldn't find local name \"stranger\" in the initial cluster"])?;
+    cluster.member(1).wipe()?;
+    cluster.member_mut(1).setup.name = right;
+    cluster.spawn(1)?;
+    cluster.member_mut(0).wait_ready()?;
+    cluster.member_mut(1).wait_ready()?;
+    ensure!(cluster.member(0).client()?.put("k", "2")? > 0, "two of three members reject a write");
+    cluster.restart(2)?;
+    ensure!(cluster.member(2).client()?.get("k")?.as_deref() == Some("2"), "the third member differs");
+    cluster.wait_equal(&[0, 1, 2])?;
+    cluster.done()
+}

@@ -1,0 +1,12 @@
+//! Kvorum as operators and clients see it: real processes, sockets and files.
+
+mod auth;
+mod bootstrap;
+mod cluster;
+mod deployments;
+mod kvorumctl;
+mod observability;
+mod quota;
+mod snapshots;
+mod tls;
+mod v2;

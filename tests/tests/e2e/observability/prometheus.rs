@@ -1,0 +1,213 @@
+//! Debian's Prometheus loads the rules, scrapes three members, and must get data for every query of the alerts and
+//! the dashboard.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use ::tests::cluster::Settings;
+use ::tests::{Cluster, Program, http1, operator, root, until};
+use anyhow::{Context, bail, ensure};
+use serde_json::Value;
+
+/// Timeout until all members are scraped twice, which happens every three seconds.
+const PATIENCE: Duration = Duration::from_mins(2);
+/// Maximum number of starts, each with a new port, if another process takes the port first.
+const STARTS_MAX: usize = 3;
+
+/// This metric is queried, but only exists with TLS.
+const OF_TLS: &str = "kvorum_tls_certificate_not_after_seconds";
+
+/// A Prometheus process, which is stopped when this is dropped.
+struct Server {
+    child: Child,
+    address: SocketAddr,
+    _folder: tempfile::TempDir,
+}
+
+impl Server {
+    /// Starts Prometheus and waits until it responds.
+    fn start(targets: &[SocketAddr]) -> anyhow::Result<Self> {
+        for _ in 0..STARTS_MAX {
+            let mut server = Self::spawn(targets)?;
+            let answers = until(PATIENCE, || {
+                let ended = server.child.try_wait().ok().flatten().is_some();
+                let answers = !ended && server.ask("/api/v1/status/runtimeinfo").is_ok();
+                (ended || answers).then_some(answers)
+            });
+            if answers == Some(true) {
+                return Ok(server);
+            }
+        }
+        bail!("prometheus does not respond; run `prometheus --version` to check that it works")
+    }
+
+    fn spawn(targets: &[SocketAddr]) -> anyhow::Result<Self> {
+        let folder = tempfile::Builder::new().prefix("kvorum-prometheus-").tempdir()?;
+        let targets: Vec<String> = targets.iter().map(|target| format!("'{target}'")).collect();
+        let rules = root().join("docker/prometheus/alerts.yaml");
+        let config = folder.path().join("prometheus.yaml");
+        let text = format!(
+            "global: {{scrape_interval: 3s, evaluation_interval: 3s}}\nrule_files: ['{}']\nscrape_configs:\n\
+             - job_name: etcd\n  static_configs:\n  - targets: [{}]\n",
+            rules.display(),
+            targets.join(", ")
+        );
+        fs::write(&config, text)?;
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, ::tests::free_port()?));
+        let log = fs::File::create(folder.path().join("log"))?;
+        let child = Command::new("prometheus")
+            .arg(format!("--config.file={}", config.display()))
+            .arg(format!("--storage.tsdb.path={}", folder.path().join("data").display()))
+            .arg(format!("--web.listen-address={address}"))
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .spawn()
+            .context("start prometheus; `make test` installs it")?;
+        Ok(Self { child, address, _folder: folder })
+    }
+
+    fn ask(&self, path: &str) -> anyhow::Result<Value> {
+        let request = http1::request("GET", path, &[], None);
+        let reply = http1::exchange(self.address, &request, PATIENCE)?;
+        let body: Value = serde_json::from_slice(&reply.body).with_context(|| reply.body_text())?;
+        ensure!(body["status"] == "success", "{path}: {body}");
+        Ok(body["data"].clone())
+    }
+
+    /// The number of series that a query returns.
+    fn rows(&self, query: &str) -> anyhow::Result<usize> {
+        let digit = |digit: u8| char::from_digit(digit.into(), 16).unwrap_or_default();
+        let escaped = query.bytes().flat_map(|byte| ['%', digit(byte >> 4), digit(byte & 15)]);
+        let escaped: String = escaped.collect();
+        let data = self.ask(&format!("/api/v1/query?query={escaped}"))?;
+        // A scalar is returned as a time and a value.
+        Ok(data["result"].as_array().map_or(0, Vec::len))
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        drop(self.child.kill());
+        drop(self.child.wait());
+    }
+}
+
+/// The queries of our dashboard's panels, for the job of this test.
+fn panels() -> anyhow::Result<Vec<(String, String)>> {
+    let text = fs::read_to_string(root().join("docker/grafana/dashboards/kvorum.json"))?;
+    let dashboard: Value = serde_json::from_str(&text)?;
+    let panels = dashboard["panels"].as_array().context("panels")?;
+    let mut queries = Vec::new();
+    for panel in panels {
+        for target in panel["targets"].as_array().context("targets")? {
+            let query = target["expr"].as_str().context("a query")?;
+            let query = query.replace("$job", "etcd").replace("$__rate_interval", "1m");
+            queries.push((panel["title"].as_str().unwrap_or_default().to_owned(), query));
+        }
+    }
+    Ok(queries)
+}
+
+/// The metrics used by alerts and panels.
+fn queried() -> anyhow::Result<BTreeSet<String>> {
+    let mut names = BTreeSet::new();
+    for file in ["prometheus/alerts.yaml", "grafana/dashboards/kvorum.json"] {
+        let text = fs::read_to_string(root().join("docker").join(file))?;
+        let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+        let is_metric = |word: &&str| {
+            ["etcd_", "grpc_server_", "process_", "kvorum_"].iter().any(|p| word.starts_with(p))
+        };
+        names.extend(words.filter(is_metric).map(str::to_owned));
+    }
+    Ok(names)
+}
+
+#[test]
+fn the_rules_load_and_alert_as_they_should() -> anyhow::Result<()> {
+    let folder = root().join("docker/prometheus");
+    for words in [
+        ["check", "rules", "alerts.yaml"],
+        ["test", "rules", "alerts_test.yaml"],
+        ["check", "config", "prometheus.yaml"],
+    ] {
+        let output = Command::new("promtool")
+            .args(words)
+            .current_dir(&folder)
+            .output()
+            .context("run promtool; `make test` installs prometheus")?;
+        let said = String::from_utf8_lossy(&output.stdout).into_owned();
+        let complained = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "promtool {words:?}: {said}{complained}");
+    }
+    let read = |path: &str| fs::read_to_string(root().join(path));
+    let (rules, cases) =
+        (read("docker/prometheus/alerts.yaml")?, read("docker/prometheus/alerts_test.yaml")?);
+    let manual = read("docs/operations/monitoring.md")?;
+    let alerts: BTreeSet<&str> =
+        rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
+    let fired: BTreeSet<&str> = cases.split("alertname: ").skip(1).filter_map(expected).collect();
+    ensure!(
+        !alerts.is_empty() && alerts == fired,
+        "not every alert has a test in which it fires: alerts {alerts:?}, tests {fired:?}"
+    );
+    let unexplained: Vec<&&str> =
+        alerts.iter().filter(|name| !manual.contains(&format!("`{name}`"))).collect();
+    ensure!(unexplained.is_empty(), "docs/operations/monitoring.md does not explain {unexplained:?}");
+    Ok(())
+}
+
+/// The name of the alert, if the test case that starts with it expects it to fire.
+fn expected(case: &str) -> Option<&str> {
+    let (name, behind) = case.split_once('\n')?;
+    behind.trim_start().starts_with("exp_alerts:").then_some(name)
+}
+
+#[test]
+fn a_real_prometheus_scrapes_three_members_and_answers_every_query() -> anyhow::Result<()> {
+    let backups = tempfile::tempdir()?;
+    let archive = format!("--archive-dir={}", backups.path().display());
+    let settings = Settings::new(&Program::kvorum()?, 3).flags(&["--metrics=extensive", &archive]);
+    let mut cluster = Cluster::start(&settings)?;
+    operator::show_an_alarm(cluster.member(0).address())?;
+    let addresses: Vec<SocketAddr> = (0..3).map(|number| cluster.member(number).address()).collect();
+    let leader = cluster.wait_leader()?;
+    let load = || -> anyhow::Result<()> {
+        for number in 0..10 {
+            cluster.member(number % 3).client()?.put(&format!("key-{number}"), "value")?;
+        }
+        let set = http1::request("PUT", "/v2/keys/a", &[], Some(b"value=1"));
+        http1::exchange(addresses[leader], &set, PATIENCE)?;
+        Ok(())
+    };
+    load()?;
+    let server = Server::start(&addresses)?;
+    // Twice, because a rate needs two samples.
+    let scraped = until(PATIENCE, || {
+        let rows = server.rows("count_over_time(up{job=\"etcd\"}[1m]) > 1 and up == 1").ok()?;
+        (rows == 3).then_some(())
+    });
+    scraped.with_context(|| format!("not all targets are up: {:?}", server.ask("/api/v1/targets")))?;
+    let known = server.ask("/api/v1/label/__name__/values")?;
+    let known: BTreeSet<&str> = known.as_array().context("names")?.iter().filter_map(Value::as_str).collect();
+    let queried = queried()?;
+    let missing: Vec<&String> =
+        queried.iter().filter(|name| !known.contains(name.as_str()) && *name != OF_TLS).collect();
+    ensure!(missing.is_empty(), "queried, but missing at all members: {missing:?}");
+    for (panel, query) in panels()? {
+        server.rows(&query).with_context(|| format!("{panel}: {query}"))?;
+        // A quantile is empty unless there were requests between two samples.
+        let is_filled = || {
+            load().ok()?;
+            (query.contains(OF_TLS) || server.rows(&query).ok()? > 0).then_some(())
+        };
+        until(PATIENCE, is_filled).with_context(|| format!("the panel {panel:?} is empty: {query}"))?;
+    }
+    let rules = server.ask("/api/v1/rules")?.to_string();
+    ensure!(rules.contains("etcdInsufficientMembers") && !rules.contains("\"health\":\"err\""), "{rules}");
+    drop(server);
+    cluster.done()
+}

@@ -1,0 +1,159 @@
+//! Traces of requests at a collector: spans are nested, only sampled requests are exported, and an unavailable
+//! collector does no harm.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use ::tests::cluster::Settings;
+use ::tests::{Cluster, Program, client, http1, until};
+use anyhow::{Context, ensure};
+use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
+    TraceService, TraceServiceServer,
+};
+use opentelemetry_proto::tonic::collector::trace::v1::{
+    ExportTraceServiceRequest, ExportTraceServiceResponse,
+};
+use opentelemetry_proto::tonic::trace::v1::Span;
+use tokio_stream::wrappers::TcpListenerStream;
+use tonic::{Request, Response, Status};
+
+/// Timeout for the arrival of spans.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// The trace id of the sampled request.
+const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
+const PARENT: &str = "00f067aa0ba902b7";
+
+/// A collector that stores the spans it receives.
+#[derive(Clone, Default)]
+struct Collector {
+    told: Arc<Mutex<Vec<ExportTraceServiceRequest>>>,
+}
+
+#[tonic::async_trait]
+impl TraceService for Collector {
+    async fn export(
+        &self,
+        request: Request<ExportTraceServiceRequest>,
+    ) -> Result<Response<ExportTraceServiceResponse>, Status> {
+        self.told.lock().expect("nobody panics").push(request.into_inner());
+        Ok(Response::new(ExportTraceServiceResponse::default()))
+    }
+}
+
+impl Collector {
+    fn serve(&self) -> anyhow::Result<SocketAddr> {
+        let service = TraceServiceServer::new(self.clone());
+        client::runtime().block_on(async {
+            let listener = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+            let address = listener.local_addr()?;
+            let server = tonic::transport::Server::builder().add_service(service);
+            tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
+            Ok(address)
+        })
+    }
+
+    fn spans(&self) -> Vec<Span> {
+        let told = self.told.lock().expect("nobody panics");
+        let resources = told.iter().flat_map(|request| &request.resource_spans);
+        resources.flat_map(|resource| &resource.scope_spans).flat_map(|scope| &scope.spans).cloned().collect()
+    }
+
+    /// The resource attributes of the exporter.
+    fn resource(&self) -> String {
+        let told = self.told.lock().expect("nobody panics");
+        told.first().map(|request| format!("{:?}", request.resource_spans)).unwrap_or_default()
+    }
+
+    /// Waits for the span with this name.
+    fn wait(&self, name: &str) -> anyhow::Result<Span> {
+        let found = until(PATIENCE, || self.spans().into_iter().find(|span| span.name == name));
+        found.with_context(|| {
+            let names: Vec<String> = self.spans().into_iter().map(|span| span.name).collect();
+            format!("no span {name:?} among {names:?}")
+        })
+    }
+}
+
+fn put(address: SocketAddr, traced: bool) -> anyhow::Result<()> {
+    let parent = ("traceparent".to_owned(), format!("00-{TRACE}-{PARENT}-01"));
+    let headers = if traced { vec![parent] } else { Vec::new() };
+    let body = br#"{"key":"c2VjcmV0","value":"c2VjcmV0"}"#;
+    let request = http1::request("POST", "/v3/kv/put", &headers, Some(body));
+    let reply = http1::exchange(address, &request, PATIENCE)?;
+    ensure!(reply.status == 200, "{}", reply.body_text());
+    Ok(())
+}
+
+fn hex(bytes: &[u8]) -> String {
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
+}
+
+fn lies_within(inner: &Span, outer: &Span) -> bool {
+    inner.start_time_unix_nano >= outer.start_time_unix_nano
+        && inner.end_time_unix_nano <= outer.end_time_unix_nano
+}
+
+#[test]
+fn a_request_that_its_client_traces_is_told_stage_by_stage() -> anyhow::Result<()> {
+    let collector = Collector::default();
+    let address = collector.serve()?;
+    let mut cluster = Cluster::prepare(&Settings::new(&Program::kvorum()?, 1).flags(&[
+        "--experimental-enable-distributed-tracing=true",
+        "--experimental-distributed-tracing-service-name=shop",
+        "--experimental-distributed-tracing-instance-id=one",
+        &format!("--experimental-distributed-tracing-address={address}"),
+    ]))?;
+    let delay = ("OTEL_BSP_SCHEDULE_DELAY".to_owned(), "50".to_owned());
+    cluster.member_mut(0).setup.environment.push(delay);
+    cluster.start_all()?;
+    // With etcd's default sampling rate, a request without a trace id is not exported.
+    put(cluster.member(0).address(), false)?;
+    put(cluster.member(0).address(), true)?;
+    let root = collector.wait("POST /v3/kv/put")?;
+    let consensus = collector.wait("consensus")?;
+    let (log, apply) = (collector.wait("log")?, collector.wait("apply")?);
+    ensure!(hex(&root.trace_id) == TRACE && hex(&root.parent_span_id) == PARENT, "{root:?}");
+    for span in [&consensus, &log, &apply] {
+        ensure!(hex(&span.trace_id) == TRACE, "{span:?}");
+        ensure!(lies_within(span, &root), "{span:?} is not within {root:?}");
+    }
+    ensure!(consensus.parent_span_id == root.span_id && apply.parent_span_id == root.span_id, "{apply:?}");
+    ensure!(log.parent_span_id == consensus.span_id && lies_within(&log, &consensus), "{log:?}");
+    ensure!(apply.start_time_unix_nano >= consensus.end_time_unix_nano, "{apply:?}");
+    let spans = collector.spans();
+    ensure!(spans.iter().all(|span| hex(&span.trace_id) == TRACE), "a span of another request: {spans:?}");
+    let resource = collector.resource();
+    for word in ["shop", "service.instance.id", "one"] {
+        ensure!(resource.contains(word), "no {word} in {resource}");
+    }
+    ensure!(!format!("{spans:?}").contains("secret"), "a span contains a key");
+    cluster.done()
+}
+
+#[test]
+fn variables_of_open_telemetry_ask_for_traces_and_a_collector_that_is_away_harms_nobody() -> anyhow::Result<()>
+{
+    let collector = Collector::default();
+    let address = collector.serve()?;
+    let away = SocketAddr::from((Ipv4Addr::LOCALHOST, ::tests::free_port()?));
+    let mut cluster = Cluster::prepare(&Settings::new(&Program::kvorum()?, 1))?;
+    let variables = |address: SocketAddr| {
+        let endpoint = ("OTEL_EXPORTER_OTLP_ENDPOINT".to_owned(), format!("http://{address}"));
+        vec![endpoint, ("OTEL_BSP_SCHEDULE_DELAY".to_owned(), "50".to_owned())]
+    };
+    cluster.member_mut(0).setup.environment = variables(away);
+    cluster.start_all()?;
+    for _ in 0..20 {
+        put(cluster.member(0).address(), false)?;
+    }
+    cluster.member_mut(0).terminate()?;
+    cluster.member_mut(0).setup.environment = variables(address);
+    cluster.restart(0)?;
+    cluster.member(0).client()?.put("a", "b")?;
+    // Everything is sampled, unless OTEL_TRACES_SAMPLER says otherwise.
+    collector.wait("etcdserverpb.KV/Put")?;
+    ensure!(collector.resource().contains("kvorum"), "{}", collector.resource());
+    cluster.done()
+}

@@ -1,0 +1,117 @@
+//! Users identified by certificate: a common name identifies a user over gRPC, but not over JSON. Revoked
+//! certificates are rejected at all listeners.
+
+use anyhow::ensure;
+use tests::{Program, Release, until};
+
+use crate::tls::member::{Member, PATIENCE, curl, etcdctl_as};
+use crate::tls::serving::{solo, stocked};
+use crate::tls::shop::{Key, Shop};
+
+/// Creates the users root and alice, for certificates with these names. alice may write keys that start with `a`.
+fn with_users(shop: &Shop, member: &Member) -> anyhow::Result<()> {
+    let commands: [&[&str]; 8] = [
+        &["user", "add", "root:root-password"],
+        &["user", "grant-role", "root", "root"],
+        &["user", "add", "alice", "--no-password"],
+        &["role", "add", "own"],
+        &["role", "grant-permission", "own", "readwrite", "a", "b"],
+        &["user", "grant-role", "alice", "own"],
+        &["put", "b", "secret"],
+        &["auth", "enable"],
+    ];
+    for command in commands {
+        let said = etcdctl_as(shop, "client", Release::Pypi, &member.url(), command)?;
+        ensure!(said.0, "{command:?}: {}", said.1);
+    }
+    Ok(())
+}
+
+/// CVE-2018-16886: behind a gateway with its own client certificate, every caller was identified as the user named in
+/// that certificate.
+#[test]
+fn cve_2018_16886_a_common_name_is_nobody_over_json() -> anyhow::Result<()> {
+    let shop = stocked()?;
+    for name in ["root", "alice"] {
+        shop.sign("ca", name, "client", &[""], Key::Ecdsa)?;
+    }
+    let programs = [Program::kvorum()?, Program::release(Release::Pypi)?];
+    let mut told = Vec::new();
+    for program in &programs {
+        let member = solo(&shop, program, &[])?;
+        with_users(&shop, &member)?;
+        let as_user = |name: &str, command: &[&str]| {
+            etcdctl_as(&shop, name, Release::Pypi, &member.url(), command)
+                .map(|(fine, said)| (fine, said.contains("permission denied")))
+        };
+        let seen = [
+            as_user("alice", &["put", "a1", "v"])?,
+            as_user("alice", &["put", "b", "v"])?,
+            as_user("root", &["put", "b", "v"])?,
+            // A name that does not belong to a user.
+            as_user("client", &["put", "a1", "v"])?,
+        ];
+        ensure!(
+            seen == [(true, false), (false, true), (true, false), (false, true)],
+            "{}: {seen:?}",
+            program.path.display()
+        );
+        let url = format!("{}/v3/kv/put", member.url());
+        let body = r#"{"key": "Yg==", "value": "eA=="}"#;
+        let mut answers = Vec::new();
+        for extra in [&[][..], &["-H", "Grpc-Metadata-Grpcgateway-Accept: x"]] {
+            let answer = curl(&shop, Some("root"), &[extra, &["--http2", &url, "-d", body]].concat())?;
+            ensure!(!answer.body.contains("revision"), "JSON accepts root's certificate: {answer:?}");
+            answers.push(answer.body);
+        }
+        let kept =
+            etcdctl_as(&shop, "root", Release::Pypi, &member.url(), &["get", "b", "--print-value-only"])?;
+        ensure!(kept == (true, "v\n".to_owned()), "{kept:?}");
+        told.push(answers);
+    }
+    let [ours, theirs] = told.as_slice() else { anyhow::bail!("two programs") };
+    ensure!(ours.first() == theirs.first(), "{ours:?}, etcd: {theirs:?}");
+    Ok(())
+}
+
+/// GHSA-3wh4-j44w-pg92: the CRL must be used by every listener, not only by the first.
+#[test]
+fn ghsa_3wh4_j44w_pg92_who_is_revoked_comes_in_nowhere() -> anyhow::Result<()> {
+    let shop = stocked()?;
+    shop.sign("ca", "revoked", "client", &[""], Key::Ecdsa)?;
+    shop.sign("ca", "neighbour", "peer", &["127.0.0.1"], Key::Ecdsa)?;
+    shop.revoke("revoked")?;
+    let mut member = Member::new(&Program::kvorum()?, "solo", |client, peer| {
+        let mut flags = crate::tls::member::client_flags(&shop, client);
+        flags.extend(crate::tls::member::peer_flags(&shop, peer));
+        let (first, second) = (format!("https://127.0.0.1:{client}"), format!("https://127.0.0.2:{client}"));
+        let more = [
+            ("--listen-client-urls", format!("{first},{second}")),
+            ("--initial-cluster", format!("solo=https://127.0.0.1:{peer}")),
+            ("--client-crl-file", shop.word("crl.der")),
+            ("--peer-crl-file", shop.word("crl.der")),
+        ];
+        flags.extend(more.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]));
+        flags
+    })?;
+    member.spawn()?;
+    crate::tls::member::wait_healthy(&shop, &member)?;
+    let insecure = |who: &str, host: &str, port: u16| {
+        // The server's certificate is not valid for this address, which is not tested here.
+        curl(&shop, Some(who), &["-k", &format!("https://{host}:{port}/version")])
+    };
+    for host in ["127.0.0.1", "127.0.0.2"] {
+        let (good, bad) =
+            (insecure("client", host, member.client_port)?, insecure("revoked", host, member.client_port)?);
+        ensure!(good.code == 0 && bad.code != 0 && bad.body.is_empty(), "{host}: {good:?} {bad:?}");
+    }
+    let (good, bad) = (
+        insecure("neighbour", "127.0.0.1", member.peer_port)?,
+        insecure("revoked", "127.0.0.1", member.peer_port)?,
+    );
+    ensure!(good.code == 0 && bad.code != 0 && bad.body.is_empty(), "between members: {good:?} {bad:?}");
+    // The client may have exited before the log line is written.
+    let told = until(PATIENCE, || (member.log().matches("revoked by").count() >= 3).then_some(()));
+    ensure!(told.is_some(), "fewer than three refusals in the log");
+    Ok(())
+}

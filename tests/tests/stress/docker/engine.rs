@@ -1,0 +1,210 @@
+//! A Docker engine: either the one that is running, or one that is started for the test and stopped afterwards.
+//!
+//! INVARIANT: dropping [`Engine`] removes everything that the test created on it, also if the test fails.
+
+use std::fs::File;
+use std::io::Write;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use tempfile::TempDir;
+use tests::{root, until};
+
+/// Timeout for the start of an engine.
+const START_PATIENCE: Duration = Duration::from_mins(1);
+
+/// The name of the runtime base image on an existing engine.
+const RUNTIME_IMAGE: &str = "kvorum-test-runtime";
+
+/// The image for Prometheus in compose.yaml.
+const PROMETHEUS_IMAGE: &str = "kvorum-test-prometheus";
+
+/// A Docker engine with a compose command.
+pub(crate) struct Engine {
+    /// The process and folder of an engine that was started here.
+    own: Option<(Child, TempDir)>,
+    host: Option<String>,
+    /// `docker compose` or `docker-compose`.
+    compose: Vec<&'static str>,
+    project: String,
+}
+
+impl Engine {
+    /// Finds a running engine, or installs and starts one.
+    pub(crate) fn find() -> anyhow::Result<Self> {
+        let project = format!("kvorum-test-{}", std::process::id());
+        let mut engine = Self { own: None, host: None, compose: Vec::new(), project };
+        ensure!(is_root()?, "building the base images needs root");
+        if !engine.answers() {
+            prepare().context("no Docker engine is running, and none can be installed")?;
+            engine.start().context("no Docker engine is running, and none can be started")?;
+        }
+        let candidates: [&[&str]; 2] = [&["docker", "compose"], &["docker-compose"]];
+        let works = |words: &&[&'static str]| {
+            engine.command(words).arg("version").output().is_ok_and(|out| out.status.success())
+        };
+        engine.compose =
+            candidates.into_iter().find(works).context("`docker compose` is not installed")?.to_vec();
+        Ok(engine)
+    }
+
+    /// The prefix of all names that this test uses on the engine.
+    pub(crate) fn project(&self) -> &str {
+        &self.project
+    }
+
+    /// Builds the base images, so that no registry is needed. On an existing engine, they get separate names.
+    pub(crate) fn make_stand_ins(&self, program: &Path) -> anyhow::Result<()> {
+        let mut command = self.command(&["docker/stand-ins", "--program"]);
+        run(command.arg(program)).map(drop)
+    }
+
+    /// Builds the image for Prometheus in compose.yaml from this machine's program.
+    pub(crate) fn make_prometheus(&self, program: &Path) -> anyhow::Result<()> {
+        let folder = tempfile::tempdir().context("make a folder")?;
+        std::fs::copy(program, folder.path().join("prometheus")).context("copy prometheus")?;
+        let base = if self.host.is_some() { "gcr.io/distroless/cc-debian12" } else { RUNTIME_IMAGE };
+        let text = format!(
+            "FROM {base}\nCOPY prometheus /bin/prometheus\nWORKDIR /prometheus\nENTRYPOINT [\"/bin/prometheus\"]\n"
+        );
+        std::fs::write(folder.path().join("Dockerfile"), text).context("write its Dockerfile")?;
+        let folder = folder.path().to_str().context("a folder's name is text")?;
+        self.docker(&["build", "--quiet", "--tag", PROMETHEUS_IMAGE, folder]).map(drop)
+    }
+
+    /// Runs docker.
+    pub(crate) fn docker(&self, words: &[&str]) -> anyhow::Result<String> {
+        run(self.command(&["docker"]).args(words))
+    }
+
+    /// Runs compose on compose.yaml.
+    pub(crate) fn compose(&self, words: &[&str]) -> anyhow::Result<String> {
+        run(self.command(&self.compose).args(["--project-name", &self.project]).args(words))
+    }
+
+    /// The id of a service's container.
+    pub(crate) fn container(&self, service: &str) -> anyhow::Result<String> {
+        let found = self.docker(&[
+            "ps",
+            "--all",
+            "--quiet",
+            "--filter",
+            &format!("label=com.docker.compose.project={}", self.project),
+            "--filter",
+            &format!("label=com.docker.compose.service={service}"),
+        ])?;
+        ensure!(found.trim().lines().count() == 1, "{service} does not have exactly one container: {found}");
+        Ok(found.trim().to_owned())
+    }
+
+    fn command(&self, words: &[&str]) -> Command {
+        let mut command = Command::new(words[0]);
+        command.args(&words[1..]).current_dir(root());
+        match &self.host {
+            Some(host) => {
+                command.env("DOCKER_HOST", host);
+            }
+            None => {
+                command.env("BUILDER_IMAGE", "kvorum-test-builder").env("RUNTIME_IMAGE", RUNTIME_IMAGE);
+            }
+        }
+        command.env("PROMETHEUS_IMAGE", PROMETHEUS_IMAGE);
+        command
+    }
+
+    fn answers(&self) -> bool {
+        self.command(&["docker"]).arg("info").output().is_ok_and(|output| {
+            let text = String::from_utf8_lossy(&output.stdout).into_owned();
+            output.status.success() && text.contains("Server Version")
+        })
+    }
+
+    fn start(&mut self) -> anyhow::Result<()> {
+        let folder = tempfile::Builder::new().prefix("kvorum-docker-").tempdir().context("make a folder")?;
+        let at = |name: &str| folder.path().join(name);
+        let host = format!("unix://{}", at("socket").display());
+        let log = File::create(at("log")).context("make its log")?;
+        let child = Command::new("dockerd")
+            .args(["--host", &host])
+            // Do not change the machine's firewall: published ports and the bridge work without rules.
+            .args(["--iptables=false", "--ip-forward=false"])
+            .arg("--data-root")
+            .arg(at("data"))
+            .arg("--exec-root")
+            .arg(at("run"))
+            .arg("--pidfile")
+            .arg(at("pid"))
+            .stdin(Stdio::null())
+            .stdout(log.try_clone().context("share its log")?)
+            .stderr(log)
+            .spawn()
+            .context("start dockerd")?;
+        let log = at("log");
+        self.host = Some(host);
+        self.own = Some((child, folder));
+        let answers = until(START_PATIENCE, || {
+            let (child, _) = self.own.as_mut()?;
+            let ended = child.try_wait().ok().flatten();
+            let answers = ended.is_none() && self.answers();
+            (ended.is_some() || answers).then_some(answers)
+        });
+        if answers != Some(true) {
+            let text = std::fs::read_to_string(log).unwrap_or_default();
+            let lines: Vec<&str> = text.lines().rev().take(3).collect();
+            self.end();
+            bail!("dockerd does not respond; its log ends with {lines:?}");
+        }
+        Ok(())
+    }
+
+    fn end(&mut self) {
+        if let Some((mut child, _folder)) = self.own.take() {
+            // On SIGTERM it unmounts its file systems. Only then the folder can be deleted.
+            let _ = Command::new("kill").args(["-TERM", &child.id().to_string()]).status();
+            let ended = until(START_PATIENCE, || child.try_wait().ok().flatten());
+            if ended.is_none() && child.kill().is_err() {
+                shout("docker: the engine could not be stopped");
+            }
+            let _ = child.wait();
+            // Every engine creates this bridge. As no other engine was running, it can be removed.
+            let _ = Command::new("ip").args(["link", "delete", "docker0"]).stderr(Stdio::null()).status();
+        }
+        self.host = None;
+    }
+}
+
+impl Drop for Engine {
+    fn drop(&mut self) {
+        if !self.compose.is_empty() {
+            // After a successful test, there is nothing left to remove.
+            let _ = self.compose(&["--profile", "monitoring", "down", "-v", "--timeout", "2"]);
+        }
+        self.end();
+    }
+}
+
+/// Runs a command; returns its output, or an error with everything it printed.
+pub(crate) fn run(command: &mut Command) -> anyhow::Result<String> {
+    let output = command.stdin(Stdio::null()).output().with_context(|| format!("run {command:?}"))?;
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{command:?} exited with {}:\n{stdout}{stderr}", output.status);
+    Ok(stdout)
+}
+
+/// Prints a line even if the test passes.
+pub(crate) fn shout(line: &str) {
+    // The test harness hides the output of `eprintln!` if a test passes.
+    drop(writeln!(std::io::stderr(), "{line}"));
+}
+
+fn is_root() -> anyhow::Result<bool> {
+    Ok(run(Command::new("id").arg("-u"))?.trim() == "0")
+}
+
+/// Installs Debian's Docker engine and docker-compose, if necessary.
+fn prepare() -> anyhow::Result<()> {
+    run(Command::new(".ci/prepare").arg("docker").current_dir(root())).map(drop)
+}

@@ -1,0 +1,247 @@
+//! Tests the image and compose.yaml on a Docker engine. The image can be used like etcd's, and can write only to its
+//! volume. Three members start, are scraped by Prometheus, continue after the leader's container was killed, take it
+//! back, and leave nothing behind.
+//!
+//! If no engine is running, Debian's engine is installed and started for this test only.
+//!
+//! The builder image does not compile `kvorum`, but uses the program that cargo built for the other tests. Compiling
+//! it again would take longer than the rest of the test. `docker/stand-ins` without arguments creates a builder that
+//! compiles.
+
+mod engine;
+
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use serde_json::Value;
+use tests::{Program, http1, until};
+
+use crate::docker::engine::Engine;
+
+/// The members of compose.yaml and their published ports.
+const MEMBERS: [(&str, u16); 3] = [("infra0", 2379), ("infra1", 22379), ("infra2", 32379)];
+/// Timeout for containers to become healthy.
+const PATIENCE: Duration = Duration::from_mins(2);
+/// How long writes may fail during an election.
+const GAP_MAX: Duration = Duration::from_secs(15);
+
+#[test]
+fn three_containers_go_on_without_their_leader_and_get_it_back_needs_root() -> anyhow::Result<()> {
+    let engine = Engine::find()?;
+    for (_, port) in MEMBERS {
+        let free = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port));
+        free.with_context(|| format!("port {port}, which compose.yaml publishes, is taken"))?;
+    }
+    let began = Instant::now();
+    engine.make_stand_ins(&Program::kvorum()?.path)?;
+    engine.compose(&["up", "-d", "--build"])?;
+    for (name, _) in MEMBERS {
+        wait_healthy(&engine, name)?;
+    }
+    let up = began.elapsed();
+    check_has_no_shell(&engine)?;
+    check_names(&engine)?;
+    check_as_a_manifest_runs_it(&engine)?;
+    for (name, _) in MEMBERS {
+        check_confined(&engine, &engine.container(name)?)?;
+    }
+    check_tables()?;
+    check_prometheus(&engine)?;
+
+    put(&all(), "before", "1")?;
+    let leader = leader()?;
+    let others: Vec<u16> = all().into_iter().filter(|port| *port != MEMBERS[leader].1).collect();
+    let container = engine.container(MEMBERS[leader].0)?;
+    engine.docker(&["kill", &container])?;
+    let killed = Instant::now();
+    until(GAP_MAX, || put(&others, "during", "2").ok()).context("writes still fail")?;
+    let gap = killed.elapsed();
+    for number in 0..20 {
+        put(&others, &format!("during-{number}"), "3")?;
+    }
+    engine.docker(&["start", &container])?;
+    wait_healthy(&engine, MEMBERS[leader].0)?;
+    let port = MEMBERS[leader].1;
+    until(PATIENCE, || own_copy(port, "during-19").filter(|value| value == "3")).context("it lags behind")?;
+    check_tables()?;
+
+    engine.compose(&["--profile", "monitoring", "down", "-v"])?;
+    let left =
+        engine.docker(&["volume", "ls", "--quiet", "--filter", &format!("name={}", engine.project())])?;
+    ensure!(left.trim().is_empty(), "volumes are left behind: {left}");
+    engine::shout(&format!("docker: up in {up:.1?}, first write {gap:.1?} after the leader was killed"));
+    Ok(())
+}
+
+fn all() -> Vec<u16> {
+    MEMBERS.iter().map(|(_, port)| *port).collect()
+}
+
+fn endpoints(ports: &[u16]) -> String {
+    let urls: Vec<String> = ports.iter().map(|port| format!("http://127.0.0.1:{port}")).collect();
+    format!("--endpoints={}", urls.join(","))
+}
+
+fn etcdctl(ports: &[u16], words: &[&str]) -> anyhow::Result<String> {
+    let endpoints = endpoints(ports);
+    let mut all = vec!["--dial-timeout=2s", "--command-timeout=5s", &endpoints];
+    all.extend(words);
+    engine::run(std::process::Command::new("etcdctl").env("ETCDCTL_API", "3").args(all))
+}
+
+fn put(ports: &[u16], key: &str, value: &str) -> anyhow::Result<()> {
+    etcdctl(ports, &["put", key, value]).map(drop)
+}
+
+/// A serializable read from one member.
+fn own_copy(port: u16, key: &str) -> Option<String> {
+    let text = etcdctl(&[port], &["get", "--consistency=s", "--print-value-only", key]).ok()?;
+    Some(text.trim().to_owned())
+}
+
+/// The index in [`MEMBERS`] of the leader, if all members agree.
+fn leader() -> anyhow::Result<usize> {
+    let text = etcdctl(&all(), &["endpoint", "status", "-w", "json"])?;
+    let statuses: Vec<Value> = serde_json::from_str(&text).context("etcdctl prints JSON")?;
+    let leads = |status: &Value| {
+        status["Status"]["leader"] == status["Status"]["header"]["member_id"]
+            && status["Status"]["leader"].as_u64().is_some_and(|leader| leader != 0)
+    };
+    let Some(leader) = statuses.iter().find(|status| leads(status)) else { bail!("no leader: {text}") };
+    let endpoint = leader["Endpoint"].as_str().unwrap_or_default();
+    let found = MEMBERS.iter().position(|(_, port)| endpoint.ends_with(&format!(":{port}")));
+    found.with_context(|| format!("no member has {endpoint}"))
+}
+
+/// The first commands from the documentation.
+fn check_tables() -> anyhow::Result<()> {
+    let status = etcdctl(&all(), &["endpoint", "status", "-w", "table"])?;
+    for (_, port) in MEMBERS {
+        ensure!(status.contains(&format!("http://127.0.0.1:{port} ")), "{status}");
+    }
+    let leaders = status.lines().filter(|line| line.split('|').any(|cell| cell.trim() == "true")).count();
+    ensure!(leaders == 1, "one leads: {status}");
+    let members = etcdctl(&all(), &["member", "list"])?;
+    for (name, port) in MEMBERS {
+        let row = format!("started, {name}, http://{name}:2380, http://127.0.0.1:{port}, false");
+        ensure!(members.contains(&row), "{row} is not in: {members}");
+    }
+    Ok(())
+}
+
+fn wait_healthy(engine: &Engine, name: &str) -> anyhow::Result<()> {
+    let container = engine.container(name)?;
+    let healthy = until(PATIENCE, || {
+        let status = engine.docker(&["inspect", "--format", "{{.State.Health.Status}}", &container]).ok()?;
+        (status.trim() == "healthy").then_some(())
+    });
+    if healthy.is_none() {
+        let log =
+            engine.docker(&["logs", "--tail", "20", &container]).unwrap_or_else(|error| error.to_string());
+        bail!("{name} does not become healthy; its log:\n{log}");
+    }
+    Ok(())
+}
+
+/// Health checks and members must work although the image contains only kvorum.
+fn check_has_no_shell(engine: &Engine) -> anyhow::Result<()> {
+    let shell = engine.docker(&["run", "--rm", "--entrypoint", "/bin/sh", "kvorum", "-c", "true"]);
+    ensure!(shell.is_err(), "there is a shell in the image");
+    let version = engine.docker(&["run", "--rm", "kvorum", "--version"])?;
+    ensure!(version.contains("Kvorum Version: "), "{version}");
+    Ok(())
+}
+
+/// Under etcd's names, the programs must print etcd's output.
+fn check_names(engine: &Engine) -> anyhow::Result<()> {
+    let run = |name: &str, word: &str| {
+        engine.docker(&["run", "--rm", "--entrypoint", &format!("/usr/local/bin/{name}"), "kvorum", word])
+    };
+    let etcd = run("etcd", "--version")?;
+    ensure!(etcd.starts_with("etcd Version: 3.") && etcd.contains("Go OS/Arch: "), "{etcd}");
+    let etcdctl = run("etcdctl", "version")?;
+    ensure!(etcdctl.starts_with("etcdctl version: 3.") && etcdctl.contains("\nAPI version: 3."), "{etcdctl}");
+    let etcdutl = run("etcdutl", "version")?;
+    ensure!(etcdutl.starts_with("etcdutl version: 3."), "{etcdutl}");
+    // etcd's documentation starts its image with the program's path, because that image has no entry point.
+    let etcd = engine.docker(&["run", "--rm", "kvorum", "/usr/local/bin/etcd", "--version"])?;
+    ensure!(etcd.starts_with("etcd Version: 3."), "{etcd}");
+    let etcdctl = engine.docker(&["run", "--rm", "kvorum", "etcdctl", "version"])?;
+    ensure!(etcdctl.starts_with("etcdctl version: 3."), "{etcdctl}");
+    let own = run("kvorumctl", "version")?;
+    ensure!(own.starts_with("kvorumctl version: "), "{own}");
+    Ok(())
+}
+
+/// The process must run as an unprivileged user, and be able to write only to its volume.
+fn check_confined(engine: &Engine, container: &str) -> anyhow::Result<()> {
+    let owners = engine.docker(&["top", container, "-eo", "pid,uid"])?;
+    let owners: Vec<&str> =
+        owners.lines().skip(1).filter_map(|line| line.split_whitespace().nth(1)).collect();
+    ensure!(!owners.is_empty() && owners.iter().all(|owner| *owner == "65532"), "it runs as {owners:?}");
+    let read_only = engine.docker(&["inspect", "--format", "{{.HostConfig.ReadonlyRootfs}}", container])?;
+    ensure!(read_only.trim() == "true", "its root file system can be written to: {read_only}");
+    let copied = engine.docker(&["cp", "Cargo.toml", &format!("{container}:/usr/local/bin/")]);
+    ensure!(copied.is_err(), "its root file system was written to");
+    Ok(())
+}
+
+/// The profile `monitoring`: Prometheus, as started by compose.yaml, scrapes all members and has loaded the rules.
+/// Its image is built from Debian's program. Grafana is not tested, because Debian has no package for it.
+fn check_prometheus(engine: &Engine) -> anyhow::Result<()> {
+    let program = Path::new("/usr/bin/prometheus");
+    TcpListener::bind((Ipv4Addr::UNSPECIFIED, 9090))
+        .context("port 9090, which compose.yaml publishes, is taken")?;
+    engine.make_prometheus(program)?;
+    engine.compose(&["--profile", "monitoring", "up", "-d", "--no-build", "prometheus"])?;
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 9090));
+    let get = |path: &str| -> Option<Value> {
+        let reply = http1::exchange(address, &http1::request("GET", path, &[], None), GAP_MAX).ok()?;
+        serde_json::from_str(&reply.body_text()).ok()
+    };
+    let up = until(PATIENCE, || {
+        let answer = get("/api/v1/query?query=sum(up%7Bjob=%22etcd%22%7D)")?;
+        (answer["data"]["result"][0]["value"][1] == "3").then_some(())
+    });
+    up.context("Prometheus does not scrape all members")?;
+    let rules = get("/api/v1/rules").context("Prometheus lists its rules")?.to_string();
+    ensure!(rules.contains("\"etcdNoLeader\""), "{rules}");
+    Ok(())
+}
+
+/// Runs the image as strict Kubernetes manifests do: with a read-only root file system, without capabilities, and
+/// under etcd's name.
+fn check_as_a_manifest_runs_it(engine: &Engine) -> anyhow::Result<()> {
+    let name = format!("{}-strict", engine.project());
+    let started = engine.docker(&[
+        "run",
+        "--detach",
+        "--name",
+        &name,
+        "--read-only",
+        "--cap-drop=ALL",
+        "--security-opt=no-new-privileges",
+        "--volume",
+        &format!("{name}:/var/lib/kvorum"),
+        "--entrypoint",
+        "/usr/local/bin/etcd",
+        "kvorum",
+        "--data-dir=/var/lib/kvorum/data",
+    ]);
+    let checked = started.and_then(|_| {
+        let put = &["exec", &name, "/usr/local/bin/etcdctl", "put", "strict", "yes"];
+        let done = until(PATIENCE, || engine.docker(put).ok());
+        done.with_context(|| engine.docker(&["logs", "--tail", "20", &name]).unwrap_or_default())?;
+        for path in ["/usr/local/bin/etcdctl", "/usr/local/bin/kvorumctl"] {
+            let get = engine.docker(&["exec", &name, path, "get", "strict", "--print-value-only"])?;
+            ensure!(get.trim() == "yes", "{path}: {get}");
+        }
+        check_confined(engine, &name)
+    });
+    // Clean up even after a failure, because the engine may not be ours.
+    drop(engine.docker(&["rm", "--force", &name]));
+    drop(engine.docker(&["volume", "rm", "--force", &name]));
+    checked
+}

@@ -1,0 +1,82 @@
+//! Requests that are meant to harm a member.
+//!
+//! One test attacks a member with TLS in several ways at once, while a well-behaved client uses it: thousands of incomplete
+//! handshakes, request bodies that do not end, and many large requests at the same time.
+//!
+//! `make test-full` runs a small attack. `HOSTILE=full make test-full FLAGS='--no-capture bears_the_hostile'` runs one
+//! with 10,000 half-open handshakes, 1,000 slow bodies, and 200 clients with 1.5 MiB each. Both check the memory, and
+//! print the latencies of the well-behaved client.
+//!
+//! To limit the member's memory by the kernel, set `KVORUM_BINARY` to a script that enters a control group and then
+//! executes the program.
+
+mod crowd;
+mod line;
+mod rows;
+mod streams;
+mod target;
+
+use std::time::Duration;
+
+use anyhow::ensure;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tests::until;
+
+use crowd::Scale;
+use target::Target;
+
+/// Maximum peak memory of the member in bytes.
+const MEMORY_MAX: u64 = 512 << 20;
+/// Slow bodies are ended after a minute, and the machine may be slow.
+const PATIENCE: Duration = Duration::from_mins(4);
+
+#[test]
+fn a_member_bears_the_hostile_and_serves_who_behaves() -> anyhow::Result<()> {
+    let is_full = std::env::var("HOSTILE").is_ok_and(|value| value == "full");
+    let limit = getrlimit(Resource::Nofile);
+    // The member inherits this limit.
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum })?;
+    let wanted = if is_full { Scale::FULL } else { Scale::SMALL };
+    let scale = wanted.within(limit.maximum.unwrap_or(u64::MAX));
+    ensure!(!is_full || scale == wanted, "{:?} open files are too few for {wanted:?}", limit.maximum);
+    let mut target = Target::start()?;
+    let before = target.election_count()?;
+    let (told, half_open) = crowd::attack(&target, scale)?;
+    let memory = target.memory_peak()?;
+    eprintln!("{scale:?}: {told:?}, memory at most {} MiB", memory >> 20);
+    ensure!(target.is_running(), "the member has exited:\n{}", target.log());
+    ensure!(memory < MEMORY_MAX, "{} MiB", memory >> 20);
+    ensure!(target.election_count()? <= before, "there was an election");
+    ensure!(told.behaved_failed == 0, "{} requests of the well-behaved client failed", told.behaved_failed);
+    ensure!(told.large_done > 0, "no large request was served");
+    ensure!(
+        told.large_done + told.large_refused == scale.large,
+        "some of {} large requests got no response: {told:?}",
+        scale.large
+    );
+    // Closed connections are counted in the metrics.
+    let crowded = r#"kvorum_tls_handshakes_total{listener="client",outcome="crowded"}"#;
+    let late = r#"kvorum_tls_handshakes_total{listener="client",outcome="late"}"#;
+    let ended = || {
+        let counted = target.counted(crowded).ok()? + target.counted(late).ok()?;
+        (counted >= scale.half_open as f64).then_some(())
+    };
+    ensure!(
+        until(PATIENCE, ended).is_some(),
+        "of {} handshakes {} gave way and {} were ended",
+        scale.half_open,
+        target.counted(crowded)?,
+        target.counted(late)?
+    );
+    drop(half_open);
+    if is_full {
+        // Slow requests end when their time is up, or earlier if the member needs their place for others.
+        let slow = [
+            r#"kvorum_gateway_limits_total{limit="slow-body"}"#,
+            r#"kvorum_gateway_limits_total{limit="gave-way"}"#,
+        ];
+        let counted = slow.iter().map(|name| target.counted(name)).sum::<anyhow::Result<f64>>()?;
+        ensure!(told.slow_ended > 0 && counted > 0.0, "no slow body was ended: {told:?}");
+    }
+    Ok(())
+}

@@ -1,0 +1,224 @@
+//! HTTP/2 clients that open thousands of calls, and never read a response. Each attack would leave about a gigabyte
+//! in a member that limits only single calls and connections.
+
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+
+use ::tests::cluster::{Cluster, Settings, program};
+use ::tests::{http1, until};
+use anyhow::{Context, ensure};
+use prost::Message;
+use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest};
+use proto::health::HealthCheckRequest;
+use proto::reflection::ServerReflectionRequest;
+
+use crate::overload::PATIENCE;
+use crate::overload::target::memory_peak;
+
+/// The backlog of 256 MiB, the state of up to 16,000 calls, and connections that are being closed.
+const MEMORY_MAX: u64 = 640 << 20;
+
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+const END_STREAM: u8 = 1;
+const END_HEADERS: u8 = 4;
+const FRAME_BYTES_MAX: usize = 16 * 1024;
+/// Fits into the window of a stream, and ten of them into that of a connection.
+const LARGE_BYTES: usize = 1_000_000;
+
+const HEALTH_WATCH: &str = "/grpc.health.v1.Health/Watch";
+
+#[test]
+fn data_that_no_call_reads_is_limited() -> anyhow::Result<()> {
+    let body = [framed(&HealthCheckRequest::default()), vec![0; LARGE_BYTES]].concat();
+    Attack::of(HEALTH_WATCH, body).is_borne()
+}
+
+#[test]
+fn json_that_no_call_reads_is_limited() -> anyhow::Result<()> {
+    let body = [br#"{"name":"YQ=="}"#.to_vec(), vec![b' '; LARGE_BYTES]].concat();
+    Attack::of("/v3/election/observe", body).is_borne()
+}
+
+#[test]
+fn requests_that_calls_keep_are_limited() -> anyhow::Result<()> {
+    Attack::of(HEALTH_WATCH, framed(&HealthCheckRequest { service: "s".repeat(LARGE_BYTES) })).is_borne()
+}
+
+#[test]
+fn echoes_that_nobody_reads_are_limited() -> anyhow::Result<()> {
+    let body = framed(&ServerReflectionRequest { host: "h".repeat(10_000), message_request: None });
+    let path = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
+    Attack { calls: 300, ..Attack::of(path, body) }.is_borne()
+}
+
+#[test]
+fn ranges_that_nobody_reads_are_limited() -> anyhow::Result<()> {
+    Attack::of("/etcdserverpb.KV/RangeStream", range("large")).is_borne()
+}
+
+#[test]
+fn small_responses_that_nobody_reads_are_limited() -> anyhow::Result<()> {
+    Attack { calls: 500, ends: true, ..Attack::of("/etcdserverpb.KV/Range", range("small")) }.is_borne()
+}
+
+#[test]
+fn heads_of_calls_that_never_begin_are_limited() -> anyhow::Result<()> {
+    Attack { calls: 500, token_bytes: 16_000, ..Attack::of("/etcdserverpb.KV/Range", Vec::new()) }.is_borne()
+}
+
+#[test]
+fn long_keys_of_watches_are_limited_and_short_ones_still_accepted() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&Settings::new(&program()?, 1))?;
+    cluster.wait_leader()?;
+    let channel = ::tests::client::channel(cluster.member(0).address(), PATIENCE)?;
+    ::tests::client::runtime().block_on(async {
+        let (requests, sent) = tokio::sync::mpsc::channel(1);
+        let mut client = proto::etcdserverpb::watch_client::WatchClient::new(channel);
+        let mut responses =
+            client.watch(tokio_stream::wrappers::ReceiverStream::new(sent)).await?.into_inner();
+        let mut ask = async |request| {
+            requests.send(WatchRequest { request_union: Some(request) }).await?;
+            anyhow::Ok(responses.message().await?.context("a response")?.cancel_reason)
+        };
+        let create = |bytes| {
+            RequestUnion::CreateRequest(WatchCreateRequest {
+                key: vec![b'k'; bytes].into(),
+                ..Default::default()
+            })
+        };
+        for _ in 0..64 {
+            ensure!(ask(create(1 << 20)).await?.is_empty());
+        }
+        ensure!(ask(create(1 << 20)).await? == "kvorum: too many watches");
+        ensure!(ask(create(100)).await?.is_empty());
+        ask(RequestUnion::CancelRequest(proto::etcdserverpb::WatchCancelRequest { watch_id: 0 })).await?;
+        ensure!(ask(create(1 << 20)).await?.is_empty(), "a canceled watch still counts");
+        Ok(())
+    })?;
+    cluster.done()
+}
+
+/// The same call, many times on each of a hundred connections.
+struct Attack {
+    path: &'static str,
+    body: Vec<u8>,
+    calls: u32,
+    token_bytes: usize,
+    /// Whether the requests are ended.
+    ends: bool,
+}
+
+impl Attack {
+    fn of(path: &'static str, body: Vec<u8>) -> Self {
+        Self { path, body, calls: 10, token_bytes: 1, ends: false }
+    }
+
+    fn is_borne(&self) -> anyhow::Result<()> {
+        let mut cluster = Cluster::start(&Settings::new(&program()?, 1))?;
+        cluster.wait_leader()?;
+        let member = cluster.member(0);
+        let (address, pid) = (member.address(), member.pid().context("it runs")?);
+        let (client, large) = (::tests::client::Client::patient(address, PATIENCE)?, "v".repeat(LARGE_BYTES));
+        client.put("large", &large)?;
+        client.put("small", &large[..16_000])?;
+        let wait = http1::request("GET", "/v2/keys/bystander?wait=true", &[], None);
+        let mut bystander = http1::Lines::open(address, &wait, PATIENCE)?;
+        bystander.head()?;
+
+        let calls = self.frames();
+        let held = (0..100).map(|_| send(address, &calls)).collect::<anyhow::Result<Vec<_>>>()?;
+        let is_over = || closed(address).is_some_and(|count| count >= 50);
+        let ended = until(PATIENCE, || (is_over() || memory_peak(pid).ok()? >= MEMORY_MAX).then_some(()));
+        let memory = memory_peak(pid)?;
+        eprintln!("{}: {} MiB, {:?} connections closed", self.path, memory >> 20, closed(address));
+        ensure!(ended.is_some() && memory < MEMORY_MAX, "{} MiB", memory >> 20);
+
+        client.put("large", &large)?;
+        http1::exchange(address, &http1::request("PUT", "/v2/keys/bystander", &[], Some(b"")), PATIENCE)?;
+        ensure!(bystander.receive()?.is_some_and(|event| event.contains("/bystander")));
+        drop(held);
+        cluster.done()
+    }
+
+    fn frames(&self) -> Vec<u8> {
+        let kind = if self.path.starts_with("/v3/") { "application/json" } else { "application/grpc" };
+        let token = "t".repeat(self.token_bytes);
+        // `:method: POST` and `:scheme: http` are in HPACK's static table.
+        let mut head = vec![0x83, 0x86];
+        for (name, value) in
+            [(":path", self.path), (":authority", "a"), ("content-type", kind), ("token", &token)]
+        {
+            head.push(0);
+            literal(&mut head, name);
+            literal(&mut head, value);
+        }
+        let mut frames = Vec::new();
+        for stream in (0..self.calls).map(|number| 2 * number + 1) {
+            frames.extend(frame(HEADERS, END_HEADERS, stream, &head));
+            for piece in self.body.chunks(FRAME_BYTES_MAX) {
+                frames.extend(frame(DATA, 0, stream, piece));
+            }
+            if self.ends {
+                frames.extend(frame(DATA, END_STREAM, stream, &[]));
+            }
+        }
+        frames
+    }
+}
+
+/// Sends `calls` on a new connection whose streams have no window, and waits until the member has received them.
+fn send(address: SocketAddr, calls: &[u8]) -> anyhow::Result<TcpStream> {
+    let mut socket = TcpStream::connect(address)?;
+    socket.set_nodelay(true)?;
+    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")?;
+    exchange(&mut socket, &frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]))?;
+    exchange(&mut socket, &frame(SETTINGS, 1, 0, &[]))?;
+    // The member may close the connection at any time.
+    drop(exchange(&mut socket, calls));
+    Ok(socket)
+}
+
+/// Sends `frames` and a ping, and reads until its answer.
+fn exchange(socket: &mut TcpStream, frames: &[u8]) -> std::io::Result<()> {
+    socket.write_all(frames)?;
+    socket.write_all(&frame(PING, 0, 0, &[0; 8]))?;
+    let mut head = [0; 9];
+    while head[3] != PING {
+        socket.read_exact(&mut head)?;
+        socket.read_exact(&mut vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize])?;
+    }
+    Ok(())
+}
+
+/// The number of connections that were closed because of their backlog.
+fn closed(address: SocketAddr) -> Option<u64> {
+    let metrics = http1::exchange(address, &http1::request("GET", "/metrics", &[], None), PATIENCE).ok()?;
+    let name = r#"kvorum_gateway_limits_total{limit="backlog-bytes"} "#;
+    metrics.body_text().lines().find_map(|line| line.strip_prefix(name)?.parse().ok())
+}
+
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+}
+
+/// Appends a string without Huffman coding (RFC 7541, section 5.2).
+fn literal(out: &mut Vec<u8>, text: &str) {
+    out.push(text.len().min(127) as u8);
+    if let Some(rest) = text.len().checked_sub(127) {
+        prost::encoding::encode_varint(rest as u64, out);
+    }
+    out.extend(text.as_bytes());
+}
+
+fn framed(message: &impl Message) -> Vec<u8> {
+    [&[0][..], &(message.encoded_len() as u32).to_be_bytes(), &message.encode_to_vec()].concat()
+}
+
+fn range(key: &'static str) -> Vec<u8> {
+    framed(&RangeRequest { key: key.into(), ..RangeRequest::default() })
+}
