@@ -6,14 +6,16 @@
 #   KVORUM_DATA        data directory of `make run` and `make cluster` (default ./kvorum-data)
 #   SEEDS              number of seeds for `make sim`
 #   TARGET, SECONDS    decoder to test with `make fuzz`, and duration
-#   FLAGS              additional flags for `make run`, or for `bench compare` in `make bench`
+#   ROCKSDB_LIB_DIR    a folder with a compiled RocksDB, to use instead of compiling it
+#   FLAGS              additional flags for `make run`, for cargo-nextest in `make test` and `make test-full`, or for
+#                      `bench compare` in `make bench`
 
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .ONESHELL:
 .SILENT:
 .DEFAULT_GOAL := help
-.PHONY: help build run cluster test lint fuzz bench torture failover sim sim-faults deb
+.PHONY: help build run cluster test test-full lint fuzz bench torture failover sim sim-faults dist deb
 
 KVORUM_DATA ?= ./kvorum-data
 FLAGS ?=
@@ -25,8 +27,10 @@ help:
 	echo 'make build       build kvorum and kvorumctl in release mode, and print their folder'
 	echo 'make run         build, and start one member on 127.0.0.1:2379 (peers: 2380) with its data in $(KVORUM_DATA)'
 	echo 'make cluster     build, and start three members on 127.0.0.1, ports 2379, 22379 and 32379; Ctrl-C stops them'
-	echo 'make test        build everything, and run all tests; installs real etcd to compare answers with'
+	echo 'make test        run the tests that every merge must pass; installs real etcd to compare answers with'
+	echo 'make test-full   run the long tests too: overload, Docker, planted faults, many kills'
 	echo 'make lint        check formatting, lints and, if cargo-deny is installed, licences and advisories'
+	echo 'make dist        build a tarball with the programs, manual pages and completions'
 	echo 'make deb         build a Debian package with systemd unit, manual pages and completions; needs cargo-deb'
 	echo
 	echo 'make sim         run the cluster simulator with SEEDS=$(SEEDS) seeds (make test runs 200)'
@@ -36,19 +40,19 @@ help:
 	echo 'make bench       compare etcd 3.4, etcd 3.5 and Kvorum under the same load'
 	echo 'make failover    measure how long writes stop when the leader fails, compared with etcd'
 	echo
-	echo 'The first run installs missing Debian packages (as root) and compiles RocksDB, which takes ten to forty'
-	echo 'minutes. The variables are explained at the top of the Makefile.'
+	echo 'The first run installs what is missing, and compiles RocksDB. The variables are explained at the top of the Makefile.'
 
 build:
 	settings="$$(.ci/prepare build)"; eval "$$settings"
 	echo 'build: building in release mode'
-	cargo build --release --package kvorum --package kvorumctl --bins
+	cargo build --locked --release --package kvorum --package kvorumctl --bins
 	echo "build: kvorum and kvorumctl are in $$CARGO_TARGET_DIR/release"
 
+# Naming both packages gives the dependencies the features of `make build`, so that they are built once.
 run:
 	settings="$$(.ci/prepare build)"; eval "$$settings"
 	echo 'run: building in release mode'
-	cargo build --release --package kvorum --bin kvorum
+	cargo build --locked --release --package kvorum --package kvorumctl --bin kvorum
 	echo 'run: starting a member on http://127.0.0.1:2379 with its data in $(KVORUM_DATA); stop it with Ctrl-C'
 	.ci/greet $$$$ &
 	exec "$$CARGO_TARGET_DIR/release/kvorum" --data-dir '$(KVORUM_DATA)' \
@@ -59,47 +63,36 @@ run:
 cluster:
 	settings="$$(.ci/prepare build)"; eval "$$settings"
 	echo 'cluster: building in release mode'
-	cargo build --release --package kvorum --bin kvorum
+	cargo build --locked --release --package kvorum --package kvorumctl --bin kvorum
 	echo 'cluster: starting three members with their data in $(KVORUM_DATA)/cluster'
 	exec .ci/cluster "$$CARGO_TARGET_DIR/release/kvorum" '$(KVORUM_DATA)/cluster'
 
-deb:
-	settings="$$(.ci/prepare build)"; eval "$$settings"
-	command -v cargo-deb > /dev/null || { echo 'deb: cargo-deb is not installed: cargo install cargo-deb --locked'; exit 1; }
-	echo 'deb: building in release mode'
-	cargo build --release --package kvorum --package kvorumctl --bins
-	built="$$CARGO_TARGET_DIR/release"
-	mkdir -p "$$built/deb"
-	"$$built/kvorum" man > "$$built/deb/kvorum.8"
-	"$$built/kvorum" completion > "$$built/deb/kvorum.bash"
-	"$$built/kvorumctl" man > "$$built/deb/kvorumctl.1"
-	"$$built/kvorumctl" completion bash > "$$built/deb/kvorumctl.bash"
-	cargo deb --no-build --package kvorum --output "$$built/deb"
+dist:
+	.ci/package tar
 
-# Programs are built together with the tests. Alone, their dependencies have other features, and would be built twice.
+deb:
+	.ci/package deb
+
 test:
-	settings="$$(.ci/prepare test)"; eval "$$settings"
-	echo 'test: building every program'
-	cargo build --workspace --bins --tests
-	echo 'test: running every test'
-	cargo test --workspace
+	.ci/test $(FLAGS)
+
+test-full:
+	.ci/test --profile full $(FLAGS)
 
 sim:
-	settings="$$(.ci/prepare lint)"; eval "$$settings"
-	echo 'sim: $(SEEDS) seeds'
-	SEEDS='$(SEEDS)' cargo test --package tests --test sim no_seed_breaks_an_invariant -- --nocapture
+	SEEDS='$(SEEDS)' .ci/test --profile endless --test sim --no-capture no_seed_breaks_an_invariant
 
 sim-faults:
-	settings="$$(.ci/prepare lint)"; eval "$$settings"
-	echo 'sim-faults: planting each fault, and searching up to 1000 seeds for it'
-	cargo test --package tests --test sim planted_faults_are_found -- --nocapture
+	.ci/test --profile full --test sim --no-capture planted_faults_are_found
 
 lint:
 	settings="$$(.ci/prepare lint)"; eval "$$settings"
 	echo 'lint: format'
 	cargo fmt --all --check
+	echo 'lint: scripts'
+	shellcheck .ci/{package,prepare,rocksdb,run,test}
 	echo 'lint: clippy'
-	cargo clippy --workspace --all-targets -- -D warnings
+	cargo clippy --locked --workspace --all-targets -- -D warnings
 	if cargo deny --version > /dev/null 2>&1; then
 	  echo 'lint: licences, sources, advisories'
 	  cargo deny check
@@ -129,20 +122,17 @@ fuzz:
 
 bench:
 	settings="$$(.ci/prepare bench)"; eval "$$settings"
-	echo 'bench: building in release mode'
-	cargo build --release --package kvorum --package bench
-	"$$CARGO_TARGET_DIR/release/bench" compare $(FLAGS)
+	echo 'bench: building with the profile dist'
+	cargo build --locked --profile dist --package kvorum --package bench
+	"$$CARGO_TARGET_DIR/dist/bench" compare $(FLAGS)
 
 # TORTURE_SEED repeats the random choices of a run. TORTURE_ROUNDS and TORTURE_OPERATIONS set its length.
 torture:
-	settings="$$(.ci/prepare test)"; eval "$$settings"
-	echo 'torture: building'
-	cargo build --workspace --bins
 	TORTURE_ROUNDS="$${TORTURE_ROUNDS:-40}" TORTURE_OPERATIONS="$${TORTURE_OPERATIONS:-60000}" \
-	  cargo test --package tests --test torture -- --nocapture three_members_survive_random_faults
+	  .ci/test --profile endless --test stress --no-capture three_members_survive_random_faults
 
 failover:
 	settings="$$(.ci/prepare test)"; eval "$$settings"
-	echo 'failover: building in release mode'
-	cargo build --release --package kvorum --package tests --bins
-	"$$CARGO_TARGET_DIR/release/failover"
+	echo 'failover: building with the profile dist'
+	cargo build --locked --profile dist --package kvorum --package tests --bins
+	"$$CARGO_TARGET_DIR/dist/failover"

@@ -8,10 +8,10 @@ ARG BUILDER_IMAGE=rust:1.95-bookworm
 ARG RUNTIME_IMAGE=gcr.io/distroless/cc-debian12
 
 FROM ${BUILDER_IMAGE} AS builder
-# Compiling RocksDB takes ten to twenty minutes, so it has its own layer, which depends only on the manifest and
+# Compiling RocksDB takes minutes, so it has its own layer, which depends only on the manifest and
 # Cargo.lock. The temporary package contains just enough for `.ci/prepare` to compile RocksDB and cache the library.
 WORKDIR /rocksdb
-COPY .ci/prepare .ci/prepare
+COPY .ci/prepare .ci/rocksdb .ci/
 COPY Cargo.toml Cargo.lock ./
 RUN guest="$(grep '^rocksdb = ' Cargo.toml)" \
  && printf '[package]\nname = "rocksdb-alone"\nversion = "0.0.0"\nedition = "2024"\n[lib]\npath = "lib.rs"\n[dependencies]\n%s\n' "$guest" > Cargo.toml \
@@ -21,8 +21,8 @@ WORKDIR /kvorum
 COPY . .
 ARG KVORUM_GIT_SHA=unknown
 RUN settings="$(.ci/prepare build)" && eval "$settings" \
- && KVORUM_GIT_SHA="$KVORUM_GIT_SHA" cargo build --locked --release --package kvorum --package kvorumctl --bins \
- && install -D --target-directory /image/usr/local/bin "$CARGO_TARGET_DIR/release/kvorum" "$CARGO_TARGET_DIR/release/kvorumctl" \
+ && KVORUM_GIT_SHA="$KVORUM_GIT_SHA" cargo build --locked --profile dist --package kvorum --package kvorumctl --bins \
+ && install -D --target-directory /image/usr/local/bin "$CARGO_TARGET_DIR/dist/kvorum" "$CARGO_TARGET_DIR/dist/kvorumctl" \
  && ln -s kvorum /image/usr/local/bin/etcd \
  && ln -s kvorumctl /image/usr/local/bin/etcdctl \
  && ln -s kvorumctl /image/usr/local/bin/etcdutl \

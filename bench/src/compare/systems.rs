@@ -53,7 +53,7 @@ fn kvorum_program(given: Option<&Path>) -> Result<PathBuf> {
     };
     ensure!(
         program.is_file(),
-        "kvorum was not found next to this program: run `cargo build --release -p kvorum` or give --kvorum PATH"
+        "kvorum was not found next to this program: run `cargo build --profile dist -p kvorum` or give --kvorum PATH"
     );
     Ok(program)
 }
