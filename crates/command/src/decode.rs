@@ -44,6 +44,10 @@ pub fn decode_signed(mut data: Bytes) -> Result<Vec<Signed>, DecodeError> {
             return Err(DecodeError::Overrun);
         }
         let mut record = CommandRecord::decode(data.split_to(length))?;
+        // prost skips fields that it does not know, at any depth. Without them, the record is shorter than its bytes.
+        if record.encoded_len() != length {
+            return Err(DecodeError::Unknown("field"));
+        }
         let author = author(&mut record)?;
         commands.push(Signed { author, command: command(record)? });
     }

@@ -277,3 +277,13 @@ fn golden_bytes() {
     let user = Change::PutUser { name: "n".to_owned(), hash: Some("h".to_owned()), listed: false };
     assert_eq!(Command::V2Auth(user).encode().as_ref(), expect);
 }
+
+#[test]
+fn unknown_field_is_refused_at_any_depth() {
+    // A put of the key `a`, with field 15 inside the put, and with field 30 beside it.
+    for entry in [&b"\x08\x0a\x06\x0a\x01a\x7a\x01v"[..], b"\x08\x0a\x03\x0a\x01a\xf0\x01\x01"] {
+        let decoded = crate::decode_run(Bytes::from_static(entry));
+        assert!(matches!(decoded, Err(crate::DecodeError::Unknown("field"))), "{decoded:?}");
+    }
+    assert!(crate::decode_run(Bytes::from_static(b"\x05\x0a\x03\x0a\x01a")).is_ok());
+}

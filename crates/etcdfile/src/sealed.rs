@@ -46,7 +46,8 @@ pub(crate) fn write<W: std::io::Write>(
     Ok(())
 }
 
-/// The header of a file created by this crate, or `None` for any other file and if the file has been changed since.
+/// The header of a file created by this crate, or `None` for any other file and if the file has been changed since. A
+/// header of another format is an error: read as one of etcd's, the file would lose what only this bucket has.
 pub fn head(file: &Reader<impl Seek>) -> Result<Option<ArchiveHead>, BoltError> {
     if file.transaction() != Measured::TRANSACTION {
         return Ok(None);
@@ -54,7 +55,7 @@ pub fn head(file: &Reader<impl Seek>) -> Result<Option<ArchiveHead>, BoltError> 
     let Some(mut rows) = file.bucket(buckets::KVORUM)? else { return Ok(None) };
     while let Some(Row { key, value, .. }) = rows.next_row()? {
         if key == HEAD {
-            return Ok(decode(value));
+            return decode(value).map(Some).ok_or_else(|| unknown("format"));
         }
     }
     Ok(None)
@@ -66,8 +67,10 @@ pub fn take_sealed(file: &Reader<impl Seek>, store: &Store) -> Result<(), Intake
     let mut rows = file.bucket(buckets::KVORUM)?.ok_or(IntakeError::Missing("kvorum"))?;
     while let Some(Row { key, value, .. }) = rows.next_row()? {
         let Some((letter, key)) = key.split_first() else { continue };
-        if let Some((_, family)) = LETTERS.iter().find(|(of, _)| of == letter) {
-            batches.put(*family, key, value)?;
+        match LETTERS.iter().find(|(of, _)| of == letter) {
+            Some((_, family)) => batches.put(*family, key, value)?,
+            None if [*letter] == HEAD && key.is_empty() => {}
+            None => return Err(unknown("kind of row").into()),
         }
     }
     batches.finish()?;
@@ -76,6 +79,11 @@ pub fn take_sealed(file: &Reader<impl Seek>, store: &Store) -> Result<(), Intake
     intake.finish()?;
     store.flush()?;
     Ok(())
+}
+
+fn unknown(what: &str) -> BoltError {
+    let text = format!("a newer Kvorum wrote it, with a {what} unknown to this version: use that version");
+    BoltError::Io(std::io::Error::other(text))
 }
 
 fn encode(head: &ArchiveHead) -> Vec<u8> {
