@@ -3,6 +3,9 @@
 #   etcdctl --endpoints=http://127.0.0.1:2379,http://127.0.0.1:22379,http://127.0.0.1:32379 endpoint status -w table
 #
 # The file works with Compose v2 and docker-compose 1.29. Set BUILDER_IMAGE and RUNTIME_IMAGE to use other base images.
+#
+# The members have no TLS and no users, so all ports are published on loopback only. KVORUM_BIND_ADDRESS=0.0.0.0 opens
+# them to everybody who can reach this machine.
 
 x-member: &member
   image: kvorum
@@ -45,7 +48,7 @@ services:
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://infra0:2380
       # The URL that clients on this machine use.
       ETCD_ADVERTISE_CLIENT_URLS: http://127.0.0.1:2379
-    ports: ["2379:2379"]
+    ports: ["${KVORUM_BIND_ADDRESS:-127.0.0.1}:2379:2379"]
     volumes: ["infra0:/var/lib/kvorum"]
 
   infra1:
@@ -56,7 +59,7 @@ services:
       ETCD_NAME: infra1
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://infra1:2380
       ETCD_ADVERTISE_CLIENT_URLS: http://127.0.0.1:22379
-    ports: ["22379:2379"]
+    ports: ["${KVORUM_BIND_ADDRESS:-127.0.0.1}:22379:2379"]
     volumes: ["infra1:/var/lib/kvorum"]
 
   infra2:
@@ -67,7 +70,7 @@ services:
       ETCD_NAME: infra2
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://infra2:2380
       ETCD_ADVERTISE_CLIENT_URLS: http://127.0.0.1:32379
-    ports: ["32379:2379"]
+    ports: ["${KVORUM_BIND_ADDRESS:-127.0.0.1}:32379:2379"]
     volumes: ["infra2:/var/lib/kvorum"]
 
   # `docker compose --profile monitoring up -d` also starts Prometheus with etcd's alerts (port 9090) and Grafana with
@@ -76,7 +79,7 @@ services:
     image: "${PROMETHEUS_IMAGE:-prom/prometheus:v3.5.0}"
     profiles: ["monitoring"]
     command: ["--config.file=/etc/prometheus/prometheus.yaml"]
-    ports: ["9090:9090"]
+    ports: ["${KVORUM_BIND_ADDRESS:-127.0.0.1}:9090:9090"]
     volumes: ["./docker/prometheus:/etc/prometheus:ro"]
 
   grafana:
@@ -84,7 +87,7 @@ services:
     profiles: ["monitoring"]
     environment:
       GF_AUTH_ANONYMOUS_ENABLED: "true"
-    ports: ["3000:3000"]
+    ports: ["${KVORUM_BIND_ADDRESS:-127.0.0.1}:3000:3000"]
     volumes:
       - "./docker/grafana/provisioning:/etc/grafana/provisioning:ro"
       - "./docker/grafana/dashboards:/var/lib/grafana/dashboards:ro"

@@ -12,6 +12,9 @@ use crate::failure::{Done, Failure};
 use crate::output::print;
 use crate::session::Session;
 
+/// The common name of the peer certificate. One CA signs everything, so this name is what tells members from clients.
+const PEER_NAME: &str = "peer";
+
 const DAY: Duration = Duration::from_hours(24);
 
 #[derive(Debug, Subcommand)]
@@ -60,6 +63,11 @@ impl Init {
                 return Err(Failure::arguments(text));
             }
         }
+        if self.client == PEER_NAME {
+            return Err(Failure::arguments(format!(
+                "--client must not be {PEER_NAME:?}: members accept a certificate with that name on their peer port"
+            )));
+        }
         // The printed flags contain absolute paths, so that they work in any directory.
         let folder = std::path::absolute(&self.dir).map_err(|error| Failure::io(error.to_string()))?;
         let order = Order {
@@ -91,7 +99,8 @@ fn told(program: &str, order: &Order, stock: &Stock) -> String {
         text,
         "\nDo not copy {} to the members: anyone who has it can sign certificates.\n\nMembers, beside --name, --data-dir and \
          --initial-cluster:\n  kvorum --cert-file={} --key-file={} --trusted-ca-file={ca} --client-cert-auth \
-         --peer-cert-file={} --peer-key-file={} --peer-trusted-ca-file={ca} --peer-client-cert-auth",
+         --peer-cert-file={} --peer-key-file={} --peer-trusted-ca-file={ca} --peer-client-cert-auth \
+         --peer-cert-allowed-cn={PEER_NAME}",
         authority.pair.key.display(),
         word(&server.pair.cert),
         word(&server.pair.key),

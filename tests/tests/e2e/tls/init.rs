@@ -68,6 +68,14 @@ fn a_cluster_runs_by_the_flags_that_tls_init_prints() -> anyhow::Result<()> {
         let alone =
             Command::new("curl").args(["-sk", &format!("https://127.0.0.1{port}/health")]).output()?;
         ensure!(!alone.status.success(), "a client without a certificate was accepted");
+        for (name, is_accepted) in [("peer", true), ("client", false)] {
+            let files = ["--cert", &format!("certs/{name}.pem"), "--key", &format!("certs/{name}-key.pem")];
+            let url = format!("https://127.0.0.1:{}/members", member.peer_port);
+            let mut curl = Command::new("curl");
+            let told =
+                curl.args(["-fsk", "--http1.1", &url]).args(files).current_dir(folder.path()).output()?;
+            ensure!(told.status.success() == is_accepted, "{name}.pem on the peer port: {told:?}");
+        }
     }
     Ok(())
 }
@@ -85,6 +93,7 @@ fn tls_init_writes_over_nothing() -> anyhow::Result<()> {
     for host in ["https://10.0.0.1", "10.0.0.1:2379", ""] {
         refused(init(folder.path(), &["--hosts", host])?, "is not a host name or IP address")?;
     }
+    refused(init(folder.path(), &["--hosts", "10.0.0.1", "--client", "peer"])?, "on their peer port")?;
     ensure!(!certs.exists(), "files were created");
     ensure!(init(folder.path(), &["--hosts", "10.0.0.1"])?.status.success());
     let names = ["ca.pem", "ca-key.pem", "server.pem", "server-key.pem", "peer.pem", "client-key.pem"];
