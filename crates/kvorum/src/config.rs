@@ -280,10 +280,7 @@ impl Config {
     pub fn read(settings: &Settings) -> Result<Self, ConfigError> {
         refuse_contradictions(settings)?;
         let name = settings.value("name").to_owned();
-        let data_dir = match settings.value("data-dir") {
-            "" => format!("{name}.etcd").into(),
-            folder => folder.into(),
-        };
+        let data_dir = crate::precedence::data_dir(settings);
         let (heartbeat, election) = ticks(settings)?;
         let limits = Limits {
             request_bytes_max: usize::try_from(bytes(settings, "max-request-bytes")).unwrap_or(usize::MAX),

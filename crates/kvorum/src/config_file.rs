@@ -105,7 +105,8 @@ pub enum FileError {
 }
 
 impl Settings {
-    /// Reads the file of `--config-file`, if there is one. Existing settings override its values.
+    /// Reads the file of `--config-file`, if there is one. Existing settings override its values, except for
+    /// variables that would weaken its security or hide its data.
     pub fn read_file(&mut self) -> Result<(), FileError> {
         let path = self.value("config-file").to_owned();
         if path.is_empty() {
@@ -122,6 +123,14 @@ impl Settings {
 
     /// Like [`Self::read_file`], with the text of the file.
     pub fn take_file(&mut self, path: &str, text: &str) -> Result<(), FileError> {
+        let mut without_variables = self.without_variables();
+        without_variables.take_keys(path, text)?;
+        self.take_keys(path, text)?;
+        self.drop_unsafe_variables(&without_variables, path);
+        Ok(())
+    }
+
+    fn take_keys(&mut self, path: &str, text: &str) -> Result<(), FileError> {
         let Some(map) = tree(path, text)? else { return Ok(()) };
         for (key, value) in &map {
             let key = plain(key).unwrap_or_default();

@@ -18,6 +18,7 @@ mod descriptors;
 pub mod flags;
 pub mod gates;
 pub mod help;
+mod precedence;
 pub mod security;
 pub mod settings;
 mod space;

@@ -339,7 +339,8 @@ fn mention(notice: &Notice) {
         }
         Notice::Overruled { name, loser, winner } => warn!(
             { "flag-name" } = name, %loser, %winner,
-            "a setting has two values: flags override variables, and variables override the file"
+            "a setting has two values: flags override variables, and variables override the file unless they would \
+             weaken its security or hide its data"
         ),
         Notice::FlagIgnored { name, reason } => warn!({ "flag-name" } = name, reason, "flag has no effect"),
         Notice::FlagForgotten { name } => {

@@ -1,5 +1,5 @@
 //! The values of all settings and where they come from: flags override variables, variables override the file, and the
-//! file overrides what a package sets.
+//! file overrides what a package sets. `precedence` has the exceptions.
 //!
 //! INVARIANT: each value has passed the check of its flag's kind.
 
@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::flags::{Effect, Flag};
+use crate::precedence::file_wins;
 
 /// Where a value comes from.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -138,6 +139,42 @@ impl Settings {
         let older = Flag::all().filter(|flag| matches!(flag.effect, Effect::Older(newer) if newer == name));
         let names = older.map(|flag| flag.name).chain([name]);
         names.filter_map(|name| self.given.get(name)).max_by_key(|(_, origin)| origin.rank())
+    }
+
+    /// A copy without what the environment's `ETCD_` variables have set.
+    pub(crate) fn without_variables(&self) -> Self {
+        let mut given = self.given.clone();
+        given.retain(|_, (_, origin)| !matches!(origin, Origin::Variable(_)));
+        Self { given, notices: Vec::new() }
+    }
+
+    /// Takes back each variable against which the file at `path` wins. `file` has the settings without variables.
+    pub(crate) fn drop_unsafe_variables(&mut self, file: &Self, path: &str) {
+        let current_name = |name| match Flag::named(name).map(|flag| flag.effect) {
+            Some(Effect::Older(newer)) => newer,
+            _ => name,
+        };
+        let variables = self.given.iter().filter(|(_, (_, origin))| matches!(origin, Origin::Variable(_)));
+        let dropped = variables.filter(|(name, _)| file_wins(current_name(**name), file, self));
+        let dropped: Vec<_> = dropped.map(|(name, (_, origin))| (*name, origin.clone())).collect();
+        for (name, loser) in dropped {
+            match file.given.get(name) {
+                Some(given) => self.given.insert(name, given.clone()),
+                None => self.given.remove(name),
+            };
+            self.notices.retain(|notice| match notice {
+                Notice::Overruled { winner, .. } => *winner != loser,
+                Notice::VariableUsed { name, .. } => Origin::Variable(name.clone()) != loser,
+                _ => true,
+            });
+            let winner = match file.origin(current_name(name)) {
+                origin @ Origin::File { .. } => origin.clone(),
+                _ => {
+                    Origin::File { path: path.to_owned(), key: format!("which leaves {name} at its default") }
+                }
+            };
+            self.notices.push(Notice::Overruled { name, loser, winner });
+        }
     }
 
     pub(crate) fn set(&mut self, flag: &'static Flag, value: String, origin: Origin) {

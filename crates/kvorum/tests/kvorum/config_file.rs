@@ -175,3 +175,51 @@ fn config_check_says_what_is_wrong_and_what_has_no_effect() {
     assert_eq!(config_command("check --nosuch", &[]).status, 2);
     assert_eq!(config_command("", &[]).status, 2);
 }
+
+/// The settings from one variable and a file.
+fn with_variable(name: &str, value: &str, file: &str) -> kvorum::settings::Settings {
+    let wish = kvorum::command_line::parse(Vec::new(), vec![(name.to_owned(), value.to_owned())]);
+    let Ok(kvorum::command_line::Wish::Run(mut settings)) = wish else { panic!("{name} is valid") };
+    settings.take_file("etcd.yml", file).expect("the file is valid");
+    settings
+}
+
+#[test]
+fn variable_cannot_weaken_the_security_of_the_file() {
+    let file = "listen-client-urls: https://127.0.0.1:1\nenable-v2: false\ntls-min-version: TLS1.3\nlog-level: warn\n\
+        client-transport-security: {cert-file: c, key-file: k, trusted-ca-file: ca, client-cert-auth: true}\n\
+        peer-transport-security: {cert-file: c, key-file: k}";
+    for (flag, value, result) in [
+        ("listen-client-urls", "http://0.0.0.0:2379", "https://127.0.0.1:1"),
+        ("listen-client-http-urls", "http://0.0.0.0:2379", ""),
+        ("client-cert-auth", "false", "true"),
+        ("trusted-ca-file", "other", "ca"),
+        ("enable-v2", "true", "false"),
+        ("tls-min-version", "TLS1.2", "TLS1.3"),
+        ("experimental-peer-skip-client-san-verification", "true", "false"),
+        // These weaken nothing.
+        ("listen-client-urls", "https://127.0.0.1:2", "https://127.0.0.1:2"),
+        ("cert-file", "renewed", "renewed"),
+        ("log-level", "debug", "debug"),
+    ] {
+        let variable = kvorum::flags::Flag::named(flag).expect("a flag").variable();
+        let settings = with_variable(&variable, value, file);
+        assert_eq!(settings.value(flag), result, "{variable}={value}");
+        let loser = format!("loser: Variable({variable:?})");
+        assert_eq!(format!("{:?}", settings.notices).contains(&loser), result != value, "{variable}");
+    }
+}
+
+#[test]
+fn variable_cannot_replace_existing_data_by_an_empty_directory() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let path = |name: &str| folder.path().join(name).display().to_string();
+    let file = format!("data-dir: {}", path("file"));
+    let used = || with_variable("ETCD_DATA_DIR", &path("variable"), &file).value("data-dir").to_owned();
+    assert_eq!(used(), path("variable"), "neither has data");
+    std::fs::create_dir_all(path("file/member")).expect("created");
+    assert_eq!(used(), path("file"));
+    assert_eq!(with_variable("ETCD_WAL_DIR", &path("log"), &file).value("wal-dir"), "");
+    std::fs::create_dir_all(path("variable/member")).expect("created");
+    assert_eq!(used(), path("variable"), "both have data");
+}
