@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use api::{AuthReply, AuthRequest, Member, Secret};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use proto::{authpb, etcdserverpb as pb};
 use types::{Access, Permission};
 
@@ -38,11 +40,10 @@ pub(crate) async fn user_change_password(
     member: &Arc<dyn Member>,
     request: pb::AuthUserChangePasswordRequest,
 ) -> Result<pb::AuthUserChangePasswordResponse, Refusal> {
-    let (header, _) = ask(
-        member,
-        AuthRequest::UserChangePassword { name: request.name, password: Secret::new(request.password) },
-    )
-    .await?;
+    let hashed = if request.password.is_empty() { request.hashed_password } else { String::new() };
+    let change =
+        AuthRequest::UserChangePassword { name: request.name, password: Secret::new(request.password) };
+    let header = set_password(member, change, &hashed).await?;
     Ok(pb::AuthUserChangePasswordResponse { header })
 }
 
@@ -120,9 +121,11 @@ pub(crate) async fn user_add(
     request: pb::AuthUserAddRequest,
 ) -> Result<pb::AuthUserAddResponse, Refusal> {
     let has_password = !request.options.unwrap_or_default().no_password;
+    let hashed =
+        if has_password && request.password.is_empty() { request.hashed_password } else { String::new() };
     let password = Secret::new(request.password);
     let add = AuthRequest::UserAdd { name: request.name, password: has_password.then_some(password) };
-    let (header, _) = ask(member, add).await?;
+    let header = set_password(member, add, &hashed).await?;
     Ok(pb::AuthUserAddResponse { header })
 }
 
@@ -176,6 +179,33 @@ async fn ask(
     voting(member)?;
     let reply = member.auth(request).await?;
     Ok((Some(convert::header(reply.header)), reply.body))
+}
+
+/// Executes a request that sets a password. If `hashed` is not empty, it is the new password's hash in base64.
+async fn set_password(
+    member: &Arc<dyn Member>,
+    request: AuthRequest,
+    hashed: &str,
+) -> Result<Option<pb::ResponseHeader>, Refusal> {
+    if hashed.is_empty() {
+        return Ok(ask(member, request).await?.0);
+    }
+    voting(member)?;
+    // Anything else would match no password, and lock the user out.
+    let hash = STANDARD.decode(hashed).ok().and_then(|hash| String::from_utf8(hash).ok());
+    let hash = hash.filter(|hash| is_bcrypt(hash)).ok_or_else(|| {
+        Refusal::new(api::Code::InvalidArgument, "kvorum: hashedPassword is not a bcrypt hash in base64")
+    })?;
+    Ok(Some(convert::header(member.auth_with_hash(request, hash).await?.header)))
+}
+
+/// `$2a$COST$`, and 53 characters of salt and hash.
+fn is_bcrypt(hash: &str) -> bool {
+    let ["", "2a" | "2b" | "2y", cost, rest] = hash.split('$').collect::<Vec<_>>()[..] else { return false };
+    cost.len() == 2
+        && cost.parse().is_ok_and(|cost: u8| (4..=31).contains(&cost))
+        && rest.len() == 53
+        && rest.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'/'))
 }
 
 fn names(reply: AuthReply) -> Result<Vec<String>, Refusal> {

@@ -169,6 +169,13 @@ pub trait Member: Send + Sync + 'static {
         Err(Fault::Unserved)
     }
 
+    /// Executes [`AuthRequest::UserAdd`] or [`AuthRequest::UserChangePassword`] with a bcrypt hash that the client has
+    /// computed, instead of the request's password.
+    async fn auth_with_hash(&self, request: AuthRequest, hash: String) -> Result<Reply<AuthReply>, Fault> {
+        let _ = (request, hash);
+        Err(Fault::Unserved)
+    }
+
     /// Reads a range.
     async fn range(&self, query: RangeQuery, consistency: Consistency) -> Result<Reply<RangeReply>, Fault>;
 

@@ -212,6 +212,11 @@ impl api::Member for AuthenticatedMember {
         self.member.auth_for(&self.caller, request).await
     }
 
+    async fn auth_with_hash(&self, request: AuthRequest, hash: String) -> Result<Reply<AuthReply>, Fault> {
+        self.greet().await;
+        self.member.auth_with_hash_for(&self.caller, request, hash).await
+    }
+
     fn watch(&self, requires_leader: bool) -> Result<Box<dyn WatchStream>, Fault> {
         Ok(Box::new(self.member.open_watches(self.caller.clone(), requires_leader)?))
     }

@@ -38,6 +38,10 @@ impl api::Member for Member {
         self.auth_for(&NOBODY, request).await
     }
 
+    async fn auth_with_hash(&self, request: AuthRequest, hash: String) -> Result<Reply<AuthReply>, Fault> {
+        self.auth_with_hash_for(&NOBODY, request, hash).await
+    }
+
     fn header(&self) -> Header {
         self.header_at(self.revision())
     }

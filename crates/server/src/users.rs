@@ -68,6 +68,25 @@ impl Member {
                 AuthChange::RevokePermission { role, key, range_end }
             }
         };
+        self.change_auth(caller, change).await
+    }
+
+    /// Like [`Self::auth_for`], for a request that sets a password whose hash the caller has computed.
+    pub(crate) async fn auth_with_hash_for(
+        &self,
+        caller: &Caller,
+        request: AuthRequest,
+        hash: String,
+    ) -> Result<Reply<AuthReply>, Fault> {
+        let change = match request {
+            AuthRequest::UserAdd { name, .. } => AuthChange::AddUser { name, hash: Some(hash) },
+            AuthRequest::UserChangePassword { name, .. } => AuthChange::SetPassword { name, hash },
+            _ => return Err(Fault::InvalidAuthManagement),
+        };
+        self.change_auth(caller, change).await
+    }
+
+    async fn change_auth(&self, caller: &Caller, change: AuthChange) -> Result<Reply<AuthReply>, Fault> {
         let is_enabling = matches!(change, AuthChange::Enable);
         let outcome = self.write_for(caller, Command::Auth(change)).await?;
         match done(outcome.result)? {

@@ -4,6 +4,7 @@
 mod advisories;
 mod caller;
 mod chance;
+mod hashed_password;
 mod members;
 mod model;
 mod model_v2;
