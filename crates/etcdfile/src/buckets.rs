@@ -16,6 +16,8 @@ pub(crate) const META: &[u8] = b"meta";
 /// In `auth`.
 pub(crate) const AUTH_ENABLED: &[u8] = b"authEnabled";
 pub(crate) const AUTH_REVISION: &[u8] = b"authRevision";
+/// In `cluster`.
+pub(crate) const CLUSTER_VERSION: &[u8] = b"clusterVersion";
 /// In `meta`.
 pub(crate) const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 pub(crate) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";

@@ -82,6 +82,17 @@ pub fn index_in(file: &Reader<impl Seek>) -> Result<Index, IntakeError> {
     Ok(read_meta(file)?.index)
 }
 
+/// The version of the cluster that a file is from, such as `3.5.0`; empty if the file does not say.
+pub fn cluster_version_in(file: &Reader<impl Seek>) -> Result<String, IntakeError> {
+    let Some(mut rows) = file.bucket(buckets::CLUSTER)? else { return Ok(String::new()) };
+    while let Some(row) = rows.next_row()? {
+        if row.key == buckets::CLUSTER_VERSION {
+            return Ok(String::from_utf8_lossy(row.value).into_owned());
+        }
+    }
+    Ok(String::new())
+}
+
 #[derive(Default)]
 pub(crate) struct Meta {
     index: Index,

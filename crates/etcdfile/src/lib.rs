@@ -16,6 +16,6 @@ mod sealed;
 
 pub use digest::{Digest, digest};
 pub use hash::{BucketHash, hash_etcd};
-pub use intake::{IntakeError, Taken, index_in, take_etcd};
+pub use intake::{IntakeError, Taken, cluster_version_in, index_in, take_etcd};
 pub use outgo::{OutgoError, write};
 pub use sealed::{head, take_sealed};

@@ -9,6 +9,7 @@ mod clock;
 mod folder;
 mod log;
 mod messages;
+mod permission;
 mod request;
 mod snapshot;
 mod take;

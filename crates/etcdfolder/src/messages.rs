@@ -108,6 +108,13 @@ pub(crate) struct Header {
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub(crate) struct Mark {}
 
+/// The lowest minor version of all members, such as `3.5.0`.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct ClusterVersion {
+    #[prost(string, tag = "1")]
+    pub(crate) version: String,
+}
+
 /// A request; exactly one of the fields after the header is set.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Internal {
@@ -155,7 +162,7 @@ pub(crate) struct Internal {
     pub(crate) role_revoke: Option<pb::AuthRoleRevokePermissionRequest>,
     /// The cluster version and the attributes of a member. etcd 3.5 also writes these to the v2 tree.
     #[prost(message, optional, tag = "1300")]
-    pub(crate) cluster_version: Option<Mark>,
+    pub(crate) cluster_version: Option<ClusterVersion>,
     #[prost(message, optional, tag = "1301")]
     pub(crate) member_attributes: Option<Mark>,
 }

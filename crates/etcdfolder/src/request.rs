@@ -187,14 +187,17 @@ fn put(request: pb::PutRequest) -> Option<Put> {
         key: key(request.key)?,
         value: request.value,
         lease: LeaseId(request.lease),
-        prev_kv: false,
+        prev_kv: request.prev_kv,
         ignore_value: request.ignore_value,
         ignore_lease: request.ignore_lease,
     })
 }
 
 fn delete(request: pb::DeleteRangeRequest) -> Option<DeleteRange> {
-    Some(DeleteRange { range: KeyRange::from_wire(key(request.key)?, request.range_end), prev_kv: false })
+    Some(DeleteRange {
+        range: KeyRange::from_wire(key(request.key)?, request.range_end),
+        prev_kv: request.prev_kv,
+    })
 }
 
 fn txn(request: pb::TxnRequest) -> Option<Txn> {
@@ -213,9 +216,11 @@ fn operation(op: pb::RequestOp) -> Option<TxnOp> {
         Request::RequestDeleteRange(request) => TxnOp::Delete(delete(request)?),
         Request::RequestTxn(request) => TxnOp::Txn(txn(request)?),
         Request::RequestRange(request) => {
-            // The result of a read is not needed, but a read at an invalid revision fails the whole transaction.
-            let range = KeyRange::from_wire(key(request.key)?, Bytes::new());
-            TxnOp::Range(RangeQuery { at: Revision::from_wire(request.revision), ..RangeQuery::of(range) })
+            // The result of a read is not needed, but a read without permission or at an invalid revision fails the
+            // whole transaction.
+            let range = KeyRange::from_wire(key(request.key)?, request.range_end);
+            let at = Revision::from_wire(request.revision);
+            TxnOp::Range(RangeQuery { at, count_only: true, ..RangeQuery::of(range) })
         }
     })
 }

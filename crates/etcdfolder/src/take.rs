@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use apply::{Entry as OurEntry, Machine, Position, may};
+use apply::{Entry as OurEntry, Machine, Position};
 use bolt::{BoltError, Reader, Seek};
 use bytes::Bytes;
 use command::Command;
@@ -14,13 +14,14 @@ use etcdfile::{IntakeError, Taken};
 use prost::Message;
 use store::{Store, StoreError};
 use types::v2::{Get, Timestamp, Write};
-use types::{Author, Identity, Index, Term, TxnOp};
+use types::{Author, Identity, Index, Term};
 use v2auth::V2Auth;
 use v2store::V2Store;
 
 use crate::folder::EtcdFolder;
 use crate::log::{Log, LogError};
 use crate::messages::{ConfChange, Entry, Internal, V2Request};
+use crate::permission::author_for;
 use crate::request::{self, V2};
 use crate::snapshot;
 use crate::tree::{self, TreeError};
@@ -119,6 +120,7 @@ pub fn take(folder: &EtcdFolder, store: &Arc<Store>) -> Result<Position, TakeErr
     let found = snapshot::newest(&folder.snapshots).map_err(failed)?;
     let log = Log::open(&folder.segments, found.index)?;
     let Taken { index, term, .. } = take_database(folder, found.index, store)?;
+    let mut version = etcdfile::cluster_version_in(&Database::open(&folder.database.0, &folder.database.1)?)?;
     let strict_since = strict_since(&log, term)?;
     let last = found.index + log.len() as u64;
     if last < index.0 {
@@ -137,6 +139,7 @@ pub fn take(folder: &EtcdFolder, store: &Arc<Store>) -> Result<Position, TakeErr
     for at in 0..ahead {
         let Some(entry) = log.entry(at)? else { break };
         last_term = entry.term;
+        version = version_in(&entry).unwrap_or(version);
         let mut batch = store.batch();
         match what(&entry)? {
             What::V2(V2::Keys(write, now)) => {
@@ -156,7 +159,10 @@ pub fn take(folder: &EtcdFolder, store: &Arc<Store>) -> Result<Position, TakeErr
     machine.bootstrap(Position { index: Index(done), term: Term(term) }, &[])?;
     for at in ahead..log.len() {
         let Some(entry) = log.entry(at)? else { break };
-        go_on(&mut machine, &entry, entry.index > strict_since, &mut users)?;
+        version = version_in(&entry).unwrap_or(version);
+        if !go_on(&mut machine, &entry, entry.index > strict_since, &version, &mut users)? {
+            return Err(undecided(folder, entry.index));
+        }
     }
     let auth = V2Auth::open(store)?;
     let mut batch = store.batch();
@@ -208,26 +214,29 @@ fn is_of_directory(v2: &V2Store, write: &Write, now: Timestamp) -> bool {
     v2.get(&get, now).is_ok_and(|event| event.node.dir)
 }
 
-/// etcd executes some requests without checking the author's permissions.
-fn judge(machine: &Machine, command: &Command, author: Author) -> Author {
-    let (auth, leases) = (machine.auth(), machine.leases());
-    let is_free = match command {
-        Command::GrantLease { .. } | Command::Compact(_) | Command::Alarm { .. } => true,
-        Command::RevokeLeases(revoked) => revoked.iter().all(|lease| leases.key_count(lease.id) == 0),
-        Command::Txn(txn) => {
-            let mut judged = txn.clone();
-            for branch in [&mut judged.success, &mut judged.failure] {
-                branch.retain(|op| !matches!(op, TxnOp::Txn(_)));
-            }
-            may(auth, leases, &author, &Command::Txn(judged)).is_ok()
-        }
-        _ => false,
-    };
-    if is_free { Author::Member } else { author }
+/// The cluster version that an entry sets.
+fn version_in(entry: &Entry) -> Option<String> {
+    Some(Internal::decode(entry.data.clone()).ok()?.cluster_version?.version)
 }
 
-/// Applies an entry to the complete state. `strict` means that etcd did not update v2 directories.
-fn go_on(machine: &mut Machine, entry: &Entry, strict: bool, users: &mut Users) -> Result<(), TakeError> {
+fn undecided(folder: &EtcdFolder, index: u64) -> TakeError {
+    let text = format!(
+        "entry {index} is a transaction without full permission, which some patch releases of etcd execute and others \
+         deny, and the files do not name the release: start that etcd once, stop it with SIGTERM, and import again"
+    );
+    let path = folder.segments.last().cloned().unwrap_or_default();
+    TakeError::Io { path, source: io::Error::other(text) }
+}
+
+/// Applies an entry to the complete state. `strict` means that etcd did not update v2 directories, and `version` is
+/// the cluster's. Returns `false` if it cannot be told whether etcd executed the entry.
+fn go_on(
+    machine: &mut Machine,
+    entry: &Entry,
+    strict: bool,
+    version: &str,
+    users: &mut Users,
+) -> Result<bool, TakeError> {
     let data = match what(entry)? {
         What::V2(V2::Keys(write, now)) if strict && is_of_directory(machine.v2(), &write, now) => {
             Bytes::new()
@@ -241,9 +250,13 @@ fn go_on(machine: &mut Machine, entry: &Entry, strict: bool, users: &mut Users) 
             });
             // Requests of etcd itself have no header.
             let author = if request.header.is_none() { Author::Member } else { author };
-            let command = request::v3(*request, |id| leases.get(id).map(|terms| terms.born));
-            let encode = |command: Command| command.encode_by(&judge(machine, &command, author));
-            command.map(encode).unwrap_or_default()
+            match request::v3(*request, |id| leases.get(id).map(|terms| terms.born)) {
+                Some(command) => match author_for(machine, &command, author, version) {
+                    Some(author) => command.encode_by(&author),
+                    None => return Ok(false),
+                },
+                None => Bytes::new(),
+            }
         }
         other => {
             machine.v2().pass(own_indexes(&other, users));
@@ -252,7 +265,7 @@ fn go_on(machine: &mut Machine, entry: &Entry, strict: bool, users: &mut Users) 
     };
     let entry = OurEntry { index: Index(entry.index), term: Term(entry.term), data, awaited: Vec::new() };
     machine.apply(std::iter::once(&entry))?;
-    Ok(())
+    Ok(true)
 }
 
 /// The content of an entry.
