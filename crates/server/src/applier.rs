@@ -282,7 +282,7 @@ impl Applier {
             changes.extend(entry.change.map(|change| (tickets.len(), change)));
             tickets.push(entry.tickets);
         }
-        self.parts.write_space.wrote(machine.store().written_bytes());
+        self.parts.write_space.wrote(machine.store().put_bytes());
         self.parts.operations.applied(&applied);
         let Applied { outcomes, changes: changed } = applied;
         self.tell_changes(&changes, &outcomes);

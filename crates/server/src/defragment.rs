@@ -1,5 +1,7 @@
 //! Defragmentation: gives unused space back to the disk, on request or after a large compaction. It runs in the
 //! background, at most once at a time.
+//!
+//! INVARIANT: a step runs only if what it writes fits on the disk.
 
 use std::sync::Arc;
 use std::thread::{self, Builder, JoinHandle};
@@ -8,7 +10,7 @@ use std::time::{Duration, Instant};
 use api::Fault;
 use parking_lot::Mutex;
 use stdx::chain;
-use store::Family;
+use store::{Family, Store, StoreError};
 use telemetry::Histogram;
 use tokio::sync::watch;
 
@@ -19,46 +21,51 @@ const LOOK: Duration = Duration::from_millis(5);
 
 /// Runs defragmentations, and knows whether one is running.
 pub(crate) struct Defragmenter {
-    is_running: watch::Sender<bool>,
+    /// The result of the last run, or `None` during a run.
+    result: watch::Sender<Option<Result<(), String>>>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Default for Defragmenter {
     fn default() -> Self {
-        Self { is_running: watch::Sender::new(false), thread: Mutex::default() }
+        Self { result: watch::Sender::new(Some(Ok(()))), thread: Mutex::default() }
     }
 }
 
 impl Defragmenter {
     /// Whether a defragmentation is running.
     pub(crate) fn is_running(&self) -> bool {
-        *self.is_running.borrow()
+        self.result.borrow().is_none()
     }
 
     /// Starts a defragmentation. If one is already running, it serves both callers.
     pub(crate) fn begin(self: &Arc<Self>, core: &Arc<MemberCore>, seconds: Histogram) -> std::io::Result<()> {
         let mut thread = self.thread.lock();
-        if core.shared.is_stopping() || self.is_running.send_replace(true) {
+        if core.shared.is_stopping() || self.result.send_replace(None).is_none() {
             return Ok(());
         }
         let (core, this) = (Arc::clone(core), Arc::clone(self));
         let begun = Builder::new().name("defragment".to_owned()).spawn(move || {
             let began = Instant::now();
-            run(&core);
+            let result = run(&core);
+            if let Err(reason) = &result {
+                tracing::warn!(reason, "the defragmentation did not finish");
+            }
             seconds.record(began.elapsed());
-            this.is_running.send_replace(false);
+            this.result.send_replace(Some(result));
         });
-        if begun.is_err() {
-            self.is_running.send_replace(false);
+        if let Err(error) = &begun {
+            self.result.send_replace(Some(Err(error.to_string())));
         }
         *thread = Some(begun?);
         Ok(())
     }
 
-    /// Waits until no defragmentation is running.
-    async fn done(&self) {
+    /// Waits until no defragmentation is running, and returns the result of the last one.
+    async fn done(&self) -> Result<(), String> {
         // The sender lives as long as `self`.
-        let _ = self.is_running.subscribe().wait_for(|is_running| !is_running).await;
+        let mut result = self.result.subscribe();
+        result.wait_for(Option::is_some).await.ok().and_then(|result| result.clone()).unwrap_or(Ok(()))
     }
 
     /// Waits for the thread. When the member stops, the thread ends after its current step.
@@ -70,7 +77,7 @@ impl Defragmenter {
     }
 }
 
-fn run(core: &MemberCore) {
+fn run(core: &MemberCore) -> Result<(), String> {
     let is_over = || core.shared.is_stopping() || core.shared.has_ended();
     let store = Arc::clone(&core.state.load().store);
     let (began, before) = (Instant::now(), store.size_bytes());
@@ -81,32 +88,57 @@ fn run(core: &MemberCore) {
         // Reason to sleep: the pause between two looks at another thread's progress.
         thread::sleep(LOOK);
     }
-    if core.write_space.is_disk_short() {
-        tracing::warn!(
-            "cannot defragment: the disk is almost full, and a defragmentation temporarily needs more space"
-        );
-        return;
-    }
+    core.write_space.check_flush(&store)?;
+    let errors = store.background_errors();
     if let Err(error) = store.flush() {
         // A stopping member flushes by itself, and then cancels this.
         if !is_over() {
             core.shared.fail(chain(&error));
         }
-        return;
+        return Err(chain(&error));
     }
+    let mut is_whole = true;
     for family in Family::ALL {
-        for step in store.compaction_steps(family) {
-            if is_over() {
-                return;
-            }
-            store.compact(family, &step);
-        }
+        is_whole &= compact(core, &store, family, is_over).map_err(|error| chain(&error))?;
+    }
+    if is_over() {
+        return Err("the member is stopping".to_owned());
+    }
+    if store.background_errors() > errors {
+        return Err("the database could not rewrite its files: check the disk".to_owned());
+    }
+    if !is_whole {
+        return Err("the disk has no room for a copy of the remaining keys: free some space, or delete and compact more"
+            .to_owned());
     }
     let after = core.write_space.measure(&store);
     tracing::info!(
         { "current-db-size-bytes-before" } = before, { "current-db-size-bytes" } = after,
         took = ?began.elapsed(), "finished defragmenting"
     );
+    Ok(())
+}
+
+/// Compacts a family step by step. Returns `false` if there was no room for some step.
+fn compact(
+    core: &MemberCore,
+    store: &Store,
+    family: Family,
+    is_over: impl Fn() -> bool,
+) -> Result<bool, StoreError> {
+    let has_room = || store.has_room_to_compact(family, core.write_space.disk_room());
+    let is_roomy = has_room();
+    let steps =
+        if is_roomy { store.compaction_steps(family) } else { store.smallest_compaction_steps(family)? };
+    let mut is_whole = true;
+    for step in steps.iter().take_while(|_| !is_over()) {
+        if has_room() || !is_roomy && store.fits(family, step, core.write_space.disk_room())? {
+            store.compact(family, step);
+        } else {
+            is_whole = false;
+        }
+    }
+    Ok(is_whole)
 }
 
 impl Member {
@@ -116,13 +148,14 @@ impl Member {
         if shared.has_ended() {
             return Err(Fault::Stopped);
         }
-        if self.core.write_space.is_disk_short() {
-            return Err(Fault::Broken("kvorum: cannot defragment: the disk is almost full".to_owned()));
-        }
+        // A run that is under way may have begun before the caller's last compaction.
+        drop(self.defragmenter.done().await);
         let begun = self.defragmenter.begin(&self.core, self.measures.backend_defragment.clone());
         begun.map_err(|error| Fault::Broken(format!("kvorum: cannot start a thread: {error}")))?;
         tokio::select! {
-            () = self.defragmenter.done() => Ok(()),
+            result = self.defragmenter.done() => {
+                result.map_err(|reason| Fault::Broken(format!("kvorum: cannot defragment: {reason}")))
+            }
             _ = shared.ended() => Err(Fault::Stopped),
             () = shared.stopping() => Err(Fault::Stopped),
         }

@@ -88,7 +88,12 @@ impl Disks {
     pub(crate) fn look(&mut self, core: &MemberCore, member: MemberId) {
         let Some(least) = self.least() else { return };
         let level = Level::of(least.free, least.reserve, self.level);
-        core.write_space.saw_disk(least.free, level > Level::Fine);
+        let room = match level {
+            Level::Fine => least.free.saturating_sub(least.reserve),
+            Level::Short => least.free.saturating_sub(least.reserve / FULL_PART),
+            Level::Full => least.free / 2,
+        };
+        core.write_space.saw_disk(least.free, room, level > Level::Fine);
         tell(&least, self.level, level);
         if (level == Level::Full) != (self.level == Level::Full) {
             core.driver.set_disk_full(level == Level::Full);

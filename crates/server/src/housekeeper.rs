@@ -37,6 +37,14 @@ const DEAD_BYTES_MIN: u64 = 1 << 20;
 /// The amount of kept log is known with an accuracy of one part in this many.
 pub(crate) const MILESTONES: u64 = 16;
 
+/// An idle member flushes if this many bytes are only in memory: once the disk is full, there may be no room for that,
+/// and nothing can be freed without a flush.
+const IDLE_FLUSH_BYTES: u64 = 4 << 20;
+/// A member is idle after this time without a write.
+const IDLE: Duration = Duration::from_secs(2);
+/// While the disk is almost full, a defragmentation is tried this often, if anything has changed.
+const RECLAIM_AGAIN: Duration = Duration::from_secs(5);
+
 /// The pause between two pieces of an inventory.
 const INVENTORY_PAUSE: Duration = Duration::from_millis(5);
 
@@ -106,6 +114,8 @@ pub(crate) fn run(
         flushed_bytes: 0,
         swept: None,
         sweeping: None,
+        active: (Index(0), Instant::now()),
+        reclaimed: None,
         tools,
     };
     let mut nothing = Vec::new();
@@ -133,6 +143,10 @@ struct Keeper<'a> {
     swept: Option<(Revision, Weak<Store>)>,
     // The start of the current removal.
     sweeping: Option<Instant>,
+    // The applied index, and since when it has not changed.
+    active: (Index, Instant),
+    // The applied index and the time of the last defragmentation for an almost full disk.
+    reclaimed: Option<(Index, Instant)>,
     tools: Tools,
 }
 
@@ -140,9 +154,14 @@ impl Keeper<'_> {
     fn round(&mut self) -> Result<Duration, String> {
         let replicated = self.core.state.load_full();
         let (applied, applied_bytes) = (self.core.shared.applied(), self.core.shared.applied_bytes());
-        let is_due = applied_bytes - self.flushed_bytes > self.space.replay_bytes_max;
+        if self.active.0 != applied {
+            self.active = (applied, Instant::now());
+        }
+        let is_idle = self.active.1.elapsed() > IDLE;
+        let is_due = applied_bytes - self.flushed_bytes > self.space.replay_bytes_max
+            || is_idle && replicated.store.unflushed_bytes() >= IDLE_FLUSH_BYTES;
         // A flush that fails for lack of space would stop the member. Meanwhile, the log contains everything.
-        if is_due && !self.core.write_space.is_disk_short() {
+        if is_due && self.core.write_space.check_flush(&replicated.store).is_ok() {
             replicated.store.flush().map_err(|error| chain(&error))?;
             self.flushed_bytes = applied_bytes;
         }
@@ -162,6 +181,11 @@ impl Keeper<'_> {
             }
         }
         self.tools.space_monitor.round(self.core, &replicated);
+        let is_tried = |(index, at): (Index, Instant)| index == applied || at.elapsed() < RECLAIM_AGAIN;
+        if self.core.write_space.is_disk_short() && !self.reclaimed.is_some_and(is_tried) {
+            self.reclaimed = Some((applied, Instant::now()));
+            self.defragment();
+        }
         if self.tools.inventory_writer.round(&replicated, &self.core.write_space) {
             // Removing history has to wait, because a start needs it to update the inventory.
             return Ok(INVENTORY_PAUSE);
@@ -230,9 +254,12 @@ impl Keeper<'_> {
             .quota_bytes()
             .is_some_and(|quota| u128::from(usage.total) * 100 >= u128::from(quota) * SCARCE_PERCENT);
         let part = if is_scarce { DEAD_PART_SCARCE } else { DEAD_PART };
-        if usage.dead() < DEAD_BYTES_MIN || usage.dead() < usage.total / part {
-            return;
+        if usage.dead() >= DEAD_BYTES_MIN && usage.dead() >= usage.total / part {
+            self.defragment();
         }
+    }
+
+    fn defragment(&self) {
         let begun = self.tools.defragmenter.begin(self.core, self.tools.defragments.clone());
         if let Err(error) = begun {
             tracing::warn!(%error, "cannot start a thread for the automatic defragmentation");

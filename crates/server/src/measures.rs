@@ -91,7 +91,7 @@ const STANDING: &[Standing] = &[
     (
         "etcd_debugging_mvcc_db_total_size_in_bytes",
         "The name of etcd 3.4 for etcd_mvcc_db_total_size_in_bytes.",
-        |member| member.core.state.load().store.size_bytes() as f64,
+        |member| member.core.state.load().store.counted_bytes() as f64,
     ),
     ("etcd_debugging_store_watchers", "Open waits for v2 events.", |member| member.core.waits.count() as f64),
     ("etcd_disk_defrag_inflight", "1 while the database is being defragmented, else 0.", |member| {
@@ -123,13 +123,13 @@ const STANDING: &[Standing] = &[
     }),
     (
         "etcd_mvcc_db_total_size_in_bytes",
-        "Total size of the underlying database physically allocated in bytes.",
-        |member| member.core.state.load().store.size_bytes() as f64,
+        "Size of the v3 keyspace that counts towards the quota, in bytes.",
+        |member| member.core.state.load().store.counted_bytes() as f64,
     ),
     (
         "etcd_mvcc_db_total_size_in_use_in_bytes",
         "Total size of the underlying database logically in use in bytes.",
-        |member| member.core.state.load().store.usage().in_use as f64,
+        |member| member.core.state.load().store.counted_bytes_in_use() as f64,
     ),
     ("etcd_debugging_mvcc_keys_total", "Total number of keys.", |member| {
         member.core.state.load().mvcc.key_count() as f64

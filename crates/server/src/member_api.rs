@@ -100,11 +100,10 @@ impl api::Member for Member {
             errors.push(Fault::NoLeader.text().to_owned());
         }
         let replicated = self.core.state.load_full();
-        let usage = replicated.store.usage();
         errors.extend(replicated.alarms.list().iter().map(ToString::to_string));
         let body = Status {
-            db_bytes: usage.total,
-            db_bytes_in_use: usage.in_use,
+            db_bytes_in_use: replicated.store.counted_bytes_in_use(),
+            db_bytes: replicated.store.counted_bytes(),
             leader,
             raft_index: shared.commit(),
             raft_term: shared.term(),
@@ -229,6 +228,9 @@ impl api::Member for Member {
         }
         if self.core.bridging.layout().is_some() {
             return self.bridged_write(write, now).await;
+        }
+        if self.core.write_space.refuses_v2(&write) {
+            return Err(Fault::NoSpace);
         }
         let action = operation_counters::action_of(&write);
         let outcome = self.write(Command::V2 { write, now }).await?;

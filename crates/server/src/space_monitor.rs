@@ -68,6 +68,8 @@ impl SpaceMonitor {
         }
         self.next = now + LOOK;
         self.disks.look(core, self.told.member);
+        replicated.store.limit_compactions(core.write_space.disk_room());
+        core.write_space.measure_v2(replicated);
         let size = core.write_space.measure(&replicated.store);
         let Some(level) = &mut self.level else { return };
         let look = level.look(size);

@@ -31,9 +31,19 @@ pub(crate) fn show(registry: &Registry, member: &Member) {
         gauge(
             "kvorum_database_quota_used_ratio",
             "The fraction of --quota-backend-bytes that the database uses.",
-            usage.total as f64 / quota.max(1) as f64,
+            replicated.store.counted_bytes() as f64 / quota.max(1) as f64,
         );
     }
+    gauge(
+        "kvorum_database_physical_bytes",
+        "All files and memtables of the database, in bytes.",
+        usage.total as f64,
+    );
+    gauge(
+        "kvorum_v2_size_bytes",
+        "Size of the v2 keyspace that counts towards its budget, in bytes.",
+        crate::write_space::v2_bytes(&replicated) as f64,
+    );
     gauge(
         "kvorum_database_removed_bytes",
         "Deleted data that RocksDB has not removed from its files yet, in bytes.",

@@ -1,5 +1,7 @@
 //! Whether there is space for writes, by this member's quota and on its disk. Requests only check one flag.
 //!
+//! v2 has a budget of its own, as large as the quota, so that its clients cannot stop v3.
+//!
 //! RocksDB reports the size of the database a few times per second. What was written since then is added, so that the
 //! quota is not exceeded by much between two measurements.
 //!
@@ -12,10 +14,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use api::Fault;
 use command::Command;
 use consensus::Kind;
-use store::Store;
+use store::{Family, Store};
+use types::v2::Write;
 use types::{Alarm, AlarmKind, Author};
 
 use crate::member::Member;
+use crate::replicated_state::ReplicatedState;
 
 /// What a flush needs beyond the data itself, in bytes.
 const FLUSH_BYTES: u64 = 8 << 20;
@@ -23,14 +27,16 @@ const FLUSH_BYTES: u64 = 8 << 20;
 /// The space that is left for writes.
 pub(crate) struct WriteSpace {
     quota_bytes: Option<u64>,
-    // Bytes written to the database since its creation, as of the last applied run.
+    // Bytes put into the v3 keyspace since the database was opened, as of the last applied run.
     written: AtomicU64,
     // The value of `written` at which the quota is reached.
     brim: AtomicU64,
     full: AtomicBool,
+    v2_full: AtomicBool,
     disk_short: AtomicBool,
     // Free bytes at the last check of the disk; all ones before the first.
     disk_free: AtomicU64,
+    disk_room: AtomicU64,
     raising: AtomicBool,
 }
 
@@ -43,6 +49,8 @@ impl WriteSpace {
             full: AtomicBool::new(false),
             disk_short: AtomicBool::new(false),
             disk_free: AtomicU64::new(u64::MAX),
+            v2_full: AtomicBool::new(false),
+            disk_room: AtomicU64::new(u64::MAX),
             raising: AtomicBool::new(false),
         }
     }
@@ -62,6 +70,11 @@ impl WriteSpace {
         Some(self.disk_free.load(Ordering::Relaxed)).filter(|free| *free != u64::MAX)
     }
 
+    /// How many bytes maintenance may use for a while, without causing a write to be refused that is accepted now.
+    pub(crate) fn disk_room(&self) -> u64 {
+        self.disk_room.load(Ordering::Relaxed)
+    }
+
     /// Fails if the data that is only in memory may not fit on the disk: a flush that fails would stop the member.
     pub(crate) fn check_flush(&self, store: &Store) -> Result<(), String> {
         let needed = store.unflushed_bytes().saturating_add(FLUSH_BYTES);
@@ -72,7 +85,8 @@ impl WriteSpace {
     }
 
     /// Records the free space of the disk, and whether it is too little. Takes effect with the next measurement.
-    pub(crate) fn saw_disk(&self, free: u64, short: bool) {
+    pub(crate) fn saw_disk(&self, free: u64, room: u64, short: bool) {
+        self.disk_room.store(room, Ordering::Relaxed);
         self.disk_free.store(free, Ordering::Relaxed);
         self.disk_short.store(short, Ordering::Relaxed);
     }
@@ -82,7 +96,7 @@ impl WriteSpace {
         self.full.load(Ordering::Relaxed)
     }
 
-    /// Records how many bytes were written to the database since its creation.
+    /// Records [`Store::put_bytes`].
     pub(crate) fn wrote(&self, bytes: u64) {
         self.written.store(bytes, Ordering::Relaxed);
         if bytes >= self.brim.load(Ordering::Relaxed) {
@@ -90,18 +104,49 @@ impl WriteSpace {
         }
     }
 
-    /// Measures the size of the database.
+    /// Whether a v2 write must be rejected. Deletes and refreshes of a TTL never are.
+    pub(crate) fn refuses_v2(&self, write: &Write) -> bool {
+        let grows = match write {
+            Write::Set { refresh, .. }
+            | Write::Update { refresh, .. }
+            | Write::CompareAndSwap { refresh, .. } => !refresh,
+            Write::Create { .. } => true,
+            Write::Delete { .. } | Write::CompareAndDelete { .. } | Write::Expire { .. } => false,
+        };
+        grows && (self.v2_full.load(Ordering::Relaxed) || self.is_disk_short())
+    }
+
+    /// Measures the size of the v2 keyspace.
+    pub(crate) fn measure_v2(&self, replicated: &ReplicatedState) {
+        let size = v2_bytes(replicated);
+        let is_full = self.quota_bytes.is_some_and(|quota| size >= quota);
+        if !self.v2_full.swap(is_full, Ordering::Relaxed) && is_full {
+            tracing::error!(
+                { "v2-size-bytes" } = size,
+                "the v2 keyspace is as large as --quota-backend-bytes: this member rejects v2 writes, except deletes and \
+                 refreshes, until it is smaller; v3 is not affected"
+            );
+        }
+    }
+
+    /// Measures the size of the v3 keyspace.
     pub(crate) fn measure(&self, store: &Store) -> u64 {
         // Read before the size, so that concurrent writes are counted twice rather than not at all.
-        let written = store.written_bytes();
-        let size = store.size_bytes();
+        let written = store.put_bytes();
+        let size = store.counted_bytes();
         let brim =
             self.quota_bytes.map_or(u64::MAX, |quota| written.saturating_add(quota.saturating_sub(size)));
         self.brim.store(brim, Ordering::Relaxed);
-        let is_full = store.written_bytes() >= brim || self.is_disk_short();
+        let is_full = store.put_bytes() >= brim || self.is_disk_short();
         self.full.store(is_full, Ordering::Relaxed);
         size
     }
+}
+
+/// The size that counts towards the budget of v2. Its files can be smaller than its nodes, by compression, and larger,
+/// by overwritten rows.
+pub(crate) fn v2_bytes(replicated: &ReplicatedState) -> u64 {
+    replicated.store.family_bytes(Family::V2).min(replicated.v2.node_bytes() as u64)
 }
 
 /// Returns the command that raises an alarm.
@@ -153,7 +198,7 @@ mod tests {
             let mut batch = store.batch();
             batch.put(Family::Keys, &[row], &vec![row; 100 << 10]);
             store.write(batch).expect("written");
-            write_space.wrote(store.written_bytes());
+            write_space.wrote(store.put_bytes());
         };
         let size = write_space.measure(&store);
         assert!(size < 100 << 10 && !write_space.is_full(), "{size}");

@@ -8,11 +8,13 @@ use crate::{Family, Store};
 pub struct Batch<'a> {
     store: &'a Store,
     inner: WriteBatch,
+    /// Bytes of keys and values that are set in the v3 keyspace.
+    pub(crate) put_bytes: u64,
 }
 
 impl<'a> Batch<'a> {
     pub(crate) fn new(store: &'a Store) -> Self {
-        Self { store, inner: WriteBatch::default() }
+        Self { store, inner: WriteBatch::default(), put_bytes: 0 }
     }
 
     /// The size in memory, in bytes.
@@ -22,6 +24,9 @@ impl<'a> Batch<'a> {
 
     /// Sets a row.
     pub fn put(&mut self, family: Family, key: &[u8], value: &[u8]) {
+        if crate::quota::COUNTED.contains(&family) {
+            self.put_bytes += (key.len() + value.len()) as u64;
+        }
         self.inner.put_cf(self.store.handle(family), key, value);
     }
 

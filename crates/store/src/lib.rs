@@ -13,10 +13,12 @@ mod effort;
 mod family;
 mod moment;
 mod options;
+mod quota;
 mod usage;
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use rocksdb::{ColumnFamily, ColumnFamilyDescriptor, DB, FlushOptions, ReadOptions, ReadTier, WriteOptions};
 
@@ -58,6 +60,10 @@ pub struct Store {
     write_options: WriteOptions,
     // Bytes of all batches written since the store was opened.
     written: AtomicU64,
+    put: AtomicU64,
+    counted: Mutex<Option<quota::Counted>>,
+    // For each family, whether RocksDB's own compactions are paused.
+    paused: [AtomicBool; Family::ALL.len()],
     // Must live as long as the database, which uses it.
     budget: options::Budget,
 }
@@ -96,7 +102,15 @@ impl Store {
         }
         let mut write_options = WriteOptions::default();
         write_options.disable_wal(true);
-        Ok(Self { db, write_options, written: AtomicU64::new(0), budget })
+        Ok(Self {
+            db,
+            write_options,
+            written: AtomicU64::new(0),
+            put: AtomicU64::new(0),
+            counted: Mutex::default(),
+            paused: Default::default(),
+            budget,
+        })
     }
 
     /// The latest value of `key`.
@@ -119,7 +133,10 @@ impl Store {
     /// Applies a batch atomically. It becomes durable only with [`Store::flush`] (or a flush by RocksDB itself).
     pub fn write(&self, batch: Batch<'_>) -> Result<(), StoreError> {
         self.written.fetch_add(batch.bytes() as u64, Ordering::Relaxed);
-        self.db.write_opt(batch.into_inner(), &self.write_options).map_err(StoreError::Write)
+        let put_bytes = batch.put_bytes;
+        self.db.write_opt(batch.into_inner(), &self.write_options).map_err(StoreError::Write)?;
+        self.put.fetch_add(put_bytes, Ordering::Release);
+        Ok(())
     }
 
     /// A snapshot of the current state, valid as long as the returned value lives. Cheap, and does no disk I/O.

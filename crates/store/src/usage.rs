@@ -72,10 +72,14 @@ impl Store {
     /// Like [`Store::size_bytes`], and how much of it is in use. Reads the list of all files: too slow for every
     /// request.
     pub fn usage(&self) -> Usage {
+        self.usage_of(&Family::ALL)
+    }
+
+    pub(crate) fn usage_of(&self, families: &[Family]) -> Usage {
         // If the list of files cannot be read, the next read of a row reports the error.
         let files = self.database().live_files().unwrap_or_default();
         let mut usage = Usage::default();
-        for family in Family::ALL {
+        for &family in families {
             let bytes = self.family_bytes(family);
             usage.total += bytes;
             usage.in_use += match family {
@@ -104,8 +108,10 @@ impl Store {
         self.sum("rocksdb.estimate-pending-compaction-bytes")
     }
 
-    fn family_bytes(&self, family: Family) -> u64 {
-        self.number(family, "rocksdb.total-sst-files-size") + self.number(family, TABLES)
+    /// The bytes of a family in memtables and current files. Replaced files that a reader still uses do not count.
+    pub fn family_bytes(&self, family: Family) -> u64 {
+        // In this order, a memtable that is flushed meanwhile counts twice rather than not at all.
+        self.number(family, TABLES) + self.number(family, "rocksdb.live-sst-files-size")
     }
 
     fn rows(&self, family: Family, bytes: u64, files: &[LiveFile]) -> Rows {

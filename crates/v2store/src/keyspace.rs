@@ -42,6 +42,10 @@ impl Keyspace {
         self.bytes + self.history.bytes()
     }
 
+    pub(crate) fn node_bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Checks the byte counter against the tree.
     #[cfg(test)]
     pub(crate) fn check_bytes(&self) {

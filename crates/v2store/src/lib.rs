@@ -69,6 +69,11 @@ impl V2Store {
         self.keyspace.read().memory_bytes()
     }
 
+    /// The approximate size of all nodes, in bytes.
+    pub fn node_bytes(&self) -> usize {
+        self.keyspace.read().node_bytes()
+    }
+
     /// The index of the last change.
     pub fn index(&self) -> u64 {
         self.keyspace.read().index()

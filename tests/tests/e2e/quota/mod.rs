@@ -3,6 +3,7 @@
 //!
 //! `CLUSTER_OF=etcd` runs the steps with etcd, to check that they are correct.
 
+mod reclaim;
 mod steps;
 
 use std::time::Duration;

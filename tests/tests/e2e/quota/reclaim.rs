@@ -1,0 +1,87 @@
+//! Freeing space never stops writes, and v2 cannot use up the space of v3.
+
+use std::process::Command;
+use std::time::Duration;
+
+use ::tests::cluster::Settings;
+use ::tests::disk::Disk;
+use ::tests::v2::V2;
+use ::tests::{Cluster, Program, until};
+use anyhow::{Context, ensure};
+use rand::distr::{Alphanumeric, SampleString as _};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+const LONG: Duration = Duration::from_mins(1);
+
+/// A member with 100 MB of keys in random order, on a disk that has `free_mib` left.
+fn on_small_disk(free_mib: u64) -> anyhow::Result<(Cluster, Disk)> {
+    let mut cluster = Cluster::prepare(&Settings::new(&Program::kvorum()?, 1))?;
+    let disk = Disk::mount(&cluster.member(0).folder().join("disk"), 600 << 20)?;
+    cluster.member_mut(0).setup.flags.push("--data-dir=disk/data".to_owned());
+    cluster.start_all()?;
+    let (client, mut random) = (cluster.member(0).client()?, StdRng::seed_from_u64(1));
+    let value = Alphanumeric.sample_string(&mut random, 500_000);
+    for _ in 0..200 {
+        client.put(&format!("k/{}", random.random::<u32>()), &value)?;
+    }
+    // A clean stop flushes, so that the used space is settled.
+    cluster.member_mut(0).terminate()?;
+    let space = rustix::fs::statvfs(disk.folder())?;
+    let bytes = (space.f_blocks - space.f_bavail) * space.f_frsize + (free_mib << 20);
+    cluster.start_all()?;
+    let mut mount = Command::new("mount");
+    ensure!(mount.args(["-o", &format!("remount,size={bytes}")]).arg(disk.folder()).status()?.success());
+    Ok((cluster, disk))
+}
+
+#[test]
+fn delete_and_compact_free_an_almost_full_disk_needs_root() -> anyhow::Result<()> {
+    let (cluster, _disk) = on_small_disk(25)?;
+    cluster.member(0).wait_logged(&["the disk is almost full"])?;
+    let client = cluster.member(0).client()?;
+    until(LONG, || client.put("a", "b").err()).context("writes are accepted")?;
+    cluster.etcdctl(&[0], &["del", "--prefix", "k/"])?;
+    let revision = client.status()?.header.context("a header")?.revision;
+    cluster.etcdctl(&[0], &["compact", &revision.to_string()])?;
+    until(LONG, || client.put("a", "b").ok()).context("writes stay refused")?;
+    cluster.done()
+}
+
+#[test]
+fn defrag_without_room_is_refused_and_writes_go_on_needs_root() -> anyhow::Result<()> {
+    let (cluster, _disk) = on_small_disk(85)?;
+    let client = cluster.member(0).client()?;
+    // New rows at both ends, so that a defragmentation has to rewrite every file.
+    let write = || ["a", "z"].iter().try_for_each(|key| client.put(key, "b").map(drop));
+    let refused = until(LONG, || write().map(|()| cluster.etcdctl(&[0], &["defrag"]).err()).transpose());
+    let refused = refused.context("it is never refused")??.to_string();
+    ensure!(refused.contains("cannot defragment: the disk has no room"), "{refused}");
+    write()?;
+    cluster.done()
+}
+
+#[test]
+fn full_v2_keyspace_stops_neither_v3_nor_deletes() -> anyhow::Result<()> {
+    let cluster =
+        Cluster::start(&Settings::new(&Program::kvorum()?, 1).flags(&["--quota-backend-bytes=4MiB"]))?;
+    let mut v2 = V2::new(&[cluster.member(0).address()], LONG);
+    let value = Alphanumeric.sample_string(&mut StdRng::seed_from_u64(1), 100_000);
+    for _ in 0..100 {
+        ensure!(
+            v2.ask("PUT", "/same", &[("value", &value), ("ttl", "600")])?.status < 300,
+            "overwritten values count"
+        );
+    }
+    let refused =
+        until(LONG, || v2.ask("POST", "/queue", &[("value", &value)]).ok().filter(|told| told.status != 201));
+    let refused = refused.context("v2 has no limit")?;
+    ensure!(refused.body.to_string().contains("database space exceeded"), "{refused:?}");
+    cluster.member(0).client()?.put("a", "b")?;
+    ensure!(cluster.etcdctl(&[0], &["alarm", "list"])?.is_empty());
+    ensure!(v2.ask("PUT", "/same", &[("refresh", "true"), ("ttl", "600")])?.status == 200);
+    ensure!(v2.ask("DELETE", "/queue?recursive=true", &[])?.status == 200);
+    until(LONG, || v2.ask("PUT", "/again", &[("value", "x")]).ok().filter(|told| told.status == 201))
+        .context("v2 stays full")?;
+    cluster.done()
+}
