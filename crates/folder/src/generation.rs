@@ -11,15 +11,14 @@
 //!
 //! INVARIANT: `current` always names a complete and durable database. It is only changed by a rename.
 
-use std::fs::{self, OpenOptions};
-use std::io::{ErrorKind, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use apply::Position;
 use types::{Index, Term};
 
-use crate::{FolderError, failed, make, sync};
+use crate::{FolderError, failed, make, replace, sync};
 
 const CURRENT_FILE: &str = "current";
 const DRAFT_FILE: &str = "current.tmp";
@@ -111,16 +110,7 @@ impl Generations {
 
     /// Makes the database of the snapshot at `position` the current one, durably.
     pub fn activate(&self, position: Position) -> Result<(), FolderError> {
-        let draft = self.member.join(DRAFT_FILE);
-        let write = || {
-            let mut options = OpenOptions::new();
-            let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&draft)?;
-            file.write_all(encode(position).as_bytes())?;
-            file.sync_all()?;
-            fs::rename(&draft, self.member.join(CURRENT_FILE))
-        };
-        write().map_err(failed("write the file", &draft))?;
-        sync(&self.member)
+        replace(&self.member, CURRENT_FILE, encode(position).as_bytes())
     }
 
     /// The directory for the database of a snapshot up to `index`.

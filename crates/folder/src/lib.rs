@@ -6,6 +6,7 @@
 //!     lock            locked (flock) while a member runs; contains the process id
 //!     format          one line: "kvorum 1"
 //!     has-log         empty; exists once the log was created
+//!     control         which log belongs here, and how far it had got; see `control`
 //!     wal/ db/ snap/  `wal` may be a link to another disk; for more databases, see `generation`
 //! ```
 //!
@@ -13,7 +14,9 @@
 //!
 //! INVARIANT: `format` is durable before anything is written to `wal`, `db` or `snap`.
 
+mod control;
 mod generation;
+mod log_dir;
 mod look;
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
@@ -21,6 +24,7 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+pub use control::{Control, ControlFile};
 pub use generation::{Generation, Generations};
 pub use look::{Look, look};
 
@@ -31,7 +35,8 @@ const FORMAT_FILE: &str = "format";
 const LOCK_FILE: &str = "lock";
 /// Tells a missing log from one that was never created.
 const LOG_MARK: &str = "has-log";
-const ROOMS: [&str; 2] = ["wal", "snap"];
+/// etcd replaces a log directory in which no name ends like this one. It cannot read this file, and exits.
+const ETCD_GUARD: &str = "not-for-etcd.wal";
 /// A directory that file systems create in their root.
 const NOT_DATA: &str = "lost+found";
 
@@ -40,7 +45,7 @@ const NOT_DATA: &str = "lost+found";
 pub struct Folder {
     member: PathBuf,
     fresh: bool,
-    _lock: File,
+    _locks: [File; 2],
 }
 
 /// Why a directory cannot be used: what is wrong, and what to do next.
@@ -194,19 +199,11 @@ pub fn open_with_log(path: &Path, log: Option<&Path>) -> Result<Folder, FolderEr
     if fresh {
         write_mark(&member)?;
     }
-    if let Some(log) = log {
-        place_log(&member, log)?;
-    }
-    for room in ROOMS {
-        make(&member.join(room))?;
-    }
-    let wal = member.join("wal");
-    if member.join(LOG_MARK).exists() && is_free(&wal).map_err(failed("read the directory", &wal))? {
-        return Err(FolderError::LogGone { path: wal.canonicalize().unwrap_or(wal) });
-    }
+    let log_lock = log_dir::open(path, &member, log)?;
+    make(&member.join("snap"))?;
     sync(&member)?;
     sync(path)?;
-    Ok(Folder { member, fresh, _lock: lock })
+    Ok(Folder { member, fresh, _locks: [lock, log_lock] })
 }
 
 /// Whether the data directory at `path` contains a log. Does not lock or change anything.
@@ -215,10 +212,11 @@ pub fn has_log(path: &Path) -> bool {
     wal::Folder::new(path.join("member").join("wal")).list().is_ok_and(|names| wal::is_begun(&names))
 }
 
-/// Whether a directory is empty, apart from `lost+found`.
+/// Whether a directory is empty, apart from `lost+found` and the file that keeps etcd out.
 pub fn is_free(path: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(path)? {
-        if entry?.file_name() != NOT_DATA {
+        let name = entry?.file_name();
+        if name != NOT_DATA && name != ETCD_GUARD {
             return Ok(false);
         }
     }
@@ -232,16 +230,18 @@ impl Folder {
     }
 
     /// Records durably that the log exists. From then on, a start without it is refused, instead of losing everything
-    /// that is only in the log.
+    /// that is only in the log, and etcd does not start on this directory.
     pub fn remember_log(&self) -> Result<(), FolderError> {
-        let mark = self.member.join(LOG_MARK);
-        if mark.exists() {
-            return Ok(());
+        for (folder, name) in [(self.member.clone(), LOG_MARK), (self.wal(), ETCD_GUARD)] {
+            let mark = folder.join(name);
+            if !mark.exists() {
+                let mut options = OpenOptions::new();
+                let options = options.write(true).create(true).truncate(true).mode(0o600);
+                options.open(&mark).map_err(failed("create the file", &mark))?;
+                sync(&folder)?;
+            }
         }
-        let mut options = OpenOptions::new();
-        let options = options.write(true).create(true).truncate(true).mode(0o600);
-        options.open(&mark).map_err(failed("create the file", &mark))?;
-        sync(&self.member)
+        Ok(())
     }
 
     /// The databases.
@@ -268,32 +268,6 @@ fn make_or_check(path: &Path) -> Result<(), FolderError> {
         Err(error) if error.kind() == ErrorKind::NotFound => make_durably(path),
         Err(error) => Err(failed("read the data directory", path)(error)),
     }
-}
-
-/// Makes `wal` a link to this directory, unless it already is.
-fn place_log(member: &Path, log: &Path) -> Result<(), FolderError> {
-    let at = member.join("wal");
-    make_durably(log)?;
-    let wanted = log.canonicalize().map_err(failed("find the directory", log))?;
-    if let Ok(found) = at.canonicalize() {
-        if found == wanted {
-            return Ok(());
-        }
-        // This succeeds only if the directory is empty, which means that an earlier start did not complete.
-        fs::remove_dir(&at).map_err(|_| FolderError::LogElsewhere {
-            wanted: wanted.clone(),
-            found,
-            at: at.clone(),
-        })?;
-    }
-    if !is_free(&wanted).map_err(failed("read the directory", &wanted))? {
-        return Err(if member.join(LOG_MARK).exists() {
-            FolderError::LogUnlinked { path: wanted, at }
-        } else {
-            FolderError::LogInTheWay { path: wanted }
-        });
-    }
-    std::os::unix::fs::symlink(&wanted, &at).map_err(failed("create the link", &at))
 }
 
 pub(crate) fn make(path: &Path) -> Result<(), FolderError> {
@@ -392,17 +366,21 @@ fn draft_name() -> String {
     format!("{FORMAT_FILE}.tmp")
 }
 
-/// Writes the format file atomically and durably.
 fn write_mark(member: &Path) -> Result<(), FolderError> {
-    let draft = member.join(draft_name());
+    replace(member, FORMAT_FILE, format!("kvorum {FORMAT}\n").as_bytes())
+}
+
+/// Writes the file `name` atomically and durably, by way of `name.tmp`.
+pub(crate) fn replace(folder: &Path, name: &str, bytes: &[u8]) -> Result<(), FolderError> {
+    let draft = folder.join(format!("{name}.tmp"));
     let write = || {
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&draft)?;
-        writeln!(file, "kvorum {FORMAT}")?;
+        file.write_all(bytes)?;
         file.sync_all()?;
-        fs::rename(&draft, member.join(FORMAT_FILE))
+        fs::rename(&draft, folder.join(name))
     };
     write().map_err(failed("write the file", &draft))?;
-    sync(member)
+    sync(folder)
 }
 
 /// Makes new, renamed and removed entries of a directory durable.

@@ -6,7 +6,9 @@ use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use crate::{FolderError, Generations, LOCK_FILE, failed, is_marked, lock_holder, refuse_foreign};
+use crate::{
+    Control, FolderError, Generations, LOCK_FILE, LOG_MARK, failed, is_marked, lock_holder, refuse_foreign,
+};
 
 /// A data directory in which no member can start until this value is dropped. Several processes can have one.
 #[derive(Debug)]
@@ -45,6 +47,21 @@ impl Look {
     /// The directory of the log.
     pub fn wal(&self) -> PathBuf {
         self.member.join("wal")
+    }
+
+    /// The directory of the log for a start with `wanted` as `--wal-dir`: that one, if the log was moved there.
+    pub fn find_log(&self, wanted: Option<&Path>) -> PathBuf {
+        crate::log_dir::find(&self.member, wanted)
+    }
+
+    /// Whether a log was completely created here.
+    pub fn had_log(&self) -> bool {
+        self.member.join(LOG_MARK).exists()
+    }
+
+    /// The content of the control file, if there is one.
+    pub fn control(&self) -> Result<Option<Control>, FolderError> {
+        Control::read(&self.member)
     }
 
     /// The databases.

@@ -26,6 +26,7 @@ use crate::lanes::Lanes;
 use crate::listen::{ListenError, Listening, Port, file_of, listen, listen_to_clients, ports};
 use crate::peer;
 use crate::security::SecurityError;
+use crate::verify_command::check_before_start;
 
 /// The interval at which the remaining TTL of leases is recorded, as in etcd.
 const LEASE_CHECKPOINT_EVERY: Duration = Duration::from_mins(5);
@@ -124,7 +125,10 @@ impl Running {
         // The ports are bound first, so that a second start with the same settings fails before it touches the data.
         let Sockets { peers, clients, monitors } = Sockets::open(config).await?;
         let mut plan = plan(config);
-        if !folder::has_log(&config.data_dir) {
+        let (data_dir, wal_dir) = (config.data_dir.clone(), config.wal_dir.clone());
+        let has_log =
+            tokio::task::spawn_blocking(move || check_before_start(&data_dir, wal_dir.as_deref())).await??;
+        if !has_log {
             bootstrap::check(&plan)?;
         }
         let folder = folder::open_with_log(&config.data_dir, config.wal_dir.as_deref())?;

@@ -6,13 +6,14 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
+use folder::FolderError;
 use serde_json::{Value, json};
-use survey::{Damage, Stop, Survey, WayOut, survey};
+use survey::{Damage, Stop, Survey, SurveyError, WayOut, survey_with_log};
 
 use crate::config_command::Answer;
 
 /// The usage.
-const USAGE: &str = "usage: kvorum verify [--data-dir DIR] [--write-out text|json]\n\n\
+const USAGE: &str = "usage: kvorum verify [--data-dir DIR] [--wal-dir DIR] [--write-out text|json]\n\n\
     Checks the log and the database of a stopped member. Changes nothing. Exit status 0: intact, 1: damaged, 2: not \
         checked.\n";
 const DAMAGED: u8 = 1;
@@ -23,6 +24,7 @@ pub fn run(words: &[String], environment: &[(String, String)]) -> Answer {
     let variable = |name: &str| environment.iter().find(|(known, _)| known == name);
     let folder = variable("ETCD_DATA_DIR").or_else(|| variable("KVORUM_DEFAULT_DATA_DIR"));
     let mut folder = folder.map(|(_, value)| value.clone());
+    let mut log = variable("ETCD_WAL_DIR").map(|(_, value)| value.as_str());
     let mut is_json = false;
     let mut words = words.iter();
     while let Some(word) = words.next() {
@@ -32,6 +34,10 @@ pub fn run(words: &[String], environment: &[(String, String)]) -> Answer {
         match name {
             "--data-dir" | "-data-dir" => match value() {
                 Some(value) => folder = Some(value.to_owned()),
+                None => return refused(&format!("{name} needs a value")),
+            },
+            "--wal-dir" | "-wal-dir" => match value() {
+                Some(value) => log = Some(value),
                 None => return refused(&format!("{name} needs a value")),
             },
             "--write-out" | "-w" => match value() {
@@ -45,12 +51,44 @@ pub fn run(words: &[String], environment: &[(String, String)]) -> Answer {
         }
     }
     let folder = folder.filter(|folder| !folder.is_empty()).unwrap_or_else(|| "default.etcd".to_owned());
-    match survey(Path::new(&folder), &Stop::default()) {
+    match survey_with_log(Path::new(&folder), log.map(Path::new), &Stop::default()) {
         Ok(found) => told(&found, is_json),
         Err(error) => {
             Answer { text: String::new(), complaint: format!("kvorum: {error}\n"), status: REFUSED }
         }
     }
+}
+
+/// Fails if a member must not start with this data. Changes nothing. Returns whether there is a log.
+pub(crate) fn check_before_start(path: &Path, log: Option<&Path>) -> Result<bool, FolderError> {
+    let found = match survey::before_start(path, log) {
+        Ok(found) => found,
+        // Opening the directory creates it, or says who uses it.
+        Err(
+            SurveyError::Folder(FolderError::Absent { .. } | FolderError::InUse { .. })
+            | SurveyError::Stopped,
+        ) => {
+            return Ok(folder::has_log(path));
+        }
+        Err(SurveyError::Folder(refused)) => return Err(refused),
+    };
+    let Some(damage) = found.damages.first() else { return Ok(found.log.is_some()) };
+    let text = format!(
+        "the {} is damaged: {}; nothing was changed; run `kvorum verify --data-dir` with this directory to see how to \
+         repair it",
+        damage.part.word(),
+        described(damage)
+    );
+    Err(FolderError::Io {
+        act: "start with the data directory",
+        path: path.to_owned(),
+        source: std::io::Error::other(text),
+    })
+}
+
+fn described(Damage { file, offset, what, .. }: &Damage) -> String {
+    let place = offset.map(|offset| format!(" at byte {offset}")).unwrap_or_default();
+    format!("{what}, in {}{place}", file.display())
 }
 
 fn refused(why: &str) -> Answer {
@@ -99,9 +137,7 @@ fn in_words(found: &Survey) -> String {
         let _ = writeln!(text, "note      {note}");
     }
     for damage in &found.damages {
-        let Damage { part, file, offset, what } = damage;
-        let place = offset.map(|offset| format!(" at byte {offset}")).unwrap_or_default();
-        let _ = writeln!(text, "DAMAGED   {}: {what}, in {}{place}", part.word(), file.display());
+        let _ = writeln!(text, "DAMAGED   {}: {}", damage.part.word(), described(damage));
     }
     if found.is_more {
         let _ = writeln!(text, "          and more; only the first {} are listed", found.damages.len());

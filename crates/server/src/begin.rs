@@ -56,7 +56,7 @@ pub(crate) fn begin(
         tracing::info!(
             file = cut.file,
             offset = cut.offset,
-            "removed an incomplete write from the end of the log; it was never acknowledged"
+            "removed an incomplete write from the end of the log"
         );
     }
     let base = match snapshot {
@@ -147,6 +147,10 @@ impl Observer for Stopwatch {
         if took > SLOW_SYNC {
             tracing::warn!(?took, expected = ?SLOW_SYNC, "slow fdatasync; the disk of the log is overloaded");
         }
+    }
+
+    fn synced_to(&self, end: wal::LogEnd) {
+        self.syncs.set_log_end(end);
     }
 
     fn durable(&self, index: u64) {

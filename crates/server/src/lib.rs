@@ -63,6 +63,7 @@ mod space_monitor;
 mod timekeeper;
 mod turns;
 
+mod control;
 mod counting;
 mod measures;
 mod operation_counters;

@@ -29,6 +29,7 @@ use crate::background_jobs::{self, BackgroundJob};
 use crate::begin::{Begun, begin};
 use crate::bridging::Bridging;
 use crate::config::Config;
+use crate::control;
 use crate::databases::Databases;
 use crate::disks::Disks;
 use crate::export::Exports;
@@ -141,7 +142,18 @@ impl Member {
                 "cannot record that the log exists; the next start tries again"
             );
         }
+        member.keep_control_file(folder)?;
         Ok(member)
+    }
+
+    fn keep_control_file(&self, folder: &Folder) -> Result<(), StartError> {
+        let identity = wal::identity_in(&folder.wal()).ok_or(wal::OpenError::NoIdentity)?;
+        let syncs = Arc::clone(&self.measures.work.syncs);
+        let file = folder.control_file(identity, syncs.log_end())?;
+        let (core, stop_signal) = (Arc::clone(&self.core), Arc::clone(&self.stop_signal));
+        let thread = self.start_thread("control", move || control::run(&core, &syncs, file, &stop_signal))?;
+        self.threads.lock().push(thread);
+        Ok(())
     }
 
     /// Like [`Self::start`], with a database and a log disk that are already open.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use types::Index;
+use wal::LogEnd;
 
 use crate::recent_durations::RecentDurations;
 
@@ -17,6 +18,7 @@ const SYNCS_MAX: usize = 512;
 pub(crate) struct Syncs {
     longest: RecentDurations,
     recent: Mutex<VecDeque<Sync>>,
+    log_end: Mutex<LogEnd>,
 }
 
 /// A successful sync.
@@ -30,7 +32,16 @@ pub(crate) struct Sync {
 
 impl Syncs {
     pub(crate) fn new() -> Self {
-        Self { longest: RecentDurations::new(), recent: Mutex::default() }
+        Self { longest: RecentDurations::new(), recent: Mutex::default(), log_end: Mutex::default() }
+    }
+
+    /// How far the files of the log are durable.
+    pub(crate) fn log_end(&self) -> LogEnd {
+        *self.log_end.lock()
+    }
+
+    pub(crate) fn set_log_end(&self, end: LogEnd) {
+        *self.log_end.lock() = end;
     }
 
     /// Records a successful sync.

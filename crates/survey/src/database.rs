@@ -17,12 +17,14 @@ use types::{LeaseId, MemberRecord, Revision};
 use v2auth::V2Auth;
 use v2store::V2Store;
 
-use crate::{DAMAGES_MAX, Part, Stop, Survey, SurveyError, file_in};
+use crate::{DAMAGES_MAX, Depth, Part, Stop, Survey, SurveyError, file_in};
 
 /// Memory for reading the database, in bytes.
 const LOOK_BYTES: usize = 64 << 20;
 /// After damaged data, reading continues at the next of at most this many known keys.
 const PLACES_MAX: usize = 4096;
+/// A start checks every block of a database up to this size, in bytes. That takes some tenths of a second.
+const START_READS_BYTES_MAX: u64 = 256 << 20;
 /// The number of rows between two checks for cancellation.
 const ROWS_BETWEEN: u64 = 1 << 16;
 
@@ -45,8 +47,23 @@ pub struct DatabaseSeen {
     pub members: Vec<MemberRecord>,
 }
 
+/// Whether the database has no more than a first start writes before it creates the log.
+pub(crate) fn is_initial(live: &Generation) -> bool {
+    let files = std::fs::read_dir(&live.path).into_iter().flatten().flatten();
+    let has_tables =
+        files.map(|file| file.path()).any(|path| path.extension().is_some_and(|ending| ending == "sst"));
+    let applied = || Position::load(&Store::open_to_read(&live.path, &Options::default()).ok()?).ok()?;
+    live.snapshot.is_none()
+        && (!has_tables || applied().is_some_and(|applied| applied.index.0 <= consensus::BOOTSTRAP_INDEX))
+}
+
 /// Checks the current database.
-pub(crate) fn read(survey: &mut Survey, live: &Generation, stop: &Stop) -> Result<(), SurveyError> {
+pub(crate) fn read(
+    survey: &mut Survey,
+    live: &Generation,
+    depth: Depth,
+    stop: &Stop,
+) -> Result<(), SurveyError> {
     let path = file_in(&survey.folder, &live.path);
     if !live.path.is_dir() {
         survey.damage(Part::Database, path, None, "it does not exist");
@@ -62,8 +79,10 @@ pub(crate) fn read(survey: &mut Survey, live: &Generation, stop: &Stop) -> Resul
     };
     let mut reading = Reading { survey, path: &path };
     let mut rows = BTreeMap::new();
-    for family in Family::ALL {
-        rows.insert(family.name(), reading.rows(&store, family, stop)?);
+    if depth == Depth::Whole || store.size_bytes() <= START_READS_BYTES_MAX {
+        for family in Family::ALL {
+            rows.insert(family.name(), reading.rows(&store, family, stop)?);
+        }
     }
     let applied = reading.take(Position::load(&store)).flatten().unwrap_or_default();
     if let Some(snapshot) = live.snapshot.filter(|snapshot| applied.index < snapshot.index) {
@@ -74,13 +93,25 @@ pub(crate) fn read(survey: &mut Survey, live: &Generation, stop: &Stop) -> Resul
         reading.survey.damage(Part::Database, path.clone(), None, what);
     }
     let revision = reading.take(mvcc::revision_in(&store));
-    let keys = reading.keyspace(&store);
-    stop.check()?;
-    reading.take(V2Store::open(&store));
-    reading.take(V2Auth::open(&store));
-    reading.take(Auth::open(&store));
-    reading.take(Alarms::open(&store));
-    let members = reading.take(Members::open(&store)).map(|members| members.list()).unwrap_or_default();
+    let mut keys = 0;
+    if depth == Depth::Whole {
+        keys = reading.keyspace(&store);
+        stop.check()?;
+        reading.take(V2Store::open(&store));
+        reading.take(V2Auth::open(&store));
+        reading.take(Auth::open(&store));
+        reading.take(Alarms::open(&store));
+    }
+    let members = reading.take(Members::open(&store));
+    if let Some(((_, owner), members)) = survey.log.and_then(|log| log.owner).zip(members.as_ref()) {
+        // A start explains to a removed member what to do.
+        let is_known = members.contains(owner) || depth == Depth::Start && members.is_removed(owner);
+        if applied.index.0 > 0 && !is_known && !survey.is_damaged(Part::Database) {
+            let what = format!("it belongs to member {owner}, which is not in the database");
+            survey.damage(Part::Log, PathBuf::from("member/wal/meta"), None, what);
+        }
+    }
+    let members = members.map(|members| members.list()).unwrap_or_default();
     let snapshot = live.snapshot;
     survey.database = Some(DatabaseSeen { path, snapshot, applied, rows, revision, keys, members });
     Ok(())

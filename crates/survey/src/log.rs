@@ -2,9 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use folder::Control;
 use stdx::chain;
 use types::{ClusterId, MemberId};
-use wal::{Entry, OpenError, ReadError, Recovered, WalReader};
+use wal::{Entry, Identity, LogEnd, OpenError, ReadError, Recovered, WalReader};
 
 use crate::{Part, Stop, Survey, SurveyError};
 
@@ -30,20 +31,27 @@ pub struct LogSeen {
     pub commit: Option<u64>,
 }
 
-/// Checks the log at `path`. Returns a reader for its intact part.
-pub(crate) fn read(
-    survey: &mut Survey,
-    path: PathBuf,
-    stop: &Stop,
-) -> Result<Option<WalReader>, SurveyError> {
-    let look = match wal::look(path) {
-        Ok(Some(look)) => look,
-        Ok(None) => return Ok(None),
-        Err(error) => {
+/// Checks the records of the log at `path`, and compares it with the control file. Returns a reader for its intact part.
+pub(crate) fn read(survey: &mut Survey, path: PathBuf, control: Option<&Control>) -> Option<WalReader> {
+    let (look, end) = match wal::look_with_end(path.clone()) {
+        Ok(Some(found)) => found,
+        Err(error) if path.is_dir() => {
             survey.damage(Part::Log, wal_file(""), None, chain(&error));
-            return Ok(None);
+            return None;
+        }
+        Ok(None) | Err(_) => {
+            let place = std::fs::read_link(&path).unwrap_or(path);
+            let what = format!(
+                "the log of this member is missing in {}: mount its disk, or name its new place with --wal-dir",
+                place.display()
+            );
+            survey.damage(Part::Log, wal_file(""), None, what);
+            return None;
         }
     };
+    if let Some(control) = control {
+        compare(survey, control, look.identity, end);
+    }
     let owner = look.identity.map(|identity| (ClusterId(identity.cluster), MemberId(identity.member)));
     let mut seen = LogSeen {
         owner,
@@ -57,10 +65,9 @@ pub(crate) fn read(
     match &look.found {
         Ok(Recovered { hard_state, cut, .. }) => {
             seen.commit = Some(hard_state.commit);
-            if let Some(cut) = cut {
+            if let Some(cut) = cut.as_ref().filter(|_| !survey.is_damaged(Part::Log)) {
                 survey.notes.push(format!(
-                    "the log ends with an incomplete write in {} at byte {}, which was never acknowledged; the next \
-                     start removes it",
+                    "the log ends with an incomplete write in {} at byte {}; the next start removes it",
                     cut.file, cut.offset
                 ));
             }
@@ -73,18 +80,40 @@ pub(crate) fn read(
     if let Some(reader) = &look.reader {
         (seen.first, seen.last) = (reader.first_index(), reader.last_index());
         seen.last_term = reader.term(seen.last).filter(|_| seen.last >= seen.first);
-        read_entries(survey, reader, stop)?;
     }
     survey.log = Some(seen);
-    Ok(look.reader)
+    look.reader
+}
+
+/// Checks that this is the log that the member has written, and all of it.
+fn compare(survey: &mut Survey, control: &Control, identity: Option<Identity>, end: Option<LogEnd>) {
+    if identity.is_some_and(|identity| identity != control.identity) {
+        let what =
+            "it is not the log that member/control names: one of them is from another member or directory";
+        survey.damage(Part::Log, wal_file("meta"), None, what);
+    } else if let Some(end) = end.filter(|end| *end < control.end) {
+        let what = format!(
+            "synced records are missing or damaged: the log reached byte {} of {}",
+            control.end.offset,
+            control.end.file()
+        );
+        survey.damage(Part::Log, wal_file(&end.file()), Some(end.offset.into()), what);
+    }
 }
 
 fn wal_file(name: &str) -> PathBuf {
     Path::new("member/wal").join(name)
 }
 
-fn read_entries(survey: &mut Survey, reader: &WalReader, stop: &Stop) -> Result<(), SurveyError> {
-    let (mut next, end) = (reader.first_index(), reader.last_index().saturating_add(1));
+/// Decodes the entries after index `after`.
+pub(crate) fn read_entries(
+    survey: &mut Survey,
+    reader: &WalReader,
+    after: u64,
+    stop: &Stop,
+) -> Result<(), SurveyError> {
+    let (mut next, end) =
+        (reader.first_index().max(after.saturating_add(1)), reader.last_index().saturating_add(1));
     while next < end {
         stop.check()?;
         let entries = match reader.entries(next, end, READ_BYTES) {
@@ -120,20 +149,13 @@ fn understand(survey: &mut Survey, entry: Entry) {
 pub(crate) fn fits(survey: &mut Survey, reader: Option<&WalReader>) {
     let Some(database) = survey.database.clone() else { return };
     let applied = database.applied.index.0;
-    let Some(log) = survey.log else {
-        if applied > 0 {
-            let what = format!("there is no log, but the database contains entries up to {applied}");
-            survey.damage(Part::Log, wal_file(""), None, what);
-        }
-        return;
-    };
-    // A damaged log ends early, which was already reported.
-    if survey.is_damaged(Part::Log) {
-        return;
-    }
-    // The member stopped after the database was replaced and before the log was reset. The next start does that.
-    let is_swapped = database.snapshot.is_some_and(|snapshot| snapshot.index.0 > log.last);
-    if is_swapped {
+    // A missing or damaged log was already reported.
+    let Some(log) = survey.log.filter(|_| !survey.is_damaged(Part::Log)) else { return };
+    // The member stopped after its database was created or replaced, and before the log was reset. The next start does
+    // that.
+    let base = database.snapshot.map_or(consensus::BOOTSTRAP_INDEX, |snapshot| snapshot.index.0);
+    let term = reader.and_then(|reader| reader.term(applied));
+    if applied == base && log.first <= applied + 1 && term != Some(database.applied.term.0) {
         survey
             .notes
             .push("the log does not continue from the snapshot yet; the next start corrects this".to_owned());
@@ -144,7 +166,7 @@ pub(crate) fn fits(survey: &mut Survey, reader: Option<&WalReader>) {
     } else if log.last < applied {
         Some(format!("the log ends at entry {}, but the database contains entries up to {applied}", log.last))
     } else {
-        let term = reader.and_then(|reader| reader.term(applied)).unwrap_or(database.applied.term.0);
+        let term = term.unwrap_or(database.applied.term.0);
         (term != database.applied.term.0).then(|| {
             format!(
                 "entry {applied} has term {term} in the log, but term {} in the database",
@@ -154,12 +176,5 @@ pub(crate) fn fits(survey: &mut Survey, reader: Option<&WalReader>) {
     };
     if let Some(what) = what {
         survey.damage(Part::Log, wal_file(""), None, what);
-    }
-    let is_stranger = |(_, member)| applied > 0 && !database.members.iter().any(|known| known.id == member);
-    if let Some((_, member)) =
-        log.owner.filter(|owner| !survey.is_damaged(Part::Database) && is_stranger(*owner))
-    {
-        let what = format!("it belongs to member {member}, which is not in the database");
-        survey.damage(Part::Log, wal_file("meta"), None, what);
     }
 }

@@ -25,6 +25,11 @@ pub fn is_begun(names: &[String]) -> bool {
     has(META) || !has(META_NEW) && names.iter().any(|name| segment_id(name).is_some())
 }
 
+/// The owner of the log in the directory `path`, if that can be read.
+pub fn identity_in(path: &std::path::Path) -> Option<Identity> {
+    Identity::decode(&std::fs::read(path.join(META)).ok()?).ok()
+}
+
 /// The owner of a log. The member compares it at start, because it must not use the log of another member or cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Identity {

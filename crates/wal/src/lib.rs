@@ -29,9 +29,9 @@ pub mod double;
 
 pub use batch::Batch;
 pub use disk::{Disk, DiskError, File, Folder};
-pub use identity::{Identity, is_begun};
-pub use log::{AppendError, Config, Durability, Observer, Wal};
-pub use look::{Look, look};
+pub use identity::{Identity, identity_in, is_begun};
+pub use log::{AppendError, Config, Durability, LogEnd, Observer, Wal};
+pub use look::{Look, look, look_with_end};
 pub use reader::{Entry, ReadError, WalReader};
 pub use record::HardState;
 pub use recover::{Cut, OpenError, Recovered};

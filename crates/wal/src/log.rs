@@ -37,6 +37,28 @@ impl Config {
     }
 }
 
+/// A place in the files of a log. Unlike the last index, the end of a log never goes back.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct LogEnd {
+    /// The id of the segment.
+    pub segment: u32,
+    /// The offset after the last record.
+    pub offset: u32,
+}
+
+impl LogEnd {
+    /// The place at `offset` in a segment.
+    pub fn new(segment: u32, offset: u32) -> Self {
+        Self { segment, offset }
+    }
+
+    /// The name of the segment's file.
+    pub fn file(self) -> String {
+        segment_name(self.segment)
+    }
+}
+
 /// Receives events of the log, on the owner's thread. The log itself has no clock.
 pub trait Observer: Send + Sync {
     /// This many bytes were written to the file system.
@@ -47,6 +69,8 @@ pub trait Observer: Send + Sync {
     fn sync_ends(&self) {}
     /// Everything up to this index is durable. Called after [`Self::sync_ends`].
     fn durable(&self, _index: u64) {}
+    /// The files are durable up to `end`. Also called when the log is opened.
+    fn synced_to(&self, _end: LogEnd) {}
     /// A new segment is in use.
     fn segment_begun(&self) {}
 }
@@ -121,6 +145,7 @@ impl Wal {
         let next = found.segment.id.saturating_add(1);
         let segment_bytes = config.segment_bytes.clamp(4096, u64::from(u32::MAX / 2));
         let maker = Maker::new(disk, segment_bytes, next, &found.spares)?;
+        config.observer.synced_to(LogEnd::new(found.segment.id, found.tail));
         let wal = Self {
             index: Arc::new(Mutex::new(found.index)),
             name: segment_name(found.segment.id),
@@ -271,6 +296,7 @@ impl Wal {
             self.current.file.fdatasync().on("sync", &self.name)?;
             self.observer.sync_ends();
             self.synced = self.tail;
+            self.observer.synced_to(LogEnd::new(self.current.id, self.tail));
         }
         Ok(())
     }

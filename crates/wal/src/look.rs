@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 
 use crate::disk::{Disk, File, OnDisk};
 use crate::identity::{Identity, META};
+use crate::log::LogEnd;
 use crate::reader::WalReader;
 use crate::record::Seed;
 use crate::recover::{OpenError, Recovered, Scan};
@@ -36,6 +37,11 @@ pub struct Look {
 
 /// Inspects the log in the directory `path`. `None` if there is no log.
 pub fn look(path: PathBuf) -> Result<Option<Look>, OpenError> {
+    Ok(look_with_end(path)?.map(|(look, _)| look))
+}
+
+/// Like [`look`], with the end of the log, unless it is damaged.
+pub fn look_with_end(path: PathBuf) -> Result<Option<(Look, Option<LogEnd>)>, OpenError> {
     let disk = ReadOnlyDisk { path };
     let names = disk.list().on("list", "the files")?;
     let mut ids: Vec<u32> = names.iter().filter_map(|name| segment_id(name)).collect();
@@ -53,13 +59,18 @@ pub fn look(path: PathBuf) -> Result<Option<Look>, OpenError> {
     let identity = match identity {
         Ok(identity) => identity,
         Err(refused) => {
-            return Ok(Some(Look { identity: None, segments, bytes, found: Err(refused), reader: None }));
+            return Ok(Some((
+                Look { identity: None, segments, bytes, found: Err(refused), reader: None },
+                None,
+            )));
         }
     };
     let seed = Seed::new(&identity);
     let (index, found) = Scan::new(&disk, seed).survey(identity, &ids);
     let reader = WalReader::new(Arc::new(Mutex::new(index)), seed);
-    Ok(Some(Look { identity: Some(identity), segments, bytes, found, reader: Some(reader) }))
+    let end = found.as_ref().ok().map(|(_, end)| *end);
+    let found = found.map(|(recovered, _)| recovered);
+    Ok(Some((Look { identity: Some(identity), segments, bytes, found, reader: Some(reader) }, end)))
 }
 
 /// A read-only directory.

@@ -12,7 +12,7 @@
 use crate::disk::{Disk, DiskError, File, OnDisk};
 use crate::identity::{Identity, META, META_NEW};
 use crate::index::{Index, Place, Segment};
-use crate::log::Config;
+use crate::log::{Config, LogEnd};
 use crate::record::{
     ALIGN, HEAD_BYTES, HardState, Kind, Mark, Payload, Record, START_BYTES, Seed, Start, chain,
     claimed_total, claims, parse, put_record, start_bytes,
@@ -180,12 +180,16 @@ impl<'a> Scan<'a> {
     }
 
     /// What a start would recover or report, and the positions of all readable entries in either case.
-    pub(crate) fn survey(mut self, identity: Identity, ids: &[u32]) -> (Index, Result<Recovered, OpenError>) {
+    pub(crate) fn survey(
+        mut self,
+        identity: Identity,
+        ids: &[u32],
+    ) -> (Index, Result<(Recovered, LogEnd), OpenError>) {
         let read = self.begun(ids).and_then(|begun| self.read_all(ids, begun));
         match read {
             Ok((current, _)) => {
                 let found = self.finish(current, identity, false, Vec::new());
-                (found.index, Ok(found.recovered))
+                (found.index, Ok((found.recovered, LogEnd::new(found.segment.id, found.tail))))
             }
             Err(refused) => (self.index, Err(refused)),
         }

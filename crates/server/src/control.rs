@@ -1,0 +1,24 @@
+//! Keeps the control file of the data directory up to date, on a thread of its own, so that no write waits for it.
+
+use std::time::{Duration, Instant};
+
+use consensus::Mailbox;
+use folder::ControlFile;
+use stdx::chain;
+
+use crate::member::MemberCore;
+use crate::syncs::Syncs;
+
+/// If the end of the log is damaged after a crash, the writes of about this much time can be lost without notice.
+const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Runs until `stop` is closed. Nothing is ever sent to it.
+pub(crate) fn run(core: &MemberCore, syncs: &Syncs, mut control: ControlFile, stop: &Mailbox<()>) {
+    let mut is_running = true;
+    while is_running {
+        is_running = stop.take(&mut Vec::new(), Some(Instant::now() + UPDATE_INTERVAL));
+        if let Err(error) = control.advance(syncs.log_end()) {
+            return core.shared.fail(chain(&error));
+        }
+    }
+}
