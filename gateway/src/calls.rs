@@ -9,6 +9,10 @@ use types::Revision;
 use crate::convert;
 use crate::refusal::Refusal;
 
+/// A future that is compiled as a function of its own. One that awaits every call directly has 400 KB of code, and takes
+/// minutes to optimize, again in each crate that serves a connection.
+pub(crate) type Boxed<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
 /// Executes `$run` with `$act` as the function of a unary call. Streaming calls have separate arms.
 macro_rules! with_unary {
     ($rpc:expr, $act:ident => $run:expr, $($other:pat => $other_run:expr),* $(,)?) => {

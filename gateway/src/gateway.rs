@@ -31,6 +31,7 @@ use crate::body::{Body, Upload};
 use crate::browsers::Browsers;
 use crate::budget::{Budget, NoRoom};
 use crate::call_limit::CallLimit;
+use crate::calls::Boxed;
 use crate::leave::Leave;
 use crate::meters::{CallMeters, Meters};
 use crate::refusal::Refusal;
@@ -509,27 +510,26 @@ fn span_name<B>(request: &Request<B>) -> String {
     format!("{} /{}", request.method(), parts.join("/"))
 }
 
-async fn dispatch(
-    shared: &Arc<Shared>,
+fn dispatch<'a>(
+    shared: &'a Arc<Shared>,
     request: Request<Incoming>,
-    connection: &Connection,
-    leave: &Leave,
-) -> Response<Body> {
+    connection: &'a Connection,
+    leave: &'a Leave,
+) -> Boxed<'a, Response<Body>> {
     let is_grpc =
         request.version() == Version::HTTP_2 && grpc::speaks(request.headers()) && !connection.is_monitor;
     if request.headers().len() > HEADER_FIELDS_MAX {
         const TEXT: &str = "kvorum: too many header fields";
-        return if is_grpc {
+        return Box::pin(std::future::ready(if is_grpc {
             grpc::failure(&Refusal::new(Code::ResourceExhausted, TEXT))
         } else {
             mux::error(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, TEXT)
-        };
+        }));
     }
     if is_grpc {
-        grpc::answer(shared, request, connection, leave).await
+        grpc::answer(shared, request, connection, leave)
     } else {
-        // Boxed, because this future is large, and would increase the size of every gRPC call.
-        Box::pin(async {
+        Box::pin(async move {
             let (request, mut upload) = Upload::of(request);
             let mut response = mux::answer(shared, request, &mut upload, connection, leave).await;
             upload.discard(&shared.limits).await;
@@ -538,6 +538,5 @@ async fn dispatch(
             }
             response
         })
-        .await
     }
 }

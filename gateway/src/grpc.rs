@@ -16,7 +16,7 @@ pub(crate) use frame::{Encoding, PREFIX_BYTES, put, put_prefix};
 pub(crate) use messages::Messages;
 
 use crate::body::Body;
-use crate::calls::with_unary;
+use crate::calls::{Boxed, with_unary};
 use crate::gateway::{Connection, Shared};
 use crate::leave::Leave;
 use crate::metadata::Metadata;
@@ -44,22 +44,28 @@ pub(crate) fn speaks(headers: &HeaderMap) -> bool {
 }
 
 /// Answers one call. Endless streams end at `leave`.
-pub(crate) async fn answer(
-    shared: &Arc<Shared>,
+pub(crate) fn answer<'a>(
+    shared: &'a Arc<Shared>,
     request: Request<Incoming>,
-    connection: &Connection,
-    leave: &Leave,
-) -> Response<Body> {
+    connection: &'a Connection,
+    leave: &'a Leave,
+) -> Boxed<'a, Response<Body>> {
     let (head, body) = request.into_parts();
-    let Some(rpc) = Rpc::at_path(head.uri.path()) else { return unserved(shared, head.uri.path()) };
+    let not_served = |path: &str| -> Boxed<'a, _> { Box::pin(std::future::ready(unserved(shared, path))) };
+    let Some(rpc) = Rpc::at_path(head.uri.path()) else { return not_served(head.uri.path()) };
     let metadata = Metadata::of_grpc(head.headers);
     if rpc.is_streaming() {
-        return Box::pin(stream(shared, rpc, metadata, connection, body, leave)).await;
+        return Box::pin(stream(shared, rpc, metadata, connection, body, leave));
     }
-    let authenticated = OnceLock::new();
     let meters = shared.meters.call(rpc);
-    let call = unary::Call { shared, rpc, meters, metadata, body, connection, authenticated: &authenticated };
-    with_unary!(rpc, act => call.run(act).await, _ => unserved(shared, head.uri.path()))
+    with_unary!(
+        rpc,
+        act => Box::pin(async move {
+            let authenticated = &OnceLock::new();
+            unary::Call { shared, rpc, meters, metadata, body, connection, authenticated }.run(act).await
+        }),
+        _ => not_served(head.uri.path()),
+    )
 }
 
 async fn stream(

@@ -23,7 +23,7 @@ pub(crate) use form::Lines;
 pub(crate) use values::Values;
 
 use crate::body::{Body, BodyError, Upload};
-use crate::calls::with_unary;
+use crate::calls::{Boxed, with_unary};
 use crate::gateway::{Connection, Shared};
 use crate::leave::Leave;
 use crate::metadata::Metadata;
@@ -98,7 +98,8 @@ async fn call(rpc: Rpc, request: Request<'_>) -> Result<Bytes, Refusal> {
         address: request.connection.address,
         authenticated: &authenticated,
     };
-    with_unary!(rpc, act => call.run(act).await, _ => Err(Refusal::unimplemented(rpc.names().1)))
+    let running: Boxed<'_, _> = with_unary!(rpc, act => Box::pin(call.run(act)), _ => return Err(Refusal::unimplemented(rpc.names().1)));
+    running.await
 }
 
 async fn stream(rpc: Rpc, request: Request<'_>) -> Result<Response<Body>, Refusal> {
