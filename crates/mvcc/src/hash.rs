@@ -1,11 +1,14 @@
 //! Hashes for comparing the data of members.
 
-use store::{Direction, Family, Moment, Span};
+use store::{Batch, Direction, Family, Moment, Span, Store, StoreError};
 use types::Revision;
 
 use crate::row::{self, Kind, Position, Record};
 use crate::view::admit;
-use crate::{Mvcc, ReadError};
+use crate::{Damage, Mvcc, ReadError};
+
+/// A compaction records the hash at its revision if the keyspace has at most this many bytes: it has to read them all.
+const RECORDED_BYTES_MAX: u64 = 2 << 30;
 
 /// The hash of the history up to a revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -20,13 +23,29 @@ pub struct HashKv {
 }
 
 impl Mvcc {
-    /// Hashes the history up to `at`, or up to the current revision.
+    /// Hashes the history up to `at`, or up to the current revision. As in etcd, the result at a revision does not
+    /// change by a compaction at that revision.
     pub fn hash_kv(&self, at: Option<Revision>) -> Result<HashKv, ReadError> {
         let view = self.view();
         let revision = admit(at, view.revision, view.compacted)?;
         let compacted = view.compacted.unwrap_or_default();
-        let hash = hash_history(&view.moment, revision, compacted)?;
-        Ok(HashKv { hash, compacted, revision })
+        let mut history = HistoryHash::new(revision, compacted);
+        if revision == compacted {
+            match numbers::<3, ReadError>(&view.moment, row::META_HASHED)? {
+                Some([at, previous, hash]) if at == revision.0 => {
+                    return Ok(HashKv { hash: hash as u32, compacted: Revision(previous), revision });
+                }
+                _ if numbers::<3, ReadError>(&view.moment, row::META_SWEPT)?
+                    .is_some_and(|[at, ..]| at == revision.0) => {}
+                _ => {
+                    history =
+                        HistoryHash::before_compaction::<ReadError>(&self.store, &view.moment, revision)?
+                            .unwrap_or(history);
+                }
+            }
+        }
+        history.advance::<ReadError>(&view.moment, usize::MAX)?;
+        Ok(HashKv { hash: history.hash, compacted: history.compacted, revision })
     }
 
     /// Hashes every stored row of the keyspace, including the progress of the sweep.
@@ -49,29 +68,117 @@ impl Mvcc {
     }
 }
 
-fn hash_history(moment: &Moment<'_>, until: Revision, compacted: Revision) -> Result<u32, ReadError> {
-    let mut hash = 0;
-    let mut prefix = Vec::new();
-    // Whether the version that was current at the compacted revision has been seen, for the key of `prefix`.
-    let mut met = false;
-    let last = Position::end_of(until);
-    let mut cursor = moment.scan(Family::Keys, &Span::default(), Direction::Forward);
-    while let Some((row_key, record)) = cursor.row() {
-        if row::prefix_of(row_key)? != prefix {
-            prefix.clear();
-            prefix.extend_from_slice(row::prefix_of(row_key)?);
-            met = false;
+/// Hashes the v3 keyspace of `moment` with its history, in both column families. Calls `pause` after about `step_bytes`,
+/// and returns `None` if that returns `false`.
+pub fn hash_stored(
+    moment: &Moment<'_>,
+    step_bytes: usize,
+    pause: &mut dyn FnMut() -> bool,
+) -> Result<Option<u32>, ReadError> {
+    let [revision] = numbers::<1, ReadError>(moment, row::META_REVISION)?.unwrap_or([Revision::FIRST.0]);
+    let [compacted] = numbers::<1, ReadError>(moment, row::META_COMPACTED)?.unwrap_or_default();
+    let mut history = HistoryHash::new(Revision(revision), Revision(compacted));
+    while !history.advance::<ReadError>(moment, step_bytes)? {
+        if !pause() {
+            return Ok(None);
         }
-        let position = row::position_of(row_key)?;
-        let kept = position.revision() > compacted || !std::mem::replace(&mut met, true);
-        if kept && position <= last {
-            let kind = Record::decode(row_key, record)?.kind;
-            if kind != Kind::Deleted || position.revision() >= compacted {
-                hash = crc32c::crc32c_append(crc32c::crc32c_append(hash, row_key), record);
+    }
+    let mut hash = crc32c::crc32c_append(history.hash, &[revision, compacted].map(u64::to_be_bytes).concat());
+    let changes = Span { lower: Some(Position::new(compacted + 1, 0).to_row_key().to_vec()), upper: None };
+    let (mut cursor, mut unpaused) = (moment.scan_once(Family::Revisions, &changes), 0);
+    while let Some((row_key, record)) = cursor.row() {
+        hash = crc32c::crc32c_append(crc32c::crc32c_append(hash, row_key), record);
+        unpaused += row_key.len() + record.len();
+        if unpaused >= step_bytes {
+            unpaused = 0;
+            if !pause() {
+                return Ok(None);
             }
         }
         cursor.step();
     }
     cursor.finish()?;
-    Ok(hash)
+    Ok(Some(hash))
+}
+
+/// The hash of the versions up to a revision that a compaction keeps, computed in steps.
+pub(crate) struct HistoryHash {
+    until: Revision,
+    compacted: Revision,
+    hash: u32,
+    /// The first row of the next step.
+    next: Option<Vec<u8>>,
+}
+
+impl HistoryHash {
+    fn new(until: Revision, compacted: Revision) -> Self {
+        Self { until, compacted, hash: 0, next: None }
+    }
+
+    /// The hash at `target` as it was before the compaction at `target`, if that is still to be recorded. The caller
+    /// knows that no sweep for `target` has begun.
+    pub(crate) fn before_compaction<E: Failure>(
+        store: &Store,
+        moment: &Moment<'_>,
+        target: Revision,
+    ) -> Result<Option<Self>, E> {
+        let is_recorded = numbers::<3, E>(moment, row::META_HASHED)?.is_some_and(|[at, ..]| at == target.0);
+        let is_wanted = !is_recorded && store.family_bytes(Family::Keys) <= RECORDED_BYTES_MAX;
+        let previous =
+            numbers::<2, E>(moment, row::META_PREVIOUS)?.filter(|[at, _]| is_wanted && *at == target.0);
+        Ok(previous.map(|[_, previous]| Self::new(target, Revision(previous))))
+    }
+
+    /// The revision that is hashed.
+    pub(crate) fn until(&self) -> Revision {
+        self.until
+    }
+
+    /// Stages the finished hash, for [`Mvcc::hash_kv`] at the compacted revision.
+    pub(crate) fn stage(&self, batch: &mut Batch<'_>) {
+        let record =
+            row::encode_numbers(row::META_HASHED, &[self.until.0, self.compacted.0, self.hash.into()]);
+        batch.put(Family::Meta, row::META_HASHED, &record);
+    }
+
+    /// Reads whole keys, until at least `bytes_min` were read. Returns whether the hash is complete.
+    pub(crate) fn advance<E: Failure>(&mut self, moment: &Moment<'_>, bytes_min: usize) -> Result<bool, E> {
+        let (mut prefix, mut bytes) = (Vec::new(), 0);
+        // Whether the version that was current at the compacted revision has been seen, for the key of `prefix`.
+        let mut met = false;
+        let last = Position::end_of(self.until);
+        let mut cursor = moment.scan_once(Family::Keys, &Span { lower: self.next.take(), upper: None });
+        while let Some((row_key, record)) = cursor.row() {
+            if row::prefix_of(row_key)? != prefix {
+                if bytes >= bytes_min {
+                    self.next = Some(row_key.to_vec());
+                    return Ok(false);
+                }
+                prefix.clear();
+                prefix.extend_from_slice(row::prefix_of(row_key)?);
+                met = false;
+            }
+            let position = row::position_of(row_key)?;
+            let kept = position.revision() > self.compacted || !std::mem::replace(&mut met, true);
+            if kept && position <= last {
+                let kind = Record::decode(row_key, record)?.kind;
+                if kind != Kind::Deleted || position.revision() >= self.compacted {
+                    self.hash = crc32c::crc32c_append(crc32c::crc32c_append(self.hash, row_key), record);
+                }
+            }
+            bytes += row_key.len() + record.len();
+            cursor.step();
+        }
+        cursor.finish()?;
+        Ok(true)
+    }
+}
+
+/// The errors of reads and of sweeps.
+pub(crate) trait Failure: From<Damage> + From<StoreError> {}
+
+impl<E: From<Damage> + From<StoreError>> Failure for E {}
+
+fn numbers<const N: usize, E: Failure>(moment: &Moment<'_>, row_key: &[u8]) -> Result<Option<[u64; N]>, E> {
+    Ok(moment.get(Family::Meta, row_key)?.map(|record| row::decode_numbers(row_key, &record)).transpose()?)
 }

@@ -22,8 +22,8 @@ pub struct Mvcc {
     pub(crate) state: RwLock<State>,
     /// Held by the writer.
     pub(crate) writing: Mutex<()>,
-    /// Held by the sweep. Counts the versions removed since the last flush.
-    pub(crate) sweeping: Mutex<usize>,
+    /// Held by the sweep.
+    pub(crate) sweeping: Mutex<crate::sweep::Sweeping>,
     // Copies of values in `state` that can be read without waiting.
     revision: AtomicU64,
     compacted: AtomicU64,
@@ -88,7 +88,7 @@ impl Mvcc {
             key_count: AtomicU64::new(0),
             state: RwLock::new(state),
             writing: Mutex::new(()),
-            sweeping: Mutex::new(0),
+            sweeping: Mutex::default(),
         };
         mvcc.announce(&mvcc.state.read());
         Ok(mvcc)

@@ -26,6 +26,10 @@ pub(crate) const META_REVISION: &[u8] = b"mvcc/revision";
 pub(crate) const META_COMPACTED: &[u8] = b"mvcc/compacted";
 /// The progress of the sweep: its target, and the position of the next row to check.
 pub(crate) const META_SWEPT: &[u8] = b"mvcc/swept";
+/// The compacted revision, and the one before it.
+pub(crate) const META_PREVIOUS: &[u8] = b"mvcc/previous";
+/// The same two revisions, and the hash at the first as it was before its compaction.
+pub(crate) const META_HASHED: &[u8] = b"mvcc/hashed";
 
 /// The position of a change: the revision of the request (main), and the number of the change in it (sub).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -12,6 +12,7 @@
 use store::{Batch, Direction, Family, Span, Store};
 use types::Revision;
 
+use crate::hash::HistoryHash;
 use crate::row::{self, Event, Kind, Position};
 use crate::{Damage, Mvcc, OpenError, SweepError};
 
@@ -29,6 +30,17 @@ pub struct Swept {
     pub removed: usize,
 }
 
+/// Before a sweep, the hash is computed in steps of this many bytes.
+const HASH_STEP_BYTES: usize = 1 << 20;
+
+/// What a sweep keeps in memory between its steps.
+#[derive(Default)]
+pub(crate) struct Sweeping {
+    /// The versions removed since the last flush.
+    unflushed: usize,
+    hash: Option<HistoryHash>,
+}
+
 /// The position of the sweep.
 #[derive(Clone, Copy)]
 struct Progress {
@@ -41,12 +53,15 @@ struct Progress {
 impl Mvcc {
     /// Deletes rows that can no longer be read. Checks at most `keys_max` changes.
     pub fn sweep(&self, keys_max: usize) -> Result<Swept, SweepError> {
-        let mut unflushed = self.sweeping.lock();
+        let Sweeping { unflushed, hash } = &mut *self.sweeping.lock();
         let target = self.state.read().compacted.unwrap_or_default();
         let before = self.progress()?;
         let end = Position::new(target.next().0, 0);
         let mut progress = Progress { target, next: before.next };
         if before.target != target {
+            if !self.record_hash(hash, target)? {
+                return Ok(Swept::default());
+            }
             // Deletions at the old target were kept. They are now before the new target.
             progress.next = progress.next.min(Position::new(before.target.0, 0));
         }
@@ -91,6 +106,26 @@ impl Mvcc {
             *unflushed = 0;
         }
         Ok(swept)
+    }
+
+    /// Takes one step to record the hash at `target`, for which the rows are needed that the sweep will delete. Returns
+    /// whether the sweep may begin.
+    fn record_hash(&self, under_way: &mut Option<HistoryHash>, target: Revision) -> Result<bool, SweepError> {
+        let moment = self.store.moment();
+        let hash = match under_way.take() {
+            // Compactions that follow each other this quickly must not keep the sweep from ever beginning.
+            Some(hash) => Some(hash).filter(|hash| hash.until() == target),
+            None => HistoryHash::before_compaction::<SweepError>(&self.store, &moment, target)?,
+        };
+        let Some(mut hash) = hash else { return Ok(true) };
+        if !hash.advance::<SweepError>(&moment, HASH_STEP_BYTES)? {
+            *under_way = Some(hash);
+            return Ok(false);
+        }
+        let mut batch = self.store.batch();
+        hash.stage(&mut batch);
+        self.store.write(batch)?;
+        Ok(true)
     }
 
     /// The number of compacted revisions that the sweep still has to check.

@@ -30,8 +30,8 @@ pub struct Writer<'a> {
     base: Revision,
     revision: Revision,
     compacted: Option<Revision>,
-    /// Whether `compact` was called.
-    compacts: bool,
+    /// The compacted revision before the last call of `compact`, if there was one.
+    previous: Option<Revision>,
     /// The number of changes that are already in a batch.
     staged: usize,
     moves: Vec<LeaseMove>,
@@ -95,7 +95,7 @@ impl<'a> Writer<'a> {
             base: revision,
             revision,
             compacted,
-            compacts: false,
+            previous: None,
             staged: 0,
             moves: Vec::new(),
             room: Room::boundless(),
@@ -233,8 +233,8 @@ impl<'a> Writer<'a> {
         if target > self.revision {
             return Err(Refusal::FutureRevision.into());
         }
+        self.previous = Some(self.compacted());
         self.compacted = Some(target);
-        self.compacts = true;
         Ok(())
     }
 
@@ -244,7 +244,7 @@ impl<'a> Writer<'a> {
         let target = self.revision.0.checked_add(revisions).filter(|target| i64::try_from(*target).is_ok());
         self.revision = Revision(target.ok_or(Refusal::FutureRevision)?);
         self.compacted = Some(self.revision);
-        self.compacts = true;
+        self.previous = self.compacted;
         Ok(())
     }
 
@@ -267,7 +267,9 @@ impl<'a> Writer<'a> {
             let revision = row::encode_numbers(row::META_REVISION, &[self.revision.0]);
             batch.put(Family::Meta, row::META_REVISION, &revision);
         }
-        if self.compacts {
+        if let Some(previous) = self.previous {
+            let previous = row::encode_numbers(row::META_PREVIOUS, &[self.compacted().0, previous.0]);
+            batch.put(Family::Meta, row::META_PREVIOUS, &previous);
             let compacted = row::encode_numbers(row::META_COMPACTED, &[self.compacted().0]);
             batch.put(Family::Meta, row::META_COMPACTED, &compacted);
         }

@@ -80,7 +80,8 @@ pub(crate) fn hash(machine: &Machine, rows: &[Row]) -> Result<u64, Violation> {
     for (family, key, value) in rows {
         let counts = match family {
             Family::Keys | Family::Revisions => false,
-            Family::Meta => !key.ends_with(b"swept"),
+            // Each member sweeps at its own pace.
+            Family::Meta => !key.ends_with(b"swept") && !key.ends_with(b"hashed"),
             Family::V2 => key.first() != Some(&EVENTS),
             Family::Members => true,
         };
