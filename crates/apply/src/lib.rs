@@ -6,9 +6,11 @@
 //! INVARIANT: the effects of an entry and its index are written to the database together.
 //! INVARIANT: entries are applied in order, each of them once. An entry that cannot be decoded stops the member.
 
+mod content;
 mod error;
 mod fingerprint;
 mod guard;
+mod level;
 mod position;
 
 use std::sync::Arc;
@@ -16,7 +18,7 @@ use std::sync::Arc;
 use auth::Auth;
 use bridge::{Layout, WriteContext, Written};
 use bytes::Bytes;
-use command::{Bridged, Command, Effect, Granted, Outcome, Refused, Revocation, Signed, decode_signed};
+use command::{Bridged, Command, Effect, Granted, Outcome, Refused, Revocation, Signed, Step, decode_steps};
 use lease::{Leases, Terms};
 use members::{Change, Members};
 use mvcc::{Changes, LeaseMove, Mvcc, Writer};
@@ -27,9 +29,11 @@ use types::{Alarm, AlarmKind, Index, LeaseId, MemberId, MemberRecord, Revision, 
 use v2auth::V2Auth;
 use v2store::V2Store;
 
+pub use content::{HASH_STEP_BYTES, content_hash};
 pub use error::{ApplyError, ForsakeError, OpenError, RefoundError};
 pub use fingerprint::{FINGERPRINTS_MAX, Fingerprint, Fingerprints};
 pub use guard::{may, may_txn};
+pub use level::cluster_level;
 pub use mvcc::{IndexPart, Inventory, ReadPart};
 pub use position::{Position, PositionError};
 
@@ -79,6 +83,7 @@ pub struct Machine {
     position: Position,
     fingerprint: Fingerprint,
     fingerprints: Arc<Fingerprints>,
+    is_hash_due: bool,
 }
 
 impl Machine {
@@ -103,6 +108,7 @@ impl Machine {
             position,
             fingerprint,
             fingerprints,
+            is_hash_due: false,
             mvcc: Arc::new(mvcc),
             leases: Arc::new(leases),
             v2: Arc::new(V2Store::open(&store).map_err(OpenError::V2)?),
@@ -139,8 +145,8 @@ impl Machine {
     }
 
     /// Durably gives the state to a new cluster, which has the founders as members, and no removed members. The v3
-    /// keyspace can skip `leap` revisions, see [`Writer::leap`]. Everything else stays the same, including alarms and
-    /// the position, after which the log continues.
+    /// keyspace can skip `leap` revisions, see [`Writer::leap`]. It starts at the first level. Everything else stays the
+    /// same, including alarms and the position, after which the log continues.
     pub fn refound(&mut self, founders: &[MemberRecord], leap: Option<u64>) -> Result<(), RefoundError> {
         if self.position == Position::default() {
             return Err(RefoundError::Empty);
@@ -153,6 +159,7 @@ impl Machine {
         let mut batch = self.store.batch();
         writer.stage(&mut batch);
         self.members.apply_refounding(founders, &mut batch);
+        batch.delete(store::Family::Meta, types::LEVEL_ROW);
         self.fingerprint = self.fingerprint.refounded(founders, leap);
         self.position.stage(self.fingerprint, &mut batch);
         self.store.write(batch)?;
@@ -207,6 +214,12 @@ impl Machine {
         &self.fingerprints
     }
 
+    /// Whether the last applied entry asks for a [`content_hash`]. A raise of the level does too, as the first check of
+    /// a new, restored or upgraded cluster. Such an entry ends its run.
+    pub fn is_hash_due(&self) -> bool {
+        self.is_hash_due
+    }
+
     /// The underlying database.
     pub fn store(&self) -> &Arc<Store> {
         &self.store
@@ -242,17 +255,18 @@ impl Machine {
         let mut fingerprint = self.fingerprint;
         let mut fingerprints = Vec::new();
         let (mut rows_bytes, mut values_bytes) = (0, 0);
+        let mut is_hash_due = false;
         for entry in run {
             let is_full =
                 rows_bytes >= RUN_ROWS_BYTES_MAX || values_bytes + batch.bytes() >= RUN_BATCH_BYTES_MAX;
-            if end.is_some_and(|end| writer.revision() >= end) || is_full {
+            if end.is_some_and(|end| writer.revision() >= end) || is_full || is_hash_due {
                 break;
             }
             if entry.index.0 != position.index.0 + 1 {
                 return Err(ApplyError::Gap { applied: position.index, got: entry.index });
             }
             position = Position { index: entry.index, term: entry.term };
-            let commands = decode_signed(entry.data.clone())
+            let commands = decode_steps(entry.data.clone())
                 .map_err(|source| ApplyError::Entry { index: entry.index, source })?;
             let mut rows_left = ROWS_BYTES_MAX;
             let changes_before = writer.changes().len();
@@ -267,10 +281,15 @@ impl Machine {
                 auth: &self.auth,
             };
             let mut done = Vec::with_capacity(commands.len());
-            for (number, signed) in commands.into_iter().enumerate() {
+            for (number, step) in commands.into_iter().enumerate() {
                 if end.is_some_and(|end| executor.writer.revision() >= end) {
                     break;
                 }
+                let Step::Command(signed) = step else {
+                    is_hash_due = true;
+                    done.push(executor.control(&step, &self.store, &mut batch)?);
+                    continue;
+                };
                 let is_awaited = entry.awaited.binary_search(&number).is_ok();
                 let room = if is_awaited { rows_left.max(ROWS_BYTES_MIN) } else { 0 };
                 executor.writer.limit_rows(room);
@@ -291,8 +310,7 @@ impl Machine {
         self.store.write(batch)?;
         let changes = writer.publish();
         self.leases.forget_ended();
-        self.position = position;
-        self.fingerprint = fingerprint;
+        (self.position, self.fingerprint, self.is_hash_due) = (position, fingerprint, is_hash_due);
         self.fingerprints.extend(position.index, &fingerprints);
         Ok(Applied { outcomes, changes })
     }
@@ -339,6 +357,22 @@ impl<'w> CommandExecutor<'_, 'w> {
             self.leases.apply_move(&key, source, target);
         }
         Ok(Outcome { revision: self.revision(), result, lacks_rows: self.writer.take_lack() })
+    }
+
+    /// Executes a step that is no command.
+    fn control(&self, step: &Step, store: &Store, batch: &mut Batch<'_>) -> Result<Outcome, ApplyError> {
+        match step {
+            Step::RaiseLevel(level) => level::raise(store, *level, batch)?,
+            Step::CheckHash => {}
+            _ => {
+                return Err(ApplyError::Entry {
+                    index: self.index,
+                    source: command::DecodeError::Unknown("step"),
+                });
+            }
+        }
+        // The effect without any content.
+        Ok(Outcome { revision: self.revision(), result: Ok(Effect::SetMember), lacks_rows: false })
     }
 
     fn carry_out(

@@ -6,7 +6,7 @@ use prost::Message;
 use types::v2::{Condition, Expiry, Path, Timestamp, Write};
 use types::{
     AlarmKind, Author, Compare, CompareResult, CompareTarget, DeleteRange, Identity, Index, Key, KeyRange,
-    LeaseId, MemberId, MemberRecord, Put, RangeEnd, RangeQuery, Revision, RevisionBounds, SortOrder,
+    LEVEL, LeaseId, MemberId, MemberRecord, Put, RangeEnd, RangeQuery, Revision, RevisionBounds, SortOrder,
     SortTarget, Txn, TxnOp,
 };
 
@@ -14,7 +14,7 @@ use crate::record::{
     CheckpointRow, CommandRecord, CompareRecord, DeleteRangeRecord, MemberRow, Operation, PutRecord,
     QueryRecord, RangeRow, RevocationRow, TargetRecord, TxnOpRecord, TxnOperation, TxnRecord, V2Record,
 };
-use crate::{Checkpoint, Command, Revocation, Signed, auth, v2auth};
+use crate::{Checkpoint, Command, Revocation, Signed, Step, auth, v2auth};
 
 /// Why the bytes of a log entry cannot be decoded.
 #[derive(Debug, thiserror::Error)]
@@ -35,8 +35,17 @@ pub fn decode_run(data: Bytes) -> Result<Vec<Command>, DecodeError> {
     Ok(decode_signed(data)?.into_iter().map(|signed| signed.command).collect())
 }
 
-/// Decodes all commands of a log entry, in order, with their authors.
-pub fn decode_signed(mut data: Bytes) -> Result<Vec<Signed>, DecodeError> {
+/// Decodes all commands of a log entry, in order, with their authors. Fails if the entry has other [`Step`]s.
+pub fn decode_signed(data: Bytes) -> Result<Vec<Signed>, DecodeError> {
+    let signed = |step| match step {
+        Step::Command(signed) => Ok(signed),
+        Step::RaiseLevel(_) | Step::CheckHash => Err(DecodeError::Unknown("operation")),
+    };
+    decode_steps(data)?.into_iter().map(signed).collect()
+}
+
+/// Decodes everything in a log entry, in order.
+pub fn decode_steps(mut data: Bytes) -> Result<Vec<Step>, DecodeError> {
     let mut commands = Vec::new();
     while data.has_remaining() {
         let length = prost::decode_length_delimiter(&mut data)?;
@@ -49,7 +58,11 @@ pub fn decode_signed(mut data: Bytes) -> Result<Vec<Signed>, DecodeError> {
             return Err(DecodeError::Unknown("field"));
         }
         let author = author(&mut record)?;
-        commands.push(Signed { author, command: command(record)? });
+        commands.push(match record.operation {
+            Some(Operation::RaiseLevel(level)) if level <= LEVEL => Step::RaiseLevel(level),
+            Some(Operation::CheckHash(true)) => Step::CheckHash,
+            _ => Step::Command(Signed { author, command: command(record)? }),
+        });
     }
     Ok(commands)
 }
@@ -115,6 +128,7 @@ fn command(record: CommandRecord) -> Result<Command, DecodeError> {
         }
         Operation::V2Auth(record) => Command::V2Auth(v2auth::change(record)?),
         Operation::Auth(record) => Command::Auth(auth::change(record)?),
+        Operation::RaiseLevel(_) | Operation::CheckHash(_) => return Err(DecodeError::Unknown("level")),
     })
 }
 

@@ -15,6 +15,21 @@ use crate::record::{
 };
 use crate::{Checkpoint, Command, Revocation, auth, v2auth};
 
+/// Encodes [`crate::Step::RaiseLevel`], preceded by its length.
+pub fn encode_level(level: u32) -> Bytes {
+    encode_step(Operation::RaiseLevel(level))
+}
+
+/// Encodes [`crate::Step::CheckHash`], preceded by its length.
+pub fn encode_hash_check() -> Bytes {
+    encode_step(Operation::CheckHash(true))
+}
+
+fn encode_step(operation: Operation) -> Bytes {
+    let record = CommandRecord { operation: Some(operation), chore: true, ..CommandRecord::default() };
+    record.encode_length_delimited_to_vec().into()
+}
+
 pub(crate) fn encode(command: &Command, author: &Author) -> Bytes {
     let operation = match command {
         Command::Put(put) => Operation::Put(put_record(put)),

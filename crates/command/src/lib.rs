@@ -19,7 +19,8 @@ use types::v2::{self, Timestamp};
 
 use types::{AlarmKind, AuthChange, Author, DeleteRange, Index, LeaseId, MemberId, MemberRecord, Put, Txn};
 
-pub use decode::{DecodeError, decode_run, decode_signed};
+pub use decode::{DecodeError, decode_run, decode_signed, decode_steps};
+pub use encode::{encode_hash_check, encode_level};
 pub use outcome::{Bridged, Effect, Granted, Outcome, Refused};
 
 /// A change of the replicated state.
@@ -108,6 +109,19 @@ pub struct Signed {
     pub author: Author,
     /// The command.
     pub command: Command,
+}
+
+/// A part of a log entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+#[expect(clippy::large_enum_variant, reason = "almost every step is a command")]
+pub enum Step {
+    /// A command.
+    Command(Signed),
+    /// Records that all members support this level.
+    RaiseLevel(u32),
+    /// Makes every member hash its stored content after this entry. Needs level 2.
+    CheckHash,
 }
 
 /// A lease to be revoked.

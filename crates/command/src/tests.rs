@@ -240,10 +240,7 @@ fn what_nests_as_deep_as_allowed_comes_out_of_the_log() {
 #[test]
 fn unknown_operations_are_refused() {
     // Field 99, length 0: an operation of a newer version.
-    assert!(matches!(
-        decode_run(Bytes::from_static(&[3, 0x9a, 0x06, 0])),
-        Err(DecodeError::Unknown("operation"))
-    ));
+    assert!(matches!(decode_run(Bytes::from_static(&[3, 0x9a, 0x06, 0])), Err(DecodeError::Unknown(_))));
 }
 
 #[test]
@@ -286,4 +283,13 @@ fn unknown_field_is_refused_at_any_depth() {
         assert!(matches!(decoded, Err(crate::DecodeError::Unknown("field"))), "{decoded:?}");
     }
     assert!(crate::decode_run(Bytes::from_static(b"\x05\x0a\x03\x0a\x01a")).is_ok());
+}
+
+#[test]
+fn steps_of_level_2_keep_their_encoding_and_higher_levels_are_refused() {
+    let entry = [crate::encode_level(2), crate::encode_hash_check()].concat();
+    assert_eq!(entry, b"\x06\xb0\x01\x02\x90\x01\x01\x06\xb8\x01\x01\x90\x01\x01");
+    let steps = crate::decode_steps(entry.into()).expect("known");
+    assert_eq!(steps, [crate::Step::RaiseLevel(2), crate::Step::CheckHash]);
+    assert!(crate::decode_steps(crate::encode_level(types::LEVEL + 1)).is_err());
 }

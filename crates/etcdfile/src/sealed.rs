@@ -38,7 +38,10 @@ pub(crate) fn write<W: std::io::Write>(
             prefixed.clear();
             prefixed.push(letter);
             prefixed.extend_from_slice(key);
-            file.put(&prefixed, value)?;
+            // An older version may restore the file, and must then be able to join a newer one.
+            if family != Family::Meta || key != types::LEVEL_ROW {
+                file.put(&prefixed, value)?;
+            }
             cursor.step();
         }
         cursor.finish()?;

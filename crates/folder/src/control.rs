@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use wal::{Identity, LogEnd};
 
-use crate::{Folder, FolderError, failed, replace};
+use crate::{Folder, FolderError, failed, read_mark, replace, write_mark};
 
 const CONTROL_FILE: &str = "control";
 const MARK: &str = "kvorum-control 1";
@@ -37,6 +37,7 @@ pub struct ControlFile {
     file: File,
     path: PathBuf,
     control: Control,
+    format: u32,
 }
 
 impl Control {
@@ -90,11 +91,21 @@ impl Folder {
         };
         let path = self.member.join(CONTROL_FILE);
         let file = OpenOptions::new().write(true).open(&path).map_err(failed("open the file", &path))?;
-        Ok(ControlFile { file, path, control })
+        let format = read_mark(&self.member, &self.member)?.unwrap_or_default();
+        Ok(ControlFile { file, path, control, format })
     }
 }
 
 impl ControlFile {
+    /// Raises the format of the directory to the cluster's level, so that older versions refuse it.
+    pub fn raise_format(&mut self, level: u32) -> Result<(), FolderError> {
+        if level > self.format {
+            write_mark(&self.control.place, level)?;
+            self.format = level;
+        }
+        Ok(())
+    }
+
     /// Records durably that the log is durable up to `end`.
     pub fn advance(&mut self, end: LogEnd) -> Result<(), FolderError> {
         if end <= self.control.end {

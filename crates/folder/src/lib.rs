@@ -4,7 +4,7 @@
 //! DATA-DIR/           0700
 //!   member/           0700
 //!     lock            locked (flock) while a member runs; contains the process id
-//!     format          one line: "kvorum 1"
+//!     format          one line: "kvorum 1", or the cluster's level once that is higher
 //!     has-log         empty; exists once the log was created
 //!     control         which log belongs here, and how far it had got; see `control`
 //!     wal/ db/ snap/  `wal` may be a link to another disk; for more databases, see `generation`
@@ -28,8 +28,8 @@ pub use control::{Control, ControlFile};
 pub use generation::{Generation, Generations};
 pub use look::{Look, look};
 
-/// The format version that this version writes. Data with a higher number is rejected.
-pub const FORMAT: u32 = 1;
+/// The highest format version that this version writes. Data with a higher number is rejected.
+pub const FORMAT: u32 = types::LEVEL;
 
 const FORMAT_FILE: &str = "format";
 const LOCK_FILE: &str = "lock";
@@ -195,9 +195,9 @@ pub fn open_with_log(path: &Path, log: Option<&Path>) -> Result<Folder, FolderEr
     refuse_foreign(path, &member)?;
     make(&member)?;
     let lock = take_lock(path, &member)?;
-    let fresh = !is_marked(path, &member)?;
+    let fresh = read_mark(path, &member)?.is_none();
     if fresh {
-        write_mark(&member)?;
+        write_mark(&member, types::FIRST_LEVEL)?;
     }
     let log_lock = log_dir::open(path, &member, log)?;
     make(&member.join("snap"))?;
@@ -344,19 +344,19 @@ fn lock_holder(lock: &Path) -> String {
     pid.map(|pid| format!(" (pid {pid})")).unwrap_or_default()
 }
 
-/// Whether the format file exists. Fails if its version is not supported.
-fn is_marked(path: &Path, member: &Path) -> Result<bool, FolderError> {
+/// The format version, if the format file exists. Fails if it is not supported.
+fn read_mark(path: &Path, member: &Path) -> Result<Option<u32>, FolderError> {
     let at = member.join(FORMAT_FILE);
     let text = match fs::read_to_string(&at) {
         Ok(text) => text,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) if error.kind() == ErrorKind::InvalidData => {
             return Err(FolderError::Damaged { path: at });
         }
         Err(error) => return Err(failed("read the file", &at)(error)),
     };
     match text.strip_prefix("kvorum ").and_then(|number| number.trim_end().parse::<u32>().ok()) {
-        Some(FORMAT) => Ok(true),
+        Some(found @ types::FIRST_LEVEL..=FORMAT) => Ok(Some(found)),
         Some(found) if found > FORMAT => Err(FolderError::Newer { path: path.to_owned(), found }),
         Some(_) | None => Err(FolderError::Damaged { path: at }),
     }
@@ -366,8 +366,8 @@ fn draft_name() -> String {
     format!("{FORMAT_FILE}.tmp")
 }
 
-fn write_mark(member: &Path) -> Result<(), FolderError> {
-    replace(member, FORMAT_FILE, format!("kvorum {FORMAT}\n").as_bytes())
+fn write_mark(member: &Path, format: u32) -> Result<(), FolderError> {
+    replace(member, FORMAT_FILE, format!("kvorum {format}\n").as_bytes())
 }
 
 /// Writes the file `name` atomically and durably, by way of `name.tmp`.
@@ -449,9 +449,10 @@ mod tests {
             &[("member/photos/cat", "")],
             "the data directory DATA contains member/photos, which Kvorum did not create: ",
         );
+        check(&[("member/format", "kvorum 2\n"), ("member/wal/0.wal", "")], "old");
         check(
-            &[("member/format", "kvorum 2\n")],
-            "the data directory DATA was written by a newer Kvorum (format 2, ",
+            &[("member/format", "kvorum 3\n")],
+            "the data directory DATA was written by a newer Kvorum (format 3, ",
         );
         for damaged in ["", "kvorum", "kvorum one\n", "kvorum 0\n", "etcd 1\n", "kvorum 1\nand more\n"] {
             check(&[("member/format", damaged)], "the file DATA/member/format is damaged, ");

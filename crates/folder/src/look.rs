@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use crate::{
-    Control, FolderError, Generations, LOCK_FILE, LOG_MARK, failed, is_marked, lock_holder, refuse_foreign,
+    Control, FolderError, Generations, LOCK_FILE, LOG_MARK, failed, lock_holder, read_mark, refuse_foreign,
 };
 
 /// A data directory in which no member can start until this value is dropped. Several processes can have one.
@@ -32,7 +32,7 @@ pub fn look(path: &Path) -> Result<Look, FolderError> {
     }
     refuse_foreign(path, &member)?;
     let lock = share_lock(path, &member)?;
-    if !is_marked(path, &member)? {
+    if read_mark(path, &member)?.is_none() {
         return Err(absent());
     }
     Ok(Look { member, _lock: lock })

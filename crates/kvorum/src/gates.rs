@@ -2,8 +2,10 @@
 //! flag with an older name; the others are accepted and have no effect.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use crate::values::parse_bool;
+use crate::settings::Settings;
+use crate::values::{parse_bool, parse_time};
 
 /// The maturity of a feature in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +53,13 @@ pub struct GateState {
     pub stage: &'static str,
     /// Whether the feature is enabled.
     pub is_open: bool,
+}
+
+/// The shortest time between two corruption checks that follow a compaction, if those are enabled.
+pub(crate) fn compact_hash_check(settings: &Settings, gates: &Gates) -> Option<Duration> {
+    let flag = parse_bool(settings.value("experimental-compact-hash-check-enabled"));
+    let is_enabled = gates.is_open("CompactHashCheck") || flag == Some(true);
+    parse_time(settings.value("compact-hash-check-time")).filter(|_| is_enabled)
 }
 
 /// The parsed value of `--feature-gates`.

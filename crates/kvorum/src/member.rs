@@ -125,13 +125,7 @@ impl Running {
         // The ports are bound first, so that a second start with the same settings fails before it touches the data.
         let Sockets { peers, clients, monitors } = Sockets::open(config).await?;
         let mut plan = plan(config);
-        let (data_dir, wal_dir) = (config.data_dir.clone(), config.wal_dir.clone());
-        let has_log =
-            tokio::task::spawn_blocking(move || check_before_start(&data_dir, wal_dir.as_deref())).await??;
-        if !has_log {
-            bootstrap::check(&plan)?;
-        }
-        let folder = folder::open_with_log(&config.data_dir, config.wal_dir.as_deref())?;
+        let folder = open_folder(config, &plan).await?;
         let keys = match early {
             Some(keys) => keys,
             None => Keys::read(config, &registry)?,
@@ -281,6 +275,17 @@ impl Sockets {
             listen_to_clients(&config.listen_metrics_urls, "listen-metrics-urls", reuse_port).await?;
         Ok(Self { peers, clients, monitors })
     }
+}
+
+/// Locks the data directory, after the checks that can refuse a start without changing a file.
+async fn open_folder(config: &Config, plan: &Plan) -> Result<Folder, LaunchError> {
+    let (data_dir, wal_dir) = (config.data_dir.clone(), config.wal_dir.clone());
+    let has_log =
+        tokio::task::spawn_blocking(move || check_before_start(&data_dir, wal_dir.as_deref())).await??;
+    if !has_log {
+        bootstrap::check(plan)?;
+    }
+    Ok(folder::open_with_log(&config.data_dir, config.wal_dir.as_deref())?)
 }
 
 /// The Unix socket files for clients.

@@ -7,6 +7,7 @@ use std::io::{IsTerminal, Write};
 use std::os::unix::process::CommandExt as _;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
 use server::End;
 use telemetry::{FATAL, LogSettings, init_log};
@@ -165,8 +166,9 @@ fn run_member(settings: Settings, world: World) -> ExitCode {
         Err(error) => return give_up("failed to start", &error),
     };
     let manager = Manager::named(&world.environment);
+    let compact_hash_check = crate::gates::compact_hash_check(&settings, &config.gates);
     runtime.spawn(reload::serve(world, settings, log));
-    let ending = runtime.block_on(live(&config, &manager));
+    let ending = runtime.block_on(live(&config, compact_hash_check, &manager));
     // The member is already stopped, so the remaining tasks do not affect the data.
     runtime.shutdown_background();
     match ending {
@@ -178,7 +180,11 @@ fn run_member(settings: Settings, world: World) -> ExitCode {
 
 /// Runs the member until a signal arrives, until it is removed from the cluster, or until it fails. Returns the number
 /// of the signal, if there was one.
-async fn live(config: &Config, manager: &Manager) -> Result<Option<i32>, Box<dyn Error>> {
+async fn live(
+    config: &Config,
+    compact_hash_check: Option<Duration>,
+    manager: &Manager,
+) -> Result<Option<i32>, Box<dyn Error>> {
     let mut signals = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     info!(
         { "server-version" } = api::level::SERVER, { "kvorum-version" } = help::VERSION, name = config.name,
@@ -193,6 +199,9 @@ async fn live(config: &Config, manager: &Manager) -> Result<Option<i32>, Box<dyn
         signal = asked(&mut signals) => return Ok(Some(signal)),
     };
     let member = running.member().clone();
+    if let Some(every) = compact_hash_check {
+        member.check_after_compactions(every);
+    }
     present(config, &member);
     running.serve_monitors();
     running.accept_clients();

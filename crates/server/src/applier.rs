@@ -28,6 +28,7 @@ use types::{Alarm, AlarmKind, AuthDone, MemberId};
 use crate::authenticator::Authenticator;
 use crate::background_jobs::BackgroundJob;
 use crate::bridging::Bridging;
+use crate::content_hash::ContentHashes;
 use crate::databases::Databases;
 use crate::fetch::Fetcher;
 use crate::lessor::LeaderLeases;
@@ -77,6 +78,7 @@ pub(crate) struct Parts {
     pub(crate) waits: Arc<Waits>,
     pub(crate) bridging: Arc<Bridging>,
     pub(crate) authenticator: Arc<Authenticator>,
+    pub(crate) content_hashes: Arc<ContentHashes>,
     // `None` if the database is in memory, as in tests.
     pub(crate) databases: Option<Arc<Databases>>,
 }
@@ -312,6 +314,13 @@ impl Applier {
             }
         }
         self.parts.watch_queue.go();
+        if machine.is_hash_due() {
+            self.parts.content_hashes.begin(
+                machine.store(),
+                machine.position().index,
+                machine.mvcc().compacted(),
+            );
+        }
         Ok(())
     }
 

@@ -4,12 +4,12 @@
 use std::time::{Duration, Instant};
 
 use consensus::Mailbox;
-use types::MemberId;
+use types::{Index, MemberId};
 
 use crate::applier::Applier;
-use crate::integrity;
 use crate::member::MemberCore;
 use crate::outgoing_snapshots::OutgoingSnapshots;
+use crate::{integrity, upgrade};
 
 /// How often unused snapshots are deleted.
 const ROUND: Duration = Duration::from_secs(5);
@@ -20,10 +20,14 @@ pub(crate) enum BackgroundJob {
     Make,
     /// Fetch the snapshot that is wanted.
     Fetch,
-    /// Compare the data of all members, and raise alarms for those that differ.
+    /// Compare the fingerprints of all members, and raise alarms for those that differ.
     Compare,
-    /// Compare the data of all members, and raise an alarm only for this one.
+    /// Compare the fingerprints of all members, and raise an alarm only for this one.
     CompareSelf,
+    /// Compare the members' content after this entry, and raise alarms for those that differ.
+    CompareContent(Index),
+    /// Raise the cluster's level if all members support a higher one.
+    Negotiate,
 }
 
 /// Runs until the queue is closed.
@@ -67,9 +71,8 @@ async fn go(job: &BackgroundJob, me: MemberId, core: &MemberCore, applier: &Appl
         BackgroundJob::Make => {}
         BackgroundJob::Fetch => applier.fetch().await,
         BackgroundJob::Compare => integrity::compare(core, me, None).await,
-        BackgroundJob::CompareSelf => {
-            integrity::compare(core, me, Some(me)).await;
-            core.shared.set_compared();
-        }
+        BackgroundJob::CompareSelf => integrity::compare(core, me, Some(me)).await,
+        BackgroundJob::CompareContent(index) => integrity::compare_content(core, me, *index).await,
+        BackgroundJob::Negotiate => upgrade::negotiate(core, me).await,
     }
 }

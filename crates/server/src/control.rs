@@ -1,4 +1,4 @@
-//! Keeps the control file of the data directory up to date, on a thread of its own, so that no write waits for it.
+//! Keeps the control file and the format of the data directory up to date, on a thread that no write waits for.
 
 use std::time::{Duration, Instant};
 
@@ -20,5 +20,7 @@ pub(crate) fn run(core: &MemberCore, syncs: &Syncs, mut control: ControlFile, st
         if let Err(error) = control.advance(syncs.log_end()) {
             return core.shared.fail(chain(&error));
         }
+        // This needs a new file. On a full disk it fails, and is tried again; the log keeps older versions out meanwhile.
+        drop(control.raise_format(core.state.load().level()));
     }
 }

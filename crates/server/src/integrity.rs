@@ -1,20 +1,23 @@
-//! Checks that all members have the same data: compares their fingerprints at one index. The majority is right.
+//! Checks that all members have the same data: compares their hashes at one index. The majority is right.
 //!
-//! The leader does this regularly, and every member once after its start. A member that differs gets the CORRUPT
-//! alarm and stops serving clients.
+//! Fingerprints cover what was applied, and cost nothing to compare. Content hashes (`content_hash`) cover what is stored.
+//! A member that differs gets the CORRUPT alarm and stops serving clients.
 //!
-//! INVARIANT: a member is declared corrupt only if more than half of all members agree on another fingerprint.
+//! INVARIANT: a member is declared corrupt only if more than half of all members agree on another hash.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use command::Command;
 use consensus::Kind;
-use types::{Alarm, AlarmKind, Index, MemberId};
+use tokio::sync::oneshot;
+use types::{Alarm, AlarmKind, Index, MemberId, Revision};
 
 use crate::member::MemberCore;
 use crate::ticket::WriteTicket;
 
+/// From this level on, members hash their content.
+pub(crate) const HASH_LEVEL: u32 = 2;
 /// How often a peer is asked if it has not applied the index yet.
 const TRIES_MAX: usize = 10;
 /// The pause before it is asked again.
@@ -54,10 +57,43 @@ pub(crate) fn judge(answers: &[(MemberId, u64)], count: usize) -> Verdict {
     }
 }
 
-/// Compares the members at this one's newest index, and raises alarms for those that differ. With `only`, an alarm is
-/// raised for that member alone.
+/// The initial check: returns when this member's content was compared, and a resulting alarm is in force.
+pub(crate) async fn check_self(core: &MemberCore, me: MemberId) {
+    let (before, hashes) = (core.shared.applied(), &core.content_hashes);
+    let mut proposed: Option<Instant> = None;
+    // On an almost full disk, no hash is finished.
+    while core.state.load().level() >= HASH_LEVEL && !core.write_space.is_disk_short() {
+        if let Some(index) = hashes.newest().filter(|index| *index > before) {
+            compare_content(core, me, index).await;
+            break;
+        }
+        if proposed.is_none_or(|at| at.elapsed() > QUESTION_TIME_MAX)
+            && hashes.is_due(Duration::ZERO, Revision(0))
+        {
+            core.propose_step(command::encode_hash_check());
+            proposed = Some(Instant::now());
+        }
+        tokio::time::sleep(PAUSE / 10).await;
+    }
+    compare(core, me, Some(me)).await;
+}
+
+/// Compares the fingerprints at this member's newest index, and raises alarms for those that differ. With `only`, an
+/// alarm is raised for that member alone.
 pub(crate) async fn compare(core: &MemberCore, me: MemberId, only: Option<MemberId>) {
-    let Some((index, verdict)) = ask_all(core, me).await else { return };
+    let Some((index, own)) = core.state.load().fingerprints.newest() else { return };
+    let verdict = ask_all(core, (me, own.0), &format!("/kvorum/fingerprint?index={}", index.0)).await;
+    accuse(core, index, verdict, only).await;
+}
+
+/// Compares the content hashes after entry `index`, and raises alarms for the members that differ.
+pub(crate) async fn compare_content(core: &MemberCore, me: MemberId, index: Index) {
+    let Some(own) = core.content_hashes.at(index) else { return };
+    let verdict = ask_all(core, (me, own.into()), &format!("/kvorum/hash?index={}", index.0)).await;
+    accuse(core, index, verdict, None).await;
+}
+
+async fn accuse(core: &MemberCore, index: Index, verdict: Verdict, only: Option<MemberId>) {
     let accused = match verdict {
         Verdict::Agreed => return,
         Verdict::Wrong(members) => members,
@@ -74,28 +110,28 @@ pub(crate) async fn compare(core: &MemberCore, me: MemberId, only: Option<Member
             "the data of a member differs from the majority; raising the alarm CORRUPT"
         );
         let command = Command::Alarm { raise: true, member, kind: AlarmKind::Corrupt };
-        core.propose_background(&command, Kind::Normal, WriteTicket::silent());
+        let (reply, outcome) = oneshot::channel();
+        core.propose_background(&command, Kind::Normal, WriteTicket::watched(reply));
+        // If it is not raised, the next comparison tries again.
+        drop(tokio::time::timeout(QUESTION_TIME_MAX, outcome).await);
     }
 }
 
-async fn ask_all(core: &MemberCore, me: MemberId) -> Option<(Index, Verdict)> {
-    let replicated = core.state.load_full();
-    let (index, own) = replicated.fingerprints.newest()?;
-    let members: Vec<MemberId> = replicated.members.list().into_iter().map(|member| member.id).collect();
-    drop(replicated);
-    let mut answers = vec![(me, own.0)];
-    for peer in members.iter().copied().filter(|peer| *peer != me) {
-        let asked = tokio::time::timeout(QUESTION_TIME_MAX, ask(core, peer, index)).await;
-        answers.extend(asked.ok().flatten().map(|fingerprint| (peer, fingerprint)));
+async fn ask_all(core: &MemberCore, own: (MemberId, u64), path: &str) -> Verdict {
+    let members: Vec<MemberId> =
+        core.state.load().members.list().into_iter().map(|member| member.id).collect();
+    let mut answers = vec![own];
+    for peer in members.iter().copied().filter(|peer| *peer != own.0) {
+        let asked = tokio::time::timeout(QUESTION_TIME_MAX, ask(core, peer, path)).await;
+        answers.extend(asked.ok().flatten().map(|hash| (peer, hash)));
     }
-    Some((index, judge(&answers, members.len())))
+    judge(&answers, members.len())
 }
 
-/// Returns the fingerprint of a peer, if it answers.
-async fn ask(core: &MemberCore, peer: MemberId, index: Index) -> Option<u64> {
-    let path = format!("/kvorum/fingerprint?index={}", index.0);
+/// Returns the hash of a peer, if it answers.
+async fn ask(core: &MemberCore, peer: MemberId, path: &str) -> Option<u64> {
     for _ in 0..TRIES_MAX {
-        match core.transport.get(peer, &path).await {
+        match core.transport.get(peer, path).await {
             Ok(answer) => {
                 let text = answer.whole(ANSWER_BYTES_MAX).await.ok()?;
                 return std::str::from_utf8(&text).ok()?.trim().parse().ok();

@@ -28,6 +28,7 @@ mod recent_durations;
 mod replicated_state;
 mod requests;
 mod sending;
+mod upgrade;
 mod users;
 mod v2auth;
 mod write_space;
@@ -63,6 +64,7 @@ mod space_monitor;
 mod timekeeper;
 mod turns;
 
+mod content_hash;
 mod control;
 mod counting;
 mod measures;

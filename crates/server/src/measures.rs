@@ -93,6 +93,18 @@ const STANDING: &[Standing] = &[
         "The name of etcd 3.4 for etcd_mvcc_db_total_size_in_bytes.",
         |member| member.core.state.load().store.counted_bytes() as f64,
     ),
+    ("kvorum_cluster_level", "The level that all members support, as recorded in the log.", |member| {
+        member.core.state.load().level().into()
+    }),
+    ("kvorum_supported_level", "The highest level that this member supports.", |_| types::LEVEL.into()),
+    (
+        "kvorum_api_without_auth",
+        "1 if v2 and v3 are served, and only one of them requires authentication.",
+        |member| {
+            let replicated = member.core.state.load();
+            flag(member.v2_enabled && replicated.auth.is_enabled() != replicated.v2_auth.is_enabled())
+        },
+    ),
     ("etcd_debugging_store_watchers", "Open waits for v2 events.", |member| member.core.waits.count() as f64),
     ("etcd_disk_defrag_inflight", "1 while the database is being defragmented, else 0.", |member| {
         flag(member.defragmenter.is_running())
@@ -306,6 +318,12 @@ fn say_who_we_are(registry: &Registry, member: MemberId) {
         "Which version is running. 1 for 'server_version' label with current version.",
         "server_version",
         api::level::SERVER,
+    );
+    say(
+        "kvorum_version",
+        "1 for the 'version' label with the version of Kvorum.",
+        "version",
+        crate::upgrade::VERSION,
     );
     say(
         "etcd_cluster_version",

@@ -20,10 +20,10 @@ use crate::asking::LargeReads;
 use crate::authenticator::Authenticator;
 use crate::background_jobs::BackgroundJob;
 use crate::bridging::Bridging;
+use crate::content_hash::ContentHashes;
 use crate::databases::Databases;
 use crate::defragment::Defragmenter;
 use crate::export::Exports;
-use crate::inventory;
 use crate::lease_forwarding::LeaseForwarder;
 use crate::lessor::LeaderLeases;
 use crate::measures::Measures;
@@ -35,6 +35,7 @@ use crate::ticket::{Led, ReadTicket, WriteTicket};
 use crate::waits::Waits;
 use crate::watch_queue::WatchQueue;
 use crate::write_space::WriteSpace;
+use crate::{integrity, inventory};
 
 /// The polling interval while waiting for rare events.
 const LOOK: Duration = Duration::from_millis(5);
@@ -55,6 +56,7 @@ pub(crate) struct MemberCore {
     pub(crate) leader_leases: Arc<LeaderLeases>,
     pub(crate) lease_forwarder: Arc<LeaseForwarder>,
     pub(crate) authenticator: Arc<Authenticator>,
+    pub(crate) content_hashes: Arc<ContentHashes>,
 }
 
 impl MemberCore {
@@ -88,6 +90,11 @@ impl MemberCore {
         if self.driver.propose(command.encode_by(&Author::Member), kind, ticket).is_err() {
             tracing::debug!("a background command was not proposed: the member is busy or stopping");
         }
+    }
+
+    /// Proposes an encoded step that is no command. Its caller proposes it again if it has no effect.
+    pub(crate) fn propose_step(&self, step: bytes::Bytes) {
+        drop(self.driver.propose(step, Kind::Normal, WriteTicket::silent()));
     }
 }
 
@@ -150,6 +157,11 @@ impl Member {
         &self.passwords
     }
 
+    /// While this member leads, has all members compare their content after a compaction, at most once in `every`.
+    pub fn check_after_compactions(&self, every: Duration) {
+        self.core.content_hashes.check_after_compactions(every);
+    }
+
     /// Serves other members on `listener`, with TLS if it is given, until the member stops.
     pub fn serve_peers(
         &self,
@@ -175,6 +187,10 @@ impl Member {
             // Raft gives up on a read index if there is no leader for a long time.
             while !matches!(self.core.confirm().await, Ok(Some(_))) {
                 tokio::time::sleep(LOOK).await;
+            }
+            if self.compare_first && !self.core.shared.was_compared() {
+                integrity::check_self(&self.core, self.id).await;
+                self.core.shared.set_compared();
             }
             // Polling is cheap enough here: a start is not a hot path.
             while !self.has_joined() {
@@ -245,6 +261,7 @@ impl Member {
             // A panic was reported by its thread. The next start replays whatever the thread did not finish.
             let _ = thread.join();
         }
+        self.core.content_hashes.join();
         self.end_backups();
         let replicated = self.core.state.load_full();
         if !self.core.shared.has_failed() {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use transport::{Inquired, PeerApi};
 use types::{Index, MemberId, MemberRecord};
 
+use crate::content_hash::ContentHashes;
 use crate::lease_forwarding::{self, Inquiries};
 use crate::outgoing_snapshots::OutgoingSnapshots;
 use crate::replicated_state::CurrentState;
@@ -16,6 +17,7 @@ pub(crate) struct PeerApiHandler {
     state: Arc<CurrentState>,
     outgoing_snapshots: Arc<OutgoingSnapshots>,
     inquiries: Inquiries,
+    content_hashes: Arc<ContentHashes>,
 }
 
 impl PeerApiHandler {
@@ -23,8 +25,9 @@ impl PeerApiHandler {
         state: Arc<CurrentState>,
         outgoing_snapshots: Arc<OutgoingSnapshots>,
         inquiries: Inquiries,
+        content_hashes: Arc<ContentHashes>,
     ) -> Self {
-        Self { state, outgoing_snapshots, inquiries }
+        Self { state, outgoing_snapshots, inquiries, content_hashes }
     }
 
     /// Returns `visitor` if it is a known member: only fetches by members are counted.
@@ -35,8 +38,7 @@ impl PeerApiHandler {
 
 impl PeerApi for PeerApiHandler {
     fn version(&self) -> String {
-        let (server, cluster, storage) = (api::level::SERVER, api::level::CLUSTER, api::level::STORAGE);
-        format!("{{\"etcdserver\":\"{server}\",\"etcdcluster\":\"{cluster}\",\"storage\":\"{storage}\"}}")
+        crate::upgrade::announcement()
     }
 
     fn members(&self) -> Vec<MemberRecord> {
@@ -49,6 +51,14 @@ impl PeerApi for PeerApiHandler {
 
     fn fingerprint(&self, index: Index) -> Option<u64> {
         self.state.load().fingerprints.at(index).map(|fingerprint| fingerprint.0)
+    }
+
+    fn content_hash(&self, index: Index) -> Option<u64> {
+        self.content_hashes.at(index).map(u64::from)
+    }
+
+    fn cluster_level(&self) -> u32 {
+        self.state.load().level()
     }
 
     fn inquire(&self, question: Bytes) -> Inquired {

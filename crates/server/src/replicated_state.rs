@@ -45,6 +45,11 @@ impl ReplicatedState {
             fingerprints: Arc::clone(machine.fingerprints()),
         })
     }
+
+    /// The level that all members support. If its row cannot be read, nothing new is used.
+    pub(crate) fn level(&self) -> u32 {
+        apply::cluster_level(&self.store).unwrap_or(types::FIRST_LEVEL)
+    }
 }
 
 impl CurrentState {

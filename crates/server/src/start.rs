@@ -29,6 +29,7 @@ use crate::background_jobs::{self, BackgroundJob};
 use crate::begin::{Begun, begin};
 use crate::bridging::Bridging;
 use crate::config::Config;
+use crate::content_hash::ContentHashes;
 use crate::control;
 use crate::databases::Databases;
 use crate::disks::Disks;
@@ -58,8 +59,10 @@ use crate::write_space::WriteSpace;
 /// this many only accumulate when the disk is far too slow.
 const WAITING_MAX: usize = 131_072;
 
-/// The default interval at which the leader compares the members' hashes. It costs one small request per member.
+/// The default interval at which the leader compares the members' fingerprints. It costs one small request per member.
 const COMPARE_EVERY: Duration = Duration::from_secs(30);
+/// The same for their stored content, which every member has to read.
+const HASH_EVERY: Duration = Duration::from_hours(1);
 
 /// Why a member did not start.
 #[derive(Debug, thiserror::Error)]
@@ -231,6 +234,7 @@ impl Member {
         write_space.measure(machine.store());
         let authenticator =
             Arc::new(Authenticator::new(Arc::clone(&config.tokens), Arc::clone(&config.clock)));
+        let (peer_api, content_hashes) = peer_api(&base, &state, &shared, &write_space, inquiries);
         let mut created = None;
         let driver = Driver::start(
             DriverConfig { tick: config.tick(), waiting_max: WAITING_MAX },
@@ -239,8 +243,6 @@ impl Member {
             |replica_handle| {
                 let raft_receiver =
                     RaftReceiver::new(id, replica_handle.clone(), Arc::clone(&shared), &config.registry);
-                let peer_api =
-                    PeerApiHandler::new(Arc::clone(&state), Arc::clone(&base.outgoing_snapshots), inquiries);
                 let transport = Transport::start(
                     peer_config(config, &machine, cluster, id),
                     Arc::new(raft_receiver),
@@ -265,6 +267,7 @@ impl Member {
                     waits,
                     bridging,
                     authenticator,
+                    content_hashes,
                     databases: base.databases.clone(),
                 };
                 let applier = Arc::new(Applier::new(machine, parts));
@@ -299,6 +302,7 @@ impl Member {
             leader_leases: Arc::clone(&parts.leader_leases),
             lease_forwarder: Arc::new(lease_forwarder),
             authenticator: Arc::clone(&parts.authenticator),
+            content_hashes: Arc::clone(&parts.content_hashes),
         })
     }
 
@@ -375,7 +379,8 @@ impl Member {
             clock: Arc::clone(&self.clock),
             this_member: self.describe(config),
             background_jobs: Arc::clone(&self.background_jobs),
-            compare_every: config.corrupt_check_every.unwrap_or(COMPARE_EVERY),
+            compare_every: config.corrupt_check_every.map_or(COMPARE_EVERY, |every| every.min(COMPARE_EVERY)),
+            hash_every: config.corrupt_check_every.unwrap_or(HASH_EVERY),
             retention: config.retention,
         };
         threads.push(self.start_thread("timekeeper", move || timekeeper::run(&core, &duties, &stop_signal))?);
@@ -464,6 +469,19 @@ impl Member {
             learner: known.is_some_and(|member| member.learner),
         }
     }
+}
+
+/// What answers the requests of other members, and the content hashes that it tells them.
+fn peer_api(
+    base: &BaseParts,
+    state: &Arc<CurrentState>,
+    shared: &Arc<Shared>,
+    write_space: &Arc<WriteSpace>,
+    inquiries: lease_forwarding::Inquiries,
+) -> (PeerApiHandler, Arc<ContentHashes>) {
+    let (jobs, snapshots) = (Arc::clone(&base.background_jobs), Arc::clone(&base.outgoing_snapshots));
+    let hashes = Arc::new(ContentHashes::new(Arc::clone(shared), Arc::clone(write_space), jobs));
+    (PeerApiHandler::new(Arc::clone(state), snapshots, inquiries, Arc::clone(&hashes)), hashes)
 }
 
 fn fetcher(

@@ -1,5 +1,5 @@
-//! Work that depends on the time. On the leader: removing expired v2 nodes, comparing the members regularly, and
-//! compacting old history. On every member: publishing its name and URLs, comparing its data after the start, and
+//! Work that depends on the time. On the leader: removing expired v2 nodes, raising the cluster's level, comparing the
+//! members regularly, and compacting old history. On every member: publishing its name and URLs, comparing its data after the start, and
 //! stopping after it was removed.
 
 use std::sync::Arc;
@@ -12,9 +12,10 @@ use stdx::Clock;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 use types::v2::{Timestamp, Write};
-use types::{MemberId, MemberRecord, Revision};
+use types::{LEVEL, MemberId, MemberRecord, Revision};
 
 use crate::background_jobs::BackgroundJob;
+use crate::integrity::HASH_LEVEL;
 use crate::member::MemberCore;
 use crate::shared::End;
 use crate::ticket::WriteTicket;
@@ -40,8 +41,10 @@ pub(crate) struct Duties {
     /// What is published about this member.
     pub(crate) this_member: MemberRecord,
     pub(crate) background_jobs: Arc<Mailbox<BackgroundJob>>,
-    /// How often the leader compares the members.
+    /// How often the leader compares the members' fingerprints.
     pub(crate) compare_every: Duration,
+    /// How often it has them compare their content.
+    pub(crate) hash_every: Duration,
     /// How much history is kept.
     pub(crate) retention: Retention,
 }
@@ -60,6 +63,7 @@ pub(crate) fn run(core: &MemberCore, duties: &Duties, stop: &Mailbox<()>) {
         expiring: Vec::new(),
         departed: None,
         compared: None,
+        stepped: None,
     };
     let mut nothing = Vec::new();
     let mut next = Instant::now();
@@ -68,6 +72,7 @@ pub(crate) fn run(core: &MemberCore, duties: &Duties, stop: &Mailbox<()>) {
         let due_in = keeper.expire().min(keeper.forget());
         keeper.leave();
         if is_known {
+            keeper.upgrade_or_hash();
             keeper.compare();
         }
         next = Instant::now() + due_in.min(if is_known { ROUND } else { ROUND_BEFORE });
@@ -89,6 +94,8 @@ struct Keeper<'a> {
     expiring: Vec<Proposed>,
     departed: Option<Instant>,
     compared: Option<Instant>,
+    // When a higher level or a hash check was last asked for.
+    stepped: Option<Instant>,
 }
 
 impl Keeper<'_> {
@@ -112,6 +119,34 @@ impl Keeper<'_> {
         self.core.propose_background(&command, Kind::Normal, WriteTicket::watched(reply));
         self.publishing = Some((Instant::now(), outcome));
         false
+    }
+
+    /// On the leader, tries to raise the cluster's level, and asks for a hash check when one is due.
+    fn upgrade_or_hash(&mut self) {
+        let (core, duties) = (self.core, self.duties);
+        if !core.shared.confirmed()
+            || self.stepped.is_some_and(|at| at.elapsed() < PROPOSE_AGAIN.min(duties.hash_every))
+        {
+            return;
+        }
+        let replicated = core.state.load();
+        let level = replicated.level();
+        if level < LEVEL
+            && duties.background_jobs.is_empty()
+            && core.transport.peers().iter().all(|peer| peer.connected_since.is_some())
+        {
+            // The queue is closed only when the member stops.
+            let _ = duties.background_jobs.put(BackgroundJob::Negotiate);
+            self.stepped = Some(Instant::now());
+        }
+        if level >= HASH_LEVEL
+            && replicated.members.list().len() > 1
+            && duties.background_jobs.is_empty()
+            && core.content_hashes.is_due(duties.hash_every, replicated.mvcc.compacted())
+        {
+            core.propose_step(command::encode_hash_check());
+            self.stepped = Some(Instant::now());
+        }
     }
 
     /// Starts comparisons: of this member once there is a leader, and regularly of all while it is the leader.

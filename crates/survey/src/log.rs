@@ -139,7 +139,7 @@ pub(crate) fn read_entries(
 /// The entry's checksum matches. If it cannot be decoded, another version has written it.
 fn understand(survey: &mut Survey, entry: Entry) {
     let index = entry.index;
-    if let Err(error) = command::decode_signed(consensus::commands_in(entry)) {
+    if let Err(error) = command::decode_steps(consensus::commands_in(entry)) {
         let what = format!("entry {index} cannot be decoded: {}", chain(&error));
         survey.damage(Part::Log, wal_file(""), None, what);
     }

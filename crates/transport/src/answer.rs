@@ -135,9 +135,11 @@ fn etcd(shared: &Shared, request: &request::Parts) -> Response<Reply> {
 async fn to_member(shared: &Arc<Shared>, visitor: MemberId, path: &str, query: &str) -> Response<Reply> {
     let mut steps = path.splitn(3, '/');
     match (steps.next(), steps.next(), steps.next()) {
-        (Some("fingerprint"), None, None) => {
-            let fingerprint =
-                number(query, "index").and_then(|index| shared.peer_api.fingerprint(Index(index)));
+        (Some(kind @ ("fingerprint" | "hash")), None, None) => {
+            let fingerprint = number(query, "index").map(Index).and_then(|index| match kind {
+                "hash" => shared.peer_api.content_hash(index),
+                _ => shared.peer_api.fingerprint(index),
+            });
             match fingerprint {
                 Some(fingerprint) => text(StatusCode::OK, PLAIN, format!("{fingerprint}\n")),
                 None => not_found("no fingerprint at this index"),

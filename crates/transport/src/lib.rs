@@ -106,6 +106,16 @@ pub trait PeerApi: Send + Sync + 'static {
     /// The rolling hash of everything applied up to `index`, if it is still available.
     fn fingerprint(&self, index: Index) -> Option<u64>;
 
+    /// The hash of the stored content after the entry `index`, if it was computed and is still available.
+    fn content_hash(&self, _index: Index) -> Option<u64> {
+        None
+    }
+
+    /// The level that every member must support.
+    fn cluster_level(&self) -> u32 {
+        types::FIRST_LEVEL
+    }
+
     /// Answers an inquiry from another member, of at most [`INQUIRY_BYTES_MAX`] bytes.
     fn inquire(&self, question: Bytes) -> Inquired;
 

@@ -18,6 +18,7 @@ const VERSION_MIN: HeaderName = HeaderName::from_static("x-min-cluster-version")
 const RECEIVER: HeaderName = HeaderName::from_static("x-raft-to");
 const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
 const FORM: HeaderName = HeaderName::from_static("x-kvorum-form");
+const LEVEL: HeaderName = HeaderName::from_static("x-kvorum-level");
 
 /// The version of the stream format.
 const FORM_SPOKEN: &str = "1";
@@ -101,6 +102,7 @@ pub(crate) fn issue(config: &Config, receiver: MemberId) -> HeaderMap {
             HeaderValue::from_str(&config.peer_urls.join(",")).unwrap_or(HeaderValue::from_static("")),
         ),
         (FORM, HeaderValue::from_static(FORM_SPOKEN)),
+        (LEVEL, HeaderValue::from(types::LEVEL)),
     ])
 }
 
@@ -138,6 +140,18 @@ pub(crate) fn check(
     }
     let urls = shown(&PEER_URLS).split(',').map(str::trim).filter(|url| !url.is_empty());
     Ok(Visitor { member, peer_urls: urls.take(PEER_URLS_MAX).map(str::to_owned).collect() })
+}
+
+/// Fails if the sender does not support the cluster's level, so that it could not apply the log or read a snapshot.
+pub(crate) fn check_level(headers: &HeaderMap, cluster_level: u32) -> Result<(), Refusal> {
+    let level =
+        headers.get(&LEVEL).and_then(|level| level.to_str().ok()?.parse().ok()).unwrap_or(types::FIRST_LEVEL);
+    if level >= cluster_level {
+        return Ok(());
+    }
+    let (server, least) =
+        (format!("of Kvorum level {level}"), format!("level {cluster_level}: upgrade the sender"));
+    Err(Refusal::Version { server, least, form: FORM_SPOKEN.to_owned() })
 }
 
 /// The id that the sender claims to have, for the log.

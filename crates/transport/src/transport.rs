@@ -236,6 +236,8 @@ impl Shared {
     /// Verifies a request. Logs the reason if it is rejected.
     pub(crate) fn check(&self, request: &request::Parts) -> Result<Visitor, Refusal> {
         let checked = peer_headers::check(request, &self.config, |member| self.peer_api.is_removed(member));
+        let level = peer_headers::check_level(&request.headers, self.peer_api.cluster_level());
+        let checked = checked.and_then(|visitor| level.map(|()| visitor));
         if let Err(refusal) = &checked {
             let (who, why) = (peer_headers::claimed(&request.headers), refusal.to_string());
             let mut refused = self.refused.lock();

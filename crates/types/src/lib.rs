@@ -8,6 +8,7 @@ mod event;
 mod id;
 mod key;
 mod kv;
+mod level;
 mod limits;
 mod member;
 mod revision;
@@ -26,6 +27,7 @@ pub use kv::{
     RangeQuery, RangeReply, RevisionBounds, SortOrder, SortTarget, TXN_DEPTH_MAX, Txn, TxnOp, TxnReply,
     TxnResponse,
 };
+pub use level::{FIRST_LEVEL, LEVEL, LEVEL_ROW};
 pub use limits::Limits;
 pub use member::{Alarm, AlarmKind, MemberRecord, MemberRefusal};
 pub use revision::{FORCED_TERMS, Index, Revision, Term};

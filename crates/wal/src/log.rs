@@ -326,7 +326,9 @@ impl Wal {
         loop {
             let spent = self.index.lock().take_spent();
             match spent {
-                Some(segment) => self.supply.retire(segment)?,
+                Some(segment) => {
+                    self.supply.retire(segment)?;
+                }
                 None => return Ok(()),
             }
         }

@@ -9,7 +9,6 @@ const BBOLT: &str = "it configures bbolt, which is not used here";
 const DISCOVERY: &str =
     "v3 discovery is not available; use --initial-cluster, --discovery or --discovery-srv";
 const DISCOVERY_PART: &str = "it is part of --discovery-endpoints";
-const HASHES: &str = "use --corrupt-check-time, which also works after compactions";
 
 pub(super) static FLAGS: &[Flag] = &[
     flag(
@@ -165,11 +164,23 @@ pub(super) static FLAGS: &[Flag] = &[
         "corrupt-check-time",
         Duration,
         "0s",
-        "Interval at which the leader compares the data of all members. 0s disables it.",
+        "Interval at which all members hash and compare their stored data. 0s means one hour.",
     ),
     older(Clustering, "experimental-corrupt-check-time", Duration, "0s", "corrupt-check-time"),
-    ignored(Clustering, "experimental-compact-hash-check-enabled", Bool, "false", HASHES),
-    ignored(Clustering, "compact-hash-check-time", Duration, "1m0s", HASHES),
+    flag(
+        Clustering,
+        "experimental-compact-hash-check-enabled",
+        Bool,
+        "false",
+        "Also compare the members' stored data after a compaction, like the feature gate CompactHashCheck.",
+    ),
+    flag(
+        Clustering,
+        "compact-hash-check-time",
+        Duration,
+        "1m0s",
+        "Shortest time between two such comparisons.",
+    ),
     older(Clustering, "experimental-compact-hash-check-time", Duration, "1m0s", "compact-hash-check-time"),
     flag(
         Clustering,

@@ -49,6 +49,7 @@ pub(super) fn judge(facts: &Facts, session: &Session) -> Vec<Finding> {
     let mut findings = Findings { facts, all: Vec::new() };
     findings.members();
     findings.versions();
+    findings.levels();
     findings.leaders();
     findings.alarms();
     findings.clocks();
@@ -277,7 +278,44 @@ impl Findings<'_> {
         }
     }
 
+    /// Kvorum's own version and level. Members of version 0.1, and of etcd, report neither.
+    fn levels(&mut self) {
+        for told in &self.facts.told {
+            let Some(metrics) = &told.metrics else { continue };
+            let (Some(cluster), Some(supported)) =
+                (metrics.sum("kvorum_cluster_level"), metrics.sum("kvorum_supported_level"))
+            else {
+                continue;
+            };
+            let labels = metrics.labelled("kvorum_version").pop().unwrap_or_default().0;
+            let version = labels.split('"').nth(1).unwrap_or_default();
+            let text =
+                format!("Kvorum {version} supports level {supported}; the cluster is at level {cluster}");
+            let (level, hint) = if cluster < supported {
+                (
+                    Level::Note,
+                    "the level rises when all members run and support it; until then each can go back",
+                )
+            } else {
+                (Level::Fine, "")
+            };
+            self.add(level, "version", Some(told), text, hint);
+        }
+    }
+
     fn configuration(&mut self, session: &Session) {
+        let metrics = self.facts.told.iter().filter_map(|told| told.metrics.as_ref());
+        if metrics.filter_map(|metrics| metrics.sum("kvorum_api_without_auth")).any(|open| open > 0.0) {
+            let text =
+                "only one of v2 and v3 requires authentication: the other is open to everybody".to_owned();
+            self.add(
+                Level::Warning,
+                "config",
+                None,
+                text,
+                "enable it for both, or start with --enable-v2=false",
+            );
+        }
         let open = self.facts.told.iter().filter(|told| !told.secure).count();
         let remote = self.facts.told.iter().filter(|told| !told.secure && !is_local(&told.place)).count();
         if remote > 0 {

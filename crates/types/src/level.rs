@@ -1,0 +1,13 @@
+//! Levels: what a version of Kvorum can understand of the other members and of the log.
+//!
+//! INVARIANT: a command, format or outcome of a level is used only after the log has raised the cluster to it, which
+//! happens when all members support it.
+
+/// The level of version 0.1, and of a cluster that has not recorded one.
+pub const FIRST_LEVEL: u32 = 1;
+
+/// The highest level that this version supports. Level 2 adds the log entries for levels and for hash checks.
+pub const LEVEL: u32 = 2;
+
+/// The key of the database row with the cluster's level. A restored cluster does not inherit it.
+pub const LEVEL_ROW: &[u8] = b"apply/level";
