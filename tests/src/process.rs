@@ -36,6 +36,11 @@ impl Process {
         &self.program
     }
 
+    /// Uses another program from the next start on.
+    pub(crate) fn set_program(&mut self, program: Program) {
+        self.program = program;
+    }
+
     /// The folder of its log and data.
     pub(crate) fn folder(&self) -> &Path {
         &self.folder

@@ -100,7 +100,9 @@ impl ControlFile {
     /// Raises the format of the directory to the cluster's level, so that older versions refuse it.
     pub fn raise_format(&mut self, level: u32) -> Result<(), FolderError> {
         if level > self.format {
+            fail::fail_point!("before-migration");
             write_mark(&self.control.place, level)?;
+            fail::fail_point!("after-migration");
             self.format = level;
         }
         Ok(())

@@ -15,6 +15,7 @@ pub mod command_line;
 pub mod config;
 pub mod config_file;
 mod descriptors;
+mod failpoint;
 pub mod flags;
 pub mod gates;
 pub mod help;

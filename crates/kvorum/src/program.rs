@@ -160,6 +160,7 @@ fn run_member(settings: Settings, world: World) -> ExitCode {
         warn!({ "data-dir" } = %config.data_dir.display(), "'data-dir' was empty; using default");
     }
     descriptors::ask_for_all();
+    crate::failpoint::arm(&world.environment);
     // This runtime accepts connections and waits for signals. Clients are served on lanes.
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,

@@ -275,7 +275,9 @@ impl Applier {
     ) -> Result<(), ApplyError> {
         let began = Instant::now();
         let entries: Vec<Entry> = run.iter().map(entry_of).collect();
+        fail::fail_point!("before-apply");
         let applied = machine.apply(&entries)?;
+        fail::fail_point!("after-apply");
         let mut tickets = Vec::with_capacity(applied.outcomes.len());
         let mut bytes = 0;
         let mut changes = Vec::new();

@@ -73,7 +73,9 @@ impl Databases {
     pub(crate) fn activate(&self, prepared: Prepared, old: &Arc<Store>) -> Result<Machine, String> {
         let Prepared { id, machine, path } = prepared;
         let position = Position { index: id.index, term: id.term };
+        fail::fail_point!("before-snapshot-install");
         self.generations.activate(position).map_err(|error| chain(&error))?;
+        fail::fail_point!("after-snapshot-install");
         let folder = std::mem::replace(&mut *self.live.lock(), path);
         self.retire(old, folder);
         Ok(machine)

@@ -134,6 +134,7 @@ fn compact(
     for step in steps.iter().take_while(|_| !is_over()) {
         if has_room() || !is_roomy && store.fits(family, step, core.write_space.disk_room())? {
             store.compact(family, step);
+            fail::fail_point!("amid-defragmentation");
         } else {
             is_whole = false;
         }

@@ -162,7 +162,9 @@ impl Keeper<'_> {
             || is_idle && replicated.store.unflushed_bytes() >= IDLE_FLUSH_BYTES;
         // A flush that fails for lack of space would stop the member. Meanwhile, the log contains everything.
         if is_due && self.core.write_space.check_flush(&replicated.store).is_ok() {
+            fail::fail_point!("before-flush");
             replicated.store.flush().map_err(|error| chain(&error))?;
+            fail::fail_point!("after-flush");
             self.flushed_bytes = applied_bytes;
         }
         self.note(applied, self.inherited_bytes + applied_bytes);
@@ -230,6 +232,7 @@ impl Keeper<'_> {
         let began = Instant::now();
         let step = replicated.mvcc.sweep(SWEEP_KEYS_MAX).map_err(|error| chain(&error))?;
         if step.changes > 0 {
+            fail::fail_point!("amid-compaction");
             self.tools.sweeps.work.swept_step(began.elapsed(), step.removed);
             self.sweeping.get_or_insert(began);
         }

@@ -293,7 +293,9 @@ impl Wal {
     fn sync_current(&mut self) -> Result<(), DiskError> {
         if self.synced < self.tail {
             self.observer.sync_begins();
+            fail::fail_point!("before-sync");
             self.current.file.fdatasync().on("sync", &self.name)?;
+            fail::fail_point!("after-sync");
             self.observer.sync_ends();
             self.synced = self.tail;
             self.observer.synced_to(LogEnd::new(self.current.id, self.tail));
@@ -327,7 +329,9 @@ impl Wal {
             let spent = self.index.lock().take_spent();
             match spent {
                 Some(segment) => {
+                    fail::fail_point!("before-log-deletion");
                     self.supply.retire(segment)?;
+                    fail::fail_point!("after-log-deletion");
                 }
                 None => return Ok(()),
             }

@@ -82,6 +82,11 @@ impl Member {
         self.folder().join("data")
     }
 
+    /// Uses another program from the next start on.
+    pub fn set_program(&mut self, program: &Program) {
+        self.process.set_program(program.clone());
+    }
+
     /// Whether it is Kvorum or etcd.
     pub fn flavor(&self) -> Flavor {
         self.process.program().flavor

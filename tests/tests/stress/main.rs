@@ -5,3 +5,4 @@ mod list_watch;
 mod mirror;
 mod overload;
 mod torture;
+mod upgrade;

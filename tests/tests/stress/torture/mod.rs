@@ -9,6 +9,7 @@
 mod cluster;
 mod ledger;
 mod load;
+pub(crate) mod storage;
 
 use std::env;
 use std::fmt::Write as _;

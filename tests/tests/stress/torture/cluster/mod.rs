@@ -11,7 +11,7 @@ mod clients;
 mod events;
 #[cfg(test)]
 mod events_tests;
-mod faults;
+pub(super) mod faults;
 mod history;
 mod v2;
 mod watchers;

@@ -1,0 +1,17 @@
+//! Kills the process at a chosen step, for tests. Only programs that are built together with the tests have failpoints.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Reads `KVORUM_FAILPOINT=NAME:COUNT`: the process gets SIGKILL when it reaches that failpoint for the COUNTth time.
+pub(crate) fn arm(environment: &[(String, String)]) {
+    let setting = environment.iter().find(|(name, _)| fail::has_failpoints() && name == "KVORUM_FAILPOINT");
+    let Some((name, count)) = setting.and_then(|(_, value)| value.split_once(':')) else { return };
+    let (left, failpoint) = (AtomicU64::new(count.parse().unwrap_or(1)), name.to_owned());
+    // This fails only for an action that is given as text.
+    drop(fail::cfg_callback(name, move || {
+        if left.fetch_sub(1, Ordering::Relaxed) == 1 {
+            tracing::info!(failpoint, "reached the failpoint");
+            drop(signal_hook::low_level::raise(signal_hook::consts::SIGKILL));
+        }
+    }));
+}

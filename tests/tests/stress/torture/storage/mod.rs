@@ -1,0 +1,163 @@
+//! Three members on a real disk, near their quota and under checked load, while they are killed at every failpoint and
+//! suffer random faults. They compare their stored content every second.
+//!
+//! `TORTURE_OPERATIONS` sets the length of the run, and `TORTURE_SEED` repeats its random choices.
+
+pub(crate) mod load;
+mod owner;
+mod session;
+
+use std::env;
+use std::time::Duration;
+
+use ::tests::cluster::Settings;
+use ::tests::{Cluster, Program, until};
+use anyhow::{Context, ensure};
+use rand::distr::{Alphanumeric, SampleString as _};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use serde_json::json;
+
+use self::load::Load;
+use self::session::{Session, b64};
+use super::cluster::faults::Fault;
+
+const LONG: Duration = Duration::from_mins(3);
+/// The default number of checked operations.
+const OPERATIONS: u64 = 50_000;
+/// Live keys fill half of the quota.
+const FLAGS: [&str; 3] = ["--quota-backend-bytes=48MiB", "--corrupt-check-time=1s", "--bcrypt-cost=4"];
+const BALLAST_MIB: usize = 24;
+
+/// What brings a member to a failpoint.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    /// The load, up to this many times.
+    Load(u32),
+    /// Much more log.
+    Log,
+    /// So much log during its absence that it needs a snapshot.
+    Absence,
+}
+
+/// All failpoints, except those of the migration, which a member reaches only once.
+const FAILPOINTS: [(&str, Cause); 12] = [
+    ("before-sync", Cause::Load(500)),
+    ("after-sync", Cause::Load(500)),
+    ("before-apply", Cause::Load(500)),
+    ("after-apply", Cause::Load(500)),
+    ("amid-compaction", Cause::Load(20)),
+    ("amid-defragmentation", Cause::Load(5)),
+    ("before-flush", Cause::Log),
+    ("after-flush", Cause::Log),
+    ("before-log-deletion", Cause::Log),
+    ("after-log-deletion", Cause::Log),
+    ("before-snapshot-install", Cause::Absence),
+    ("after-snapshot-install", Cause::Absence),
+];
+
+#[test]
+fn stored_data_survives_every_failpoint() -> anyhow::Result<()> {
+    let asked = |name: &str| env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
+    let seed = asked("TORTURE_SEED").unwrap_or_else(rand::random);
+    torture(seed, asked("TORTURE_OPERATIONS").unwrap_or(OPERATIONS))
+        .with_context(|| format!("TORTURE_SEED={seed}"))
+}
+
+fn torture(seed: u64, operations: u64) -> anyhow::Result<()> {
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut cluster =
+        Cluster::prepare(&Settings::new(&Program::kvorum()?, 3).linked().on_disk().flags(&FLAGS))?;
+    (0..2).try_for_each(|number| cluster.spawn(number))?;
+    for failpoint in ["before-migration", "after-migration"] {
+        ensure!(crash(&mut cluster, 2, failpoint, 1, |_| Ok(true))?, "{failpoint} was not reached");
+    }
+    cluster.start_all()?;
+    for number in 0..BALLAST_MIB {
+        cluster
+            .member(0)
+            .client()?
+            .put(&format!("ballast/{number}"), &Alphanumeric.sample_string(&mut random, 1 << 20))?;
+    }
+    let load = Load::start(&cluster, seed, true)?;
+    let mut rounds = 0;
+    while rounds < FAILPOINTS.len() || load.operations() < operations {
+        let (failpoint, cause) = FAILPOINTS[rounds % FAILPOINTS.len()];
+        let round = reach(&mut cluster, failpoint, cause, &mut random).and_then(|()| {
+            // Replacing a member needs a client with credentials; the other torture test does that.
+            let fault =
+                std::iter::repeat_with(|| Fault::any(&mut random)).find(|fault| *fault != Fault::Replace);
+            fault.context("a fault")?.happen(&mut cluster, &mut random)?;
+            cluster.start_all()
+        });
+        // A client's finding says more than what it has caused.
+        load.check()?;
+        round.with_context(|| format!("round {rounds}, {failpoint}"))?;
+        load.wait_more(operations / (4 * FAILPOINTS.len() as u64))?;
+        rounds += 1;
+    }
+    eprintln!("{} checked operations in {rounds} rounds", load.operations());
+    load.finish()?;
+    cluster.done()
+}
+
+/// Kills a random member, and then has it killed at a failpoint. Starts it again.
+fn reach(cluster: &mut Cluster, failpoint: &str, cause: Cause, random: &mut StdRng) -> anyhow::Result<()> {
+    let number = random.random_range(0..cluster.len());
+    let others = cluster.others(number).into_iter().map(|other| cluster.member(other).address());
+    let mut session = Session::new(others.collect(), 0);
+    // It enters the log, and stores nothing.
+    let filler =
+        json!({"failure": [{"request_put": {"key": b64("filler"), "value": b64(&"x".repeat(1 << 20))}}]});
+    let filler = filler.to_string();
+    let mut fill_log = |mib| (0..mib).try_for_each(|_| session.insist("kv/txn", &filler).map(drop));
+    let count = if let Cause::Load(most) = cause { random.random_range(1..=most) } else { 1 };
+    for attempt in 1..=4 {
+        cluster.member_mut(number).kill()?;
+        if cause == Cause::Absence {
+            fill_log(140 * attempt)?;
+        }
+        let goes_on = |cluster: &Cluster| match cause {
+            Cause::Load(_) => Ok(true),
+            Cause::Log => fill_log(1).map(|()| true),
+            Cause::Absence => Ok(!cluster.member(number).is_healthy()),
+        };
+        if crash(cluster, number, failpoint, count, goes_on)? {
+            return cluster.restart(number);
+        }
+    }
+    anyhow::bail!("the failpoint was not reached")
+}
+
+/// Starts a member that dies at the `count`th time that it reaches a failpoint, and waits for that while `goes_on`.
+/// Returns whether it has died.
+fn crash(
+    cluster: &mut Cluster,
+    number: usize,
+    failpoint: &str,
+    count: u32,
+    mut goes_on: impl FnMut(&Cluster) -> anyhow::Result<bool>,
+) -> anyhow::Result<bool> {
+    let variable = ("KVORUM_FAILPOINT".to_owned(), format!("{failpoint}:{count}"));
+    cluster.member_mut(number).setup.environment = vec![variable];
+    let logged = cluster.member(number).log().len();
+    cluster.spawn(number)?;
+    cluster.member_mut(number).setup.environment.clear();
+    let has_died = until(LONG, || {
+        if !cluster.member_mut(number).is_running() {
+            return Some(Ok(true));
+        }
+        goes_on(cluster).map(|goes_on| (!goes_on).then_some(false)).transpose()
+    });
+    if !has_died.context("the failpoint was not reached")?? {
+        return Ok(false);
+    }
+    let member = cluster.member_mut(number);
+    member.wait_ended()?;
+    ensure!(
+        member.log()[logged..].contains("reached the failpoint"),
+        "it has exited:\n{}",
+        member.log_tail()
+    );
+    Ok(true)
+}
