@@ -75,6 +75,7 @@ fn allowed(row: &[String]) -> anyhow::Result<Allowed> {
         bail!("a row has six cells: id, request, part, etcd, Kvorum, reason; this one does not: {row:?}")
     };
     ensure!(!reason.is_empty(), "{id} has no reason");
+    ensure!(etcd != "`*`" || ours != "`*`", "{id} allows any two values");
     let code = |cell: &str| -> anyhow::Result<String> {
         let inner = cell.strip_prefix('`').and_then(|cell| cell.strip_suffix('`'));
         // A line feed is written as `\n` in a cell.
@@ -106,5 +107,6 @@ mod tests {
         let heading = "## Allowed differences";
         assert!(read("# nothing", heading).is_err());
         assert!(read(&document.replace(" newer ", " "), heading).is_err(), "a reason is needed");
+        assert!(read(&document.replace("`412` | `400`", "`*` | `*`"), heading).is_err(), "a value is needed");
     }
 }

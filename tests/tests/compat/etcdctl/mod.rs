@@ -84,10 +84,10 @@ fn compare(played: &Played, is_whole: bool) -> anyhow::Result<()> {
                 for theirs in theirs {
                     match ours.iter().find(|ours| ours.line == theirs.line) {
                         Some(ours) => {
-                            judge(&mut findings, &name, &allowed, theirs, &parts(theirs), &parts(ours))
+                            judge(&mut findings, &name, &allowed, theirs, &parts(theirs), &parts(ours));
                         }
                         None => {
-                            findings.refused.push(format!("{name}.txt:{} ran on one side only", theirs.line))
+                            findings.refused.push(format!("{name}.txt:{} ran on one side only", theirs.line));
                         }
                     }
                 }
