@@ -8,7 +8,6 @@ use types::v2::{Condition, Expiry, Get, Path, Timestamp, Write};
 use super::model::Model;
 use super::{Bench, after_ms};
 
-const HISTORIES: u64 = 6_000;
 /// One of this many histories closes and reopens its database at a random point.
 const RESTARTS_EVERY: u64 = 100;
 
@@ -18,9 +17,18 @@ struct Chance {
 
 #[test]
 fn random_histories_agree_with_the_model() {
+    histories(0..600);
+}
+
+#[test]
+fn random_histories_agree_with_the_model_at_length() {
+    histories(600..6_000);
+}
+
+fn histories(seeds: std::ops::Range<u64>) {
     let mut bench = Bench::new();
     let mut counts = [0_usize; 2];
-    for seed in 0..HISTORIES {
+    for seed in seeds {
         bench.clear();
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(seed, &mut bench)));
         match outcome {

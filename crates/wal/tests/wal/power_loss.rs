@@ -143,8 +143,17 @@ fn nothing_acknowledged_is_lost_in_any_subset() {
 
 #[test]
 fn long_lives_with_many_losses() {
+    lives(0..500);
+}
+
+#[test]
+fn long_lives_with_many_losses_at_length() {
+    lives(500..4000);
+}
+
+fn lives(seeds: std::ops::Range<u64>) {
     let only = std::env::var("WAL_SEED").ok().and_then(|seed| seed.parse().ok());
-    let seeds = only.map_or(0..4000, |seed: u64| seed..seed + 1);
+    let seeds = only.map_or(seeds, |seed: u64| seed..seed + 1);
     for seed in seeds {
         live(seed).unwrap_or_else(|why| panic!("WAL_SEED={seed}: {why}"));
     }

@@ -14,7 +14,6 @@ use anyhow::{Context, ensure};
 
 const PRODUCERS: usize = 20;
 const CONSUMERS: usize = 20;
-const JOBS: usize = 10_000;
 
 /// Maximum number of jobs in the queue, after which producers wait.
 const DEPTH_MAX: usize = 100;
@@ -43,11 +42,16 @@ struct Ledger {
     unclear_takes: BTreeSet<String>,
 }
 
-fn produce(addresses: &[SocketAddr], producer: usize, counts: &Counts) -> anyhow::Result<Ledger> {
+fn produce(
+    addresses: &[SocketAddr],
+    producer: usize,
+    jobs: usize,
+    counts: &Counts,
+) -> anyhow::Result<Ledger> {
     let mut client = V2::new(addresses, LONG).from(producer);
     let mut ledger = Ledger::default();
     let mut attempt = 0_usize;
-    while ledger.made.len() < JOBS / PRODUCERS {
+    while ledger.made.len() < jobs / PRODUCERS {
         let room = || {
             let (made, taken) = (counts.made.load(Ordering::Relaxed), counts.taken.load(Ordering::Relaxed));
             (made < taken.saturating_add(DEPTH_MAX)).then_some(())
@@ -102,18 +106,28 @@ fn consume(addresses: &[SocketAddr], consumer: usize, counts: &Counts) -> anyhow
 
 #[test]
 fn each_job_goes_to_one_consumer_in_order_while_the_leader_dies() -> anyhow::Result<()> {
+    work_off(1_000)
+}
+
+#[test]
+fn each_job_goes_to_one_consumer_at_length() -> anyhow::Result<()> {
+    work_off(10_000)
+}
+
+fn work_off(jobs: usize) -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&Settings::new(&program()?, 3).flags(&["--enable-v2=true"]))?;
     let leader = cluster.wait_leader()?;
     let addresses: Vec<SocketAddr> = (0..3).map(|number| cluster.member(number).address()).collect();
     let counts = Counts::default();
     let ledger = thread::scope(|scope| -> anyhow::Result<Ledger> {
         let (addresses, counts) = (&addresses, &counts);
-        let producers: Vec<_> =
-            (0..PRODUCERS).map(|number| scope.spawn(move || produce(addresses, number, counts))).collect();
+        let producers: Vec<_> = (0..PRODUCERS)
+            .map(|number| scope.spawn(move || produce(addresses, number, jobs, counts)))
+            .collect();
         let consumers: Vec<_> =
             (0..CONSUMERS).map(|number| scope.spawn(move || consume(addresses, number, counts))).collect();
         let half =
-            until(Duration::from_mins(5), || (counts.taken.load(Ordering::Relaxed) > JOBS / 2).then_some(()));
+            until(Duration::from_mins(5), || (counts.taken.load(Ordering::Relaxed) > jobs / 2).then_some(()));
         cluster.member_mut(leader).kill()?;
         let mut ledger = Ledger::default();
         let mut failed = half.is_none().then(|| anyhow::anyhow!("half of the jobs were not taken in time"));
@@ -142,12 +156,12 @@ fn each_job_goes_to_one_consumer_in_order_while_the_leader_dies() -> anyhow::Res
         }
         failed.map_or(Ok(ledger), Err)
     })?;
-    check(&ledger)?;
+    check(&ledger, jobs)?;
     cluster.done()
 }
 
-fn check(ledger: &Ledger) -> anyhow::Result<()> {
-    ensure!(ledger.made.len() == JOBS, "{} jobs were made", ledger.made.len());
+fn check(ledger: &Ledger, jobs: usize) -> anyhow::Result<()> {
+    ensure!(ledger.made.len() == jobs, "{} jobs were made", ledger.made.len());
     let keys: Vec<&String> = ledger.taken.values().map(|(key, _)| key).collect();
     ensure!(keys.is_sorted_by(|one, other| one < other), "jobs were taken out of order, or twice");
     let taken: BTreeMap<&String, &String> = ledger.taken.values().map(|(key, value)| (key, value)).collect();

@@ -280,11 +280,11 @@ fn histories(seeds: std::ops::Range<u64>) {
 }
 
 #[test]
-fn histories_agree_with_the_model_first_half() {
-    histories(0..5_000);
+fn histories_agree_with_the_model() {
+    histories(0..1_000);
 }
 
 #[test]
-fn histories_agree_with_the_model_second_half() {
-    histories(5_000..10_000);
+fn histories_agree_with_the_model_at_length() {
+    histories(1_000..10_000);
 }

@@ -9,15 +9,23 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use world::World;
 
-const SEEDS: u64 = 2_000;
 const STEPS: u64 = 150;
 
 #[test]
 fn everybody_gets_everything_once_and_in_order() {
+    histories(0..300);
+}
+
+#[test]
+fn everybody_gets_everything_once_and_in_order_at_length() {
+    histories(300..2_000);
+}
+
+fn histories(seeds: std::ops::Range<u64>) {
     // To repeat a single seed: WATCH_SEED=17.
     let seeds = match std::env::var("WATCH_SEED").ok().and_then(|seed| seed.parse().ok()) {
         Some(seed) => seed..seed + 1,
-        None => 0..SEEDS,
+        None => seeds,
     };
     let (mut events, mut lagged, mut canceled, mut progress) = (0, 0, 0, 0);
     for seed in seeds {
