@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
@@ -33,8 +33,6 @@ pub struct Report {
     pub acknowledged: Vec<(String, i64)>,
     /// The errors of all other writes.
     pub failed: Vec<String>,
-    /// The longest time between two acknowledgements.
-    pub gap_max: Duration,
 }
 
 impl Writer {
@@ -98,7 +96,6 @@ impl Report {
 
 fn write(client: &Client, prefix: String, stop: &AtomicBool, acknowledged: &AtomicU64) -> Report {
     let mut report = Report { prefix, ..Report::default() };
-    let mut last = Instant::now();
     for number in 0_u64.. {
         if stop.load(Ordering::Relaxed) {
             break;
@@ -106,8 +103,6 @@ fn write(client: &Client, prefix: String, stop: &AtomicBool, acknowledged: &Atom
         let key = format!("{}{number:08}", report.prefix);
         match client.put(&key, &number.to_string()) {
             Ok(revision) => {
-                report.gap_max = report.gap_max.max(last.elapsed());
-                last = Instant::now();
                 report.acknowledged.push((key, revision));
                 acknowledged.fetch_add(1, Ordering::Relaxed);
             }

@@ -1,5 +1,8 @@
 //! Freeing space never stops writes, and v2 cannot use up the space of v3.
 
+use std::fs::{self, File};
+use std::io::Read as _;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -14,6 +17,19 @@ use rand::{RngExt as _, SeedableRng as _};
 
 const LONG: Duration = Duration::from_mins(1);
 
+/// The number of log segments that were prepared in advance.
+fn unused_segments(log: &Path) -> anyhow::Result<usize> {
+    let mut unused = 0;
+    for entry in fs::read_dir(log)? {
+        let (path, mut head) = (entry?.path(), [0; 64]);
+        if path.extension().is_some_and(|ending| ending == "seg") {
+            File::open(path)?.read_exact(&mut head)?;
+            unused += usize::from(head == [0; 64]);
+        }
+    }
+    Ok(unused)
+}
+
 /// A member with 100 MB of keys in random order, on a disk that has `free_mib` left.
 fn on_small_disk(free_mib: u64) -> anyhow::Result<(Cluster, Disk)> {
     let mut cluster = Cluster::prepare(&Settings::new(&Program::kvorum()?, 1))?;
@@ -27,9 +43,12 @@ fn on_small_disk(free_mib: u64) -> anyhow::Result<(Cluster, Disk)> {
     }
     // A clean stop flushes, so that the used space is settled.
     cluster.member_mut(0).terminate()?;
+    cluster.start_all()?;
+    let log = disk.folder().join("data/member/wal");
+    until(LONG, || (unused_segments(&log).ok()? >= 2).then_some(()))
+        .context("the log prepares no segments")?;
     let space = rustix::fs::statvfs(disk.folder())?;
     let bytes = (space.f_blocks - space.f_bavail) * space.f_frsize + (free_mib << 20);
-    cluster.start_all()?;
     let mut mount = Command::new("mount");
     ensure!(mount.args(["-o", &format!("remount,size={bytes}")]).arg(disk.folder()).status()?.success());
     Ok((cluster, disk))

@@ -3,7 +3,6 @@
 //! INVARIANT: every process started here is stopped here, by its process id, regardless of how the test ends.
 
 use std::fs::{self, File};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;

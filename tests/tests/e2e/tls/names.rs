@@ -1,7 +1,6 @@
 //! Restrictions by certificate names between members, warnings about expiring certificates, and separate listeners
 //! for metrics and health.
 
-use std::net::TcpListener;
 use std::process::Command;
 
 use anyhow::ensure;
