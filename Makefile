@@ -77,6 +77,7 @@ test:
 	.ci/test $(FLAGS)
 
 test-full:
+	.ci/released
 	.ci/test --profile full $(FLAGS)
 
 sim:
@@ -90,7 +91,7 @@ lint:
 	echo 'lint: format'
 	cargo fmt --all --check
 	echo 'lint: scripts'
-	shellcheck .ci/{package,prepare,rocksdb,run,test}
+	shellcheck .ci/{package,prepare,released,rocksdb,run,test} tests/fixtures/write
 	echo 'lint: clippy'
 	cargo clippy --locked --workspace --all-targets -- -D warnings
 	if cargo deny --version > /dev/null 2>&1; then
@@ -126,10 +127,12 @@ bench:
 	cargo build --locked --profile dist --package kvorum --package bench
 	"$$CARGO_TARGET_DIR/dist/bench" compare $(FLAGS)
 
-# TORTURE_SEED repeats the random choices of a run. TORTURE_ROUNDS and TORTURE_OPERATIONS set its length.
+# TORTURE_SEED repeats the random choices of a run. The other variables set its length.
 torture:
 	TORTURE_ROUNDS="$${TORTURE_ROUNDS:-40}" TORTURE_OPERATIONS="$${TORTURE_OPERATIONS:-60000}" \
 	  .ci/test --profile endless --test stress --no-capture three_members_survive_random_faults
+	TORTURE_STORAGE_OPERATIONS="$${TORTURE_STORAGE_OPERATIONS:-1000000}" \
+	  .ci/test --profile endless --test stress --no-capture stored_data_survives_every_failpoint
 
 failover:
 	settings="$$(.ci/prepare test)"; eval "$$settings"

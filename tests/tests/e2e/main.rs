@@ -8,5 +8,6 @@ mod kvorumctl;
 mod observability;
 mod quota;
 mod snapshots;
+mod storage;
 mod tls;
 mod v2;

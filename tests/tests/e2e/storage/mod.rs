@@ -1,0 +1,57 @@
+//! Stored data through damage, mistakes with directories, and upgrades.
+
+mod content;
+mod damage;
+mod directories;
+mod fixtures;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use ::tests::cluster::Settings;
+use ::tests::{Cluster, Program, until};
+use anyhow::{Context, ensure};
+
+const LONG: Duration = Duration::from_mins(1);
+
+/// A single member that is not started yet.
+fn single() -> anyhow::Result<Cluster> {
+    Cluster::prepare(&Settings::new(&Program::kvorum()?, 1))
+}
+
+/// Starts the only member with these flags. Returns the last line of its log if it exits instead of serving.
+fn refusal(cluster: &mut Cluster, flags: &[&str]) -> anyhow::Result<Option<String>> {
+    let member = cluster.member_mut(0);
+    member.setup.flags = flags.iter().map(ToString::to_string).collect();
+    member.spawn()?;
+    let serves =
+        until(LONG, || if member.is_running() { member.is_healthy().then_some(true) } else { Some(false) });
+    if serves.context("it neither serves nor exits")? {
+        return Ok(None);
+    }
+    ensure!(member.wait_ended()?.code() == Some(1), "it crashed:\n{}", member.log_tail());
+    Ok(member.log().lines().last().map(str::to_owned))
+}
+
+fn copy(source: &Path, target: &Path) -> anyhow::Result<()> {
+    ensure!(Command::new("cp").arg("-a").args([source, target]).status()?.success(), "cp failed");
+    Ok(())
+}
+
+/// The checksums of all files below `folder`, by their relative paths.
+fn checksums(folder: &Path) -> anyhow::Result<BTreeMap<PathBuf, u32>> {
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        let name = PathBuf::from(entry.file_name());
+        if entry.path().is_dir() {
+            found.extend(checksums(&entry.path())?.into_iter().map(|(path, sum)| (name.join(path), sum)));
+        } else {
+            found.insert(name, crc32c::crc32c(&fs::read(entry.path())?));
+        }
+    }
+    Ok(found)
+}
