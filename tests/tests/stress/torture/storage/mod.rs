@@ -1,7 +1,7 @@
 //! Three members on a real disk, near their quota and under checked load, while they are killed at every failpoint and
 //! suffer random faults. They compare their stored content every second.
 //!
-//! `TORTURE_OPERATIONS` sets the length of the run, and `TORTURE_SEED` repeats its random choices.
+//! `TORTURE_STORAGE_OPERATIONS` sets the length of the run, and `TORTURE_SEED` repeats its random choices.
 
 pub(crate) mod load;
 mod owner;
@@ -60,7 +60,7 @@ const FAILPOINTS: [(&str, Cause); 12] = [
 fn stored_data_survives_every_failpoint() -> anyhow::Result<()> {
     let asked = |name: &str| env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
     let seed = asked("TORTURE_SEED").unwrap_or_else(rand::random);
-    torture(seed, asked("TORTURE_OPERATIONS").unwrap_or(OPERATIONS))
+    torture(seed, asked("TORTURE_STORAGE_OPERATIONS").unwrap_or(OPERATIONS))
         .with_context(|| format!("TORTURE_SEED={seed}"))
 }
 
