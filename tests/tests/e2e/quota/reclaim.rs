@@ -1,8 +1,5 @@
 //! Freeing space never stops writes, and v2 cannot use up the space of v3.
 
-use std::fs::{self, File};
-use std::io::Read as _;
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -17,24 +14,12 @@ use rand::{RngExt as _, SeedableRng as _};
 
 const LONG: Duration = Duration::from_mins(1);
 
-/// The number of log segments that were prepared in advance.
-fn unused_segments(log: &Path) -> anyhow::Result<usize> {
-    let mut unused = 0;
-    for entry in fs::read_dir(log)? {
-        let (path, mut head) = (entry?.path(), [0; 64]);
-        if path.extension().is_some_and(|ending| ending == "seg") {
-            File::open(path)?.read_exact(&mut head)?;
-            unused += usize::from(head == [0; 64]);
-        }
-    }
-    Ok(unused)
-}
-
 /// A member with 100 MB of keys in random order, on a disk that has `free_mib` left.
 fn on_small_disk(free_mib: u64) -> anyhow::Result<(Cluster, Disk)> {
     let mut cluster = Cluster::prepare(&Settings::new(&Program::kvorum()?, 1))?;
     let disk = Disk::mount(&cluster.member(0).folder().join("disk"), 600 << 20)?;
-    cluster.member_mut(0).setup.flags.push("--data-dir=disk/data".to_owned());
+    // The log is elsewhere, because it prepares and removes segments at times of its own.
+    cluster.member_mut(0).setup.flags.extend(["--data-dir=disk/data", "--wal-dir=log"].map(str::to_owned));
     cluster.start_all()?;
     let (client, mut random) = (cluster.member(0).client()?, StdRng::seed_from_u64(1));
     let value = Alphanumeric.sample_string(&mut random, 500_000);
@@ -44,9 +29,6 @@ fn on_small_disk(free_mib: u64) -> anyhow::Result<(Cluster, Disk)> {
     // A clean stop flushes, so that the used space is settled.
     cluster.member_mut(0).terminate()?;
     cluster.start_all()?;
-    let log = disk.folder().join("data/member/wal");
-    until(LONG, || (unused_segments(&log).ok()? >= 2).then_some(()))
-        .context("the log prepares no segments")?;
     let space = rustix::fs::statvfs(disk.folder())?;
     let bytes = (space.f_blocks - space.f_bavail) * space.f_frsize + (free_mib << 20);
     let mut mount = Command::new("mount");
