@@ -1,7 +1,7 @@
 //! The clients of a cluster with authentication: owners of keys, an operator who compacts and defragments, and at each
 //! member a reader that must never go back in time, and a client without rights that must never succeed.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
@@ -28,6 +28,8 @@ const MAINTENANCE_PAUSE: Duration = Duration::from_millis(700);
 struct Shared {
     stop: AtomicBool,
     operations: AtomicU64,
+    /// The highest v2 index and v3 revision that any member has shown.
+    committed: [AtomicU64; 2],
     violation: Mutex<Option<anyhow::Error>>,
 }
 
@@ -65,7 +67,19 @@ impl Load {
             // This returns once the member has applied the changes above.
             cluster.etcdctl(&[number], &["--user=root:secret", "get", "any"])?;
             let (mut session, mut newest) = (Session::new(vec![address], 0), [0; 2]);
-            load.repeat(READ_PAUSE, move |_| visit(&mut session, &mut newest).context(address));
+            let shared = Arc::clone(&load.shared);
+            load.repeat(READ_PAUSE, move |_| {
+                let committed = shared.committed.each_ref().map(|seen| seen.load(Ordering::Relaxed));
+                // A member that is down starts later, and must then answer with all that is committed now.
+                if !session.is_connected() && TcpStream::connect(address).is_err() {
+                    newest = committed;
+                }
+                let checked = visit(&mut session, &mut newest).context(address)?;
+                for (committed, seen) in shared.committed.iter().zip(newest) {
+                    committed.fetch_max(seen, Ordering::Relaxed);
+                }
+                Ok(checked)
+            });
         }
         Ok(load)
     }

@@ -34,6 +34,10 @@ impl Owner {
 
     /// Executes and checks one operation.
     pub(super) fn step(&mut self) -> anyhow::Result<()> {
+        // The member that has acknowledged a write has also applied it; only the others could be stale.
+        if self.random.random_ratio(1, 20) {
+            self.session.turn();
+        }
         match self.random.random_range(0..100) {
             0..45 => self.write(),
             45..70 => self.range(),

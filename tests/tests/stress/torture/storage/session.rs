@@ -48,6 +48,10 @@ impl Session {
         (self.at, self.connection) = (self.at + 1, None);
     }
 
+    pub(super) fn is_connected(&self) -> bool {
+        self.connection.is_some()
+    }
+
     /// Sends one request. Without a response, or after a server error, the next member is used.
     pub(super) fn send(&mut self, method: &str, path: &str, credentials: &str, body: &str) -> Option<Reply> {
         let address = self.members[self.at % self.members.len()];
