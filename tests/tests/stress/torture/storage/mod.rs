@@ -25,8 +25,8 @@ use super::cluster::faults::Fault;
 const LONG: Duration = Duration::from_mins(3);
 /// The default number of checked operations.
 const OPERATIONS: u64 = 50_000;
-/// Live keys fill half of the quota.
-const FLAGS: [&str; 3] = ["--quota-backend-bytes=48MiB", "--corrupt-check-time=1s", "--bcrypt-cost=4"];
+/// Live keys fill two thirds of the quota.
+const FLAGS: [&str; 3] = ["--quota-backend-bytes=36MiB", "--corrupt-check-time=1s", "--bcrypt-cost=4"];
 const BALLAST_MIB: usize = 24;
 
 /// What brings a member to a failpoint.
