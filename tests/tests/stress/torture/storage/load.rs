@@ -17,7 +17,7 @@ use serde_json::json;
 use super::owner::Owner;
 use super::session::{Session, V2_ROOT};
 
-const OWNERS: u64 = 12;
+const OWNERS: u64 = 32;
 /// Timeout for the operations between two faults.
 const LONG: Duration = Duration::from_mins(5);
 /// The pauses of the clients that do not create the load.

@@ -24,7 +24,9 @@ use super::cluster::faults::Fault;
 
 const LONG: Duration = Duration::from_mins(3);
 /// The default number of checked operations.
-const OPERATIONS: u64 = 50_000;
+const OPERATIONS: u64 = 20_000;
+/// The most operations between two rounds of faults.
+const ROUND_OPERATIONS_MAX: u64 = 50_000;
 /// Live keys fill two thirds of the quota.
 const FLAGS: [&str; 3] = ["--quota-backend-bytes=36MiB", "--corrupt-check-time=1s", "--bcrypt-cost=4"];
 const BALLAST_MIB: usize = 24;
@@ -93,7 +95,7 @@ fn torture(seed: u64, operations: u64) -> anyhow::Result<()> {
         // A client's finding says more than what it has caused.
         load.check()?;
         round.with_context(|| format!("round {rounds}, {failpoint}"))?;
-        load.wait_more(operations / (4 * FAILPOINTS.len() as u64))?;
+        load.wait_more(ROUND_OPERATIONS_MAX.min(operations / FAILPOINTS.len() as u64))?;
         rounds += 1;
     }
     eprintln!("{} checked operations in {rounds} rounds", load.operations());
