@@ -31,7 +31,7 @@ pub(crate) struct WriteSpace {
     written: AtomicU64,
     // The value of `written` at which the quota is reached.
     brim: AtomicU64,
-    full: AtomicBool,
+    over_quota: AtomicBool,
     v2_full: AtomicBool,
     disk_short: AtomicBool,
     // Free bytes at the last check of the disk; all ones before the first.
@@ -46,7 +46,7 @@ impl WriteSpace {
             quota_bytes,
             written: AtomicU64::new(0),
             brim: AtomicU64::new(u64::MAX),
-            full: AtomicBool::new(false),
+            over_quota: AtomicBool::new(false),
             disk_short: AtomicBool::new(false),
             disk_free: AtomicU64::new(u64::MAX),
             v2_full: AtomicBool::new(false),
@@ -84,7 +84,7 @@ impl WriteSpace {
         }
     }
 
-    /// Records the free space of the disk, and whether it is too little. Takes effect with the next measurement.
+    /// Records the free space of the disk, and whether it is too little.
     pub(crate) fn saw_disk(&self, free: u64, room: u64, short: bool) {
         self.disk_room.store(room, Ordering::Relaxed);
         self.disk_free.store(free, Ordering::Relaxed);
@@ -93,14 +93,19 @@ impl WriteSpace {
 
     /// Whether writes that need space must be rejected.
     pub(crate) fn is_full(&self) -> bool {
-        self.full.load(Ordering::Relaxed)
+        self.over_quota.load(Ordering::Relaxed) || self.is_disk_short()
+    }
+
+    /// Whether a rejected write raises the alarm. A disk that is or was almost full does not: it concerns one member.
+    fn needs_alarm(&self) -> bool {
+        self.over_quota.load(Ordering::Relaxed) && !self.is_disk_short()
     }
 
     /// Records [`Store::put_bytes`].
     pub(crate) fn wrote(&self, bytes: u64) {
         self.written.store(bytes, Ordering::Relaxed);
         if bytes >= self.brim.load(Ordering::Relaxed) {
-            self.full.store(true, Ordering::Relaxed);
+            self.over_quota.store(true, Ordering::Relaxed);
         }
     }
 
@@ -137,8 +142,7 @@ impl WriteSpace {
         let brim =
             self.quota_bytes.map_or(u64::MAX, |quota| written.saturating_add(quota.saturating_sub(size)));
         self.brim.store(brim, Ordering::Relaxed);
-        let is_full = store.put_bytes() >= brim || self.is_disk_short();
-        self.full.store(is_full, Ordering::Relaxed);
+        self.over_quota.store(store.put_bytes() >= brim, Ordering::Relaxed);
         size
     }
 }
@@ -160,7 +164,7 @@ impl Member {
     pub(crate) async fn refuse_for_space(&self) -> Fault {
         let alarm = Alarm { member: self.id, kind: AlarmKind::NoSpace };
         let write_space = &self.core.write_space;
-        if write_space.is_disk_short() {
+        if !write_space.needs_alarm() {
             return Fault::NoSpace;
         }
         let is_raised = self.core.state.load().alarms.contains(alarm);
@@ -189,6 +193,17 @@ mod tests {
     use store::{Family, Options};
 
     use super::*;
+
+    #[test]
+    fn disk_that_has_space_again_raises_no_alarm() {
+        let store = Store::open(Path::new("/disk"), &Options::in_memory()).expect("opens");
+        let write_space = WriteSpace::new(Some(1 << 20));
+        write_space.saw_disk(0, 0, true);
+        write_space.measure(&store);
+        assert!(write_space.is_full() && !write_space.needs_alarm());
+        write_space.saw_disk(1 << 30, 1 << 30, false);
+        assert!(!write_space.is_full() && !write_space.needs_alarm());
+    }
 
     #[test]
     fn what_is_written_between_two_looks_counts() {
