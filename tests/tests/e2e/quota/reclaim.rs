@@ -19,7 +19,7 @@ fn on_small_disk(free_mib: u64) -> anyhow::Result<(Cluster, Disk)> {
     let mut cluster = Cluster::prepare(&Settings::new(&Program::kvorum()?, 1))?;
     let disk = Disk::mount(&cluster.member(0).folder().join("disk"), 600 << 20)?;
     // The log is elsewhere, because it prepares and removes segments at times of its own.
-    cluster.member_mut(0).setup.flags.extend(["--data-dir=disk/data", "--wal-dir=log"].map(str::to_owned));
+    cluster.member_mut(0).setup.flags.extend(["--data-dir=disk/data", "--wal-dir=wal"].map(str::to_owned));
     cluster.start_all()?;
     let (client, mut random) = (cluster.member(0).client()?, StdRng::seed_from_u64(1));
     let value = Alphanumeric.sample_string(&mut random, 500_000);

@@ -38,8 +38,13 @@ const DAMAGES: [Damage; 6] = [
 ];
 
 #[test]
-fn every_damage_is_survived_or_refused_without_a_change() -> anyhow::Result<()> {
-    [false, true].into_iter().try_for_each(|is_killed| matrix(is_killed, |_| true))
+fn every_damage_is_survived_or_refused_after_a_clean_stop() -> anyhow::Result<()> {
+    matrix(false, |_| true)
+}
+
+#[test]
+fn every_damage_is_survived_or_refused_after_a_kill() -> anyhow::Result<()> {
+    matrix(true, |_| true)
 }
 
 #[test]
