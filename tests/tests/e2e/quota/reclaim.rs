@@ -6,13 +6,20 @@ use std::time::Duration;
 use ::tests::cluster::Settings;
 use ::tests::disk::Disk;
 use ::tests::v2::V2;
-use ::tests::{Cluster, Program, until};
+use ::tests::{Cluster, Program, http1, until};
 use anyhow::{Context, ensure};
 use rand::distr::{Alphanumeric, SampleString as _};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 const LONG: Duration = Duration::from_mins(1);
+
+/// The free space that the member saw at its last look.
+fn free_bytes(cluster: &Cluster) -> Option<f64> {
+    let request = http1::request("GET", "/metrics", &[], None);
+    let metrics = http1::exchange(cluster.member(0).address(), &request, LONG).ok()?.body_text();
+    metrics.lines().find_map(|line| line.strip_prefix("kvorum_disk_free_bytes ")?.parse().ok())
+}
 
 /// A member with 100 MB of keys in random order, on a disk that has `free_mib` left.
 fn on_small_disk(free_mib: u64) -> anyhow::Result<(Cluster, Disk)> {
@@ -28,11 +35,16 @@ fn on_small_disk(free_mib: u64) -> anyhow::Result<(Cluster, Disk)> {
     }
     // A clean stop flushes, so that the used space is settled.
     cluster.member_mut(0).terminate()?;
-    cluster.start_all()?;
     let space = rustix::fs::statvfs(disk.folder())?;
-    let bytes = (space.f_blocks - space.f_bavail) * space.f_frsize + (free_mib << 20);
-    let mut mount = Command::new("mount");
-    ensure!(mount.args(["-o", &format!("remount,size={bytes}")]).arg(disk.folder()).status()?.success());
+    let size =
+        format!("remount,size={}", (space.f_blocks - space.f_bavail) * space.f_frsize + (free_mib << 20));
+    cluster.start_all()?;
+    // This fails while the database is rewriting files.
+    let shrink = || {
+        Command::new("mount").args(["-o", &size]).arg(disk.folder()).status().ok()?.success().then_some(())
+    };
+    until(LONG, shrink).context("the disk cannot be shrunk")?;
+    until(LONG, || free_bytes(&cluster).filter(|free| *free < 1e8)).context("the member does not notice")?;
     Ok((cluster, disk))
 }
 
