@@ -50,6 +50,7 @@ pub(crate) struct SpaceMonitor {
     next: Instant,
     // The quota was reached, and the alarm has to be raised.
     alarm_wanted: bool,
+    was_raised: bool,
     proposed: Option<Instant>,
 }
 
@@ -57,7 +58,15 @@ impl SpaceMonitor {
     /// Monitors the space on `disks`, and compares the size of the database with `quota_bytes`.
     pub(crate) fn new(told: SpaceMonitorOptions, disks: Disks, quota_bytes: Option<u64>) -> Self {
         let level = quota_bytes.map(Level::new);
-        Self { told, disks, level, next: Instant::now(), alarm_wanted: false, proposed: None }
+        Self {
+            told,
+            disks,
+            level,
+            next: Instant::now(),
+            alarm_wanted: false,
+            was_raised: false,
+            proposed: None,
+        }
     }
 
     /// Checks everything, if it is time to.
@@ -72,13 +81,17 @@ impl SpaceMonitor {
         core.write_space.measure_v2(replicated);
         let size = core.write_space.measure(&replicated.store);
         let Some(level) = &mut self.level else { return };
-        let look = level.look(size);
-        if let Some(mark) = look.reached {
-            self.alarm_wanted |= mark == Mark::Full;
-            tell(mark, size, core.write_space.quota_bytes().unwrap_or_default(), replicated);
-        }
+        let quota = core.write_space.quota_bytes().unwrap_or_default();
         let alarm = Alarm { member: self.told.member, kind: AlarmKind::NoSpace };
         let is_raised = replicated.alarms.contains(alarm);
+        // A write raises the alarm by an estimate, which can be a little above the measured size.
+        let was_refused = is_raised && !self.was_raised && size >= quota - quota / 10;
+        self.was_raised = is_raised;
+        let look = level.look(if was_refused { size.max(quota) } else { size });
+        if let Some(mark) = look.reached {
+            self.alarm_wanted |= mark == Mark::Full;
+            tell(mark, size, quota, replicated);
+        }
         if is_raised || look.has_room {
             self.alarm_wanted = false;
         }
