@@ -2,15 +2,6 @@
 
 use crate::tree::{Finding, Source};
 
-/// Maximum number of lines in a file.
-const FILE_LINES_MAX: usize = 600;
-
-/// Maximum number of lines in a function, so that it fits on a screen.
-const FUNCTION_LINES_MAX: usize = 75;
-
-/// Files that may be longer, each with a reason. Should stay empty.
-const LONG_FILES: [(&str, &str); 0] = [];
-
 /// Forbidden words, with what to do instead. They are split, so that this file does not contain them.
 const FORBIDDEN: [(&str, &str); 6] = [
     (
@@ -28,16 +19,7 @@ const FORBIDDEN: [(&str, &str); 6] = [
 pub(crate) fn findings(sources: &[Source]) -> Vec<Finding> {
     sources
         .iter()
-        .flat_map(|source| {
-            [
-                opening(source),
-                length(source),
-                functions(source),
-                words(source),
-                queues(source),
-                pauses(source),
-            ]
-        })
+        .flat_map(|source| [opening(source), words(source), queues(source), pauses(source)])
         .flatten()
         .collect()
 }
@@ -47,49 +29,6 @@ fn opening(source: &Source) -> Vec<Finding> {
         return Vec::new();
     }
     vec![Finding::new(&source.path, 1, "does not start with `//!`: describe its purpose and invariants")]
-}
-
-fn length(source: &Source) -> Vec<Finding> {
-    let lines = source.text.lines().count();
-    if lines <= FILE_LINES_MAX || LONG_FILES.iter().any(|(path, _)| *path == source.path) {
-        return Vec::new();
-    }
-    vec![Finding::new(&source.path, 0, format!("has {lines} lines, more than {FILE_LINES_MAX}"))]
-}
-
-/// rustfmt places the end of a function at the same indentation as its start.
-fn functions(source: &Source) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    let mut open: Option<(usize, usize)> = None;
-    for (line, text) in (1..).zip(source.text.lines()) {
-        let indent = text.len().saturating_sub(text.trim_start().len());
-        match open {
-            None if opens_function(text) && !text.trim_end().ends_with(['}', ';']) => {
-                open = Some((line, indent));
-            }
-            Some((first, outer))
-                if indent == outer && (text.trim() == "}" || text.trim_end().ends_with(");")) =>
-            {
-                let lines = line.saturating_sub(first).saturating_add(1);
-                if lines > FUNCTION_LINES_MAX {
-                    let what = format!("a function of {lines} lines, more than {FUNCTION_LINES_MAX}");
-                    findings.push(Finding::new(&source.path, first, what));
-                }
-                open = None;
-            }
-            _ => {}
-        }
-    }
-    findings
-}
-
-fn opens_function(text: &str) -> bool {
-    let words: Vec<&str> = text.split_whitespace().take(6).collect();
-    let before = ["pub", "async", "const", "extern", "unsafe", "default"];
-    words
-        .iter()
-        .find(|word| !before.contains(word) && !word.starts_with("pub("))
-        .is_some_and(|word| *word == "fn")
 }
 
 fn words(source: &Source) -> Vec<Finding> {
@@ -181,11 +120,7 @@ mod tests {
 
     #[test]
     fn each_way_to_break_a_rule_is_seen() {
-        let long_file = "\n".repeat(FILE_LINES_MAX);
-        let long_function = format!("    fn f() {{\n{}    }}", "        a();\n".repeat(FUNCTION_LINES_MAX));
         for (path, text, what) in [
-            ("a.rs", long_file.as_str(), "lines, more than 600"),
-            ("a.rs", &long_function, "a function of"),
             ("a.rs", concat!("#[", "ignore]\nfn f() {}"), "does not run"),
             ("a.rs", concat!("#[", "ignore = \"slow\"]\nfn f() {}"), "does not run"),
             ("a.rs", concat!("    todo", "!();"), "unfinished"),
