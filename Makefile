@@ -131,6 +131,8 @@ bench:
 torture:
 	TORTURE_ROUNDS="$${TORTURE_ROUNDS:-40}" TORTURE_OPERATIONS="$${TORTURE_OPERATIONS:-60000}" \
 	  .ci/test --profile endless --test stress --no-capture three_members_survive_random_faults
+	TORTURE_OPERATIONS="$${TORTURE_OPERATIONS:-200000}" \
+	  .ci/test --profile endless --test stress --no-capture leases_and_locks_survive_half_failures
 	TORTURE_STORAGE_OPERATIONS="$${TORTURE_STORAGE_OPERATIONS:-1000000}" \
 	  .ci/test --profile endless --test stress --no-capture stored_data_survives_every_failpoint
 

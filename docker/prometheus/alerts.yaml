@@ -101,8 +101,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          description: "{{ $labels.job }}: the p99 time to apply entries on {{ $labels.instance }} is {{ $value | humanizeDuration }}."
-          runbook: "Check for large transactions, and whether the machine is short of CPU time."
+          description: "{{ $labels.job }}: the p99 time to write the database of {{ $labels.instance }} to disk is {{ $value | humanizeDuration }}."
+          runbook: "The disk of the data directory is too slow, or transactions are very large."
       - alert: etcdDatabaseQuotaLowSpace
         expr: (last_over_time(etcd_mvcc_db_total_size_in_bytes{job=~".*etcd.*"}[5m]) / last_over_time(etcd_server_quota_backend_bytes{job=~".*etcd.*"}[5m])) * 100 > 95
         for: 10m
@@ -169,3 +169,24 @@ groups:
         annotations:
           description: "{{ $labels.job }}: {{ $labels.instance }} rejects {{ $value | printf \"%.0f\" }} requests and connections per second because of its limits."
           runbook: "docs/operations/limits.md."
+      - alert: kvorumConnectionsAtLimit
+        expr: kvorum_connections{job=~".*etcd.*"} > 0.9 * kvorum_connections_max{job=~".*etcd.*"}
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          description: "{{ $labels.job }}: {{ $labels.instance }} has {{ $value }} {{ $labels.listener }} connections, and new ones will have to wait."
+          runbook: "Find the client that leaks connections, or raise the limit of open files: docs/operations/limits.md."
+      - alert: kvorumClockDrift
+        expr: abs(kvorum_peer_clock_offset_seconds{job=~".*etcd.*"}) > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          description: "{{ $labels.job }}: the clocks of {{ $labels.instance }} and member {{ $labels.Remote }} differ by {{ $value | humanizeDuration }}."
+          runbook: "v2 keys with a TTL end that much early or late. Repair the time synchronization."
+      - alert: kvorumLogLinesDropped
+        expr: increase(kvorum_log_lines_dropped_total{job=~".*etcd.*"}[15m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          description: "{{ $labels.job }}: {{ $labels.instance }} drops log lines."
+          runbook: "Its log output is blocked or full. Check the container runtime, the journal or the disk."

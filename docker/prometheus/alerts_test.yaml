@@ -133,8 +133,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: etcd, instance: a, severity: warning}
             exp_annotations:
-              description: "etcd: the p99 time to apply entries on a is 1.98s."
-              runbook: "Check for large transactions, and whether the machine is short of CPU time."
+              description: "etcd: the p99 time to write the database of a to disk is 1.98s."
+              runbook: "The disk of the data directory is too slow, or transactions are very large."
 
   - name: ten writes per second fail, and ten connections per second are rejected
     interval: 1m
@@ -264,3 +264,37 @@ tests:
             exp_annotations:
               description: "etcd: a certificate of a (client cert) expires in 9d 22h 0m 0s."
               runbook: "Replace the certificate file. No restart is needed."
+
+  - name: a has too many connections, a wrong clock and a blocked log, and b is fine
+    interval: 1m
+    input_series:
+      - {series: 'kvorum_connections{job="etcd", instance="a", listener="client"}', values: '950+0x20'}
+      - {series: 'kvorum_connections{job="etcd", instance="b", listener="client"}', values: '850+0x20'}
+      - {series: 'kvorum_connections_max{job="etcd", instance="a", listener="client"}', values: '1000+0x20'}
+      - {series: 'kvorum_connections_max{job="etcd", instance="b", listener="client"}', values: '1000+0x20'}
+      - {series: 'kvorum_peer_clock_offset_seconds{job="etcd", instance="a", Remote="c1"}', values: '-30+0x20'}
+      - {series: 'kvorum_peer_clock_offset_seconds{job="etcd", instance="b", Remote="c1"}', values: '0.5+0x20'}
+      - {series: 'kvorum_log_lines_dropped_total{job="etcd", instance="a"}', values: '0+5x20'}
+      - {series: 'kvorum_log_lines_dropped_total{job="etcd", instance="b"}', values: '7+0x20'}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: kvorumConnectionsAtLimit
+        exp_alerts:
+          - exp_labels: {job: etcd, instance: a, listener: client, severity: critical}
+            exp_annotations:
+              description: "etcd: a has 950 client connections, and new ones will have to wait."
+              runbook: "Find the client that leaks connections, or raise the limit of open files: docs/operations/limits.md."
+      - eval_time: 10m
+        alertname: kvorumClockDrift
+        exp_alerts:
+          - exp_labels: {job: etcd, instance: a, Remote: c1, severity: warning}
+            exp_annotations:
+              description: "etcd: the clocks of a and member c1 differ by 30s."
+              runbook: "v2 keys with a TTL end that much early or late. Repair the time synchronization."
+      - eval_time: 10m
+        alertname: kvorumLogLinesDropped
+        exp_alerts:
+          - exp_labels: {job: etcd, instance: a, severity: warning}
+            exp_annotations:
+              description: "etcd: a drops log lines."
+              runbook: "Its log output is blocked or full. Check the container runtime, the journal or the disk."

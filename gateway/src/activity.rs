@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{MissedTickBehavior, Sleep, interval, sleep};
+use tokio::time::{Instant, MissedTickBehavior, Sleep, interval, sleep};
 
 use crate::Limits;
 use crate::backlog::{Account, Charge};
@@ -50,6 +50,8 @@ pub(crate) struct Activity {
     moved: AtomicBool,
     /// Bytes have arrived since the last request started or ended, so they belong to the next request's head.
     head_open: AtomicBool,
+    /// Nothing was written since the last request started, so the next bytes begin a response.
+    unanswered: AtomicBool,
     /// The memory that it holds.
     pub(crate) account: Arc<Account>,
     /// What the connection becomes when its last request is answered.
@@ -66,6 +68,7 @@ impl Activity {
             in_flight: AtomicU32::default(),
             moved: no(),
             head_open: no(),
+            unanswered: no(),
             account,
             session: Mutex::default(),
         }
@@ -75,6 +78,7 @@ impl Activity {
     pub(crate) fn begin(self: &Arc<Self>, head_bytes: usize) -> Call {
         let others = self.in_flight.fetch_add(1, Ordering::Relaxed);
         self.head_open.store(false, Ordering::Relaxed);
+        self.unanswered.store(others == 0, Ordering::Relaxed);
         let room = match others == 0 {
             true => Room::Free,
             false if self.call_limit.has_left(others) && self.call_limit.enter() => Room::Counted,
@@ -181,6 +185,12 @@ impl Drop for Call {
 /// The maximum number of bytes that are read ahead to find the end of a connection.
 const AHEAD_BYTES_MAX: usize = 16 * 1024;
 
+/// The start of every HTTP/1 response.
+const RESPONSE_START: &[u8] = b"HTTP/1.";
+
+/// When its bytes are sent to a client that has ended its side, in milliseconds after that.
+const PROBE_TIMES_MS: [u64; RESPONSE_START.len()] = [0, 0, 1, 5, 20, 80, 320];
+
 /// A socket that records its traffic, and notices that an HTTP/1 client has left while it was waiting for its response.
 /// hyper could notice that too, but would not answer clients that have only ended their side. And it would not notice it
 /// if the client has sent more than its request, for example a line break.
@@ -197,8 +207,10 @@ pub(crate) struct Watched<S> {
     /// hyper waits for more data. So it also notices the end of the connection.
     is_awaited: bool,
     half_closed_time_max: Duration,
-    /// The client has ended its side, and counts as gone after this.
-    farewell: Option<Pin<Box<Sleep>>>,
+    /// When the client ended its side, and the timer for the next check.
+    farewell: Option<(Instant, Pin<Box<Sleep>>)>,
+    /// How many bytes of the response were sent in advance.
+    probed: usize,
 }
 
 impl<S> Watched<S> {
@@ -214,12 +226,14 @@ impl<S> Watched<S> {
             is_awaited: false,
             half_closed_time_max: limits.half_closed_time_max,
             farewell: None,
+            probed: 0,
         }
     }
 
     fn note_written(&mut self) {
         self.wrote = true;
         self.farewell = None;
+        self.activity.unanswered.store(false, Ordering::Relaxed);
         self.activity.moved.store(true, Ordering::Relaxed);
     }
 
@@ -270,7 +284,42 @@ impl<S> Watched<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> Watched<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> Watched<S> {
+    /// Fails if a client that has ended its side has left. Only a write tells whether it still reads, so the start of
+    /// the response is sent in advance, byte by byte: a closed socket answers with a reset, which fails the next write.
+    fn probe(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        let (ended, timer) =
+            self.farewell.get_or_insert_with(|| (Instant::now(), Box::pin(sleep(Duration::ZERO))));
+        loop {
+            let probe =
+                PROBE_TIMES_MS.get(self.probed).filter(|_| self.activity.unanswered.load(Ordering::Relaxed));
+            let after =
+                probe.map(|ms| Duration::from_millis(*ms)).filter(|after| *after < self.half_closed_time_max);
+            let due = *ended + after.unwrap_or(self.half_closed_time_max);
+            if Instant::now() < due {
+                timer.as_mut().reset(due);
+                if timer.as_mut().poll(cx).is_pending() {
+                    return Ok(());
+                }
+            }
+            let byte = after
+                .and(RESPONSE_START.get(self.probed..=self.probed))
+                .ok_or(io::ErrorKind::UnexpectedEof)?;
+            let mut socket = Pin::new(&mut self.socket);
+            let Poll::Ready(written) = socket.as_mut().poll_write(cx, byte)? else { return Ok(()) };
+            self.probed += written.max(1);
+            let _: Poll<()> = socket.poll_flush(cx)?;
+        }
+    }
+
+    /// Skips the bytes of `buf` that were sent in advance, and returns their number.
+    fn skip_probed(&mut self, buf: &[u8]) -> usize {
+        let skipped = self.probed.min(buf.len());
+        self.probed -= skipped;
+        self.note_written();
+        skipped
+    }
+
     /// Reads ahead. Fails if the client has left.
     fn look_ahead(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let (mut little, mut much) = ([0; 1024], Vec::new());
@@ -286,10 +335,7 @@ impl<S: AsyncRead + Unpin> Watched<S> {
                 Poll::Ready(result) => result?,
             }
             if read.filled().is_empty() {
-                let time_max = self.half_closed_time_max;
-                let farewell = self.farewell.get_or_insert_with(|| Box::pin(sleep(time_max)));
-                let is_gone = farewell.as_mut().poll(cx).is_ready();
-                return if is_gone { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) };
+                return self.probe(cx);
             }
             self.ahead.extend_from_slice(read.filled());
         }
@@ -321,6 +367,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Watched<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        if self.probed > 0 {
+            return Poll::Ready(Ok(self.skip_probed(buf)));
+        }
         let written = ready!(Pin::new(&mut self.socket).poll_write(cx, buf))?;
         self.note_written();
         Poll::Ready(Ok(written))
@@ -331,6 +380,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Watched<S> {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        if self.probed > 0 {
+            return Poll::Ready(Ok(bufs
+                .iter()
+                .find(|buf| !buf.is_empty())
+                .map_or(0, |buf| self.skip_probed(buf))));
+        }
         let written = ready!(Pin::new(&mut self.socket).poll_write_vectored(cx, bufs))?;
         self.note_written();
         Poll::Ready(Ok(written))

@@ -42,6 +42,18 @@ pub(crate) enum Body {
     Waiting(Box<Waiting>),
 }
 
+/// Breaks the transfer of a response, so that its client does not take it for complete.
+#[derive(Debug)]
+pub(crate) struct CutShort;
+
+impl std::fmt::Display for CutShort {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("the response was cut short")
+    }
+}
+
+impl std::error::Error for CutShort {}
+
 impl Default for Body {
     fn default() -> Self {
         Self::Whole { data: None, ok_follows: false, call: None }
@@ -118,7 +130,7 @@ impl Body {
 
 impl HttpBody for Body {
     type Data = Bytes;
-    type Error = std::convert::Infallible;
+    type Error = CutShort;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
@@ -127,7 +139,7 @@ impl HttpBody for Body {
         let (data, ok_follows) = match &mut *self {
             Self::Whole { data, ok_follows, .. } => (data, ok_follows),
             Self::Streamed(streamed) => return streamed.poll_frame(cx).map(|frame| frame.map(Ok)),
-            Self::Waiting(waiting) => return waiting.poll_frame(cx).map(|frame| frame.map(Ok)),
+            Self::Waiting(waiting) => return waiting.poll_frame(cx),
         };
         if let Some(rest) = data {
             // The connection takes a piece as soon as it can send a single byte, and may copy it.

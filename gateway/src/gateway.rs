@@ -6,7 +6,7 @@ use std::future::Future;
 use std::net::{IpAddr, Ipv6Addr};
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use api::{Caller, Code, Member};
 use bytes::BytesMut;
@@ -20,7 +20,7 @@ use tls::{Server, Session};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
@@ -32,8 +32,9 @@ use crate::browsers::Browsers;
 use crate::budget::{Budget, NoRoom};
 use crate::call_limit::CallLimit;
 use crate::calls::Boxed;
+use crate::connection_limit::{ConnectionLimit, Slot};
 use crate::leave::Leave;
-use crate::meters::{CallMeters, Meters};
+use crate::meters::Meters;
 use crate::refusal::Refusal;
 use crate::rpc::Rpc;
 use crate::slow::SlowLog;
@@ -118,13 +119,6 @@ impl Shared {
         Arc::clone(&self.member).for_caller(caller)
     }
 
-    /// Records the duration of a call that started at `began`, and logs it if it was slow.
-    pub(crate) fn ended(&self, meters: &CallMeters, began: Instant) {
-        let took = began.elapsed();
-        meters.took(took);
-        self.look(&meters.method, took);
-    }
-
     /// Logs a request if it was slow.
     pub(crate) fn look(&self, what: &str, took: Duration) {
         if took > self.limits.slow_after {
@@ -150,14 +144,13 @@ impl Shared {
 /// The maximum number of large responses that are encoded at the same time.
 const ENCODING_MAX: usize = 2;
 
-/// The maximum number of connections to a listener for metrics.
-const MONITORS_MAX: usize = 256;
-
 /// The client protocols of one member. Can serve any number of listeners.
 #[derive(Clone)]
 pub struct Gateway {
     shared: Arc<Shared>,
-    slots: Arc<Semaphore>,
+    registry: Registry,
+    /// Created when the first listener is served, after it is known of which kind they are.
+    connection_limit: Arc<OnceLock<ConnectionLimit>>,
     server: auto::Builder<TokioExecutor>,
     lanes: Arc<[Handle]>,
     is_monitor: bool,
@@ -195,7 +188,8 @@ impl Gateway {
         };
         Self {
             shared: Arc::new(shared),
-            slots: Arc::new(Semaphore::new(limits.connections_max)),
+            registry: registry.clone(),
+            connection_limit: Arc::default(),
             server: server(&limits),
             lanes: lanes.into(),
             is_monitor: false,
@@ -227,7 +221,7 @@ impl Gateway {
     #[must_use]
     pub fn for_metrics(&self) -> Self {
         // Its own slots: whoever checks this member must get an answer also if there are too many clients.
-        Self { is_monitor: true, slots: Arc::new(Semaphore::new(MONITORS_MAX)), ..self.clone() }
+        Self { is_monitor: true, connection_limit: Arc::default(), ..self.clone() }
     }
 
     /// Serves `listener` until `shutdown` is ready, then waits up to [`Limits::drain_time_max`] for requests in
@@ -281,12 +275,21 @@ impl Gateway {
     }
 
     /// Accepts the next connection as soon as the limit allows another one.
-    async fn accept(&self, listener: &Listener) -> (Arrived, OwnedSemaphorePermit) {
-        let slot = Arc::clone(&self.slots).acquire_owned().await.expect("the semaphore is never closed");
+    async fn accept(&self, listener: &Listener) -> (Arrived, Slot) {
+        let Shared { limits, meters, .. } = &*self.shared;
+        let limit = self.connection_limit.get_or_init(|| {
+            let (kind, connections_max) = if self.is_monitor {
+                ("metrics", limits.monitors_max())
+            } else {
+                ("client", limits.connections_max)
+            };
+            ConnectionLimit::new(&self.registry, kind, connections_max, meters.limits.connections.clone())
+        });
+        let permit = limit.permit().await;
         loop {
             match listener.accept().await {
                 // The runtime that serves the connection registers it again.
-                Ok(Ok(stream)) => return (stream, slot),
+                Ok(Ok(stream)) => return (stream, limit.occupy(permit)),
                 Ok(Err(error)) => debug!(%error, "the connection was closed immediately"),
                 Err(error) => {
                     warn!(%error, "cannot accept a connection");
@@ -296,13 +299,7 @@ impl Gateway {
         }
     }
 
-    async fn connection(
-        self,
-        stream: Arrived,
-        tls: Option<Arc<Server>>,
-        slot: OwnedSemaphorePermit,
-        leave: Leave,
-    ) {
+    async fn connection(self, stream: Arrived, tls: Option<Arc<Server>>, slot: Slot, leave: Leave) {
         let (is_monitor, is_json_shut) = (self.is_monitor, self.is_json_shut);
         let mut plain = Connection { is_monitor, is_json_shut, ..Connection::default() };
         if let Arrived::Tcp(stream) = &stream {
@@ -330,12 +327,13 @@ impl Gateway {
                 let handshake =
                     Box::pin(async { leave.token().run_until_cancelled(tls.accept(stream)).await.flatten() });
                 if let Some(Session { stream, peer_name }) = handshake.await {
-                    Box::pin(self.speak(
-                        stream,
-                        Connection { peer_name, is_encrypted: true, ..plain },
-                        leave,
-                    ))
-                    .await;
+                    let revoked = tls.revoked(&stream);
+                    let connection = Connection { peer_name, is_encrypted: true, ..plain };
+                    tokio::select! {
+                        biased;
+                        () = Box::pin(self.speak(stream, connection, leave)) => {}
+                        () = revoked => {}
+                    }
                 }
             }
         }

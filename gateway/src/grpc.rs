@@ -120,7 +120,8 @@ pub(crate) fn status(refusal: &Refusal) -> HeaderMap {
 
 fn unserved(shared: &Shared, path: &str) -> Response<Body> {
     let refusal = if let Some(meters) = shared.meters.unserved(path) {
-        meters.start().end(Some(Code::Unimplemented));
+        meters.begin();
+        meters.finish(Code::Unimplemented as usize);
         Refusal::unimplemented(path.rsplit('/').next().unwrap_or(path))
     } else {
         Refusal::new(Code::Unimplemented, unknown(path))

@@ -10,7 +10,6 @@ mod values;
 use std::future::Future;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
 
 use api::{Code, Member};
 use bytes::Bytes;
@@ -26,6 +25,7 @@ use crate::body::{Body, BodyError, Upload};
 use crate::calls::{Boxed, with_unary};
 use crate::gateway::{Connection, Shared};
 use crate::leave::Leave;
+use crate::measured_call::MeasuredCall;
 use crate::metadata::Metadata;
 use crate::refusal::Refusal;
 use crate::rpc::Rpc;
@@ -63,10 +63,7 @@ pub(crate) async fn answer(request: Request<'_>) -> Response<Body> {
     if rpc.is_streaming() {
         return stream(rpc, request).await.unwrap_or_else(|refusal| failure(&refusal));
     }
-    let (shared, began) = (Arc::clone(request.shared), Instant::now());
-    let called = call(rpc, request).await;
-    shared.ended(shared.meters.call(rpc), began);
-    match called {
+    match call(rpc, request).await {
         Ok(text) => {
             let mut response = Response::new(Body::of(text));
             response.headers_mut().insert(CONTENT_TYPE, JSON);
@@ -180,7 +177,7 @@ impl<'a> Call<'a> {
         txn_size::check_json(self.rpc, &self.body, self.shared.member.limits())?;
         let request: Q = form.read(&self.body)?;
         let meters = self.shared.meters.call(self.rpc);
-        let started = meters.start();
+        let started = MeasuredCall::start(self.shared, self.rpc, self.metadata.time_left());
         let (bytes, bytes_max) = (request.encoded_len(), self.shared.message_bytes_max);
         let outcome = if bytes > bytes_max {
             Err(Refusal::message_too_large(bytes, bytes_max))

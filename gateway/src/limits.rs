@@ -41,7 +41,7 @@ pub struct Limits {
     /// Maximum number of watches on one stream. Further ones are rejected.
     pub watches_max: usize,
     /// Some HTTP/1 clients end their side of the connection after their request, and still wait for the response. If they
-    /// get nothing for this time, they count as gone.
+    /// get nothing for this time, they count as gone. Clients that have closed both sides do so at once.
     pub half_closed_time_max: Duration,
     /// Maximum time without traffic on an HTTP/1 connection without a request. After that, it is closed.
     pub idle_time_max: Duration,
@@ -68,6 +68,13 @@ pub struct Limits {
     pub times_by_method: bool,
     /// Maximum time for requests in progress to finish at shutdown. After that, their connections are closed.
     pub drain_time_max: Duration,
+}
+
+impl Limits {
+    /// Maximum number of connections to the listeners for metrics, in addition to [`Self::connections_max`].
+    pub fn monitors_max(&self) -> usize {
+        (self.connections_max / 16).clamp(8, 256)
+    }
 }
 
 impl Default for Limits {

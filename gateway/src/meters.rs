@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use api::Code;
 use http::HeaderValue;
 use proto::Method;
 use telemetry::{Buckets, Counter, Histogram, Registry};
@@ -66,6 +65,7 @@ impl CheckMeters {
 
 /// Rejected requests and closed connections, by the limit that was exceeded.
 pub(crate) struct LimitMeters {
+    pub(crate) connections: Counter,
     pub(crate) slow_head: Counter,
     pub(crate) idle: Counter,
     pub(crate) slow_body: Counter,
@@ -84,6 +84,7 @@ impl LimitMeters {
         let help = "Requests rejected and connections closed because of a limit of the gateway, by limit.";
         let counter = |limit| registry.counter("kvorum_gateway_limits_total", help, &[("limit", limit)]);
         Self {
+            connections: counter("connections"),
             slow_head: counter("slow-head"),
             idle: counter("idle"),
             slow_body: counter("slow-body"),
@@ -262,13 +263,7 @@ impl CallMeters {
         }
     }
 
-    /// Counts the start of a call. It counts as canceled until [`Started::end`] is called.
-    pub(crate) fn start(&self) -> Started<'_> {
-        self.begin();
-        Started { meters: self, code: Code::Canceled as usize }
-    }
-
-    /// Counts the start of a call whose end is reported with [`CallMeters::finish`].
+    /// Counts the start of a call. Its end is reported with [`CallMeters::finish`].
     pub(crate) fn begin(&self) {
         self.started.increment(1);
     }
@@ -285,25 +280,6 @@ fn handled(registry: &Registry, code: &str, labels: &[(&'static str, &str); 3]) 
     const HELP: &str = "Total number of RPCs completed on the server, regardless of success or failure.";
     let [method, service, kind] = *labels;
     registry.counter("grpc_server_handled_total", HELP, &[("grpc_code", code), method, service, kind])
-}
-
-/// A call in progress. If its future is dropped, the client has disconnected.
-pub(crate) struct Started<'a> {
-    meters: &'a CallMeters,
-    code: usize,
-}
-
-impl Started<'_> {
-    /// Reports the code with which the call ended; `None` is OK.
-    pub(crate) fn end(mut self, code: Option<Code>) {
-        self.code = code.map_or(0, |code| code as usize);
-    }
-}
-
-impl Drop for Started<'_> {
-    fn drop(&mut self) {
-        self.meters.finish(self.code);
-    }
 }
 
 impl Versions {

@@ -43,7 +43,8 @@ pub(crate) async fn serve(mut call: Call) -> Result<(), Refusal> {
     let Call { mut inlet, mut outlet, .. } = call;
     // A client that sends no more requests still gets events.
     let mut asks = true;
-    let mut tally = Tally { owed: 0, living: 0, living_max: shared.limits.watches_max, refused: 0 };
+    let mut tally =
+        Tally { owed: 0, living: 0, living_max: shared.limits.watches_max, is_refusal_owed: false };
     // The number of responses since the last check for requests.
     let mut unheard = 0;
     loop {
@@ -54,7 +55,7 @@ pub(crate) async fn serve(mut call: Call) -> Result<(), Refusal> {
                 return Poll::Ready(reply.map(Next::Reply).map_err(Refusal::from));
             }
             unheard = 0;
-            if asks && tally.owed < OWED_MAX {
+            if asks && tally.takes_requests() {
                 return inlet.poll_next(cx).map(|request| request.map(Next::Request));
             }
             Poll::Pending
@@ -81,7 +82,7 @@ pub(crate) async fn serve(mut call: Call) -> Result<(), Refusal> {
         }
         // Process requests that arrived together, and check for requests even if there are always events.
         for _ in 0..REQUESTS_MAX {
-            if !asks || tally.owed >= OWED_MAX || !(is_heard || unheard > 1) {
+            if !asks || !tally.takes_requests() || !(is_heard || unheard > 1) {
                 break;
             }
             match now(inlet.next()).await {
@@ -89,10 +90,9 @@ pub(crate) async fn serve(mut call: Call) -> Result<(), Refusal> {
                 None => break,
             }
         }
-        if tally.refused > 0 {
-            for _ in 0..std::mem::take(&mut tally.refused) {
-                refuse(&shared, &mut outlet)?;
-            }
+        // Clients match answers to requests by their order.
+        if tally.owed == 0 && std::mem::take(&mut tally.is_refusal_owed) {
+            refuse(&shared, &mut outlet)?;
             outlet.flush().await;
         }
     }
@@ -105,11 +105,15 @@ struct Tally {
     /// Created and still active.
     living: usize,
     living_max: usize,
-    /// Above the limit, and not answered yet.
-    refused: usize,
+    /// The last request was above the limit, and is not answered yet.
+    is_refusal_owed: bool,
 }
 
 impl Tally {
+    fn takes_requests(&self) -> bool {
+        self.owed < OWED_MAX && !self.is_refusal_owed
+    }
+
     fn note(&mut self, body: &WatchBody) {
         match body {
             WatchBody::Created => {
@@ -145,7 +149,9 @@ fn take(watches: &mut dyn WatchStream, request: Option<pb::WatchRequest>, tally:
     use pb::watch_request::RequestUnion as Wish;
     let Some(request) = request else { return false };
     match request.request_union {
-        Some(Wish::CreateRequest(_)) if tally.owed + tally.living >= tally.living_max => tally.refused += 1,
+        Some(Wish::CreateRequest(_)) if tally.owed + tally.living >= tally.living_max => {
+            tally.is_refusal_owed = true;
+        }
         Some(Wish::CreateRequest(create)) => {
             tally.owed += 1;
             watches.create(spec(&create));

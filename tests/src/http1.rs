@@ -158,6 +158,15 @@ impl Lines {
         Ok(())
     }
 
+    /// Waits for the first byte of the response, and reads nothing.
+    pub fn is_answered_within(&self, time: Duration) -> io::Result<()> {
+        let stream = self.reader.get_ref();
+        let patience = stream.read_timeout()?;
+        stream.set_read_timeout(Some(time))?;
+        let peeked = stream.peek(&mut [0]);
+        stream.set_read_timeout(patience).and(peeked).map(drop)
+    }
+
     /// Receives a line within this time, not counting the head. `None` if nothing arrives, not even the end.
     pub fn receive_within(&mut self, time: Duration) -> io::Result<Option<String>> {
         let stream = self.reader.get_ref();

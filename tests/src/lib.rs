@@ -18,6 +18,8 @@ pub mod disk;
 pub mod etcdctl;
 pub mod grpc;
 pub mod http1;
+pub mod json;
+pub mod keep_alive;
 pub mod node;
 pub mod operator;
 pub mod text;

@@ -15,7 +15,9 @@ mod watch;
 pub use auth::{AuthReply, AuthRequest, Caller};
 pub use fault::{Code, Fault};
 pub use lease::{Grant, LeaseStatus};
-pub use stats::{Feed, KeyspaceStats, Latency, PeerStats, Progress, RaftStats, Stages, Stand, Stats, Tally};
+pub use stats::{
+    AppendRates, Feed, KeyspaceStats, Latency, PeerStats, Progress, RaftStats, Stages, Stand, Stats, Tally,
+};
 pub use types::{Secret, SharedEvent, WatchId, WatchSpec};
 pub use upkeep::{Downgrade, RangeStream, SnapshotPiece, SnapshotStream};
 pub use v2::{V2Events, V2News, V2Reply, V2Ttl, V2Watching};
@@ -163,6 +165,19 @@ pub trait Member: Send + Sync + 'static {
     /// awaited before a stream starts.
     async fn greet(&self) {}
 
+    /// Waits until this member has begun to stop. Calls that may wait for ever end then.
+    async fn draining(&self) {
+        std::future::pending::<()>().await;
+    }
+
+    /// Remembers for a while that a client is told that it owns the lock whose key was written at this revision.
+    fn report_owner(&self, _written: Revision) {}
+
+    /// Whether [`Member::report_owner`] is remembered for this revision.
+    fn has_reported_owner(&self, _written: Revision) -> bool {
+        false
+    }
+
     /// Executes a request about users and roles.
     async fn auth(&self, request: AuthRequest) -> Result<Reply<AuthReply>, Fault> {
         let _ = request;
@@ -282,6 +297,11 @@ pub trait Member: Send + Sync + 'static {
     /// Statistics since the start; `None` if there are none.
     fn stats(&self) -> Option<Stats> {
         None
+    }
+
+    /// The current rates of sent and of received messages with log entries.
+    fn append_rates(&self) -> (AppendRates, AppendRates) {
+        Default::default()
     }
 
     /// The state of Raft; `None` if this member does not use Raft.

@@ -43,6 +43,16 @@ pub struct Stats {
     pub keyspace: KeyspaceStats,
 }
 
+/// The rates of messages with log entries in one direction; zeros if there was none in the last second.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct AppendRates {
+    /// Messages per second.
+    pub messages: f64,
+    /// Bytes per second.
+    pub bytes: f64,
+}
+
 /// How another member responds.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct PeerStats {

@@ -12,7 +12,6 @@ use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::{Method, Request, Uri};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -59,6 +58,7 @@ pub(crate) async fn exchange(
     path: &str,
     form: Option<String>,
 ) -> Result<Answer, String> {
+    dial::prefetch(service.url.host().unwrap_or_default()).await;
     let exchanged = timeout(TIME_MAX, unhurried(method, service, path, form)).await;
     exchanged.unwrap_or_else(|_| Err(format!("no response within {TIME_MAX:?}")))
 }
@@ -75,8 +75,7 @@ async fn unhurried(
         (None, None) => format!("{authority}:80"),
         (None, Some(_)) => format!("{authority}:443"),
     };
-    let stream =
-        TcpStream::connect(&address).await.map_err(|error| format!("connect to {address}: {error}"))?;
+    let stream = dial::connect(&address).await.map_err(|error| format!("connect to {address}: {error}"))?;
     match &service.tls {
         None => speak(method, stream, authority, path, form).await,
         Some(tls) => {

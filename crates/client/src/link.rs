@@ -13,7 +13,7 @@ use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::body::Body;
@@ -43,6 +43,7 @@ pub(crate) struct Link {
 impl Link {
     /// Opens a connection.
     pub(crate) async fn open(endpoint: &Endpoint, config: &Config) -> Result<Self, String> {
+        prefetch(endpoint).await;
         let shake = async {
             let stream =
                 connect(endpoint, config, Inside::Grpc).await.map_err(|error| format!("connect: {error}"))?;
@@ -147,13 +148,21 @@ const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// Whether something accepts connections at this endpoint, within `patience`.
 pub async fn is_listening(endpoint: &Endpoint, patience: Duration) -> bool {
+    prefetch(endpoint).await;
     let opened = async {
         match endpoint.place() {
-            Place::Tcp(host) => TcpStream::connect(host).await.map(drop),
+            Place::Tcp(host) => dial::connect(host).await.map(drop),
             Place::Unix(path) => UnixStream::connect(path).await.map(drop),
         }
     };
     timeout(patience, opened).await.is_ok_and(|opened| opened.is_ok())
+}
+
+/// Looks up the host of an endpoint, so that this does not count towards the time for connecting.
+pub(crate) async fn prefetch(endpoint: &Endpoint) {
+    if let Place::Tcp(_) = endpoint.place() {
+        dial::prefetch(endpoint.host()).await;
+    }
 }
 
 /// Opens the transport to an endpoint.
@@ -163,7 +172,7 @@ pub(crate) async fn connect(
     inside: Inside,
 ) -> io::Result<Box<dyn Stream>> {
     let socket = match endpoint.place() {
-        Place::Tcp(host) => TcpStream::connect(host).await?,
+        Place::Tcp(host) => dial::connect(host).await?,
         Place::Unix(path) => return Ok(Box::new(UnixStream::connect(path).await?)),
     };
     socket.set_nodelay(true)?;

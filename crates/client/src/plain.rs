@@ -83,6 +83,7 @@ impl Client {
     pub async fn exchange(&self, request: &PageRequest, patience: Option<Duration>) -> Result<Page, Fault> {
         let (mut failures, mut broken) = (Vec::new(), None);
         for endpoint in self.endpoints() {
+            link::prefetch(endpoint).await;
             let asked = ask(endpoint, self.config(), request);
             let asked = match patience {
                 Some(patience) => {

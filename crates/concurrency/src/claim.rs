@@ -1,150 +1,222 @@
-//! A key that a waiting call has created, or is creating, in the queue of a name.
+//! A call's place in the queue of a name: how it gets there, becomes the owner, or is withdrawn.
 //!
-//! INVARIANT: dropping a claim without [`Claim::keep`] removes its key, even if the transaction is still running. If
-//! the runtime has stopped, the end of the lease removes it.
-//! INVARIANT: the key of the owner is left to its lease. A client whose call was cut off repeats it with the same lease,
-//! perhaps at another member, and may already hold the lock when the first call is cleaned up.
+//! A client whose call was cut off repeats it with the same lease, perhaps at another member, while the first call is
+//! not cleaned up yet. Both have the same key, so the one that wrote it last is responsible for it.
+//!
+//! INVARIANT: a call reports ownership only if it wrote the key last, or the call that did has reported it.
+//! INVARIANT: a call removes the key only if it wrote it last, and nobody can have been told of its ownership before.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use api::{Fault, Member, Reply};
+use api::{Code, Fault, Header, Member, Reply};
+use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
 use types::{
-    Compare, CompareResult, CompareTarget, DeleteRange, Key, KeyRange, Revision, Txn, TxnOp, TxnReply,
+    Compare, CompareResult, CompareTarget, DeleteRange, Key, KeyRange, KeyValue, LeaseId, OpReply, Put,
+    RangeQuery, Revision, Txn, TxnOp, TxnReply,
 };
 
-/// The claim; see the module documentation.
-pub(crate) struct Claim {
-    member: Arc<dyn Member>,
+use crate::{session, wait};
+
+/// The pause before a withdrawal that failed is repeated.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// After this time without a majority, the key is left to its lease.
+const WITHDRAW_TIME_MAX: Duration = Duration::from_mins(10);
+
+/// A key that is the oldest of its name.
+pub(crate) struct Owner {
+    pub(crate) key: Key,
+    pub(crate) lease: LeaseId,
+    pub(crate) created: Revision,
+    /// The header when the call found its place in the queue.
+    pub(crate) entered: Header,
+    /// The header when its turn had come.
+    pub(crate) acquired: Header,
+}
+
+/// Waits until the key of `lease` is the oldest under `name`. `None` if the lease ended or the key was deleted first.
+/// Without a `value`, an existing key keeps its own.
+pub(crate) async fn acquire(
+    member: &Arc<dyn Member>,
+    name: &[u8],
+    lease: LeaseId,
+    value: Option<Bytes>,
+) -> Result<Option<Owner>, Fault> {
+    let can_repeat = lease.is_some();
+    let lease = session::lease(member, lease).await?;
+    let key = session::key(name, lease);
+    let mut claim = Claim { member, name, key, lease, value, stage: Stage::Over, is_shared: false };
+    let mut is_first = true;
+    loop {
+        let acquired = tokio::select! {
+            biased;
+            acquired = claim.acquire() => acquired,
+            () = member.draining() => Err(Fault::Stopped),
+        };
+        match acquired {
+            // Another call with this lease has withdrawn the key.
+            Ok(None) if claim.is_shared => is_first = false,
+            Err(Fault::LeaseNotFound) if !is_first => return Ok(None),
+            // The client repeats its call at another member, and finds its place.
+            Err(Fault::Stopped) if can_repeat => {
+                claim.stage = Stage::Over;
+                return acquired;
+            }
+            _ => return acquired,
+        }
+    }
+}
+
+/// Dropping it withdraws the key, even if the transaction that writes it is still running.
+struct Claim<'a> {
+    member: &'a Arc<dyn Member>,
+    name: &'a [u8],
     key: Key,
-    /// All keys of the name, of which the oldest one is that of the owner. `None` if the client does not know its lease, and
-    /// so cannot repeat the call.
-    queue: Option<KeyRange>,
+    lease: LeaseId,
+    value: Option<Bytes>,
     stage: Stage,
+    /// Another call has written the key too.
+    is_shared: bool,
 }
 
 enum Stage {
-    /// The transaction is running.
-    Entering(JoinHandle<Result<Reply<TxnReply>, Fault>>),
-    /// This claim has created the key, with this create revision.
+    /// A transaction is running. It continues if the claim is dropped, so that its outcome is known.
+    Writing(JoinHandle<Result<Reply<TxnReply>, Fault>>),
+    /// This call wrote the key at this revision.
     Waiting(Revision),
-    /// There is nothing to remove.
+    /// There is nothing to withdraw.
     Over,
 }
 
-impl Claim {
-    /// Starts the transaction that creates `key` if it does not exist. The transaction continues if the claim is
-    /// dropped, so that it cannot create the key after the removal.
-    pub(crate) fn begin(member: &Arc<dyn Member>, queue: Option<KeyRange>, key: Key, txn: Txn) -> Self {
-        let theirs = Arc::clone(member);
-        let entering = tokio::spawn(async move { theirs.txn(txn, false).await });
-        Self { member: Arc::clone(member), key, queue, stage: Stage::Entering(entering) }
-    }
-
-    /// Waits for the transaction. Returns its reply and the create revision of the key.
-    pub(crate) async fn entered(&mut self) -> Result<(Reply<TxnReply>, Revision), Fault> {
-        let Stage::Entering(entering) = &mut self.stage else { return Err(Fault::Stopped) };
-        let reply = entering.await.unwrap_or(Err(Fault::Stopped));
-        self.stage = Stage::Over;
-        let reply = reply?;
-        let created = created(&reply).ok_or_else(odd)?;
-        if reply.body.succeeded {
-            self.stage = Stage::Waiting(created);
+impl Claim<'_> {
+    async fn acquire(&mut self) -> Result<Option<Owner>, Fault> {
+        let mut reply = self.write(Revision(0), self.value.clone().unwrap_or_default()).await?;
+        let entered = reply.header;
+        self.is_shared = !reply.body.succeeded;
+        let mut created = entered.revision;
+        if !reply.body.succeeded {
+            let own = found(&reply, 0).ok_or_else(odd)?.clone();
+            created = own.create_revision;
+            let is_unchanged = self.value.as_ref().is_none_or(|value| *value == own.value);
+            if is_unchanged && self.member.has_reported_owner(own.mod_revision) {
+                return Ok(Some(self.owner(created, entered, entered)));
+            }
+            reply = self.write(created, self.value.clone().unwrap_or(own.value)).await?;
         }
-        Ok((reply, created))
-    }
-
-    /// The key.
-    pub(crate) fn key(&self) -> &Key {
-        &self.key
-    }
-
-    /// Keeps the key when the claim is dropped.
-    pub(crate) fn keep(mut self) {
-        self.stage = Stage::Over;
-    }
-
-    /// Removes the key and waits for the removal.
-    pub(crate) async fn give_back(mut self) {
-        if let Stage::Waiting(created) = std::mem::replace(&mut self.stage, Stage::Over) {
-            // Ignore errors: the end of the lease removes the key, too.
-            let _ = self.member.txn(removal(&self.key, created), false).await;
+        while reply.body.succeeded {
+            let mut acquired = reply.header;
+            if found(&reply, 1).is_some_and(|oldest| oldest.create_revision != created) {
+                let key = self.key.as_bytes();
+                let turn = wait::for_turn(self.member, self.name, key, created, &mut self.is_shared).await?;
+                let Some((header, own)) = turn else { break };
+                if own.mod_revision != reply.header.revision {
+                    reply = self.write(created, own.value).await?;
+                    continue;
+                }
+                acquired = header;
+            }
+            self.stage = Stage::Over;
+            self.member.report_owner(reply.header.revision);
+            return Ok(Some(self.owner(created, entered, acquired)));
         }
+        self.stage = Stage::Over;
+        Ok(None)
+    }
+
+    /// Writes the key if it has this create revision, or else reads it. Then reads the oldest key.
+    async fn write(&mut self, created: Revision, value: Bytes) -> Result<Reply<TxnReply>, Fault> {
+        let oldest = TxnOp::Range(session::first(self.name));
+        let txn = Txn {
+            compare: vec![equals(&self.key, CompareTarget::Create(created.to_wire()))],
+            success: vec![put(&self.key, value, self.lease), oldest.clone()],
+            failure: vec![TxnOp::Range(RangeQuery::of(KeyRange::single(self.key.clone()))), oldest],
+        };
+        let member = Arc::clone(self.member);
+        self.stage = Stage::Writing(tokio::spawn(async move { member.txn(txn, false).await }));
+        let Stage::Writing(writing) = &mut self.stage else { return Err(odd()) };
+        let reply = writing.await.unwrap_or(Err(Fault::Stopped));
+        let written = reply.as_ref().ok().and_then(|reply| withdrawable(&self.key, reply));
+        self.stage = written.map_or(Stage::Over, Stage::Waiting);
+        reply
+    }
+
+    fn owner(&self, created: Revision, entered: Header, acquired: Header) -> Owner {
+        Owner { key: self.key.clone(), lease: self.lease, created, entered, acquired }
     }
 }
 
-impl Drop for Claim {
+impl Drop for Claim<'_> {
     fn drop(&mut self) {
         let stage = std::mem::replace(&mut self.stage, Stage::Over);
-        if matches!(stage, Stage::Over) {
-            return;
-        }
         // Without a runtime the process is ending, and the lease will expire.
-        let Ok(runtime) = Handle::try_current() else { return };
-        let (member, key, queue) = (Arc::clone(&self.member), self.key.clone(), self.queue.clone());
-        runtime.spawn(async move {
-            let created = match stage {
-                Stage::Entering(entering) => match entering.await {
-                    Ok(Ok(reply)) if reply.body.succeeded => created(&reply),
-                    // The key existed before, or was not created.
-                    _ => None,
-                },
-                Stage::Waiting(created) => Some(created),
-                Stage::Over => None,
-            };
-            if let Some(created) = created {
-                let _ = member.txn(withdrawal(&key, queue, created), false).await;
-            }
-        });
+        if let (Stage::Writing(_) | Stage::Waiting(_), Ok(runtime)) = (&stage, Handle::try_current()) {
+            runtime.spawn(withdraw(Arc::clone(self.member), self.key.clone(), stage));
+        }
     }
 }
 
-/// A transaction that executes `then`, which must create `key`, if the key does not exist, and `otherwise`, which must
-/// read it, if it does.
-pub(crate) fn entry(key: &Key, then: Vec<TxnOp>, otherwise: Vec<TxnOp>) -> Txn {
-    Txn { compare: vec![created_at(key, 0)], success: then, failure: otherwise }
-}
-
-/// A transaction that removes `key` if it still has this create revision, and is not the oldest one in `queue`.
-fn withdrawal(key: &Key, queue: Option<KeyRange>, created: Revision) -> Txn {
-    let Some(range) = queue else { return removal(key, created) };
-    let is_oldest = Compare {
-        range,
-        result: CompareResult::Greater,
-        target: CompareTarget::Create(created.to_wire() - 1),
+async fn withdraw(member: Arc<dyn Member>, key: Key, stage: Stage) {
+    let written = match stage {
+        Stage::Writing(writing) => {
+            writing.await.ok().and_then(Result::ok).and_then(|reply| withdrawable(&key, &reply))
+        }
+        Stage::Waiting(written) => Some(written),
+        Stage::Over => None,
     };
-    let failure = vec![TxnOp::Txn(removal(key, created))];
-    Txn { compare: vec![is_oldest], success: Vec::new(), failure }
+    let Some(written) = written else { return };
+    let deadline = Instant::now() + WITHDRAW_TIME_MAX;
+    while let Err(fault) = member.txn(removal(&key, CompareTarget::Mod(written.to_wire())), false).await
+        && (fault.code() == Code::Unavailable || fault == Fault::TooManyRequests)
+        && fault != Fault::Stopped
+        && Instant::now() < deadline
+    {
+        sleep(RETRY_PAUSE).await;
+    }
 }
 
-/// A transaction that removes `key` if it still has this create revision.
-pub(crate) fn removal(key: &Key, created: Revision) -> Txn {
+/// The revision at which [`Claim::write`] wrote the key, unless it was the owner's before.
+fn withdrawable(key: &Key, reply: &Reply<TxnReply>) -> Option<Revision> {
+    let written = reply.header.revision;
+    let was_owner = found(reply, 1)
+        .is_some_and(|oldest| oldest.key == key.as_bytes() && oldest.create_revision != written);
+    (reply.body.succeeded && !was_owner).then_some(written)
+}
+
+/// The key that the operation with this number has read.
+fn found(reply: &Reply<TxnReply>, operation: usize) -> Option<&KeyValue> {
+    match &reply.body.responses.get(operation)?.reply {
+        OpReply::Range(range) => range.kvs.first(),
+        _ => None,
+    }
+}
+
+/// A transaction that removes `key` if it still has this revision.
+pub(crate) fn removal(key: &Key, revision: CompareTarget) -> Txn {
     let range = KeyRange::single(key.clone());
     Txn {
-        compare: vec![created_at(key, created.to_wire())],
+        compare: vec![equals(key, revision)],
         success: vec![TxnOp::Delete(DeleteRange { range, prev_kv: false })],
         failure: Vec::new(),
     }
 }
 
-/// Compares the create revision of a key; 0 means that the key does not exist.
-pub(crate) fn created_at(key: &Key, revision: i64) -> Compare {
-    Compare {
-        range: KeyRange::single(key.clone()),
-        result: CompareResult::Equal,
-        target: CompareTarget::Create(revision),
-    }
+/// Compares a revision of a key; 0 means that the key does not exist.
+pub(crate) fn equals(key: &Key, target: CompareTarget) -> Compare {
+    Compare { range: KeyRange::single(key.clone()), result: CompareResult::Equal, target }
 }
 
-/// The create revision of the key from the reply to [`entry`], whose first operation writes or reads the key.
-fn created(reply: &Reply<TxnReply>) -> Option<Revision> {
-    let first = reply.body.responses.first()?;
-    match &first.reply {
-        types::OpReply::Put(_) => Some(reply.header.revision),
-        types::OpReply::Range(range) => Some(range.kvs.first()?.create_revision),
-        _ => None,
-    }
+pub(crate) fn put(key: &Key, value: Bytes, lease: LeaseId) -> TxnOp {
+    TxnOp::Put(Put {
+        key: key.clone(),
+        value,
+        lease,
+        prev_kv: false,
+        ignore_value: false,
+        ignore_lease: false,
+    })
 }
 
 pub(crate) fn odd() -> Fault {

@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use api::{Consistency, Fault, Header, Member, Reply};
+use api::{Consistency, Fault, Header, Member};
 use bytes::Bytes;
-use types::{Key, KeyRange, KeyValue, LeaseId, OpReply, Put, RangeQuery, Revision, Txn, TxnOp, TxnReply};
+use types::{CompareTarget, Key, KeyValue, LeaseId, Revision, Txn};
 
-use crate::claim::{self, Claim};
 use crate::fault::passed_on;
-use crate::{session, wait};
+use crate::{claim, session};
 
 /// The key that makes its owner the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,19 +39,23 @@ pub async fn campaign(
     lease: LeaseId,
     value: Bytes,
 ) -> Result<Elected, Fault> {
-    let mut elected = run(member, name.clone(), lease, value.clone()).await;
-    if matches!(elected, Ok(None)) {
-        elected = run(member, name, lease, value).await.map_err(|fault| match fault {
-            Fault::LeaseNotFound => Fault::NotElected,
-            fault => fault,
-        });
-    }
-    elected.and_then(|elected| elected.ok_or(Fault::NotElected)).map_err(passed_on)
+    let owner = claim::acquire(member, &name, lease, Some(value)).await.map_err(passed_on)?;
+    let owner = owner.ok_or_else(|| passed_on(Fault::NotElected))?;
+    let leader =
+        LeaderKey { name, key: owner.key.as_bytes().clone(), rev: owner.created, lease: owner.lease };
+    Ok(Elected { header: owner.entered, leader })
 }
 
 /// Changes the value of the leader.
 pub async fn proclaim(member: &Arc<dyn Member>, leader: &LeaderKey, value: Bytes) -> Result<Header, Fault> {
-    say(member, leader, value).await.map_err(passed_on)
+    let key = Key::new(leader.key.clone()).ok_or_else(|| passed_on(Fault::EmptyKey))?;
+    let txn = Txn {
+        compare: vec![claim::equals(&key, CompareTarget::Create(leader.rev.to_wire()))],
+        success: vec![claim::put(&key, value, leader.lease)],
+        failure: Vec::new(),
+    };
+    let reply = member.txn(txn, false).await.map_err(passed_on)?;
+    if reply.body.succeeded { Ok(reply.header) } else { Err(passed_on(Fault::NotElected)) }
 }
 
 /// The key and value of the current leader. Fails with [`Fault::NoElectedLeader`] if there is none.
@@ -67,79 +70,7 @@ pub async fn leader(member: &Arc<dyn Member>, name: Bytes) -> Result<(Header, Ke
 /// Gives up the leadership. Succeeds also if it was already lost.
 pub async fn resign(member: &Arc<dyn Member>, leader: &LeaderKey) -> Result<Header, Fault> {
     let key = Key::new(leader.key.clone()).ok_or_else(|| passed_on(Fault::EmptyKey))?;
-    let reply = member.txn(claim::removal(&key, leader.rev), false).await.map_err(passed_on)?;
+    let removal = claim::removal(&key, CompareTarget::Create(leader.rev.to_wire()));
+    let reply = member.txn(removal, false).await.map_err(passed_on)?;
     Ok(reply.header)
-}
-
-/// `None` if the client has to queue up again, as for a lock.
-async fn run(
-    member: &Arc<dyn Member>,
-    name: Bytes,
-    lease: LeaseId,
-    value: Bytes,
-) -> Result<Option<Elected>, Fault> {
-    let queue = lease.is_some().then(|| session::keys(&name));
-    let lease = session::lease(member, lease).await?;
-    let key = session::key(&name, lease);
-    let own = TxnOp::Range(RangeQuery::of(KeyRange::single(key.clone())));
-    let txn = claim::entry(&key, vec![put(&key, &value, lease)], vec![own]);
-    let mut claim = Claim::begin(member, queue, key, txn);
-    let (reply, rev) = claim.entered().await?;
-    let is_repeated = !reply.body.succeeded;
-    let leader = LeaderKey { name, key: claim.key().as_bytes().clone(), rev, lease };
-    match wait_for_lead(member, &leader, value, &reply).await {
-        Ok(()) => {
-            claim.keep();
-            Ok(Some(Elected { header: reply.header, leader }))
-        }
-        Err(Fault::NotElected) if is_repeated => Ok(None),
-        Err(fault) => {
-            claim.give_back().await;
-            Err(fault)
-        }
-    }
-}
-
-async fn wait_for_lead(
-    member: &Arc<dyn Member>,
-    leader: &LeaderKey,
-    value: Bytes,
-    entered: &Reply<TxnReply>,
-) -> Result<(), Fault> {
-    // The key already existed, possibly with a different value.
-    if let Some(OpReply::Range(range)) = entered.body.responses.first().map(|response| &response.reply)
-        && range.kvs.first().is_some_and(|kv| kv.value != value)
-    {
-        say(member, leader, value).await?;
-    }
-    // If this call is repeated, the first one may have removed the key.
-    if wait::for_turn(member, &leader.name, &leader.key, leader.rev).await?
-        && (entered.body.succeeded || wait::exists(member, &leader.key, leader.rev).await?)
-    {
-        Ok(())
-    } else {
-        Err(Fault::NotElected)
-    }
-}
-
-async fn say(member: &Arc<dyn Member>, leader: &LeaderKey, value: Bytes) -> Result<Header, Fault> {
-    let key = Key::new(leader.key.clone()).ok_or(Fault::EmptyKey)?;
-    let txn = Txn {
-        compare: vec![claim::created_at(&key, leader.rev.to_wire())],
-        success: vec![put(&key, &value, leader.lease)],
-        failure: Vec::new(),
-    };
-    let reply = member.txn(txn, false).await?;
-    if reply.body.succeeded { Ok(reply.header) } else { Err(Fault::NotElected) }
-}
-
-fn put(key: &Key, value: &Bytes, lease: LeaseId) -> TxnOp {
-    TxnOp::Put(Put {
-        key: key.clone(),
-        value: value.clone(),
-        lease,
-        prev_kv: false,
-        ignore_value: false,
-        ignore_lease: false,
-    })
 }

@@ -4,10 +4,8 @@
 //! The key with the lowest create revision owns the name. All others wait for the newest key that is older than their
 //! own. So Go clients, `etcdctl lock` and `elect`, and the gRPC services exclude each other.
 //!
-//! This crate has no state. Dropping a waiting future removes its key.
-//!
-//! INVARIANT: if a call fails or is dropped, the key it created is removed, either by the call or by the end of the
-//! lease.
+//! This crate has no state. A call that fails or is dropped withdraws its key, unless its member stops: then the client
+//! can repeat it, and keeps its place.
 
 mod claim;
 mod election;

@@ -120,7 +120,7 @@ async fn who_stops_waiting_leaves_the_key_of_an_earlier_call() {
     fake.until_watches(2).await;
     second.abort();
     let _ = second.await;
-    // Lets a wrong removal happen.
+    // The first call finds that its key was withdrawn, and queues up again.
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }
@@ -170,16 +170,55 @@ async fn a_call_that_is_repeated_keeps_what_the_first_one_got() {
     let _ = first.await;
     let again = lock_by(&member, A);
     tokio::task::yield_now().await;
-    // The third transaction is the cleanup of the first call.
-    fake.gate.add_permits(3);
+    fake.gate.add_permits(1_000);
     let held = within(again).await.expect("no panic").expect("free");
-    while fake.gate.available_permits() > 0 {
-        tokio::task::yield_now().await;
-    }
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }
     assert_eq!((held.key, fake.keys()), (Bytes::from_static(b"job/a1"), vec!["job/a1=".to_owned()]));
+}
+
+#[tokio::test]
+async fn departed_caller_does_not_keep_a_lock_that_was_released_before_its_withdrawal() {
+    let (fake, member) = member().await;
+    lock(&member, name(), A).await.expect("free");
+    for calls in 1..=2 {
+        fake.gate.add_permits(1_000);
+        // The second time, the key is left over from a call that its member cut off.
+        if calls == 2 {
+            lock(&member, name(), C).await.expect("free");
+            let key = crate::session::key(&name(), B);
+            let success = vec![crate::claim::put(&key, Bytes::new(), B)];
+            let txn = types::Txn { compare: Vec::new(), success, failure: Vec::new() };
+            member.txn(txn, false).await.expect("written");
+        }
+        let waiting = lock_by(&member, B);
+        fake.until_watches(1).await;
+        fake.gate.forget_permits(usize::MAX);
+        waiting.abort();
+        let _ = waiting.await;
+        fake.expire(if calls == 1 { A } else { C });
+        assert_eq!(fake.keys(), ["job/b2="]);
+        fake.gate.add_permits(1);
+        within(fake.until(<[String]>::is_empty)).await;
+    }
+}
+
+#[tokio::test]
+async fn late_withdrawal_spares_the_lock_of_a_repeated_call() {
+    let (fake, member) = member().await;
+    lock(&member, name(), A).await.expect("free");
+    let first = lock_by(&member, B);
+    fake.until_watches(1).await;
+    let second = lock_by(&member, B);
+    fake.until_watches(2).await;
+    first.abort();
+    fake.expire(A);
+    within(second).await.expect("no panic").expect("free now");
+    for _ in 0..100 {
+        tokio::task::yield_now().await;
+    }
+    assert_eq!(fake.keys(), ["job/b2="]);
 }
 
 #[tokio::test]

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use api::{Consistency, Fault, Member, WatchBody, WatchId, WatchReply, WatchSpec};
+use api::{Consistency, Fault, Header, Member, WatchBody, WatchId, WatchReply, WatchSpec};
 use bytes::Bytes;
-use types::{EventKind, KeyRange, RangeQuery, Revision, RevisionBounds, SortOrder, SortTarget};
+use types::{EventKind, KeyRange, KeyValue, RangeQuery, Revision, RevisionBounds, SortOrder, SortTarget};
 
 use crate::session;
 
@@ -12,14 +12,15 @@ use crate::session;
 const OLDER: WatchId = WatchId(1);
 const OWN: WatchId = WatchId(2);
 
-/// Waits until no key under `name` is older than `own`, which was created at `created`. Returns false if `own` was
-/// deleted first, because its lease ended or a client removed it.
+/// Waits until no key under `name` is older than `own`, which was created at `created`, and returns it. `None` if it
+/// was deleted first, because its lease ended or a client removed it. Sets `is_rewritten` if it is written meanwhile.
 pub(crate) async fn for_turn(
     member: &Arc<dyn Member>,
     name: &[u8],
     own: &Bytes,
     created: Revision,
-) -> Result<bool, Fault> {
+    is_rewritten: &mut bool,
+) -> Result<Option<(Header, KeyValue)>, Fault> {
     let older = RangeQuery {
         order: SortOrder::Descend,
         target: SortTarget::Create,
@@ -30,45 +31,31 @@ pub(crate) async fn for_turn(
     };
     loop {
         let found = member.range(older.clone(), Consistency::Linearizable).await?;
-        let Some(last) = found.body.kvs.first() else { return Ok(true) };
-        match gone(member, &last.key, own, found.header.revision.next()).await? {
-            Gone::Older | Gone::Unknown => {}
-            Gone::Own => return Ok(false),
-        }
-        if !exists(member, own, created).await? {
-            return Ok(false);
-        }
+        let current = member.range(RangeQuery::of(single(own)), Consistency::Linearizable).await?;
+        let kv = current.body.kvs.into_iter().find(|kv| kv.create_revision == created);
+        let Some(kv) = kv else { return Ok(None) };
+        *is_rewritten |= kv.version > 1;
+        let Some(last) = found.body.kvs.first() else { return Ok(Some((current.header, kv))) };
+        until_deleted(member, &last.key, own, found.header.revision.next(), is_rewritten).await?;
     }
 }
 
-/// Whether the key exists and was created at `created`.
-pub(crate) async fn exists(member: &Arc<dyn Member>, key: &Bytes, created: Revision) -> Result<bool, Fault> {
-    let query = RangeQuery { keys_only: true, ..RangeQuery::of(single(key)) };
-    let found = member.range(query, Consistency::Linearizable).await?;
-    Ok(found.body.kvs.first().is_some_and(|kv| kv.create_revision == created))
-}
-
-/// Which of the two keys was deleted first.
-enum Gone {
-    Older,
-    Own,
-    /// Unknown, because the events were compacted.
-    Unknown,
-}
-
-async fn gone(member: &Arc<dyn Member>, older: &Bytes, own: &Bytes, start: Revision) -> Result<Gone, Fault> {
+/// Waits until one of the two keys is deleted, or that is unknown because the events were compacted.
+async fn until_deleted(
+    member: &Arc<dyn Member>,
+    older: &Bytes,
+    own: &Bytes,
+    start: Revision,
+    is_rewritten: &mut bool,
+) -> Result<(), Fault> {
     let mut stream = member.watch(false)?;
-    for (key, id) in [(older, OLDER), (own, OWN)] {
-        stream.create(WatchSpec { without_puts: true, id: Some(id), ..spec(single(key), start) });
-    }
+    stream.create(WatchSpec { without_puts: true, id: Some(OLDER), ..spec(single(older), start) });
+    stream.create(WatchSpec { id: Some(OWN), ..spec(single(own), start) });
     loop {
         let reply = stream.next().await?;
-        match look(&reply)? {
-            News::Forgotten => return Ok(Gone::Unknown),
-            News::Events if is_deleted(&reply) => {
-                return Ok(if reply.id == OWN { Gone::Own } else { Gone::Older });
-            }
-            News::Nothing | News::Events => {}
+        *is_rewritten |= has_event(&reply, EventKind::Put);
+        if matches!(look(&reply)?, News::Forgotten) || has_event(&reply, EventKind::Delete) {
+            return Ok(());
         }
     }
 }
@@ -95,9 +82,9 @@ pub(crate) fn look(reply: &WatchReply) -> Result<News, Fault> {
     }
 }
 
-fn is_deleted(reply: &WatchReply) -> bool {
+fn has_event(reply: &WatchReply, kind: EventKind) -> bool {
     let WatchBody::Events { events, .. } = &reply.body else { return false };
-    events.iter().any(|shared| shared.event.kind == EventKind::Delete)
+    events.iter().any(|shared| shared.event.kind == kind)
 }
 
 /// A watch from a revision on, without options.

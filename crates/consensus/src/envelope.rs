@@ -99,6 +99,11 @@ impl Envelope {
         matches!(&self.body, Body::Raft(message) if message.get_msg_type() == MessageType::MsgAppend)
     }
 
+    /// Whether it is a leader's heartbeat.
+    pub fn is_heartbeat(&self) -> bool {
+        matches!(&self.body, Body::Raft(message) if message.get_msg_type() == MessageType::MsgHeartbeat)
+    }
+
     /// The approximate size in bytes.
     pub fn bytes(&self) -> usize {
         const HEAD: usize = 64;

@@ -39,6 +39,8 @@ pub(crate) struct ProposalQueue<W> {
     taken: BTreeMap<(u64, u64), u64>,
     taken_term: u64,
     refused: Vec<(W, NotTaken)>,
+    /// Whether the caller of a proposal has left, or has got an error.
+    pub(crate) is_abandoned: fn(&W) -> bool,
 }
 
 /// A waiting proposal.
@@ -81,6 +83,7 @@ impl<W> Default for ProposalQueue<W> {
             taken: BTreeMap::new(),
             taken_term: 0,
             refused: Vec::new(),
+            is_abandoned: |_| false,
         }
     }
 }
@@ -125,8 +128,18 @@ impl<W> ProposalQueue<W> {
         self.held.iter().all(is_such)
     }
 
-    /// Removes all waiting proposals.
+    /// Drops the waiting proposals whose callers have left. They are in no log.
+    pub(crate) fn withdraw_abandoned(&mut self) {
+        self.held.retain(|held| {
+            let is_abandoned = matches!(&held.owner, Owner::Here(ticket) if (self.is_abandoned)(ticket));
+            self.held_bytes -= if is_abandoned { held.data.len() } else { 0 };
+            !is_abandoned
+        });
+    }
+
+    /// Removes all waiting proposals, and returns those whose callers have not left.
     pub(crate) fn take_held(&mut self) -> VecDeque<Held<W>> {
+        self.withdraw_abandoned();
         self.held_bytes = 0;
         std::mem::take(&mut self.held)
     }
@@ -267,7 +280,8 @@ impl<W> ProposalQueue<W> {
 
     /// Drops all tickets.
     pub(crate) fn clear(&mut self) {
-        *self = Self { next_sequence: self.next_sequence, ..Self::default() };
+        *self =
+            Self { next_sequence: self.next_sequence, is_abandoned: self.is_abandoned, ..Self::default() };
     }
 }
 

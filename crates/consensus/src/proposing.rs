@@ -33,6 +33,11 @@ impl<W, R> Replica<W, R> {
         self.release_proposals();
     }
 
+    /// Sets the test for proposals whose callers have left. They are dropped unless they are in the log or forwarded.
+    pub fn withdraw_if(&mut self, is_abandoned: fn(&W) -> bool) {
+        self.queue.is_abandoned = is_abandoned;
+    }
+
     /// Processes queued proposals as soon as there is a leader.
     pub(crate) fn release_proposals(&mut self) {
         if self.queue.first_held().is_none() {

@@ -234,6 +234,7 @@ impl<W, R> Replica<W, R> {
             self.applied_at = self.now;
         }
         self.node.tick();
+        self.queue.withdraw_abandoned();
         self.give_way_in_time();
         self.campaign_in_time();
         self.offer_again(self.election_ticks);

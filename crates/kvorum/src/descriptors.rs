@@ -9,7 +9,7 @@ const ENOUGH: u64 = 1024;
 /// The files that the member needs for itself: databases, logs, snapshots, and connections to other members.
 const OWN: u64 = 1000;
 
-/// How many connections clients may have, so that the member can still open its own files. At least half of the limit.
+/// How many connections the client and metrics ports may have, so that the member can still open its own files. At least half of the limit.
 pub(crate) fn for_clients() -> usize {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     usize::try_from(limit.saturating_sub(OWN).max(limit / 2)).unwrap_or(usize::MAX)

@@ -11,6 +11,7 @@ pub(crate) fn arm(environment: &[(String, String)]) {
     drop(fail::cfg_callback(name, move || {
         if left.fetch_sub(1, Ordering::Relaxed) == 1 {
             tracing::info!(failpoint, "reached the failpoint");
+            telemetry::flush_log();
             drop(signal_hook::low_level::raise(signal_hook::consts::SIGKILL));
         }
     }));

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api::Consistency;
 use auth::tokens::Tokens;
@@ -41,6 +41,9 @@ const INVENTORY_BYTES_MIN: u64 = 1 << 30;
 const LOG_BYTES_KEPT: u64 = 64 << 20;
 /// Maximum number of threads for client connections. There is one per core.
 const LANES_MAX: usize = 8;
+/// The interval at which TLS files are checked for changes.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
+
 /// The interval at which certificates are checked for expiry.
 const INSPECTION: Duration = Duration::from_hours(24);
 
@@ -236,6 +239,7 @@ impl Running {
 
     /// Finishes open requests, stops the member, and releases the data directory.
     pub async fn stop(mut self) {
+        self.member.drain();
         self.stop.send_replace(true);
         while self.gateways.join_next().await.is_some() {}
         for chore in &self.chores {
@@ -296,8 +300,10 @@ fn files(config: &Config) -> Vec<PathBuf> {
 
 /// The limits for clients, which also depend on the limit of open files.
 fn gateway_limits(config: &Config) -> gateway::Limits {
-    let limits = config.gateway_limits;
-    gateway::Limits { connections_max: limits.connections_max.min(descriptors::for_clients()), ..limits }
+    let (limits, descriptors) = (config.gateway_limits, descriptors::for_clients());
+    let monitors_max = gateway::Limits { connections_max: descriptors, ..limits }.monitors_max();
+    let connections_max = limits.connections_max.min(descriptors.saturating_sub(monitors_max).max(1));
+    gateway::Limits { connections_max, ..limits }
 }
 
 /// Reports the enabled features as a metric, as etcd does since 3.6.
@@ -356,18 +362,21 @@ impl Keys {
     }
 }
 
-/// Warns about certificates that expire soon, once a day.
+/// Reloads changed TLS files, and warns once a day about certificates that expire soon.
 async fn inspect(keys: Keys) {
-    let mut rounds = tokio::time::interval(INSPECTION);
-    // The first tick is immediate. The certificates were already checked at the start.
-    rounds.tick().await;
+    // The certificates were checked at the start.
+    let mut inspected = Instant::now();
     loop {
-        rounds.tick().await;
-        for server in keys.clients.iter().chain(&keys.peers) {
-            server.inspect();
-        }
-        if let Some(client) = keys.calling.as_ref().filter(|_| keys.peers.is_none()) {
-            client.inspect();
+        tokio::time::sleep(RELOAD_INTERVAL).await;
+        let servers = || keys.clients.iter().chain(&keys.peers);
+        servers().for_each(|server| server.reload());
+        keys.calling.iter().for_each(|client| client.reload());
+        let client = keys.calling.iter().filter(|_| keys.peers.is_none());
+        client.clone().for_each(|client| client.show_expiry());
+        if inspected.elapsed() > INSPECTION {
+            inspected = Instant::now();
+            servers().for_each(|server| server.inspect());
+            client.for_each(|client| client.inspect());
         }
     }
 }

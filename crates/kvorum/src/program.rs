@@ -5,12 +5,13 @@
 use std::error::Error;
 use std::io::{IsTerminal, Write};
 use std::os::unix::process::CommandExt as _;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
 use server::End;
-use telemetry::{FATAL, LogSettings, init_log};
+use telemetry::{FATAL, LogSettings, flush_log, init_log, init_queued_log};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{error, info, warn};
 
@@ -146,13 +147,17 @@ fn run_member(settings: Settings, world: World) -> ExitCode {
             return give_up("failed to verify flags", &error);
         }
     };
-    let log = match init_log(&config.log) {
+    let log = match init_queued_log(&config.log) {
         Ok(log) => log,
         Err(error) => {
             log_to_stderr();
             return give_up("failed to verify flags", &error);
         }
     };
+    // The default hook writes to stderr, which may block before the member learns of the panic.
+    std::panic::set_hook(Box::new(
+        |panic| error!(%panic, thread = std::thread::current().name(), "a thread has panicked"),
+    ));
     for notice in &settings.notices {
         mention(notice);
     }
@@ -169,12 +174,16 @@ fn run_member(settings: Settings, world: World) -> ExitCode {
     let manager = Manager::named(&world.environment);
     let compact_hash_check = crate::gates::compact_hash_check(&settings, &config.gates);
     runtime.spawn(reload::serve(world, settings, log));
-    let ending = runtime.block_on(live(&config, compact_hash_check, &manager));
+    let living = AssertUnwindSafe(|| runtime.block_on(live(&config, compact_hash_check, &manager)));
+    let ending = catch_unwind(living).unwrap_or_else(|panic| Err(stdx::panic_text(&*panic).into()));
     // The member is already stopped, so the remaining tasks do not affect the data.
     runtime.shutdown_background();
     match ending {
         Ok(Some(signal)) => die_by(signal),
-        Ok(None) => ExitCode::SUCCESS,
+        Ok(None) => {
+            flush_log();
+            ExitCode::SUCCESS
+        }
         Err(error) => give_up("failed to serve", error.as_ref()),
     }
 }
@@ -371,6 +380,7 @@ fn log_to_stderr() {
 /// Logs the fatal error. In a terminal, also prints it as plain text.
 fn give_up(what: &str, error: &dyn Error) -> ExitCode {
     error!(target: FATAL, error = %error, "{what}");
+    flush_log();
     let mut stderr = std::io::stderr();
     if stderr.is_terminal() {
         write(&mut stderr, &format!("kvorum: {error}\n"));
@@ -381,6 +391,7 @@ fn give_up(what: &str, error: &dyn Error) -> ExitCode {
 /// Terminates the process by the signal, so that its parent sees the cause. Process 1 of a container cannot terminate
 /// this way.
 fn die_by(signal: i32) -> ExitCode {
+    flush_log();
     if std::process::id() != 1 {
         drop(signal_hook::low_level::emulate_default_handler(signal));
     }

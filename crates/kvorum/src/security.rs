@@ -209,7 +209,7 @@ impl Security {
             protocol: self.protocol.clone(),
             inside: Vec::new(),
         };
-        match Client::new(settings, registry) {
+        match Client::with_crl(settings, self.crl.clone(), registry) {
             Ok(client) => Ok(Some(client)),
             // This is an error only if a member uses https, and then the check of its URL reports what is missing.
             Err(TlsError::SystemRoots(_)) if self.is_empty() => Ok(None),

@@ -5,7 +5,7 @@
 //! clock.
 //!
 //! INVARIANT: a lease is reported as expired only by the leader of the current term, and only if its whole time has
-//! passed since it was granted, was last renewed, or this leader started, in rounds without a stall.
+//! passed since it was granted, was last renewed, or this leader started. Stalls do not count as time.
 //! INVARIANT: a lease that was reported as expired cannot be renewed until it is taken back.
 //! INVARIANT: a lease is not renewed while a checkpoint of it is on its way into the log, which would undo the renewal.
 //!
@@ -79,6 +79,8 @@ pub struct Lessor {
     checkpoint_every_ms: Option<u64>,
     round_ms: u64,
     behind: bool,
+    /// The length of the current stall so far.
+    stalled_ms: u64,
     /// The wall clock when the monotonic clock was zero.
     wall_at_zero_ms: i64,
     /// The same when the ends of all leases with a deadline were last computed.
@@ -131,17 +133,20 @@ impl Lessor {
         behind: bool,
         list: impl FnOnce() -> Vec<(LeaseId, Terms)>,
     ) {
-        let stalled = now_ms.saturating_sub(self.round_ms) > STALL_MS || self.behind && !behind;
+        let elapsed_ms = now_ms.saturating_sub(self.round_ms);
+        if elapsed_ms > STALL_MS || self.behind {
+            self.stalled_ms += elapsed_ms;
+        }
         (self.round_ms, self.behind) = (now_ms, behind);
         if leads != self.term {
-            self.term = leads;
+            (self.term, self.stalled_ms) = (leads, 0);
             self.forget();
             if leads.is_some() {
                 for (id, terms) in list() {
                     self.enter(id, &terms, now_ms, terms.to_live());
                 }
             }
-        } else if stalled {
+        } else if self.stalled_ms > 0 && !behind {
             self.extend(now_ms);
         }
     }
@@ -194,6 +199,13 @@ impl Lessor {
                 entry.pending = None;
             }
             entry.deadline = entry.deadline.filter(|_| entry.checkpointed);
+        }
+    }
+
+    /// A renewal has arrived, and waits for the confirmation of this leader. The lease does not expire meanwhile.
+    pub fn renewal_arrived(&mut self, id: LeaseId, now_ms: u64) {
+        if let Some(entry) = self.leases.get_mut(&id).filter(|entry| !entry.is_ending()) {
+            entry.ends_ms = entry.ends_ms.max(end(now_ms, entry.ttl));
         }
     }
 
@@ -308,10 +320,11 @@ impl Lessor {
         }
     }
 
-    /// Gives every lease without a deadline its whole time again.
+    /// Extends every lease without a deadline by the length of the stall, up to its whole time.
     fn extend(&mut self, now_ms: u64) {
+        let stalled_ms = std::mem::take(&mut self.stalled_ms);
         for entry in self.leases.values_mut().filter(|entry| entry.deadline.is_none()) {
-            entry.ends_ms = entry.ends_ms.max(end(now_ms, entry.ttl));
+            entry.ends_ms = entry.ends_ms.saturating_add(stalled_ms).min(end(now_ms, entry.ttl));
         }
     }
 

@@ -125,7 +125,7 @@ fn a_lease_ends_when_its_time_is_over_and_not_before() {
 }
 
 #[test]
-fn whoever_begins_to_lead_or_has_stalled_gives_the_whole_time_again() {
+fn new_leader_gives_the_whole_time_and_a_stall_only_its_length() {
     let mut lessor = self::lessor(None, &[terms(2, 1)]);
     rounds(&mut lessor, 0, 1500);
     lessor.round(1600, None, false, Vec::new);
@@ -133,18 +133,28 @@ fn whoever_begins_to_lead_or_has_stalled_gives_the_whole_time_again() {
     lessor.round(1700, Some(Term(2)), false, || vec![(LeaseId(1), terms(2, 1))]);
     rounds(&mut lessor, 1800, 3600);
     assert_eq!(due(&mut lessor, 3699), [0; 0]);
-    // The process was stopped for a minute.
-    lessor.round(60_000, Some(Term(2)), false, Vec::new);
-    assert_eq!(due(&mut lessor, 60_000), [0; 0]);
+    // The process is stopped for a minute, 100 ms before the end.
+    lessor.round(63_600, Some(Term(2)), false, Vec::new);
+    assert_eq!(lessor.remaining_ms(LeaseId(1), 63_600), Some(100));
     // Applying lags for ten seconds.
-    rounds(&mut lessor, 60_100, 61_000);
-    for now_ms in (61_100..71_000).step_by(100) {
+    for now_ms in (63_650..73_650).step_by(100) {
         lessor.round(now_ms, Some(Term(2)), true, Vec::new);
         assert_eq!(due(&mut lessor, now_ms), [0; 0]);
     }
-    lessor.round(71_000, Some(Term(2)), false, Vec::new);
-    rounds(&mut lessor, 71_100, 73_000);
-    assert_eq!((due(&mut lessor, 72_999), due(&mut lessor, 73_000)), (vec![], vec![1]));
+    lessor.round(73_650, Some(Term(2)), false, Vec::new);
+    assert_eq!((due(&mut lessor, 73_699), due(&mut lessor, 73_700)), (vec![], vec![1]));
+}
+
+#[test]
+fn renewal_counts_from_its_arrival() {
+    let mut lessor = self::lessor(None, &[terms(2, 1), terms(2, 2)]);
+    rounds(&mut lessor, 0, 1900);
+    lessor.renewal_arrived(LeaseId(1), 1900);
+    rounds(&mut lessor, 2000, 3800);
+    assert_eq!(due(&mut lessor, 3800), [2]);
+    lessor.renewal_arrived(LeaseId(2), 3800);
+    assert_eq!(lessor.renew(LeaseId(2), 3800), Renewal::Pending);
+    assert_eq!(lessor.renew(LeaseId(1), 3800), Renewal::Renewed(2));
 }
 
 #[test]

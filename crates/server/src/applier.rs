@@ -21,7 +21,6 @@ use mvcc::Changes;
 use parking_lot::{Mutex, MutexGuard};
 use snap::SnapshotId;
 use stdx::{chain, panic_text};
-use telemetry::Histogram;
 use transport::{Peer, Transport};
 use types::{Alarm, AlarmKind, AuthDone, MemberId};
 
@@ -33,7 +32,7 @@ use crate::databases::Databases;
 use crate::fetch::Fetcher;
 use crate::lessor::LeaderLeases;
 use crate::operation_counters::OperationCounters;
-use crate::raft_messages;
+use crate::raft_messages::RaftSender;
 use crate::replicated_state::{CurrentState, ReplicatedState};
 use crate::shared::Shared;
 use crate::ticket::{ReadTicket, WriteTicket};
@@ -70,7 +69,7 @@ pub(crate) struct Parts {
     pub(crate) watch_queue: Arc<WatchQueue>,
     pub(crate) replica_handle: ReplicaHandle<WriteTicket, ReadTicket>,
     pub(crate) transport: Arc<Transport>,
-    pub(crate) seconds: Histogram,
+    pub(crate) raft_sender: RaftSender,
     pub(crate) operations: Arc<OperationCounters>,
     pub(crate) work: WorkMeasures,
     pub(crate) fetcher: Arc<Fetcher>,
@@ -295,7 +294,6 @@ impl Applier {
         self.tell_waits(&changed);
         self.parts.watch_queue.tell(changed);
         let took = began.elapsed();
-        self.parts.seconds.record(took);
         self.parts.work.applied(began, took, entries.len());
         for ((tickets, outcomes), entry) in tickets.into_iter().zip(outcomes).zip(&entries) {
             let mut outcomes = outcomes.into_iter().enumerate();
@@ -467,7 +465,7 @@ impl Sink<WriteTicket, ReadTicket> for Applier {
     }
 
     fn messages(&self, messages: Vec<Envelope>) {
-        raft_messages::send(&self.parts.transport, &self.parts.shared.counts, messages);
+        self.parts.raft_sender.send(messages);
     }
 
     fn offer(&self, offer: SnapshotOffer) {

@@ -3,7 +3,7 @@
 //! Neither holds a lock while it waits.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api::{Consistency, Fault, Header, Reply, V2Reply};
 use apply::grows;
@@ -48,6 +48,18 @@ impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
         if let Some(failed) = self.0 {
             failed.increment(1);
+        }
+    }
+}
+
+/// Counts a read index as failed if it ends without a confirmation, unless its client left within two heartbeats.
+struct Unconfirmed<'a>(Option<(&'a Member, Instant)>);
+
+impl Drop for Unconfirmed<'_> {
+    fn drop(&mut self) {
+        if let Some((member, _)) = self.0.filter(|(member, began)| began.elapsed() > 2 * member.heartbeat) {
+            member.measures.read_indexes_failed.increment(1);
+            member.measures.work.slow_reads.increment(1);
         }
     }
 }
@@ -117,16 +129,16 @@ impl Member {
 
     /// Like a linearizable [`Self::catch_up`], and returns the leader that was confirmed meanwhile.
     pub(crate) async fn confirm(&self) -> Result<Led, Fault> {
+        let mut unconfirmed = Unconfirmed(Some((self, Instant::now())));
         match timeout(self.request_timeout, self.core.confirm()).await {
-            Ok(Ok(Some(leader))) => Ok(leader),
-            Ok(Err(why)) => Err(refused(why)),
-            // There was no leader for too long, or the member is stopping.
-            Ok(Ok(None)) => Err(if self.core.shared.has_ended() { Fault::Stopped } else { self.timed_out() }),
-            Err(_) => {
-                self.measures.read_indexes_failed.increment(1);
-                self.measures.work.slow_reads.increment(1);
-                Err(self.timed_out())
+            Ok(Ok(Some(leader))) => {
+                unconfirmed.0 = None;
+                Ok(leader)
             }
+            Ok(Err(why)) => Err(refused(why)),
+            Ok(Ok(None)) if self.core.shared.has_ended() => Err(Fault::Stopped),
+            // There was no leader for too long.
+            Ok(Ok(None)) | Err(_) => Err(self.timed_out()),
         }
     }
 

@@ -237,6 +237,18 @@ impl api::Member for AuthenticatedMember {
         self.member.v2_auth()
     }
 
+    async fn draining(&self) {
+        self.member.draining().await;
+    }
+
+    fn report_owner(&self, written: Revision) {
+        self.member.report_owner(written);
+    }
+
+    fn has_reported_owner(&self, written: Revision) -> bool {
+        self.member.has_reported_owner(written)
+    }
+
     fn stats(&self) -> Option<Stats> {
         self.member.stats()
     }

@@ -7,18 +7,23 @@ use folder::ControlFile;
 use stdx::chain;
 
 use crate::member::MemberCore;
-use crate::syncs::Syncs;
+use crate::work::WorkMeasures;
 
 /// If the end of the log is damaged after a crash, the writes of about this much time can be lost without notice.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs until `stop` is closed. Nothing is ever sent to it.
-pub(crate) fn run(core: &MemberCore, syncs: &Syncs, mut control: ControlFile, stop: &Mailbox<()>) {
+pub(crate) fn run(core: &MemberCore, work: &WorkMeasures, mut control: ControlFile, stop: &Mailbox<()>) {
     let mut is_running = true;
+    let mut recorded = work.syncs.log_end();
     while is_running {
         is_running = stop.take(&mut Vec::new(), Some(Instant::now() + UPDATE_INTERVAL));
-        if let Err(error) = control.advance(syncs.log_end()) {
+        let (end, began) = (work.syncs.log_end(), Instant::now());
+        if let Err(error) = control.advance(end) {
             return core.shared.fail(chain(&error));
+        }
+        if std::mem::replace(&mut recorded, end) != end {
+            work.backend_commit.record(began.elapsed());
         }
         // This needs a new file. On a full disk it fails, and is tried again; the log keeps older versions out meanwhile.
         drop(control.raise_format(core.state.load().level()));

@@ -1,10 +1,10 @@
 //! The numbers for `/v2/stats`: counted where things happen, and collected on request.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use api::{Feed, KeyspaceStats, Latency, PeerStats, Progress, RaftStats, Stand, Stats, Tally};
+use api::{AppendRates, Feed, KeyspaceStats, Latency, PeerStats, Progress, RaftStats, Stand, Stats, Tally};
 use consensus::{PeerState, Role};
 use parking_lot::Mutex;
 use types::v2::{Action, Event, Timestamp};
@@ -15,19 +15,57 @@ use crate::member::Member;
 /// The counters.
 #[derive(Default)]
 pub(crate) struct Counts {
-    appends_received: AtomicU64,
-    appends_sent: AtomicU64,
+    appends_received: Mutex<Appends>,
+    appends_sent: Mutex<Appends>,
     latencies: Mutex<Vec<(MemberId, Latency)>>,
     keyspace: Mutex<KeyspaceStats>,
 }
 
-impl Counts {
-    pub(crate) fn append_received(&self) {
-        self.appends_received.fetch_add(1, Ordering::Relaxed);
+/// The rates are those of the last so many messages, as in etcd.
+const SAMPLES_MAX: usize = 200;
+
+/// Messages with log entries in one direction.
+#[derive(Default)]
+struct Appends {
+    count: u64,
+    /// Time and size of the last ones, newest first.
+    samples: VecDeque<(Instant, usize)>,
+}
+
+impl Appends {
+    fn add(&mut self, bytes: usize) {
+        self.count += 1;
+        self.samples.truncate(SAMPLES_MAX - 1);
+        self.samples.push_front((Instant::now(), bytes));
     }
 
-    pub(crate) fn append_sent(&self) {
-        self.appends_sent.fetch_add(1, Ordering::Relaxed);
+    fn rates(&self) -> AppendRates {
+        let mut rates = AppendRates::default();
+        if let (Some((newest, _)), Some((oldest, _))) = (self.samples.front(), self.samples.back())
+            && newest > oldest
+            && newest.elapsed() <= Duration::from_secs(1)
+        {
+            let seconds = (*newest - *oldest).as_secs_f64();
+            rates.messages = self.samples.len() as f64 / seconds;
+            rates.bytes = self.samples.iter().map(|(_, bytes)| bytes).sum::<usize>() as f64 / seconds;
+        }
+        rates
+    }
+}
+
+impl Counts {
+    pub(crate) fn append_received(&self, bytes: usize) {
+        self.appends_received.lock().add(bytes);
+    }
+
+    pub(crate) fn append_sent(&self, bytes: usize) {
+        self.appends_sent.lock().add(bytes);
+    }
+
+    /// See [`api::Member::append_rates`].
+    pub(crate) fn append_rates(&self) -> (AppendRates, AppendRates) {
+        let sent = self.appends_sent.lock().rates();
+        (sent, self.appends_received.lock().rates())
     }
 
     pub(crate) fn answered(&self, peer: MemberId, after: Duration) {
@@ -115,8 +153,8 @@ impl Member {
             now,
             leader,
             leader_uptime: if leader == MemberId(0) { Duration::ZERO } else { shared.leads_since() },
-            appends_received: counts.appends_received.load(Ordering::Relaxed),
-            appends_sent: counts.appends_sent.load(Ordering::Relaxed),
+            appends_received: counts.appends_received.lock().count,
+            appends_sent: counts.appends_sent.lock().count,
             peers,
             keyspace: KeyspaceStats { watchers: self.core.waits.count() as u64, ..*counts.keyspace.lock() },
         }

@@ -163,7 +163,9 @@ impl Keeper<'_> {
         // A flush that fails for lack of space would stop the member. Meanwhile, the log contains everything.
         if is_due && self.core.write_space.check_flush(&replicated.store).is_ok() {
             fail::fail_point!("before-flush");
+            let began = Instant::now();
             replicated.store.flush().map_err(|error| chain(&error))?;
+            self.tools.sweeps.work.backend_commit.record(began.elapsed());
             fail::fail_point!("after-flush");
             self.flushed_bytes = applied_bytes;
         }

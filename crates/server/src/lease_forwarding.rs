@@ -2,32 +2,28 @@
 //!
 //! INVARIANT: a leader's answer was true after the question arrived: its leadership was confirmed in between.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::Fault;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use consensus::Kind;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 use transport::Transport;
 use types::{LeaseId, MemberId};
 
-use crate::lessor::{Question, taking_back};
+use crate::lessor::{self, Question};
 use crate::member::MemberCore;
 use crate::shared::Shared;
-use crate::ticket::WriteTicket;
 
 /// The maximum number of leases in one question to another member.
 pub(crate) const QUESTION_IDS_MAX: usize = 16_384;
 /// Leases that wait to be sent to the leader; more are rejected as too many requests.
 const WAITING_IDS_MAX: usize = 1 << 20;
-/// Questions in flight at once. What arrives meanwhile is part of the next one.
+/// Questions of one kind in flight at once. What arrives meanwhile is part of the next one.
 const REQUESTS_MAX: usize = 2;
-/// Questions of other members that wait at the leader; more are rejected and will be repeated.
-const INQUIRIES_MAX: usize = 256;
 /// A leader that is not confirmed within this time does not answer.
 const CONFIRM_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -36,7 +32,8 @@ pub(crate) struct LeaseForwarder {
     transport: Arc<Transport>,
     shared: Arc<Shared>,
     handle: Handle,
-    waiting: Mutex<Waiting>,
+    /// By [`Question`].
+    waiting: [Mutex<Waiting>; 2],
 }
 
 /// The number of leases in a client's question, and where the answers go.
@@ -52,16 +49,20 @@ struct Waiting {
 
 impl LeaseForwarder {
     pub(crate) fn new(transport: Arc<Transport>, shared: Arc<Shared>, handle: Handle) -> Self {
-        Self { transport, shared, handle, waiting: Mutex::default() }
+        Self { transport, shared, handle, waiting: Default::default() }
     }
 
-    /// Asks the leader to renew up to [`QUESTION_IDS_MAX`] leases, together with those of other clients. `None` if it
-    /// did not answer; it may have renewed them nevertheless.
-    pub(crate) async fn keep_alive(self: &Arc<Self>, ids: &[LeaseId]) -> Result<Option<Vec<i64>>, Fault> {
+    /// Asks the leader about up to [`QUESTION_IDS_MAX`] leases, together with those of other clients. `None` if it did
+    /// not answer; it may have renewed them nevertheless.
+    pub(crate) async fn ask(
+        self: &Arc<Self>,
+        question: Question,
+        ids: &[LeaseId],
+    ) -> Result<Option<Vec<i64>>, Fault> {
         debug_assert!(ids.len() <= QUESTION_IDS_MAX, "the question is too long");
         let (reply, answers) = oneshot::channel();
         let starts = {
-            let mut waiting = self.waiting.lock();
+            let mut waiting = self.waiting[question as usize].lock();
             if waiting.ids.len() + ids.len() > WAITING_IDS_MAX {
                 return Err(Fault::TooManyRequests);
             }
@@ -72,13 +73,12 @@ impl LeaseForwarder {
             starts
         };
         if starts {
-            self.handle.spawn(Arc::clone(self).send_waiting());
+            self.handle.spawn(Arc::clone(self).send_waiting(question));
         }
         Ok(answers.await.ok())
     }
 
-    /// Asks the leader about a few leases, without waiting for other questions.
-    pub(crate) async fn ask(&self, question: Question, ids: &[LeaseId]) -> Option<Vec<i64>> {
+    async fn send(&self, question: Question, ids: &[LeaseId]) -> Option<Vec<i64>> {
         let leader = self.shared.leader();
         if leader == MemberId(0) {
             return None;
@@ -99,10 +99,10 @@ impl LeaseForwarder {
     }
 
     /// Sends questions until none are waiting.
-    async fn send_waiting(self: Arc<Self>) {
+    async fn send_waiting(self: Arc<Self>, question: Question) {
         loop {
             let (ids, questions) = {
-                let mut waiting = self.waiting.lock();
+                let mut waiting = self.waiting[question as usize].lock();
                 let (ids, questions) = waiting.load();
                 if questions.is_empty() {
                     waiting.requests -= 1;
@@ -111,7 +111,7 @@ impl LeaseForwarder {
                 (ids, questions)
             };
             // If this fails, the dropped channels notify the clients.
-            let Some(answers) = self.ask(Question::KeepAlive, &ids).await else { continue };
+            let Some(answers) = self.send(question, &ids).await else { continue };
             let mut rest = answers.as_slice();
             for (count, reply) in questions {
                 let (own, others) = rest.split_at(count.min(rest.len()));
@@ -138,63 +138,14 @@ impl Waiting {
     }
 }
 
-/// A question of another member.
-pub(crate) struct Inquiry {
-    question: Question,
-    ids: Vec<LeaseId>,
-    reply: oneshot::Sender<Bytes>,
-}
-
-/// The queue for questions of other members.
-pub(crate) type Inquiries = mpsc::Sender<Inquiry>;
-
-pub(crate) fn inquiries() -> (Inquiries, mpsc::Receiver<Inquiry>) {
-    mpsc::channel(INQUIRIES_MAX)
-}
-
-/// Passes on a question and returns the answer. `None` if it is not valid, or if there are too many.
-pub(crate) async fn inquire(inquiries: Inquiries, question: Bytes) -> Option<Bytes> {
+/// Answers a question of another member. `None` if it is not valid, or if this member is not confirmed as the leader.
+pub(crate) async fn answer(core: &MemberCore, me: MemberId, question: Bytes) -> Option<Bytes> {
     let (question, ids) = decode(question)?;
-    let (reply, answer) = oneshot::channel();
-    inquiries.try_send(Inquiry { question, ids, reply }).ok()?;
-    answer.await.ok()
-}
-
-/// Answers questions of other members while this one is the leader. One confirmation serves all that are waiting. A
-/// stopped member is not kept alive by this.
-pub(crate) async fn serve(
-    core: Weak<MemberCore>,
-    shared: Arc<Shared>,
-    me: MemberId,
-    mut inquiries: mpsc::Receiver<Inquiry>,
-) {
-    let mut waiting = Vec::new();
-    loop {
-        tokio::select! {
-            count = inquiries.recv_many(&mut waiting, INQUIRIES_MAX) => if count == 0 { return },
-            () = shared.stopping() => return,
-        }
-        let Some(core) = core.upgrade() else { return };
-        let led = timeout(CONFIRM_TIME_MAX, core.confirm()).await;
-        let Ok(Ok(Some((term, leader)))) = led else {
-            waiting.clear();
-            continue;
-        };
-        if leader != me {
-            waiting.clear();
-            continue;
-        }
-        let mut checkpointed = Vec::new();
-        for Inquiry { question, ids, reply } in waiting.drain(..) {
-            if let Some(answers) = core.leader_leases.answer(question, term, &ids, &mut checkpointed) {
-                // The other member may no longer be waiting.
-                let _ = reply.send(encode_answers(&answers));
-            }
-        }
-        if !checkpointed.is_empty() {
-            core.propose_background(&taking_back(&checkpointed), Kind::Chore(term), WriteTicket::silent());
-        }
-    }
+    let confirmation = async {
+        timeout(CONFIRM_TIME_MAX, core.confirm()).await.ok().and_then(Result::ok).flatten().ok_or(())
+    };
+    let answers = lessor::answer(core, me, (question, &ids), confirmation).await.ok()??;
+    Some(encode_answers(&answers))
 }
 
 // docs/FORMATS.md describes these formats.

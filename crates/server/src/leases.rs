@@ -5,16 +5,14 @@ use std::time::Duration;
 use api::{Caller, Consistency, Fault, Grant, LeaseStatus, Reply};
 use auth::Permissions;
 use command::{Command, Effect, Revocation};
-use consensus::Kind;
 use lease::Leases;
 use tokio::time::Instant;
 use types::{LeaseId, MemberId};
 
 use crate::asking::{done, odd};
 use crate::lease_forwarding::QUESTION_IDS_MAX;
-use crate::lessor::{AGAIN, MISSING, Question, taking_back};
+use crate::lessor::{self, AGAIN, MISSING, Question};
 use crate::member::Member;
-use crate::ticket::WriteTicket;
 
 /// The pause before asking again if the leader had no answer yet.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -160,33 +158,18 @@ impl Member {
             if Instant::now() > deadline {
                 return Err(if leader == MemberId(0) { Fault::NoLeader } else { Fault::TimedOut });
             }
-            let answers = match question {
-                _ if leader == self.id => self.answer_myself(question, ids).await?,
-                Question::KeepAlive if leader != MemberId(0) => {
-                    self.core.lease_forwarder.keep_alive(ids).await?
+            let answers = match leader {
+                MemberId(0) => None,
+                _ if leader == self.id => {
+                    lessor::answer(&self.core, self.id, (question, ids), self.confirm()).await?
                 }
-                _ => self.core.lease_forwarder.ask(question, ids).await,
+                _ => self.core.lease_forwarder.ask(question, ids).await?,
             };
             if let Some(answers) = answers {
                 return Ok(answers);
             }
             tokio::time::sleep(PAUSE).await;
         }
-    }
-
-    /// Answers as the leader, confirmed after the question arrived. `None` if it is not the leader, or not ready yet.
-    async fn answer_myself(&self, question: Question, ids: &[LeaseId]) -> Result<Option<Vec<i64>>, Fault> {
-        let (term, leader) = self.confirm().await?;
-        if leader != self.id {
-            return Ok(None);
-        }
-        let mut checkpointed = Vec::new();
-        let answers = self.core.leader_leases.answer(question, term, ids, &mut checkpointed);
-        if !checkpointed.is_empty() {
-            let command = taking_back(&checkpointed);
-            self.core.propose_background(&command, Kind::Chore(term), WriteTicket::silent());
-        }
-        Ok(answers)
     }
 
     /// The minimum TTL in seconds: one and a half election timeouts, rounded as in etcd.

@@ -3,6 +3,7 @@
 //! Every member runs this, but it is only active while the member is the confirmed leader of a term and has applied
 //! everything from before it. `lease::Lessor` decides what is due; docs/decisions/0011 explains why this is safe.
 //!
+//! INVARIANT: a lease is ended only after the keep-alives that had arrived when it expired were read ([`Barrier`]).
 //! INVARIANT: leases are ended by one command at a time, which is limited in size and followed by a pause. A client's
 //! write waits for the command that is being applied, so the commands are small if the log is fast ([`Pace`]).
 
@@ -17,14 +18,14 @@ use stdx::Clock;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 use types::v2::Timestamp;
-use types::{Index, LeaseId, Term};
+use types::{Index, LeaseId, MemberId, Term};
 
 use crate::measures::LeaseMeasures;
 use crate::member::MemberCore;
-use crate::ticket::WriteTicket;
+use crate::ticket::{Led, WriteTicket};
 
 /// The interval between two rounds.
-const ROUND: Duration = Duration::from_millis(100);
+const ROUND: Duration = Duration::from_millis(50);
 /// The interval while a command is in flight.
 const LOOK: Duration = Duration::from_millis(1);
 /// The maximum number of checkpoints in one command.
@@ -75,6 +76,8 @@ pub(crate) const AGAIN: i64 = -2;
 /// What the leader knows about leases, shared by the threads that renew leases, apply entries and check the time.
 pub(crate) struct LeaderLeases {
     lessor: Mutex<Lessor>,
+    /// Shared by the questions that have arrived since the last [`Barrier`] and wait for a confirmation.
+    arrivals: Mutex<Arc<()>>,
     clock: Arc<dyn Clock>,
     born: Instant,
     measures: LeaseMeasures,
@@ -88,7 +91,7 @@ impl LeaderLeases {
     ) -> Self {
         let born = clock.now();
         let lessor = Lessor::new(checkpoint_every.map(|every| every.as_millis() as u64));
-        Self { lessor: Mutex::new(lessor), clock, born, measures }
+        Self { lessor: Mutex::new(lessor), arrivals: Mutex::default(), clock, born, measures }
     }
 
     /// Receives the outcomes of applied commands, before anything else does.
@@ -143,9 +146,21 @@ impl LeaderLeases {
         }
     }
 
+    /// Renews leases as their question arrives. No lease that expires later is ended before the result is dropped.
+    fn arrive(&self, question: Question, ids: &[LeaseId]) -> Arc<()> {
+        if question == Question::KeepAlive {
+            let now_ms = self.now_ms();
+            let mut lessor = self.lessor.lock();
+            for id in ids {
+                lessor.renewal_arrived(*id, now_ms);
+            }
+        }
+        Arc::clone(&self.arrivals.lock())
+    }
+
     /// Answers as the leader of `term`, confirmed after the question arrived. `None` if it does not lead in that
     /// term, or is not ready yet. The checkpoints of the leases in `checkpointed` must be reset in the log.
-    pub(crate) fn answer(
+    fn answer(
         &self,
         question: Question,
         term: Term,
@@ -190,14 +205,34 @@ impl LeaderLeases {
     }
 }
 
+/// Answers as the leader `me`, once `confirmation` is ready. `None` if this member is not the leader, or not ready yet.
+pub(crate) async fn answer<E>(
+    core: &MemberCore,
+    me: MemberId,
+    (question, ids): (Question, &[LeaseId]),
+    confirmation: impl Future<Output = Result<Led, E>>,
+) -> Result<Option<Vec<i64>>, E> {
+    let _waiting = core.leader_leases.arrive(question, ids);
+    let (term, leader) = confirmation.await?;
+    if leader != me {
+        return Ok(None);
+    }
+    let mut checkpointed = Vec::new();
+    let answers = core.leader_leases.answer(question, term, ids, &mut checkpointed);
+    if !checkpointed.is_empty() {
+        core.propose_background(&taking_back(&checkpointed), Kind::Chore(term), WriteTicket::silent());
+    }
+    Ok(answers)
+}
+
 /// Runs until `stop` is closed. Nothing is ever sent to it.
 pub(crate) fn run(core: &MemberCore, stop: &Mailbox<()>) {
-    let now_ms = core.leader_leases.now_ms();
     let mut rounds = Rounds {
         core,
         candidate: None,
-        target: Index(0),
-        target_since_ms: now_ms,
+        barrier: None,
+        passed: None,
+        horizon_ms: 0,
         under_way: None,
         pace: Pace::after(Duration::ZERO),
         not_before: Instant::now(),
@@ -214,13 +249,23 @@ struct Rounds<'a> {
     core: &'a MemberCore,
     /// The term in which this member was confirmed, and the commit index at that time.
     candidate: Option<(Term, Index)>,
-    /// A recent commit index, which should be applied soon.
-    target: Index,
-    target_since_ms: u64,
+    barrier: Option<Barrier>,
+    /// The time of the last barrier that was passed, and when that was.
+    passed: Option<(u64, u64)>,
+    /// Leases that expired up to this time may be ended.
+    horizon_ms: u64,
     under_way: Option<UnderWay>,
     pace: Pace,
     /// The earliest time for the next command.
     not_before: Instant,
+}
+
+/// The work that was in progress at some time. Keep-alives that had arrived by then may be queued behind it, in a
+/// stream or a socket. They are read within a round after it is done.
+struct Barrier {
+    at_ms: u64,
+    last_index: Index,
+    questions: Arc<()>,
 }
 
 /// A command without an outcome yet.
@@ -248,7 +293,8 @@ impl Rounds<'_> {
     fn turn(&mut self) -> bool {
         let leader_leases = &self.core.leader_leases;
         let now_ms = leader_leases.now_ms();
-        let (leads, behind) = (self.reign(), self.is_behind(now_ms));
+        let leads = self.reign();
+        let behind = self.advance_horizon(leads.is_some(), now_ms);
         let mut lessor = leader_leases.lessor.lock();
         lessor.set_wall(now_ms, Timestamp(leader_leases.clock.wall_ns()));
         lessor.round(now_ms, leads, behind, || self.core.state.load().leases.list());
@@ -275,7 +321,7 @@ impl Rounds<'_> {
             return true;
         }
         let replicated = self.core.state.load_full();
-        let endings = lessor.due(now_ms, self.pace.portion, |id| replicated.leases.key_count(id));
+        let endings = lessor.due(self.horizon_ms, self.pace.portion, |id| replicated.leases.key_count(id));
         let checkpoints =
             if endings.is_empty() { lessor.checkpoints(now_ms, CHECKPOINTS_MAX) } else { Vec::new() };
         drop(lessor);
@@ -340,13 +386,32 @@ impl Rounds<'_> {
         (shared.applied() >= committed).then_some(term)
     }
 
-    /// Whether entries that were committed a while ago are still not applied.
-    fn is_behind(&mut self, now_ms: u64) -> bool {
-        let shared = &self.core.shared;
-        if shared.applied() >= self.target {
-            (self.target, self.target_since_ms) = (shared.commit(), now_ms);
+    /// Moves the horizon up to the last barrier that was passed a round ago. Returns whether one is stalled.
+    fn advance_horizon(&mut self, leads: bool, now_ms: u64) -> bool {
+        if !leads {
+            (self.barrier, self.passed) = (None, None);
+            return false;
         }
-        now_ms.saturating_sub(self.target_since_ms) > STALL_MS
+        if let Some((at_ms, _)) =
+            self.passed.take_if(|(_, since_ms)| now_ms - *since_ms >= ROUND.as_millis() as u64)
+        {
+            self.horizon_ms = at_ms;
+        }
+        if self.passed.is_some() {
+            return false;
+        }
+        let core = self.core;
+        let barrier = self.barrier.get_or_insert_with(|| Barrier {
+            at_ms: now_ms,
+            last_index: core.driver.status().last,
+            questions: std::mem::take(&mut core.leader_leases.arrivals.lock()),
+        });
+        if core.shared.applied() < barrier.last_index || Arc::strong_count(&barrier.questions) > 1 {
+            return now_ms - barrier.at_ms > STALL_MS;
+        }
+        self.passed = Some((barrier.at_ms, now_ms));
+        self.barrier = None;
+        false
     }
 }
 
@@ -360,7 +425,7 @@ fn written_down(checkpoint: &lease::Checkpoint) -> Checkpoint {
 }
 
 /// Returns the command that resets checkpoints.
-pub(crate) fn taking_back(leases: &[Ending]) -> Command {
+fn taking_back(leases: &[Ending]) -> Command {
     let whole = |lease: &Ending| Checkpoint { id: lease.id, born: lease.born, remaining: 0 };
     Command::CheckpointLeases(leases.iter().map(whole).collect())
 }

@@ -21,6 +21,7 @@ mod defragment;
 mod downgrade;
 mod export;
 mod leases;
+mod lock_calls;
 mod member;
 mod member_api;
 mod parts;

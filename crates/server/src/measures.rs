@@ -1,6 +1,7 @@
 //! The member's metrics, with etcd's names. Events are counted when they happen; current values are read when the
 //! metrics are requested.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,13 +29,14 @@ pub(crate) struct Measures {
     pub(crate) promotions_failed: Counter,
     pub(crate) wal_fsync: Histogram,
     pub(crate) wal_bytes: Gauge,
-    pub(crate) backend_commit: Histogram,
     pub(crate) backend_snapshot: Histogram,
     pub(crate) backend_defragment: Histogram,
     leader_changes: Counter,
     standing: Vec<Gauge>,
     // Alarms that were active at a previous request for the metrics.
     alarms: Mutex<Vec<Alarm>>,
+    // All members that were known at a previous request for the metrics.
+    members: Mutex<BTreeSet<MemberId>>,
 }
 
 /// The metrics of leases.
@@ -197,10 +199,6 @@ impl Measures {
                 "The latency distributions of fsync called by WAL.",
             ),
             wal_bytes: gauge("etcd_disk_wal_write_bytes_total", "Total number of bytes written in WAL."),
-            backend_commit: seconds(
-                "etcd_disk_backend_commit_duration_seconds",
-                "The latency distributions of commit called by backend.",
-            ),
             backend_snapshot: registry.histogram(
                 "etcd_disk_backend_snapshot_duration_seconds",
                 "How long snapshots for operators took, from the request to the last byte.",
@@ -218,6 +216,7 @@ impl Measures {
                 "The number of leader changes seen.",
             ),
             alarms: Mutex::default(),
+            members: Mutex::default(),
             standing: STANDING.iter().map(|(name, help, _)| gauge(name, help)).collect(),
             registry,
         }
@@ -235,8 +234,13 @@ impl Measures {
             gauge.set(look_up(member));
         }
         self.operations.show();
+        let help = "Log lines that an output did not get, because it was too slow or failed.";
+        self.registry
+            .counter("kvorum_log_lines_dropped_total", help, &[])
+            .absolute(telemetry::dropped_log_lines());
         weights::show(&self.registry, member);
         self.look_at_peers(member);
+        self.look_at_members(member);
         self.look_at_alarms(member);
         self.registry.render()
     }
@@ -292,13 +296,34 @@ impl Measures {
                     &[("Local", &local), ("Remote", &remote)],
                 )
                 .absolute(peer.losses);
+        }
+    }
+
+    /// Shows the current members, and zeros for those that were removed.
+    fn look_at_members(&self, member: &Member) {
+        let (replicated, transport) = (member.core.state.load(), &member.core.transport);
+        let (local, peers) = (member.id.to_string(), transport.peers());
+        let mut shown = self.members.lock();
+        shown.extend(replicated.members.list().iter().map(|known| known.id));
+        for id in &*shown {
+            let remote = id.to_string();
             let between = [("Local", local.as_str()), ("Remote", remote.as_str())];
-            let gauge = |name, help, number| registry.gauge(name, help, &between).set(number);
-            gauge("etcd_network_known_peers", "The current number of known peers.", 1.0);
+            let gauge = |name, help, number| self.registry.gauge(name, help, &between).set(number);
+            let is_known = replicated.members.contains(*id);
+            gauge("etcd_network_known_peers", "The current number of known peers.", flag(is_known));
+            if *id == member.id {
+                continue;
+            }
+            let is_active = peers.iter().any(|peer| peer.id == *id && peer.connected_since.is_some());
             gauge(
                 "etcd_network_active_peers",
                 "The current number of active peer connections.",
-                flag(peer.connected_since.is_some()),
+                flag(is_active),
+            );
+            gauge(
+                "kvorum_peer_clock_offset_seconds",
+                "How far the wall clock of a connected peer is ahead of this member's, at least.",
+                transport.clock_offset_seconds(*id),
             );
         }
     }

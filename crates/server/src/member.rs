@@ -26,6 +26,7 @@ use crate::defragment::Defragmenter;
 use crate::export::Exports;
 use crate::lease_forwarding::LeaseForwarder;
 use crate::lessor::LeaderLeases;
+use crate::lock_calls::LockCalls;
 use crate::measures::Measures;
 use crate::outgoing_snapshots::OutgoingSnapshots;
 use crate::passwords::Passwords;
@@ -130,6 +131,7 @@ pub struct Member {
     pub(crate) databases: Option<Arc<Databases>>,
     pub(crate) inventory_bytes_min: u64,
     pub(crate) exports: Exports,
+    pub(crate) lock_calls: LockCalls,
     pub(crate) defragmenter: Arc<Defragmenter>,
     pub(crate) passwords: Arc<Passwords>,
     pub(crate) bcrypt_cost: u32,
@@ -240,6 +242,11 @@ impl Member {
         while shared.leader() == MemberId(0) && !shared.has_ended() && Instant::now() < deadline {
             tokio::time::sleep(LOOK).await;
         }
+    }
+
+    /// Ends the calls that wait for a lock or an election. Their clients keep their places in the queue.
+    pub fn drain(&self) {
+        self.lock_calls.drain();
     }
 
     /// Stops all threads and flushes everything to disk, so that the next start has nothing to replay. Blocks until

@@ -194,6 +194,22 @@ impl api::Member for Member {
         self.list_leases(&NOBODY).await
     }
 
+    async fn draining(&self) {
+        self.lock_calls.draining().await;
+    }
+
+    fn report_owner(&self, written: Revision) {
+        self.lock_calls.report_owner(written);
+    }
+
+    fn has_reported_owner(&self, written: Revision) -> bool {
+        self.lock_calls.has_reported_owner(written)
+    }
+
+    fn append_rates(&self) -> (api::AppendRates, api::AppendRates) {
+        self.core.shared.counts.append_rates()
+    }
+
     fn stats(&self) -> Option<Stats> {
         Some(self.count_up())
     }

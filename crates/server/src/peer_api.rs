@@ -1,14 +1,15 @@
 //! Answers requests at this member's peer port.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use transport::{Inquired, PeerApi};
 use types::{Index, MemberId, MemberRecord};
 
 use crate::content_hash::ContentHashes;
-use crate::lease_forwarding::{self, Inquiries};
+use crate::lease_forwarding;
+use crate::member::MemberCore;
 use crate::outgoing_snapshots::OutgoingSnapshots;
 use crate::replicated_state::CurrentState;
 
@@ -16,7 +17,9 @@ use crate::replicated_state::CurrentState;
 pub(crate) struct PeerApiHandler {
     state: Arc<CurrentState>,
     outgoing_snapshots: Arc<OutgoingSnapshots>,
-    inquiries: Inquiries,
+    me: MemberId,
+    /// Set when the member is complete. A stopped member is not kept alive by this.
+    core: OnceLock<Weak<MemberCore>>,
     content_hashes: Arc<ContentHashes>,
 }
 
@@ -24,10 +27,15 @@ impl PeerApiHandler {
     pub(crate) fn new(
         state: Arc<CurrentState>,
         outgoing_snapshots: Arc<OutgoingSnapshots>,
-        inquiries: Inquiries,
+        me: MemberId,
         content_hashes: Arc<ContentHashes>,
     ) -> Self {
-        Self { state, outgoing_snapshots, inquiries, content_hashes }
+        Self { state, outgoing_snapshots, me, core: OnceLock::new(), content_hashes }
+    }
+
+    /// From now on, questions about leases are answered.
+    pub(crate) fn attach(&self, core: &Arc<MemberCore>) {
+        self.core.get_or_init(|| Arc::downgrade(core));
     }
 
     /// Returns `visitor` if it is a known member: only fetches by members are counted.
@@ -62,7 +70,8 @@ impl PeerApi for PeerApiHandler {
     }
 
     fn inquire(&self, question: Bytes) -> Inquired {
-        Box::pin(lease_forwarding::inquire(self.inquiries.clone(), question))
+        let (core, me) = (self.core.get().and_then(Weak::upgrade), self.me);
+        Box::pin(async move { lease_forwarding::answer(&*core?, me, question).await })
     }
 
     fn snapshot(&self, visitor: MemberId, id: &str) -> io::Result<Option<Bytes>> {

@@ -3,29 +3,60 @@
 //! INVARIANT: nothing here waits. What cannot be sent immediately is dropped, and Raft sends it again.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use consensus::{Envelope, ReplicaHandle};
 use telemetry::{Buckets, Counter, Histogram, Registry};
 use transport::{Inbox, Transport};
-use types::MemberId;
+use types::{MemberId, Term};
 
-use crate::counting::Counts;
 use crate::shared::{End, Shared};
 use crate::ticket::{ReadTicket, WriteTicket};
 
 /// Sends messages, one frame for each.
-pub(crate) fn send(transport: &Transport, counts: &Counts, messages: Vec<Envelope>) {
-    for message in messages {
-        if message.is_append() {
-            counts.append_sent();
+pub(crate) struct RaftSender {
+    transport: Arc<Transport>,
+    shared: Arc<Shared>,
+    heartbeat: Duration,
+    last_heartbeat: parking_lot::Mutex<Option<(Term, Instant)>>,
+    late_heartbeats: Counter,
+}
+
+impl RaftSender {
+    pub(crate) fn new(
+        transport: Arc<Transport>,
+        shared: Arc<Shared>,
+        heartbeat: Duration,
+        registry: &Registry,
+    ) -> Self {
+        let late_heartbeats = registry.counter(
+            "etcd_server_heartbeat_send_failures_total",
+            "Heartbeats that the leader sent more than two intervals after the previous one.",
+            &[],
+        );
+        Self { transport, shared, heartbeat, last_heartbeat: parking_lot::Mutex::default(), late_heartbeats }
+    }
+
+    pub(crate) fn send(&self, messages: Vec<Envelope>) {
+        let heartbeats = messages.iter().filter(|message| message.is_heartbeat()).count();
+        if heartbeats > 0 {
+            let (term, now) = (self.shared.term(), Instant::now());
+            let last = self.last_heartbeat.lock().replace((term, now));
+            if last.is_some_and(|(last_term, at)| last_term == term && now - at > 2 * self.heartbeat) {
+                self.late_heartbeats.increment(heartbeats as u64);
+            }
         }
-        let lane = match message.lane() {
-            consensus::Lane::Vital => transport::Lane::Vital,
-            consensus::Lane::Bulk => transport::Lane::Bulk,
-        };
-        transport.send(message.to, lane, message.encode());
+        for message in messages {
+            if message.is_append() {
+                self.shared.counts.append_sent(message.bytes());
+            }
+            let lane = match message.lane() {
+                consensus::Lane::Vital => transport::Lane::Vital,
+                consensus::Lane::Bulk => transport::Lane::Bulk,
+            };
+            self.transport.send(message.to, lane, message.encode());
+        }
     }
 }
 
@@ -35,7 +66,6 @@ pub(crate) struct RaftReceiver {
     replica_handle: ReplicaHandle<WriteTicket, ReadTicket>,
     shared: Arc<Shared>,
     registry: Registry,
-    failures: Counter,
     round_trips: parking_lot::Mutex<Vec<(MemberId, Histogram)>>,
 }
 
@@ -46,13 +76,8 @@ impl RaftReceiver {
         shared: Arc<Shared>,
         registry: &Registry,
     ) -> Self {
-        let failures = registry.counter(
-            "etcd_server_heartbeat_send_failures_total",
-            "The total number of leader heartbeat send failures (likely overloaded from slow disk).",
-            &[],
-        );
         let (registry, round_trips) = (registry.clone(), parking_lot::Mutex::default());
-        Self { me, replica_handle, shared, registry, failures, round_trips }
+        Self { me, replica_handle, shared, registry, round_trips }
     }
 }
 
@@ -63,7 +88,7 @@ impl Inbox for RaftReceiver {
             match Envelope::decode(from, self.me, frame) {
                 Ok(message) => {
                     if message.is_append() {
-                        self.shared.counts.append_received();
+                        self.shared.counts.append_received(message.bytes());
                     }
                     messages.push(message);
                 }
@@ -79,9 +104,6 @@ impl Inbox for RaftReceiver {
     }
 
     fn unreachable(&self, peer: MemberId) {
-        if self.shared.leads() {
-            self.failures.increment(1);
-        }
         self.replica_handle.unreachable(peer);
     }
 

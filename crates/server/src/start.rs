@@ -37,15 +37,16 @@ use crate::export::Exports;
 use crate::fetch::Fetcher;
 use crate::housekeeper::{self, Inherited, Space, SweepLog, Tools};
 use crate::inventory::InventoryWriter;
-use crate::lease_forwarding::{self, LeaseForwarder};
+use crate::lease_forwarding::LeaseForwarder;
 use crate::lessor::{self, LeaderLeases};
 use crate::load;
+use crate::lock_calls::LockCalls;
 use crate::measures::{LeaseMeasures, Measures};
 use crate::member::{Member, MemberCore};
 use crate::outgoing_snapshots::OutgoingSnapshots;
 use crate::passwords::{self, Passwords};
 use crate::peer_api::PeerApiHandler;
-use crate::raft_messages::RaftReceiver;
+use crate::raft_messages::{RaftReceiver, RaftSender};
 use crate::replicated_state::{CurrentState, ReplicatedState};
 use crate::shared::{REMOVED, Shared};
 use crate::space_monitor::{SpaceMonitor, SpaceMonitorOptions};
@@ -151,10 +152,10 @@ impl Member {
 
     fn keep_control_file(&self, folder: &Folder) -> Result<(), StartError> {
         let identity = wal::identity_in(&folder.wal()).ok_or(wal::OpenError::NoIdentity)?;
-        let syncs = Arc::clone(&self.measures.work.syncs);
-        let file = folder.control_file(identity, syncs.log_end())?;
+        let work = self.measures.work.clone();
+        let file = folder.control_file(identity, work.syncs.log_end())?;
         let (core, stop_signal) = (Arc::clone(&self.core), Arc::clone(&self.stop_signal));
-        let thread = self.start_thread("control", move || control::run(&core, &syncs, file, &stop_signal))?;
+        let thread = self.start_thread("control", move || control::run(&core, &work, file, &stop_signal))?;
         self.threads.lock().push(thread);
         Ok(())
     }
@@ -196,12 +197,13 @@ impl Member {
         let snap = databases.as_deref().map(Databases::snap);
         let outgoing_snapshots =
             Arc::new(OutgoingSnapshots::new(cluster, snap, Arc::clone(&background_jobs), &config.registry));
-        let replica = Replica::new(
+        let mut replica = Replica::new(
             &replica_config,
             wal.reader(),
             recovered.hard_state,
             Arc::clone(&outgoing_snapshots) as _,
         )?;
+        replica.withdraw_if(WriteTicket::is_abandoned);
         tracing::info!(
             { "cluster-id" } = %cluster, { "local-member-id" } = %id, applied = applied.0,
             last = recovered.last_index,
@@ -224,7 +226,6 @@ impl Member {
         let watch_queue =
             Arc::new(WatchQueue::new(config.watch_limits(), machine.mvcc(), &shared, config.election));
         let leader_leases = leader_leases(config);
-        let (inquiries, inquired) = lease_forwarding::inquiries();
         let log = wal.reader();
         let inherited = Inherited::of(&log, machine.position().index, config.log_bytes_kept);
         let bridging = Arc::new(Bridging::new(config.v2_bridge_prefix.as_deref(), Arc::clone(&config.clock)));
@@ -234,7 +235,7 @@ impl Member {
         write_space.measure(machine.store());
         let authenticator =
             Arc::new(Authenticator::new(Arc::clone(&config.tokens), Arc::clone(&config.clock)));
-        let (peer_api, content_hashes) = peer_api(&base, &state, &shared, &write_space, inquiries);
+        let (peer_api, content_hashes) = peer_api(&base, &state, &shared, &write_space);
         let mut created = None;
         let driver = Driver::start(
             DriverConfig { tick: config.tick(), waiting_max: WAITING_MAX },
@@ -246,10 +247,16 @@ impl Member {
                 let transport = Transport::start(
                     peer_config(config, &machine, cluster, id),
                     Arc::new(raft_receiver),
-                    Arc::new(peer_api),
+                    Arc::clone(&peer_api) as _,
                     &config.peers,
                 );
                 let fetcher = fetcher(&base, &transport, replica_handle.clone(), &shared);
+                let raft_sender = RaftSender::new(
+                    Arc::clone(&transport),
+                    Arc::clone(&shared),
+                    config.heartbeat,
+                    &config.registry,
+                );
                 let parts = Parts {
                     member: id,
                     shared: Arc::clone(&shared),
@@ -259,7 +266,7 @@ impl Member {
                     watch_queue: Arc::clone(&watch_queue),
                     replica_handle,
                     transport,
-                    seconds: measures.backend_commit.clone(),
+                    raft_sender,
                     operations: Arc::clone(&measures.operations),
                     work: measures.work.clone(),
                     fetcher,
@@ -278,8 +285,7 @@ impl Member {
         )?;
         let applier = created.expect("the driver creates its sink before it runs");
         let core = Self::core(config, driver, applier.parts());
-        let serving = lease_forwarding::serve(Arc::downgrade(&core), Arc::clone(&core.shared), id, inquired);
-        config.peers.spawn(serving);
+        peer_api.attach(&core);
         let member = Arc::new(Self::assemble(config, base, DriverParts { core, watch_queue, applier }));
         member.start_threads(config, inherited, log)?;
         member.look_at_v2();
@@ -330,6 +336,7 @@ impl Member {
             databases: base.databases,
             inventory_bytes_min: config.inventory_bytes_min,
             exports: Exports::default(),
+            lock_calls: LockCalls::default(),
             defragmenter: Arc::default(),
             bcrypt_cost: config.bcrypt_cost,
             passwords: Arc::new(Passwords::new(passwords::THREADS_MAX, passwords::QUEUE_MAX)),
@@ -477,11 +484,10 @@ fn peer_api(
     state: &Arc<CurrentState>,
     shared: &Arc<Shared>,
     write_space: &Arc<WriteSpace>,
-    inquiries: lease_forwarding::Inquiries,
-) -> (PeerApiHandler, Arc<ContentHashes>) {
+) -> (Arc<PeerApiHandler>, Arc<ContentHashes>) {
     let (jobs, snapshots) = (Arc::clone(&base.background_jobs), Arc::clone(&base.outgoing_snapshots));
     let hashes = Arc::new(ContentHashes::new(Arc::clone(shared), Arc::clone(write_space), jobs));
-    (PeerApiHandler::new(Arc::clone(state), snapshots, inquiries, Arc::clone(&hashes)), hashes)
+    (Arc::new(PeerApiHandler::new(Arc::clone(state), snapshots, base.id, Arc::clone(&hashes))), hashes)
 }
 
 fn fetcher(

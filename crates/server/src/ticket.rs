@@ -36,6 +36,11 @@ impl WriteTicket {
         self.reply.as_ref().is_some_and(|reply| !reply.is_closed())
     }
 
+    /// Whether it is a client's write, and the client has left or has got an error.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.permit.is_some() && !self.is_awaited()
+    }
+
     /// The measured times, if this write is measured.
     pub(crate) fn timings(&mut self) -> Option<&mut RequestTimings> {
         self.timings.as_deref_mut()

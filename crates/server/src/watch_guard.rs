@@ -30,12 +30,17 @@ pub(crate) struct Guard {
 struct Tracked {
     /// The user that created the last watch; `None` before the first.
     who: Option<Identity>,
-    /// Creations that are not answered yet, in order; `None` for untracked ones.
-    pending: VecDeque<Option<KeyRange>>,
+    /// Creations that are not answered yet, in order.
+    pending: VecDeque<Creation>,
     ranges: HashMap<WatchId, KeyRange>,
     /// Watches that are being canceled because they are no longer permitted.
     denied: HashSet<WatchId>,
-    refused: VecDeque<&'static str>,
+}
+
+enum Creation {
+    Untracked,
+    Permitted(KeyRange),
+    Refused(&'static str),
 }
 
 impl Guard {
@@ -49,7 +54,9 @@ impl Guard {
         if !core.state.load().auth.is_enabled() {
             self.untracked = true;
             match &mut self.tracked {
-                Some(tracked) if !tracked.pending.is_empty() => tracked.pending.push_back(None),
+                Some(tracked) if !tracked.pending.is_empty() => {
+                    tracked.pending.push_back(Creation::Untracked);
+                }
                 _ => self.untracked_pending += 1,
             }
             return true;
@@ -64,19 +71,22 @@ impl Guard {
                 if let Author::User(identity) = authorization.author {
                     tracked.who = Some(identity);
                 }
-                tracked.pending.push_back(Some(range.clone()));
+                tracked.pending.push_back(Creation::Permitted(range.clone()));
                 true
             }
             Err(fault) => {
-                tracked.refused.push_back(reason(&fault));
+                tracked.pending.push_back(Creation::Refused(reason(&fault)));
                 false
             }
         }
     }
 
-    /// The next refusal that was not reported yet.
+    /// The next refusal, once all earlier creations are answered: clients match answers to requests by their order.
     pub(crate) fn take_refused(&mut self) -> Option<&'static str> {
-        self.tracked.as_mut()?.refused.pop_front()
+        let pending = &mut self.tracked.as_mut().filter(|_| self.untracked_pending == 0)?.pending;
+        let &Creation::Refused(reason) = pending.front()? else { return None };
+        pending.pop_front();
+        Some(reason)
     }
 
     /// Checks for changes, and returns the watches that are no longer permitted. An error ends the stream.
@@ -101,7 +111,11 @@ impl Guard {
             rights.as_ref().is_some_and(|rights| rights.is_root || rights.read.cover(range))
         };
         // A watch that is still being created cannot be canceled, so the whole stream ends.
-        if tracked.pending.iter().flatten().any(|range| !may(range)) {
+        if tracked
+            .pending
+            .iter()
+            .any(|creation| matches!(creation, Creation::Permitted(range) if !may(range)))
+        {
             return Err(Fault::PermissionDenied);
         }
         let denied = tracked.ranges.iter().filter(|(_, range)| !may(range)).map(|(id, _)| *id);
@@ -119,7 +133,7 @@ impl Guard {
             }
             Body::Created | Body::Refused(_) => {
                 let Some(tracked) = &mut self.tracked else { return true };
-                if let Some(Some(range)) = tracked.pending.pop_front()
+                if let Some(Creation::Permitted(range)) = tracked.pending.pop_front()
                     && matches!(reply.body, Body::Created)
                 {
                     tracked.ranges.insert(reply.id, range);

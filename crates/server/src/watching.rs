@@ -65,10 +65,6 @@ impl Stream {
         for id in self.guard.look(&self.core)? {
             self.send(|client| HubMessage::Cancel(client, id));
         }
-        if let Some(refused) = self.guard.take_refused() {
-            let revision = self.core.state.load().mvcc.revision();
-            return Poll::Ready(Ok(Reply { id: WatchId::NONE, revision, body: Body::Refused(refused) }));
-        }
         loop {
             if let Some(reply) = self.taken() {
                 return Poll::Ready(Ok(reply));
@@ -87,8 +83,12 @@ impl Stream {
         }
     }
 
-    /// The next reply that was taken from the outbox and that the client may see.
+    /// The next refusal, or the next reply that was taken from the outbox and that the client may see.
     fn taken(&mut self) -> Option<Reply> {
+        if let Some(refused) = self.guard.take_refused() {
+            let revision = self.core.state.load().mvcc.revision();
+            return Some(Reply { id: WatchId::NONE, revision, body: Body::Refused(refused) });
+        }
         let Self { replies, guard, .. } = self;
         std::iter::from_fn(|| replies.pop_front()).find(|reply| guard.lets_out(reply))
     }

@@ -18,6 +18,9 @@ pub(crate) struct WorkMeasures {
     pub(crate) hash: Histogram,
     /// The hash of the history up to a revision.
     pub(crate) hash_kv: Histogram,
+    /// Waits for the disk of the database: syncs of the control file, flushes, and write stalls. Writes to memory are
+    /// left out, because their number would hide these in every quantile.
+    pub(crate) backend_commit: Histogram,
     slow_applies: Counter,
     /// A run of entries counts as slow if it takes longer than this.
     slow_apply: Duration,
@@ -52,6 +55,11 @@ impl WorkMeasures {
                 "etcd_mvcc_hash_rev_duration_seconds",
                 "Hashes of the history up to a revision.",
                 Buckets::WALK,
+            ),
+            backend_commit: histogram(
+                "etcd_disk_backend_commit_duration_seconds",
+                "Syncs in the data directory, flushes of the database, and writes to it that were slow.",
+                Buckets::WAIT,
             ),
             slow_applies: registry.counter(
                 "etcd_server_slow_apply_total",
@@ -111,6 +119,7 @@ impl WorkMeasures {
         self.applies.record(began, took);
         if took > self.slow_apply {
             self.slow_applies.increment(1);
+            self.backend_commit.record(took);
             let expected = self.slow_apply;
             tracing::warn!(?took, { "expected-duration" } = ?expected, entries, "apply request took too long");
         }

@@ -3,12 +3,13 @@
 //! Metrics belong to one [`Registry`] per member, not to the process, so that a test can run several members. Callers
 //! keep their handles, so that nothing is looked up by name on a hot path.
 //!
-//! INVARIANT: a log output that fails never stops a member.
+//! INVARIANT: a log output that fails or blocks never stops a member.
 
 mod histograms;
 mod lines;
 mod log;
 mod process;
+mod queue;
 mod registry;
 mod rotation;
 mod sinks;
@@ -16,7 +17,10 @@ mod stripes;
 mod traces;
 
 pub use lines::LogFormat;
-pub use log::{FATAL, Log, LogError, LogLevel, LogOutput, LogSettings, init_log};
+pub use log::{
+    FATAL, Log, LogError, LogLevel, LogOutput, LogSettings, dropped_log_lines, flush_log, init_log,
+    init_queued_log,
+};
 pub use metrics::{Counter, Gauge, Histogram};
 pub use process::ProcessFacts;
 pub use registry::{Buckets, Registry};

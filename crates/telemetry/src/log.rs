@@ -5,6 +5,7 @@
 use std::io;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::sync::OnceLock;
 
 use tracing::Subscriber;
 use tracing::level_filters::LevelFilter;
@@ -22,6 +23,9 @@ pub const FATAL: &str = "fatal";
 
 /// Dependencies whose messages below `warn` would flood the log.
 const QUIET: [&str; 6] = ["h2", "hyper", "hyper_util", "tower", "tonic", "mio"];
+
+/// The outputs of this process, if they have queues.
+static QUEUED: OnceLock<Tee> = OnceLock::new();
 
 /// The minimum level of messages that are logged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -140,16 +144,39 @@ impl LogLevel {
 
 /// Sets up the log of this process. Must be called by `main` only, once, and before other threads are started.
 pub fn init_log(settings: &LogSettings) -> Result<Log, LogError> {
-    let (log, subscriber) = set_up(settings)?;
+    install(settings, Tee::open(&settings.outputs, settings.rotation.as_ref())?)
+}
+
+/// Like [`init_log`], but no thread waits for an output: lines are queued, or dropped and counted. The process must call
+/// [`flush_log`] before it ends.
+pub fn init_queued_log(settings: &LogSettings) -> Result<Log, LogError> {
+    let log = install(settings, Tee::open(&settings.outputs, settings.rotation.as_ref())?.queued())?;
+    QUEUED.get_or_init(|| log.outputs.clone());
+    Ok(log)
+}
+
+/// The number of lines that an output of this process did not get, because it was too slow or failed.
+pub fn dropped_log_lines() -> u64 {
+    crate::queue::DROPPED_LINES.load(std::sync::atomic::Ordering::Relaxed)
+}
+
+/// Waits until the queued lines are written, for two seconds at most.
+pub fn flush_log() {
+    if let Some(outputs) = QUEUED.get() {
+        outputs.flush();
+    }
+}
+
+fn install(settings: &LogSettings, outputs: Tee) -> Result<Log, LogError> {
+    let (log, subscriber) = set_up(settings, outputs);
     tracing::subscriber::set_global_default(subscriber).map_err(|_| LogError::SetUpAlready)?;
     Ok(log)
 }
 
-fn set_up(settings: &LogSettings) -> Result<(Log, impl Subscriber + Send + Sync + use<>), LogError> {
-    let outputs = Tee::open(&settings.outputs, settings.rotation.as_ref())?;
+fn set_up(settings: &LogSettings, outputs: Tee) -> (Log, impl Subscriber + Send + Sync + use<>) {
     let (filter, handle) = reload::Layer::new(targets(settings.level));
     let lines = tracing_subscriber::fmt::layer().event_format(settings.format).with_writer(outputs.clone());
-    Ok((Log { filter: handle, outputs }, tracing_subscriber::registry().with(filter).with(lines)))
+    (Log { filter: handle, outputs }, tracing_subscriber::registry().with(filter).with(lines))
 }
 
 fn targets(level: LogLevel) -> Targets {
@@ -177,7 +204,8 @@ mod tests {
         let outputs =
             [LogOutput::File(folder.path().join("a.log")), LogOutput::File(folder.path().join("b.log"))];
         let settings = LogSettings { level, outputs: outputs.to_vec(), format, rotation: None };
-        let (log, subscriber) = set_up(&settings).expect("the files open");
+        let outputs = Tee::open(&settings.outputs, settings.rotation.as_ref()).expect("the files open");
+        let (log, subscriber) = set_up(&settings, outputs);
         tracing::subscriber::with_default(subscriber, || write(&log));
         let [a, b] =
             ["a.log", "b.log"].map(|name| fs::read_to_string(folder.path().join(name)).expect("written"));
@@ -230,7 +258,7 @@ mod tests {
     fn a_file_that_cannot_be_opened_is_named() {
         let outputs = vec![LogOutput::File("/nowhere/at/all.log".into())];
         let settings = LogSettings { outputs, ..LogSettings::default() };
-        let message = set_up(&settings).err().map(|error| error.to_string()).unwrap_or_default();
+        let message = init_log(&settings).err().map(|error| error.to_string()).unwrap_or_default();
         assert!(message.starts_with("cannot write the log to /nowhere/at/all.log: "), "{message}");
     }
 

@@ -7,10 +7,13 @@ use std::io::{self, Write};
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use tracing_subscriber::fmt::MakeWriter;
 
-use crate::log::{LogError, LogOutput};
+use crate::log::{FATAL, LogError, LogOutput};
+use crate::queue::{DROPPED_LINES, Queue};
 use crate::rotation::{LogFile, Rotation};
 
 /// The socket of the systemd journal.
@@ -19,6 +22,12 @@ const JOURNAL: &str = "/run/systemd/journal/socket";
 const PRIORITIES: [(&str, u8); 4] = [("debug", 7), ("warn", 4), ("error", 3), ("fatal", 2)];
 /// The priority of all other levels.
 const PRIORITY_INFO: u8 = 6;
+
+/// How long the end of the process waits for an output, before and after its pipe is enlarged.
+const FLUSH_TIMES_MAX: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
+
+/// The largest pipe that Linux allows everybody by default.
+const PIPE_BYTES_MAX: usize = 1 << 20;
 
 enum Sink {
     Stderr,
@@ -39,6 +48,23 @@ impl Sink {
                 Self::File(file.map_err(|source| LogError::Open { path: path.clone(), source })?)
             }
         })
+    }
+
+    /// If the disk is full or a pipe is closed, the line is lost and the member continues.
+    fn write_or_drop(&self, line: &[u8]) {
+        if self.write_line(line).is_err() {
+            DROPPED_LINES.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Makes room for the last lines if this is a pipe, so that its reader finds them later.
+    fn enlarge(&self) {
+        // It fails for everything else.
+        let _ = match self {
+            Self::Stderr => rustix::pipe::fcntl_setpipe_size(io::stderr(), PIPE_BYTES_MAX),
+            Self::Stdout => rustix::pipe::fcntl_setpipe_size(io::stdout(), PIPE_BYTES_MAX),
+            Self::Journal(_) | Self::File(_) => return,
+        };
     }
 
     fn write_line(&self, line: &[u8]) -> io::Result<()> {
@@ -76,18 +102,39 @@ fn journal_entry(line: &[u8]) -> Vec<u8> {
 
 /// Writes to all outputs.
 #[derive(Clone)]
-pub(crate) struct Tee(Arc<[Sink]>);
+pub(crate) struct Tee {
+    sinks: Arc<[Arc<Sink>]>,
+    /// One for each sink, or none if the thread that logs also writes.
+    queues: Arc<[Arc<Queue>]>,
+}
 
 impl Tee {
     pub(crate) fn open(outputs: &[LogOutput], rotation: Option<&Rotation>) -> Result<Self, LogError> {
-        let sinks =
-            outputs.iter().map(|output| Sink::open(output, rotation)).collect::<Result<Vec<_>, _>>()?;
-        Ok(Self(sinks.into()))
+        let sinks = outputs.iter().map(|output| Sink::open(output, rotation).map(Arc::new));
+        Ok(Self { sinks: sinks.collect::<Result<_, _>>()?, queues: Arc::default() })
+    }
+
+    /// Gives each output a queue and a thread. If there are no threads to be had, the member will not start either.
+    pub(crate) fn queued(self) -> Self {
+        let queues =
+            self.sinks.iter().cloned().map(|sink| Queue::start(move |line| sink.write_or_drop(line)));
+        Self { queues: queues.collect::<io::Result<_>>().unwrap_or_default(), ..self }
+    }
+
+    /// Waits for a limited time until the queued lines are written.
+    pub(crate) fn flush(&self) {
+        let (began, (patience, time_max)) = (Instant::now(), FLUSH_TIMES_MAX);
+        for (sink, queue) in self.sinks.iter().zip(&*self.queues) {
+            if !queue.flush(began + patience) {
+                sink.enlarge();
+                queue.flush(began + time_max);
+            }
+        }
     }
 
     /// Reopens the log files, after they were renamed.
     pub(crate) fn reopen(&self) -> io::Result<()> {
-        self.0.iter().try_for_each(|sink| match sink {
+        self.sinks.iter().try_for_each(|sink| match &**sink {
             Sink::File(file) => file.reopen(),
             _ => Ok(()),
         })
@@ -95,19 +142,29 @@ impl Tee {
 }
 
 impl<'a> MakeWriter<'a> for Tee {
-    type Writer = &'a Self;
+    type Writer = LineWriter<'a>;
 
     fn make_writer(&'a self) -> Self::Writer {
-        self
+        LineWriter { tee: self, is_fatal: false }
+    }
+
+    fn make_writer_for(&'a self, event: &tracing::Metadata<'_>) -> Self::Writer {
+        LineWriter { tee: self, is_fatal: event.target() == FATAL }
     }
 }
 
-impl Write for &Tee {
+/// Writes the line of one event.
+pub(crate) struct LineWriter<'a> {
+    tee: &'a Tee,
+    is_fatal: bool,
+}
+
+impl Write for LineWriter<'_> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        for sink in self.0.iter() {
-            // If the disk is full or a pipe is closed, the line is lost and the member continues.
-            drop(sink.write_line(line));
+        if self.tee.queues.is_empty() {
+            self.tee.sinks.iter().for_each(|sink| sink.write_or_drop(line));
         }
+        self.tee.queues.iter().for_each(|queue| queue.push(line, self.is_fatal));
         Ok(line.len())
     }
 

@@ -2,11 +2,11 @@
 //!
 //! A certificate without alternative names passes. Otherwise the address must be one of its IP addresses, or one of its
 //! DNS names must resolve to the address. For a wildcard name, the reverse lookup of the address must return a name
-//! that it covers.
+//! that it covers, among any others.
 
 use std::net::IpAddr;
 
-use tokio::net::lookup_host;
+use tokio::task::JoinSet;
 
 use crate::certificate::Certificate;
 
@@ -22,33 +22,29 @@ pub(crate) async fn check(certificate: &Certificate, remote: IpAddr) -> Result<(
     if certificate.dns_names.is_empty() {
         return certificate.check_host(&remote.to_string());
     }
-    if leads_to(&certificate.dns_names, remote).await || lies_under(&certificate.dns_names, remote).await {
+    if is_named(&certificate.dns_names, remote).await {
         return Ok(());
     }
     Err(format!("tls: {:?} does not match any of DNSNames {:?}", remote.to_string(), certificate.dns_names))
 }
 
-async fn leads_to(names: &[String], remote: IpAddr) -> bool {
-    for name in names.iter().filter(|name| !name.is_empty() && !name.contains('*')) {
-        if let Ok(mut found) = lookup_host((name.as_str(), 0)).await
-            && found.any(|address| address.ip().to_canonical() == remote)
-        {
+/// Looks up all names at once, because each lookup may be slow.
+async fn is_named(names: &[String], remote: IpAddr) -> bool {
+    let mut lookups = JoinSet::new();
+    for name in names.iter().map(|name| name.to_ascii_lowercase()) {
+        lookups.spawn(async move {
+            if let Some(parent) = name.strip_prefix("*.") {
+                let is_below = |host: &String| host.split_once('.').is_some_and(|(_, rest)| rest == parent);
+                return dial::names_of(remote).await.iter().any(is_below);
+            }
+            let addresses = dial::addresses_of(&name).await.unwrap_or_default();
+            addresses.iter().any(|address| address.to_canonical() == remote)
+        });
+    }
+    while let Some(is_named) = lookups.join_next().await {
+        if is_named.unwrap_or(false) {
             return true;
         }
     }
     false
-}
-
-async fn lies_under(names: &[String], remote: IpAddr) -> bool {
-    let parents: Vec<String> =
-        names.iter().filter_map(|name| name.strip_prefix('*')).map(str::to_ascii_lowercase).collect();
-    if parents.is_empty() {
-        return false;
-    }
-    // The system's resolver blocks.
-    let asked = tokio::task::spawn_blocking(move || dns_lookup::lookup_addr(&remote)).await;
-    let Ok(Ok(host)) = asked else { return false };
-    let host = host.trim_end_matches('.').to_ascii_lowercase();
-    let below = |parent: &String| host.split_once('.').is_some_and(|(_, rest)| *parent == format!(".{rest}"));
-    host.parse::<IpAddr>().is_err() && parents.iter().any(below)
 }

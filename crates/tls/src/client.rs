@@ -13,6 +13,7 @@ use tokio_rustls::TlsConnector;
 
 use crate::expiry::Expiry;
 use crate::loaded::{Loaded, Source};
+use crate::revocation::{CurrentLists, Revoked};
 use crate::server::{chain, explain, misfit, roots};
 use crate::settings::{ClientSettings, Trust};
 use crate::verifiers::Servers;
@@ -42,12 +43,17 @@ impl From<ConnectError> for io::Error {
 }
 
 /// The client's own certificate, and the rules for the certificates of servers.
+#[derive(Clone)]
 pub struct Client {
-    loaded: Loaded<Files>,
+    loaded: Arc<Loaded<Files>>,
     registry: Registry,
 }
 
-struct Files(ClientSettings);
+struct Files {
+    settings: ClientSettings,
+    crl: Option<PathBuf>,
+    lists: CurrentLists,
+}
 
 struct Ready {
     config: Arc<ClientConfig>,
@@ -57,17 +63,41 @@ struct Ready {
 impl Client {
     /// Reads the files, and fails if they are not valid.
     pub fn new(settings: ClientSettings, registry: &Registry) -> Result<Arc<Self>, TlsError> {
-        Ok(Arc::new(Self { loaded: Loaded::new(Files(settings))?, registry: registry.clone() }))
+        Self::with_crl(settings, None, registry)
+    }
+
+    /// Like [`Self::new`], and rejects servers whose certificates are in the revocation lists of the file `crl`.
+    pub fn with_crl(
+        settings: ClientSettings,
+        crl: Option<PathBuf>,
+        registry: &Registry,
+    ) -> Result<Arc<Self>, TlsError> {
+        let loaded = Arc::new(Loaded::new(Files { settings, crl, lists: CurrentLists::default() })?);
+        Ok(Arc::new(Self { loaded, registry: registry.clone() }))
+    }
+
+    /// Reloads files that have changed. Should be called every few seconds, because there may be no handshakes.
+    pub fn reload(&self) {
+        self.loaded.look();
+    }
+
+    /// Updates the metric for the expiry of the client's certificate, unless a server uses the same certificate.
+    pub fn show_expiry(&self) {
+        for expiry in &self.loaded.current().expiries {
+            expiry.show(&self.registry, self.loaded.source().settings.side);
+        }
+    }
+
+    /// Completes when the server's certificate is revoked. The connection should be closed then.
+    pub fn revoked(&self, stream: &ClientStream) -> impl Future<Output = ()> + use<> {
+        self.loaded.source().lists.revoke(stream.get_ref().1.peer_certificates())
     }
 
     /// Updates the metric for the expiry of the client's certificate, and warns if it expires soon. Should be called
     /// once a day, unless a server uses the same certificate.
     pub fn inspect(&self) {
-        let side = self.loaded.source().0.side;
-        for expiry in &self.loaded.current().expiries {
-            expiry.show(&self.registry, side);
-            expiry.warn();
-        }
+        self.show_expiry();
+        self.loaded.current().expiries.iter().for_each(Expiry::warn);
     }
 
     /// Performs the handshake on a socket that is connected to `host`. The caller must limit the time.
@@ -85,7 +115,7 @@ impl Client {
 
 impl fmt::Debug for Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Client").field("settings", &self.loaded.source().0).finish_non_exhaustive()
+        f.debug_struct("Client").field("settings", &self.loaded.source().settings).finish_non_exhaustive()
     }
 }
 
@@ -94,22 +124,25 @@ impl Source for Files {
 
     fn files(&self) -> Vec<PathBuf> {
         let mut files: Vec<PathBuf> =
-            self.0.pair.iter().flat_map(|pair| [pair.cert.clone(), pair.key.clone()]).collect();
-        if let Trust::File(path) = &self.0.trust {
+            self.settings.pair.iter().flat_map(|pair| [pair.cert.clone(), pair.key.clone()]).collect();
+        if let Trust::File(path) = &self.settings.trust {
             files.push(path.clone());
         }
+        files.extend(self.crl.clone());
         files
     }
 
     fn load(&self) -> Result<Ready, TlsError> {
-        let settings = &self.0;
+        let settings = &self.settings;
         let provider = settings.protocol.provider();
         let algorithms = provider.signature_verification_algorithms;
         let roots = if settings.trust == Trust::Blindly { None } else { Some(roots(&settings.trust)?) };
+        let revoked = self.crl.as_deref().map(Revoked::read).transpose()?;
         let builder = ClientConfig::builder_with_provider(provider);
         let builder = builder.with_protocol_versions(&settings.protocol.versions())?;
         let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(Servers {
             roots,
+            revoked: revoked.clone(),
             allowed: settings.allowed.clone(),
             host: settings.server_name.clone(),
             algorithms,
@@ -125,6 +158,7 @@ impl Source for Files {
             }
         };
         config.alpn_protocols = settings.inside.iter().map(|name| name.as_bytes().to_vec()).collect();
+        self.lists.set(revoked);
         Ok(Ready { config: Arc::new(config), expiries })
     }
 }

@@ -26,6 +26,11 @@ impl<'a> Der<'a> {
         Self(bytes)
     }
 
+    /// The input that was not read yet.
+    pub(crate) fn rest(self) -> &'a [u8] {
+        self.0
+    }
+
     /// The tag of the next element.
     pub(crate) fn peek(&self) -> Option<u8> {
         self.0.first().copied()

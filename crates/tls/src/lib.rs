@@ -18,6 +18,7 @@ mod certificate;
 mod files;
 mod protocol;
 mod reason;
+mod revocation;
 mod trust;
 mod verifiers;
 

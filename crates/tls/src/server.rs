@@ -24,8 +24,9 @@ use crate::handshake_limit::HandshakeLimit;
 use crate::loaded::{Loaded, Source};
 use crate::meters::Meters;
 use crate::refusals::Refusals;
+use crate::revocation::{CurrentLists, Revoked};
 use crate::settings::{Pair, ServerSettings, Trust};
-use crate::trust::{Revoked, Roots};
+use crate::trust::Roots;
 use crate::verifiers::Clients;
 use crate::{TlsError, addresses, files, reason};
 
@@ -55,7 +56,7 @@ pub struct Server {
     registry: Registry,
 }
 
-struct Files(ServerSettings);
+struct Files(ServerSettings, CurrentLists);
 
 /// The values that are built from the files.
 struct Ready {
@@ -85,7 +86,7 @@ impl Server {
             refusals: Refusals::new(side),
             meters: Meters::register(registry, side),
             registry: registry.clone(),
-            loaded: Loaded::new(Files(settings))?,
+            loaded: Loaded::new(Files(settings, CurrentLists::default()))?,
         };
         server.inspect();
         Ok(Arc::new(server))
@@ -99,6 +100,16 @@ impl Server {
             expiry.show(&self.registry, self.settings().side);
             expiry.warn();
         }
+    }
+
+    /// Reloads files that have changed. Should be called every few seconds, because there may be no handshakes.
+    pub fn reload(&self) {
+        self.fresh();
+    }
+
+    /// Completes when the client's certificate is revoked. The connection should be closed then.
+    pub fn revoked<S>(&self, stream: &ServerStream<S>) -> impl Future<Output = ()> + use<S> {
+        self.loaded.source().1.revoke(stream.get_ref().1.peer_certificates())
     }
 
     /// Performs the handshake on a new socket. A rejected client gets an alert, and the reason is logged.
@@ -243,6 +254,8 @@ impl Source for Files {
         let builder = ServerConfig::builder_with_provider(provider);
         let builder = builder.with_protocol_versions(&settings.protocol.versions())?;
         let mut expiries = Vec::new();
+        let crl = settings.rules.as_ref().and_then(|rules| rules.crl.as_deref());
+        let revoked = crl.map(Revoked::read).transpose()?;
         let builder = match &settings.rules {
             None => builder.with_no_client_auth(),
             Some(rules) => {
@@ -253,7 +266,7 @@ impl Source for Files {
                 builder.with_client_cert_verifier(Arc::new(Clients {
                     hints: roots.subjects(),
                     roots,
-                    revoked: rules.crl.as_deref().map(Revoked::read).transpose()?,
+                    revoked: revoked.clone(),
                     allowed: rules.allowed.clone(),
                     algorithms,
                 }))
@@ -268,6 +281,7 @@ impl Source for Files {
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
         }
+        self.1.set(revoked);
         Ok(Ready { config: Arc::new(config), expiries })
     }
 }

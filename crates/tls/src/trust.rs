@@ -1,11 +1,10 @@
-//! Verifies certificates by the rules of Go: chain, dates, key usage and revocation.
+//! Verifies certificates by the rules of Go: chain, dates and key usage.
 //!
 //! There are three differences to rustls. A certificate that is itself trusted is accepted, even if it is a CA
 //! certificate (the output of `openssl req -x509`). Expired CAs are not trusted. A certificate for any extended key
 //! usage is accepted.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use rustls::{CertificateError, DistinguishedName};
@@ -14,7 +13,7 @@ use webpki::{
     RequiredEkuNotFoundContext,
 };
 
-use crate::certificate::{Certificate, hex, moment};
+use crate::certificate::{Certificate, moment};
 use crate::{TlsError, files};
 
 /// Maximum number of CAs that an error message lists.
@@ -211,43 +210,5 @@ impl ExtendedKeyUsageValidator for Usage {
         };
         let context = RequiredEkuNotFoundContext { required, present: Vec::new() };
         Err(webpki::Error::RequiredEkuNotFoundContext(context))
-    }
-}
-
-/// Revoked certificates. As in etcd, they are identified only by their serial numbers, regardless of who has signed the
-/// list.
-#[derive(Debug)]
-pub(crate) struct Revoked {
-    serials: Vec<Vec<u8>>,
-    source: String,
-}
-
-impl Revoked {
-    /// Reads one or more lists from a file.
-    pub(crate) fn read(path: &Path) -> Result<Arc<Self>, TlsError> {
-        Ok(Arc::new(Self { serials: files::revoked(path)?, source: path.display().to_string() }))
-    }
-
-    /// Rejects a chain if it contains a revoked certificate.
-    pub(crate) fn check(
-        &self,
-        leaf: &Certificate,
-        intermediates: &[CertificateDer<'_>],
-    ) -> Result<(), Refusal> {
-        let others: Vec<Certificate> =
-            intermediates.iter().filter_map(|der| Certificate::parse(der).ok()).collect();
-        let shown = std::iter::once(leaf).chain(&others);
-        for certificate in shown {
-            if self.serials.binary_search(&certificate.serial).is_ok() {
-                let (serial, source) = (hex(&certificate.serial), &self.source);
-                return Err(Refusal {
-                    kind: CertificateError::Revoked,
-                    sentence: format!(
-                        "transport: certificate serial {serial} revoked by {source} ({certificate})"
-                    ),
-                });
-            }
-        }
-        Ok(())
     }
 }

@@ -12,8 +12,9 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 
 use crate::certificate::Certificate;
 use crate::reason::tell;
+use crate::revocation::Revoked;
 use crate::settings::Allowed;
-use crate::trust::{Refusal, Revoked, Roots, Usage};
+use crate::trust::{Refusal, Roots, Usage};
 
 /// Verifies client certificates.
 pub(crate) struct Clients {
@@ -28,6 +29,7 @@ pub(crate) struct Clients {
 pub(crate) struct Servers {
     /// The trusted CAs, or `None` to accept every certificate.
     pub(crate) roots: Option<Arc<Roots>>,
+    pub(crate) revoked: Option<Arc<Revoked>>,
     pub(crate) allowed: Allowed,
     /// The name that must be in the certificate, if not the host of the connection.
     pub(crate) host: Option<String>,
@@ -47,7 +49,7 @@ impl Clients {
                 ..refusal
             })?;
         if let Some(revoked) = &self.revoked {
-            revoked.check(&certificate, intermediates)?;
+            revoked.check(leaf, intermediates)?;
         }
         check_allowed(&self.allowed, &certificate, "client")
     }
@@ -61,6 +63,9 @@ impl Servers {
         called: &ServerName<'_>,
         now: UnixTime,
     ) -> Result<(), Refusal> {
+        if let Some(revoked) = &self.revoked {
+            revoked.check(leaf, intermediates)?;
+        }
         let Some(roots) = &self.roots else { return Ok(()) };
         let failed = |sentence: String| format!("tls: failed to verify certificate: {sentence}");
         let certificate = roots

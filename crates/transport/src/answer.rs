@@ -72,7 +72,7 @@ pub(crate) async fn answer(shared: &Arc<Shared>, visit: &Visit, request: &reques
     let is_get = request.method == Method::GET;
     match path {
         "/version" | "/members" if !is_get => not_allowed("GET"),
-        "/version" => text(StatusCode::OK, JSON, shared.peer_api.version()),
+        "/version" => version(shared, visit, request),
         "/members" => with_cluster(shared, members(shared)),
         "/raft" if request.method != Method::POST => not_allowed("POST"),
         _ if path == "/raft" || path.starts_with("/raft/") => etcd(shared, request),
@@ -114,6 +114,15 @@ pub(crate) async fn inquiry(
 /// An error response with the cluster id, as in etcd.
 pub(crate) fn refused(shared: &Shared, refusal: &Refusal) -> Response<Reply> {
     with_cluster(shared, fault(refusal.status(), &refusal.to_string()))
+}
+
+fn version(shared: &Shared, visit: &Visit, request: &request::Parts) -> Response<Reply> {
+    let mut response = text(StatusCode::OK, JSON, shared.peer_api.version());
+    if peer_headers::check(request, &shared.config, |member| shared.peer_api.is_removed(member)).is_ok() {
+        visit.is_member();
+        response.headers_mut().insert(peer_headers::TIME, crate::clock_probe::wall_ms().into());
+    }
+    response
 }
 
 fn members(shared: &Shared) -> Response<Reply> {

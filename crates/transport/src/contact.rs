@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use types::MemberId;
 
+use crate::pool::Pool;
 use crate::queue::Queue;
 use crate::{Config, Lane, PeerHealth};
 
@@ -36,6 +37,9 @@ pub(crate) struct Contact {
 struct Standing {
     connected_since: Option<Instant>,
     round_trip: Option<Duration>,
+    clock_offset_seconds: f64,
+    /// The connections for requests. They are dropped with the vital lane: what broke that has broken them too.
+    pool: Option<Pool>,
     /// The reason of the last failure, which is already logged.
     trouble: Option<String>,
 }
@@ -117,11 +121,11 @@ impl Contact {
     pub(crate) fn closed(&self, lane: Lane) -> bool {
         if lane == Lane::Vital {
             let mut standing = self.standing.lock();
-            (standing.connected_since, standing.round_trip) = (None, None);
+            self.losses.fetch_add(standing.connected_since.is_some().into(), Ordering::Relaxed);
+            *standing = Standing { trouble: standing.trouble.take(), ..Standing::default() };
         }
         let queue = self.queue(lane);
         let was_open = queue.is_open();
-        self.losses.fetch_add(was_open.into(), Ordering::Relaxed);
         queue.close();
         was_open
     }
@@ -138,6 +142,18 @@ impl Contact {
 
     pub(crate) fn answered_after(&self, round_trip: Duration) {
         self.standing.lock().round_trip = Some(round_trip);
+    }
+
+    pub(crate) fn pool(&self, create: impl FnOnce() -> Pool) -> Pool {
+        self.standing.lock().pool.get_or_insert_with(create).clone()
+    }
+
+    pub(crate) fn set_clock_offset(&self, seconds: f64) {
+        self.standing.lock().clock_offset_seconds = seconds;
+    }
+
+    pub(crate) fn clock_offset_seconds(&self) -> f64 {
+        self.standing.lock().clock_offset_seconds
     }
 
     pub(crate) fn health(&self) -> PeerHealth {

@@ -1,5 +1,4 @@
-//! Requests to other members over HTTP/1.1: GET, or POST for inquiries. Each has its own connection, so that a long
-//! response does not delay anything else.
+//! Requests to other members over HTTP/1.1: GET, or POST for inquiries.
 //!
 //! INVARIANT: the time limit and the maximum size of every response are constants.
 
@@ -7,30 +6,29 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{HOST, HeaderMap, HeaderValue};
+use http::header::HeaderMap;
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use tls::Client;
+use tokio::runtime::Handle;
 use tokio::time::timeout;
-use tokio_util::task::AbortOnDropHandle;
 use types::{ClusterId, MemberId, MemberRecord};
 
 use crate::answer::MemberJson;
 use crate::contact::Contact;
 use crate::frame::{Corrupt, Unpacker};
 use crate::peer_headers;
+use crate::pool::Pool;
 use crate::transport::Shared;
-use crate::wire::{Address, AddressError, Wire};
+use crate::wire::{Address, AddressError};
 
 /// A response is aborted if no data arrives for this long.
 const PAUSE_TIME_MAX: Duration = Duration::from_secs(10);
 /// Time limit for establishing a connection.
 const DIAL_TIME_MAX: Duration = Duration::from_secs(5);
 /// Maximum size of a response to [`ask`], in bytes.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+pub(crate) const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of an error text, in bytes. The rest is ignored.
 const REFUSAL_BYTES_MAX: usize = 1024;
 
@@ -104,16 +102,17 @@ pub struct Census {
 }
 
 /// Requests `path` from `url`, of which only scheme, host and port are used. This works without a transport, and does
-/// not identify the sender. `tls` is needed for https. The whole request takes at most `time_max`.
+/// not identify the sender. `tls` is needed for https. After the lookup, it takes at most `time_max`.
 pub async fn ask(
     url: &str,
     path: &str,
     tls: Option<&Client>,
     time_max: Duration,
 ) -> Result<Answer, FetchError> {
+    dial::prefetch(Address::parse(url)?.host()).await;
     let asked = async {
-        let caller = Caller { tls, dial_time_max: DIAL_TIME_MAX.min(time_max) };
-        let mut response = Response::request(url, path, None, HeaderMap::new(), caller).await?;
+        let pool = Pool::new(&Handle::current(), tls.cloned(), DIAL_TIME_MAX.min(time_max));
+        let mut response = Response::request(&pool, url, path, None, HeaderMap::new()).await?;
         let (status, cluster) = (response.status.as_u16(), response.cluster);
         let body = response.collect(ANSWER_BYTES_MAX).await?;
         Ok(Answer { status, cluster, body })
@@ -147,11 +146,12 @@ pub(crate) async fn from_peer(
     question: Option<Bytes>,
 ) -> Result<Response, FetchError> {
     let mut last = FetchError::Unknown(contact.id);
+    let config = &shared.config;
+    let pool =
+        contact.pool(|| Pool::new(&shared.handle, config.tls.as_deref().cloned(), config.dial_time_max()));
     for url in &contact.urls() {
-        let headers = peer_headers::issue(&shared.config, contact.id);
-        let caller =
-            Caller { tls: shared.config.tls.as_deref(), dial_time_max: shared.config.dial_time_max() };
-        match Response::request(url, path, question.clone(), headers, caller).await {
+        let headers = peer_headers::issue(config, contact.id);
+        match Response::request(&pool, url, path, question.clone(), headers).await {
             Ok(response) => return response.accepted().await,
             Err(error) => last = error,
         }
@@ -159,10 +159,11 @@ pub(crate) async fn from_peer(
     Err(last)
 }
 
-/// How to connect.
-struct Caller<'a> {
-    tls: Option<&'a Client>,
-    dial_time_max: Duration,
+/// The cause of an error of the pool, whose own text says nothing.
+fn cause(error: &(dyn std::error::Error + 'static)) -> std::io::Error {
+    let cause = error.source().unwrap_or(error);
+    let kind = cause.downcast_ref().map_or(std::io::ErrorKind::Other, std::io::Error::kind);
+    std::io::Error::new(kind, stdx::chain(cause))
 }
 
 /// A response whose body has not been read yet.
@@ -173,43 +174,35 @@ pub struct Response {
     body: Incoming,
     unpacker: Unpacker,
     ready: VecDeque<Bytes>,
-    /// The task that runs the connection.
-    _connection: AbortOnDropHandle<()>,
+    /// The wall clock of a member when it answered, in milliseconds since 1970.
+    pub(crate) wall_ms: Option<i64>,
 }
 
 impl Response {
     async fn request(
+        pool: &Pool,
         url: &str,
         path: &str,
         question: Option<Bytes>,
-        mut headers: HeaderMap,
-        caller: Caller<'_>,
+        headers: HeaderMap,
     ) -> Result<Self, FetchError> {
         let address = Address::parse(url)?;
-        let wire = Wire::dial(&address, caller.tls, caller.dial_time_max, PAUSE_TIME_MAX).await;
-        let wire = wire.map_err(|source| FetchError::Dial { url: url.to_owned(), source })?;
-        let asked = async {
-            let (mut requests, connection) = http1::handshake(TokioIo::new(wire)).await?;
-            let connection = AbortOnDropHandle::new(tokio::spawn(async move {
-                // An error is also reported to the task that waits for the response.
-                let _ = connection.await;
-            }));
-            let host = HeaderValue::from_str(&address.authority).map_err(http::Error::from)?;
-            headers.insert(HOST, host);
-            let request = if question.is_some() { Request::post(path) } else { Request::get(path) };
-            let mut request = request.body(Full::new(question.unwrap_or_default()))?;
-            *request.headers_mut() = headers;
-            let (parts, body) = requests.send_request(request).await?.into_parts();
-            Ok(Self {
-                status: parts.status,
-                cluster: peer_headers::cluster(&parts.headers),
-                body,
-                unpacker: Unpacker::default(),
-                ready: VecDeque::new(),
-                _connection: connection,
-            })
-        };
-        timeout(PAUSE_TIME_MAX, asked).await.unwrap_or(Err(FetchError::Silence(PAUSE_TIME_MAX)))
+        let uri = format!("{}://{}{path}", address.scheme(), address.authority);
+        let request = if question.is_some() { Request::post(uri) } else { Request::get(uri) };
+        let mut request = request.body(Full::new(question.unwrap_or_default()))?;
+        *request.headers_mut() = headers;
+        let response = timeout(PAUSE_TIME_MAX, pool.request(request)).await;
+        let response = response.map_err(|_| FetchError::Silence(PAUSE_TIME_MAX))?;
+        let unreachable = |error| FetchError::Dial { url: url.to_owned(), source: cause(&error) };
+        let (parts, body) = response.map_err(unreachable)?.into_parts();
+        Ok(Self {
+            status: parts.status,
+            cluster: peer_headers::cluster(&parts.headers),
+            body,
+            unpacker: Unpacker::default(),
+            ready: VecDeque::new(),
+            wall_ms: parts.headers.get(peer_headers::TIME).and_then(|time| time.to_str().ok()?.parse().ok()),
+        })
     }
 
     /// Turns a response with an error status into an error.

@@ -9,11 +9,13 @@
 //! INVARIANT: a slow peer never blocks the sender. Frames that do not fit into its queue are dropped.
 
 mod answer;
+mod clock_probe;
 mod config;
 mod contact;
 mod fetch;
 mod frame;
 mod peer_headers;
+mod pool;
 mod port;
 mod queue;
 mod receiver;
@@ -148,7 +150,7 @@ pub struct PeerHealth {
     pub sent_bytes: u64,
     /// Total payload received from it, in bytes.
     pub received_bytes: u64,
-    /// Total number of broken streams to it.
+    /// Total number of times that its vital lane broke.
     pub losses: u64,
     /// Total number of dropped frames to it.
     pub dropped_frames: u64,

@@ -18,6 +18,8 @@ const VERSION_MIN: HeaderName = HeaderName::from_static("x-min-cluster-version")
 const RECEIVER: HeaderName = HeaderName::from_static("x-raft-to");
 const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
 const FORM: HeaderName = HeaderName::from_static("x-kvorum-form");
+/// In responses to members: the wall clock, in milliseconds since 1970.
+pub(crate) const TIME: HeaderName = HeaderName::from_static("x-kvorum-time");
 const LEVEL: HeaderName = HeaderName::from_static("x-kvorum-level");
 
 /// The version of the stream format.

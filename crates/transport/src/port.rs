@@ -8,10 +8,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hyper::body::Incoming;
+use hyper::header::{CONNECTION, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tls::Server;
 use tokio::net::{TcpListener, TcpStream};
@@ -135,16 +136,21 @@ async fn speak_http1(shared: &Arc<Shared>, wire: Wire, visit: &Arc<Visit>) {
     }
     let service = service_fn(|request: Request<Incoming>| async {
         let (parts, body) = request.into_parts();
-        Ok::<_, Infallible>(if parts.method == Method::POST && parts.uri.path() == answer::INQUIRIES {
+        let mut response = if parts.method == Method::POST && parts.uri.path() == answer::INQUIRIES {
             answer::inquiry(shared, visit, &parts, body).await
         } else {
             answer::answer(shared, visit, &parts).await
-        })
+        };
+        if !visit.is_member.load(Ordering::Relaxed) {
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        Ok::<_, Infallible>(response)
     });
     let mut server = http1::Builder::new();
-    server.timer(TokioTimer::new()).header_read_timeout(STRANGER_TIME_MAX);
+    // `watch` limits the time. This limit would also close connections between two requests.
+    server.header_read_timeout(None);
     // Go writes header names this way.
-    server.keep_alive(false).title_case_headers(true);
+    server.title_case_headers(true);
     if let Err(error) = server.serve_connection(TokioIo::new(wire), service).await {
         tracing::debug!(%error, "a peer connection ended early");
     }

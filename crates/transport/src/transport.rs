@@ -18,7 +18,7 @@ use crate::answer::{INQUIRIES, INQUIRY_BYTES_MAX};
 use crate::contact::Contact;
 use crate::fetch::{self, FetchError, Response};
 use crate::peer_headers::{self, Refusal, Visitor};
-use crate::{Config, Inbox, Lane, Peer, PeerApi, PeerHealth, port, sender};
+use crate::{Config, Inbox, Lane, Peer, PeerApi, PeerHealth, clock_probe, port, sender};
 
 /// Maximum number of peers that are not in the configured list. A member may learn of a new one from its connection
 /// first.
@@ -76,6 +76,11 @@ impl Transport {
         contacts.values().filter(|contact| contact.is_invited()).map(|contact| contact.health()).collect()
     }
 
+    /// How far the wall clock of `peer` is ahead of this member's, at least; zero if that is not known.
+    pub fn clock_offset_seconds(&self, peer: MemberId) -> f64 {
+        self.shared.contacts.read().get(&peer).map_or(0.0, |contact| contact.clock_offset_seconds())
+    }
+
     /// Serves connections on `listener`, with TLS if it is given, until [`Self::stop`].
     pub async fn serve(self: Arc<Self>, listener: TcpListener, tls: Option<Arc<tls::Server>>) {
         let shared = Arc::clone(&self.shared);
@@ -94,8 +99,15 @@ impl Transport {
     pub async fn inquire(&self, peer: MemberId, question: Bytes) -> Result<Bytes, FetchError> {
         let contact = self.shared.contacts.read().get(&peer).cloned();
         let contact = contact.ok_or(FetchError::Unknown(peer))?;
-        let answer = fetch::from_peer(&self.shared, &contact, INQUIRIES, Some(question)).await?;
-        answer.whole(INQUIRY_BYTES_MAX).await
+        let asked = async {
+            fetch::from_peer(&self.shared, &contact, INQUIRIES, Some(question))
+                .await?
+                .whole(INQUIRY_BYTES_MAX)
+                .await
+        };
+        // A connection that was kept open may be dead by now.
+        let time_max = self.shared.config.silence_max() + self.shared.config.dial_time_max();
+        tokio::time::timeout(time_max, asked).await.unwrap_or(Err(FetchError::Silence(time_max)))
     }
 
     /// Stops all streams, connections and tasks. Queued frames are dropped.
@@ -184,6 +196,7 @@ impl Shared {
             let task = sender::keep(Arc::clone(self), Arc::clone(&contact), lane);
             self.tasks.spawn_on(task, &self.handle);
         }
+        self.tasks.spawn_on(clock_probe::run(Arc::clone(self), Arc::clone(&contact)), &self.handle);
         contacts.insert(id, contact);
     }
 

@@ -60,7 +60,7 @@ impl Address {
     }
 
     /// The host, with an IPv6 address in brackets.
-    fn host(&self) -> &str {
+    pub(crate) fn host(&self) -> &str {
         self.authority.rsplit_once(':').map_or("", |(host, _)| host)
     }
 
@@ -88,13 +88,16 @@ impl Meter {
 }
 
 /// A connection.
-#[derive(Debug)]
 pub(crate) struct Wire {
     socket: Socket,
+    /// Completes when the other side's certificate is revoked. Then reads fail.
+    revoked: Option<Revocation>,
     /// Data that was read to detect the protocol, and is not consumed yet.
     ahead: Bytes,
     meter: Arc<Meter>,
 }
+
+type Revocation = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
 
 impl Wire {
     /// Connects to `address` within `time_max`. `tls` is needed for https. The connection is closed if sent data is not
@@ -112,14 +115,15 @@ impl Wire {
     }
 
     async fn connect(address: &Address, tls: Option<&Client>, silence_max: Duration) -> io::Result<Self> {
-        let socket = TcpStream::connect(&address.authority).await?;
+        let socket = dial::connect(&address.authority).await?;
         socket.set_nodelay(true)?;
         if !address.is_tls {
-            return Self::new(Socket::Plain(socket), silence_max);
+            return Self::new(Socket::Plain(socket), None, silence_max);
         }
         let tls = tls.ok_or_else(|| io::Error::other("TLS for peer connections is not configured"))?;
         let stream = tls.connect(address.host(), socket).await?;
-        Self::new(Socket::Called(Box::new(stream)), silence_max)
+        let revoked = Box::pin(tls.revoked(&stream));
+        Self::new(Socket::Called(Box::new(stream)), Some(revoked), silence_max)
     }
 
     /// Sets up an incoming connection, including the TLS handshake if `tls` is given. `None` if it was rejected, which
@@ -130,18 +134,14 @@ impl Wire {
         silence_max: Duration,
     ) -> io::Result<Option<Self>> {
         socket.set_nodelay(true)?;
-        let socket = match tls {
-            None => Socket::Plain(socket),
-            Some(tls) => match tls.accept(socket).await {
-                Some(session) => Socket::Came(Box::new(session.stream)),
-                None => return Ok(None),
-            },
-        };
-        Self::new(socket, silence_max).map(Some)
+        let Some(tls) = tls else { return Self::new(Socket::Plain(socket), None, silence_max).map(Some) };
+        let Some(session) = tls.accept(socket).await else { return Ok(None) };
+        let revoked = Box::pin(tls.revoked(&session.stream));
+        Self::new(Socket::Came(Box::new(session.stream)), Some(revoked), silence_max).map(Some)
     }
 
-    fn new(socket: Socket, silence_max: Duration) -> io::Result<Self> {
-        let wire = Self { socket, ahead: Bytes::new(), meter: Arc::default() };
+    fn new(socket: Socket, revoked: Option<Revocation>, silence_max: Duration) -> io::Result<Self> {
+        let wire = Self { socket, revoked, ahead: Bytes::new(), meter: Arc::default() };
         wire.give_up_after(silence_max)?;
         Ok(wire)
     }
@@ -178,6 +178,10 @@ impl AsyncRead for Wire {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if self.revoked.as_mut().is_some_and(|revoked| revoked.as_mut().poll(context).is_ready()) {
+            self.revoked = Some(Box::pin(std::future::ready(())));
+            return Poll::Ready(Err(io::Error::other("the certificate of the peer was revoked")));
+        }
         if !self.ahead.is_empty() {
             let length = self.ahead.len().min(buffer.remaining());
             buffer.put_slice(&self.ahead[..length]);

@@ -47,8 +47,10 @@ pub(crate) struct Stream {
     requires_leader: bool,
     watches: Numbers,
     next: i64,
-    /// The latest revision at which one of its watches starts. May be too late after a cancellation.
+    /// The latest revision at which one of its watches starts, as far as that is the next revision at most.
     starts: Revision,
+    /// The watches that were created to start later than that, by their start.
+    future: BTreeSet<(Revision, u32)>,
     /// The number of lagging watches, and the blocked ones that wait for space in the outbox.
     pub(crate) lagging: usize,
     pub(crate) blocked: Vec<u32>,
@@ -65,7 +67,7 @@ impl Stream {
     /// Whether a watch starts after the revision that follows `seen`. A client that resumed it after `seen` would get events
     /// that it did not ask for, or has already received from another member.
     pub(crate) fn starts_after(&self, seen: Revision) -> bool {
-        self.starts > seen.next()
+        self.starts > seen.next() || self.future.last().is_some_and(|(from, _)| *from > seen.next())
     }
 
     /// A watch needs the events from this revision on.
@@ -73,14 +75,12 @@ impl Stream {
         self.starts = self.starts.max(from);
     }
 
-    /// A watch that started at `from` was removed.
-    fn forget_start(&mut self, from: Revision, watchers: &Arena<Watcher>) {
-        // More are not worth the time: only a watch that starts in the far future delays replies.
-        const WATCHES_MAX: usize = 1024;
-        if from == self.starts && self.watches.len() <= WATCHES_MAX {
-            let starts = self.watches.slots().map(|slot| watchers[slot as usize].from);
-            self.starts = starts.max().unwrap_or_default();
+    /// A watch needs the events from a revision on that lies in the future.
+    fn note_future_start(&mut self, from: Revision, slot: u32, seen: Revision) {
+        while self.future.first().is_some_and(|(from, _)| *from <= seen) {
+            self.future.pop_first();
         }
+        self.future.insert((from, slot));
     }
 }
 
@@ -158,6 +158,7 @@ impl Hub {
             watches: Numbers::default(),
             next: 0,
             starts: Revision(0),
+            future: BTreeSet::new(),
             lagging: 0,
             blocked: Vec::new(),
             pending: Vec::new(),
@@ -217,7 +218,11 @@ impl Hub {
         let slot = self.watchers.insert(Watcher::new(id, at, from, spec)) as u32;
         let stream = &mut self.streams[at as usize];
         stream.watches.insert(slot, &self.watchers, &self.hasher);
-        stream.note_start(from);
+        if from > current.next() {
+            stream.note_future_start(from, slot, self.seen);
+        } else {
+            stream.note_start(from);
+        }
         if spec.progress_notify {
             stream.notified.insert(slot);
             self.set_due(at, now);
@@ -232,7 +237,6 @@ impl Hub {
     pub fn cancel(&mut self, stream: StreamId, id: WatchId) {
         let Some(&at) = self.by_id.get(&stream) else { return };
         if let Some(slot) = self.streams[at as usize].watches.remove(id, &self.watchers, &self.hasher) {
-            self.streams[at as usize].forget_start(self.watchers[slot as usize].from, &self.watchers);
             self.take_out(slot);
             self.say(at, id, self.mvcc.revision(), Body::Canceled { compacted: None });
         }
@@ -343,6 +347,7 @@ impl Hub {
         self.leave_blocked(slot);
         self.displace(slot);
         let watcher = self.watchers.remove(slot as usize);
+        self.streams[watcher.stream as usize].future.remove(&(watcher.from, slot));
         if watcher.is_notified() {
             self.streams[watcher.stream as usize].notified.remove(&slot);
         }

@@ -19,11 +19,6 @@ impl Numbers {
         self.0.len()
     }
 
-    /// The positions of all watches.
-    pub(crate) fn slots(&self) -> impl Iterator<Item = u32> {
-        self.0.iter().copied()
-    }
-
     pub(crate) fn contains(
         &self,
         id: WatchId,

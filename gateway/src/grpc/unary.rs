@@ -2,7 +2,6 @@
 
 use std::future::Future;
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
 
 use api::{Code, Member};
 use bytes::{Bytes, BytesMut};
@@ -16,6 +15,7 @@ use super::{failure, success};
 use crate::body::{Body, within};
 use crate::budget::{NoRoom, Share};
 use crate::gateway::{Connection, Shared};
+use crate::measured_call::MeasuredCall;
 use crate::metadata::Metadata;
 use crate::meters::CallMeters;
 use crate::refusal::Refusal;
@@ -45,19 +45,7 @@ pub(super) struct Call<'a> {
 
 impl<'a> Call<'a> {
     /// Reads the request, executes it and returns the response.
-    pub(super) async fn run<Q, A, F>(self, act: fn(&'a Arc<dyn Member>, Q) -> F) -> Response<Body>
-    where
-        Q: Message + Default,
-        A: Message + 'static,
-        F: Future<Output = Result<A, Refusal>>,
-    {
-        let (shared, meters, began) = (self.shared, self.meters, Instant::now());
-        let response = self.respond(act).await;
-        shared.ended(meters, began);
-        response
-    }
-
-    async fn respond<Q, A, F>(mut self, act: fn(&'a Arc<dyn Member>, Q) -> F) -> Response<Body>
+    pub(super) async fn run<Q, A, F>(mut self, act: fn(&'a Arc<dyn Member>, Q) -> F) -> Response<Body>
     where
         Q: Message + Default,
         A: Message + 'static,
@@ -67,9 +55,9 @@ impl<'a> Call<'a> {
         if let Some(refusal) = encoding.refusal() {
             return failure(&refusal);
         }
-        let started = self.meters.start();
         let gzip = encoding == Encoding::Gzip;
         let time_left = self.metadata.time_left();
+        let started = MeasuredCall::start(self.shared, self.rpc, time_left);
         let acting = self.act(encoding, act);
         match Metadata::in_time(time_left, acting).await {
             Ok(answer) => {

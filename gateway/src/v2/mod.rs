@@ -13,7 +13,6 @@ mod refused;
 pub(crate) mod wait;
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use api::{Consistency, Fault, V2Reply};
 use http::header::CONTENT_TYPE;
@@ -24,6 +23,7 @@ use types::v2auth::Access;
 use crate::body::{Body, BodyError, Upload};
 use crate::gateway::{Connection, Shared};
 use crate::leave::Leave;
+use crate::measured_call::MeasuredV2Call;
 use crate::mux;
 
 use form::{Form, MediaType};
@@ -126,23 +126,21 @@ async fn run(
 ) -> Response<Body> {
     let name = operation.name(method);
     shared.meters.v2.received(name);
-    let begun = Instant::now();
+    let measured;
     let (result, quiet) = match operation {
         Operation::Watch(watch) => return begin_wait(shared, watch, reader(), leave).await,
         Operation::Get { get, quorum } => {
+            measured = MeasuredV2Call::start(shared, name);
             let consistency = if quorum { Consistency::Linearizable } else { Consistency::Serializable };
             (shared.member.v2_get(get, consistency).await, false)
         }
-        Operation::Write { write, ttl, quiet } => (shared.member.v2_write(write, ttl).await, quiet),
+        Operation::Write { write, ttl, quiet } => {
+            measured = MeasuredV2Call::start(shared, name);
+            (shared.member.v2_write(write, ttl).await, quiet)
+        }
     };
     let response = respond(shared, result, quiet).await;
-    let took = begun.elapsed();
-    shared.look(name, took);
-    if response.status().is_success() {
-        shared.meters.v2.succeeded(name, took.as_secs_f64());
-    } else {
-        shared.meters.v2.failed(name, response.status());
-    }
+    measured.end(response.status());
     response
 }
 
@@ -158,8 +156,9 @@ fn refuse(shared: &Shared, Wrong { code, cause }: Wrong) -> Response<Body> {
 
 async fn begin_wait(shared: &Shared, watch: Watch, reader: Reader, leave: &Leave) -> Response<Body> {
     let cluster = shared.member.header().cluster;
+    let is_stream = watch.stream;
     match shared.member.v2_watch(watch).await {
-        Ok(Ok(watching)) => wait::respond(cluster, watching, reader, leave),
+        Ok(Ok(watching)) => wait::respond(cluster, watching, is_stream, reader, leave),
         Ok(Err(refusal)) => answer::refusal(cluster, &refusal),
         Err(fault) => refuse(shared, Wrong::new(300, fault.text())),
     }

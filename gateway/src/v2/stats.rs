@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use api::{KeyspaceStats, PeerStats, Stand, Stats, Tally};
+use api::{AppendRates, KeyspaceStats, PeerStats, Stand, Stats, Tally};
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Response, StatusCode};
 use types::MemberId;
@@ -25,7 +25,7 @@ pub(crate) fn answer(shared: &Shared, which: &str, method: &Method) -> Response<
     }
     let Some(stats) = shared.member.stats() else { return mux::not_found() };
     let (status, text) = match which {
-        "self" => (StatusCode::OK, of_self(&stats)),
+        "self" => (StatusCode::OK, of_self(&stats, shared.member.append_rates())),
         "store" => (StatusCode::OK, of_keyspace(&stats.keyspace)),
         _ if stats.stand == Stand::Leader => (StatusCode::OK, of_leader(stats.id, &stats.peers)),
         _ => (StatusCode::FORBIDDEN, r#"{"message":"not current leader"}"#.to_owned()),
@@ -36,7 +36,7 @@ pub(crate) fn answer(shared: &Shared, which: &str, method: &Method) -> Response<
     response
 }
 
-fn of_self(stats: &Stats) -> String {
+fn of_self(stats: &Stats, (sent, received): (AppendRates, AppendRates)) -> String {
     let mut out = "{\"name\":".to_owned();
     string(&mut out, stats.name.as_bytes());
     let stand = match stats.stand {
@@ -57,14 +57,24 @@ fn of_self(stats: &Stats) -> String {
         out,
         ",\"id\":\"{}\",\"state\":\"{stand}\",\"startTime\":\"{}\",\
          \"leaderInfo\":{{\"leader\":\"{leader}\",\"uptime\":\"{}\",\"startTime\":\"{since}\"}},\
-         \"recvAppendRequestCnt\":{},\"sendAppendRequestCnt\":{}}}",
+         \"recvAppendRequestCnt\":{}{},\"sendAppendRequestCnt\":{}{}}}",
         stats.id,
         time(stats.started),
         duration(stats.leader_uptime),
         stats.appends_received,
+        rates("recv", received),
         stats.appends_sent,
+        rates("send", sent),
     );
     out
+}
+
+/// As in etcd, rates of zero are left out.
+fn rates(direction: &str, rates: AppendRates) -> String {
+    if rates.messages <= 0.0 {
+        return String::new();
+    }
+    format!(",\"{direction}PkgRate\":{},\"{direction}BandwidthRate\":{}", rates.messages, rates.bytes)
 }
 
 fn of_leader(leader: MemberId, peers: &[PeerStats]) -> String {
@@ -192,7 +202,7 @@ mod tests {
             keyspace: stats,
         };
         assert_eq!(
-            of_self(&stats),
+            of_self(&stats, Default::default()),
             r#"{"name":"m0","id":"a06b478889daff24","state":"StateFollower","startTime":"2026-11-21T15:54:10.681303173Z","leaderInfo":{"leader":"317fdb0c1d172233","uptime":"6.281581274s","startTime":"2026-11-21T15:54:11.35261497Z"},"recvAppendRequestCnt":9,"sendAppendRequestCnt":0}"#
         );
     }

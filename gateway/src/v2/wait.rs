@@ -1,6 +1,7 @@
 //! Watches of the v2 keyspace. The head of the response is sent immediately, and events when they happen.
 //!
 //! INVARIANT: an event is encoded once for all watches.
+//! INVARIANT: the response is complete only after the single event that was asked for. Every other end breaks it.
 //! INVARIANT: a client that loses the permission to read gets no further events.
 
 use std::future::Future;
@@ -16,7 +17,7 @@ use hyper::body::Frame;
 use types::ClusterId;
 
 use crate::activity;
-use crate::body::Body;
+use crate::body::{Body, CutShort};
 use crate::gateway::Shared;
 use crate::leave::{Leave, Leaving};
 use crate::v2::answer;
@@ -34,6 +35,9 @@ pub(crate) struct Reader {
 pub(crate) struct Waiting {
     /// `None` when the watch has ended.
     next: Option<Next>,
+    is_stream: bool,
+    /// The watch has ended early, and the next poll breaks the transfer.
+    is_cut_short: bool,
     reader: Arc<Reader>,
     leave: Leaving,
     /// Marks the request as in progress while it exists.
@@ -50,12 +54,20 @@ impl std::fmt::Debug for Waiting {
 pub(crate) fn respond(
     cluster: ClusterId,
     watching: V2Watching,
+    is_stream: bool,
     reader: Reader,
     leave: &Leave,
 ) -> Response<Body> {
     let V2Watching { index, raft_index, raft_term, events } = watching;
     let (leave, reader) = (leave.wait(), Arc::new(reader));
-    let waiting = Waiting { next: Some(next(events, Arc::clone(&reader))), reader, leave, busy: None };
+    let waiting = Waiting {
+        next: Some(next(events, Arc::clone(&reader))),
+        is_stream,
+        is_cut_short: false,
+        reader,
+        leave,
+        busy: None,
+    };
     let mut response = Response::new(Body::waiting(waiting));
     answer::heads(response.headers_mut(), cluster, index, raft_index, raft_term);
     response
@@ -73,15 +85,29 @@ impl Waiting {
     }
 
     /// The next frame of the body.
-    pub(crate) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Frame<Bytes>>> {
-        let Some(waiting) = &mut self.next else { return Poll::Ready(None) };
-        if let Poll::Ready((news, events)) = waiting.as_mut().poll(cx) {
-            self.next = news.is_some().then(|| next(events, Arc::clone(&self.reader)));
-            return Poll::Ready(news.map(|news| Frame::data(encoded(&news))));
+    pub(crate) fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, CutShort>>> {
+        if self.is_cut_short {
+            return Poll::Ready(Some(Err(CutShort)));
         }
-        ready!(self.leave.poll(cx));
-        self.next = None;
-        Poll::Ready(None)
+        let Some(waiting) = &mut self.next else { return Poll::Ready(None) };
+        let news = match waiting.as_mut().poll(cx) {
+            Poll::Ready((news, events)) => {
+                self.next =
+                    (self.is_stream || news.is_none()).then(|| next(events, Arc::clone(&self.reader)));
+                news
+            }
+            Poll::Pending => ready!(self.leave.poll(cx).map(|()| None)),
+        };
+        let Some(news) = news else {
+            // The connection drops what it has not sent when it gets the error, so it gets a turn first.
+            self.is_cut_short = true;
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        };
+        Poll::Ready(Some(Ok(Frame::data(encoded(&news)))))
     }
 }
 

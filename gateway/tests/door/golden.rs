@@ -146,8 +146,16 @@ async fn http2(door: &Door, request: &str) -> String {
     let request = builder.body(Full::new(Bytes::from(body.to_owned()))).expect("a request");
     let response: Response<_> = sender.send_request(request).await.expect("an answer");
     drop(sender);
-    let (head, body) = response.into_parts();
-    let body = body.collect().await.expect("a body").to_bytes();
+    let (head, mut incoming) = response.into_parts();
+    let mut body = Vec::new();
+    while let Some(frame) = incoming.frame().await {
+        // A v2 stream has no regular end.
+        let Ok(frame) = frame.inspect_err(|error| assert!(target.contains("stream=true"), "{error}")) else {
+            break;
+        };
+        body.extend(frame.into_data().unwrap_or_default());
+    }
+    drop(incoming);
     connection.await.expect("no panic").expect("a connection that ends well");
     let headers = head
         .headers

@@ -1,5 +1,5 @@
-//! Simulates a slow disk for processes that use the system's C library: a small preloaded library delays each `fsync`
-//! and `fdatasync`. It needs a C compiler, so the name of a test that uses it ends in `_needs_cc`.
+//! A small preloaded library that delays syncs, lookups and writes to stderr, and sets the wall clock ahead by
+//! `TESTS_CLOCK_AHEAD_S`. It needs a C compiler, so the name of a test that uses it ends in `_needs_cc`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,22 +12,62 @@ use super::Setup;
 
 const SOURCE: &str = r#"
 #define _GNU_SOURCE
+#include <dlfcn.h>
+#include <fcntl.h>
+#include <netdb.h>
 #include <stdlib.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
 
-static void lag(void) {
-    const char *text = getenv("TESTS_SYNC_LAG_MS");
-    long ms = text ? atol(text) : 0;
-    struct timespec time = { ms / 1000, ms % 1000 * 1000000 };
-    // Reason to sleep: this simulates the slow disk.
-    nanosleep(&time, NULL);
+static long variable(const char *name) {
+    const char *text = getenv(name);
+    return text ? atol(text) : 0;
 }
 
-int fsync(int file) { lag(); return (int) syscall(SYS_fsync, file); }
-int fdatasync(int file) { lag(); return (int) syscall(SYS_fdatasync, file); }
+// Sleeps for `ms` and for the milliseconds in a file of the working directory.
+static void lag(const char *name, long ms) {
+    char text[32] = { 0 };
+    int file = open(name, O_RDONLY);
+    if (file >= 0 && read(file, text, sizeof text - 1) > 0) ms += atol(text);
+    if (file >= 0) close(file);
+    struct timespec time = { ms / 1000, ms % 1000 * 1000000 };
+    // Reason to sleep: this is the fault.
+    if (ms > 0) nanosleep(&time, NULL);
+}
+
+int fsync(int file) { lag("SyncLag", variable("TESTS_SYNC_LAG_MS")); return (int) syscall(SYS_fsync, file); }
+int fdatasync(int file) { lag("SyncLag", variable("TESTS_SYNC_LAG_MS")); return (int) syscall(SYS_fdatasync, file); }
+
+ssize_t write(int file, const void *bytes, size_t length) {
+    if (file == 2) lag("LogLag", 0);
+    return syscall(SYS_write, file, bytes, length);
+}
+
+int getaddrinfo(const char *host, const char *service, const struct addrinfo *hints, struct addrinfo **found) {
+    lag("LookupLag", 0);
+    return ((typeof(getaddrinfo) *) dlsym(RTLD_NEXT, "getaddrinfo"))(host, service, hints, found);
+}
+
+int clock_gettime(clockid_t clock, struct timespec *time) {
+    static typeof(clock_gettime) *next;
+    if (!next) next = dlsym(RTLD_NEXT, "clock_gettime");
+    int result = next(clock, time);
+    if (clock == CLOCK_REALTIME) time->tv_sec += variable("TESTS_CLOCK_AHEAD_S");
+    return result;
+}
 "#;
+
+/// What [`super::Member::inject`] delays.
+#[derive(Clone, Copy, Debug)]
+pub enum Injected {
+    /// Each sync.
+    SyncLag,
+    /// Each lookup of a name.
+    LookupLag,
+    /// Each line of the log.
+    LogLag,
+}
 
 /// The compiled library.
 #[derive(Debug)]
@@ -39,16 +79,21 @@ impl Lag {
         let (source, library) = (folder.join("lag.c"), folder.join("lag.so"));
         fs::write(&source, SOURCE).context("write the source of the slow disk")?;
         let mut compiler = Command::new("cc");
-        let output = compiler.args(["-shared", "-fPIC", "-O1", "-o"]).arg(&library).arg(&source).output();
+        let output =
+            compiler.args(["-shared", "-fPIC", "-O1", "-o"]).arg(&library).arg(&source).arg("-ldl").output();
         let output = output.context("this test needs a C compiler, cc")?;
         ensure!(output.status.success(), "cc failed: {}", String::from_utf8_lossy(&output.stderr));
         Ok(Self(library))
     }
 
+    /// Loads the library into this member at its next start.
+    pub fn load(&self, setup: &mut Setup) {
+        setup.environment.push(("LD_PRELOAD".to_owned(), self.0.to_string_lossy().into_owned()));
+    }
+
     /// Delays each sync of this member by `by`, from its next start.
     pub fn slow_down(&self, setup: &mut Setup, by: Duration) {
-        let text = self.0.to_string_lossy().into_owned();
-        setup.environment.push(("LD_PRELOAD".to_owned(), text));
+        self.load(setup);
         setup.environment.push(("TESTS_SYNC_LAG_MS".to_owned(), by.as_millis().to_string()));
     }
 }

@@ -27,6 +27,8 @@ pub struct Setup {
     pub peer_port: u16,
     /// The port that it advertises to other members. It differs from `peer_port` if there is a link between them.
     pub advertised_port: u16,
+    /// The host in its peer URL.
+    pub peer_host: &'static str,
     /// `--initial-cluster`; not set if empty.
     pub initial_cluster: String,
     /// `--initial-cluster-state`: `new` or `existing`.
@@ -42,7 +44,7 @@ pub struct Setup {
 impl Setup {
     /// The URL that the other members use.
     pub fn peer_url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.advertised_port)
+        format!("http://{}:{}", self.peer_host, self.advertised_port)
     }
 
     /// The URL that clients use.
@@ -164,6 +166,11 @@ impl Member {
     /// Resumes a paused process (SIGCONT).
     pub fn resume(&self) -> anyhow::Result<()> {
         self.process.signal(Signal::CONT)
+    }
+
+    /// Delays something from now on, if [`super::Lag`] is loaded.
+    pub fn inject(&self, what: super::Injected, by: std::time::Duration) -> anyhow::Result<()> {
+        Ok(fs::write(self.folder().join(format!("{what:?}")), by.as_millis().to_string())?)
     }
 
     /// Whether the process is running.

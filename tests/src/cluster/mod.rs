@@ -16,7 +16,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use tempfile::TempDir;
 
-pub use lag::Lag;
+pub use lag::{Injected, Lag};
 pub use links::{Link, Links};
 pub use member::{Member, Setup};
 pub use writer::{Report, Writer};
@@ -49,6 +49,8 @@ pub struct Settings {
     pub flags: Vec<String>,
     /// Whether data is stored on a real disk instead of in memory.
     pub on_disk: bool,
+    /// The host in the peer URLs.
+    pub peer_host: &'static str,
 }
 
 impl Settings {
@@ -62,6 +64,7 @@ impl Settings {
             election_ms: 1000,
             flags: Vec::new(),
             on_disk: false,
+            peer_host: "127.0.0.1",
         }
     }
 
@@ -69,6 +72,12 @@ impl Settings {
     #[must_use]
     pub fn linked(self) -> Self {
         Self { linked: true, ..self }
+    }
+
+    /// Gives the members a name instead of an address, which they have to look up.
+    #[must_use]
+    pub fn named(self) -> Self {
+        Self { peer_host: "localhost", ..self }
     }
 
     /// Stores the data on a real disk, where a sync takes time.
@@ -158,6 +167,7 @@ impl Cluster {
             client_port,
             peer_port,
             advertised_port,
+            peer_host: self.settings.peer_host,
             initial_cluster: String::new(),
             state,
             token: "tests".to_owned(),

@@ -145,15 +145,13 @@ impl State {
 
     fn txn(&mut self, txn: &Txn) -> Result<TxnReply, Fault> {
         let holds = |compare: &types::Compare| {
-            let CompareTarget::Create(wanted) = compare.target else { panic!("only creation is compared") };
-            let is_so = |created: i64| match compare.result {
-                CompareResult::Equal => created == wanted,
-                CompareResult::Greater => created > wanted,
-                _ => panic!("nothing else is compared"),
-            };
-            let mut found = self.keys.values().filter(|kv| compare.range.contains(&kv.key)).peekable();
-            // A range without keys counts as one missing key.
-            found.peek().map_or(is_so(0), |_| true) && found.all(|kv| is_so(kv.create_revision.to_wire()))
+            assert_eq!(compare.result, CompareResult::Equal);
+            let kv = self.keys.get(&compare.range.start);
+            match compare.target {
+                CompareTarget::Create(wanted) => kv.map_or(0, |kv| kv.create_revision.to_wire()) == wanted,
+                CompareTarget::Mod(wanted) => kv.map_or(0, |kv| kv.mod_revision.to_wire()) == wanted,
+                _ => panic!("only revisions are compared"),
+            }
         };
         let succeeded = txn.compare.iter().all(holds);
         let mut responses = Vec::new();

@@ -4,6 +4,7 @@
 //! status.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -56,7 +57,16 @@ impl Streams {
                 let stream = self.get(name)?;
                 let mut received = Vec::new();
                 for _ in 0..*messages {
-                    let next = stream.receive().with_context(|| format!("after {received:?}"))?;
+                    let next = match stream.receive() {
+                        Err(error)
+                            if error.downcast_ref().map(io::Error::kind)
+                                == Some(io::ErrorKind::UnexpectedEof) =>
+                        {
+                            answer.add("ended", "broken");
+                            break;
+                        }
+                        next => next.with_context(|| format!("after {received:?}"))?,
+                    };
                     let Some(message) = next else {
                         answer.add("ended", "early");
                         break;

@@ -10,3 +10,4 @@ mod model;
 mod model_v2;
 mod rights;
 mod signed;
+mod watch_order;

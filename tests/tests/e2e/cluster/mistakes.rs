@@ -8,7 +8,7 @@ use anyhow::ensure;
 fn refused(cluster: &mut Cluster, number: usize, words: &[&str]) -> anyhow::Result<()> {
     let status = cluster.member_mut(number).wait_ended()?;
     ensure!(!status.success(), "it exited with {status}");
-    ensure!(!cluster.member(number).log().contains("panicked at"), "{}", cluster.member(number).log_tail());
+    ensure!(!cluster.member(number).log().contains("panicked"), "{}", cluster.member(number).log_tail());
     cluster.member(number).wait_logged(words)
 }
 

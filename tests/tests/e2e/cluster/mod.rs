@@ -4,11 +4,14 @@
 //! shows that they require nothing that etcd does not do.
 
 mod damage;
+mod departed;
 mod differing;
 mod disk;
+mod environment;
 mod failures;
 mod forged;
 mod installing;
+mod leases;
 mod membership;
 mod mistakes;
 mod paused;

@@ -13,7 +13,7 @@ use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 
 /// Timeout until all members are scraped twice, which happens every three seconds.
-const PATIENCE: Duration = Duration::from_mins(2);
+pub(super) const PATIENCE: Duration = Duration::from_mins(2);
 /// Maximum number of starts, each with a new port, if another process takes the port first.
 const STARTS_MAX: usize = 3;
 
@@ -21,7 +21,7 @@ const STARTS_MAX: usize = 3;
 const OF_TLS: &str = "kvorum_tls_certificate_not_after_seconds";
 
 /// A Prometheus process, which is stopped when this is dropped.
-struct Server {
+pub(super) struct Server {
     child: Child,
     address: SocketAddr,
     _folder: tempfile::TempDir,
@@ -29,9 +29,9 @@ struct Server {
 
 impl Server {
     /// Starts Prometheus and waits until it responds.
-    fn start(targets: &[SocketAddr]) -> anyhow::Result<Self> {
+    pub(super) fn start(targets: &[SocketAddr], rules: &str, interval: &str) -> anyhow::Result<Self> {
         for _ in 0..STARTS_MAX {
-            let mut server = Self::spawn(targets)?;
+            let mut server = Self::spawn(targets, rules, interval)?;
             let answers = until(PATIENCE, || {
                 let ended = server.child.try_wait().ok().flatten().is_some();
                 let answers = !ended && server.ask("/api/v1/status/runtimeinfo").is_ok();
@@ -44,15 +44,14 @@ impl Server {
         bail!("prometheus does not respond; run `prometheus --version` to check that it works")
     }
 
-    fn spawn(targets: &[SocketAddr]) -> anyhow::Result<Self> {
+    fn spawn(targets: &[SocketAddr], rules: &str, interval: &str) -> anyhow::Result<Self> {
         let folder = tempfile::Builder::new().prefix("kvorum-prometheus-").tempdir()?;
         let targets: Vec<String> = targets.iter().map(|target| format!("'{target}'")).collect();
-        let rules = root().join("docker/prometheus/alerts.yaml");
+        fs::write(folder.path().join("alerts.yaml"), rules)?;
         let config = folder.path().join("prometheus.yaml");
         let text = format!(
-            "global: {{scrape_interval: 3s, evaluation_interval: 3s}}\nrule_files: ['{}']\nscrape_configs:\n\
+            "global: {{scrape_interval: {interval}, evaluation_interval: {interval}}}\nrule_files: [alerts.yaml]\nscrape_configs:\n\
              - job_name: etcd\n  static_configs:\n  - targets: [{}]\n",
-            rules.display(),
             targets.join(", ")
         );
         fs::write(&config, text)?;
@@ -70,7 +69,7 @@ impl Server {
         Ok(Self { child, address, _folder: folder })
     }
 
-    fn ask(&self, path: &str) -> anyhow::Result<Value> {
+    pub(super) fn ask(&self, path: &str) -> anyhow::Result<Value> {
         let request = http1::request("GET", path, &[], None);
         let reply = http1::exchange(self.address, &request, PATIENCE)?;
         let body: Value = serde_json::from_slice(&reply.body).with_context(|| reply.body_text())?;
@@ -79,7 +78,7 @@ impl Server {
     }
 
     /// The number of series that a query returns.
-    fn rows(&self, query: &str) -> anyhow::Result<usize> {
+    pub(super) fn rows(&self, query: &str) -> anyhow::Result<usize> {
         let digit = |digit: u8| char::from_digit(digit.into(), 16).unwrap_or_default();
         let escaped = query.bytes().flat_map(|byte| ['%', digit(byte >> 4), digit(byte & 15)]);
         let escaped: String = escaped.collect();
@@ -184,7 +183,8 @@ fn a_real_prometheus_scrapes_three_members_and_answers_every_query() -> anyhow::
         Ok(())
     };
     load()?;
-    let server = Server::start(&addresses)?;
+    let server =
+        Server::start(&addresses, &fs::read_to_string(root().join("docker/prometheus/alerts.yaml"))?, "3s")?;
     // Twice, because a rate needs two samples.
     let scraped = until(PATIENCE, || {
         let rows = server.rows("count_over_time(up{job=\"etcd\"}[1m]) > 1 and up == 1").ok()?;

@@ -9,6 +9,7 @@ mod init;
 mod member;
 mod mirror;
 mod names;
+mod peers;
 mod people;
 mod refusals;
 mod refused_bodies;

@@ -12,7 +12,11 @@ use crate::tls::shop::{Key, Shop};
 
 /// A single member with HTTPS for clients and between members.
 fn solo(shop: &Shop, more: &[String]) -> anyhow::Result<Member> {
-    let mut member = Member::new(&Program::kvorum()?, "solo", |client, peer| {
+    solo_of(&Program::kvorum()?, shop, more)
+}
+
+pub(super) fn solo_of(program: &Program, shop: &Shop, more: &[String]) -> anyhow::Result<Member> {
+    let mut member = Member::new(program, "solo", |client, peer| {
         let mut flags = [client_flags(shop, client), peer_flags(shop, peer)].concat();
         flags.extend(["--initial-cluster".to_owned(), format!("solo=https://127.0.0.1:{peer}")]);
         flags.extend(more.iter().cloned());

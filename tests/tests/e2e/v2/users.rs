@@ -101,7 +101,10 @@ fn users_are_judged_alike_by_all_members_whatever_happens_to_them() -> anyhow::R
 
 /// The next event of a stream; `None` if it has ended.
 fn told(stream: &mut http1::Lines) -> anyhow::Result<Option<String>> {
-    stream.receive().context("the stream broke off")
+    match stream.receive() {
+        Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Ok(None),
+        line => line?.context("the stream ended as if it were complete").map(Some),
+    }
 }
 
 #[test]

@@ -46,6 +46,11 @@ struct Check<'a> {
 
 /// Fails if the history is not linearizable.
 pub(crate) fn check(operations: &[Operation]) -> anyhow::Result<Tally> {
+    check_beside(operations, 0)
+}
+
+/// Like [`check`], if other clients have used up to `other_revisions` revisions.
+pub(crate) fn check_beside(operations: &[Operation], other_revisions: usize) -> anyhow::Result<Tally> {
     let mut check = Check {
         operations,
         lines: BTreeMap::new(),
@@ -60,7 +65,7 @@ pub(crate) fn check(operations: &[Operation]) -> anyhow::Result<Tally> {
     check.swaps_agree()?;
     check.removals_suffice()?;
     check.times_agree()?;
-    check.revisions_suffice()?;
+    check.revisions_suffice(other_revisions)?;
     Ok(check.tally())
 }
 
@@ -228,14 +233,14 @@ impl<'a> Check<'a> {
     }
 
     /// There must not be more missing revisions than writes with an unknown outcome.
-    fn revisions_suffice(&self) -> anyhow::Result<()> {
+    fn revisions_suffice(&self, other_revisions: usize) -> anyhow::Result<()> {
         let Some((last, _)) = self.revisions.last_key_value() else { return Ok(()) };
         let known = i64::try_from(self.revisions.len()).context("so many revisions")?;
         let missing = last - 1 - known;
         let unknown = self.operations.iter().filter(|one| one.outcome == Outcome::Unknown);
         let unknown = unknown.filter(|one| one.act != Act::Get).count() - self.turned_up.len();
         ensure!(
-            usize::try_from(missing).is_ok_and(|missing| missing <= unknown),
+            usize::try_from(missing).is_ok_and(|missing| missing <= unknown + other_revisions),
             "{missing} revisions have no known write, but only {unknown} writes have an unknown outcome"
         );
         Ok(())

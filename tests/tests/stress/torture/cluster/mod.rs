@@ -12,7 +12,10 @@ mod events;
 #[cfg(test)]
 mod events_tests;
 pub(super) mod faults;
+mod half_failures;
 mod history;
+mod lease_holders;
+mod lock_holders;
 mod v2;
 mod watchers;
 
@@ -30,7 +33,7 @@ use anyhow::{Context, ensure};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use self::check::check;
+use self::check::{check, check_beside};
 use self::clients::Clients;
 use self::faults::Fault;
 use self::history::History;
@@ -56,12 +59,15 @@ struct Torture {
     story: String,
 }
 
+fn setting(name: &str) -> Option<u64> {
+    env::var(name).ok()?.parse().ok()
+}
+
 #[test]
 fn three_members_survive_random_faults() {
-    let asked = |name: &str| env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
-    let seed = asked("TORTURE_SEED").unwrap_or_else(rand::random);
-    let rounds = asked("TORTURE_ROUNDS").unwrap_or(ROUNDS);
-    let operations = asked("TORTURE_OPERATIONS").unwrap_or(OPERATIONS);
+    let seed = setting("TORTURE_SEED").unwrap_or_else(rand::random);
+    let rounds = setting("TORTURE_ROUNDS").unwrap_or(ROUNDS);
+    let operations = setting("TORTURE_OPERATIONS").unwrap_or(OPERATIONS);
     let result = Torture::begin(seed).and_then(|mut torture| {
         torture.watch()?;
         let ran = (1..=rounds).try_for_each(|round| {
@@ -115,7 +121,11 @@ fn serializable_reads_are_caught() -> anyhow::Result<bool> {
 impl Torture {
     fn begin(seed: u64) -> anyhow::Result<Self> {
         let cluster = Cluster::start(&Settings::new(&program()?, 3).linked().on_disk().pace(50, 500))?;
-        Ok(Self {
+        Ok(Self::of(cluster, seed))
+    }
+
+    fn of(cluster: Cluster, seed: u64) -> Self {
+        Self {
             cluster,
             chance: StdRng::seed_from_u64(seed),
             history: Arc::new(History::new()),
@@ -124,7 +134,7 @@ impl Torture {
             v2_acknowledged: BTreeMap::new(),
             watchers: None,
             story: String::new(),
-        })
+        }
     }
 
     /// Starts the watchers, before anything is written.
@@ -160,7 +170,7 @@ impl Torture {
         self.answered(before + operations)?;
         clients.finish()?;
         self.v2_acknowledged.append(&mut v2_client.finish()?);
-        self.whole_and_equal()
+        self.whole_and_equal(0)
     }
 
     fn answered(&self, goal: u64) -> anyhow::Result<()> {
@@ -184,14 +194,14 @@ impl Torture {
         Ok(())
     }
 
-    fn whole_and_equal(&mut self) -> anyhow::Result<()> {
+    fn whole_and_equal(&mut self, other_revisions: usize) -> anyhow::Result<()> {
         self.start_what_ended()?;
         self.cluster.links().heal();
         self.cluster.wait_ready()?;
         let (revision, hash) = self.cluster.wait_equal(&[0, 1, 2])?;
         let v2_keys = v2::equal(&self.cluster, &self.v2_acknowledged)?;
         let operations = self.history.operations();
-        let tally = check(&operations).context("the history is not linearizable")?;
+        let tally = check_beside(&operations, other_revisions).context("the history is not linearizable")?;
         let watched =
             self.watchers.as_ref().map(|watchers| watchers.check(revision, &operations)).transpose();
         let resumed = watched.context("a watcher received wrong events")?.unwrap_or_default();

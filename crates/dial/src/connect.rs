@@ -1,0 +1,77 @@
+//! Connects to the first address of a name that answers (RFC 8305).
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+
+use crate::lookup::addresses_of;
+
+/// The head start of an address before the next one is tried as well.
+const HEAD_START_MAX: Duration = Duration::from_millis(250);
+/// All addresses are tried within this time, which is half of the shortest time limit of a caller.
+const SPREAD_MAX: Duration = Duration::from_millis(500);
+
+/// Connects to `host:port`. The caller must limit the time. If all addresses fail and one refuses, that is the error.
+pub async fn connect(authority: &str) -> io::Result<TcpStream> {
+    // This includes IPv6 addresses with a scope.
+    if let Ok(address) = authority.parse::<SocketAddr>() {
+        return TcpStream::connect(address).await;
+    }
+    let invalid = || io::Error::new(io::ErrorKind::InvalidInput, "invalid socket address");
+    let (host, port) = authority.rsplit_once(':').ok_or_else(invalid)?;
+    let port = port.parse().map_err(|_| invalid())?;
+    if host.contains('%') {
+        return TcpStream::connect((host.trim_matches(['[', ']']), port)).await;
+    }
+    race(addresses_of(host).await?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect()).await
+}
+
+async fn race(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
+    let head_start = HEAD_START_MAX.min(SPREAD_MAX / addresses.len().max(1) as u32);
+    let mut error = io::Error::new(io::ErrorKind::NotFound, "the host name has no address");
+    let (mut untried, mut attempts) = (addresses.into_iter(), JoinSet::new());
+    loop {
+        if let Some(address) = untried.next() {
+            attempts.spawn(TcpStream::connect(address));
+        }
+        let ended = tokio::select! {
+            ended = attempts.join_next() => ended,
+            () = tokio::time::sleep(head_start), if untried.len() > 0 => continue,
+        };
+        match ended.transpose()? {
+            None => return Err(error),
+            Some(Ok(stream)) => return Ok(stream),
+            Some(Err(_)) if error.kind() == io::ErrorKind::ConnectionRefused => {}
+            Some(Err(later)) => error = later,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use socket2::{Domain, Socket, Type};
+
+    use super::*;
+
+    fn bound() -> (Socket, SocketAddr) {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
+        socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).expect("bound");
+        let address = socket.local_addr().expect("an address").as_socket().expect("IP");
+        (socket, address)
+    }
+
+    #[tokio::test]
+    async fn addresses_that_drop_or_refuse_do_not_hide_the_one_that_answers() {
+        let [(full, silent), (_closed, refusing), (open, answering)] = [bound(), bound(), bound()];
+        // The kernel drops the packets for a listener whose queue is full.
+        full.listen(0).expect("listens");
+        let _queued = TcpStream::connect(silent).await.expect("the only place");
+        open.listen(8).expect("listens");
+        let stream = race(vec![silent, silent, refusing, silent, answering]).await.expect("connected");
+        assert_eq!(stream.peer_addr().expect("connected"), answering);
+        assert_eq!(race(vec![refusing]).await.expect_err("closed").kind(), io::ErrorKind::ConnectionRefused);
+    }
+}

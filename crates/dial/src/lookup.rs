@@ -1,0 +1,56 @@
+//! The addresses of a name, and the names of an address.
+
+use std::io;
+use std::net::{IpAddr, ToSocketAddrs as _};
+use std::time::Duration;
+
+use hickory_resolver::TokioResolver;
+use hickory_resolver::proto::rr::{Name, RData};
+
+use crate::cache::Cache;
+
+/// Enough for the C library to give up on two dead name servers, and ask the third.
+const PREFETCH_TIME_MAX: Duration = Duration::from_secs(12);
+
+static ADDRESSES: Cache<String, Vec<IpAddr>> = Cache::new();
+static NAMES: Cache<IpAddr, Vec<String>> = Cache::new();
+
+/// The addresses of a host, in the order that the system prefers. An IPv6 address may be in brackets.
+pub async fn addresses_of(host: &str) -> io::Result<Vec<IpAddr>> {
+    if let Ok(address) = host.trim_matches(['[', ']']).parse() {
+        return Ok(vec![address]);
+    }
+    let name = host.to_owned();
+    let lookup = move || Ok((name.as_str(), 0).to_socket_addrs()?.map(|address| address.ip()).collect());
+    ADDRESSES.get(host.to_owned(), lookup).await
+}
+
+/// Looks up a host before a connection attempt whose time limit is meant for the host, and not for the name server.
+pub async fn prefetch(host: &str) {
+    // The attempt reports the error.
+    drop(tokio::time::timeout(PREFETCH_TIME_MAX, addresses_of(host)).await);
+}
+
+/// All names of an address, in lower case and without a final dot.
+pub async fn names_of(address: IpAddr) -> Vec<String> {
+    let lookup = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        // The C library knows all sources of names, but returns only the first name.
+        let first = runtime.spawn_blocking(move || dns_lookup::lookup_addr(&address));
+        let mut names = runtime.block_on(pointer_records(address)).unwrap_or_default();
+        names.extend(runtime.block_on(first)?.ok().filter(|name| name.parse::<IpAddr>().is_err()));
+        Ok(names.iter().map(|name| name.trim_end_matches('.').to_ascii_lowercase()).collect())
+    };
+    NAMES.get(address, lookup).await.unwrap_or_default()
+}
+
+/// The names in `/etc/hosts`, or else the PTR records.
+async fn pointer_records(address: IpAddr) -> Option<Vec<String>> {
+    let resolver = TokioResolver::builder_tokio().ok()?.build().ok()?;
+    let found = resolver.reverse_lookup(Name::from(address)).await.ok()?;
+    let names = found.answers().iter().filter_map(|record| match &record.data {
+        RData::PTR(name) => Some(name.0.to_ascii()),
+        _ => None,
+    });
+    Some(names.collect())
+}

@@ -1,0 +1,200 @@
+//! Revocation lists: reads them, checks certificates against them, and ends connections that they revoke later.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::CertificateError;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use tokio::sync::watch;
+
+use crate::certificate::{Certificate, hex, significant};
+use crate::der::{Der, INTEGER, SEQUENCE};
+use crate::trust::Refusal;
+use crate::{TlsError, files};
+
+/// The last line of a list in PEM.
+const PEM_END: &[u8] = b"-----END X509 CRL-----";
+
+/// Revoked certificates. As in etcd, they are identified only by their serial numbers, regardless of who has signed the
+/// list.
+#[derive(Debug)]
+pub(crate) struct Revoked {
+    serials: Vec<Vec<u8>>,
+    source: String,
+}
+
+impl Revoked {
+    /// Reads one or more lists from a file.
+    pub(crate) fn read(path: &Path) -> Result<Arc<Self>, TlsError> {
+        let serials =
+            serials(&files::read(path)?).map_err(|reason| TlsError::Crl { path: path.to_owned(), reason })?;
+        Ok(Arc::new(Self { serials, source: path.display().to_string() }))
+    }
+
+    /// Rejects a chain if it contains a revoked certificate.
+    pub(crate) fn check(
+        &self,
+        leaf: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+    ) -> Result<(), Refusal> {
+        let mut chain = std::iter::once(leaf).chain(others).filter_map(|der| Certificate::parse(der).ok());
+        let Some(certificate) = chain.find(|one| self.serials.binary_search(&one.serial).is_ok()) else {
+            return Ok(());
+        };
+        let (serial, source) = (hex(&certificate.serial), &self.source);
+        Err(Refusal {
+            kind: CertificateError::Revoked,
+            sentence: format!("transport: certificate serial {serial} revoked by {source} ({certificate})"),
+        })
+    }
+}
+
+/// The lists that are in use; `None` if there is no file.
+#[derive(Default)]
+pub(crate) struct CurrentLists(watch::Sender<Option<Arc<Revoked>>>);
+
+impl CurrentLists {
+    pub(crate) fn set(&self, revoked: Option<Arc<Revoked>>) {
+        self.0.send_replace(revoked);
+    }
+
+    /// Completes when a certificate of `chain` is revoked.
+    pub(crate) fn revoke(
+        &self,
+        chain: Option<&[CertificateDer<'static>]>,
+    ) -> impl Future<Output = ()> + use<> {
+        let chain = chain.filter(|_| self.0.borrow().is_some()).unwrap_or_default().to_vec();
+        let mut lists = self.0.subscribe();
+        async move {
+            while let Some((leaf, others)) = chain.split_first() {
+                let revoked = lists.borrow_and_update().clone();
+                if let Some(Err(refusal)) = revoked.map(|revoked| revoked.check(leaf, others)) {
+                    return tracing::warn!(
+                        error = refusal.sentence,
+                        "closed a connection whose certificate was revoked"
+                    );
+                }
+                if lists.changed().await.is_err() {
+                    break;
+                }
+            }
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+/// The sorted serial numbers of all lists in a file, each in DER or PEM.
+fn serials(mut rest: &[u8]) -> Result<Vec<Vec<u8>>, String> {
+    let damaged = || "it cannot be parsed".to_owned();
+    let mut lists = Vec::new();
+    loop {
+        rest = rest.trim_ascii_start();
+        let mut der = Der::new(rest);
+        if let Some(list) = numbers(&mut der) {
+            lists.push(list);
+            rest = der.rest();
+            continue;
+        }
+        let end = rest.windows(PEM_END.len()).position(|window| window == PEM_END);
+        let (text, after) = rest.split_at(end.map_or(rest.len(), |at| at + PEM_END.len()));
+        // Text around the lists is a comment. Anything else may be a list that is damaged.
+        let text = std::str::from_utf8(text).map_err(|_| damaged())?;
+        let before = lists.len();
+        for list in
+            CertificateRevocationListDer::pem_slice_iter(text.trim_start_matches('\u{feff}').as_bytes())
+        {
+            let list = list.map_err(|error| error.to_string())?;
+            lists.push(numbers(&mut Der::new(&list)).ok_or_else(damaged)?);
+        }
+        match end {
+            None if lists.is_empty() && text.contains("-----BEGIN ") => {
+                return Err("it contains none".to_owned());
+            }
+            None if !lists.is_empty() => break,
+            Some(_) if lists.len() > before => rest = after,
+            _ => return Err(damaged()),
+        }
+    }
+    let mut serials = lists.concat();
+    serials.sort_unstable();
+    serials.dedup();
+    Ok(serials)
+}
+
+/// Reads a list, and returns its serial numbers.
+fn numbers(der: &mut Der<'_>) -> Option<Vec<Vec<u8>>> {
+    let mut body = der.enter(SEQUENCE)?.enter(SEQUENCE)?;
+    // The version, which is missing in version 1.
+    body.one(INTEGER);
+    body.one(SEQUENCE)?;
+    body.name()?;
+    body.moment()?;
+    if body.peek().is_some_and(|tag| tag != SEQUENCE) {
+        // The `nextUpdate` field. Without it and without entries, these are the extensions.
+        body.any()?;
+    }
+    let mut numbers = Vec::new();
+    if let Some(mut entries) = body.enter(SEQUENCE) {
+        while entries.peek().is_some() {
+            numbers.push(significant(entries.enter(SEQUENCE)?.one(INTEGER)?).to_vec());
+        }
+    }
+    Some(numbers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A list with one serial number, in DER and in PEM.
+    fn list(serial: u64) -> (Vec<u8>, Vec<u8>) {
+        let now = time::OffsetDateTime::now_utc();
+        let entry = rcgen::RevokedCertParams {
+            serial_number: serial.into(),
+            revocation_time: now,
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let params = rcgen::CertificateRevocationListParams {
+            this_update: now,
+            next_update: now + time::Duration::DAY,
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: vec![entry],
+            key_identifier_method: rcgen::KeyIdMethod::PreSpecified(vec![1]),
+        };
+        let issuer = rcgen::Issuer::new(
+            rcgen::CertificateParams::default(),
+            rcgen::KeyPair::generate().expect("a key"),
+        );
+        let list = params.signed_by(&issuer).expect("signed");
+        (list.der().to_vec(), list.pem().expect("encoded").into_bytes())
+    }
+
+    #[test]
+    fn every_list_of_a_file_counts_or_the_file_is_refused() {
+        let [(der_1, pem_1), (der_2, pem_2)] = [list(1), list(2)];
+        let crlf = String::from_utf8_lossy(&pem_2).replace('\n', "\r\n").into_bytes();
+        let (bom, comment) = ("\u{feff}".as_bytes(), &b"0 is a comment\n"[..]);
+        let files: [&[&[u8]]; 5] = [
+            &[&der_1, &der_2],
+            &[&der_1, &pem_2],
+            &[&pem_1, &der_2, b"\n"],
+            &[bom, &pem_1, bom, &crlf],
+            &[comment, &pem_1, comment, &pem_2, comment],
+        ];
+        for parts in files {
+            assert_eq!(serials(&parts.concat()), Ok(vec![vec![1], vec![2]]));
+        }
+        let cut = |list: &[u8]| list[..list.len() / 2].to_vec();
+        for parts in [
+            [der_1.clone(), cut(&der_2)],
+            [pem_1.clone(), cut(&pem_2)],
+            [cut(&der_1), pem_2],
+            Default::default(),
+        ] {
+            assert!(serials(&parts.concat()).is_err());
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Compares the wall clock of each peer with this member's. The TTL of a v2 key starts by the clock of the member that
+//! was asked, and ends by the leader's.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use tokio::time::sleep;
+
+use crate::contact::Contact;
+use crate::fetch;
+use crate::transport::Shared;
+
+/// The time before the first comparison, and between two.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// A larger difference is logged, as in etcd.
+const OFFSET_SECONDS_MAX: f64 = 1.0;
+/// The minimum time between two warnings about one peer.
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The wall clock, in milliseconds since 1970.
+pub(crate) fn wall_ms() -> i64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as i64)
+}
+
+/// Runs until the contact is stopped.
+pub(crate) async fn run(shared: Arc<Shared>, contact: Arc<Contact>) {
+    let probing = async {
+        let mut warned: Option<Instant> = None;
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            let Some(seconds) = offset_seconds(&shared, &contact).await else { continue };
+            contact.set_clock_offset(seconds);
+            if seconds.abs() > OFFSET_SECONDS_MAX && warned.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
+                warned = Some(Instant::now());
+                tracing::warn!(
+                    { "remote-peer-id" } = %contact.id, { "clock-drift" } = format!("{seconds:.3}s"),
+                    "prober found high clock drift"
+                );
+            }
+        }
+    };
+    contact.stop.run_until_cancelled(probing).await;
+}
+
+/// How far the peer's clock is ahead, at least: it was read between the request and the response.
+async fn offset_seconds(shared: &Shared, contact: &Contact) -> Option<f64> {
+    contact.health().connected_since?;
+    let sent_ms = wall_ms();
+    let response = fetch::from_peer(shared, contact, "/version", None).await.ok()?;
+    let (peer_ms, received_ms) = (response.wall_ms, wall_ms());
+    // Only a connection whose response was read is used again.
+    response.whole(fetch::ANSWER_BYTES_MAX).await.ok()?;
+    let (least, most) = (peer_ms?.saturating_sub(received_ms), peer_ms?.saturating_sub(sent_ms));
+    Some(least.max(0).saturating_add(most.min(0)) as f64 / 1000.0)
+}

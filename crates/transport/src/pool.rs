@@ -1,0 +1,71 @@
+//! HTTP/1.1 connections to a peer port that are kept open between requests. Each carries one request at a time, so that
+//! a long response delays no other.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, Response, Uri};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::rt::Executor;
+use hyper_util::client::legacy::connect::{Connected, Connection};
+use hyper_util::client::legacy::{Builder, Error, ResponseFuture};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::runtime::Handle;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::wire::{Address, Wire};
+
+/// A connection is closed if sent data is not acknowledged for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// An unused connection is closed after this time, before the other side does so.
+const IDLE_TIME_MAX: Duration = Duration::from_secs(20);
+
+/// The connections. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Pool(Arc<dyn Fn(Request<Full<Bytes>>) -> ResponseFuture + Send + Sync>);
+
+impl Pool {
+    /// Creates a pool whose connections belong to the runtime of `handle`, whichever runtime sends a request.
+    pub(crate) fn new(handle: &Handle, tls: Option<tls::Client>, dial_time_max: Duration) -> Self {
+        let runtime = handle.clone();
+        let connector = tower::service_fn(move |uri: Uri| {
+            let tls = tls.clone();
+            let dialing = AbortOnDropHandle::new(runtime.spawn(async move {
+                let address = Address::parse(&uri.to_string()).map_err(std::io::Error::other)?;
+                Wire::dial(&address, tls.as_ref(), dial_time_max, SILENCE_MAX).await
+            }));
+            Box::pin(async move { dialing.await?.map(TokioIo::new) })
+        });
+        let mut builder = Builder::new(SpawnOn(handle.clone()));
+        let client = builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIME_MAX).build(connector);
+        Self(Arc::new(move |request| client.request(request)))
+    }
+
+    /// Sends a request with an absolute URI.
+    pub(crate) async fn request(&self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, Error> {
+        (self.0)(request).await
+    }
+}
+
+impl std::fmt::Debug for Pool {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Pool")
+    }
+}
+
+#[derive(Clone)]
+struct SpawnOn(Handle);
+
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for SpawnOn {
+    fn execute(&self, task: F) {
+        self.0.spawn(task);
+    }
+}
+
+impl Connection for Wire {
+    fn connected(&self) -> Connected {
+        Connected::new()
+    }
+}

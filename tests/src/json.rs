@@ -1,0 +1,52 @@
+//! The JSON form of v3 and the metrics of a member, over HTTP/1.1 with a connection for each request.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use base64::Engine as _;
+use serde_json::Value;
+
+use crate::http1::{self, Lines};
+use crate::wait::PATIENCE;
+
+/// A key or a value as the JSON form has it.
+pub fn base64(text: &str) -> String {
+    base64::engine::general_purpose::STANDARD.encode(text)
+}
+
+/// Sends a request to `/v3/<path>` without waiting. Dropping the result is how a client gives up.
+pub fn send(address: SocketAddr, path: &str, body: &Value) -> anyhow::Result<Lines> {
+    Ok(Lines::open(address, &request(path, body), PATIENCE)?)
+}
+
+/// Calls `/v3/<path>`, and fails unless it succeeds.
+pub fn call(address: SocketAddr, path: &str, body: &Value) -> anyhow::Result<Value> {
+    call_within(address, path, body, PATIENCE)
+}
+
+/// Like [`call`], and gives up after `patience`.
+pub fn call_within(
+    address: SocketAddr,
+    path: &str,
+    body: &Value,
+    patience: Duration,
+) -> anyhow::Result<Value> {
+    let reply = http1::exchange(address, &request(path, body), patience)?;
+    ensure!(reply.status == 200, "{path}: {}", reply.body_text());
+    Ok(serde_json::from_slice(&reply.body)?)
+}
+
+/// The sum of the series of a metric whose labels contain `label`. Fails if there is none.
+pub fn metric(address: SocketAddr, name: &str, label: &str) -> anyhow::Result<f64> {
+    let text = http1::exchange(address, &http1::request("GET", "/metrics", &[], None), PATIENCE)?.body_text();
+    let series = text.lines().filter_map(|line| line.rsplit_once(' '));
+    let series =
+        series.filter(|(series, _)| series.split('{').next() == Some(name) && series.contains(label));
+    let sum = series.filter_map(|(_, value)| value.parse::<f64>().ok()).reduce(|sum, value| sum + value);
+    sum.with_context(|| format!("there is no {name} with {label:?}"))
+}
+
+fn request(path: &str, body: &Value) -> Vec<u8> {
+    http1::request("POST", &format!("/v3/{path}"), &[], Some(body.to_string().as_bytes()))
+}

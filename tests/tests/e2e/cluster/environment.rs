@@ -1,0 +1,43 @@
+//! Members whose name server is slow, or whose log output is blocked.
+
+use std::time::Duration;
+
+use ::tests::cluster::{Injected, Lag, Settings, program};
+use ::tests::{Cluster, json, until};
+use anyhow::{Context as _, ensure};
+
+fn start() -> anyhow::Result<Cluster> {
+    let mut cluster = Cluster::prepare(&Settings::new(&program()?, 3).named())?;
+    let lag = Lag::build(cluster.folder())?;
+    (0..3).for_each(|number| lag.load(&mut cluster.member_mut(number).setup));
+    cluster.start_all()?;
+    Ok(cluster)
+}
+
+#[test]
+fn member_rejoins_although_each_lookup_takes_seconds_needs_cc() -> anyhow::Result<()> {
+    let mut cluster = start()?;
+    (0..3)
+        .try_for_each(|number| cluster.member(number).inject(Injected::LookupLag, Duration::from_secs(3)))?;
+    cluster.member_mut(2).kill()?;
+    cluster.restart(2)?;
+    cluster.member(2).client()?.put("key", "value")?;
+    cluster.done()
+}
+
+#[test]
+fn blocked_log_prevents_neither_an_election_nor_a_stop_needs_cc() -> anyhow::Result<()> {
+    let mut cluster = start()?;
+    let leader = cluster.wait_leader()?;
+    let others = cluster.others(leader);
+    others
+        .iter()
+        .try_for_each(|number| cluster.member(*number).inject(Injected::LogLag, Duration::from_hours(1)))?;
+    cluster.member_mut(leader).kill()?;
+    let client = cluster.member(others[0]).client()?;
+    until(Duration::from_secs(30), || client.put("key", "value").ok()).context("no write")?;
+    ensure!(json::metric(cluster.member(others[0]).address(), "kvorum_log_lines_dropped_total", "")? < 1.0);
+    cluster.member_mut(others[0]).terminate()?;
+    ensure!(!cluster.member(others[0]).log().contains("received signal"), "the log was not blocked");
+    cluster.done()
+}

@@ -1,0 +1,230 @@
+//! A real Prometheus watches real members through failures. The shipped rules run with their thresholds, and with
+//! seconds in place of their minutes and hours.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::fs;
+use std::net::{SocketAddr, TcpStream};
+use std::process::Command;
+use std::thread;
+use std::time::Duration;
+
+use ::tests::cluster::{Injected, Lag, Link, Settings};
+use ::tests::disk::Disk;
+use ::tests::json::{self, base64};
+use ::tests::{Cluster, Program, free_port, root, until};
+use anyhow::{Context as _, ensure};
+use rand::RngExt as _;
+use serde_json::json;
+
+use super::prometheus::{PATIENCE, Server};
+
+const MEMBER_DOWN: &[&str] = &["etcdMembersDown warning"];
+const NO_MAJORITY: &[&str] = &[
+    "etcdInsufficientMembers critical",
+    "etcdNoLeader critical",
+    "etcdHighNumberOfFailedGRPCRequests warning",
+    "etcdHighNumberOfFailedGRPCRequests critical",
+    "etcdGRPCRequestsSlow critical",
+    "etcdHighNumberOfFailedProposals warning",
+];
+const SLOW_DISK: &[&str] =
+    &["etcdHighFsyncDurations warning", "etcdHighFsyncDurations critical", "etcdHighCommitDurations warning"];
+const SLOW_NETWORK: &[&str] = &["etcdMemberCommunicationSlow warning"];
+const LEADER_CHANGES: &[&str] = &["etcdHighNumberOfLeaderChanges warning"];
+const WRONG_CLOCK: &[&str] = &["kvorumClockDrift warning"];
+const QUOTA: &[&str] = &[
+    "etcdExcessiveDatabaseGrowth warning",
+    "etcdDatabaseQuotaLowSpace critical",
+    "kvorumAlarmRaised critical",
+];
+const FULL_DISK: &[&str] = &["kvorumDiskNearlyFull warning", "kvorumDiskNearlyFull critical"];
+const NEGLECT: &[&str] = &[
+    "kvorumBackupsFail warning",
+    "kvorumCertificateEndsSoon warning",
+    "kvorumClientsAtLimits warning",
+    "kvorumConnectionsAtLimit critical",
+    "kvorumLogLinesDropped warning",
+];
+/// Members reclaim space long before this fires. Only `alerts_test.yaml` has a case for it.
+const UNREACHABLE: &[&str] = &["etcdDatabaseHighFragmentationRatio warning"];
+
+fn rules() -> anyhow::Result<String> {
+    Ok(fs::read_to_string(root().join("docker/prometheus/alerts.yaml"))?)
+}
+
+fn watch(cluster: &Cluster) -> anyhow::Result<Server> {
+    let rules = rules()?;
+    let lines =
+        rules.lines().map(|line| if line.trim().starts_with("for: ") { "        for: 1s" } else { line });
+    let mut rules =
+        lines.collect::<Vec<_>>().join("\n").replace("[15m:1m]", "[10s:1s]").replace("4*60*60", "10");
+    for range in ["[120s]", "[5m]", "[15m]", "[2h]", "[4h]"] {
+        rules = rules.replace(range, "[10s]");
+    }
+    let targets: Vec<SocketAddr> =
+        (0..cluster.len()).map(|number| cluster.member(number).address()).collect();
+    Server::start(&targets, &rules, "500ms")
+}
+
+fn firing(prometheus: &Server) -> Option<BTreeSet<String>> {
+    let data = prometheus.ask("/api/v1/alerts").ok()?;
+    let alerts = data["alerts"].as_array()?.iter().filter(|alert| alert["state"] == "firing");
+    let label =
+        |alert: &serde_json::Value, name: &str| alert["labels"][name].as_str().unwrap_or_default().to_owned();
+    Some(alerts.map(|alert| format!("{} {}", label(alert, "alertname"), label(alert, "severity"))).collect())
+}
+
+/// Repeats `act` until each of the alerts has fired. Returns all that have.
+fn expect(prometheus: &Server, alerts: &[&str], mut act: impl FnMut()) -> anyhow::Result<BTreeSet<String>> {
+    let mut fired = BTreeSet::new();
+    let all = until(PATIENCE, || {
+        act();
+        fired.extend(firing(prometheus)?);
+        alerts.iter().all(|alert| fired.contains(*alert)).then_some(())
+    });
+    all.with_context(|| format!("expected {alerts:?}, but only {fired:?} fired"))?;
+    Ok(fired)
+}
+
+/// Waits for a whole range of the rules in which the members serve, and no alert is even pending.
+fn expect_silence(prometheus: &Server, cluster: &Cluster) -> anyhow::Result<()> {
+    let silent = until(PATIENCE, || {
+        (0..cluster.len()).for_each(|number| put(cluster, number));
+        let scraped = prometheus.rows("sum_over_time(up[10s]) >= 15").ok()?;
+        (scraped == cluster.len() && prometheus.rows("count_over_time(ALERTS[5s])").ok()? == 0).then_some(())
+    });
+    silent.with_context(|| format!("alerts on a healthy cluster: {:?}", firing(prometheus)))
+}
+
+fn put(cluster: &Cluster, number: usize) {
+    let body = json!({"key": base64("key")});
+    drop(json::call_within(cluster.member(number).address(), "kv/put", &body, Duration::from_millis(500)));
+}
+
+fn settings(size: usize) -> anyhow::Result<Settings> {
+    Ok(Settings::new(&Program::kvorum()?, size).on_disk().flags(&["--metrics=extensive"]))
+}
+
+#[test]
+fn every_shipped_alert_has_a_scenario() -> anyhow::Result<()> {
+    let rules = rules()?;
+    let name = |rule: &str| {
+        Some(format!("{} {}", rule.lines().next()?, rule.split_once("{severity: ")?.1.split_once('}')?.0))
+    };
+    let shipped: BTreeSet<String> = rules.split("- alert: ").skip(1).filter_map(name).collect();
+    let scenarios = [
+        MEMBER_DOWN,
+        NO_MAJORITY,
+        SLOW_DISK,
+        SLOW_NETWORK,
+        LEADER_CHANGES,
+        WRONG_CLOCK,
+        QUOTA,
+        FULL_DISK,
+        NEGLECT,
+    ];
+    let tested = scenarios.concat().into_iter().chain(UNREACHABLE.iter().copied());
+    assert_eq!(shipped, tested.map(str::to_owned).collect());
+    Ok(())
+}
+
+#[test]
+fn alerts_are_silent_until_a_member_and_then_the_majority_is_down() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&settings(3)?)?;
+    let prometheus = watch(&cluster)?;
+    expect_silence(&prometheus, &cluster)?;
+    cluster.member_mut(2).kill()?;
+    let fired = expect(&prometheus, MEMBER_DOWN, || put(&cluster, 0))?;
+    ensure!(!fired.contains(NO_MAJORITY[0]), "{fired:?}");
+    cluster.member_mut(1).kill()?;
+    let clients = || thread::scope(|scope| (0..12).for_each(|_| drop(scope.spawn(|| put(&cluster, 0)))));
+    expect(&prometheus, NO_MAJORITY, clients)?;
+    cluster.done()
+}
+
+#[test]
+fn alerts_fire_for_a_slow_disk_a_slow_network_elections_and_a_wrong_clock_needs_cc() -> anyhow::Result<()> {
+    let mut cluster = Cluster::prepare(&settings(3)?.linked())?;
+    Lag::build(cluster.folder())?.load(&mut cluster.member_mut(2).setup);
+    cluster.start_all()?;
+    let prometheus = watch(&cluster)?;
+    cluster.member(2).inject(Injected::SyncLag, Duration::from_millis(1200))?;
+    expect(&prometheus, SLOW_DISK, || put(&cluster, 0))?;
+    cluster.member(2).inject(Injected::SyncLag, Duration::ZERO)?;
+    cluster.links().set_both(0, 2, Link::Slow(Duration::from_millis(120)));
+    expect(&prometheus, SLOW_NETWORK, || {})?;
+    cluster.links().heal();
+    let clients = [cluster.member(0).client()?, cluster.member(1).client()?, cluster.member(2).client()?];
+    let ids = [clients[1].id()?, clients[2].id()?, clients[0].id()?];
+    let pass_on = || clients.iter().zip(ids).for_each(|(client, next)| drop(client.move_leader(next)));
+    let fired = expect(&prometheus, LEADER_CHANGES, pass_on)?;
+    ensure!(!fired.contains(WRONG_CLOCK[0]), "{fired:?}");
+    cluster.member_mut(2).kill()?;
+    cluster.member_mut(2).setup.environment.push(("TESTS_CLOCK_AHEAD_S".to_owned(), "30".to_owned()));
+    cluster.restart(2)?;
+    expect(&prometheus, WRONG_CLOCK, || {})?;
+    cluster.member(0).wait_logged(&["prober found high clock drift"])?;
+    cluster.done()
+}
+
+#[test]
+fn alerts_fire_while_the_quota_fills() -> anyhow::Result<()> {
+    let cluster = Cluster::start(&settings(3)?.flags(&["--quota-backend-bytes=3000000"]))?;
+    let prometheus = watch(&cluster)?;
+    expect_silence(&prometheus, &cluster)?;
+    let client = cluster.member(0).client()?;
+    let random = |length| rand::rng().sample_iter(rand::distr::Alphanumeric).take(length).map(char::from);
+    expect(&prometheus, QUOTA, || {
+        drop(client.put(&random(8).collect::<String>(), &random(10_000).collect::<String>()));
+    })?;
+    cluster.done()
+}
+
+#[test]
+fn alerts_fire_while_the_disk_fills_needs_root() -> anyhow::Result<()> {
+    let mut cluster = Cluster::prepare(&settings(1)?)?;
+    let disk = Disk::mount(&cluster.member(0).data_dir(), 256 << 20)?;
+    cluster.start_all()?;
+    let prometheus = watch(&cluster)?;
+    expect(&prometheus, &FULL_DISK[1..], || {})?;
+    disk.fill()?;
+    expect(&prometheus, FULL_DISK, || {})?;
+    drop(disk);
+    cluster.done()
+}
+
+#[test]
+fn alerts_fire_for_backups_certificates_connections_and_the_log() -> anyhow::Result<()> {
+    let (metrics, https) = (free_port()?, free_port()?);
+    let mut cluster = Cluster::prepare(&settings(1)?.flags(&[
+        &format!("--listen-metrics-urls=http://127.0.0.1:{metrics},https://127.0.0.1:{https}"),
+        "--cert-file=cert.pem",
+        "--key-file=key.pem",
+        "--archive-dir=archive",
+        "--log-outputs=stderr,/dev/full",
+    ]))?;
+    let folder = cluster.member(0).folder().to_owned();
+    let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=member -days 5 \
+                   -keyout key.pem -out cert.pem";
+    ensure!(
+        Command::new("openssl")
+            .args(request.split_whitespace())
+            .current_dir(&folder)
+            .output()?
+            .status
+            .success()
+    );
+    cluster.start_all()?;
+    let prometheus = watch(&cluster)?;
+    let mut leaked: VecDeque<_> = (0..270).map(|_| TcpStream::connect(("127.0.0.1", metrics))).collect();
+    expect(&prometheus, NEGLECT, || {
+        drop(fs::remove_dir_all(folder.join("archive")).and_then(|()| fs::write(folder.join("archive"), "")));
+        put(&cluster, 0);
+        leaked.pop_front();
+        leaked.push_back(TcpStream::connect(("127.0.0.1", metrics)));
+        // A member logs each defragmentation.
+        drop(json::call(cluster.member(0).address(), "maintenance/defragment", &json!({})));
+    })?;
+    cluster.member(0).wait_logged(&["reached the limit of connections"])?;
+    cluster.done()
+}

@@ -1,0 +1,102 @@
+//! Certificates of members that are revoked or renewed while their connections stay open, and addresses with several
+//! names.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+
+use anyhow::{Context as _, ensure};
+use tests::{Program, until};
+
+use crate::tls::member::{Member, PATIENCE, client_flags, curl, found, peer_flags, wait_healthy};
+use crate::tls::names::solo_of;
+use crate::tls::serving::stocked;
+use crate::tls::shop::{Key, Shop};
+
+fn sum_of(shop: &Shop, member: &Member, series: &str) -> Option<f64> {
+    let metrics = curl(shop, Some("client"), &[&format!("{}/metrics", member.url())]).ok()?.body;
+    let lines = metrics.lines().filter(|line| line.starts_with(series));
+    lines.map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok()).sum()
+}
+
+#[test]
+fn revoked_member_loses_its_connections_and_gets_no_later_write() -> anyhow::Result<()> {
+    let shop = stocked()?;
+    shop.sign("ca", "doomed", "peer", &["127.0.0.1"], Key::Ecdsa)?;
+    shop.sign("ca", "unused", "peer", &["127.0.0.1"], Key::Ecdsa)?;
+    shop.revoke("unused")?;
+    let mut members = Vec::new();
+    for name in ["a", "b", "c"] {
+        members.push(Member::new(&Program::kvorum()?, name, |client, peer| {
+            let own = match name {
+                // It does not know of its revocation.
+                "c" => vec![("cert", "doomed.pem"), ("key", "doomed-key.pem")],
+                _ => vec![("crl", "crl.der")],
+            };
+            let own = own.iter().map(|(flag, file)| format!("--peer-{flag}-file={}", shop.word(file)));
+            [client_flags(&shop, client), peer_flags(&shop, peer), own.collect()].concat()
+        })?);
+    }
+    found(&mut members, "https")?;
+    members.iter().try_for_each(|member| wait_healthy(&shop, member))?;
+    shop.revoke("doomed")?;
+    for (member, active) in members.iter().zip([1, 1, 0]) {
+        let is_cut = || (sum_of(&shop, member, "etcd_network_active_peers")? as u64 == active).then_some(());
+        until(PATIENCE, is_cut).with_context(|| format!("still connected:\n{}", member.log()))?;
+    }
+    members[0].line_with(&["peer became inactive", "revoked by"])?;
+    let key = |member: &Member| format!("{}/v2/keys/later", member.url());
+    let put = || curl(&shop, Some("client"), &["-XPUT", &key(&members[0])]).ok();
+    until(PATIENCE, || put().filter(|answer| answer.body.contains("modifiedIndex"))).context("no write")?;
+    let got = curl(&shop, Some("client"), &[&key(&members[2])])?;
+    ensure!(got.body.contains("Key not found"), "{got:?}");
+    Ok(())
+}
+
+#[test]
+fn expiry_metric_follows_a_renewal_without_a_new_connection() -> anyhow::Result<()> {
+    let shop = stocked()?;
+    let member = solo_of(&Program::kvorum()?, &shop, &[])?;
+    wait_healthy(&shop, &member)?;
+    let series = r#"kvorum_tls_certificate_not_after_seconds{listener="peer",file="cert"}"#;
+    let before = sum_of(&shop, &member, series).filter(|end| *end > 0.0).context("no expiry")?;
+    shop.openssl(&[
+        "req",
+        "-x509",
+        "-key",
+        "peer-key.pem",
+        "-subj",
+        "/CN=peer",
+        "-days",
+        "20000",
+        "-out",
+        "new.pem",
+    ])?;
+    shop.put("new.pem", "peer.pem")?;
+    until(PATIENCE, || sum_of(&shop, &member, series).filter(|end| *end > before))
+        .context("the old expiry stays")?;
+    Ok(())
+}
+
+#[test]
+fn wildcard_may_cover_any_name_of_the_callers_address_needs_root() -> anyhow::Result<()> {
+    let shop = stocked()?;
+    shop.sign("ca", "covering", "peer", &["*.peers.test"], Key::Ecdsa)?;
+    shop.sign("ca", "foreign", "peer", &["*.others.test"], Key::Ecdsa)?;
+    fs::write(shop.path("hosts"), "127.0.0.1 m1.clients.test\n127.0.0.1 m1.peers.test\n")?;
+    let mut program = Program::kvorum()?;
+    let script = format!(
+        "#!/bin/sh\nexec unshare --mount sh -c 'mount --bind {} /etc/hosts && exec \"$0\" \"$@\"' {} \"$@\"\n",
+        shop.word("hosts"),
+        program.path.display()
+    );
+    program.path = shop.path("with-hosts");
+    fs::write(&program.path, script)?;
+    fs::set_permissions(&program.path, fs::Permissions::from_mode(0o755))?;
+    let member = solo_of(&program, &shop, &[])?;
+    wait_healthy(&shop, &member)?;
+    let url = format!("https://127.0.0.1:{}/version", member.peer_port);
+    let is_served =
+        |name| curl(&shop, Some(name), &[&url]).is_ok_and(|answer| answer.body.contains("etcdserver"));
+    assert_eq!((is_served("covering"), is_served("foreign")), (true, false));
+    Ok(())
+}

@@ -1,0 +1,187 @@
+//! Failures that cause no election: short pauses, slow syncs, slow lookups, a blocked log, and callers that leave.
+//! Holders of leases and locks run beside the clients whose history is checked.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use ::tests::cluster::{Injected, Lag, Link, Settings, program};
+use ::tests::json::{self, base64};
+use ::tests::{Cluster, until};
+use anyhow::{Context as _, ensure};
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use serde_json::json;
+
+use super::clients::Clients;
+use super::lock_holders::Contest;
+use super::{ROUND_WITHIN, Torture, lease_holders, setting};
+
+/// Default number of checked operations.
+const OPERATIONS: u64 = 10_000;
+/// The election timeout, in milliseconds. It is long enough for every fault on a busy machine.
+const ELECTION_MS: u64 = 3000;
+
+#[derive(Clone, Copy, Debug)]
+enum HalfFailure {
+    PausedFollowers,
+    PausedLeader,
+    PausedFollower,
+    SlowSyncs,
+    SlowLeaderSyncs,
+    /// Followers lose their connections to each other, and have to look up names slowly. Nobody reads the logs.
+    SlowLookupsAndBlockedLogs,
+}
+
+const ALL: [HalfFailure; 6] = [
+    HalfFailure::PausedFollowers,
+    HalfFailure::PausedLeader,
+    HalfFailure::PausedFollower,
+    HalfFailure::SlowSyncs,
+    HalfFailure::SlowLeaderSyncs,
+    HalfFailure::SlowLookupsAndBlockedLogs,
+];
+
+/// What the holders share with the test.
+pub(super) struct Run {
+    pub(super) leader: SocketAddr,
+    pub(super) members: Vec<SocketAddr>,
+    is_over: AtomicBool,
+    /// The total length of the faults that have begun.
+    pub(super) fault_ms: AtomicU64,
+}
+
+impl Run {
+    pub(super) fn goes_on(&self) -> bool {
+        !self.is_over.load(Ordering::Relaxed)
+    }
+}
+
+#[test]
+fn leases_and_locks_survive_half_failures_needs_cc() -> anyhow::Result<()> {
+    let seed = setting("TORTURE_SEED").unwrap_or_else(rand::random);
+    torture(seed, setting("TORTURE_OPERATIONS").unwrap_or(OPERATIONS))
+        .with_context(|| format!("TORTURE_SEED={seed}"))
+}
+
+fn torture(seed: u64, operations: u64) -> anyhow::Result<()> {
+    let mut cluster =
+        Cluster::prepare(&Settings::new(&program()?, 3).linked().named().on_disk().pace(100, ELECTION_MS))?;
+    let lag = Lag::build(cluster.folder())?;
+    (0..3).for_each(|number| lag.load(&mut cluster.member_mut(number).setup));
+    cluster.start_all()?;
+    let leader = cluster.wait_leader()?;
+    let members: Vec<SocketAddr> = (0..3).map(|number| cluster.member(number).address()).collect();
+    let mut torture = Torture::of(cluster, seed);
+    let clients = Clients::start(&members, &torture.history, &torture.values, seed, false)?;
+    let run = Run {
+        leader: members[leader],
+        members,
+        is_over: AtomicBool::new(false),
+        fault_ms: AtomicU64::new(0),
+    };
+    let (run, contest) = (&run, &Contest::default());
+    let (renewed, expired) = thread::scope(|scope| {
+        let late = scope.spawn(|| lease_holders::renew(run, run.leader, Duration::from_millis(700)));
+        let forwarded =
+            scope.spawn(|| lease_holders::renew(run, run.members[(leader + 1) % 3], Duration::from_secs(4)));
+        let dead = scope.spawn(|| lease_holders::abandon(run));
+        let lockers: Vec<_> =
+            (0..4).map(|number| scope.spawn(move || contest.take_part(run, seed ^ number))).collect();
+        let has_failed = || [&late, &forwarded, &dead].iter().any(|holder| holder.is_finished());
+        let faulted = cause_faults(&mut torture, run, leader, operations, has_failed);
+        run.is_over.store(true, Ordering::Relaxed);
+        lockers.into_iter().try_for_each(|locker| locker.join().expect("no panic"))?;
+        let [late, forwarded, dead] = [late, forwarded, dead].map(|holder| holder.join().expect("no panic"));
+        let counts = (late? + forwarded?, dead?);
+        faulted.map(|()| counts)
+    })?;
+    let (locked, departed) = contest.check(run)?;
+    abandoned_write_stays_away(&mut torture.cluster)?;
+    clients.finish()?;
+    // Each call for the lock creates and deletes a key, and there is one write after the partition.
+    torture.whole_and_equal(2 * usize::try_from(locked + departed)? + 1)?;
+    ensure!(renewed > 0 && expired > 0 && locked > 0 && departed > 0, "a kind of client did nothing");
+    eprint!(
+        "{renewed} renewals, {expired} expiries, {locked} locks, {departed} callers left;{}",
+        torture.story
+    );
+    torture.cluster.done()
+}
+
+/// Causes each fault at least once, and goes on until enough operations were acknowledged.
+fn cause_faults(
+    torture: &mut Torture,
+    run: &Run,
+    leader: usize,
+    operations: u64,
+    has_failed: impl Fn() -> bool,
+) -> anyhow::Result<()> {
+    for (turn, fault) in ALL.iter().cycle().enumerate() {
+        if has_failed() || turn >= ALL.len() && torture.history.acknowledged() >= operations {
+            break;
+        }
+        fault.happen(&torture.cluster, run, leader, &mut torture.chance)?;
+        let (before, began) = (torture.history.acknowledged(), Instant::now());
+        let has_recovered =
+            || torture.history.acknowledged() > before + 100 && began.elapsed().as_millis() > 800;
+        until(ROUND_WITHIN, || has_recovered().then_some(()))
+            .with_context(|| format!("stuck after {fault:?}"))?;
+    }
+    Ok(())
+}
+
+impl HalfFailure {
+    fn happen(self, cluster: &Cluster, run: &Run, leader: usize, chance: &mut StdRng) -> anyhow::Result<()> {
+        let (followers, length) = (cluster.others(leader), chance.random_range(700..ELECTION_MS / 2));
+        let victims = match self {
+            Self::PausedFollowers => followers.clone(),
+            Self::PausedLeader | Self::SlowLeaderSyncs => vec![leader],
+            Self::PausedFollower => vec![followers[chance.random_range(0..2)]],
+            Self::SlowSyncs | Self::SlowLookupsAndBlockedLogs => vec![0, 1, 2],
+        };
+        // A sync that begins at the end of the fault lasts as long again.
+        run.fault_ms.fetch_add(2 * length, Ordering::Relaxed);
+        for lag in [Duration::from_millis(length), Duration::ZERO] {
+            for member in victims.iter().map(|number| cluster.member(*number)) {
+                match self {
+                    Self::SlowSyncs | Self::SlowLeaderSyncs => member.inject(Injected::SyncLag, lag)?,
+                    Self::SlowLookupsAndBlockedLogs => {
+                        member.inject(Injected::LookupLag, 2 * lag)?;
+                        member.inject(Injected::LogLag, 2 * lag)?;
+                        let link = if lag.is_zero() { Link::Open } else { Link::Cut };
+                        cluster.links().set_both(followers[0], followers[1], link);
+                    }
+                    _ if lag.is_zero() => member.resume()?,
+                    _ => member.pause()?,
+                }
+            }
+            // Reason to sleep: this is the length of the fault.
+            thread::sleep(lag);
+        }
+        Ok(())
+    }
+}
+
+/// Clients of a member without a leader give up, and their writes must not appear when it has one again.
+fn abandoned_write_stays_away(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let leader = cluster.wait_leader()?;
+    let away = cluster.others(leader)[0];
+    let (address, client) = (cluster.member(away).address(), cluster.member(away).client()?);
+    cluster.links().part(&[away], &cluster.others(away), Link::Cut);
+    until(ROUND_WITHIN, || (client.status().ok()?.leader == 0).then_some(()))
+        .context("it still has a leader")?;
+    let patience = Duration::from_millis(500);
+    ensure!(
+        json::call_within(address, "kv/put", &json!({"key": base64("abandoned/json")}), patience).is_err()
+    );
+    ensure!(::tests::Client::patient(address, patience)?.put("abandoned/grpc", "").is_err());
+    // The member has a moment to notice that the second client has left too.
+    ensure!(json::call_within(address, "kv/range", &json!({"key": base64("abandoned")}), patience).is_err());
+    cluster.links().heal();
+    until(ROUND_WITHIN, || client.put("later", "").ok()).context("no write after the partition")?;
+    let found = client.list("abandoned/")?.kvs;
+    ensure!(found.is_empty(), "abandoned writes came back: {found:?}");
+    Ok(())
+}

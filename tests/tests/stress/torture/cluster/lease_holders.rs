@@ -1,0 +1,77 @@
+//! Holders of leases: a live one keeps its lease, and a dead one loses it.
+
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use ::tests::keep_alive::KeepAlives;
+use ::tests::{Client, json, until};
+use anyhow::{Context as _, ensure};
+use serde_json::json;
+
+use super::half_failures::Run;
+
+const TTL_SECONDS: i64 = 5;
+const TTL: Duration = Duration::from_secs(TTL_SECONDS as u64);
+/// The leases of one stream, whose ends are spread over the TTL.
+const LEASES: u32 = 20;
+/// What a busy machine may add to the life of a lease.
+const SLACK: Duration = Duration::from_secs(3);
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// Renews each lease `margin` before its end, without waiting for answers. Returns the number of renewals.
+pub(super) fn renew(run: &Run, member: SocketAddr, margin: Duration) -> anyhow::Result<u64> {
+    let (client, stream) = (Client::patient(member, PATIENCE)?, KeepAlives::open(member)?);
+    // The lease, when it was last asked for, and whether that has always been in time.
+    let mut leases = Vec::new();
+    for _ in 0..LEASES {
+        leases.push((Instant::now(), client.lease(TTL_SECONDS)?, true));
+        stream.send(leases[leases.len() - 1].1)?;
+        stream.answer()?;
+    }
+    let (mut sent, mut next) = (Vec::new(), Instant::now());
+    for turn in (0..leases.len()).cycle().take_while(|_| run.goes_on()) {
+        // Reason to sleep: a renewal matters most shortly before the end.
+        thread::sleep(next.saturating_duration_since(Instant::now()));
+        next += TTL.saturating_sub(margin) / LEASES;
+        let (asked, id, is_in_time) = &mut leases[turn];
+        let before = std::mem::replace(asked, Instant::now());
+        stream.send(*id)?;
+        *is_in_time &= before.elapsed() + margin / 2 < TTL;
+        sent.push((*id, *is_in_time));
+    }
+    let mut renewed = 0;
+    for (id, is_in_time) in sent {
+        let answer = stream.answer()?;
+        ensure!(
+            answer == (id, TTL_SECONDS) || !is_in_time,
+            "lease {id} was renewed in time, and got {answer:?}"
+        );
+        renewed += u64::from(is_in_time);
+    }
+    Ok(renewed)
+}
+
+/// Takes one lease after the other, and lets it end. Returns their number.
+pub(super) fn abandon(run: &Run) -> anyhow::Result<u64> {
+    let (client, mut ended) = (Client::patient(run.leader, PATIENCE)?, 0);
+    while run.goes_on() {
+        let (asked, term) = (Instant::now(), client.status()?.raft_term);
+        let (faults_before_ms, id) = (run.fault_ms.load(Ordering::Relaxed), client.lease(TTL_SECONDS)?);
+        let (granted, mut seen) = (Instant::now(), Instant::now());
+        let is_gone = || {
+            let began = Instant::now();
+            let is_gone = json::call(run.leader, "lease/timetolive", &json!({"ID": id})).ok()?["TTL"] == "-1";
+            seen = if is_gone { seen } else { began };
+            is_gone.then_some(())
+        };
+        until(Duration::from_mins(1), is_gone).context("an unrenewed lease does not end")?;
+        ensure!(asked.elapsed() >= TTL, "a lease has ended after {:?}", asked.elapsed());
+        let faults = Duration::from_millis(run.fault_ms.load(Ordering::Relaxed) - faults_before_ms);
+        let (life, is_extended) = (seen - granted, client.status()?.raft_term != term);
+        ensure!(life <= TTL + faults + SLACK || is_extended, "an unrenewed lease has lived for {life:?}");
+        ended += 1;
+    }
+    Ok(ended)
+}
