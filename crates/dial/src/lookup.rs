@@ -4,8 +4,11 @@ use std::io;
 use std::net::{IpAddr, ToSocketAddrs as _};
 use std::time::Duration;
 
-use hickory_resolver::TokioResolver;
-use hickory_resolver::proto::rr::{Name, RData};
+use hickory_resolver::net::runtime::TokioRuntimeProvider;
+use hickory_resolver::net::xfer::{DnsHandle as _, FirstAnswer as _};
+use hickory_resolver::proto::op::{DnsRequestOptions, Query};
+use hickory_resolver::proto::rr::{RData, RecordType};
+use hickory_resolver::{Hosts, NameServerPool, PoolContext, TlsConfig, system_conf};
 
 use crate::cache::Cache;
 
@@ -46,9 +49,19 @@ pub async fn names_of(address: IpAddr) -> Vec<String> {
 
 /// The names in `/etc/hosts`, or else the PTR records.
 async fn pointer_records(address: IpAddr) -> Option<Vec<String>> {
-    let resolver = TokioResolver::builder_tokio().ok()?.build().ok()?;
-    let found = resolver.reverse_lookup(Name::from(address)).await.ok()?;
-    let names = found.answers().iter().filter_map(|record| match &record.data {
+    let query = Query::query(address.into(), RecordType::PTR);
+    let records =
+        if let Some(found) = Hosts::from_system().ok().and_then(|hosts| hosts.lookup_static_host(&query)) {
+            found.answers().to_vec()
+        } else {
+            // hickory's `Resolver` would answer `localhost` for all of 127.0.0.0/8, without asking.
+            let (config, options) = system_conf::read_system_conf().ok()?;
+            let context = PoolContext::new(options, TlsConfig::new().ok()?).into();
+            let servers =
+                NameServerPool::from_config(config.name_servers, context, TokioRuntimeProvider::default());
+            servers.lookup(query, DnsRequestOptions::default()).first_answer().await.ok()?.answers.clone()
+        };
+    let names = records.iter().filter_map(|record| match &record.data {
         RData::PTR(name) => Some(name.0.to_ascii()),
         _ => None,
     });
