@@ -5,6 +5,7 @@ mod bootstrap;
 mod cluster;
 mod deployments;
 mod kvorumctl;
+mod manual;
 mod observability;
 mod quota;
 mod snapshots;
