@@ -1,4 +1,4 @@
-//! The allowed differences from etcd, read from a table in docs/COMPATIBILITY.md.
+//! The allowed differences from etcd, read from a table in tests/compat/DIFFERENCES.md.
 //!
 //! INVARIANT: a difference is allowed only if a row contains its request, its part, and both values.
 
@@ -42,9 +42,9 @@ impl Allowed {
     }
 }
 
-/// Reads the rows of the table below `heading` (including the `##`) in docs/COMPATIBILITY.md.
+/// Reads the rows of the table below `heading` (including the `##`) in tests/compat/DIFFERENCES.md.
 pub fn rows(heading: &str) -> anyhow::Result<Vec<Allowed>> {
-    let document = crate::root().join("docs/COMPATIBILITY.md");
+    let document = crate::root().join("tests/compat/DIFFERENCES.md");
     let document = fs::read_to_string(&document).with_context(|| format!("read {}", document.display()))?;
     read(&document, heading)
 }

@@ -174,7 +174,7 @@ fn curl_prints_what_it_prints_from_etcd() {
     for words in CURL {
         let outputs = [curl(&nodes[0], words), curl(&nodes[1], words)];
         let [Ok(etcd), Ok(mut ours)] = outputs else { panic!("curl {words}: {outputs:?}") };
-        // etcd adds a `reason` since 3.4.29: see docs/COMPATIBILITY.md.
+        // etcd adds a `reason` since 3.4.29: see tests/compat/DIFFERENCES.md.
         ours.0 = ours.0.replace(",\"reason\":\"\"", "");
         results.push(same(&nodes, &format!("curl {words}"), [etcd, ours]));
     }

@@ -1,5 +1,5 @@
 //! etcdctl 3.4.23 and 3.5.1 with etcd of the same version, and with Kvorum: stdout, stderr and exit status may differ
-//! only as listed in docs/COMPATIBILITY.md. Also kvorumctl with Kvorum, which must behave like both.
+//! only as listed in tests/compat/DIFFERENCES.md. Also kvorumctl with Kvorum, which must behave like both.
 //!
 //! The commands are in the text files of `tests/etcdctl/`. Each file runs on new servers. The output is written to
 //! the target folder (`tmp/etcdctl/`). `ETCDCTL_ONLY` selects one file, `CLUSTER_OF=etcd` compares etcd with itself,
@@ -96,7 +96,7 @@ fn compare(played: &Played, is_whole: bool) -> anyhow::Result<()> {
         report.append(&mut findings.refused);
         let unused = allowed::unused(&allowed, &findings.used);
         if is_whole && !unused.is_empty() {
-            report.push(format!("listed in docs/COMPATIBILITY.md, but never seen: {unused:?}"));
+            report.push(format!("listed in tests/compat/DIFFERENCES.md, but never seen: {unused:?}"));
         }
         if findings.commands < if is_whole { COMMANDS_MIN } else { 1 } {
             report.push(format!("{heading}: only {} commands were compared", findings.commands));

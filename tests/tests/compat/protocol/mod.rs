@@ -1,5 +1,5 @@
 //! Sends the same requests to etcd and Kvorum: to etcd 3.4.23, and for v2 and v3 also to 3.5.1. Responses may differ
-//! only as listed in docs/COMPATIBILITY.md, and every listed difference must still occur.
+//! only as listed in tests/compat/DIFFERENCES.md, and every listed difference must still occur.
 //!
 //! Each scenario runs on two new servers, so that revisions and indexes are equal from the start. The responses are
 //! written to the target folder (`tmp/compat/`), one file per scenario and server. `COMPAT_ONLY` selects one
@@ -111,7 +111,7 @@ fn compare_all(release: Release, heading: &str) -> anyhow::Result<()> {
     let mut report = findings.refused.join("\n");
     let unused = allowed::unused(allowed.get(..own).unwrap_or_default(), &findings.used);
     if !unused.is_empty() && only.is_none() && !itself {
-        writeln!(report, "listed in docs/COMPATIBILITY.md, but never seen: {unused:?}")?;
+        writeln!(report, "listed in tests/compat/DIFFERENCES.md, but never seen: {unused:?}")?;
     }
     let (v2, v3) = (findings.v2_requests, findings.v3_requests);
     if (v2 < V2_REQUESTS_MIN || v3 < V3_REQUESTS_MIN) && only.is_none() {
