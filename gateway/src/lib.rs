@@ -8,56 +8,41 @@
 //! INVARIANT: the member only gets parsed requests, and none that the gateway has rejected.
 //! INVARIANT: a slow or malicious client uses no more resources than [`Limits`] allows, and delays no other client.
 
-mod gateway;
+// Each group uses only those above it.
+mod cors;
+mod descriptors;
+mod rpc;
+mod shutdown;
+mod status;
+
 mod limits;
 
-mod activity;
-mod authority;
-mod backlog;
-mod body;
-mod browsers;
-mod budget;
-mod call_limit;
-mod compress;
-mod connection_limit;
-mod descriptors;
-mod large;
-mod leave;
-mod measured_call;
-mod metadata;
-mod meters;
-mod read_ahead;
-mod refusal;
-mod rpc;
-mod slow;
-mod socket;
-mod startup;
-mod stream;
-mod streams;
-mod txn_size;
+mod metrics;
 
-mod auth;
-mod calls;
-mod contests;
-mod convert;
-mod health;
-mod intervals;
-mod leases;
-mod membership;
-mod reflection;
-mod upkeep;
-mod watches;
+mod conn;
+
+mod context;
+
+mod body;
+
+mod codec;
+
+mod stream;
+
+mod v3;
 
 mod grpc;
-mod json;
-mod mux;
-mod openapi;
-mod plain;
-mod v2;
-mod variables;
-mod websocket;
 
-pub use browsers::Browsers;
-pub use gateway::{Connection, Gateway};
+mod json;
+
+mod v2;
+
+mod router;
+
+mod server;
+
+pub use conn::listener::Listener;
+pub use context::Connection;
+pub use cors::Browsers;
 pub use limits::Limits;
-pub use socket::Listener;
+pub use server::Gateway;

@@ -22,15 +22,16 @@ use parking_lot::Mutex;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 
-use crate::activity;
-use crate::backlog::{Charge, REUSED_BYTES_MAX};
-use crate::gateway::Shared;
-use crate::grpc;
-use crate::json::{self, Values};
-use crate::leave::{Leave, Leaving};
-use crate::metadata::Metadata;
-use crate::refusal::Refusal;
+use crate::body::{BodyStream, CutShort};
+use crate::codec::json_values::Values;
+use crate::codec::metadata::Metadata;
+use crate::codec::{grpc_frame, grpc_messages, grpc_status, json_error, json_form};
+use crate::conn::activity;
+use crate::context::Shared;
+use crate::limits::backlog::{Charge, REUSED_BYTES_MAX};
 use crate::rpc::Rpc;
+use crate::shutdown::{Shutdown, ShutdownSignal};
+use crate::status::RpcError;
 
 /// Up to this many bytes of responses are collected before they are sent, if there are more of them.
 pub(crate) const GATHER_BYTES_MAX: usize = 16 * 1024;
@@ -39,7 +40,7 @@ pub(crate) const GATHER_BYTES_MAX: usize = 16 * 1024;
 const SHARE_BYTES_MIN: usize = 4 * 1024;
 
 /// A running call. It reads requests and writes responses until it is done or fails.
-pub(crate) type Running = Pin<Box<dyn Future<Output = Result<(), Refusal>> + Send>>;
+pub(crate) type Running = Pin<Box<dyn Future<Output = Result<(), RpcError>> + Send>>;
 
 /// The parts of a streaming call.
 pub(crate) struct Call {
@@ -57,14 +58,14 @@ pub(crate) struct Call {
 /// The source of a call's requests.
 pub(crate) enum Inlet {
     /// Framed messages.
-    Grpc(grpc::Messages),
+    Grpc(grpc_messages::Messages),
     /// A sequence of JSON objects.
     Json(Values),
 }
 
 impl Inlet {
     /// The next request; `None` if the client sends no more. Cancel safe: no request is lost if the future is dropped.
-    pub(crate) async fn next<Q: Message + Default>(&mut self) -> Result<Option<Q>, Refusal> {
+    pub(crate) async fn next<Q: Message + Default>(&mut self) -> Result<Option<Q>, RpcError> {
         poll_fn(|cx| self.poll_next(cx)).await
     }
 
@@ -72,7 +73,7 @@ impl Inlet {
     pub(crate) fn poll_next<Q: Message + Default>(
         &mut self,
         cx: &mut Context<'_>,
-    ) -> Poll<Result<Option<Q>, Refusal>> {
+    ) -> Poll<Result<Option<Q>, RpcError>> {
         match self {
             Self::Grpc(messages) => messages.poll_next(cx),
             Self::Json(values) => values.poll_next(cx),
@@ -89,7 +90,7 @@ pub(crate) enum Form {
         gzip: bool,
     },
     /// A line of JSON for each response.
-    Json(json::Lines),
+    Json(json_form::Lines),
 }
 
 /// The destination of a call's responses. They are collected until [`Outlet::flush`].
@@ -136,12 +137,12 @@ impl Outlet {
     }
 
     /// Writes a response.
-    pub(crate) fn put(&mut self, answer: &impl Message) -> Result<(), Refusal> {
+    pub(crate) fn put(&mut self, answer: &impl Message) -> Result<(), RpcError> {
         let bytes = match &self.form {
             Form::Grpc { gzip } => {
                 let before = self.gathered.len();
-                grpc::put(&mut self.gathered, answer, *gzip);
-                self.gathered.len() - before - grpc::PREFIX_BYTES
+                grpc_frame::put(&mut self.gathered, answer, *gzip);
+                self.gathered.len() - before - grpc_frame::PREFIX_BYTES
             }
             Form::Json(lines) => {
                 lines.put(&mut self.gathered, answer)?;
@@ -162,7 +163,7 @@ impl Outlet {
     /// Starts a response of `length` encoded bytes, whose pieces are written with [`Outlet::piece`].
     pub(crate) fn begin(&mut self, length: usize) {
         debug_assert!(self.takes_pieces());
-        grpc::put_prefix(&mut self.gathered, length);
+        grpc_frame::put_prefix(&mut self.gathered, length);
         self.note(length);
     }
 
@@ -189,7 +190,7 @@ impl Outlet {
         field: u32,
         bytes: Bytes,
         whole: impl FnOnce(&mut A, Bytes),
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RpcError> {
         if !self.takes_pieces() {
             whole(&mut answer, bytes);
             return self.put(&answer);
@@ -229,7 +230,7 @@ impl Outlet {
             return;
         }
         let (answers, bytes) = mem::take(&mut self.uncounted);
-        self.shared.meters.sent(self.shared.meters.call(self.rpc), answers, bytes);
+        self.shared.metrics.sent(self.shared.metrics.call(self.rpc), answers, bytes);
         self.pieces_bytes = 0;
         self.flushes += 1;
         // The pending output is empty, or this would not be polled. Its memory is reused for later responses.
@@ -247,10 +248,10 @@ pub(crate) struct Streamed {
     /// Tells whether the connection is about to be closed.
     charge: Charge,
     json: bool,
-    outcome: Option<Result<(), Refusal>>,
+    outcome: Option<Result<(), RpcError>>,
     /// Some data has been sent.
     begun: bool,
-    leave: Option<Leaving>,
+    leave: Option<ShutdownSignal>,
     tally: Tally,
     /// Marks the request as in progress while it exists.
     busy: Option<activity::Call>,
@@ -273,7 +274,7 @@ pub(crate) enum Head {
 
 impl Streamed {
     /// Creates a call from its parts with `begin`. At shutdown, endless calls are ended; others can finish.
-    pub(crate) fn new(call: Call, leave: &Leave, begin: impl FnOnce(Call) -> Running) -> Self {
+    pub(crate) fn new(call: Call, leave: &Shutdown, begin: impl FnOnce(Call) -> Running) -> Self {
         let tally = Tally::start(&call.shared, call.rpc);
         let pending_output = Arc::clone(&call.outlet.pending_output);
         let charge = call.outlet.charge.another(0);
@@ -291,7 +292,7 @@ impl Streamed {
 
     /// Runs the call until the head of its response can be sent. Fails if the call failed before its first response, so
     /// that the head can report the error.
-    pub(crate) async fn start(&mut self, head: Head) -> Result<(), Refusal> {
+    pub(crate) async fn start(&mut self, head: Head) -> Result<(), RpcError> {
         poll_fn(|cx| match self.poll_work(cx) {
             Poll::Pending if head == Head::AtOnce => Poll::Ready(()),
             poll => poll,
@@ -309,11 +310,6 @@ impl Streamed {
     /// Whether there are responses to send.
     pub(crate) fn has_answers(&self) -> bool {
         !self.pending_output.lock().is_empty()
-    }
-
-    /// Keeps the request marked as in progress while this exists.
-    pub(crate) fn hold(&mut self, busy: activity::Call) {
-        self.busy = Some(busy);
     }
 
     /// Ready when there is data to send, or the call has ended.
@@ -340,41 +336,23 @@ impl Streamed {
         Poll::Pending
     }
 
-    fn end(&mut self, outcome: Result<(), Refusal>) {
+    fn end(&mut self, outcome: Result<(), RpcError>) {
         self.running = None;
         self.leave = None;
         self.outcome = Some(outcome);
     }
 
-    /// The next frame of the body.
-    pub(crate) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Frame<Bytes>>> {
-        if self.poll_work(cx).is_pending() {
-            return Poll::Pending;
-        }
-        let piece = self.pending_output.lock().pop_front();
-        if let Some(piece) = piece {
-            self.begun = true;
-            return Poll::Ready(Some(Frame::data(piece)));
-        }
-        Poll::Ready(self.outcome.take().and_then(|outcome| self.last(&outcome)))
-    }
-
     /// The frame that reports how the call ended.
-    fn last(&mut self, outcome: &Result<(), Refusal>) -> Option<Frame<Bytes>> {
+    fn last(&mut self, outcome: &Result<(), RpcError>) -> Option<Frame<Bytes>> {
         self.tally.code = outcome.as_ref().err().map_or(0, |refusal| refusal.code as usize);
         if self.json {
             let refusal = outcome.as_ref().err()?;
-            return Some(Frame::data(json::error_line(refusal)));
+            return Some(Frame::data(json_error::error_line(refusal)));
         }
         Some(Frame::trailers(match outcome {
-            Ok(()) => HeaderMap::from_iter([(grpc::STATUS, HeaderValue::from_static("0"))]),
-            Err(refusal) => grpc::status(refusal),
+            Ok(()) => HeaderMap::from_iter([(grpc_status::STATUS, HeaderValue::from_static("0"))]),
+            Err(refusal) => grpc_status::status(refusal),
         }))
-    }
-
-    /// Whether everything was sent.
-    pub(crate) fn is_over(&self) -> bool {
-        self.running.is_none() && self.outcome.is_none() && self.pending_output.lock().is_empty()
     }
 }
 
@@ -387,13 +365,35 @@ struct Tally {
 
 impl Tally {
     fn start(shared: &Arc<Shared>, rpc: Rpc) -> Self {
-        shared.meters.call(rpc).begin();
+        shared.metrics.call(rpc).begin();
         Self { shared: Arc::clone(shared), rpc, code: Code::Canceled as usize }
     }
 }
 
 impl Drop for Tally {
     fn drop(&mut self) {
-        self.shared.meters.call(self.rpc).finish(self.code);
+        self.shared.metrics.call(self.rpc).finish(self.code);
+    }
+}
+
+impl BodyStream for Streamed {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, CutShort>>> {
+        if self.poll_work(cx).is_pending() {
+            return Poll::Pending;
+        }
+        let piece = self.pending_output.lock().pop_front();
+        if let Some(piece) = piece {
+            self.begun = true;
+            return Poll::Ready(Some(Ok(Frame::data(piece))));
+        }
+        Poll::Ready(self.outcome.take().and_then(|outcome| self.last(&outcome)).map(Ok))
+    }
+
+    fn is_over(&self) -> bool {
+        self.running.is_none() && self.outcome.is_none() && self.pending_output.lock().is_empty()
+    }
+
+    fn hold(&mut self, busy: activity::Call) {
+        self.busy = Some(busy);
     }
 }

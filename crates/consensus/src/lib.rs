@@ -11,41 +11,30 @@
 //! INVARIANT: a read is released at an index that was committed after the read began, by a leader that has committed an
 //! entry in its term.
 
-mod replica;
-
-mod campaign;
-mod catching_up;
-mod log_reads;
-mod proposing;
-mod reading;
-mod standing;
-
-mod election;
-mod envelope;
-mod intake;
-mod log;
-mod logger;
-mod proposal;
-mod proposal_queue;
-mod snapshot;
-mod tags;
-
+mod deprecated;
 mod driver;
+mod entry_context;
+mod logger;
 mod mailbox;
-mod stepper;
-mod writer;
+mod message;
+mod proposal;
+mod replica;
+mod snapshot;
+mod status;
+mod storage;
 
-pub use driver::{Driver, DriverConfig, Failure, Refused, ReplicaHandle, Sink};
-pub use envelope::{DecodeError, Envelope, Lane};
-pub use log::{LogError, commands_in};
-pub use log_reads::{Fetch, Fetched};
+#[doc(hidden)]
+pub use deprecated::*;
+pub use driver::wal_writer::write_down;
+pub use driver::{Driver, DriverConfig, DriverError, QueueError, ReplicaHandle, Sink};
 pub use mailbox::{Closed, Mailbox};
-pub use proposal::{Change, Committed, Kind, NotTaken, Proposal, Readable};
+pub use message::{DecodeError, Envelope, Lane};
+pub use proposal::{Change, Committed, Kind, Proposal, ProposeError, Readable};
 pub use replica::{Append, Output, Replica, ReplicaConfig};
 pub use snapshot::{NoSnapshots, SnapshotMark, SnapshotOffer, SnapshotSource};
-pub use standing::{Membership, PeerProgress, PeerState, ReplicaStatus, Role, Standing};
-pub use stepper::Nudge;
-pub use writer::write_down;
+pub use status::{Membership, PeerProgress, PeerState, RaftState, ReplicaStatus, Role};
+pub use storage::fetch::{Fetch, Fetched};
+pub use storage::{LogError, commands_in};
 
 /// The first index and term in the log of a new cluster. No election has this term, so the first leader has term 2, as
 /// in etcd.

@@ -48,7 +48,7 @@ pub struct Proposal<W> {
 
 /// Why a proposal was not executed, and never will be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NotTaken {
+pub enum ProposeError {
     /// An entry of another leader has replaced it.
     Overtaken,
     /// Another membership change is in progress.

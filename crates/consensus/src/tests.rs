@@ -1,6 +1,8 @@
 //! Step-by-step tests of the replica of a single-member cluster, with a real log on a simulated disk; and of the
 //! driver.
 
+#![allow(deprecated, reason = "a nudge queues and steps, so this tests both ways to call the driver")]
+
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -12,7 +14,7 @@ use wal::double::{DoubleDisk, Loss};
 use wal::{Batch, Durability, HardState, Identity, Wal};
 
 use super::*;
-use crate::driver::Refused;
+use crate::driver::QueueError;
 
 mod chance;
 mod cluster;
@@ -212,14 +214,14 @@ impl Sink<&'static str, &'static str> for Watcher {
     fn readable(&self, reads: Vec<Readable<&'static str>>) {
         self.note(|seen| seen.released.extend(reads.into_iter().flat_map(|read| read.tickets)));
     }
-    fn refused(&self, _tickets: Vec<(&'static str, NotTaken)>) {}
+    fn refused(&self, _tickets: Vec<(&'static str, ProposeError)>) {}
     fn messages(&self, _messages: Vec<Envelope>) {}
     fn offer(&self, _offer: SnapshotOffer) {}
     fn install(&self, _mark: &SnapshotMark) -> Result<(), String> {
         Err("there are no snapshots".to_owned())
     }
-    fn standing(&self, _standing: Standing) {}
-    fn failed(&self, _failure: Failure) {
+    fn standing(&self, _standing: RaftState) {}
+    fn failed(&self, _failure: DriverError) {
         self.note(|seen| seen.failed = true);
     }
 }
@@ -251,7 +253,7 @@ fn the_driver_commits_reads_and_stops() {
     driver.read("read").expect("taken");
     watcher.wait("the write and the read", |seen| seen.committed == ["write"] && seen.released == ["read"]);
     driver.stop();
-    assert_eq!(driver.propose(Bytes::new(), Kind::Normal, "late").err(), Some(Refused::Stopped));
+    assert_eq!(driver.propose(Bytes::new(), Kind::Normal, "late").err(), Some(QueueError::Stopped));
 }
 
 #[test]
@@ -263,7 +265,7 @@ fn a_failed_sync_ends_the_driver_and_commits_nothing_more() {
     disk.fail_sync(disk.writes_and_syncs().1);
     driver.propose(Bytes::from_static(b"b"), Kind::Normal, "after").expect("taken");
     watcher.wait("the failure", |seen| seen.failed);
-    while driver.propose(Bytes::from_static(b"c"), Kind::Normal, "late").err() != Some(Refused::Stopped) {
+    while driver.propose(Bytes::from_static(b"c"), Kind::Normal, "late").err() != Some(QueueError::Stopped) {
         std::thread::yield_now();
     }
     driver.stop();
@@ -287,8 +289,8 @@ fn nothing_that_was_brought_is_overlooked() {
                         };
                         match taken {
                             Ok(nudge) => break drop(nudge),
-                            Err(Refused::Busy) => std::thread::yield_now(),
-                            Err(Refused::Stopped) => panic!("the driver has stopped"),
+                            Err(QueueError::Busy) => std::thread::yield_now(),
+                            Err(QueueError::Stopped) => panic!("the driver has stopped"),
                         }
                     }
                 }

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use kvorum::program::{World, run};
+use kvorum::commands::{World, run};
 
 /// Memory of requests is often allocated on one thread and freed on another, which mimalloc handles well.
 #[global_allocator]

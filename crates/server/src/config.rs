@@ -141,3 +141,6 @@ impl Config {
         usize::try_from(ticks).unwrap_or(usize::MAX).max(2)
     }
 }
+
+/// This program's version.
+pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");

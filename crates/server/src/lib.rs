@@ -6,80 +6,42 @@
 //! INVARIANT: a waiting request is counted when it is admitted, and released when its ticket is dropped.
 //! INVARIANT: a member that has failed does not answer any more requests.
 
-mod alone;
-mod begin;
+// Each module uses only those above it.
 mod config;
-mod load;
-mod start;
 
-mod asking;
-mod authenticated_member;
-mod authenticator;
-mod bridging;
-mod changes;
-mod defragment;
-mod downgrade;
-mod export;
-mod leases;
-mod lock_calls;
+mod metrics;
+
+mod state;
+
+mod storage;
+
+mod auth;
+
+mod lease;
+
+mod watch;
+
+mod raft;
+
+mod node;
+
+mod tasks;
+
+mod backup;
+
 mod member;
-mod member_api;
-mod parts;
-mod recent_durations;
-mod replicated_state;
-mod requests;
-mod sending;
-mod upgrade;
-mod users;
-mod v2auth;
-mod write_space;
 
-mod admission;
-pub mod passwords;
-mod request_timings;
-mod shared;
-mod ticket;
-mod waits;
+mod service;
 
-mod watch_guard;
-mod watch_queue;
-mod watching;
+mod bootstrap;
 
-mod applier;
-mod background_jobs;
-mod databases;
-mod fetch;
-mod integrity;
-mod inventory;
-mod outgoing_snapshots;
-
-mod archiver;
-mod automatic_snapshots;
-mod disks;
-mod housekeeper;
-mod lease_forwarding;
-mod lessor;
-mod peer_api;
-mod raft_messages;
-mod space_monitor;
-mod timekeeper;
-mod turns;
-
-mod content_hash;
-mod control;
-mod counting;
-mod measures;
-mod operation_counters;
-mod syncs;
-mod weights;
-mod work;
-
-pub use alone::AloneError;
+pub use auth::passwords;
+pub use bootstrap::StartError;
+pub use bootstrap::force_new_cluster::AloneError;
 pub use config::{Backups, Beginning, Config};
 pub use member::Member;
 pub use quota::Retention;
-pub use shared::End;
-pub use start::StartError;
+pub use state::status::End;
 
 #[cfg(test)]
 mod tests;

@@ -5,110 +5,40 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use command::Command;
-use consensus::{Driver, Kind, Mailbox, Nudge, Refused};
+use consensus::Mailbox;
 use parking_lot::Mutex;
 use stdx::{Clock, chain};
 use tokio::net::TcpListener;
-use tokio::sync::oneshot;
-use transport::Transport;
-use types::{Author, ClusterId, Limits, MemberId};
+use types::{ClusterId, Limits, MemberId};
 
-use crate::admission::Admission;
-use crate::applier::Applier;
-use crate::asking::LargeReads;
-use crate::authenticator::Authenticator;
-use crate::background_jobs::BackgroundJob;
-use crate::bridging::Bridging;
-use crate::content_hash::ContentHashes;
-use crate::databases::Databases;
-use crate::defragment::Defragmenter;
-use crate::export::Exports;
-use crate::lease_forwarding::LeaseForwarder;
-use crate::lessor::LeaderLeases;
-use crate::lock_calls::LockCalls;
-use crate::measures::Measures;
-use crate::outgoing_snapshots::OutgoingSnapshots;
-use crate::passwords::Passwords;
-use crate::replicated_state::{CurrentState, ReplicatedState};
-use crate::shared::{End, Shared};
-use crate::ticket::{Led, ReadTicket, WriteTicket};
-use crate::waits::Waits;
-use crate::watch_queue::WatchQueue;
-use crate::write_space::WriteSpace;
-use crate::{integrity, inventory};
+use crate::auth::passwords::Passwords;
+use crate::backup::snapshot::Exports;
+use crate::metrics::Metrics;
+use crate::node::Node;
+use crate::raft::applier::Applier;
+use crate::raft::job::BackgroundJob;
+use crate::raft::snapshot_send::OutgoingSnapshots;
+use crate::state::admission::Admission;
+use crate::state::large_reads::LargeReads;
+use crate::state::lock_calls::LockCalls;
+use crate::state::replicated::ReplicatedState;
+use crate::state::status::End;
+use crate::storage::databases::Databases;
+use crate::storage::key_index_cache;
+use crate::tasks::corrupt_check;
+use crate::tasks::defragment::Defragmenter;
+use crate::watch::dispatcher::WatchQueue;
 
 /// The polling interval while waiting for rare events.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a stop waits for the current backup.
 const BACKUPS_END_MAX: Duration = Duration::from_secs(10);
 /// How often a start that does not finish is logged.
-const START_TOLD: Duration = Duration::from_secs(10);
-
-/// The parts of a member that requests and background tasks share: state, Raft, connections, and more.
-pub(crate) struct MemberCore {
-    pub(crate) driver: Driver<WriteTicket, ReadTicket>,
-    pub(crate) state: Arc<CurrentState>,
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) write_space: Arc<WriteSpace>,
-    pub(crate) transport: Arc<Transport>,
-    pub(crate) waits: Arc<Waits>,
-    pub(crate) bridging: Arc<Bridging>,
-    pub(crate) leader_leases: Arc<LeaderLeases>,
-    pub(crate) lease_forwarder: Arc<LeaseForwarder>,
-    pub(crate) authenticator: Arc<Authenticator>,
-    pub(crate) content_hashes: Arc<ContentHashes>,
-}
-
-impl MemberCore {
-    /// Waits until this member has applied everything that was committed at the time of the call. Returns which
-    /// leader was confirmed meanwhile, or `None` if none was confirmed in time.
-    pub(crate) async fn confirm(&self) -> Result<Option<Led>, Refused> {
-        let (release, released) = oneshot::channel();
-        let nudge = self.driver.read(ReadTicket(release))?;
-        let_others_in(nudge).await;
-        Ok(released.await.ok())
-    }
-
-    /// Starts a leadership transfer, unless one is in progress. Returns `false` if no other member can become leader.
-    pub(crate) fn transfer_leadership(&self, from: MemberId) -> bool {
-        let status = self.driver.status();
-        if status.transferee != MemberId(0) {
-            return true;
-        }
-        let Some(target) = status.transfer_target() else { return false };
-        tracing::info!(
-            { "local-member-id" } = %from, { "transferee-member-id" } = %target,
-            "leadership transfer starting"
-        );
-        self.driver.transfer(target);
-        true
-    }
-
-    /// Proposes a command of the member's own, for which no client waits.
-    pub(crate) fn propose_background(&self, command: &Command, kind: Kind, ticket: WriteTicket) {
-        // Nothing else is about to be proposed from here, so the nudge is dropped at once.
-        if self.driver.propose(command.encode_by(&Author::Member), kind, ticket).is_err() {
-            tracing::debug!("a background command was not proposed: the member is busy or stopping");
-        }
-    }
-
-    /// Proposes an encoded step that is no command. Its caller proposes it again if it has no effect.
-    pub(crate) fn propose_step(&self, step: bytes::Bytes) {
-        drop(self.driver.propose(step, Kind::Normal, WriteTicket::silent()));
-    }
-}
-
-/// Lets this thread's other tasks run first: they may propose too, and one Raft step then serves them all.
-pub(crate) async fn let_others_in(nudge: Option<Nudge>) {
-    if nudge.is_some() {
-        tokio::task::yield_now().await;
-    }
-}
+const STARTUP_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A running member of a cluster.
 pub struct Member {
-    pub(crate) core: Arc<MemberCore>,
+    pub(crate) core: Arc<Node>,
     pub(crate) watch_queue: Arc<WatchQueue>,
     pub(crate) admission: Arc<Admission>,
     pub(crate) large_reads: LargeReads,
@@ -124,7 +54,7 @@ pub struct Member {
     pub(crate) compare_first: bool,
     pub(crate) request_timeout: Duration,
     pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) measures: Measures,
+    pub(crate) metrics: Metrics,
     pub(crate) applier: Arc<Applier>,
     pub(crate) outgoing_snapshots: Arc<OutgoingSnapshots>,
     // `None` if the database is in memory, as in tests.
@@ -187,20 +117,20 @@ impl Member {
     pub async fn ready(&self) {
         let ready = async {
             // Raft gives up on a read index if there is no leader for a long time.
-            while !matches!(self.core.confirm().await, Ok(Some(_))) {
-                tokio::time::sleep(LOOK).await;
+            while !matches!(self.core.read_index().await, Ok(Some(_))) {
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             if self.compare_first && !self.core.shared.was_compared() {
-                integrity::check_self(&self.core, self.id).await;
+                corrupt_check::check_self(&self.core, self.id).await;
                 self.core.shared.set_compared();
             }
             // Polling is cheap enough here: a start is not a hot path.
             while !self.has_joined() {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         let mut ready = pin!(ready);
-        while tokio::time::timeout(START_TOLD, &mut ready).await.is_err() {
+        while tokio::time::timeout(STARTUP_LOG_INTERVAL, &mut ready).await.is_err() {
             self.tell_what_is_missing();
         }
     }
@@ -236,11 +166,11 @@ impl Member {
             if !self.core.transfer_leadership(self.id) {
                 return;
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         // Requests that wait here are forwarded as soon as the new leader is known.
         while shared.leader() == MemberId(0) && !shared.has_ended() && Instant::now() < deadline {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -284,7 +214,7 @@ impl Member {
         let deadline = Instant::now() + BACKUPS_END_MAX;
         for thread in std::mem::take(&mut *self.backup_threads.lock()) {
             while !thread.is_finished() && Instant::now() < deadline {
-                std::thread::sleep(LOOK);
+                std::thread::sleep(POLL_INTERVAL);
             }
             if thread.is_finished() {
                 let _ = thread.join();
@@ -302,7 +232,7 @@ impl Member {
             ),
             Ok(()) => match &self.databases {
                 Some(databases) if replicated.store.size_bytes() >= self.inventory_bytes_min => {
-                    inventory::write_at_once(databases.live(), replicated);
+                    key_index_cache::write_at_once(databases.live(), replicated);
                 }
                 _ => {}
             },

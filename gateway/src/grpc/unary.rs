@@ -10,17 +10,19 @@ use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Incoming};
 use prost::Message;
 
-use super::frame::{self, Encoding, PREFIX_BYTES, Reader};
-use super::{failure, success};
-use crate::body::{Body, within};
-use crate::budget::{NoRoom, Share};
-use crate::gateway::{Connection, Shared};
-use crate::measured_call::MeasuredCall;
-use crate::metadata::Metadata;
-use crate::meters::CallMeters;
-use crate::refusal::Refusal;
+use crate::body::request::within;
+use crate::body::{Body, offload};
+use crate::codec::grpc_frame;
+use crate::codec::grpc_frame::{Encoding, PREFIX_BYTES, Reader, decode};
+use crate::codec::metadata::Metadata;
+use crate::context::measured_call::MeasuredCall;
+use crate::context::{Connection, Shared};
+use crate::grpc::{failure, success};
+use crate::limits::budget::{NoRoom, Share};
+use crate::limits::txn_size;
+use crate::metrics::CallMetrics;
 use crate::rpc::Rpc;
-use crate::{large, txn_size};
+use crate::status::RpcError;
 
 /// Smaller messages that arrive in one piece are not counted, even if they were compressed.
 const SMALL_BYTES_MAX: usize = 64 * 1024;
@@ -32,24 +34,24 @@ const LARGE_BYTES_MIN: usize = 4 * 1024 * 1024;
 const LARGE_GZIP_BYTES_MIN: usize = 256 * 1024;
 
 /// A call in progress.
-pub(super) struct Call<'a> {
-    pub(super) shared: &'a Shared,
-    pub(super) rpc: Rpc,
-    pub(super) meters: &'a CallMeters,
-    pub(super) metadata: Metadata,
-    pub(super) body: Incoming,
-    pub(super) connection: &'a Connection,
+pub(crate) struct Call<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) rpc: Rpc,
+    pub(crate) metrics: &'a CallMetrics,
+    pub(crate) metadata: Metadata,
+    pub(crate) body: Incoming,
+    pub(crate) connection: &'a Connection,
     /// The member with the permissions of the caller, once it is needed.
-    pub(super) authenticated: &'a OnceLock<Arc<dyn Member>>,
+    pub(crate) authenticated: &'a OnceLock<Arc<dyn Member>>,
 }
 
 impl<'a> Call<'a> {
     /// Reads the request, executes it and returns the response.
-    pub(super) async fn run<Q, A, F>(mut self, act: fn(&'a Arc<dyn Member>, Q) -> F) -> Response<Body>
+    pub(crate) async fn run<Q, A, F>(mut self, act: fn(&'a Arc<dyn Member>, Q) -> F) -> Response<Body>
     where
         Q: Message + Default,
         A: Message + 'static,
-        F: Future<Output = Result<A, Refusal>>,
+        F: Future<Output = Result<A, RpcError>>,
     {
         let encoding = self.metadata.encoding();
         if let Some(refusal) = encoding.refusal() {
@@ -62,9 +64,9 @@ impl<'a> Call<'a> {
         match Metadata::in_time(time_left, acting).await {
             Ok(answer) => {
                 let large_min = if gzip { LARGE_GZIP_BYTES_MIN } else { LARGE_BYTES_MIN };
-                let framing = large::encoded(self.shared, answer.encoded_len(), large_min, move || {
+                let framing = offload::encoded(self.shared, answer.encoded_len(), large_min, move || {
                     let mut framed = BytesMut::new();
-                    frame::put(&mut framed, &answer, gzip);
+                    grpc_frame::put(&mut framed, &answer, gzip);
                     framed
                 });
                 let framed = match framing.await {
@@ -80,7 +82,7 @@ impl<'a> Call<'a> {
                     started.end(Some(refusal.code));
                     return failure(&refusal);
                 }
-                self.shared.meters.sent(self.meters, 1, bytes as u64);
+                self.shared.metrics.sent(self.metrics, 1, bytes as u64);
                 started.end(None);
                 success(body, gzip)
             }
@@ -95,11 +97,11 @@ impl<'a> Call<'a> {
         &mut self,
         encoding: Encoding,
         act: fn(&'a Arc<dyn Member>, Q) -> F,
-    ) -> Result<A, Refusal>
+    ) -> Result<A, RpcError>
     where
         Q: Message + Default,
         A: Message,
-        F: Future<Output = Result<A, Refusal>>,
+        F: Future<Output = Result<A, RpcError>>,
     {
         // Held until the call is answered.
         let mut share = None;
@@ -107,7 +109,7 @@ impl<'a> Call<'a> {
         let message = within(self.shared.limits.body_time_max, reading).await.unwrap_or(Err(Missed::Time));
         let message = message.map_err(|missed| missed.refusal(self.shared))?;
         self.metadata.check(self.shared.member.as_ref())?;
-        self.shared.meters.received(self.meters, message.len(), self.metadata.version());
+        self.shared.metrics.received(self.metrics, message.len(), self.metadata.version());
         if self.rpc == Rpc::Txn {
             txn_size::check(&message, self.shared.member.limits())?;
         }
@@ -125,16 +127,16 @@ enum Missed {
     /// There is no memory for it.
     Room(NoRoom),
     /// It is invalid.
-    Refused(Refusal),
+    Refused(RpcError),
 }
 
 impl Missed {
     /// The error for the client. Also counts the exceeded limit.
-    fn refusal(self, shared: &Shared) -> Refusal {
+    fn refusal(self, shared: &Shared) -> RpcError {
         match self {
             Self::Time => {
-                shared.meters.limits.slow_body.increment(1);
-                Refusal::out_of_time()
+                shared.metrics.limits.slow_body.increment(1);
+                RpcError::out_of_time()
             }
             Self::Room(why) => shared.no_room(why),
             Self::Refused(refusal) => refusal,
@@ -142,8 +144,8 @@ impl Missed {
     }
 }
 
-impl From<Refusal> for Missed {
-    fn from(refusal: Refusal) -> Self {
+impl From<RpcError> for Missed {
+    fn from(refusal: RpcError) -> Self {
         Self::Refused(refusal)
     }
 }
@@ -159,7 +161,7 @@ async fn read(
     let message = loop {
         let Some(piece) = next_unless_lost(body, share).await? else {
             let text = if reader.is_torn() { "unexpected EOF" } else { "EOF" };
-            return Err(Refusal::new(Code::Internal, text).into());
+            return Err(RpcError::new(Code::Internal, text).into());
         };
         bytes += piece.len();
         reader.push(piece);
@@ -175,16 +177,10 @@ async fn read(
         share.get_or_insert_with(|| shared.arriving.share()).resize(message.len()).map_err(Missed::Room)?;
     }
     if reader.is_torn() || (!body.is_end_stream() && next_unless_lost(body, share).await?.is_some()) {
-        return Err(Refusal::new(Code::Internal, "a unary call must have exactly one message").into());
+        return Err(RpcError::new(Code::Internal, "a unary call must have exactly one message").into());
     }
     share.as_mut().map_or(Ok(()), Share::arrive).map_err(Missed::Room)?;
     Ok(message)
-}
-
-/// Decodes a message.
-pub(super) fn decode<Q: Message + Default>(message: Bytes) -> Result<Q, Refusal> {
-    Q::decode(message)
-        .map_err(|error| Refusal::new(Code::Internal, format!("grpc: error unmarshalling request: {error}")))
 }
 
 /// Like [`next`], but fails if others need the memory of `share` meanwhile.
@@ -198,9 +194,9 @@ async fn next_unless_lost(body: &mut Incoming, share: &mut Option<Share>) -> Res
 }
 
 /// The next data that is not empty; `None` at the end.
-async fn next(body: &mut Incoming) -> Result<Option<Bytes>, Refusal> {
+async fn next(body: &mut Incoming) -> Result<Option<Bytes>, RpcError> {
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|_| Refusal::canceled())?;
+        let frame = frame.map_err(|_| RpcError::canceled())?;
         if let Ok(data) = frame.into_data()
             && !data.is_empty()
         {

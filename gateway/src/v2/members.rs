@@ -7,13 +7,13 @@ use serde_json::Value;
 use types::v2auth::Access;
 use types::{MemberId, MemberRecord, MemberUrl, parse_urls};
 
-use crate::body::{Body, BodyError, Upload};
-use crate::gateway::{Connection, Shared};
-use crate::mux::{self, TEXT};
-
-use super::answer::string;
-use super::refused::{Refused, json};
-use super::{JSON_BYTES_MAX, guard, users};
+use crate::body::request::{BodyError, Upload};
+use crate::body::text::TEXT;
+use crate::body::{Body, text};
+use crate::context::{Connection, Shared};
+use crate::v2::error::{Refused, json};
+use crate::v2::response::string;
+use crate::v2::{JSON_BYTES_MAX, basic_auth, users};
 
 fn no_such(id: &str) -> Refused {
     Refused::new(StatusCode::NOT_FOUND, format!("No such member: {id}"))
@@ -28,13 +28,13 @@ pub(crate) async fn answer(
     connection: &Connection,
 ) -> Response<Body> {
     if !shared.member.v2_enabled() {
-        return mux::not_found();
+        return text::not_found();
     }
     if !matches!(*request.method(), Method::GET | Method::POST | Method::DELETE | Method::PUT) {
-        return mux::method_not_allowed("GET,POST,DELETE,PUT");
+        return text::method_not_allowed("GET,POST,DELETE,PUT");
     }
     if *request.method() != Method::GET {
-        match guard::permits(shared, request.headers(), connection, || Access::Root).await {
+        match basic_auth::permits(shared, request.headers(), connection, || Access::Root).await {
             Ok(true) => {}
             Ok(false) => return users::insufficient(),
             Err(fault) => return Refused::internal(&fault).answer(),
@@ -47,7 +47,7 @@ pub(crate) async fn answer(
         Method::POST => add(shared, &head.headers, upload).await.unwrap_or_else(Refused::answer),
         // Without an id, methods that need one are not allowed.
         _ if rest.is_empty() => {
-            let mut response = mux::method_not_allowed("");
+            let mut response = text::method_not_allowed("");
             response.headers_mut().remove(ALLOW);
             response
         }
@@ -63,10 +63,10 @@ pub(crate) async fn answer(
 /// Answers `/v2/machines`: the client URLs of all members.
 pub(crate) async fn machines(shared: &Shared, method: &Method) -> Response<Body> {
     if !shared.member.v2_enabled() {
-        return mux::not_found();
+        return text::not_found();
     }
     if !matches!(*method, Method::GET | Method::HEAD) {
-        return mux::method_not_allowed("GET,HEAD");
+        return text::method_not_allowed("GET,HEAD");
     }
     // Serializable, so that it works without a leader.
     let members = shared.member.members(Consistency::Serializable).await;

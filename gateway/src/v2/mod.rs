@@ -1,16 +1,15 @@
 //! The v2 API over HTTP: the keyspace at `/v2/keys`, members, users and statistics.
 
+pub(crate) mod auth_json;
+pub(crate) mod basic_auth;
+pub(crate) mod error;
 pub(crate) mod form;
 pub(crate) mod members;
+pub(crate) mod params;
+pub(crate) mod response;
 pub(crate) mod stats;
 pub(crate) mod users;
-
-pub(crate) mod answer;
-mod guard;
-mod params;
-mod people;
-mod refused;
-pub(crate) mod wait;
+pub(crate) mod watch;
 
 use std::sync::Arc;
 
@@ -20,16 +19,16 @@ use http::{Method, Request, Response, request};
 use types::v2::{Refusal, Watch};
 use types::v2auth::Access;
 
-use crate::body::{Body, BodyError, Upload};
-use crate::gateway::{Connection, Shared};
-use crate::leave::Leave;
-use crate::measured_call::MeasuredV2Call;
-use crate::mux;
+use crate::body::request::{BodyError, Upload};
+use crate::body::{Body, text};
+use crate::context::measured_call::MeasuredV2Call;
+use crate::context::{Connection, Shared};
+use crate::shutdown::Shutdown;
 
+use basic_auth::Claim;
 use form::{Form, MediaType};
-use guard::Claim;
 use params::{Operation, Wrong};
-use wait::Reader;
+use watch::Reader;
 
 /// The maximum size of a JSON body. Parsed, it needs up to seventy times as much memory.
 const JSON_BYTES_MAX: usize = 256 * 1024;
@@ -41,15 +40,15 @@ pub(crate) async fn answer(
     request: Request<()>,
     upload: &mut Upload,
     connection: &Connection,
-    leave: &Leave,
+    leave: &Shutdown,
 ) -> Response<Body> {
     if !shared.member.v2_enabled() {
-        return mux::not_found();
+        return text::not_found();
     }
     let (head, ()) = request.into_parts();
     let method = &head.method;
     if !matches!(method.as_str(), "HEAD" | "GET" | "PUT" | "POST" | "DELETE") {
-        return mux::method_not_allowed("HEAD,GET,PUT,POST,DELETE");
+        return text::method_not_allowed("HEAD,GET,PUT,POST,DELETE");
     }
     // Errors in the request are reported before missing permissions.
     let parsed = match read(shared, &head, upload).await {
@@ -65,7 +64,7 @@ pub(crate) async fn answer(
         write: !matches!(*method, Method::GET | Method::HEAD),
         recursive: params::is_recursive(&form),
     };
-    match guard::permits(shared, &head.headers, connection, access).await {
+    match basic_auth::permits(shared, &head.headers, connection, access).await {
         Ok(true) => {}
         Ok(false) => return refuse(shared, Wrong::new(110, "Insufficient credentials")),
         Err(fault) => return refuse(shared, Wrong::new(300, fault.text())),
@@ -80,7 +79,7 @@ pub(crate) fn or_not_found(shared: &Shared, path: &[u8]) -> Response<Body> {
     if path.starts_with(b"/v2/keys/") && shared.member.v2_enabled() {
         refuse(shared, Wrong::new(209, "the key is not UTF-8"))
     } else {
-        mux::not_found()
+        text::not_found()
     }
 }
 
@@ -122,10 +121,10 @@ async fn run(
     method: &Method,
     operation: Operation,
     reader: impl FnOnce() -> Reader,
-    leave: &Leave,
+    leave: &Shutdown,
 ) -> Response<Body> {
     let name = operation.name(method);
-    shared.meters.v2.received(name);
+    shared.metrics.v2.received(name);
     let measured;
     let (result, quiet) = match operation {
         Operation::Watch(watch) => return begin_wait(shared, watch, reader(), leave).await,
@@ -145,21 +144,21 @@ async fn run(
 }
 
 async fn respond(shared: &Shared, result: Result<V2Reply, Fault>, quiet: bool) -> Response<Body> {
-    let response = async { answer::reply(shared, result?, quiet).await };
+    let response = async { response::reply(shared, result?, quiet).await };
     // All errors outside of the keyspace have the same code.
     response.await.unwrap_or_else(|fault| refuse(shared, Wrong::new(300, fault.text())))
 }
 
 fn refuse(shared: &Shared, Wrong { code, cause }: Wrong) -> Response<Body> {
-    answer::refusal(shared.member.header().cluster, &Refusal { code, cause, index: 0 })
+    response::refusal(shared.member.header().cluster, &Refusal { code, cause, index: 0 })
 }
 
-async fn begin_wait(shared: &Shared, watch: Watch, reader: Reader, leave: &Leave) -> Response<Body> {
+async fn begin_wait(shared: &Shared, watch: Watch, reader: Reader, leave: &Shutdown) -> Response<Body> {
     let cluster = shared.member.header().cluster;
     let is_stream = watch.stream;
     match shared.member.v2_watch(watch).await {
-        Ok(Ok(watching)) => wait::respond(cluster, watching, is_stream, reader, leave),
-        Ok(Err(refusal)) => answer::refusal(cluster, &refusal),
+        Ok(Ok(watching)) => watch::respond(cluster, watching, is_stream, reader, leave),
+        Ok(Err(refusal)) => response::refusal(cluster, &refusal),
         Err(fault) => refuse(shared, Wrong::new(300, fault.text())),
     }
 }

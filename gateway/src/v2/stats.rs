@@ -9,21 +9,19 @@ use http::{Method, Response, StatusCode};
 use types::MemberId;
 use types::v2::Timestamp;
 
-use crate::body::Body;
-use crate::gateway::Shared;
-use crate::mux;
-
-use super::answer::{string, timestamp};
+use crate::body::{Body, text};
+use crate::context::Shared;
+use crate::v2::response::{string, timestamp};
 
 /// Answers a request below `/v2/stats/`.
 pub(crate) fn answer(shared: &Shared, which: &str, method: &Method) -> Response<Body> {
     if !shared.member.v2_enabled() || !matches!(which, "self" | "leader" | "store") {
-        return mux::not_found();
+        return text::not_found();
     }
     if *method != Method::GET {
-        return mux::method_not_allowed("GET");
+        return text::method_not_allowed("GET");
     }
-    let Some(stats) = shared.member.stats() else { return mux::not_found() };
+    let Some(stats) = shared.member.stats() else { return text::not_found() };
     let (status, text) = match which {
         "self" => (StatusCode::OK, of_self(&stats, shared.member.append_rates())),
         "store" => (StatusCode::OK, of_keyspace(&stats.keyspace)),

@@ -6,13 +6,12 @@ use http::{Method, Request, Response, StatusCode};
 use types::Secret;
 use types::v2auth::{Access, Change, Changed, Refusal, Role, User};
 
-use crate::body::{Body, Upload};
-use crate::gateway::{Connection, Shared};
-use crate::mux;
-
-use super::people::{RoleWish, UserWish, role_text, user_text, view_text};
-use super::refused::{Refused, json};
-use super::{JSON_BYTES_MAX, guard};
+use crate::body::request::Upload;
+use crate::body::{Body, text};
+use crate::context::{Connection, Shared};
+use crate::v2::auth_json::{RoleWish, UserWish, role_text, user_text, view_text};
+use crate::v2::error::{Refused, json};
+use crate::v2::{JSON_BYTES_MAX, basic_auth};
 
 /// The subject of a request.
 enum Subject {
@@ -34,10 +33,10 @@ pub(crate) async fn answer(
     connection: &Connection,
 ) -> Response<Body> {
     let (Some(subject), Some(auth)) = (subject(rest), shared.member.v2_auth()) else {
-        return mux::not_found();
+        return text::not_found();
     };
     if !shared.member.v2_enabled() {
-        return mux::not_found();
+        return text::not_found();
     }
     let method = request.method();
     let allowed = match subject {
@@ -46,12 +45,12 @@ pub(crate) async fn answer(
         Subject::Enabled | Subject::User(_) | Subject::Role(_) => "GET,PUT,DELETE",
     };
     if !allowed.split(',').any(|allowed| method == allowed) {
-        return mux::method_not_allowed(allowed);
+        return text::method_not_allowed(allowed);
     }
     // Everybody can check whether authentication is enabled.
     let is_open = matches!(subject, Subject::Enabled) && method == Method::GET;
     if !is_open {
-        match guard::permits(shared, request.headers(), connection, || Access::Root).await {
+        match basic_auth::permits(shared, request.headers(), connection, || Access::Root).await {
             Ok(true) => {}
             Ok(false) => return insufficient(),
             Err(fault) => return Refused::internal(&fault).answer(),

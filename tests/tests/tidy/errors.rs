@@ -73,7 +73,7 @@ fn texts(path: &str, text: &str) -> Vec<String> {
     // The tables of errors of v3 and v2.
     let (mark, is_table) = match path {
         "crates/api/src/fault.rs" => (" = ", true),
-        "gateway/src/v2/answer.rs" => (" => \"", true),
+        "gateway/src/v2/response.rs" => (" => \"", true),
         _ => ("", false),
     };
     if is_table {

@@ -5,8 +5,10 @@
 
 mod advisories;
 mod errors;
+mod imports;
 mod layers;
 mod manifests;
+mod names;
 mod sources;
 mod tree;
 
@@ -49,4 +51,16 @@ fn every_advisory_has_tests_that_are_there() {
 fn every_message_is_in_the_list_of_errors() {
     let document = std::fs::read_to_string(::tests::root().join("docs/ERRORS.md")).expect("it can be read");
     check(&errors::findings(&document, &tree().sources, errors::TEXTS_MIN));
+}
+
+#[test]
+fn subsystems_import_only_lower_ones() {
+    check(&imports::findings(&tree().sources));
+}
+
+#[test]
+fn every_name_in_the_architecture_exists() {
+    let document =
+        std::fs::read_to_string(::tests::root().join("docs/ARCHITECTURE.md")).expect("it can be read");
+    check(&names::findings(&document, &tree().sources));
 }

@@ -3,7 +3,7 @@
 use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::*;
-use crate::envelope::Body;
+use crate::message::Body;
 
 const LEADER: MemberId = MemberId(8);
 const ME: MemberId = MemberId(7);

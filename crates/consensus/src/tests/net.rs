@@ -11,7 +11,7 @@ use types::{Index, MemberId, Term};
 use wal::double::{DoubleDisk, Loss};
 use wal::{Batch, Durability, HardState, Identity, Wal};
 
-use crate::writer::begin_anew;
+use crate::driver::wal_writer::begin_anew;
 use crate::{
     Append, BOOTSTRAP_INDEX, BOOTSTRAP_TERM, Change, Committed, Envelope, Fetch, Kind, Proposal, Readable,
     Replica, ReplicaConfig, Role, SnapshotMark, SnapshotOffer, SnapshotSource,

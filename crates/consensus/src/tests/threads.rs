@@ -12,9 +12,9 @@ use wal::double::DoubleDisk;
 use wal::{HardState, Identity, Wal};
 
 use crate::{
-    BOOTSTRAP_INDEX, BOOTSTRAP_TERM, Change, Committed, Driver, DriverConfig, Envelope, Failure, Kind,
-    Mailbox, NotTaken, Readable, Refused, Replica, ReplicaConfig, ReplicaHandle, Role, Sink, SnapshotMark,
-    SnapshotOffer, SnapshotSource, Standing,
+    BOOTSTRAP_INDEX, BOOTSTRAP_TERM, Change, Committed, Driver, DriverConfig, DriverError, Envelope, Kind,
+    Mailbox, ProposeError, QueueError, RaftState, Readable, Replica, ReplicaConfig, ReplicaHandle, Role,
+    Sink, SnapshotMark, SnapshotOffer, SnapshotSource,
 };
 
 type Lines = Arc<Vec<Mailbox<Envelope>>>;
@@ -55,10 +55,10 @@ impl Sink<(), ()> for CountingMachine {
         let many: usize = reads.iter().map(|read| read.tickets.len()).sum();
         self.answered.fetch_add(many as u64, Ordering::Relaxed);
     }
-    fn refused(&self, tickets: Vec<((), NotTaken)>) {
+    fn refused(&self, tickets: Vec<((), ProposeError)>) {
         self.refused.fetch_add(tickets.len() as u64, Ordering::Relaxed);
     }
-    fn standing(&self, _standing: Standing) {}
+    fn standing(&self, _standing: RaftState) {}
     fn offer(&self, offer: SnapshotOffer) {
         self.replica_handle.snapshot_fetched(offer);
     }
@@ -70,7 +70,7 @@ impl Sink<(), ()> for CountingMachine {
         self.installed.store(mark.index.0, Ordering::Release);
         Ok(())
     }
-    fn failed(&self, failure: Failure) {
+    fn failed(&self, failure: DriverError) {
         *self.failure.lock() = Some(failure.to_string());
     }
 }
@@ -189,8 +189,8 @@ fn bring(driver: &Driver<(), ()>, number: u64) {
         };
         match taken {
             Ok(nudge) => return drop(nudge),
-            Err(Refused::Busy) => thread::yield_now(),
-            Err(Refused::Stopped) => panic!("the driver has stopped"),
+            Err(QueueError::Busy) => thread::yield_now(),
+            Err(QueueError::Stopped) => panic!("the driver has stopped"),
         }
     }
 }

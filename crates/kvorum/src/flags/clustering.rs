@@ -1,8 +1,8 @@
 //! Flags for bootstrapping, membership, compaction and cluster-wide checks.
 
-use super::Kind::{Bool, Choice, Duration, Gates, Text, Unsigned, Urls};
-use super::Section::Clustering;
-use super::{Flag, flag, ignored, older, refused};
+use crate::flags::Kind::{Bool, Choice, Duration, Gates, Text, Unsigned, Urls};
+use crate::flags::Section::Clustering;
+use crate::flags::{Flag, flag, ignored, older, refused};
 
 const NO_PROXY: &str = "there is no v2 proxy, as in etcd 3.6";
 const BBOLT: &str = "it configures bbolt, which is not used here";

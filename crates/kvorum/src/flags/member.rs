@@ -1,8 +1,8 @@
 //! Flags of the member itself: directories, listeners and limits.
 
-use super::Kind::{Bool, Bytes, Choice, Duration, Signed, SignedBytes, Text, Unsigned, Urls};
-use super::Section::Member;
-use super::{Flag, MILLISECONDS, flag, ignored, older, refused};
+use crate::flags::Kind::{Bool, Bytes, Choice, Duration, Signed, SignedBytes, Text, Unsigned, Urls};
+use crate::flags::Section::Member;
+use crate::flags::{Flag, MILLISECONDS, flag, ignored, older, refused};
 
 const BBOLT: &str = "it configures bbolt, which is not used here";
 const RAFT: &str = "lost connections between members are detected by missing heartbeats";

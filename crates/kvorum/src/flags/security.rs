@@ -1,8 +1,8 @@
 //! Flags for TLS, authentication and web browsers.
 
-use super::Kind::{Bool, Text, Unsigned};
-use super::Section::Security;
-use super::{Flag, SECONDS, flag, ignored, older};
+use crate::flags::Kind::{Bool, Text, Unsigned};
+use crate::flags::Section::Security;
+use crate::flags::{Flag, SECONDS, flag, ignored, older};
 
 pub(super) static FLAGS: &[Flag] = &[
     flag(

@@ -1,10 +1,10 @@
 //! Table tests of the command line through the public API: arguments and variables in, settings or an error out.
 
 use bootstrap::Source;
-use kvorum::command_line::{CommandLineError, Wish, parse};
 use kvorum::config::{Config, InitialState};
+use kvorum::flags::parse::{CommandLineError, Wish, parse};
+use kvorum::flags::settings::{Notice, Origin, Settings};
 use kvorum::flags::{Effect, Flag};
-use kvorum::settings::{Notice, Origin, Settings};
 
 fn read(line: &str, environment: &[(&str, &str)]) -> Result<Wish, CommandLineError> {
     let variables = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));

@@ -1,9 +1,9 @@
 //! Table tests of `--config-file` and `kvorum config`: file contents in, settings, output or errors out.
 
-use kvorum::command_line::{Wish, parse};
+use kvorum::commands::config::{Answer, run};
 use kvorum::config::Config;
-use kvorum::config_command::{Answer, run};
-use kvorum::settings::{Origin, Settings};
+use kvorum::flags::parse::{Wish, parse};
+use kvorum::flags::settings::{Origin, Settings};
 
 /// etcd's sample file of 3.4, with the values of a member.
 const SAMPLE: &str = include_str!("../etcd.conf.yml");
@@ -177,9 +177,9 @@ fn config_check_says_what_is_wrong_and_what_has_no_effect() {
 }
 
 /// The settings from one variable and a file.
-fn with_variable(name: &str, value: &str, file: &str) -> kvorum::settings::Settings {
-    let wish = kvorum::command_line::parse(Vec::new(), vec![(name.to_owned(), value.to_owned())]);
-    let Ok(kvorum::command_line::Wish::Run(mut settings)) = wish else { panic!("{name} is valid") };
+fn with_variable(name: &str, value: &str, file: &str) -> kvorum::flags::settings::Settings {
+    let wish = kvorum::flags::parse::parse(Vec::new(), vec![(name.to_owned(), value.to_owned())]);
+    let Ok(kvorum::flags::parse::Wish::Run(mut settings)) = wish else { panic!("{name} is valid") };
     settings.take_file("etcd.yml", file).expect("the file is valid");
     settings
 }

@@ -12,7 +12,8 @@ use tempfile::TempDir;
 use types::{DeleteRange, KeyRange, MemberId, RangeQuery, Revision};
 
 use super::{config, everything, key, put, ready};
-use crate::{Config, Member, Retention, inventory};
+use crate::storage::key_index_cache;
+use crate::{Config, Member, Retention};
 
 async fn member_on(folder: &TempDir) -> (Arc<Member>, folder::Folder) {
     let folder = folder::open(folder.path()).expect("free");
@@ -86,7 +87,7 @@ async fn a_start_takes_up_the_inventory_with_what_came_behind_it() {
     };
     let is_taken_up = || {
         let store = Store::open(&database, &Options::default()).expect("opens");
-        inventory::read(&database, &store).expect("readable").is_some()
+        key_index_cache::read(&database, &store).expect("readable").is_some()
     };
     let member = start().await;
     for name in ["a", "b", "c"] {
@@ -121,7 +122,7 @@ async fn snapshots_at_once_are_few() {
     let parent = tempfile::tempdir().expect("a folder for the test");
     let (member, _folder) = member_on(&parent).await;
     let mut some = Vec::new();
-    for _ in 0..crate::export::EXPORTS_MAX {
+    for _ in 0..crate::backup::snapshot::EXPORTS_MAX {
         some.push(member.snapshot().await.expect("begins"));
     }
     assert_eq!(member.snapshot().await.err(), Some(Fault::TooManyRequests));

@@ -288,7 +288,7 @@ impl World {
 }
 
 /// The term in which the member may end leases, determined as in the real program's thread.
-fn reign(lessor_state: &mut LessorState, standing: &consensus::Standing, applied: Index) -> Option<Term> {
+fn reign(lessor_state: &mut LessorState, standing: &consensus::RaftState, applied: Index) -> Option<Term> {
     if !standing.confirmed {
         lessor_state.candidate = None;
         return None;

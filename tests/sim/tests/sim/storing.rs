@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use apply::{Machine, Position};
 use bytes::Bytes;
-use consensus::{Append, Committed, Failure, SnapshotMark, SnapshotOffer, write_down};
+use consensus::{Append, Committed, DriverError, SnapshotMark, SnapshotOffer, write_down};
 use store::Family;
 use wal::double::Loss;
 use wal::{AppendError, Batch};
@@ -26,10 +26,10 @@ enum Stopped {
     Against(Violation),
 }
 
-impl From<Failure> for Stopped {
-    fn from(failure: Failure) -> Self {
+impl From<DriverError> for Stopped {
+    fn from(failure: DriverError) -> Self {
         match failure {
-            Failure::Append(AppendError::Disk(_) | AppendError::Failed) | Failure::Install { .. } => {
+            DriverError::Append(AppendError::Disk(_) | AppendError::Failed) | DriverError::Install { .. } => {
                 Self::Disk
             }
             other => Self::Against(Violation::new("log", other.to_string())),

@@ -1,6 +1,6 @@
 //! Processes the output of a member's replica.
 
-use consensus::{Append, Committed, NotTaken, Role, SnapshotOffer};
+use consensus::{Append, Committed, ProposeError, Role, SnapshotOffer};
 
 use crate::history::Answer;
 use crate::invariants::{Verdict, Violation};
@@ -104,7 +104,7 @@ impl World {
         Ok(())
     }
 
-    fn refuse(&mut self, place: usize, operation: u64, why: NotTaken) {
+    fn refuse(&mut self, place: usize, operation: u64, why: ProposeError) {
         self.trace.say(self.now, || format!("{place}    operation {operation} refused: {why:?}"));
         if operation >= TICKETS {
             self.settled(place, operation, false);

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use command::{Command, Effect, Outcome};
-use consensus::Standing;
+use consensus::RaftState;
 use types::v2::{Timestamp, Write};
 
 use super::{Violation, require};
@@ -27,7 +27,7 @@ struct Proposed {
 
 impl Expiries {
     /// A member proposes to expire nodes that are due at `now`.
-    pub(crate) fn proposes(&mut self, place: usize, standing: &Standing, now: Timestamp, clock: Timestamp) {
+    pub(crate) fn proposes(&mut self, place: usize, standing: &RaftState, now: Timestamp, clock: Timestamp) {
         let (term, confirmed) = (standing.term.0, standing.confirmed);
         self.proposed.insert(now, Proposed { place, term, confirmed, clock });
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use consensus::{Role, Standing};
+use consensus::{RaftState, Role};
 
 use super::{Verdict, require};
 
@@ -22,7 +22,7 @@ impl Leaders {
     }
 
     /// Checks the current role and term of a member.
-    pub(crate) fn stands(&mut self, place: usize, standing: &Standing) -> Verdict {
+    pub(crate) fn stands(&mut self, place: usize, standing: &RaftState) -> Verdict {
         let term = standing.term.0;
         if standing.role == Role::Leader {
             let first = *self.by_term.entry(term).or_insert(place);

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use command::{Command, Effect, Outcome};
-use consensus::Standing;
+use consensus::RaftState;
 use lease::Ending;
 use types::{Index, LeaseId, Term};
 
@@ -65,7 +65,7 @@ impl Leases {
     }
 
     /// A member proposes to end expired leases.
-    pub(crate) fn proposes(&mut self, place: usize, standing: &Standing, endings: &[Ending], now: Micros) {
+    pub(crate) fn proposes(&mut self, place: usize, standing: &RaftState, endings: &[Ending], now: Micros) {
         for lease in endings {
             let confirmed = standing.confirmed;
             self.proposed.entry((lease.id, standing.term)).or_insert(Proposed { place, confirmed, at: now });

@@ -1,0 +1,319 @@
+//! Runs a replica in a member. The replica is stepped in [`Stepper`] by the threads that bring events. There is one
+//! thread for writing the log, one for reading it for lagging members, and one for the clock.
+
+pub(crate) mod stepper;
+pub(crate) mod wal_writer;
+
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Weak};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use types::{Index, MemberId};
+use wal::{AppendError, Wal};
+
+use crate::driver::stepper::{Input, Step, Stepper};
+use crate::driver::wal_writer::{Job, LogWriter};
+use crate::mailbox::Mailbox;
+use crate::message::Envelope;
+use crate::proposal::{Change, Committed, Kind, Proposal, ProposeError, Readable};
+use crate::replica::Replica;
+use crate::snapshot::{SnapshotMark, SnapshotOffer};
+use crate::status::{RaftState, ReplicaStatus};
+use crate::storage::LogError;
+use crate::storage::fetch::Fetch;
+
+/// The configuration of a driver.
+#[derive(Clone, Copy, Debug)]
+pub struct DriverConfig {
+    /// The length of a raft tick.
+    pub tick: Duration,
+    /// The maximum number of proposals and reads that wait for the replica.
+    pub waiting_max: usize,
+}
+
+/// Receives the output of the replica. It is called by the thread that steps the replica, one call at a time. The
+/// methods must not block or call the driver synchronously, except for [`Sink::apply_here`] and [`Sink::install`].
+pub trait Sink<W, R>: Send + Sync + 'static {
+    /// Sends messages to other members. Messages that cannot be sent immediately are dropped.
+    fn messages(&self, messages: Vec<Envelope>);
+    /// Accepts committed entries, in order and exactly once. They may wait until one of the next two methods is called.
+    fn committed(&self, entries: Vec<Committed<W>>);
+    /// Entries are ready to be applied by another thread.
+    fn rouse(&self);
+    /// Entries are ready to be applied, and the caller has no more log writes to do. It can apply them itself, which
+    /// avoids waking another thread, or leave them to one. Called outside of replica steps.
+    fn apply_here(&self);
+    /// Reads that can be answered once their index has been applied.
+    fn readable(&self, reads: Vec<Readable<R>>);
+    /// Proposals that have certainly not been executed.
+    fn refused(&self, tickets: Vec<(W, ProposeError)>);
+    /// The term, leader, role, membership or commit index has changed.
+    fn standing(&self, standing: RaftState);
+    /// A snapshot has to be fetched. It replaces any earlier offer. The result is reported through the
+    /// [`ReplicaHandle`].
+    fn offer(&self, offer: SnapshotOffer);
+    /// Replaces the state machine's data with the fetched snapshot, durably and for all readers, before it returns.
+    /// Called by the thread that writes the log, outside of replica steps and before the log is emptied. Committed
+    /// entries that were handed out earlier must not be applied afterwards. An error ends the member.
+    fn install(&self, mark: &SnapshotMark) -> Result<(), String>;
+    /// The member must stop: nothing more will be committed here.
+    fn failed(&self, failure: DriverError);
+}
+
+/// Why a driver has stopped by itself.
+#[derive(Debug, thiserror::Error)]
+pub enum DriverError {
+    /// The log could not be written.
+    #[error(transparent)]
+    Append(#[from] AppendError),
+    /// The log is not consistent.
+    #[error(transparent)]
+    Log(#[from] LogError),
+    /// A snapshot could not be installed.
+    #[error("cannot install the snapshot of index {index}: {reason}")]
+    Install {
+        /// The index of the snapshot.
+        index: Index,
+        /// The error from the sink.
+        reason: String,
+    },
+    /// raft reached an impossible state.
+    #[error("raft failed: {0}")]
+    Raft(String),
+    /// Writing the log, or installing a snapshot, has panicked.
+    #[error("writing the log has panicked: {0}")]
+    Writing(String),
+}
+
+/// Why a request was not accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QueueError {
+    /// Too many requests are waiting.
+    Busy,
+    /// The driver has stopped.
+    Stopped,
+}
+
+/// A weak handle to a running replica, for components that the driver itself keeps alive. After the driver has stopped,
+/// calls have no effect.
+pub struct ReplicaHandle<W, R>(Weak<Stepper<W, R>>);
+
+impl<W, R> Clone for ReplicaHandle<W, R> {
+    fn clone(&self) -> Self {
+        Self(Weak::clone(&self.0))
+    }
+}
+
+impl<W: Send + 'static, R: Send + 'static> ReplicaHandle<W, R> {
+    /// Messages from other members have arrived. The calling thread may step the replica.
+    pub fn receive(&self, messages: Vec<Envelope>) {
+        if let Some(stepper) = self.0.upgrade() {
+            stepper.receive(messages);
+        }
+    }
+
+    /// The state machine has accepted a membership change. Must be called before the entry is reported as applied.
+    pub fn change_applied(&self, change: Change) {
+        self.bring(Input::Changed(change));
+    }
+
+    /// An offered snapshot has been fetched completely.
+    pub fn snapshot_fetched(&self, offer: SnapshotOffer) {
+        self.bring(Input::Fetched(offer));
+    }
+
+    /// An offered snapshot cannot be fetched.
+    pub fn snapshot_failed(&self, offer: SnapshotOffer) {
+        self.bring(Input::FetchFailed(offer));
+    }
+
+    /// Messages to a member were lost.
+    pub fn unreachable(&self, member: MemberId) {
+        self.bring(Input::Unreachable(member));
+    }
+
+    /// The process of a member seems to have ended. This may be wrong.
+    pub fn gone(&self, member: MemberId) {
+        self.bring(Input::Gone(member));
+    }
+
+    /// A member is waiting for a heartbeat, because it can be reached again, or because its snapshot is ready.
+    pub fn reach_out(&self) {
+        self.bring(Input::ReachOut);
+    }
+
+    /// See [`Driver::step`].
+    pub fn step(&self) {
+        if let Some(stepper) = self.0.upgrade() {
+            stepper.step_and_continue();
+        }
+    }
+
+    fn bring(&self, input: Input<W, R>) {
+        if let Some(stepper) = self.0.upgrade() {
+            stepper.bring(input);
+        }
+    }
+}
+
+/// A running replica. It is stopped on drop.
+pub struct Driver<W, R> {
+    stepper: Arc<Stepper<W, R>>,
+    jobs: Arc<Mailbox<Job>>,
+    fetches: Arc<Mailbox<Fetch>>,
+    // Any item wakes the clock thread to step the replica. Closing the mailbox ends the thread.
+    time: Arc<Mailbox<()>>,
+    threads: Mutex<Vec<JoinHandle<()>>>,
+}
+
+impl<W: Send + 'static, R: Send + 'static> Driver<W, R> {
+    /// Starts the threads. `sink` is created with a handle for calls back to the replica. `applied` is the index that
+    /// the state machine has applied.
+    pub fn start(
+        config: DriverConfig,
+        mut replica: Replica<W, R>,
+        wal: Wal,
+        sink: impl FnOnce(ReplicaHandle<W, R>) -> Arc<dyn Sink<W, R>>,
+        applied: Arc<AtomicU64>,
+    ) -> std::io::Result<Self> {
+        // Bounded by the replica, which outputs entries only as fast as proposals are accepted.
+        let (jobs, time) = (Arc::new(Mailbox::new()), Arc::new(Mailbox::new()));
+        let fetches = Arc::new(Mailbox::new());
+        let (work, readings, relief) = (Arc::clone(&jobs), Arc::clone(&fetches), Arc::clone(&time));
+        replica.read_aside();
+        let stepper = Arc::new_cyclic(|stepper| {
+            let sink = sink(ReplicaHandle(Weak::clone(stepper)));
+            Stepper::new(
+                replica,
+                LogWriter::new(wal),
+                sink,
+                work,
+                readings,
+                applied,
+                relief,
+                config.waiting_max,
+            )
+        });
+        let driver = Self { stepper, jobs, fetches, time, threads: Mutex::new(Vec::new()) };
+        let (stepper, jobs, time) = (&driver.stepper, &driver.jobs, &driver.time);
+        let log = thread::Builder::new().name("wal".into()).spawn({
+            let (jobs, stepper) = (Arc::clone(jobs), Arc::clone(stepper));
+            move || wal_writer::run(&jobs, &*stepper)
+        })?;
+        driver.threads.lock().push(log);
+        let readings = thread::Builder::new().name("wal-readings".into()).spawn({
+            let (fetches, stepper) = (Arc::clone(&driver.fetches), Arc::clone(stepper));
+            move || run_readings(&fetches, &stepper)
+        })?;
+        driver.threads.lock().push(readings);
+        let clock = thread::Builder::new().name("ticks".into()).spawn({
+            let (time, stepper) = (Arc::clone(time), Arc::clone(stepper));
+            move || run_time(&time, &stepper, config.tick)
+        })?;
+        driver.threads.lock().push(clock);
+        Ok(driver)
+    }
+
+    /// A handle that does not keep the driver alive.
+    pub fn replica_handle(&self) -> ReplicaHandle<W, R> {
+        ReplicaHandle(Arc::downgrade(&self.stepper))
+    }
+
+    /// Queues an encoded command, which is forwarded if another member is the leader. The ticket is returned through the
+    /// sink, or dropped if the result is unknown. With `true`, the caller has to call [`Driver::step`] soon; whatever is
+    /// queued until then shares that step.
+    pub fn queue_proposal(&self, data: Bytes, kind: Kind, ticket: W) -> Result<bool, QueueError> {
+        self.stepper.offer(Input::Propose(Proposal { data, ticket, kind }))
+    }
+
+    /// Queues a linearizable read. The ticket is returned through the sink. The result is as for a proposal.
+    pub fn queue_read(&self, ticket: R) -> Result<bool, QueueError> {
+        self.stepper.offer(Input::Read(ticket))
+    }
+
+    /// Steps the replica for the queued requests. On a single voter with a fast disk, this also writes and applies them.
+    pub fn step(&self) {
+        self.stepper.step_and_continue();
+    }
+
+    /// What a `Nudge` steps.
+    pub(crate) fn steps(&self) -> Arc<dyn Step> {
+        self.stepper.clone()
+    }
+
+    /// Transfers the leadership to another voter, if this member is the leader. [`ReplicaStatus::transferee`] and
+    /// [`RaftState`] show the progress.
+    pub fn transfer(&self, member: MemberId) {
+        self.stepper.bring(Input::Transfer(member));
+    }
+
+    /// See [`Replica::set_disk_full`].
+    pub fn set_disk_full(&self, full: bool) {
+        self.stepper.bring(Input::DiskFull(full));
+    }
+
+    /// Returns the full status of the replica. Waits for the current step, so it must not be called from a sink.
+    pub fn status(&self) -> ReplicaStatus {
+        self.stepper.status()
+    }
+
+    /// Entries up to `index` are no longer needed here, because their effects are on disk.
+    pub fn release(&self, index: Index) {
+        // If the log has stopped, there is nothing to release.
+        let _ = self.jobs.put(Job::Release(index.0));
+    }
+}
+
+impl<W, R> Driver<W, R> {
+    /// Stops the threads and waits for them. Queued log writes are completed first.
+    pub fn stop(&self) {
+        self.time.close();
+        self.jobs.close();
+        self.fetches.close();
+        for thread in self.threads.lock().drain(..) {
+            // The thread has already reported its panic.
+            let _ = thread.join();
+        }
+    }
+}
+
+impl<W, R> Drop for Driver<W, R> {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+/// Reads entries for lagging members until the mailbox is closed.
+fn run_readings<W: Send + 'static, R: Send + 'static>(fetches: &Mailbox<Fetch>, stepper: &Stepper<W, R>) {
+    let mut taken = Vec::new();
+    while fetches.take(&mut taken, None) {
+        for fetch in taken.drain(..) {
+            stepper.bring(Input::ReadBack(fetch.run()));
+        }
+    }
+}
+
+/// Drives the clock, and steps the replica for threads that have other work to do, until the mailbox is closed.
+fn run_time<W: Send + 'static, R: Send + 'static>(
+    time: &Mailbox<()>,
+    stepper: &Stepper<W, R>,
+    tick: Duration,
+) {
+    let mut calls = Vec::new();
+    // The first tick is immediate: it processes the replica's initial output.
+    let mut next = Instant::now();
+    while time.take(&mut calls, Some(next)) {
+        calls.clear();
+        let now = Instant::now();
+        if now < next {
+            stepper.step_and_wake();
+            continue;
+        }
+        next = (next + tick).max(now);
+        stepper.tick();
+    }
+    stepper.close();
+}

@@ -1,0 +1,276 @@
+//! Writes the log: everything that was queued during the last sync is written together, with one sync.
+//!
+//! There is a thread for this. If the disk is fast and there is little to write, the thread that proposed it writes
+//! instead ([`crate::driver::stepper`]), because waking another one would take longer.
+//!
+//! INVARIANT: only the holder of the [`LogWriter`] takes jobs from the queue, so they are written in order.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::{Duration, Instant};
+
+use types::Index;
+use wal::{AppendError, Batch, Durability, HardState, Wal};
+
+use crate::driver::DriverError;
+use crate::driver::stepper::{Stepper, Wrote};
+use crate::mailbox::Mailbox;
+use crate::replica::Append;
+use crate::snapshot::SnapshotMark;
+
+/// A job for the log.
+pub(crate) enum Job {
+    /// Write this and make it durable.
+    Append(Append),
+    /// Entries up to this index are no longer needed.
+    Release(u64),
+}
+
+/// How long the log thread polls for more work: a client that waits for each of its writes sends the next one within
+/// this time. With other voters, one of their responses has to arrive first, which takes longer. And if several members
+/// share a machine, polling would take the CPU time that they need.
+const LOOK_OUT: Duration = Duration::from_micros(100);
+/// The value of finding work while polling: it avoids waking a sleeping thread.
+const FIND: Duration = Duration::from_micros(150);
+/// The limit of the credit for polling.
+const CREDIT_MAX: Duration = Duration::from_millis(1);
+/// If polling does not pay off, it is tried again after this many writes.
+const WRITES_BETWEEN_TRIES: u32 = 64;
+/// A write with sync that takes no longer is done by the calling thread: waking another one would take as long.
+const QUICK: Duration = Duration::from_micros(40);
+/// The maximum number of fast writes that are counted. Each slow write halves the count.
+const QUICK_MAX: u32 = 64;
+/// With this count, the next write is expected to be fast.
+const QUICK_MIN: u32 = 16;
+
+/// The log files. Whoever holds its lock may write.
+pub(crate) struct LogWriter {
+    wal: Wal,
+    batch: Batch,
+    taken: Vec<Job>,
+}
+
+impl LogWriter {
+    pub(crate) fn new(wal: Wal) -> Self {
+        Self { wal, batch: Batch::new(), taken: Vec::new() }
+    }
+
+    /// Writes everything that is queued. Returns the number of the last append that is durable. An error is final: the
+    /// content of the disk is unknown then, so nothing more may be acknowledged.
+    pub(crate) fn write(
+        &mut self,
+        jobs: &Mailbox<Job>,
+        install: impl FnMut(&SnapshotMark) -> Result<(), String>,
+    ) -> Result<Option<u64>, DriverError> {
+        jobs.take_now(&mut self.taken);
+        work(&mut self.wal, &mut self.batch, self.taken.drain(..), install)
+    }
+
+    /// Ends the log with an extra record, so that the next start can distinguish damage in the last acknowledged record
+    /// from a torn write.
+    fn seal(&mut self) {
+        self.batch.clear();
+        self.batch.hard_state(self.wal.hard_state());
+        if let Err(error) = self.wal.append(&mut self.batch, Durability::Synced) {
+            tracing::warn!(%error, "cannot write the last record of the log; no acknowledged write is lost");
+        }
+    }
+}
+
+/// Estimates the speed of the disk from the last writes.
+#[derive(Default)]
+pub(crate) struct Pace(AtomicU32);
+
+impl Pace {
+    /// Records the duration of a write, including the sync. Called by the holder of the log writer.
+    pub(crate) fn note(&self, took: Duration) {
+        let quick = self.0.load(Ordering::Relaxed);
+        let quick = if took <= QUICK { (quick + 1).min(QUICK_MAX) } else { quick / 2 };
+        self.0.store(quick, Ordering::Relaxed);
+    }
+
+    /// Whether the next write is expected to be fast.
+    pub(crate) fn is_quick(&self) -> bool {
+        self.0.load(Ordering::Relaxed) >= QUICK_MIN
+    }
+}
+
+/// Runs until the mailbox is closed or the log has failed.
+pub(crate) fn run<W: Send + 'static, R: Send + 'static>(jobs: &Mailbox<Job>, stepper: &Stepper<W, R>) {
+    let mut poller = Poller::default();
+    while jobs.wait(None) {
+        match stepper.write(stepper.log_writer()) {
+            // This thread steps the replica with the result, so that waiting proposals become the next job.
+            Wrote::Something => {
+                stepper.tell_written();
+                // If writes are fast, they are not left to this thread, so polling is useless.
+                if stepper.is_alone() && !stepper.is_quick() {
+                    poller.look_out(jobs);
+                }
+            }
+            Wrote::Nothing => {}
+            Wrote::Failed => return,
+        }
+    }
+    stepper.log_writer().seal();
+}
+
+/// Polls for work as long as that pays off.
+struct Poller {
+    // The balance of polling in nanoseconds: the value of the work found, minus the time spent.
+    credit_ns: i64,
+    skipped: u32,
+}
+
+impl Default for Poller {
+    fn default() -> Self {
+        Self { credit_ns: nanoseconds(CREDIT_MAX), skipped: 0 }
+    }
+}
+
+impl Poller {
+    fn look_out(&mut self, jobs: &Mailbox<Job>) {
+        if self.credit_ns <= 0 && self.skipped < WRITES_BETWEEN_TRIES {
+            self.skipped += 1;
+            return;
+        }
+        self.skipped = 0;
+        let began = Instant::now();
+        let value = if jobs.look_out(LOOK_OUT) { FIND } else { Duration::ZERO };
+        let most = nanoseconds(CREDIT_MAX);
+        let won = nanoseconds(value) - nanoseconds(began.elapsed());
+        self.credit_ns = (self.credit_ns + won).clamp(-nanoseconds(LOOK_OUT), most);
+    }
+}
+
+fn nanoseconds(span: Duration) -> i64 {
+    i64::try_from(span.as_nanos()).unwrap_or(i64::MAX)
+}
+
+/// Executes all jobs. Returns the number of the last append that is durable.
+fn work(
+    wal: &mut Wal,
+    batch: &mut Batch,
+    jobs: impl Iterator<Item = Job>,
+    install: impl FnMut(&SnapshotMark) -> Result<(), String>,
+) -> Result<Option<u64>, DriverError> {
+    let mut release = None;
+    let appends = jobs.filter_map(|job| match job {
+        Job::Append(append) => Some(append),
+        Job::Release(index) => {
+            release = Some(index);
+            None
+        }
+    });
+    let durable = write_down(wal, batch, appends, install)?;
+    if let Some(index) = release {
+        wal.release(index)?;
+    }
+    Ok(durable)
+}
+
+/// Writes appends in order, with one sync. Returns the number of the last one, up to which they are durable. `install`
+/// durably activates the state of a snapshot; it is called before the log is reset to the snapshot.
+///
+/// Used by both the log thread and the simulator.
+pub fn write_down(
+    wal: &mut Wal,
+    batch: &mut Batch,
+    appends: impl Iterator<Item = Append>,
+    mut install: impl FnMut(&SnapshotMark) -> Result<(), String>,
+) -> Result<Option<u64>, DriverError> {
+    let mut durable = None;
+    let mut hard_state = None;
+    // The last index in the batch.
+    let mut last = None;
+    batch.clear();
+    for append in appends {
+        durable = Some(append.number);
+        hard_state = append.hard_state().or(hard_state);
+        if let Some(mark) = &append.snapshot {
+            // The snapshot replaces everything that was to be written before, except for term and vote.
+            batch.clear();
+            last = None;
+            install(mark).map_err(|reason| DriverError::Install { index: mark.index, reason })?;
+            begin_anew(wal, mark, hard_state)?;
+        }
+        let first = append.entries.first().map(|entry| entry.index);
+        if first.zip(last).is_some_and(|(first, last)| first <= last) {
+            // A batch can contain only one entry per index, so the replaced entries are written first.
+            wal.append(batch, Durability::Later)?;
+            batch.clear();
+        }
+        append.write_into(batch);
+        last = append.entries.last().map(|entry| entry.index).or(last);
+    }
+    if durable.is_some() {
+        wal.append(batch, Durability::Synced)?;
+    }
+    Ok(durable)
+}
+
+/// Empties the log, which continues after an installed snapshot.
+pub(crate) fn begin_anew(
+    wal: &mut Wal,
+    mark: &SnapshotMark,
+    hard_state: Option<HardState>,
+) -> Result<(), AppendError> {
+    let Index(index) = mark.index;
+    let hard_state = hard_state.unwrap_or(wal.hard_state());
+    let commit = hard_state.commit.max(index);
+    wal.reset_to(index, mark.term.0, Some(HardState { commit, ..hard_state }))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+    use raft::eraftpb::{Entry, HardState};
+    use types::Term;
+    use wal::Identity;
+    use wal::double::DoubleDisk;
+
+    use super::*;
+
+    fn log() -> Wal {
+        let identity = Identity { cluster: 1, member: 7, salt: 3 };
+        let config = wal::Config { background: false, ..wal::Config::new(identity) };
+        Wal::open(Arc::new(DoubleDisk::default()), &config).expect("the log opens").0
+    }
+
+    fn append(number: u64, term: u64, indexes: std::ops::RangeInclusive<u64>) -> Append {
+        let entries = indexes.map(|index| Entry { index, term, ..Entry::default() }).collect();
+        Append { number, snapshot: None, entries, hard_state: None }
+    }
+
+    #[test]
+    fn an_entry_and_its_replacement_may_wait_for_the_disk_together() {
+        let mut wal = log();
+        let appends = [append(1, 1, 1..=4), append(2, 1, 5..=5), append(3, 2, 3..=3)];
+        let durable =
+            write_down(&mut wal, &mut Batch::new(), appends.into_iter(), |_| Ok(())).expect("the disk works");
+        assert_eq!(durable, Some(3));
+        assert_eq!((wal.last_index(), wal.reader().term(2), wal.reader().term(3)), (3, Some(1), Some(2)));
+    }
+
+    #[test]
+    fn a_vote_that_waits_before_a_snapshot_is_kept() {
+        let mut wal = log();
+        let vote = HardState { term: 5, vote: 2, ..HardState::default() };
+        let mark = SnapshotMark {
+            index: Index(9),
+            term: Term(4),
+            voters: Vec::new(),
+            learners: Vec::new(),
+            id: Bytes::new(),
+        };
+        let appends = [
+            Append { hard_state: Some(vote), ..append(1, 1, 1..=2) },
+            Append { snapshot: Some(mark), ..append(2, 5, 10..=10) },
+        ];
+        write_down(&mut wal, &mut Batch::new(), appends.into_iter(), |_| Ok(())).expect("the disk works");
+        let kept = wal.hard_state();
+        assert_eq!((kept.term, kept.vote, kept.commit), (5, 2, 9));
+        assert_eq!((wal.first_index(), wal.last_index()), (10, 10));
+    }
+}

@@ -1,0 +1,63 @@
+//! Decides whether a member accepts entries. Those that a follower rejects are treated as lost: the leader sends them
+//! again, and the other members continue without this one. Those that a leader does not accept yet stay in its queue.
+
+use std::collections::VecDeque;
+
+use raft::eraftpb::Entry;
+
+/// A member accepts no more entries while this many bytes of committed entries are not applied, so that its memory
+/// use is bounded even if the other members are faster.
+const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
+
+/// Tracks committed entries that are not applied yet, and whether the disk is full.
+#[derive(Default)]
+pub(crate) struct Backpressure {
+    // Committed entries that are not known to be applied: the last index of each batch, and its size in bytes.
+    unapplied: VecDeque<(u64, usize)>,
+    unapplied_bytes: usize,
+    // Whether the disk is too full for more entries.
+    disk_full: bool,
+}
+
+impl Backpressure {
+    /// Records entries that were handed out as committed.
+    pub(crate) fn add(&mut self, entries: &[Entry]) {
+        if let Some(last) = entries.last() {
+            let bytes = entries.iter().map(|entry| entry.data.len() + entry.context.len()).sum();
+            self.unapplied.push_back((last.index, bytes));
+            self.unapplied_bytes += bytes;
+        }
+    }
+
+    /// Everything up to `applied` has been applied.
+    pub(crate) fn remove(&mut self, applied: u64) {
+        while let Some((_, bytes)) = self.unapplied.pop_front_if(|(last, _)| *last <= applied) {
+            self.unapplied_bytes -= bytes;
+        }
+    }
+
+    /// Sets whether the disk is too full for more entries.
+    pub(crate) fn set_disk_full(&mut self, full: bool) {
+        self.disk_full = full;
+    }
+
+    /// Whether all entries that were handed out have been applied.
+    pub(crate) fn is_applied(&self) -> bool {
+        self.unapplied.is_empty()
+    }
+
+    /// Whether entries from the leader are currently rejected.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.disk_full || self.is_behind()
+    }
+
+    /// Whether too much is committed and not applied.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.unapplied_bytes > UNAPPLIED_BYTES_MAX
+    }
+
+    /// Whether this member should not be the leader if another one can.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.disk_full
+    }
+}

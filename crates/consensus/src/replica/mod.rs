@@ -1,0 +1,613 @@
+//! raft without I/O. Input: ticks, messages, proposals, read requests, and confirmations of durable writes. Output:
+//! entries to write, messages, committed entries with their tickets, and reads to release. It uses no clock, random
+//! numbers, threads, disk or network: the same input always gives the same output.
+//!
+//! INVARIANT: a message that depends on term, vote or entries is sent after these are durable here. Only a leader's
+//! messages may be sent before its own entries are durable, but never before its term and vote are.
+
+pub(crate) mod backpressure;
+pub(crate) mod campaign;
+pub(crate) mod election;
+pub(crate) mod proposal_queue;
+pub(crate) mod propose;
+pub(crate) mod read_index;
+pub(crate) mod snapshot;
+pub(crate) mod status;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use raft::eraftpb::{Entry, EntryType, HardState, Message, MessageType};
+use raft::{Config, RawNode, ReadOnlyOption, StateRole};
+use types::{Index, MemberId, Term};
+use wal::WalReader;
+
+use crate::entry_context;
+use crate::logger::logger;
+use crate::message::{Body, Envelope};
+use crate::proposal::{Change, Committed, ProposeError, Readable};
+use crate::replica::backpressure::Backpressure;
+use crate::replica::election::{ElectionTimer, NEVER_TICKS};
+use crate::replica::proposal_queue::ProposalQueue;
+use crate::replica::read_index::Reads;
+use crate::snapshot::{SnapshotMark, SnapshotOffer, SnapshotSource, conf_state};
+use crate::status::Role;
+use crate::storage::{LogError, LogView, kind};
+
+/// The maximum size of the committed entries in one output.
+const COMMITTED_BYTES_MAX: u64 = 8 << 20;
+/// The maximum size of a message with entries (unless a single entry is larger).
+const MESSAGE_BYTES_MAX: u64 = 512 << 10;
+/// The maximum number of messages with entries in flight per follower: with the size above, 16 MiB.
+const MESSAGES_IN_FLIGHT_MAX: usize = 32;
+/// A leader accepts no more proposals while this many bytes of its entries are not committed.
+pub(crate) const UNCOMMITTED_BYTES_MAX: usize = 32 << 20;
+/// Requests that have waited for this many election timeouts are dropped: their clients have given up.
+const PATIENCE_ELECTIONS: u64 = 10;
+
+/// The configuration of a replica.
+pub struct ReplicaConfig {
+    /// This member.
+    pub member: MemberId,
+    /// All voters as of `applied`.
+    pub voters: Vec<MemberId>,
+    /// All learners as of `applied`.
+    pub learners: Vec<MemberId>,
+    /// The minimum number of ticks without a leader before an election. The actual timeout is chosen from [n, 1.5 n).
+    pub election_ticks: usize,
+    /// Ticks between heartbeats.
+    pub heartbeat_ticks: usize,
+    /// The last index whose effects are in the state machine on disk.
+    pub applied: Index,
+    /// A number that is unique for each start of this member, to distinguish its read requests and forwarded proposals
+    /// from those of earlier processes.
+    pub boot_nonce: u64,
+    /// The seed for election timeouts.
+    pub seed: u64,
+    /// The size of a proposal's effect in bytes, which limits how many share an entry. Called on the leader for every
+    /// proposal.
+    pub weigh: fn(&[u8]) -> usize,
+}
+
+/// Data to be written to the log.
+pub struct Append {
+    /// Must be passed to [`Replica::persisted`] when the data is durable.
+    pub number: u64,
+    /// If present, this snapshot first replaces the whole state machine and the whole log.
+    pub snapshot: Option<SnapshotMark>,
+    /// Entries, in order. They may replace existing ones.
+    pub entries: Vec<Entry>,
+    /// Term, vote and commit index, if they have changed. A changed commit index alone does not cause an append,
+    /// because it can be recovered from the log.
+    pub hard_state: Option<HardState>,
+}
+
+impl Append {
+    /// Adds the entries and the hard state to a batch.
+    pub fn write_into(&self, batch: &mut wal::Batch) {
+        for entry in &self.entries {
+            batch.entry(entry.index, entry.term, kind(entry), &entry.context, &entry.data);
+        }
+        if let Some(state) = self.hard_state() {
+            batch.hard_state(state);
+        }
+    }
+
+    /// Term, vote and commit index, if they have changed.
+    pub fn hard_state(&self) -> Option<wal::HardState> {
+        let state = self.hard_state.as_ref()?;
+        Some(wal::HardState { term: state.term, vote: state.vote, commit: state.commit })
+    }
+}
+
+/// The work after a step.
+pub struct Output<W, R> {
+    /// Data to be written to the log.
+    pub append: Option<Append>,
+    /// Messages to other members. They can be sent immediately, and any of them may be lost.
+    pub messages: Vec<Envelope>,
+    /// Entries for the state machine.
+    pub committed: Vec<Committed<W>>,
+    /// Reads to release.
+    pub readable: Vec<Readable<R>>,
+    /// Proposals that have certainly not been executed.
+    pub refused: Vec<(W, ProposeError)>,
+    /// Snapshots to fetch. A later one replaces earlier ones.
+    pub offers: Vec<SnapshotOffer>,
+}
+
+/// A raft node without I/O. `W` and `R` are the tickets of writes and reads.
+pub struct Replica<W, R> {
+    // The tests of this crate change raft's timers and progress.
+    pub(crate) node: RawNode<LogView>,
+    id: MemberId,
+    boot_nonce: u64,
+    voters: Vec<MemberId>,
+    learners: Vec<MemberId>,
+    election: ElectionTimer,
+    election_ticks: u64,
+    // The number of ticks since the start.
+    now: u64,
+    queue: ProposalQueue<W>,
+    // The last term in which this leader proposed a membership change itself.
+    change_term: u64,
+    reads: Reads<R>,
+    catching_up: CatchingUp,
+    backpressure: Backpressure,
+    // The tick at which an entry was last applied, or none was left to apply.
+    applied_at: u64,
+    weigh: fn(&[u8]) -> usize,
+    writes: Writes,
+    // Messages that can be sent now.
+    outbox: Vec<Envelope>,
+    // The last response to an append: its receiver, term and index, and the current tick.
+    acknowledged: Option<(u64, u64, u64, u64)>,
+    broken: Option<LogError>,
+}
+
+/// Which writes are durable on this member's disk.
+#[derive(Default)]
+struct Writes {
+    // A commit index that does not justify a separate write. The next append includes it.
+    deferred: Option<HardState>,
+    // The numbers of raft's last `Ready`, and of the last ones with data to write, with a new term or vote, and with a
+    // snapshot.
+    last_number: u64,
+    last_append: u64,
+    last_vote: u64,
+    last_snapshot: u64,
+    last_persisted: u64,
+    last_confirmed: u64,
+    // The tick at which a write last became durable, or nothing was left to write.
+    moved_at: u64,
+    // The last term and vote that were passed to the log.
+    vote: (u64, u64),
+    // Messages to be sent when the write with this number is durable.
+    held_back: VecDeque<(u64, Vec<Envelope>)>,
+}
+
+/// Snapshots that are being sent or received.
+#[derive(Default)]
+pub(crate) struct CatchingUp {
+    /// Offers to be handed out.
+    pub(crate) offers: Vec<SnapshotOffer>,
+    /// The snapshot that is being fetched.
+    pub(crate) fetching: Option<SnapshotMark>,
+    /// The fetched snapshot, until there is a leader in whose name it can be passed to raft.
+    pub(crate) fetched: Option<SnapshotOffer>,
+    /// The snapshots that this leader has offered, and the ticks since then. An offer may get lost.
+    pub(crate) offered: BTreeMap<u64, (Message, u64)>,
+}
+
+impl<W, R> Replica<W, R> {
+    /// Creates a replica from the saved state of the log and the state machine.
+    pub fn new(
+        config: &ReplicaConfig,
+        reader: WalReader,
+        saved: wal::HardState,
+        source: Arc<dyn SnapshotSource>,
+    ) -> Result<Self, LogError> {
+        let (applied, first, last) = (config.applied.0, reader.first_index(), reader.last_index());
+        if applied > last {
+            return Err(LogError::Behind { applied, last });
+        }
+        if applied + 1 < first {
+            return Err(LogError::Hole { applied, first });
+        }
+        let hard_state = HardState {
+            term: saved.term,
+            vote: saved.vote,
+            // Applied entries were committed, even if the log does not say so. A commit index beyond the log refers to
+            // entries that another leader has replaced since.
+            commit: saved.commit.max(applied).min(last),
+            ..HardState::default()
+        };
+        let conf_state = conf_state(&config.voters, &config.learners);
+        let view = LogView::new(reader, hard_state, conf_state, source);
+        let mut node = RawNode::new(&raft_config(config), view, &logger()).map_err(LogError::Raft)?;
+        if config.voters == [config.member] {
+            // The only voter always wins, so it does not have to wait for a timeout.
+            node.campaign().map_err(LogError::Raft)?;
+        }
+        let mut replica = Self {
+            node,
+            id: config.member,
+            boot_nonce: config.boot_nonce,
+            voters: Vec::new(),
+            learners: Vec::new(),
+            election: ElectionTimer::new(config.seed, config.election_ticks, config.heartbeat_ticks),
+            election_ticks: config.election_ticks as u64,
+            now: 0,
+            queue: ProposalQueue::default(),
+            change_term: 0,
+            reads: Reads::default(),
+            catching_up: CatchingUp::default(),
+            backpressure: Backpressure::default(),
+            applied_at: 0,
+            weigh: config.weigh,
+            writes: Writes { vote: (saved.term, saved.vote), ..Writes::default() },
+            outbox: Vec::new(),
+            acknowledged: None,
+            broken: None,
+        };
+        replica.look_at_members();
+        Ok(replica)
+    }
+
+    /// A tick has passed.
+    pub fn tick(&mut self) {
+        self.now += 1;
+        if self.writes.last_persisted >= self.writes.last_append {
+            self.writes.moved_at = self.now;
+        }
+        if self.backpressure.is_applied() {
+            self.applied_at = self.now;
+        }
+        self.node.tick();
+        self.queue.withdraw_abandoned();
+        self.give_way_in_time();
+        self.campaign_in_time();
+        self.offer_again(self.election_ticks);
+        if let Some(oldest) = self.now.checked_sub(PATIENCE_ELECTIONS * self.election_ticks) {
+            self.queue.expire(oldest);
+            self.reads.expire(oldest);
+        }
+    }
+
+    /// Processes a message from another member.
+    pub fn receive(&mut self, envelope: Envelope) {
+        if envelope.to != self.id {
+            return;
+        }
+        let from = envelope.from;
+        match envelope.body {
+            Body::Raft(message) => self.step(message),
+            Body::Forward(forward) => self.receive_forward(from, forward),
+            Body::ForwardRefused(refused) => self.receive_refusal(&refused),
+            Body::SnapshotFailed { index } => self.receive_snapshot_failed(from, index),
+        }
+    }
+
+    fn step(&mut self, message: Message) {
+        match message.get_msg_type() {
+            // Treat it as lost. The leader sends it again.
+            MessageType::MsgSnapshot | MessageType::MsgTimeoutNow if self.backpressure.is_disk_full() => {
+                return;
+            }
+            MessageType::MsgAppend if self.backpressure.is_closed() => return,
+            MessageType::MsgSnapshot => return self.receive_snapshot(message),
+            // Entries are always acknowledged, even if this repeats the last response.
+            MessageType::MsgAppend if !message.entries.is_empty() => self.acknowledged = None,
+            MessageType::MsgTimeoutNow if !self.can_campaign() => return,
+            // raft would forward it in the name of the sender. The sender repeats it when it knows the new leader.
+            MessageType::MsgReadIndex if !self.leads() => return,
+            MessageType::MsgHeartbeat if message.term >= self.node.raft.term => {
+                let (commit, last) = (message.commit, self.node.raft.raft_log.last_index());
+                if commit > last {
+                    // This member had acknowledged these entries, and others may have relied on that.
+                    return self.break_with(LogError::Forgotten { commit, last });
+                }
+            }
+            _ => {}
+        }
+        self.step_raft(message);
+    }
+
+    pub(crate) fn step_raft(&mut self, message: Message) {
+        // raft returns an error for messages from removed members and outdated messages, and ignores them.
+        if let Err(error) = self.node.step(message) {
+            tracing::debug!(%error, "raft ignored a message");
+        }
+    }
+
+    /// A message to this member could not be delivered.
+    pub fn unreachable(&mut self, member: MemberId) {
+        self.node.report_unreachable(member.0);
+    }
+
+    /// The process of `member` seems to have ended. If it was the leader, this member starts an election soon instead
+    /// of waiting for the timeout. If the assumption was wrong, the other members ignore the election, because they
+    /// still hear from the leader, and the leader's next heartbeat restores the normal state.
+    pub fn gone(&mut self, member: MemberId) {
+        self.unreachable(member);
+        let raft = &mut self.node.raft;
+        if raft.state == StateRole::Follower && raft.leader_id == member.0 {
+            let term = raft.term;
+            raft.become_follower(term, raft::INVALID_ID);
+            self.election.hurry();
+        }
+    }
+
+    /// Sends heartbeats now if this member is the leader. The responses let it continue with members that were waiting.
+    pub fn reach_out(&mut self) {
+        self.node.ping();
+    }
+
+    /// Everything up to this append is durable.
+    pub fn persisted(&mut self, number: u64) {
+        let writes = &mut self.writes;
+        (writes.last_persisted, writes.moved_at) = (writes.last_persisted.max(number), self.now);
+        if writes.last_snapshot != 0 && writes.last_persisted >= writes.last_snapshot {
+            writes.last_snapshot = 0;
+            self.node.mut_store().end_install();
+        }
+        // Later work had nothing to write, so it is durable too.
+        let writes = &self.writes;
+        let number = if writes.last_persisted >= writes.last_append { writes.last_number } else { number };
+        self.confirm(number);
+    }
+
+    /// The log has been busy with other work since the last tick, so the disk is not to blame for its silence.
+    pub(crate) fn excuse_disk(&mut self) {
+        self.writes.moved_at = self.now;
+    }
+
+    /// The number of ticks for which the disk has not completed any write, although there are some.
+    pub(crate) fn disk_silence(&self) -> u64 {
+        self.now - self.writes.moved_at
+    }
+
+    fn confirm(&mut self, number: u64) {
+        self.writes.last_confirmed = self.writes.last_confirmed.max(number);
+        self.node.on_persist_ready(number);
+        while let Some((_, messages)) = self.writes.held_back.pop_front_if(|(held, _)| *held <= number) {
+            self.outbox.extend(messages);
+        }
+    }
+
+    /// The state machine has applied entries up to this index. Call [`Replica::change_applied`] for changes first.
+    pub fn applied(&mut self, index: Index) {
+        let log = &self.node.raft.raft_log;
+        // A snapshot can be applied before the log is known to be durable.
+        let index = index.0.min(log.committed).min(log.persisted);
+        let on_disk = log.persisted;
+        if index > log.applied {
+            self.applied_at = self.now;
+            self.node.advance_apply_to(index);
+        }
+        self.backpressure.remove(index);
+        let is_alone = self.node.raft.prs().iter().nth(1).is_none();
+        self.node.mut_store().trim(index.min(on_disk), is_alone);
+    }
+
+    /// The state machine has accepted a membership change, which now takes effect.
+    pub fn change_applied(&mut self, change: Change) {
+        if self.writes.last_snapshot != 0 || self.node.raft.snap().is_some() {
+            // raft already uses the members of the snapshot, which include this older change.
+            return;
+        }
+        if let Err(error) = self.node.apply_conf_change(&entry_context::to_raft(change)) {
+            tracing::error!(?change, %error, "raft rejected a membership change");
+        }
+        self.look_at_members();
+        if self.leads() && !self.voters.contains(&self.id) {
+            // raft cannot handle a leader that is not a voter.
+            let term = self.node.raft.term;
+            self.node.raft.become_follower(term, raft::INVALID_ID);
+        }
+    }
+
+    /// Transfers the leadership if this member is the leader. Proposals wait until that has succeeded or failed.
+    pub fn transfer(&mut self, member: MemberId) {
+        if self.leads() && self.voters.contains(&member) {
+            self.node.transfer_leader(member.0);
+        }
+    }
+
+    /// Sets whether a leader reports commits to followers only with the next append or heartbeat. This saves messages,
+    /// but delays responses at followers. Disabled except for measurements.
+    pub fn tell_commits_later(&mut self, later: bool) {
+        self.node.skip_bcast_commit(later);
+    }
+
+    pub(crate) fn look_at_members(&mut self) {
+        let state = self.node.raft.prs().conf().to_conf_state();
+        let sorted = |ids: &[u64]| {
+            let mut members: Vec<_> = ids.iter().copied().map(MemberId).collect();
+            members.sort_unstable();
+            members
+        };
+        self.voters = sorted(&state.voters);
+        self.learners = sorted(&state.learners);
+    }
+
+    /// The reason why this replica cannot continue, if any.
+    pub fn broken(&mut self) -> Option<LogError> {
+        self.broken.take()
+    }
+
+    pub(crate) fn break_with(&mut self, error: LogError) {
+        self.broken.get_or_insert(error);
+    }
+
+    /// Returns the work to be done now. Call it until it returns `None`.
+    pub fn output(&mut self) -> Option<Output<W, R>> {
+        self.take_fetched();
+        self.release_proposals();
+        self.release_reads();
+        let mut output = Output {
+            append: None,
+            messages: Vec::new(),
+            committed: Vec::new(),
+            readable: Vec::new(),
+            refused: Vec::new(),
+            offers: Vec::new(),
+        };
+        let ready = self.node.has_ready();
+        if ready {
+            self.take_ready(&mut output);
+        }
+        let idle = self.outbox.is_empty() && !self.queue.has_refused() && self.catching_up.offers.is_empty();
+        if !ready && idle {
+            return None;
+        }
+        output.messages = std::mem::take(&mut self.outbox);
+        output.refused = self.queue.take_refused();
+        output.offers = std::mem::take(&mut self.catching_up.offers);
+        Some(output)
+    }
+
+    fn take_ready(&mut self, output: &mut Output<W, R>) {
+        let mut ready = self.node.ready();
+        let (number, must_sync, entries) = (ready.number(), ready.must_sync(), ready.take_entries());
+        let snapshot = (!ready.snapshot().is_empty()).then(|| SnapshotMark::from_raft(ready.snapshot()));
+        let mut held_back = ready.take_persisted_messages();
+        let at_once = ready.take_messages();
+        let (read_states, committed) = (ready.take_read_states(), ready.take_committed_entries());
+        self.writes.last_number = number;
+        if let Some(state) = ready.hs().cloned() {
+            let vote = (state.term, state.vote);
+            if vote != self.writes.vote {
+                (self.writes.vote, self.writes.last_vote) = (vote, number);
+            }
+            self.writes.deferred = Some(state);
+        }
+        if let Some(mark) = &snapshot {
+            self.writes.last_snapshot = number;
+            self.node.mut_store().begin_install(mark.index.0, mark.term.0);
+            self.queue.skip_to(mark.index.0, mark.term.0);
+        }
+        self.node.mut_store().append(&entries);
+        self.node.advance_append_async(ready);
+
+        if self.writes.last_persisted >= self.writes.last_vote {
+            let envelopes = self.pack(at_once);
+            self.outbox.extend(envelopes);
+        } else {
+            // In a cluster with learners, the only voter becomes leader before its vote for itself is on disk.
+            held_back.extend(at_once);
+        }
+        held_back.retain(|message| !self.says_nothing_new(message));
+        if !held_back.is_empty() {
+            let envelopes = self.pack(held_back);
+            self.writes.held_back.push_back((number, envelopes));
+        }
+        // Write the commit index of a membership change now: after a crash, this member must know that it is committed,
+        // even if the members that voted for it are permanently gone.
+        let has_change = committed.iter().any(|entry| entry.get_entry_type() != EntryType::EntryNormal);
+        if must_sync || has_change && self.writes.deferred.is_some() {
+            let hard_state = self.writes.deferred.take();
+            output.append = Some(Append { number, snapshot, entries, hard_state });
+            self.writes.last_append = number;
+        } else if self.writes.last_persisted >= self.writes.last_append {
+            self.confirm(number);
+        }
+        self.backpressure.add(&committed);
+        output.committed = committed.into_iter().map(|entry| self.with_tickets(entry)).collect();
+        output.readable = read_states
+            .into_iter()
+            .filter_map(|state| self.answered(state.index, &state.request_ctx))
+            .collect();
+    }
+
+    fn pack(&mut self, mut messages: Vec<Message>) -> Vec<Envelope> {
+        drop_needless(&mut messages);
+        let pack = |message: Message| {
+            if message.get_msg_type() == MessageType::MsgSnapshot {
+                self.catching_up.offered.insert(message.to, (message.clone(), 0));
+            }
+            Envelope { from: self.id, to: MemberId(message.to), body: Body::Raft(message) }
+        };
+        messages.into_iter().map(pack).collect()
+    }
+
+    /// An append without entries only reports a commit, and raft responds by repeating its last acknowledgement. Once
+    /// per tick is enough; it is repeated in the next tick in case it was lost.
+    fn says_nothing_new(&mut self, message: &Message) -> bool {
+        if message.get_msg_type() != MessageType::MsgAppendResponse || message.reject {
+            return false;
+        }
+        let answer = (message.to, message.term, message.index, self.now);
+        self.acknowledged.replace(answer) == Some(answer)
+    }
+
+    fn with_tickets(&mut self, entry: Entry) -> Committed<W> {
+        let (index, term) = (entry.index, entry.term);
+        let (data, change, runs) = entry_context::read(entry);
+        let tickets = self.queue.commit((index, term), &runs, (self.id.0, self.boot_nonce));
+        Committed { index: Index(index), term: Term(term), data, change, tickets }
+    }
+
+    /// Whether an append is being written, and only the disk of this single voter can commit it.
+    pub(crate) fn waits_for_disk_alone(&self) -> bool {
+        self.writes.last_persisted < self.writes.last_append && self.is_alone()
+    }
+
+    /// Whether this is the only voter.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.voters == [self.id]
+    }
+
+    /// Drops the tickets of everything in flight, because this replica has stopped.
+    pub fn forget_tickets(&mut self) {
+        self.queue.clear();
+        self.reads.clear();
+    }
+
+    pub(crate) fn leads(&self) -> bool {
+        self.node.raft.state == StateRole::Leader
+    }
+
+    pub(crate) fn leader(&self) -> MemberId {
+        MemberId(self.node.raft.leader_id)
+    }
+
+    pub(crate) fn role(&self) -> Role {
+        match self.node.raft.state {
+            StateRole::Leader if self.vote_is_durable() => Role::Leader,
+            StateRole::Follower => Role::Follower,
+            StateRole::Leader | StateRole::Candidate | StateRole::PreCandidate => Role::Candidate,
+        }
+    }
+
+    // For raft, a single voter is the leader before its vote for itself is on disk. After a crash it might vote for
+    // another member in the same term, so this is not reported to others yet.
+    fn vote_is_durable(&self) -> bool {
+        let raft = &self.node.raft;
+        self.writes.vote == (raft.term, raft.vote) && self.writes.last_persisted >= self.writes.last_vote
+    }
+
+    /// The number of `Ready`s for which raft still keeps a record: at most those that are not durable.
+    #[cfg(test)]
+    pub(crate) fn work_unconfirmed(&self) -> u64 {
+        self.writes.last_number - self.writes.last_confirmed
+    }
+}
+
+/// Removes appends without entries if another append to the same member follows, which reports the commit too.
+fn drop_needless(messages: &mut Vec<Message>) {
+    let is_append = |message: &Message| message.get_msg_type() == MessageType::MsgAppend;
+    for at in (0..messages.len()).rev() {
+        let (to, index) = (messages[at].to, messages[at].index);
+        let needless = is_append(&messages[at])
+            && messages[at].entries.is_empty()
+            && messages[at + 1..]
+                .iter()
+                .any(|later| is_append(later) && later.to == to && later.index == index);
+        if needless {
+            messages.remove(at);
+        }
+    }
+}
+
+fn raft_config(config: &ReplicaConfig) -> Config {
+    Config {
+        id: config.member.0,
+        election_tick: config.election_ticks,
+        heartbeat_tick: config.heartbeat_ticks,
+        // Disables raft's own random timeouts; this crate starts elections itself.
+        min_election_tick: NEVER_TICKS,
+        max_election_tick: NEVER_TICKS + 1,
+        applied: config.applied.0,
+        max_size_per_msg: MESSAGE_BYTES_MAX,
+        max_inflight_msgs: MESSAGES_IN_FLIGHT_MAX,
+        check_quorum: true,
+        pre_vote: true,
+        read_only_option: ReadOnlyOption::Safe,
+        // Batching would join everything that a lagging member is sent in one step, up to 16 MiB, into one message.
+        batch_append: false,
+        max_uncommitted_size: UNCOMMITTED_BYTES_MAX as u64,
+        max_committed_size_per_ready: COMMITTED_BYTES_MAX,
+        ..Config::default()
+    }
+}

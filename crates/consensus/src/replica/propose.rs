@@ -1,0 +1,277 @@
+//! How proposals get into the log: the leader combines many into one entry; followers forward them to the leader.
+
+use std::collections::VecDeque;
+
+use raft::StateRole;
+use types::MemberId;
+
+use crate::entry_context;
+use crate::entry_context::Run;
+use crate::message::{Body, Envelope, Forward, ForwardRefused, change_of};
+use crate::proposal::{Change, Kind, Proposal, ProposeError};
+use crate::replica::proposal_queue::{Draft, Held, Owner, refusals};
+use crate::replica::{Replica, UNCOMMITTED_BYTES_MAX};
+
+/// The maximum size of an entry with several proposals, and of its effect, so that a large batch blocks neither the log
+/// nor the state machine.
+const ENTRY_BYTES_MAX: usize = 1 << 20;
+/// A learner can be promoted when it has this percentage of the leader's log, as in etcd.
+const CAUGHT_UP_PERCENT: u128 = 90;
+/// The maximum size of a message with forwarded proposals.
+const FORWARD_BYTES_MAX: usize = 1 << 20;
+/// The number of entries (leader) or forwarded messages (follower) in flight from which on proposals are collected.
+const UNDER_WAY_MAX: usize = 2;
+/// Collected proposals are processed when they have reached this size in bytes.
+const PATIENCE_BYTES: usize = 64 << 10;
+
+impl<W, R> Replica<W, R> {
+    /// Adds proposals to the log, many per entry, or forwards them to the leader. Without a leader, or during a
+    /// leadership transfer, they are queued. The caller limits the number of its proposals in flight.
+    pub fn propose(&mut self, proposals: &mut Vec<Proposal<W>>) {
+        for proposal in proposals.drain(..) {
+            self.queue.hold(proposal, self.now);
+        }
+        self.release_proposals();
+    }
+
+    /// Sets the test for proposals whose callers have left. They are dropped unless they are in the log or forwarded.
+    pub fn withdraw_if(&mut self, is_abandoned: fn(&W) -> bool) {
+        self.queue.is_abandoned = is_abandoned;
+    }
+
+    /// Processes queued proposals as soon as there is a leader.
+    pub(crate) fn release_proposals(&mut self) {
+        if self.queue.first_held().is_none() {
+            return;
+        }
+        if self.leads() {
+            if self.node.raft.lead_transferee.is_none() && self.front_has_room() {
+                self.propose_held();
+            }
+            return;
+        }
+        self.turn_away();
+        if self.leader() != MemberId(0) && self.node.raft.state == StateRole::Follower {
+            self.forward_held();
+        }
+    }
+
+    // Checks only the first proposal, so that a busy leader does not go through the whole queue each time. The others may
+    // commit and apply faster than this member applies, so that its own clients' limits do not protect its memory.
+    fn front_has_room(&self) -> bool {
+        let has_room = self.queue.first_held().is_some_and(|held| self.has_room(held.data.len()));
+        has_room && !self.backpressure.is_behind()
+    }
+
+    fn has_room(&self, bytes: usize) -> bool {
+        let uncommitted = self.node.raft.uncommitted_size();
+        uncommitted == 0 || uncommitted + bytes <= UNCOMMITTED_BYTES_MAX
+    }
+
+    fn propose_held(&mut self) {
+        let mut draft = Draft::default();
+        let mut kept = VecDeque::new();
+        for held in self.queue.take_held() {
+            match held.kind {
+                Kind::Chore(term) if term.0 != self.node.raft.term => {
+                    self.refuse(held.owner, ProposeError::NotLeader);
+                }
+                Kind::Change(change) => {
+                    self.propose_entry(std::mem::take(&mut draft));
+                    kept.extend(self.propose_change(held, change));
+                }
+                Kind::Normal | Kind::Chore(_) => {
+                    let weight = (self.weigh)(&held.data);
+                    if !draft.is_empty() && draft.weight.saturating_add(weight) > ENTRY_BYTES_MAX {
+                        self.propose_entry(std::mem::take(&mut draft));
+                    }
+                    if kept.is_empty() && self.has_room(draft.bytes + held.data.len()) {
+                        draft.push(held, weight);
+                    } else {
+                        kept.push_back(held);
+                    }
+                }
+            }
+        }
+        self.propose_entry(draft);
+        for held in kept {
+            self.queue.hold_back(held);
+        }
+    }
+
+    fn propose_entry(&mut self, draft: Draft<W>) {
+        if draft.is_empty() {
+            return;
+        }
+        let before = self.node.raft.raft_log.last_index();
+        let proposed = self.node.propose(entry_context::context(&draft.runs), draft.data());
+        let index = self.node.raft.raft_log.last_index();
+        if proposed.is_ok() && index == before + 1 {
+            self.queue.await_entry(index, self.node.raft.term, draft.tickets);
+        } else {
+            // raft rejects it only if the leader is overloaded or is stepping down. The data is not in the log.
+            tracing::warn!(error = ?proposed.err(), "raft refused a proposal");
+            self.outbox.extend(refusals(self.id, &draft.runs, ProposeError::NoRoom));
+            for (_, ticket) in draft.tickets {
+                self.refuse(Owner::Here(ticket), ProposeError::NoRoom);
+            }
+        }
+    }
+
+    /// Proposes a membership change, or returns it to be queued.
+    fn propose_change(&mut self, held: Held<W>, change: Change) -> Option<Held<W>> {
+        if self.node.raft.has_pending_conf() {
+            // A committed change only has to be applied here. The caller may know it already, from a faster member.
+            let is_made = self.node.raft.pending_conf_index <= self.node.raft.raft_log.committed;
+            // A new leader does not know whether a change in its log is still pending. This resolves itself.
+            if is_made || self.change_term != self.node.raft.term {
+                return Some(held);
+            }
+            self.refuse(held.owner, ProposeError::ChangePending);
+            return None;
+        }
+        if let Change::Promote(learner) = change
+            && !self.has_caught_up(learner)
+        {
+            self.refuse(held.owner, ProposeError::NotCaughtUp);
+            return None;
+        }
+        let run = match &held.owner {
+            Owner::Here(_) => None,
+            Owner::There { origin, nonce, sequence } => {
+                Some(Run { origin: *origin, nonce: *nonce, first: *sequence, position: 0, count: 1 })
+            }
+        };
+        let (context, raft_change) = entry_context::change_entry(&held.data, change, run);
+        let before = self.node.raft.raft_log.last_index();
+        let proposed = self.node.propose_conf_change(context, raft_change);
+        let index = self.node.raft.raft_log.last_index();
+        if proposed.is_err() || index != before + 1 {
+            self.refuse(held.owner, ProposeError::NoRoom);
+            return None;
+        }
+        self.change_term = self.node.raft.term;
+        if let Owner::Here(ticket) = held.owner {
+            self.queue.await_entry(index, self.node.raft.term, vec![(0, ticket)]);
+        }
+        None
+    }
+
+    // Whether the learner could vote without delaying others. If it is not a learner, the state machine decides.
+    fn has_caught_up(&self, learner: MemberId) -> bool {
+        let last = self.node.raft.raft_log.last_index();
+        // Also correct for small numbers: 9 of 10 is enough.
+        let has_most = |matched: u64| u128::from(matched) * 100 >= u128::from(last) * CAUGHT_UP_PERCENT;
+        !self.learners.contains(&learner)
+            || self.node.raft.prs().get(learner.0).is_some_and(|progress| has_most(progress.matched))
+    }
+
+    /// Called if this member is not the leader. Refuses internal tasks. Drops proposals that others forwarded, because
+    /// the term for which they were sent is over; the other members learn this from the log.
+    fn turn_away(&mut self) {
+        let is_here = |held: &Held<W>| matches!((&held.owner, held.kind), (Owner::Here(_), Kind::Normal));
+        if self.queue.all_held(is_here) {
+            return;
+        }
+        for held in self.queue.take_held() {
+            match (held.kind, held.owner) {
+                (_, Owner::There { .. }) => {}
+                (Kind::Chore(_), owner) => self.refuse(owner, ProposeError::NotLeader),
+                (kind, owner) => self.queue.hold_back(Held { kind, owner, ..held }),
+            }
+        }
+    }
+
+    fn forward_held(&mut self) {
+        let (term, leader) = (self.node.raft.term, self.leader());
+        let mut message = Forward { term, nonce: self.boot_nonce, first: 0, proposals: Vec::new() };
+        let mut bytes = 0;
+        for held in self.queue.take_held() {
+            let Owner::Here(ticket) = held.owner else { continue };
+            if !self.queue.can_forward() {
+                self.queue.hold_back(Held { owner: Owner::Here(ticket), ..held });
+                continue;
+            }
+            if bytes > 0 && bytes + held.data.len() > FORWARD_BYTES_MAX {
+                let proposals = std::mem::take(&mut message.proposals);
+                self.send_forward(leader, Forward { proposals, ..message });
+                bytes = 0;
+            }
+            bytes += held.data.len();
+            let proposal = (change_of(held.kind), held.data.clone());
+            let sequence = self.queue.forward(held.data, held.kind, ticket, term, self.now);
+            if message.proposals.is_empty() {
+                message.first = sequence;
+            }
+            message.proposals.push(proposal);
+        }
+        if !message.proposals.is_empty() {
+            self.send_forward(leader, message);
+        }
+    }
+
+    fn send_forward(&mut self, leader: MemberId, message: Forward) {
+        self.queue.forward_ends(self.now);
+        self.send(leader, Body::Forward(message));
+    }
+
+    /// The number of bytes of proposals that may be collected while earlier work is in flight. They would have to wait
+    /// for that anyway, and need fewer entries if they are combined. Zero if a proposal should be processed
+    /// immediately.
+    pub fn patience_bytes(&mut self) -> usize {
+        let log = &self.node.raft.raft_log;
+        let under_way = if self.leads() {
+            if self.waits_for_disk_alone() {
+                return usize::MAX;
+            }
+            (log.last_index() - log.committed) as usize
+        } else {
+            // A message without a response for more than a tick may be lost, so nothing waits for it.
+            self.queue.messages_open(self.now.saturating_sub(1))
+        };
+        if under_way >= UNDER_WAY_MAX { PATIENCE_BYTES } else { 0 }
+    }
+
+    /// Proposals forwarded by another member. Only the leader of the term for which they were sent accepts them, and
+    /// only once.
+    pub(crate) fn receive_forward(&mut self, from: MemberId, forward: Forward) {
+        let Forward { term, nonce, first, proposals } = forward;
+        if !self.leads() || term != self.node.raft.term {
+            return;
+        }
+        if !self.queue.take_in(term, (from.0, nonce), first, proposals.len() as u64) {
+            return;
+        }
+        let mut refused = Vec::new();
+        for ((change, data), sequence) in proposals.into_iter().zip(first..) {
+            let kind = change.map_or(Kind::Normal, Kind::Change);
+            let owner = Owner::There { origin: from.0, nonce, sequence };
+            if !self.queue.hold_for(data, kind, owner, self.now) {
+                refused.push(sequence);
+            }
+        }
+        if !refused.is_empty() {
+            let why = ProposeError::NoRoom;
+            self.send(from, Body::ForwardRefused(ForwardRefused { nonce, sequences: refused, why }));
+        }
+    }
+
+    /// The leader has refused some of this member's proposals.
+    pub(crate) fn receive_refusal(&mut self, refused: &ForwardRefused) {
+        if refused.nonce == self.boot_nonce {
+            for sequence in &refused.sequences {
+                self.queue.forward_refused(*sequence, refused.why);
+            }
+        }
+    }
+
+    fn refuse(&mut self, owner: Owner<W>, why: ProposeError) {
+        if let Some((to, refused)) = self.queue.refuse(owner, why) {
+            self.send(to, Body::ForwardRefused(refused));
+        }
+    }
+
+    pub(crate) fn send(&mut self, to: MemberId, body: Body) {
+        self.outbox.push(Envelope { from: self.id, to, body });
+    }
+}

@@ -1,0 +1,168 @@
+//! Snapshots between members: the leader offers one, the follower's owner fetches it, and then raft installs it.
+//!
+//! raft's snapshot message contains only a reference. It is withheld from raft until the files have been fetched, and
+//! treated as a heartbeat until then.
+
+use raft::eraftpb::{Message, MessageType};
+use raft::{ProgressState, SnapshotStatus, StateRole};
+use types::MemberId;
+
+use crate::message::{Body, Envelope};
+use crate::replica::Replica;
+use crate::snapshot::{SnapshotMark, SnapshotOffer};
+use crate::storage::fetch::{Fetch, Fetched};
+
+impl<W, R> Replica<W, R> {
+    /// A snapshot has been fetched and can be installed.
+    pub fn snapshot_fetched(&mut self, offer: SnapshotOffer) {
+        let catching_up = &mut self.catching_up;
+        if catching_up.fetching.as_ref() == Some(&offer.mark) {
+            catching_up.fetching = None;
+        }
+        if catching_up.fetched.as_ref().is_none_or(|fetched| fetched.mark.index < offer.mark.index) {
+            catching_up.fetched = Some(offer);
+        }
+    }
+
+    /// A snapshot cannot be fetched. Tells the leader to offer another one.
+    #[allow(clippy::needless_pass_by_value, reason = "the caller returns the offer that it was given")]
+    pub fn snapshot_failed(&mut self, offer: SnapshotOffer) {
+        if self.catching_up.fetching.as_ref() == Some(&offer.mark) {
+            self.catching_up.fetching = None;
+        }
+        let index = offer.mark.index.0;
+        self.send(offer.from, Body::SnapshotFailed { index });
+    }
+
+    pub(crate) fn receive_snapshot(&mut self, message: Message) {
+        if message.term < self.node.raft.term {
+            return;
+        }
+        let mark = SnapshotMark::from_raft(message.get_snapshot());
+        let mut heartbeat =
+            Message { from: message.from, to: message.to, term: message.term, ..Message::default() };
+        heartbeat.set_msg_type(MessageType::MsgHeartbeat);
+        self.step_raft(heartbeat);
+        let log = &self.node.raft.raft_log;
+        if mark.index.0 <= log.committed || log.match_term(mark.index.0, mark.term.0) {
+            // The log already contains the snapshot, so raft only acknowledges it.
+            return self.step_raft(message);
+        }
+        if !mark.suits(self.id) {
+            tracing::warn!(from = %MemberId(message.from), "ignored a snapshot that excludes this member");
+            return;
+        }
+        let is_known = |known: &SnapshotMark| *known == mark;
+        let catching_up = &mut self.catching_up;
+        if catching_up.fetching.as_ref().is_some_and(is_known)
+            || catching_up.fetched.as_ref().is_some_and(|fetched| is_known(&fetched.mark))
+        {
+            return;
+        }
+        catching_up.fetching = Some(mark.clone());
+        catching_up.offers.push(SnapshotOffer { from: MemberId(message.from), mark });
+    }
+
+    /// Sets whether the disk is full. If it is, this member ignores entries and snapshots as if they had been lost on
+    /// the network, until there is free space again. It still follows, votes and answers reads, but it should not be
+    /// the leader: see [`Driver::transfer`](crate::Driver::transfer).
+    pub fn set_disk_full(&mut self, full: bool) {
+        self.backpressure.set_disk_full(full);
+    }
+
+    /// Passes a fetched snapshot to raft, as if the current leader had sent it: a snapshot contains only committed
+    /// entries, so any leader could have. Waits until all committed entries that were handed out have been applied.
+    /// Otherwise, a later membership change from one of them would be applied to the members of the snapshot, which
+    /// already include it.
+    pub(crate) fn take_fetched(&mut self) {
+        let raft = &self.node.raft;
+        if self.catching_up.fetched.is_none()
+            || raft.state != StateRole::Follower
+            || self.leader() == MemberId(0)
+            || !self.backpressure.is_applied()
+            || raft.snap().is_some()
+        {
+            return;
+        }
+        let Some(offer) = self.catching_up.fetched.take() else { return };
+        let mut message =
+            Message { from: raft.leader_id, to: self.id.0, term: raft.term, ..Message::default() };
+        message.set_msg_type(MessageType::MsgSnapshot);
+        message.set_snapshot(offer.mark.to_raft());
+        self.step_raft(message);
+        self.look_at_members();
+    }
+
+    /// A follower could not fetch a snapshot from this leader.
+    pub(crate) fn receive_snapshot_failed(&mut self, from: MemberId, index: u64) {
+        let offered = self.node.raft.prs().get(from.0).is_some_and(|progress| {
+            progress.state == ProgressState::Snapshot && progress.pending_snapshot == index
+        });
+        if self.leads() && offered {
+            self.catching_up.offered.remove(&from.0);
+            self.node.report_snapshot(from.0, SnapshotStatus::Failure);
+        }
+    }
+
+    /// raft sends an offer only once and waits forever. But it can get lost, or the receiver may have restarted.
+    pub(crate) fn offer_again(&mut self, every_ticks: u64) {
+        if self.catching_up.offered.is_empty() {
+            return;
+        }
+        let (raft, leads) = (&self.node.raft, self.leads());
+        let (mut again, mut needless) = (Vec::new(), Vec::new());
+        self.catching_up.offered.retain(|to, (message, ticks)| {
+            let index = message.get_snapshot().get_metadata().index;
+            let progress = raft.prs().get(*to).filter(|progress| {
+                progress.state == ProgressState::Snapshot && progress.pending_snapshot == index
+            });
+            let open = leads && message.term == raft.term && progress.is_some();
+            if open && progress.is_some_and(|progress| progress.matched >= index) {
+                // A late rejection made raft offer a snapshot that the member had already acknowledged. The member
+                // acknowledges it again, but raft ignores that, and would send neither entries nor another offer.
+                needless.push(*to);
+                return false;
+            }
+            *ticks += 1;
+            if open && ticks.is_multiple_of(every_ticks) {
+                again.push(message.clone());
+            }
+            open
+        });
+        for to in needless {
+            self.node.report_snapshot(to, SnapshotStatus::Finish);
+        }
+        let from = self.id;
+        let envelopes = again.into_iter().map(|message| Envelope {
+            from,
+            to: MemberId(message.to),
+            body: Body::Raft(message),
+        });
+        self.outbox.extend(envelopes);
+    }
+}
+
+impl<W, R> Replica<W, R> {
+    /// From now on, entries for other members are read through [`Replica::fetches`].
+    pub fn read_aside(&mut self) {
+        self.node.mut_store().log_reads.allow();
+    }
+
+    /// Returns the reads to be done. Each result must be passed to [`Replica::fetched`].
+    pub fn fetches(&mut self) -> Vec<Fetch> {
+        let view = self.node.mut_store();
+        let reader = view.reader().clone();
+        view.log_reads.take_fetches(&reader)
+    }
+
+    /// Accepts the result of a read.
+    pub fn fetched(&mut self, fetched: Fetched) {
+        let (error, waiting) = self.node.mut_store().log_reads.accept(fetched);
+        if let Some(error) = error {
+            self.break_with(error);
+        }
+        for context in waiting {
+            self.node.on_entries_fetched(context);
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Reads log entries for lagging members from disk on a separate thread, so that a slow disk does not delay heartbeats.
+//! raft is told that the entries are temporarily unavailable, and requests them again when they have been read.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+
+use raft::GetEntriesContext;
+use raft::eraftpb::Entry;
+use wal::{ReadError, WalReader};
+
+use crate::storage::{LogError, from_wal, within};
+
+/// The maximum size of one read: enough for a few messages.
+const FETCH_BYTES_MAX: u64 = 2 << 20;
+/// The number of reads that are cached. Several lagging members can be at different positions in the log.
+const BLOCKS_MAX: usize = 6;
+/// The maximum number of requests that wait for the same read. Others are repeated with the next heartbeat.
+const QUESTIONS_MAX: usize = 8;
+
+/// A read to be done on a thread that may wait for the disk.
+pub struct Fetch {
+    reader: WalReader,
+    low: u64,
+    high: u64,
+    generation: u64,
+}
+
+/// The result of a read.
+pub struct Fetched {
+    low: u64,
+    generation: u64,
+    entries: Result<Vec<Entry>, ReadError>,
+}
+
+impl Fetch {
+    /// Does the read. Waits for the disk.
+    pub fn run(self) -> Fetched {
+        let read = self.reader.entries(self.low, self.high, FETCH_BYTES_MAX);
+        let entries = read.map(|entries| entries.into_iter().map(from_wal).collect());
+        Fetched { low: self.low, generation: self.generation, entries }
+    }
+}
+
+/// Pending and completed reads.
+#[derive(Default)]
+pub(crate) struct LogReads {
+    allowed: bool,
+    // Incremented when entries are replaced, because older reads are then invalid.
+    generation: u64,
+    blocks: VecDeque<Vec<Entry>>,
+    // A `RefCell`, because raft requests entries through a shared reference.
+    asked: RefCell<Asked>,
+}
+
+#[derive(Default)]
+struct Asked {
+    wanted: Vec<(u64, u64)>,
+    questions: BTreeMap<u64, Vec<GetEntriesContext>>,
+}
+
+impl LogReads {
+    /// From now on, entries may be read by another thread.
+    pub(crate) fn allow(&mut self) {
+        self.allowed = true;
+    }
+
+    /// Returns the reads that raft has asked for.
+    pub(crate) fn take_fetches(&mut self, reader: &WalReader) -> Vec<Fetch> {
+        let (wanted, generation) = (std::mem::take(&mut self.asked.get_mut().wanted), self.generation);
+        wanted
+            .into_iter()
+            .map(|(low, high)| Fetch { reader: reader.clone(), low, high, generation })
+            .collect()
+    }
+
+    /// Keeps the result of a read. Returns its error, and raft's requests that wait for it.
+    pub(crate) fn accept(&mut self, fetched: Fetched) -> (Option<LogError>, Vec<GetEntriesContext>) {
+        let Fetched { low, generation, entries } = fetched;
+        let error = match entries {
+            Ok(entries) if generation == self.generation => {
+                self.blocks.push_front(entries);
+                self.blocks.truncate(BLOCKS_MAX);
+                None
+            }
+            // Replaced or released in the meantime: raft requests them again, and gets the appropriate error.
+            Ok(_) | Err(ReadError::Released { .. } | ReadError::Unwritten { .. }) => None,
+            Err(error) => Some(LogError::Unreadable(error)),
+        };
+        (error, self.asked.get_mut().questions.remove(&low).unwrap_or_default())
+    }
+
+    /// Returns entries from `low` on if they have been read. If not, schedules the read.
+    pub(crate) fn entries(
+        &self,
+        low: u64,
+        high: u64,
+        bytes_max: Option<u64>,
+        context: GetEntriesContext,
+    ) -> Option<Vec<Entry>> {
+        let block = self.blocks.iter().find(|block| {
+            let (first, last) = (block.first(), block.last());
+            first.is_some_and(|first| first.index <= low) && last.is_some_and(|last| low <= last.index)
+        });
+        if let Some(block) = block {
+            return Some(within(block.iter().filter(|entry| (low..high).contains(&entry.index)), bytes_max));
+        }
+        let mut asked = self.asked.borrow_mut();
+        let known = asked.questions.contains_key(&low);
+        let questions = asked.questions.entry(low).or_default();
+        if questions.len() < QUESTIONS_MAX {
+            questions.push(context);
+        }
+        if !known {
+            asked.wanted.push((low, high));
+        }
+        None
+    }
+
+    /// The entries that have been read.
+    pub(crate) fn blocks(&self) -> impl Iterator<Item = &Vec<Entry>> {
+        self.blocks.iter()
+    }
+
+    pub(crate) fn is_allowed(&self) -> bool {
+        self.allowed
+    }
+
+    /// Discards all reads, because entries were replaced.
+    pub(crate) fn forget(&mut self) {
+        self.generation += 1;
+        self.blocks.clear();
+    }
+}

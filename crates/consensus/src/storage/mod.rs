@@ -1,0 +1,312 @@
+//! The log as raft sees it. Entries that are being written or were written recently are in memory; older ones are read
+//! from the log files.
+
+pub(crate) mod fetch;
+
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot};
+use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
+use types::{Index, MemberId};
+use wal::{ReadError, WalReader};
+
+use crate::snapshot::SnapshotSource;
+use crate::storage::fetch::LogReads;
+
+/// The maximum size of applied entries that stay in memory, because raft may need them for peers that are behind.
+const CACHE_BYTES_MAX: usize = 16 << 20;
+/// The same without any peers.
+const CACHE_BYTES_MAX_ALONE: usize = 256 << 10;
+
+/// The log and the database do not fit together, or cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum LogError {
+    /// The database is ahead of the log: files from different members or times were mixed.
+    #[error(
+        "the database contains entries up to index {applied}, but the log ends at {last}: log files \
+         are missing or were replaced; restore the data directory from a backup or replace this member"
+    )]
+    Behind {
+        /// The applied index of the database.
+        applied: u64,
+        /// The last index in the log.
+        last: u64,
+    },
+    /// There is a gap between the database and the log.
+    #[error(
+        "the database contains entries up to index {applied}, but the log begins at {first}: log files \
+         are missing or were replaced; restore the data directory from a backup or replace this member"
+    )]
+    Hole {
+        /// The applied index of the database.
+        applied: u64,
+        /// The first index in the log.
+        first: u64,
+    },
+    /// The cluster has committed entries because this member had acknowledged them, but it no longer has them.
+    #[error(
+        "the cluster has committed index {commit}, but the log of this member ends at {last}: it has lost \
+         acknowledged entries and must not vote; remove it, empty its data directory and add it again"
+    )]
+    Forgotten {
+        /// The committed index.
+        commit: u64,
+        /// The last index in the log.
+        last: u64,
+    },
+    /// The log cannot be read.
+    #[error("the log cannot be read")]
+    Unreadable(#[source] ReadError),
+    /// raft rejected the saved state.
+    #[error("raft cannot start from the state on disk")]
+    Raft(#[source] raft::Error),
+}
+
+pub(crate) struct LogView {
+    reader: WalReader,
+    hard_state: HardState,
+    conf_state: ConfState,
+    // Contiguous, up to the last entry. Empty after a start, even if there are entries on disk.
+    cache: VecDeque<Entry>,
+    cache_bytes: usize,
+    last_on_disk_at_start: u64,
+    // The index and term of a snapshot that replaces the log, until the log files have been reset.
+    base: Option<(u64, u64)>,
+    source: Arc<dyn SnapshotSource>,
+    pub(crate) log_reads: LogReads,
+}
+
+impl LogView {
+    pub(crate) fn new(
+        reader: WalReader,
+        hard_state: HardState,
+        conf_state: ConfState,
+        source: Arc<dyn SnapshotSource>,
+    ) -> Self {
+        let last_on_disk_at_start = reader.last_index();
+        Self {
+            reader,
+            hard_state,
+            conf_state,
+            cache: VecDeque::new(),
+            cache_bytes: 0,
+            last_on_disk_at_start,
+            base: None,
+            source,
+            log_reads: LogReads::default(),
+        }
+    }
+
+    /// A snapshot replaces the whole log: from now on it starts after the snapshot, whatever the files contain.
+    pub(crate) fn begin_install(&mut self, index: u64, term: u64) {
+        self.cache.clear();
+        self.cache_bytes = 0;
+        self.last_on_disk_at_start = index;
+        self.base = Some((index, term));
+        self.log_reads.forget();
+    }
+
+    pub(crate) fn reader(&self) -> WalReader {
+        self.reader.clone()
+    }
+
+    /// The log files have been reset to the snapshot.
+    pub(crate) fn end_install(&mut self) {
+        self.base = None;
+    }
+
+    /// Adds entries that are being written to disk. They replace existing entries with the same indexes.
+    pub(crate) fn append(&mut self, entries: &[Entry]) {
+        let Some(first) = entries.first() else { return };
+        let last = self.cache.back().map_or(self.last_on_disk_at_start, |entry| entry.index);
+        if first.index <= last {
+            self.log_reads.forget();
+        }
+        while self.cache.back().is_some_and(|last| last.index >= first.index) {
+            if let Some(entry) = self.cache.pop_back() {
+                self.cache_bytes -= size(&entry);
+            }
+        }
+        if self.cache.is_empty() {
+            self.last_on_disk_at_start = first.index - 1;
+        }
+        for entry in entries {
+            self.cache_bytes += size(entry);
+            self.cache.push_back(entry.clone());
+        }
+    }
+
+    /// Removes applied entries that are on disk from memory, oldest first, down to the limit.
+    pub(crate) fn trim(&mut self, applied: u64, is_alone: bool) {
+        let bytes_max = if is_alone { CACHE_BYTES_MAX_ALONE } else { CACHE_BYTES_MAX };
+        while self.cache_bytes > bytes_max && self.cache.front().is_some_and(|entry| entry.index <= applied) {
+            if let Some(entry) = self.cache.pop_front() {
+                self.cache_bytes -= size(&entry);
+                self.last_on_disk_at_start = self.last_on_disk_at_start.max(entry.index);
+            }
+        }
+    }
+
+    /// The size of all entries in memory, including those that were read for lagging members.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.cache_bytes
+            + self.log_reads.blocks().map(|block| block.iter().map(size).sum::<usize>()).sum::<usize>()
+    }
+
+    /// All entries of the range, however many there are. Before an election, raft searches the committed entries for
+    /// membership changes that are not applied yet, and must not miss any.
+    fn all(&self, low: u64, high: u64) -> Result<Vec<Entry>> {
+        let cache_first = self.cache.front().map_or(high, |entry| entry.index).min(high);
+        let mut entries = Vec::new();
+        let mut next = low;
+        while next < cache_first {
+            let read = self.read_back(next, cache_first, None)?;
+            let last = read.last().ok_or(Error::Store(StorageError::Unavailable))?;
+            next = last.index + 1;
+            entries.extend(read);
+        }
+        entries.extend(self.cache.iter().filter(|entry| (next..high).contains(&entry.index)).cloned());
+        Ok(entries)
+    }
+
+    fn read_back(&self, low: u64, high: u64, max_bytes: Option<u64>) -> Result<Vec<Entry>> {
+        let entries =
+            self.reader.entries(low, high, max_bytes.unwrap_or(u64::MAX)).map_err(|error| match error {
+                // Released in the meantime: raft continues with a snapshot.
+                ReadError::Released { .. } => Error::Store(StorageError::Compacted),
+                error => Error::Store(StorageError::Other(Box::new(error))),
+            })?;
+        Ok(entries.into_iter().map(from_wal).collect())
+    }
+}
+
+fn size(entry: &Entry) -> usize {
+    entry.data.len() + entry.context.len() + std::mem::size_of::<Entry>()
+}
+
+/// As many of the entries as fit, but at least one.
+pub(crate) fn within<'e>(entries: impl Iterator<Item = &'e Entry>, bytes_max: Option<u64>) -> Vec<Entry> {
+    let mut bytes = 0;
+    let mut taken: Vec<Entry> = Vec::new();
+    for entry in entries {
+        bytes += size(entry) as u64;
+        if bytes > bytes_max.unwrap_or(u64::MAX) && !taken.is_empty() {
+            break;
+        }
+        taken.push(entry.clone());
+    }
+    taken
+}
+
+/// Converts an entry of the log files to one of raft.
+pub(crate) fn from_wal(read: wal::Entry) -> Entry {
+    let mut entry = Entry {
+        index: read.index,
+        term: read.term,
+        context: read.context,
+        data: read.data,
+        ..Entry::default()
+    };
+    entry.set_entry_type(match read.kind {
+        1 => EntryType::EntryConfChange,
+        2 => EntryType::EntryConfChangeV2,
+        _ => EntryType::EntryNormal,
+    });
+    entry
+}
+
+/// The commands in a log entry, for callers that apply entries without a replica.
+pub fn commands_in(entry: wal::Entry) -> bytes::Bytes {
+    crate::entry_context::read(from_wal(entry)).0
+}
+
+/// The entry type, as stored in the log files.
+pub(crate) fn kind(entry: &Entry) -> u8 {
+    match entry.get_entry_type() {
+        EntryType::EntryNormal => 0,
+        EntryType::EntryConfChange => 1,
+        EntryType::EntryConfChangeV2 => 2,
+    }
+}
+
+impl Storage for LogView {
+    fn initial_state(&self) -> Result<RaftState> {
+        Ok(RaftState::new(self.hard_state.clone(), self.conf_state.clone()))
+    }
+
+    fn entries(
+        &self,
+        low: u64,
+        high: u64,
+        max_size: impl Into<Option<u64>>,
+        context: GetEntriesContext,
+    ) -> Result<Vec<Entry>> {
+        if low < self.first_index()? {
+            return Err(Error::Store(StorageError::Compacted));
+        }
+        let max_size = max_size.into();
+        let cache_first = self.cache.front().map_or(high, |entry| entry.index);
+        if max_size.is_none() && !context.can_async() {
+            return self.all(low, high);
+        }
+        if low < cache_first {
+            // If the result is incomplete, raft requests the rest separately.
+            let high = high.min(cache_first);
+            if context.can_async() && self.log_reads.is_allowed() {
+                return self
+                    .log_reads
+                    .entries(low, high, max_size, context)
+                    .ok_or(Error::Store(StorageError::LogTemporarilyUnavailable));
+            }
+            return self.read_back(low, high, max_size);
+        }
+        let from = usize::try_from(low - cache_first).unwrap_or(usize::MAX);
+        let many = usize::try_from(high - low).unwrap_or(usize::MAX);
+        Ok(within(self.cache.iter().skip(from).take(many), max_size))
+    }
+
+    fn term(&self, index: u64) -> Result<u64> {
+        if let Some(first) = self.cache.front()
+            && index >= first.index
+        {
+            let offset = usize::try_from(index - first.index).unwrap_or(usize::MAX);
+            return self
+                .cache
+                .get(offset)
+                .map(|entry| entry.term)
+                .ok_or(Error::Store(StorageError::Unavailable));
+        }
+        if let Some((base, term)) = self.base {
+            return match index.cmp(&base) {
+                Ordering::Less => Err(Error::Store(StorageError::Compacted)),
+                Ordering::Equal => Ok(term),
+                Ordering::Greater => Err(Error::Store(StorageError::Unavailable)),
+            };
+        }
+        self.reader.term(index).ok_or(if index < self.reader.first_index() {
+            Error::Store(StorageError::Compacted)
+        } else {
+            Error::Store(StorageError::Unavailable)
+        })
+    }
+
+    fn first_index(&self) -> Result<u64> {
+        Ok(self.base.map_or_else(|| self.reader.first_index(), |(index, _)| index + 1))
+    }
+
+    fn last_index(&self) -> Result<u64> {
+        Ok(self.cache.back().map_or(self.last_on_disk_at_start, |entry| entry.index))
+    }
+
+    fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
+        // An older snapshot would leave a gap before the first entry of the log.
+        let at_least = Index(request_index.max(self.first_index()? - 1));
+        self.source
+            .latest(at_least, MemberId(to))
+            .filter(|mark| mark.index >= at_least && mark.index.0 > 0 && mark.suits(MemberId(to)))
+            .map(|mark| mark.to_raft())
+            .ok_or(Error::Store(StorageError::SnapshotTemporarilyUnavailable))
+    }
+}

@@ -1,0 +1,120 @@
+//! `kvorum config show` and `kvorum config check`: print the settings of a member, and check them.
+//!
+//! They read the same arguments, variables and file as a member, and start nothing. `check` also reads the TLS files.
+
+use std::error::Error as _;
+use std::fmt::Write as _;
+
+use crate::config::{Config, traces};
+use crate::flags::parse::{Wish, parse};
+use crate::flags::settings::{Notice, Origin, Settings};
+use crate::flags::{Effect, Flag};
+use crate::runtime::launch::check_keys;
+
+/// The usage.
+const USAGE: &str = "usage: kvorum config show [--origin] [flags of a member]\n       kvorum config check [flags of a member]\n";
+
+/// The result of a subcommand.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Answer {
+    /// The text for standard output.
+    pub text: String,
+    /// The text for standard error.
+    pub complaint: String,
+    /// The exit status.
+    pub status: u8,
+}
+
+impl Answer {
+    fn refused(status: u8, complaint: impl std::fmt::Display) -> Self {
+        Self { text: String::new(), complaint: format!("{complaint}\n"), status }
+    }
+}
+
+/// Runs the subcommand with the arguments after `config`.
+pub fn run(words: &[String], environment: &[(String, String)]) -> Answer {
+    let (verb, words) = match words.split_first() {
+        Some((verb, words)) if verb == "show" || verb == "check" => (verb.as_str(), words),
+        _ => return Answer { text: String::new(), complaint: USAGE.to_owned(), status: 2 },
+    };
+    let is_origin = |word: &&String| verb == "show" && (*word == "--origin" || *word == "-origin");
+    let with_origin = words.iter().any(|word| is_origin(&word));
+    let words: Vec<String> = words.iter().filter(|word| !is_origin(word)).cloned().collect();
+    let mut settings = match parse(words, environment.iter().cloned()) {
+        Ok(Wish::Run(settings)) => settings,
+        Ok(Wish::Help | Wish::Version) => {
+            return Answer { text: USAGE.to_owned(), complaint: String::new(), status: 0 };
+        }
+        Err(refused) => return Answer::refused(2, refused),
+    };
+    if let Err(refused) = settings.read_file() {
+        return Answer::refused(1, refused);
+    }
+    if verb == "show" {
+        return Answer { text: show(&settings, with_origin), complaint: String::new(), status: 0 };
+    }
+    if let Err(refused) = traces::wanted(&settings, environment) {
+        return Answer::refused(1, refused);
+    }
+    let config = match Config::read(&settings) {
+        Ok(config) => config,
+        Err(refused) => return Answer::refused(1, refused),
+    };
+    if let Err(refused) = check_keys(&config) {
+        let cause = refused.source().map(|cause| format!(": {cause}")).unwrap_or_default();
+        return Answer::refused(1, format!("{refused}{cause}"));
+    }
+    Answer { text: praise(&config, &settings), complaint: String::new(), status: 0 }
+}
+
+/// All effective settings, in the format of a configuration file, optionally with the source of each value.
+fn show(settings: &Settings, with_origin: bool) -> String {
+    let mut text = String::new();
+    for flag in
+        Flag::all().filter(|flag| matches!(flag.effect, Effect::Honoured) && flag.name != "config-file")
+    {
+        let value = settings.value(flag.name);
+        let value = if flag.is_secret() && !value.is_empty() { "(not shown)" } else { value };
+        // JSON strings are valid in YAML.
+        let value = serde_json::Value::from(value);
+        let line = format!("{}: {value}", flag.name);
+        let _ = if with_origin {
+            writeln!(text, "{line:<60} # {}", settings.origin(flag.name))
+        } else {
+            writeln!(text, "{line}")
+        };
+    }
+    text
+}
+
+fn praise(config: &Config, settings: &Settings) -> String {
+    let mut text = String::new();
+    for notice in &settings.notices {
+        let _ = match notice {
+            Notice::VariableUsed { .. } => Ok(()),
+            Notice::VariableUnknown { name } => writeln!(
+                text,
+                "warning: the environment variable {name} is not a \
+                setting"
+            ),
+            Notice::Overruled { name, loser, winner } => {
+                writeln!(text, "warning: --{name}: {winner} overrides {loser}")
+            }
+            Notice::FlagIgnored { name, reason } => {
+                writeln!(text, "warning: --{name} has no effect: {reason}")
+            }
+            Notice::FlagForgotten { name } => writeln!(text, "warning: --{name} is no longer supported"),
+            Notice::OlderName { name, newer } => {
+                writeln!(text, "note: --{name} is the old name of --{newer}")
+            }
+        };
+    }
+    let set = Flag::all().filter(|flag| *settings.origin(flag.name) != Origin::Default).count();
+    let folder = config.data_dir.display();
+    let _ = writeln!(
+        text,
+        "the configuration of {} is valid: {set} settings, data directory {folder}",
+        config.name
+    );
+    text
+}

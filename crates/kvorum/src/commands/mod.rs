@@ -1,0 +1,430 @@
+//! The main program: arguments, log, member, signals and shutdown.
+//!
+//! INVARIANT: a process that gets a signal stops gracefully, and then terminates by that signal.
+
+pub mod config;
+pub mod health;
+pub(crate) mod reload;
+pub mod verify;
+
+use std::error::Error;
+use std::io::{IsTerminal, Write};
+use std::os::unix::process::CommandExt as _;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use server::End;
+use telemetry::{FATAL, LogSettings, flush_log, init_log, init_queued_log};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tracing::{error, info, warn};
+
+use crate::commands::config::Answer;
+use crate::config::{Config, traces};
+use crate::flags::help;
+use crate::flags::parse::{CommandLineError, Wish, parse};
+use crate::flags::settings::{Notice, Settings};
+use crate::runtime::launch::Running;
+use crate::runtime::rlimit;
+use crate::runtime::systemd::Manager;
+
+/// The arguments and the environment of the process.
+#[derive(Clone, Debug)]
+pub struct World {
+    /// The name by which the program was called, without its directory.
+    pub name: String,
+    /// The arguments after the program name.
+    pub arguments: Vec<String>,
+    /// The environment variables.
+    pub environment: Vec<(String, String)>,
+}
+
+/// Names of this program. Users of etcd's container image pass one of them as the first argument, because that image
+/// has no entry point.
+const SERVERS: [&str; 2] = ["etcd", "kvorum"];
+/// Names of the command-line client, which is in the same directory.
+const CLIENTS: [&str; 3] = ["etcdctl", "etcdutl", "kvorumctl"];
+
+impl World {
+    /// Removes the first argument if it is the name of a program, such as `etcd` or `/usr/local/bin/etcd`.
+    fn take_program(&mut self) -> Option<String> {
+        // `--data-dir=/var/lib/etcd` ends like one, and must not be lost.
+        let path = self.arguments.first().filter(|word| !word.starts_with('-'))?;
+        let name = path.rsplit('/').next()?.to_owned();
+        let is_one = SERVERS.contains(&name.as_str()) || CLIENTS.contains(&name.as_str());
+        is_one.then(|| self.arguments.remove(0)).map(|_| name)
+    }
+}
+
+/// Replaces this process by the command-line client.
+fn become_client(world: &World, name: &str) -> ExitCode {
+    let beside = std::env::current_exe().map(|own| own.with_file_name(name));
+    let error = match beside {
+        Ok(path) => std::process::Command::new(path).args(&world.arguments).exec(),
+        Err(error) => error,
+    };
+    write(&mut std::io::stderr(), &format!("kvorum: cannot run {name} from the same directory: {error}\n"));
+    ExitCode::FAILURE
+}
+
+/// Runs the program to its end.
+pub fn run(mut world: World) -> ExitCode {
+    match world.take_program() {
+        Some(name) if CLIENTS.contains(&name.as_str()) => return become_client(&world, &name),
+        Some(name) => world.name = name,
+        None => {}
+    }
+    // As in etcd, a subcommand must be exactly the first argument.
+    if world.arguments.first().is_some_and(|word| word == "health") {
+        return health::run(&world.arguments[1..]);
+    }
+    match world.arguments.first().map(String::as_str) {
+        Some("config") => {
+            return give(&config::run(&world.arguments[1..], &world.environment));
+        }
+        Some("verify") => {
+            return give(&verify::run(&world.arguments[1..], &world.environment));
+        }
+        Some("man") => return tell(&help::manual()),
+        Some("completion") => return tell(&help::completion()),
+        Some(word @ ("gateway" | "grpc-proxy")) => {
+            // These are subcommands of etcd.
+            let text =
+                format!("kvorum: `{word}` is not supported; connect clients to the members directly\n");
+            write(&mut std::io::stderr(), &text);
+            return ExitCode::FAILURE;
+        }
+        _ => {}
+    }
+    match parse(world.arguments.iter().cloned(), world.environment.iter().cloned()) {
+        Ok(Wish::Help) => {
+            write(&mut std::io::stderr(), &help::usage());
+            write(&mut std::io::stdout(), &help::flags());
+            ExitCode::SUCCESS
+        }
+        Ok(Wish::Version) => {
+            write(&mut std::io::stdout(), &help::version(&world.name));
+            ExitCode::SUCCESS
+        }
+        Ok(Wish::Run(mut settings)) => match settings.read_file() {
+            Ok(()) => run_member(settings, world),
+            Err(refused) => {
+                log_to_stderr();
+                give_up("failed to verify flags", &refused)
+            }
+        },
+        Err(CommandLineError::Usage { text, advice }) => {
+            // At the end, where it is most visible.
+            let advice = advice.map(|advice| format!("{advice}\n")).unwrap_or_default();
+            write(&mut std::io::stderr(), &format!("{text}\n{}{advice}", help::usage()));
+            ExitCode::from(2)
+        }
+        Err(refused @ CommandLineError::Verify(_)) => {
+            log_to_stderr();
+            give_up("failed to verify flags", &refused)
+        }
+    }
+}
+
+fn tell(text: &str) -> ExitCode {
+    write(&mut std::io::stdout(), text);
+    ExitCode::SUCCESS
+}
+
+fn give(answer: &Answer) -> ExitCode {
+    write(&mut std::io::stdout(), &answer.text);
+    write(&mut std::io::stderr(), &answer.complaint);
+    ExitCode::from(answer.status)
+}
+
+fn run_member(settings: Settings, world: World) -> ExitCode {
+    let config = match Config::read(&settings) {
+        Ok(config) => config,
+        Err(error) => {
+            log_to_stderr();
+            return give_up("failed to verify flags", &error);
+        }
+    };
+    let config = match traces::wanted(&settings, &world.environment) {
+        Ok(traces) => Config { traces, ..config },
+        Err(error) => {
+            log_to_stderr();
+            return give_up("failed to verify flags", &error);
+        }
+    };
+    let log = match init_queued_log(&config.log) {
+        Ok(log) => log,
+        Err(error) => {
+            log_to_stderr();
+            return give_up("failed to verify flags", &error);
+        }
+    };
+    // The default hook writes to stderr, which may block before the member learns of the panic.
+    std::panic::set_hook(Box::new(
+        |panic| error!(%panic, thread = std::thread::current().name(), "a thread has panicked"),
+    ));
+    for notice in &settings.notices {
+        mention(notice);
+    }
+    if !settings.is_given("data-dir") {
+        warn!({ "data-dir" } = %config.data_dir.display(), "'data-dir' was empty; using default");
+    }
+    rlimit::ask_for_all();
+    crate::runtime::failpoint::arm(&world.environment);
+    // This runtime accepts connections and waits for signals. Clients are served on lanes.
+    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return give_up("failed to start", &error),
+    };
+    let manager = Manager::named(&world.environment);
+    let compact_hash_check = crate::flags::feature_gates::compact_hash_check(&settings, &config.gates);
+    runtime.spawn(reload::serve(world, settings, log));
+    let living = AssertUnwindSafe(|| runtime.block_on(live(&config, compact_hash_check, &manager)));
+    let ending = catch_unwind(living).unwrap_or_else(|panic| Err(stdx::panic_text(&*panic).into()));
+    // The member is already stopped, so the remaining tasks do not affect the data.
+    runtime.shutdown_background();
+    match ending {
+        Ok(Some(signal)) => die_by(signal),
+        Ok(None) => {
+            flush_log();
+            ExitCode::SUCCESS
+        }
+        Err(error) => give_up("failed to serve", error.as_ref()),
+    }
+}
+
+/// Runs the member until a signal arrives, until it is removed from the cluster, or until it fails. Returns the number
+/// of the signal, if there was one.
+async fn live(
+    config: &Config,
+    compact_hash_check: Option<Duration>,
+    manager: &Manager,
+) -> Result<Option<i32>, Box<dyn Error>> {
+    let mut signals = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    info!(
+        { "server-version" } = api::level::SERVER, { "kvorum-version" } = help::VERSION, name = config.name,
+        { "data-dir" } = %config.data_dir.display(), { "max-request-bytes" } = config.limits.request_bytes_max,
+        { "max-txn-ops" } = config.limits.txn_ops_max, { "enable-v2" } = config.enable_v2,
+        "starting an etcd server"
+    );
+    manager.status("opening the data, or waiting for other members to bootstrap");
+    let mut running = tokio::select! {
+        running = Running::launch(config) => running?,
+        // Bootstrapping waits for the other initial members without a time limit.
+        signal = asked(&mut signals) => return Ok(Some(signal)),
+    };
+    let member = running.member().clone();
+    if let Some(every) = compact_hash_check {
+        member.check_after_compactions(every);
+    }
+    present(config, &member);
+    running.serve_monitors();
+    running.accept_clients();
+    manager.status("waiting for a leader, and catching up with the log");
+    let ended = tokio::select! {
+        () = member.ready() => None,
+        ended = end(&member, &mut signals) => Some(ended),
+    };
+    let ended = if let Some(ended) = ended {
+        ended
+    } else {
+        running.serve_clients();
+        announce(config, &member, manager);
+        let pulse = tokio::spawn(beat(manager.clone(), Arc::clone(&member)));
+        let ended = end(&member, &mut signals).await;
+        pulse.abort();
+        ended
+    };
+    manager.stopping("transferring leadership and finishing open requests");
+    let stopping = async {
+        if matches!(ended, Ok(Some(_))) {
+            // Clients are still served, so that they do not notice the change of the leader.
+            member.retire().await;
+        }
+        running.stop().await;
+    };
+    tokio::select! {
+        () = stopping => {}
+        signal = asked(&mut signals) => {
+            // All acknowledged writes are in the log, and the next start replays them.
+            warn!("received a second signal; exiting immediately");
+            // As process 1 of a container, it returns from this call.
+            let _: ExitCode = die_by(signal);
+            std::process::exit(0);
+        }
+    }
+    if ended.is_ok() {
+        info!(name = config.name, { "data-dir" } = %config.data_dir.display(), "closed etcd server");
+    }
+    ended.map_err(Into::into)
+}
+
+/// Waits for the end of the member: the number of a signal, `None` if it was removed from the cluster, or the reason of
+/// its failure.
+async fn end(member: &server::Member, signals: &mut (Signal, Signal)) -> Result<Option<i32>, String> {
+    tokio::select! {
+        signal = asked(signals) => Ok(Some(signal)),
+        end = member.ended() => match end {
+            End::Failed(reason) => Err(reason),
+            End::Removed => {
+                warn!("data-dir used by this member must be removed");
+                Ok(None)
+            }
+        },
+    }
+}
+
+/// Waits for SIGINT or SIGTERM, and returns its number.
+async fn asked((interrupt, terminate): &mut (Signal, Signal)) -> i32 {
+    let (kind, name) = tokio::select! {
+        _ = interrupt.recv() => (SignalKind::interrupt(), "interrupt"),
+        _ = terminate.recv() => (SignalKind::terminate(), "terminated"),
+    };
+    info!(signal = name, "received signal; shutting down");
+    kind.as_raw_value()
+}
+
+/// Logs the URLs of the member, in etcd's words.
+fn present(config: &Config, member: &server::Member) {
+    let list =
+        |urls: &[members::MemberUrl]| urls.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    info!(
+        { "local-member-id" } = %member.id(),
+        { "initial-advertise-peer-urls" } = list(&config.advertise_peer_urls),
+        { "listen-peer-urls" } = list(&config.listen_peer_urls),
+        { "advertise-client-urls" } = list(&config.advertise_client_urls),
+        { "listen-client-urls" } = list(&config.listen_client_urls),
+        { "listen-metrics-urls" } = list(&config.listen_metrics_urls),
+        "now serving peer/client/metrics"
+    );
+    for url in &config.listen_peer_urls {
+        info!(address = url.address(), "serving peer traffic");
+    }
+}
+
+/// Logs that clients are served, with the lines that other software waits for.
+fn announce(config: &Config, member: &server::Member, manager: &Manager) {
+    let urls: Vec<String> = config.advertise_client_urls.iter().map(ToString::to_string).collect();
+    let version = api::level::CLUSTER;
+    let version = version.rsplit_once('.').map_or(version, |(minor, _)| minor);
+    info!(
+        { "cluster-id" } = %member.cluster(), { "local-member-id" } = %member.id(), { "cluster-version" } = version,
+        "set initial cluster version"
+    );
+    info!({ "cluster-version" } = version, "enabled capabilities for version");
+    info!({ "cluster-version" } = version, "cluster version is updated");
+    info!(
+        { "local-member-id" } = %member.id(), { "cluster-id" } = %member.cluster(),
+        { "local-member-attributes" } = format!("{{Name:{} ClientURLs:[{}]}}", config.name, urls.join(" ")),
+        "published local member to cluster through raft"
+    );
+    info!("ready to serve client requests");
+    for url in &config.listen_client_urls {
+        let address = url.address();
+        if url.scheme().is_tls() {
+            info!(traffic = "grpc+http", address, "serving client traffic securely");
+            continue;
+        }
+        info!(
+            traffic = "grpc+http",
+            address, "serving client traffic insecurely; this is strongly discouraged!"
+        );
+    }
+    for url in &config.listen_metrics_urls {
+        info!(address = url.to_string(), "serving metrics");
+    }
+    let urls: Vec<String> = config.listen_client_urls.iter().map(ToString::to_string).collect();
+    manager.ready(&format!("serving clients at {}", urls.join(", ")));
+}
+
+/// Sends watchdog messages as long as the member answers. A missing leader does not matter, because a restart would not
+/// help.
+async fn beat(manager: Manager, member: Arc<server::Member>) {
+    let Some(pulse) = manager.pulse() else { return };
+    let mut rounds = tokio::time::interval(pulse);
+    loop {
+        rounds.tick().await;
+        drop(api::Member::health(member.as_ref(), api::Consistency::Serializable).await);
+        manager.alive();
+    }
+}
+
+fn mention(notice: &Notice) {
+    match notice {
+        Notice::VariableUsed { name, value } => {
+            info!(
+                { "variable-name" } = name,
+                { "variable-value" } = value,
+                "recognized and used environment variable"
+            );
+        }
+        Notice::VariableUnknown { name } => {
+            warn!({ "environment-variable" } = name, "unrecognized environment variable");
+        }
+        Notice::Overruled { name, loser, winner } => warn!(
+            { "flag-name" } = name, %loser, %winner,
+            "a setting has two values: flags override variables, and variables override the file unless they would \
+             weaken its security or hide its data"
+        ),
+        Notice::FlagIgnored { name, reason } => warn!({ "flag-name" } = name, reason, "flag has no effect"),
+        Notice::FlagForgotten { name } => {
+            warn!({ "flag-name" } = name, "flag is no longer supported - ignoring");
+        }
+        Notice::OlderName { name, newer } => {
+            info!({ "flag-name" } = name, newer, "flag has been renamed");
+        }
+    }
+}
+
+/// Sets up the default log, for errors that occur before the configured one exists.
+fn log_to_stderr() {
+    // This fails only if there is already a log, which is fine.
+    drop(init_log(&LogSettings::default()));
+}
+
+/// Logs the fatal error. In a terminal, also prints it as plain text.
+fn give_up(what: &str, error: &dyn Error) -> ExitCode {
+    error!(target: FATAL, error = %error, "{what}");
+    flush_log();
+    let mut stderr = std::io::stderr();
+    if stderr.is_terminal() {
+        write(&mut stderr, &format!("kvorum: {error}\n"));
+    }
+    ExitCode::FAILURE
+}
+
+/// Terminates the process by the signal, so that its parent sees the cause. Process 1 of a container cannot terminate
+/// this way.
+fn die_by(signal: i32) -> ExitCode {
+    flush_log();
+    if std::process::id() != 1 {
+        drop(signal_hook::low_level::emulate_default_handler(signal));
+    }
+    ExitCode::SUCCESS
+}
+
+fn write(to: &mut impl Write, text: &str) {
+    // This fails if the pipe is closed; then nobody reads the output.
+    drop(to.write_all(text.as_bytes()).and_then(|()| to.flush()));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_name_of_a_program_is_taken_from_the_arguments() {
+        for (first, taken) in [
+            ("etcd", Some("etcd")),
+            ("/usr/local/bin/etcdctl", Some("etcdctl")),
+            ("--data-dir=/var/lib/etcd", None),
+            ("health", None),
+        ] {
+            let arguments = vec![first.to_owned(), "--name=a".to_owned()];
+            let mut world = World { name: "kvorum".to_owned(), arguments, environment: Vec::new() };
+            assert_eq!(world.take_program().as_deref(), taken);
+            assert_eq!(world.arguments.len(), if taken.is_some() { 1 } else { 2 }, "{first}");
+        }
+    }
+}

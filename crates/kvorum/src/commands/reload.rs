@@ -1,0 +1,73 @@
+//! Reloads the configuration on SIGHUP, and reports the changes that need a restart.
+//!
+//! Certificates, keys and CRLs are not included, because they are reloaded automatically when their files change.
+
+use telemetry::Log;
+use tokio::signal::unix::{SignalKind, signal};
+use tracing::{error, info, warn};
+
+use crate::commands::World;
+use crate::config::Config;
+use crate::flags::parse::{Wish, parse};
+use crate::flags::settings::Settings;
+use crate::flags::{Effect, Flag};
+
+/// Flags that take effect without a restart.
+const AT_ONCE: [&str; 2] = ["log-level", "debug"];
+
+/// Waits for SIGHUP forever. `world` is the input of the process, and `known` are the current settings.
+pub(crate) async fn serve(world: World, mut known: Settings, log: Log) {
+    let mut hangup = match signal(SignalKind::hangup()) {
+        Ok(hangup) => hangup,
+        Err(error) => return error!(%error, "cannot handle SIGHUP; the configuration will not be reloaded"),
+    };
+    while hangup.recv().await.is_some() {
+        info!("received SIGHUP; reloading the configuration");
+        if let Err(error) = log.reopen() {
+            error!(%error, "cannot reopen the log files");
+        }
+        match read(&world) {
+            Ok((settings, config)) => {
+                log.set_level(config.log.level);
+                tell(&known, &settings);
+                known = settings;
+            }
+            Err(reason) => {
+                error!(error = reason, "the configuration is invalid; keeping the current one");
+            }
+        }
+    }
+}
+
+fn read(world: &World) -> Result<(Settings, Config), String> {
+    let wish = parse(world.arguments.iter().cloned(), world.environment.iter().cloned());
+    let Wish::Run(mut settings) = wish.map_err(|error| error.to_string())? else {
+        return Err("the command line does not start a member".to_owned());
+    };
+    settings.read_file().map_err(|error| error.to_string())?;
+    let config = Config::read(&settings).map_err(|error| error.to_string())?;
+    Ok((settings, config))
+}
+
+/// Logs which settings have changed, and whether they need a restart.
+fn tell(known: &Settings, now: &Settings) {
+    let changed = |flag: &&Flag| {
+        matches!(flag.effect, Effect::Honoured) && known.value(flag.name) != now.value(flag.name)
+    };
+    let mut any = false;
+    for flag in Flag::all().filter(changed) {
+        any = true;
+        let (old, new) = (known.value(flag.name), now.value(flag.name));
+        if AT_ONCE.contains(&flag.name) {
+            info!({ "flag-name" } = flag.name, old, new, "a setting has changed");
+        } else {
+            warn!(
+                { "flag-name" } = flag.name,
+                old, new, "a setting has changed; restart the member to apply it"
+            );
+        }
+    }
+    if !any {
+        info!("no setting has changed in --config-file; changed environment variables need a restart");
+    }
+}

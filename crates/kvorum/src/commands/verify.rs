@@ -1,0 +1,153 @@
+//! `kvorum verify`: checks the data directory of a stopped member for damage, and suggests repairs.
+//!
+//! Exit status 0: intact. 1: damaged. 2: not checked, because the directory does not exist, is in use, or belongs to
+//! another program.
+
+use std::fmt::Write as _;
+use std::path::Path;
+
+use serde_json::{Value, json};
+use survey::{Damage, Stop, Survey, WayOut, survey_with_log};
+
+use crate::commands::config::Answer;
+use crate::runtime::data_check::described;
+
+/// The usage.
+const USAGE: &str = "usage: kvorum verify [--data-dir DIR] [--wal-dir DIR] [--write-out text|json]\n\n\
+    Checks the log and the database of a stopped member. Changes nothing. Exit status 0: intact, 1: damaged, 2: not \
+        checked.\n";
+const DAMAGED: u8 = 1;
+const REFUSED: u8 = 2;
+
+/// Runs the subcommand with the arguments after `verify`.
+pub fn run(words: &[String], environment: &[(String, String)]) -> Answer {
+    let variable = |name: &str| environment.iter().find(|(known, _)| known == name);
+    let folder = variable("ETCD_DATA_DIR").or_else(|| variable("KVORUM_DEFAULT_DATA_DIR"));
+    let mut folder = folder.map(|(_, value)| value.clone());
+    let mut log = variable("ETCD_WAL_DIR").map(|(_, value)| value.as_str());
+    let mut is_json = false;
+    let mut words = words.iter();
+    while let Some(word) = words.next() {
+        let (name, attached) =
+            word.split_once('=').map_or((word.as_str(), None), |(name, value)| (name, Some(value)));
+        let mut value = || attached.or_else(|| words.next().map(String::as_str));
+        match name {
+            "--data-dir" | "-data-dir" => match value() {
+                Some(value) => folder = Some(value.to_owned()),
+                None => return refused(&format!("{name} needs a value")),
+            },
+            "--wal-dir" | "-wal-dir" => match value() {
+                Some(value) => log = Some(value),
+                None => return refused(&format!("{name} needs a value")),
+            },
+            "--write-out" | "-w" => match value() {
+                Some("json") => is_json = true,
+                Some("text" | "simple") => is_json = false,
+                _ => return refused(&format!("{name} must be text or json")),
+            },
+            "--help" | "-h" => return Answer { text: USAGE.to_owned(), complaint: String::new(), status: 0 },
+            _ if !name.starts_with('-') && folder.is_none() => folder = Some(word.clone()),
+            _ => return refused(&format!("{word:?} is not a flag of verify")),
+        }
+    }
+    let folder = folder.filter(|folder| !folder.is_empty()).unwrap_or_else(|| "default.etcd".to_owned());
+    match survey_with_log(Path::new(&folder), log.map(Path::new), &Stop::default()) {
+        Ok(found) => told(&found, is_json),
+        Err(error) => {
+            Answer { text: String::new(), complaint: format!("kvorum: {error}\n"), status: REFUSED }
+        }
+    }
+}
+
+pub(crate) fn refused(why: &str) -> Answer {
+    Answer { text: String::new(), complaint: format!("kvorum: {why}\n{USAGE}"), status: REFUSED }
+}
+
+fn told(found: &Survey, is_json: bool) -> Answer {
+    let text = if is_json { format!("{}\n", in_json(found)) } else { in_words(found) };
+    Answer { text, complaint: String::new(), status: if found.is_whole() { 0 } else { DAMAGED } }
+}
+
+fn in_words(found: &Survey) -> String {
+    let mut text = format!("directory {}\n", found.folder.display());
+    match &found.log {
+        Some(log) => {
+            if let Some((cluster, member)) = log.owner {
+                let _ = writeln!(text, "member    {member} of cluster {cluster}");
+            }
+            let entries = match log.last.checked_sub(log.first) {
+                Some(_) => {
+                    let term =
+                        log.last_term.map(|term| format!(", the last of term {term}")).unwrap_or_default();
+                    format!("entries {} to {}{term}", log.first, log.last)
+                }
+                None => "no entries".to_owned(),
+            };
+            let segments = if log.segments == 1 { "file" } else { "files" };
+            let _ = writeln!(text, "log       {} {segments}, {} bytes, {entries}", log.segments, log.bytes);
+        }
+        None => text.push_str("log       not found or not readable\n"),
+    }
+    match &found.database {
+        Some(database) => {
+            let rows: u64 = database.rows.values().sum();
+            let path = database.path.display();
+            let applied = database.applied.index;
+            let _ = write!(text, "database  {path}, {rows} rows, applied up to log entry {applied}");
+            if let Some(revision) = database.revision {
+                let _ = write!(text, ", revision {revision}, {} keys", database.keys);
+            }
+            text.push('\n');
+        }
+        None => text.push_str("database  not found or not readable\n"),
+    }
+    for note in &found.notes {
+        let _ = writeln!(text, "note      {note}");
+    }
+    for damage in &found.damages {
+        let _ = writeln!(text, "DAMAGED   {}: {}", damage.part.word(), described(damage));
+    }
+    if found.is_more {
+        let _ = writeln!(text, "          and more; only the first {} are listed", found.damages.len());
+    }
+    if found.is_whole() {
+        text.push_str("\nNo damage found.\n");
+    } else {
+        text.push_str("\nDo not start a member with this data. Nothing was changed. Possible repairs:\n");
+    }
+    for (number, WayOut { when, command, then }) in (1..).zip(found.ways_out()) {
+        let _ = writeln!(text, "\n{number}. If {when}:\n     {command}\n   {}", sentence(&then));
+    }
+    text
+}
+
+fn sentence(text: &str) -> String {
+    let mut letters = text.chars();
+    let first = letters.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();
+    format!("{first}{}.", letters.as_str())
+}
+
+fn in_json(found: &Survey) -> Value {
+    let log = found.log.map(|log| {
+        json!({
+            "cluster": log.owner.map(|(cluster, _)| cluster.to_string()),
+            "member": log.owner.map(|(_, member)| member.to_string()),
+            "segments": log.segments, "bytes": log.bytes, "first": log.first, "last": log.last,
+            "lastTerm": log.last_term, "commit": log.commit,
+        })
+    });
+    let database = found.database.as_ref().map(|database| {
+        json!({
+            "path": database.path, "rows": database.rows, "appliedIndex": database.applied.index.0,
+            "appliedTerm": database.applied.term.0, "revision": database.revision.map(|revision| revision.0),
+            "keys": database.keys,
+        })
+    });
+    let damage = |damage: &Damage| json!({ "part": damage.part.word(), "file": damage.file, "offset": damage.offset, "what": damage.what });
+    let way = |way: WayOut| json!({ "when": way.when, "command": way.command, "then": way.then });
+    json!({
+        "folder": found.folder, "whole": found.is_whole(), "log": log, "database": database, "notes": found.notes,
+        "damages": found.damages.iter().map(damage).collect::<Vec<_>>(), "more": found.is_more,
+        "waysOut": found.ways_out().into_iter().map(way).collect::<Vec<_>>(),
+    })
+}

@@ -1,0 +1,599 @@
+//! The typed configuration of a member, converted from the text of its settings.
+//!
+//! INVARIANT: every [`Config`] is valid. A start can still fail because of the environment, such as ports and
+//! directories.
+
+pub(crate) mod storage;
+pub mod tls;
+pub mod tokens;
+pub mod traces;
+pub(crate) mod urls;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bootstrap::Source;
+use members::{MemberUrl, UrlError};
+use server::Retention;
+use telemetry::{LogFormat, LogLevel, LogOutput, LogSettings, Rotation, TraceSettings};
+use types::Limits;
+
+use crate::config::tls::{BadFlags, Security};
+use crate::config::urls::advertised;
+use crate::flags::feature_gates::Gates;
+use crate::flags::settings::{Origin, Settings};
+use crate::flags::values::{parse_bool, parse_bytes, parse_count_of, parse_time, parse_unsigned, parse_urls};
+use crate::flags::{Effect, Flag, Kind};
+
+/// Flags that also accept `unix://` URLs.
+const FILE_FLAGS: [&str; 4] =
+    ["listen-client-urls", "listen-client-http-urls", "listen-metrics-urls", "advertise-client-urls"];
+
+/// Why parsing a value cannot fail.
+pub(crate) const CHECKED: &str = "the command line has validated it";
+
+/// Everything that a member needs to know before it starts.
+#[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
+pub struct Config {
+    /// The name of the member.
+    pub name: String,
+    /// The data directory.
+    pub data_dir: PathBuf,
+    /// The directory of the write-ahead log, if it is separate.
+    pub wal_dir: Option<PathBuf>,
+    /// URLs to listen on for clients.
+    pub listen_client_urls: Vec<MemberUrl>,
+    /// Additional URLs to listen on for clients.
+    pub listen_client_http_urls: Vec<MemberUrl>,
+    /// Additional URLs that serve metrics and health.
+    pub listen_metrics_urls: Vec<MemberUrl>,
+    /// URLs by which clients reach the member.
+    pub advertise_client_urls: Vec<MemberUrl>,
+    /// URLs to listen on for other members.
+    pub listen_peer_urls: Vec<MemberUrl>,
+    /// URLs by which other members reach this one.
+    pub advertise_peer_urls: Vec<MemberUrl>,
+    /// Whether these were given, and are not the default.
+    pub peer_urls_are_given: bool,
+    /// Where the list of initial members comes from.
+    pub initial: Source,
+    /// Whether to bootstrap a cluster or join one.
+    pub initial_state: InitialState,
+    /// The token from which the cluster and member ids are derived.
+    pub token: String,
+    /// Whether several processes may listen on the same port.
+    pub reuse_port: bool,
+    /// Whether the JSON API of v3 is served.
+    pub json_is_served: bool,
+    /// Whether the v2 API is served.
+    pub enable_v2: bool,
+    /// The prefix of the v3 keys that v2 serves, if the v2 bridge is enabled.
+    pub v2_bridge_prefix: Option<String>,
+    /// Automatic snapshots and the archive.
+    pub backups: Option<server::Backups>,
+    /// The quota of the database, in bytes.
+    pub quota_bytes: Option<u64>,
+    /// Memory for the memtables, caches and filters of the database together, in bytes.
+    pub database_memory_bytes: usize,
+    /// Whether the NOSPACE alarm is disarmed automatically.
+    pub auto_disarm: bool,
+    /// How much history automatic compaction keeps.
+    pub retention: Retention,
+    /// Limits of a single request.
+    pub limits: Limits,
+    /// The interval of the leader's heartbeats.
+    pub heartbeat: Duration,
+    /// The election timeout.
+    pub election: Duration,
+    /// Whether members run a pre-vote before an election.
+    pub pre_vote: bool,
+    /// Whether membership changes that would cause a loss of quorum are rejected.
+    pub strict_reconfiguration: bool,
+    /// The maximum number of learners.
+    pub learners_max: usize,
+    /// Whether the member compares its data with the other members at start.
+    pub corrupt_check_at_start: bool,
+    /// The interval at which the leader compares the members' data.
+    pub corrupt_check_every: Option<Duration>,
+    /// The interval of progress notifications for idle watches.
+    pub watch_progress_every: Duration,
+    /// TLS for client connections.
+    pub client_security: Security,
+    /// TLS for peer connections.
+    pub peer_security: Security,
+    /// Limits of a client connection.
+    pub gateway_limits: gateway::Limits,
+    /// Allowed hosts and origins, for web browsers.
+    pub browsers: gateway::Browsers,
+    /// Whether the leader records the remaining TTL of leases.
+    pub lease_checkpoints: bool,
+    /// The feature gates, for the metric that reports them.
+    pub gates: Gates,
+    /// The type of authentication tokens, and their options.
+    pub auth_tokens: auth::tokens::Options,
+    /// The lifetime of a simple token after its last use.
+    pub auth_token_ttl: Duration,
+    /// The requested bcrypt cost, which may be invalid.
+    pub bcrypt_cost: u64,
+    /// Whether to start a new cluster of only this member.
+    pub force_new_cluster: bool,
+    /// The log.
+    pub log: LogSettings,
+    /// Requests that take longer to apply are reported as slow.
+    pub slow_apply: Duration,
+    /// Traces, if they are enabled.
+    pub traces: Option<TraceSettings>,
+}
+
+/// What the first start does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum InitialState {
+    /// Bootstraps a cluster.
+    New,
+    /// Joins a cluster.
+    Existing,
+}
+
+/// Why the settings are invalid. The texts are etcd's where it has one.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ConfigError {
+    /// Without it, other members and clients would get the wrong URL.
+    #[error("--advertise-client-urls is required when --listen-client-urls is set explicitly")]
+    AdvertiseMissing,
+    /// A host name where an IP address is required.
+    #[error("{0}; --{1} accepts IP addresses of this machine, localhost, or 0.0.0.0 for all")]
+    NotBindable(UrlError, &'static str),
+    /// A URL that others could not connect to.
+    #[error("--{flag} {url:?} must be \"host:port\" ({reason})")]
+    NotAdvertisable {
+        /// The flag.
+        flag: &'static str,
+        /// The URL.
+        url: String,
+        /// What is missing.
+        reason: UrlError,
+    },
+    /// A URL scheme that this flag does not support.
+    #[error(
+        "--{flag}: {url} is not supported; use http, https or unix URLs for clients, and http or https URLs for members"
+    )]
+    SchemeNotOffered {
+        /// The flag.
+        flag: &'static str,
+        /// The URL.
+        url: MemberUrl,
+    },
+    /// The TLS settings.
+    #[error(transparent)]
+    Security(#[from] BadFlags),
+    /// A heartbeat interval or an election timeout of zero.
+    #[error("--{flag} must be >0 (set to {value}ms)")]
+    NotPositive {
+        /// The flag.
+        flag: &'static str,
+        /// The value.
+        value: u64,
+    },
+    /// Every delayed heartbeat would start an election.
+    #[error(
+        "--election-timeout[{election}ms] should be at least as 5 times as --heartbeat-interval[{heartbeat}ms]"
+    )]
+    ElectionTooShort {
+        /// In ms.
+        election: u64,
+        /// In ms.
+        heartbeat: u64,
+    },
+    /// It would take too long to replace a failed leader.
+    #[error("--election-timeout[{0}ms] is too long, and should be set less than 50000ms")]
+    ElectionTooLong(u64),
+    /// More than one source for the initial members.
+    #[error(
+        "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \"discovery\" or \"discovery-srv\""
+    )]
+    ManySources,
+    /// etcd's flag for a discovery proxy, which is not supported.
+    #[error("--discovery-proxy is not supported; use a --discovery URL that this member can reach directly")]
+    DiscoveryProxy,
+    /// etcd's flag for the v2 proxy, which was removed in etcd 3.6.
+    #[error(
+        "--proxy={0} is not supported: there is no v2 proxy, as in etcd 3.6; connect clients to the members directly"
+    )]
+    Proxy(String),
+    /// The second flag requires the first.
+    #[error(
+        "setting experimental-enable-lease-checkpoint-persist requires experimental-enable-lease-checkpoint"
+    )]
+    CheckpointsNotEnabled,
+    /// The same with feature gates, in the words of etcd 3.6.
+    #[error("enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint")]
+    CheckpointGateShut,
+    /// A flag and the feature gate that replaces it are both set.
+    #[error(
+        "cannot specify both flags: --{flag}={set} and --feature-gates={gate}={is_open} at the same time, please just use --feature-gates={gate}={is_open}"
+    )]
+    FlagAndGate {
+        /// The flag.
+        flag: &'static str,
+        /// Its value.
+        set: bool,
+        /// The feature gate.
+        gate: &'static str,
+        /// Its value.
+        is_open: bool,
+    },
+    /// The v2 bridge without the v2 API.
+    #[error("--v2-bridge-prefix requires --enable-v2")]
+    BridgeWithoutV2,
+    /// A flag about snapshots, without a directory for them.
+    #[error("--{0} requires --snapshot-dir or --archive-dir")]
+    NoBackupFolder(&'static str),
+    /// An interval or a number of snapshots that is too small.
+    #[error("--snapshot-every must be at least 1s, and --snapshot-keep at least 1")]
+    BackupsTooFew,
+    /// An invalid retention. The beginning of the text is etcd's.
+    #[error(
+        "error parsing CompactionRetention: {reason} {value:?}; --auto-compaction-retention must be {wanted}"
+    )]
+    Retention {
+        /// What is wrong, in Go's words where it has some.
+        reason: &'static str,
+        /// The value.
+        value: String,
+        /// What a valid value looks like.
+        wanted: &'static str,
+    },
+    /// A setting is given under both of its names.
+    #[error("cannot set --{older} and --{newer} at the same time, please use --{newer} only")]
+    TwoNames {
+        /// The old name.
+        older: &'static str,
+        /// The new name.
+        newer: &'static str,
+    },
+    /// A flag that is not supported, and that could do harm if it were ignored.
+    #[error("--{flag} is not supported: {reason}")]
+    Refused {
+        /// The flag.
+        flag: &'static str,
+        /// The reason.
+        reason: &'static str,
+    },
+    /// Invalid token options.
+    #[error(transparent)]
+    AuthToken(auth::tokens::OptionsError),
+    /// An invalid origin.
+    #[error("invalid value {0:?} for --cors: an origin is of the form https://host:port")]
+    Origin(String),
+    /// `default` together with other log destinations.
+    #[error("multi logoutput for \"default\" is not supported yet")]
+    LogOutputs,
+    /// An empty log destination.
+    #[error("--log-outputs has an empty entry; use stderr, stdout, systemd/journal or a file path")]
+    LogOutputEmpty,
+    /// Log rotation without a single log file.
+    #[error("--log-outputs requires a single file path when --log-rotate-config-json is defined")]
+    RotationNeedsOneFile,
+    /// Invalid options for log rotation.
+    #[error("--log-rotation-config-json: {0}")]
+    Rotation(String),
+}
+
+impl Config {
+    /// Converts settings whose values have already been checked one by one.
+    pub fn read(settings: &Settings) -> Result<Self, ConfigError> {
+        refuse_contradictions(settings)?;
+        let name = settings.value("name").to_owned();
+        let data_dir = crate::flags::precedence::data_dir(settings);
+        let (heartbeat, election) = ticks(settings)?;
+        let limits = Limits {
+            request_bytes_max: usize::try_from(bytes(settings, "max-request-bytes")).unwrap_or(usize::MAX),
+            txn_ops_max: size(settings, "max-txn-ops"),
+            response_bytes_max: storage::response_max(settings),
+        };
+        let state = settings.value("initial-cluster-state");
+        let gates = gates(settings);
+        Ok(Self {
+            data_dir,
+            wal_dir: Some(settings.value("wal-dir")).filter(|path| !path.is_empty()).map(PathBuf::from),
+            listen_client_urls: listened(settings, "listen-client-urls")?,
+            listen_client_http_urls: listened(settings, "listen-client-http-urls")?,
+            listen_metrics_urls: listened(settings, "listen-metrics-urls")?,
+            advertise_client_urls: advertised(settings, "advertise-client-urls", "listen-client-urls")?,
+            listen_peer_urls: listened(settings, "listen-peer-urls")?,
+            advertise_peer_urls: advertised(settings, "initial-advertise-peer-urls", "listen-peer-urls")?,
+            peer_urls_are_given: settings.is_given("initial-advertise-peer-urls"),
+            initial: initial_source(settings)?,
+            initial_state: if state == "existing" { InitialState::Existing } else { InitialState::New },
+            token: settings.value("initial-cluster-token").to_owned(),
+            reuse_port: yes(settings, "socket-reuse-port"),
+            json_is_served: yes(settings, "enable-grpc-gateway"),
+            enable_v2: yes(settings, "enable-v2"),
+            v2_bridge_prefix: v2_bridge_prefix(settings)?,
+            backups: backups(settings)?,
+            quota_bytes: storage::quota(settings),
+            database_memory_bytes: storage::database_memory(settings),
+            auto_disarm: yes(settings, "auto-disarm"),
+            retention: storage::retention(settings)?,
+            limits,
+            heartbeat: Duration::from_millis(heartbeat),
+            election: Duration::from_millis(election),
+            pre_vote: yes(settings, "pre-vote"),
+            strict_reconfiguration: yes(settings, "strict-reconfig-check"),
+            learners_max: size(settings, "max-learners"),
+            corrupt_check_at_start: feature(
+                settings,
+                &gates,
+                "InitialCorruptCheck",
+                "experimental-initial-corrupt-check",
+            )?,
+            corrupt_check_every: corrupt_check_every(settings),
+            watch_progress_every: watch_progress_every(settings),
+            client_security: Security::of_clients(settings)?,
+            peer_security: Security::of_peers(settings)?,
+            gateway_limits: gateway_limits(settings),
+            browsers: browsers(settings)?,
+            lease_checkpoints: lease_checkpoints(settings, &gates)?,
+            gates,
+            auth_tokens: auth_tokens(settings)?,
+            auth_token_ttl: time(settings, "auth-token-ttl"),
+            bcrypt_cost: number(settings, "bcrypt-cost"),
+            force_new_cluster: yes(settings, "force-new-cluster"),
+            log: log(settings)?,
+            slow_apply: time(settings, "warning-apply-duration"),
+            traces: None,
+            name,
+        })
+    }
+}
+
+fn gates(settings: &Settings) -> Gates {
+    Gates::read(settings.value("feature-gates")).expect(CHECKED)
+}
+
+fn gateway_limits(settings: &Settings) -> gateway::Limits {
+    const NEVER: Duration = Duration::from_hours(24 * 3650);
+    let ping_after = time(settings, "grpc-keepalive-interval");
+    gateway::Limits {
+        streams_max: u32::try_from(size(settings, "max-concurrent-streams")).unwrap_or(u32::MAX),
+        leaving_bytes_max: storage::response_memory(settings),
+        backlog_bytes_max: storage::response_memory(settings),
+        ping_after: if ping_after.is_zero() { NEVER } else { ping_after },
+        ping_time_max: time(settings, "grpc-keepalive-timeout"),
+        slow_after: time(settings, "warning-unary-request-duration"),
+        times_by_method: settings.value("metrics") == "extensive",
+        ..gateway::Limits::default()
+    }
+}
+
+fn backups(settings: &Settings) -> Result<Option<server::Backups>, ConfigError> {
+    let folder = |flag| Some(settings.value(flag)).filter(|path| !path.is_empty()).map(PathBuf::from);
+    let archive = folder("archive-dir");
+    let Some(snapshots) = folder("snapshot-dir").or_else(|| archive.clone()) else {
+        let alone = ["snapshot-every", "snapshot-keep"].into_iter().find(|flag| settings.is_given(flag));
+        return alone.map_or(Ok(None), |flag| Err(ConfigError::NoBackupFolder(flag)));
+    };
+    let every = parse_time(settings.value("snapshot-every")).expect(CHECKED);
+    let keep = size(settings, "snapshot-keep");
+    if every < Duration::from_secs(1) || keep == 0 {
+        return Err(ConfigError::BackupsTooFew);
+    }
+    Ok(Some(server::Backups { snapshots, every, keep, archive }))
+}
+
+fn v2_bridge_prefix(settings: &Settings) -> Result<Option<String>, ConfigError> {
+    let prefix = Some(settings.value("v2-bridge-prefix")).filter(|prefix| !prefix.is_empty());
+    if prefix.is_some() && !yes(settings, "enable-v2") {
+        return Err(ConfigError::BridgeWithoutV2);
+    }
+    Ok(prefix.map(str::to_owned))
+}
+
+/// Whether the leader records the remaining TTL of leases. Unlike in etcd, these records are always persisted.
+fn lease_checkpoints(settings: &Settings, gates: &Gates) -> Result<bool, ConfigError> {
+    let flag = "experimental-enable-lease-checkpoint";
+    let enabled = feature(settings, gates, "LeaseCheckpoint", flag)?;
+    let flag = "experimental-enable-lease-checkpoint-persist";
+    if feature(settings, gates, "LeaseCheckpointPersist", flag)? && !enabled {
+        let by_gate = gates.is_open("LeaseCheckpointPersist");
+        return Err(if by_gate {
+            ConfigError::CheckpointGateShut
+        } else {
+            ConfigError::CheckpointsNotEnabled
+        });
+    }
+    Ok(enabled)
+}
+
+/// Whether a feature is enabled, by its gate or by the older flag.
+fn feature(
+    settings: &Settings,
+    gates: &Gates,
+    gate: &'static str,
+    flag: &'static str,
+) -> Result<bool, ConfigError> {
+    let (is_open, set) = (gates.is_open(gate), yes(settings, flag));
+    if gates.is_given(gate) && settings.is_given(flag) {
+        return Err(ConfigError::FlagAndGate { flag, set, gate, is_open });
+    }
+    Ok(is_open || set)
+}
+
+fn browsers(settings: &Settings) -> Result<gateway::Browsers, ConfigError> {
+    let words = |flag| -> Vec<String> {
+        let words = settings.value(flag).split(',').map(str::trim).filter(|word| !word.is_empty());
+        words.map(str::to_owned).collect()
+    };
+    let origins = words("cors");
+    let is_origin = |word: &&String| {
+        let rest = word.strip_prefix("http://").or_else(|| word.strip_prefix("https://"));
+        word.as_str() == "*" || rest.is_some_and(|host| !host.is_empty() && !host.contains('/'))
+    };
+    match origins.iter().find(|word| !is_origin(word)) {
+        Some(word) => Err(ConfigError::Origin(word.clone())),
+        None => Ok(gateway::Browsers::new(words("host-whitelist"), origins)),
+    }
+}
+
+fn auth_tokens(settings: &Settings) -> Result<auth::tokens::Options, ConfigError> {
+    auth::tokens::Options::parse(settings.value("auth-token"), parse_time).map_err(ConfigError::AuthToken)
+}
+
+/// The heartbeat interval and the election timeout, in ms.
+fn ticks(settings: &Settings) -> Result<(u64, u64), ConfigError> {
+    let positive = |flag| match milliseconds(settings, flag) {
+        0 => Err(ConfigError::NotPositive { flag, value: 0 }),
+        value => Ok(value),
+    };
+    let (heartbeat, election) = (positive("heartbeat-interval")?, positive("election-timeout")?);
+    if election < heartbeat.saturating_mul(5) {
+        return Err(ConfigError::ElectionTooShort { election, heartbeat });
+    }
+    if election > 50_000 {
+        return Err(ConfigError::ElectionTooLong(election));
+    }
+    Ok((heartbeat, election))
+}
+
+fn initial_source(settings: &Settings) -> Result<Source, ConfigError> {
+    match settings.value("proxy") {
+        "off" => {}
+        other => return Err(ConfigError::Proxy(other.to_owned())),
+    }
+    if !settings.value("discovery-proxy").is_empty() {
+        return Err(ConfigError::DiscoveryProxy);
+    }
+    let value = |flag| Some(settings.value(flag).to_owned()).filter(|value| !value.is_empty());
+    let list = settings.is_given("initial-cluster").then(|| settings.value("initial-cluster").to_owned());
+    match (list, value("discovery"), value("discovery-srv")) {
+        (None, None, None) => Ok(Source::Alone),
+        (Some(list), None, None) => Ok(Source::List(list)),
+        (None, Some(url), None) => Ok(Source::Discovery(url)),
+        (None, None, Some(domain)) => {
+            Ok(Source::Srv { domain, suffix: settings.value("discovery-srv-name").to_owned() })
+        }
+        _ => Err(ConfigError::ManySources),
+    }
+}
+
+fn corrupt_check_every(settings: &Settings) -> Option<Duration> {
+    Some(time(settings, "corrupt-check-time")).filter(|every| !every.is_zero())
+}
+
+/// As in etcd, the minimum is 100 ms, and 0 means the default.
+fn watch_progress_every(settings: &Settings) -> Duration {
+    let every = time(settings, "watch-progress-notify-interval");
+    let every = if every.is_zero() { Duration::from_mins(10) } else { every };
+    every.max(Duration::from_millis(100))
+}
+
+/// Rejects settings that are invalid only in combination, and unsupported flags.
+fn refuse_contradictions(settings: &Settings) -> Result<(), ConfigError> {
+    // etcd does not check this for settings from a file.
+    let is_said = matches!(settings.origin("listen-client-urls"), Origin::Flag | Origin::Variable(_));
+    if is_said && !settings.is_given("advertise-client-urls") {
+        return Err(ConfigError::AdvertiseMissing);
+    }
+    if let Some((older, newer)) = settings.twice() {
+        return Err(ConfigError::TwoNames { older, newer });
+    }
+    for flag in Flag::all() {
+        if let Effect::Refused(reason) = flag.effect
+            && settings.value(flag.name) != flag.default
+        {
+            return Err(ConfigError::Refused { flag: flag.name, reason });
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn urls(settings: &Settings, flag: &'static str) -> Result<Vec<MemberUrl>, ConfigError> {
+    // An empty list means the default, as in etcd.
+    let value = match settings.value(flag) {
+        "" => Flag::named(flag).map_or("", |flag| flag.default),
+        value => value,
+    };
+    if value.is_empty() {
+        return Ok(Vec::new());
+    }
+    let urls = parse_urls(value).expect(CHECKED);
+    let offers_files = FILE_FLAGS.contains(&flag);
+    let is_offered = |url: &MemberUrl| !url.scheme().is_file() || offers_files && !url.scheme().is_tls();
+    match urls.iter().find(|url| !is_offered(url)) {
+        Some(url) => Err(ConfigError::SchemeNotOffered { flag, url: url.clone() }),
+        None => Ok(urls),
+    }
+}
+
+fn listened(settings: &Settings, flag: &'static str) -> Result<Vec<MemberUrl>, ConfigError> {
+    let urls = urls(settings, flag)?;
+    urls.iter()
+        .try_for_each(MemberUrl::check_bindable)
+        .map_err(|error| ConfigError::NotBindable(error, flag))?;
+    Ok(urls)
+}
+
+pub(crate) fn bytes(settings: &Settings, flag: &str) -> u64 {
+    parse_bytes(settings.value(flag)).expect(CHECKED)
+}
+
+pub(crate) fn yes(settings: &Settings, flag: &str) -> bool {
+    parse_bool(settings.value(flag)).expect(CHECKED)
+}
+
+pub(crate) fn number(settings: &Settings, flag: &str) -> u64 {
+    parse_unsigned(settings.value(flag)).expect(CHECKED)
+}
+
+fn size(settings: &Settings, flag: &str) -> usize {
+    usize::try_from(number(settings, flag)).unwrap_or(usize::MAX)
+}
+
+/// A duration, or a number in the flag's unit.
+pub(crate) fn time(settings: &Settings, flag: &str) -> Duration {
+    let value = settings.value(flag);
+    match Flag::named(flag).map(|flag| flag.kind) {
+        Some(Kind::CountOf(unit)) => {
+            let count = parse_count_of(unit, value).expect(CHECKED);
+            unit.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX))
+        }
+        _ => parse_time(value).expect(CHECKED),
+    }
+}
+
+fn milliseconds(settings: &Settings, flag: &str) -> u64 {
+    u64::try_from(time(settings, flag).as_millis()).unwrap_or(u64::MAX)
+}
+
+fn log(settings: &Settings) -> Result<LogSettings, ConfigError> {
+    let outputs = log_outputs(settings.value("log-outputs"))?;
+    let level = settings.value("log-level").parse().unwrap_or_default();
+    // The old flag applies only if the new one is not set.
+    let debug = yes(settings, "debug") && !settings.is_given("log-level");
+    let rotation = yes(settings, "enable-log-rotation").then(|| settings.value("log-rotation-config-json"));
+    let rotation = rotation.map(Rotation::parse).transpose().map_err(ConfigError::Rotation)?;
+    if rotation.is_some() && !matches!(outputs[..], [LogOutput::File(_)]) {
+        return Err(ConfigError::RotationNeedsOneFile);
+    }
+    let format = match settings.value("log-format") {
+        "console" => LogFormat::Console,
+        _ => LogFormat::Json,
+    };
+    Ok(LogSettings { level: if debug { LogLevel::Debug } else { level }, outputs, format, rotation })
+}
+
+fn log_outputs(list: &str) -> Result<Vec<LogOutput>, ConfigError> {
+    let places: Vec<&str> = list.split(',').map(str::trim).collect();
+    if places.len() > 1 && places.contains(&"default") {
+        return Err(ConfigError::LogOutputs);
+    }
+    let output = |place: &str| match place {
+        "default" | "stderr" => Ok(LogOutput::Stderr),
+        "stdout" => Ok(LogOutput::Stdout),
+        "systemd/journal" => Ok(LogOutput::Journal),
+        "" => Err(ConfigError::LogOutputEmpty),
+        path => Ok(LogOutput::File(path.into())),
+    };
+    places.into_iter().map(output).collect()
+}

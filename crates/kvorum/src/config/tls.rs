@@ -1,0 +1,326 @@
+//! The TLS settings for clients and for members, and the TLS configurations that are built from them.
+//!
+//! INVARIANT: an https URL is never served without TLS, and only with the certificates that the flags ask for.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use members::{MemberUrl, Scheme};
+use telemetry::Registry;
+use tls::{
+    Allowed, Client, ClientSettings, Pair, Protocol, ProtocolError, Rules, Server, ServerSettings, Side,
+    TlsError, Trust, Version,
+};
+use tracing::{info, warn};
+
+use crate::config::{number, yes};
+use crate::flags::settings::Settings;
+
+/// Maximum number of concurrent client handshakes. Above it, the oldest one is dropped.
+const CLIENT_HANDSHAKES_MAX: usize = 2048;
+/// The same for members, of which there are few.
+const PEER_HANDSHAKES_MAX: usize = 256;
+/// Time limit of a handshake.
+const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
+/// The same between members, whose latency is low.
+const PEER_HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(5);
+/// A year, as etcd counts it.
+const YEAR: Duration = Duration::from_hours(365 * 24);
+
+/// Why TLS cannot be set up. The texts are etcd's where it has one.
+#[derive(Debug, thiserror::Error)]
+pub enum SecurityError {
+    /// An https URL for clients, without a certificate.
+    #[error("TLS key/cert (--cert-file, --key-file) must be provided for client url {0} with HTTPS scheme")]
+    NothingForClients(MemberUrl),
+    /// An https URL for members, without a certificate.
+    #[error(
+        "cannot listen on TLS for {0}: KeyFile and CertFile are not presented; set --peer-cert-file and \
+         --peer-key-file, or --peer-auto-tls"
+    )]
+    NothingForPeers(MemberUrl),
+    /// Only one of the certificate and the key is set.
+    #[error("KeyFile and CertFile must both be present[key: {key}, cert: {cert}]")]
+    Half {
+        /// The path of the key, or empty.
+        key: String,
+        /// The path of the certificate, or empty.
+        cert: String,
+    },
+    /// The content of the files.
+    #[error("{flags}: {source}")]
+    Files {
+        /// Which TLS settings name the files.
+        flags: &'static str,
+        /// What is wrong.
+        source: TlsError,
+    },
+}
+
+/// Flags that contradict each other.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BadFlags {
+    /// TLS versions and cipher suites.
+    #[error(transparent)]
+    Protocol(#[from] ProtocolError),
+    /// Two rules that exclude each other.
+    #[error("AllowedCN and AllowedHostname are mutually exclusive (cn={cn:?}, hostname={hostname:?})")]
+    TwoRules {
+        /// Common names.
+        cn: String,
+        /// Host names.
+        hostname: String,
+    },
+    /// Generated certificates would never be valid.
+    #[error("selfSignedCertValidity is invalid,it should be greater than 0")]
+    NoValidity,
+}
+
+/// The TLS settings of one side: clients or members.
+#[derive(Clone, Debug)]
+pub struct Security {
+    side: Side,
+    cert: Option<PathBuf>,
+    key: Option<PathBuf>,
+    calling: (Option<PathBuf>, Option<PathBuf>),
+    trusted_ca: Option<PathBuf>,
+    crl: Option<PathBuf>,
+    client_cert_auth: bool,
+    allowed: Allowed,
+    auto: bool,
+    from_own_address: bool,
+    validity: Duration,
+    protocol: Protocol,
+}
+
+impl Security {
+    /// The settings for clients.
+    pub(crate) fn of_clients(settings: &Settings) -> Result<Self, BadFlags> {
+        let allowed = allowed(settings, "client-cert-allowed-cn", "client-cert-allowed-hostname")?;
+        Ok(Self {
+            side: Side::Client,
+            cert: path(settings, "cert-file"),
+            key: path(settings, "key-file"),
+            calling: (None, None),
+            trusted_ca: path(settings, "trusted-ca-file"),
+            crl: path(settings, "client-crl-file"),
+            client_cert_auth: yes(settings, "client-cert-auth"),
+            allowed,
+            auto: yes(settings, "auto-tls"),
+            from_own_address: false,
+            validity: validity(settings)?,
+            protocol: protocol(settings)?,
+        })
+    }
+
+    /// The settings for members.
+    pub(crate) fn of_peers(settings: &Settings) -> Result<Self, BadFlags> {
+        let allowed = allowed(settings, "peer-cert-allowed-cn", "peer-cert-allowed-hostname")?;
+        Ok(Self {
+            side: Side::Peer,
+            cert: path(settings, "peer-cert-file"),
+            key: path(settings, "peer-key-file"),
+            calling: (path(settings, "peer-client-cert-file"), path(settings, "peer-client-key-file")),
+            trusted_ca: path(settings, "peer-trusted-ca-file"),
+            crl: path(settings, "peer-crl-file"),
+            client_cert_auth: yes(settings, "peer-client-cert-auth"),
+            allowed,
+            auto: yes(settings, "peer-auto-tls"),
+            from_own_address: !yes(settings, "peer-skip-client-san-verification"),
+            validity: validity(settings)?,
+            protocol: protocol(settings)?,
+        })
+    }
+
+    /// Whether a certificate has to be generated in the data directory.
+    pub(crate) fn makes_its_own(&self) -> bool {
+        self.auto && self.is_empty()
+    }
+
+    /// The TLS configuration for accepting connections, or `None` if none of `urls` is https.
+    pub(crate) fn server(
+        &self,
+        urls: &[MemberUrl],
+        data_dir: &Path,
+        registry: &Registry,
+    ) -> Result<Option<Arc<Server>>, SecurityError> {
+        let Some(url) = urls.iter().find(|url| url.scheme() == Scheme::Https) else { return Ok(None) };
+        let missing = || match self.side {
+            Side::Client => SecurityError::NothingForClients(url.clone()),
+            Side::Peer => SecurityError::NothingForPeers(url.clone()),
+        };
+        let pair = self.pair(urls, data_dir)?.ok_or_else(missing)?;
+        let asks = self.client_cert_auth || self.trusted_ca.is_some();
+        if !asks && (self.allowed != Allowed::All || self.crl.is_some()) {
+            warn!(
+                listener = ?self.side,
+                "client certificates are not required, so the allowed names and the CRL have no effect; set \
+                 --trusted-ca-file or --peer-trusted-ca-file"
+            );
+        }
+        let (handshakes_max, handshake_time_max, inside) = match self.side {
+            Side::Client => (CLIENT_HANDSHAKES_MAX, HANDSHAKE_TIME_MAX, vec!["h2", "http/1.1"]),
+            Side::Peer => (PEER_HANDSHAKES_MAX, PEER_HANDSHAKE_TIME_MAX, Vec::new()),
+        };
+        let settings = ServerSettings {
+            side: self.side,
+            pair,
+            rules: asks.then(|| self.rules()),
+            protocol: self.protocol.clone(),
+            inside,
+            handshakes_max,
+            handshake_time_max,
+        };
+        let server = Server::new(settings, registry).map_err(|source| self.in_files(source))?;
+        info!(
+            listener = ?self.side, { "cert-file" } = text(self.cert.as_ref()),
+            { "trusted-ca-file" } = text(self.trusted_ca.as_ref()), { "client-cert-auth" } = asks,
+            { "crl-file" } = text(self.crl.as_ref()), "TLS is set up"
+        );
+        Ok(Some(server))
+    }
+
+    /// The TLS configuration for connections to other members. `server_name` replaces the host of the URL when their
+    /// certificates are verified.
+    pub(crate) fn client(
+        &self,
+        urls: &[MemberUrl],
+        data_dir: &Path,
+        server_name: Option<String>,
+        registry: &Registry,
+    ) -> Result<Option<Arc<Client>>, SecurityError> {
+        let own = match &self.calling {
+            (None, None) => self.pair(urls, data_dir)?,
+            (cert, key) => both(cert.as_ref(), key.as_ref())?,
+        };
+        let trust = match &self.trusted_ca {
+            _ if self.makes_its_own() => Trust::Blindly,
+            Some(path) => Trust::File(path.clone()),
+            None => Trust::System,
+        };
+        let believes_system = trust == Trust::System;
+        let settings = ClientSettings {
+            side: self.side,
+            pair: own,
+            trust,
+            allowed: self.allowed.clone(),
+            server_name: server_name.filter(|_| believes_system),
+            protocol: self.protocol.clone(),
+            inside: Vec::new(),
+        };
+        match Client::with_crl(settings, self.crl.clone(), registry) {
+            Ok(client) => Ok(Some(client)),
+            // This is an error only if a member uses https, and then the check of its URL reports what is missing.
+            Err(TlsError::SystemRoots(_)) if self.is_empty() => Ok(None),
+            Err(source) => Err(self.in_files(source)),
+        }
+    }
+
+    fn rules(&self) -> Rules {
+        Rules {
+            trust: self.trusted_ca.clone().map_or(Trust::System, Trust::File),
+            crl: self.crl.clone(),
+            allowed: self.allowed.clone(),
+            from_own_address: self.from_own_address,
+            names_callers: self.side == Side::Client && self.client_cert_auth,
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.cert.is_none() && self.key.is_none()
+    }
+
+    fn pair(&self, urls: &[MemberUrl], data_dir: &Path) -> Result<Option<Pair>, SecurityError> {
+        if !self.makes_its_own() {
+            return both(self.cert.as_ref(), self.key.as_ref());
+        }
+        let hosts: Vec<String> = urls.iter().map(|url| url.host().to_owned()).collect();
+        let folder = match self.side {
+            Side::Client => "client",
+            Side::Peer => "peer",
+        };
+        let folder = data_dir.join("fixtures").join(folder);
+        let made = tls::self_signed(&folder, &hosts, self.validity);
+        made.map(Some).map_err(|source| self.in_files(source))
+    }
+
+    fn in_files(&self, source: TlsError) -> SecurityError {
+        let flags = match self.side {
+            Side::Client => "TLS for clients",
+            Side::Peer => "TLS between members",
+        };
+        SecurityError::Files { flags, source }
+    }
+
+    /// Warns about settings that have no effect on `urls`.
+    pub(crate) fn tell_of_what_is_ignored(&self, urls: &[MemberUrl]) {
+        if self.auto && !self.is_empty() {
+            warn!(listener = ?self.side, "ignoring auto TLS since certs given");
+        }
+        for url in urls.iter().filter(|url| url.scheme() == Scheme::Http) {
+            if !self.is_empty() {
+                warn!(%url, "scheme is HTTP while key and cert files are present; ignoring key and cert files");
+            }
+            if self.client_cert_auth {
+                let flag = match self.side {
+                    Side::Client => "--client-cert-auth",
+                    Side::Peer => "--peer-client-cert-auth",
+                };
+                warn!(%url, "scheme is HTTP while {flag} is enabled; ignoring client cert auth for this URL");
+            }
+        }
+    }
+}
+
+fn text(path: Option<&PathBuf>) -> String {
+    path.map(|path| path.display().to_string()).unwrap_or_default()
+}
+
+fn both(cert: Option<&PathBuf>, key: Option<&PathBuf>) -> Result<Option<Pair>, SecurityError> {
+    match (cert, key) {
+        (None, None) => Ok(None),
+        (Some(cert), Some(key)) => Ok(Some(Pair { cert: cert.clone(), key: key.clone() })),
+        (cert, key) => Err(SecurityError::Half { key: text(key), cert: text(cert) }),
+    }
+}
+
+fn path(settings: &Settings, flag: &str) -> Option<PathBuf> {
+    Some(settings.value(flag)).filter(|path| !path.is_empty()).map(PathBuf::from)
+}
+
+fn list(settings: &Settings, flag: &str) -> Vec<String> {
+    let words = settings.value(flag).split(',').map(str::trim).filter(|word| !word.is_empty());
+    words.map(str::to_owned).collect()
+}
+
+fn allowed(settings: &Settings, names_flag: &str, hosts_flag: &str) -> Result<Allowed, BadFlags> {
+    let (names, hosts) = (list(settings, names_flag), list(settings, hosts_flag));
+    match (names.is_empty(), hosts.is_empty()) {
+        (true, true) => Ok(Allowed::All),
+        (false, true) => Ok(Allowed::CommonNames(names)),
+        (true, false) => Ok(Allowed::Hosts(hosts)),
+        (false, false) => Err(BadFlags::TwoRules { cn: names.join(","), hostname: hosts.join(",") }),
+    }
+}
+
+fn validity(settings: &Settings) -> Result<Duration, BadFlags> {
+    // The year of a certificate's dates has four digits.
+    const YEARS_MAX: u64 = 1000;
+    match number(settings, "self-signed-cert-validity") {
+        0 => Err(BadFlags::NoValidity),
+        years => Ok(YEAR * years.min(YEARS_MAX) as u32),
+    }
+}
+
+fn protocol(settings: &Settings) -> Result<Protocol, BadFlags> {
+    let version = |flag, default| match settings.value(flag) {
+        "" => Ok(default),
+        word => word.parse::<Version>(),
+    };
+    let (min, max) =
+        (version("tls-min-version", Version::Tls12)?, version("tls-max-version", Version::Tls13)?);
+    let suites = list(settings, "cipher-suites");
+    let suites: Vec<&str> = suites.iter().map(String::as_str).collect();
+    Ok(Protocol::new(min, max, &suites)?)
+}

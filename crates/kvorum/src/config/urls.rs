@@ -1,0 +1,43 @@
+//! The URLs by which others reach this member.
+
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+
+use members::MemberUrl;
+
+use crate::config::{ConfigError, urls};
+use crate::flags::Flag;
+use crate::flags::settings::Settings;
+use crate::flags::values::parse_urls;
+
+/// The URLs in `flag`. As in etcd, the default is the address of the default route, if the member listens on all addresses.
+pub(crate) fn advertised(
+    settings: &Settings,
+    flag: &'static str,
+    listen_flag: &'static str,
+) -> Result<Vec<MemberUrl>, ConfigError> {
+    let urls = urls(settings, flag)?;
+    for url in &urls {
+        let refused = |reason| ConfigError::NotAdvertisable { flag, url: url.to_string(), reason };
+        url.check_advertisable().map_err(refused)?;
+    }
+    let is_default = Flag::named(flag).is_some_and(|flag| settings.value(flag.name) == flag.default);
+    let listened = crate::config::urls(settings, listen_flag)?;
+    let Some(listened) = listened.first().filter(|url| is_default && url.host() == ALL) else {
+        return Ok(urls);
+    };
+    let port = listened.address().rsplit(':').next().unwrap_or_default();
+    let found = default_address().and_then(|address| parse_urls(&format!("http://{address}:{port}")).ok());
+    Ok(found.unwrap_or(urls))
+}
+
+/// All addresses of IPv4.
+const ALL: &str = "0.0.0.0";
+
+/// This machine's address on its default route, if it has one. Nothing is sent.
+fn default_address() -> Option<IpAddr> {
+    // An address for documentation (RFC 5737), which is never local.
+    const FAR_AWAY: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+    socket.connect((FAR_AWAY, 9)).ok()?;
+    socket.local_addr().ok().map(|address| address.ip()).filter(|address| !address.is_unspecified())
+}

@@ -1,0 +1,254 @@
+//! `--config-file`: the YAML format of etcd, or TOML with the same keys.
+//!
+//! The keys are the names of flags. An unknown key is an error that suggests the nearest name; etcd ignores it.
+//!
+//! INVARIANT: a key in the file has the same effect as the flag, or none.
+
+use serde_norway::Value;
+
+use crate::flags::settings::{Origin, Settings};
+use crate::flags::values::{check, nearest, wanted};
+use crate::flags::{Flag, Kind};
+
+/// Maximum size of a configuration file, in bytes.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// Keys inside blocks and their flags. Every other key is the name of its flag.
+const BLOCKS: [(&str, &[(&str, &str)]); 4] = [
+    (
+        "client-transport-security",
+        &[
+            ("cert-file", "cert-file"),
+            ("key-file", "key-file"),
+            ("client-cert-file", "client-cert-file"),
+            ("client-key-file", "client-key-file"),
+            ("client-cert-auth", "client-cert-auth"),
+            ("ca-file", "trusted-ca-file"),
+            ("trusted-ca-file", "trusted-ca-file"),
+            ("auto-tls", "auto-tls"),
+            ("crl-file", "client-crl-file"),
+            ("allowed-cn", "client-cert-allowed-cn"),
+            ("allowed-cns", "client-cert-allowed-cn"),
+            ("allowed-hostname", "client-cert-allowed-hostname"),
+            ("allowed-hostnames", "client-cert-allowed-hostname"),
+        ],
+    ),
+    (
+        "peer-transport-security",
+        &[
+            ("cert-file", "peer-cert-file"),
+            ("key-file", "peer-key-file"),
+            ("client-cert-file", "peer-client-cert-file"),
+            ("client-key-file", "peer-client-key-file"),
+            ("client-cert-auth", "peer-client-cert-auth"),
+            ("ca-file", "peer-trusted-ca-file"),
+            ("trusted-ca-file", "peer-trusted-ca-file"),
+            ("auto-tls", "peer-auto-tls"),
+            ("crl-file", "peer-crl-file"),
+            ("allowed-cn", "peer-cert-allowed-cn"),
+            ("allowed-cns", "peer-cert-allowed-cn"),
+            ("allowed-hostname", "peer-cert-allowed-hostname"),
+            ("allowed-hostnames", "peer-cert-allowed-hostname"),
+            ("skip-client-san-verification", "peer-skip-client-san-verification"),
+        ],
+    ),
+    ("socket-options", &[("reuse-port", "socket-reuse-port"), ("reuse-address", "socket-reuse-address")]),
+    ("discovery-config", &[("discovery-endpoints", "discovery-endpoints"), ("token", "discovery-token")]),
+];
+
+/// Why a file was rejected.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FileError {
+    /// The file cannot be read. The text is Go's.
+    #[error("open {path}: {reason}")]
+    Open {
+        /// The path.
+        path: String,
+        /// The error of the operating system.
+        reason: String,
+    },
+    /// The file is too large.
+    #[error("{0} is larger than 1 MiB, too large for a configuration file")]
+    TooLarge(String),
+    /// The file is neither YAML nor TOML.
+    #[error("cannot read {path} as {form}: {reason}")]
+    Form {
+        /// The path.
+        path: String,
+        /// YAML or TOML.
+        form: &'static str,
+        /// The error of the parser.
+        reason: String,
+    },
+    /// An unknown key.
+    #[error("unknown key {key:?} in {path}{hint}")]
+    Unknown {
+        /// The path.
+        path: String,
+        /// The key.
+        key: String,
+        /// `: did you mean ...?`, or empty.
+        hint: String,
+    },
+    /// An invalid value.
+    #[error("invalid value {value:?} for {key} in {path}: {reason}")]
+    Value {
+        /// The path.
+        path: String,
+        /// The key.
+        key: String,
+        /// The value.
+        value: String,
+        /// The reason.
+        reason: String,
+    },
+}
+
+impl Settings {
+    /// Reads the file of `--config-file`, if there is one. Existing settings override its values, except for
+    /// variables that would weaken its security or hide its data.
+    pub fn read_file(&mut self) -> Result<(), FileError> {
+        let path = self.value("config-file").to_owned();
+        if path.is_empty() {
+            return Ok(());
+        }
+        let refused = |error: std::io::Error| FileError::Open { path: path.clone(), reason: said(&error) };
+        let length = std::fs::metadata(&path).map_err(refused)?.len();
+        if length > FILE_BYTES_MAX {
+            return Err(FileError::TooLarge(path));
+        }
+        let text = std::fs::read_to_string(&path).map_err(refused)?;
+        self.take_file(&path, &text)
+    }
+
+    /// Like [`Self::read_file`], with the text of the file.
+    pub fn take_file(&mut self, path: &str, text: &str) -> Result<(), FileError> {
+        let mut without_variables = self.without_variables();
+        without_variables.take_keys(path, text)?;
+        self.take_keys(path, text)?;
+        self.drop_unsafe_variables(&without_variables, path);
+        Ok(())
+    }
+
+    fn take_keys(&mut self, path: &str, text: &str) -> Result<(), FileError> {
+        let Some(map) = tree(path, text)? else { return Ok(()) };
+        for (key, value) in &map {
+            let key = plain(key).unwrap_or_default();
+            let block = BLOCKS.iter().find(|(name, _)| *name == key);
+            match (block, value) {
+                (Some((name, keys)), Value::Mapping(inner)) => {
+                    for (key, value) in inner {
+                        let key = plain(key).unwrap_or_default();
+                        let known = keys.iter().find(|(known, _)| *known == key).map(|(_, flag)| *flag);
+                        let flag = known.or_else(|| {
+                            (*name == "discovery-config")
+                                .then(|| Flag::named(&key))
+                                .flatten()
+                                .map(|flag| flag.name)
+                        });
+                        let full = format!("{name}.{key}");
+                        let flag = flag.and_then(Flag::named).ok_or_else(|| {
+                            let near = nearest(&key, keys.iter().map(|(known, _)| *known));
+                            unknown(path, &full, near)
+                        })?;
+                        self.take(path, &full, flag, value)?;
+                    }
+                }
+                (Some(_), Value::Null) => {}
+                _ => {
+                    let flag = Flag::named(&key).ok_or_else(|| {
+                        let blocks = BLOCKS.iter().map(|(name, _)| *name);
+                        unknown(path, &key, nearest(&key, Flag::all().map(|flag| flag.name).chain(blocks)))
+                    })?;
+                    self.take(path, &key, flag, value)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn take(&mut self, path: &str, key: &str, flag: &'static Flag, value: &Value) -> Result<(), FileError> {
+        let refused = |value: String, reason: String| {
+            let value = if flag.is_secret() { "(not shown)".to_owned() } else { value };
+            FileError::Value { path: path.to_owned(), key: key.to_owned(), value, reason }
+        };
+        let text = match (value, flag.kind) {
+            // As in etcd, a key without a value has no effect.
+            (Value::Null, _) => return Ok(()),
+            // In Go, a duration without a unit is in nanoseconds.
+            (Value::Number(number), Kind::Duration) => format!("{number}ns"),
+            // YAML 1.1, which etcd reads, has more words for booleans.
+            (Value::String(word), Kind::Bool) => match word.to_ascii_lowercase().as_str() {
+                "yes" | "on" => "true".to_owned(),
+                "no" | "off" => "false".to_owned(),
+                _ => word.clone(),
+            },
+            (Value::Sequence(list), _) => {
+                let words: Option<Vec<String>> = list.iter().map(plain).collect();
+                words
+                    .ok_or_else(|| refused(format!("{value:?}"), "not a list of plain values".to_owned()))?
+                    .join(",")
+            }
+            _ => {
+                plain(value).ok_or_else(|| refused(format!("{value:?}"), "not a single value".to_owned()))?
+            }
+        };
+        if text.is_empty() {
+            return Ok(());
+        }
+        check(flag, &text)
+            .map_err(|reason| refused(text.clone(), format!("{reason}; expected {}", wanted(flag.kind))))?;
+        let origin = Origin::File { path: path.to_owned(), key: key.to_owned() };
+        self.set(flag, text, origin);
+        Ok(())
+    }
+}
+
+/// Parses a file. `None` if it is empty.
+fn tree(path: &str, text: &str) -> Result<Option<serde_norway::Mapping>, FileError> {
+    let refused = |form, reason: String| {
+        Err(FileError::Form { path: path.to_owned(), form, reason: reason.trim_end().replace('\n', " ") })
+    };
+    let is_named = |ending: &str| path.to_ascii_lowercase().ends_with(ending);
+    let toml = || toml::from_str::<Value>(text);
+    let yaml = serde_norway::from_str::<Value>(text);
+    match yaml {
+        _ if is_named(".toml") => match toml() {
+            Ok(Value::Mapping(map)) => Ok(Some(map)),
+            Ok(_) => Ok(None),
+            Err(error) => refused("TOML", error.to_string()),
+        },
+        Ok(Value::Mapping(map)) => Ok(Some(map)),
+        Ok(Value::Null) => Ok(None),
+        // The file name does not tell the format.
+        yaml => match (toml(), yaml) {
+            (Ok(Value::Mapping(map)), _) => Ok(Some(map)),
+            (_, Ok(_)) => refused("YAML", "it is not a mapping of keys to values".to_owned()),
+            (_, Err(error)) => refused("YAML", error.to_string()),
+        },
+    }
+}
+
+/// A scalar value.
+fn plain(value: &Value) -> Option<String> {
+    match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Bool(yes) => Some(yes.to_string()),
+        Value::Number(number) => Some(number.to_string()),
+        _ => None,
+    }
+}
+
+fn unknown(path: &str, key: &str, near: Option<&str>) -> FileError {
+    let hint = near.map(|near| format!(": did you mean {near:?}?")).unwrap_or_default();
+    FileError::Unknown { path: path.to_owned(), key: key.to_owned(), hint }
+}
+
+/// The error text that Go prints.
+fn said(error: &std::io::Error) -> String {
+    match error.kind() {
+        std::io::ErrorKind::NotFound => "no such file or directory".to_owned(),
+        std::io::ErrorKind::PermissionDenied => "permission denied".to_owned(),
+        _ => error.to_string(),
+    }
+}

@@ -1,0 +1,143 @@
+//! `--feature-gates`, the flag for optional features since etcd 3.6. Gates that exist in Kvorum are equivalent to a
+//! flag with an older name; the others are accepted and have no effect.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::flags::settings::Settings;
+use crate::flags::values::{parse_bool, parse_time};
+
+/// The maturity of a feature in etcd.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Alpha,
+    Beta,
+}
+
+struct Gate {
+    name: &'static str,
+    stage: Stage,
+    default: bool,
+}
+
+const fn alpha(name: &'static str) -> Gate {
+    Gate { name, stage: Stage::Alpha, default: false }
+}
+
+const fn beta(name: &'static str) -> Gate {
+    Gate { name, stage: Stage::Beta, default: true }
+}
+
+/// The gates of etcd 3.6 and 3.7, sorted by name.
+const GATES: [Gate; 9] = [
+    alpha("CompactHashCheck"),
+    beta("FastLeaseKeepAlive"),
+    alpha("InitialCorruptCheck"),
+    alpha("LeaseCheckpoint"),
+    alpha("LeaseCheckpointPersist"),
+    alpha("PriorityRequest"),
+    alpha("SetMemberLocalAddr"),
+    alpha("StopGRPCServiceOnDefrag"),
+    beta("TxnModeWriteWithSharedBuffer"),
+];
+
+/// Names that stand for all gates of a stage.
+const OF_STAGE: [(&str, Stage); 2] = [("AllAlpha", Stage::Alpha), ("AllBeta", Stage::Beta)];
+
+/// The state of a gate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GateState {
+    /// The name.
+    pub name: &'static str,
+    /// `ALPHA` or `BETA`.
+    pub stage: &'static str,
+    /// Whether the feature is enabled.
+    pub is_open: bool,
+}
+
+/// The shortest time between two corruption checks that follow a compaction, if those are enabled.
+pub(crate) fn compact_hash_check(settings: &Settings, gates: &Gates) -> Option<Duration> {
+    let flag = parse_bool(settings.value("experimental-compact-hash-check-enabled"));
+    let is_enabled = gates.is_open("CompactHashCheck") || flag == Some(true);
+    parse_time(settings.value("compact-hash-check-time")).filter(|_| is_enabled)
+}
+
+/// The parsed value of `--feature-gates`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Gates {
+    given: BTreeMap<String, bool>,
+}
+
+impl Gates {
+    /// Parses `A=true,B=false`. Errors have the wording of the feature gate library that etcd uses.
+    pub fn read(value: &str) -> Result<Self, String> {
+        let mut given = BTreeMap::new();
+        for pair in value.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
+            let (name, value) =
+                pair.split_once('=').ok_or_else(|| format!("missing bool value for {pair}"))?;
+            let (name, value) = (name.trim(), value.trim());
+            let is_open = parse_bool(value).ok_or_else(|| {
+                format!("invalid value of {name}={value}, err: strconv.ParseBool: parsing {value:?}: invalid syntax")
+            })?;
+            let is_known = GATES.iter().any(|gate| gate.name == name)
+                || OF_STAGE.iter().any(|(of_stage, _)| *of_stage == name);
+            if !is_known {
+                return Err(format!("unrecognized feature gate: {name}"));
+            }
+            given.insert(name.to_owned(), is_open);
+        }
+        Ok(Self { given })
+    }
+
+    /// Whether this gate itself was set, not only its stage.
+    pub fn is_given(&self, name: &str) -> bool {
+        self.given.contains_key(name)
+    }
+
+    /// Whether a feature is enabled.
+    pub fn is_open(&self, name: &str) -> bool {
+        GATES.iter().find(|gate| gate.name == name).is_some_and(|gate| self.stands(gate))
+    }
+
+    /// The states of all gates.
+    pub fn states(&self) -> impl Iterator<Item = GateState> {
+        GATES.iter().map(|gate| GateState {
+            name: gate.name,
+            stage: if gate.stage == Stage::Alpha { "ALPHA" } else { "BETA" },
+            is_open: self.stands(gate),
+        })
+    }
+
+    fn stands(&self, gate: &Gate) -> bool {
+        let of_stage = OF_STAGE.iter().filter(|(_, stage)| *stage == gate.stage).map(|(name, _)| *name);
+        let named = [gate.name].into_iter().chain(of_stage).find_map(|name| self.given.get(name));
+        named.copied().unwrap_or(gate.default)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refusal(value: &str) -> String {
+        Gates::read(value).expect_err("invalid")
+    }
+
+    #[test]
+    fn a_gate_is_as_it_was_set_or_as_its_stage_was_or_as_it_always_is() {
+        let gates = Gates::read("LeaseCheckpoint=true, FastLeaseKeepAlive=false").expect("valid");
+        assert!(gates.is_open("LeaseCheckpoint") && !gates.is_open("LeaseCheckpointPersist"));
+        assert!(!gates.is_open("FastLeaseKeepAlive") && gates.is_open("TxnModeWriteWithSharedBuffer"));
+        let gates = Gates::read("LeaseCheckpoint=false,AllAlpha=true,AllBeta=f").expect("valid");
+        assert!(!gates.is_open("LeaseCheckpoint") && gates.is_open("InitialCorruptCheck"));
+        assert!(!gates.is_open("FastLeaseKeepAlive"));
+        assert_eq!(Gates::read("").expect("an empty value is valid"), Gates::default());
+    }
+
+    #[test]
+    fn what_is_no_gate_is_refused() {
+        assert_eq!(refusal("Nope=true"), "unrecognized feature gate: Nope");
+        assert_eq!(refusal("LeaseCheckpoint"), "missing bool value for LeaseCheckpoint");
+        assert!(refusal("LeaseCheckpoint=maybe").starts_with("invalid value of LeaseCheckpoint=maybe"));
+    }
+}

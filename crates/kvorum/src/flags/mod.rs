@@ -1,0 +1,197 @@
+//! The command line as tables. The flags, their environment variables, configuration file keys, defaults and value
+//! checks, and the help are all derived from them.
+//!
+//! They contain every flag that etcd 3.4 to 3.7 accepts, because packages and manifests still use old names.
+//!
+//! INVARIANT: the default of a flag passes the check of its kind.
+
+pub(crate) mod clustering;
+pub mod config_file;
+pub mod feature_gates;
+pub mod help;
+pub(crate) mod member;
+pub(crate) mod observability;
+pub mod parse;
+pub(crate) mod precedence;
+pub(crate) mod security;
+pub mod settings;
+pub(crate) mod values;
+
+use std::time::Duration as Time;
+
+/// A section of the help.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Section {
+    /// The member itself.
+    Member,
+    /// Bootstrapping, membership and cluster-wide maintenance.
+    Clustering,
+    /// TLS, authentication and web browsers.
+    Security,
+    /// The log.
+    Logging,
+    /// Metrics, slow requests and traces.
+    Observing,
+    /// Flags that can cause data loss.
+    Unsafe,
+}
+
+impl Section {
+    /// All sections in the order of the help, with their titles.
+    pub const ALL: [(Self, &'static str); 6] = [
+        (Self::Member, "Member"),
+        (Self::Clustering, "Clustering"),
+        (Self::Security, "Security"),
+        (Self::Logging, "Logging"),
+        (Self::Observing, "Metrics, slow requests and traces"),
+        (Self::Unsafe, "Unsafe feature"),
+    ];
+}
+
+/// The type of a flag's value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// Any string.
+    Text,
+    /// A boolean. It never consumes the next argument: `--flag` or `--flag=false`.
+    Bool,
+    /// A non-negative integer.
+    Unsigned,
+    /// An integer.
+    Signed,
+    /// A size in bytes: a number, or with a unit, such as `8GiB`.
+    Bytes,
+    /// Like `Bytes`, or a negative number.
+    SignedBytes,
+    /// A duration in Go's notation (`90s`, `1h30m`), or with days (`1d`).
+    Duration,
+    /// A number of these units, or a duration with its own unit.
+    CountOf(Time),
+    /// Comma-separated URLs.
+    Urls,
+    /// Comma-separated feature gates, each with a boolean.
+    Gates,
+    /// One of these words.
+    Choice(&'static [&'static str]),
+}
+
+/// How a flag is handled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// It is supported.
+    Honoured,
+    /// It is accepted and has no effect, which is harmless. If it is set, the log contains this reason.
+    Ignored(&'static str),
+    /// It is not supported, and ignoring it could do harm: any value but the default prevents the start, for this
+    /// reason.
+    Refused(&'static str),
+    /// It is an old name of this flag.
+    Older(&'static str),
+}
+
+/// A flag. Its environment variable is derived from its name, which is also its key in the configuration file.
+#[derive(Clone, Copy, Debug)]
+pub struct Flag {
+    /// The name, without dashes.
+    pub name: &'static str,
+    /// The section of the help that lists it.
+    pub section: Section,
+    /// The type of its value.
+    pub kind: Kind,
+    /// The value if it is not set.
+    pub default: &'static str,
+    /// One or two lines for the help.
+    pub help: &'static str,
+    /// How it is handled.
+    pub effect: Effect,
+}
+
+/// All flags, in the order of the help.
+const TABLES: [&[Flag]; 4] = [member::FLAGS, clustering::FLAGS, security::FLAGS, observability::FLAGS];
+
+impl Flag {
+    /// All flags of a member. `--version` and `--help` are not among them.
+    pub fn all() -> impl Iterator<Item = &'static Self> {
+        TABLES.into_iter().flatten()
+    }
+
+    /// Finds a flag by its name.
+    pub fn named(name: &str) -> Option<&'static Self> {
+        Self::all().find(|flag| flag.name == name)
+    }
+
+    /// The environment variable, such as `ETCD_DATA_DIR` for `data-dir`.
+    pub fn variable(&self) -> String {
+        format!("ETCD_{}", self.name.to_ascii_uppercase().replace('-', "_"))
+    }
+
+    /// Whether the value is secret, so that it is never printed or logged.
+    pub fn is_secret(&self) -> bool {
+        self.name.ends_with("password")
+    }
+}
+
+/// Obsolete flags that etcd itself accepts and ignores. They may have a value.
+pub(crate) const FORGOTTEN: [&str; 15] = [
+    "cluster-active-size",
+    "cluster-remove-delay",
+    "cluster-sync-interval",
+    "config",
+    "force",
+    "max-result-buffer",
+    "max-retry-attempts",
+    "peer-heartbeat-interval",
+    "peer-election-timeout",
+    "retry-interval",
+    "snapshot",
+    "test.coverprofile",
+    "test.outputdir",
+    "v",
+    "vv",
+];
+
+pub(crate) const MILLISECONDS: Kind = Kind::CountOf(Time::from_millis(1));
+pub(crate) const SECONDS: Kind = Kind::CountOf(Time::from_secs(1));
+
+const fn flag(
+    section: Section,
+    name: &'static str,
+    kind: Kind,
+    default: &'static str,
+    help: &'static str,
+) -> Flag {
+    Flag { name, section, kind, default, help, effect: Effect::Honoured }
+}
+
+const fn ignored(
+    section: Section,
+    name: &'static str,
+    kind: Kind,
+    default: &'static str,
+    reason: &'static str,
+) -> Flag {
+    Flag {
+        effect: Effect::Ignored(reason),
+        ..flag(section, name, kind, default, "Accepted for compatibility with etcd.")
+    }
+}
+
+const fn refused(
+    section: Section,
+    name: &'static str,
+    kind: Kind,
+    default: &'static str,
+    reason: &'static str,
+) -> Flag {
+    Flag { effect: Effect::Refused(reason), ..flag(section, name, kind, default, "Not supported.") }
+}
+
+const fn older(
+    section: Section,
+    name: &'static str,
+    kind: Kind,
+    default: &'static str,
+    newer: &'static str,
+) -> Flag {
+    Flag { effect: Effect::Older(newer), ..flag(section, name, kind, default, "") }
+}

@@ -1,0 +1,160 @@
+//! Flags for the log, metrics, slow requests and traces, and the unsafe flags.
+
+use crate::flags::Kind::{Bool, Choice, Duration, Text, Unsigned};
+use crate::flags::Section::{Logging, Observing, Unsafe};
+use crate::flags::{Flag, flag, ignored, older};
+
+pub(super) static FLAGS: &[Flag] = &[
+    ignored(
+        Logging,
+        "logger",
+        Choice(&["zap", "capnslog"]),
+        "zap",
+        "there is only one logger, which writes in the format of zap",
+    ),
+    flag(
+        Logging,
+        "log-outputs",
+        Text,
+        "default",
+        "Log destinations: stderr (default), stdout, systemd/journal, or file paths.",
+    ),
+    older(Logging, "log-output", Text, "default", "log-outputs"),
+    flag(
+        Logging,
+        "log-level",
+        Choice(&[
+            "debug", "info", "warn", "error", "panic", "fatal", "DEBUG", "INFO", "WARN", "ERROR", "PANIC",
+            "FATAL",
+        ]),
+        "info",
+        "Minimum level of log messages: debug, info, warn, error, panic or fatal.",
+    ),
+    flag(Logging, "debug", Bool, "false", "Old form of --log-level=debug."),
+    ignored(Logging, "log-package-levels", Text, "", "there is one level for the whole log: --log-level"),
+    flag(
+        Logging,
+        "log-format",
+        Choice(&["json", "console"]),
+        "json",
+        "Log format: json, or console for reading in a terminal.",
+    ),
+    flag(
+        Logging,
+        "enable-log-rotation",
+        Bool,
+        "false",
+        "Rotate the log file. Requires a single file path in --log-outputs.",
+    ),
+    flag(
+        Logging,
+        "log-rotation-config-json",
+        Text,
+        r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#,
+        "Rotation: maximum file size in MB, days and number of old files to keep (0 keeps all),\n\
+         local time in file names, and gzip compression.",
+    ),
+    flag(
+        Observing,
+        "metrics",
+        Choice(&["basic", "extensive"]),
+        "basic",
+        "extensive adds latency histograms per gRPC method (grpc_server_handling_seconds) to /metrics.",
+    ),
+    flag(
+        Observing,
+        "warning-apply-duration",
+        Duration,
+        "100ms",
+        "Report requests that take longer than this to apply.",
+    ),
+    older(Observing, "experimental-warning-apply-duration", Duration, "100ms", "warning-apply-duration"),
+    flag(
+        Observing,
+        "warning-unary-request-duration",
+        Duration,
+        "300ms",
+        "Log requests that take longer than this, with the time spent in each stage.",
+    ),
+    older(
+        Observing,
+        "experimental-warning-unary-request-duration",
+        Duration,
+        "300ms",
+        "warning-unary-request-duration",
+    ),
+    ignored(Observing, "enable-pprof", Bool, "false", "pprof is for Go programs; use perf"),
+    flag(
+        Observing,
+        "enable-distributed-tracing",
+        Bool,
+        "false",
+        "Send traces over OTLP (gRPC). OTEL_EXPORTER_OTLP_ENDPOINT also enables it.",
+    ),
+    older(Observing, "experimental-enable-distributed-tracing", Bool, "false", "enable-distributed-tracing"),
+    flag(
+        Observing,
+        "distributed-tracing-address",
+        Text,
+        "localhost:4317",
+        "HOST:PORT of the trace collector.",
+    ),
+    older(
+        Observing,
+        "experimental-distributed-tracing-address",
+        Text,
+        "localhost:4317",
+        "distributed-tracing-address",
+    ),
+    flag(
+        Observing,
+        "distributed-tracing-service-name",
+        Text,
+        "etcd",
+        "Service name in traces. The same for all members.",
+    ),
+    older(
+        Observing,
+        "experimental-distributed-tracing-service-name",
+        Text,
+        "etcd",
+        "distributed-tracing-service-name",
+    ),
+    flag(
+        Observing,
+        "distributed-tracing-instance-id",
+        Text,
+        "",
+        "Instance ID in traces. Different for each member.",
+    ),
+    older(
+        Observing,
+        "experimental-distributed-tracing-instance-id",
+        Text,
+        "",
+        "distributed-tracing-instance-id",
+    ),
+    flag(
+        Observing,
+        "distributed-tracing-sampling-rate",
+        Unsigned,
+        "0",
+        "Number of requests per million to trace. Requests that clients trace are always included.",
+    ),
+    older(
+        Observing,
+        "experimental-distributed-tracing-sampling-rate",
+        Unsigned,
+        "0",
+        "distributed-tracing-sampling-rate",
+    ),
+    flag(
+        Unsafe,
+        "force-new-cluster",
+        Bool,
+        "false",
+        "Start a new cluster of only this member from its existing data, and remove all other members.\n\
+         Use it only if a majority is permanently lost.",
+    ),
+    ignored(Unsafe, "unsafe-no-fsync", Bool, "false", "acknowledged writes are always on disk"),
+];

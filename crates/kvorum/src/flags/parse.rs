@@ -1,0 +1,187 @@
+//! Parses arguments and environment variables into validated strings, by the rules of Go's `flag` package and of etcd.
+//!
+//! This module handles syntax and precedence; `config` interprets the settings. Arguments and environment are passed
+//! in, not read from the process.
+
+use std::collections::BTreeMap;
+
+use crate::flags::settings::{Notice, Origin, Settings};
+use crate::flags::values::{check, nearest, parse_bool, wanted};
+use crate::flags::{FORGOTTEN, Flag, Kind};
+
+/// What the command line asks for.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Wish {
+    /// Print the help.
+    Help,
+    /// Print the version.
+    Version,
+    /// Run a member.
+    Run(Settings),
+}
+
+/// Why a command line is invalid.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CommandLineError {
+    /// An argument is invalid; the text is Go's. The program exits with status 2 and prints the usage.
+    #[error("{text}")]
+    Usage {
+        /// What is wrong.
+        text: String,
+        /// A suggested correction, if there is one.
+        advice: Option<String>,
+    },
+    /// The arguments or variables are invalid in another way. The program exits with status 1.
+    #[error("{0}")]
+    Verify(String),
+}
+
+/// Parses the arguments (without the program name), then the environment.
+pub fn parse(
+    arguments: impl IntoIterator<Item = String>,
+    environment: impl IntoIterator<Item = (String, String)>,
+) -> Result<Wish, CommandLineError> {
+    let mut settings = Settings::default();
+    let mut version = false;
+    let mut words = arguments.into_iter();
+    while let Some(word) = words.next() {
+        let (name, attached) = match split(&word)? {
+            Word::Flag { name, attached } => (name, attached),
+            Word::End => match words.next() {
+                Some(word) => return Err(not_a_flag(&word)),
+                None => break,
+            },
+            Word::Other => return Err(not_a_flag(&word)),
+        };
+        match (name, Flag::named(name)) {
+            ("version", _) => {
+                version =
+                    parse_bool(attached.unwrap_or("true")).ok_or_else(|| bad_bool("version", attached))?;
+            }
+            (_, Some(flag)) => {
+                let value = value(flag, attached, &mut words)?;
+                settings.set(flag, value, Origin::Flag);
+            }
+            ("h" | "help", None) => return Ok(Wish::Help),
+            (name, None) => match forgotten(name) {
+                Some(name) => settings.notices.push(Notice::FlagForgotten { name }),
+                None => return Err(not_defined(name)),
+            },
+        }
+    }
+    if version {
+        return Ok(Wish::Version);
+    }
+    read_environment(&mut settings, environment.into_iter().collect())?;
+    Ok(Wish::Run(settings))
+}
+
+enum Word<'a> {
+    Flag { name: &'a str, attached: Option<&'a str> },
+    End,
+    Other,
+}
+
+fn split(word: &str) -> Result<Word<'_>, CommandLineError> {
+    let body = match word {
+        "--" => return Ok(Word::End),
+        "-" => return Ok(Word::Other),
+        _ => match word.strip_prefix("--").or_else(|| word.strip_prefix('-')) {
+            Some(body) => body,
+            None => return Ok(Word::Other),
+        },
+    };
+    if body.starts_with(['-', '=']) {
+        return Err(usage(format!("bad flag syntax: {word}")));
+    }
+    let (name, attached) = body.split_once('=').map_or((body, None), |(name, value)| (name, Some(value)));
+    Ok(Word::Flag { name, attached })
+}
+
+fn value(
+    flag: &Flag,
+    attached: Option<&str>,
+    words: &mut impl Iterator<Item = String>,
+) -> Result<String, CommandLineError> {
+    let value = match (flag.kind, attached) {
+        (_, Some(value)) => value.to_owned(),
+        (Kind::Bool, None) => "true".to_owned(),
+        (_, None) => words.next().ok_or_else(|| usage(format!("flag needs an argument: -{}", flag.name)))?,
+    };
+    match check(flag, &value) {
+        Ok(()) => Ok(value),
+        Err(_) if flag.kind == Kind::Bool => Err(bad_bool(flag.name, Some(&value))),
+        Err(reason) => Err(CommandLineError::Usage {
+            text: format!("invalid value {value:?} for flag -{}: {reason}", flag.name),
+            advice: Some(format!("--{} takes {}.", flag.name, wanted(flag.kind))),
+        }),
+    }
+}
+
+/// The prefix of variables with the defaults of a package or container image.
+const PACKAGE_PREFIX: &str = "KVORUM_DEFAULT_";
+
+/// The value of a variable, unless it is empty.
+fn take_variable(
+    flag: &Flag,
+    name: &str,
+    variables: &mut BTreeMap<String, String>,
+) -> Result<Option<String>, CommandLineError> {
+    let Some(value) = variables.remove(name).filter(|value| !value.is_empty()) else { return Ok(None) };
+    check(flag, &value).map_err(|reason| {
+        let wanted = wanted(flag.kind);
+        CommandLineError::Verify(format!("invalid value {value:?} for {name}: {reason}; expected {wanted}"))
+    })?;
+    Ok(Some(value))
+}
+
+fn read_environment(
+    settings: &mut Settings,
+    mut variables: BTreeMap<String, String>,
+) -> Result<(), CommandLineError> {
+    for flag in Flag::all() {
+        let name = flag.variable();
+        let of_package = name.replacen("ETCD_", PACKAGE_PREFIX, 1);
+        if let Some(value) = take_variable(flag, &of_package, &mut variables)? {
+            settings.set(flag, value, Origin::Package(of_package));
+        }
+        let Some(value) = take_variable(flag, &name, &mut variables)? else { continue };
+        if matches!(settings.origin(flag.name), Origin::Default | Origin::Package(_)) {
+            let value = if flag.is_secret() { "(not shown)".to_owned() } else { value.clone() };
+            settings.notices.push(Notice::VariableUsed { name: name.clone(), value });
+        }
+        settings.set(flag, value, Origin::Variable(name));
+    }
+    for name in variables.into_keys().filter(|name| name.starts_with("ETCD_")) {
+        let word = name["ETCD_".len()..].to_ascii_lowercase().replace('_', "-");
+        settings.notices.push(match forgotten(&word) {
+            Some(name) => Notice::FlagForgotten { name },
+            None => Notice::VariableUnknown { name },
+        });
+    }
+    Ok(())
+}
+
+fn forgotten(name: &str) -> Option<&'static str> {
+    FORGOTTEN.into_iter().find(|forgotten| *forgotten == name)
+}
+
+fn usage(text: String) -> CommandLineError {
+    CommandLineError::Usage { text, advice: None }
+}
+
+fn not_defined(name: &str) -> CommandLineError {
+    let near = nearest(name, Flag::all().map(|flag| flag.name));
+    CommandLineError::Usage {
+        text: format!("flag provided but not defined: -{name}"),
+        advice: near.map(|near| format!("Did you mean --{near}?")),
+    }
+}
+
+fn not_a_flag(word: &str) -> CommandLineError {
+    CommandLineError::Verify(format!("{word:?} is not a valid flag"))
+}
+
+fn bad_bool(name: &str, value: Option<&str>) -> CommandLineError {
+    usage(format!("invalid boolean value {:?} for -{name}: parse error", value.unwrap_or_default()))
+}

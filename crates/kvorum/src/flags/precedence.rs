@@ -1,0 +1,87 @@
+//! The exceptions to the rule that variables override the configuration file.
+//!
+//! etcd ignores its variables beside `--config-file`, and container images export defaults for them.
+//!
+//! INVARIANT: a variable never weakens the security that the file asks for, and never replaces the file's existing data
+//! by an empty directory.
+
+use std::path::{Path, PathBuf};
+
+use crate::flags::settings::Settings;
+use crate::flags::values::parse_bool;
+
+/// Whether a variable that sets the flag `name` must be ignored. `file` has the settings without variables, and `all`
+/// those with them.
+pub(crate) fn file_wins(name: &str, file: &Settings, all: &Settings) -> bool {
+    let (wanted, value) = (file.value(name), all.value(name));
+    let is_on = |value| parse_bool(value) == Some(true);
+    let has_tls = |prefix: &str| {
+        file.is_given(&format!("{prefix}cert-file")) || is_on(file.value(&format!("{prefix}auto-tls")))
+    };
+    let hides_data = || data_dir(file).join("member").exists() && !data_dir(all).join("member").exists();
+    match name {
+        "data-dir" => hides_data(),
+        "name" => !file.is_given("data-dir") && hides_data(),
+        "wal-dir" => data_dir(file).join("member").exists() && is_empty(value) && !data_elsewhere(file, all),
+        "listen-client-urls" | "advertise-client-urls" | "listen-client-http-urls" => {
+            has_tls("") && adds_plain_url(wanted, value)
+        }
+        "listen-peer-urls" | "initial-advertise-peer-urls" => {
+            has_tls("peer-") && adds_plain_url(wanted, value)
+        }
+        "listen-metrics-urls" => wanted.contains("https://") && adds_plain_url(wanted, value),
+        "client-cert-auth" | "peer-client-cert-auth" => is_on(wanted) && !is_on(value),
+        "auto-tls" => has_tls("") && is_on(value) != is_on(wanted),
+        "peer-auto-tls" => has_tls("peer-") && is_on(value) != is_on(wanted),
+        "peer-skip-client-san-verification" => has_tls("peer-") && is_on(value) && !is_on(wanted),
+        // Each of these opens another way in.
+        "enable-v2"
+        | "enable-grpc-gateway"
+        | "discovery-insecure-transport"
+        | "discovery-insecure-skip-tls-verify" => file.is_given(name) && is_on(value) && !is_on(wanted),
+        // "TLS1.2" sorts before "TLS1.3".
+        "tls-min-version" => value < wanted,
+        "bcrypt-cost" => file.is_given(name) && value.parse::<u32>().ok() < wanted.parse().ok(),
+        "auth-token-ttl" => file.is_given(name) && value.parse::<u64>().ok() > wanted.parse().ok(),
+        // Another value may admit others.
+        "trusted-ca-file"
+        | "peer-trusted-ca-file"
+        | "client-crl-file"
+        | "peer-crl-file"
+        | "client-cert-allowed-cn"
+        | "client-cert-allowed-hostname"
+        | "peer-cert-allowed-cn"
+        | "peer-cert-allowed-hostname"
+        | "cipher-suites"
+        | "auth-token"
+        | "cors"
+        | "host-whitelist"
+        | "discovery-cacert" => file.is_given(name) && value != wanted,
+        _ => false,
+    }
+}
+
+/// The data directory that these settings name.
+pub(crate) fn data_dir(settings: &Settings) -> PathBuf {
+    match settings.value("data-dir") {
+        "" => format!("{}.etcd", settings.value("name")).into(),
+        folder => folder.into(),
+    }
+}
+
+/// Whether the variables name other data that exists, and so stay in force.
+fn data_elsewhere(file: &Settings, all: &Settings) -> bool {
+    data_dir(all) != data_dir(file) && data_dir(all).join("member").exists()
+}
+
+fn is_empty(folder: &str) -> bool {
+    folder::is_free(Path::new(folder)).unwrap_or(true)
+}
+
+/// Whether `urls` has a URL without TLS that `known` lacks.
+fn adds_plain_url(known: &str, urls: &str) -> bool {
+    let is_plain = |url: &str| !url.starts_with("https://") && !url.starts_with("unixs://");
+    urls.split(',')
+        .map(str::trim)
+        .any(|url| is_plain(url) && !known.split(',').any(|known| known.trim() == url))
+}

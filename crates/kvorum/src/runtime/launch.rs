@@ -1,0 +1,467 @@
+//! Builds a running member from its configuration, and configures the server and the gateway.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use api::Consistency;
+use auth::tokens::Tokens;
+use bootstrap::{Beginning, BootstrapError, Neighbour, Plan, Source};
+use folder::{Folder, FolderError};
+use gateway::{Gateway, Listener};
+use server::{Member, StartError};
+use stdx::{SystemClock, chain};
+use telemetry::{Registry, TraceError, Tracer};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::{JoinHandle, JoinSet};
+use tracing::warn;
+use types::MemberRecord;
+
+use crate::config::tls::SecurityError;
+use crate::config::{Config, InitialState};
+use crate::flags::feature_gates::Gates;
+use crate::runtime::data_check::check_before_start;
+use crate::runtime::listen::{ListenError, Listening, Port, file_of, listen, listen_to_clients, ports};
+use crate::runtime::workers::Lanes;
+use crate::runtime::{bootstrap_peer, rlimit};
+
+/// The interval at which the remaining TTL of leases is recorded, as in etcd.
+const LEASE_CHECKPOINT_EVERY: Duration = Duration::from_mins(5);
+/// Size of a log segment, in bytes. Truncated segments are reused, so small segments keep the log small.
+const SEGMENT_BYTES: u64 = 16 << 20;
+/// The database is flushed when a restart would have to replay this many bytes of log.
+const REPLAY_BYTES_MAX: u64 = 64 << 20;
+/// From this database size on, in bytes, the live keys are saved in a separate file for faster starts. Less is read
+/// within half a second.
+const INVENTORY_BYTES_MIN: u64 = 1 << 30;
+/// A member that lags by more than this many bytes of log gets a snapshot instead.
+const LOG_BYTES_KEPT: u64 = 64 << 20;
+/// Maximum number of threads for client connections. There is one per core.
+const LANES_MAX: usize = 8;
+/// The interval at which TLS files are checked for changes.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The interval at which certificates are checked for expiry.
+const INSPECTION: Duration = Duration::from_hours(24);
+
+/// Why a member did not start, as one sentence for the operator.
+#[derive(Debug, thiserror::Error)]
+pub enum LaunchError {
+    /// A listener.
+    #[error(transparent)]
+    Listen(#[from] ListenError),
+    /// TLS.
+    #[error(transparent)]
+    Security(#[from] SecurityError),
+    /// The data directory.
+    #[error(transparent)]
+    Folder(#[from] FolderError),
+    /// Bootstrapping or joining a cluster.
+    #[error(transparent)]
+    Bootstrap(#[from] BootstrapError),
+    /// Authentication tokens.
+    #[error(transparent)]
+    Auth(#[from] crate::config::tokens::AuthError),
+    /// The member itself.
+    #[error("{}{}", chain(.0), way_out(.0))]
+    Start(#[from] StartError),
+    /// Traces.
+    #[error(transparent)]
+    Trace(#[from] TraceError),
+    /// A thread.
+    #[error("cannot start a thread: {0}")]
+    Thread(#[from] std::io::Error),
+    /// The task that started the member was cancelled or panicked.
+    #[error("the start was interrupted: {0}")]
+    Cut(#[from] tokio::task::JoinError),
+}
+
+/// The next step if the data cannot be opened.
+fn way_out(error: &StartError) -> &'static str {
+    match error {
+        // RocksDB only reports this as text.
+        _ if chain(error).contains("No space left on device") => {
+            "; free some space on the disk, and start again"
+        }
+        StartError::Log(_) | StartError::Store(_) | StartError::State(_) | StartError::Mixed(_) => {
+            "; run `kvorum verify --data-dir` with this directory to see what is damaged and how to repair it"
+        }
+        _ => "",
+    }
+}
+
+/// A running member with its listeners.
+pub struct Running {
+    member: Arc<Member>,
+    registry: Registry,
+    clients: Vec<Port<Listener>>,
+    /// Listeners for metrics and health only.
+    monitors: Vec<Port<Listener>>,
+    /// Unix socket files, which are removed at the end.
+    files: Vec<PathBuf>,
+    tracer: Option<Tracer>,
+    gateways: JoinSet<()>,
+    gateway_limits: gateway::Limits,
+    browsers: gateway::Browsers,
+    json_is_served: bool,
+    is_ready: watch::Sender<bool>,
+    stop: watch::Sender<bool>,
+    chores: Vec<JoinHandle<()>>,
+    lanes: Lanes,
+    _peer_lane: Lanes,
+    /// Keeps the data directory locked until everything else is dropped.
+    _folder: Folder,
+}
+
+impl Running {
+    /// Binds the ports, locks the data directory, bootstraps or joins a cluster if there is no data, and starts the
+    /// member. From now on, clients can connect, but they are not served yet.
+    pub async fn launch(config: &Config) -> Result<Self, LaunchError> {
+        let tokens = Arc::new(crate::config::tokens::tokens(config)?);
+        let registry = Registry::new();
+        // Existing certificate files are read before anything is changed. Others are generated in the data directory.
+        let are_made = config.client_security.makes_its_own() || config.peer_security.makes_its_own();
+        let early = if are_made { None } else { Some(Keys::read(config, &registry)?) };
+        // The ports are bound first, so that a second start with the same settings fails before it touches the data.
+        let Sockets { peers, clients, monitors } = Sockets::open(config).await?;
+        let mut plan = plan(config);
+        let folder = open_folder(config, &plan).await?;
+        let keys = match early {
+            Some(keys) => keys,
+            None => Keys::read(config, &registry)?,
+        };
+        plan.tls.clone_from(&keys.calling);
+        let (peers, clients) = (ports(peers, keys.peers.as_ref()), ports(clients, keys.clients.as_ref()));
+        let monitors = ports(monitors, keys.clients.as_ref());
+        let has_data = folder::has_log(&config.data_dir);
+        let beginning = if has_data {
+            // As in etcd, the bootstrap flags are used only at the first start.
+            bootstrap::guess(&plan)
+        } else {
+            tokio::select! {
+                beginning = bootstrap::begin(&plan) => beginning?,
+                () = bootstrap_peer::serve(&peers) => unreachable!("it never completes"),
+            }
+        };
+        let peer_lane = Lanes::start(["peers".to_owned()])?;
+        let [peer_runtime] = peer_lane.handles() else { unreachable!("one name, one thread") };
+        tell_gates(&registry, &config.gates);
+        let mut settings = server_config(config, beginning, registry.clone(), peer_runtime.clone(), tokens);
+        settings.peer_tls.clone_from(&keys.calling);
+        let start = move || Member::start(&settings, &folder).map(|member| (member, folder));
+        let started = tokio::task::spawn_blocking(start);
+        let (member, folder) = if has_data {
+            // The other members are asked while the data is opened. Nothing is sent to them before they have answered.
+            let (neighbours, started) = tokio::join!(bootstrap::neighbours(&plan), started);
+            let (member, folder) = started??;
+            check_neighbours(neighbours, &plan, &member).await?;
+            (member, folder)
+        } else {
+            started.await??
+        };
+        for Port { listener, tls } in peers {
+            listener.into_std().and_then(|listener| member.serve_peers(listener, tls))?;
+        }
+        if has_data {
+            compare_flags(config, &member).await;
+        }
+        let tracer = config.traces.as_ref().map(Tracer::start).transpose()?;
+        let chores = vec![tokio::spawn(inspect(keys))];
+        let (stop, _) = watch::channel(false);
+        let lanes = thread::available_parallelism().map_or(2, usize::from).min(LANES_MAX);
+        let lanes = Lanes::start((0..lanes).map(|number| format!("lane-{number}")))?;
+        Ok(Self {
+            member,
+            registry,
+            clients,
+            monitors,
+            files: files(config),
+            tracer,
+            gateways: JoinSet::new(),
+            gateway_limits: gateway_limits(config),
+            browsers: config.browsers.clone(),
+            json_is_served: config.json_is_served,
+            is_ready: watch::Sender::new(false),
+            stop,
+            chores,
+            lanes,
+            _peer_lane: peer_lane,
+            _folder: folder,
+        })
+    }
+
+    /// The member.
+    pub fn member(&self) -> &Arc<Member> {
+        &self.member
+    }
+
+    /// Starts serving metrics and health checks, also while there is no leader. Must be called only once.
+    pub fn serve_monitors(&mut self) {
+        // A gateway of its own, so that clients cannot use up the memory for responses.
+        let (gateway, ports) = (self.gateway().for_metrics(), std::mem::take(&mut self.monitors));
+        self.serve(&gateway, ports);
+    }
+
+    /// Starts serving clients. Await [`Member::ready`] first.
+    pub fn serve_clients(&mut self) {
+        self.is_ready.send_replace(true);
+        self.accept_clients();
+    }
+
+    /// Starts answering probes on the client ports. Everything else waits for [`Self::serve_clients`].
+    pub(crate) fn accept_clients(&mut self) {
+        if self.clients.is_empty() {
+            return;
+        }
+        let gateway = self.gateway().traced(self.tracer.clone()).held_until(self.is_ready.subscribe());
+        let gateway = if self.json_is_served { gateway } else { gateway.without_json() };
+        let ports = std::mem::take(&mut self.clients);
+        self.serve(&gateway, ports);
+    }
+
+    fn gateway(&self) -> Gateway {
+        let member: Arc<dyn api::Member> = self.member.clone();
+        Gateway::new(member, &self.registry, self.gateway_limits, self.browsers.clone(), self.lanes.handles())
+    }
+
+    fn serve(&mut self, gateway: &Gateway, ports: Vec<Port<Listener>>) {
+        for Port { listener, tls } in ports {
+            let (gateway, mut stop) = (gateway.clone(), self.stop.subscribe());
+            self.gateways.spawn(async move {
+                // An error means that the sender is gone, which also means stop.
+                gateway.serve(listener, tls, async move { drop(stop.wait_for(|stop| *stop).await) }).await;
+            });
+        }
+    }
+
+    /// Finishes open requests, stops the member, and releases the data directory.
+    pub async fn stop(mut self) {
+        self.member.drain();
+        self.stop.send_replace(true);
+        while self.gateways.join_next().await.is_some() {}
+        for chore in &self.chores {
+            chore.abort();
+        }
+        for file in &self.files {
+            // The file may already be gone.
+            drop(std::fs::remove_file(file));
+        }
+        if let Some(tracer) = self.tracer.take() {
+            // This fails only if the task panics.
+            drop(tokio::task::spawn_blocking(move || tracer.stop()).await);
+        }
+        let member = Arc::clone(&self.member);
+        if let Err(error) = tokio::task::spawn_blocking(move || member.stop()).await {
+            tracing::error!(%error, "the member did not shut down cleanly; the next start replays the log");
+        }
+    }
+}
+
+/// The bound listeners.
+struct Sockets {
+    peers: Vec<Listening>,
+    clients: Vec<Listening<Listener>>,
+    monitors: Vec<Listening<Listener>>,
+}
+
+impl Sockets {
+    async fn open(config: &Config) -> Result<Self, ListenError> {
+        let reuse_port = config.reuse_port;
+        let peers = listen(&config.listen_peer_urls, "listen-peer-urls", reuse_port).await?;
+        let mut clients =
+            listen_to_clients(&config.listen_client_urls, "listen-client-urls", reuse_port).await?;
+        let more = &config.listen_client_http_urls;
+        clients.extend(listen_to_clients(more, "listen-client-http-urls", reuse_port).await?);
+        let monitors =
+            listen_to_clients(&config.listen_metrics_urls, "listen-metrics-urls", reuse_port).await?;
+        Ok(Self { peers, clients, monitors })
+    }
+}
+
+/// Locks the data directory, after the checks that can refuse a start without changing a file.
+async fn open_folder(config: &Config, plan: &Plan) -> Result<Folder, LaunchError> {
+    let (data_dir, wal_dir) = (config.data_dir.clone(), config.wal_dir.clone());
+    let has_log =
+        tokio::task::spawn_blocking(move || check_before_start(&data_dir, wal_dir.as_deref())).await??;
+    if !has_log {
+        bootstrap::check(plan)?;
+    }
+    Ok(folder::open_with_log(&config.data_dir, config.wal_dir.as_deref())?)
+}
+
+/// The Unix socket files for clients.
+fn files(config: &Config) -> Vec<PathBuf> {
+    let urls = [&config.listen_client_urls, &config.listen_client_http_urls, &config.listen_metrics_urls];
+    urls.into_iter().flatten().filter(|url| url.scheme().is_file()).map(file_of).collect()
+}
+
+/// The limits for clients, which also depend on the limit of open files.
+fn gateway_limits(config: &Config) -> gateway::Limits {
+    let (limits, descriptors) = (config.gateway_limits, rlimit::for_clients());
+    let monitors_max = gateway::Limits { connections_max: descriptors, ..limits }.monitors_max();
+    let connections_max = limits.connections_max.min(descriptors.saturating_sub(monitors_max).max(1));
+    gateway::Limits { connections_max, ..limits }
+}
+
+/// Reports the enabled features as a metric, as etcd does since 3.6.
+fn tell_gates(registry: &Registry, gates: &Gates) {
+    for gate in gates.states() {
+        let labels = [("name", gate.name), ("stage", gate.stage)];
+        let help = "Whether or not a feature is enabled. 1 is enabled, 0 is not.";
+        registry.gauge("etcd_server_feature_enabled", help, &labels).set(f64::from(u8::from(gate.is_open)));
+    }
+}
+
+/// The settings for bootstrapping.
+fn plan(config: &Config) -> Plan {
+    Plan {
+        name: config.name.clone(),
+        peer_urls: config.advertise_peer_urls.clone(),
+        token: config.token.clone(),
+        source: config.initial.clone(),
+        joins: config.initial_state == InitialState::Existing,
+        name_server: None,
+        tls: None,
+    }
+}
+
+/// Reads all files that the TLS flags name, and discards the result. Nothing is generated.
+pub(crate) fn check_keys(config: &Config) -> Result<(), SecurityError> {
+    let are_made = config.client_security.makes_its_own() || config.peer_security.makes_its_own();
+    if are_made { Ok(()) } else { Keys::read(config, &Registry::new()).map(drop) }
+}
+
+/// The TLS configurations that result from the flags.
+struct Keys {
+    clients: Option<Arc<tls::Server>>,
+    peers: Option<Arc<tls::Server>>,
+    calling: Option<Arc<tls::Client>>,
+}
+
+impl Keys {
+    fn read(config: &Config, registry: &Registry) -> Result<Self, SecurityError> {
+        let (of_clients, of_peers) = (&config.client_security, &config.peer_security);
+        let domain = match &config.initial {
+            Source::Srv { domain, .. } => Some(domain.clone()),
+            _ => None,
+        };
+        let folder = &config.data_dir;
+        let (clients, http) = (&config.listen_client_urls[..], &config.listen_client_http_urls[..]);
+        // No warning for metrics URLs: they serve no keys, and kubeadm always has one without TLS for its probes.
+        of_clients.tell_of_what_is_ignored(&[clients, http].concat());
+        of_peers.tell_of_what_is_ignored(&config.listen_peer_urls);
+        let listened = [clients, http, &config.listen_metrics_urls[..]].concat();
+        Ok(Self {
+            clients: of_clients.server(&listened, folder, registry)?,
+            peers: of_peers.server(&config.listen_peer_urls, folder, registry)?,
+            calling: of_peers.client(&config.listen_peer_urls, folder, domain, registry)?,
+        })
+    }
+}
+
+/// Reloads changed TLS files, and warns once a day about certificates that expire soon.
+async fn inspect(keys: Keys) {
+    // The certificates were checked at the start.
+    let mut inspected = Instant::now();
+    loop {
+        tokio::time::sleep(RELOAD_INTERVAL).await;
+        let servers = || keys.clients.iter().chain(&keys.peers);
+        servers().for_each(|server| server.reload());
+        keys.calling.iter().for_each(|client| client.reload());
+        let client = keys.calling.iter().filter(|_| keys.peers.is_none());
+        client.clone().for_each(|client| client.show_expiry());
+        if inspected.elapsed() > INSPECTION {
+            inspected = Instant::now();
+            servers().for_each(|server| server.inspect());
+            client.for_each(|client| client.inspect());
+        }
+    }
+}
+
+fn server_config(
+    config: &Config,
+    beginning: Beginning,
+    registry: Registry,
+    peers: Handle,
+    tokens: Arc<Tokens>,
+) -> server::Config {
+    server::Config {
+        name: config.name.clone(),
+        member: beginning.member,
+        cluster: beginning.cluster,
+        beginning: if beginning.joins { server::Beginning::Join } else { server::Beginning::Found },
+        founders: beginning.members,
+        force_alone: config.force_new_cluster,
+        pre_vote: config.pre_vote,
+        strict_reconfiguration: config.strict_reconfiguration,
+        learners_max: config.learners_max,
+        corrupt_check_at_start: config.corrupt_check_at_start,
+        lease_checkpoint_every: config.lease_checkpoints.then_some(LEASE_CHECKPOINT_EVERY),
+        corrupt_check_every: config.corrupt_check_every,
+        slow_apply: config.slow_apply,
+        watch_progress_every: config.watch_progress_every,
+        peers,
+        peer_tls: None,
+        client_urls: config.advertise_client_urls.iter().map(ToString::to_string).collect(),
+        limits: config.limits,
+        heartbeat: config.heartbeat,
+        election: config.election,
+        v2_enabled: config.enable_v2,
+        v2_bridge_prefix: config.v2_bridge_prefix.clone(),
+        database_memory_bytes: config.database_memory_bytes,
+        quota_bytes: config.quota_bytes,
+        auto_disarm: config.auto_disarm,
+        retention: config.retention,
+        segment_bytes: SEGMENT_BYTES,
+        replay_bytes_max: REPLAY_BYTES_MAX,
+        inventory_bytes_min: INVENTORY_BYTES_MIN,
+        log_bytes_kept: LOG_BYTES_KEPT,
+        tokens,
+        bcrypt_cost: crate::config::tokens::bcrypt_cost(config),
+        backups: config.backups.clone(),
+        clock: Arc::new(SystemClock),
+        registry,
+    }
+}
+
+/// Fails if the other members in the flags belong to another cluster. If the data directory certainly is this member's own,
+/// only those count that know this member, or that it knows: the list may be outdated, and another cluster may use the
+/// addresses of members that were removed.
+async fn check_neighbours(
+    mut neighbours: Vec<Neighbour>,
+    plan: &Plan,
+    member: &Member,
+) -> Result<(), BootstrapError> {
+    let known = api::Member::members(member, Consistency::Serializable).await;
+    let known = known.map(|reply| reply.body).unwrap_or_default();
+    let own_urls = bootstrap::own_urls(plan);
+    let is_own = |one: &MemberRecord| one.peer_urls.iter().any(|url| own_urls.contains(url));
+    if known.iter().any(|one| one.id == member.id() && is_own(one)) {
+        neighbours.retain(|other| {
+            other.knows_this_member || known.iter().any(|one| one.peer_urls.contains(&other.url))
+        });
+    }
+    bootstrap::check_neighbours(&neighbours, member.cluster())
+}
+
+/// Warns if the data directory and the flags have different peer URLs. The data directory takes precedence.
+async fn compare_flags(config: &Config, member: &Member) {
+    if !config.peer_urls_are_given {
+        return;
+    }
+    let Ok(known) = api::Member::members(member, Consistency::Serializable).await else { return };
+    let Some(own) = known.body.into_iter().find(|known| known.id == member.id()) else { return };
+    let mut advertised: Vec<String> = config.advertise_peer_urls.iter().map(ToString::to_string).collect();
+    let mut stored = own.peer_urls;
+    advertised.sort_unstable();
+    stored.sort_unstable();
+    if advertised != stored {
+        warn!(
+            { "local-member-id" } = %member.id(), stored = stored.join(","), advertised = advertised.join(","),
+            "the data directory has other peer URLs for this member than --initial-advertise-peer-urls, which is used \
+             only at the first start: check --data-dir, or change the URLs with `etcdctl member update`"
+        );
+    }
+}

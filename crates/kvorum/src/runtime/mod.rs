@@ -1,0 +1,10 @@
+//! A running member: its start, its listeners and threads, and the service manager.
+
+pub mod bootstrap_peer;
+pub(crate) mod data_check;
+pub(crate) mod failpoint;
+pub mod launch;
+pub mod listen;
+pub(crate) mod rlimit;
+pub mod systemd;
+pub mod workers;

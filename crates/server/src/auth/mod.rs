@@ -1,0 +1,5 @@
+//! Tokens and passwords.
+
+pub(crate) mod authenticator;
+pub(crate) mod fair_queue;
+pub mod passwords;

@@ -1,0 +1,408 @@
+//! Hashes and compares passwords, on separate threads, so that no request waits for another one's password.
+//!
+//! By design, bcrypt needs tens of milliseconds of CPU time. Successful comparisons are cached as a keyed digest of
+//! the stored hash and the password, so a client that sends the same password with every request only pays once. A
+//! new password has a new hash, for which nothing is cached.
+//!
+//! INVARIANT: no password is kept after its job, nor anything that reveals it without the key, which is random at
+//! each start.
+//! INVARIANT: the queue is bounded, and serves addresses in turn. An address without a place gets an error immediately.
+
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread::Builder;
+
+use bcrypt::Version;
+use hmac::{Hmac, Mac};
+use parking_lot::{Condvar, Mutex};
+use sha2::Sha256;
+use tokio::sync::oneshot;
+use types::Secret;
+
+use crate::auth::fair_queue::FairQueue;
+
+/// The default cost, as in etcd; the work is two to this power.
+pub const COST: u32 = 10;
+
+/// The maximum number of threads of a member that hash and compare.
+pub const THREADS_MAX: usize = 2;
+
+/// The maximum number of passwords that wait for a thread.
+pub const QUEUE_MAX: usize = 256;
+
+/// Cached successful comparisons, 32 bytes each. If there are more, the older half is dropped.
+pub const VERIFIED_MAX: usize = 8_192;
+
+/// The maximum number of requests that wait for comparisons. One address has at most half of the places.
+pub const WAITING_MAX: usize = 4_096;
+
+/// bcrypt ignores the rest of a password, in bytes.
+pub const PASSWORD_BYTES_MAX: usize = 72;
+
+/// The niceness of these threads. Even if others use all cores, this leaves them a third of a core, so that comparing
+/// a password takes some hundred milliseconds: clients wait for a second or two.
+const NICENESS: i32 = 3;
+
+/// A keyed digest of a stored hash and a password.
+type Tag = [u8; 32];
+
+/// Too many passwords are waiting already.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("too many passwords are being hashed or compared")]
+pub struct Busy;
+
+/// An attempt to log in.
+#[derive(Clone, Debug)]
+pub struct Login {
+    /// The name of the user, who may not exist.
+    pub name: String,
+    /// The password.
+    pub password: Secret,
+    /// Where it comes from, if known.
+    pub address: Option<IpAddr>,
+}
+
+/// Hashes and compares passwords.
+pub struct Passwords {
+    desk: Arc<Desk>,
+    threads: AtomicUsize,
+    threads_max: usize,
+    key: Tag,
+}
+
+/// What requests share with the threads.
+struct Desk {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+enum Job {
+    Hash { password: Secret, cost: u32, reply: oneshot::Sender<String> },
+    Verify { password: Secret, hash: Arc<str>, tag: Tag },
+}
+
+/// The queue, the cached comparisons, and the requests that wait for a result.
+struct State {
+    queue: FairQueue<Option<IpAddr>, Job>,
+    verified: Verified,
+    waiting: HashMap<Tag, Vec<Waiting>>,
+    waiting_by_address: HashMap<Option<IpAddr>, usize>,
+    waiting_count: usize,
+    stopped: bool,
+}
+
+struct Waiting {
+    address: Option<IpAddr>,
+    reply: oneshot::Sender<bool>,
+}
+
+/// Digests of credentials that matched, in two halves by age.
+#[derive(Default)]
+struct Verified {
+    young: HashSet<Tag>,
+    old: HashSet<Tag>,
+}
+
+impl Passwords {
+    /// Uses up to `threads_max` threads, started on demand, and a queue of up to `queue_max` jobs.
+    pub fn new(threads_max: usize, queue_max: usize) -> Self {
+        let state = State {
+            queue: FairQueue::new(queue_max),
+            verified: Verified::default(),
+            waiting: HashMap::new(),
+            waiting_by_address: HashMap::new(),
+            waiting_count: 0,
+            stopped: false,
+        };
+        Self {
+            desk: Arc::new(Desk { state: Mutex::new(state), changed: Condvar::new() }),
+            threads: AtomicUsize::new(0),
+            threads_max,
+            key: rand::random(),
+        }
+    }
+
+    /// Returns the hash under which a password is stored. The work is two to the power of `cost`.
+    pub async fn hash(&self, password: Secret, cost: u32) -> Result<String, Busy> {
+        let (reply, hash) = oneshot::channel();
+        self.submit(&mut self.desk.state.lock(), None, Job::Hash { password, cost, reply })?;
+        hash.await.map_err(|_| Busy)
+    }
+
+    /// Whether the password belongs to `stored_hash`. An invalid hash matches no password.
+    pub async fn verify(&self, login: &Login, stored_hash: Arc<str>) -> Result<bool, Busy> {
+        let password = login.password.expose();
+        let password = password.get(..PASSWORD_BYTES_MAX).unwrap_or(password);
+        let tag = self.tag(&login.name, password, &stored_hash);
+        let answer = {
+            let mut state = self.desk.state.lock();
+            if state.verified.contains(&tag) {
+                return Ok(true);
+            }
+            let own = state.waiting_by_address.get(&login.address).copied().unwrap_or_default();
+            if own >= WAITING_MAX - state.waiting_count {
+                return Err(Busy);
+            }
+            // If the same comparison is already running, wait for its result.
+            if !state.waiting.contains_key(&tag) {
+                let password = Secret::new(password);
+                self.submit(&mut state, login.address, Job::Verify { password, hash: stored_hash, tag })?;
+            }
+            state.wait_for(tag, login.address)
+        };
+        answer.await.map_err(|_| Busy)
+    }
+
+    /// Takes as long as for an existing user, so that the response time does not reveal which users exist.
+    pub async fn verify_for_nobody(&self, login: &Login, cost: u32) -> Result<(), Busy> {
+        // The hash of an unknown password.
+        const SALT_AND_HASH: &str = "XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.xU1qD4aFDcga";
+        self.verify(login, format!("$2a${cost:02}${SALT_AND_HASH}").into()).await.map(drop)
+    }
+
+    fn submit(&self, state: &mut State, address: Option<IpAddr>, job: Job) -> Result<(), Busy> {
+        self.staff();
+        if self.threads.load(Ordering::Relaxed) == 0 {
+            return Err(Busy);
+        }
+        state.queue.push(address, job).map_err(|_| Busy)?;
+        self.desk.changed.notify_one();
+        Ok(())
+    }
+
+    /// Starts another thread, up to the maximum.
+    fn staff(&self) {
+        let more = |count| (count < self.threads_max).then_some(count + 1);
+        if self.threads.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_err() {
+            return;
+        }
+        let desk = Arc::clone(&self.desk);
+        let begun = Builder::new().name("passwords".to_owned()).spawn(move || work(&desk));
+        if let Err(error) = begun {
+            self.threads.fetch_sub(1, Ordering::Relaxed);
+            tracing::warn!(%error, "cannot start a thread for passwords");
+        }
+    }
+
+    /// Depends on the name, since two requests that share a comparison are answered together. That would reveal whether
+    /// both users do not exist.
+    fn tag(&self, name: &str, password: &[u8], hash: &str) -> Tag {
+        let mut digest = Hmac::<Sha256>::new_from_slice(&self.key).expect("any key length is valid");
+        for part in [hash.as_bytes(), name.as_bytes()] {
+            digest.update(&(part.len() as u64).to_be_bytes());
+            digest.update(part);
+        }
+        digest.update(password);
+        digest.finalize().into_bytes().into()
+    }
+}
+
+impl Drop for Passwords {
+    fn drop(&mut self) {
+        self.desk.state.lock().stopped = true;
+        self.desk.changed.notify_all();
+    }
+}
+
+fn work(desk: &Desk) {
+    // On Linux, this only applies to the current thread.
+    if let Err(error) = rustix::process::setpriority_process(None, NICENESS) {
+        tracing::debug!(%error, "the threads for passwords run at normal priority");
+    }
+    while let Some(job) = desk.next() {
+        match job {
+            // The client may be gone.
+            Job::Hash { reply, .. } if reply.is_closed() => {}
+            Job::Hash { password, cost, reply } => match bcrypt::hash_with_result(password.expose(), cost) {
+                Ok(parts) => drop(reply.send(parts.format_for_version(Version::TwoA))),
+                Err(error) => tracing::warn!(%error, "a password could not be hashed"),
+            },
+            Job::Verify { password, hash, tag } => {
+                // This compares in constant time.
+                let matches = bcrypt::verify(password.expose(), &hash).unwrap_or(false);
+                desk.state.lock().settle(&tag, matches);
+            }
+        }
+    }
+}
+
+impl Desk {
+    /// Waits for the next job; `None` if there will be none.
+    fn next(&self) -> Option<Job> {
+        let mut state = self.state.lock();
+        loop {
+            if state.stopped {
+                return None;
+            }
+            if let Some(job) = state.queue.pop() {
+                return Some(job);
+            }
+            self.changed.wait(&mut state);
+        }
+    }
+}
+
+impl State {
+    fn wait_for(&mut self, tag: Tag, address: Option<IpAddr>) -> oneshot::Receiver<bool> {
+        let (reply, answer) = oneshot::channel();
+        self.waiting.entry(tag).or_default().push(Waiting { address, reply });
+        *self.waiting_by_address.entry(address).or_default() += 1;
+        self.waiting_count += 1;
+        answer
+    }
+
+    fn settle(&mut self, tag: &Tag, matches: bool) {
+        if matches {
+            self.verified.insert(*tag);
+        }
+        let waiting = self.waiting.remove(tag).unwrap_or_default();
+        self.waiting_count -= waiting.len();
+        for Waiting { address, reply } in waiting {
+            if let Entry::Occupied(mut count) = self.waiting_by_address.entry(address) {
+                *count.get_mut() -= 1;
+                if *count.get() == 0 {
+                    count.remove();
+                }
+            }
+            let _ = reply.send(matches);
+        }
+    }
+}
+
+impl Verified {
+    fn contains(&self, tag: &Tag) -> bool {
+        self.young.contains(tag) || self.old.contains(tag)
+    }
+
+    fn insert(&mut self, tag: Tag) {
+        if self.young.len() >= VERIFIED_MAX / 2 {
+            self.old = std::mem::take(&mut self.young);
+        }
+        self.young.insert(tag);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    // The lowest possible cost.
+    const CHEAP: u32 = 4;
+
+    fn login(password: &str) -> Login {
+        Login { name: "ana".to_owned(), password: Secret::new(password), address: None }
+    }
+
+    #[tokio::test]
+    async fn a_hash_is_of_its_password_alone() {
+        let passwords = Passwords::new(1, 8);
+        let hash = passwords.hash(Secret::new("open"), CHEAP).await.expect("not busy");
+        assert!(hash.starts_with("$2a$04$"), "{hash}");
+        let hash: Arc<str> = hash.into();
+        for _ in 0..2 {
+            assert_eq!(passwords.verify(&login("open"), Arc::clone(&hash)).await, Ok(true));
+            assert_eq!(passwords.verify(&login("Open"), Arc::clone(&hash)).await, Ok(false));
+        }
+        let again = passwords.hash(Secret::new("open"), CHEAP).await.expect("not busy");
+        assert_ne!(*again, *hash, "every hash has its own salt");
+        assert_eq!(passwords.verify(&login("open"), "no hash".into()).await, Ok(false));
+        // Created by Go's bcrypt.
+        let of_go = "$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga";
+        assert_eq!(passwords.verify(&login("allmine"), of_go.into()).await, Ok(true));
+    }
+
+    #[tokio::test]
+    async fn what_matched_once_is_not_computed_again() {
+        let passwords = Passwords::new(1, 8);
+        let hash: Arc<str> = passwords.hash(Secret::new("open"), COST).await.expect("not busy").into();
+        assert_eq!(passwords.verify(&login("open"), Arc::clone(&hash)).await, Ok(true));
+        // A comparison runs on another thread, so only a cached result is there at the first poll.
+        let credentials = login("open");
+        let verified = std::pin::pin!(passwords.verify(&credentials, hash));
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        assert_eq!(verified.poll(&mut context), std::task::Poll::Ready(Ok(true)));
+    }
+
+    #[tokio::test]
+    async fn those_who_ask_the_same_at_once_share_one_answer() {
+        let passwords = Arc::new(Passwords::new(1, 1));
+        let hash: Arc<str> = bcrypt::hash("open", CHEAP).expect("a hash").into();
+        let ask = |_| {
+            let (passwords, hash) = (Arc::clone(&passwords), Arc::clone(&hash));
+            tokio::spawn(async move { passwords.verify(&login("open"), hash).await })
+        };
+        let asked: Vec<_> = (0..500).map(ask).collect();
+        for answer in asked {
+            assert_eq!(answer.await.expect("no panic"), Ok(true));
+        }
+        assert_eq!(passwords.desk.state.lock().waiting_count, 0);
+    }
+
+    /// Otherwise, a request for a known name would be answered later than one for an unknown name.
+    #[tokio::test]
+    async fn names_do_not_share_a_comparison() {
+        let passwords = Passwords::new(1, 8);
+        let other = Login { name: "ben".to_owned(), ..login("open") };
+        let hash: Arc<str> = bcrypt::hash("open", CHEAP).expect("a hash").into();
+        assert_eq!(passwords.verify(&login("open"), Arc::clone(&hash)).await, Ok(true));
+        assert_ne!(passwords.tag("ana", b"open", &hash), passwords.tag("ben", b"open", &hash));
+        assert_eq!(passwords.verify(&other, hash).await, Ok(true));
+    }
+
+    #[tokio::test]
+    async fn an_address_that_floods_does_not_keep_others_out() {
+        let passwords = Arc::new(Passwords::new(1, 8));
+        let hash: Arc<str> = bcrypt::hash("open", CHEAP).expect("a hash").into();
+        let slow: Arc<str> = bcrypt::hash("open", COST).expect("a hash").into();
+        let flood = |number: usize| {
+            let (passwords, hash) = (Arc::clone(&passwords), Arc::clone(&slow));
+            let address = Some(IpAddr::from([10, 0, 0, 1]));
+            let login = Login { address, ..login(&number.to_string()) };
+            tokio::spawn(async move { passwords.verify(&login, hash).await })
+        };
+        let asked: Vec<_> = (0..50).map(flood).collect();
+        tokio::task::yield_now().await;
+        assert_eq!(passwords.verify(&login("open"), hash).await, Ok(true));
+        let mut refused = 0;
+        for answer in asked {
+            refused += usize::from(answer.await.expect("no panic") == Err(Busy));
+        }
+        assert!(refused > 0);
+    }
+
+    #[tokio::test]
+    async fn a_full_queue_refuses_at_once() {
+        let passwords = Arc::new(Passwords::new(1, 1));
+        let hash = |number: usize| {
+            let passwords = Arc::clone(&passwords);
+            tokio::spawn(async move { passwords.hash(Secret::new(number.to_string()), COST).await })
+        };
+        let asked: Vec<_> = (0..50).map(hash).collect();
+        let mut refused = 0;
+        for answer in asked {
+            refused += usize::from(answer.await.expect("no panic") == Err(Busy));
+        }
+        // One is being hashed and one is queued; a few more get in when the first ones are done.
+        assert!((40..50).contains(&refused), "{refused}");
+        assert!(passwords.hash(Secret::new("later"), CHEAP).await.is_ok(), "it works again afterwards");
+    }
+
+    #[test]
+    fn the_oldest_credentials_are_forgotten() {
+        let mut verified = Verified::default();
+        let tag = |number: usize| -> Tag {
+            let mut tag = Tag::default();
+            tag[..8].copy_from_slice(&number.to_be_bytes());
+            tag
+        };
+        for number in 0..VERIFIED_MAX * 3 {
+            verified.insert(tag(number));
+            assert!(verified.young.len() + verified.old.len() <= VERIFIED_MAX);
+        }
+        assert!(verified.contains(&tag(VERIFIED_MAX * 3 - 1)) && !verified.contains(&tag(0)));
+    }
+}

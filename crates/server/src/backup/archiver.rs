@@ -1,0 +1,244 @@
+//! The archive: copies applied entries to files, with the time at which they were applied. If the disk is healthy,
+//! this takes at most half a second.
+//!
+//! The entries come from the log, which is not deleted until they are archived, up to a limit. Only the archive
+//! contains the time: the state machine never sees it.
+//!
+//! INVARIANT: only applied entries are archived, so nothing in the archive is ever rolled back.
+//! INVARIANT: after a gap in the archive, a snapshot is requested that was taken after the gap.
+
+use std::fs::DirBuilder;
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use apply::Position;
+use chronicle::{Entry, Head, Reader, Writer, log_files};
+use consensus::{Mailbox, commands_in};
+use stdx::{Clock, chain};
+use telemetry::{Counter, Gauge, Registry};
+use types::{ClusterId, Index, MemberId, Term};
+use wal::{ReadError, WalReader};
+
+use crate::backup::schedule::Signals;
+use crate::node::Node;
+use crate::tasks::disk_monitor::spare_bytes;
+
+/// How often new entries are archived.
+const ROUND: Duration = Duration::from_millis(500);
+/// The pause after a failure.
+const AGAIN: Duration = Duration::from_secs(5);
+/// How much is written at once, in bytes of log.
+const CHUNK_BYTES_MAX: u64 = 4 << 20;
+/// After this size, a new file is started.
+const FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// Writes the archive.
+pub(crate) struct Archiver {
+    pub(crate) core: Arc<Node>,
+    pub(crate) log: WalReader,
+    pub(crate) folder: PathBuf,
+    pub(crate) cluster: ClusterId,
+    pub(crate) member: MemberId,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) metrics: ArchiverMetrics,
+    pub(crate) signals: Arc<Signals>,
+}
+
+/// The metrics of the archive.
+pub(crate) struct ArchiverMetrics {
+    entries: Counter,
+    failed: Counter,
+    gaps: Counter,
+    index: Gauge,
+    last: Gauge,
+}
+
+impl ArchiverMetrics {
+    pub(crate) fn new(registry: &Registry) -> Self {
+        let counter = |name, help| registry.counter(name, help, &[]);
+        Self {
+            entries: counter("kvorum_archive_entries_total", "Entries that were written to the archive."),
+            failed: counter("kvorum_archive_failures_total", "How often the archive could not be written."),
+            gaps: counter("kvorum_archive_gaps_total", "How often the archive got a gap."),
+            index: registry.gauge("kvorum_archive_index", "The index of the last entry in the archive.", &[]),
+            last: registry.gauge(
+                "kvorum_archive_last_timestamp_seconds",
+                "When the archive last contained everything that was applied.",
+                &[],
+            ),
+        }
+    }
+}
+
+/// The current state of the archive.
+struct Work<'a> {
+    archiver: &'a Archiver,
+    // `None` until the directory has been read.
+    next: Option<Index>,
+    writer: Option<Writer>,
+    // The number of snapshots when the file was started.
+    saved: u64,
+}
+
+impl Archiver {
+    /// Runs until `stop` is closed. Nothing is ever sent to it.
+    pub(crate) fn run(&self, stop: &Mailbox<()>) {
+        let mut work = Work { archiver: self, next: None, writer: None, saved: 0 };
+        let mut nothing = Vec::new();
+        let mut next = Instant::now();
+        while stop.take(&mut nothing, Some(next)) {
+            let pause = work.round_and_tell();
+            next = Instant::now() + pause;
+        }
+        // Archives what was applied since the last round.
+        work.round_and_tell();
+    }
+
+    /// Returns the last archived entry of this member, and its term if the entry itself is readable.
+    fn last_archived(&self) -> Result<Option<(Index, Option<Term>)>, String> {
+        let failed = |error: io::Error| format!("{}: {error}", self.folder.display());
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.folder).map_err(failed)?;
+        let files = log_files(&self.folder).map_err(failed)?;
+        // A file that was created but never written contains no information.
+        for file in files.iter().rev().filter(|file| file.member == self.member) {
+            let Ok(mut reader) = Reader::open(&file.path) else { continue };
+            if reader.head().cluster != self.cluster {
+                return Err(format!("{} belongs to another cluster", file.path.display()));
+            }
+            let mut last = (Index(file.first.0.saturating_sub(1)), None);
+            // Entries after damage are written again.
+            while let Ok(Some(chunk)) = reader.next_chunk() {
+                if let Some(entry) = chunk.entries.last() {
+                    last = (entry.index, Some(entry.term));
+                }
+            }
+            return Ok(Some(last));
+        }
+        Ok(None)
+    }
+}
+
+impl Work<'_> {
+    /// Runs a round and reports failures. Returns the pause before the next round.
+    fn round_and_tell(&mut self) -> Duration {
+        let Archiver { core, metrics, folder, signals, .. } = self.archiver;
+        let applied_bytes = core.shared.applied_bytes();
+        let round = self.round();
+        signals.placed.store(true, Ordering::Release);
+        match round {
+            Ok(()) => {
+                core.shared.set_archived_bytes(applied_bytes);
+                ROUND
+            }
+            Err(reason) => {
+                metrics.failed.increment(1);
+                let behind = core.shared.unarchived_bytes();
+                tracing::error!(
+                    folder = %folder.display(), reason, { "behind-bytes" } = behind, again_in = ?AGAIN,
+                    "cannot write the archive; the log is kept for it until it is 1 GiB behind"
+                );
+                AGAIN
+            }
+        }
+    }
+
+    fn round(&mut self) -> Result<(), String> {
+        let Archiver { core, log, clock, metrics, .. } = self.archiver;
+        let position = Position::load(&core.state.load().store).map_err(|error| chain(&error))?;
+        // Read afterwards, so that nothing is archived with a time before it was applied.
+        let wall_ns = clock.wall_ns();
+        let applied = position.unwrap_or_default();
+        if log.term(applied.index.0) != Some(applied.term.0) {
+            // A snapshot was installed, and the log still has the old entries, which may never have been committed.
+            return Ok(());
+        }
+        let mut next = match self.next {
+            Some(next) => next,
+            None => self.begin()?,
+        };
+        let end = applied.index.0.min(log.last_index());
+        while next.0 <= end {
+            let read = match log.entries(next.0, end + 1, CHUNK_BYTES_MAX) {
+                Ok(read) => read,
+                Err(ReadError::Released { .. }) => {
+                    self.begin_anew("the next entry is no longer in the log");
+                    return Ok(());
+                }
+                Err(error) => return Err(chain(&error)),
+            };
+            let entry = |read: wal::Entry| Entry {
+                index: Index(read.index),
+                term: Term(read.term),
+                data: commands_in(read),
+            };
+            let entries: Vec<Entry> = read.into_iter().map(entry).collect();
+            self.write(wall_ns, next, &entries)?;
+            next = Index(next.0 + entries.len() as u64);
+            self.next = Some(next);
+            core.shared.set_archived(Index(next.0 - 1));
+            metrics.entries.increment(entries.len() as u64);
+            metrics.index.set((next.0 - 1) as f64);
+        }
+        metrics.last.set((wall_ns / 1_000_000_000) as f64);
+        Ok(())
+    }
+
+    /// Continues after the last archived entry, if that belongs to this log.
+    fn begin(&mut self) -> Result<Index, String> {
+        let log = &self.archiver.log;
+        let Some((last, term)) = self.archiver.last_archived()? else {
+            return Ok(self.begin_anew("there was no archive"));
+        };
+        let is_other = term.zip(log.term(last.0)).is_some_and(|(archived, known)| archived.0 != known);
+        if last.0 > log.last_index() || is_other {
+            return Err(format!(
+                "the entries up to {last} are not from this data directory, which was restored or emptied since: \
+                 use an empty directory for --archive-dir"
+            ));
+        }
+        let next = Index(last.0 + 1);
+        self.next = Some(next);
+        self.archiver.core.shared.set_archived(last);
+        Ok(next)
+    }
+
+    /// Continues with what is applied from now on, and requests a snapshot.
+    fn begin_anew(&mut self, reason: &str) -> Index {
+        let Archiver { core, signals, metrics, .. } = self.archiver;
+        let applied = core.shared.applied();
+        if self.next.is_some() {
+            metrics.gaps.increment(1);
+        }
+        tracing::warn!(behind = applied.0, reason, "the archive starts here, with a new snapshot");
+        let next = Index(applied.0 + 1);
+        (self.next, self.writer) = (Some(next), None);
+        core.shared.set_archived(applied);
+        signals.base_wanted.store(true, Ordering::Release);
+        next
+    }
+
+    fn write(&mut self, wall_ns: i64, first: Index, entries: &[Entry]) -> Result<(), String> {
+        let Archiver { folder, cluster, member, signals, .. } = self.archiver;
+        if spare_bytes(folder).is_ok_and(|spare| spare == 0) {
+            return Err("no space left on device".to_owned());
+        }
+        let saved = signals.saved.load(Ordering::Relaxed);
+        // After each snapshot, a new file is started, so that it can be deleted together with the snapshot.
+        let writer =
+            self.writer.take().filter(|writer| writer.bytes() < FILE_BYTES_MAX && saved == self.saved);
+        let failed = |error: io::Error| error.to_string();
+        let mut writer = match writer {
+            Some(writer) => writer,
+            None => {
+                Writer::create(folder, Head { cluster: *cluster, member: *member, first }).map_err(failed)?
+            }
+        };
+        writer.append(wall_ns, entries).map_err(failed)?;
+        (self.writer, self.saved) = (Some(writer), saved);
+        Ok(())
+    }
+}

@@ -1,0 +1,5 @@
+//! Snapshots for operators, and the archive.
+
+pub(crate) mod archiver;
+pub(crate) mod schedule;
+pub(crate) mod snapshot;

@@ -1,0 +1,365 @@
+//! Automatic snapshots: when this member's newest snapshot in the directory is old enough, another one is written.
+//!
+//! Each member with this setting does this for itself, on its own thread. It blocks the state machine no longer than
+//! a snapshot for an operator does. Failures are logged and counted, and it tries again.
+//!
+//! INVARIANT: a snapshot with its final name is complete and durable.
+
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use apply::Position;
+use bolt::{Reader, Seek};
+use chronicle::{SnapshotFile, log_files, snapshot_files, sync_folder};
+use consensus::Mailbox;
+use stdx::{Clock, chain};
+use telemetry::{Buckets, Counter, Gauge, Histogram, Registry};
+use types::{ClusterId, FORCED_TERMS, Index, MemberId, Term};
+
+use crate::backup::snapshot;
+use crate::config::Backups;
+use crate::node::Node;
+use crate::tasks::disk_monitor::spare_bytes;
+
+/// How often it is checked whether a snapshot is due.
+const ROUND: Duration = Duration::from_millis(500);
+/// The pause after a failure.
+const AGAIN: Duration = Duration::from_secs(10);
+/// Bytes between two syncs. Syncing everything at once would delay the syncs of the log.
+const SYNC_BYTES: usize = 8 << 20;
+/// Snapshots are deleted for a newer one that does not fit otherwise, but not the newest ones.
+const KEPT_MIN: usize = 2;
+/// The size of a single write, in bytes.
+const WRITE_BYTES: usize = 1 << 20;
+/// Where the database files are linked to meanwhile, next to those of snapshots for operators.
+const COPY: &str = "by-itself.operator";
+
+/// Signals between the automatic snapshots and the archive.
+#[derive(Default)]
+pub(crate) struct Signals {
+    /// The archive starts again, and needs a new snapshot.
+    pub(crate) base_wanted: AtomicBool,
+    /// It is known where the archive starts, or that it cannot be written.
+    pub(crate) placed: AtomicBool,
+    /// The number of snapshots that were written since the start.
+    pub(crate) saved: AtomicU64,
+}
+
+/// Writes automatic snapshots.
+pub(crate) struct SnapshotWriter {
+    pub(crate) core: Arc<Node>,
+    /// The directory to which files can be linked.
+    pub(crate) snap: PathBuf,
+    pub(crate) backups: Backups,
+    pub(crate) cluster: ClusterId,
+    pub(crate) member: MemberId,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) metrics: SnapshotWriterMetrics,
+    pub(crate) signals: Arc<Signals>,
+    /// Old snapshots were deleted for the next one, which is not written yet.
+    pub(crate) has_made_room: AtomicBool,
+}
+
+/// The metrics of automatic snapshots.
+pub(crate) struct SnapshotWriterMetrics {
+    saved: Counter,
+    failed: Counter,
+    last: Gauge,
+    bytes: Gauge,
+    seconds: Histogram,
+}
+
+impl SnapshotWriterMetrics {
+    pub(crate) fn new(registry: &Registry) -> Self {
+        Self {
+            saved: registry.counter("kvorum_snapshots_saved_total", "Automatic snapshots written.", &[]),
+            failed: registry.counter(
+                "kvorum_snapshots_failed_total",
+                "Automatic snapshots that failed.",
+                &[],
+            ),
+            last: registry.gauge(
+                "kvorum_snapshot_last_timestamp_seconds",
+                "When the last automatic snapshot was written.",
+                &[],
+            ),
+            bytes: registry.gauge(
+                "kvorum_snapshot_last_size_bytes",
+                "The size of the last automatic snapshot.",
+                &[],
+            ),
+            seconds: registry.histogram(
+                "kvorum_snapshot_save_duration_seconds",
+                "How long it took to write an automatic snapshot.",
+                &[],
+                Buckets::WALK,
+            ),
+        }
+    }
+}
+
+/// What is known about the last snapshot.
+struct LastSnapshot {
+    /// When it was written, if that was since the start. The wall clock can be set.
+    saved_at: Option<Instant>,
+    /// Its term, if it was written before the start.
+    term: Option<Term>,
+}
+
+/// A snapshot that is being read.
+struct SavedFile {
+    file: File,
+    bytes: u64,
+}
+
+impl Seek for SavedFile {
+    fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
+        self.file.read_exact_at(into, offset)
+    }
+
+    fn bytes(&self) -> u64 {
+        self.bytes
+    }
+}
+
+impl SnapshotWriter {
+    /// Runs until `stop` is closed. Nothing is ever sent to it.
+    pub(crate) fn run(&self, stop: &Mailbox<()>) {
+        self.remove_halves();
+        let mut nothing = Vec::new();
+        let mut next = Instant::now();
+        let mut last = LastSnapshot { saved_at: None, term: self.newest_term() };
+        while stop.take(&mut nothing, Some(next)) {
+            let round = self.round(&mut last);
+            if let Err(reason) = &round {
+                self.metrics.failed.increment(1);
+                tracing::error!(
+                    folder = %self.backups.snapshots.display(), reason, again_in = ?AGAIN,
+                    "cannot write an automatic snapshot; existing ones are kept"
+                );
+            }
+            next = Instant::now() + if round.is_ok() { ROUND } else { AGAIN };
+        }
+    }
+
+    fn round(&self, last: &mut LastSnapshot) -> Result<(), String> {
+        let shared = &self.core.shared;
+        // A joining member has no data yet, and the data of a corrupt one is not worth keeping.
+        if shared.applied() == Index(0) || shared.is_corrupt() {
+            return Ok(());
+        }
+        // A snapshot from before the archive's first entry would be useless for the archive.
+        if self.backups.archive.is_some() && !self.signals.placed.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let now = self.clock.now();
+        let is_due = if let Some(at) = last.saved_at {
+            now.saturating_duration_since(at) >= self.backups.every
+        } else {
+            let own = self.own().map_err(|error| error.to_string())?;
+            let wall_s = self.seconds();
+            let newest =
+                own.last().filter(|file| !is_ahead(file, wall_s) && !self.is_forced_since(last.term));
+            newest.is_none_or(|file| wall_s.saturating_sub(file.seconds) >= self.backups.every.as_secs())
+        };
+        // If another snapshot is requested while this one is written, it is written next.
+        let base_wanted = self.signals.base_wanted.swap(false, Ordering::AcqRel);
+        if !is_due && !base_wanted {
+            return Ok(());
+        }
+        if let Err(reason) = self.save() {
+            self.signals.base_wanted.fetch_or(base_wanted, Ordering::AcqRel);
+            return Err(reason);
+        }
+        last.saved_at = Some(now);
+        self.signals.saved.fetch_add(1, Ordering::Relaxed);
+        self.prune(self.backups.keep).map_err(|error| format!("cannot remove old snapshots: {error}"))
+    }
+
+    /// Whether the member was started with `--force-new-cluster` after this term. Then the archive needs a new snapshot,
+    /// as soon as there is an entry of the new history.
+    fn is_forced_since(&self, term: Option<Term>) -> bool {
+        let Ok(Some(position)) = Position::load(&self.core.state.load().store) else { return false };
+        term.is_some_and(|term| term.0.saturating_add(FORCED_TERMS) <= position.term.0)
+    }
+
+    /// The term of the last entry in the newest snapshot.
+    fn newest_term(&self) -> Option<Term> {
+        let file = File::open(&self.own().ok()?.last()?.path).ok()?;
+        let bytes = file.metadata().ok()?.len();
+        let head = etcdfile::head(&Reader::open(SavedFile { file, bytes }).ok()?).ok()?;
+        head.map(|head| head.id.term)
+    }
+
+    /// The snapshots of this member, in the order in which they were created. After a restore, the indexes start lower.
+    /// Those from the future are from before the clock was corrected.
+    fn own(&self) -> io::Result<Vec<SnapshotFile>> {
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.backups.snapshots)?;
+        let mut own = snapshot_files(&self.backups.snapshots)?;
+        own.retain(|file| file.member == self.member);
+        let wall_s = self.seconds();
+        own.sort_by_key(|file| (!is_ahead(file, wall_s), file.seconds, file.index));
+        Ok(own)
+    }
+
+    fn save(&self) -> Result<(), String> {
+        let began = Instant::now();
+        let copy = self.snap.join(COPY);
+        // Left over from a failed attempt.
+        let _left = fs::remove_dir_all(&copy);
+        let replicated = self.core.state.load_full();
+        // Also checked before the copy, which takes time.
+        self.excess(replicated.store.size_bytes())?;
+        let copy = snapshot::make(&replicated, &self.core.write_space, copy, (self.cluster, self.member))?;
+        drop(replicated);
+        self.make_room(copy.bytes())?;
+        // Rounded up, so that the snapshot contains nothing from after this time.
+        let seconds = self.seconds() + 1;
+        let path = SnapshotFile::path(&self.backups.snapshots, self.member, copy.head.id.index, seconds);
+        let draft = path.with_extension("db.tmp");
+        let write = || -> Result<u64, String> {
+            // Like the data directory, only for the owner.
+            let mut options = OpenOptions::new();
+            options.write(true).create(true).truncate(true).mode(0o600);
+            let file = options.open(&draft).map_err(|error| error.to_string())?;
+            let buffer = io::BufWriter::with_capacity(WRITE_BYTES, Steady { file, unsynced: 0 });
+            let steady = copy.write_to(buffer)?.into_inner().map_err(|error| error.to_string())?;
+            let bytes = steady.finish().map_err(|error| error.to_string())?;
+            fs::rename(&draft, &path).map_err(|error| error.to_string())?;
+            sync_folder(&self.backups.snapshots).map_err(|error| error.to_string())?;
+            Ok(bytes)
+        };
+        let bytes = write().inspect_err(|_| drop(fs::remove_file(&draft)))?;
+        self.has_made_room.store(false, Ordering::Relaxed);
+        self.metrics.saved.increment(1);
+        self.metrics.last.set(seconds as f64);
+        self.metrics.bytes.set(bytes as f64);
+        self.metrics.seconds.record(began.elapsed());
+        tracing::info!(
+            path = %path.display(), { "snapshot-index" } = copy.head.id.index.0, revision = copy.head.revision.0,
+            bytes, took = ?began.elapsed(),
+            "wrote an automatic snapshot"
+        );
+        Ok(())
+    }
+
+    /// The number of old snapshots that have to go, so that the next one fits. Fails instead of filling the disk, which may
+    /// also contain the log.
+    fn excess(&self, bytes: u64) -> Result<usize, String> {
+        let spare = spare_bytes(&self.backups.snapshots).map_err(|error| error.to_string())?;
+        let own = self.own().map_err(|error| error.to_string())?;
+        let old = own.iter().take(own.len().saturating_sub(KEPT_MIN));
+        let sizes = old.map(|file| fs::metadata(&file.path).map_or(0, |about| about.len()));
+        let mut room = spare;
+        let mut count = 0;
+        for size in sizes.take_while(|_| !self.has_made_room.load(Ordering::Relaxed)) {
+            if room >= bytes {
+                break;
+            }
+            (room, count) = (room.saturating_add(size), count + 1);
+        }
+        if room >= bytes {
+            return Ok(count);
+        }
+        Err(format!("no space left on device: the snapshot needs {bytes} bytes, and {spare} can be used"))
+    }
+
+    /// Deletes old snapshots, if the next one does not fit otherwise. Only once: some file systems give the space back later,
+    /// or not at all.
+    fn make_room(&self, bytes: u64) -> Result<(), String> {
+        let excess = self.excess(bytes)?;
+        if excess == 0 {
+            return Ok(());
+        }
+        self.has_made_room.store(true, Ordering::Relaxed);
+        let own = self.own().map_err(|error| error.to_string())?;
+        self.prune(own.len() - excess).map_err(|error| format!("cannot remove old snapshots: {error}"))?;
+        self.excess(bytes).map(drop)
+    }
+
+    /// Deletes this member's snapshots except the newest ones, and archive files that end before the oldest of these.
+    fn prune(&self, count: usize) -> io::Result<()> {
+        let mut own = self.own()?;
+        let kept = own.split_off(own.len().saturating_sub(count.max(1)));
+        for file in own {
+            remove(&file.path)?;
+        }
+        let oldest = kept.iter().min_by_key(|file| file.index);
+        let (Some(folder), Some(oldest)) = (&self.backups.archive, oldest) else { return Ok(()) };
+        let mut logs = log_files(folder)?;
+        logs.retain(|file| file.member == self.member);
+        for (file, next) in logs.iter().zip(logs.iter().skip(1)) {
+            if next.first.0 <= oldest.index.0 + 1 {
+                remove(&file.path)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes snapshots that were not finished before the last restart.
+    fn remove_halves(&self) {
+        let begin = format!("snapshot-{:016x}-", self.member.0);
+        let Ok(entries) = fs::read_dir(&self.backups.snapshots) else { return };
+        for entry in entries.flatten() {
+            let name = entry.file_name();
+            if name.to_str().is_some_and(|name| name.starts_with(&begin) && name.ends_with(".db.tmp"))
+                && let Err(error) = fs::remove_file(entry.path())
+            {
+                tracing::warn!(
+                    path = %entry.path().display(), error = chain(&error),
+                    "cannot remove a partial snapshot"
+                );
+            }
+        }
+    }
+
+    fn seconds(&self) -> u64 {
+        u64::try_from(self.clock.wall_ns() / 1_000_000_000).unwrap_or(0)
+    }
+}
+
+/// Whether a snapshot seems to be newer than now. Times are rounded up when it is saved.
+fn is_ahead(file: &SnapshotFile, wall_s: u64) -> bool {
+    file.seconds > wall_s + 1
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    fs::remove_file(path)?;
+    tracing::info!(path = %path.display(), "removed a file that is older than the snapshots to keep");
+    Ok(())
+}
+
+/// A file that is synced regularly while it grows.
+struct Steady {
+    file: File,
+    unsynced: usize,
+}
+
+impl Steady {
+    /// Syncs the file, and returns its length in bytes.
+    fn finish(self) -> io::Result<u64> {
+        self.file.sync_all()?;
+        Ok(self.file.metadata()?.len())
+    }
+}
+
+impl Write for Steady {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let taken = self.file.write(bytes)?;
+        self.unsynced += taken;
+        if self.unsynced >= SYNC_BYTES {
+            self.file.sync_data()?;
+            self.unsynced = 0;
+        }
+        Ok(taken)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}

@@ -1,0 +1,240 @@
+//! Snapshots for operators: the complete state of this member at one moment, streamed as an etcd database file.
+//!
+//! RocksDB links its files into a separate directory. This takes no longer than flushing its memory, and blocks
+//! neither requests nor the state machine. The rows are then read twice: first to compute the length of the file,
+//! then to send it as fast as the client reads. Nothing else is written to disk.
+
+use std::io;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+use api::{Fault, Header, Reply, SnapshotPiece, SnapshotStream};
+use apply::Position;
+use async_trait::async_trait;
+use bolt::{Measured, Writer};
+use bytes::{Bytes, BytesMut};
+use sha2::{Digest, Sha256};
+use snap::{ArchiveFiles, ArchiveHead, SnapshotId};
+use stdx::chain;
+use store::{Options, Store};
+use telemetry::Histogram;
+use tokio::sync::mpsc::{self, Receiver, Sender};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use types::{ClusterId, MemberId};
+
+use crate::node::Node;
+use crate::state::replicated::ReplicatedState;
+use crate::state::space::WriteSpace;
+
+/// Snapshots that are sent at once; more are rejected. Each keeps its files from being deleted.
+pub(crate) const EXPORTS_MAX: usize = 4;
+
+/// The maximum size of a piece for the client, in bytes.
+const PIECE_BYTES_MAX: usize = 256 << 10;
+/// Pieces that wait for the client. When there are this many, reading pauses.
+const PIECES_MAX: usize = 4;
+
+/// Memory for reading a copy of the database, in bytes.
+const LOOK_BYTES: usize = 16 << 20;
+
+/// Permits for snapshots, and the number of the next one's directory.
+pub(crate) struct Exports {
+    turns: Arc<Semaphore>,
+    next: AtomicU64,
+}
+
+impl Default for Exports {
+    fn default() -> Self {
+        Self { turns: Arc::new(Semaphore::new(EXPORTS_MAX)), next: AtomicU64::new(0) }
+    }
+}
+
+impl Exports {
+    /// Starts a snapshot of the current state, whose links are made in `folder`.
+    pub(crate) async fn start(
+        &self,
+        node: &Arc<Node>,
+        folder: Option<&Path>,
+        header: Header,
+        seconds: Histogram,
+    ) -> Result<Box<dyn SnapshotStream>, Fault> {
+        let turn = Arc::clone(&self.turns).try_acquire_owned().map_err(|_| Fault::TooManyRequests)?;
+        let folder = folder.ok_or_else(|| broken("the database is in memory"))?;
+        let folder = folder.join(format!("{}.operator", self.next.fetch_add(1, Ordering::Relaxed)));
+        let began = Instant::now();
+        let replicated = node.state.load_full();
+        let core = Arc::clone(node);
+        let making = tokio::task::spawn_blocking(move || {
+            make(&replicated, &core.write_space, folder, (header.cluster, header.member))
+        });
+        let copy = making.await.map_err(|_| Fault::Stopped)?.map_err(|reason| broken(&reason))?;
+        let (head, bytes) = (copy.head, copy.measured.bytes());
+        tracing::info!(
+            { "snapshot-index" } = head.id.index.0,
+            revision = head.revision.0,
+            bytes,
+            "sending database snapshot to client"
+        );
+        let (sender, pieces) = mpsc::channel(PIECES_MAX);
+        // It ends when the client has received everything or is gone.
+        tokio::task::spawn_blocking(move || copy.send(&sender));
+        Ok(Box::new(Export {
+            core: Arc::clone(node),
+            header: Header { revision: head.revision, ..header },
+            remaining: bytes,
+            pieces,
+            began,
+            seconds,
+            _turn: turn,
+        }))
+    }
+}
+
+/// A snapshot that is being sent.
+struct Export {
+    core: Arc<Node>,
+    header: Header,
+    pieces: Receiver<Result<Bytes, String>>,
+    /// Bytes that are still to be sent, without the checksum.
+    remaining: u64,
+    began: Instant,
+    seconds: Histogram,
+    _turn: OwnedSemaphorePermit,
+}
+
+/// A copy of the database, and what is known about the resulting file. The copy is deleted when this is dropped.
+pub(crate) struct Copy {
+    // Must be dropped before its files.
+    store: Store,
+    pub(crate) head: ArchiveHead,
+    measured: Measured,
+    _files: ArchiveFiles,
+}
+
+/// Links the database files into `folder`, which must not exist yet.
+pub(crate) fn make(
+    replicated: &ReplicatedState,
+    write_space: &WriteSpace,
+    folder: PathBuf,
+    (cluster, member): (ClusterId, MemberId),
+) -> Result<Copy, String> {
+    // The copy includes a flush.
+    write_space.check_flush(&replicated.store)?;
+    let copied = replicated.store.checkpoint(&folder).map_err(|error| chain(&error));
+    // From here on, the folder is deleted whatever fails.
+    let files = ArchiveFiles::take(folder).map_err(|error| chain(&error));
+    copied?;
+    let files = files?;
+    let options = Options { memory_bytes: LOOK_BYTES, ..Options::default() };
+    let store = Store::open_to_read(files.folder(), &options).map_err(|error| chain(&error))?;
+    let position = Position::load(&store).map_err(|error| chain(&error))?.unwrap_or_default();
+    let revision = mvcc::revision_in(&store).map_err(|error| chain(&error))?;
+    let id = SnapshotId { index: position.index, term: position.term };
+    let head = ArchiveHead { cluster, member, id, revision };
+    let (_, measured) = etcdfile::write(&store, &head, Writer::measure()).map_err(|error| chain(&error))?;
+    Ok(Copy { store, head, measured, _files: files })
+}
+
+impl Copy {
+    fn send(self, sender: &Sender<Result<Bytes, String>>) {
+        if let Err(reason) = self.write(sender) {
+            // If the client is gone, nobody needs the reason.
+            let _ = sender.blocking_send(Err(reason));
+        }
+    }
+
+    fn write(&self, sender: &Sender<Result<Bytes, String>>) -> Result<(), String> {
+        let pieces = self.write_to(Pieces { sender, piece: BytesMut::new() })?;
+        debug_assert!(pieces.piece.is_empty(), "the last piece was sent");
+        Ok(())
+    }
+
+    /// The length of the file, without its checksum.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.measured.bytes()
+    }
+
+    /// Writes the whole file, followed by its checksum.
+    pub(crate) fn write_to<W: Write>(&self, sink: W) -> Result<W, String> {
+        let summed = Summed { sink, sum: Sha256::new() };
+        let file = Writer::begin(summed, self.measured).map_err(|error| chain(&error))?;
+        let (summed, _) = etcdfile::write(&self.store, &self.head, file).map_err(|error| chain(&error))?;
+        let Summed { mut sink, sum } = summed;
+        let wrote = sink.write_all(&sum.finalize()).and_then(|()| sink.flush());
+        wrote.map_err(|error| error.to_string())?;
+        Ok(sink)
+    }
+}
+
+/// Passes on what is written, and adds it to the checksum.
+struct Summed<W> {
+    sink: W,
+    sum: Sha256,
+}
+
+impl<W: Write> Write for Summed<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let taken = self.sink.write(bytes)?;
+        self.sum.update(bytes.get(..taken).unwrap_or_default());
+        Ok(taken)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.sink.flush()
+    }
+}
+
+/// Collects what is written into pieces, and sends them to the client.
+struct Pieces<'a> {
+    sender: &'a Sender<Result<Bytes, String>>,
+    piece: BytesMut,
+}
+
+impl Pieces<'_> {
+    fn send(&self, piece: Bytes) -> io::Result<()> {
+        self.sender.blocking_send(Ok(piece)).map_err(|_| io::Error::other("the client is gone"))
+    }
+}
+
+impl Write for Pieces<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let room = PIECE_BYTES_MAX - self.piece.len();
+        let taken = bytes.get(..room.min(bytes.len())).unwrap_or_default();
+        self.piece.extend_from_slice(taken);
+        if self.piece.len() == PIECE_BYTES_MAX {
+            self.flush()?;
+        }
+        Ok(taken.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        if self.piece.is_empty() {
+            return Ok(());
+        }
+        let piece = self.piece.split().freeze();
+        self.send(piece)
+    }
+}
+
+#[async_trait]
+impl SnapshotStream for Export {
+    async fn next(&mut self) -> Result<Option<Reply<SnapshotPiece>>, Fault> {
+        if self.core.shared.has_ended() {
+            return Err(Fault::Stopped);
+        }
+        let Some(piece) = self.pieces.recv().await else {
+            self.seconds.record(self.began.elapsed());
+            return Ok(None);
+        };
+        let bytes = piece.map_err(|reason| broken(&reason))?;
+        self.remaining = self.remaining.saturating_sub(bytes.len() as u64);
+        Ok(Some(Reply { header: self.header, body: SnapshotPiece { remaining: self.remaining, bytes } }))
+    }
+}
+
+fn broken(reason: &str) -> Fault {
+    Fault::Broken(format!("kvorum: the snapshot failed: {reason}"))
+}

@@ -1,0 +1,530 @@
+//! Starts a member: opens or creates its data, connects its parts, and starts its threads.
+
+pub(crate) mod force_new_cluster;
+pub(crate) mod open;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use apply::{Machine, Position};
+use consensus::{Driver, DriverConfig, LogError, Mailbox, Replica, ReplicaConfig, ReplicaHandle};
+use folder::{Folder, FolderError};
+use parking_lot::Mutex;
+use stdx::{chain, panic_text};
+use store::{Store, StoreError};
+use tokio::sync::Semaphore;
+use transport::Transport;
+use types::{ClusterId, Index, MemberId, MemberRecord};
+use wal::{Wal, WalReader};
+
+use crate::auth::authenticator::Authenticator;
+use crate::auth::passwords;
+use crate::auth::passwords::Passwords;
+use crate::backup::archiver::{Archiver, ArchiverMetrics};
+use crate::backup::schedule::{Signals, SnapshotWriter, SnapshotWriterMetrics};
+use crate::backup::snapshot::Exports;
+use crate::bootstrap::force_new_cluster::AloneError;
+use crate::bootstrap::open::{Begun, begin};
+use crate::config::Config;
+use crate::lease::forward::LeaseForwarder;
+use crate::lease::lessor::LeaderLeases;
+use crate::member::Member;
+use crate::metrics::{LeaseMetrics, Metrics};
+use crate::node::Node;
+use crate::raft::applier::{Applier, Parts};
+use crate::raft::content_hash::ContentHashes;
+use crate::raft::job::BackgroundJob;
+use crate::raft::messages::{RaftReceiver, RaftSender};
+use crate::raft::snapshot_recv::Fetcher;
+use crate::raft::snapshot_send::OutgoingSnapshots;
+use crate::service::peer::PeerApiHandler;
+use crate::state::admission::Admission;
+use crate::state::large_reads::{HUGE_READS_MAX, LARGE_READS_MAX};
+use crate::state::lock_calls::LockCalls;
+use crate::state::replicated::{CurrentState, ReplicatedState};
+use crate::state::space::WriteSpace;
+use crate::state::status::{REMOVED, Shared};
+use crate::state::ticket::{ReadTicket, WriteTicket};
+use crate::storage::databases::Databases;
+use crate::storage::key_index_cache::InventoryWriter;
+use crate::storage::load;
+use crate::tasks::disk_monitor::Disks;
+use crate::tasks::gc::{Inherited, Space, SweepLog, Tools};
+use crate::tasks::quota::{SpaceMonitor, SpaceMonitorOptions};
+use crate::tasks::scheduler::Duties;
+use crate::tasks::{control, gc, lease_expiry, scheduler, worker};
+use crate::watch::dispatcher::WatchQueue;
+use crate::watch::v2::Waits;
+use crate::watch::v2_bridge::Bridging;
+
+/// The maximum number of proposals and reads that wait for Raft; more are rejected. One step takes all of them, so
+/// this many only accumulate when the disk is far too slow.
+const WAITING_MAX: usize = 131_072;
+
+/// The default interval at which the leader compares the members' fingerprints. It costs one small request per member.
+const COMPARE_EVERY: Duration = Duration::from_secs(30);
+/// The same for their stored content, which every member has to read.
+const HASH_EVERY: Duration = Duration::from_hours(1);
+
+/// Why a member did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The database could not be opened or written.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The state in the database could not be read.
+    #[error(transparent)]
+    State(#[from] apply::OpenError),
+    /// The data directory cannot be used.
+    #[error(transparent)]
+    DataFolder(#[from] FolderError),
+    /// The directory of the log cannot be read.
+    #[error("cannot read the log directory, member/wal in the data directory")]
+    Folder(#[source] std::io::Error),
+    /// The log could not be opened.
+    #[error("cannot open the log, member/wal in the data directory")]
+    Log(#[from] wal::OpenError),
+    /// The log could not be created.
+    #[error("cannot create the log")]
+    Begin(#[from] wal::AppendError),
+    /// The log and the database do not match.
+    #[error(transparent)]
+    Mixed(#[from] LogError),
+    /// A new cluster could not be forced.
+    #[error("cannot force a new cluster")]
+    Alone(#[from] AloneError),
+    /// This member is not in its own member list.
+    #[error(
+        "this member ({member}) is not in the member list of its data directory, which belongs to another member"
+    )]
+    NotAMember {
+        /// The member that the log belongs to.
+        member: MemberId,
+    },
+    /// This member was removed from the cluster.
+    #[error("{REMOVED}: {member} cannot return; empty its data directory and add it as a new member")]
+    Removed {
+        /// The removed member.
+        member: MemberId,
+    },
+    /// A thread could not be started.
+    #[error("cannot start a thread")]
+    Thread(#[from] std::io::Error),
+}
+
+/// The parts of a member besides its state and its log.
+struct BaseParts {
+    cluster: ClusterId,
+    id: MemberId,
+    metrics: Metrics,
+    background_jobs: Arc<Mailbox<BackgroundJob>>,
+    outgoing_snapshots: Arc<OutgoingSnapshots>,
+    databases: Option<Arc<Databases>>,
+}
+
+/// The parts that are created together with the Raft driver.
+struct DriverParts {
+    core: Arc<Node>,
+    watch_queue: Arc<WatchQueue>,
+    applier: Arc<Applier>,
+}
+
+impl Member {
+    /// Starts the member with the data in `folder`. The caller must keep `folder` while the member runs. Returns as
+    /// soon as the threads run; [`Member::ready`] waits until the member can serve.
+    pub fn start(config: &Config, folder: &Folder) -> Result<Arc<Self>, StartError> {
+        let options =
+            store::Options { memory_bytes: config.database_memory_bytes, ..store::Options::default() };
+        let generations = folder.generations();
+        let live = generations.clean()?;
+        let store = Store::open(&live.path, &options)?;
+        let databases = Databases::new(generations, options, live.path);
+        let disk = Arc::new(wal::Folder::new(folder.wal()));
+        let member = Self::start_on(config, store, Some((databases, live.snapshot)), disk)?;
+        if let Err(error) = folder.remember_log() {
+            tracing::warn!(
+                error = chain(&error),
+                "cannot record that the log exists; the next start tries again"
+            );
+        }
+        member.keep_control_file(folder)?;
+        Ok(member)
+    }
+
+    fn keep_control_file(&self, folder: &Folder) -> Result<(), StartError> {
+        let identity = wal::identity_in(&folder.wal()).ok_or(wal::OpenError::NoIdentity)?;
+        let work = self.metrics.work.clone();
+        let file = folder.control_file(identity, work.syncs.log_end())?;
+        let (core, stop_signal) = (Arc::clone(&self.core), Arc::clone(&self.stop_signal));
+        let thread = self.start_thread("control", move || control::run(&core, &work, file, &stop_signal))?;
+        self.threads.lock().push(thread);
+        Ok(())
+    }
+
+    /// Like [`Self::start`], with a database and a log disk that are already open.
+    pub(crate) fn start_on(
+        config: &Config,
+        store: Store,
+        databases: Option<(Databases, Option<Position>)>,
+        disk: Arc<dyn wal::Disk>,
+    ) -> Result<Arc<Self>, StartError> {
+        let (databases, snapshot) =
+            databases.map(|(databases, snapshot)| (Arc::new(databases), snapshot)).unzip();
+        let snapshot = snapshot.flatten();
+        let metrics = Metrics::new(config.registry.clone(), config.slow_apply);
+        let machine =
+            load::machine(Arc::new(store), databases.as_ref().map(|databases| databases.live()).as_deref())?;
+        let begun = begin(config, machine, snapshot, disk, &metrics)?;
+        metrics.say_who_we_are(begun.id);
+        let Begun { machine, wal, recovered, cluster, id } = begun;
+        let applied = machine.position().index;
+        let mut voters = machine.members().voters();
+        if applied == Index(0) {
+            // Until it has heard from the cluster, it cannot know whether it counts as a voter.
+            voters.retain(|voter| *voter != id);
+        }
+        let replica_config = ReplicaConfig {
+            member: id,
+            voters,
+            learners: if applied == Index(0) { Vec::new() } else { machine.members().learners() },
+            election_ticks: config.election_ticks(),
+            heartbeat_ticks: config.heartbeat_ticks(),
+            applied,
+            boot_nonce: rand::random(),
+            seed: rand::random(),
+            weigh: command::weight,
+        };
+        let background_jobs = Arc::new(Mailbox::new());
+        let snap = databases.as_deref().map(Databases::snap);
+        let outgoing_snapshots =
+            Arc::new(OutgoingSnapshots::new(cluster, snap, Arc::clone(&background_jobs), &config.registry));
+        let mut replica = Replica::new(
+            &replica_config,
+            wal.reader(),
+            recovered.hard_state,
+            Arc::clone(&outgoing_snapshots) as _,
+        )?;
+        replica.withdraw_if(WriteTicket::is_abandoned);
+        tracing::info!(
+            { "cluster-id" } = %cluster, { "local-member-id" } = %id, applied = applied.0,
+            last = recovered.last_index,
+            "opened the data directory; replaying the log entries that the database does not have yet"
+        );
+        let base = BaseParts { cluster, id, metrics, background_jobs, outgoing_snapshots, databases };
+        Self::run(config, machine, wal, replica, base)
+    }
+
+    fn run(
+        config: &Config,
+        machine: Machine,
+        wal: Wal,
+        replica: Replica<WriteTicket, ReadTicket>,
+        base: BaseParts,
+    ) -> Result<Arc<Self>, StartError> {
+        let BaseParts { cluster, id, ref metrics, .. } = base;
+        let shared = Arc::new(Shared::new(machine.position().index));
+        let state = Arc::new(CurrentState::new(ReplicatedState::of(&machine)));
+        let watch_queue =
+            Arc::new(WatchQueue::new(config.watch_limits(), machine.mvcc(), &shared, config.election));
+        let leader_leases = leader_leases(config);
+        let log = wal.reader();
+        let inherited = Inherited::of(&log, machine.position().index, config.log_bytes_kept);
+        let bridging = Arc::new(Bridging::new(config.v2_bridge_prefix.as_deref(), Arc::clone(&config.clock)));
+        bridging.announce(&state.load());
+        let waits = Arc::new(Waits::new(Arc::clone(&bridging)));
+        let write_space = Arc::new(WriteSpace::new(config.quota_bytes));
+        write_space.measure(machine.store());
+        let authenticator =
+            Arc::new(Authenticator::new(Arc::clone(&config.tokens), Arc::clone(&config.clock)));
+        let (peer_api, content_hashes) = peer_api(&base, &state, &shared, &write_space);
+        let mut created = None;
+        let driver = Driver::start(
+            DriverConfig { tick: config.tick(), waiting_max: WAITING_MAX },
+            replica,
+            wal,
+            |replica_handle| {
+                let raft_receiver =
+                    RaftReceiver::new(id, replica_handle.clone(), Arc::clone(&shared), &config.registry);
+                let transport = Transport::start(
+                    peer_config(config, &machine, cluster, id),
+                    Arc::new(raft_receiver),
+                    Arc::clone(&peer_api) as _,
+                    &config.peers,
+                );
+                let fetcher = fetcher(&base, &transport, replica_handle.clone(), &shared);
+                let raft_sender = RaftSender::new(
+                    Arc::clone(&transport),
+                    Arc::clone(&shared),
+                    config.heartbeat,
+                    &config.registry,
+                );
+                let parts = Parts {
+                    member: id,
+                    shared: Arc::clone(&shared),
+                    write_space,
+                    leader_leases,
+                    state,
+                    watch_queue: Arc::clone(&watch_queue),
+                    replica_handle,
+                    transport,
+                    raft_sender,
+                    operations: Arc::clone(&metrics.operations),
+                    work: metrics.work.clone(),
+                    fetcher,
+                    background_jobs: Arc::clone(&base.background_jobs),
+                    waits,
+                    bridging,
+                    authenticator,
+                    content_hashes,
+                    databases: base.databases.clone(),
+                };
+                let applier = Arc::new(Applier::new(machine, parts));
+                created = Some(Arc::clone(&applier));
+                applier
+            },
+            shared.applied_number(),
+        )?;
+        let applier = created.expect("the driver creates its sink before it runs");
+        let core = Self::core(config, driver, applier.parts());
+        peer_api.attach(&core);
+        let member = Arc::new(Self::assemble(config, base, DriverParts { core, watch_queue, applier }));
+        member.start_threads(config, inherited, log)?;
+        member.look_at_v2();
+        Ok(member)
+    }
+
+    /// Combines the driver with the parts that the applier uses as well.
+    fn core(config: &Config, driver: Driver<WriteTicket, ReadTicket>, parts: &Parts) -> Arc<Node> {
+        let (transport, shared) = (Arc::clone(&parts.transport), Arc::clone(&parts.shared));
+        let lease_forwarder =
+            LeaseForwarder::new(Arc::clone(&transport), Arc::clone(&shared), config.peers.clone());
+        Arc::new(Node {
+            driver,
+            state: Arc::clone(&parts.state),
+            shared,
+            write_space: Arc::clone(&parts.write_space),
+            transport,
+            waits: Arc::clone(&parts.waits),
+            bridging: Arc::clone(&parts.bridging),
+            leader_leases: Arc::clone(&parts.leader_leases),
+            lease_forwarder: Arc::new(lease_forwarder),
+            authenticator: Arc::clone(&parts.authenticator),
+            content_hashes: Arc::clone(&parts.content_hashes),
+        })
+    }
+
+    fn assemble(config: &Config, base: BaseParts, made: DriverParts) -> Self {
+        Self {
+            core: made.core,
+            watch_queue: made.watch_queue,
+            admission: Arc::new(Admission::default()),
+            large_reads: Arc::new(Semaphore::new(LARGE_READS_MAX)),
+            huge_reads: Arc::new(Semaphore::new(HUGE_READS_MAX)),
+            cluster: base.cluster,
+            id: base.id,
+            limits: config.limits,
+            v2_enabled: config.v2_enabled,
+            strict_reconfiguration: config.strict_reconfiguration,
+            learners_max: config.learners_max,
+            election: config.election,
+            heartbeat: config.heartbeat,
+            compare_first: config.corrupt_check_at_start,
+            request_timeout: config.request_timeout(),
+            clock: Arc::clone(&config.clock),
+            metrics: base.metrics,
+            applier: made.applier,
+            outgoing_snapshots: base.outgoing_snapshots,
+            databases: base.databases,
+            inventory_bytes_min: config.inventory_bytes_min,
+            exports: Exports::default(),
+            lock_calls: LockCalls::default(),
+            defragmenter: Arc::default(),
+            bcrypt_cost: config.bcrypt_cost,
+            passwords: Arc::new(Passwords::new(passwords::THREADS_MAX, passwords::QUEUE_MAX)),
+            background_jobs: base.background_jobs,
+            stop_signal: Arc::new(Mailbox::new()),
+            peers: config.peers.clone(),
+            threads: Mutex::new(Vec::new()),
+            backup_threads: Mutex::new(Vec::new()),
+        }
+    }
+
+    fn start_threads(&self, config: &Config, inherited: Inherited, log: WalReader) -> Result<(), StartError> {
+        self.start_backups(config, log)?;
+        let mut threads = self.threads.lock();
+        let applier = Arc::clone(&self.applier);
+        threads.push(self.start_thread("apply", move || applier.run())?);
+        let watch_queue = Arc::clone(&self.watch_queue);
+        threads.push(self.start_thread("watch", move || watch_queue.serve())?);
+        let watch_queue = Arc::clone(&self.watch_queue);
+        threads.push(self.start_thread("watch-history", move || watch_queue.read_history())?);
+        let space =
+            Space { replay_bytes_max: config.replay_bytes_max, log_bytes_kept: config.log_bytes_kept };
+        let (core, stop_signal, outgoing_snapshots) =
+            (Arc::clone(&self.core), Arc::clone(&self.stop_signal), Arc::clone(&self.outgoing_snapshots));
+        let tools = Tools {
+            sweeps: SweepLog { work: self.metrics.work.clone(), clock: Arc::clone(&self.clock) },
+            defragmenter: Arc::clone(&self.defragmenter),
+            defragments: self.metrics.backend_defragment.clone(),
+            inventory_writer: InventoryWriter::new(
+                self.databases.clone(),
+                config.inventory_bytes_min,
+                &self.core.state.load().store,
+            ),
+            space_monitor: SpaceMonitor::new(
+                SpaceMonitorOptions { member: self.id, auto_disarm: config.auto_disarm },
+                Disks::new(self.disks()),
+                config.quota_bytes,
+            ),
+        };
+        threads.push(self.start_thread("housekeeper", move || {
+            gc::run(&core, &outgoing_snapshots, space, inherited, tools, &stop_signal);
+        })?);
+        let (core, stop_signal) = (Arc::clone(&self.core), Arc::clone(&self.stop_signal));
+        threads.push(self.start_thread("leases", move || lease_expiry::run(&core, &stop_signal))?);
+        let (core, stop_signal) = (Arc::clone(&self.core), Arc::clone(&self.stop_signal));
+        let duties = Duties {
+            clock: Arc::clone(&self.clock),
+            this_member: self.describe(config),
+            background_jobs: Arc::clone(&self.background_jobs),
+            compare_every: config.corrupt_check_every.map_or(COMPARE_EVERY, |every| every.min(COMPARE_EVERY)),
+            hash_every: config.corrupt_check_every.unwrap_or(HASH_EVERY),
+            retention: config.retention,
+        };
+        threads.push(self.start_thread("timekeeper", move || scheduler::run(&core, &duties, &stop_signal))?);
+        let me = self.id;
+        let (core, background_jobs, outgoing_snapshots, applier) = (
+            Arc::clone(&self.core),
+            Arc::clone(&self.background_jobs),
+            Arc::clone(&self.outgoing_snapshots),
+            Arc::clone(&self.applier),
+        );
+        threads.push(self.start_thread("errands", move || {
+            worker::run(me, &core, &outgoing_snapshots, &applier, &background_jobs);
+        })?);
+        Ok(())
+    }
+
+    /// Starts a thread that the member cannot do without: if it panics, the member stops.
+    fn start_thread(
+        &self,
+        name: &'static str,
+        work: impl FnOnce() + Send + 'static,
+    ) -> std::io::Result<JoinHandle<()>> {
+        let shared = Arc::clone(&self.core.shared);
+        thread::Builder::new().name(name.to_owned()).spawn(move || {
+            if let Err(panic) = catch_unwind(AssertUnwindSafe(work)) {
+                shared.fail(format!("the thread '{name}' has panicked: {}", panic_text(&*panic)));
+            }
+        })
+    }
+
+    /// The directories of the database and of the log, which may be on different disks.
+    fn disks(&self) -> Vec<PathBuf> {
+        let Some(snap) = self.outgoing_snapshots.folder() else { return Vec::new() };
+        let log = snap.parent().map(|parent| parent.join("wal"));
+        [Some(snap.to_owned()), log].into_iter().flatten().collect()
+    }
+
+    /// Starts the automatic snapshots and the archive, if they are enabled.
+    fn start_backups(&self, config: &Config, log: WalReader) -> Result<(), StartError> {
+        let Some(backups) = &config.backups else { return Ok(()) };
+        let Some(snap) = self.outgoing_snapshots.folder() else { return Ok(()) };
+        let mut threads = self.backup_threads.lock();
+        let named = |name: &str| thread::Builder::new().name(name.to_owned());
+        let signals = Arc::new(Signals::default());
+        if let Some(folder) = &backups.archive {
+            // Keeps all log entries until it is known how far the archive goes.
+            self.core.shared.set_archived(Index(0));
+            let archiver = Archiver {
+                core: Arc::clone(&self.core),
+                log,
+                folder: folder.clone(),
+                cluster: self.cluster,
+                member: self.id,
+                clock: Arc::clone(&self.clock),
+                metrics: ArchiverMetrics::new(&config.registry),
+                signals: Arc::clone(&signals),
+            };
+            let stop_signal = Arc::clone(&self.stop_signal);
+            threads.push(named("archive").spawn(move || archiver.run(&stop_signal))?);
+        }
+        let snapshot_writer = SnapshotWriter {
+            core: Arc::clone(&self.core),
+            snap: snap.to_owned(),
+            backups: backups.clone(),
+            cluster: self.cluster,
+            member: self.id,
+            clock: Arc::clone(&self.clock),
+            metrics: SnapshotWriterMetrics::new(&config.registry),
+            signals,
+            has_made_room: AtomicBool::new(false),
+        };
+        let stop_signal = Arc::clone(&self.stop_signal);
+        threads.push(named("snapshots").spawn(move || snapshot_writer.run(&stop_signal))?);
+        Ok(())
+    }
+
+    // What this member publishes about itself: its name and client URLs as configured now. Its peer URLs only change
+    // by request.
+    fn describe(&self, config: &Config) -> MemberRecord {
+        let known = self.core.state.load().members.get(self.id);
+        MemberRecord {
+            id: self.id,
+            name: config.name.clone(),
+            peer_urls: known.as_ref().map(|member| member.peer_urls.clone()).unwrap_or_default(),
+            client_urls: config.client_urls.clone(),
+            learner: known.is_some_and(|member| member.learner),
+        }
+    }
+}
+
+/// What answers the requests of other members, and the content hashes that it tells them.
+fn peer_api(
+    base: &BaseParts,
+    state: &Arc<CurrentState>,
+    shared: &Arc<Shared>,
+    write_space: &Arc<WriteSpace>,
+) -> (Arc<PeerApiHandler>, Arc<ContentHashes>) {
+    let (jobs, snapshots) = (Arc::clone(&base.background_jobs), Arc::clone(&base.outgoing_snapshots));
+    let hashes = Arc::new(ContentHashes::new(Arc::clone(shared), Arc::clone(write_space), jobs));
+    (Arc::new(PeerApiHandler::new(Arc::clone(state), snapshots, base.id, Arc::clone(&hashes))), hashes)
+}
+
+fn fetcher(
+    base: &BaseParts,
+    transport: &Arc<Transport>,
+    replica_handle: ReplicaHandle<WriteTicket, ReadTicket>,
+    shared: &Arc<Shared>,
+) -> Arc<Fetcher> {
+    let (databases, work) = (base.databases.clone(), base.metrics.work.clone());
+    Arc::new(Fetcher::new(
+        base.cluster,
+        databases,
+        Arc::clone(transport),
+        replica_handle,
+        Arc::clone(shared),
+        work,
+    ))
+}
+
+fn leader_leases(config: &Config) -> Arc<LeaderLeases> {
+    let metrics = LeaseMetrics::new(&config.registry);
+    Arc::new(LeaderLeases::new(Arc::clone(&config.clock), config.lease_checkpoint_every, metrics))
+}
+
+fn peer_config(config: &Config, machine: &Machine, cluster: ClusterId, id: MemberId) -> transport::Config {
+    transport::Config {
+        cluster,
+        member: id,
+        version: api::level::SERVER.to_owned(),
+        peer_urls: machine.members().get(id).map(|member| member.peer_urls).unwrap_or_default(),
+        heartbeat: config.heartbeat,
+        queue_bytes_max: transport::Config::QUEUE_BYTES_MAX,
+        tls: config.peer_tls.clone(),
+    }
+}

@@ -1,0 +1,162 @@
+//! Opens the state and the log of a member, or creates them.
+//!
+//! INVARIANT: the log is created last. If a first start is interrupted before that, the next one starts from scratch.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use apply::{Machine, Position};
+use consensus::{BOOTSTRAP_INDEX, BOOTSTRAP_TERM};
+use parking_lot::Mutex;
+use telemetry::{Gauge, Histogram};
+use types::{ClusterId, Index, MemberId, Term};
+use wal::{Disk, HardState, Identity, Observer, Recovered, Wal};
+
+use crate::bootstrap::StartError;
+use crate::bootstrap::force_new_cluster::go_on_alone;
+use crate::config::{Beginning, Config};
+use crate::metrics::Metrics;
+use crate::metrics::wal_sync::{Sync, Syncs};
+
+/// The state and the log that belongs to it.
+pub(crate) struct Begun {
+    pub(crate) machine: Machine,
+    pub(crate) wal: Wal,
+    pub(crate) recovered: Recovered,
+    pub(crate) cluster: ClusterId,
+    pub(crate) id: MemberId,
+}
+
+/// Opens the log, or creates it together with the initial state. `snapshot` is the position of the snapshot that the
+/// database was installed from, if any.
+pub(crate) fn begin(
+    config: &Config,
+    mut machine: Machine,
+    snapshot: Option<Position>,
+    disk: Arc<dyn Disk>,
+    metrics: &Metrics,
+) -> Result<Begun, StartError> {
+    let has_log = wal::is_begun(&disk.list().map_err(StartError::Folder)?);
+    if machine.position() == Position::default() && !has_log {
+        let position = match config.beginning {
+            Beginning::Found => Position { index: Index(BOOTSTRAP_INDEX), term: Term(BOOTSTRAP_TERM) },
+            // It only knows the members until it receives a snapshot.
+            Beginning::Join => Position::default(),
+        };
+        machine.bootstrap(position, &config.founders)?;
+    }
+    let identity = Identity { cluster: config.cluster.0, member: config.member.0, salt: rand::random() };
+    let log_config = wal::Config {
+        segment_bytes: config.segment_bytes,
+        observer: Arc::new(Stopwatch::new(&metrics.wal_fsync, &metrics.wal_bytes, &metrics.work.syncs)),
+        ..wal::Config::new(identity)
+    };
+    let (mut wal, mut recovered) = Wal::open(disk, &log_config)?;
+    if let Some(cut) = &recovered.cut {
+        tracing::info!(
+            file = cut.file,
+            offset = cut.offset,
+            "removed an incomplete write from the end of the log"
+        );
+    }
+    let base = match snapshot {
+        Some(snapshot) => snapshot,
+        None if machine.position() == Position::default() => Position::default(),
+        None => Position { index: Index(BOOTSTRAP_INDEX), term: Term(BOOTSTRAP_TERM) },
+    };
+    if !reaches(&wal, base) {
+        let hard_state = after(recovered.hard_state, base);
+        wal.reset_to(base.index.0, base.term.0, Some(hard_state))?;
+        recovered.hard_state = hard_state;
+        recovered.first_index = base.index.0 + 1;
+        recovered.last_index = base.index.0;
+    }
+    let (cluster, id) = (ClusterId(recovered.identity.cluster), MemberId(recovered.identity.member));
+    if config.force_alone && has_log && machine.position() != Position::default() {
+        recovered.hard_state = go_on_alone(&mut machine, &mut wal, id)?;
+    } else if config.force_alone {
+        // An empty member that expelled the others would take their data with them, after a mistake in --data-dir.
+        tracing::warn!("--force-new-cluster has no effect: this member has no data yet; check --data-dir");
+    }
+    if machine.members().is_removed(id) {
+        return Err(StartError::Removed { member: id });
+    }
+    if machine.position() != Position::default() && !machine.members().contains(id) {
+        return Err(StartError::NotAMember { member: id });
+    }
+    Ok(Begun { machine, wal, recovered, cluster, id })
+}
+
+/// Whether the log continues from `base` or a later entry. It does not if the process ended after a snapshot's
+/// database was installed, but before the log was reset.
+fn reaches(wal: &Wal, base: Position) -> bool {
+    let (first, last) = (wal.first_index(), wal.last_index());
+    base.index.0 + 1 < first || base.index.0 <= last && wal.reader().term(base.index.0) == Some(base.term.0)
+}
+
+fn after(hard_state: HardState, base: Position) -> HardState {
+    let commit = hard_state.commit.max(base.index.0);
+    if hard_state.term < base.term.0 {
+        HardState { term: base.term.0, vote: 0, commit }
+    } else {
+        HardState { commit, ..hard_state }
+    }
+}
+
+/// Measures the log's writes and syncs, on the log's own thread.
+struct Stopwatch {
+    fsync: Histogram,
+    bytes: Gauge,
+    syncs: Arc<Syncs>,
+    now: Mutex<UnderWay>,
+}
+
+/// The start of the running sync, and the times of the last one.
+#[derive(Default)]
+struct UnderWay {
+    began: Option<Instant>,
+    ended: Option<(Instant, Duration)>,
+}
+
+impl Stopwatch {
+    fn new(fsync: &Histogram, bytes: &Gauge, syncs: &Arc<Syncs>) -> Self {
+        let (fsync, bytes, syncs) = (fsync.clone(), bytes.clone(), Arc::clone(syncs));
+        Self { fsync, bytes, syncs, now: Mutex::default() }
+    }
+}
+
+/// Slower syncs are logged, as in etcd.
+const SLOW_SYNC: Duration = Duration::from_secs(1);
+
+impl Observer for Stopwatch {
+    fn wrote(&self, bytes: u64) {
+        self.bytes.increment(bytes as f64);
+    }
+
+    fn sync_begins(&self) {
+        self.now.lock().began = Some(Instant::now());
+    }
+
+    fn sync_ends(&self) {
+        let mut now = self.now.lock();
+        let Some(began) = now.began.take() else { return };
+        let took = began.elapsed();
+        now.ended = Some((began, took));
+        drop(now);
+        self.fsync.record(took);
+        if took > SLOW_SYNC {
+            tracing::warn!(?took, expected = ?SLOW_SYNC, "slow fdatasync; the disk of the log is overloaded");
+        }
+    }
+
+    fn synced_to(&self, end: wal::LogEnd) {
+        self.syncs.set_log_end(end);
+    }
+
+    fn durable(&self, index: u64) {
+        let ended = self.now.lock().ended.take();
+        if let Some((began, took)) = ended {
+            self.syncs.record(Sync { index: Index(index), began, took });
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! Sends the questions of this member's clients about leases to the leader, many in one request.
+
+use std::sync::Arc;
+
+use api::Fault;
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use transport::Transport;
+use types::{LeaseId, MemberId};
+
+use crate::lease::lessor::Question;
+use crate::state::status::Shared;
+
+/// The maximum number of leases in one question to another member.
+pub(crate) const QUESTION_IDS_MAX: usize = 16_384;
+/// Leases that wait to be sent to the leader; more are rejected as too many requests.
+const WAITING_IDS_MAX: usize = 1 << 20;
+/// Questions of one kind in flight at once. What arrives meanwhile is part of the next one.
+const REQUESTS_MAX: usize = 2;
+
+/// Sends the questions of this member's clients to the leader.
+pub(crate) struct LeaseForwarder {
+    transport: Arc<Transport>,
+    shared: Arc<Shared>,
+    handle: Handle,
+    /// By [`Question`].
+    waiting: [Mutex<Waiting>; 2],
+}
+
+/// The number of leases in a client's question, and where the answers go.
+type ClientQuestion = (usize, oneshot::Sender<Vec<i64>>);
+
+#[derive(Default)]
+struct Waiting {
+    ids: Vec<LeaseId>,
+    /// The questions that they belong to, in order.
+    questions: Vec<ClientQuestion>,
+    requests: usize,
+}
+
+impl LeaseForwarder {
+    pub(crate) fn new(transport: Arc<Transport>, shared: Arc<Shared>, handle: Handle) -> Self {
+        Self { transport, shared, handle, waiting: Default::default() }
+    }
+
+    /// Asks the leader about up to [`QUESTION_IDS_MAX`] leases, together with those of other clients. `None` if it did
+    /// not answer; it may have renewed them nevertheless.
+    pub(crate) async fn ask(
+        self: &Arc<Self>,
+        question: Question,
+        ids: &[LeaseId],
+    ) -> Result<Option<Vec<i64>>, Fault> {
+        debug_assert!(ids.len() <= QUESTION_IDS_MAX, "the question is too long");
+        let (reply, answers) = oneshot::channel();
+        let starts = {
+            let mut waiting = self.waiting[question as usize].lock();
+            if waiting.ids.len() + ids.len() > WAITING_IDS_MAX {
+                return Err(Fault::TooManyRequests);
+            }
+            waiting.ids.extend_from_slice(ids);
+            waiting.questions.push((ids.len(), reply));
+            let starts = waiting.requests < REQUESTS_MAX;
+            waiting.requests += usize::from(starts);
+            starts
+        };
+        if starts {
+            self.handle.spawn(Arc::clone(self).send_waiting(question));
+        }
+        Ok(answers.await.ok())
+    }
+
+    async fn send(&self, question: Question, ids: &[LeaseId]) -> Option<Vec<i64>> {
+        let leader = self.shared.leader();
+        if leader == MemberId(0) {
+            return None;
+        }
+        let asked = self.transport.inquire(leader, encode(question, ids));
+        let answer = tokio::select! {
+            answer = asked => answer,
+            () = self.shared.deposed(leader) => return None,
+            _ = self.shared.ended() => return None,
+        };
+        match answer {
+            Ok(answer) => decode_answers(&answer).filter(|answers| answers.len() == ids.len()),
+            Err(error) => {
+                tracing::debug!(%leader, %error, "the leader did not answer a question about leases");
+                None
+            }
+        }
+    }
+
+    /// Sends questions until none are waiting.
+    async fn send_waiting(self: Arc<Self>, question: Question) {
+        loop {
+            let (ids, questions) = {
+                let mut waiting = self.waiting[question as usize].lock();
+                let (ids, questions) = waiting.load();
+                if questions.is_empty() {
+                    waiting.requests -= 1;
+                    return;
+                }
+                (ids, questions)
+            };
+            // If this fails, the dropped channels notify the clients.
+            let Some(answers) = self.send(question, &ids).await else { continue };
+            let mut rest = answers.as_slice();
+            for (count, reply) in questions {
+                let (own, others) = rest.split_at(count.min(rest.len()));
+                // The client may be gone.
+                let _ = reply.send(own.to_vec());
+                rest = others;
+            }
+        }
+    }
+}
+
+impl Waiting {
+    /// Takes as many leases as fit into one question.
+    fn load(&mut self) -> (Vec<LeaseId>, Vec<ClientQuestion>) {
+        let mut count = 0;
+        let fits = |(own, _): &&(usize, _)| {
+            count += own;
+            count <= QUESTION_IDS_MAX
+        };
+        let questions = self.questions.iter().take_while(fits).count();
+        let questions: Vec<_> = self.questions.drain(..questions).collect();
+        let ids: usize = questions.iter().map(|(own, _)| own).sum();
+        (self.ids.drain(..ids).collect(), questions)
+    }
+}
+
+// docs/FORMATS.md describes these formats.
+
+fn encode(question: Question, ids: &[LeaseId]) -> Bytes {
+    let mut bytes = BytesMut::with_capacity(1 + 8 * ids.len());
+    bytes.put_u8(match question {
+        Question::KeepAlive => 1,
+        Question::TimeLeft => 2,
+    });
+    for id in ids {
+        bytes.put_i64(id.0);
+    }
+    bytes.freeze()
+}
+
+pub(crate) fn decode(mut bytes: Bytes) -> Option<(Question, Vec<LeaseId>)> {
+    let question = match bytes.try_get_u8().ok()? {
+        1 => Question::KeepAlive,
+        2 => Question::TimeLeft,
+        _ => return None,
+    };
+    let ids: Vec<LeaseId> = decode_answers(&bytes)?.into_iter().map(LeaseId).collect();
+    (ids.len() <= QUESTION_IDS_MAX).then_some((question, ids))
+}
+
+pub(crate) fn encode_answers(answers: &[i64]) -> Bytes {
+    let mut bytes = BytesMut::with_capacity(8 * answers.len());
+    for answer in answers {
+        bytes.put_i64(*answer);
+    }
+    bytes.freeze()
+}
+
+fn decode_answers(bytes: &[u8]) -> Option<Vec<i64>> {
+    let (words, rest) = bytes.as_chunks::<8>();
+    rest.is_empty().then(|| words.iter().map(|word| i64::from_be_bytes(*word)).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn questions_and_answers_come_out_as_they_went_in() {
+        let ids = [LeaseId(1), LeaseId(i64::MIN), LeaseId(-1)];
+        for question in [Question::KeepAlive, Question::TimeLeft] {
+            assert_eq!(decode(encode(question, &ids)), Some((question, ids.to_vec())));
+        }
+        let answers = [3, -1, i64::MAX];
+        assert_eq!(decode_answers(&encode_answers(&answers)), Some(answers.to_vec()));
+        let good = encode(Question::KeepAlive, &ids);
+        for cut in (0..good.len()).filter(|cut| cut % 8 != 1) {
+            assert_eq!(decode(good.slice(..cut)), None, "cut to {cut}");
+        }
+        assert_eq!(decode(Bytes::from_static(&[3])), None);
+        let too_many = vec![LeaseId(1); QUESTION_IDS_MAX + 1];
+        assert_eq!(decode(encode(Question::KeepAlive, &too_many)), None);
+    }
+
+    #[test]
+    fn what_waits_is_sent_in_whole_questions_that_fit() {
+        let mut waiting = Waiting::default();
+        for count in [10_000, 6_384, 1] {
+            waiting.ids.extend(vec![LeaseId(count as i64); count]);
+            waiting.questions.push((count, oneshot::channel().0));
+        }
+        let (ids, questions) = waiting.load();
+        assert_eq!((ids.len(), questions.len()), (QUESTION_IDS_MAX, 2));
+        let (ids, questions) = waiting.load();
+        assert_eq!((ids, questions.len()), (vec![LeaseId(1)], 1));
+        assert_eq!(waiting.load().1.len(), 0);
+    }
+}

@@ -1,0 +1,159 @@
+//! The leases as the leader sees them: it renews them in memory.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use command::{Effect, Granted, Outcome};
+use lease::{Ending, Lessor, Renewal, Terms};
+use parking_lot::Mutex;
+use stdx::Clock;
+use types::v2::Timestamp;
+use types::{LeaseId, Term};
+
+use crate::metrics::LeaseMetrics;
+
+/// A question to the leader about leases. The answer is a number for each lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Question {
+    /// Renews the lease. The answer is its TTL in seconds.
+    KeepAlive,
+    /// The answer is the remaining time in seconds.
+    TimeLeft,
+}
+
+/// The answer if the lease does not exist.
+pub(crate) const MISSING: i64 = -1;
+/// The answer if the question has to be repeated.
+pub(crate) const AGAIN: i64 = -2;
+
+/// What the leader knows about leases, shared by the threads that renew leases, apply entries and check the time.
+pub(crate) struct LeaderLeases {
+    pub(crate) lessor: Mutex<Lessor>,
+    /// Shared by the questions that have arrived since the last [`Barrier`] and wait for a confirmation.
+    pub(crate) arrivals: Mutex<Arc<()>>,
+    pub(crate) clock: Arc<dyn Clock>,
+    born: Instant,
+    pub(crate) metrics: LeaseMetrics,
+}
+
+impl LeaderLeases {
+    pub(crate) fn new(
+        clock: Arc<dyn Clock>,
+        checkpoint_every: Option<Duration>,
+        metrics: LeaseMetrics,
+    ) -> Self {
+        let born = clock.now();
+        let lessor = Lessor::new(checkpoint_every.map(|every| every.as_millis() as u64));
+        Self { lessor: Mutex::new(lessor), arrivals: Mutex::default(), clock, born, metrics }
+    }
+
+    /// Receives the outcomes of applied commands, before anything else does.
+    pub(crate) fn applied(&self, outcomes: &[Vec<Outcome>]) {
+        let effects = || outcomes.iter().flatten().filter_map(|outcome| outcome.result.as_ref().ok());
+        let concerns = |effect: &Effect| match effect {
+            Effect::Granted { .. } | Effect::Revoked(_) | Effect::Checkpointed(_) => true,
+            Effect::Bridged(bridged) => bridged.granted.is_some() || !bridged.ended.is_empty(),
+            _ => false,
+        };
+        if !effects().any(concerns) {
+            return;
+        }
+        let now_ms = self.now_ms();
+        let mut lessor = self.lessor.lock();
+        lessor.set_wall(now_ms, Timestamp(self.clock.wall_ns()));
+        for effect in effects() {
+            match effect {
+                Effect::Granted { id, ttl, born } => {
+                    self.metrics.granted(*ttl);
+                    lessor.granted(
+                        *id,
+                        &Terms { ttl: *ttl, remaining: 0, born: *born, deadline: None },
+                        now_ms,
+                    );
+                }
+                Effect::Revoked(leases) => {
+                    self.metrics.revoked.increment(leases.len() as u64);
+                    for (id, born) in leases {
+                        lessor.ended(Ending { id: *id, born: *born });
+                    }
+                }
+                Effect::Bridged(bridged) => {
+                    if let Some(Granted { id, ttl, born, deadline }) = bridged.granted {
+                        self.metrics.granted(ttl);
+                        let terms = Terms { ttl, remaining: 0, born, deadline: Some(deadline) };
+                        lessor.granted(id, &terms, now_ms);
+                    }
+                    self.metrics.revoked.increment(bridged.ended.len() as u64);
+                    for (id, born) in &bridged.ended {
+                        lessor.ended(Ending { id: *id, born: *born });
+                    }
+                }
+                Effect::Checkpointed(leases) => {
+                    for told in leases {
+                        let lease = Ending { id: told.id, born: told.born };
+                        lessor.checkpointed(&lease::Checkpoint { lease, remaining: told.remaining });
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Renews leases as their question arrives. No lease that expires later is ended before the result is dropped.
+    pub(crate) fn arrive(&self, question: Question, ids: &[LeaseId]) -> Arc<()> {
+        if question == Question::KeepAlive {
+            let now_ms = self.now_ms();
+            let mut lessor = self.lessor.lock();
+            for id in ids {
+                lessor.renewal_arrived(*id, now_ms);
+            }
+        }
+        Arc::clone(&self.arrivals.lock())
+    }
+
+    /// Answers as the leader of `term`, confirmed after the question arrived. `None` if it does not lead in that
+    /// term, or is not ready yet. The checkpoints of the leases in `checkpointed` must be reset in the log.
+    pub(crate) fn answer(
+        &self,
+        question: Question,
+        term: Term,
+        ids: &[LeaseId],
+        checkpointed: &mut Vec<Ending>,
+    ) -> Option<Vec<i64>> {
+        let now_ms = self.now_ms();
+        let mut lessor = self.lessor.lock();
+        if lessor.term() != Some(term) {
+            return None;
+        }
+        let mut answer = |id: &LeaseId| match question {
+            Question::TimeLeft => lessor.remaining_ms(*id, now_ms).map_or(MISSING, |ms| (ms / 1000) as i64),
+            Question::KeepAlive => match lessor.renew(*id, now_ms) {
+                Renewal::Renewed(seconds) => seconds,
+                Renewal::Missing => MISSING,
+                Renewal::Pending => AGAIN,
+                Renewal::Checkpointed(lease) => {
+                    checkpointed.push(lease);
+                    AGAIN
+                }
+            },
+        };
+        let answers: Vec<i64> = ids.iter().map(&mut answer).collect();
+        drop(lessor);
+        if question == Question::KeepAlive {
+            self.metrics.renewed.increment(answers.iter().filter(|seconds| **seconds >= 0).count() as u64);
+        }
+        Some(answers)
+    }
+
+    /// Sorts leases by their remaining time, if this member knows it.
+    pub(crate) fn sort_by_time_left(&self, ids: &mut [LeaseId]) {
+        let lessor = self.lessor.lock();
+        if lessor.term().is_some() {
+            ids.sort_by_key(|id| lessor.remaining_ms(*id, 0).unwrap_or(u64::MAX));
+        }
+    }
+
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.clock.now().saturating_duration_since(self.born).as_millis() as u64
+    }
+}

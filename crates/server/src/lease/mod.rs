@@ -1,0 +1,4 @@
+//! Leases outside the replicated state.
+
+pub(crate) mod forward;
+pub(crate) mod lessor;

@@ -1,0 +1,141 @@
+//! Measures where the time of a write goes: waiting for this member's log, writing the log, waiting for a majority,
+//! and waiting until it is applied.
+//!
+//! Each thread measures one write in [`EVERY`], and every write that is traced. For all others, this only costs
+//! incrementing a counter.
+//!
+//! INVARIANT: the four stages of a write add up to the time from the request to its outcome.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use telemetry::{Buckets, Histogram, Registry, Trace};
+use types::Index;
+
+use crate::metrics::wal_sync::Syncs;
+
+/// One write in this many is measured.
+const EVERY: u32 = 32;
+
+thread_local! {
+    /// Writes of this thread since the last measured one.
+    static COUNT: Cell<u32> = const { Cell::new(0) };
+}
+
+/// The times of a measured write.
+#[derive(Debug)]
+pub(crate) struct RequestTimings {
+    asked: Instant,
+    committed: Option<Instant>,
+    is_counted: bool,
+    trace: Option<Trace>,
+}
+
+impl RequestTimings {
+    /// For a write that is about to be proposed. `None` if it is not measured, as most are not.
+    pub(crate) fn begin() -> Option<Box<Self>> {
+        let count = COUNT.get();
+        COUNT.set((count + 1) % EVERY);
+        let trace = telemetry::current_trace();
+        let is_counted = count == 0;
+        (is_counted || trace.is_some())
+            .then(|| Box::new(Self { asked: Instant::now(), committed: None, is_counted, trace }))
+    }
+
+    /// Records that a majority has the entry.
+    pub(crate) fn committed(&mut self, now: Instant) {
+        self.committed = Some(now);
+    }
+}
+
+/// The durations of writes by stage.
+#[derive(Clone)]
+pub(crate) struct StageDurations {
+    queue: Histogram,
+    log: Histogram,
+    peers: Histogram,
+    apply: Histogram,
+}
+
+/// The durations of the four consecutive stages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Stages {
+    queue: Duration,
+    log: Duration,
+    peers: Duration,
+    apply: Duration,
+}
+
+impl StageDurations {
+    pub(crate) fn new(registry: &Registry) -> Self {
+        let stage = |stage| {
+            let help = "For one write in 32: how long it waited for this member's log (queue), for the log's disk \
+                        (log), for a majority (peers), and until it was applied (apply).";
+            // 10 µs to 5 s.
+            let buckets = Buckets::exponential(0.000_01, 2.0, 20);
+            registry.histogram("kvorum_request_stage_duration_seconds", help, &[("stage", stage)], buckets)
+        };
+        Self { queue: stage("queue"), log: stage("log"), peers: stage("peers"), apply: stage("apply") }
+    }
+
+    /// Records a write whose entry was applied at `applied`.
+    pub(crate) fn tell(&self, timings: RequestTimings, index: Index, syncs: &Syncs, applied: Instant) {
+        let RequestTimings { asked, committed, is_counted, trace } = timings;
+        let committed = committed.unwrap_or(applied);
+        let sync = syncs.of(index, asked).map(|sync| (sync.began, sync.began + sync.took));
+        let stages = split(asked, sync, committed, applied);
+        if is_counted {
+            self.queue.record(stages.queue);
+            self.log.record(stages.log);
+            self.peers.record(stages.peers);
+            self.apply.record(stages.apply);
+        }
+        if let Some(trace) = trace {
+            let log = asked + stages.queue;
+            let consensus = trace.span("consensus", asked, committed);
+            consensus.span("log", log, log + stages.log);
+            trace.span("apply", committed, applied);
+        }
+    }
+}
+
+/// Splits the time of a write into stages. A sync only counts as far as it lies between the request and the commit.
+fn split(asked: Instant, sync: Option<(Instant, Instant)>, committed: Instant, applied: Instant) -> Stages {
+    let within = |at: Instant| at.clamp(asked, committed.max(asked));
+    let (began, ended) = sync.map_or((asked, asked), |(began, ended)| (within(began), within(ended)));
+    Stages {
+        queue: began - asked,
+        log: ended - began,
+        peers: committed.saturating_duration_since(ended),
+        apply: applied.saturating_duration_since(committed),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stages_add_up() {
+        let zero = Instant::now();
+        let at = |ms: u64| zero + Duration::from_millis(ms);
+        let check = |sync: Option<(u64, u64)>, expect: [u64; 4]| {
+            let sync = sync.map(|(began, ended)| (at(began), at(ended)));
+            let stages = split(at(10), sync, at(60), at(65));
+            let [queue, log, peers, apply] = expect.map(Duration::from_millis);
+            assert_eq!(stages, Stages { queue, log, peers, apply });
+            assert_eq!(stages.queue + stages.log + stages.peers + stages.apply, Duration::from_millis(55));
+        };
+        check(Some((12, 42)), [2, 30, 18, 5]);
+        // The other members were faster.
+        check(Some((12, 90)), [2, 48, 0, 5]);
+        check(Some((70, 90)), [50, 0, 0, 5]);
+        check(None, [0, 0, 50, 5]);
+    }
+
+    #[test]
+    fn one_write_in_many_is_followed() {
+        let followed = (0..EVERY * 3).filter(|_| RequestTimings::begin().is_some()).count();
+        assert_eq!(followed, 3);
+    }
+}

@@ -1,0 +1,141 @@
+//! The numbers for `/v2/stats`: counted where things happen, and collected on request.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use api::{AppendRates, KeyspaceStats, Latency, Tally};
+use parking_lot::Mutex;
+use types::MemberId;
+use types::v2::{Action, Event};
+
+/// The counters.
+#[derive(Default)]
+pub(crate) struct Counts {
+    appends_received: Mutex<Appends>,
+    appends_sent: Mutex<Appends>,
+    latencies: Mutex<Vec<(MemberId, Latency)>>,
+    keyspace: Mutex<KeyspaceStats>,
+}
+
+/// The rates are those of the last so many messages, as in etcd.
+const SAMPLES_MAX: usize = 200;
+
+/// Messages with log entries in one direction.
+#[derive(Default)]
+struct Appends {
+    count: u64,
+    /// Time and size of the last ones, newest first.
+    samples: VecDeque<(Instant, usize)>,
+}
+
+impl Appends {
+    fn add(&mut self, bytes: usize) {
+        self.count += 1;
+        self.samples.truncate(SAMPLES_MAX - 1);
+        self.samples.push_front((Instant::now(), bytes));
+    }
+
+    fn rates(&self) -> AppendRates {
+        let mut rates = AppendRates::default();
+        if let (Some((newest, _)), Some((oldest, _))) = (self.samples.front(), self.samples.back())
+            && newest > oldest
+            && newest.elapsed() <= Duration::from_secs(1)
+        {
+            let seconds = (*newest - *oldest).as_secs_f64();
+            rates.messages = self.samples.len() as f64 / seconds;
+            rates.bytes = self.samples.iter().map(|(_, bytes)| bytes).sum::<usize>() as f64 / seconds;
+        }
+        rates
+    }
+}
+
+impl Counts {
+    pub(crate) fn append_received(&self, bytes: usize) {
+        self.appends_received.lock().add(bytes);
+    }
+
+    pub(crate) fn append_sent(&self, bytes: usize) {
+        self.appends_sent.lock().add(bytes);
+    }
+
+    /// The numbers of sent and of received messages with log entries.
+    pub(crate) fn appends(&self) -> (u64, u64) {
+        let sent = self.appends_sent.lock().count;
+        (sent, self.appends_received.lock().count)
+    }
+
+    pub(crate) fn latency(&self, peer: MemberId) -> Latency {
+        self.latencies
+            .lock()
+            .iter()
+            .find(|(id, _)| *id == peer)
+            .map_or_else(Latency::default, |(_, known)| *known)
+    }
+
+    pub(crate) fn keyspace(&self) -> KeyspaceStats {
+        *self.keyspace.lock()
+    }
+
+    /// See [`api::Member::append_rates`].
+    pub(crate) fn append_rates(&self) -> (AppendRates, AppendRates) {
+        let sent = self.appends_sent.lock().rates();
+        (sent, self.appends_received.lock().rates())
+    }
+
+    pub(crate) fn answered(&self, peer: MemberId, after: Duration) {
+        let mut known = self.latencies.lock();
+        let at = known.iter().position(|(id, _)| *id == peer).unwrap_or_else(|| {
+            known.push((peer, Latency::default()));
+            known.len() - 1
+        });
+        if let Some((_, latency)) = known.get_mut(at) {
+            latency.add(after.as_secs_f64() * 1000.0);
+        }
+    }
+
+    /// Counts a read on this member.
+    pub(crate) fn read(&self, found: bool) {
+        count(&mut self.keyspace.lock().gets, found);
+    }
+
+    /// Counts applied writes, whichever member received the request.
+    pub(crate) fn applied(&self, events: &[Arc<Event>]) {
+        let mut keyspace = self.keyspace.lock();
+        for event in events {
+            match event.action {
+                Action::Get => {}
+                Action::Set => keyspace.sets.done += 1,
+                Action::Create => keyspace.creates.done += 1,
+                Action::Update => keyspace.updates.done += 1,
+                Action::Delete => keyspace.deletes.done += 1,
+                Action::CompareAndSwap => keyspace.compare_and_swaps.done += 1,
+                Action::CompareAndDelete => keyspace.compare_and_deletes.done += 1,
+                Action::Expire => keyspace.expired += 1,
+            }
+        }
+    }
+
+    /// Counts a write that this member received and the keyspace rejected.
+    pub(crate) fn refused(&self, write: Action) {
+        let mut keyspace = self.keyspace.lock();
+        let tally = match write {
+            Action::Set => &mut keyspace.sets,
+            Action::Create => &mut keyspace.creates,
+            Action::Update => &mut keyspace.updates,
+            Action::Delete => &mut keyspace.deletes,
+            Action::CompareAndSwap => &mut keyspace.compare_and_swaps,
+            Action::CompareAndDelete => &mut keyspace.compare_and_deletes,
+            Action::Get | Action::Expire => return,
+        };
+        tally.refused += 1;
+    }
+}
+
+fn count(tally: &mut Tally, done: bool) {
+    if done {
+        tally.done += 1;
+    } else {
+        tally.refused += 1;
+    }
+}

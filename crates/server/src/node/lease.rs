@@ -1,0 +1,56 @@
+//! Answers questions about leases as the leader.
+//!
+//! INVARIANT: an answer was true after the question arrived: the leadership was confirmed in between.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use command::{Checkpoint, Command};
+use consensus::Kind;
+use lease::Ending;
+use tokio::time::timeout;
+use types::{LeaseId, MemberId};
+
+use crate::lease::forward::{decode, encode_answers};
+use crate::lease::lessor::Question;
+use crate::node::Node;
+use crate::state::ticket::{Led, WriteTicket};
+
+/// Answers as the leader `me`, once `confirmation` is ready. `None` if this member is not the leader, or not ready yet.
+pub(crate) async fn answer<E>(
+    core: &Node,
+    me: MemberId,
+    (question, ids): (Question, &[LeaseId]),
+    confirmation: impl Future<Output = Result<Led, E>>,
+) -> Result<Option<Vec<i64>>, E> {
+    let _waiting = core.leader_leases.arrive(question, ids);
+    let (term, leader) = confirmation.await?;
+    if leader != me {
+        return Ok(None);
+    }
+    let mut checkpointed = Vec::new();
+    let answers = core.leader_leases.answer(question, term, ids, &mut checkpointed);
+    if !checkpointed.is_empty() {
+        core.propose_background(&taking_back(&checkpointed), Kind::Chore(term), WriteTicket::silent());
+    }
+    Ok(answers)
+}
+
+/// Returns the command that resets checkpoints.
+fn taking_back(leases: &[Ending]) -> Command {
+    let whole = |lease: &Ending| Checkpoint { id: lease.id, born: lease.born, remaining: 0 };
+    Command::CheckpointLeases(leases.iter().map(whole).collect())
+}
+
+/// A leader that is not confirmed within this time does not answer.
+const CONFIRM_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// Answers a question of another member. `None` if it is not valid, or if this member is not confirmed as the leader.
+pub(crate) async fn answer_peer(core: &Node, me: MemberId, question: Bytes) -> Option<Bytes> {
+    let (question, ids) = decode(question)?;
+    let confirmation = async {
+        timeout(CONFIRM_TIME_MAX, core.read_index()).await.ok().and_then(Result::ok).flatten().ok_or(())
+    };
+    let answers = answer(core, me, (question, &ids), confirmation).await.ok()??;
+    Some(encode_answers(&answers))
+}

@@ -1,0 +1,118 @@
+//! The parts of a member that requests and background tasks share, and their way to Raft.
+
+pub(crate) mod authorize;
+pub(crate) mod lease;
+
+use std::sync::Arc;
+
+use api::Fault;
+use command::Command;
+use consensus::{Driver, Kind, QueueError};
+use mvcc::ReadError;
+use stdx::chain;
+use tokio::sync::oneshot;
+use transport::Transport;
+use types::{Author, MemberId};
+
+use crate::auth::authenticator::Authenticator;
+use crate::lease::forward::LeaseForwarder;
+use crate::lease::lessor::LeaderLeases;
+use crate::raft::content_hash::ContentHashes;
+use crate::state::replicated::CurrentState;
+use crate::state::space::WriteSpace;
+use crate::state::status::Shared;
+use crate::state::ticket::{Led, ReadTicket, WriteTicket};
+use crate::watch::v2::Waits;
+use crate::watch::v2_bridge::Bridging;
+
+/// The parts of a member that requests and background tasks share: state, Raft, connections, and more.
+pub(crate) struct Node {
+    pub(crate) driver: Driver<WriteTicket, ReadTicket>,
+    pub(crate) state: Arc<CurrentState>,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) write_space: Arc<WriteSpace>,
+    pub(crate) transport: Arc<Transport>,
+    pub(crate) waits: Arc<Waits>,
+    pub(crate) bridging: Arc<Bridging>,
+    pub(crate) leader_leases: Arc<LeaderLeases>,
+    pub(crate) lease_forwarder: Arc<LeaseForwarder>,
+    pub(crate) authenticator: Arc<Authenticator>,
+    pub(crate) content_hashes: Arc<ContentHashes>,
+}
+
+impl Node {
+    /// Waits until this member has applied everything that was committed at the time of the call. Returns which
+    /// leader was confirmed meanwhile, or `None` if none was confirmed in time.
+    pub(crate) async fn read_index(&self) -> Result<Option<Led>, QueueError> {
+        let (release, released) = oneshot::channel();
+        if self.driver.queue_read(ReadTicket(release))? {
+            self.step_soon();
+        }
+        Ok(released.await.ok())
+    }
+
+    /// Starts a leadership transfer, unless one is in progress. Returns `false` if no other member can become leader.
+    pub(crate) fn transfer_leadership(&self, from: MemberId) -> bool {
+        let status = self.driver.status();
+        if status.transferee != MemberId(0) {
+            return true;
+        }
+        let Some(target) = status.transfer_target() else { return false };
+        tracing::info!(
+            { "local-member-id" } = %from, { "transferee-member-id" } = %target,
+            "leadership transfer starting"
+        );
+        self.driver.transfer(target);
+        true
+    }
+
+    /// Proposes a command of the member's own, for which no client waits.
+    pub(crate) fn propose_background(&self, command: &Command, kind: Kind, ticket: WriteTicket) {
+        self.propose_now(command.encode_by(&Author::Member), kind, ticket);
+    }
+
+    fn propose_now(&self, data: bytes::Bytes, kind: Kind, ticket: WriteTicket) {
+        match self.driver.queue_proposal(data, kind, ticket) {
+            Ok(true) => self.driver.step(),
+            Ok(false) => {}
+            Err(_) => {
+                tracing::debug!("a background command was not proposed: the member is busy or stopping");
+            }
+        }
+    }
+
+    /// Steps Raft after this thread's other tasks have run: they may queue requests too, and one step serves them all.
+    /// It is a task of its own, because the caller is dropped when its client leaves.
+    pub(crate) fn step_soon(&self) {
+        let replica = self.driver.replica_handle();
+        tokio::spawn(async move {
+            tokio::task::yield_now().await;
+            replica.step();
+        });
+    }
+
+    /// Proposes an encoded step that is no command. Its caller proposes it again if it has no effect.
+    pub(crate) fn propose_step(&self, step: bytes::Bytes) {
+        self.propose_now(step, Kind::Normal, WriteTicket::silent());
+    }
+}
+
+impl Node {
+    /// Converts the error of a failed read. Damage stops the member: there may be more, and others have the data.
+    pub(crate) fn unreadable(&self, error: ReadError) -> Fault {
+        match error {
+            ReadError::Compacted => Fault::Compacted,
+            ReadError::FutureRevision => Fault::FutureRevision,
+            ReadError::TooLarge => Fault::Unsent,
+            damage => {
+                self.shared.fail(format!(
+                    "the database or the disk of this member is damaged: {}; check the disk, remove this member, \
+                     empty its data directory and add it as a new member; if it is the only member, restore a \
+                     snapshot",
+                    chain(&damage)
+                ));
+                Fault::Stopped
+            }
+        }
+    }
+}

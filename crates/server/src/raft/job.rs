@@ -1,0 +1,19 @@
+//! The long work that Raft and the scheduler leave to the worker.
+
+use types::Index;
+
+/// An item of background work.
+pub(crate) enum BackgroundJob {
+    /// Create a snapshot.
+    Make,
+    /// Fetch the snapshot that is wanted.
+    Fetch,
+    /// Compare the fingerprints of all members, and raise alarms for those that differ.
+    Compare,
+    /// Compare the fingerprints of all members, and raise an alarm only for this one.
+    CompareSelf,
+    /// Compare the members' content after this entry, and raise alarms for those that differ.
+    CompareContent(Index),
+    /// Raise the cluster's level if all members support a higher one.
+    Negotiate,
+}

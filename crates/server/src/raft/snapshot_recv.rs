@@ -1,0 +1,275 @@
+//! Fetches a snapshot that the leader offers, resumes interrupted transfers, and prepares a state machine from it.
+//!
+//! This runs on the thread `errands`, which has its own runtime, so that checking, writing and reading a million keys
+//! does not delay heartbeats.
+//!
+//! INVARIANT: a snapshot that is reported as fetched is complete, verified and durable, and can be installed.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use consensus::{ReplicaHandle, SnapshotOffer};
+use parking_lot::Mutex;
+use snap::{Manifest, Receiver, SnapshotId, prune};
+use stdx::chain;
+use tokio::sync::watch;
+use transport::Transport;
+use types::{ClusterId, Index};
+
+use crate::metrics::maintenance::WorkMetrics;
+use crate::state::status::Shared;
+use crate::state::ticket::{ReadTicket, WriteTicket};
+use crate::storage::databases::{Databases, Prepared};
+
+/// The maximum size of a manifest, in bytes: enough for a terabyte in chunks of a mebibyte.
+const MANIFEST_BYTES_MAX: usize = 64 << 20;
+/// How many attempts in a row may fail without receiving a byte.
+const BREAKS_MAX: u32 = 5;
+/// How much must stay free on the disk, in bytes.
+const RESERVE_BYTES: u64 = 64 << 20;
+/// The pause after a failed attempt.
+const PAUSE: Duration = Duration::from_millis(200);
+/// How many snapshots can wait to be installed: one that Raft is about to install, and a newer one. A third is not
+/// fetched, and the leader offers one again later.
+const PREPARED_MAX: usize = 2;
+/// For this time, an incomplete snapshot is kept and can be resumed, even after a restart. No leader keeps an unused
+/// snapshot for longer.
+const IDLE_MAX: Duration = Duration::from_mins(1);
+
+/// Fetches snapshots from the leader.
+pub(crate) struct Fetcher {
+    cluster: ClusterId,
+    // The databases of this member; `None` if its database is in memory.
+    databases: Option<Arc<Databases>>,
+    transport: Arc<Transport>,
+    replica_handle: ReplicaHandle<WriteTicket, ReadTicket>,
+    shared: Arc<Shared>,
+    work: WorkMetrics,
+    wanted: watch::Sender<Option<SnapshotOffer>>,
+    // Snapshots that may be installed.
+    prepared: Mutex<Vec<Prepared>>,
+    // When the last attempt ended.
+    idle_since: Mutex<Instant>,
+}
+
+/// Why a snapshot could not be fetched.
+enum Break {
+    /// Another snapshot is wanted, or none.
+    Superseded,
+    /// The transfer failed.
+    Failed(String),
+    /// The snapshot was received, but cannot be used.
+    Unfit(String),
+}
+
+impl Fetcher {
+    pub(crate) fn new(
+        cluster: ClusterId,
+        databases: Option<Arc<Databases>>,
+        transport: Arc<Transport>,
+        replica_handle: ReplicaHandle<WriteTicket, ReadTicket>,
+        shared: Arc<Shared>,
+        work: WorkMetrics,
+    ) -> Self {
+        let (wanted, prepared) = (watch::Sender::new(None), Mutex::default());
+        let idle_since = Mutex::new(Instant::now());
+        Self { cluster, databases, transport, replica_handle, shared, work, wanted, prepared, idle_since }
+    }
+
+    /// Sets the snapshot that is wanted, instead of any other. Returns immediately.
+    pub(crate) fn want(&self, offer: SnapshotOffer) {
+        self.wanted.send_replace(Some(offer));
+    }
+
+    /// Takes out a snapshot that is about to be installed, and discards older ones.
+    pub(crate) fn take(&self, id: SnapshotId) -> Option<Prepared> {
+        let mut prepared = self.prepared.lock();
+        let at = prepared.iter().position(|known| known.id() == id)?;
+        let taken = prepared.swap_remove(at);
+        drop(prepared);
+        self.discard_to(id.index);
+        Some(taken)
+    }
+
+    /// Deletes snapshots whose entries have arrived through the log, and transfers that are not being resumed. Must
+    /// not be called while a snapshot is being fetched.
+    pub(crate) fn clean(&self) {
+        let applied = self.shared.applied();
+        self.discard_to(applied);
+        let Some(databases) = &self.databases else { return };
+        let is_idle = self.idle_since.lock().elapsed() > IDLE_MAX;
+        let is_kept = |name: &str| {
+            let received = name.strip_suffix(".recv").map(str::parse::<SnapshotId>);
+            received.is_none_or(|id| id.is_ok_and(|id| id.index > applied && !is_idle))
+        };
+        if let Err(error) = prune(&databases.snap(), is_kept) {
+            tracing::warn!(%error, "cannot remove an incomplete snapshot");
+        }
+    }
+
+    // Raft never installs a snapshot of entries that are already applied, so these are not needed.
+    fn discard_to(&self, index: Index) {
+        let Some(databases) = &self.databases else { return };
+        let useless: Vec<_> =
+            self.prepared.lock().extract_if(.., |known| known.id().index <= index).collect();
+        for prepared in useless {
+            databases.discard(prepared);
+        }
+    }
+
+    /// Fetches the snapshot that is wanted.
+    pub(crate) async fn fetch(&self) {
+        let Some(offer) = self.wanted.borrow().clone() else { return };
+        let text = String::from_utf8_lossy(&offer.mark.id).into_owned();
+        let id = text.parse::<SnapshotId>();
+        let named = SnapshotId { index: offer.mark.index, term: offer.mark.term };
+        let ended = match (&self.databases, id) {
+            (Some(databases), Ok(id)) if id == named => self.have(databases, &offer, id).await,
+            (None, _) => Err(Break::Failed("the database is in memory".to_owned())),
+            _ => Err(Break::Failed("its name is not valid".to_owned())),
+        };
+        *self.idle_since.lock() = Instant::now();
+        match ended {
+            Ok(()) => self.replica_handle.snapshot_fetched(offer),
+            Err(Break::Superseded) => {}
+            Err(Break::Failed(reason)) => {
+                tracing::warn!(from = %offer.from, snapshot = text, reason, "cannot fetch a snapshot");
+                self.replica_handle.snapshot_failed(offer);
+            }
+            // If a complete snapshot cannot be opened, this member's disk is damaged, or there is a bug.
+            Err(Break::Unfit(reason)) => {
+                let index = offer.mark.index;
+                self.shared.fail(format!("cannot install the snapshot of index {index}: {reason}"));
+            }
+        }
+    }
+
+    /// Fetches a snapshot and prepares it for installation, unless that has been done.
+    async fn have(&self, databases: &Databases, offer: &SnapshotOffer, id: SnapshotId) -> Result<(), Break> {
+        {
+            let prepared = self.prepared.lock();
+            if prepared.iter().any(|known| known.id() == id) {
+                return Ok(());
+            }
+            if prepared.len() >= PREPARED_MAX {
+                return Err(Break::Failed("other snapshots are waiting to be installed".to_owned()));
+            }
+        }
+        if databases.is_taken(id) {
+            return Err(Break::Failed("a database with this index is still in use".to_owned()));
+        }
+        let began = Instant::now();
+        tracing::info!(from = %offer.from, snapshot = %id, "fetching a snapshot from the leader");
+        let folder = databases.snap();
+        let receiving = self.work.receiving(offer.from);
+        let fetched = tokio::select! {
+            fetched = self.fetch_into(&folder, offer, id) => fetched,
+            () = self.superseded(offer) => return Err(Break::Superseded),
+        };
+        let bytes = fetched.inspect_err(|_| receiving.failed())?;
+        receiving.succeeded(began.elapsed());
+        tracing::info!(from = %offer.from, snapshot = %id, bytes, took = ?began.elapsed(), "fetched a snapshot");
+        let began = Instant::now();
+        let prepared = databases.prepare(&folder.join(id.receive_folder()), id).map_err(Break::Unfit)?;
+        self.prepared.lock().push(prepared);
+        tracing::info!(
+            snapshot = %id, took = ?began.elapsed(),
+            "prepared a snapshot; it will replace this member's state"
+        );
+        Ok(())
+    }
+
+    async fn fetch_into(&self, folder: &Path, offer: &SnapshotOffer, id: SnapshotId) -> Result<u64, Break> {
+        Self::make_room(folder, id)?;
+        let mut breaks = 0;
+        let mut had = 0;
+        loop {
+            let broken = match self.attempt(folder, offer, id, &mut had).await {
+                Ok(bytes) => return Ok(bytes),
+                Err(Break::Failed(reason)) => reason,
+                Err(end) => return Err(end),
+            };
+            let got = std::mem::take(&mut had);
+            breaks = if got > 0 { 0 } else { breaks + 1 };
+            if breaks >= BREAKS_MAX {
+                return Err(Break::Failed(broken));
+            }
+            tracing::info!(reason = broken, "the transfer of the snapshot was interrupted; resuming it");
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Deletes incomplete transfers of other snapshots.
+    fn make_room(folder: &Path, id: SnapshotId) -> Result<(), Break> {
+        let kept = id.receive_folder();
+        prune(folder, |name| name.strip_suffix(".send").is_some() || name == kept)
+            .map_err(|error| Break::Failed(error.to_string()))
+    }
+
+    /// Fails if the rest of the snapshot does not fit on the disk.
+    fn check_room(folder: &Path, bytes: u64) -> Result<(), Break> {
+        let disk = rustix::fs::statvfs(folder).map_err(failed)?;
+        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let needed = bytes.saturating_add(RESERVE_BYTES);
+        if free >= needed {
+            return Ok(());
+        }
+        Err(Break::Failed(format!(
+            "the disk is too small for the leader's data: {needed} bytes are needed, and {free} are free; free some space, \
+             and the transfer starts again"
+        )))
+    }
+
+    async fn attempt(
+        &self,
+        folder: &Path,
+        offer: &SnapshotOffer,
+        id: SnapshotId,
+        had: &mut u64,
+    ) -> Result<u64, Break> {
+        let path = format!("/kvorum/snapshot/{id}");
+        let answer = self.transport.get(offer.from, &path).await.map_err(failed)?;
+        let manifest = answer.whole(MANIFEST_BYTES_MAX).await.map_err(failed)?;
+        let manifest = Manifest::decode(&manifest, self.cluster, id).map_err(failed)?;
+        let bytes = manifest.bytes();
+        let mut receiver = Receiver::open(&folder.join(id.receive_folder()), manifest).map_err(failed)?;
+        let there = receiver.received_bytes();
+        Self::check_room(folder, bytes.saturating_sub(there)).inspect_err(|_| {
+            // What was received so far only takes space that others need.
+            drop(fs::remove_dir_all(folder.join(id.receive_folder())));
+        })?;
+        if there > 0 {
+            tracing::info!(snapshot = %id, there, bytes, "resuming the transfer of a snapshot");
+        }
+        while let Some(wanted) = receiver.wanted() {
+            let path = format!("{path}/{}?offset={}", wanted.file, wanted.offset);
+            let mut answer = self.transport.get(offer.from, &path).await.map_err(failed)?;
+            let mut offset = wanted.offset;
+            while let Some(piece) = answer.piece().await.map_err(failed)? {
+                receiver.push(&wanted.file, offset, &piece).map_err(failed)?;
+                offset += piece.len() as u64;
+                *had += piece.len() as u64;
+            }
+            if offset == wanted.offset {
+                return Err(Break::Failed(format!("the file {} ends too early", wanted.file)));
+            }
+        }
+        let came = Instant::now();
+        receiver.finish().map_err(failed)?;
+        self.work.snapshot_synced.record(came.elapsed());
+        Ok(bytes)
+    }
+
+    /// Waits until another snapshot is wanted.
+    async fn superseded(&self, offer: &SnapshotOffer) {
+        let mut wanted = self.wanted.subscribe();
+        // The sender lives as long as `self`.
+        let _ = wanted.wait_for(|wanted| wanted.as_ref() != Some(offer)).await;
+    }
+}
+
+fn failed(error: impl std::error::Error) -> Break {
+    Break::Failed(chain(&error))
+}

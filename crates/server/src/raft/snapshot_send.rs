@@ -1,0 +1,248 @@
+//! Snapshots for other members: created in the background, and kept while they are being fetched.
+//!
+//! INVARIANT: a snapshot contains the state after exactly one index, and the members at that time.
+//! INVARIANT: Raft never waits for a snapshot: it gets an existing one, or only triggers the creation of one.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use consensus::{Mailbox, PeerState, ReplicaStatus, SnapshotMark, SnapshotSource};
+use parking_lot::Mutex;
+use snap::{Manifest, SnapshotId, prune, read_piece};
+use telemetry::Registry;
+use types::{ClusterId, Index, MemberId};
+
+use crate::metrics::snapshot_send::Sends;
+use crate::raft::applier::Applier;
+use crate::raft::job::BackgroundJob;
+use crate::state::replicated::CurrentState;
+
+/// A snapshot that nobody has requested for this long is deleted.
+const IDLE_MAX: Duration = Duration::from_mins(1);
+/// Older snapshots are not offered any more, but running transfers can finish. Otherwise, a member that fails again
+/// and again could keep the same snapshot, and the log after it, forever.
+const OFFERED_MAX: Duration = Duration::from_mins(10);
+/// The pause after a snapshot could not be created.
+const MADE_AGAIN: Duration = Duration::from_secs(10);
+/// The time for a member to install a snapshot after it has fetched the last piece.
+const INSTALLED_MAX: Duration = Duration::from_mins(30);
+
+/// The snapshots that this member offers to others.
+pub(crate) struct OutgoingSnapshots {
+    cluster: ClusterId,
+    // The directory for snapshots; `None` if the database is in memory.
+    folder: Option<PathBuf>,
+    snapshots: Mutex<Snapshots>,
+    background_jobs: Arc<Mailbox<BackgroundJob>>,
+    sends: Sends,
+}
+
+#[derive(Default)]
+struct Snapshots {
+    // Oldest first.
+    items: Vec<OutgoingSnapshot>,
+    ordered: bool,
+    // When the last one could not be created.
+    failed: Option<Instant>,
+}
+
+struct OutgoingSnapshot {
+    mark: SnapshotMark,
+    id: SnapshotId,
+    manifest: Bytes,
+    // The file that is fetched last.
+    last_file: String,
+    made: Instant,
+    used: Instant,
+    // When a member last got a piece of a file.
+    sent: Option<Instant>,
+}
+
+impl OutgoingSnapshots {
+    pub(crate) fn new(
+        cluster: ClusterId,
+        folder: Option<PathBuf>,
+        background_jobs: Arc<Mailbox<BackgroundJob>>,
+        registry: &Registry,
+    ) -> Self {
+        Self { cluster, folder, snapshots: Mutex::default(), background_jobs, sends: Sends::new(registry) }
+    }
+
+    /// The directory for snapshots. It is emptied at every start.
+    pub(crate) fn folder(&self) -> Option<&Path> {
+        self.folder.as_deref()
+    }
+
+    /// Creates a snapshot of the current state. Runs on the thread `errands`. Returns whether it succeeded.
+    pub(crate) fn make(&self, state: &CurrentState, applier: &Applier) -> bool {
+        let Some(folder) = &self.folder else { return false };
+        let began = Instant::now();
+        let made = self.make_in(folder, state, applier);
+        let mut snapshots = self.snapshots.lock();
+        snapshots.ordered = false;
+        match made {
+            Ok(item) => {
+                tracing::info!(
+                    { "snapshot-index" } = item.mark.index.0, took = ?began.elapsed(),
+                    "created a snapshot for a member that needs entries which are no longer in the log"
+                );
+                snapshots.items.retain(|known| known.id != item.id);
+                snapshots.items.push(item);
+                true
+            }
+            Err(reason) => {
+                snapshots.failed = Some(Instant::now());
+                tracing::error!(reason, "cannot create a snapshot for a member that is behind");
+                false
+            }
+        }
+    }
+
+    fn make_in(
+        &self,
+        folder: &Path,
+        state: &CurrentState,
+        applier: &Applier,
+    ) -> Result<OutgoingSnapshot, String> {
+        // Flushed first, so that little is left to write while the state machine is blocked.
+        let store = Arc::clone(&state.load_full().store);
+        applier.parts().write_space.check_flush(&store)?;
+        store.flush().map_err(|error| stdx::chain(&error))?;
+        let draft = folder.join("draft");
+        if draft.exists() {
+            fs::remove_dir_all(&draft).map_err(|error| error.to_string())?;
+        }
+        let taken = applier.checkpoint(&draft)?;
+        let id = SnapshotId { index: taken.position.index, term: taken.position.term };
+        let path = folder.join(id.send_folder());
+        if path.exists() {
+            fs::remove_dir_all(&path).map_err(|error| error.to_string())?;
+        }
+        fs::rename(&draft, &path).map_err(|error| error.to_string())?;
+        let manifest = Manifest::make(&path, self.cluster, id).map_err(|error| {
+            // It is not in any list, so it would otherwise stay until the next start.
+            let _ = fs::remove_dir_all(&path);
+            stdx::chain(&error)
+        })?;
+        let mark = SnapshotMark {
+            index: id.index,
+            term: id.term,
+            voters: taken.voters,
+            learners: taken.learners,
+            id: id.to_string().into(),
+        };
+        let last_file = manifest.files().last().map(|file| file.name().to_owned()).unwrap_or_default();
+        let made = Instant::now();
+        Ok(OutgoingSnapshot {
+            mark,
+            id,
+            manifest: manifest.encode(),
+            last_file,
+            made,
+            used: made,
+            sent: None,
+        })
+    }
+
+    /// The log after this index is needed by members that fetch a snapshot, or that wait for a new one.
+    pub(crate) fn oldest(&self) -> Option<Index> {
+        let snapshots = self.snapshots.lock();
+        if snapshots.ordered {
+            return Some(Index(0));
+        }
+        snapshots.items.iter().map(|item| item.mark.index).min()
+    }
+
+    /// Deletes unused snapshots, but none that a member may be installing: it still needs the log after that. A member that
+    /// only asks again and again, because its disk is full, must not fill this one.
+    pub(crate) fn clean(&self, status: &ReplicaStatus) {
+        self.sends.forget(IDLE_MAX);
+        let Some(folder) = &self.folder else { return };
+        let mut snapshots = self.snapshots.lock();
+        if status.peers.iter().any(|peer| peer.active && peer.state == PeerState::Snapshot) {
+            let now = Instant::now();
+            let is_installed =
+                |item: &&mut OutgoingSnapshot| item.sent.is_some_and(|sent| now - sent < INSTALLED_MAX);
+            snapshots.items.iter_mut().filter(is_installed).for_each(|item| item.used = now);
+        }
+        let before = snapshots.items.len();
+        // After the installation, the member still has to read the log that was written in the meantime. It gets as much
+        // time for that as the snapshot took.
+        snapshots.items.retain(|item| item.used.elapsed() < IDLE_MAX.max(item.used - item.made));
+        if snapshots.items.len() == before {
+            return;
+        }
+        let kept: Vec<String> = snapshots.items.iter().map(|item| item.id.send_folder()).collect();
+        drop(snapshots);
+        let is_kept =
+            |name: &str| name.strip_suffix(".recv").is_some() || kept.iter().any(|kept| kept == name);
+        if let Err(error) = prune(folder, is_kept) {
+            tracing::warn!(%error, "cannot remove an old snapshot");
+        }
+    }
+
+    /// Returns the manifest of a snapshot. `to` is the member that requests it, if it is one.
+    pub(crate) fn manifest(&self, to: Option<MemberId>, id: &str) -> Option<Bytes> {
+        let (id, manifest) = self.with(id, |item| (item.id, item.manifest.clone()))?;
+        if let Some(to) = to {
+            self.sends.begins(to, id);
+        }
+        Some(manifest)
+    }
+
+    /// Returns a piece of a snapshot's file. `to` is the member that requests it, if it is one.
+    pub(crate) fn piece(
+        &self,
+        to: Option<MemberId>,
+        id: &str,
+        file: &str,
+        offset: u64,
+        length_max: usize,
+    ) -> io::Result<Option<Bytes>> {
+        let found = self.with(id, |item| {
+            (item.used, item.sent) = (Instant::now(), Some(Instant::now()));
+            (item.id, item.last_file == file)
+        });
+        let (Some(snap), Some((id, is_last))) = (&self.folder, found) else { return Ok(None) };
+        let piece = read_piece(&snap.join(id.send_folder()), file, offset, length_max)?;
+        if let Some(to) = to {
+            self.sends.goes_on(to, id);
+            if is_last && piece.as_ref().is_some_and(Bytes::is_empty) {
+                self.sends.ends(to, id);
+            }
+        }
+        Ok(piece)
+    }
+
+    fn with<T>(&self, id: &str, look: impl FnOnce(&mut OutgoingSnapshot) -> T) -> Option<T> {
+        let id: SnapshotId = id.parse().ok()?;
+        let mut snapshots = self.snapshots.lock();
+        let item = snapshots.items.iter_mut().find(|item| item.id == id)?;
+        Some(look(item))
+    }
+}
+
+impl SnapshotSource for OutgoingSnapshots {
+    fn latest(&self, at_least: Index, to: MemberId) -> Option<SnapshotMark> {
+        let mut snapshots = self.snapshots.lock();
+        let is_fit = |item: &&mut OutgoingSnapshot| {
+            item.mark.index >= at_least && item.mark.has(to) && item.made.elapsed() < OFFERED_MAX
+        };
+        if let Some(item) = snapshots.items.iter_mut().rev().find(is_fit) {
+            item.used = Instant::now();
+            return Some(item.mark.clone());
+        }
+        if snapshots.failed.is_some_and(|at| at.elapsed() < MADE_AGAIN) {
+            return None;
+        }
+        if self.folder.is_some() && !std::mem::replace(&mut snapshots.ordered, true) {
+            // The queue is closed only when the member stops.
+            let _ = self.background_jobs.put(BackgroundJob::Make);
+        }
+        None
+    }
+}

@@ -1,0 +1,153 @@
+//! Membership changes and leadership transfers that clients request.
+//!
+//! A change is first checked here, on everything that was committed when it was requested, so that a mistake costs no
+//! log entry. It is checked again when it is applied, and that result is final.
+
+use std::time::{Duration, Instant};
+
+use api::{Added, Caller, Consistency, Fault, Reply};
+use command::{Command, Effect};
+use consensus::Kind;
+use members::{Change, HEALTH_INTERVAL, Reach, Risk, check_strictly, joining_id};
+use types::{MemberId, MemberRecord, MemberUrl, Revision};
+
+use crate::member::Member;
+use crate::service::error::{done, odd, refusal};
+use crate::service::read::is_connected;
+
+/// The polling interval while waiting for a new leader.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+impl Member {
+    /// Adds a member with a new id.
+    pub(crate) async fn add(
+        &self,
+        caller: &Caller,
+        peer_urls: &[MemberUrl],
+        learner: bool,
+    ) -> Result<Reply<Added>, Fault> {
+        if peer_urls.is_empty() {
+            return Err(Fault::BadMemberUrls);
+        }
+        let peer_urls: Vec<String> = peer_urls.iter().map(ToString::to_string).collect();
+        let id = joining_id(&peer_urls, self.clock.wall_ns() / 1_000_000_000);
+        let member = MemberRecord { id, name: String::new(), peer_urls, client_urls: Vec::new(), learner };
+        let reply = self.change(caller, Change::Add(member.clone())).await?;
+        Ok(Reply { header: reply.header, body: Added { member, members: reply.body } })
+    }
+
+    /// Promotes a learner to a voter. The leader checks whether it has caught up.
+    pub(crate) async fn promote(
+        &self,
+        caller: &Caller,
+        id: MemberId,
+    ) -> Result<Reply<Vec<MemberRecord>>, Fault> {
+        let reply = self.change(caller, Change::Promote(id)).await;
+        match &reply {
+            Ok(_) => self.metrics.promoted.increment(1),
+            Err(_) => self.metrics.promotions_failed.increment(1),
+        }
+        reply
+    }
+
+    /// Makes a membership change if it is valid, and returns the new member list.
+    pub(crate) async fn change(
+        &self,
+        caller: &Caller,
+        change: Change,
+    ) -> Result<Reply<Vec<MemberRecord>>, Fault> {
+        self.core.admit_root(caller)?;
+        // First checked on the local state, as in etcd: a cluster that waits for a member to start then reports this
+        // immediately, and not a timeout.
+        self.check_strictly(&change)?;
+        self.catch_up(Consistency::Linearizable).await?;
+        self.core.admit_root(caller)?;
+        self.judge(&change)?;
+        self.check_strictly(&change)?;
+        let (command, kind) = match change {
+            Change::Add(member) => {
+                let id = member.id;
+                let change = if member.learner {
+                    consensus::Change::AddLearner(id)
+                } else {
+                    consensus::Change::AddVoter(id)
+                };
+                (Command::AddMember(member), Kind::Change(change))
+            }
+            Change::Promote(id) => (Command::PromoteMember(id), Kind::Change(consensus::Change::Promote(id))),
+            Change::Remove(id) => (Command::RemoveMember(id), Kind::Change(consensus::Change::Remove(id))),
+            Change::Update { id, peer_urls } => (Command::UpdateMember { id, peer_urls }, Kind::Normal),
+        };
+        if matches!(kind, Kind::Change(consensus::Change::Remove(id)) if id == self.id) {
+            // The others then need not detect that their leader is gone.
+            self.retire().await;
+        }
+        let outcome = self.propose_for(caller, command, kind, false).await?;
+        match done(outcome.result)? {
+            // The header of the Cluster service carries no revision.
+            Effect::Members(members) => Ok(self.reply(Revision::default(), members)),
+            _ => Err(odd()),
+        }
+    }
+
+    fn judge(&self, change: &Change) -> Result<(), Fault> {
+        let replicated = self.core.state.load_full();
+        replicated.members.judge(change).map_err(refusal)?;
+        // The limit is a setting of this member, so it cannot be checked when the change is applied.
+        let is_learner = matches!(change, Change::Add(member) if member.learner);
+        if is_learner && replicated.members.learners().len() >= self.learners_max {
+            return Err(Fault::TooManyLearners);
+        }
+        Ok(())
+    }
+
+    fn check_strictly(&self, change: &Change) -> Result<(), Fault> {
+        if !self.strict_reconfiguration {
+            return Ok(());
+        }
+        let members = self.core.state.load_full().members.list();
+        check_strictly(&members, change, &self.reach()).map_err(|risk| match risk {
+            Risk::NotEnoughStarted => Fault::NotEnoughStarted,
+            Risk::Unhealthy => Fault::Unhealthy,
+        })
+    }
+
+    fn reach(&self) -> Reach {
+        let peers = self.core.transport.peers();
+        let connected_for = |span: Duration| {
+            peers.iter().filter(|peer| is_connected(peer, span)).map(|peer| peer.id).collect()
+        };
+        Reach {
+            local: self.id,
+            connected: connected_for(Duration::ZERO),
+            healthy: connected_for(HEALTH_INTERVAL),
+        }
+    }
+
+    /// Transfers the leadership to another voter, and waits until that member is the leader.
+    pub(crate) async fn hand_over(&self, target: MemberId) -> Result<(), Fault> {
+        let shared = &self.core.shared;
+        if !shared.leads() {
+            return Err(Fault::NotLeader);
+        }
+        if !self.core.state.load().members.voters().contains(&target) {
+            return Err(Fault::BadTransferee);
+        }
+        let deadline = Instant::now() + self.request_timeout;
+        tracing::info!(
+            { "local-member-id" } = %self.id, { "transferee-member-id" } = %target,
+            "leadership transfer starting"
+        );
+        self.core.driver.transfer(target);
+        while shared.leader() != target {
+            if shared.has_ended() {
+                return Err(Fault::Stopped);
+            }
+            if Instant::now() > deadline {
+                return Err(Fault::TransferTimedOut);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+}

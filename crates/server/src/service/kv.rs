@@ -1,0 +1,189 @@
+//! Executes requests for the v3 keyspace on behalf of a caller.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use api::{AlarmAction, Caller, Compact, Consistency, Fault, KvHash, Reply};
+use apply::may_txn;
+use command::{Command, Effect};
+use consensus::Kind;
+use mvcc::{Mvcc, ReadError};
+use types::{
+    Alarm, DeleteRange, DeleteReply, Put, PutReply, RangeQuery, RangeReply, Revision, Txn, TxnReply,
+};
+
+use crate::auth::authenticator::{ROUNDS_MAX, refused};
+use crate::member::Member;
+use crate::service::error::{done, odd};
+use crate::service::read::INLINE_BYTES_MAX;
+
+/// A range with a limit returns fewer pairs than that, if they have more bytes than this. Kubernetes reads all objects of a
+/// kind in pages of 10,000, and could never load them if a page was refused.
+const PART_BYTES_MAX: usize = 128 << 20;
+
+fn read_large(
+    mvcc: &Mvcc,
+    query: &RangeQuery,
+    bytes_max: usize,
+) -> Result<(Revision, RangeReply), ReadError> {
+    if query.limit > 0 && bytes_max > PART_BYTES_MAX {
+        match mvcc.range_part(query, PART_BYTES_MAX) {
+            Err(ReadError::TooLarge) => {}
+            part => return part,
+        }
+    }
+    mvcc.range_within(query, bytes_max)
+}
+
+impl Member {
+    /// Reads a range.
+    pub(crate) async fn range_for(
+        &self,
+        caller: &Caller,
+        query: RangeQuery,
+        consistency: Consistency,
+    ) -> Result<Reply<RangeReply>, Fault> {
+        self.linearize(consistency).await?;
+        self.metrics.operations.range();
+        for _ in 0..ROUNDS_MAX {
+            let authorization = self.core.authorize(caller)?;
+            authorization.permissions.read(&query.range).map_err(refused)?;
+            let read_here = || self.core.state.load().mvcc.range_within(&query, INLINE_BYTES_MAX);
+            let found = match self.is_small(&query).then(read_here) {
+                None | Some(Err(ReadError::TooLarge)) => {
+                    let query = query.clone();
+                    self.read_keys_blocking(move |state, bytes_max| {
+                        read_large(&state.mvcc, &query, bytes_max)
+                    })
+                    .await?
+                }
+                Some(found) => found,
+            };
+            if self.core.is_current(&authorization) {
+                let (revision, reply) = found.map_err(|error| self.unreadable(error))?;
+                return Ok(self.reply(revision, reply));
+            }
+        }
+        Err(Fault::AuthOldRevision)
+    }
+
+    /// Writes a key.
+    pub(crate) async fn put_for(&self, caller: &Caller, put: Put) -> Result<Reply<PutReply>, Fault> {
+        let outcome = self.write_for(caller, Command::Put(put)).await?;
+        match done(outcome.result)? {
+            Effect::Put(reply) => Ok(self.reply(outcome.revision, reply)),
+            _ => Err(odd()),
+        }
+    }
+
+    /// Deletes a range.
+    pub(crate) async fn delete_range_for(
+        &self,
+        caller: &Caller,
+        delete: DeleteRange,
+    ) -> Result<Reply<DeleteReply>, Fault> {
+        let outcome = self.write_for(caller, Command::DeleteRange(delete)).await?;
+        match done(outcome.result)? {
+            Effect::DeleteRange(reply) => Ok(self.reply(outcome.revision, reply)),
+            _ => Err(odd()),
+        }
+    }
+
+    /// Executes a transaction.
+    pub(crate) async fn txn_for(
+        &self,
+        caller: &Caller,
+        txn: Txn,
+        serializable_reads: bool,
+    ) -> Result<Reply<TxnReply>, Fault> {
+        if txn.is_read_only() {
+            let consistency =
+                if serializable_reads { Consistency::Serializable } else { Consistency::Linearizable };
+            self.linearize(consistency).await?;
+            let txn = Arc::new(txn);
+            for _ in 0..ROUNDS_MAX {
+                let authorization = self.core.authorize(caller)?;
+                may_txn(&authorization.permissions, &self.core.state.load().leases, &txn).map_err(refused)?;
+                let reading = Arc::clone(&txn);
+                let found = self
+                    .read_keys_blocking(move |state, bytes_max| state.mvcc.read_txn(&reading, bytes_max))
+                    .await?;
+                if self.core.is_current(&authorization) {
+                    let (revision, reply) = found.map_err(|error| self.unreadable(error))?;
+                    self.metrics.operations.read_txn(&reply);
+                    return Ok(self.reply(revision, reply));
+                }
+            }
+            return Err(Fault::AuthOldRevision);
+        }
+        let outcome = self.write_for(caller, Command::Txn(txn)).await?;
+        match done(outcome.result)? {
+            Effect::Txn(reply) => Ok(self.reply(outcome.revision, reply)),
+            _ => Err(odd()),
+        }
+    }
+
+    /// Compacts the history.
+    pub(crate) async fn compact_for(&self, caller: &Caller, compact: Compact) -> Result<Reply<()>, Fault> {
+        let outcome = self.write_for(caller, Command::Compact(compact.revision)).await?;
+        done(outcome.result)?;
+        if compact.physical
+            && let Some(revision) = Revision::from_wire(compact.revision)
+        {
+            tokio::select! {
+                () = self.core.shared.swept(revision) => {}
+                _ = self.core.shared.ended() => return Err(Fault::Stopped),
+            }
+        }
+        Ok(self.reply(outcome.revision, ()))
+    }
+
+    /// Hashes the whole keyspace.
+    pub(crate) async fn whole_hash(&self) -> Result<Reply<u32>, Fault> {
+        let began = Instant::now();
+        let hash = self
+            .read_blocking(|replicated| replicated.mvcc.hash())
+            .await?
+            .map_err(|error| self.unreadable(error))?;
+        self.metrics.work.hash.record(began.elapsed());
+        Ok(self.reply(self.revision(), hash))
+    }
+
+    /// Hashes the history up to a revision.
+    pub(crate) async fn history_hash(&self, revision: Option<Revision>) -> Result<Reply<KvHash>, Fault> {
+        let began = Instant::now();
+        let hash = self
+            .read_blocking(move |replicated| replicated.mvcc.hash_kv(revision))
+            .await?
+            .map_err(|error| self.unreadable(error))?;
+        self.metrics.work.hash_kv.record(began.elapsed());
+        let body = KvHash { hash: hash.hash, compacted: hash.compacted, revision: hash.revision };
+        Ok(self.reply(self.revision(), body))
+    }
+
+    /// Lists, raises or disarms alarms.
+    pub(crate) async fn alarm_for(
+        &self,
+        caller: &Caller,
+        action: AlarmAction,
+    ) -> Result<Reply<Vec<Alarm>>, Fault> {
+        let (raise, alarm) = match action {
+            AlarmAction::Get(kind) => {
+                self.core.admit_user(caller)?;
+                self.catch_up(Consistency::Linearizable).await?;
+                let mut alarms = self.core.state.load().alarms.list();
+                alarms.retain(|alarm| kind.is_none_or(|kind| alarm.kind == kind));
+                return Ok(self.reply(self.revision(), alarms));
+            }
+            AlarmAction::Raise(alarm) => (true, alarm),
+            AlarmAction::Lower(alarm) => (false, alarm),
+        };
+        let command = Command::Alarm { raise, member: alarm.member, kind: alarm.kind };
+        self.core.admit_root(caller)?;
+        let outcome = self.propose_for(caller, command, Kind::Normal, false).await?;
+        match done(outcome.result)? {
+            Effect::Alarms(alarms) => Ok(self.reply(outcome.revision, alarms)),
+            _ => Err(odd()),
+        }
+    }
+}

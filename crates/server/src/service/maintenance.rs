@@ -1,0 +1,35 @@
+//! Requests for defragmentations and snapshots.
+
+use api::{Fault, SnapshotStream};
+
+use crate::member::Member;
+
+impl Member {
+    /// Defragments the database, and waits until that is done. It continues if the caller stops waiting.
+    pub(crate) async fn give_room_back(&self) -> Result<(), Fault> {
+        let shared = &self.core.shared;
+        if shared.has_ended() {
+            return Err(Fault::Stopped);
+        }
+        // A run that is under way may have begun before the caller's last compaction.
+        drop(self.defragmenter.done().await);
+        let begun = self.defragmenter.begin(&self.core, self.metrics.backend_defragment.clone());
+        begun.map_err(|error| Fault::Broken(format!("kvorum: cannot start a thread: {error}")))?;
+        tokio::select! {
+            result = self.defragmenter.done() => {
+                result.map_err(|reason| Fault::Broken(format!("kvorum: cannot defragment: {reason}")))
+            }
+            _ = shared.ended() => Err(Fault::Stopped),
+            () = shared.stopping() => Err(Fault::Stopped),
+        }
+    }
+
+    /// Starts a snapshot of the current state.
+    pub(crate) async fn export(&self) -> Result<Box<dyn SnapshotStream>, Fault> {
+        if self.core.shared.has_ended() {
+            return Err(Fault::Stopped);
+        }
+        let (folder, header) = (self.outgoing_snapshots.folder(), self.header_at(self.revision()));
+        self.exports.start(&self.core, folder, header, self.metrics.backend_snapshot.clone()).await
+    }
+}

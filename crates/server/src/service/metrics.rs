@@ -1,0 +1,271 @@
+//! The metrics whose values are read from the member when they are requested.
+
+use telemetry::Registry;
+use types::MemberId;
+
+use crate::member::Member;
+use crate::metrics::Metrics;
+use crate::state::large_reads::{HUGE_READS_MAX, LARGE_READS_MAX};
+
+/// Reads all values, when the metrics are requested.
+pub(crate) fn show(registry: &Registry, member: &Member) {
+    let replicated = member.core.state.load_full();
+    let memory = replicated.store.memory();
+    let parts = [
+        ("block_cache", memory.block_cache),
+        ("memtables", memory.tables),
+        ("table_readers", memory.readers),
+        ("key_index", replicated.mvcc.index_bytes() as u64),
+        ("v2_tree", replicated.v2.memory_bytes() as u64),
+        ("watches", member.watch_queue.bytes() as u64),
+        ("log", member.core.driver.status().log_bytes as u64),
+        ("requests", member.admission.bytes() as u64),
+    ];
+    for (part, bytes) in parts {
+        let (name, help) = (
+            "kvorum_memory_bytes",
+            "Memory by part, in bytes; memtables also count towards the limit of the block cache.",
+        );
+        registry.gauge(name, help, &[("part", part)]).set(bytes as f64);
+    }
+    let usage = replicated.store.usage();
+    let gauge = |name, help, value: f64| registry.gauge(name, help, &[]).set(value);
+    if let Some(quota) = member.core.write_space.quota_bytes() {
+        gauge(
+            "kvorum_database_quota_used_ratio",
+            "The fraction of --quota-backend-bytes that the database uses.",
+            replicated.store.counted_bytes() as f64 / quota.max(1) as f64,
+        );
+    }
+    gauge(
+        "kvorum_database_physical_bytes",
+        "All files and memtables of the database, in bytes.",
+        usage.total as f64,
+    );
+    gauge(
+        "kvorum_v2_size_bytes",
+        "Size of the v2 keyspace that counts towards its budget, in bytes.",
+        crate::state::space::v2_bytes(&replicated) as f64,
+    );
+    gauge(
+        "kvorum_database_removed_bytes",
+        "Deleted data that RocksDB has not removed from its files yet, in bytes.",
+        usage.dead() as f64,
+    );
+    gauge(
+        "kvorum_database_pending_compaction_bytes",
+        "Bytes that RocksDB has to write for outstanding compactions.",
+        replicated.store.debt_bytes() as f64,
+    );
+    if let Ok(left) = replicated.mvcc.sweep_left() {
+        gauge(
+            "kvorum_compaction_waiting_revisions",
+            "Compacted revisions whose history has not been removed from disk yet.",
+            left as f64,
+        );
+    }
+    if let Some(free) = member.core.write_space.disk_free() {
+        gauge(
+            "kvorum_disk_free_bytes",
+            "Free space on the disk of the database or of the log, whichever has less, in bytes.",
+            free as f64,
+        );
+    }
+}
+
+/// The maximum number of alarms shown, including disarmed ones: clients can raise alarms for any id.
+const ALARMS_SHOWN_MAX: usize = 64;
+
+/// A gauge whose value is read on request: its name, its help text, and where the value comes from.
+type Polled = (&'static str, &'static str, fn(&Member) -> f64);
+
+const POLLED: &[Polled] = &[
+    ("etcd_debugging_auth_revision", "The current revision of auth store.", |member| {
+        member.core.state.load().auth.revision() as f64
+    }),
+    ("etcd_mvcc_db_open_read_transactions", "Large reads that are running.", |member| {
+        let free = member.large_reads.available_permits() + member.huge_reads.available_permits();
+        (LARGE_READS_MAX + HUGE_READS_MAX).saturating_sub(free) as f64
+    }),
+    (
+        "etcd_debugging_mvcc_db_total_size_in_bytes",
+        "The name of etcd 3.4 for etcd_mvcc_db_total_size_in_bytes.",
+        |member| member.core.state.load().store.counted_bytes() as f64,
+    ),
+    ("kvorum_cluster_level", "The level that all members support, as recorded in the log.", |member| {
+        member.core.state.load().level().into()
+    }),
+    ("kvorum_supported_level", "The highest level that this member supports.", |_| types::LEVEL.into()),
+    (
+        "kvorum_api_without_auth",
+        "1 if v2 and v3 are served, and only one of them requires authentication.",
+        |member| {
+            let replicated = member.core.state.load();
+            flag(member.v2_enabled && replicated.auth.is_enabled() != replicated.v2_auth.is_enabled())
+        },
+    ),
+    ("etcd_debugging_store_watchers", "Open waits for v2 events.", |member| member.core.waits.count() as f64),
+    ("etcd_disk_defrag_inflight", "1 while the database is being defragmented, else 0.", |member| {
+        flag(member.defragmenter.is_running())
+    }),
+    ("etcd_server_has_leader", "Whether or not a leader exists. 1 is existence, 0 is not.", |member| {
+        flag(member.core.shared.leader() != MemberId(0))
+    }),
+    ("etcd_server_is_leader", "Whether or not this member is a leader. 1 if is, 0 otherwise.", |member| {
+        flag(member.core.shared.leads())
+    }),
+    ("etcd_server_is_learner", "Whether or not this member is a learner. 1 if is, 0 otherwise.", |member| {
+        flag(member.core.state.load().members.is_learner(member.id))
+    }),
+    (
+        "etcd_server_proposals_committed_total",
+        "The total number of consensus proposals committed.",
+        |member| member.core.shared.commit().0 as f64,
+    ),
+    ("etcd_server_proposals_applied_total", "The total number of consensus proposals applied.", |member| {
+        member.core.shared.applied().0 as f64
+    }),
+    ("etcd_server_proposals_pending", "The current number of pending proposals to commit.", |member| {
+        member.admission.writes() as f64
+    }),
+    ("etcd_server_quota_backend_bytes", "Current backend storage quota size in bytes.", |member| {
+        // As in etcd, -1 means that there is none.
+        member.core.write_space.quota_bytes().map_or(-1.0, |bytes| bytes as f64)
+    }),
+    (
+        "etcd_mvcc_db_total_size_in_bytes",
+        "Size of the v3 keyspace that counts towards the quota, in bytes.",
+        |member| member.core.state.load().store.counted_bytes() as f64,
+    ),
+    (
+        "etcd_mvcc_db_total_size_in_use_in_bytes",
+        "Total size of the underlying database logically in use in bytes.",
+        |member| member.core.state.load().store.counted_bytes_in_use() as f64,
+    ),
+    ("etcd_debugging_mvcc_keys_total", "Total number of keys.", |member| {
+        member.core.state.load().mvcc.key_count() as f64
+    }),
+    ("etcd_debugging_mvcc_watch_stream_total", "Total number of watch streams.", |member| {
+        member.watch_queue.numbers().counts.streams as f64
+    }),
+    ("etcd_debugging_mvcc_watcher_total", "Total number of watchers.", |member| {
+        member.watch_queue.numbers().counts.watches as f64
+    }),
+    ("etcd_debugging_mvcc_pending_events_total", "Total number of pending events to be sent.", |member| {
+        member.watch_queue.numbers().pending as f64
+    }),
+    ("etcd_debugging_mvcc_slow_watcher_total", "Total number of unsynced slow watchers.", |member| {
+        member.watch_queue.numbers().counts.lagging as f64
+    }),
+    ("etcd_debugging_mvcc_current_revision", "The current revision of store.", |member| {
+        member.core.state.load().mvcc.revision().0 as f64
+    }),
+    ("etcd_debugging_mvcc_compact_revision", "The revision of the last compaction in store.", |member| {
+        member.core.state.load().mvcc.compacted().0 as f64
+    }),
+];
+
+impl Metrics {
+    /// All metrics of this member in the Prometheus text format.
+    pub(crate) fn render(&self, member: &Member) -> String {
+        self.leader_changes.absolute(member.core.shared.leader_changes());
+        for (name, help, look_up) in POLLED {
+            self.registry.gauge(name, help, &[]).set(look_up(member));
+        }
+        self.operations.show();
+        let help = "Log lines that an output did not get, because it was too slow or failed.";
+        self.registry
+            .counter("kvorum_log_lines_dropped_total", help, &[])
+            .absolute(telemetry::dropped_log_lines());
+        show(&self.registry, member);
+        self.look_at_peers(member);
+        self.look_at_members(member);
+        self.look_at_alarms(member);
+        self.registry.render()
+    }
+
+    fn look_at_alarms(&self, member: &Member) {
+        let raised = member.core.state.load().alarms.list();
+        let mut alarms = self.alarms.lock();
+        for alarm in &raised {
+            if !alarms.contains(alarm) && alarms.len() < ALARMS_SHOWN_MAX {
+                alarms.push(*alarm);
+            }
+        }
+        for alarm in &*alarms {
+            let (whose, kind) = (alarm.member.to_string(), alarm.kind.to_string());
+            let labels = [("server_id", whose.as_str()), ("alarm_type", kind.as_str())];
+            let (name, help) = ("etcd_debugging_server_alarms", "Alarms: 1 if active, else 0.");
+            self.registry.gauge(name, help, &labels).set(flag(raised.contains(alarm)));
+        }
+    }
+
+    fn look_at_peers(&self, member: &Member) {
+        let local = member.id.to_string();
+        for peer in member.core.transport.peers() {
+            let remote = peer.id.to_string();
+            let registry = &self.registry;
+            let count = |name, help, label, number| {
+                registry.counter(name, help, &[(label, &remote)]).absolute(number);
+            };
+            count(
+                "etcd_network_peer_sent_bytes_total",
+                "The total number of bytes sent to peers.",
+                "To",
+                peer.sent_bytes,
+            );
+            count(
+                "etcd_network_peer_received_bytes_total",
+                "The total number of bytes received from peers.",
+                "From",
+                peer.received_bytes,
+            );
+            count(
+                "etcd_network_peer_sent_failures_total",
+                "The total number of send failures from peers.",
+                "To",
+                peer.dropped_frames,
+            );
+            registry
+                .counter(
+                    "etcd_network_disconnected_peers_total",
+                    "Streams to a peer that were lost.",
+                    &[("Local", &local), ("Remote", &remote)],
+                )
+                .absolute(peer.losses);
+        }
+    }
+
+    /// Shows the current members, and zeros for those that were removed.
+    fn look_at_members(&self, member: &Member) {
+        let (replicated, transport) = (member.core.state.load(), &member.core.transport);
+        let (local, peers) = (member.id.to_string(), transport.peers());
+        let mut shown = self.members.lock();
+        shown.extend(replicated.members.list().iter().map(|known| known.id));
+        for id in &*shown {
+            let remote = id.to_string();
+            let between = [("Local", local.as_str()), ("Remote", remote.as_str())];
+            let gauge = |name, help, number| self.registry.gauge(name, help, &between).set(number);
+            let is_known = replicated.members.contains(*id);
+            gauge("etcd_network_known_peers", "The current number of known peers.", flag(is_known));
+            if *id == member.id {
+                continue;
+            }
+            let is_active = peers.iter().any(|peer| peer.id == *id && peer.connected_since.is_some());
+            gauge(
+                "etcd_network_active_peers",
+                "The current number of active peer connections.",
+                flag(is_active),
+            );
+            gauge(
+                "kvorum_peer_clock_offset_seconds",
+                "How far the wall clock of a connected peer is ahead of this member's, at least.",
+                transport.clock_offset_seconds(*id),
+            );
+        }
+    }
+}
+
+fn flag(on: bool) -> f64 {
+    if on { 1.0 } else { 0.0 }
+}

@@ -1,0 +1,21 @@
+//! The handlers of requests, from clients and from other members.
+
+pub(crate) mod auth;
+pub(crate) mod authorized;
+pub(crate) mod cluster;
+pub(crate) mod downgrade;
+pub(crate) mod error;
+pub(crate) mod kv;
+pub(crate) mod lease;
+pub(crate) mod maintenance;
+pub(crate) mod member_api;
+pub(crate) mod metrics;
+pub(crate) mod peer;
+pub(crate) mod propose;
+pub(crate) mod range_stream;
+pub(crate) mod read;
+pub(crate) mod stats;
+pub(crate) mod v2_auth;
+pub(crate) mod v2_bridge;
+pub(crate) mod watch;
+pub(crate) mod watch_auth;

@@ -1,0 +1,90 @@
+//! Answers requests at this member's peer port.
+
+use std::io;
+use std::sync::{Arc, OnceLock, Weak};
+
+use bytes::Bytes;
+use transport::{Inquired, PeerApi};
+use types::{Index, MemberId, MemberRecord};
+
+use crate::node::{Node, lease};
+use crate::raft::content_hash::ContentHashes;
+use crate::raft::snapshot_send::OutgoingSnapshots;
+use crate::state::replicated::CurrentState;
+
+/// Answers requests of other members.
+pub(crate) struct PeerApiHandler {
+    state: Arc<CurrentState>,
+    outgoing_snapshots: Arc<OutgoingSnapshots>,
+    me: MemberId,
+    /// Set when the member is complete. A stopped member is not kept alive by this.
+    core: OnceLock<Weak<Node>>,
+    content_hashes: Arc<ContentHashes>,
+}
+
+impl PeerApiHandler {
+    pub(crate) fn new(
+        state: Arc<CurrentState>,
+        outgoing_snapshots: Arc<OutgoingSnapshots>,
+        me: MemberId,
+        content_hashes: Arc<ContentHashes>,
+    ) -> Self {
+        Self { state, outgoing_snapshots, me, core: OnceLock::new(), content_hashes }
+    }
+
+    /// From now on, questions about leases are answered.
+    pub(crate) fn attach(&self, core: &Arc<Node>) {
+        self.core.get_or_init(|| Arc::downgrade(core));
+    }
+
+    /// Returns `visitor` if it is a known member: only fetches by members are counted.
+    fn known(&self, visitor: MemberId) -> Option<MemberId> {
+        self.state.load().members.contains(visitor).then_some(visitor)
+    }
+}
+
+impl PeerApi for PeerApiHandler {
+    fn version(&self) -> String {
+        crate::tasks::upgrade::announcement()
+    }
+
+    fn members(&self) -> Vec<MemberRecord> {
+        self.state.load().members.list()
+    }
+
+    fn is_removed(&self, member: MemberId) -> bool {
+        self.state.load().members.is_removed(member)
+    }
+
+    fn fingerprint(&self, index: Index) -> Option<u64> {
+        self.state.load().fingerprints.at(index).map(|fingerprint| fingerprint.0)
+    }
+
+    fn content_hash(&self, index: Index) -> Option<u64> {
+        self.content_hashes.at(index).map(u64::from)
+    }
+
+    fn cluster_level(&self) -> u32 {
+        self.state.load().level()
+    }
+
+    fn inquire(&self, question: Bytes) -> Inquired {
+        let (core, me) = (self.core.get().and_then(Weak::upgrade), self.me);
+        Box::pin(async move { lease::answer_peer(&*core?, me, question).await })
+    }
+
+    fn snapshot(&self, visitor: MemberId, id: &str) -> io::Result<Option<Bytes>> {
+        Ok(self.outgoing_snapshots.manifest(self.known(visitor), id))
+    }
+
+    fn snapshot_piece(
+        &self,
+        visitor: MemberId,
+        id: &str,
+        file: &str,
+        offset: u64,
+        length_max: usize,
+    ) -> io::Result<Option<Bytes>> {
+        self.outgoing_snapshots.piece(self.known(visitor), id, file, offset, length_max)
+    }
+}

@@ -1,0 +1,123 @@
+//! Answers a range in parts. All parts show the same revision.
+//!
+//! Between two parts, only the position is kept. If the revision is compacted meanwhile, the stream ends with an
+//! error.
+
+use std::sync::Arc;
+
+use api::{Caller, Consistency, Fault, Header, RangeStream, Reply};
+use async_trait::async_trait;
+use mvcc::PageLimits;
+use types::{KeyRange, RangeQuery, RangeReply, Revision, SortOrder, SortTarget};
+
+use crate::auth::authenticator::refused;
+use crate::member::Member;
+use crate::node::Node;
+use crate::state::large_reads;
+use crate::state::large_reads::LargeReads;
+
+/// A part ends with the pair that reaches this size, in bytes.
+const PART_BYTES_MAX: usize = 512 << 10;
+
+/// The maximum number of pairs in a part.
+const PART_KEYS_MAX: usize = 16 << 10;
+
+/// A range that is being answered in parts.
+struct Parts {
+    core: Arc<Node>,
+    caller: Caller,
+    /// The requested range. The caller must be allowed to read it as long as the stream lasts.
+    range: KeyRange,
+    turns: LargeReads,
+    header: Header,
+    at: Revision,
+    keys_only: bool,
+    /// `None` after the last part.
+    rest: Option<KeyRange>,
+    /// Pairs that may still be sent; `None` means no limit.
+    left: Option<u64>,
+    sent: u64,
+    /// The number of keys in the range, if a limit keeps the stream from counting them.
+    count: Option<u64>,
+}
+
+impl Member {
+    /// Starts to answer a range in parts.
+    pub(crate) async fn parts(
+        &self,
+        caller: &Caller,
+        query: RangeQuery,
+        consistency: Consistency,
+    ) -> Result<Box<dyn RangeStream>, Fault> {
+        if query.target != SortTarget::Key || query.order == SortOrder::Descend {
+            return Err(Fault::StreamSorted);
+        }
+        if query.mod_bounds.is_bounded() || query.create_bounds.is_bounded() {
+            return Err(Fault::StreamFiltered);
+        }
+        self.linearize(consistency).await?;
+        self.core.authorize(caller)?.permissions.read(&query.range).map_err(refused)?;
+        self.metrics.operations.range();
+        let (range, limit) = (query.range.clone(), query.limit);
+        let count_first = query.count_only || limit > 0;
+        let begin = move |replicated: &crate::state::replicated::ReplicatedState| {
+            let (at, current) = replicated.mvcc.admit(query.at)?;
+            let counting = RangeQuery { count_only: true, at: Some(at), ..query };
+            let count = if count_first { Some(replicated.mvcc.range(&counting)?.1.count) } else { None };
+            Ok((at, current, count, query.keys_only, query.count_only))
+        };
+        let (at, current, count, keys_only, count_only) =
+            self.read_blocking(begin).await?.map_err(|error| self.unreadable(error))?;
+        let left = if count_only { Some(0) } else { (limit > 0).then_some(limit) };
+        Ok(Box::new(Parts {
+            core: Arc::clone(&self.core),
+            caller: caller.clone(),
+            range: range.clone(),
+            turns: Arc::clone(&self.large_reads),
+            header: self.header_at(current),
+            at,
+            keys_only,
+            rest: Some(range),
+            left,
+            sent: 0,
+            count,
+        }))
+    }
+}
+
+#[async_trait]
+impl RangeStream for Parts {
+    async fn next(&mut self) -> Result<Option<Reply<RangeReply>>, Fault> {
+        let Some(range) = self.rest.clone() else { return Ok(None) };
+        if self.core.shared.has_ended() {
+            return Err(Fault::Stopped);
+        }
+        let authorization = self.core.authorize(&self.caller)?;
+        authorization.permissions.read(&self.range).map_err(refused)?;
+        let keys_max = self.left.map_or(PART_KEYS_MAX, |left| PART_KEYS_MAX.min(left as usize));
+        let (kvs, rest) = if keys_max == 0 {
+            (Vec::new(), None)
+        } else {
+            let limits = PageLimits { keys_max, bytes_max: PART_BYTES_MAX, keys_only: self.keys_only };
+            let at = self.at;
+            let page = large_reads::read_blocking(&self.turns, &self.core.state, move |replicated| {
+                replicated.mvcc.page(&range, at, limits)
+            })
+            .await?
+            .map_err(|error| self.core.unreadable(error))?;
+            (page.kvs, page.rest)
+        };
+        if !self.core.is_current(&authorization) {
+            self.core.authorize(&self.caller)?.permissions.read(&self.range).map_err(refused)?;
+        }
+        self.sent += kvs.len() as u64;
+        self.left = self.left.map(|left| left.saturating_sub(kvs.len() as u64));
+        self.rest = rest.filter(|_| self.left != Some(0));
+        let mut body = RangeReply { kvs, more: false, count: 0 };
+        if self.rest.is_none() {
+            body.count = self.count.unwrap_or(self.sent);
+            body.more = self.left.is_some() && self.sent > 0 && body.count > self.sent;
+        }
+        Ok(Some(Reply { header: self.header, body }))
+    }
+}

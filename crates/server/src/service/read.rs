@@ -1,0 +1,176 @@
+//! The read path: a linearizable read waits for a read index, without holding a lock, and a large one leaves its thread.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use api::{Consistency, Fault, Header, Reply, V2Reply};
+use mvcc::ReadError;
+use tokio::time::timeout;
+use types::v2::Timestamp;
+use types::{MemberId, RangeQuery, Revision, v2};
+
+use crate::member::Member;
+use crate::service::error::refused;
+use crate::state::large_reads::read_blocking;
+use crate::state::replicated::ReplicatedState;
+use crate::state::ticket::Led;
+
+/// Reads of at most this many keys run on the caller's thread. Larger ones could block a network thread for
+/// milliseconds, and run on a thread of their own.
+const KEYS_INLINE_MAX: u64 = 256;
+
+/// The limit for the response of a read on the caller's thread, in bytes. A larger one is read again elsewhere.
+pub(crate) const INLINE_BYTES_MAX: usize = 1 << 20;
+
+/// The limit for their responses, in bytes. A larger one is read again as one of the huge reads.
+const LARGE_BYTES_MAX: usize = 8 << 20;
+
+/// Counts a read index as failed if it ends without a confirmation, unless its client left within two heartbeats.
+struct Unconfirmed<'a>(Option<(&'a Member, Instant)>);
+
+impl Drop for Unconfirmed<'_> {
+    fn drop(&mut self) {
+        if let Some((member, _)) = self.0.filter(|(member, began)| began.elapsed() > 2 * member.heartbeat) {
+            member.metrics.read_indexes_failed.increment(1);
+            member.metrics.work.slow_reads.increment(1);
+        }
+    }
+}
+
+impl Member {
+    /// Waits until this member may answer a client's read.
+    pub(crate) async fn linearize(&self, consistency: Consistency) -> Result<(), Fault> {
+        if self.core.shared.is_corrupt() {
+            return Err(Fault::Corrupt);
+        }
+        self.catch_up(consistency).await
+    }
+
+    /// Waits until this member has applied everything that was committed when the read began.
+    pub(crate) async fn catch_up(&self, consistency: Consistency) -> Result<(), Fault> {
+        if self.core.shared.has_ended() {
+            return Err(Fault::Stopped);
+        }
+        if consistency == Consistency::Serializable {
+            return Ok(());
+        }
+        self.read_index().await.map(|_| ())
+    }
+
+    /// Like a linearizable [`Self::catch_up`], and returns the leader that was confirmed meanwhile.
+    pub(crate) async fn read_index(&self) -> Result<Led, Fault> {
+        let mut unconfirmed = Unconfirmed(Some((self, Instant::now())));
+        match timeout(self.request_timeout, self.core.read_index()).await {
+            Ok(Ok(Some(leader))) => {
+                unconfirmed.0 = None;
+                Ok(leader)
+            }
+            Ok(Err(why)) => Err(refused(why)),
+            Ok(Ok(None)) if self.core.shared.has_ended() => Err(Fault::Stopped),
+            // There was no leader for too long.
+            Ok(Ok(None)) | Err(_) => Err(self.timed_out()),
+        }
+    }
+
+    /// Converts the error of a failed read; see [`Node::unreadable`].
+    pub(crate) fn unreadable(&self, error: ReadError) -> Fault {
+        self.core.unreadable(error)
+    }
+
+    // Distinguishes the same cases as etcd.
+    pub(crate) fn timed_out(&self) -> Fault {
+        let shared = &self.core.shared;
+        let leader = shared.leader();
+        if leader == MemberId(0) {
+            return Fault::TimedOut;
+        }
+        let waited = self.request_timeout;
+        let led = shared.leads_since();
+        if led < waited && waited < led + 2 * self.election {
+            return Fault::TimedOutLeaderFailed;
+        }
+        let is_reached = if leader == self.id {
+            self.reaches_quorum(waited)
+        } else {
+            self.core.transport.peers().iter().any(|peer| peer.id == leader && is_connected(peer, waited))
+        };
+        if is_reached { Fault::TimedOut } else { Fault::TimedOutConnectionLost }
+    }
+
+    // Whether a majority of the voters has been connected for this long.
+    fn reaches_quorum(&self, span: Duration) -> bool {
+        let voters = self.core.state.load().members.voters();
+        let peers = self.core.transport.peers();
+        let reached = peers.iter().filter(|peer| voters.contains(&peer.id) && is_connected(peer, span));
+        reached.count() + usize::from(voters.contains(&self.id)) > voters.len() / 2
+    }
+
+    /// The current revision of the keyspace.
+    pub(crate) fn revision(&self) -> Revision {
+        self.core.state.load().mvcc.revision()
+    }
+
+    pub(crate) fn header_at(&self, revision: Revision) -> Header {
+        Header { cluster: self.cluster, member: self.id, revision, term: self.core.shared.term() }
+    }
+
+    pub(crate) fn reply<T>(&self, revision: Revision, body: T) -> Reply<T> {
+        Reply { header: self.header_at(revision), body }
+    }
+
+    /// Runs a read that may take long outside the network threads.
+    pub(crate) async fn read_blocking<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&ReplicatedState) -> T + Send + 'static,
+    ) -> Result<T, Fault> {
+        read_blocking(&self.large_reads, &self.core.state, read).await
+    }
+
+    /// Runs a read of v3 keys outside the network threads. The second argument of `read` limits the response in bytes.
+    pub(crate) async fn read_keys_blocking<T: Send + 'static>(
+        &self,
+        read: impl Fn(&ReplicatedState, usize) -> Result<T, ReadError> + Send + Sync + 'static,
+    ) -> Result<Result<T, ReadError>, Fault> {
+        let read = Arc::new(read);
+        let first = Arc::clone(&read);
+        match self.read_blocking(move |replicated| first(replicated, LARGE_BYTES_MAX)).await? {
+            Err(ReadError::TooLarge) => {
+                let bytes_max = self.limits.response_bytes_max;
+                let second = move |replicated: &ReplicatedState| read(replicated, bytes_max);
+                read_blocking(&self.huge_reads, &self.core.state, second).await
+            }
+            found => Ok(found),
+        }
+    }
+
+    pub(crate) fn is_small(&self, query: &RangeQuery) -> bool {
+        // At an old revision, even a count may have to read the whole range.
+        let is_current = query.at.is_none();
+        query.range.as_single().is_some()
+            || is_current && query.count_only
+            || is_current && (1..=KEYS_INLINE_MAX).contains(&query.limit) && !reads_all(query)
+            || is_current && self.core.state.load().mvcc.key_count() <= KEYS_INLINE_MAX
+    }
+
+    pub(crate) fn v2_reply(&self, result: Result<Arc<v2::Event>, v2::Refusal>) -> V2Reply {
+        let shared = &self.core.shared;
+        V2Reply { result, raft_index: shared.commit(), raft_term: shared.term() }
+    }
+
+    pub(crate) fn now(&self) -> Timestamp {
+        Timestamp(self.clock.wall_ns())
+    }
+}
+
+/// Whether a peer has been connected for this long without interruption.
+pub(crate) fn is_connected(peer: &transport::PeerHealth, span: Duration) -> bool {
+    peer.connected_since.is_some_and(|since| since.elapsed() >= span)
+}
+
+// With a sort order or a filter, the limit is applied last, after all keys were read.
+fn reads_all(query: &RangeQuery) -> bool {
+    query.order != types::SortOrder::None
+        || query.target != types::SortTarget::Key
+        || query.mod_bounds.is_bounded()
+        || query.create_bounds.is_bounded()
+}

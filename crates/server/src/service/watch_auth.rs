@@ -1,0 +1,168 @@
+//! Authorization of watches: checked when a watch is created, and again when users or roles change.
+//!
+//! Watches that are created while authentication is disabled are not tracked. If it is enabled later, streams with
+//! such watches end.
+//!
+//! INVARIANT: after a change of permissions is applied, nothing that it forbids leaves the stream.
+
+use std::collections::{HashMap, HashSet, VecDeque};
+
+use api::{Caller, Fault};
+use types::{Author, Identity, KeyRange, WatchId};
+use watch::{Body, Reply};
+
+use crate::auth::authenticator::refused;
+use crate::node::Node;
+
+/// Checks the permissions of one stream.
+pub(crate) struct Guard {
+    caller: Caller,
+    /// The state of users and roles at the last check.
+    stamp: Option<u64>,
+    /// There are watches from when authentication was disabled.
+    untracked: bool,
+    /// Creations of such watches that are not answered yet.
+    untracked_pending: usize,
+    tracked: Option<Box<Tracked>>,
+}
+
+#[derive(Default)]
+struct Tracked {
+    /// The user that created the last watch; `None` before the first.
+    who: Option<Identity>,
+    /// Creations that are not answered yet, in order.
+    pending: VecDeque<Creation>,
+    ranges: HashMap<WatchId, KeyRange>,
+    /// Watches that are being canceled because they are no longer permitted.
+    denied: HashSet<WatchId>,
+}
+
+enum Creation {
+    Untracked,
+    Permitted(KeyRange),
+    Refused(&'static str),
+}
+
+impl Guard {
+    pub(crate) fn new(caller: Caller, core: &Node) -> Self {
+        let stamp = core.state.load().auth.stamp();
+        Self { caller, stamp, untracked: false, untracked_pending: 0, tracked: None }
+    }
+
+    /// Whether a watch may be created. A refusal is kept for [`Guard::take_refused`].
+    pub(crate) fn admit(&mut self, core: &Node, range: &KeyRange) -> bool {
+        if !core.state.load().auth.is_enabled() {
+            self.untracked = true;
+            match &mut self.tracked {
+                Some(tracked) if !tracked.pending.is_empty() => {
+                    tracked.pending.push_back(Creation::Untracked);
+                }
+                _ => self.untracked_pending += 1,
+            }
+            return true;
+        }
+        let authorization = core.authorize(&self.caller);
+        let entered = authorization.and_then(|authorization| {
+            authorization.permissions.read(range).map_err(refused).map(|()| authorization)
+        });
+        let tracked = self.tracked.get_or_insert_default();
+        match entered {
+            Ok(authorization) => {
+                if let Author::User(identity) = authorization.author {
+                    tracked.who = Some(identity);
+                }
+                tracked.pending.push_back(Creation::Permitted(range.clone()));
+                true
+            }
+            Err(fault) => {
+                tracked.pending.push_back(Creation::Refused(reason(&fault)));
+                false
+            }
+        }
+    }
+
+    /// The next refusal, once all earlier creations are answered: clients match answers to requests by their order.
+    pub(crate) fn take_refused(&mut self) -> Option<&'static str> {
+        let pending = &mut self.tracked.as_mut().filter(|_| self.untracked_pending == 0)?.pending;
+        let &Creation::Refused(reason) = pending.front()? else { return None };
+        pending.pop_front();
+        Some(reason)
+    }
+
+    /// Checks for changes, and returns the watches that are no longer permitted. An error ends the stream.
+    pub(crate) fn look(&mut self, core: &Node) -> Result<Vec<WatchId>, Fault> {
+        let replicated = core.state.load();
+        let stamp = replicated.auth.stamp();
+        if stamp == self.stamp {
+            return Ok(Vec::new());
+        }
+        self.stamp = stamp;
+        if stamp.is_none() {
+            return Ok(Vec::new());
+        }
+        if self.untracked {
+            return Err(Fault::UserEmpty);
+        }
+        let Some(tracked) = &mut self.tracked else { return Ok(Vec::new()) };
+        // A token becomes invalid with the user's password; a certificate stands for a name in any case.
+        let is_known = |who: &&Identity| self.caller.token.is_none() || replicated.auth.still_proves(who);
+        let rights = tracked.who.as_ref().filter(is_known).and_then(|who| replicated.auth.rights(&who.user));
+        let may = |range: &KeyRange| {
+            rights.as_ref().is_some_and(|rights| rights.is_root || rights.read.cover(range))
+        };
+        // A watch that is still being created cannot be canceled, so the whole stream ends.
+        if tracked
+            .pending
+            .iter()
+            .any(|creation| matches!(creation, Creation::Permitted(range) if !may(range)))
+        {
+            return Err(Fault::PermissionDenied);
+        }
+        let denied = tracked.ranges.iter().filter(|(_, range)| !may(range)).map(|(id, _)| *id);
+        let denied: Vec<WatchId> = denied.filter(|id| !tracked.denied.contains(id)).collect();
+        tracked.denied.extend(&denied);
+        Ok(denied)
+    }
+
+    /// Records a reply. Returns `false` if the client is no longer allowed to see it.
+    pub(crate) fn lets_out(&mut self, reply: &Reply) -> bool {
+        match &reply.body {
+            Body::Created | Body::Refused(_) if self.untracked_pending > 0 => {
+                self.untracked_pending -= 1;
+                true
+            }
+            Body::Created | Body::Refused(_) => {
+                let Some(tracked) = &mut self.tracked else { return true };
+                if let Some(Creation::Permitted(range)) = tracked.pending.pop_front()
+                    && matches!(reply.body, Body::Created)
+                {
+                    tracked.ranges.insert(reply.id, range);
+                }
+                true
+            }
+            Body::Events { .. } => {
+                self.tracked.as_ref().is_none_or(|tracked| !tracked.denied.contains(&reply.id))
+            }
+            Body::Canceled { .. } | Body::Progress => true,
+        }
+    }
+
+    /// Forgets a watch that has ended. Returns whether it ended because it was no longer permitted.
+    pub(crate) fn forget(&mut self, id: WatchId) -> bool {
+        let Some(tracked) = &mut self.tracked else { return false };
+        tracked.ranges.remove(&id);
+        tracked.denied.remove(&id)
+    }
+}
+
+/// Why a watch was refused: the text of a gRPC error, as in etcd.
+pub(crate) fn reason(fault: &Fault) -> &'static str {
+    match fault {
+        Fault::UserEmpty => "rpc error: code = InvalidArgument desc = etcdserver: user name is empty",
+        Fault::InvalidAuthToken => "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token",
+        Fault::AuthOldRevision => {
+            "rpc error: code = InvalidArgument desc = etcdserver: revision of auth store is old"
+        }
+        _ => "rpc error: code = PermissionDenied desc = etcdserver: permission denied",
+    }
+}

@@ -1,0 +1,9 @@
+//! State that the threads of a member share.
+
+pub(crate) mod admission;
+pub(crate) mod large_reads;
+pub(crate) mod lock_calls;
+pub(crate) mod replicated;
+pub(crate) mod space;
+pub(crate) mod status;
+pub(crate) mod ticket;

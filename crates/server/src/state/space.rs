@@ -1,0 +1,215 @@
+//! Whether there is space for writes, by this member's quota and on its disk. Requests only check one flag.
+//!
+//! v2 has a budget of its own, as large as the quota, so that its clients cannot stop v3.
+//!
+//! RocksDB reports the size of the database a few times per second. What was written since then is added, so that the
+//! quota is not exceeded by much between two measurements.
+//!
+//! The quota belongs to this member, and the state machine does not know it: it only takes effect through the NOSPACE
+//! alarm, which goes through the log. A nearly full disk does not concern the other members: this one rejects writes
+//! of its clients until there is space again, so that it can keep answering reads.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use command::Command;
+use store::{Family, Store};
+use types::Alarm;
+use types::v2::Write;
+
+use crate::state::replicated::ReplicatedState;
+
+/// What a flush needs beyond the data itself, in bytes.
+const FLUSH_BYTES: u64 = 8 << 20;
+
+/// The space that is left for writes.
+pub(crate) struct WriteSpace {
+    quota_bytes: Option<u64>,
+    // Bytes put into the v3 keyspace since the database was opened, as of the last applied run.
+    written: AtomicU64,
+    // The value of `written` at which the quota is reached.
+    brim: AtomicU64,
+    over_quota: AtomicBool,
+    v2_full: AtomicBool,
+    disk_short: AtomicBool,
+    // Free bytes at the last check of the disk; all ones before the first.
+    disk_free: AtomicU64,
+    disk_room: AtomicU64,
+    raising: AtomicBool,
+}
+
+/// Lets the next write raise the alarm, also if the client that caused this one has left.
+pub(crate) struct Raising<'a>(&'a AtomicBool);
+
+impl Drop for Raising<'_> {
+    fn drop(&mut self) {
+        self.0.store(false, Ordering::Release);
+    }
+}
+
+impl WriteSpace {
+    /// Lets one write at a time raise the alarm; `None` while another one does.
+    pub(crate) fn begin_raising(&self) -> Option<Raising<'_>> {
+        (!self.raising.swap(true, Ordering::AcqRel)).then(|| Raising(&self.raising))
+    }
+
+    pub(crate) fn new(quota_bytes: Option<u64>) -> Self {
+        Self {
+            quota_bytes,
+            written: AtomicU64::new(0),
+            brim: AtomicU64::new(u64::MAX),
+            over_quota: AtomicBool::new(false),
+            disk_short: AtomicBool::new(false),
+            disk_free: AtomicU64::new(u64::MAX),
+            v2_full: AtomicBool::new(false),
+            disk_room: AtomicU64::new(u64::MAX),
+            raising: AtomicBool::new(false),
+        }
+    }
+
+    /// The quota for the size of the database, if there is one.
+    pub(crate) fn quota_bytes(&self) -> Option<u64> {
+        self.quota_bytes
+    }
+
+    /// Whether the disk is so full that only essential writes are allowed.
+    pub(crate) fn is_disk_short(&self) -> bool {
+        self.disk_short.load(Ordering::Relaxed)
+    }
+
+    /// Free bytes on the disk, if known.
+    pub(crate) fn disk_free(&self) -> Option<u64> {
+        Some(self.disk_free.load(Ordering::Relaxed)).filter(|free| *free != u64::MAX)
+    }
+
+    /// How many bytes maintenance may use for a while, without causing a write to be refused that is accepted now.
+    pub(crate) fn disk_room(&self) -> u64 {
+        self.disk_room.load(Ordering::Relaxed)
+    }
+
+    /// Fails if the data that is only in memory may not fit on the disk: a flush that fails would stop the member.
+    pub(crate) fn check_flush(&self, store: &Store) -> Result<(), String> {
+        let needed = store.unflushed_bytes().saturating_add(FLUSH_BYTES);
+        match self.disk_free() {
+            Some(free) if free < needed => Err("the disk is almost full: free some space first".to_owned()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Records the free space of the disk, and whether it is too little.
+    pub(crate) fn saw_disk(&self, free: u64, room: u64, short: bool) {
+        self.disk_room.store(room, Ordering::Relaxed);
+        self.disk_free.store(free, Ordering::Relaxed);
+        self.disk_short.store(short, Ordering::Relaxed);
+    }
+
+    /// Whether writes that need space must be rejected.
+    pub(crate) fn is_full(&self) -> bool {
+        self.over_quota.load(Ordering::Relaxed) || self.is_disk_short()
+    }
+
+    /// Whether a rejected write raises the alarm. A disk that is or was almost full does not: it concerns one member.
+    pub(crate) fn needs_alarm(&self) -> bool {
+        self.over_quota.load(Ordering::Relaxed) && !self.is_disk_short()
+    }
+
+    /// Records [`Store::put_bytes`].
+    pub(crate) fn wrote(&self, bytes: u64) {
+        self.written.store(bytes, Ordering::Relaxed);
+        if bytes >= self.brim.load(Ordering::Relaxed) {
+            self.over_quota.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether a v2 write must be rejected. Deletes and refreshes of a TTL never are.
+    pub(crate) fn refuses_v2(&self, write: &Write) -> bool {
+        let grows = match write {
+            Write::Set { refresh, .. }
+            | Write::Update { refresh, .. }
+            | Write::CompareAndSwap { refresh, .. } => !refresh,
+            Write::Create { .. } => true,
+            Write::Delete { .. } | Write::CompareAndDelete { .. } | Write::Expire { .. } => false,
+        };
+        grows && (self.v2_full.load(Ordering::Relaxed) || self.is_disk_short())
+    }
+
+    /// Measures the size of the v2 keyspace.
+    pub(crate) fn measure_v2(&self, replicated: &ReplicatedState) {
+        let size = v2_bytes(replicated);
+        let is_full = self.quota_bytes.is_some_and(|quota| size >= quota);
+        if !self.v2_full.swap(is_full, Ordering::Relaxed) && is_full {
+            tracing::error!(
+                { "v2-size-bytes" } = size,
+                "the v2 keyspace is as large as --quota-backend-bytes: this member rejects v2 writes, except deletes and \
+                 refreshes, until it is smaller; v3 is not affected"
+            );
+        }
+    }
+
+    /// Measures the size of the v3 keyspace.
+    pub(crate) fn measure(&self, store: &Store) -> u64 {
+        // Read before the size, so that concurrent writes are counted twice rather than not at all.
+        let written = store.put_bytes();
+        let size = store.counted_bytes();
+        let brim =
+            self.quota_bytes.map_or(u64::MAX, |quota| written.saturating_add(quota.saturating_sub(size)));
+        self.brim.store(brim, Ordering::Relaxed);
+        self.over_quota.store(store.put_bytes() >= brim, Ordering::Relaxed);
+        size
+    }
+}
+
+/// The size that counts towards the budget of v2. Its files can be smaller than its nodes, by compression, and larger,
+/// by overwritten rows.
+pub(crate) fn v2_bytes(replicated: &ReplicatedState) -> u64 {
+    replicated.store.family_bytes(Family::V2).min(replicated.v2.node_bytes() as u64)
+}
+
+/// Returns the command that raises an alarm.
+pub(crate) fn raise(alarm: Alarm) -> Command {
+    Command::Alarm { raise: true, member: alarm.member, kind: alarm.kind }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use store::{Family, Options};
+
+    use super::*;
+
+    #[test]
+    fn disk_that_has_space_again_raises_no_alarm() {
+        let store = Store::open(Path::new("/disk"), &Options::in_memory()).expect("opens");
+        let write_space = WriteSpace::new(Some(1 << 20));
+        write_space.saw_disk(0, 0, true);
+        write_space.measure(&store);
+        assert!(write_space.is_full() && !write_space.needs_alarm());
+        write_space.saw_disk(1 << 30, 1 << 30, false);
+        assert!(!write_space.is_full() && !write_space.needs_alarm());
+    }
+
+    #[test]
+    fn what_is_written_between_two_looks_counts() {
+        let store = Store::open(Path::new("/room"), &Options::in_memory()).expect("opens");
+        let write_space = WriteSpace::new(Some(1 << 20));
+        let write = |row: u8| {
+            let mut batch = store.batch();
+            batch.put(Family::Keys, &[row], &vec![row; 100 << 10]);
+            store.write(batch).expect("written");
+            write_space.wrote(store.put_bytes());
+        };
+        let size = write_space.measure(&store);
+        assert!(size < 100 << 10 && !write_space.is_full(), "{size}");
+        let mut rows = 0;
+        while !write_space.is_full() {
+            write(rows);
+            rows += 1;
+        }
+        assert!((9..=11).contains(&rows), "{rows} rows of 100 KiB in 1 MiB");
+        assert!(write_space.measure(&store) >= 1 << 20 || !write_space.is_full());
+        let unlimited = WriteSpace::new(None);
+        unlimited.measure(&store);
+        unlimited.wrote(u64::MAX - 1);
+        assert!(!unlimited.is_full());
+    }
+}

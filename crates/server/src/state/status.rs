@@ -1,0 +1,309 @@
+//! The state that a member's threads share: positions, leadership, and whether the member has failed.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use consensus::{RaftState, Role};
+use tokio::sync::watch;
+use types::{Index, MemberId, Revision, Term};
+
+use crate::metrics::v2_stats::Counts;
+
+/// The log is kept for the archive up to this many bytes. Then the archive gets a gap, and the member continues.
+const UNARCHIVED_BYTES_MAX: u64 = 1 << 30;
+
+/// Why a member no longer takes part in the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum End {
+    /// It has failed, for this reason.
+    Failed(String),
+    /// It was removed from the cluster.
+    Removed,
+}
+
+/// etcd's message for a removed member.
+pub(crate) const REMOVED: &str = "the member has been permanently removed from the cluster";
+
+impl std::fmt::Display for End {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Failed(reason) => reason,
+            Self::Removed => REMOVED,
+        })
+    }
+}
+
+/// Values that any thread can read. Each is a copy, written by the component that owns the original.
+pub(crate) struct Shared {
+    applied: Arc<AtomicU64>,
+    term: AtomicU64,
+    leader: AtomicU64,
+    commit: AtomicU64,
+    leads: AtomicBool,
+    confirmed: AtomicBool,
+    corrupt: AtomicBool,
+    compared: AtomicBool,
+    departed: AtomicBool,
+    leader_changes: AtomicU64,
+    born: Instant,
+    // When the current leader was first known, in ms since `born`.
+    elected_ms: AtomicU64,
+    applied_bytes: AtomicU64,
+    released: AtomicU64,
+    // All ones if there is no archive.
+    archived: AtomicU64,
+    /// Bytes of log applied since the start that are certainly in the archive.
+    archived_bytes: AtomicU64,
+    end: watch::Sender<Option<End>>,
+    stopping: watch::Sender<bool>,
+    // The same as `leader`, for tasks that wait for a change.
+    led: watch::Sender<MemberId>,
+    swept: watch::Sender<Revision>,
+    pub(crate) counts: Counts,
+}
+
+impl Shared {
+    pub(crate) fn new(applied: Index) -> Self {
+        Self {
+            applied: Arc::new(AtomicU64::new(applied.0)),
+            term: AtomicU64::new(0),
+            leader: AtomicU64::new(0),
+            commit: AtomicU64::new(applied.0),
+            leads: AtomicBool::new(false),
+            confirmed: AtomicBool::new(false),
+            corrupt: AtomicBool::new(false),
+            compared: AtomicBool::new(false),
+            departed: AtomicBool::new(false),
+            leader_changes: AtomicU64::new(0),
+            born: Instant::now(),
+            elected_ms: AtomicU64::new(0),
+            applied_bytes: AtomicU64::new(0),
+            released: AtomicU64::new(0),
+            archived: AtomicU64::new(u64::MAX),
+            archived_bytes: AtomicU64::new(0),
+            end: watch::Sender::new(None),
+            stopping: watch::Sender::new(false),
+            led: watch::Sender::new(MemberId(0)),
+            swept: watch::Sender::new(Revision::default()),
+            counts: Counts::default(),
+        }
+    }
+
+    /// The applied index, shared with consensus.
+    pub(crate) fn applied_number(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.applied)
+    }
+
+    pub(crate) fn applied(&self) -> Index {
+        Index(self.applied.load(Ordering::Acquire))
+    }
+
+    /// Called when the effects are visible to readers.
+    pub(crate) fn set_applied(&self, index: Index, bytes: u64) {
+        self.applied_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.applied.store(index.0, Ordering::Release);
+    }
+
+    /// Bytes of log applied since the start.
+    pub(crate) fn applied_bytes(&self) -> u64 {
+        self.applied_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The last log entry that was deleted since the start.
+    #[cfg(test)]
+    pub(crate) fn released(&self) -> Index {
+        Index(self.released.load(Ordering::Relaxed))
+    }
+
+    /// The log after this entry is still needed for the archive, unless that is too far behind. The archive itself may be
+    /// unable to say so, because its directory hangs.
+    pub(crate) fn archived(&self) -> Index {
+        let is_lost = self.unarchived_bytes() > UNARCHIVED_BYTES_MAX;
+        if is_lost { Index(u64::MAX) } else { Index(self.archived.load(Ordering::Acquire)) }
+    }
+
+    /// The archive contains everything up to this entry.
+    pub(crate) fn set_archived(&self, index: Index) {
+        self.archived.store(index.0, Ordering::Release);
+    }
+
+    /// Bytes of log that were applied and may not be in the archive.
+    pub(crate) fn unarchived_bytes(&self) -> u64 {
+        self.applied_bytes().saturating_sub(self.archived_bytes.load(Ordering::Relaxed))
+    }
+
+    /// The archive contains everything that had been applied when `applied_bytes` was read.
+    pub(crate) fn set_archived_bytes(&self, applied_bytes: u64) {
+        self.archived_bytes.store(applied_bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_released(&self, index: Index) {
+        self.released.store(index.0, Ordering::Relaxed);
+    }
+
+    /// Returns the previous leader, as far as this member knows.
+    pub(crate) fn set_standing(&self, standing: RaftState) -> MemberId {
+        let before = self.leader.swap(standing.leader.0, Ordering::Relaxed);
+        if before != standing.leader.0 {
+            self.led.send_replace(standing.leader);
+        }
+        if before != standing.leader.0 && standing.leader.0 != 0 {
+            self.leader_changes.fetch_add(1, Ordering::Relaxed);
+            self.elected_ms.store(self.born.elapsed().as_millis() as u64, Ordering::Relaxed);
+        }
+        self.term.store(standing.term.0, Ordering::Relaxed);
+        self.commit.store(standing.commit.0, Ordering::Relaxed);
+        self.leads.store(standing.role == Role::Leader, Ordering::Relaxed);
+        self.confirmed.store(standing.confirmed, Ordering::Release);
+        MemberId(before)
+    }
+
+    pub(crate) fn term(&self) -> Term {
+        Term(self.term.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn leader(&self) -> MemberId {
+        MemberId(self.leader.load(Ordering::Relaxed))
+    }
+
+    /// Waits until `leader` is no longer the leader, as far as this member knows.
+    pub(crate) async fn deposed(&self, leader: MemberId) {
+        let mut led = self.led.subscribe();
+        // The sender lives as long as `self`.
+        let _ = led.wait_for(|now| *now != leader).await;
+    }
+
+    pub(crate) fn commit(&self) -> Index {
+        // Everything applied is committed, even if the new commit index has not been set yet.
+        Index(self.commit.load(Ordering::Relaxed)).max(self.applied())
+    }
+
+    pub(crate) fn leads(&self) -> bool {
+        self.leads.load(Ordering::Relaxed)
+    }
+
+    /// Whether this member is the leader and has committed in its term, so that it may act for the cluster.
+    pub(crate) fn confirmed(&self) -> bool {
+        self.confirmed.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn leader_changes(&self) -> u64 {
+        self.leader_changes.load(Ordering::Relaxed)
+    }
+
+    /// The time since the start.
+    pub(crate) fn age(&self) -> Duration {
+        self.born.elapsed()
+    }
+
+    /// How long the current leader has been known to this member.
+    pub(crate) fn leads_since(&self) -> Duration {
+        let elected = Duration::from_millis(self.elected_ms.load(Ordering::Relaxed));
+        self.born.elapsed().saturating_sub(elected)
+    }
+
+    /// Whether the cluster has found that this member's data differs from the others'.
+    pub(crate) fn is_corrupt(&self) -> bool {
+        self.corrupt.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_corrupt(&self, corrupt: bool) {
+        self.corrupt.store(corrupt, Ordering::Relaxed);
+    }
+
+    /// Whether this member has applied its own removal. It runs on for a moment, so that the others learn of it.
+    pub(crate) fn has_departed(&self) -> bool {
+        self.departed.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_departed(&self) {
+        self.departed.store(true, Ordering::Release);
+    }
+
+    /// Whether this member was compared with the others since it started.
+    pub(crate) fn was_compared(&self) -> bool {
+        self.compared.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_compared(&self) {
+        self.compared.store(true, Ordering::Release);
+    }
+
+    /// Stops the member because of a failure.
+    pub(crate) fn fail(&self, reason: String) {
+        self.end(End::Failed(reason));
+    }
+
+    /// Stops the member. Only the first reason counts.
+    pub(crate) fn end(&self, reason: End) {
+        self.end.send_if_modified(|end| {
+            let first = end.is_none();
+            if first {
+                match &reason {
+                    End::Failed(reason) => tracing::error!(
+                        reason,
+                        "the member has failed and stops; no acknowledged write is lost"
+                    ),
+                    End::Removed => tracing::error!(error = REMOVED, "server error"),
+                }
+                *end = Some(reason);
+            }
+            first
+        });
+    }
+
+    /// Whether the member has failed or was removed.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.end.borrow().is_some()
+    }
+
+    /// From now on, there is no point in waiting for other members.
+    pub(crate) fn set_stopping(&self) {
+        self.stopping.send_replace(true);
+    }
+
+    /// Whether the member is stopping.
+    pub(crate) fn is_stopping(&self) -> bool {
+        *self.stopping.borrow()
+    }
+
+    /// Waits until the member is stopping.
+    pub(crate) async fn stopping(&self) {
+        let mut stopping = self.stopping.subscribe();
+        // The sender lives as long as `self`.
+        let _ = stopping.wait_for(|stopping| *stopping).await;
+    }
+
+    /// Whether the member has failed, so that its files may be inconsistent.
+    pub(crate) fn has_failed(&self) -> bool {
+        matches!(*self.end.borrow(), Some(End::Failed(_)))
+    }
+
+    /// Waits until the member fails or is removed, and returns the reason.
+    pub(crate) async fn ended(&self) -> End {
+        let mut end = self.end.subscribe();
+        match end.wait_for(Option::is_some).await {
+            Ok(reason) => reason.clone().unwrap_or(End::Removed),
+            // The sender lives as long as `self`.
+            Err(_) => End::Removed,
+        }
+    }
+
+    /// Records that the history before `revision` was deleted from disk.
+    pub(crate) fn set_swept(&self, revision: Revision) {
+        self.swept.send_replace(revision);
+    }
+
+    /// The history before this revision was deleted from disk.
+    pub(crate) fn swept_up_to(&self) -> Revision {
+        *self.swept.borrow()
+    }
+
+    /// Waits until the history before `revision` is deleted from disk.
+    pub(crate) async fn swept(&self, revision: Revision) {
+        let mut swept = self.swept.subscribe();
+        // The sender lives as long as `self`.
+        let _ = swept.wait_for(|done| *done >= revision).await;
+    }
+}

@@ -1,0 +1,91 @@
+//! Tickets: they accompany requests through consensus, and return the outcome.
+
+use command::Outcome;
+use consensus::ProposeError;
+use tokio::sync::oneshot;
+use types::{MemberId, Term};
+
+use crate::metrics::stages::RequestTimings;
+use crate::state::admission::Permit;
+
+/// The ticket of a write. It holds the permit until there is an outcome, even if the client is gone.
+pub(crate) struct WriteTicket {
+    reply: Option<oneshot::Sender<Result<Outcome, ProposeError>>>,
+    permit: Option<Permit>,
+    timings: Option<Box<RequestTimings>>,
+}
+
+impl WriteTicket {
+    /// For a client that waits.
+    pub(crate) fn waited_for(reply: oneshot::Sender<Result<Outcome, ProposeError>>, permit: Permit) -> Self {
+        Self { reply: Some(reply), permit: Some(permit), timings: RequestTimings::begin() }
+    }
+
+    /// For a command of the member's own whose outcome does not matter.
+    pub(crate) fn silent() -> Self {
+        Self { reply: None, permit: None, timings: None }
+    }
+
+    /// For a command of the member's own whose outcome matters.
+    pub(crate) fn watched(reply: oneshot::Sender<Result<Outcome, ProposeError>>) -> Self {
+        Self { reply: Some(reply), permit: None, timings: None }
+    }
+
+    /// Whether somebody still waits for the outcome.
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.reply.as_ref().is_some_and(|reply| !reply.is_closed())
+    }
+
+    /// Whether it is a client's write, and the client has left or has got an error.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.permit.is_some() && !self.is_awaited()
+    }
+
+    /// The measured times, if this write is measured.
+    pub(crate) fn timings(&mut self) -> Option<&mut RequestTimings> {
+        self.timings.as_deref_mut()
+    }
+
+    /// Takes out the measured times.
+    pub(crate) fn take_timings(&mut self) -> Option<Box<RequestTimings>> {
+        self.timings.take()
+    }
+
+    /// Sends the outcome, if the client is still waiting.
+    pub(crate) fn answer(self, outcome: Outcome) {
+        self.end(Ok(outcome));
+    }
+
+    /// Reports that the write was certainly not executed.
+    pub(crate) fn refuse(self, why: ProposeError) {
+        self.end(Err(why));
+    }
+
+    fn end(self, result: Result<Outcome, ProposeError>) {
+        // The permit comes first: a client that has its answer must not be rejected because of the same write.
+        drop(self.permit);
+        if let Some(reply) = self.reply {
+            // The client may be gone.
+            let _ = reply.send(result);
+        }
+    }
+}
+
+/// The leader that was confirmed after a read had arrived, and its term.
+pub(crate) type Led = (Term, MemberId);
+
+/// The ticket of a read, which waits until it is released.
+pub(crate) struct ReadTicket(pub(crate) oneshot::Sender<Led>);
+
+impl ReadTicket {
+    /// Whether somebody still waits for the release.
+    pub(crate) fn is_awaited(&self) -> bool {
+        !self.0.is_closed()
+    }
+
+    /// Lets the read continue.
+    pub(crate) fn release(self, leader: Led) {
+        // The client may be gone.
+        let _ = self.0.send(leader);
+    }
+}

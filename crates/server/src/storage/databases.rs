@@ -1,0 +1,110 @@
+//! The databases of a member, and how a snapshot replaces the live one.
+//!
+//! First, a snapshot is opened, and everything that the state machine keeps in memory is read, while nothing waits
+//! for it ([`Databases::prepare`]). Then the log's thread only has to make it the live one ([`Databases::activate`]).
+//!
+//! INVARIANT: the new database is complete, durable and readable before it becomes the live one. Until then, a start
+//! uses the old one.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+
+use apply::{Machine, Position};
+use folder::Generations;
+use parking_lot::Mutex;
+use snap::SnapshotId;
+use stdx::chain;
+use store::{Options, Store};
+
+use crate::storage::load;
+
+/// A database that can become the live one.
+pub(crate) struct Prepared {
+    id: SnapshotId,
+    machine: Machine,
+    path: PathBuf,
+}
+
+/// The directories of the databases.
+pub(crate) struct Databases {
+    generations: Generations,
+    options: Options,
+    live: Mutex<PathBuf>,
+    // Old databases that may still have readers.
+    retired: Mutex<Vec<(Weak<Store>, PathBuf)>>,
+}
+
+impl Prepared {
+    /// The snapshot that it was created from.
+    pub(crate) fn id(&self) -> SnapshotId {
+        self.id
+    }
+}
+
+impl Databases {
+    pub(crate) fn new(generations: Generations, options: Options, live: PathBuf) -> Self {
+        Self { generations, options, live: Mutex::new(live), retired: Mutex::default() }
+    }
+
+    /// The directory for snapshots.
+    pub(crate) fn snap(&self) -> PathBuf {
+        self.generations.snap()
+    }
+
+    /// The directory of the live database.
+    pub(crate) fn live(&self) -> PathBuf {
+        self.live.lock().clone()
+    }
+
+    /// Opens a received snapshot next to the live database. Takes as long as a start.
+    pub(crate) fn prepare(&self, received: &Path, id: SnapshotId) -> Result<Prepared, String> {
+        let path = self.generations.adopt(received, id.index).map_err(|error| chain(&error))?;
+        let store = Store::open(&path, &self.options).map_err(|error| chain(&error))?;
+        let machine = load::machine(Arc::new(store), None).map_err(|error| chain(&error))?;
+        let position = Position { index: id.index, term: id.term };
+        if machine.position() != position {
+            return Err(format!("it contains the state after index {}", machine.position().index));
+        }
+        Ok(Prepared { id, machine, path })
+    }
+
+    /// Durably makes a database the live one. The old one is deleted when it has no readers any more.
+    pub(crate) fn activate(&self, prepared: Prepared, old: &Arc<Store>) -> Result<Machine, String> {
+        let Prepared { id, machine, path } = prepared;
+        let position = Position { index: id.index, term: id.term };
+        fail::fail_point!("before-snapshot-install");
+        self.generations.activate(position).map_err(|error| chain(&error))?;
+        fail::fail_point!("after-snapshot-install");
+        let folder = std::mem::replace(&mut *self.live.lock(), path);
+        self.retire(old, folder);
+        Ok(machine)
+    }
+
+    /// Discards a prepared database.
+    pub(crate) fn discard(&self, prepared: Prepared) {
+        self.retire(prepared.machine.store(), prepared.path);
+    }
+
+    /// Whether there is already a database with the state after this entry: live, prepared, or not deleted yet.
+    pub(crate) fn is_taken(&self, id: SnapshotId) -> bool {
+        self.generations.path_of(id.index).exists()
+    }
+
+    fn retire(&self, store: &Arc<Store>, folder: PathBuf) {
+        self.retired.lock().push((Arc::downgrade(store), folder));
+    }
+
+    /// Deletes databases that have no readers any more.
+    pub(crate) fn clean(&self) {
+        self.retired.lock().retain(|(store, path)| {
+            if store.strong_count() > 0 {
+                return true;
+            }
+            if let Err(error) = fs::remove_dir_all(path) {
+                tracing::warn!(%error, path = %path.display(), "cannot remove an old database; the next start does it");
+            }
+            false
+        });
+    }
+}

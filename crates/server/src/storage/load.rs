@@ -1,0 +1,35 @@
+//! Opens the state machine from its database, reading with several threads: a starting member serves nothing before
+//! this is done, and a member that fetched a snapshot falls further behind.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::thread;
+
+use apply::{IndexPart, Machine, OpenError};
+use store::Store;
+
+use crate::storage::key_index_cache;
+
+/// The maximum number of threads that read the database.
+const READERS_MAX: usize = 4;
+
+/// Opens the state machine of a database. If the database has a directory, there may be an inventory in it.
+pub(crate) fn machine(store: Arc<Store>, folder: Option<&Path>) -> Result<Machine, OpenError> {
+    let inventory =
+        folder.map(|folder| key_index_cache::read(folder, &store)).transpose().map_err(OpenError::Mvcc)?;
+    let parts_max = thread::available_parallelism().map_or(1, usize::from).min(READERS_MAX);
+    Machine::open_by(store, inventory.flatten(), parts_max, |parts| {
+        thread::scope(|scope| {
+            let mut parts = parts.into_iter();
+            let first = parts.next();
+            let others: Vec<_> = parts.map(|part| scope.spawn(|| part.read())).collect();
+            let mut read: Vec<_> = first.into_iter().map(IndexPart::read).collect();
+            read.extend(
+                others
+                    .into_iter()
+                    .map(|other| other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))),
+            );
+            read
+        })
+    })
+}

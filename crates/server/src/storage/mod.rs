@@ -1,0 +1,5 @@
+//! Opens and replaces the database.
+
+pub(crate) mod databases;
+pub(crate) mod key_index_cache;
+pub(crate) mod load;

@@ -1,0 +1,143 @@
+//! Defragmentation: gives unused space back to the disk, on request or after a large compaction. It runs in the
+//! background, at most once at a time.
+//!
+//! INVARIANT: a step runs only if what it writes fits on the disk.
+
+use std::sync::Arc;
+use std::thread;
+use std::thread::{Builder, JoinHandle};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use stdx::chain;
+use store::{Family, Store, StoreError};
+use telemetry::Histogram;
+use tokio::sync::watch;
+
+use crate::node::Node;
+
+/// The polling interval while compacted history is being removed.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Runs defragmentations, and knows whether one is running.
+pub(crate) struct Defragmenter {
+    /// The result of the last run, or `None` during a run.
+    result: watch::Sender<Option<Result<(), String>>>,
+    thread: Mutex<Option<JoinHandle<()>>>,
+}
+
+impl Default for Defragmenter {
+    fn default() -> Self {
+        Self { result: watch::Sender::new(Some(Ok(()))), thread: Mutex::default() }
+    }
+}
+
+impl Defragmenter {
+    /// Whether a defragmentation is running.
+    pub(crate) fn is_running(&self) -> bool {
+        self.result.borrow().is_none()
+    }
+
+    /// Starts a defragmentation. If one is already running, it serves both callers.
+    pub(crate) fn begin(self: &Arc<Self>, core: &Arc<Node>, seconds: Histogram) -> std::io::Result<()> {
+        let mut thread = self.thread.lock();
+        if core.shared.is_stopping() || self.result.send_replace(None).is_none() {
+            return Ok(());
+        }
+        let (core, this) = (Arc::clone(core), Arc::clone(self));
+        let begun = Builder::new().name("defragment".to_owned()).spawn(move || {
+            let began = Instant::now();
+            let result = run(&core);
+            if let Err(reason) = &result {
+                tracing::warn!(reason, "the defragmentation did not finish");
+            }
+            seconds.record(began.elapsed());
+            this.result.send_replace(Some(result));
+        });
+        if let Err(error) = &begun {
+            self.result.send_replace(Some(Err(error.to_string())));
+        }
+        *thread = Some(begun?);
+        Ok(())
+    }
+
+    /// Waits until no defragmentation is running, and returns the result of the last one.
+    pub(crate) async fn done(&self) -> Result<(), String> {
+        // The sender lives as long as `self`.
+        let mut result = self.result.subscribe();
+        result.wait_for(Option::is_some).await.ok().and_then(|result| result.clone()).unwrap_or(Ok(()))
+    }
+
+    /// Waits for the thread. When the member stops, the thread ends after its current step.
+    pub(crate) fn join(&self) {
+        if let Some(thread) = self.thread.lock().take() {
+            // A panic was reported by its thread, and there is no result to keep.
+            let _ = thread.join();
+        }
+    }
+}
+
+fn run(core: &Node) -> Result<(), String> {
+    let is_over = || core.shared.is_stopping() || core.shared.has_ended();
+    let store = Arc::clone(&core.state.load().store);
+    let (began, before) = (Instant::now(), store.size_bytes());
+    tracing::info!({ "current-db-size-bytes" } = before, "defragmenting");
+    // As in etcd, history that was compacted earlier must be gone afterwards.
+    let compacted = core.state.load().mvcc.compacted();
+    while core.shared.swept_up_to() < compacted && !is_over() {
+        // Reason to sleep: the pause between two looks at another thread's progress.
+        thread::sleep(POLL_INTERVAL);
+    }
+    core.write_space.check_flush(&store)?;
+    let errors = store.background_errors();
+    if let Err(error) = store.flush() {
+        // A stopping member flushes by itself, and then cancels this.
+        if !is_over() {
+            core.shared.fail(chain(&error));
+        }
+        return Err(chain(&error));
+    }
+    let mut is_whole = true;
+    for family in Family::ALL {
+        is_whole &= compact(core, &store, family, is_over).map_err(|error| chain(&error))?;
+    }
+    if is_over() {
+        return Err("the member is stopping".to_owned());
+    }
+    if store.background_errors() > errors {
+        return Err("the database could not rewrite its files: check the disk".to_owned());
+    }
+    if !is_whole {
+        return Err("the disk has no room for a copy of the remaining keys: free some space, or delete and compact more"
+            .to_owned());
+    }
+    let after = core.write_space.measure(&store);
+    tracing::info!(
+        { "current-db-size-bytes-before" } = before, { "current-db-size-bytes" } = after,
+        took = ?began.elapsed(), "finished defragmenting"
+    );
+    Ok(())
+}
+
+/// Compacts a family step by step. Returns `false` if there was no room for some step.
+fn compact(
+    core: &Node,
+    store: &Store,
+    family: Family,
+    is_over: impl Fn() -> bool,
+) -> Result<bool, StoreError> {
+    let has_room = || store.has_room_to_compact(family, core.write_space.disk_room());
+    let is_roomy = has_room();
+    let steps =
+        if is_roomy { store.compaction_steps(family) } else { store.smallest_compaction_steps(family)? };
+    let mut is_whole = true;
+    for step in steps.iter().take_while(|_| !is_over()) {
+        if has_room() || !is_roomy && store.fits(family, step, core.write_space.disk_room())? {
+            store.compact(family, step);
+            fail::fail_point!("amid-defragmentation");
+        } else {
+            is_whole = false;
+        }
+    }
+    Ok(is_whole)
+}

@@ -1,0 +1,158 @@
+//! Watches the free space on the disks that this member writes to.
+//!
+//! A nearly full disk affects the cluster as little as possible. First, this member rejects its clients' writes, and
+//! omits what can wait. When almost nothing is left, it also accepts no entries from the leader, and transfers the
+//! leadership if it has it: the others continue, and it catches up when there is space again. It only stops if a
+//! write fails.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use types::MemberId;
+
+use crate::node::Node;
+
+/// With less free space than the reserve, nothing is written that can wait. The reserve is at most this many bytes,
+const RESERVE_BYTES_MAX: u64 = 64 << 20;
+/// and on a small disk, at most the size of the disk divided by this.
+const RESERVE_PART: u64 = 4;
+/// With less free space than the reserve divided by this, no entries are accepted either.
+const FULL_PART: u64 = 4;
+/// When a failed leadership transfer is tried again. During a transfer, no write is accepted.
+const OFFER_AGAIN: Duration = Duration::from_secs(30);
+
+/// Backups leave this much free for the member, in bytes: more than the reserve, with which it starts to refuse writes.
+const BACKUP_RESERVE_BYTES_MAX: u64 = 2 * RESERVE_BYTES_MAX;
+
+/// The space that backups may use on the disk of `folder`, in bytes.
+pub(crate) fn spare_bytes(folder: &Path) -> io::Result<u64> {
+    let disk = rustix::fs::statvfs(folder)?;
+    let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
+    let (free, size) = (bytes(disk.f_bavail), bytes(disk.f_blocks));
+    if size == 0 {
+        // Some network file systems do not say.
+        return Ok(u64::MAX);
+    }
+    Ok(free.saturating_sub(BACKUP_RESERVE_BYTES_MAX.min(size / 2)))
+}
+
+/// How much space is left.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Level {
+    Fine,
+    // Less than the reserve.
+    Short,
+    // Almost nothing.
+    Full,
+}
+
+impl Level {
+    /// To leave a level, some more free space is needed than to enter it, so that it does not change constantly.
+    fn of(free: u64, reserve: u64, before: Self) -> Self {
+        let is_below = |bytes: u64, level: Self| {
+            let more = if before >= level { bytes / 4 } else { 0 };
+            free < bytes + more
+        };
+        if is_below(reserve / FULL_PART, Self::Full) {
+            Self::Full
+        } else if is_below(reserve, Self::Short) {
+            Self::Short
+        } else {
+            Self::Fine
+        }
+    }
+}
+
+/// The disk with the least free space.
+struct Least<'a> {
+    free: u64,
+    reserve: u64,
+    folder: &'a PathBuf,
+}
+
+/// The free space on the disks of a member.
+pub(crate) struct Disks {
+    folders: Vec<PathBuf>,
+    level: Level,
+    offered: Option<Instant>,
+}
+
+impl Disks {
+    /// Watches the disks that contain these directories.
+    pub(crate) fn new(folders: Vec<PathBuf>) -> Self {
+        Self { folders, level: Level::Fine, offered: None }
+    }
+
+    /// Checks the disks, and reacts if necessary.
+    pub(crate) fn look(&mut self, core: &Node, member: MemberId) {
+        let Some(least) = self.least() else { return };
+        let level = Level::of(least.free, least.reserve, self.level);
+        let room = match level {
+            Level::Fine => least.free.saturating_sub(least.reserve),
+            Level::Short => least.free.saturating_sub(least.reserve / FULL_PART),
+            Level::Full => least.free / 2,
+        };
+        core.write_space.saw_disk(least.free, room, level > Level::Fine);
+        tell(&least, self.level, level);
+        if (level == Level::Full) != (self.level == Level::Full) {
+            core.driver.set_disk_full(level == Level::Full);
+        }
+        self.level = level;
+        let may_offer = self.offered.is_none_or(|since| since.elapsed() > OFFER_AGAIN);
+        if level == Level::Full && may_offer && core.shared.leads() && core.transfer_leadership(member) {
+            self.offered = Some(Instant::now());
+        }
+    }
+
+    fn least(&self) -> Option<Least<'_>> {
+        let look = |folder| {
+            // If a disk cannot be checked, the next write to it reports the error.
+            let disk = rustix::fs::statvfs(folder).ok()?;
+            let whole = disk.f_blocks.saturating_mul(disk.f_frsize);
+            let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+            Some(Least { free, reserve: RESERVE_BYTES_MAX.min(whole / RESERVE_PART), folder })
+        };
+        self.folders.iter().filter_map(look).min_by_key(|disk| disk.free)
+    }
+}
+
+fn tell(least: &Least, before: Level, now: Level) {
+    let folder = least.folder.display();
+    if before == Level::Fine && now > Level::Fine {
+        tracing::error!(
+            %folder, { "free-bytes" } = least.free, { "reserve-bytes" } = least.reserve,
+            "the disk is almost full: this member rejects writes that need space, and still answers \
+             reads; free some space, and it accepts writes again"
+        );
+    }
+    if before < Level::Full && now == Level::Full {
+        tracing::error!(
+            %folder, { "free-bytes" } = least.free,
+            "the disk is full: this member accepts no more entries, and the others continue without it; free some \
+             space, and it catches up"
+        );
+    }
+    if before > Level::Fine && now == Level::Fine {
+        tracing::info!(%folder, { "free-bytes" } = least.free, "the disk has free space again: accepting writes");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Level::{self, Fine, Full, Short};
+
+    #[test]
+    fn who_was_short_needs_a_little_more_than_the_reserve() {
+        let levels = |steps: &[u64]| {
+            let mut level = Level::Fine;
+            let mut look = |free: &u64| {
+                level = Level::of(*free, 64, level);
+                level
+            };
+            steps.iter().map(&mut look).collect::<Vec<_>>()
+        };
+        assert_eq!(levels(&[64, 63, 64, 79, 80]), [Fine, Short, Short, Short, Fine]);
+        assert_eq!(levels(&[16, 15, 19, 20, 16, 0, 80]), [Short, Full, Full, Short, Short, Full, Fine]);
+    }
+}

@@ -1,0 +1,273 @@
+//! Frees disk space in the background: flushes the database so that the log can be deleted, deletes the log that no
+//! member is likely to need, and removes compacted history in small steps.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use apply::Position;
+use consensus::Mailbox;
+use stdx::{Clock, chain};
+use store::Store;
+use telemetry::Histogram;
+use types::{Index, Revision};
+
+use crate::metrics::maintenance::WorkMetrics;
+use crate::node::Node;
+use crate::raft::snapshot_send::OutgoingSnapshots;
+use crate::storage::key_index_cache::InventoryWriter;
+use crate::tasks::defragment::Defragmenter;
+use crate::tasks::quota::SpaceMonitor;
+
+/// The interval between two rounds if there is no history to remove.
+const ROUND: Duration = Duration::from_millis(200);
+/// The pause between two steps that remove history, in which waiting writes get their turn.
+const SWEEP_PAUSE: Duration = Duration::from_micros(50);
+/// Changes that one step checks. What it removes is a single write, which other writes wait for: with 250 changes, p99
+/// of puts tripled during a compaction. With 50 it hardly changes, and the compaction takes no longer.
+const SWEEP_KEYS_MAX: usize = 50;
+/// The database is defragmented automatically if removed rows take up one part in this many of it,
+const DEAD_PART: u64 = 4;
+/// or one part in this many if the quota is nearly reached,
+const DEAD_PART_SCARCE: u64 = 20;
+/// which means from this percentage on,
+const SCARCE_PERCENT: u128 = 80;
+/// and at least this many bytes.
+const DEAD_BYTES_MIN: u64 = 1 << 20;
+/// The amount of kept log is known with an accuracy of one part in this many.
+pub(crate) const MILESTONES: u64 = 16;
+
+/// An idle member flushes if this many bytes are only in memory: once the disk is full, there may be no room for that,
+/// and nothing can be freed without a flush.
+const IDLE_FLUSH_BYTES: u64 = 4 << 20;
+/// A member is idle after this time without a write.
+const IDLE: Duration = Duration::from_secs(2);
+/// While the disk is almost full, a defragmentation is tried this often, if anything has changed.
+const RECLAIM_AGAIN: Duration = Duration::from_secs(5);
+
+/// The pause between two pieces of an inventory.
+const INVENTORY_PAUSE: Duration = Duration::from_millis(5);
+
+/// The limits for disk space.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Space {
+    /// The database is flushed when this many bytes of log would have to be replayed.
+    pub(crate) replay_bytes_max: u64,
+    /// Bytes of log that are kept for members that lag.
+    pub(crate) log_bytes_kept: u64,
+}
+
+/// The applied log that existed at the start.
+pub(crate) struct Inherited {
+    // How many bytes of log there are before an index, oldest first.
+    milestones: VecDeque<(Index, u64)>,
+    bytes: u64,
+}
+
+impl Inherited {
+    /// Measures a log that was applied up to `applied`.
+    pub(crate) fn of(log: &wal::WalReader, applied: Index, log_bytes_kept: u64) -> Self {
+        let known = log.milestones((log_bytes_kept / MILESTONES).max(1));
+        let is_applied = |&(index, _): &(u64, u64)| index <= applied.0;
+        let mut milestones: VecDeque<_> =
+            known.into_iter().take_while(is_applied).map(|(index, bytes)| (Index(index), bytes)).collect();
+        let bytes = milestones.back().map_or(0, |(_, bytes)| *bytes);
+        if milestones.is_empty() {
+            milestones.push_back((applied, 0));
+        }
+        Self { milestones, bytes }
+    }
+}
+
+/// Where removals of compacted history are recorded.
+pub(crate) struct SweepLog {
+    pub(crate) work: WorkMetrics,
+    pub(crate) clock: Arc<dyn Clock>,
+}
+
+/// The helpers of the housekeeper.
+pub(crate) struct Tools {
+    pub(crate) sweeps: SweepLog,
+    pub(crate) defragmenter: Arc<Defragmenter>,
+    pub(crate) defragments: Histogram,
+    pub(crate) space_monitor: SpaceMonitor,
+    pub(crate) inventory_writer: InventoryWriter,
+}
+
+/// Runs until `stop` is closed. Nothing is ever sent to it.
+pub(crate) fn run(
+    core: &Arc<Node>,
+    outgoing_snapshots: &OutgoingSnapshots,
+    space: Space,
+    inherited: Inherited,
+    tools: Tools,
+    stop: &Mailbox<()>,
+) {
+    let Inherited { milestones, bytes: inherited_bytes } = inherited;
+    let mut keeper = Keeper {
+        core,
+        outgoing_snapshots,
+        space,
+        milestones,
+        inherited_bytes,
+        released: Index(0),
+        flushed_bytes: 0,
+        swept: None,
+        sweeping: None,
+        active: (Index(0), Instant::now()),
+        reclaimed: None,
+        tools,
+    };
+    let mut nothing = Vec::new();
+    let mut next = Instant::now();
+    while stop.take(&mut nothing, Some(next)) {
+        match keeper.round() {
+            Ok(pause) => next = Instant::now() + pause,
+            Err(reason) => return core.shared.fail(reason),
+        }
+    }
+}
+
+struct Keeper<'a> {
+    core: &'a Arc<Node>,
+    outgoing_snapshots: &'a OutgoingSnapshots,
+    space: Space,
+    // Bytes of log applied at an index, oldest first, counted from the log's beginning at the start.
+    milestones: VecDeque<(Index, u64)>,
+    // How many of them had been applied before the start.
+    inherited_bytes: u64,
+    released: Index,
+    // Bytes of log that had been applied at the last flush of the database.
+    flushed_bytes: u64,
+    // The last compaction whose history was removed, and its database: installing a snapshot brings another one.
+    swept: Option<(Revision, Weak<Store>)>,
+    // The start of the current removal.
+    sweeping: Option<Instant>,
+    // The applied index, and since when it has not changed.
+    active: (Index, Instant),
+    // The applied index and the time of the last defragmentation for an almost full disk.
+    reclaimed: Option<(Index, Instant)>,
+    tools: Tools,
+}
+
+impl Keeper<'_> {
+    fn round(&mut self) -> Result<Duration, String> {
+        let replicated = self.core.state.load_full();
+        let (applied, applied_bytes) = (self.core.shared.applied(), self.core.shared.applied_bytes());
+        if self.active.0 != applied {
+            self.active = (applied, Instant::now());
+        }
+        let is_idle = self.active.1.elapsed() > IDLE;
+        let is_due = applied_bytes - self.flushed_bytes > self.space.replay_bytes_max
+            || is_idle && replicated.store.unflushed_bytes() >= IDLE_FLUSH_BYTES;
+        // A flush that fails for lack of space would stop the member. Meanwhile, the log contains everything.
+        if is_due && self.core.write_space.check_flush(&replicated.store).is_ok() {
+            fail::fail_point!("before-flush");
+            let began = Instant::now();
+            replicated.store.flush().map_err(|error| chain(&error))?;
+            self.tools.sweeps.work.backend_commit.record(began.elapsed());
+            fail::fail_point!("after-flush");
+            self.flushed_bytes = applied_bytes;
+        }
+        self.note(applied, self.inherited_bytes + applied_bytes);
+        // RocksDB also flushes on its own when its memtables are full.
+        let flushed = Position::load_flushed(&replicated.store).map_err(|error| chain(&error))?;
+        if let Some(position) = flushed {
+            let is_alone = replicated.members.list().len() == 1;
+            let end = if is_alone { position.index } else { self.end_for_others(position.index) };
+            // A backup must not fill the disk. The archive then gets a gap, and a new snapshot.
+            let is_short = self.core.write_space.is_disk_short();
+            let end = if is_short { end } else { end.min(self.core.shared.archived()) };
+            if end > self.released {
+                self.released = end;
+                self.core.driver.release(end);
+                self.core.shared.set_released(end);
+            }
+        }
+        self.tools.space_monitor.round(self.core, &replicated);
+        let is_tried = |(index, at): (Index, Instant)| index == applied || at.elapsed() < RECLAIM_AGAIN;
+        if self.core.write_space.is_disk_short() && !self.reclaimed.is_some_and(is_tried) {
+            self.reclaimed = Some((applied, Instant::now()));
+            self.defragment();
+        }
+        if self.tools.inventory_writer.round(&replicated, &self.core.write_space) {
+            // Removing history has to wait, because a start needs it to update the inventory.
+            return Ok(INVENTORY_PAUSE);
+        }
+        drop(replicated);
+        self.sweep()
+    }
+
+    fn note(&mut self, applied: Index, applied_bytes: u64) {
+        let step = self.space.log_bytes_kept / MILESTONES;
+        if self.milestones.back().is_none_or(|(_, bytes)| applied_bytes > bytes + step) {
+            self.milestones.push_back((applied, applied_bytes));
+        }
+        // The first milestone is the last one before which no log is needed.
+        let is_spent = |next: &(Index, u64)| applied_bytes - next.1 >= self.space.log_bytes_kept;
+        while self.milestones.get(1).is_some_and(is_spent) {
+            self.milestones.pop_front();
+        }
+    }
+
+    /// The last log entry that other members do not need: those that lag continue from the log unless they are too
+    /// far behind, and those that fetch a snapshot continue after that.
+    fn end_for_others(&self, flushed: Index) -> Index {
+        let applied_bytes = self.inherited_bytes + self.core.shared.applied_bytes();
+        let kept = match self.milestones.front() {
+            Some((index, bytes)) if applied_bytes - bytes >= self.space.log_bytes_kept => *index,
+            _ => Index(0),
+        };
+        let offered = self.outgoing_snapshots.oldest().unwrap_or(flushed);
+        flushed.min(kept).min(offered)
+    }
+
+    fn sweep(&mut self) -> Result<Duration, String> {
+        let replicated = self.core.state.load_full();
+        let compacted = replicated.mvcc.compacted();
+        let is_swept = self.swept.as_ref().is_some_and(|(revision, store)| {
+            *revision == compacted && std::ptr::eq(store.as_ptr(), Arc::as_ptr(&replicated.store))
+        });
+        if is_swept {
+            return Ok(ROUND);
+        }
+        let began = Instant::now();
+        let step = replicated.mvcc.sweep(SWEEP_KEYS_MAX).map_err(|error| chain(&error))?;
+        if step.changes > 0 {
+            fail::fail_point!("amid-compaction");
+            self.tools.sweeps.work.swept_step(began.elapsed(), step.removed);
+            self.sweeping.get_or_insert(began);
+        }
+        if !step.done {
+            return Ok(SWEEP_PAUSE);
+        }
+        if let Some(began) = self.sweeping.take() {
+            self.tools.sweeps.work.swept(began.elapsed(), self.tools.sweeps.clock.wall_ns());
+        }
+        self.swept = Some((compacted, Arc::downgrade(&replicated.store)));
+        self.core.shared.set_swept(compacted);
+        self.give_room_back(&replicated.store);
+        Ok(ROUND)
+    }
+
+    /// Removed history takes up space until files are merged, which is not worthwhile for small amounts.
+    fn give_room_back(&self, store: &Store) {
+        let usage = store.usage();
+        let is_scarce = self
+            .core
+            .write_space
+            .quota_bytes()
+            .is_some_and(|quota| u128::from(usage.total) * 100 >= u128::from(quota) * SCARCE_PERCENT);
+        let part = if is_scarce { DEAD_PART_SCARCE } else { DEAD_PART };
+        if usage.dead() >= DEAD_BYTES_MIN && usage.dead() >= usage.total / part {
+            self.defragment();
+        }
+    }
+
+    fn defragment(&self) {
+        let begun = self.tools.defragmenter.begin(self.core, self.tools.defragments.clone());
+        if let Err(error) = begun {
+            tracing::warn!(%error, "cannot start a thread for the automatic defragmentation");
+        }
+    }
+}

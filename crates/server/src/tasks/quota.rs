@@ -1,0 +1,193 @@
+//! Monitors the size of the database. Warns before the quota is reached, and says what uses the space and what to do.
+//! Raises this member's alarm when the quota is reached, and disarms it again if that is enabled.
+//!
+//! This runs on the housekeeper's thread.
+
+use std::fmt::Write as _;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use command::Command;
+use consensus::Kind;
+use mvcc::Survey;
+use quota::{Level, Mark};
+use stdx::chain;
+use types::{Alarm, AlarmKind, MemberId};
+
+use crate::node::Node;
+use crate::state::replicated::ReplicatedState;
+use crate::state::space::raise;
+use crate::state::ticket::WriteTicket;
+use crate::tasks::disk_monitor::Disks;
+
+/// How often the size is checked.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// An alarm is proposed again if it is not raised after this time.
+const PROPOSE_AGAIN: Duration = Duration::from_secs(2);
+/// How many rows are sampled to find out what uses the space.
+const SURVEY_ROWS: usize = 50_000;
+/// The smallest share of a prefix, in percent, that is worth mentioning.
+const SHARE_PERCENT: u64 = 10;
+/// How many prefixes are listed.
+const PREFIXES_NAMED: usize = 3;
+/// If the history uses more than this, in percent, a compaction is recommended.
+const HISTORY_PERCENT: u64 = 20;
+/// If more than one part in this many can be freed by a defragmentation, that is recommended.
+const DEAD_PART: u64 = 5;
+
+/// The configuration of the monitor.
+pub(crate) struct SpaceMonitorOptions {
+    pub(crate) member: MemberId,
+    /// Whether the alarm is disarmed automatically when there is space again.
+    pub(crate) auto_disarm: bool,
+}
+
+/// Monitors the database and the disks.
+pub(crate) struct SpaceMonitor {
+    told: SpaceMonitorOptions,
+    disks: Disks,
+    level: Option<Level>,
+    next: Instant,
+    // The quota was reached, and the alarm has to be raised.
+    alarm_wanted: bool,
+    was_raised: bool,
+    proposed: Option<Instant>,
+}
+
+impl SpaceMonitor {
+    /// Monitors the space on `disks`, and compares the size of the database with `quota_bytes`.
+    pub(crate) fn new(told: SpaceMonitorOptions, disks: Disks, quota_bytes: Option<u64>) -> Self {
+        let level = quota_bytes.map(Level::new);
+        Self {
+            told,
+            disks,
+            level,
+            next: Instant::now(),
+            alarm_wanted: false,
+            was_raised: false,
+            proposed: None,
+        }
+    }
+
+    /// Checks everything, if it is time to.
+    pub(crate) fn round(&mut self, core: &Node, replicated: &Arc<ReplicatedState>) {
+        let now = Instant::now();
+        if now < self.next {
+            return;
+        }
+        self.next = now + POLL_INTERVAL;
+        self.disks.look(core, self.told.member);
+        replicated.store.limit_compactions(core.write_space.disk_room());
+        core.write_space.measure_v2(replicated);
+        let size = core.write_space.measure(&replicated.store);
+        let Some(level) = &mut self.level else { return };
+        let quota = core.write_space.quota_bytes().unwrap_or_default();
+        let alarm = Alarm { member: self.told.member, kind: AlarmKind::NoSpace };
+        let is_raised = replicated.alarms.contains(alarm);
+        // A write raises the alarm by an estimate, which can be a little above the measured size.
+        let was_refused = is_raised && !self.was_raised && size >= quota - quota / 10;
+        self.was_raised = is_raised;
+        let look = level.look(if was_refused { size.max(quota) } else { size });
+        if let Some(mark) = look.reached {
+            self.alarm_wanted |= mark == Mark::Full;
+            tell(mark, size, quota, replicated);
+        }
+        if is_raised || look.has_room {
+            self.alarm_wanted = false;
+        }
+        let is_free = self.proposed.is_none_or(|since| since.elapsed() > PROPOSE_AGAIN);
+        if self.alarm_wanted && is_free {
+            self.propose(core, &raise(alarm));
+        } else if is_raised && look.has_room && self.told.auto_disarm && is_free {
+            tracing::info!(
+                { "current-db-size-bytes" } = size,
+                "there is enough space again: disarming this member's NOSPACE alarm (--auto-disarm)"
+            );
+            self.propose(core, &Command::Alarm { raise: false, member: alarm.member, kind: alarm.kind });
+        }
+    }
+
+    fn propose(&mut self, core: &Node, command: &Command) {
+        self.proposed = Some(Instant::now());
+        core.propose_background(command, Kind::Normal, WriteTicket::silent());
+    }
+}
+
+/// Logs that a mark was reached, what uses the space, and what to do.
+fn tell(mark: Mark, size: u64, quota: u64, replicated: &ReplicatedState) {
+    let survey = replicated.mvcc.survey(SURVEY_ROWS).unwrap_or_else(|error| {
+        tracing::warn!(error = chain(&error), "cannot find out what uses the space");
+        Survey::default()
+    });
+    let usage = replicated.store.usage();
+    let history = survey.history_percent();
+    let (most, next) =
+        (largest(&survey), next_step(mark, history, usage.dead() > size / DEAD_PART, replicated));
+    let comes_back = usage.dead();
+    macro_rules! say {
+        ($say:ident, $text:literal) => {
+            tracing::$say!(
+                { "current-db-size-bytes" } = size,
+                { "quota-size-bytes" } = quota,
+                { "history-percent" } = history,
+                { "live-percent" } = 100_u64.saturating_sub(history),
+                { "removed-bytes" } = comes_back,
+                largest = most,
+                next,
+                $text
+            )
+        };
+    }
+    match mark {
+        Mark::Low => {}
+        Mark::Warning => say!(
+            warn,
+            "the database has reached 80 % of --quota-backend-bytes; when it is full, writes are refused"
+        ),
+        Mark::Urgent => say!(
+            warn,
+            "the database has reached 95 % of --quota-backend-bytes; when it is full, writes are refused"
+        ),
+        Mark::Full => say!(
+            error,
+            "the database has exceeded --quota-backend-bytes: raising the NOSPACE alarm; all members reject writes \
+             that need space until some is freed and the alarm is disarmed"
+        ),
+    }
+}
+
+/// `/registry/events/ 61 %, /registry/pods/ 20 %`.
+fn largest(survey: &Survey) -> String {
+    let mut text = String::new();
+    let mut prefixes = survey.prefixes.clone();
+    if prefixes.first().is_some_and(|(_, shares)| survey.share_percent(shares) < SHARE_PERCENT) {
+        prefixes = survey.by_first_part();
+    }
+    for (prefix, shares) in prefixes.iter().take(PREFIXES_NAMED) {
+        let name =
+            if prefix.is_empty() { "other keys".to_owned() } else { prefix.escape_ascii().to_string() };
+        let comma = if text.is_empty() { "" } else { ", " };
+        // Writing to a String cannot fail.
+        let _ = write!(text, "{comma}{name} {} %", survey.share_percent(shares));
+    }
+    text
+}
+
+fn next_step(mark: Mark, history: u64, comes_back: bool, replicated: &ReplicatedState) -> String {
+    let revision = replicated.mvcc.revision().0;
+    let mut steps = Vec::new();
+    if history > HISTORY_PERCENT && replicated.mvcc.compacted().0 < revision {
+        steps.push(format!("`etcdctl compact {revision}`"));
+    }
+    if comes_back || !steps.is_empty() {
+        steps.push("`etcdctl defrag` (or wait: the space is freed automatically)".to_owned());
+    } else {
+        steps.push(
+            "delete unused keys, or restart the members with a larger --quota-backend-bytes".to_owned(),
+        );
+    }
+    if mark == Mark::Full {
+        steps.push("`etcdctl alarm disarm`".to_owned());
+    }
+    steps.join(", then ")
+}

@@ -1,0 +1,48 @@
+//! Raises the cluster's level when every member supports a higher one: see [`types::LEVEL`].
+//!
+//! INVARIANT: a member that does not answer counts as one that supports nothing new.
+
+use std::time::Duration;
+
+use types::{FIRST_LEVEL, LEVEL, MemberId};
+
+use crate::config::VERSION;
+use crate::node::Node;
+
+/// The time limit for asking one peer.
+const QUESTION_TIME_MAX: Duration = Duration::from_secs(2);
+/// The maximum length of an answer.
+const ANSWER_BYTES_MAX: usize = 4096;
+
+/// The body of `/version` on the peer port: etcd's fields, and this member's version and level.
+pub(crate) fn announcement() -> String {
+    let (server, cluster, storage) = (api::level::SERVER, api::level::CLUSTER, api::level::STORAGE);
+    let fields = serde_json::json!({
+        "etcdserver": server, "etcdcluster": cluster, "storage": storage, "kvorum": VERSION, "kvorumLevel": LEVEL,
+    });
+    fields.to_string()
+}
+
+/// Asks all other members, and proposes the lowest level that they support if it is higher than the cluster's.
+pub(crate) async fn negotiate(core: &Node, me: MemberId) {
+    let members = core.state.load().members.list();
+    let mut level = LEVEL;
+    for peer in members.iter().filter(|member| member.id != me) {
+        let asked = tokio::time::timeout(QUESTION_TIME_MAX, ask(core, peer.id)).await;
+        level = level.min(asked.ok().flatten().unwrap_or(FIRST_LEVEL));
+    }
+    let replicated = core.state.load();
+    let is_asked = |id| members.iter().any(|member| member.id == id);
+    if level > replicated.level() && replicated.members.list().iter().all(|member| is_asked(member.id)) {
+        tracing::info!(
+            { "cluster-level" } = level,
+            "all members support a higher level; raising the cluster's"
+        );
+        core.propose_step(command::encode_level(level));
+    }
+}
+
+async fn ask(core: &Node, peer: MemberId) -> Option<u32> {
+    let answer = core.transport.get(peer, "/version").await.ok()?.whole(ANSWER_BYTES_MAX).await.ok()?;
+    serde_json::from_slice::<serde_json::Value>(&answer).ok()?["kvorumLevel"].as_u64()?.try_into().ok()
+}

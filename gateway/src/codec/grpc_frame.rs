@@ -1,0 +1,194 @@
+//! gRPC's framing: each message starts with a flag (compressed or not) and a length of four bytes. It arrives in pieces
+//! that can start and end anywhere.
+//!
+//! INVARIANT: at most one message of the maximum size and the latest piece are buffered.
+//! INVARIANT: a message that arrives in one piece is not copied.
+
+use api::Code;
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use prost::Message;
+
+use crate::codec::compress;
+use crate::status::RpcError;
+
+/// The size of the prefix of a message.
+pub(crate) const PREFIX_BYTES: usize = 5;
+
+/// The compression of messages that the client marks as compressed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Encoding {
+    /// No compression.
+    Identity,
+    /// gzip, which is also used for responses.
+    Gzip,
+    /// An unsupported compression.
+    Unknown(String),
+}
+
+impl Encoding {
+    /// The encoding named by a header.
+    pub(crate) fn of(name: Option<&http::HeaderValue>) -> Self {
+        match name.map(http::HeaderValue::as_bytes) {
+            None | Some(b"" | b"identity") => Self::Identity,
+            Some(b"gzip") => Self::Gzip,
+            Some(other) => Self::Unknown(String::from_utf8_lossy(other).into_owned()),
+        }
+    }
+}
+
+impl Encoding {
+    /// The error for calls with an unsupported encoding.
+    pub(crate) fn refusal(&self) -> Option<RpcError> {
+        let Self::Unknown(name) = self else { return None };
+        let text = format!("grpc: Decompressor is not installed for grpc-encoding {name:?}");
+        Some(RpcError::new(Code::Unimplemented, text))
+    }
+}
+
+/// Converts pieces to messages.
+pub(crate) struct Reader {
+    /// The unread rest of a single piece.
+    have: Bytes,
+    /// The start of a message that arrives in several pieces; `have` is then empty.
+    growing: BytesMut,
+    /// The size of the next message with its prefix, as far as it is known.
+    needed: usize,
+    bytes_max: usize,
+    encoding: Encoding,
+}
+
+impl Reader {
+    /// Reads messages of up to `bytes_max` bytes, compressed or not.
+    pub(crate) fn new(bytes_max: usize, encoding: Encoding) -> Self {
+        Self { have: Bytes::new(), growing: BytesMut::new(), needed: PREFIX_BYTES, bytes_max, encoding }
+    }
+
+    /// Adds a piece. [`Reader::next`] must have returned `None` before.
+    pub(crate) fn push(&mut self, piece: Bytes) {
+        if self.have.is_empty() && self.growing.is_empty() {
+            self.have = piece;
+            return;
+        }
+        if self.growing.is_empty() {
+            self.growing.reserve(self.have.len() + piece.len());
+            self.growing.extend_from_slice(&std::mem::take(&mut self.have));
+        }
+        self.growing.extend_from_slice(&piece);
+    }
+
+    /// The next message; `None` if it is incomplete.
+    pub(crate) fn next(&mut self) -> Result<Option<Bytes>, RpcError> {
+        if !self.growing.is_empty() {
+            if self.growing.len() < PREFIX_BYTES {
+                return Ok(None);
+            }
+            // A message that is too large is rejected before it has arrived.
+            self.needed = PREFIX_BYTES + self.length(&self.growing)?;
+            if self.growing.len() < self.needed {
+                return Ok(None);
+            }
+            // The rest is copied, so that it does not keep the buffer of a large message alive.
+            let mut whole = std::mem::take(&mut self.growing).freeze();
+            self.have = Bytes::copy_from_slice(&whole.split_off(self.needed));
+            return self.unpack(whole).map(Some);
+        }
+        if self.have.len() < PREFIX_BYTES {
+            return Ok(None);
+        }
+        self.needed = PREFIX_BYTES + self.length(&self.have)?;
+        if self.have.len() < self.needed {
+            return Ok(None);
+        }
+        let whole = self.have.split_to(self.needed);
+        self.unpack(whole).map(Some)
+    }
+
+    /// The size of an incomplete message.
+    pub(crate) fn held(&self) -> usize {
+        self.have.len() + self.growing.len()
+    }
+
+    /// Whether the last message is incomplete.
+    pub(crate) fn is_torn(&self) -> bool {
+        !self.have.is_empty() || !self.growing.is_empty()
+    }
+
+    fn length(&self, have: &[u8]) -> Result<usize, RpcError> {
+        let Some(&[compressed, a, b, c, d]) = have.first_chunk::<PREFIX_BYTES>() else { return Ok(0) };
+        let length = u32::from_be_bytes([a, b, c, d]) as usize;
+        if length > self.bytes_max {
+            return Err(RpcError::message_too_large(length, self.bytes_max));
+        }
+        match (compressed, &self.encoding) {
+            (0, _) | (1, Encoding::Gzip) => Ok(length),
+            (1, encoding) => Err(encoding.refusal().unwrap_or_else(|| {
+                RpcError::new(Code::Internal, "grpc: compressed flag set with identity or empty encoding")
+            })),
+            (flag, _) => {
+                let text = format!("grpc: received unexpected payload format {flag}");
+                Err(RpcError::new(Code::Internal, text))
+            }
+        }
+    }
+
+    /// The content of a complete message with its prefix.
+    fn unpack(&self, mut message: Bytes) -> Result<Bytes, RpcError> {
+        let compressed = message.first() != Some(&0);
+        message.advance(PREFIX_BYTES);
+        if compressed { self.decompress(&message) } else { Ok(message) }
+    }
+
+    fn decompress(&self, message: &[u8]) -> Result<Bytes, RpcError> {
+        let bytes_max = self.bytes_max;
+        match compress::gunzip(message, bytes_max) {
+            Ok(Some(message)) => Ok(message),
+            Ok(None) => {
+                let more = bytes_max.saturating_add(1);
+                let text = format!(
+                    "grpc: received message after decompression larger than max ({more} vs. {bytes_max})"
+                );
+                Err(RpcError::new(Code::ResourceExhausted, text))
+            }
+            Err(error) => {
+                let text = format!("grpc: failed to decompress the received message: {error}");
+                Err(RpcError::new(Code::Internal, text))
+            }
+        }
+    }
+}
+
+/// Appends a message with its prefix.
+pub(crate) fn put(out: &mut BytesMut, message: &impl Message, gzip: bool) {
+    let length = message.encoded_len();
+    if gzip {
+        return put_compressed(out, &message.encode_to_vec());
+    }
+    out.reserve(PREFIX_BYTES + length);
+    put_prefix(out, length);
+    message.encode_raw(out);
+}
+
+/// Appends the prefix of an uncompressed message.
+pub(crate) fn put_prefix(out: &mut BytesMut, length: usize) {
+    out.put_u8(0);
+    // gRPC does not support responses above 4 GiB; there are none here.
+    out.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
+}
+
+/// Compresses an encoded message, and appends it with its prefix.
+pub(crate) fn put_compressed(out: &mut BytesMut, message: &[u8]) {
+    let compressed = compress::gzip(message);
+    out.put_u8(1);
+    out.put_u32(u32::try_from(compressed.len()).unwrap_or(u32::MAX));
+    out.extend_from_slice(&compressed);
+}
+
+/// Decodes a message.
+pub(crate) fn decode<Q: Message + Default>(message: Bytes) -> Result<Q, RpcError> {
+    Q::decode(message)
+        .map_err(|error| RpcError::new(Code::Internal, format!("grpc: error unmarshalling request: {error}")))
+}
+
+#[cfg(test)]
+#[path = "grpc_frame_tests.rs"]
+mod tests;

@@ -1,0 +1,22 @@
+//! How a gRPC call reports its end.
+
+use http::header::{HeaderMap, HeaderName, HeaderValue};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+
+use crate::status::RpcError;
+
+/// The status code of a call.
+pub(crate) const STATUS: HeaderName = HeaderName::from_static("grpc-status");
+
+/// The error message.
+const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
+
+/// The characters that must be escaped in `grpc-message`.
+const TEXT: &AsciiSet = &CONTROLS.add(b'%');
+
+/// The headers or trailers for an error.
+pub(crate) fn status(refusal: &RpcError) -> HeaderMap {
+    let text = utf8_percent_encode(&refusal.text, TEXT).to_string();
+    let text = HeaderValue::from_str(&text).expect("escaped text is visible ASCII");
+    HeaderMap::from_iter([(STATUS, HeaderValue::from(refusal.code as u16)), (MESSAGE, text)])
+}

@@ -1,0 +1,95 @@
+//! Messages in protobuf's JSON format: with the field names of the .proto files, 64-bit numbers as strings, bytes in
+//! base64, and without default values.
+
+use std::sync::LazyLock;
+
+use api::Code;
+use bytes::{Bytes, BytesMut};
+use prost::Message;
+use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor};
+
+use crate::codec::json_transcode;
+use crate::descriptors::POOL;
+use crate::rpc::Rpc;
+use crate::status::RpcError;
+
+/// The message types of one call.
+#[derive(Clone, Debug)]
+pub(crate) struct Form {
+    request: MessageDescriptor,
+    /// The layout of the response, for [`json_transcode::put`].
+    response: usize,
+}
+
+/// The message types of all calls, by their numbers.
+static FORMS: LazyLock<Vec<Form>> = LazyLock::new(|| Rpc::ALL.iter().map(|rpc| Form::find(*rpc)).collect());
+
+impl Form {
+    /// The message types of a call. The first use takes several milliseconds.
+    pub(crate) fn of(rpc: Rpc) -> &'static Self {
+        &FORMS[rpc as usize]
+    }
+
+    fn find(rpc: Rpc) -> Self {
+        let (service, method) = rpc.names();
+        let service = POOL.get_service_by_name(service).expect("the services are built in");
+        let method = service.methods().find(|known| known.name() == method).expect("a known method");
+        Self { request: method.input(), response: json_transcode::layout(&method.output()) }
+    }
+
+    /// Parses a request body. An empty body and `null` are the empty message.
+    pub(crate) fn read<Q: Message + Default>(&self, body: &[u8]) -> Result<Q, RpcError> {
+        let body = body.trim_ascii();
+        if body.is_empty() || body.starts_with(b"null") {
+            return Ok(Q::default());
+        }
+        self.parse(body)?.transcode_to().map_err(|error| wrong(&error))
+    }
+
+    /// Parses a JSON object.
+    pub(crate) fn parse(&self, object: &[u8]) -> Result<DynamicMessage, RpcError> {
+        let options = DeserializeOptions::new().deny_unknown_fields(false);
+        let mut source = serde_json::Deserializer::from_slice(object);
+        DynamicMessage::deserialize_with_options(self.request.clone(), &mut source, &options)
+            .map_err(|error| wrong(&error))
+    }
+
+    /// The empty message.
+    pub(crate) fn empty(&self) -> DynamicMessage {
+        DynamicMessage::new(self.request.clone())
+    }
+
+    /// Encodes a response.
+    pub(crate) fn write(&self, message: &impl Message) -> Result<Bytes, RpcError> {
+        let mut text = BytesMut::new();
+        self.write_to(&mut text, message)?;
+        Ok(text.freeze())
+    }
+
+    fn write_to(&self, out: &mut BytesMut, message: &impl Message) -> Result<(), RpcError> {
+        const OVERHEAD_BYTES: usize = 256;
+        let encoded = message.encode_to_vec();
+        // Most of it is base64.
+        out.reserve(encoded.len() / 3 * 4 + OVERHEAD_BYTES);
+        json_transcode::put(out, self.response, &encoded)
+            .ok_or_else(|| RpcError::new(Code::Internal, "the response cannot be converted to JSON"))
+    }
+}
+
+fn wrong(error: &dyn std::fmt::Display) -> RpcError {
+    RpcError::new(Code::InvalidArgument, error.to_string())
+}
+
+/// Encodes the responses of a stream, one per line.
+#[derive(Clone, Debug)]
+pub(crate) struct Lines(pub(crate) &'static Form);
+
+impl Lines {
+    /// Appends a response.
+    pub(crate) fn put(&self, out: &mut BytesMut, answer: &impl Message) -> Result<(), RpcError> {
+        out.extend_from_slice(br#"{"result":"#);
+        self.0.write_to(out, answer)?;
+        out.extend_from_slice(b"}\n");
+        Ok(())
+    }
+}

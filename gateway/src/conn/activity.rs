@@ -1,0 +1,412 @@
+//! Tracks the activity of a connection, to detect slow request heads and idle connections.
+//!
+//! The socket records traffic, the service records requests, and a timer evaluates both. Recording costs one relaxed
+//! store each; the timer runs rarely.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Instant, MissedTickBehavior, Sleep, interval, sleep};
+
+use crate::conn::upgrade::Session;
+use crate::limits::Limits;
+use crate::limits::backlog::{Account, Charge};
+use crate::limits::call_limit::CallLimit;
+
+/// The start of every HTTP/2 connection.
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+
+/// This much of a head is enough for ordinary calls with a token. The number of calls limits it.
+const UNCOUNTED_HEAD_BYTES: usize = 2 * 1024;
+/// A large head was measured to need almost this many times its size in memory.
+const HEAD_COPIES: usize = 3;
+
+/// Why a connection is closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// A request's head did not arrive in time.
+    Slow,
+    /// There was no traffic for too long.
+    Idle,
+}
+
+/// The state of one connection, shared by its socket and its requests.
+#[derive(Debug)]
+pub(crate) struct Activity {
+    /// The limit for the calls of all connections.
+    call_limit: Arc<CallLimit>,
+    /// The connection is HTTP/2, which has pings instead.
+    http2: AtomicBool,
+    /// Requests that have arrived and are not answered yet.
+    in_flight: AtomicU32,
+    /// There was traffic since the last tick.
+    moved: AtomicBool,
+    /// Bytes have arrived since the last request started or ended, so they belong to the next request's head.
+    head_open: AtomicBool,
+    /// Nothing was written since the last request started, so the next bytes begin a response.
+    unanswered: AtomicBool,
+    /// The memory that it holds.
+    pub(crate) account: Arc<Account>,
+    /// What the connection becomes when its last request is answered.
+    session: Mutex<Option<Session>>,
+}
+
+impl Activity {
+    /// A new connection without traffic.
+    pub(crate) fn new(call_limit: Arc<CallLimit>, account: Arc<Account>) -> Self {
+        let no = AtomicBool::default;
+        Self {
+            call_limit,
+            http2: no(),
+            in_flight: AtomicU32::default(),
+            moved: no(),
+            head_open: no(),
+            unanswered: no(),
+            account,
+            session: Mutex::default(),
+        }
+    }
+
+    /// Starts a request. It ends when the result is dropped, together with the response.
+    pub(crate) fn begin(self: &Arc<Self>, head_bytes: usize) -> Call {
+        let others = self.in_flight.fetch_add(1, Ordering::Relaxed);
+        self.head_open.store(false, Ordering::Relaxed);
+        self.unanswered.store(others == 0, Ordering::Relaxed);
+        let room = match others == 0 {
+            true => Room::Free,
+            false if self.call_limit.has_left(others) && self.call_limit.enter() => Room::Counted,
+            false => Room::None,
+        };
+        let mut head = self.account.charge();
+        head.set(head_bytes.saturating_sub(UNCOUNTED_HEAD_BYTES) * HEAD_COPIES);
+        Call { activity: Arc::clone(self), room, head }
+    }
+
+    /// Turns the connection into a WebSocket after the response.
+    pub(crate) fn hand_over(&self, session: Session) {
+        *self.session.lock() = Some(session);
+    }
+
+    /// The session of a WebSocket that follows.
+    pub(crate) fn take_session(&self) -> Option<Session> {
+        let session = self.session.lock().take();
+        if session.is_some() {
+            // What follows are messages, and not the head of a request.
+            self.head_open.store(true, Ordering::Relaxed);
+        }
+        session
+    }
+
+    /// Whether an HTTP/1 client waits for its response.
+    fn awaits_response(&self) -> bool {
+        self.in_flight.load(Ordering::Relaxed) > 0 && !self.http2.load(Ordering::Relaxed)
+    }
+
+    /// Returns when the connection should be closed.
+    pub(crate) async fn watch(&self, limits: &Limits) -> Verdict {
+        const TICK_MIN: Duration = Duration::from_millis(10);
+        let period = (limits.header_time_max.min(limits.idle_time_max) / 2).max(TICK_MIN);
+        let mut ticks = interval(period);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        ticks.tick().await;
+        let (mut slow, mut idle) = (Duration::ZERO, Duration::ZERO);
+        loop {
+            ticks.tick().await;
+            let moved = self.moved.swap(false, Ordering::Relaxed);
+            let busy = self.http2.load(Ordering::Relaxed) || self.in_flight.load(Ordering::Relaxed) > 0;
+            let waits_for_head = !busy && self.head_open.load(Ordering::Relaxed);
+            slow = if waits_for_head { slow + period } else { Duration::ZERO };
+            idle = if busy || moved { Duration::ZERO } else { idle + period };
+            if slow > limits.header_time_max {
+                return Verdict::Slow;
+            }
+            if idle > limits.idle_time_max {
+                return Verdict::Idle;
+            }
+        }
+    }
+}
+
+/// A request in progress.
+#[derive(Debug)]
+pub(crate) struct Call {
+    activity: Arc<Activity>,
+    room: Room,
+    head: Charge,
+}
+
+/// How a call counts towards the limit for all calls.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Room {
+    /// It is not counted.
+    Free,
+    /// It is counted.
+    Counted,
+    /// The limit is reached.
+    None,
+}
+
+impl Call {
+    /// Whether a response that the client does not read keeps the call open. An HTTP/1 connection has only one, and is closed
+    /// if nothing is read for too long.
+    pub(crate) fn lasts(&self) -> bool {
+        self.activity.http2.load(Ordering::Relaxed)
+    }
+
+    /// Counts a response as backlog until it is sent.
+    pub(crate) fn counted(&self, response: Bytes) -> Bytes {
+        self.head.counted(response)
+    }
+
+    /// Whether the call must be rejected because too many others are in progress.
+    pub(crate) fn is_too_many(&self) -> bool {
+        self.room == Room::None
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        if self.room == Room::Counted {
+            self.activity.call_limit.leave();
+        }
+        self.activity.in_flight.fetch_sub(1, Ordering::Relaxed);
+        // The bytes received in the meantime were this request's body.
+        self.activity.head_open.store(false, Ordering::Relaxed);
+    }
+}
+
+/// The maximum number of bytes that are read ahead to find the end of a connection.
+const AHEAD_BYTES_MAX: usize = 16 * 1024;
+
+/// The start of every HTTP/1 response.
+const RESPONSE_START: &[u8] = b"HTTP/1.";
+
+/// When its bytes are sent to a client that has ended its side, in milliseconds after that.
+const PROBE_TIMES_MS: [u64; RESPONSE_START.len()] = [0, 0, 1, 5, 20, 80, 320];
+
+/// A socket that records its traffic, and notices that an HTTP/1 client has left while it was waiting for its response.
+/// hyper could notice that too, but would not answer clients that have only ended their side. And it would not notice it
+/// if the client has sent more than its request, for example a line break.
+pub(crate) struct Watched<S> {
+    socket: S,
+    /// What was read ahead, and is still to be delivered.
+    ahead: BytesMut,
+    activity: Arc<Activity>,
+    /// The rest of HTTP/2's preface that is expected; `None` once the protocol is known.
+    preface_left: Option<&'static [u8]>,
+    wrote: bool,
+    /// The request line has begun, and is not complete.
+    in_line: bool,
+    /// hyper waits for more data. So it also notices the end of the connection.
+    is_awaited: bool,
+    half_closed_time_max: Duration,
+    /// When the client ended its side, and the timer for the next check.
+    farewell: Option<(Instant, Pin<Box<Sleep>>)>,
+    /// How many bytes of the response were sent in advance.
+    probed: usize,
+}
+
+impl<S> Watched<S> {
+    /// Wraps a socket from which only `ahead` has been read yet.
+    pub(crate) fn new(socket: S, ahead: BytesMut, activity: Arc<Activity>, limits: &Limits) -> Self {
+        Self {
+            socket,
+            ahead,
+            activity,
+            preface_left: Some(PREFACE),
+            wrote: false,
+            in_line: false,
+            is_awaited: false,
+            half_closed_time_max: limits.half_closed_time_max,
+            farewell: None,
+            probed: 0,
+        }
+    }
+
+    fn note_written(&mut self) {
+        self.wrote = true;
+        self.farewell = None;
+        self.activity.unanswered.store(false, Ordering::Relaxed);
+        self.activity.moved.store(true, Ordering::Relaxed);
+    }
+
+    /// Makes hyper refuse a request whose URL has a `#`, as it does for `<`. It would ignore the rest of the URL, and so
+    /// change another key. etcd takes it as part of the key.
+    fn refuse_fragment(&mut self, bytes: &mut [u8]) {
+        let activity = &self.activity;
+        self.in_line |= !activity.http2.load(Ordering::Relaxed)
+            && activity.in_flight.load(Ordering::Relaxed) == 0
+            && !activity.head_open.load(Ordering::Relaxed);
+        if !self.in_line {
+            return;
+        }
+        // Line breaks before the request are ignored.
+        let start = bytes.iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count();
+        for byte in bytes.iter_mut().skip(start) {
+            match byte {
+                b'\n' => {
+                    self.in_line = false;
+                    return;
+                }
+                b'#' => *byte = b'<',
+                _ => {}
+            }
+        }
+    }
+
+    fn note_read(&mut self, bytes: &mut [u8]) {
+        if bytes.is_empty() {
+            return;
+        }
+        self.refuse_fragment(bytes);
+        self.match_preface(bytes);
+        self.activity.moved.store(true, Ordering::Relaxed);
+        self.activity.head_open.store(true, Ordering::Relaxed);
+    }
+
+    /// A connection is HTTP/2 if it starts with the complete preface, which may arrive in pieces. Until then, the
+    /// timeouts of HTTP/1 apply, so that an incomplete preface does not keep it open.
+    fn match_preface(&mut self, bytes: &[u8]) {
+        let Some(rest) = self.preface_left else { return };
+        let (piece, left) = rest.split_at(rest.len().min(bytes.len()));
+        let matches = bytes.starts_with(piece);
+        self.preface_left = (matches && !left.is_empty()).then_some(left);
+        if matches && left.is_empty() {
+            self.activity.http2.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Watched<S> {
+    /// Fails if a client that has ended its side has left. Only a write tells whether it still reads, so the start of
+    /// the response is sent in advance, byte by byte: a closed socket answers with a reset, which fails the next write.
+    fn probe(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        let (ended, timer) =
+            self.farewell.get_or_insert_with(|| (Instant::now(), Box::pin(sleep(Duration::ZERO))));
+        loop {
+            let probe =
+                PROBE_TIMES_MS.get(self.probed).filter(|_| self.activity.unanswered.load(Ordering::Relaxed));
+            let after =
+                probe.map(|ms| Duration::from_millis(*ms)).filter(|after| *after < self.half_closed_time_max);
+            let due = *ended + after.unwrap_or(self.half_closed_time_max);
+            if Instant::now() < due {
+                timer.as_mut().reset(due);
+                if timer.as_mut().poll(cx).is_pending() {
+                    return Ok(());
+                }
+            }
+            let byte = after
+                .and(RESPONSE_START.get(self.probed..=self.probed))
+                .ok_or(io::ErrorKind::UnexpectedEof)?;
+            let mut socket = Pin::new(&mut self.socket);
+            let Poll::Ready(written) = socket.as_mut().poll_write(cx, byte)? else { return Ok(()) };
+            self.probed += written.max(1);
+            let _: Poll<()> = socket.poll_flush(cx)?;
+        }
+    }
+
+    /// Skips the bytes of `buf` that were sent in advance, and returns their number.
+    fn skip_probed(&mut self, buf: &[u8]) -> usize {
+        let skipped = self.probed.min(buf.len());
+        self.probed -= skipped;
+        self.note_written();
+        skipped
+    }
+
+    /// Reads ahead. Fails if the client has left.
+    fn look_ahead(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        let (mut little, mut much) = ([0; 1024], Vec::new());
+        while self.ahead.len() < AHEAD_BYTES_MAX {
+            // Usually, there is nothing to read.
+            if !self.ahead.is_empty() {
+                much.resize(AHEAD_BYTES_MAX, 0);
+            }
+            let mut read = ReadBuf::new(if much.is_empty() { &mut little } else { &mut much });
+            match Pin::new(&mut self.socket).poll_read(cx, &mut read) {
+                // From now on, the connection is polled when something arrives, or when it ends.
+                Poll::Pending => break,
+                Poll::Ready(result) => result?,
+            }
+            if read.filled().is_empty() {
+                return self.probe(cx);
+            }
+            self.ahead.extend_from_slice(read.filled());
+        }
+        Ok(())
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if !self.ahead.is_empty() {
+            let length = self.ahead.len().min(buf.remaining());
+            let mut ahead = self.ahead.split_to(length);
+            self.note_read(&mut ahead);
+            buf.put_slice(&ahead);
+            return Poll::Ready(Ok(()));
+        }
+        let before = buf.filled().len();
+        let read = Pin::new(&mut self.socket).poll_read(cx, buf);
+        self.is_awaited = read.is_pending();
+        ready!(read)?;
+        self.note_read(buf.filled_mut().get_mut(before..).unwrap_or_default());
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Watched<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        if self.probed > 0 {
+            return Poll::Ready(Ok(self.skip_probed(buf)));
+        }
+        let written = ready!(Pin::new(&mut self.socket).poll_write(cx, buf))?;
+        self.note_written();
+        Poll::Ready(Ok(written))
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        if self.probed > 0 {
+            return Poll::Ready(Ok(bufs
+                .iter()
+                .find(|buf| !buf.is_empty())
+                .map_or(0, |buf| self.skip_probed(buf))));
+        }
+        let written = ready!(Pin::new(&mut self.socket).poll_write_vectored(cx, bufs))?;
+        self.note_written();
+        Poll::Ready(Ok(written))
+    }
+
+    /// The socket supports vectored writes. But h2 only asks once, before its first write, and then passes every
+    /// payload above 256 bytes as a separate buffer, with one system call for each response. If the first answer is
+    /// "no", it copies payloads of up to 1 KiB together, and writes many responses at once. Measured in
+    /// docs/decisions/0002-lanes.md.
+    fn is_write_vectored(&self) -> bool {
+        self.wrote && self.socket.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if !std::mem::take(&mut self.is_awaited) && self.activity.awaits_response() {
+            self.look_ahead(cx)?;
+        }
+        Pin::new(&mut self.socket).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,8 @@
+//! A connection below HTTP: its listener, its timeouts, and what is read ahead.
+
+pub(crate) mod activity;
+pub(crate) mod authority;
+pub(crate) mod listener;
+pub(crate) mod read_ahead;
+pub(crate) mod startup;
+pub(crate) mod upgrade;

@@ -1,0 +1,89 @@
+//! Receives the requests of an HTTP/2 stream as they arrive, whether or not its call is ready for them.
+//!
+//! Left in the connection, they could fill its whole window without being counted, and each small frame would keep a
+//! read buffer alive. Here they are copied together, and count as backlog. This needs a task of its own, because a
+//! call is not polled while its client does not read.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use bytes::{Bytes, BytesMut};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use parking_lot::Mutex;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::limits::backlog::Charge;
+
+/// Frames are copied together into pieces of up to this size.
+const PIECE_BYTES_MAX: usize = 16 * 1024;
+
+/// A request body that is being received. Dropping it discards the rest.
+pub(crate) struct ReadAhead {
+    queue: Arc<Mutex<Queue>>,
+    _receiving: AbortOnDropHandle<()>,
+}
+
+/// What has arrived, and was not taken yet. Limited by the backlog.
+#[derive(Default)]
+struct Queue {
+    pieces: VecDeque<(BytesMut, Charge)>,
+    has_ended: bool,
+    error: Option<hyper::Error>,
+    reader: Option<Waker>,
+}
+
+impl ReadAhead {
+    /// Starts to receive `body` on the account of `charge`.
+    pub(crate) fn new(body: Incoming, charge: Charge) -> Self {
+        let queue = Arc::default();
+        let receiving = tokio::spawn(receive(body, Arc::clone(&queue), charge));
+        Self { queue, _receiving: AbortOnDropHandle::new(receiving) }
+    }
+
+    /// The next piece, which is never empty; `None` after the last one.
+    pub(crate) fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, hyper::Error>>> {
+        let mut queue = self.queue.lock();
+        if let Some((piece, _)) = queue.pieces.pop_front() {
+            return Poll::Ready(Some(Ok(piece.freeze())));
+        }
+        if queue.has_ended {
+            return Poll::Ready(queue.error.take().map(Err));
+        }
+        queue.pieces.shrink_to(4);
+        if !queue.reader.as_ref().is_some_and(|reader| reader.will_wake(cx.waker())) {
+            queue.reader = Some(cx.waker().clone());
+        }
+        Poll::Pending
+    }
+}
+
+async fn receive(mut body: Incoming, queue: Arc<Mutex<Queue>>, charge: Charge) {
+    let mut has_ended = false;
+    while !has_ended && !charge.is_closed() {
+        let frame = body.frame().await;
+        let mut queue = queue.lock();
+        match frame.transpose() {
+            Ok(Some(frame)) => queue.push(&frame.into_data().unwrap_or_default(), &charge),
+            end => (queue.has_ended, queue.error) = (true, end.err()),
+        }
+        has_ended = queue.has_ended;
+        let reader = queue.reader.take();
+        drop(queue);
+        reader.into_iter().for_each(Waker::wake);
+    }
+}
+
+impl Queue {
+    fn push(&mut self, data: &[u8], charge: &Charge) {
+        match self.pieces.back_mut() {
+            _ if data.is_empty() => {}
+            Some((last, charge)) if last.len() + data.len() <= PIECE_BYTES_MAX => {
+                last.extend_from_slice(data);
+                charge.set(last.capacity());
+            }
+            _ => self.pieces.push_back((data.into(), charge.another(data.len()))),
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Counts and times unary calls, also those whose clients give up: they are the slow ones.
+
+use std::time::{Duration, Instant};
+
+use api::Code;
+use http::StatusCode;
+
+use crate::context::Shared;
+use crate::rpc::Rpc;
+
+/// A v3 call in progress. If it is dropped without [`MeasuredCall::end`], its client has left.
+pub(crate) struct MeasuredCall<'a> {
+    shared: &'a Shared,
+    rpc: Rpc,
+    began: Instant,
+    /// A client that leaves after this time has given up on the member.
+    patience: Duration,
+    code: Option<usize>,
+}
+
+impl<'a> MeasuredCall<'a> {
+    pub(crate) fn start(shared: &'a Shared, rpc: Rpc, time_left: Option<Duration>) -> Self {
+        shared.metrics.call(rpc).begin();
+        // The client's timer started earlier than this one.
+        let patience = time_left.map_or(Duration::MAX, |left| left / 2).min(shared.limits.slow_after);
+        Self { shared, rpc, began: Instant::now(), patience, code: None }
+    }
+
+    /// Reports the code with which the call ended; `None` is OK.
+    pub(crate) fn end(mut self, code: Option<Code>) {
+        self.code = Some(code.map_or(0, |code| code as usize));
+    }
+}
+
+impl Drop for MeasuredCall<'_> {
+    fn drop(&mut self) {
+        let (metrics, took) = (self.shared.metrics.call(self.rpc), self.began.elapsed());
+        let waits_for_others = matches!(self.rpc, Rpc::Lock | Rpc::Campaign);
+        let left =
+            if took >= self.patience && !waits_for_others { Code::DeadlineExceeded } else { Code::Canceled };
+        metrics.finish(self.code.unwrap_or(left as usize));
+        metrics.took(took);
+        self.shared.look(&metrics.method, took);
+    }
+}
+
+/// A v2 request in progress, other than a wait. If it is dropped without a status, it has failed.
+pub(crate) struct MeasuredV2Call<'a> {
+    shared: &'a Shared,
+    method: &'a str,
+    began: Instant,
+    status: StatusCode,
+}
+
+impl<'a> MeasuredV2Call<'a> {
+    pub(crate) fn start(shared: &'a Shared, method: &'a str) -> Self {
+        Self { shared, method, began: Instant::now(), status: StatusCode::INTERNAL_SERVER_ERROR }
+    }
+
+    pub(crate) fn end(mut self, status: StatusCode) {
+        self.status = status;
+    }
+}
+
+impl Drop for MeasuredV2Call<'_> {
+    fn drop(&mut self) {
+        let took = self.began.elapsed();
+        self.shared.look(self.method, took);
+        if self.status.is_success() {
+            self.shared.metrics.v2.succeeded(self.method, took.as_secs_f64());
+        } else {
+            self.shared.metrics.v2.failed(self.method, self.status);
+        }
+    }
+}

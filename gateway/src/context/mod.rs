@@ -1,0 +1,105 @@
+//! What a request can use: the state that all connections share, and the properties of its own.
+
+pub(crate) mod measured_call;
+
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use api::{Caller, Member};
+use tokio::sync::Semaphore;
+
+use crate::conn::activity::Activity;
+use crate::cors::Browsers;
+use crate::limits::Limits;
+use crate::limits::backlog::{Backlog, Charge};
+use crate::limits::budget::{Budget, NoRoom};
+use crate::limits::call_limit::CallLimit;
+use crate::metrics::Metrics;
+use crate::metrics::slow_log::SlowLog;
+use crate::status::RpcError;
+
+/// The properties of a connection.
+#[derive(Clone, Debug, Default)]
+pub struct Connection {
+    /// The verified common name of the client's certificate; `None` without a certificate, or if certificates do not
+    /// identify users.
+    pub peer_name: Option<Arc<str>>,
+    /// Whether it uses TLS.
+    pub is_encrypted: bool,
+    /// The client's address, as far as it tells clients apart; `None` for a Unix socket.
+    pub address: Option<IpAddr>,
+    /// Whether its listener only serves metrics and health checks.
+    pub is_monitor: bool,
+    /// Whether the JSON form of v3 is disabled.
+    pub is_json_shut: bool,
+    /// Its activity, once it is being served.
+    pub(crate) activity: Option<Arc<Activity>>,
+}
+
+impl Connection {
+    /// An empty charge on its account.
+    pub(crate) fn charge(&self) -> Charge {
+        self.activity.as_ref().map(|activity| activity.account.charge()).unwrap_or_default()
+    }
+}
+
+/// The state that all connections share.
+pub(crate) struct Shared {
+    pub(crate) member: Arc<dyn Member>,
+    pub(crate) limits: Limits,
+    /// The maximum size of a request message in bytes: etcd's `--max-request-bytes` plus 512 KiB.
+    pub(crate) message_bytes_max: usize,
+    pub(crate) metrics: Metrics,
+    pub(crate) browsers: Browsers,
+    /// The memory budget for incomplete requests.
+    pub(crate) arriving: Arc<Budget>,
+    /// The memory budget for large responses.
+    pub(crate) leaving: Arc<Budget>,
+    pub(crate) backlog: Arc<Backlog>,
+    pub(crate) slow: SlowLog,
+    /// Limits the number of large responses that are encoded at the same time.
+    pub(crate) encoding: Arc<Semaphore>,
+    /// The memory budget for large responses until they are encoded.
+    pub(crate) unencoded: Arc<Budget>,
+    /// Limits the number of calls in progress.
+    pub(crate) call_limit: Arc<CallLimit>,
+}
+
+impl Shared {
+    /// Counts a request that is rejected because there is no memory for it.
+    pub(crate) fn no_room(&self, why: NoRoom) -> RpcError {
+        let limits = &self.metrics.limits;
+        match why {
+            NoRoom::Full => limits.arriving_bytes.increment(1),
+            NoRoom::GaveWay => limits.gave_way.increment(1),
+        }
+        RpcError::too_many()
+    }
+
+    /// The member with the permissions of `caller`.
+    pub(crate) fn authenticated(&self, caller: Caller) -> Arc<dyn Member> {
+        Arc::clone(&self.member).for_caller(caller)
+    }
+
+    /// Logs a request if it was slow.
+    pub(crate) fn look(&self, what: &str, took: Duration) {
+        if took > self.limits.slow_after {
+            self.slow.tell(self.member.as_ref(), what, took);
+        }
+    }
+
+    /// The member for a request that has arrived completely. `authenticated` is only created while authentication is
+    /// enabled.
+    pub(crate) fn member_for<'a>(
+        &'a self,
+        authenticated: &'a OnceLock<Arc<dyn Member>>,
+        caller: impl FnOnce() -> Caller,
+    ) -> &'a Arc<dyn Member> {
+        if self.member.guards() {
+            authenticated.get_or_init(|| self.authenticated(caller()))
+        } else {
+            &self.member
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! The v3 calls as JSON over POST. Streams read several requests from the body, and return one line per response.
+//!
+//! As in etcd, the body is always parsed as JSON, regardless of its content type, and everything after the first value
+//! of a call with a single request is ignored.
+
+pub(crate) mod openapi;
+pub(crate) mod websocket;
+pub(crate) mod websocket_frames;
+
+use std::future::Future;
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
+
+use api::{Code, Member};
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use http::{Method, Response};
+use prost::Message;
+
+use crate::body::request::{BodyError, Upload};
+use crate::body::{Body, offload};
+use crate::codec::json_error::{error_line, status};
+use crate::codec::json_form::{Form, Lines};
+use crate::codec::json_values::Values;
+use crate::codec::metadata::Metadata;
+use crate::context::measured_call::MeasuredCall;
+use crate::context::{Connection, Shared};
+use crate::limits::txn_size;
+use crate::rpc::Rpc;
+use crate::shutdown::Shutdown;
+use crate::status::RpcError;
+use crate::stream;
+use crate::stream::{Head, Inlet, Outlet, Streamed};
+use crate::v3::streams;
+use crate::v3::unary::{Boxed, with_unary};
+
+const JSON: HeaderValue = HeaderValue::from_static("application/json");
+
+/// Larger responses are encoded on another thread. The size is that of the protobuf message.
+const LARGE_BYTES_MIN: usize = 256 * 1024;
+
+/// A header of the underlying gRPC response, which etcd forwards.
+const METADATA: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
+const METADATA_VALUE: HeaderValue = HeaderValue::from_static("application/grpc");
+
+/// A JSON request.
+pub(crate) struct Request<'a> {
+    pub(crate) shared: &'a Arc<Shared>,
+    pub(crate) method: &'a Method,
+    /// The path without the version prefix.
+    pub(crate) path: &'a str,
+    pub(crate) headers: &'a HeaderMap,
+    pub(crate) upload: &'a mut Upload,
+    pub(crate) connection: &'a Connection,
+    /// Ends endless streams at shutdown.
+    pub(crate) leave: &'a Shutdown,
+}
+
+/// Answers a request.
+pub(crate) async fn answer(request: Request<'_>) -> Response<Body> {
+    let rpc = match find(request.method, request.path) {
+        Ok(rpc) => rpc,
+        Err(refusal) => return failure(&refusal),
+    };
+    if rpc.is_streaming() {
+        return stream(rpc, request).await.unwrap_or_else(|refusal| failure(&refusal));
+    }
+    match call(rpc, request).await {
+        Ok(text) => {
+            let mut response = Response::new(Body::of(text));
+            response.headers_mut().insert(CONTENT_TYPE, JSON);
+            response.headers_mut().insert(METADATA, METADATA_VALUE);
+            response
+        }
+        Err(refusal) => failure(&refusal),
+    }
+}
+
+fn find(method: &Method, path: &str) -> Result<Rpc, RpcError> {
+    let found = Rpc::at_json_path(path).ok_or_else(|| RpcError::new(Code::NotFound, "Not Found"))?;
+    if method != Method::POST {
+        return Err(RpcError::new(Code::Unimplemented, "Method Not Allowed"));
+    }
+    Ok(found)
+}
+
+async fn call(rpc: Rpc, request: Request<'_>) -> Result<Bytes, RpcError> {
+    let shared = request.shared.as_ref();
+    let body = read(shared, request.upload).await?;
+    let metadata = Metadata::of_json(request.headers)?;
+    let authenticated = OnceLock::new();
+    let call = Call {
+        shared,
+        rpc,
+        metadata,
+        body,
+        address: request.connection.address,
+        authenticated: &authenticated,
+    };
+    let running: Boxed<'_, _> = with_unary!(rpc, act => Box::pin(call.run(act)), _ => return Err(RpcError::unimplemented(rpc.names().1)));
+    running.await
+}
+
+async fn stream(rpc: Rpc, request: Request<'_>) -> Result<Response<Body>, RpcError> {
+    let shared = Arc::clone(request.shared);
+    let bytes_max = body_bytes_max(&shared);
+    let metadata = Metadata::of_json(request.headers)?;
+    let Some(body) = request.upload.take_stream(request.connection) else { return Err(RpcError::canceled()) };
+    let mut values = Values::new(Arc::clone(&shared), rpc, body, bytes_max, request.connection.charge());
+    if let Err(refusal) = values.begin().await {
+        request.upload.give_back(values.into_body());
+        return Err(refusal);
+    }
+    let lines = Lines(Form::of(rpc));
+    let call = stream::Call {
+        outlet: Outlet::new(Arc::clone(&shared), rpc, stream::Form::Json(lines), request.connection.charge()),
+        inlet: Inlet::Json(values),
+        member: shared.authenticated(metadata.caller(None, request.connection.address)),
+        metadata,
+        shared,
+        rpc,
+    };
+    let mut streamed = Streamed::new(call, request.leave, streams::begin);
+    let mut response = match streamed.start(Head::WithFirst).await {
+        Ok(()) => {
+            let has_answers = streamed.has_answers();
+            let mut response = Response::new(Body::streamed(streamed));
+            if has_answers {
+                response.headers_mut().insert(METADATA, METADATA_VALUE);
+            }
+            response
+        }
+        Err(refusal) => {
+            let mut response = Response::new(Body::of(error_line(&refusal)));
+            *response.status_mut() = status(refusal.code);
+            response
+        }
+    };
+    response.headers_mut().insert(CONTENT_TYPE, JSON);
+    Ok(response)
+}
+
+async fn read(shared: &Shared, upload: &mut Upload) -> Result<Bytes, RpcError> {
+    let bytes_max = body_bytes_max(shared);
+    upload.collect(bytes_max, shared).await.map_err(|error| match error {
+        BodyError::TooLarge => {
+            RpcError::new(Code::ResourceExhausted, format!("http: body larger than max ({bytes_max})"))
+        }
+        BodyError::TooSlow => RpcError::out_of_time(),
+        BodyError::NoRoom(_) => RpcError::too_many(),
+        BodyError::Broken => RpcError::canceled(),
+    })
+}
+
+fn body_bytes_max(shared: &Shared) -> usize {
+    // Base64 uses four bytes for three, and there are field names.
+    shared.limits.body_bytes_max.max(shared.message_bytes_max.saturating_mul(3) / 2)
+}
+
+struct Call<'a> {
+    shared: &'a Shared,
+    rpc: Rpc,
+    metadata: Metadata,
+    body: Bytes,
+    address: Option<IpAddr>,
+    authenticated: &'a OnceLock<Arc<dyn Member>>,
+}
+
+impl<'a> Call<'a> {
+    /// In etcd, this gateway is a gRPC client of the server. Calls are therefore counted as gRPC calls, and their
+    /// messages have the same limit.
+    async fn run<Q, A, F>(self, act: fn(&'a Arc<dyn Member>, Q) -> F) -> Result<Bytes, RpcError>
+    where
+        Q: Message + Default,
+        A: Message + 'static,
+        F: Future<Output = Result<A, RpcError>>,
+    {
+        let form = Form::of(self.rpc);
+        txn_size::check_json(self.rpc, &self.body, self.shared.member.limits())?;
+        let request: Q = form.read(&self.body)?;
+        let metrics = self.shared.metrics.call(self.rpc);
+        let started = MeasuredCall::start(self.shared, self.rpc, self.metadata.time_left());
+        let (bytes, bytes_max) = (request.encoded_len(), self.shared.message_bytes_max);
+        let outcome = if bytes > bytes_max {
+            Err(RpcError::message_too_large(bytes, bytes_max))
+        } else {
+            self.shared.metrics.received(metrics, bytes, self.metadata.version());
+            let acting = self.act(act, request);
+            Metadata::in_time(self.metadata.time_left(), acting).await
+        };
+        started.end(outcome.as_ref().err().map(|refusal| refusal.code));
+        let response = outcome?;
+        let bytes = response.encoded_len();
+        self.shared.metrics.sent(metrics, 1, bytes as u64);
+        offload::encoded(self.shared, bytes, LARGE_BYTES_MIN, move || form.write(&response)).await?
+    }
+
+    async fn act<Q, A, F>(&self, act: fn(&'a Arc<dyn Member>, Q) -> F, request: Q) -> Result<A, RpcError>
+    where
+        F: Future<Output = Result<A, RpcError>>,
+    {
+        self.metadata.check(self.shared.member.as_ref())?;
+        // As in etcd, a client certificate authenticates gRPC calls, but not JSON requests.
+        act(self.shared.member_for(self.authenticated, || self.metadata.caller(None, self.address)), request)
+            .await
+    }
+}
+
+/// An error response with all three keys that different versions of clients read.
+pub(crate) fn failure(refusal: &RpcError) -> Response<Body> {
+    let text = serde_json::Value::from(&*refusal.text);
+    let body = format!(r#"{{"error":{text},"code":{},"message":{text}}}"#, refusal.code as u8);
+    let mut response = Response::new(Body::of(body));
+    *response.status_mut() = status(refusal.code);
+    response.headers_mut().insert(CONTENT_TYPE, JSON);
+    response
+}

@@ -1,0 +1,294 @@
+//! WebSockets on the JSON API, mostly for clients in browsers. As in etcd, each message is a request, and each line of
+//! the response becomes a message.
+//!
+//! A call that has only one request ends after its response, like in etcd 3.4. In 3.5 it never gets one.
+
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+
+use crate::json::websocket_frames::{Arrival, Frames, LAST, Malformed, opcode};
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use bytes::{Buf as _, Bytes};
+use http::header::{
+    AUTHORIZATION, CONNECTION, HeaderValue, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL,
+    SEC_WEBSOCKET_VERSION, UPGRADE,
+};
+use http::{Method, Request, Response, StatusCode, Version};
+use http_body_util::BodyExt as _;
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use sha1::{Digest as _, Sha1};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufWriter, ReadHalf, WriteHalf};
+use tokio::sync::mpsc;
+
+use crate::body::request::Upload;
+use crate::body::{Body, text};
+use crate::conn::upgrade::Session;
+use crate::context::{Connection, Shared};
+use crate::json;
+use crate::rpc::Rpc;
+use crate::shutdown::{Shutdown, ShutdownSignal};
+
+/// The only version of the protocol.
+const PROTOCOL_VERSION: HeaderValue = HeaderValue::from_static("13");
+/// The protocol by which a web page sends its token, since it cannot set other headers.
+const BEARER: &str = "Bearer";
+/// Proves that the server understands the protocol (RFC 6455, section 1.3).
+const MAGIC: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+/// The number of bytes that are read at once.
+const READ_BYTES: usize = 16 * 1024;
+
+/// The reasons why a connection is closed (RFC 6455, section 7.4.1).
+const DONE: u16 = 1000;
+const GOING_AWAY: u16 = 1001;
+const PROTOCOL_ERROR: u16 = 1002;
+
+/// Whether a client asks for a WebSocket.
+pub(crate) fn is_wanted<B>(request: &Request<B>) -> bool {
+    let is_named = |value: &HeaderValue| value.as_bytes().eq_ignore_ascii_case(b"websocket");
+    request.method() == Method::GET
+        && request.version() == Version::HTTP_11
+        && request.headers().get(UPGRADE).is_some_and(is_named)
+}
+
+/// Answers a request for a WebSocket. The connection then continues with the [`Session`].
+pub(crate) fn accept(mut request: Request<()>, path: &str, connection: &Connection) -> Response<Body> {
+    let upgrade = hyper::upgrade::on(&mut request);
+    let mut headers = std::mem::take(request.headers_mut());
+    let is_known = headers.get(SEC_WEBSOCKET_VERSION) == Some(&PROTOCOL_VERSION);
+    let proof = headers.get(SEC_WEBSOCKET_KEY).and_then(proof);
+    let (Some(proof), Some(activity)) = (proof.filter(|_| is_known), &connection.activity) else {
+        let mut response = text::error(StatusCode::BAD_REQUEST, "Bad Request");
+        response.headers_mut().insert(SEC_WEBSOCKET_VERSION, PROTOCOL_VERSION);
+        return response;
+    };
+    let mut response = Response::new(Body::default());
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    response.headers_mut().insert(UPGRADE, HeaderValue::from_static("websocket"));
+    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+    response.headers_mut().insert(SEC_WEBSOCKET_ACCEPT, proof);
+    if let Some(token) = headers.get(SEC_WEBSOCKET_PROTOCOL).and_then(token) {
+        headers.insert(AUTHORIZATION, token);
+        response.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(BEARER));
+    }
+    activity.hand_over(Session { path: path.to_owned(), headers, upgrade });
+    response
+}
+
+/// The value for `Sec-WebSocket-Accept`; `None` if the key is not valid.
+fn proof(key: &HeaderValue) -> Option<HeaderValue> {
+    const KEY_BYTES: usize = 16;
+    BASE64_STANDARD.decode(key).ok().filter(|key| key.len() == KEY_BYTES)?;
+    let proof = Sha1::new().chain_update(key).chain_update(MAGIC).finalize();
+    HeaderValue::from_str(&BASE64_STANDARD.encode(proof)).ok()
+}
+
+/// The credentials in a list of protocols like `Bearer, abc`.
+fn token(protocols: &HeaderValue) -> Option<HeaderValue> {
+    let token = protocols.to_str().ok()?.strip_prefix(BEARER)?.strip_prefix(',')?;
+    let mut value = HeaderValue::from_str(&format!("{BEARER} {}", token.trim())).ok()?;
+    value.set_sensitive(true);
+    Some(value)
+}
+
+impl Session {
+    /// Serves the call until it ends, or the client closes the connection.
+    pub(crate) async fn run(self, shared: &Arc<Shared>, connection: &Connection, leave: &Shutdown) {
+        let Self { path, headers, upgrade } = self;
+        let Ok(upgraded) = upgrade.await else { return };
+        let (reader, writer) = tokio::io::split(TokioIo::new(upgraded));
+        let (data, body) = mpsc::channel(1);
+        let many = [Rpc::Watch, Rpc::LeaseKeepAlive, Rpc::Reflection, Rpc::OldReflection];
+        let mut inbound = Inbound {
+            reader,
+            frames: Frames::default(),
+            next: None,
+            data: Some(data),
+            is_single: Rpc::at_json_path(&path).is_none_or(|rpc| !many.contains(&rpc)),
+            leaving: leave.wait(),
+        };
+        let mut outbound = Outbound { writer: BufWriter::new(writer), in_message: false };
+        let mut upload = Upload::of_messages(body);
+        let (method, upload) = (&Method::POST, &mut upload);
+        let (path, headers) = (&path, &headers);
+        let request = json::Request { shared, method, path, headers, upload, connection, leave };
+        // If the connection is broken, there is nobody to tell.
+        if let Ok(reason) = converse(request, &mut inbound, &mut outbound).await
+            && outbound.close(reason).await.is_ok()
+        {
+            // The client may lose the last messages if the connection is closed before it has answered.
+            inbound.data = None;
+            let ended = async { while !matches!(inbound.next().await, Control::End(_) | Control::Gone) {} };
+            let _is_late = tokio::time::timeout(shared.limits.discard_time_max, ended).await;
+        }
+    }
+}
+
+/// Answers a request. Returns the reason for closing the connection.
+async fn converse(
+    request: json::Request<'_>,
+    inbound: &mut Inbound,
+    outbound: &mut Outbound,
+) -> io::Result<u16> {
+    let (shared, connection) = (request.shared, request.connection);
+    let mut answering = pin!(json::answer(request));
+    let mut response = loop {
+        tokio::select! {
+            biased;
+            response = &mut answering => break response,
+            control = inbound.next() => {
+                if let Some(reason) = outbound.react(control).await? {
+                    return Ok(reason);
+                }
+            }
+        }
+    };
+    if let Err(refusal) = response.body_mut().count(shared, connection) {
+        response = json::failure(&refusal);
+    }
+    let mut body = response.into_body();
+    loop {
+        tokio::select! {
+            biased;
+            control = inbound.next() => {
+                if let Some(reason) = outbound.react(control).await? {
+                    return Ok(reason);
+                }
+            }
+            piece = body.frame() => {
+                let Some(Ok(piece)) = piece else { return Ok(DONE) };
+                if let Ok(data) = piece.into_data() {
+                    outbound.send(data).await?;
+                }
+            }
+        }
+    }
+}
+
+/// What has to be done besides passing on data.
+enum Control {
+    Pong(Bytes),
+    /// Close the connection for this reason.
+    End(u16),
+    /// The connection is broken.
+    Gone,
+}
+
+/// Receives messages, and passes them on as the body of a request.
+struct Inbound {
+    reader: ReadHalf<TokioIo<Upgraded>>,
+    frames: Frames,
+    /// Data that is passed on next.
+    next: Option<Bytes>,
+    /// `None` after the last request. Further data is ignored.
+    data: Option<mpsc::Sender<Bytes>>,
+    /// The call has only one request.
+    is_single: bool,
+    leaving: ShutdownSignal,
+}
+
+impl Inbound {
+    /// Passes on data until something else has to be done. Can be canceled and called again.
+    async fn next(&mut self) -> Control {
+        loop {
+            if self.next.is_some()
+                && let Some(data) = &self.data
+                && let Ok(permit) = data.reserve().await
+                && let Some(next) = self.next.take()
+            {
+                permit.send(next);
+            }
+            self.next = None;
+            match self.frames.next() {
+                Ok(Some(Arrival::Data(data))) => self.next = Some(data),
+                Ok(Some(Arrival::End)) if self.is_single => self.data = None,
+                // The values in the body of a request are separated by space.
+                Ok(Some(Arrival::End)) => self.next = Some(Bytes::from_static(b"\n")),
+                Ok(Some(Arrival::Ping(data))) => return Control::Pong(data),
+                Ok(Some(Arrival::Close)) => return Control::End(DONE),
+                Err(Malformed) => return Control::End(PROTOCOL_ERROR),
+                Ok(None) => {
+                    let is_silent = self.frames.is_new();
+                    self.frames.bytes.reserve(READ_BYTES);
+                    let read = tokio::select! {
+                        read = self.reader.read_buf(&mut self.frames.bytes) => read,
+                        // A client that has not asked for anything does not delay the shutdown.
+                        () = self.leaving.begun(), if is_silent => return Control::End(GOING_AWAY),
+                    };
+                    if !matches!(read, Ok(1..)) {
+                        return Control::Gone;
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Sends messages.
+struct Outbound {
+    writer: BufWriter<WriteHalf<TokioIo<Upgraded>>>,
+    /// The next frame continues a message.
+    in_message: bool,
+}
+
+impl Outbound {
+    /// Returns the reason if the connection must be closed.
+    async fn react(&mut self, control: Control) -> io::Result<Option<u16>> {
+        match control {
+            Control::Pong(data) => {
+                self.frame(LAST | opcode::PONG, &data).await?;
+                self.writer.flush().await?;
+                Ok(None)
+            }
+            Control::End(reason) => Ok(Some(reason)),
+            Control::Gone => Err(io::ErrorKind::UnexpectedEof.into()),
+        }
+    }
+
+    /// Sends lines as messages. A line that arrives in pieces is sent in as many frames.
+    async fn send(&mut self, mut data: Bytes) -> io::Result<()> {
+        while !data.is_empty() {
+            let end = data.iter().position(|byte| *byte == b'\n');
+            let line = data.split_to(end.unwrap_or(data.len()));
+            if end.is_some() {
+                data.advance(1);
+            }
+            if !line.is_empty() || self.in_message {
+                self.part(&line, end.is_some()).await?;
+            }
+        }
+        self.writer.flush().await
+    }
+
+    async fn part(&mut self, data: &[u8], is_last: bool) -> io::Result<()> {
+        let kind = if self.in_message { opcode::CONTINUATION } else { opcode::TEXT };
+        self.in_message = !is_last;
+        self.frame(if is_last { LAST | kind } else { kind }, data).await
+    }
+
+    async fn frame(&mut self, first: u8, data: &[u8]) -> io::Result<()> {
+        self.writer.write_u8(first).await?;
+        match data.len() {
+            length @ ..=125 => self.writer.write_u8(length as u8).await?,
+            length @ ..=0xffff => {
+                self.writer.write_u8(126).await?;
+                self.writer.write_u16(length as u16).await?;
+            }
+            length => {
+                self.writer.write_u8(127).await?;
+                self.writer.write_u64(length as u64).await?;
+            }
+        }
+        self.writer.write_all(data).await
+    }
+
+    async fn close(&mut self, reason: u16) -> io::Result<()> {
+        if self.in_message {
+            self.part(b"", true).await?;
+        }
+        self.frame(LAST | opcode::CLOSE, &reason.to_be_bytes()).await?;
+        self.writer.flush().await
+    }
+}

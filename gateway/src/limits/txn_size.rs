@@ -1,0 +1,153 @@
+//! Limits the number of operations in a transaction, and of values in JSON, before they are decoded. Decoded, an operation
+//! needs a hundred times more memory than the two bytes of an empty one.
+
+use api::{Code, Fault};
+use types::{Limits, TXN_DEPTH_MAX};
+
+use crate::rpc::Rpc;
+use crate::status::RpcError;
+
+/// Compares and operations in a transaction, including those of nested ones, that are always allowed.
+const OPERATIONS_MIN: usize = 8_192;
+
+/// The numbers of the fields of a `TxnRequest`, and of the field of a `RequestOp` with a nested one.
+const COMPARE: u64 = 1;
+const FAILURE: u64 = 3;
+const NESTED: u64 = 4;
+
+/// Checks an encoded `TxnRequest`. If it is malformed, decoding it reports that.
+pub(crate) fn check(txn: &[u8], limits: Limits) -> Result<(), RpcError> {
+    let mut left = operations_max(limits);
+    if count(txn, TXN_DEPTH_MAX, &mut left).is_some() { Ok(()) } else { Err(Fault::TooManyOps.into()) }
+}
+
+/// Checks the JSON form of any request. In a transaction, each operation has one or two objects, and each object a few
+/// fields. Other requests have fewer. In base64, there are no braces or commas.
+pub(crate) fn check_json(rpc: Rpc, request: &[u8], limits: Limits) -> Result<(), RpcError> {
+    const FIELDS_MAX: usize = 8;
+    let objects_max = 2 * operations_max(limits);
+    let (mut objects, mut fields) = (0, 0);
+    for byte in request {
+        objects += usize::from(*byte == b'{');
+        fields += usize::from(*byte == b',');
+    }
+    if objects <= objects_max && fields <= objects_max * FIELDS_MAX {
+        Ok(())
+    } else if rpc == Rpc::Txn {
+        Err(Fault::TooManyOps.into())
+    } else {
+        Err(RpcError::new(Code::InvalidArgument, "too many values in the request"))
+    }
+}
+
+/// A transaction has up to `txn_ops_max` compares, and as many operations in each branch.
+fn operations_max(limits: Limits) -> usize {
+    OPERATIONS_MIN.max(limits.txn_ops_max.saturating_mul(3))
+}
+
+/// Subtracts the number of compares and operations. `None` if there are more than `left`.
+fn count(mut txn: &[u8], depth_left: usize, left: &mut usize) -> Option<()> {
+    while let Some((number, field)) = next(&mut txn) {
+        if !(COMPARE..=FAILURE).contains(&number) {
+            continue;
+        }
+        *left = left.checked_sub(1)?;
+        let mut operation = field;
+        // The first level that is too deep is refused later.
+        while number != COMPARE
+            && depth_left > 0
+            && let Some((kind, nested)) = next(&mut operation)
+        {
+            if kind == NESTED {
+                count(nested, depth_left - 1, left)?;
+            }
+        }
+    }
+    Some(())
+}
+
+/// The next field with its number. `None` at the end, or if the rest is malformed. The content of a number is empty.
+fn next<'a>(message: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
+    const BYTES: u64 = 2;
+    let tag = varint(message)?;
+    let length = match tag & 7 {
+        0 => {
+            varint(message)?;
+            0
+        }
+        1 => 8,
+        BYTES => usize::try_from(varint(message)?).ok()?,
+        5 => 4,
+        _ => return None,
+    };
+    let (field, rest) = message.split_at_checked(length)?;
+    *message = rest;
+    Some((tag >> 3, if tag & 7 == BYTES { field } else { &[] }))
+}
+
+fn varint(message: &mut &[u8]) -> Option<u64> {
+    let mut value = 0;
+    for shift in (0..64).step_by(7) {
+        let (byte, rest) = message.split_first()?;
+        *message = rest;
+        value |= u64::from(byte & 0x7f) << shift;
+        if byte & 0x80 == 0 {
+            return Some(value);
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+    use proto::etcdserverpb::request_op::Request;
+    use proto::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest};
+
+    use super::*;
+
+    fn operation(request: Request) -> RequestOp {
+        RequestOp { request: Some(request) }
+    }
+
+    #[test]
+    fn operations_are_counted_at_every_depth() {
+        let put = operation(Request::RequestPut(PutRequest {
+            key: "k".into(),
+            value: vec![18; 300].into(),
+            lease: -1,
+            ..PutRequest::default()
+        }));
+        let mut txn = TxnRequest {
+            compare: vec![Compare { key: "k".into(), ..Compare::default() }; 3],
+            success: vec![put.clone(); 2],
+            failure: vec![put],
+        };
+        for _ in 1..10 {
+            let nested = operation(Request::RequestTxn(txn.clone()));
+            txn = TxnRequest { failure: vec![nested], ..txn };
+        }
+        let bytes = txn.encode_to_vec();
+        let mut left = 1000;
+        assert_eq!((count(&bytes, TXN_DEPTH_MAX, &mut left), left), (Some(()), 1000 - 10 * 6));
+        assert_eq!(count(&bytes, TXN_DEPTH_MAX, &mut 59), None);
+    }
+
+    #[test]
+    fn very_many_operations_are_refused_and_nonsense_is_for_the_decoder() {
+        let limits = Limits::default();
+        let empty = |count| [0x12, 0].repeat(count);
+        assert_eq!(check(&empty(OPERATIONS_MIN), limits), Ok(()));
+        assert_eq!(check(&empty(OPERATIONS_MIN + 1), limits), Err(Fault::TooManyOps.into()));
+        for nonsense in [&[0x12][..], &[0x12, 9, 1], &[255; 20], &[7]] {
+            assert_eq!(check(nonsense, limits), Ok(()));
+        }
+        let json = |count: usize| format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(count));
+        assert_eq!(check_json(Rpc::Txn, json(OPERATIONS_MIN).as_bytes(), limits), Ok(()));
+        let refused = check_json(Rpc::Txn, json(2 * OPERATIONS_MIN).as_bytes(), limits);
+        assert_eq!(refused, Err(Fault::TooManyOps.into()));
+        let filters = format!(r#"{{"create_request":{{"filters":[{}0]}}}}"#, "0,".repeat(200_000));
+        let refused = check_json(Rpc::Watch, filters.as_bytes(), limits).expect_err("too many values");
+        assert_eq!(refused.text, "too many values in the request");
+    }
+}

@@ -1,0 +1,460 @@
+//! Accepts connections, serves their requests, and shuts down gracefully.
+
+use std::convert::Infallible;
+use std::error::Error;
+use std::future::Future;
+use std::net::{IpAddr, Ipv6Addr};
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use api::{Code, Member};
+use bytes::BytesMut;
+use http::{Request, Response, StatusCode, Version};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use telemetry::{Registry, Tracer};
+use tls::{Server, Session};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, watch};
+use tokio_util::task::TaskTracker;
+use tracing::{debug, warn};
+
+use crate::body::request::Upload;
+use crate::body::{Body, text};
+use crate::conn::activity::{Activity, Verdict, Watched};
+use crate::conn::authority::Lenient;
+use crate::conn::listener::{Arrived, Listener};
+use crate::conn::startup;
+use crate::context::{Connection, Shared};
+use crate::cors::Browsers;
+use crate::grpc;
+use crate::limits::Limits;
+use crate::limits::backlog::Backlog;
+use crate::limits::budget::Budget;
+use crate::limits::call_limit::CallLimit;
+use crate::limits::connection_limit::{ConnectionLimit, Slot};
+use crate::metrics::Metrics;
+use crate::metrics::slow_log::SlowLog;
+use crate::router;
+use crate::rpc::Rpc;
+use crate::shutdown::Shutdown;
+use crate::status::RpcError;
+use crate::v3::unary::Boxed;
+
+/// The pause after a failed accept (usually because there are too few file descriptors).
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// The maximum number of header fields of a request. hyper has the same limit for HTTP/1. Compressed fields need a
+/// hundred times more memory than they have bytes.
+const HEADER_FIELDS_MAX: usize = 100;
+
+/// The part of an address that tells clients apart. An IPv6 client usually has a whole /64 network.
+fn who(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64))),
+        address @ IpAddr::V4(_) => address,
+    }
+}
+
+/// The maximum number of large responses that are encoded at the same time.
+const ENCODING_MAX: usize = 2;
+
+/// The client protocols of one member. Can serve any number of listeners.
+#[derive(Clone)]
+pub struct Gateway {
+    shared: Arc<Shared>,
+    registry: Registry,
+    /// Created when the first listener is served, after it is known of which kind they are.
+    connection_limit: Arc<OnceLock<ConnectionLimit>>,
+    server: auto::Builder<TokioExecutor>,
+    lanes: Arc<[Handle]>,
+    is_monitor: bool,
+    is_json_shut: bool,
+    tracer: Option<Tracer>,
+    is_ready: Option<watch::Receiver<bool>>,
+}
+
+impl Gateway {
+    /// Creates a gateway for `member`, with its metrics in `registry`. Connections are distributed over `lanes`, which
+    /// are runtimes with one thread each. Without lanes, connections are served where they are accepted.
+    pub fn new(
+        member: Arc<dyn Member>,
+        registry: &Registry,
+        limits: Limits,
+        browsers: Browsers,
+        lanes: &[Handle],
+    ) -> Self {
+        const OVERHEAD_BYTES: usize = 512 * 1024;
+        let message_bytes_max = member.limits().request_bytes_max.saturating_add(OVERHEAD_BYTES);
+        let metrics = Metrics::register(registry, limits.times_by_method);
+        let shared = Shared {
+            member,
+            limits,
+            message_bytes_max,
+            backlog: Backlog::new(limits.backlog_bytes_max, metrics.limits.backlog_bytes.clone()),
+            metrics,
+            browsers,
+            arriving: Budget::new(limits.arriving_bytes_max, limits.arriving_patience),
+            leaving: Budget::new(limits.leaving_bytes_max, limits.leaving_patience),
+            slow: SlowLog::default(),
+            encoding: Arc::new(Semaphore::new(ENCODING_MAX)),
+            unencoded: Budget::new(limits.leaving_bytes_max, limits.leaving_patience),
+            call_limit: Arc::new(CallLimit::new(limits.calls_max)),
+        };
+        Self {
+            shared: Arc::new(shared),
+            registry: registry.clone(),
+            connection_limit: Arc::default(),
+            server: server(&limits),
+            lanes: lanes.into(),
+            is_monitor: false,
+            is_json_shut: false,
+            tracer: None,
+            is_ready: None,
+        }
+    }
+
+    /// Sends spans of requests to a trace collector.
+    #[must_use]
+    pub fn traced(self, tracer: Option<Tracer>) -> Self {
+        Self { tracer, ..self }
+    }
+
+    /// Disables the JSON form of v3, like etcd's `--enable-grpc-gateway=false`.
+    #[must_use]
+    pub fn without_json(self) -> Self {
+        Self { is_json_shut: true, ..self }
+    }
+
+    /// Answers only `/metrics` and health checks over HTTP/1 until `is_ready` is true. Other connections wait.
+    #[must_use]
+    pub fn held_until(self, is_ready: watch::Receiver<bool>) -> Self {
+        Self { is_ready: Some(is_ready), ..self }
+    }
+
+    /// A copy for a listener that only serves metrics and health checks.
+    #[must_use]
+    pub fn for_metrics(&self) -> Self {
+        // Its own slots: whoever checks this member must get an answer also if there are too many clients.
+        Self { is_monitor: true, connection_limit: Arc::default(), ..self.clone() }
+    }
+
+    /// Serves `listener` until `shutdown` is ready, then waits up to [`Limits::drain_time_max`] for requests in
+    /// progress. `tls` is only used for TCP.
+    pub async fn serve(
+        &self,
+        listener: impl Into<Listener>,
+        tls: Option<Arc<Server>>,
+        shutdown: impl Future<Output = ()>,
+    ) {
+        let listener = listener.into();
+        let mut shutdown = pin!(shutdown);
+        let (leave, cut) = (Shutdown::default(), Shutdown::default());
+        let tasks = TaskTracker::new();
+        let mut lanes = self.lanes.iter().cycle();
+        loop {
+            let (stream, slot) = tokio::select! {
+                () = &mut shutdown => break,
+                accepted = self.accept(&listener) => accepted,
+            };
+            let connection = self.clone().connection(stream, tls.clone(), slot, leave.clone());
+            let mut cut = cut.wait();
+            let task = async move {
+                tokio::select! {
+                    biased;
+                    () = connection => {}
+                    () = cut.begun() => {}
+                }
+            };
+            match lanes.next() {
+                Some(lane) => tasks.spawn_on(task, lane),
+                None => tasks.spawn(task),
+            };
+        }
+        drop(listener);
+        leave.begin();
+        tasks.close();
+        if tokio::time::timeout(self.shared.limits.drain_time_max, tasks.wait()).await.is_err() {
+            warn!(connections = tasks.len(), "closing connections whose requests did not finish in time");
+            cut.begin();
+            tasks.wait().await;
+        }
+    }
+
+    /// Serves a single connection until it ends. Works without a listener.
+    pub async fn converse<S>(&self, stream: S, connection: Connection)
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        self.clone().serve_connection(stream, connection, Shutdown::default()).await;
+    }
+
+    /// Accepts the next connection as soon as the limit allows another one.
+    async fn accept(&self, listener: &Listener) -> (Arrived, Slot) {
+        let Shared { limits, metrics, .. } = &*self.shared;
+        let limit = self.connection_limit.get_or_init(|| {
+            let (kind, connections_max) = if self.is_monitor {
+                ("metrics", limits.monitors_max())
+            } else {
+                ("client", limits.connections_max)
+            };
+            ConnectionLimit::new(&self.registry, kind, connections_max, metrics.limits.connections.clone())
+        });
+        let permit = limit.permit().await;
+        loop {
+            match listener.accept().await {
+                // The runtime that serves the connection registers it again.
+                Ok(Ok(stream)) => return (stream, limit.occupy(permit)),
+                Ok(Err(error)) => debug!(%error, "the connection was closed immediately"),
+                Err(error) => {
+                    warn!(%error, "cannot accept a connection");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    async fn connection(self, stream: Arrived, tls: Option<Arc<Server>>, slot: Slot, leave: Shutdown) {
+        let (is_monitor, is_json_shut) = (self.is_monitor, self.is_json_shut);
+        let mut plain = Connection { is_monitor, is_json_shut, ..Connection::default() };
+        if let Arrived::Tcp(stream) = &stream {
+            plain.address = stream.peer_addr().ok().map(|address| who(address.ip()));
+        }
+        let opened = match stream {
+            Arrived::Tcp(stream) => stream.set_nodelay(true).and_then(|()| TcpStream::from_std(stream)),
+            Arrived::Unix(stream) => {
+                match UnixStream::from_std(stream) {
+                    // Boxed, so that TCP connections do not need memory for it.
+                    Ok(stream) => Box::pin(self.serve_connection(stream, plain, leave)).await,
+                    Err(error) => debug!(%error, "the connection was closed immediately"),
+                }
+                return drop(slot);
+            }
+        };
+        let stream = match opened {
+            Ok(stream) => stream,
+            Err(error) => return debug!(%error, "the connection was closed immediately"),
+        };
+        match tls {
+            None => self.serve_connection(stream, plain, leave).await,
+            Some(tls) => {
+                // Boxed, so that connections without TLS do not need memory for it.
+                let handshake =
+                    Box::pin(async { leave.token().run_until_cancelled(tls.accept(stream)).await.flatten() });
+                if let Some(Session { stream, peer_name }) = handshake.await {
+                    let revoked = tls.revoked(&stream);
+                    let connection = Connection { peer_name, is_encrypted: true, ..plain };
+                    tokio::select! {
+                        biased;
+                        () = Box::pin(self.serve_connection(stream, connection, leave)) => {}
+                        () = revoked => {}
+                    }
+                }
+            }
+        }
+        drop(slot);
+    }
+
+    /// Waits until a connection may be served, and returns what was read from it meanwhile.
+    async fn admit(&mut self, stream: &mut (impl AsyncRead + Unpin), leave: &Shutdown) -> Option<BytesMut> {
+        let Some(is_ready) = self.is_ready.take().filter(|is_ready| !*is_ready.borrow()) else {
+            return Some(BytesMut::new());
+        };
+        // Boxed, so that later connections do not need memory for it.
+        let admitted =
+            Box::pin(leave.token().run_until_cancelled(startup::admit(stream, is_ready))).await??;
+        self.server.http1().keep_alive(!admitted.is_probe);
+        Some(admitted.received)
+    }
+
+    /// Serves a connection until it ends.
+    async fn serve_connection<S>(mut self, mut stream: S, mut connection: Connection, leave: Shutdown)
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        let Some(received) = self.admit(&mut stream, &leave).await else { return };
+        let limits = self.shared.limits;
+        let activity =
+            Arc::new(Activity::new(Arc::clone(&self.shared.call_limit), self.shared.backlog.open()));
+        connection.activity = Some(Arc::clone(&activity));
+        let requests_leave = leave.clone();
+        let io = TokioIo::new(Lenient::new(Watched::new(stream, received, Arc::clone(&activity), &limits)));
+        let service = service_fn(|request: Request<Incoming>| {
+            let (shared, leave) = (Arc::clone(&self.shared), requests_leave.clone());
+            let call = activity.begin(head_bytes(&request));
+            let connection = connection.clone();
+            let tracer = if connection.is_monitor { None } else { self.tracer.clone() };
+            async move {
+                let mut response = if call.is_too_many() {
+                    shared.metrics.limits.calls.increment(1);
+                    router::crowded(&request)
+                } else if let Some(tracer) = &tracer {
+                    Box::pin(traced(tracer, &shared, request, &connection, &leave)).await
+                } else {
+                    dispatch(&shared, request, &connection, &leave).await
+                };
+                response.body_mut().hold(call);
+                Ok::<_, Infallible>(response)
+            }
+        });
+        let mut serving = pin!(self.server.serve_connection_with_upgrades(io, service));
+        let (mut leave, mut leaving) = (leave.wait(), false);
+        loop {
+            tokio::select! {
+                biased;
+                ended = &mut serving => {
+                    if let Err(error) = ended {
+                        if is_excess(error.as_ref()) {
+                            self.shared.metrics.limits.http2.increment(1);
+                        }
+                        debug!(%error, "a connection ended early");
+                        // There is no WebSocket: the upgrade that its session waits for will never come.
+                        return;
+                    }
+                    break;
+                }
+                verdict = activity.watch(&limits) => match verdict {
+                    Verdict::Slow => {
+                        self.shared.metrics.limits.slow_head.increment(1);
+                        debug!("closing a connection whose request head did not arrive in time");
+                    }
+                    Verdict::Idle => {
+                        self.shared.metrics.limits.idle.increment(1);
+                        debug!("closing an idle connection");
+                    }
+                },
+                () = activity.account.closed() => {
+                    self.shared.metrics.limits.gave_way.increment(1);
+                    debug!("closing a connection that does not receive its responses, because others need the memory");
+                }
+                () = leave.begun(), if !leaving => {
+                    leaving = true;
+                    serving.as_mut().graceful_shutdown();
+                    continue;
+                }
+            }
+            return;
+        }
+        if let Some(session) = activity.take_session() {
+            let session = Box::pin(session.run(&self.shared, &connection, &requests_leave));
+            tokio::select! {
+                () = session => {}
+                () = activity.account.closed() => self.shared.metrics.limits.gave_way.increment(1),
+            }
+        }
+    }
+}
+
+/// The memory for the head of a request, roughly.
+fn head_bytes<B>(request: &Request<B>) -> usize {
+    const FIELD_OVERHEAD_BYTES: usize = 100;
+    let uri = request.uri();
+    let target = uri.authority().map_or(0, |host| host.as_str().len())
+        + uri.path_and_query().map_or(0, |path| path.as_str().len());
+    let fields = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len());
+    target + fields.sum::<usize>() + request.headers().len() * FIELD_OVERHEAD_BYTES
+}
+
+/// Whether a connection was closed because its client exceeded a limit against HTTP/2 abuse.
+fn is_excess(error: &(dyn Error + 'static)) -> bool {
+    let mut cause = Some(error);
+    while let Some(error) = cause {
+        if let Some(error) = error.downcast_ref::<h2::Error>() {
+            return error.reason() == Some(h2::Reason::ENHANCE_YOUR_CALM);
+        }
+        cause = error.source();
+    }
+    false
+}
+
+fn server(limits: &Limits) -> auto::Builder<TokioExecutor> {
+    // hyper does not accept smaller buffers.
+    const BUFFER_BYTES_MIN: usize = 8 * 1024;
+    let mut server = auto::Builder::new(TokioExecutor::new());
+    server
+        .http1()
+        .timer(TokioTimer::new())
+        // `Activity` has separate timeouts for request heads and idle connections; hyper has only one for both.
+        .header_read_timeout(None)
+        // `Watched` notices clients that have left.
+        .half_close(true)
+        .max_buf_size(BUFFER_BYTES_MIN.max(limits.header_bytes_max as usize))
+        .title_case_headers(true);
+    server
+        .http2()
+        .timer(TokioTimer::new())
+        .max_header_list_size(limits.header_bytes_max)
+        .max_concurrent_streams(limits.streams_max)
+        .initial_stream_window_size(limits.stream_window_bytes)
+        .initial_connection_window_size(limits.connection_window_bytes)
+        .max_pending_accept_reset_streams(limits.pending_resets_max)
+        .max_local_error_reset_streams(limits.broken_streams_max)
+        .keep_alive_interval(limits.ping_after)
+        .keep_alive_timeout(limits.ping_time_max);
+    server
+}
+
+/// Answers a request within a tracing span, if it is sampled.
+async fn traced(
+    tracer: &Tracer,
+    shared: &Arc<Shared>,
+    request: Request<Incoming>,
+    connection: &Connection,
+    leave: &Shutdown,
+) -> Response<Body> {
+    let parent = request.headers().get("traceparent").and_then(|parent| parent.to_str().ok());
+    let Some(mut trace) = tracer.request(&span_name(&request), parent) else {
+        return dispatch(shared, request, connection, leave).await;
+    };
+    let response = trace.run(dispatch(shared, request, connection, leave)).await;
+    trace.status(response.status().as_u16());
+    response
+}
+
+/// The gRPC method, or the HTTP method with the part of the path that contains no keys.
+fn span_name<B>(request: &Request<B>) -> String {
+    let path = request.uri().path().trim_start_matches('/');
+    if grpc::speaks(request.headers()) {
+        // The naming convention of OpenTelemetry.
+        return Rpc::at_path(request.uri().path()).map_or_else(|| "unknown".to_owned(), |_| path.to_owned());
+    }
+    let parts_max = if path.starts_with("v3") { 3 } else { 2 };
+    let parts: Vec<&str> = path.split('/').take(parts_max).collect();
+    format!("{} /{}", request.method(), parts.join("/"))
+}
+
+fn dispatch<'a>(
+    shared: &'a Arc<Shared>,
+    request: Request<Incoming>,
+    connection: &'a Connection,
+    leave: &'a Shutdown,
+) -> Boxed<'a, Response<Body>> {
+    let is_grpc =
+        request.version() == Version::HTTP_2 && grpc::speaks(request.headers()) && !connection.is_monitor;
+    if request.headers().len() > HEADER_FIELDS_MAX {
+        const TEXT: &str = "kvorum: too many header fields";
+        return Box::pin(std::future::ready(if is_grpc {
+            grpc::failure(&RpcError::new(Code::ResourceExhausted, TEXT))
+        } else {
+            text::error(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, TEXT)
+        }));
+    }
+    if is_grpc {
+        grpc::answer(shared, request, connection, leave)
+    } else {
+        Box::pin(async move {
+            let (request, mut upload) = Upload::of(request);
+            let mut response = router::answer(shared, request, &mut upload, connection, leave).await;
+            upload.discard(&shared.limits).await;
+            if let Err(refusal) = response.body_mut().count(shared, connection) {
+                response = text::error(StatusCode::SERVICE_UNAVAILABLE, &refusal.text);
+            }
+            response
+        })
+    }
+}

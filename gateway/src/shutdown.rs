@@ -1,0 +1,65 @@
+//! The signal for the gateway's shutdown: it accepts no more requests, and ends endless streams.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Waker};
+
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+
+/// Whether the shutdown has begun. Clones share the state.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Shutdown {
+    token: CancellationToken,
+    // The same state, but cheaper to read.
+    begun: Arc<AtomicBool>,
+}
+
+impl Shutdown {
+    /// Begins the shutdown.
+    pub(crate) fn begin(&self) {
+        self.begun.store(true, Ordering::Release);
+        // Wakes the waiting tasks, which then see the stored value.
+        self.token.cancel();
+    }
+
+    /// A token that is canceled when the shutdown begins.
+    pub(crate) fn token(&self) -> &CancellationToken {
+        &self.token
+    }
+
+    /// A cheap way to wait for tasks that are polled often, and mostly for other reasons.
+    pub(crate) fn wait(&self) -> ShutdownSignal {
+        let begins = Box::pin(self.token.clone().cancelled_owned());
+        ShutdownSignal { begins, begun: Arc::clone(&self.begun), known: None }
+    }
+}
+
+/// See [`Shutdown::wait`].
+#[derive(Debug)]
+pub(crate) struct ShutdownSignal {
+    begins: Pin<Box<WaitForCancellationFutureOwned>>,
+    begun: Arc<AtomicBool>,
+    /// The waker that is called when the shutdown begins.
+    known: Option<Waker>,
+}
+
+impl ShutdownSignal {
+    /// Waits until the shutdown has begun.
+    pub(crate) async fn begun(&mut self) {
+        poll_fn(|cx| self.poll(cx)).await;
+    }
+
+    /// Ready when the shutdown has begun.
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.begun.load(Ordering::Acquire) {
+            return Poll::Ready(());
+        }
+        if self.known.as_ref().is_some_and(|known| known.will_wake(cx.waker())) {
+            return Poll::Pending;
+        }
+        self.known = Some(cx.waker().clone());
+        self.begins.as_mut().poll(cx)
+    }
+}

@@ -1,0 +1,53 @@
+//! An error for the client: a gRPC code and a text, independent of the protocol.
+
+use std::borrow::Cow;
+
+use api::{Code, Fault};
+
+/// The code and text of an error, as sent over gRPC and JSON.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct RpcError {
+    pub(crate) code: Code,
+    pub(crate) text: Cow<'static, str>,
+}
+
+impl RpcError {
+    /// An error of the gateway itself.
+    pub(crate) fn new(code: Code, text: impl Into<Cow<'static, str>>) -> Self {
+        Self { code, text: text.into() }
+    }
+
+    /// The method is not implemented.
+    pub(crate) fn unimplemented(method: &str) -> Self {
+        Self::new(Code::Unimplemented, format!("method {method} not implemented"))
+    }
+
+    /// A message exceeds the size limit. The text is grpc-go's.
+    pub(crate) fn message_too_large(bytes: usize, bytes_max: usize) -> Self {
+        let text = format!("grpc: received message larger than max ({bytes} vs. {bytes_max})");
+        Self::new(Code::ResourceExhausted, text)
+    }
+
+    /// A limit for all clients together is reached.
+    pub(crate) fn too_many() -> Self {
+        Self::new(Code::ResourceExhausted, Fault::TooManyRequests.text())
+    }
+
+    /// The caller's timeout has expired, or a message did not arrive in time.
+    pub(crate) fn out_of_time() -> Self {
+        Self::new(Code::DeadlineExceeded, "context deadline exceeded")
+    }
+
+    /// The client disconnected.
+    pub(crate) fn canceled() -> Self {
+        Self::new(Code::Canceled, "context canceled")
+    }
+}
+
+impl From<Fault> for RpcError {
+    fn from(fault: Fault) -> Self {
+        let code = fault.code();
+        let text = fault.text().to_owned();
+        Self::new(code, text)
+    }
+}

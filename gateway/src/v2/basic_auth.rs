@@ -1,0 +1,110 @@
+//! Authentication and authorization for v2: HTTP basic authentication, as parsed by Go.
+//!
+//! INVARIANT: while authentication is disabled, only that state is checked.
+
+use std::net::IpAddr;
+
+use api::{Fault, V2Caller};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use http::HeaderMap;
+use http::header::AUTHORIZATION;
+use types::Secret;
+use types::v2auth::Access;
+
+use crate::context::{Connection, Shared};
+
+/// The credentials and the requested access of a request that runs for a long time.
+pub(crate) struct Claim {
+    caller: V2Caller,
+    access: Access,
+}
+
+impl Claim {
+    /// Creates the claim of a request with these headers on this connection.
+    pub(crate) fn new(headers: &HeaderMap, connection: &Connection, access: Access) -> Self {
+        Self { caller: caller(headers, connection), access }
+    }
+
+    /// Whether the access is currently allowed.
+    pub(crate) async fn holds(&self, shared: &Shared) -> bool {
+        match shared.member.v2_auth() {
+            Some(auth) if auth.is_enabled() => {
+                auth.permits(self.caller.clone(), self.access.clone()).await.unwrap_or(false)
+            }
+            _ => true,
+        }
+    }
+}
+
+/// Whether a request with these headers is allowed on this connection. `access` is only called if authentication is
+/// enabled.
+pub(crate) async fn permits(
+    shared: &Shared,
+    headers: &HeaderMap,
+    connection: &Connection,
+    access: impl FnOnce() -> Access,
+) -> Result<bool, Fault> {
+    match shared.member.v2_auth() {
+        Some(auth) if auth.is_enabled() => auth.permits(caller(headers, connection), access()).await,
+        _ => Ok(true),
+    }
+}
+
+fn caller(headers: &HeaderMap, connection: &Connection) -> V2Caller {
+    let header = headers.get(AUTHORIZATION).map(|value| value.as_bytes().trim_ascii());
+    if let Some(header) = header.filter(|header| !header.is_empty()) {
+        return basic(header, connection.address).unwrap_or(V2Caller::Unreadable);
+    }
+    let certified = connection.peer_name.as_deref();
+    certified.map_or(V2Caller::Guest, |name| V2Caller::Certificate(name.to_owned()))
+}
+
+fn basic(header: &[u8], address: Option<IpAddr>) -> Option<V2Caller> {
+    let (scheme, encoded) = header.split_at_checked(b"Basic ".len())?;
+    if !scheme.eq_ignore_ascii_case(b"Basic ") {
+        return None;
+    }
+    let decoded = Secret::new(STANDARD.decode(encoded).ok()?);
+    let colon = decoded.expose().iter().position(|byte| *byte == b':')?;
+    let (name, password) = decoded.expose().split_at(colon);
+    let name = std::str::from_utf8(name).ok()?.to_owned();
+    Some(V2Caller::Password { name, password: Secret::new(password.get(1..)?), address })
+}
+
+#[cfg(test)]
+mod tests {
+    use http::HeaderValue;
+
+    use super::*;
+
+    #[test]
+    fn credentials_are_read_as_go_reads_them() {
+        let check = |header: &[u8], expect: &str| {
+            let mut headers = HeaderMap::new();
+            headers.insert(AUTHORIZATION, HeaderValue::from_bytes(header).expect("a header"));
+            let connection = Connection { peer_name: Some("cn".into()), ..Connection::default() };
+            let shown = match caller(&headers, &connection) {
+                V2Caller::Guest => "guest".to_owned(),
+                V2Caller::Password { name, password, .. } => {
+                    format!("{name} {}", password.expose().escape_ascii())
+                }
+                V2Caller::Certificate(name) => format!("certificate of {name}"),
+                V2Caller::Unreadable => "unreadable".to_owned(),
+            };
+            assert_eq!(shown, expect, "{}", header.escape_ascii());
+        };
+        check(b"Basic cm9vdDpwdw==", "root pw");
+        check(b"bAsIc cm9vdDpwdw==", "root pw");
+        check(b"Basic cm9vdDpwOnc=", "root p:w");
+        check(b"Basic OnB3", " pw");
+        check(b"Basic cm9vdDo=", "root ");
+        check(b"Basic cm9vdA==", "unreadable");
+        check(b"Basic cm9vdDpwdw", "unreadable");
+        check(b"Basic  cm9vdDpwdw==", "unreadable");
+        check(b"Basic", "unreadable");
+        check(b"Bearer cm9vdDpwdw==", "unreadable");
+        check(b"\xe4", "unreadable");
+        check(b"", "certificate of cn");
+    }
+}

@@ -1,0 +1,46 @@
+//! Errors of `/v2/members` and `/v2/auth`: a status and a message in JSON.
+
+use api::Fault;
+use http::header::{CONTENT_TYPE, HeaderValue};
+use http::{Response, StatusCode};
+
+use crate::body::Body;
+use crate::v2::response::string;
+
+const JSON: HeaderValue = HeaderValue::from_static("application/json");
+
+/// An error with its HTTP status.
+pub(super) struct Refused {
+    status: StatusCode,
+    message: String,
+}
+
+impl Refused {
+    pub(super) fn new(status: StatusCode, message: impl Into<String>) -> Self {
+        Self { status, message: message.into() }
+    }
+
+    /// Internal errors are hidden from the client, except for "too many requests".
+    pub(super) fn internal(fault: &Fault) -> Self {
+        tracing::debug!(%fault, "a request for v2 failed");
+        let message = match fault {
+            Fault::TooManyRequests => fault.text(),
+            _ => "Internal Server Error",
+        };
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, message)
+    }
+
+    pub(super) fn answer(self) -> Response<Body> {
+        let mut text = String::from("{\"message\":");
+        string(&mut text, self.message.as_bytes());
+        json(self.status, text + "}")
+    }
+}
+
+/// A response with this JSON body.
+pub(super) fn json(status: StatusCode, text: String) -> Response<Body> {
+    let mut response = Response::new(Body::of(text));
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, JSON);
+    response
+}

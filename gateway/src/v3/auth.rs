@@ -1,0 +1,242 @@
+//! The v3 calls for users, roles and tokens. Passwords are moved into a [`Secret`] immediately.
+
+use std::sync::Arc;
+
+use api::{AuthReply, AuthRequest, Member, Secret};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use proto::{authpb, etcdserverpb as pb};
+use types::{Access, Permission};
+
+use crate::status::RpcError;
+use crate::v3::convert;
+use crate::v3::unary::voting;
+
+pub(crate) async fn enable(
+    member: &Arc<dyn Member>,
+    _request: pb::AuthEnableRequest,
+) -> Result<pb::AuthEnableResponse, RpcError> {
+    let (header, _) = ask(member, AuthRequest::Enable).await?;
+    Ok(pb::AuthEnableResponse { header })
+}
+
+pub(crate) async fn disable(
+    member: &Arc<dyn Member>,
+    _request: pb::AuthDisableRequest,
+) -> Result<pb::AuthDisableResponse, RpcError> {
+    let (header, _) = ask(member, AuthRequest::Disable).await?;
+    Ok(pb::AuthDisableResponse { header })
+}
+
+pub(crate) async fn user_delete(
+    member: &Arc<dyn Member>,
+    request: pb::AuthUserDeleteRequest,
+) -> Result<pb::AuthUserDeleteResponse, RpcError> {
+    let (header, _) = ask(member, AuthRequest::UserDelete { name: request.name }).await?;
+    Ok(pb::AuthUserDeleteResponse { header })
+}
+
+pub(crate) async fn user_change_password(
+    member: &Arc<dyn Member>,
+    request: pb::AuthUserChangePasswordRequest,
+) -> Result<pb::AuthUserChangePasswordResponse, RpcError> {
+    let hashed = if request.password.is_empty() { request.hashed_password } else { String::new() };
+    let change =
+        AuthRequest::UserChangePassword { name: request.name, password: Secret::new(request.password) };
+    let header = set_password(member, change, &hashed).await?;
+    Ok(pb::AuthUserChangePasswordResponse { header })
+}
+
+pub(crate) async fn user_grant_role(
+    member: &Arc<dyn Member>,
+    request: pb::AuthUserGrantRoleRequest,
+) -> Result<pb::AuthUserGrantRoleResponse, RpcError> {
+    let (header, _) =
+        ask(member, AuthRequest::UserGrantRole { user: request.user, role: request.role }).await?;
+    Ok(pb::AuthUserGrantRoleResponse { header })
+}
+
+pub(crate) async fn user_revoke_role(
+    member: &Arc<dyn Member>,
+    request: pb::AuthUserRevokeRoleRequest,
+) -> Result<pb::AuthUserRevokeRoleResponse, RpcError> {
+    let (header, _) =
+        ask(member, AuthRequest::UserRevokeRole { user: request.name, role: request.role }).await?;
+    Ok(pb::AuthUserRevokeRoleResponse { header })
+}
+
+pub(crate) async fn role_add(
+    member: &Arc<dyn Member>,
+    request: pb::AuthRoleAddRequest,
+) -> Result<pb::AuthRoleAddResponse, RpcError> {
+    let (header, _) = ask(member, AuthRequest::RoleAdd { name: request.name }).await?;
+    Ok(pb::AuthRoleAddResponse { header })
+}
+
+pub(crate) async fn role_delete(
+    member: &Arc<dyn Member>,
+    request: pb::AuthRoleDeleteRequest,
+) -> Result<pb::AuthRoleDeleteResponse, RpcError> {
+    let (header, _) = ask(member, AuthRequest::RoleDelete { role: request.role }).await?;
+    Ok(pb::AuthRoleDeleteResponse { header })
+}
+
+pub(crate) async fn role_revoke_permission(
+    member: &Arc<dyn Member>,
+    request: pb::AuthRoleRevokePermissionRequest,
+) -> Result<pb::AuthRoleRevokePermissionResponse, RpcError> {
+    let (header, _) = ask(
+        member,
+        AuthRequest::RoleRevokePermission {
+            role: request.role,
+            key: request.key,
+            range_end: request.range_end,
+        },
+    )
+    .await?;
+    Ok(pb::AuthRoleRevokePermissionResponse { header })
+}
+
+pub(crate) async fn status(
+    member: &Arc<dyn Member>,
+    _request: pb::AuthStatusRequest,
+) -> Result<pb::AuthStatusResponse, RpcError> {
+    let (header, reply) = ask(member, AuthRequest::Status).await?;
+    let AuthReply::Status { enabled, revision } = reply else { return Err(odd()) };
+    Ok(pb::AuthStatusResponse { header, enabled, auth_revision: revision })
+}
+
+pub(crate) async fn authenticate(
+    member: &Arc<dyn Member>,
+    request: pb::AuthenticateRequest,
+) -> Result<pb::AuthenticateResponse, RpcError> {
+    let password = Secret::new(request.password);
+    let (header, reply) = ask(member, AuthRequest::Authenticate { name: request.name, password }).await?;
+    let AuthReply::Token(token) = reply else { return Err(odd()) };
+    Ok(pb::AuthenticateResponse { header, token })
+}
+
+pub(crate) async fn user_add(
+    member: &Arc<dyn Member>,
+    request: pb::AuthUserAddRequest,
+) -> Result<pb::AuthUserAddResponse, RpcError> {
+    let has_password = !request.options.unwrap_or_default().no_password;
+    let hashed =
+        if has_password && request.password.is_empty() { request.hashed_password } else { String::new() };
+    let password = Secret::new(request.password);
+    let add = AuthRequest::UserAdd { name: request.name, password: has_password.then_some(password) };
+    let header = set_password(member, add, &hashed).await?;
+    Ok(pb::AuthUserAddResponse { header })
+}
+
+pub(crate) async fn user_get(
+    member: &Arc<dyn Member>,
+    request: pb::AuthUserGetRequest,
+) -> Result<pb::AuthUserGetResponse, RpcError> {
+    let (header, reply) = ask(member, AuthRequest::UserGet { name: request.name }).await?;
+    Ok(pb::AuthUserGetResponse { header, roles: names(reply)? })
+}
+
+pub(crate) async fn user_list(
+    member: &Arc<dyn Member>,
+    _request: pb::AuthUserListRequest,
+) -> Result<pb::AuthUserListResponse, RpcError> {
+    let (header, reply) = ask(member, AuthRequest::UserList).await?;
+    Ok(pb::AuthUserListResponse { header, users: names(reply)? })
+}
+
+pub(crate) async fn role_list(
+    member: &Arc<dyn Member>,
+    _request: pb::AuthRoleListRequest,
+) -> Result<pb::AuthRoleListResponse, RpcError> {
+    let (header, reply) = ask(member, AuthRequest::RoleList).await?;
+    Ok(pb::AuthRoleListResponse { header, roles: names(reply)? })
+}
+
+pub(crate) async fn role_get(
+    member: &Arc<dyn Member>,
+    request: pb::AuthRoleGetRequest,
+) -> Result<pb::AuthRoleGetResponse, RpcError> {
+    let (header, reply) = ask(member, AuthRequest::RoleGet { role: request.role }).await?;
+    let AuthReply::Permissions(permissions) = reply else { return Err(odd()) };
+    Ok(pb::AuthRoleGetResponse { header, perm: permissions.into_iter().map(wire).collect() })
+}
+
+pub(crate) async fn role_grant_permission(
+    member: &Arc<dyn Member>,
+    request: pb::AuthRoleGrantPermissionRequest,
+) -> Result<pb::AuthRoleGrantPermissionResponse, RpcError> {
+    let permission = request.perm.map(permission).transpose()?;
+    let grant = AuthRequest::RoleGrantPermission { role: request.name, permission };
+    let (header, _) = ask(member, grant).await?;
+    Ok(pb::AuthRoleGrantPermissionResponse { header })
+}
+
+async fn ask(
+    member: &Arc<dyn Member>,
+    request: AuthRequest,
+) -> Result<(Option<pb::ResponseHeader>, AuthReply), RpcError> {
+    voting(member)?;
+    let reply = member.auth(request).await?;
+    Ok((Some(convert::header(reply.header)), reply.body))
+}
+
+/// Executes a request that sets a password. If `hashed` is not empty, it is the new password's hash in base64.
+async fn set_password(
+    member: &Arc<dyn Member>,
+    request: AuthRequest,
+    hashed: &str,
+) -> Result<Option<pb::ResponseHeader>, RpcError> {
+    if hashed.is_empty() {
+        return Ok(ask(member, request).await?.0);
+    }
+    voting(member)?;
+    // Anything else would match no password, and lock the user out.
+    let hash = STANDARD.decode(hashed).ok().and_then(|hash| String::from_utf8(hash).ok());
+    let hash = hash.filter(|hash| is_bcrypt(hash)).ok_or_else(|| {
+        RpcError::new(api::Code::InvalidArgument, "kvorum: hashedPassword is not a bcrypt hash in base64")
+    })?;
+    Ok(Some(convert::header(member.auth_with_hash(request, hash).await?.header)))
+}
+
+/// `$2a$COST$`, and 53 characters of salt and hash.
+fn is_bcrypt(hash: &str) -> bool {
+    let ["", "2a" | "2b" | "2y", cost, rest] = hash.split('$').collect::<Vec<_>>()[..] else { return false };
+    cost.len() == 2
+        && cost.parse().is_ok_and(|cost: u8| (4..=31).contains(&cost))
+        && rest.len() == 53
+        && rest.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'/'))
+}
+
+fn names(reply: AuthReply) -> Result<Vec<String>, RpcError> {
+    match reply {
+        AuthReply::Names(names) => Ok(names),
+        _ => Err(odd()),
+    }
+}
+
+/// Rejects unknown permission types. etcd accepts them, but they allow nothing.
+fn permission(wire: authpb::Permission) -> Result<Permission, RpcError> {
+    use authpb::permission::Type;
+    let access = match Type::try_from(wire.perm_type) {
+        Ok(Type::Read) => Access::Read,
+        Ok(Type::Write) => Access::Write,
+        Ok(Type::Readwrite) => Access::ReadWrite,
+        Err(_) => return Err(api::Fault::InvalidAuthManagement.into()),
+    };
+    Ok(Permission { access, key: wire.key, range_end: wire.range_end })
+}
+
+fn wire(permission: Permission) -> authpb::Permission {
+    use authpb::permission::Type;
+    let kind = match permission.access {
+        Access::Read => Type::Read,
+        Access::Write => Type::Write,
+        Access::ReadWrite => Type::Readwrite,
+    };
+    authpb::Permission { perm_type: kind.into(), key: permission.key, range_end: permission.range_end }
+}
+
+fn odd() -> RpcError {
+    RpcError::new(api::Code::Internal, "kvorum: unexpected type of response")
+}

@@ -1,0 +1,36 @@
+//! The standard gRPC health service. As in etcd, it only knows the server as a whole, which is healthy as long as it
+//! responds. The health of the cluster is at `/health` and `/readyz`.
+
+use std::sync::Arc;
+
+use api::{Code, Member};
+use proto::health as pb;
+use proto::health::health_check_response::ServingStatus;
+
+use crate::status::RpcError;
+use crate::stream::Call;
+use crate::v3::unary::voting;
+
+pub(crate) async fn check(
+    member: &Arc<dyn Member>,
+    request: pb::HealthCheckRequest,
+) -> Result<pb::HealthCheckResponse, RpcError> {
+    voting(member)?;
+    match status(&request) {
+        ServingStatus::ServiceUnknown => Err(RpcError::new(Code::NotFound, "unknown service")),
+        status => Ok(pb::HealthCheckResponse { status: status.into() }),
+    }
+}
+
+/// Sends the status, which never changes, and waits until the client disconnects.
+pub(crate) async fn watch(mut call: Call) -> Result<(), RpcError> {
+    call.admit().await?;
+    let request: pb::HealthCheckRequest = call.only_request().await?;
+    call.outlet.put(&pb::HealthCheckResponse { status: status(&request).into() })?;
+    call.outlet.flush().await;
+    std::future::pending().await
+}
+
+fn status(request: &pb::HealthCheckRequest) -> ServingStatus {
+    if request.service.is_empty() { ServingStatus::Serving } else { ServingStatus::ServiceUnknown }
+}

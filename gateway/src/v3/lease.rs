@@ -1,0 +1,122 @@
+//! The v3 calls for leases.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
+
+use api::{Fault, Member, Reply};
+use proto::etcdserverpb as pb;
+use types::LeaseId;
+
+use crate::status::RpcError;
+use crate::stream::{Call, Inlet};
+use crate::v3::convert;
+use crate::v3::unary::voting;
+
+pub(crate) async fn grant(
+    member: &Arc<dyn Member>,
+    request: pb::LeaseGrantRequest,
+) -> Result<pb::LeaseGrantResponse, RpcError> {
+    voting(member)?;
+    let reply = member.lease_grant(LeaseId(request.id), request.ttl).await?;
+    let header = Some(convert::header(reply.header));
+    Ok(pb::LeaseGrantResponse { header, id: reply.body.id.0, ttl: reply.body.ttl, error: String::new() })
+}
+
+pub(crate) async fn revoke(
+    member: &Arc<dyn Member>,
+    request: pb::LeaseRevokeRequest,
+) -> Result<pb::LeaseRevokeResponse, RpcError> {
+    voting(member)?;
+    let reply = member.lease_revoke(LeaseId(request.id)).await?;
+    Ok(pb::LeaseRevokeResponse { header: Some(convert::header(reply.header)) })
+}
+
+pub(crate) async fn time_to_live(
+    member: &Arc<dyn Member>,
+    request: pb::LeaseTimeToLiveRequest,
+) -> Result<pb::LeaseTimeToLiveResponse, RpcError> {
+    voting(member)?;
+    let reply = member.lease_time_to_live(LeaseId(request.id), request.keys).await?;
+    Ok(pb::LeaseTimeToLiveResponse {
+        header: Some(convert::header(reply.header)),
+        id: reply.body.id.0,
+        ttl: reply.body.ttl,
+        granted_ttl: reply.body.granted_ttl,
+        keys: reply.body.keys,
+    })
+}
+
+pub(crate) async fn list(
+    member: &Arc<dyn Member>,
+    _request: pb::LeaseLeasesRequest,
+) -> Result<pb::LeaseLeasesResponse, RpcError> {
+    voting(member)?;
+    let reply = member.leases().await?;
+    let leases = reply.body.into_iter().map(|id| pb::LeaseStatus { id: id.0 }).collect();
+    Ok(pb::LeaseLeasesResponse { header: Some(convert::header(reply.header)), leases })
+}
+
+/// The maximum number of keep-alives of one stream that are forwarded together.
+const TOGETHER_MAX: usize = 1024;
+
+/// Renews leases as long as the client sends requests. All requests that have arrived are forwarded together, and
+/// answered in order. The TTL of a missing lease is 0.
+pub(crate) async fn keep_alive(mut call: Call) -> Result<(), RpcError> {
+    call.admit().await?;
+    let member = Arc::clone(&call.member);
+    let mut is_denied = false;
+    loop {
+        let mut ids = Vec::new();
+        if !is_denied {
+            let Some(first) = call.inlet.next::<pb::LeaseKeepAliveRequest>().await? else { return Ok(()) };
+            ids.push(LeaseId(first.id));
+        }
+        let end = gather(&mut call.inlet, &mut ids).await;
+        // After a refusal, only the requests that have already arrived are served.
+        if ids.is_empty() {
+            return Err(Fault::PermissionDenied.into());
+        }
+        match member.lease_keep_alive(ids.clone()).await {
+            // One of them has a key that the user may not write. The stream ends, but the others must not end with it.
+            Err(Fault::PermissionDenied) => {
+                for id in ids.iter().filter(|_| ids.len() > 1) {
+                    match member.lease_keep_alive(vec![*id]).await {
+                        Err(Fault::PermissionDenied) => {}
+                        reply => answer(&mut call, &[*id], reply?)?,
+                    }
+                }
+                is_denied = true;
+            }
+            reply => answer(&mut call, &ids, reply?)?,
+        }
+        call.outlet.flush().await;
+        if let Some(end) = end {
+            return if is_denied { Err(Fault::PermissionDenied.into()) } else { end };
+        }
+    }
+}
+
+fn answer(call: &mut Call, ids: &[LeaseId], reply: Reply<Vec<i64>>) -> Result<(), RpcError> {
+    let header = convert::header(reply.header);
+    for (id, ttl) in ids.iter().zip(reply.body) {
+        call.outlet.put(&pb::LeaseKeepAliveResponse { header: Some(header), id: id.0, ttl })?;
+    }
+    Ok(())
+}
+
+/// Adds the requests that have already arrived. Returns the end of the stream, if it was reached.
+async fn gather(inlet: &mut Inlet, ids: &mut Vec<LeaseId>) -> Option<Result<(), RpcError>> {
+    poll_fn(|cx| {
+        while ids.len() < TOGETHER_MAX {
+            match inlet.poll_next::<pb::LeaseKeepAliveRequest>(cx) {
+                Poll::Ready(Ok(Some(request))) => ids.push(LeaseId(request.id)),
+                Poll::Ready(Ok(None)) => return Poll::Ready(Some(Ok(()))),
+                Poll::Ready(Err(refusal)) => return Poll::Ready(Some(Err(refusal))),
+                Poll::Pending => break,
+            }
+        }
+        Poll::Ready(None)
+    })
+    .await
+}

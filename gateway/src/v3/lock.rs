@@ -1,0 +1,91 @@
+//! The v3 calls for locks and elections.
+
+use std::sync::Arc;
+
+use api::{Code, Member};
+use concurrency::LeaderKey;
+use proto::{v3electionpb as election, v3lockpb as pb};
+use types::{LeaseId, Revision};
+
+use crate::status::RpcError;
+use crate::stream::Call;
+use crate::v3::convert;
+use crate::v3::unary::voting;
+
+pub(crate) async fn lock(
+    member: &Arc<dyn Member>,
+    request: pb::LockRequest,
+) -> Result<pb::LockResponse, RpcError> {
+    voting(member)?;
+    let held = concurrency::lock(member, request.name, LeaseId(request.lease)).await?;
+    Ok(pb::LockResponse { header: Some(convert::header(held.header)), key: held.key })
+}
+
+pub(crate) async fn unlock(
+    member: &Arc<dyn Member>,
+    request: pb::UnlockRequest,
+) -> Result<pb::UnlockResponse, RpcError> {
+    voting(member)?;
+    let header = concurrency::unlock(member, request.key).await?;
+    Ok(pb::UnlockResponse { header: Some(convert::header(header)) })
+}
+
+pub(crate) async fn campaign(
+    member: &Arc<dyn Member>,
+    request: election::CampaignRequest,
+) -> Result<election::CampaignResponse, RpcError> {
+    voting(member)?;
+    let lease = LeaseId(request.lease);
+    let elected = concurrency::campaign(member, request.name, lease, request.value).await?;
+    let LeaderKey { name, key, rev, lease } = elected.leader;
+    let leader = election::LeaderKey { name, key, rev: rev.to_wire(), lease: lease.0 };
+    Ok(election::CampaignResponse { header: Some(convert::header(elected.header)), leader: Some(leader) })
+}
+
+pub(crate) async fn proclaim(
+    member: &Arc<dyn Member>,
+    request: election::ProclaimRequest,
+) -> Result<election::ProclaimResponse, RpcError> {
+    voting(member)?;
+    let header = concurrency::proclaim(member, &leader_key(request.leader)?, request.value).await?;
+    Ok(election::ProclaimResponse { header: Some(convert::header(header)) })
+}
+
+pub(crate) async fn leader(
+    member: &Arc<dyn Member>,
+    request: election::LeaderRequest,
+) -> Result<election::LeaderResponse, RpcError> {
+    voting(member)?;
+    let (header, kv) = concurrency::leader(member, request.name).await?;
+    Ok(election::LeaderResponse { header: Some(convert::header(header)), kv: Some(convert::key_value(kv)) })
+}
+
+pub(crate) async fn resign(
+    member: &Arc<dyn Member>,
+    request: election::ResignRequest,
+) -> Result<election::ResignResponse, RpcError> {
+    voting(member)?;
+    let header = concurrency::resign(member, &leader_key(request.leader)?).await?;
+    Ok(election::ResignResponse { header: Some(convert::header(header)) })
+}
+
+/// Sends the leader and its value, and every change, until the client disconnects.
+pub(crate) async fn observe(mut call: Call) -> Result<(), RpcError> {
+    call.admit().await?;
+    let request: election::LeaderRequest = call.only_request().await?;
+    let mut observer = concurrency::observe(Arc::clone(&call.member), request.name);
+    loop {
+        let (header, kv) = observer.next().await?;
+        let header = Some(convert::header(header));
+        call.outlet.put(&election::LeaderResponse { header, kv: Some(convert::key_value(kv)) })?;
+        call.outlet.flush().await;
+    }
+}
+
+/// An invalid revision is treated like that of a deleted key.
+fn leader_key(leader: Option<election::LeaderKey>) -> Result<LeaderKey, RpcError> {
+    let missing = || RpcError::new(Code::Unknown, "\"leader\" field must be provided");
+    let election::LeaderKey { name, key, rev, lease } = leader.ok_or_else(missing)?;
+    let rev = Revision::from_wire(rev).unwrap_or_default();
+    Ok(LeaderKey { name, key, rev, lease: LeaseId(lease) })
+}

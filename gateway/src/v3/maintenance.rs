@@ -1,0 +1,44 @@
+//! Range streams and snapshots.
+
+use bytes::Bytes;
+use proto::etcdserverpb as pb;
+
+use crate::status::RpcError;
+use crate::stream::Call;
+use crate::v3::{convert, unary};
+
+/// The field number of the data in a response.
+const BLOB: u32 = 3;
+
+/// Sends a range in parts, all of the same revision.
+pub(crate) async fn range_stream(mut call: Call) -> Result<(), RpcError> {
+    call.admit().await?;
+    let request: pb::RangeRequest = call.only_request().await?;
+    let consistency = unary::consistency(request.serializable);
+    let mut parts = call.member.range_stream(convert::range(request)?, consistency).await?;
+    while let Some(part) = parts.next().await? {
+        let range = convert::range_reply(convert::header(part.header), part.body);
+        call.outlet.put(&pb::RangeStreamResponse { range_response: Some(range) })?;
+        call.outlet.flush().await;
+    }
+    Ok(())
+}
+
+/// Sends a snapshot of all data of this member.
+pub(crate) async fn snapshot(mut call: Call) -> Result<(), RpcError> {
+    call.admit().await?;
+    let _request: pb::SnapshotRequest = call.only_request().await?;
+    let mut pieces = call.member.snapshot().await?;
+    while let Some(piece) = pieces.next().await? {
+        let answer = pb::SnapshotResponse {
+            // etcd sends no header here.
+            header: None,
+            remaining_bytes: piece.body.remaining,
+            blob: Bytes::new(),
+            version: api::level::STORAGE.to_owned(),
+        };
+        call.outlet.put_with(answer, BLOB, piece.body.bytes, |answer, blob| answer.blob = blob)?;
+        call.outlet.flush().await;
+    }
+    Ok(())
+}

@@ -1,0 +1,14 @@
+//! The calls of v3, whatever their encoding.
+
+pub(crate) mod auth;
+pub(crate) mod cluster;
+pub(crate) mod convert;
+pub(crate) mod health;
+pub(crate) mod lease;
+pub(crate) mod lock;
+pub(crate) mod maintenance;
+pub(crate) mod reflection;
+pub(crate) mod streams;
+pub(crate) mod txn_check;
+pub(crate) mod unary;
+pub(crate) mod watch;

@@ -1,0 +1,76 @@
+//! Selects the future that runs a streaming call, and does what all of them need at the start.
+
+use std::sync::Arc;
+
+use api::{Code, Fault, WatchStream};
+use prost::Message;
+
+use crate::rpc::Rpc;
+use crate::status::RpcError;
+use crate::stream::{Call, Running};
+use crate::v3::{health, lease, lock, maintenance, reflection, watch};
+
+/// The future that runs a call.
+pub(crate) fn begin(call: Call) -> Running {
+    // Watches check for a leader themselves.
+    if call.metadata.requires_leader() && call.rpc != Rpc::Watch {
+        return with_leader(call);
+    }
+    future(call)
+}
+
+/// Ends the call if there is no leader. A watch stream without watches reports this.
+fn with_leader(call: Call) -> Running {
+    let shared = Arc::clone(&call.shared);
+    let running = future(call);
+    Box::pin(async move {
+        let mut leader = shared.member.watch(true)?;
+        tokio::select! {
+            biased;
+            outcome = running => outcome,
+            lost = lost(leader.as_mut()) => Err(lost.into()),
+        }
+    })
+}
+
+async fn lost(leader: &mut dyn WatchStream) -> Fault {
+    loop {
+        if let Err(fault) = leader.next().await {
+            return fault;
+        }
+    }
+}
+
+/// Each future has a box of its own size, because there can be very many calls of one kind.
+fn future(call: Call) -> Running {
+    match call.rpc {
+        Rpc::Watch => Box::pin(watch::serve(call)),
+        Rpc::LeaseKeepAlive => Box::pin(lease::keep_alive(call)),
+        Rpc::Observe => Box::pin(lock::observe(call)),
+        Rpc::RangeStream => Box::pin(maintenance::range_stream(call)),
+        Rpc::Snapshot => Box::pin(maintenance::snapshot(call)),
+        Rpc::HealthWatch => Box::pin(health::watch(call)),
+        Rpc::Reflection | Rpc::OldReflection => Box::pin(reflection::serve(call)),
+        other => Box::pin(async move { Err(RpcError::unimplemented(other.names().1)) }),
+    }
+}
+
+impl Call {
+    /// Checks whether the call can start. Drops its metadata, since a stream lives long and needs little of it.
+    pub(crate) async fn admit(&mut self) -> Result<(), RpcError> {
+        let metadata = std::mem::take(&mut self.metadata);
+        let member = self.shared.member.as_ref();
+        // A learner only supports snapshots.
+        if member.is_learner() && self.rpc != Rpc::Snapshot {
+            return Err(Fault::LearnerUnsupported.into());
+        }
+        self.shared.metrics.opened(metadata.version());
+        self.member.greet().await;
+        metadata.check(member)
+    }
+
+    /// The request of a call that has exactly one.
+    pub(crate) async fn only_request<Q: Message + Default>(&mut self) -> Result<Q, RpcError> {
+        self.inlet.next().await?.ok_or_else(|| RpcError::new(Code::Internal, "EOF"))
+    }
+}
