@@ -164,7 +164,8 @@ impl Member {
         let shared = &self.core.shared;
         while shared.leads() && !shared.has_ended() && Instant::now() < deadline {
             if !self.core.transfer_leadership(self.id) {
-                return;
+                // Nobody can take over, or somebody just has.
+                break;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
