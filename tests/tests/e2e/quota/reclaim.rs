@@ -33,17 +33,15 @@ fn on_small_disk(free_mib: u64) -> anyhow::Result<(Cluster, Disk)> {
     for _ in 0..200 {
         client.put(&format!("k/{}", random.random::<u32>()), &value)?;
     }
-    // A clean stop flushes, so that the used space is settled.
-    cluster.member_mut(0).terminate()?;
-    let space = rustix::fs::statvfs(disk.folder())?;
-    let size =
-        format!("remount,size={}", (space.f_blocks - space.f_bavail) * space.f_frsize + (free_mib << 20));
-    cluster.start_all()?;
-    // This fails while the database is rewriting files.
-    let shrink = || {
-        Command::new("mount").args(["-o", &size]).arg(disk.folder()).status().ok()?.success().then_some(())
+    // Afterwards the database has nothing left to rewrite, which would take the free space for a while.
+    cluster.etcdctl(&[0], &["--command-timeout=1m", "defrag"])?;
+    let used = || {
+        let space = rustix::fs::statvfs(disk.folder()).ok()?;
+        Some((space.f_blocks - space.f_bavail) * space.f_frsize).filter(|used| *used < 105_000_000)
     };
-    until(LONG, shrink).context("the disk cannot be shrunk")?;
+    let used = until(LONG, used).context("the replaced files stay")?;
+    let size = format!("remount,size={}", used + (free_mib << 20));
+    ensure!(Command::new("mount").args(["-o", &size]).arg(disk.folder()).status()?.success());
     until(LONG, || free_bytes(&cluster).filter(|free| *free < 1e8)).context("the member does not notice")?;
     Ok((cluster, disk))
 }
