@@ -1,5 +1,7 @@
 //! Requests to a discovery service, each on its own connection.
 //!
+//! hyper speaks the protocol. A client with a connector of its own would bypass `dial` and the Go rules of `tls`.
+//!
 //! INVARIANT: a request takes at most [`TIME_MAX`], and a response has at most [`ANSWER_BYTES_MAX`] bytes.
 
 use std::sync::Arc;

@@ -1,5 +1,8 @@
 //! Plain HTTP requests, as used for the v2 API. Each request uses its own connection.
 //!
+//! hyper speaks the protocol. The pooled client of hyper-util is not used: a write must go over a new connection, so that
+//! a failure tells whether it may have been received.
+//!
 //! INVARIANT: responses larger than the configured limit are rejected.
 
 use std::time::Duration;

@@ -5,8 +5,11 @@ use std::time::Duration;
 
 use clap::{Arg, ArgAction, Args, ColorChoice, Command, CommandFactory as _, Parser};
 
+use crate::commands::Action;
+use crate::commands::kv::del;
+use crate::commands::kv::get;
+use crate::commands::kv::put;
 use crate::help::with_help;
-use crate::verbs::{Verb, del, get, put};
 
 /// The command line of `kvorumctl`.
 #[derive(Debug, Parser)]
@@ -21,7 +24,7 @@ pub(crate) struct CommandLine {
     #[command(flatten)]
     pub(crate) globals: Globals,
     #[command(subcommand)]
-    pub(crate) verb: Verb,
+    pub(crate) verb: Action,
 }
 
 /// The flags that all commands share.

@@ -11,8 +11,8 @@ use clap::error::ErrorKind as ClapError;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
 
+use crate::commands::local::context::{self, Contexts};
 use crate::failure::Failure;
-use crate::verbs::context::{self, Contexts};
 
 /// The prefixes of variables, by precedence.
 pub(crate) const PREFIXES: [&str; 2] = ["KVORUMCTL_", "ETCDCTL_"];

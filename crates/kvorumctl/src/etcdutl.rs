@@ -1,6 +1,6 @@
 //! The offline tool `etcdutl`: works on snapshots and data directories, without connecting to members.
 //!
-//! It has its own command line for the commands in `verbs/`, with the flags of etcdutl 3.5 and 3.6. Like there,
+//! It has its own command line for the commands in `commands/`, with the flags of etcdutl 3.5 and 3.6. Like there,
 //! environment variables do not set flags.
 
 use std::ffi::OsString;
@@ -9,11 +9,17 @@ use std::path::PathBuf;
 use clap::{Args, Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::command_line::{with_examples, with_go_flags};
+use crate::commands::cluster::migrate;
+use crate::commands::local::completion;
+use crate::commands::local::version;
+use crate::commands::maintenance::backup;
+use crate::commands::maintenance::defrag;
+use crate::commands::maintenance::hashkv;
+use crate::commands::maintenance::snapshot;
 use crate::failure::{Done, Failure};
 use crate::help::with_help;
 use crate::output::Output;
 use crate::program::{World, refused, run_to_end};
-use crate::verbs::{backup, completion, defrag, hashkv, migrate, snapshot, version};
 use crate::word_order::names_first;
 
 /// The program name that selects this tool.
@@ -31,12 +37,12 @@ struct CommandLine {
     #[arg(short = 'w', long, global = true, default_value = "simple", value_name = "FORM")]
     write_out: String,
     #[command(subcommand)]
-    verb: Verb,
+    verb: Action,
 }
 
 /// The commands.
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum Action {
     /// Check and restore snapshots.
     #[command(subcommand)]
     Snapshot(Snapshot),
@@ -118,7 +124,7 @@ pub(crate) fn act(world: &World) -> Done {
     run_to_end(parsed.verb.run(output))
 }
 
-impl Verb {
+impl Action {
     async fn run(self, output: Output) -> Done {
         match self {
             Self::Snapshot(Snapshot::Status(verb)) => verb.run(output).await,

@@ -1,10 +1,11 @@
 //! The command-line client, with the commands, flags, output and exit codes of etcdctl, so that scripts only have to
 //! change the program name.
 //!
-//! Each command is a file in `verbs/`, with its flags, its implementation and its output. Data is written to stdout,
+//! Each command is a file in `commands/`, with its flags, its implementation and its output. Data is written to stdout,
 //! messages to stderr. Only `program` reads the arguments and the environment.
 
 mod command_line;
+mod commands;
 mod environment;
 mod etcdutl;
 mod failure;
@@ -14,5 +15,4 @@ mod output;
 pub mod program;
 mod session;
 mod v2;
-mod verbs;
 mod word_order;

@@ -73,7 +73,7 @@ impl Session {
 
     /// The path of the file with the contexts.
     pub(crate) fn contexts_path(&self) -> Option<PathBuf> {
-        crate::verbs::context::path(&self.environment)
+        crate::commands::local::context::path(&self.environment)
     }
 
     /// Prints a result in the selected format.
@@ -173,7 +173,7 @@ fn credentials(globals: &Globals) -> Result<Option<Credentials>, Failure> {
     let (name, password) = match (password, user.split_once(':')) {
         (Some(password), _) => (user, password.clone()),
         (None, Some((name, password))) => (name, password.to_owned()),
-        (None, None) => (user, crate::verbs::password::ask("Password: ")?),
+        (None, None) => (user, crate::commands::support::password::ask("Password: ")?),
     };
     Ok(Some(Credentials { name: name.to_owned(), password }))
 }

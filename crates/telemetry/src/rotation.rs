@@ -1,6 +1,8 @@
 //! Log files with rotation. A full file is renamed with a timestamp and optionally compressed, and the oldest files are
 //! deleted. Names and settings are those of etcd's `--log-rotation-config-json`.
 //!
+//! `file-rotate` is not used: it puts the timestamp after the extension, so it would not delete the files that etcd left.
+//!
 //! INVARIANT: only files with such names are ever deleted.
 
 use std::fs::{self, File, OpenOptions};

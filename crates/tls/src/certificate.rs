@@ -7,17 +7,11 @@ use std::net::IpAddr;
 
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-
-use crate::der::{Der, INTEGER, OCTETS, OID, SEQUENCE};
-
-/// The tags of the version and of the extensions.
-const CONTEXT_0: u8 = 0xa0;
-const CONTEXT_3: u8 = 0xa3;
-/// The tags of subject alternative names: host name and IP address.
-const DNS_NAME: u8 = 0x82;
-const ADDRESS: u8 = 0x87;
-/// The OID of subject alternative names, 2.5.29.17.
-const ALTERNATIVES: &[u8] = &[0x55, 0x1d, 0x11];
+use x509_parser::asn1_rs::{BmpString, FromDer as _};
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::GeneralName;
+use x509_parser::objects::{oid_registry, oid2abbrev};
+use x509_parser::x509::{AttributeTypeAndValue, X509Name};
 
 /// The names and dates of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,33 +36,27 @@ impl Certificate {
     }
 
     fn read(der: &[u8]) -> Option<Self> {
-        let mut body = Der::new(der).enter(SEQUENCE)?.enter(SEQUENCE)?;
-        // The version, which is missing in version 1.
-        body.one(CONTEXT_0);
-        let serial = significant(body.one(INTEGER)?).to_vec();
-        body.one(SEQUENCE)?;
-        let issuer = body.name()?;
-        let mut validity = body.enter(SEQUENCE)?;
-        let (not_before, not_after) = (validity.moment()?, validity.moment()?);
-        let subject = body.name()?;
-        body.one(SEQUENCE)?;
+        let (_, parsed) = X509Certificate::from_der(der).ok()?;
         let (mut dns_names, mut addresses) = (Vec::new(), Vec::new());
-        while let Some((tag, content)) = body.any() {
-            if tag == CONTEXT_3 {
-                read_alternatives(content, &mut dns_names, &mut addresses)?;
+        for name in
+            parsed.subject_alternative_name().ok()?.iter().flat_map(|names| &names.value.general_names)
+        {
+            match name {
+                GeneralName::DNSName(name) => dns_names.push((*name).to_owned()),
+                GeneralName::IPAddress(bytes) => addresses.extend(address(bytes)),
+                _ => {}
             }
         }
-        // As in Go, the last common name is used.
-        let common_name = subject.iter().rev().find(|(kind, _)| kind == "CN").map(|(_, name)| name.clone());
         Some(Self {
-            common_name,
-            subject: line(&subject),
-            issuer: line(&issuer),
+            // As in Go, the last common name is used.
+            common_name: parsed.subject().iter_common_name().last().map(text),
+            subject: line(parsed.subject()),
+            issuer: line(parsed.issuer()),
             dns_names,
             addresses,
-            serial,
-            not_before,
-            not_after,
+            serial: significant(parsed.raw_serial()).to_vec(),
+            not_before: parsed.validity().not_before.timestamp(),
+            not_after: parsed.validity().not_after.timestamp(),
         })
     }
 
@@ -137,36 +125,21 @@ pub(crate) fn moment(seconds: i64) -> String {
     time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_else(|| format!("{seconds} s after 1970"))
 }
 
-/// Reads the subject alternative names from the extensions.
-fn read_alternatives(
-    extensions: &[u8],
-    dns_names: &mut Vec<String>,
-    addresses: &mut Vec<IpAddr>,
-) -> Option<()> {
-    let mut extensions = Der::new(extensions).enter(SEQUENCE)?;
-    while extensions.peek().is_some() {
-        let mut extension = extensions.enter(SEQUENCE)?;
-        if extension.one(OID)? != ALTERNATIVES {
-            continue;
-        }
-        if extension.peek() != Some(OCTETS) {
-            // The `critical` flag.
-            extension.any()?;
-        }
-        let mut names = Der::new(extension.one(OCTETS)?).enter(SEQUENCE)?;
-        while let Some((tag, content)) = names.any() {
-            match tag {
-                DNS_NAME => dns_names.push(String::from_utf8_lossy(content).into_owned()),
-                ADDRESS => addresses.extend(address(content)),
-                _ => {}
-            }
-        }
-    }
-    Some(())
+/// A distinguished name, as `O=shop, CN=ana`.
+fn line(name: &X509Name<'_>) -> String {
+    let pair = |attribute: &AttributeTypeAndValue<'_>| {
+        let kind = attribute.attr_type();
+        let kind = oid2abbrev(kind, oid_registry()).map_or_else(|_| kind.to_id_string(), str::to_owned);
+        format!("{kind}={}", text(attribute))
+    };
+    name.iter_attributes().map(pair).collect::<Vec<_>>().join(", ")
 }
 
-fn line(name: &[(String, String)]) -> String {
-    name.iter().map(|(kind, text)| format!("{kind}={text}")).collect::<Vec<_>>().join(", ")
+/// The value of an attribute. Unlike x509-parser, Go also reads UTF-16.
+fn text(attribute: &AttributeTypeAndValue<'_>) -> String {
+    let value = attribute.attr_value();
+    BmpString::try_from(value)
+        .map_or_else(|_| String::from_utf8_lossy(value.data).into_owned(), |text| text.string())
 }
 
 fn address(bytes: &[u8]) -> Option<IpAddr> {
@@ -207,6 +180,24 @@ mod tests {
             (".b", ".b", false),
         ] {
             assert_eq!(name_matches(pattern, host), expect, "{pattern} {host}");
+        }
+    }
+
+    #[test]
+    fn common_name_is_read_in_every_encoding() {
+        let names = [
+            rcgen::DnValue::Utf8String("zoë".to_owned()),
+            rcgen::DnValue::BmpString("zoë".try_into().expect("in the basic plane")),
+        ];
+        for name in names {
+            let mut params =
+                rcgen::CertificateParams::new(["a.b".to_owned(), "::1".to_owned()]).expect("names");
+            params.distinguished_name.push(rcgen::DnType::CommonName, name);
+            let signed = params.self_signed(&rcgen::KeyPair::generate().expect("a key")).expect("signed");
+            let parsed = Certificate::parse(signed.der()).expect("parsed");
+            assert_eq!((parsed.common_name.as_deref(), parsed.subject.as_str()), (Some("zoë"), "CN=zoë"));
+            assert_eq!((parsed.check_host("a.b"), parsed.check_host("[::1]")), (Ok(()), Ok(())));
+            assert!(Certificate::parse(&signed.der()[..100]).is_err());
         }
     }
 

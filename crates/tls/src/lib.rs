@@ -12,8 +12,6 @@
 mod error;
 mod settings;
 
-mod der;
-
 mod certificate;
 mod files;
 mod protocol;

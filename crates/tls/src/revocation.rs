@@ -7,9 +7,9 @@ use rustls::CertificateError;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use tokio::sync::watch;
+use x509_parser::parse_x509_crl;
 
 use crate::certificate::{Certificate, hex, significant};
-use crate::der::{Der, INTEGER, SEQUENCE};
 use crate::trust::Refusal;
 use crate::{TlsError, files};
 
@@ -38,8 +38,15 @@ impl Revoked {
         leaf: &CertificateDer<'_>,
         others: &[CertificateDer<'_>],
     ) -> Result<(), Refusal> {
-        let mut chain = std::iter::once(leaf).chain(others).filter_map(|der| Certificate::parse(der).ok());
-        let Some(certificate) = chain.find(|one| self.serials.binary_search(&one.serial).is_ok()) else {
+        // As in Go, a certificate that cannot be read fails the handshake: it might be on the list.
+        let chain: Result<Vec<_>, _> =
+            std::iter::once(leaf).chain(others).map(|der| Certificate::parse(der)).collect();
+        let chain = chain.map_err(|reason| Refusal {
+            kind: CertificateError::BadEncoding,
+            sentence: format!("x509: malformed certificate: {reason}"),
+        })?;
+        let Some(certificate) = chain.iter().find(|one| self.serials.binary_search(&one.serial).is_ok())
+        else {
             return Ok(());
         };
         let (serial, source) = (hex(&certificate.serial), &self.source);
@@ -90,10 +97,9 @@ fn serials(mut rest: &[u8]) -> Result<Vec<Vec<u8>>, String> {
     let mut lists = Vec::new();
     loop {
         rest = rest.trim_ascii_start();
-        let mut der = Der::new(rest);
-        if let Some(list) = numbers(&mut der) {
+        if let Some((after, list)) = numbers(rest) {
             lists.push(list);
-            rest = der.rest();
+            rest = after;
             continue;
         }
         let end = rest.windows(PEM_END.len()).position(|window| window == PEM_END);
@@ -105,7 +111,7 @@ fn serials(mut rest: &[u8]) -> Result<Vec<Vec<u8>>, String> {
             CertificateRevocationListDer::pem_slice_iter(text.trim_start_matches('\u{feff}').as_bytes())
         {
             let list = list.map_err(|error| error.to_string())?;
-            lists.push(numbers(&mut Der::new(&list)).ok_or_else(damaged)?);
+            lists.push(numbers(&list).ok_or_else(damaged)?.1);
         }
         match end {
             None if lists.is_empty() && text.contains("-----BEGIN ") => {
@@ -122,25 +128,13 @@ fn serials(mut rest: &[u8]) -> Result<Vec<Vec<u8>>, String> {
     Ok(serials)
 }
 
-/// Reads a list, and returns its serial numbers.
-fn numbers(der: &mut Der<'_>) -> Option<Vec<Vec<u8>>> {
-    let mut body = der.enter(SEQUENCE)?.enter(SEQUENCE)?;
-    // The version, which is missing in version 1.
-    body.one(INTEGER);
-    body.one(SEQUENCE)?;
-    body.name()?;
-    body.moment()?;
-    if body.peek().is_some_and(|tag| tag != SEQUENCE) {
-        // The `nextUpdate` field. Without it and without entries, these are the extensions.
-        body.any()?;
-    }
-    let mut numbers = Vec::new();
-    if let Some(mut entries) = body.enter(SEQUENCE) {
-        while entries.peek().is_some() {
-            numbers.push(significant(entries.enter(SEQUENCE)?.one(INTEGER)?).to_vec());
-        }
-    }
-    Some(numbers)
+/// Reads a list in DER, and returns what follows it, and its serial numbers.
+fn numbers(der: &[u8]) -> Option<(&[u8], Vec<Vec<u8>>)> {
+    let (rest, list) = parse_x509_crl(der).ok()?;
+    Some((
+        rest,
+        list.iter_revoked_certificates().map(|entry| significant(entry.raw_serial()).to_vec()).collect(),
+    ))
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! The frames of a WebSocket (RFC 6455, section 5), as a server receives them.
 //!
+//! `tungstenite` is not used: it reserves the announced length of a frame at once, outside of the memory budget.
+//!
 //! INVARIANT: messages are not collected. Their data is passed on as it arrives, so a frame needs no more memory than
 //! the bytes that were read at once.
 

@@ -1,6 +1,8 @@
 //! Notifies the service manager with systemd's `Type=notify` protocol: when the member serves, what it waits for, when
 //! it stops, and regularly that it is alive.
 //!
+//! The crate `sd-notify` is not used: its send blocks while the manager does not read, and it knows no abstract sockets.
+//!
 //! INVARIANT: a failed notification does not affect the member.
 
 use std::io;

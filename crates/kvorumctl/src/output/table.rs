@@ -1,5 +1,10 @@
 //! The output format `table`.
 
+use tabled::builder::Builder;
+use tabled::settings::object::Rows;
+use tabled::settings::style::HorizontalLine;
+use tabled::settings::{Alignment, Style};
+
 /// The separator of columns without borders.
 const GAP: &str = "  ";
 
@@ -58,26 +63,32 @@ impl Table {
 
     /// With borders, centered titles and right-aligned cells.
     fn boxed(&self) -> String {
-        let all = || std::iter::once(&self.head).chain(&self.rows);
-        let width =
-            |column: usize| all().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();
-        let widths: Vec<usize> = (0..self.head.len()).map(|column| width(column).unwrap_or(0)).collect();
-        let rules: Vec<String> = widths.iter().map(|width| format!("+{}", "-".repeat(width + 2))).collect();
-        let rule = rules.concat() + "+\n";
-        let head = self.head.iter().zip(&widths).map(|(title, width)| format!("| {title:^width$} "));
-        let mut text = rule.clone() + &head.collect::<String>() + "|\n" + &rule;
-        for row in &self.rows {
-            let cells = row.iter().zip(&widths).map(|(cell, width)| format!("| {cell:>width$} "));
-            text.push_str(&cells.collect::<String>());
-            text.push_str("|\n");
-        }
-        text + &rule
+        let head_rule = HorizontalLine::inherit(Style::ascii());
+        let mut table = std::iter::once(&self.head).chain(&self.rows).cloned().collect::<Builder>().build();
+        table
+            .with(Style::ascii().remove_horizontal().horizontals([(1, head_rule)]))
+            .with(Alignment::right())
+            .modify(Rows::first(), Alignment::center());
+        // etcdctl draws the rule below the titles even if no row follows.
+        let text = table.to_string() + "\n";
+        let rule = text.split_inclusive('\n').next().filter(|_| self.rows.is_empty());
+        text.clone() + rule.unwrap_or_default()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn borders_are_those_of_etcdctl() {
+        let mut table = Table::new(&["ID"]);
+        assert_eq!(table.boxed(), "+----+\n| ID |\n+----+\n+----+\n");
+        table.row(vec!["東京 1".to_owned()]);
+        table.row(vec!["1234567".to_owned()]);
+        let rule = "+---------+\n";
+        assert_eq!(table.boxed(), format!("{rule}|   ID    |\n{rule}|  東京 1 |\n| 1234567 |\n{rule}"));
+    }
 
     #[test]
     fn what_is_too_wide_is_turned() {

@@ -19,11 +19,12 @@ use clap::error::ErrorKind;
 use clap::{Args, Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::command_line::{duration, with_go_flags};
+use crate::commands::local::version;
+use crate::commands::maintenance::backup;
 use crate::failure::{Done, Failure, exit};
 use crate::help::{plain, shown, with_help};
 use crate::output::{print, print_line, say};
 use crate::program::{World, run_to_end};
-use crate::verbs::{backup, version};
 
 use wire::Wire;
 
@@ -42,7 +43,7 @@ struct CommandLine {
     #[command(flatten)]
     globals: Globals,
     #[command(subcommand)]
-    verb: Option<Verb>,
+    verb: Option<Action>,
 }
 
 /// The flags that all commands share.
@@ -95,7 +96,7 @@ pub(crate) struct Globals {
 
 /// The commands.
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum Action {
     /// Read a key.
     Get(keys::Get),
     /// List a directory.
@@ -199,11 +200,11 @@ pub(crate) fn act(name: &'static str, world: &World) -> Done {
         let mut help = CommandLine::command().name(name).bin_name(name);
         return print(plain(&help.render_help().to_string()).as_bytes());
     };
-    if let Verb::Backup(verb) = verb {
+    if let Action::Backup(verb) = verb {
         return run_to_end(async { verb.run().await.map_err(failure::plain) });
     }
     run_to_end(async {
-        let is_health = matches!(verb, Verb::ClusterHealth(_));
+        let is_health = matches!(verb, Action::ClusterHealth(_));
         let wire = match Wire::open(&parsed.globals, &world.environment).await {
             Err(_) if is_health => {
                 say("cluster may be unhealthy: failed to list members");
@@ -215,7 +216,7 @@ pub(crate) fn act(name: &'static str, world: &World) -> Done {
     })
 }
 
-impl Verb {
+impl Action {
     async fn run(self, wire: &Wire) -> Done {
         match self {
             Self::Get(verb) => verb.run(wire).await,

@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use super::failure::said;
 use super::shown::text;
 use super::wire::{Body, Reply, Wire, named_path, texts};
+use crate::commands::support::password;
 use crate::failure::{Done, Failure};
 use crate::output::{print, print_line};
-use crate::verbs::password;
 
 const FOLDER: &str = "/v2/auth/users";
 

@@ -10,10 +10,10 @@ use super::failure::arguments;
 use super::keys::judged;
 use super::shown::text;
 use super::wire::{Body, Reply, Wire, key_path};
+use crate::commands::concurrency::lock::execute;
+use crate::commands::support::signal::Stop;
 use crate::failure::{Done, Failure, exit};
 use crate::output::{print_line, say};
-use crate::verbs::lock::execute;
-use crate::verbs::signal::Stop;
 
 /// The maximum number of commands that run at the same time. Further changes wait.
 const RUNNING_MAX: usize = 256;

@@ -184,7 +184,7 @@ fn basic(user: &str, password: Option<String>) -> Result<String, Failure> {
     let told = match (user.split_once(':'), password) {
         (Some(_), _) => user.to_owned(),
         (None, Some(password)) => format!("{user}:{password}"),
-        (None, None) => format!("{user}:{}", crate::verbs::password::ask("Password: ")?),
+        (None, None) => format!("{user}:{}", crate::commands::support::password::ask("Password: ")?),
     };
     Ok(format!("Basic {}", STANDARD.encode(told)))
 }

@@ -1,0 +1,142 @@
+//! `migrate`: copies a v2 tree into v3 keys and verifies the copy. It can be repeated until nothing is missing.
+//!
+//! The keys are those of `--v2-bridge-prefix`: the file `/a/b` becomes `PREFIX` + `a/b`. A directory that is empty or
+//! has a TTL becomes the key of its path with a trailing slash. docs/COMPATIBILITY.md defines the mapping.
+//!
+//! INVARIANT: an existing key with a different value is only replaced with `--overwrite`, and only if it has not
+//! changed since it was compared.
+
+mod copy;
+mod report;
+mod source;
+pub(crate) mod version;
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
+
+use clap::Args;
+use client::Client;
+
+use crate::commands::support::signal::unless_stopped;
+use crate::failure::{Done, Failure, exit};
+use crate::output::print_line;
+use crate::session::{self, Session};
+
+use copy::{Copy, Standing};
+use report::Report;
+
+/// The maximum number of conflicting keys that are listed.
+const NAMED_MAX: usize = 20;
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  kvorumctl migrate --prefix=/v2/ --dry-run\n  kvorumctl migrate --prefix=/v2/\n  \
+                  kvorumctl --endpoints=old:2379 migrate --prefix=/v2/ --dest-endpoints=new:2379"
+)]
+pub(crate) struct Migrate {
+    /// Prefix of the v3 keys: the node /a/b becomes PREFIX + a/b.
+    #[arg(
+        long,
+        value_name = "PREFIX",
+        required_unless_present = "target_version",
+        default_value = "",
+        hide_default_value = true
+    )]
+    prefix: String,
+    /// Cluster to copy to. Default: the same cluster.
+    #[arg(long, value_delimiter = ',', value_name = "URLS")]
+    dest_endpoints: Vec<String>,
+    /// Node to copy; can be repeated. Hidden nodes (_NAME) are copied only if named.
+    #[arg(long = "path", default_value = "/", value_name = "PATH")]
+    paths: Vec<String>,
+    /// Replace existing keys that have another value.
+    #[arg(long)]
+    overwrite: bool,
+    /// Show what would be copied, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// User for reading v2, which has users of its own.
+    #[arg(long, value_name = "NAME:PASSWORD")]
+    v2_user: Option<String>,
+    /// As in etcdutl: prepare a data folder for this version, such as 3.6.
+    #[arg(long, value_name = "X.Y", requires = "data_dir", conflicts_with = "prefix")]
+    target_version: Option<String>,
+    /// Data folder of a stopped member.
+    #[arg(long, value_name = "FOLDER", requires = "target_version")]
+    data_dir: Option<PathBuf>,
+    /// Accepted for etcdutl; has no effect.
+    #[arg(long)]
+    force: bool,
+}
+
+impl Migrate {
+    pub(crate) async fn run(self, session: &Session) -> Done {
+        if let (Some(version), Some(folder)) = (&self.target_version, &self.data_dir) {
+            return version::judge(version, folder);
+        }
+        let written = AtomicUsize::new(0);
+        unless_stopped(Box::pin(self.copy(session, &written)), || stopped(&written)).await
+    }
+
+    async fn copy(&self, session: &Session, written: &AtomicUsize) -> Done {
+        let target = if self.dest_endpoints.is_empty() {
+            session.client.clone()
+        } else {
+            let endpoints = self.dest_endpoints.iter().map(String::as_str);
+            Client::new(session::config(&session.globals, endpoints)?)
+        };
+        let user = self.v2_user.as_deref();
+        let read = Instant::now();
+        let tree = source::read(session, &self.paths, user).await?;
+        let entries = source::entries(&tree, self.prefix.as_bytes());
+        let (client, patience, prefix) = (&target, session.patience(), self.prefix.clone());
+        let copy = Copy { client, patience, prefix, read, written };
+        let standing = copy.look(&entries).await?;
+        let mut report = Report::new(&tree, &self.prefix, &standing);
+        if self.dry_run {
+            return self.rehearse(&standing, report, session);
+        }
+        if !standing.others.is_empty() && !self.overwrite {
+            return Err(Self::in_the_way(&standing));
+        }
+        report.revision = copy.write(&standing).await.map_err(|mut failure| {
+            failure.details.push(stopped(written));
+            failure
+        })?;
+        report.verified = copy.verify(&entries).await?;
+        report.index_after = source::index(session, &self.paths, user).await?;
+        session.show(&report)
+    }
+
+    fn rehearse(&self, standing: &Standing<'_>, mut report: Report, session: &Session) -> Done {
+        let show = |word: &str, key: &[u8]| print_line(&format!("{word} {}", String::from_utf8_lossy(key)));
+        for entry in &standing.missing {
+            show("create", &entry.key)?;
+        }
+        for (entry, _) in &standing.others {
+            show(if self.overwrite { "overwrite" } else { "exists" }, &entry.key)?;
+        }
+        report.dry_run = true;
+        session.show(&report)
+    }
+
+    fn in_the_way(standing: &Standing<'_>) -> Failure {
+        let count = standing.others.len();
+        let text = format!("{count} keys exist with other values; nothing was copied");
+        let name = |key: &[u8]| format!("exists: {}", String::from_utf8_lossy(key));
+        let mut details: Vec<String> =
+            standing.others.iter().take(NAMED_MAX).map(|(entry, _)| name(&entry.key)).collect();
+        if count > NAMED_MAX {
+            details.push(format!("and {} more", count - NAMED_MAX));
+        }
+        details.push("hint: use --overwrite to replace them, or another --prefix".to_owned());
+        Failure { status: exit::ERROR, text: Some(text), details }
+    }
+}
+
+/// A message about the incomplete copy.
+fn stopped(written: &AtomicUsize) -> String {
+    let written = written.load(Ordering::Relaxed);
+    format!("migrate stopped: {written} keys were written, the copy is incomplete; run it again to continue")
+}

@@ -1,0 +1,140 @@
+//! `elect`: takes part in an election, or observes its leaders.
+
+use std::time::Duration;
+
+use clap::Args;
+use client::{Code, Fault};
+use proto::etcdserverpb::{RangeRequest, RangeResponse};
+use proto::v3electionpb::{CampaignRequest, LeaderRequest, ResignRequest};
+use tokio::time::sleep;
+
+use crate::commands::concurrency::lock::Tenure;
+use crate::commands::support::shown::open_range;
+use crate::commands::support::signal::Stop;
+use crate::failure::{Done, Failure};
+use crate::session::Session;
+
+/// The TTL of the lease in seconds: how long the leadership lasts if the program dies.
+const TTL: i64 = 60;
+
+/// The timeout for revoking the lease at the end.
+const FAREWELL: Duration = Duration::from_secs(5);
+
+/// The pause before a closed stream is reopened.
+const PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  kvorumctl elect master node-1\n  kvorumctl elect master --listen")]
+pub(crate) struct Elect {
+    /// Name of the election, and the value to announce as its leader.
+    #[arg(value_name = "ELECTION [PROPOSAL]")]
+    args: Vec<String>,
+    /// Print the leader and each new one, without taking part.
+    #[arg(short, long)]
+    listen: bool,
+}
+
+impl Elect {
+    pub(crate) async fn run(self, session: &Session) -> Done {
+        let mut args = self.args.into_iter();
+        let (Some(election), proposal, None) = (args.next(), args.next(), args.next()) else {
+            let text = "elect takes one election name argument and an optional proposal argument";
+            return Err(Failure::arguments(text));
+        };
+        match (proposal, self.listen) {
+            (None, true) => observe(session, election).await,
+            (None, false) => Err(Failure::arguments("no proposal argument but -l not set")),
+            (Some(_), true) => Err(Failure::arguments("proposal given but -l is set")),
+            (Some(proposal), false) => campaign(session, election, proposal).await,
+        }
+    }
+}
+
+async fn campaign(session: &Session, election: String, proposal: String) -> Done {
+    let mut stop = Stop::listen()?;
+    let mut tenure = tokio::select! {
+        tenure = Tenure::begin(session, TTL) => tenure?,
+        () = stop.heard() => return Err(Failure::error("context canceled")),
+    };
+    let name = election.into_bytes().into();
+    let request = CampaignRequest { name, lease: tenure.lease, value: proposal.into_bytes().into() };
+    let elected = tokio::select! {
+        elected = session.client.call(request, None) => elected.map_err(Failure::from),
+        () = tenure.over() => Err(Failure::error("elect: session expired")),
+        () = stop.heard() => Err(Failure::error("context canceled")),
+    };
+    let done = match elected {
+        Ok(elected) => {
+            let leader = elected.leader.unwrap_or_default();
+            let key = leader.key.clone();
+            let shown = session.call(RangeRequest { key, ..Default::default() }).await;
+            let shown = shown.and_then(|answer| session.show(&answer));
+            if shown.is_err() {
+                shown
+            } else {
+                tokio::select! {
+                    () = stop.heard() => {
+                        let resign = ResignRequest { leader: Some(leader) };
+                        session.client.call(resign, Some(FAREWELL)).await.map(drop).map_err(Failure::from)
+                    }
+                    () = tenure.over() => Err(Failure::error("elect: session expired")),
+                }
+            }
+        }
+        Err(failure) => Err(failure),
+    };
+    tenure.end(session).await;
+    done
+}
+
+/// Fails if this user may not observe the election. The service does not say why it has ended, so this reads the same keys.
+async fn check(session: &Session, question: &LeaderRequest) -> Done {
+    let (key, range_end) = open_range([&question.name, &b"/"[..]].concat().into(), true, false);
+    let request = RangeRequest { key, range_end, limit: 1, ..Default::default() };
+    match session.client.call(request, session.patience()).await {
+        Err(fault)
+            if matches!(
+                fault.code(),
+                Some(Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument)
+            ) =>
+        {
+            Err(fault.into())
+        }
+        // Everything else may pass.
+        _ => Ok(()),
+    }
+}
+
+/// Prints each leader until interrupted.
+async fn observe(session: &Session, election: String) -> Done {
+    let mut stop = Stop::listen()?;
+    let question = LeaderRequest { name: election.into_bytes().into() };
+    let mut last = None;
+    loop {
+        let mut leaders = tokio::select! {
+            leaders = session.client.ask(question.clone(), None) => leaders?,
+            () = stop.heard() => return Ok(()),
+        };
+        loop {
+            let leader = tokio::select! {
+                leader = leaders.next() => leader,
+                () = stop.heard() => return Ok(()),
+            };
+            let leader = match leader {
+                Some(Ok(leader)) => leader,
+                Some(Err(Fault::Refused(status))) if status.code() != Code::Unavailable => {
+                    check(session, &question).await?;
+                    break;
+                }
+                _ => break,
+            };
+            // After a reconnect, the stream starts with the leader that was printed last.
+            if leader.kv != last {
+                last.clone_from(&leader.kv);
+                let kvs = leader.kv.into_iter().collect();
+                session.show(&RangeResponse { header: leader.header, kvs, ..Default::default() })?;
+            }
+        }
+        sleep(PAUSE).await;
+    }
+}

@@ -1,0 +1,323 @@
+//! `make-mirror`: copies keys to another cluster, and then mirrors all changes.
+//!
+//! With `--position KEY`, the position is saved in a key at the destination, and the mirror continues from there after
+//! a restart. If the history since then was compacted, all keys are copied again, and surplus keys at the destination
+//! are deleted.
+//!
+//! `--verify` compares both clusters instead. With a position, it compares the destination with the source revision
+//! that the position refers to, so the mirror may keep running.
+//!
+//! INVARIANT: each transaction of the source is written in one transaction, unless it exceeds the limits.
+//! INVARIANT: with a position, no key at the destination ever returns to an older state.
+
+mod copy;
+mod position;
+mod progress;
+mod verify;
+mod write;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::Args;
+use client::{Call, Client, Code, Fault, Watch};
+use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, WatchCreateRequest};
+use proto::mvccpb::event::EventType;
+use proto::mvccpb::{Event, KeyValue};
+use tokio::time::{interval, sleep};
+
+use self::position::{Position, Stage};
+use self::progress::Progress;
+use crate::command_line::{duration, number};
+use crate::commands::support::shown::open_range;
+use crate::commands::support::signal::unless_stopped;
+use crate::failure::{Done, Failure, exit};
+use crate::output::say;
+use crate::session::{Session, config};
+
+/// The interval of progress requests to the source.
+const ASK: Duration = Duration::from_secs(1);
+
+/// The pause before a write without a response is repeated. Repeating a write of the mirror is harmless.
+const PAUSE: Duration = Duration::from_millis(500);
+
+#[derive(Clone, Debug, Args)]
+#[command(
+    after_help = "Examples:\n  kvorumctl make-mirror --prefix=app/ --dest-prefix=copy/ other:2379\n  kvorumctl make-mirror \
+                  --position=mirror/app --prefix=app/ other:2379\n  kvorumctl make-mirror --position=mirror/app \
+                  --prefix=app/ --verify other:2379"
+)]
+pub(crate) struct MakeMirror {
+    /// Endpoints of the destination cluster.
+    #[arg(value_name = "DESTINATION")]
+    args: Vec<String>,
+    /// Only mirror keys with this prefix.
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "PREFIX")]
+    prefix: String,
+    /// Replace --prefix by this prefix at the destination.
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "PREFIX")]
+    dest_prefix: String,
+    /// Remove --prefix from keys at the destination.
+    #[arg(long)]
+    no_dest_prefix: bool,
+    /// Only mirror changes from this revision on; copy nothing first.
+    #[arg(long, default_value = "0", value_parser = number, value_name = "REVISION")]
+    rev: i64,
+    /// Save the position in this key at the destination, and continue from it after a restart. Also deletes keys at the
+    /// destination that the source does not have.
+    #[arg(long, value_name = "KEY", conflicts_with = "rev")]
+    position: Option<String>,
+    /// Compare both clusters by hash and write nothing.
+    #[arg(long, conflicts_with = "rev")]
+    verify: bool,
+    /// Interval of progress reports on stderr; 0s turns them off.
+    #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
+    progress_every: Duration,
+    /// Serve progress and lag as metrics at http://HOST:PORT/metrics.
+    #[arg(long, value_name = "HOST:PORT")]
+    metrics_listen: Option<String>,
+    /// Maximum number of keys per transaction at the destination.
+    #[arg(long, default_value_t = 128, value_name = "COUNT")]
+    max_txn_ops: usize,
+    /// User at the destination.
+    #[arg(long, value_name = "NAME[:PASSWORD]")]
+    dest_user: Option<String>,
+    /// Password at the destination.
+    #[arg(long, value_name = "PASSWORD")]
+    dest_password: Option<String>,
+    /// Client certificate for the destination.
+    #[arg(long, value_name = "FILE")]
+    dest_cert: Option<String>,
+    /// Private key of that certificate.
+    #[arg(long, value_name = "FILE")]
+    dest_key: Option<String>,
+    /// CA certificates of the destination.
+    #[arg(long, value_name = "FILE")]
+    dest_cacert: Option<String>,
+    /// Allow connections to the destination without TLS.
+    #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", hide_possible_values = true, value_name = "true|false")]
+    dest_insecure_transport: bool,
+}
+
+/// A running mirror between two clusters.
+struct Mirror {
+    flags: MakeMirror,
+    source: Client,
+    target: Client,
+    patience: Option<Duration>,
+    progress: Arc<Progress>,
+    position: Option<Position>,
+}
+
+impl MakeMirror {
+    /// The prefix of the mirrored keys at the destination.
+    fn place(&self) -> &str {
+        if self.dest_prefix.is_empty() && !self.no_dest_prefix { &self.prefix } else { &self.dest_prefix }
+    }
+
+    pub(crate) async fn run(self, session: &Session) -> Done {
+        let [place] = self.args.as_slice() else {
+            return Err(Failure::arguments("make-mirror takes one destination argument"));
+        };
+        if !self.dest_prefix.is_empty() && self.no_dest_prefix {
+            let text = "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one";
+            return Err(Failure::arguments(text));
+        }
+        if self.position.is_some() && (self.no_dest_prefix && !self.prefix.is_empty()) {
+            let text = "--position needs a separate prefix at the destination: use --dest-prefix";
+            return Err(Failure::arguments(text));
+        }
+        let mut globals = session.globals.clone();
+        globals.user = self.dest_user.clone();
+        globals.password = self.dest_password.clone();
+        globals.cert = self.dest_cert.clone();
+        globals.key = self.dest_key.clone();
+        globals.cacert = self.dest_cacert.clone();
+        globals.insecure_transport = self.dest_insecure_transport;
+        // The rest is about the source.
+        (globals.auth_jwt_token, globals.discovery_srv) = (None, None);
+        globals.insecure_skip_tls_verify = false;
+        let target = Client::new(config(&globals, place.split(','))?);
+        let progress = Arc::new(Progress::default());
+        let mut mirror = Mirror {
+            source: session.client.clone(),
+            target,
+            patience: session.patience(),
+            progress: Arc::clone(&progress),
+            position: None,
+            flags: self,
+        };
+        if mirror.flags.verify {
+            return mirror.verify(session).await;
+        }
+        let (source, question) = (mirror.source.clone(), mirror.question());
+        let (every, listen) = (mirror.flags.progress_every, mirror.flags.metrics_listen.clone());
+        let has_position = mirror.flags.position.is_some();
+        let work = async {
+            let served = progress::serve(listen, Arc::clone(&progress));
+            tokio::select! {
+                done = Box::pin(mirror.run()) => done,
+                done = progress.report() => done,
+                done = progress.watch(&source, question, every) => done,
+                done = served => done,
+            }
+        };
+        let told = || progress.ended(has_position);
+        let done = Box::pin(unless_stopped(work, told)).await;
+        done.map_err(|mut failure| {
+            // If a signal stopped it, the message already contains this.
+            if failure.text.is_some() {
+                failure.details.push(if progress.has_begun() {
+                    progress.ended(has_position)
+                } else {
+                    "nothing was written or deleted at the destination".to_owned()
+                });
+            }
+            failure
+        })
+    }
+}
+
+impl Mirror {
+    async fn run(&mut self) -> Done {
+        if let Some(key) = self.flags.position.clone() {
+            self.find(&key).await?;
+        }
+        let mut start = match self.position.as_ref().and_then(Position::revision) {
+            Some(revision) => revision + 1,
+            None if self.flags.rev > 0 => self.flags.rev,
+            None => self.copy().await? + 1,
+        };
+        while self.follow(start).await? {
+            say("the source has compacted the missing history: copying everything again");
+            start = self.copy().await? + 1;
+        }
+        Ok(())
+    }
+
+    /// Reads the position saved by an earlier run.
+    async fn find(&mut self, key: &str) -> Done {
+        let header = self.source.call(self.question(), self.patience).await?.header.unwrap_or_default();
+        let mut position = Position::new(key, header.cluster_id, &self.flags.prefix, self.flags.place());
+        position.look_up(&self.target, self.patience).await?;
+        match position.revision() {
+            Some(revision) if revision > header.revision => {
+                return Err(Failure::error(format!(
+                    "the mirror is at revision {revision}, but the source only at {}: the source was restored from a backup. Delete \
+                     {key} at the destination to copy everything again",
+                    header.revision
+                )));
+            }
+            Some(revision) => say(&format!("continuing after revision {revision}")),
+            None => say("no saved position: copying everything"),
+        }
+        self.position = Some(position);
+        Ok(())
+    }
+
+    /// Mirrors changes from revision `start` on. Returns true if the history was compacted and everything must be
+    /// copied again.
+    async fn follow(&mut self, start: i64) -> Result<bool, Failure> {
+        let (key, range_end) = self.range();
+        let create = WatchCreateRequest { key, range_end, start_revision: start, ..Default::default() };
+        let mut watch = Watch::open_behind_events(&self.source, create);
+        let asking = watch.progress();
+        let mut ticks = interval(ASK);
+        self.progress.follows(start - 1);
+        loop {
+            let answer = tokio::select! {
+                answer = watch.next() => answer,
+                _ = ticks.tick() => {
+                    asking.ask();
+                    continue;
+                }
+            };
+            let Some(answer) = answer else { return Err(Failure::error("the watch has ended")) };
+            let answer = answer?;
+            if answer.canceled {
+                if answer.compact_revision > 0 && self.position.is_some() {
+                    return Ok(true);
+                }
+                let compacted = "etcdserver: mvcc: required revision has been compacted";
+                let reason = if answer.compact_revision > 0 { compacted } else { &answer.cancel_reason };
+                return Err(Failure::new(exit::INTERRUPTED, reason));
+            }
+            for change in answer.events.chunk_by(|one, next| revision(one) == revision(next)) {
+                let requests = change.iter().filter_map(|event| self.event(event)).collect();
+                self.write(requests, change.first().map(|event| Stage::At(revision(event)))).await?;
+                self.progress.came_to(change.first().map_or(0, revision));
+            }
+            if answer.events.is_empty() {
+                self.progress.came_to(answer.header.map_or(0, |header| header.revision));
+            }
+        }
+    }
+
+    /// A cheap read that returns the current revision of the source. It only needs permissions that the mirror has
+    /// anyway.
+    fn question(&self) -> RangeRequest {
+        let prefix = self.flags.prefix.as_bytes();
+        let key = if prefix.is_empty() { &b"\0"[..] } else { prefix };
+        RangeRequest { key: Bytes::copy_from_slice(key), keys_only: true, ..Default::default() }
+    }
+
+    fn range(&self) -> (Bytes, Bytes) {
+        open_range(self.flags.prefix.clone().into_bytes().into(), true, false)
+    }
+
+    /// Sends a request. With a position, retries temporary errors until there is a response.
+    async fn insist<C: Call + Clone>(&self, client: &Client, request: C) -> Result<C::Reply, Failure> {
+        loop {
+            match client.call(request.clone(), self.patience).await {
+                Err(fault) if self.position.is_some() && passes(&fault) => sleep(PAUSE).await,
+                answer => return Ok(answer?),
+            }
+        }
+    }
+
+    /// The key at the destination.
+    fn renamed(&self, key: &[u8]) -> Bytes {
+        let rest = key.strip_prefix(self.flags.prefix.as_bytes()).unwrap_or(key);
+        match self.flags.dest_prefix.as_bytes() {
+            [] if self.flags.no_dest_prefix => Bytes::copy_from_slice(rest),
+            [] => Bytes::copy_from_slice(key),
+            prefix => [prefix, rest].concat().into(),
+        }
+    }
+
+    fn is_position(&self, key: &[u8]) -> bool {
+        self.position.as_ref().is_some_and(|position| position.key() == key)
+    }
+
+    fn put(&self, pair: &KeyValue) -> Option<Request> {
+        let (key, value) = (self.renamed(&pair.key), pair.value.clone());
+        let put = PutRequest { key, value, ..Default::default() };
+        (!self.is_position(&put.key)).then_some(Request::RequestPut(put))
+    }
+
+    fn event(&self, event: &Event) -> Option<Request> {
+        let pair = event.kv.clone().unwrap_or_default();
+        match event.r#type() {
+            EventType::Put => self.put(&pair),
+            EventType::Delete => {
+                let delete = DeleteRangeRequest { key: self.renamed(&pair.key), ..Default::default() };
+                (!self.is_position(&delete.key)).then_some(Request::RequestDeleteRange(delete))
+            }
+        }
+    }
+}
+
+/// Whether an error is temporary, such as a missing leader or a lost connection.
+fn passes(fault: &Fault) -> bool {
+    match fault {
+        Fault::Broken { .. } | Fault::Deadline { .. } | Fault::Cut { .. } => true,
+        fault => matches!(fault.code(), Some(Code::Unavailable | Code::ResourceExhausted)),
+    }
+}
+
+fn revision(event: &Event) -> i64 {
+    event.kv.as_ref().map_or(0, |pair| pair.mod_revision)
+}

@@ -1,0 +1,109 @@
+//! `put`: writes a key, with a value from the arguments or from stdin.
+
+use std::ffi::OsString;
+use std::io::Read as _;
+
+use bytes::Bytes;
+use clap::Args;
+use prost::Message as _;
+use proto::etcdserverpb::{PutRequest, PutResponse};
+use serde_json::Value;
+
+use crate::commands::support::shown;
+use crate::failure::{Done, Failure, exit};
+use crate::go;
+use crate::output::{Fields, Output, Shown, message};
+use crate::session::Session;
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  kvorumctl put greeting hello\n  kvorumctl put config < config.json\n  \
+                  kvorumctl put session x --lease=6eb4a1f910977023")]
+#[allow(clippy::struct_excessive_bools, reason = "each is a separate flag")]
+pub(crate) struct Put {
+    /// Key and value. Without a value, it is read from stdin.
+    #[arg(value_name = "KEY [VALUE]")]
+    args: Vec<OsString>,
+    /// Attach the key to this lease (its ID in hex).
+    #[arg(long, value_name = "ID")]
+    lease: Option<String>,
+    /// Print the previous key and value, too.
+    #[arg(long)]
+    prev_kv: bool,
+    /// Keep the current value.
+    #[arg(long)]
+    ignore_value: bool,
+    /// Keep the current lease.
+    #[arg(long)]
+    ignore_lease: bool,
+}
+
+impl Put {
+    pub(crate) async fn run(self, session: &Session) -> Done {
+        let request = self.request()?;
+        session.show(&session.call(request).await?)
+    }
+
+    /// The request for the arguments.
+    pub(crate) fn request(&self) -> Result<PutRequest, Failure> {
+        let mut args = self.args.clone().into_iter().map(shown::bytes);
+        let key = args.next().ok_or_else(incomplete)?;
+        let given = args.next();
+        if self.ignore_value && given.is_some() {
+            return Err(Failure::arguments("put command needs only 1 argument when 'ignore-value' is set"));
+        }
+        let lease =
+            self.lease.as_deref().map_or(Ok(0), go::parse_hex).map_err(|reason| {
+                Failure::arguments(format!("bad lease ID ({reason}), expecting ID in Hex"))
+            })?;
+        let value = match given {
+            Some(value) => value,
+            None if self.ignore_value => Bytes::new(),
+            None => stdin()?,
+        };
+        Ok(PutRequest {
+            key,
+            value,
+            lease,
+            prev_kv: self.prev_kv,
+            ignore_value: self.ignore_value,
+            ignore_lease: self.ignore_lease,
+        })
+    }
+}
+
+fn incomplete() -> Failure {
+    Failure::arguments("put command needs 1 argument and input from stdin or 2 arguments")
+}
+
+/// The value from stdin. As in etcdctl, it must not be empty: the program before the pipe may have failed.
+fn stdin() -> Result<Bytes, Failure> {
+    let mut value = Vec::new();
+    std::io::stdin()
+        .read_to_end(&mut value)
+        .map_err(|error| Failure::new(exit::IO, format!("cannot read the value from stdin: {error}")))?;
+    if value.is_empty() { Err(incomplete()) } else { Ok(value.into()) }
+}
+
+impl Shown for PutResponse {
+    fn simple(&self, output: Output) -> Vec<u8> {
+        let mut text = b"OK\n".to_vec();
+        text.extend(self.prev_kv.iter().flat_map(|pair| shown::pair(output, pair)));
+        text
+    }
+
+    fn json(&self, _output: Output) -> Value {
+        message("etcdserverpb.PutResponse", self)
+    }
+
+    fn fields(&self, _output: Output) -> Fields {
+        let mut fields = Fields::of(self.header.as_ref());
+        if let Some(pair) = &self.prev_kv {
+            fields.key_value("Prev", pair);
+        }
+        fields
+    }
+
+    fn protobuf(&self) -> Option<Vec<u8>> {
+        Some(self.encode_to_vec())
+    }
+}

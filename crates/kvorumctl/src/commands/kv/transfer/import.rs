@@ -1,0 +1,348 @@
+//! `import`: changes the keys with a prefix to the content of a file, or shows what that would change.
+//!
+//! The file is read twice: first completely, so that nothing is written if it is damaged or incomplete.
+//!
+//! INVARIANT: a key that another client changes between the comparison and the write is not changed.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{BufRead as _, BufReader};
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use clap::Args;
+use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::response_op::Response;
+use proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use super::{Entry, Line, hex, read};
+use crate::commands::support::pages::Pages;
+use crate::commands::support::progress;
+use crate::commands::support::shown::open_range;
+use crate::commands::support::signal::unless_stopped;
+use crate::failure::{Done, Failure, exit};
+use crate::go;
+use crate::output::{Fields, Output, Shown, print_line};
+use crate::session::Session;
+
+/// The limits of one transaction, in keys and bytes. Members reject more than 128 operations or 1.5 MiB.
+const PIECE_KEYS_MAX: usize = 100;
+const PIECE_BYTES_MAX: usize = 1024 * 1024;
+/// The maximum length of a line in bytes: two values of the maximum size in base64.
+const LINE_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// The maximum number of keys in a file that can be remembered for `--delete`.
+const KEYS_MAX: usize = 10_000_000;
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Keys that already have the same value are not written again. Imported keys have no lease.\n\nExamples:\n  kvorumctl import \
+                  --dry-run app.jsonl\n  kvorumctl import app.jsonl\n  kvorumctl import --delete --prefix app/ \
+                  --dest-prefix copy/ app.jsonl"
+)]
+pub(crate) struct Import {
+    /// File that `export` wrote.
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Only import keys with this prefix.
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "PREFIX")]
+    prefix: String,
+    /// Replace --prefix by this prefix.
+    #[arg(long, value_name = "PREFIX")]
+    dest_prefix: Option<String>,
+    /// Delete keys with the prefix that are not in the file.
+    #[arg(long)]
+    delete: bool,
+    /// Show what would change, key by key, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// The number of changes, made or simulated.
+#[derive(Debug, Default)]
+struct Report {
+    dry_run: bool,
+    created: u64,
+    updated: u64,
+    deleted: u64,
+    same: u64,
+    revision: i64,
+}
+
+/// The result of checking a file.
+struct Checked {
+    prefix: Vec<u8>,
+    lines: u64,
+}
+
+impl Import {
+    pub(crate) async fn run(self, session: &Session) -> Done {
+        let checked = self.check()?;
+        let (exported, wanted) = (&checked.prefix[..], self.prefix.as_bytes());
+        if self.delete && !exported.starts_with(wanted) && !wanted.starts_with(exported) {
+            return Err(self.failed(format!(
+                "it contains no keys with the prefix {}, but those with {}, so --delete would delete everything there; \
+                 --dest-prefix imports keys under another prefix",
+                go::quoted(wanted),
+                go::quoted(exported)
+            )));
+        }
+        if self.delete && self.place(exported).is_empty() && !(exported.is_empty() && wanted.is_empty()) {
+            return Err(self
+                .failed("--delete with an empty --dest-prefix would delete all other keys of the cluster"));
+        }
+        let report = std::sync::Mutex::new(Report { dry_run: self.dry_run, ..Report::default() });
+        let held = || report.lock().expect("not poisoned");
+        let told = || format!("import stopped: {}; run it again to continue", held().words());
+        let work = async {
+            let result = self.act(session, &checked, &report).await;
+            result.map_err(|mut failure| {
+                failure.details.push(format!("before that, {}; run it again to continue", held().words()));
+                failure
+            })?;
+            session.show(&*held())
+        };
+        unless_stopped(Box::pin(work), told).await
+    }
+
+    fn failed(&self, text: impl std::fmt::Display) -> Failure {
+        Failure::new(exit::INVALID_INPUT, format!("{}: {text}; nothing was imported", self.file.display()))
+    }
+
+    /// The lines of the file with their numbers.
+    fn lines(&self) -> Result<impl Iterator<Item = Result<(u64, String), Failure>>, Failure> {
+        let file = File::open(&self.file).map_err(|error| self.failed(error))?;
+        let (mut reader, mut number, name) = (BufReader::new(file), 0, self.file.display().to_string());
+        Ok(std::iter::from_fn(move || {
+            number += 1;
+            let mut line = String::new();
+            let refused = |why: String| Failure::new(exit::INVALID_INPUT, format!("{name}:{number}: {why}"));
+            match std::io::Read::take(&mut reader, LINE_BYTES_MAX).read_line(&mut line) {
+                Ok(0) => None,
+                Ok(_) if !line.ends_with('\n') => Some(Err(refused("the line is truncated".to_owned()))),
+                Ok(_) => Some(Ok((number, line))),
+                Err(error) => Some(Err(refused(error.to_string()))),
+            }
+        }))
+    }
+
+    /// Reads the whole file, so that nothing is written if it is damaged or incomplete.
+    fn check(&self) -> Result<Checked, Failure> {
+        let (mut sum, mut checked, mut is_whole) =
+            (Sha256::new(), Checked { prefix: Vec::new(), lines: 0 }, false);
+        for line in self.lines()? {
+            let (number, text) = line?;
+            let parsed = read(&text).map_err(|reason| self.failed(format!("line {number}: {reason}")))?;
+            match (number, parsed) {
+                _ if is_whole => return Err(self.failed(format!("line {number} is after the end"))),
+                (1, Line::Head { prefix }) => checked.prefix = prefix,
+                (1, _) => return Err(self.failed("the first line is not an export header")),
+                (_, Line::Head { .. }) => {
+                    return Err(self.failed(format!("line {number} is another header")));
+                }
+                (_, Line::Key(_)) => checked.lines += 1,
+                (_, Line::End { keys, sha256 }) => {
+                    if keys != checked.lines || sha256 != hex(&sum.clone().finalize()) {
+                        return Err(
+                            self.failed("the checksum does not match: a line was changed or is missing")
+                        );
+                    }
+                    is_whole = true;
+                }
+            }
+            sum.update(&text);
+        }
+        if is_whole {
+            Ok(checked)
+        } else {
+            Err(self.failed("the file is incomplete: its last line is missing"))
+        }
+    }
+
+    /// The key at the destination, or `None` if it does not have the prefix.
+    fn renamed(&self, key: &[u8]) -> Option<Bytes> {
+        let rest = key.strip_prefix(self.prefix.as_bytes())?;
+        let begin = self.dest_prefix.as_ref().unwrap_or(&self.prefix);
+        Some([begin.as_bytes(), rest].concat().into())
+    }
+
+    /// The prefix at the destination of everything that is imported, from a file with the prefix `exported`.
+    fn place(&self, exported: &[u8]) -> Bytes {
+        let wanted = self.prefix.as_bytes();
+        self.renamed(if exported.starts_with(wanted) { exported } else { wanted }).unwrap_or_default()
+    }
+
+    async fn act(&self, session: &Session, checked: &Checked, report: &std::sync::Mutex<Report>) -> Done {
+        let bar = progress::counting("keys");
+        let (mut piece, mut bytes, mut known) = (Vec::new(), 0, BTreeSet::new());
+        for line in self.lines()? {
+            let Ok(Line::Key(Entry { key, value })) = read(&line?.1) else { continue };
+            let Some(key) = self.renamed(&key) else { continue };
+            if self.delete {
+                if known.len() >= KEYS_MAX {
+                    return Err(Failure::error(format!(
+                        "--delete supports at most {KEYS_MAX} keys: import one prefix at a time"
+                    )));
+                }
+                known.insert(key.clone());
+            }
+            let more = key.len() + value.len();
+            if piece.len() >= PIECE_KEYS_MAX || bytes + more > PIECE_BYTES_MAX && !piece.is_empty() {
+                bar.inc(piece.len() as u64);
+                self.import(session, std::mem::take(&mut piece), report).await?;
+                bytes = 0;
+            }
+            bytes += more;
+            piece.push((key, Bytes::from(value)));
+        }
+        if !piece.is_empty() {
+            self.import(session, piece, report).await?;
+        }
+        if self.delete {
+            self.delete_others(session, checked, &known, report).await?;
+        }
+        bar.finish_and_clear();
+        Ok(())
+    }
+
+    /// Compares some keys and writes those that differ.
+    async fn import(
+        &self,
+        session: &Session,
+        piece: Vec<(Bytes, Bytes)>,
+        report: &std::sync::Mutex<Report>,
+    ) -> Done {
+        let look =
+            |key: &Bytes| Request::RequestRange(RangeRequest { key: key.clone(), ..Default::default() });
+        let looks = piece.iter().map(|(key, _)| RequestOp { request: Some(look(key)) }).collect();
+        let seen = session.call(TxnRequest { success: looks, ..Default::default() }).await?;
+        let (mut compare, mut success) = (Vec::new(), Vec::new());
+        let (mut created, mut updated, mut same) = (0, 0, 0);
+        for ((key, value), seen) in piece.into_iter().zip(seen.responses) {
+            let Some(Response::ResponseRange(found)) = seen.response else { continue };
+            let known = found.kvs.first();
+            match known {
+                Some(known) if known.value == value => {
+                    same += 1;
+                    continue;
+                }
+                Some(_) => updated += 1,
+                None => created += 1,
+            }
+            self.tell(if known.is_some() { '~' } else { '+' }, &key)?;
+            compare.push(unchanged(&key, known.map_or(0, |known| known.mod_revision)));
+            let put = PutRequest { key, value, ..Default::default() };
+            success.push(RequestOp { request: Some(Request::RequestPut(put)) });
+        }
+        let revision = self.write(session, compare, success).await?;
+        let mut report = report.lock().expect("not poisoned");
+        report.created += created;
+        report.updated += updated;
+        report.same += same;
+        report.revision = report.revision.max(revision);
+        Ok(())
+    }
+
+    async fn delete_others(
+        &self,
+        session: &Session,
+        checked: &Checked,
+        known: &BTreeSet<Bytes>,
+        report: &std::sync::Mutex<Report>,
+    ) -> Done {
+        let begin = self.place(&checked.prefix);
+        let mut pages =
+            Pages::of(&session.client, open_range(begin, true, false), 0, session.patience()).keys_only();
+        while let Some(page) = pages.next().await? {
+            let others: Vec<_> = page.into_iter().filter(|pair| !known.contains(&pair.key)).collect();
+            for piece in others.chunks(PIECE_KEYS_MAX) {
+                let (mut compare, mut success) = (Vec::new(), Vec::new());
+                for pair in piece {
+                    self.tell('-', &pair.key)?;
+                    compare.push(unchanged(&pair.key, pair.mod_revision));
+                    let delete = DeleteRangeRequest { key: pair.key.clone(), ..Default::default() };
+                    success.push(RequestOp { request: Some(Request::RequestDeleteRange(delete)) });
+                }
+                let revision = self.write(session, compare, success).await?;
+                let mut report = report.lock().expect("not poisoned");
+                report.deleted += piece.len() as u64;
+                report.revision = report.revision.max(revision);
+            }
+        }
+        Ok(())
+    }
+
+    /// Prints a change in a dry run.
+    fn tell(&self, sign: char, key: &[u8]) -> Done {
+        if self.dry_run { print_line(&format!("{sign} {}", go::quoted(key))) } else { Ok(()) }
+    }
+
+    async fn write(
+        &self,
+        session: &Session,
+        compare: Vec<Compare>,
+        success: Vec<RequestOp>,
+    ) -> Result<i64, Failure> {
+        if self.dry_run || success.is_empty() {
+            return Ok(0);
+        }
+        let reply = session.call(TxnRequest { compare, success, ..Default::default() }).await?;
+        if reply.succeeded {
+            return Ok(reply.header.map_or(0, |header| header.revision));
+        }
+        Err(Failure::error("some keys were changed by other clients at the same time and were skipped"))
+    }
+}
+
+/// A comparison that fails if the key was changed since it was read. A revision of 0 means that it did not exist.
+fn unchanged(key: &Bytes, seen: i64) -> Compare {
+    let (target, union) = match seen {
+        0 => (CompareTarget::Create, TargetUnion::CreateRevision(0)),
+        seen => (CompareTarget::Mod, TargetUnion::ModRevision(seen)),
+    };
+    Compare {
+        result: CompareResult::Equal.into(),
+        target: target.into(),
+        key: key.clone(),
+        target_union: Some(union),
+        ..Default::default()
+    }
+}
+
+impl Report {
+    fn words(&self) -> String {
+        let Self { created, updated, deleted, same, .. } = self;
+        let begin = if self.dry_run { "dry run: " } else { "" };
+        format!("{begin}{created} created, {updated} updated, {deleted} deleted, {same} unchanged")
+    }
+}
+
+impl Shown for Report {
+    fn simple(&self, _output: Output) -> Vec<u8> {
+        format!("{}\n", self.words()).into_bytes()
+    }
+
+    fn json(&self, _output: Output) -> Value {
+        json!({
+            "dryRun": self.dry_run,
+            "created": self.created,
+            "updated": self.updated,
+            "deleted": self.deleted,
+            "same": self.same,
+            "revision": self.revision,
+        })
+    }
+
+    fn fields(&self, _output: Output) -> Fields {
+        let mut fields = Fields::default();
+        fields.value("DryRun", self.dry_run);
+        fields.value("Created", self.created);
+        fields.value("Updated", self.updated);
+        fields.value("Deleted", self.deleted);
+        fields.value("Same", self.same);
+        fields.value("Revision", self.revision);
+        fields
+    }
+}

@@ -1,0 +1,106 @@
+//! `export` and `import`: keys and values as lines of JSON, for use by other programs or in version control.
+//!
+//! The first line describes the source. The last line contains the number of keys and a SHA-256, so that an incomplete
+//! file is detected. Each line in between is one key, with `key` and `value`, or `keyBase64` and `valueBase64` if they
+//! are not valid UTF-8. docs/FORMATS.md specifies the lines.
+
+pub(crate) mod export;
+pub(crate) mod import;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Map, Value, json};
+
+/// The version of the format.
+const VERSION: u64 = 1;
+
+/// A key in the file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Entry {
+    key: Vec<u8>,
+    value: Vec<u8>,
+}
+
+/// A parsed line.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Line {
+    Head { prefix: Vec<u8> },
+    Key(Entry),
+    End { keys: u64, sha256: String },
+}
+
+/// Adds bytes as text, or as base64 under another name if they are not valid UTF-8.
+fn put(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => object.insert(name.to_owned(), text.into()),
+        Err(_) => object.insert(format!("{name}Base64"), STANDARD.encode(bytes).into()),
+    };
+}
+
+fn take(object: &Value, name: &str) -> Option<Vec<u8>> {
+    if let Some(text) = object[name].as_str() {
+        return Some(text.as_bytes().to_vec());
+    }
+    STANDARD.decode(object[format!("{name}Base64")].as_str()?).ok()
+}
+
+/// The first line.
+fn head(cluster: u64, revision: i64, prefix: &[u8]) -> Value {
+    let mut object = Map::new();
+    object.insert("kvorumExport".to_owned(), VERSION.into());
+    object.insert("cluster".to_owned(), format!("{cluster:x}").into());
+    object.insert("revision".to_owned(), revision.into());
+    put(&mut object, "prefix", prefix);
+    Value::Object(object)
+}
+
+/// The last line.
+fn end(keys: u64, sha256: &str) -> Value {
+    json!({"end": true, "keys": keys, "sha256": sha256})
+}
+
+/// Parses a line. The error is a description for the user.
+fn read(text: &str) -> Result<Line, String> {
+    let value: Value = serde_json::from_str(text).map_err(|error| format!("not valid JSON: {error}"))?;
+    if let Some(version) = value.get("kvorumExport") {
+        if version.as_u64() != Some(VERSION) {
+            return Err(format!("unsupported format {version}; this version reads {VERSION}"));
+        }
+        return Ok(Line::Head { prefix: take(&value, "prefix").unwrap_or_default() });
+    }
+    if value["end"].as_bool() == Some(true) {
+        let sha256 = value["sha256"].as_str().unwrap_or_default().to_owned();
+        return Ok(Line::End { keys: value["keys"].as_u64().unwrap_or_default(), sha256 });
+    }
+    let key = take(&value, "key").filter(|key| !key.is_empty()).ok_or("the key is missing")?;
+    let value = take(&value, "value").ok_or("the value is missing")?;
+    Ok(Line::Key(Entry { key, value }))
+}
+
+/// A SHA-256 in hex.
+fn hex(sum: &[u8]) -> String {
+    sum.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_come_back_as_they_went() {
+        let mut object = Map::new();
+        put(&mut object, "key", b"a\n\"");
+        put(&mut object, "value", b"\xff\x00");
+        let line = Value::Object(object).to_string();
+        assert_eq!(line, r#"{"key":"a\n\"","valueBase64":"/wA="}"#);
+        let entry = Entry { key: b"a\n\"".to_vec(), value: b"\xff\x00".to_vec() };
+        assert_eq!(read(&line), Ok(Line::Key(entry)));
+        assert_eq!(read(&head(7, 3, b"p/").to_string()), Ok(Line::Head { prefix: b"p/".to_vec() }));
+        let last = Line::End { keys: 2, sha256: "ab".to_owned() };
+        assert_eq!(read(&end(2, "ab").to_string()), Ok(last));
+        for wrong in ["{", "{}", "[]", r#"{"key":"","value":""}"#, r#"{"key":"a"}"#, r#"{"kvorumExport":2}"#]
+        {
+            assert!(read(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! `backup`: copies the data directory of a stopped Kvorum or etcd member, like etcdutl 3.5 and the v2 client. The copy
+//! is a new single-member cluster, so it can never be mistaken for the old member.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use restore::{Plan, RestoreError, Sight, is_own, member_of, restore_folder};
+use stdx::chain;
+
+use crate::commands::watched;
+use crate::failure::{Done, Failure};
+use crate::output::say;
+
+/// The member name if the directory does not contain one, as with etcd.
+const NAME: &str = "default";
+const URL: &str = "http://localhost:2380";
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Stop the member first, or use `snapshot save` while it runs. The copy is a new cluster with only this member: start it \
+                  with --data-dir FOLDER, then add the others.\n\nExample:\n  kvorumctl backup \
+                  --data-dir /var/lib/kvorum --backup-dir /backup/kvorum"
+)]
+pub(crate) struct Backup {
+    /// Data folder of the stopped member.
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "FOLDER")]
+    data_dir: String,
+    /// Folder of the log, if it is not in the data folder.
+    #[arg(long, value_name = "FOLDER")]
+    wal_dir: Option<PathBuf>,
+    /// Folder for the copy; must be empty or not exist.
+    #[arg(long = "backup-dir", default_value = "", hide_default_value = true, value_name = "FOLDER")]
+    target: String,
+    /// Folder for the log of the copy. Default: in the copy.
+    #[arg(long = "backup-wal-dir", default_value = "", hide_default_value = true, value_name = "FOLDER")]
+    target_log: String,
+    /// Accepted for etcdutl: v3 keys are always copied.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    with_v3: Option<String>,
+}
+
+impl Backup {
+    pub(crate) async fn run(self) -> Done {
+        for (name, value) in [("data-dir", &self.data_dir), ("backup-dir", &self.target)] {
+            if value.is_empty() {
+                return Err(Failure::arguments(format!("backup requires --{name}")));
+            }
+        }
+        let (source, target) = (PathBuf::from(&self.data_dir), PathBuf::from(&self.target));
+        let target_log = Some(PathBuf::from(&self.target_log))
+            .filter(|log| !self.target_log.is_empty() && *log != target.join("member/wal"));
+        let wal_dir = self.wal_dir;
+        let done = watched(0, Sight::default(), move || {
+            let (name, urls) = named(&source, wal_dir.as_deref())?;
+            let founders: Vec<String> = urls.iter().map(|url| format!("{name}={url}")).collect();
+            let (founders, urls) = (founders.join(","), urls.join(","));
+            let plan = Plan::new(target.clone(), &name, &founders, &urls, "backup")
+                .map_err(|error| Failure::error(chain(&error)))?;
+            let plan = Plan { log: target_log, ..plan };
+            let restored = restore_folder(&source, wal_dir.as_deref(), false, &plan).map_err(|error| {
+                let mut failure = refused(&error);
+                if !matches!(error, RestoreError::Taken(_) | RestoreError::LogTaken(_)) {
+                    failure.details.push(format!("nothing was backed up, {} is unchanged", target.display()));
+                }
+                failure
+            })?;
+            Ok::<_, Failure>((source, target, name, restored))
+        });
+        let (source, target, name, restored) = done.await??;
+        say(&format!(
+            "backed up {} at index {} to {}: member {name} of a new single-member cluster, revision {}",
+            source.display(),
+            restored.origin.position().index,
+            target.display(),
+            restored.revision,
+        ));
+        Ok(())
+    }
+}
+
+/// The name and peer URLs of the member that owns the directory.
+fn named(folder: &Path, log: Option<&Path>) -> Result<(String, Vec<String>), Failure> {
+    let member = if is_own(folder) { member_of(folder, log).map_err(|error| refused(&error))? } else { None };
+    Ok(match member {
+        Some(member) if member.is_started() => (member.name, member.peer_urls),
+        Some(member) => (NAME.to_owned(), member.peer_urls),
+        None => (NAME.to_owned(), vec![URL.to_owned()]),
+    })
+}
+
+fn refused(error: &RestoreError) -> Failure {
+    Failure::error(chain(error))
+}

@@ -1,0 +1,73 @@
+//! `hashkv FILE`: prints the hash of the history in a snapshot, as `endpoint hashkv` does for its cluster. Works
+//! offline.
+
+use clap::Args;
+use restore::{FileHash, hash_file};
+use serde_json::{Value, json};
+use types::Revision;
+
+use crate::commands::look_into;
+use crate::failure::{Done, Failure};
+use crate::output::{Fields, Output, Shown, Table};
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "The number is the one that `endpoint hashkv` shows for the cluster that made the snapshot.\n\n\
+                  Example:\n  kvorumctl hashkv backup.db --rev 4711"
+)]
+pub(crate) struct HashKv {
+    #[arg(value_name = "FILE")]
+    args: Vec<String>,
+    /// Hash up to this revision; 0 means the latest.
+    #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "N")]
+    rev: u64,
+}
+
+impl HashKv {
+    pub(crate) async fn run(self, output: Output) -> Done {
+        let [name] = self.args.as_slice() else {
+            return Err(Failure::arguments("hashkv requires exactly one argument"));
+        };
+        let at = Some(Revision(self.rev)).filter(|at| at.0 > 0);
+        let hash = look_into(name, 1, move |source, place| hash_file(source, at, place)).await?;
+        output.show(&Found(hash))
+    }
+}
+
+/// The hash, printed like etcdutl.
+struct Found(FileHash);
+
+impl Found {
+    /// Like etcd, -1 if there was no compaction.
+    fn compacted(&self) -> i64 {
+        self.0.compacted.and_then(|compacted| i64::try_from(compacted.0).ok()).unwrap_or(-1)
+    }
+
+    fn cells(&self) -> Vec<String> {
+        vec![self.0.hash.to_string(), self.0.revision.to_string(), self.compacted().to_string()]
+    }
+}
+
+impl Shown for Found {
+    fn simple(&self, _output: Output) -> Vec<u8> {
+        (self.cells().join(", ") + "\n").into_bytes()
+    }
+
+    fn json(&self, _output: Output) -> Value {
+        json!({ "hash": self.0.hash, "hashRevision": self.0.revision.0, "compactRevision": self.compacted() })
+    }
+
+    fn fields(&self, _output: Output) -> Fields {
+        let mut fields = Fields::default();
+        fields.value("Hash", self.0.hash);
+        fields.value("Hash revision", self.0.revision.0);
+        fields.value("Compact revision", self.compacted());
+        fields
+    }
+
+    fn table(&self, _output: Output) -> Option<Table> {
+        let mut table = Table::new(&["Hash", "Hash Revision", "Compact Revision"]);
+        table.row(self.cells());
+        Some(table)
+    }
+}

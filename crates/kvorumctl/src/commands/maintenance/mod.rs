@@ -1,0 +1,7 @@
+//! Commands that back up, check and shrink stored data.
+
+pub(crate) mod alarm;
+pub(crate) mod backup;
+pub(crate) mod defrag;
+pub(crate) mod hashkv;
+pub(crate) mod snapshot;

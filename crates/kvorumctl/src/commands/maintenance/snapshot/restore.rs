@@ -1,0 +1,211 @@
+//! `snapshot restore`: creates the data directory of a member of a new cluster from a snapshot. Works offline.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use restore::{
+    Archive, Goal, Origin, Plan, Replayed, RestoreError, Sight, Source, SourceError, restore, restore_folder,
+};
+use stdx::chain;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+use types::Revision;
+
+use crate::commands::watched;
+use crate::failure::{Done, Failure, exit};
+use crate::output::say;
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Restore the same file on every member, each with its own name and URLs. They start as a new cluster.\n\n\
+    Example:\n  \
+    kvorumctl snapshot restore backup.db --name a --data-dir /var/lib/kvorum \\\n      \
+    --initial-cluster a=http://h1:2380,b=http://h2:2380 \\\n      \
+    --initial-advertise-peer-urls http://h1:2380"
+)]
+pub(crate) struct Restore {
+    /// Snapshot file.
+    #[arg(value_name = "[FILE]")]
+    args: Vec<String>,
+    /// Data folder to create; must be empty or not exist. Default: NAME.etcd.
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "FOLDER")]
+    data_dir: String,
+    /// Folder for the log, such as one on another disk. Default: in the data folder.
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "FOLDER")]
+    wal_dir: String,
+    /// Name of this member.
+    #[arg(long, default_value = "default", value_name = "NAME")]
+    name: String,
+    /// Names and peer URLs of all members of the new cluster.
+    #[arg(long, default_value = "default=http://localhost:2380", value_name = "NAME=URL,...")]
+    initial_cluster: String,
+    /// Token of the new cluster, the same on every member.
+    #[arg(long, default_value = "etcd-cluster", value_name = "TOKEN")]
+    initial_cluster_token: String,
+    /// Peer URLs of this member.
+    #[arg(long, default_value = "http://localhost:2380", value_name = "URLS")]
+    initial_advertise_peer_urls: String,
+    /// Accept an etcd file without a checksum, such as a copy of member/snap/db.
+    #[arg(long)]
+    skip_hash_check: bool,
+    /// Accepted for etcdutl; has no effect.
+    #[arg(long, value_name = "BYTES")]
+    initial_memory_map_size: Option<u64>,
+    /// Raise the revision by this much, so that it is beyond all that clients have seen.
+    #[arg(long, value_name = "N")]
+    bump_revision: Option<u64>,
+    /// Replay the archive that a member wrote with its own --archive-dir on top of the snapshot. Without FILE, begin with
+    /// the newest suitable snapshot in that folder.
+    #[arg(long, value_name = "FOLDER", conflicts_with = "from_data_dir")]
+    archive_dir: Option<PathBuf>,
+    /// Replay the archive up to this revision.
+    #[arg(long, value_name = "N", requires = "archive_dir", conflicts_with = "to_time")]
+    to_revision: Option<u64>,
+    /// Replay the archive up to this time, such as 2026-11-22T04:30:00Z. The last second before it may be missing.
+    #[arg(long, value_name = "TIME", requires = "archive_dir", value_parser = moment)]
+    to_time: Option<i64>,
+    /// Restore from the data folder of a stopped member, of Kvorum or etcd, instead of a snapshot. Includes v2 data.
+    #[arg(long, value_name = "FOLDER")]
+    from_data_dir: Option<PathBuf>,
+    /// Folder of the log, if it is not in that data folder.
+    #[arg(long, value_name = "FOLDER", requires = "from_data_dir")]
+    from_wal_dir: Option<PathBuf>,
+    /// Restore from a Kvorum folder with a damaged log: keep what is before the damage, lose the rest.
+    #[arg(long, requires = "from_data_dir")]
+    salvage: bool,
+    /// Mark all revisions before the raised one as compacted, so that watches start again. Needs --bump-revision.
+    #[arg(long)]
+    mark_compacted: bool,
+}
+
+impl Restore {
+    pub(crate) async fn run(self) -> Done {
+        let plan = self.plan()?;
+        let archive = self.archive();
+        let sight = Sight::default();
+        let (name, (done, plan)) = match (self.from_data_dir, self.args.as_slice()) {
+            (Some(folder), []) => {
+                let (name, log) = (folder.display().to_string(), self.from_wal_dir);
+                let salvage = self.salvage;
+                let work = move || (restore_folder(&folder, log.as_deref(), salvage, &plan), plan);
+                (name, watched(0, sight, work).await?)
+            }
+            (None, names @ ([] | [_])) => {
+                let path = match (names, &archive) {
+                    ([name], _) => PathBuf::from(name),
+                    (_, Some(archive)) => archive.base().map_err(|error| refused(&error))?,
+                    _ => return Err(Failure::arguments("snapshot restore requires exactly one argument")),
+                };
+                let mut source = Source::open(&path, sight.clone()).map_err(|error| refused(&error))?;
+                let bytes = source.bytes();
+                let work = move || (restore(&mut source, archive.as_ref(), &plan), plan);
+                (path.display().to_string(), watched(bytes * 2, sight, work).await?)
+            }
+            _ => return Err(Failure::arguments("snapshot restore requires exactly one argument")),
+        };
+        let restored = done.map_err(|error| match &error {
+            RestoreError::Source(SourceError::Stopped) => {
+                let text = format!("stopped: nothing was restored, {} is unchanged", plan.data_dir.display());
+                Failure::new(exit::INTERRUPTED, text)
+            }
+            RestoreError::Taken(_) | RestoreError::LogTaken(_) => refused(&error),
+            error => {
+                let mut failure = refused(error);
+                failure
+                    .details
+                    .push(format!("nothing was restored, {} is unchanged", plan.data_dir.display()));
+                failure
+            }
+        })?;
+        let origin = match restored.origin {
+            Origin::Kvorum(head) | Origin::Replayed(head, _) => {
+                format!("a snapshot of cluster {}", head.cluster)
+            }
+            Origin::Etcd(_) => "etcd data".to_owned(),
+            Origin::Stopped(Some(cluster), _) => format!("a member of cluster {cluster}"),
+            Origin::Stopped(None, _) => "a member without its log".to_owned(),
+        };
+        let index = match restored.origin {
+            Origin::Replayed(head, _) => head.id.index,
+            other => other.position().index,
+        };
+        say(&format!(
+            "restored {name} ({origin} at log index {index}) to {}: member {} of the new cluster {}, revision {}",
+            plan.data_dir.display(),
+            plan.member,
+            plan.cluster,
+            restored.revision,
+        ));
+        if let Origin::Replayed(_, replayed) = restored.origin {
+            say(&told(replayed));
+        }
+        if restored.alarms > 0 {
+            say(
+                "hint: the snapshot contains active alarms: see `alarm list`, and use `alarm disarm` when all members run",
+            );
+        }
+        Ok(())
+    }
+
+    fn archive(&self) -> Option<Archive> {
+        let goal = match (self.to_revision, self.to_time) {
+            (Some(revision), _) => Goal::Revision(Revision(revision)),
+            (None, Some(time)) => Goal::Time(time),
+            (None, None) => Goal::End,
+        };
+        self.archive_dir.clone().map(|folder| Archive { folder, goal })
+    }
+
+    fn plan(&self) -> Result<Plan, Failure> {
+        let missing = match (self.bump_revision, self.mark_compacted) {
+            (Some(0), _) => return Err(Failure::arguments("--bump-revision has to be greater than 0")),
+            (Some(_), false) => Some("mark-compacted"),
+            (None, true) => Some("bump-revision"),
+            (Some(_), true) | (None, false) => None,
+        };
+        if let Some(missing) = missing {
+            return Err(Failure::error(format!(
+                "if any flags in the group [bump-revision mark-compacted] are set they must all be set; missing [{missing}]"
+            )));
+        }
+        let data_dir = match self.data_dir.as_str() {
+            "" => PathBuf::from(format!("{}.etcd", self.name)),
+            folder => PathBuf::from(folder),
+        };
+        let log = Some(PathBuf::from(&self.wal_dir))
+            .filter(|log| !self.wal_dir.is_empty() && *log != data_dir.join("member/wal"));
+        let plan = Plan::new(
+            data_dir,
+            &self.name,
+            &self.initial_cluster,
+            &self.initial_advertise_peer_urls,
+            &self.initial_cluster_token,
+        );
+        let plan = plan.map_err(|error| refused(&error))?;
+        Ok(Plan { log, leap: self.bump_revision, skip_hash_check: self.skip_hash_check, ..plan })
+    }
+}
+
+/// Describes how far the archive was replayed.
+fn told(replayed: Replayed) -> String {
+    let index = replayed.position.index;
+    let when = replayed.wall_ns.and_then(|at| OffsetDateTime::from_unix_timestamp_nanos(at.into()).ok());
+    let when = when.and_then(|at| at.format(&Rfc3339).ok());
+    let end = if replayed.is_end { ", the end of the archive" } else { "" };
+    match when {
+        Some(when) => format!("replayed the archive up to log index {index}, archived at {when}{end}"),
+        None => format!("the archive has nothing to replay after log index {index}"),
+    }
+}
+
+/// Parses a time into nanoseconds since 1970-01-01 UTC.
+fn moment(text: &str) -> Result<i64, String> {
+    let time = OffsetDateTime::parse(text, &Rfc3339)
+        .map_err(|_| "expected a time such as 2026-11-22T04:30:00Z".to_owned())?;
+    i64::try_from(time.unix_timestamp_nanos()).map_err(|_| "the time is out of range".to_owned())
+}
+
+/// An error with its causes.
+fn refused(error: &dyn std::error::Error) -> Failure {
+    Failure::error(chain(error))
+}

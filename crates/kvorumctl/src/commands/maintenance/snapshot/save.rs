@@ -1,0 +1,161 @@
+//! `snapshot save`: saves the whole database of a member to a file.
+//!
+//! INVARIANT: the file gets its final name only when it is complete, synced to disk, and its checksum was verified.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use client::Fault;
+use proto::etcdserverpb::{SnapshotRequest, StatusRequest};
+use sha2::{Digest as _, Sha256};
+
+use crate::commands::support::progress;
+use crate::commands::support::signal::Stop;
+use crate::failure::{Done, Failure, exit};
+use crate::output::print_line;
+use crate::session::Session;
+
+/// The size of the checksum at the end, in bytes.
+const SUM_BYTES: usize = 32;
+
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  kvorumctl --endpoints=127.0.0.1:2379 snapshot save backup.db")]
+pub(crate) struct Save {
+    #[arg(value_name = "FILE")]
+    args: Vec<String>,
+}
+
+impl Save {
+    pub(crate) async fn run(self, session: &Session) -> Done {
+        let [name] = self.args.as_slice() else {
+            return Err(Failure::arguments("snapshot save expects one argument"));
+        };
+        let endpoints: Vec<String> = session.client.endpoints().map(ToString::to_string).collect();
+        if endpoints.len() != 1 {
+            return Err(Failure::new(
+                exit::INTERRUPTED,
+                format!(
+                    "snapshot must be requested to one selected node, not multiple [{}]",
+                    endpoints.join(" ")
+                ),
+            ));
+        }
+        let mut stop = Stop::listen()?;
+        let mut part = Part::create(Path::new(name))?;
+        tokio::select! {
+            fetched = fetch(session, &mut part) => fetched?,
+            () = stop.heard() => {
+                let text = format!("stopped: nothing was saved, {} was removed", part.path.display());
+                return Err(Failure::new(exit::INTERRUPTED, text));
+            }
+        }
+        part.finish(Path::new(name))?;
+        print_line(&format!("Snapshot saved at {name}"))
+    }
+}
+
+/// The incomplete file. It is removed on drop, unless it was finished.
+struct Part {
+    path: PathBuf,
+    file: File,
+    sum: Sha256,
+    /// The last bytes received, which may be the checksum.
+    tail: Vec<u8>,
+    bytes: u64,
+    is_finished: bool,
+}
+
+async fn fetch(session: &Session, part: &mut Part) -> Done {
+    let interrupted = |fault| {
+        let mut failure = Failure::from(fault).with_status(exit::INTERRUPTED);
+        failure.details.push("nothing was saved".to_owned());
+        failure
+    };
+    // Check quickly whether the member responds. The first byte of a large snapshot takes longer, because the member
+    // reads the whole database once to determine the size of the file.
+    if let Err(fault @ (Fault::Deadline { .. } | Fault::Broken { .. })) =
+        session.client.call(StatusRequest {}, session.patience()).await
+    {
+        return Err(interrupted(fault));
+    }
+    let mut bar = progress::waiting("the member prepares the snapshot");
+    let mut pieces =
+        session.client.ask(SnapshotRequest {}, session.long_patience()).await.map_err(interrupted)?;
+    while let Some(piece) = pieces.next().await {
+        let piece = piece.map_err(interrupted)?;
+        if part.bytes == 0 {
+            bar.finish_and_clear();
+            bar = progress::bytes(0);
+        }
+        part.write(&piece.blob)?;
+        bar.set_length(part.bytes + piece.remaining_bytes);
+        bar.set_position(part.bytes);
+    }
+    bar.finish_and_clear();
+    Ok(())
+}
+
+impl Part {
+    fn create(name: &Path) -> Result<Self, Failure> {
+        let path = PathBuf::from(format!("{}.part", name.display()));
+        let opened = OpenOptions::new().create(true).write(true).truncate(true).mode(0o600).open(&path);
+        let file = opened.map_err(|error| {
+            let text = format!("could not open {0} (open {0}: {1})", path.display(), said(&error));
+            Failure::new(exit::INTERRUPTED, text)
+        })?;
+        Ok(Self { path, file, sum: Sha256::new(), tail: Vec::new(), bytes: 0, is_finished: false })
+    }
+
+    fn failed(&self, act: &str, error: &io::Error) -> Failure {
+        let text = format!("could not {act} {} ({}); nothing was saved", self.path.display(), said(error));
+        Failure::new(exit::INTERRUPTED, text)
+    }
+
+    fn write(&mut self, piece: &[u8]) -> Done {
+        self.file.write_all(piece).map_err(|error| self.failed("write", &error))?;
+        self.bytes += piece.len() as u64;
+        self.tail.extend_from_slice(piece);
+        let known = self.tail.len().saturating_sub(SUM_BYTES);
+        self.sum.update(self.tail.drain(..known).as_slice());
+        Ok(())
+    }
+
+    /// Verifies the checksum, syncs the file to disk and renames it.
+    fn finish(mut self, name: &Path) -> Done {
+        if self.sum.clone().finalize().as_slice() != self.tail.as_slice() {
+            let text =
+                format!("sha256 checksum not found or wrong [bytes: {}]; nothing was saved", self.bytes);
+            return Err(Failure::new(exit::INTERRUPTED, text));
+        }
+        self.file.sync_all().map_err(|error| self.failed("sync", &error))?;
+        std::fs::rename(&self.path, name).map_err(|error| self.failed("rename", &error))?;
+        self.is_finished = true;
+        let folder = name.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        File::open(folder).and_then(|folder| folder.sync_all()).map_err(|error| {
+            Failure::io(format!("{} was saved, directory not synced: {error}", name.display()))
+        })
+    }
+}
+
+impl Drop for Part {
+    fn drop(&mut self) {
+        if !self.is_finished {
+            // If it cannot be removed, its name shows that it is incomplete.
+            let _left = std::fs::remove_file(&self.path);
+        }
+    }
+}
+
+/// The error text of Go.
+fn said(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::NotFound => "no such file or directory".to_owned(),
+        io::ErrorKind::PermissionDenied => "permission denied".to_owned(),
+        io::ErrorKind::IsADirectory => "is a directory".to_owned(),
+        io::ErrorKind::StorageFull => "no space left on device".to_owned(),
+        _ => error.to_string(),
+    }
+}

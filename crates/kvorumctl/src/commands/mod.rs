@@ -1,0 +1,183 @@
+//! The commands: one folder per subject.
+
+pub(crate) mod auth;
+pub(crate) mod cluster;
+pub(crate) mod concurrency;
+pub(crate) mod kv;
+pub(crate) mod local;
+pub(crate) mod maintenance;
+pub(crate) mod status;
+pub(crate) mod support;
+
+use clap::Subcommand;
+
+use self::auth::{enable, role, user};
+use self::cluster::{downgrade, member, migrate, move_leader};
+use self::concurrency::{elect, lease, lock};
+use self::kv::{compaction, del, get, keys, make_mirror, put, transfer, txn, watch};
+use self::local::{completion, context, man, options, tls, version};
+use self::maintenance::{alarm, backup, defrag, hashkv, snapshot};
+use self::status::{check, doctor, endpoint, top};
+use crate::command_line::command;
+use crate::failure::{Done, Failure};
+use crate::session::Session;
+
+pub(crate) use support::work::{look_into, watched};
+
+/// The commands.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Action {
+    /// Write a key.
+    Put(put::Put),
+    /// Read a key or a range of keys.
+    Get(get::Get),
+    /// Delete a key or a range of keys.
+    Del(del::Del),
+    /// Compare, then read and write, in one transaction.
+    Txn(txn::Txn),
+    /// Show changes of keys as they happen.
+    Watch(watch::WatchArgs),
+    /// Count keys and their sizes by prefix.
+    #[command(subcommand)]
+    Keys(keys::Keys),
+    /// Discard the history before a revision.
+    Compaction(compaction::Compaction),
+    /// Manage leases: keys that expire.
+    #[command(subcommand)]
+    Lease(lease::Lease),
+    /// Take a named lock, and run a command under it.
+    Lock(lock::Lock),
+    /// Take part in an election, or watch its leaders.
+    Elect(elect::Elect),
+    /// List, add, replace and remove members.
+    #[command(subcommand)]
+    Member(member::MemberAction),
+    /// Show health, status and hashes of each member.
+    Endpoint(endpoint::EndpointArgs),
+    /// Transfer leadership to another member.
+    MoveLeader(move_leader::MoveLeader),
+    /// List and disarm alarms.
+    #[command(subcommand)]
+    Alarm(alarm::Alarm),
+    /// Return free space of the database to the disk.
+    Defrag(defrag::Defrag),
+    /// Save, check and restore snapshots.
+    #[command(subcommand)]
+    Snapshot(snapshot::Snapshot),
+    /// Copy the data folder of a stopped member.
+    Backup(backup::Backup),
+    /// Print the hash of the keys in a snapshot.
+    Hashkv(hashkv::HashKv),
+    /// Copy keys to another cluster, and keep following.
+    MakeMirror(make_mirror::MakeMirror),
+    /// Write keys and values as lines of JSON.
+    Export(transfer::export::Export),
+    /// Load such a file, or show what that would change.
+    Import(transfer::import::Import),
+    /// Copy a v2 tree into v3 keys.
+    Migrate(migrate::Migrate),
+    /// Prepare the cluster for an older version.
+    #[command(subcommand)]
+    Downgrade(downgrade::Downgrade),
+    /// Turn authentication on or off.
+    #[command(subcommand)]
+    Auth(enable::Auth),
+    /// Manage users, passwords and their roles.
+    #[command(subcommand)]
+    User(user::User),
+    /// Manage roles and their permissions.
+    #[command(subcommand)]
+    Role(role::Role),
+    /// Check the cluster for problems.
+    Doctor(doctor::Doctor),
+    /// Show members, request rates and latencies, live.
+    Top(top::Top),
+    /// Measure performance, or memory use.
+    #[command(subcommand)]
+    Check(check::Check),
+    /// Create a CA and certificates.
+    #[command(subcommand)]
+    Tls(tls::Tls),
+    /// Print the version.
+    Version(version::Version),
+    /// Print a completion script for a shell.
+    Completion(completion::Completion),
+    /// Print the manual page, or write all of them.
+    Man(man::Man),
+    /// List the flags that all commands share.
+    Options(options::Options),
+    /// Save connection flags under a name.
+    #[command(subcommand)]
+    Context(context::ContextAction),
+}
+
+impl Action {
+    /// Whether the command connects to members.
+    pub(crate) fn needs_cluster(&self) -> bool {
+        !matches!(
+            self,
+            Self::Snapshot(snapshot::Snapshot::Status(_) | snapshot::Snapshot::Restore(_))
+                | Self::Backup(_)
+                | Self::Hashkv(_)
+                | Self::Tls(_)
+                | Self::Version(_)
+                | Self::Completion(_)
+                | Self::Man(_)
+                | Self::Options(_)
+                | Self::Context(_)
+        )
+    }
+
+    pub(crate) async fn run(self, session: &Session) -> Done {
+        match self {
+            Self::Put(action) => action.run(session).await,
+            Self::Get(action) => action.run(session).await,
+            Self::Del(action) => action.run(session).await,
+            Self::Txn(action) => action.run(session).await,
+            Self::Watch(action) => action.run(session).await,
+            Self::Compaction(action) => action.run(session).await,
+            Self::Lease(action) => action.run(session).await,
+            Self::Lock(action) => action.run(session).await,
+            Self::Elect(action) => action.run(session).await,
+            Self::Member(action) => action.run(session).await,
+            Self::Endpoint(action) => action.run(session).await,
+            Self::MoveLeader(action) => action.run(session).await,
+            Self::Alarm(action) => action.run(session).await,
+            Self::Defrag(action) => action.run(session).await,
+            Self::Snapshot(action) => action.run(session).await,
+            Self::Backup(action) => action.run().await,
+            Self::Hashkv(action) => action.run(session.output).await,
+            Self::MakeMirror(action) => Box::pin(action.run(session)).await,
+            Self::Migrate(action) => Box::pin(action.run(session)).await,
+            Self::Downgrade(action) => action.run(session).await,
+            Self::Auth(action) => action.run(session).await,
+            Self::User(action) => action.run(session).await,
+            Self::Role(action) => action.run(session).await,
+            Self::Check(action) => action.run(session).await,
+            Self::Tls(action) => action.run(session),
+            Self::Version(_) => version::Version::run(session.name),
+            Self::Completion(action) => action.run(command(session.name)),
+            Self::Man(action) => action.run(session),
+            Self::Options(_) => options::Options::run(session),
+            Self::Context(action) => action.run(session),
+            Self::Export(action) => action.run(session).await,
+            Self::Import(action) => action.run(session).await,
+            Self::Keys(action) => Box::pin(action.run(session)).await,
+            Self::Doctor(action) => Box::pin(action.run(session)).await,
+            Self::Top(action) => action.run(session).await,
+        }
+    }
+}
+
+/// The only argument, or an error with the text `otherwise`.
+fn one(args: &[String], otherwise: &str) -> Result<String, Failure> {
+    match args {
+        [word] => Ok(word.clone()),
+        _ => Err(Failure::arguments(otherwise)),
+    }
+}
+
+/// Converts strings to bytes.
+fn names(names: &[String]) -> Vec<Vec<u8>> {
+    names.iter().map(|name| name.clone().into_bytes()).collect()
+}

@@ -1,0 +1,518 @@
+//! Evaluation of the collected facts, with the limits for notes, warnings and errors.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use super::facts::{Facts, Told};
+use super::{Finding, Level};
+use crate::commands::support::metrics::{Metrics, seconds};
+use crate::go;
+use crate::output::counted;
+use crate::session::Session;
+
+/// The 99th percentile of log syncs, in seconds.
+const SYNC_WARNING: f64 = 0.03;
+const SYNC_BAD: f64 = 0.128;
+/// The round trip between members, in seconds: half of a heartbeat interval, and twice the interval.
+const PEER_WARNING: f64 = 0.05;
+const PEER_BAD: f64 = 0.2;
+/// The difference of clocks, in seconds. Smaller differences cannot be measured.
+const CLOCK_WARNING: f64 = 2.0;
+const CLOCK_BAD: f64 = 30.0;
+/// The used part of the quota.
+const QUOTA_WARNING: f64 = 0.8;
+const QUOTA_BAD: f64 = 0.95;
+/// The amount of free space for which a defragmentation is recommended, in bytes and as a part of the database.
+const SLACK_BYTES: i64 = 100 * 1024 * 1024;
+const SLACK_PART: f64 = 0.5;
+/// The number of committed entries that a member has not applied yet.
+const BEHIND_WARNING: u64 = 1000;
+/// The remaining validity of a certificate, in seconds.
+const DAY: i64 = 24 * 3600;
+const CERTIFICATE_WARNING: i64 = 30 * DAY;
+const CERTIFICATE_BAD: i64 = 3 * DAY;
+/// The part of the allowed open files that is in use.
+const FILES_WARNING: f64 = 0.8;
+/// The duration of a linearizable read.
+const READ_WARNING: Duration = Duration::from_millis(100);
+/// Leader changes per hour.
+const LEADERS_WARNING: f64 = 3.0;
+
+/// The findings collected so far.
+struct Findings<'a> {
+    facts: &'a Facts,
+    all: Vec<Finding>,
+}
+
+/// Evaluates all facts.
+pub(super) fn judge(facts: &Facts, session: &Session) -> Vec<Finding> {
+    let mut findings = Findings { facts, all: Vec::new() };
+    findings.members();
+    findings.versions();
+    findings.levels();
+    findings.leaders();
+    findings.alarms();
+    findings.clocks();
+    findings.files();
+    findings.configuration(session);
+    for told in &facts.told {
+        findings.reach(told);
+        findings.room(told);
+        if let Some(metrics) = &told.metrics {
+            findings.disk(told, metrics);
+            findings.peers(told, metrics);
+            findings.process(told, metrics);
+            findings.certificates(told, metrics);
+        }
+    }
+    findings.all
+}
+
+fn now() -> i64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
+}
+
+/// `Fine` below `warning`, `Bad` from `bad` on.
+fn level(value: f64, warning: f64, bad: f64) -> Level {
+    match value {
+        value if value >= bad => Level::Bad,
+        value if value >= warning => Level::Warning,
+        _ => Level::Fine,
+    }
+}
+
+impl Findings<'_> {
+    fn add(
+        &mut self,
+        level: Level,
+        area: &'static str,
+        told: Option<&Told>,
+        text: String,
+        hint: &'static str,
+    ) {
+        let member = told.map(|told| self.facts.name(told)).unwrap_or_default();
+        let hint = Some(hint).filter(|hint| !hint.is_empty());
+        self.all.push(Finding { level, area, member, text, hint });
+    }
+
+    fn members(&mut self) {
+        let (all, learners) =
+            (self.facts.members.len(), self.facts.members.iter().filter(|member| member.is_learner).count());
+        let voters = all - learners;
+        if all == 0 {
+            return;
+        }
+        let silent = self.facts.silent_voters();
+        let spare = voters.saturating_sub(1) / 2;
+        let (level, hint) = match voters {
+            1 => (
+                Level::Warning,
+                "a single member is a single point of failure; three members survive the loss of one",
+            ),
+            voters if voters % 2 == 0 => (
+                Level::Warning,
+                "an even number of members survives no more failures than one member fewer: add or remove one",
+            ),
+            _ => (Level::Fine, ""),
+        };
+        let text = format!(
+            "{}, {}; can lose {spare} and keep working; not answering now: {silent}",
+            counted(voters as u64, "voter"),
+            counted(learners as u64, "learner")
+        );
+        self.add(level, "members", None, text, hint);
+        if silent > spare {
+            let text =
+                format!("{silent} of {voters} voters do not answer: there is no majority, so writes fail");
+            self.add(
+                Level::Bad,
+                "members",
+                None,
+                text,
+                "start them; if they are lost, see docs/operations/failures.md",
+            );
+        }
+        let unstarted: Vec<String> = self
+            .facts
+            .members
+            .iter()
+            .filter(|member| member.name.is_empty())
+            .map(|member| format!("{:x}", member.id))
+            .collect();
+        if !unstarted.is_empty() {
+            let text = format!("added but never started: {}", unstarted.join(", "));
+            self.add(
+                Level::Warning,
+                "members",
+                None,
+                text,
+                "start it, or remove it with `member remove`: it counts for the majority",
+            );
+        }
+    }
+
+    fn versions(&mut self) {
+        let versions: BTreeSet<&str> = self
+            .facts
+            .told
+            .iter()
+            .filter_map(|told| told.status.as_ref())
+            .map(|status| status.version.as_str())
+            .collect();
+        let list = versions.iter().copied().collect::<Vec<_>>().join(", ");
+        match versions.len() {
+            0 => {}
+            1 => self.add(Level::Fine, "version", None, format!("all members run {list}"), ""),
+            _ => {
+                let text = format!("members run different versions: {list}");
+                self.add(
+                    Level::Warning,
+                    "version",
+                    None,
+                    text,
+                    "finish the upgrade: new features are off until all members have the same version",
+                );
+            }
+        }
+    }
+
+    fn leaders(&mut self) {
+        let statuses = || self.facts.told.iter().filter_map(|told| told.status.as_ref());
+        let leaders: BTreeSet<u64> = statuses().map(|status| status.leader).collect();
+        let terms: BTreeSet<u64> = statuses().map(|status| status.raft_term).collect();
+        match (leaders.len(), leaders.first()) {
+            (0, _) => {}
+            (1, Some(0)) => {
+                self.add(
+                    Level::Bad,
+                    "leader",
+                    None,
+                    "there is no leader".to_owned(),
+                    "more than half of the members must be running and able to reach each other",
+                );
+            }
+            (1, Some(leader)) => {
+                let named = self.facts.members.iter().find(|member| member.id == *leader);
+                let name = named.map_or_else(|| format!("{leader:x}"), |member| member.name.clone());
+                self.add(Level::Fine, "leader", None, format!("{name} is the leader; all members agree"), "");
+            }
+            _ => {
+                let text = format!(
+                    "members disagree about the leader ({} different answers, terms {terms:?})",
+                    leaders.len()
+                );
+                self.add(
+                    Level::Bad,
+                    "leader",
+                    None,
+                    text,
+                    "an election is in progress, or the network is partitioned",
+                );
+            }
+        }
+    }
+
+    fn alarms(&mut self) {
+        let Some(alarms) = &self.facts.alarms else {
+            self.add(Level::Note, "alarms", None, "unknown: the request failed".to_owned(), "");
+            return;
+        };
+        let alarms: Vec<String> =
+            alarms.iter().map(|(member, kind)| format!("{kind} on member {member:x}")).collect();
+        if alarms.is_empty() {
+            self.add(Level::Fine, "alarms", None, "none".to_owned(), "");
+        } else {
+            let hint = "NOSPACE: run `compaction`, `defrag`, then `alarm disarm`. CORRUPT: `endpoint hashkv --cluster` shows which member differs";
+            self.add(Level::Bad, "alarms", None, alarms.join(", "), hint);
+        }
+    }
+
+    fn clocks(&mut self) {
+        let ahead: Vec<f64> = self.facts.told.iter().filter_map(|told| told.ahead_seconds).collect();
+        let (Some(least), Some(most)) =
+            (ahead.iter().copied().reduce(f64::min), ahead.iter().copied().reduce(f64::max))
+        else {
+            return;
+        };
+        let apart = most - least;
+        let text = if apart < 1.0 {
+            "the clocks of the members differ by less than 1 s".to_owned()
+        } else {
+            format!("the clocks of the members differ by about {apart:.0} s")
+        };
+        self.add(
+            level(apart, CLOCK_WARNING, CLOCK_BAD),
+            "clock",
+            None,
+            text,
+            "leases, tokens and certificates depend on the clock: run NTP on all machines",
+        );
+        let here = if least.abs() > most.abs() { least } else { most };
+        if here.abs() >= CLOCK_WARNING {
+            let text = format!("the clock of this machine differs from theirs by {:.0} s", here.abs());
+            self.add(Level::Note, "clock", None, text, "");
+        }
+    }
+
+    fn files(&mut self) {
+        let files = &self.facts.files;
+        let found: Vec<(Level, String)> = files
+            .iter()
+            .map(|(flag, path, end)| match end {
+                Ok(end) => {
+                    let (level, words) = until(*end);
+                    (level, format!("{flag} {}: {words}", path.display()))
+                }
+                Err(reason) => (Level::Bad, format!("{flag} {}: {reason}", path.display())),
+            })
+            .collect();
+        for (level, text) in found {
+            self.add(
+                level,
+                "tls",
+                None,
+                text,
+                "replace it in time; `kvorumctl tls init` creates certificates",
+            );
+        }
+    }
+
+    /// Kvorum's own version and level. Members of version 0.1, and of etcd, report neither.
+    fn levels(&mut self) {
+        for told in &self.facts.told {
+            let Some(metrics) = &told.metrics else { continue };
+            let (Some(cluster), Some(supported)) =
+                (metrics.sum("kvorum_cluster_level"), metrics.sum("kvorum_supported_level"))
+            else {
+                continue;
+            };
+            let labels = metrics.labelled("kvorum_version").pop().unwrap_or_default().0;
+            let version = labels.split('"').nth(1).unwrap_or_default();
+            let text =
+                format!("Kvorum {version} supports level {supported}; the cluster is at level {cluster}");
+            let (level, hint) = if cluster < supported {
+                (
+                    Level::Note,
+                    "the level rises when all members run and support it; until then each can go back",
+                )
+            } else {
+                (Level::Fine, "")
+            };
+            self.add(level, "version", Some(told), text, hint);
+        }
+    }
+
+    fn configuration(&mut self, session: &Session) {
+        let metrics = self.facts.told.iter().filter_map(|told| told.metrics.as_ref());
+        if metrics.filter_map(|metrics| metrics.sum("kvorum_api_without_auth")).any(|open| open > 0.0) {
+            let text =
+                "only one of v2 and v3 requires authentication: the other is open to everybody".to_owned();
+            self.add(
+                Level::Warning,
+                "config",
+                None,
+                text,
+                "enable it for both, or start with --enable-v2=false",
+            );
+        }
+        let open = self.facts.told.iter().filter(|told| !told.secure).count();
+        let remote = self.facts.told.iter().filter(|told| !told.secure && !is_local(&told.place)).count();
+        if remote > 0 {
+            let text = format!("client connections to {remote} members are not encrypted");
+            self.add(
+                Level::Warning,
+                "config",
+                None,
+                text,
+                "`kvorumctl tls init` creates certificates and prints the flags to use",
+            );
+        } else if open > 0 {
+            self.add(
+                Level::Note,
+                "config",
+                None,
+                "client connections are not encrypted; all are local".to_owned(),
+                "",
+            );
+        }
+        let peers = self.facts.members.iter().flat_map(|member| &member.peer_ur_ls);
+        let open_peers = peers.filter(|url| url.starts_with("http://") && !is_local(url)).count();
+        if open_peers > 0 {
+            let text = format!("connections between members are not encrypted ({open_peers} peer URLs)");
+            self.add(
+                Level::Warning,
+                "config",
+                None,
+                text,
+                "set --peer-cert-file, --peer-key-file and --peer-trusted-ca-file; see docs/operations/tls.md",
+            );
+        }
+        if session.globals.insecure_skip_tls_verify {
+            let text = "--insecure-skip-tls-verify: the identity of servers is not checked".to_owned();
+            self.add(Level::Warning, "config", None, text, "use --cacert instead");
+        }
+    }
+
+    fn reach(&mut self, told: &Told) {
+        if let Some(reason) = &told.silent {
+            let text = format!("does not answer: {reason}");
+            self.add(
+                Level::Bad,
+                "reach",
+                Some(told),
+                text,
+                "check that it is running, and that no firewall blocks the port",
+            );
+            return;
+        }
+        let Some(status) = &told.status else { return };
+        let way = told.round_trip.unwrap_or_default().as_secs_f64();
+        match (told.read, &told.read_failed) {
+            (_, Some(reason)) => {
+                let text = format!("answers in {}, but linearizable reads fail: {reason}", seconds(way));
+                self.add(Level::Bad, "reach", Some(told), text, "the member has no contact with the leader");
+            }
+            (Some(read), None) => {
+                let level = if read >= READ_WARNING { Level::Warning } else { Level::Fine };
+                let text =
+                    format!("round trip {}, linearizable read {}", seconds(way), seconds(read.as_secs_f64()));
+                self.add(level, "reach", Some(told), text, "slow disk, or slow network between the members");
+            }
+            (None, None) => {}
+        }
+        let behind = status.raft_index.saturating_sub(status.raft_applied_index);
+        if behind >= BEHIND_WARNING {
+            let text = format!("{behind} committed log entries are not applied yet");
+            self.add(Level::Warning, "raft", Some(told), text, "the disk or CPU of this member is too slow");
+        }
+        if status.is_learner {
+            self.add(Level::Note, "raft", Some(told), "learner: does not vote".to_owned(), "");
+        }
+        for error in &status.errors {
+            self.add(Level::Bad, "raft", Some(told), error.clone(), "");
+        }
+    }
+
+    fn room(&mut self, told: &Told) {
+        let Some(status) = &told.status else { return };
+        let reported =
+            told.metrics.as_ref().and_then(|metrics| metrics.sum("etcd_server_quota_backend_bytes"));
+        let quota =
+            if status.db_size_quota > 0 { status.db_size_quota as f64 } else { reported.unwrap_or(0.0) };
+        let (size, used) = (status.db_size, status.db_size_in_use);
+        let slack = size - used;
+        if quota > 0.0 {
+            let part = size as f64 / quota;
+            let text = format!(
+                "{} of {} ({:.0} %)",
+                go::size(size.unsigned_abs()),
+                go::size(quota as u64),
+                part * 100.0
+            );
+            let hint = if slack as f64 > size as f64 * SLACK_PART {
+                "more than half is free space: `defrag` returns it to the disk"
+            } else {
+                "compact old revisions, delete keys, or raise --quota-backend-bytes; `keys stat` shows what is large"
+            };
+            self.add(level(part, QUOTA_WARNING, QUOTA_BAD), "quota", Some(told), text, hint);
+        }
+        if used > 0 && slack > SLACK_BYTES && slack as f64 > size as f64 * SLACK_PART {
+            let text = format!(
+                "{} of {} are free space",
+                go::size(slack.unsigned_abs()),
+                go::size(size.unsigned_abs())
+            );
+            self.add(Level::Note, "quota", Some(told), text + "; `defrag` returns it to the disk", "");
+        }
+    }
+
+    fn disk(&mut self, told: &Told, metrics: &Metrics) {
+        let Some(sync) = metrics.quantile("etcd_disk_wal_fsync_duration_seconds", 0.99) else { return };
+        let commit = metrics.quantile("etcd_disk_backend_commit_duration_seconds", 0.99);
+        let commit =
+            commit.map(|commit| format!(", database commits {}", seconds(commit))).unwrap_or_default();
+        let text = format!("99th percentile since start: log syncs {}{commit}", seconds(sync));
+        let hint =
+            "use a fast SSD, with no other programs writing to it; --wal-dir puts the log on its own disk";
+        self.add(level(sync, SYNC_WARNING, SYNC_BAD), "disk", Some(told), text, hint);
+    }
+
+    fn peers(&mut self, told: &Told, metrics: &Metrics) {
+        if let Some(way) = metrics.quantile("etcd_network_peer_round_trip_time_seconds", 0.99) {
+            let text = format!("99th percentile of round trips to other members: {}", seconds(way));
+            let hint =
+                "set --heartbeat-interval to about the round trip, and --election-timeout to ten times that";
+            self.add(level(way, PEER_WARNING, PEER_BAD), "network", Some(told), text, hint);
+        }
+        let uptime = metrics.sum("process_start_time_seconds").map_or(0.0, |start| now() as f64 - start);
+        let hours = (uptime / 3600.0).max(1.0);
+        let changes = metrics.sum("etcd_server_leader_changes_seen_total").unwrap_or(0.0);
+        if changes / hours > LEADERS_WARNING {
+            let text = format!("{changes:.0} leader changes in {hours:.1} hours");
+            self.add(
+                Level::Warning,
+                "leader",
+                Some(told),
+                text,
+                "usually caused by slow disks or a slow network",
+            );
+        }
+        let failed = metrics.sum("etcd_server_proposals_failed_total").unwrap_or(0.0);
+        if failed > 0.0 {
+            self.add(
+                Level::Note,
+                "raft",
+                Some(told),
+                format!("{failed:.0} proposals failed since start"),
+                "",
+            );
+        }
+    }
+
+    fn process(&mut self, told: &Told, metrics: &Metrics) {
+        let either = |one: &str, other: &str| metrics.sum(one).or_else(|| metrics.sum(other));
+        let used = either("process_open_fds", "os_fd_used");
+        let limit = either("process_max_fds", "os_fd_limit").filter(|limit| *limit > 0.0);
+        if let Some((used, limit)) = used.zip(limit) {
+            let level = if used / limit >= FILES_WARNING { Level::Warning } else { Level::Fine };
+            let memory = metrics.sum("process_resident_memory_bytes").unwrap_or(0.0);
+            let text =
+                format!("{used:.0} of {limit:.0} files open, {} of memory used", go::size(memory as u64));
+            self.add(level, "process", Some(told), text, "raise LimitNOFILE in its systemd unit");
+        }
+    }
+
+    fn certificates(&mut self, told: &Told, metrics: &Metrics) {
+        for (labels, end) in metrics.labelled("kvorum_tls_certificate_not_after_seconds") {
+            let (level, words) = until(end as i64);
+            let what = labels.replace('"', "").replace(',', " ");
+            self.add(
+                level,
+                "tls",
+                Some(told),
+                format!("{what}: {words}"),
+                "replace the file: it is loaded without a restart",
+            );
+        }
+    }
+}
+
+/// Whether an endpoint or URL is on the local machine.
+fn is_local(place: &str) -> bool {
+    let host = place.split_once("://").map_or(place, |(_, rest)| rest);
+    place.starts_with("unix") || ["127.", "localhost", "[::1]"].iter().any(|begin| host.starts_with(begin))
+}
+
+/// Evaluates the end of the validity of a certificate.
+fn until(end: i64) -> (Level, String) {
+    let left = end - now();
+    let level = match left {
+        left if left < CERTIFICATE_BAD => Level::Bad,
+        left if left < CERTIFICATE_WARNING => Level::Warning,
+        _ => Level::Fine,
+    };
+    let days = left / DAY;
+    let words = if left < 0 { "expired".to_owned() } else { format!("valid for {days} days") };
+    (level, words)
+}

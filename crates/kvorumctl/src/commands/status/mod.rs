@@ -1,0 +1,6 @@
+//! Commands that show how a cluster is doing.
+
+pub(crate) mod check;
+pub(crate) mod doctor;
+pub(crate) mod endpoint;
+pub(crate) mod top;

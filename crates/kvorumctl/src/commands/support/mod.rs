@@ -1,0 +1,9 @@
+//! What several commands share.
+
+pub(crate) mod metrics;
+pub(crate) mod pages;
+pub(crate) mod password;
+pub(crate) mod progress;
+pub(crate) mod shown;
+pub(crate) mod signal;
+pub(crate) mod work;

@@ -1,0 +1,46 @@
+//! Progress bars for long operations. They are only drawn if stderr is a terminal, and removed at the end.
+
+use std::fmt::Write;
+use std::time::Duration;
+
+use indicatif::{ProgressBar, ProgressFinish, ProgressState, ProgressStyle};
+
+/// The interval for redrawing, also without progress, so that a stall is visible.
+pub(crate) const DRAW_PAUSE: Duration = Duration::from_millis(100);
+
+const BYTES: &str = "{bar:40} {bytes}/{total_bytes}, {bytes_per_sec}, {eta} left";
+const WRITES: &str = "{bar:40} {pos}/{len} writes, {rate}, {eta} left";
+
+/// The rate as a whole number.
+fn rate(state: &ProgressState, text: &mut dyn Write) {
+    // Ignore formatting errors.
+    let _undrawn = write!(text, "{:.0}/s", state.per_sec());
+}
+
+fn styled(bar: ProgressBar, template: &str) -> ProgressBar {
+    let style =
+        ProgressStyle::with_template(template).expect("the template is well-formed").with_key("rate", rate);
+    bar.with_style(style).with_finish(ProgressFinish::AndClear)
+}
+
+/// A counter without a known total.
+pub(crate) fn counting(what: &'static str) -> ProgressBar {
+    styled(ProgressBar::no_length(), &format!("{{spinner}} {{pos}} {what} {{rate}} {{elapsed}}"))
+}
+
+/// A bar for bytes.
+pub(crate) fn bytes(total: u64) -> ProgressBar {
+    styled(ProgressBar::new(total), BYTES)
+}
+
+/// A bar for writes.
+pub(crate) fn writes(total: u64) -> ProgressBar {
+    styled(ProgressBar::new(total), WRITES)
+}
+
+/// A spinner with a message.
+pub(crate) fn waiting(words: &'static str) -> ProgressBar {
+    let bar = styled(ProgressBar::no_length(), "{spinner} {msg} ({elapsed})").with_message(words);
+    bar.enable_steady_tick(DRAW_PAUSE);
+    bar
+}
