@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 
 /// The number of spin-loop hints between two checks of the queue, so that the checks do not slow down the senders.
-const LOOKS_BETWEEN: u32 = 64;
+const SPINS_PER_POLL: u32 = 64;
 
 /// A queue from which all items are taken at once.
 pub struct Mailbox<T> {
@@ -107,7 +107,7 @@ impl<T> Mailbox<T> {
             if began.elapsed() >= span {
                 return false;
             }
-            for _ in 0..LOOKS_BETWEEN {
+            for _ in 0..SPINS_PER_POLL {
                 std::hint::spin_loop();
             }
         }

@@ -144,3 +144,34 @@ impl Config {
 
 /// This program's version.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// The part of the configuration that request handlers read.
+pub(crate) struct Settings {
+    pub(crate) limits: Limits,
+    pub(crate) v2_enabled: bool,
+    pub(crate) strict_reconfiguration: bool,
+    pub(crate) learners_max: usize,
+    pub(crate) election: Duration,
+    pub(crate) heartbeat: Duration,
+    pub(crate) compare_first: bool,
+    pub(crate) request_timeout: Duration,
+    pub(crate) inventory_bytes_min: u64,
+    pub(crate) bcrypt_cost: u32,
+}
+
+impl Config {
+    pub(crate) fn settings(&self) -> Settings {
+        Settings {
+            limits: self.limits,
+            v2_enabled: self.v2_enabled,
+            strict_reconfiguration: self.strict_reconfiguration,
+            learners_max: self.learners_max,
+            election: self.election,
+            heartbeat: self.heartbeat,
+            compare_first: self.corrupt_check_at_start,
+            request_timeout: self.request_timeout(),
+            inventory_bytes_min: self.inventory_bytes_min,
+            bcrypt_cost: self.bcrypt_cost,
+        }
+    }
+}

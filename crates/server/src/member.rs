@@ -9,10 +9,11 @@ use consensus::Mailbox;
 use parking_lot::Mutex;
 use stdx::{Clock, chain};
 use tokio::net::TcpListener;
-use types::{ClusterId, Limits, MemberId};
+use types::{ClusterId, MemberId};
 
 use crate::auth::passwords::Passwords;
 use crate::backup::snapshot::Exports;
+use crate::config::Settings;
 use crate::metrics::Metrics;
 use crate::node::Node;
 use crate::raft::applier::Applier;
@@ -45,26 +46,17 @@ pub struct Member {
     pub(crate) huge_reads: LargeReads,
     pub(crate) cluster: ClusterId,
     pub(crate) id: MemberId,
-    pub(crate) limits: Limits,
-    pub(crate) v2_enabled: bool,
-    pub(crate) strict_reconfiguration: bool,
-    pub(crate) learners_max: usize,
-    pub(crate) election: Duration,
-    pub(crate) heartbeat: Duration,
-    pub(crate) compare_first: bool,
-    pub(crate) request_timeout: Duration,
+    pub(crate) settings: Settings,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) metrics: Metrics,
     pub(crate) applier: Arc<Applier>,
     pub(crate) outgoing_snapshots: Arc<OutgoingSnapshots>,
     // `None` if the database is in memory, as in tests.
     pub(crate) databases: Option<Arc<Databases>>,
-    pub(crate) inventory_bytes_min: u64,
     pub(crate) exports: Exports,
     pub(crate) lock_calls: LockCalls,
     pub(crate) defragmenter: Arc<Defragmenter>,
     pub(crate) passwords: Arc<Passwords>,
-    pub(crate) bcrypt_cost: u32,
     pub(crate) background_jobs: Arc<Mailbox<BackgroundJob>>,
     pub(crate) stop_signal: Arc<Mailbox<()>>,
     pub(crate) peers: tokio::runtime::Handle,
@@ -120,7 +112,7 @@ impl Member {
             while !matches!(self.core.read_index().await, Ok(Some(_))) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            if self.compare_first && !self.core.shared.was_compared() {
+            if self.settings.compare_first && !self.core.shared.was_compared() {
                 corrupt_check::check_self(&self.core, self.id).await;
                 self.core.shared.set_compared();
             }
@@ -139,7 +131,7 @@ impl Member {
     pub(crate) fn has_joined(&self) -> bool {
         let known = self.core.state.load().members.get(self.id);
         known.is_some_and(|member| !member.client_urls.is_empty())
-            && (!self.compare_first || self.core.shared.was_compared())
+            && (!self.settings.compare_first || self.core.shared.was_compared())
     }
 
     fn tell_what_is_missing(&self) {
@@ -160,7 +152,7 @@ impl Member {
     /// Transfers the leadership if this member has it and another one can take it, so that the cluster need not wait
     /// for an election. Await this before turning clients away. It takes at most 1.5 election timeouts.
     pub async fn retire(&self) {
-        let deadline = Instant::now() + self.election * 3 / 2;
+        let deadline = Instant::now() + self.settings.election * 3 / 2;
         let shared = &self.core.shared;
         while shared.leads() && !shared.has_ended() && Instant::now() < deadline {
             if !self.core.transfer_leadership(self.id) {
@@ -232,7 +224,7 @@ impl Member {
                 "the database was not flushed; the next start replays the log"
             ),
             Ok(()) => match &self.databases {
-                Some(databases) if replicated.store.size_bytes() >= self.inventory_bytes_min => {
+                Some(databases) if replicated.store.size_bytes() >= self.settings.inventory_bytes_min => {
                     key_index_cache::write_at_once(databases.live(), replicated);
                 }
                 _ => {}

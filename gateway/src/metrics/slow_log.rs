@@ -11,7 +11,7 @@ use tracing::warn;
 /// The maximum number of lines per second. Further requests are counted, and reported with the next line.
 const LINES_MAX: u32 = 20;
 /// Calls that take long by design.
-const PATIENT: [&str; 3] = ["Lock", "Campaign", "Defragment"];
+const LONG_RUNNING_METHODS: [&str; 3] = ["Lock", "Campaign", "Defragment"];
 /// Calls that can read any number of keys.
 const READING: [&str; 4] = ["Range", "Txn", "Hash", "HashKV"];
 
@@ -31,7 +31,7 @@ struct Second {
 impl SlowLog {
     /// Logs a slow request.
     pub(crate) fn tell(&self, member: &dyn Member, what: &str, took: Duration) {
-        if PATIENT.contains(&what) {
+        if LONG_RUNNING_METHODS.contains(&what) {
             return;
         }
         let Some(untold) = self.admit(Instant::now()) else { return };

@@ -58,7 +58,7 @@ pub(crate) async fn list(
 }
 
 /// The maximum number of keep-alives of one stream that are forwarded together.
-const TOGETHER_MAX: usize = 1024;
+const KEEP_ALIVE_BATCH_MAX: usize = 1024;
 
 /// Renews leases as long as the client sends requests. All requests that have arrived are forwarded together, and
 /// answered in order. The TTL of a missing lease is 0.
@@ -108,7 +108,7 @@ fn answer(call: &mut Call, ids: &[LeaseId], reply: Reply<Vec<i64>>) -> Result<()
 /// Adds the requests that have already arrived. Returns the end of the stream, if it was reached.
 async fn gather(inlet: &mut Inlet, ids: &mut Vec<LeaseId>) -> Option<Result<(), RpcError>> {
     poll_fn(|cx| {
-        while ids.len() < TOGETHER_MAX {
+        while ids.len() < KEEP_ALIVE_BATCH_MAX {
             match inlet.poll_next::<pb::LeaseKeepAliveRequest>(cx) {
                 Poll::Ready(Ok(Some(request))) => ids.push(LeaseId(request.id)),
                 Poll::Ready(Ok(None)) => return Poll::Ready(Some(Ok(()))),

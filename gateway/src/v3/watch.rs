@@ -31,7 +31,7 @@ const NO_WATCH: i64 = -1;
 
 /// The maximum number of unanswered creations. Then no requests are read until some are answered. This limits the
 /// memory for their keys: a stream should never need more memory than later, when it is idle.
-const OWED_MAX: usize = 256;
+const PENDING_CREATES_MAX: usize = 256;
 
 /// Serves the watches of one stream until the client disconnects, the member stops or the leader is lost.
 pub(crate) async fn serve(mut call: Call) -> Result<(), RpcError> {
@@ -111,7 +111,7 @@ struct Tally {
 
 impl Tally {
     fn takes_requests(&self) -> bool {
-        self.owed < OWED_MAX && !self.is_refusal_owed
+        self.owed < PENDING_CREATES_MAX && !self.is_refusal_owed
     }
 
     fn note(&mut self, body: &WatchBody) {

@@ -72,9 +72,9 @@ const ROUNDS_MAX: usize = 8;
 /// The maximum number of log writes that one thread does when other threads keep adding proposals.
 const WRITES_MAX: usize = 2;
 /// Writes with more proposals are left to the log thread, which can continue to write while they are applied.
-const PROPOSALS_HERE_MAX: usize = 8;
+const INLINE_PROPOSALS_MAX: usize = 8;
 /// The same for writes with more bytes.
-const BYTES_HERE_MAX: usize = 32 << 10;
+const INLINE_WRITE_BYTES_MAX: usize = 32 << 10;
 
 /// The result of writing all queued appends.
 pub(crate) enum Wrote {
@@ -107,7 +107,7 @@ impl Done {
     }
 
     fn is_small(self) -> bool {
-        self.proposals <= PROPOSALS_HERE_MAX && self.bytes <= BYTES_HERE_MAX
+        self.proposals <= INLINE_PROPOSALS_MAX && self.bytes <= INLINE_WRITE_BYTES_MAX
     }
 }
 

@@ -28,19 +28,19 @@ pub(crate) enum Job {
 /// How long the log thread polls for more work: a client that waits for each of its writes sends the next one within
 /// this time. With other voters, one of their responses has to arrive first, which takes longer. And if several members
 /// share a machine, polling would take the CPU time that they need.
-const LOOK_OUT: Duration = Duration::from_micros(100);
+const POLL_TIME_MAX: Duration = Duration::from_micros(100);
 /// The value of finding work while polling: it avoids waking a sleeping thread.
-const FIND: Duration = Duration::from_micros(150);
+const POLL_HIT_CREDIT: Duration = Duration::from_micros(150);
 /// The limit of the credit for polling.
 const CREDIT_MAX: Duration = Duration::from_millis(1);
 /// If polling does not pay off, it is tried again after this many writes.
 const WRITES_BETWEEN_TRIES: u32 = 64;
 /// A write with sync that takes no longer is done by the calling thread: waking another one would take as long.
-const QUICK: Duration = Duration::from_micros(40);
+const FAST_SYNC: Duration = Duration::from_micros(40);
 /// The maximum number of fast writes that are counted. Each slow write halves the count.
-const QUICK_MAX: u32 = 64;
+const FAST_SYNCS_MAX: u32 = 64;
 /// With this count, the next write is expected to be fast.
-const QUICK_MIN: u32 = 16;
+const FAST_SYNCS_MIN: u32 = 16;
 
 /// The log files. Whoever holds its lock may write.
 pub(crate) struct LogWriter {
@@ -84,13 +84,13 @@ impl Pace {
     /// Records the duration of a write, including the sync. Called by the holder of the log writer.
     pub(crate) fn note(&self, took: Duration) {
         let quick = self.0.load(Ordering::Relaxed);
-        let quick = if took <= QUICK { (quick + 1).min(QUICK_MAX) } else { quick / 2 };
+        let quick = if took <= FAST_SYNC { (quick + 1).min(FAST_SYNCS_MAX) } else { quick / 2 };
         self.0.store(quick, Ordering::Relaxed);
     }
 
     /// Whether the next write is expected to be fast.
     pub(crate) fn is_quick(&self) -> bool {
-        self.0.load(Ordering::Relaxed) >= QUICK_MIN
+        self.0.load(Ordering::Relaxed) >= FAST_SYNCS_MIN
     }
 }
 
@@ -135,10 +135,10 @@ impl Poller {
         }
         self.skipped = 0;
         let began = Instant::now();
-        let value = if jobs.look_out(LOOK_OUT) { FIND } else { Duration::ZERO };
+        let value = if jobs.look_out(POLL_TIME_MAX) { POLL_HIT_CREDIT } else { Duration::ZERO };
         let most = nanoseconds(CREDIT_MAX);
         let won = nanoseconds(value) - nanoseconds(began.elapsed());
-        self.credit_ns = (self.credit_ns + won).clamp(-nanoseconds(LOOK_OUT), most);
+        self.credit_ns = (self.credit_ns + won).clamp(-nanoseconds(POLL_TIME_MAX), most);
     }
 }
 

@@ -10,7 +10,7 @@ const SPREAD_TICKS_MIN: usize = 10;
 const SOON_TICKS_MIN: usize = 4;
 /// The number of short timeouts after the leader's process has ended. Other members may notice it a little later, and
 /// do not vote before that.
-const HURRIES: u32 = 8;
+const FAST_CAMPAIGNS_MAX: u32 = 8;
 
 /// The current election timeout.
 pub(crate) struct ElectionTimer {
@@ -36,7 +36,7 @@ impl ElectionTimer {
 
     /// Uses short timeouts, because the leader has failed.
     pub(crate) fn hurry(&mut self) {
-        self.hurries = HURRIES;
+        self.hurries = FAST_CAMPAIGNS_MAX;
     }
 
     /// Whether the timeout has expired after `elapsed` ticks. A new term, leader or role gets a new timeout.

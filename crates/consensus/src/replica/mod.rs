@@ -43,7 +43,7 @@ const MESSAGES_IN_FLIGHT_MAX: usize = 32;
 /// A leader accepts no more proposals while this many bytes of its entries are not committed.
 pub(crate) const UNCOMMITTED_BYTES_MAX: usize = 32 << 20;
 /// Requests that have waited for this many election timeouts are dropped: their clients have given up.
-const PATIENCE_ELECTIONS: u64 = 10;
+const REQUEST_TIMEOUT_ELECTIONS: u64 = 10;
 
 /// The configuration of a replica.
 pub struct ReplicaConfig {
@@ -248,7 +248,7 @@ impl<W, R> Replica<W, R> {
         self.give_way_in_time();
         self.campaign_in_time();
         self.offer_again(self.election_ticks);
-        if let Some(oldest) = self.now.checked_sub(PATIENCE_ELECTIONS * self.election_ticks) {
+        if let Some(oldest) = self.now.checked_sub(REQUEST_TIMEOUT_ELECTIONS * self.election_ticks) {
             self.queue.expire(oldest);
             self.reads.expire(oldest);
         }

@@ -20,9 +20,9 @@ const CAUGHT_UP_PERCENT: u128 = 90;
 /// The maximum size of a message with forwarded proposals.
 const FORWARD_BYTES_MAX: usize = 1 << 20;
 /// The number of entries (leader) or forwarded messages (follower) in flight from which on proposals are collected.
-const UNDER_WAY_MAX: usize = 2;
+const IN_FLIGHT_MAX: usize = 2;
 /// Collected proposals are processed when they have reached this size in bytes.
-const PATIENCE_BYTES: usize = 64 << 10;
+const BATCH_BYTES_MAX: usize = 64 << 10;
 
 impl<W, R> Replica<W, R> {
     /// Adds proposals to the log, many per entry, or forwards them to the leader. Without a leader, or during a
@@ -229,7 +229,7 @@ impl<W, R> Replica<W, R> {
             // A message without a response for more than a tick may be lost, so nothing waits for it.
             self.queue.messages_open(self.now.saturating_sub(1))
         };
-        if under_way >= UNDER_WAY_MAX { PATIENCE_BYTES } else { 0 }
+        if under_way >= IN_FLIGHT_MAX { BATCH_BYTES_MAX } else { 0 }
     }
 
     /// Proposals forwarded by another member. Only the leader of the term for which they were sent accepts them, and

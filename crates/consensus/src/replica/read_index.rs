@@ -10,7 +10,7 @@ use crate::proposal::Readable;
 use crate::replica::Replica;
 
 /// The maximum number of requests in flight. Reads that arrive in the meantime share the next one.
-const QUESTIONS_MAX: usize = 4;
+const READ_INDEXES_IN_FLIGHT_MAX: usize = 4;
 /// The number of ticks without a response before a request is repeated. It doubles each time.
 const RETRY_TICKS: u64 = 3;
 
@@ -93,7 +93,7 @@ impl<W, R> Replica<W, R> {
                 asked.sequences.push(sequence);
             }
         }
-        if self.reads.held.is_empty() || self.reads.asked.len() >= QUESTIONS_MAX {
+        if self.reads.held.is_empty() || self.reads.asked.len() >= READ_INDEXES_IN_FLIGHT_MAX {
             return;
         }
         let mut held = self.reads.held.drain(..);

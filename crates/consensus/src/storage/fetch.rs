@@ -15,7 +15,7 @@ const FETCH_BYTES_MAX: u64 = 2 << 20;
 /// The number of reads that are cached. Several lagging members can be at different positions in the log.
 const BLOCKS_MAX: usize = 6;
 /// The maximum number of requests that wait for the same read. Others are repeated with the next heartbeat.
-const QUESTIONS_MAX: usize = 8;
+const WAITERS_MAX: usize = 8;
 
 /// A read to be done on a thread that may wait for the disk.
 pub struct Fetch {
@@ -107,7 +107,7 @@ impl LogReads {
         let mut asked = self.asked.borrow_mut();
         let known = asked.questions.contains_key(&low);
         let questions = asked.questions.entry(low).or_default();
-        if questions.len() < QUESTIONS_MAX {
+        if questions.len() < WAITERS_MAX {
             questions.push(context);
         }
         if !known {

@@ -13,7 +13,7 @@ use crate::flags::settings::Settings;
 use crate::flags::{Effect, Flag};
 
 /// Flags that take effect without a restart.
-const AT_ONCE: [&str; 2] = ["log-level", "debug"];
+const RELOADABLE_FLAGS: [&str; 2] = ["log-level", "debug"];
 
 /// Waits for SIGHUP forever. `world` is the input of the process, and `known` are the current settings.
 pub(crate) async fn serve(world: World, mut known: Settings, log: Log) {
@@ -58,7 +58,7 @@ fn tell(known: &Settings, now: &Settings) {
     for flag in Flag::all().filter(changed) {
         any = true;
         let (old, new) = (known.value(flag.name), now.value(flag.name));
-        if AT_ONCE.contains(&flag.name) {
+        if RELOADABLE_FLAGS.contains(&flag.name) {
             info!({ "flag-name" } = flag.name, old, new, "a setting has changed");
         } else {
             warn!(

@@ -36,8 +36,8 @@ const ALL: &str = "0.0.0.0";
 /// This machine's address on its default route, if it has one. Nothing is sent.
 fn default_address() -> Option<IpAddr> {
     // An address for documentation (RFC 5737), which is never local.
-    const FAR_AWAY: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
+    const TEST_NET_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-    socket.connect((FAR_AWAY, 9)).ok()?;
+    socket.connect((TEST_NET_ADDRESS, 9)).ok()?;
     socket.local_addr().ok().map(|address| address.ip()).filter(|address| !address.is_unspecified())
 }

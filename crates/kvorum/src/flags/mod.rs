@@ -132,7 +132,7 @@ impl Flag {
 }
 
 /// Obsolete flags that etcd itself accepts and ignores. They may have a value.
-pub(crate) const FORGOTTEN: [&str; 15] = [
+pub(crate) const OBSOLETE_FLAGS: [&str; 15] = [
     "cluster-active-size",
     "cluster-remove-delay",
     "cluster-sync-interval",

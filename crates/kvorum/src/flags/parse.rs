@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::flags::settings::{Notice, Origin, Settings};
 use crate::flags::values::{check, nearest, parse_bool, wanted};
-use crate::flags::{FORGOTTEN, Flag, Kind};
+use crate::flags::{Flag, Kind, OBSOLETE_FLAGS};
 
 /// What the command line asks for.
 #[derive(Debug, PartialEq, Eq)]
@@ -163,7 +163,7 @@ fn read_environment(
 }
 
 fn forgotten(name: &str) -> Option<&'static str> {
-    FORGOTTEN.into_iter().find(|forgotten| *forgotten == name)
+    OBSOLETE_FLAGS.into_iter().find(|forgotten| *forgotten == name)
 }
 
 fn usage(text: String) -> CommandLineError {

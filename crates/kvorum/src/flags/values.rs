@@ -10,7 +10,7 @@ use crate::flags::feature_gates::Gates;
 use crate::flags::{Flag, Kind};
 
 /// Minimum similarity, from 0 to 1, for suggesting a known name.
-const LIKENESS: f64 = 0.75;
+const SIMILARITY_MIN: f64 = 0.75;
 /// Units of sizes, in bytes: `KB` is 1000, `KiB` is 1024, and `K` is the same as `KiB`.
 const SIZES: [(&str, u64); 17] = [
     ("B", 1),
@@ -137,7 +137,7 @@ pub(crate) fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> O
     let word = word.to_ascii_lowercase().replace('_', "-");
     let likeness = |name: &'a str| (strsim::jaro_winkler(&word, name), name);
     let best = known.map(likeness).max_by(|one, other| one.0.total_cmp(&other.0))?;
-    (best.0 >= LIKENESS).then_some(best.1)
+    (best.0 >= SIMILARITY_MIN).then_some(best.1)
 }
 
 /// Describes the valid values of a kind, for error messages.

@@ -4,7 +4,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
 /// Below this limit, connections are soon rejected. etcd does not start with less than 150.
-const ENOUGH: u64 = 1024;
+const OPEN_FILES_MIN: u64 = 1024;
 
 /// The files that the member needs for itself: databases, logs, snapshots, and connections to other members.
 const OWN: u64 = 1000;
@@ -20,7 +20,7 @@ pub(crate) fn ask_for_all() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     // If this fails, the member continues with the current limit.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
-    if let Some(limit) = getrlimit(Resource::Nofile).current.filter(|limit| *limit < ENOUGH) {
+    if let Some(limit) = getrlimit(Resource::Nofile).current.filter(|limit| *limit < OPEN_FILES_MIN) {
         warn!(
             limit,
             "the limit of open files is low; raise LimitNOFILE= in the systemd unit, or 'ulimit -n'"

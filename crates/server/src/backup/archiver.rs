@@ -30,7 +30,7 @@ use crate::tasks::disk_monitor::spare_bytes;
 /// How often new entries are archived.
 const ROUND: Duration = Duration::from_millis(500);
 /// The pause after a failure.
-const AGAIN: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How much is written at once, in bytes of log.
 const CHUNK_BYTES_MAX: u64 = 4 << 20;
 /// After this size, a new file is started.
@@ -138,10 +138,10 @@ impl Work<'_> {
                 metrics.failed.increment(1);
                 let behind = core.shared.unarchived_bytes();
                 tracing::error!(
-                    folder = %folder.display(), reason, { "behind-bytes" } = behind, again_in = ?AGAIN,
+                    folder = %folder.display(), reason, { "behind-bytes" } = behind, again_in = ?RETRY_INTERVAL,
                     "cannot write the archive; the log is kept for it until it is 1 GiB behind"
                 );
-                AGAIN
+                RETRY_INTERVAL
             }
         }
     }

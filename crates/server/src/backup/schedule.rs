@@ -29,7 +29,7 @@ use crate::tasks::disk_monitor::spare_bytes;
 /// How often it is checked whether a snapshot is due.
 const ROUND: Duration = Duration::from_millis(500);
 /// The pause after a failure.
-const AGAIN: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Bytes between two syncs. Syncing everything at once would delay the syncs of the log.
 const SYNC_BYTES: usize = 8 << 20;
 /// Snapshots are deleted for a newer one that does not fit otherwise, but not the newest ones.
@@ -139,11 +139,11 @@ impl SnapshotWriter {
             if let Err(reason) = &round {
                 self.metrics.failed.increment(1);
                 tracing::error!(
-                    folder = %self.backups.snapshots.display(), reason, again_in = ?AGAIN,
+                    folder = %self.backups.snapshots.display(), reason, again_in = ?RETRY_INTERVAL,
                     "cannot write an automatic snapshot; existing ones are kept"
                 );
             }
-            next = Instant::now() + if round.is_ok() { ROUND } else { AGAIN };
+            next = Instant::now() + if round.is_ok() { ROUND } else { RETRY_INTERVAL };
         }
     }
 

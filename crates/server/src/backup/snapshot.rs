@@ -38,7 +38,7 @@ const PIECE_BYTES_MAX: usize = 256 << 10;
 const PIECES_MAX: usize = 4;
 
 /// Memory for reading a copy of the database, in bytes.
-const LOOK_BYTES: usize = 16 << 20;
+const EXPORT_CACHE_BYTES: usize = 16 << 20;
 
 /// Permits for snapshots, and the number of the next one's directory.
 pub(crate) struct Exports {
@@ -128,7 +128,7 @@ pub(crate) fn make(
     let files = ArchiveFiles::take(folder).map_err(|error| chain(&error));
     copied?;
     let files = files?;
-    let options = Options { memory_bytes: LOOK_BYTES, ..Options::default() };
+    let options = Options { memory_bytes: EXPORT_CACHE_BYTES, ..Options::default() };
     let store = Store::open_to_read(files.folder(), &options).map_err(|error| chain(&error))?;
     let position = Position::load(&store).map_err(|error| chain(&error))?.unwrap_or_default();
     let revision = mvcc::revision_in(&store).map_err(|error| chain(&error))?;

@@ -14,7 +14,7 @@ use crate::lease::lessor::Question;
 use crate::state::status::Shared;
 
 /// The maximum number of leases in one question to another member.
-pub(crate) const QUESTION_IDS_MAX: usize = 16_384;
+pub(crate) const FORWARDED_IDS_MAX: usize = 16_384;
 /// Leases that wait to be sent to the leader; more are rejected as too many requests.
 const WAITING_IDS_MAX: usize = 1 << 20;
 /// Questions of one kind in flight at once. What arrives meanwhile is part of the next one.
@@ -45,14 +45,14 @@ impl LeaseForwarder {
         Self { transport, shared, handle, waiting: Default::default() }
     }
 
-    /// Asks the leader about up to [`QUESTION_IDS_MAX`] leases, together with those of other clients. `None` if it did
+    /// Asks the leader about up to [`FORWARDED_IDS_MAX`] leases, together with those of other clients. `None` if it did
     /// not answer; it may have renewed them nevertheless.
     pub(crate) async fn ask(
         self: &Arc<Self>,
         question: Question,
         ids: &[LeaseId],
     ) -> Result<Option<Vec<i64>>, Fault> {
-        debug_assert!(ids.len() <= QUESTION_IDS_MAX, "the question is too long");
+        debug_assert!(ids.len() <= FORWARDED_IDS_MAX, "the question is too long");
         let (reply, answers) = oneshot::channel();
         let starts = {
             let mut waiting = self.waiting[question as usize].lock();
@@ -122,7 +122,7 @@ impl Waiting {
         let mut count = 0;
         let fits = |(own, _): &&(usize, _)| {
             count += own;
-            count <= QUESTION_IDS_MAX
+            count <= FORWARDED_IDS_MAX
         };
         let questions = self.questions.iter().take_while(fits).count();
         let questions: Vec<_> = self.questions.drain(..questions).collect();
@@ -152,7 +152,7 @@ pub(crate) fn decode(mut bytes: Bytes) -> Option<(Question, Vec<LeaseId>)> {
         _ => return None,
     };
     let ids: Vec<LeaseId> = decode_answers(&bytes)?.into_iter().map(LeaseId).collect();
-    (ids.len() <= QUESTION_IDS_MAX).then_some((question, ids))
+    (ids.len() <= FORWARDED_IDS_MAX).then_some((question, ids))
 }
 
 pub(crate) fn encode_answers(answers: &[i64]) -> Bytes {
@@ -185,7 +185,7 @@ mod tests {
             assert_eq!(decode(good.slice(..cut)), None, "cut to {cut}");
         }
         assert_eq!(decode(Bytes::from_static(&[3])), None);
-        let too_many = vec![LeaseId(1); QUESTION_IDS_MAX + 1];
+        let too_many = vec![LeaseId(1); FORWARDED_IDS_MAX + 1];
         assert_eq!(decode(encode(Question::KeepAlive, &too_many)), None);
     }
 
@@ -197,7 +197,7 @@ mod tests {
             waiting.questions.push((count, oneshot::channel().0));
         }
         let (ids, questions) = waiting.load();
-        assert_eq!((ids.len(), questions.len()), (QUESTION_IDS_MAX, 2));
+        assert_eq!((ids.len(), questions.len()), (FORWARDED_IDS_MAX, 2));
         let (ids, questions) = waiting.load();
         assert_eq!((ids, questions.len()), (vec![LeaseId(1)], 1));
         assert_eq!(waiting.load().1.len(), 0);

@@ -24,7 +24,7 @@ pub(crate) enum Question {
 /// The answer if the lease does not exist.
 pub(crate) const MISSING: i64 = -1;
 /// The answer if the question has to be repeated.
-pub(crate) const AGAIN: i64 = -2;
+pub(crate) const RETRY: i64 = -2;
 
 /// What the leader knows about leases, shared by the threads that renew leases, apply entries and check the time.
 pub(crate) struct LeaderLeases {
@@ -130,10 +130,10 @@ impl LeaderLeases {
             Question::KeepAlive => match lessor.renew(*id, now_ms) {
                 Renewal::Renewed(seconds) => seconds,
                 Renewal::Missing => MISSING,
-                Renewal::Pending => AGAIN,
+                Renewal::Pending => RETRY,
                 Renewal::Checkpointed(lease) => {
                     checkpointed.push(lease);
-                    AGAIN
+                    RETRY
                 }
             },
         };

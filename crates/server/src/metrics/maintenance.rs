@@ -171,8 +171,14 @@ impl Receiving {
     /// Records that the snapshot was received.
     pub(crate) fn succeeded(&self, took: Duration) {
         let from = [("From", self.from.as_str())];
-        let (registry, name) = (&self.metrics.registry, "etcd_network_snapshot_receive_success");
-        registry.counter(name, "Snapshots that were fetched from a member.", &from).increment(1);
+        let registry = &self.metrics.registry;
+        registry
+            .counter(
+                "etcd_network_snapshot_receive_success",
+                "Snapshots that were fetched from a member.",
+                &from,
+            )
+            .increment(1);
         let seconds = registry.histogram(
             "etcd_network_snapshot_receive_total_duration_seconds",
             "How long it took to fetch a snapshot from a member.",

@@ -1,7 +1,7 @@
 //! Measures where the time of a write goes: waiting for this member's log, writing the log, waiting for a majority,
 //! and waiting until it is applied.
 //!
-//! Each thread measures one write in [`EVERY`], and every write that is traced. For all others, this only costs
+//! Each thread measures one write in [`SAMPLE_INTERVAL`], and every write that is traced. For all others, this only costs
 //! incrementing a counter.
 //!
 //! INVARIANT: the four stages of a write add up to the time from the request to its outcome.
@@ -15,7 +15,7 @@ use types::Index;
 use crate::metrics::wal_sync::Syncs;
 
 /// One write in this many is measured.
-const EVERY: u32 = 32;
+const SAMPLE_INTERVAL: u32 = 32;
 
 thread_local! {
     /// Writes of this thread since the last measured one.
@@ -35,7 +35,7 @@ impl RequestTimings {
     /// For a write that is about to be proposed. `None` if it is not measured, as most are not.
     pub(crate) fn begin() -> Option<Box<Self>> {
         let count = COUNT.get();
-        COUNT.set((count + 1) % EVERY);
+        COUNT.set((count + 1) % SAMPLE_INTERVAL);
         let trace = telemetry::current_trace();
         let is_counted = count == 0;
         (is_counted || trace.is_some())
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn one_write_in_many_is_followed() {
-        let followed = (0..EVERY * 3).filter(|_| RequestTimings::begin().is_some()).count();
+        let followed = (0..SAMPLE_INTERVAL * 3).filter(|_| RequestTimings::begin().is_some()).count();
         assert_eq!(followed, 3);
     }
 }

@@ -43,13 +43,13 @@ fn taking_back(leases: &[Ending]) -> Command {
 }
 
 /// A leader that is not confirmed within this time does not answer.
-const CONFIRM_TIME_MAX: Duration = Duration::from_secs(1);
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Answers a question of another member. `None` if it is not valid, or if this member is not confirmed as the leader.
 pub(crate) async fn answer_peer(core: &Node, me: MemberId, question: Bytes) -> Option<Bytes> {
     let (question, ids) = decode(question)?;
     let confirmation = async {
-        timeout(CONFIRM_TIME_MAX, core.read_index()).await.ok().and_then(Result::ok).flatten().ok_or(())
+        timeout(READ_INDEX_TIMEOUT, core.read_index()).await.ok().and_then(Result::ok).flatten().ok_or(())
     };
     let answers = answer(core, me, (question, &ids), confirmation).await.ok()??;
     Some(encode_answers(&answers))

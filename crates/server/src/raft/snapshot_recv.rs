@@ -26,7 +26,7 @@ use crate::storage::databases::{Databases, Prepared};
 /// The maximum size of a manifest, in bytes: enough for a terabyte in chunks of a mebibyte.
 const MANIFEST_BYTES_MAX: usize = 64 << 20;
 /// How many attempts in a row may fail without receiving a byte.
-const BREAKS_MAX: u32 = 5;
+const FAILED_ATTEMPTS_MAX: u32 = 5;
 /// How much must stay free on the disk, in bytes.
 const RESERVE_BYTES: u64 = 64 << 20;
 /// The pause after a failed attempt.
@@ -193,7 +193,7 @@ impl Fetcher {
             };
             let got = std::mem::take(&mut had);
             breaks = if got > 0 { 0 } else { breaks + 1 };
-            if breaks >= BREAKS_MAX {
+            if breaks >= FAILED_ATTEMPTS_MAX {
                 return Err(Break::Failed(broken));
             }
             tracing::info!(reason = broken, "the transfer of the snapshot was interrupted; resuming it");

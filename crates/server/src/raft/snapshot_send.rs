@@ -25,9 +25,9 @@ use crate::state::replicated::CurrentState;
 const IDLE_MAX: Duration = Duration::from_mins(1);
 /// Older snapshots are not offered any more, but running transfers can finish. Otherwise, a member that fails again
 /// and again could keep the same snapshot, and the log after it, forever.
-const OFFERED_MAX: Duration = Duration::from_mins(10);
+const SNAPSHOT_AGE_MAX: Duration = Duration::from_mins(10);
 /// The pause after a snapshot could not be created.
-const MADE_AGAIN: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The time for a member to install a snapshot after it has fetched the last piece.
 const INSTALLED_MAX: Duration = Duration::from_mins(30);
 
@@ -230,13 +230,13 @@ impl SnapshotSource for OutgoingSnapshots {
     fn latest(&self, at_least: Index, to: MemberId) -> Option<SnapshotMark> {
         let mut snapshots = self.snapshots.lock();
         let is_fit = |item: &&mut OutgoingSnapshot| {
-            item.mark.index >= at_least && item.mark.has(to) && item.made.elapsed() < OFFERED_MAX
+            item.mark.index >= at_least && item.mark.has(to) && item.made.elapsed() < SNAPSHOT_AGE_MAX
         };
         if let Some(item) = snapshots.items.iter_mut().rev().find(is_fit) {
             item.used = Instant::now();
             return Some(item.mark.clone());
         }
-        if snapshots.failed.is_some_and(|at| at.elapsed() < MADE_AGAIN) {
+        if snapshots.failed.is_some_and(|at| at.elapsed() < RETRY_INTERVAL) {
             return None;
         }
         if self.folder.is_some() && !std::mem::replace(&mut snapshots.ordered, true) {

@@ -103,7 +103,7 @@ impl Member {
     /// Warns if v3 requires authentication, but v2, which has its own users, does not.
     pub(crate) fn look_at_v2(&self) {
         let replicated = self.core.state.load();
-        if self.v2_enabled && replicated.auth.is_enabled() && !replicated.v2_auth.is_enabled() {
+        if self.settings.v2_enabled && replicated.auth.is_enabled() && !replicated.v2_auth.is_enabled() {
             tracing::warn!(
                 { "shows-v3-keys" } = self.core.bridging.layout().is_some(),
                 "authentication is enabled for v3, but v2 is open to everybody: enable it for v2 too, or start \
@@ -125,7 +125,7 @@ impl Member {
                 "a password of fewer than {PASSWORD_BYTES_GOOD} bytes was set"
             );
         }
-        self.passwords.hash(password, self.bcrypt_cost).await.map_err(busy)
+        self.passwords.hash(password, self.settings.bcrypt_cost).await.map_err(busy)
     }
 
     async fn authenticate(&self, login: Login) -> Result<Reply<AuthReply>, Fault> {
@@ -134,7 +134,7 @@ impl Member {
         for _ in 0..ROUNDS_MAX {
             let known = self.core.state.load().auth.hash_of(name);
             if matches!(known, Err(AuthRefusal::Failed)) {
-                self.passwords.verify_for_nobody(&login, self.bcrypt_cost).await.map_err(busy)?;
+                self.passwords.verify_for_nobody(&login, self.settings.bcrypt_cost).await.map_err(busy)?;
             }
             let (hash, revision) = known.map_err(refused)?;
             let hash = hash.ok_or(Fault::NoPasswordUser)?;

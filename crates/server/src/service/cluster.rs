@@ -95,14 +95,14 @@ impl Member {
         replicated.members.judge(change).map_err(refusal)?;
         // The limit is a setting of this member, so it cannot be checked when the change is applied.
         let is_learner = matches!(change, Change::Add(member) if member.learner);
-        if is_learner && replicated.members.learners().len() >= self.learners_max {
+        if is_learner && replicated.members.learners().len() >= self.settings.learners_max {
             return Err(Fault::TooManyLearners);
         }
         Ok(())
     }
 
     fn check_strictly(&self, change: &Change) -> Result<(), Fault> {
-        if !self.strict_reconfiguration {
+        if !self.settings.strict_reconfiguration {
             return Ok(());
         }
         let members = self.core.state.load_full().members.list();
@@ -133,7 +133,7 @@ impl Member {
         if !self.core.state.load().members.voters().contains(&target) {
             return Err(Fault::BadTransferee);
         }
-        let deadline = Instant::now() + self.request_timeout;
+        let deadline = Instant::now() + self.settings.request_timeout;
         tracing::info!(
             { "local-member-id" } = %self.id, { "transferee-member-id" } = %target,
             "leadership transfer starting"

@@ -9,8 +9,8 @@ use lease::Leases;
 use tokio::time::Instant;
 use types::{LeaseId, MemberId};
 
-use crate::lease::forward::QUESTION_IDS_MAX;
-use crate::lease::lessor::{AGAIN, MISSING, Question};
+use crate::lease::forward::FORWARDED_IDS_MAX;
+use crate::lease::lessor::{MISSING, Question, RETRY};
 use crate::member::Member;
 use crate::node::lease::answer;
 use crate::service::error::{done, odd};
@@ -126,14 +126,14 @@ impl Member {
         if self.core.shared.is_corrupt() {
             return Err(Fault::Corrupt);
         }
-        let deadline = Instant::now() + self.request_timeout;
+        let deadline = Instant::now() + self.settings.request_timeout;
         let mut answers = Vec::with_capacity(ids.len());
-        for ids in ids.chunks(QUESTION_IDS_MAX) {
+        for ids in ids.chunks(FORWARDED_IDS_MAX) {
             let mut some = self.ask_until(question, ids, deadline).await?;
-            while some.contains(&AGAIN) {
+            while some.contains(&RETRY) {
                 // Rare: the lease is about to end, or its checkpoint is being reset. The others are already answered.
                 tokio::time::sleep(PAUSE).await;
-                let open: Vec<usize> = (0..ids.len()).filter(|at| some[*at] == AGAIN).collect();
+                let open: Vec<usize> = (0..ids.len()).filter(|at| some[*at] == RETRY).collect();
                 let again: Vec<LeaseId> = open.iter().map(|at| ids[*at]).collect();
                 let news = self.ask_until(question, &again, deadline).await?;
                 open.into_iter().zip(news).for_each(|(at, answer)| some[at] = answer);
@@ -175,8 +175,8 @@ impl Member {
 
     /// The minimum TTL in seconds: one and a half election timeouts, rounded as in etcd.
     fn ttl_min(&self) -> i64 {
-        let heartbeat = self.heartbeat.max(Duration::from_millis(1));
-        let ticks = self.election.as_millis() / heartbeat.as_millis();
+        let heartbeat = self.settings.heartbeat.max(Duration::from_millis(1));
+        let ticks = self.settings.election.as_millis() / heartbeat.as_millis();
         let least_ms = 3 * ticks / 2 * heartbeat.as_millis();
         i64::try_from(least_ms.div_ceil(1000)).unwrap_or(i64::MAX)
     }

@@ -47,11 +47,11 @@ impl api::Member for Member {
     }
 
     fn limits(&self) -> Limits {
-        self.limits
+        self.settings.limits
     }
 
     fn v2_enabled(&self) -> bool {
-        self.v2_enabled
+        self.settings.v2_enabled
     }
 
     fn has_leader(&self) -> bool {

@@ -101,7 +101,9 @@ const POLLED: &[Polled] = &[
         "1 if v2 and v3 are served, and only one of them requires authentication.",
         |member| {
             let replicated = member.core.state.load();
-            flag(member.v2_enabled && replicated.auth.is_enabled() != replicated.v2_auth.is_enabled())
+            flag(
+                member.settings.v2_enabled && replicated.auth.is_enabled() != replicated.v2_auth.is_enabled(),
+            )
         },
     ),
     ("etcd_debugging_store_watchers", "Open waits for v2 events.", |member| member.core.waits.count() as f64),

@@ -103,7 +103,7 @@ impl Member {
 
     /// Proposes a command and waits for its outcome.
     pub(crate) async fn propose(&self, data: Bytes, kind: Kind) -> Result<Outcome, Fault> {
-        if data.len() > self.limits.request_bytes_max {
+        if data.len() > self.settings.limits.request_bytes_max {
             return Err(Fault::RequestTooLarge);
         }
         if self.core.shared.has_ended() {
@@ -116,7 +116,7 @@ impl Member {
             self.core.step_soon();
         }
         let mut unanswered = Unanswered(Some(&self.metrics.proposals_failed));
-        let outcome = timeout(self.request_timeout, outcome).await;
+        let outcome = timeout(self.settings.request_timeout, outcome).await;
         unanswered.0 = None;
         match outcome {
             Ok(Ok(Ok(outcome))) if outcome.lacks_rows => Err(Fault::Unsent),

@@ -30,7 +30,9 @@ struct Unconfirmed<'a>(Option<(&'a Member, Instant)>);
 
 impl Drop for Unconfirmed<'_> {
     fn drop(&mut self) {
-        if let Some((member, _)) = self.0.filter(|(member, began)| began.elapsed() > 2 * member.heartbeat) {
+        if let Some((member, _)) =
+            self.0.filter(|(member, began)| began.elapsed() > 2 * member.settings.heartbeat)
+        {
             member.metrics.read_indexes_failed.increment(1);
             member.metrics.work.slow_reads.increment(1);
         }
@@ -60,7 +62,7 @@ impl Member {
     /// Like a linearizable [`Self::catch_up`], and returns the leader that was confirmed meanwhile.
     pub(crate) async fn read_index(&self) -> Result<Led, Fault> {
         let mut unconfirmed = Unconfirmed(Some((self, Instant::now())));
-        match timeout(self.request_timeout, self.core.read_index()).await {
+        match timeout(self.settings.request_timeout, self.core.read_index()).await {
             Ok(Ok(Some(leader))) => {
                 unconfirmed.0 = None;
                 Ok(leader)
@@ -84,9 +86,9 @@ impl Member {
         if leader == MemberId(0) {
             return Fault::TimedOut;
         }
-        let waited = self.request_timeout;
+        let waited = self.settings.request_timeout;
         let led = shared.leads_since();
-        if led < waited && waited < led + 2 * self.election {
+        if led < waited && waited < led + 2 * self.settings.election {
             return Fault::TimedOutLeaderFailed;
         }
         let is_reached = if leader == self.id {
@@ -135,7 +137,7 @@ impl Member {
         let first = Arc::clone(&read);
         match self.read_blocking(move |replicated| first(replicated, LARGE_BYTES_MAX)).await? {
             Err(ReadError::TooLarge) => {
-                let bytes_max = self.limits.response_bytes_max;
+                let bytes_max = self.settings.limits.response_bytes_max;
                 let second = move |replicated: &ReplicatedState| read(replicated, bytes_max);
                 read_blocking(&self.huge_reads, &self.core.state, second).await
             }

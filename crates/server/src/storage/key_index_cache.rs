@@ -29,13 +29,13 @@ const MAGIC: [u8; 8] = *b"KVORUMIN";
 const FORMAT: u32 = 1;
 const HEADER_BYTES: usize = 48;
 /// Keys that are listed at once, while writers wait.
-const KEYS_TOGETHER_MAX: usize = 1024;
+const KEYS_PER_BATCH: usize = 1024;
 /// The minimum size of a piece. Each one is synced, so that the disk never has much to write at once.
 const PIECE_BYTES_MIN: usize = 256 << 10;
 /// After this many changes, the file is written again, because a start has to look up each change.
 const CHANGES_MAX: u64 = 50_000;
 /// After writing, the pause is this many times as long.
-const REST: u32 = 20;
+const PAUSE_FACTOR: u32 = 20;
 
 /// The header of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,7 +150,7 @@ impl Listing {
     fn step(&mut self, mvcc: &Mvcc) -> io::Result<bool> {
         self.piece.clear();
         while let Some(from) = self.next.take() {
-            self.next = mvcc.list_keys(&from, KEYS_TOGETHER_MAX, &mut self.piece);
+            self.next = mvcc.list_keys(&from, KEYS_PER_BATCH, &mut self.piece);
             if self.piece.len() >= PIECE_BYTES_MIN {
                 break;
             }
@@ -241,7 +241,7 @@ impl InventoryWriter {
             return true;
         }
         self.listing = None;
-        self.rests_until = Instant::now() + self.began.elapsed() * REST;
+        self.rests_until = Instant::now() + self.began.elapsed() * PAUSE_FACTOR;
         outcome.unwrap_or_else(|error| {
             complain(&error);
             false

@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The maximum length of an answer, which is a number.
 const ANSWER_BYTES_MAX: usize = 64;
 /// The time limit for asking one peer.
-const QUESTION_TIME_MAX: Duration = Duration::from_secs(2);
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of a comparison.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,8 +67,7 @@ pub(crate) async fn check_self(core: &Node, me: MemberId) {
             compare_content(core, me, index).await;
             break;
         }
-        if proposed.is_none_or(|at| at.elapsed() > QUESTION_TIME_MAX)
-            && hashes.is_due(Duration::ZERO, Revision(0))
+        if proposed.is_none_or(|at| at.elapsed() > PEER_TIMEOUT) && hashes.is_due(Duration::ZERO, Revision(0))
         {
             core.propose_step(command::encode_hash_check());
             proposed = Some(Instant::now());
@@ -113,7 +112,7 @@ async fn accuse(core: &Node, index: Index, verdict: Verdict, only: Option<Member
         let (reply, outcome) = oneshot::channel();
         core.propose_background(&command, Kind::Normal, WriteTicket::watched(reply));
         // If it is not raised, the next comparison tries again.
-        drop(tokio::time::timeout(QUESTION_TIME_MAX, outcome).await);
+        drop(tokio::time::timeout(PEER_TIMEOUT, outcome).await);
     }
 }
 
@@ -122,7 +121,7 @@ async fn ask_all(core: &Node, own: (MemberId, u64), path: &str) -> Verdict {
         core.state.load().members.list().into_iter().map(|member| member.id).collect();
     let mut answers = vec![own];
     for peer in members.iter().copied().filter(|peer| *peer != own.0) {
-        let asked = tokio::time::timeout(QUESTION_TIME_MAX, ask(core, peer, path)).await;
+        let asked = tokio::time::timeout(PEER_TIMEOUT, ask(core, peer, path)).await;
         answers.extend(asked.ok().flatten().map(|hash| (peer, hash)));
     }
     judge(&answers, members.len())

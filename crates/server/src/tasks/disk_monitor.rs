@@ -20,7 +20,7 @@ const RESERVE_PART: u64 = 4;
 /// With less free space than the reserve divided by this, no entries are accepted either.
 const FULL_PART: u64 = 4;
 /// When a failed leadership transfer is tried again. During a transfer, no write is accepted.
-const OFFER_AGAIN: Duration = Duration::from_secs(30);
+const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Backups leave this much free for the member, in bytes: more than the reserve, with which it starts to refuse writes.
 const BACKUP_RESERVE_BYTES_MAX: u64 = 2 * RESERVE_BYTES_MAX;
@@ -99,7 +99,7 @@ impl Disks {
             core.driver.set_disk_full(level == Level::Full);
         }
         self.level = level;
-        let may_offer = self.offered.is_none_or(|since| since.elapsed() > OFFER_AGAIN);
+        let may_offer = self.offered.is_none_or(|since| since.elapsed() > TRANSFER_RETRY_INTERVAL);
         if level == Level::Full && may_offer && core.shared.leads() && core.transfer_leadership(member) {
             self.offered = Some(Instant::now());
         }

@@ -35,7 +35,7 @@ const SCARCE_PERCENT: u128 = 80;
 /// and at least this many bytes.
 const DEAD_BYTES_MIN: u64 = 1 << 20;
 /// The amount of kept log is known with an accuracy of one part in this many.
-pub(crate) const MILESTONES: u64 = 16;
+pub(crate) const LOG_SIZE_MARKS: u64 = 16;
 
 /// An idle member flushes if this many bytes are only in memory: once the disk is full, there may be no room for that,
 /// and nothing can be freed without a flush.
@@ -43,7 +43,7 @@ const IDLE_FLUSH_BYTES: u64 = 4 << 20;
 /// A member is idle after this time without a write.
 const IDLE: Duration = Duration::from_secs(2);
 /// While the disk is almost full, a defragmentation is tried this often, if anything has changed.
-const RECLAIM_AGAIN: Duration = Duration::from_secs(5);
+const DEFRAG_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The pause between two pieces of an inventory.
 const INVENTORY_PAUSE: Duration = Duration::from_millis(5);
@@ -67,7 +67,7 @@ pub(crate) struct Inherited {
 impl Inherited {
     /// Measures a log that was applied up to `applied`.
     pub(crate) fn of(log: &wal::WalReader, applied: Index, log_bytes_kept: u64) -> Self {
-        let known = log.milestones((log_bytes_kept / MILESTONES).max(1));
+        let known = log.milestones((log_bytes_kept / LOG_SIZE_MARKS).max(1));
         let is_applied = |&(index, _): &(u64, u64)| index <= applied.0;
         let mut milestones: VecDeque<_> =
             known.into_iter().take_while(is_applied).map(|(index, bytes)| (Index(index), bytes)).collect();
@@ -185,7 +185,8 @@ impl Keeper<'_> {
             }
         }
         self.tools.space_monitor.round(self.core, &replicated);
-        let is_tried = |(index, at): (Index, Instant)| index == applied || at.elapsed() < RECLAIM_AGAIN;
+        let is_tried =
+            |(index, at): (Index, Instant)| index == applied || at.elapsed() < DEFRAG_RETRY_INTERVAL;
         if self.core.write_space.is_disk_short() && !self.reclaimed.is_some_and(is_tried) {
             self.reclaimed = Some((applied, Instant::now()));
             self.defragment();
@@ -199,7 +200,7 @@ impl Keeper<'_> {
     }
 
     fn note(&mut self, applied: Index, applied_bytes: u64) {
-        let step = self.space.log_bytes_kept / MILESTONES;
+        let step = self.space.log_bytes_kept / LOG_SIZE_MARKS;
         if self.milestones.back().is_none_or(|(_, bytes)| applied_bytes > bytes + step) {
             self.milestones.push_back((applied, applied_bytes));
         }

@@ -46,14 +46,14 @@ const LEASES_PER_MS: usize = 32;
 const KEYS_PER_LEASE: usize = 8;
 
 /// The longest command duration that the next command compensates for, in milliseconds.
-const MADE_UP_MS_MAX: u64 = 16;
+const COMPENSATION_MS_MAX: u64 = 16;
 
 impl Pace {
     /// The pace after a command that took this long from its proposal until it was applied. If that is 1 ms, a
     /// client's write waits for a third of it; it only waits longer if every write is slow. A lease with more keys
     /// than the portion allows is ended alone, because it ends at a single revision.
     fn after(took: Duration) -> Self {
-        let ms = (took.as_millis() as u64).clamp(1, MADE_UP_MS_MAX);
+        let ms = (took.as_millis() as u64).clamp(1, COMPENSATION_MS_MAX);
         let leases_max = LEASES_PER_MS * ms as usize;
         let portion = Portion { leases_max, keys_max: leases_max * KEYS_PER_LEASE };
         Self { portion, pause: Duration::from_millis(ms) }

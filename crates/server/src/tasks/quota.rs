@@ -23,7 +23,7 @@ use crate::tasks::disk_monitor::Disks;
 /// How often the size is checked.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// An alarm is proposed again if it is not raised after this time.
-const PROPOSE_AGAIN: Duration = Duration::from_secs(2);
+const PROPOSE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// How many rows are sampled to find out what uses the space.
 const SURVEY_ROWS: usize = 50_000;
 /// The smallest share of a prefix, in percent, that is worth mentioning.
@@ -95,7 +95,7 @@ impl SpaceMonitor {
         if is_raised || look.has_room {
             self.alarm_wanted = false;
         }
-        let is_free = self.proposed.is_none_or(|since| since.elapsed() > PROPOSE_AGAIN);
+        let is_free = self.proposed.is_none_or(|since| since.elapsed() > PROPOSE_RETRY_INTERVAL);
         if self.alarm_wanted && is_free {
             self.propose(core, &raise(alarm));
         } else if is_raised && look.has_room && self.told.auto_disarm && is_free {

@@ -31,9 +31,9 @@ const EXPIRING_MAX: usize = 3;
 /// The interval until this member is published, so that a start waits no longer than that.
 const ROUND_BEFORE: Duration = Duration::from_millis(10);
 /// A proposal without an outcome after this time is made again.
-const PROPOSE_AGAIN: Duration = Duration::from_secs(2);
+const PROPOSE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a removed member keeps running, as in etcd: the others learn from it that its removal is committed.
-const FAREWELL: Duration = Duration::from_secs(1);
+const REMOVAL_GRACE: Duration = Duration::from_secs(1);
 
 /// The configuration of the timekeeper.
 pub(crate) struct Duties {
@@ -125,7 +125,7 @@ impl Keeper<'_> {
     fn upgrade_or_hash(&mut self) {
         let (core, duties) = (self.core, self.duties);
         if !core.shared.confirmed()
-            || self.stepped.is_some_and(|at| at.elapsed() < PROPOSE_AGAIN.min(duties.hash_every))
+            || self.stepped.is_some_and(|at| at.elapsed() < PROPOSE_RETRY_INTERVAL.min(duties.hash_every))
         {
             return;
         }
@@ -207,7 +207,7 @@ impl Keeper<'_> {
         let shared = &self.core.shared;
         if let Some((target, (since, outcome))) = &mut self.compacting {
             let told = match outcome.try_recv() {
-                Err(TryRecvError::Empty) if since.elapsed() < PROPOSE_AGAIN => return ROUND_BEFORE,
+                Err(TryRecvError::Empty) if since.elapsed() < PROPOSE_RETRY_INTERVAL => return ROUND_BEFORE,
                 told => told,
             };
             let result = told.ok().and_then(Result::ok).map(|outcome| outcome.result);
@@ -238,7 +238,7 @@ impl Keeper<'_> {
 
     fn leave(&mut self) {
         if self.core.shared.has_departed()
-            && self.departed.get_or_insert_with(Instant::now).elapsed() > FAREWELL
+            && self.departed.get_or_insert_with(Instant::now).elapsed() > REMOVAL_GRACE
         {
             self.core.shared.end(End::Removed);
         }
@@ -250,5 +250,5 @@ fn is_under_way(proposed: &mut Option<Proposed>) -> bool {
 }
 
 fn is_waited_for((since, outcome): &mut Proposed) -> bool {
-    matches!(outcome.try_recv(), Err(TryRecvError::Empty)) && since.elapsed() < PROPOSE_AGAIN
+    matches!(outcome.try_recv(), Err(TryRecvError::Empty)) && since.elapsed() < PROPOSE_RETRY_INTERVAL
 }

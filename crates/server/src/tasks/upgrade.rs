@@ -10,7 +10,7 @@ use crate::config::VERSION;
 use crate::node::Node;
 
 /// The time limit for asking one peer.
-const QUESTION_TIME_MAX: Duration = Duration::from_secs(2);
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum length of an answer.
 const ANSWER_BYTES_MAX: usize = 4096;
 
@@ -28,7 +28,7 @@ pub(crate) async fn negotiate(core: &Node, me: MemberId) {
     let members = core.state.load().members.list();
     let mut level = LEVEL;
     for peer in members.iter().filter(|member| member.id != me) {
-        let asked = tokio::time::timeout(QUESTION_TIME_MAX, ask(core, peer.id)).await;
+        let asked = tokio::time::timeout(PEER_TIMEOUT, ask(core, peer.id)).await;
         level = level.min(asked.ok().flatten().unwrap_or(FIRST_LEVEL));
     }
     let replicated = core.state.load();

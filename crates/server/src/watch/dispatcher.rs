@@ -35,7 +35,7 @@ const MESSAGES_KEPT_MAX: usize = 1024;
 const ELECTIONS_WITHOUT_LEADER: u32 = 3;
 
 /// The applying thread delivers at most this many runs itself, and only runs with at most this many changes.
-const TOLD_HERE_MAX: usize = 8;
+const INLINE_DELIVERY_MAX: usize = 8;
 /// And only if the last batch took no longer than this.
 const SHORT: Duration = Duration::from_micros(40);
 
@@ -163,7 +163,8 @@ impl WatchQueue {
             let count = |message: &HubMessage| {
                 if let HubMessage::Changes(changes, _) = message { changes.list.len() } else { usize::MAX }
             };
-            messages.len() <= TOLD_HERE_MAX && messages.iter().all(|message| count(message) <= TOLD_HERE_MAX)
+            messages.len() <= INLINE_DELIVERY_MAX
+                && messages.iter().all(|message| count(message) <= INLINE_DELIVERY_MAX)
         };
         // The hub is locked either by the thread, which checks the queue again, or by a caller that wakes it.
         if self.short.load(Ordering::Relaxed)
