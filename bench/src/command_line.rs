@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
-use crate::compare::{RoomSettings, Settings};
+use crate::compare::{RoomSettings, SYSTEM_NAMES, Settings, Suite};
 use crate::load::{CONNECTIONS, Plan, Until};
 use crate::stream::{SCENARIOS, Scenario, Target};
 use crate::workload::{Kind, Shape};
@@ -151,8 +151,12 @@ fn stream_command() -> Command {
 }
 
 fn scale() -> Arg {
-    number("scale", "1", "Divide the counts of the streaming scenarios, for a quick look")
-        .value_parser(value_parser!(u64).range(1..=1000))
+    number(
+        "scale",
+        "1",
+        "Divide the counts of streaming scenarios and the headline suite's large database, for a quick look",
+    )
+    .value_parser(value_parser!(u64).range(1..=1000))
 }
 
 fn stream(matches: &ArgMatches) -> Result<Verb> {
@@ -225,21 +229,27 @@ fn check(shape: &Shape) -> Result<()> {
     ensure!(shape.value_bytes <= 48 << 10, "--value-size must be at most 48 KiB");
     ensure!((1..=20_000).contains(&shape.clients), "--clients must be 1 to 20000");
     ensure!(
-        shape.kind != Kind::Fill || (shape.value_bytes + shape.key_bytes + 32) * 128 < 64 << 10,
+        shape.kind != Kind::Fill || shape.fits_fill(),
         "a fill writes 128 keys per request, which must be smaller than 64 KiB: use smaller values"
     );
     Ok(())
 }
 
+fn systems() -> Arg {
+    text("systems", "NAMES", SYSTEM_NAMES).default_value("kvorum,etcd")
+}
+
 fn compare_command() -> Command {
     Command::new("compare")
-        .about("Compares etcd 3.4, etcd 3.5 and kvorum, as single servers or clusters, with the same load")
+        .about("Compares etcd and Kvorum, as single servers or clusters, with the same load")
         .arg(flag("quick", "Two seconds per measurement, one round"))
         .arg(
-            text("systems", "NAMES", "Any of kvorum, etcd34, etcd35")
-                .default_value("kvorum,etcd34,etcd35"),
+            text("suite", "NAME", "Measure a suite instead of groups")
+                .value_parser(PossibleValuesParser::new(Suite::ALL.map(Suite::name)))
+                .conflicts_with_all(["only", "cluster", "at", "million"]),
         )
-        .arg(text("media", "NAMES", "Any of tmpfs, disk").default_value("tmpfs,disk"))
+        .arg(systems())
+        .arg(text("media", "NAMES", "Any of tmpfs, disk [default: both, disk for a suite]"))
         .arg(text("only", "GROUPS", "Any of put, read, txn, json, v2, million, watch, lag, lease, expiry, idle, bulk, v2-wait, v2-expiry, auth; for clusters: put, read, slow, join [default: all]"))
         .arg(
             number("cluster", "1", "Members per cluster; 1 compares single servers")
@@ -255,26 +265,54 @@ fn compare_command() -> Command {
                 .value_parser(value_parser!(u64).range(1..=99))
                 .help("Number of repetitions; the table shows medians [default: 3, quick 1]"),
         )
-        .arg(seconds("duration", "Duration of each measurement [default: 5, quick 2]"))
+        .arg(seconds("duration", "Duration of each measurement [default: 5; quick and headline 2, kubernetes 12]"))
+        .arg(
+            number("megabytes", "200,2000", "Data sizes of the kubernetes suite, in MB")
+                .value_delimiter(',')
+                .value_parser(value_parser!(u64).range(1..=50_000)),
+        )
+        .arg(
+            number("rate", "300", "Requests per second in the kubernetes suite")
+                .value_parser(value_parser!(u64).range(10..=100_000)),
+        )
+        .arg(
+            number("size", "2000", "The growth suite measures this number of keys, and ten times as many")
+                .value_parser(value_parser!(u64).range(100..=20_000)),
+        )
         .arg(number("million", "1000000", "Number of keys in the measurement with many keys"))
         .arg(scale())
         .arg(text("results", "FOLDER", "Folder for the result files").default_value("bench/results"))
-        .arg(text("label", "NAME", "Part of the file names [default: full or quick, clusterN-full …]"))
+        .arg(text("label", "NAME", "Name of the result files [default: the suite, or full, quick, clusterN-full …]"))
 }
 
 fn compare(matches: &ArgMatches) -> Result<Settings> {
     let word = |name: &str| matches.get_one::<String>(name).cloned();
     let quick = matches.get_flag("quick");
-    let measured = matches.get_one::<f64>("duration").copied().unwrap_or(if quick { 2.0 } else { 5.0 });
+    let suite = Suite::ALL.into_iter().find(|suite| word("suite").as_deref() == Some(suite.name()));
+    let seconds = match (quick, suite) {
+        (true, _) | (_, Some(Suite::Headline)) => 2.0,
+        (_, Some(Suite::Kubernetes)) => 12.0,
+        _ => 5.0,
+    };
+    let measured = matches.get_one::<f64>("duration").copied().unwrap_or(seconds);
+    let media = match (matches.contains_id("media"), suite) {
+        (true, _) => list(matches, "media"),
+        (false, Some(_)) => vec!["disk".to_owned()],
+        (false, None) => vec!["tmpfs".to_owned(), "disk".to_owned()],
+    };
     let million = matches.get_one::<u64>("million").copied().unwrap_or(1_000_000);
     ensure!((1000..=10_000_000).contains(&million), "--million must be 1000 to 10000000");
     let members = matches.get_one::<u64>("cluster").map_or(1, |&members| members as usize);
     let thorough = if quick { "quick" } else { "full" };
     let profile = if members == 1 { thorough.to_owned() } else { format!("cluster{members}-{thorough}") };
     Ok(Settings {
-        profile: word("label").unwrap_or(profile),
+        profile: word("label").or_else(|| word("suite")).unwrap_or(profile),
+        suite,
+        megabytes: matches.get_many("megabytes").map(|sizes| sizes.copied().collect()).unwrap_or_default(),
+        rate: matches.get_one::<u64>("rate").copied().context("--rate has a default")?,
+        size: matches.get_one::<u64>("size").copied().context("--size has a default")?,
         systems: list(matches, "systems"),
-        media: list(matches, "media"),
+        media,
         groups: list(matches, "only"),
         members,
         places: list(matches, "at"),
@@ -291,7 +329,7 @@ fn compare(matches: &ArgMatches) -> Result<Settings> {
 fn room_command() -> Command {
     Command::new("room")
         .about("Compares a large and a small database; measures compaction and defragmentation under load")
-        .arg(text("systems", "NAMES", "Any of kvorum, etcd34, etcd35").default_value("kvorum,etcd34"))
+        .arg(systems())
         .arg(text("only", "GROUPS", "Any of big, compaction [default: both]"))
         .arg(
             Arg::new("medium")
@@ -311,7 +349,7 @@ fn room_command() -> Command {
         .arg(number("rate", "500", "Puts per second during the compaction"))
         .arg(seconds("duration", "Duration of each measurement [default: 10]"))
         .arg(text("results", "FOLDER", "Folder for the result files").default_value("bench/results"))
-        .arg(text("label", "NAME", "Part of the file names").default_value("room"))
+        .arg(text("label", "NAME", "Name of the result files").default_value("room"))
 }
 
 fn room(matches: &ArgMatches) -> Result<RoomSettings> {

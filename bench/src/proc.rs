@@ -1,5 +1,6 @@
 //! CPU time and memory of processes, from /proc.
 
+use std::collections::HashMap;
 use std::fs;
 use std::time::Duration;
 
@@ -39,6 +40,47 @@ pub(crate) fn cpu_time(pid: u32) -> Result<Duration> {
     let text =
         fs::read_to_string(format!("/proc/{pid}/stat")).context("cannot read the server's /proc/stat")?;
     parse_stat(&text).context("cannot parse the server's /proc/stat")
+}
+
+/// A reading of a process's CPU time with a resolution of nanoseconds, for operations that take less than a tick.
+pub(crate) struct CpuClock {
+    /// The run time of each living thread, by its id.
+    threads: HashMap<u32, Duration>,
+    /// See [`cpu_time`].
+    ticked: Duration,
+}
+
+impl CpuClock {
+    /// Reads the clock of `pid`.
+    pub(crate) fn read(pid: u32) -> Result<Self> {
+        let tasks = fs::read_dir(format!("/proc/{pid}/task")).context("cannot list the server's threads")?;
+        // A thread can end between the listing and the read.
+        let threads: HashMap<u32, Duration> = tasks
+            .filter_map(|task| {
+                let task = task.ok()?;
+                let text = fs::read_to_string(task.path().join("schedstat")).ok()?;
+                let ns = text.split(' ').next()?.parse().ok()?;
+                Some((task.file_name().to_str()?.parse().ok()?, Duration::from_nanos(ns)))
+            })
+            .collect();
+        anyhow::ensure!(!threads.is_empty(), "this kernel has no /proc/PID/task/TID/schedstat");
+        Ok(Self { threads, ticked: cpu_time(pid)? })
+    }
+
+    /// The CPU time since `earlier`. Threads that have ended meanwhile are only part of the ticks, which therefore
+    /// give a lower bound: user and system time can each be one tick too high.
+    pub(crate) fn since(&self, earlier: &Self) -> Duration {
+        let before = |id| earlier.threads.get(id).copied().unwrap_or_default();
+        let living: Duration = self.threads.iter().map(|(id, time)| time.saturating_sub(before(id))).sum();
+        living.max(self.ticked.saturating_sub(earlier.ticked).saturating_sub(ticks(2)))
+    }
+}
+
+/// The bytes that `pid` has read with `read` and `pread`, including those from the page cache.
+pub(crate) fn bytes_read(pid: u32) -> Result<u64> {
+    let text = fs::read_to_string(format!("/proc/{pid}/io")).context("cannot read the server's /proc/io")?;
+    let count = text.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok());
+    count.context("cannot parse the server's /proc/io")
 }
 
 /// The current memory of `pid`.
@@ -112,6 +154,18 @@ mod tests {
         let expect = Memory { rss_kib: 2000, peak_kib: 3000, anon_kib: 500, file_kib: 1500 };
         assert_eq!(parse_status(text), expect);
         assert_eq!(parse_status("Name:\tzombie\n"), Memory::default());
+    }
+
+    #[test]
+    fn cpu_clock_counts_new_and_ended_threads() {
+        let ms = Duration::from_millis;
+        let clock = |threads: &[(u32, u64)], ticked| CpuClock {
+            threads: threads.iter().map(|&(id, time)| (id, ms(time))).collect(),
+            ticked: ms(ticked),
+        };
+        let before = clock(&[(1, 100), (2, 500)], 600);
+        assert_eq!(clock(&[(1, 101), (3, 2)], 610).since(&before), ms(3));
+        assert_eq!(clock(&[(1, 101)], 900).since(&before), ms(280));
     }
 
     #[test]

@@ -14,6 +14,8 @@ use crate::wire::{grpc, protobuf as pb};
 
 /// etcd's default limit of operations per transaction.
 pub(crate) const TXN_OPS: u64 = 128;
+/// Number of keys in the response to a [`Kind::Page`] or [`Kind::JsonPage`].
+const PAGE_KEYS: u64 = 500;
 /// Values start at random positions in a pool of this size, which is much larger than a block of any store.
 const POOL_BYTES: usize = 4 << 20;
 
@@ -36,12 +38,20 @@ pub(crate) enum Kind {
     GetSerializable,
     /// Linearizable read of `keys` existing keys in one response.
     Range,
+    /// Linearizable read of 500 consecutive keys, from a random one of `keys` existing keys.
+    Page,
     /// A transaction that puts the client's own key if its version matches, and reads it otherwise.
     Cas,
     /// A put through the JSON API.
     JsonPut,
     /// A linearizable read of one existing key through the JSON API.
     JsonRange,
+    /// The same as `Page` through the JSON API.
+    JsonPage,
+    /// A v2 PUT of one existing key with a TTL and `prevExist`.
+    V2PutTtl,
+    /// A recursive v2 GET of a directory with `keys` keys.
+    V2List,
     /// A v2 PUT of one key.
     V2Put,
     /// A v2 GET of one existing key.
@@ -60,15 +70,19 @@ pub(crate) enum Kind {
 
 impl Kind {
     /// All workloads with their names on the command line.
-    pub(crate) const ALL: [(&'static str, Self); 15] = [
+    pub(crate) const ALL: [(&'static str, Self); 19] = [
         ("put", Self::Put),
         ("put-stamped", Self::StampedPut),
         ("get", Self::Get),
         ("get-serializable", Self::GetSerializable),
         ("range", Self::Range),
+        ("range-500", Self::Page),
         ("cas", Self::Cas),
         ("json-put", Self::JsonPut),
         ("json-range", Self::JsonRange),
+        ("json-range-500", Self::JsonPage),
+        ("v2-put-ttl", Self::V2PutTtl),
+        ("v2-list", Self::V2List),
         ("v2-put", Self::V2Put),
         ("v2-get", Self::V2Get),
         ("v2-cas", Self::V2Cas),
@@ -92,10 +106,13 @@ impl Kind {
     pub(crate) fn method(self) -> Option<&'static str> {
         match self {
             Self::Put | Self::StampedPut | Self::FillEach => Some("/etcdserverpb.KV/Put"),
-            Self::Get | Self::GetSerializable | Self::Range => Some("/etcdserverpb.KV/Range"),
+            Self::Get | Self::GetSerializable | Self::Range | Self::Page => Some("/etcdserverpb.KV/Range"),
             Self::Cas | Self::Fill => Some("/etcdserverpb.KV/Txn"),
             Self::JsonPut
             | Self::JsonRange
+            | Self::JsonPage
+            | Self::V2PutTtl
+            | Self::V2List
             | Self::V2Put
             | Self::V2Get
             | Self::V2Cas
@@ -112,8 +129,13 @@ impl Kind {
     /// The workload that must write its data first.
     pub(crate) fn needs(self) -> Option<Self> {
         match self {
-            Self::Get | Self::GetSerializable | Self::Range | Self::JsonRange => Some(Self::Fill),
-            Self::V2Get => Some(Self::V2Fill),
+            Self::Get
+            | Self::GetSerializable
+            | Self::Range
+            | Self::Page
+            | Self::JsonRange
+            | Self::JsonPage => Some(Self::Fill),
+            Self::V2Get | Self::V2PutTtl | Self::V2List => Some(Self::V2Fill),
             _ => None,
         }
     }
@@ -138,11 +160,23 @@ pub(crate) struct Shape {
     pub(crate) endpoints: Vec<String>,
 }
 
+impl Shape {
+    /// Whether a transaction of a [`Kind::Fill`] fits into the 64 KiB that the generator can send at once.
+    pub(crate) fn fits_fill(&self) -> bool {
+        (self.value_bytes + self.key_bytes + 32) * (TXN_OPS as usize) < 64 << 10
+    }
+
+    fn page_keys(&self) -> u64 {
+        PAGE_KEYS.min(self.keys)
+    }
+}
+
 /// SplitMix64: fast, and good enough to choose keys.
-struct Random(u64);
+pub(crate) struct Random(pub(crate) u64);
 
 impl Random {
-    fn below(&mut self, end: u64) -> u64 {
+    /// A number from zero to `end`, exclusive.
+    pub(crate) fn below(&mut self, end: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -230,6 +264,24 @@ impl Workload {
                 pb::put_bytes(out, 2, b"l");
                 pb::put_number(out, 3, self.shape.keys);
             }
+            Kind::Page => {
+                let (first, end) = self.page();
+                pb::put_bytes(out, 1, &first);
+                pb::put_bytes(out, 2, &end);
+            }
+            Kind::JsonPage => {
+                let (first, end) = self.page();
+                let (first, end) = (BASE64.encode(first), BASE64.encode(end));
+                let head = format!("POST /v3/kv/range HTTP/1.1\r\nHost: {}\r\n", self.host());
+                out.extend_from_slice(head.as_bytes());
+                let body = format!(r#"{{"key":"{first}","range_end":"{end}"}}"#);
+                push_body(out, "application/json", body.as_bytes());
+            }
+            Kind::V2List => {
+                let head =
+                    format!("GET /v2/keys/bench?recursive=true HTTP/1.1\r\nHost: {}\r\n\r\n", self.host());
+                out.extend_from_slice(head.as_bytes());
+            }
             Kind::Cas => self.cas(client, out),
             Kind::Fill => {
                 operations = TXN_OPS.min(self.shape.keys - self.next_key);
@@ -251,7 +303,7 @@ impl Workload {
                 let at = self.random.below(self.shape.keys);
                 self.json(at, out);
             }
-            Kind::V2Put | Kind::V2Get => {
+            Kind::V2Put | Kind::V2PutTtl | Kind::V2Get => {
                 let at = self.random.below(self.shape.keys);
                 self.v2(at, out);
             }
@@ -279,7 +331,8 @@ impl Workload {
         let pair = self.shape.key_bytes + self.shape.value_bytes;
         let expected = match self.shape.kind {
             Kind::Get | Kind::GetSerializable | Kind::JsonRange | Kind::V2Get => pair,
-            Kind::Range => pair * self.shape.keys as usize,
+            Kind::Range | Kind::V2List => pair * self.shape.keys as usize,
+            Kind::Page | Kind::JsonPage => pair * self.shape.page_keys() as usize,
             _ => 0,
         };
         if body_bytes < expected {
@@ -312,6 +365,17 @@ impl Workload {
             *digit = b'0' + (number % 10) as u8;
             number /= 10;
         }
+    }
+
+    /// The first key and the end of a random page.
+    fn page(&mut self) -> (Vec<u8>, Vec<u8>) {
+        let count = self.shape.page_keys();
+        let at = self.random.below(self.shape.keys - count + 1);
+        self.set_key(b'k', at);
+        let first = self.key.clone();
+        // The key after the last one may not fit into the digits.
+        self.set_key(b'k', at + count - 1);
+        (first, [&self.key[..], b"\0"].concat())
     }
 
     fn host(&self) -> &str {
@@ -380,7 +444,8 @@ impl Workload {
             let head = format!("GET /v2/keys/bench/{key} HTTP/1.1\r\nHost: {}\r\n\r\n", self.host());
             out.extend_from_slice(head.as_bytes());
         } else {
-            let line = format!("PUT /v2/keys/bench/{key}");
+            let query = if self.shape.kind == Kind::V2PutTtl { "?ttl=600&prevExist=true" } else { "" };
+            let line = format!("PUT /v2/keys/bench/{key}{query}");
             self.v2_form(&line, out);
         }
     }
@@ -491,6 +556,19 @@ mod tests {
         assert_eq!((keys.len(), &keys[299][..]), (300, &b"k0000299"[..]));
         keys.dedup();
         assert_eq!(keys.len(), 300);
+    }
+
+    #[test]
+    fn a_page_spans_500_existing_keys() {
+        let (mut page, mut out) = (workload(Kind::Page, 501), Vec::new());
+        let mut bounds = std::collections::BTreeSet::new();
+        for _ in 0..50 {
+            page.request(0, &mut out);
+            bounds
+                .insert([1, 2].map(|field| messages(&out, field).next().expect("a bound").to_vec()).concat());
+        }
+        assert_eq!(Vec::from_iter(bounds), [b"k0000000k0000499\0", b"k0000001k0000500\0"]);
+        assert!(page.judge(0, b"", 499 * 264).is_err());
     }
 
     #[test]

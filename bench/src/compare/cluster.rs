@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use tokio::time::sleep;
 
+use super::certificates::Certificates;
 use super::points::Place;
 use super::server::{Founding, Seat, Server};
 use super::systems::System;
@@ -35,8 +36,18 @@ impl Cluster {
         if count == 1 {
             return Ok(Self { servers: vec![Server::start(system, folder).await?] });
         }
+        Self::start_with(system, folder, count, None).await
+    }
+
+    /// The same, with mutual TLS for clients and peers if there are `certificates`.
+    pub(super) async fn start_with(
+        system: &System,
+        folder: &Path,
+        count: usize,
+        certificates: Option<&Certificates>,
+    ) -> Result<Self> {
         let seats = (1..=count)
-            .map(|number| Seat::take(&format!("m{number}"), &folder.join(format!("m{number}"))))
+            .map(|number| Seat::take(&format!("m{number}"), &folder.join(format!("m{number}")), certificates))
             .collect::<Result<Vec<Seat>>>()?;
         let founding = Founding::new(&seats);
         let servers =

@@ -75,7 +75,7 @@ pub(super) async fn measure(
     ensure!(expect.keys == keys, "the leader has {} keys, not {keys}", expect.keys);
     let leader_disk_bytes = leader.disk_bytes()?;
 
-    let seat = Seat::take("newcomer", &folder.join("newcomer"))?;
+    let seat = Seat::take("newcomer", &folder.join("newcomer"), None)?;
     let id = accepted(ACCEPT_MAX, async || call::add_learner(&authority, &seat.peer_url()).await).await;
     let id = id.context("the new member was rejected")?;
     let before = cpu_time(&cluster)?;

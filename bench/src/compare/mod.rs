@@ -3,6 +3,7 @@
 //! Only one server or cluster runs at a time, with an empty data folder for each group of measurements. The order
 //! changes with every round and group, so that a machine that becomes slower does not always affect the same server.
 
+mod certificates;
 mod cluster;
 mod filling;
 mod join;
@@ -13,6 +14,7 @@ mod room;
 mod server;
 mod slow;
 mod streams;
+mod suite;
 mod systems;
 mod table;
 
@@ -31,6 +33,8 @@ pub(crate) use self::room::{RoomSettings, run as run_room};
 
 use self::points::{CLUSTER_GROUPS, GROUPS, Group, JOIN, MILLION, Place, Point};
 use self::slow::Slowed;
+pub(crate) use self::suite::Suite;
+pub(crate) use self::systems::SYSTEM_NAMES;
 use self::systems::System;
 use self::table::{Results, Sample};
 use crate::load::{self, CONNECTIONS, Plan, Report, Until};
@@ -43,8 +47,10 @@ const WARM_UP: Duration = Duration::from_secs(1);
 
 /// The settings of a comparison.
 pub(crate) struct Settings {
-    /// The name of the profile, which is part of the file names.
+    /// The name of the result files.
     pub(crate) profile: String,
+    /// A suite, which is measured instead of the groups.
+    pub(crate) suite: Option<Suite>,
     /// Names of the servers. The tables show the ratio of the first to the others.
     pub(crate) systems: Vec<String>,
     /// tmpfs and disk.
@@ -63,6 +69,12 @@ pub(crate) struct Settings {
     pub(crate) rounds: u64,
     /// Duration of each measurement.
     pub(crate) measured: Duration,
+    /// The data sizes of the Kubernetes suite in MB.
+    pub(crate) megabytes: Vec<u64>,
+    /// Requests per second in the Kubernetes suite.
+    pub(crate) rate: u64,
+    /// The smaller size of the growth suite.
+    pub(crate) size: u64,
     /// Number of keys in the measurement with many keys.
     pub(crate) million: u64,
     /// Divides the counts of streaming scenarios.
@@ -105,6 +117,8 @@ impl Settings {
         for name in &self.places {
             ensure!(name == "leader" || name == "spread", "unknown place {name}: use leader or spread");
         }
+        ensure!(!self.media.is_empty(), "--media is empty");
+        ensure!(self.suite.is_none() || self.media.len() == 1, "a suite runs on one medium");
         for name in &self.media {
             ensure!(name == "tmpfs" || name == "disk", "unknown medium {name}: use tmpfs or disk");
         }
@@ -137,11 +151,10 @@ impl Settings {
 pub(crate) async fn run(settings: &Settings) -> Result<ExitCode> {
     settings.check()?;
     let systems = systems::find(&settings.systems, settings.kvorum.as_deref())?;
-    let minutes = settings.estimate().div_ceil(60);
-    eprintln!("bench: comparing {}: about {minutes} minutes", settings.systems.join(", "));
     let mut results = Results {
         date: time::OffsetDateTime::now_utc().date().to_string(),
         profile: settings.profile.clone(),
+        suite: settings.suite,
         machine: machine::look(&settings.disk),
         systems: systems.iter().map(|system| (system.name.clone(), system.version.clone())).collect(),
         members: settings.members,
@@ -153,6 +166,12 @@ pub(crate) async fn run(settings: &Settings) -> Result<ExitCode> {
         flows: Vec::new(),
         broken: Vec::new(),
     };
+    if let Some(suite) = settings.suite {
+        suite.measure(settings, &systems, &mut results).await;
+        return publish(settings, &results);
+    }
+    let minutes = settings.estimate().div_ceil(60);
+    eprintln!("bench: comparing {}: about {minutes} minutes", settings.systems.join(", "));
     for medium in &settings.media {
         measure_points(settings, &systems, medium, &mut results).await;
         let (_, many) = settings.groups();
@@ -235,7 +254,7 @@ async fn measure(
     let mut samples = Vec::new();
     for point in settings.points(group) {
         eprintln!("bench: {medium}, round {round}, {}, {}", system.name, point.label());
-        let (report, elections) = measure_point(settings, &cluster, point, round).await?;
+        let (report, elections) = measure_point(settings, &cluster, point, round, WARM_UP).await?;
         if report.failures > 0 {
             eprintln!("bench: {} calls FAILED: {:?}", report.failures, report.failure_texts);
         }
@@ -258,7 +277,7 @@ fn shape(point: &Point, seed: u64, endpoints: Vec<String>) -> Shape {
         kind: point.kind,
         keys: point.keys,
         key_bytes: 8,
-        value_bytes: 256,
+        value_bytes: point.value_bytes,
         clients: point.clients,
         seed,
         endpoints,
@@ -271,16 +290,17 @@ async fn measure_point(
     cluster: &Cluster,
     point: &Point,
     round: u64,
+    warm_up: Duration,
 ) -> Result<(Report, u64)> {
     let leader = cluster.leader().await?;
-    let slow = point.slow.then_some((leader.at + 1) % settings.members);
+    let slow = point.slow.then_some((leader.at + 1) % cluster.servers().len());
     let endpoints = cluster.endpoints(point.place.unwrap_or(Place::Leader), leader.at, slow);
     let slowed = slow.map(|at| Slowed::start(cluster.servers()[at].pid_handle()?)).transpose()?;
     let plan = Plan {
         connections: CONNECTIONS.next_multiple_of(endpoints.len()),
         shape: shape(point, round, endpoints),
         rate: None,
-        until: Until::Elapsed { warm_up: WARM_UP, measured: settings.measured },
+        until: Until::Elapsed { warm_up, measured: settings.measured },
         live: std::io::stderr().is_terminal(),
         token: None,
         server_pids: cluster.pids(),
@@ -290,17 +310,20 @@ async fn measure_point(
     Ok((report, cluster.leader().await?.term.saturating_sub(leader.term)))
 }
 
-fn publish(settings: &Settings, results: &Results) -> Result<ExitCode> {
-    let text = results.markdown();
-    output::line(&text);
-    std::fs::create_dir_all(&settings.results).context("cannot create the folder for results")?;
-    let stem = format!("{}-{}", results.date, results.profile);
+/// Prints `markdown`, and writes it and `data` to `name.md` and `name.json` in `folder`.
+fn write_results(folder: &Path, name: &str, markdown: &str, data: &impl serde::Serialize) -> Result<()> {
+    output::line(markdown);
+    std::fs::create_dir_all(folder).context("cannot create the folder for results")?;
     let write = |ending: &str, text: &str| {
-        let path = settings.results.join(format!("{stem}.{ending}"));
+        let path = folder.join(format!("{name}.{ending}"));
         std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))
     };
-    write("md", &text)?;
-    write("json", &(serde_json::to_string_pretty(results)? + "\n"))?;
+    write("md", markdown)?;
+    write("json", &(serde_json::to_string_pretty(data)? + "\n"))
+}
+
+fn publish(settings: &Settings, results: &Results) -> Result<ExitCode> {
+    write_results(&settings.results, &settings.profile, &results.markdown(), results)?;
     let failures: u64 = results.samples.iter().map(|sample| sample.report.failures).sum();
     if failures > 0 || !results.broken.is_empty() {
         bail!("{failures} calls and {} groups failed; the report shows where", results.broken.len());

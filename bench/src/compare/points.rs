@@ -20,6 +20,8 @@ pub(super) struct Point {
     pub(super) clients: usize,
     /// Number of keys. A range returns all of them.
     pub(super) keys: u64,
+    /// Size of a value in bytes.
+    pub(super) value_bytes: usize,
     /// Where the clients connect; `None` for single servers.
     pub(super) place: Option<Place>,
     /// Whether one follower is slow. It has no clients.
@@ -27,11 +29,13 @@ pub(super) struct Point {
 }
 
 impl Point {
-    const fn new(kind: Kind, clients: usize) -> Self {
-        Self { kind, clients, keys: 10_000, place: None, slow: false }
+    /// A measurement of a single server.
+    pub(super) const fn new(kind: Kind, clients: usize) -> Self {
+        Self { kind, clients, keys: 10_000, value_bytes: 256, place: None, slow: false }
     }
 
-    const fn at(kind: Kind, clients: usize, place: Place) -> Self {
+    /// A measurement of a cluster.
+    pub(super) const fn at(kind: Kind, clients: usize, place: Place) -> Self {
         Self { place: Some(place), ..Self::new(kind, clients) }
     }
 

@@ -15,10 +15,9 @@ use tokio::time::sleep;
 use super::machine::{self, Machine};
 use super::server::Server;
 use super::systems::{self, System};
-use super::{TMPFS, WARM_UP};
+use super::{TMPFS, WARM_UP, write_results};
 use crate::call::{self, Caller};
 use crate::load::{self, CONNECTIONS, Latency, Plan, Until};
-use crate::output;
 use crate::proc::Memory;
 use crate::workload::{Kind, Shape};
 
@@ -127,14 +126,7 @@ pub(crate) async fn run(settings: &RoomSettings) -> Result<ExitCode> {
         }
     }
     let text = found.to_markdown();
-    let stem = settings.results.join(format!("{}-{}", found.date, settings.label));
-    let write = |extension: &str, text: &str| {
-        let path = stem.with_extension(extension);
-        std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))
-    };
-    write("json", &format!("{}\n", serde_json::to_string_pretty(&found)?))?;
-    write("md", &text)?;
-    output::line(&text);
+    write_results(&settings.results, &settings.label, &text, &found)?;
     Ok(ExitCode::SUCCESS)
 }
 

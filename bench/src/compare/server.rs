@@ -13,6 +13,7 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
+use super::certificates::Certificates;
 use super::systems::System;
 use crate::call::Caller;
 use crate::proc::{self, Memory};
@@ -35,20 +36,31 @@ pub(super) struct Seat {
     folder: PathBuf,
     client_port: u16,
     peer_port: u16,
+    /// With TLS: the port for TLS clients, and the flags for the certificates. `client_port` then serves only the checks
+    /// for readiness and leadership.
+    tls: Option<(u16, Vec<String>)>,
 }
 
 impl Seat {
     /// Creates the settings with free ports, and with data and log in `folder`.
-    pub(super) fn take(name: &str, folder: &Path) -> Result<Self> {
+    pub(super) fn take(name: &str, folder: &Path, certificates: Option<&Certificates>) -> Result<Self> {
         std::fs::create_dir_all(folder)?;
-        let ports = [TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?];
-        let [client_port, peer_port] = [ports[0].local_addr()?.port(), ports[1].local_addr()?.port()];
-        Ok(Self { name: name.to_owned(), folder: folder.to_owned(), client_port, peer_port })
+        let bind = || TcpListener::bind("127.0.0.1:0");
+        let (client, peer, secure) = (bind()?, bind()?, bind()?);
+        let tls_port = secure.local_addr()?.port();
+        Ok(Self {
+            name: name.to_owned(),
+            folder: folder.to_owned(),
+            client_port: client.local_addr()?.port(),
+            peer_port: peer.local_addr()?.port(),
+            tls: certificates.map(|certificates| (tls_port, certificates.server_flags())),
+        })
     }
 
     /// The URL for other members.
     pub(super) fn peer_url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.peer_port)
+        let scheme = if self.tls.is_some() { "https" } else { "http" };
+        format!("{scheme}://127.0.0.1:{}", self.peer_port)
     }
 }
 
@@ -85,7 +97,7 @@ impl Server {
     /// Starts `system` as a single server on free ports, with its data and log in `folder`, and waits until it is
     /// ready.
     pub(super) async fn start(system: &System, folder: &Path) -> Result<Self> {
-        let seat = Seat::take("bench", folder)?;
+        let seat = Seat::take("bench", folder, None)?;
         let mut server = Self::launch(system, &seat, &Founding::new(std::slice::from_ref(&seat)))?;
         server.ready(system).await?;
         Ok(server)
@@ -135,23 +147,9 @@ impl Server {
         }
     }
 
-    /// Waits until the background work of earlier requests has ended, such as the compaction of files.
+    /// Waits until the background work of earlier requests has ended; see [`settle`].
     pub(super) async fn settle(&self) -> Result<()> {
-        let begin = Instant::now();
-        let mut idle_spells = 0;
-        let mut used = proc::cpu_time(self.pid())?;
-        while idle_spells < IDLE_SPELLS {
-            ensure!(
-                begin.elapsed() < SETTLE_MAX,
-                "still busy after {} s without requests",
-                SETTLE_MAX.as_secs()
-            );
-            sleep(IDLE_SPELL).await;
-            let now = proc::cpu_time(self.pid())?;
-            idle_spells = if now.saturating_sub(used) <= IDLE_CPU { idle_spells + 1 } else { 0 };
-            used = now;
-        }
-        Ok(())
+        settle(std::slice::from_ref(self)).await
     }
 
     /// An error with the end of its log if the process has exited.
@@ -198,6 +196,11 @@ impl Server {
         format!("127.0.0.1:{}", self.seat.client_port)
     }
 
+    /// The address for TLS clients, if it has one.
+    pub(super) fn tls_authority(&self) -> Option<String> {
+        self.seat.tls.as_ref().map(|(port, _)| format!("127.0.0.1:{port}"))
+    }
+
     /// Its process id.
     pub(super) fn pid(&self) -> u32 {
         self.child.id()
@@ -238,9 +241,30 @@ impl Drop for Server {
     }
 }
 
+/// Waits until the background work of earlier requests has ended in all `servers`, such as the compaction of files.
+pub(super) async fn settle(servers: &[Server]) -> Result<()> {
+    let cpu_time = || servers.iter().map(|server| proc::cpu_time(server.pid())).sum::<Result<Duration>>();
+    let idle_cpu = IDLE_CPU * servers.len() as u32;
+    let begin = Instant::now();
+    let mut idle_spells = 0;
+    let mut used = cpu_time()?;
+    while idle_spells < IDLE_SPELLS {
+        ensure!(begin.elapsed() < SETTLE_MAX, "still busy after {} s without requests", SETTLE_MAX.as_secs());
+        sleep(IDLE_SPELL).await;
+        let now = cpu_time()?;
+        idle_spells = if now.saturating_sub(used) <= idle_cpu { idle_spells + 1 } else { 0 };
+        used = now;
+    }
+    Ok(())
+}
+
 fn spawn(system: &System, seat: &Seat, founding: &Founding) -> Result<Child> {
     let log = File::options().create(true).append(true).open(seat.folder.join("log"))?;
-    let client = format!("http://127.0.0.1:{}", seat.client_port);
+    let plain = format!("http://127.0.0.1:{}", seat.client_port);
+    let (client, tls_flags) = match &seat.tls {
+        Some((port, flags)) => (format!("https://127.0.0.1:{port},{plain}"), flags.as_slice()),
+        None => (plain, [].as_slice()),
+    };
     let peer = seat.peer_url();
     Command::new(&system.program)
         .args(["--name", &seat.name, "--data-dir"])
@@ -248,6 +272,7 @@ fn spawn(system: &System, seat: &Seat, founding: &Founding) -> Result<Child> {
         .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
         .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
         .args(["--initial-cluster", &founding.members, "--initial-cluster-state", founding.state])
+        .args(tls_flags)
         .args(&system.flags)
         // Ignore ETCD_ variables of the user's environment.
         .env_clear()

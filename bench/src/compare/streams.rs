@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::server::Server;
 use super::systems::System;
-use super::table::{Grid, Results, median, short, times};
+use super::table::{Grid, Results, median, spread, times};
 use super::{Settings, note, points};
 use crate::stream::{Entry, Figure, SCENARIOS, Target};
 
@@ -87,9 +87,9 @@ async fn run(settings: &Settings, system: &System, medium: &str, entry: &Entry) 
 }
 
 /// Appends the table, with a row per figure and a column per system.
-pub(super) fn render(results: &Results, out: &mut String) {
+pub(super) fn render(results: &Results, heading: &str, out: &mut String) {
     let Some(first) = results.flows.first() else { return };
-    let _ = writeln!(out, "## Streams, on {}\n", first.medium);
+    let _ = writeln!(out, "## {heading}, on {}\n", first.medium);
     let systems: Vec<&str> = results
         .systems
         .iter()
@@ -103,28 +103,20 @@ pub(super) fn render(results: &Results, out: &mut String) {
     }
     head.extend(["wanted".to_owned(), "reached".to_owned()]);
     let mut grid = Grid { head, rows: Vec::new() };
-    for entry in &SCENARIOS {
-        let flows: Vec<&Flow> = results.flows.iter().filter(|flow| flow.scenario == entry.name).collect();
-        rows(&flows, &systems, &mut grid);
+    for flow in results.scenarios() {
+        rows(results, flow, &systems, &mut grid);
     }
     grid.render(out);
 }
 
-fn rows(flows: &[&Flow], systems: &[&str], grid: &mut Grid) {
-    let Some(first) = flows.first() else { return };
+fn rows(results: &Results, first: &Flow, systems: &[&str], grid: &mut Grid) {
     for (at, figure) in first.figures.iter().enumerate() {
-        let of = |system: &str| {
-            let values: Vec<f64> = flows
-                .iter()
-                .filter(|flow| flow.system == system)
-                .filter_map(|flow| flow.figures.iter().find(|found| found.name == figure.name))
-                .map(|found| found.value)
-                .collect();
-            (!values.is_empty()).then(|| median(&values))
-        };
-        let values: Vec<Option<f64>> = systems.iter().map(|system| of(system)).collect();
+        let rounds: Vec<Vec<f64>> =
+            systems.iter().map(|system| results.values(&first.scenario, system, &figure.name)).collect();
+        let values: Vec<Option<f64>> =
+            rounds.iter().map(|values| (!values.is_empty()).then(|| median(values))).collect();
         let mut row = vec![if at == 0 { first.title.clone() } else { String::new() }, figure.name.clone()];
-        row.extend(values.iter().map(|value| value.map_or_else(|| "-".to_owned(), short)));
+        row.extend(rounds.iter().map(|values| spread(values)));
         let ours = values.first().copied().flatten();
         let others = values.get(1..).unwrap_or_default();
         row.extend(others.iter().map(|other| match (ours, other) {

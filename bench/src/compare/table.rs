@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use serde::{Deserialize, Serialize};
 
+use super::Suite;
 use super::join::Join;
 use super::machine::Machine;
 use super::million::Million;
@@ -37,6 +38,8 @@ pub(super) struct Results {
     pub(super) date: String,
     /// The name of the profile.
     pub(super) profile: String,
+    /// The suite; `None` for groups of measurements.
+    pub(super) suite: Option<Suite>,
     /// The machine.
     pub(super) machine: Machine,
     /// Names and versions of the servers, in the order of the command line.
@@ -67,6 +70,17 @@ pub(super) fn median(values: &[f64]) -> f64 {
         0 => 0.0,
         odd if odd % 2 == 1 => sorted[odd / 2],
         even => f64::midpoint(sorted[even / 2 - 1], sorted[even / 2]),
+    }
+}
+
+/// The median, followed by the lowest and the highest value if there are several.
+pub(super) fn spread(values: &[f64]) -> String {
+    let lowest = values.iter().copied().fold(f64::INFINITY, f64::min);
+    let highest = values.iter().copied().fold(f64::NEG_INFINITY, f64::max);
+    match values {
+        [] => "-".to_owned(),
+        [only] => short(*only),
+        _ => format!("{} ({}–{})", short(median(values)), short(lowest), short(highest)),
     }
 }
 
@@ -112,7 +126,8 @@ impl Row {
     }
 }
 
-fn mib(kib: u64) -> f64 {
+/// Converts KiB to MiB.
+pub(super) fn mib(kib: u64) -> f64 {
     kib as f64 / 1024.0
 }
 
@@ -162,15 +177,12 @@ impl Results {
     pub(super) fn markdown(&self) -> String {
         let mut out = String::new();
         let Machine { cores, processor, memory_mib, kernel, disk } = &self.machine;
-        let servers = match self.members {
-            1 => "server".to_owned(),
-            count => format!("the {count} members of one cluster"),
-        };
         let _ = writeln!(
             out,
-            "# Comparison, {}, profile {}\n\n{cores} cores ({processor}), {memory_mib} MiB, Linux {kernel}; disk: \
-             {disk}. Load generator and {servers} share the cores. {} round(s) of {} s for each point, medians.\n",
-            self.date, self.profile, self.rounds, self.seconds
+            "# Comparison: {}\n\nMeasured on {}. {cores} cores ({processor}), {memory_mib} MiB, Linux {kernel}; disk: \
+             {disk}. The load generator and all servers share the cores. Medians of {} round(s), with the lowest \
+             and highest value in parentheses.\n",
+            self.profile, self.date, self.rounds
         );
         for (name, version) in &self.systems {
             let _ = writeln!(out, "- `{name}`: {version}");
@@ -181,7 +193,10 @@ impl Results {
             self.million(medium, &mut out);
             self.joins(medium, &mut out);
         }
-        streams::render(self, &mut out);
+        match self.suite {
+            Some(suite) => suite.render(self, &mut out),
+            None => streams::render(self, "Streams", &mut out),
+        }
         for sample in self.samples.iter().filter(|sample| sample.elections > 0) {
             let Sample { medium, point, system, round, elections, .. } = sample;
             let _ = writeln!(
@@ -192,12 +207,26 @@ impl Results {
         for text in &self.broken {
             let _ = writeln!(out, "**Not measured**: {text}\n");
         }
-        out.push_str(
-            "The RSS of etcd includes its memory-mapped database; `anon` is memory that belongs to no \
-             file. `generator` is the load generator's own processor time for each operation; `others` is what \
-             processes outside the measurement took of the machine.\n",
-        );
+        out.push_str("The RSS of etcd includes its memory-mapped database; `anon` is memory that belongs to no file.\n");
         out
+    }
+
+    /// The first flow of each scenario, in the order in which they were measured.
+    pub(super) fn scenarios(&self) -> Vec<&Flow> {
+        let mut firsts: Vec<&Flow> = Vec::new();
+        for flow in &self.flows {
+            if firsts.iter().all(|first| first.scenario != flow.scenario) {
+                firsts.push(flow);
+            }
+        }
+        firsts
+    }
+
+    /// The values of a figure in all rounds.
+    pub(super) fn values(&self, scenario: &str, system: &str, figure: &str) -> Vec<f64> {
+        let flows = self.flows.iter().filter(|flow| flow.scenario == scenario && flow.system == system);
+        let figures = flows.flat_map(|flow| &flow.figures);
+        figures.filter(|found| found.name == figure).map(|found| found.value).collect()
     }
 
     fn row(&self, medium: &str, point: &str, system: &str) -> Option<Row> {
@@ -217,7 +246,8 @@ impl Results {
         if labels.is_empty() {
             return;
         }
-        let _ = writeln!(out, "## On {medium}\n");
+        let _ =
+            writeln!(out, "## On {medium}: {} member(s), {} s per measurement\n", self.members, self.seconds);
         let head = vec![
             "workload",
             "system",
@@ -407,7 +437,8 @@ fn million_numbers(million: &Million) -> [f64; 14] {
     ]
 }
 
-fn names(head: &[&str]) -> Vec<String> {
+/// The names of a table's columns.
+pub(super) fn names(head: &[&str]) -> Vec<String> {
     head.iter().map(|&name| name.to_owned()).collect()
 }
 

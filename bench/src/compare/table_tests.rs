@@ -42,6 +42,7 @@ fn results(samples: Vec<Sample>) -> Results {
     Results {
         date: "2026-01-01".into(),
         profile: "quick".into(),
+        suite: None,
         machine,
         systems: vec![("kvorum".into(), "1".into()), ("etcd34".into(), "2".into())],
         members: 1,
@@ -64,6 +65,13 @@ fn medians() {
     close(median(&[]), 0.0);
     close(median(&[3.0, 1.0, 2.0]), 2.0);
     close(median(&[4.0, 1.0, 2.0, 3.0]), 2.5);
+}
+
+#[test]
+fn spread_shows_median_lowest_and_highest() {
+    assert_eq!(spread(&[120.0, 9.5, 49.0]), "49.0 (9.50–120)");
+    assert_eq!(spread(&[49.0]), "49.0");
+    assert_eq!(spread(&[]), "-");
 }
 
 #[test]

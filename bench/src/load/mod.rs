@@ -24,8 +24,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use self::lane::Lane;
 use self::pace::Schedule;
-pub(crate) use self::tally::Latency;
-use self::tally::Tally;
+pub(crate) use self::tally::{Latency, Tally};
 use crate::proc;
 use crate::wire::http1::Http1;
 use crate::wire::http2::Http2;
@@ -333,7 +332,8 @@ fn report(plan: &Plan, run: &Run, connections: usize, before: &Usage, after: &Us
 /// Writes the keys that the workload `shape` reads, if any.
 pub(crate) async fn prepare(shape: &Shape, live: bool) -> Result<()> {
     let Some(kind) = shape.kind.needs() else { return Ok(()) };
-    let shape = Shape { kind, clients: 8, ..shape.clone() };
+    let kind = if kind == Kind::Fill && !shape.fits_fill() { Kind::FillEach } else { kind };
+    let shape = Shape { kind, clients: if kind == Kind::Fill { 8 } else { 64 }, ..shape.clone() };
     let until = Until::Calls(u64::MAX);
     let plan = Plan { shape, connections: 4, rate: None, until, live, token: None, server_pids: Vec::new() };
     let report = run(&plan).await?;

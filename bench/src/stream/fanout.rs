@@ -21,6 +21,13 @@ const WATCHES: u64 = 1000;
 /// Number of clients, each with one connection.
 const LINKS: u64 = 10;
 
+/// The name of the figure for the server's efficiency.
+pub(crate) const EVENTS_PER_CPU_SECOND: &str = "events per server CPU s";
+/// The name of the figure for the throughput.
+pub(crate) const EVENTS_PER_SECOND: &str = "events/s";
+/// The name of the figure for the delay of events.
+pub(crate) const EVENT_P99: &str = "put to event p99 ms";
+
 /// The distribution of keys, watches and streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fanout {
@@ -35,7 +42,7 @@ impl Fanout {
     /// One key with all watches. All servers can sustain this rate on two cores.
     pub(super) const ONE_KEY: Self = Self { own_keys: false, own_streams: false, puts_per_second: 50 };
     /// One key per watch.
-    pub(super) const OWN_KEYS: Self = Self { own_keys: true, own_streams: false, puts_per_second: 8000 };
+    pub(crate) const OWN_KEYS: Self = Self { own_keys: true, own_streams: false, puts_per_second: 8000 };
     /// The same with fewer puts, so that most of the cost is waking up for each one.
     pub(super) const OWN_KEYS_CALM: Self = Self { puts_per_second: 2000, ..Self::OWN_KEYS };
 
@@ -85,11 +92,11 @@ impl Fanout {
         let messages = progress.messages.get() - before.1;
         let delay = progress.delay_ns.borrow();
         let mut figures = vec![
-            Figure::new("events per server CPU s", used.per_server_second(events), Wanted::Times(3.0)),
-            Figure::new("events/s", events as f64 / used.seconds, Wanted::More),
+            Figure::new(EVENTS_PER_CPU_SECOND, used.per_server_second(events), Wanted::Times(3.0)),
+            Figure::new(EVENTS_PER_SECOND, events as f64 / used.seconds, Wanted::More),
             Figure::new("events per message", events as f64 / messages.max(1) as f64, Wanted::More),
             Figure::new("put to event p50 ms", delay.value_at_quantile(0.5) as f64 / 1e6, Wanted::Less),
-            Figure::new("put to event p99 ms", delay.value_at_quantile(0.99) as f64 / 1e6, Wanted::Less),
+            Figure::new(EVENT_P99, delay.value_at_quantile(0.99) as f64 / 1e6, Wanted::Less),
             Figure::new("put p99 ms", puts.latency_us.p99 / 1000.0, Wanted::Less),
         ];
         figures.extend(used.figures());

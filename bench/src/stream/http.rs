@@ -13,7 +13,7 @@ const READ_BYTES: usize = 16 << 10;
 const BODY_BYTES_MAX: usize = 4096;
 
 /// A connection; see the module documentation.
-pub(super) struct HttpConnection {
+pub(crate) struct HttpConnection {
     socket: TcpStream,
     host: String,
     wire: Http1,
@@ -22,16 +22,18 @@ pub(super) struct HttpConnection {
 }
 
 /// A response.
-pub(super) struct Answer<'a> {
+pub(crate) struct Answer<'a> {
     /// `None` if the request succeeded, otherwise the error.
-    pub(super) failure: Option<String>,
+    pub(crate) failure: Option<String>,
     /// The beginning of the body.
-    pub(super) body: &'a [u8],
+    pub(crate) body: &'a [u8],
+    /// The size of the whole body.
+    pub(crate) body_bytes: usize,
 }
 
 impl HttpConnection {
     /// Connects to `authority`, a `host:port`.
-    pub(super) async fn connect(authority: &str) -> Result<Self> {
+    pub(crate) async fn connect(authority: &str) -> Result<Self> {
         let socket = TcpStream::connect(authority).await?;
         socket.set_nodelay(true)?;
         let wire = Http1::new(BODY_BYTES_MAX);
@@ -40,7 +42,7 @@ impl HttpConnection {
     }
 
     /// Sends a request, and waits for the whole response.
-    pub(super) async fn ask(&mut self, method: &str, target: &str, form: Option<&str>) -> Result<Answer<'_>> {
+    pub(crate) async fn ask(&mut self, method: &str, target: &str, form: Option<&str>) -> Result<Answer<'_>> {
         use std::io::Write as _;
         self.request.clear();
         write!(self.request, "{method} {target} HTTP/1.1\r\nHost: {}\r\n", self.host)?;
@@ -63,13 +65,17 @@ impl HttpConnection {
             }
             self.wire.receive(&mut self.input, &mut finished).map_err(broken)?;
             if let Some(call) = finished.pop() {
-                return Ok(Answer { failure: call.failure, body: self.wire.body(0) });
+                return Ok(Answer {
+                    failure: call.failure,
+                    body: self.wire.body(0),
+                    body_bytes: call.body_bytes,
+                });
             }
         }
     }
 
     /// Sends a request; returns an error if it failed.
-    pub(super) async fn insist(&mut self, method: &str, target: &str, form: Option<&str>) -> Result<&[u8]> {
+    pub(crate) async fn insist(&mut self, method: &str, target: &str, form: Option<&str>) -> Result<&[u8]> {
         let answer = self.ask(method, target, form).await?;
         match answer.failure {
             None => Ok(answer.body),

@@ -12,21 +12,24 @@ use crate::load::{self, Plan, Report, Until};
 use crate::proc;
 use crate::workload::{Kind, Shape};
 
+/// The name of the figure for the CPU time of processes outside the measurement.
+pub(crate) const OTHERS: &str = "others, % of the machine";
+
 /// CPU times at a moment.
-pub(super) struct Meter {
+pub(crate) struct Meter {
     at: Instant,
     server: Duration,
     client: Duration,
     machine: Duration,
-    pid: u32,
+    pids: Vec<u32>,
 }
 
 /// The CPU time used since then.
-pub(super) struct Used {
+pub(crate) struct Used {
     /// Elapsed time in seconds.
-    pub(super) seconds: f64,
+    pub(crate) seconds: f64,
     /// CPU seconds of the server.
-    pub(super) server_s: f64,
+    pub(crate) server_s: f64,
     /// CPU seconds of this program.
     pub(super) client_s: f64,
     /// CPU time used by other processes, as a fraction of the machine.
@@ -36,19 +39,24 @@ pub(super) struct Used {
 impl Meter {
     /// Starts the measurement.
     pub(super) fn start(target: &Target) -> Result<Self> {
+        Self::start_for(vec![target.pid])
+    }
+
+    /// Starts the measurement of several servers, whose times are added up.
+    pub(crate) fn start_for(pids: Vec<u32>) -> Result<Self> {
         Ok(Self {
             at: Instant::now(),
-            server: proc::cpu_time(target.pid)?,
+            server: cpu_time(&pids)?,
             client: proc::cpu_time(std::process::id())?,
             machine: proc::machine_busy()?,
-            pid: target.pid,
+            pids,
         })
     }
 
     /// The CPU time used since the start.
-    pub(super) fn used(&self) -> Result<Used> {
+    pub(crate) fn used(&self) -> Result<Used> {
         let seconds = self.at.elapsed().as_secs_f64();
-        let server = proc::cpu_time(self.pid)?.saturating_sub(self.server);
+        let server = cpu_time(&self.pids)?.saturating_sub(self.server);
         let client = proc::cpu_time(std::process::id())?.saturating_sub(self.client);
         let machine = proc::machine_busy()?.saturating_sub(self.machine);
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -62,13 +70,17 @@ impl Meter {
     }
 }
 
+fn cpu_time(pids: &[u32]) -> Result<Duration> {
+    pids.iter().map(|&pid| proc::cpu_time(pid)).sum()
+}
+
 impl Used {
     /// The figures that every scenario shows.
-    pub(super) fn figures(&self) -> [Figure; 3] {
+    pub(crate) fn figures(&self) -> [Figure; 3] {
         [
             Figure::new("server CPU s", self.server_s, Wanted::Less),
             Figure::new("generator CPU s", self.client_s, Wanted::Less),
-            Figure::new("others, % of the machine", self.others * 100.0, Wanted::Less),
+            Figure::new(OTHERS, self.others * 100.0, Wanted::Less),
         ]
     }
 

@@ -25,9 +25,11 @@ mod watch;
 use anyhow::Result;
 use tokio::task::LocalSet;
 
-use self::fanout::Fanout;
+pub(crate) use self::fanout::{EVENT_P99, EVENTS_PER_CPU_SECOND, EVENTS_PER_SECOND, Fanout};
 pub(crate) use self::figure::{Figure, Wanted};
+pub(crate) use self::http::HttpConnection;
 use self::idle::Idle;
+pub(crate) use self::meter::{Meter, OTHERS};
 
 /// The server under load.
 #[derive(Clone, Debug)]

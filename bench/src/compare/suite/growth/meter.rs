@@ -1,0 +1,109 @@
+//! Measures what one operation costs the server, or how long it delays other clients.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+use tokio::time::{sleep, timeout};
+
+use super::probe::Probe;
+use crate::compare::table::mib;
+use crate::proc::{self, CpuClock};
+use crate::stream::{Figure, Wanted};
+
+pub(super) const CPU: &str = "server CPU ms";
+pub(super) const READ: &str = "read KiB";
+pub(super) const RSS_RISE: &str = "RSS rise MiB";
+pub(super) const PEAK: &str = "peak RSS MiB";
+pub(super) const PUT_DELAY: &str = "slowest put ms";
+pub(super) const WATCH_DELAY: &str = "slowest event ms";
+
+const OPERATION_TIMEOUT: Duration = Duration::from_mins(2);
+/// Longer than the 100 ms after which etcd commits a write to its database.
+const IDLE_INTERVAL: Duration = Duration::from_millis(120);
+/// A server that uses less CPU time than this in `IDLE_INTERVAL` is idle.
+const IDLE_CPU: Duration = Duration::from_millis(6);
+/// After this time, a server's background work is not waited for any longer.
+const SETTLE_MAX: Duration = Duration::from_secs(10);
+/// The kernel adds a thread's run time to its clock when it stops running, shortly after its response.
+const CLOCK_LAG: Duration = Duration::from_millis(2);
+
+/// The meter of one server.
+pub(super) struct Meter<'a> {
+    pub(super) pid: u32,
+    pub(super) authority: String,
+    /// Whether delays are measured instead of costs.
+    pub(super) probed: bool,
+    /// The figures of each operation so far.
+    pub(super) costs: &'a mut Vec<(&'static str, Vec<Figure>)>,
+}
+
+impl Meter<'_> {
+    /// Measures an operation that is complete with its response.
+    pub(super) async fn read(
+        &mut self,
+        title: &'static str,
+        work: impl Future<Output = Result<()>>,
+    ) -> Result<()> {
+        self.measure(title, false, work).await.context(title)
+    }
+
+    /// Measures an operation together with the background work that follows it.
+    pub(super) async fn write(
+        &mut self,
+        title: &'static str,
+        work: impl Future<Output = Result<()>>,
+    ) -> Result<()> {
+        self.measure(title, true, work).await.context(title)
+    }
+
+    async fn measure(
+        &mut self,
+        title: &'static str,
+        writes: bool,
+        work: impl Future<Output = Result<()>>,
+    ) -> Result<()> {
+        let work = async { timeout(OPERATION_TIMEOUT, work).await.context("it did not end in time")? };
+        let figures = if self.probed {
+            let probe = Probe::start(&self.authority).await;
+            work.await?;
+            if writes {
+                sleep(IDLE_INTERVAL).await;
+            }
+            let delays = probe.stop().await?;
+            vec![(PUT_DELAY, delays.put.as_secs_f64() * 1e3), (WATCH_DELAY, delays.event.as_secs_f64() * 1e3)]
+        } else {
+            proc::reset_peak(self.pid)?;
+            let (memory, read, clock) =
+                (proc::memory(self.pid)?, proc::bytes_read(self.pid)?, CpuClock::read(self.pid)?);
+            work.await?;
+            if writes {
+                self.settle().await?;
+            } else {
+                sleep(CLOCK_LAG).await;
+            }
+            let cpu = CpuClock::read(self.pid)?.since(&clock);
+            let peak_kib = proc::memory(self.pid)?.peak_kib;
+            vec![
+                (CPU, cpu.as_secs_f64() * 1e3),
+                (READ, (proc::bytes_read(self.pid)? - read) as f64 / 1024.0),
+                (RSS_RISE, mib(peak_kib.saturating_sub(memory.rss_kib))),
+                (PEAK, mib(peak_kib)),
+            ]
+        };
+        let figures = figures.into_iter().map(|(name, value)| Figure::new(name, value, Wanted::Less));
+        self.costs.push((title, figures.collect()));
+        Ok(())
+    }
+
+    /// Waits until the server is idle.
+    pub(super) async fn settle(&self) -> Result<()> {
+        let begin = Instant::now();
+        loop {
+            let before = CpuClock::read(self.pid)?;
+            sleep(IDLE_INTERVAL).await;
+            if CpuClock::read(self.pid)?.since(&before) < IDLE_CPU || begin.elapsed() > SETTLE_MAX {
+                return Ok(());
+            }
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! The growth suite: each large operation at size N and 10 N, to find costs that grow faster than the work.
+//!
+//! Each round runs all operations on a new server. One more pass runs them next to a probe, which measures the delay for
+//! other clients; it is separate because the probe's puts cost more CPU time than the small operations.
+
+mod meter;
+mod operations;
+mod probe;
+mod table;
+
+use anyhow::Result;
+
+use self::meter::Meter;
+pub(super) use self::table::render;
+use super::{flow, medium};
+use crate::compare::points::order;
+use crate::compare::server::Server;
+use crate::compare::systems::System;
+use crate::compare::table::Results;
+use crate::compare::{Settings, note};
+use crate::stream::{Figure, Wanted};
+
+/// The larger size divided by the smaller one.
+const STEP: u64 = 10;
+
+/// The name of a figure at the smaller or the larger size.
+fn figure_name(name: &str, multiple: u64) -> String {
+    format!("{name} at {multiple} N")
+}
+
+/// Measures all rounds and the pass with the probe, which is recorded as round zero.
+pub(super) async fn measure(settings: &Settings, systems: &[System], results: &mut Results) {
+    for round in (1..=settings.rounds).chain([0]) {
+        for multiple in [1, STEP] {
+            for turn in order(systems.len(), round as usize) {
+                let (system, keys) = (&systems[turn], settings.size * multiple);
+                let pass = if round == 0 { "delays".to_owned() } else { format!("round {round}") };
+                eprintln!("bench: {pass}, {}, {keys} keys", system.name);
+                let mut costs = Vec::new();
+                if let Err(error) = measure_size(settings, system, keys, round == 0, &mut costs).await {
+                    note(results, medium(settings), &format!("{keys} keys"), system, &error);
+                }
+                for (title, mut figures) in costs {
+                    for figure in &mut figures {
+                        figure.name = figure_name(&figure.name, multiple);
+                    }
+                    figures.push(Figure::new(table::SIZE, settings.size as f64, Wanted::More));
+                    results.flows.push(flow(settings, system, round, title, figures));
+                }
+            }
+        }
+    }
+}
+
+async fn measure_size(
+    settings: &Settings,
+    system: &System,
+    keys: u64,
+    probed: bool,
+    costs: &mut Vec<(&'static str, Vec<Figure>)>,
+) -> Result<()> {
+    // Dropped last: the server must have exited before its folder is deleted.
+    let folder = settings.folder(medium(settings))?;
+    let mut system = system.clone();
+    system.flags.push(format!("--max-txn-ops={}", keys.max(128)));
+    let mut server = Server::start(&system, folder.path()).await?;
+    let mut meter = Meter { pid: server.pid(), authority: server.authority(), probed, costs };
+    let done = Box::pin(operations::run_all(&mut meter, keys)).await;
+    // If the server has exited, its log explains the error better than the broken connection.
+    server.is_alive()?;
+    done
+}

@@ -1,0 +1,294 @@
+//! The operations of the growth suite, each with its data and a check of its result.
+//!
+//! They run in a fixed order on one server. No check depends on exact revisions, because the probe writes meanwhile.
+
+use anyhow::{Context as _, Result, ensure};
+use bytes::Bytes;
+use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::{
+    DefragmentRequest, DeleteRangeRequest, HashKvRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
+    RequestOp, SnapshotRequest, TxnRequest, WatchCreateRequest,
+};
+
+use super::meter::Meter;
+use crate::compare::filling::Filling;
+use crate::compare::suite::client::{Client, Watch, prefix, put_op, range_of, revision_of, watch_of};
+use crate::stream::HttpConnection;
+use crate::workload::{Kind, Random};
+
+const VALUE_BYTES: usize = 256;
+/// Small enough that the largest big transaction fits into etcd's request limit of 1.5 MiB.
+const TXN_VALUE_BYTES: usize = 32;
+const LONG_KEY_BYTES: usize = 1000;
+/// Puts per transaction while data is written.
+const BATCH_KEYS: u64 = 100;
+const PAGE_KEYS: i64 = 500;
+const LEASE_SECONDS: i64 = 3600;
+const V2_CLIENTS: usize = 64;
+
+/// Measures all operations at the size of `keys`.
+pub(super) async fn run_all(meter: &mut Meter<'_>, keys: u64) -> Result<()> {
+    let data = Data { client: Client::connect(&meter.authority, None).await?, keys };
+    // First, so that its compaction has no other history to delete.
+    queue(meter, &data).await?;
+    let written = data.fill("/data", 0, 0).await?;
+    data.fill("/data", 0, 0).await?;
+    meter.settle().await?;
+    ranges(meter, &data, written.1).await?;
+    watches(meter, &data, written.0).await?;
+    maintenance(meter, &data).await?;
+    writes(meter, &data).await?;
+    v2(meter, keys).await
+}
+
+/// A connection, and the size of the operations.
+struct Data {
+    client: Client,
+    keys: u64,
+}
+
+/// A key that is padded with random letters to at least `bytes`.
+fn key(folder: &str, number: u64, bytes: usize) -> Bytes {
+    let mut key = format!("{folder}/{number:08}").into_bytes();
+    let mut random = Random(number);
+    key.resize_with(key.len().max(bytes), || b'a' + random.below(26) as u8);
+    key.into()
+}
+
+fn value(number: u64, bytes: usize) -> Bytes {
+    let mut random = Random(number);
+    (0..bytes / size_of::<u64>()).flat_map(|_| random.below(u64::MAX).to_le_bytes()).collect()
+}
+
+impl Data {
+    /// Executes `success` in one transaction; returns its revision.
+    async fn txn(&self, success: Vec<RequestOp>) -> Result<i64> {
+        let count = success.len();
+        let response =
+            self.client.kv().txn(TxnRequest { success, ..TxnRequest::default() }).await?.into_inner();
+        ensure!(response.responses.len() == count, "a transaction lacks responses");
+        revision_of(response.header)
+    }
+
+    fn batches(&self) -> impl Iterator<Item = std::ops::Range<u64>> {
+        (0..self.keys).step_by(BATCH_KEYS as usize).map(|first| first..self.keys.min(first + BATCH_KEYS))
+    }
+
+    /// Writes all keys under `folder` in order; returns the first and the last revision.
+    async fn fill(&self, folder: &str, key_bytes: usize, lease: i64) -> Result<(i64, i64)> {
+        let mut revisions = Vec::new();
+        for batch in self.batches() {
+            let puts =
+                batch.map(|number| put_op(key(folder, number, key_bytes), value(number, VALUE_BYTES), lease));
+            revisions.push(self.txn(puts.collect()).await?);
+        }
+        revisions.first().copied().zip(revisions.last().copied()).context("there are no keys")
+    }
+
+    async fn expect_range(&self, request: RangeRequest, pairs: u64) -> Result<()> {
+        let response = self.client.range(request).await?;
+        let found = (response.count as u64, response.kvs.len() as u64);
+        ensure!(found == (self.keys, pairs), "the count is {}, with {} pairs", found.0, found.1);
+        Ok(())
+    }
+
+    /// Checks that the first key of the queue at `revision` is the item `number`.
+    async fn expect_first(&self, revision: i64, number: u64) -> Result<()> {
+        let response = self.client.range(RangeRequest { limit: 1, revision, ..range_of("/queue") }).await?;
+        let first = response.kvs.first().context("the queue is empty")?;
+        ensure!(first.key == key("/queue", number, 0), "the queue does not start with item {number}");
+        Ok(())
+    }
+
+    async fn delete(&self, (key, range_end): (Bytes, Bytes), count: u64) -> Result<()> {
+        let request = DeleteRangeRequest { key, range_end, prev_kv: false };
+        let deleted = self.client.kv().delete_range(request).await?.into_inner().deleted;
+        ensure!(deleted as u64 == count, "{deleted} keys were deleted instead of {count}");
+        Ok(())
+    }
+}
+
+/// Receives `count` events in the order of their revisions, of which `with_previous` have a previous value.
+async fn expect_events(watch: &mut Watch, count: u64, with_previous: u64) -> Result<()> {
+    let (mut events, mut previous, mut revision) = (0, 0, 0);
+    while events < count {
+        for event in watch.events().await? {
+            let next = event.kv.context("an event has no key")?.mod_revision;
+            ensure!(next >= revision, "events are out of order");
+            revision = next;
+            events += 1;
+            previous += u64::from(event.prev_kv.is_some());
+        }
+    }
+    ensure!(
+        (events, previous) == (count, with_previous),
+        "{events} events, {previous} with a previous value"
+    );
+    Ok(())
+}
+
+/// A queue through which all keys have passed, so that its head is behind that many deleted keys.
+async fn queue(meter: &mut Meter<'_>, data: &Data) -> Result<()> {
+    let item = |number| key("/queue", number, 0);
+    let mut old = (0, 0);
+    for batch in data.batches() {
+        let first = batch.start;
+        let consume = DeleteRangeRequest {
+            key: item(first.saturating_sub(BATCH_KEYS)),
+            range_end: item(first),
+            prev_kv: false,
+        };
+        let consume =
+            (first > 0).then_some(RequestOp { request: Some(Request::RequestDeleteRange(consume)) });
+        let puts = batch.map(|number| put_op(item(number), value(number, VALUE_BYTES), 0));
+        let revision = data.txn(puts.chain(consume).collect()).await?;
+        if first <= data.keys / 2 {
+            old = (revision, first);
+        }
+    }
+    let head = data.batches().last().context("there are no keys")?.start;
+    meter.settle().await?;
+    let cycles = async {
+        for at in 0..data.keys / 100 {
+            let put = PutRequest {
+                key: item(data.keys + at),
+                value: value(at, VALUE_BYTES),
+                ..PutRequest::default()
+            };
+            data.client.kv().put(put).await?;
+            data.delete((item(head + at), Bytes::new()), 1).await?;
+            data.expect_first(0, head + at + 1).await?;
+        }
+        Ok(())
+    };
+    meter.write("queue: N/100 times put, delete, get first", cycles).await?;
+    meter.read("queue: get first at an old revision", data.expect_first(old.0, old.1)).await?;
+    let revision = data.client.revision().await?;
+    meter.write("queue: physical compaction", data.client.compact(revision, true)).await
+}
+
+/// `old` is a revision at which all keys had their first version.
+async fn ranges(meter: &mut Meter<'_>, data: &Data, old: i64) -> Result<()> {
+    let all = || range_of("/data");
+    meter.read("range", data.expect_range(all(), data.keys)).await?;
+    meter
+        .read("range, keys only", data.expect_range(RangeRequest { keys_only: true, ..all() }, data.keys))
+        .await?;
+    meter.read("range, count only", data.expect_range(RangeRequest { count_only: true, ..all() }, 0)).await?;
+    let list = async {
+        let mut listed = 0;
+        let pages = data.client.list(RangeRequest { limit: PAGE_KEYS, revision: old, ..all() }, |_, page| {
+            ensure!(page.kvs.iter().all(|pair| pair.version == 1), "a page has a newer version");
+            listed += page.kvs.len() as u64;
+            Ok(())
+        });
+        pages.await?;
+        ensure!(listed == data.keys, "{listed} keys were listed");
+        Ok(())
+    };
+    meter.read("list in pages of 500 at an old revision", list).await
+}
+
+/// Each key was written twice since `start_revision`.
+async fn watches(meter: &mut Meter<'_>, data: &Data, start_revision: i64) -> Result<()> {
+    let catch_up = async |create, count, with_previous| {
+        let mut watch = data.client.watch(WatchCreateRequest { start_revision, ..create }).await?;
+        expect_events(&mut watch, count, with_previous).await
+    };
+    // The last key, so that its second event is at the end of the history.
+    let narrow = |prev_kv| WatchCreateRequest {
+        key: key("/data", data.keys - 1, 0),
+        prev_kv,
+        ..WatchCreateRequest::default()
+    };
+    meter.read("watch of one key from an old revision", catch_up(narrow(false), 2, 0)).await?;
+    meter.read("watch of one key from an old revision, prev_kv", catch_up(narrow(true), 2, 1)).await?;
+    let wide = WatchCreateRequest { prev_kv: false, ..watch_of("/data") };
+    meter.read("prefix watch catches up with 2 N events", catch_up(wide, 2 * data.keys, 0)).await
+}
+
+async fn maintenance(meter: &mut Meter<'_>, data: &Data) -> Result<()> {
+    let hash = async {
+        data.client.maintenance().hash_kv(HashKvRequest { revision: 0 }).await?;
+        Ok(())
+    };
+    meter.read("hashkv", hash).await?;
+    let snapshot = async {
+        let mut chunks = data.client.maintenance().snapshot(SnapshotRequest {}).await?.into_inner();
+        let mut bytes = 0;
+        while let Some(chunk) = chunks.message().await? {
+            bytes += chunk.blob.len();
+        }
+        ensure!(bytes >= data.keys as usize * VALUE_BYTES, "the snapshot has only {bytes} bytes");
+        Ok(())
+    };
+    meter.write("snapshot", snapshot).await?;
+    let defragment = async {
+        data.client.maintenance().defragment(DefragmentRequest {}).await?;
+        Ok(())
+    };
+    meter.write("defragment", defragment).await
+}
+
+async fn writes(meter: &mut Meter<'_>, data: &Data) -> Result<()> {
+    let lease = data.client.grant(LEASE_SECONDS).await?;
+    data.fill("/leased", 0, lease).await?;
+    data.fill("/watched", 0, 0).await?;
+    data.fill("/long", LONG_KEY_BYTES, 0).await?;
+    meter.settle().await?;
+
+    let puts =
+        (0..data.keys / 10).map(|number| put_op(key("/txn", number, 0), value(number, TXN_VALUE_BYTES), 0));
+    let puts = puts.collect();
+    meter.write("transaction of N/10 puts", async { data.txn(puts).await.map(drop) }).await?;
+    meter.write("prefix delete", data.delete(prefix("/data"), data.keys)).await?;
+    meter.write("prefix delete, keys of 1 KB", data.delete(prefix("/long"), data.keys)).await?;
+
+    let mut watch = data.client.watch(watch_of("/watched")).await?;
+    let watched = async {
+        let events = expect_events(&mut watch, data.keys, data.keys);
+        tokio::try_join!(data.delete(prefix("/watched"), data.keys), events).map(drop)
+    };
+    meter.write("prefix delete under a prev_kv watch", watched).await?;
+    drop(watch);
+
+    let revoke = async {
+        data.client.lease().lease_revoke(LeaseRevokeRequest { id: lease }).await?;
+        Ok(())
+    };
+    meter.write("lease revoke", revoke).await?;
+    let left = data.client.range(RangeRequest { count_only: true, ..range_of("/leased") }).await?.count;
+    ensure!(left == 0, "{left} keys have outlived their lease");
+    Ok(())
+}
+
+async fn v2(meter: &mut Meter<'_>, keys: u64) -> Result<()> {
+    let endpoints = vec![meter.authority.clone()];
+    Filling {
+        kind: Kind::V2Fill,
+        keys,
+        clients: V2_CLIENTS,
+        endpoints,
+        server_pids: Vec::new(),
+        live: false,
+    }
+    .run()
+    .await?;
+    meter.settle().await?;
+    let mut http = HttpConnection::connect(&meter.authority).await?;
+    let target = "/v2/keys/bench?recursive=true";
+    let get = async {
+        let answer = http.ask("GET", target, None).await?;
+        ensure!(
+            answer.body_bytes >= keys as usize * VALUE_BYTES,
+            "the list has only {} bytes",
+            answer.body_bytes
+        );
+        Ok(())
+    };
+    meter.read("v2 recursive get", get).await?;
+    meter.write("v2 recursive delete", async { http.insist("DELETE", target, None).await.map(drop) }).await?;
+    let failure = http.ask("GET", target, None).await?.failure;
+    ensure!(failure.is_some_and(|text| text.starts_with("HTTP 404")), "the v2 directory still exists");
+    Ok(())
+}

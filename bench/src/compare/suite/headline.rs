@@ -1,0 +1,248 @@
+//! The headline suite: the most common requests, each on its own, in alternating rounds.
+//!
+//! Lines that do not disturb each other share their servers. A line with a failed call or an election is not recorded.
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use tokio::time::sleep;
+
+use super::{flow, medium};
+use crate::compare::cluster::Cluster;
+use crate::compare::points::{Place, Point, order};
+use crate::compare::streams::Flow;
+use crate::compare::systems::System;
+use crate::compare::table::{Grid, Results, median, mib, names, short, spread, times};
+use crate::compare::{Settings, measure_point, note, server, shape};
+use crate::load;
+use crate::stream::{
+    EVENT_P99, EVENTS_PER_CPU_SECOND, EVENTS_PER_SECOND, Fanout, Figure, OTHERS, Scenario, Target, Wanted,
+};
+use crate::workload::Kind;
+
+const WARM_UP: Duration = Duration::from_millis(500);
+/// Time for followers to apply the prepared keys: v2 reads are not linearizable.
+const REPLICATION_PAUSE: Duration = Duration::from_millis(200);
+/// The age of an idle member when its memory is read.
+const IDLE_AGE: Duration = Duration::from_secs(1);
+/// Number of clients for responses with hundreds of keys.
+const LIST_CLIENTS: usize = 4;
+const LARGE_VALUE_BYTES: usize = 6000;
+
+const CPU: &str = "server CPU us/op";
+const THROUGHPUT: &str = "ops/s";
+const P99: &str = "p99 ms";
+const RSS: &str = "RSS MiB";
+const ANON: &str = "anon MiB";
+
+/// What a line measures.
+enum Load {
+    Idle,
+    Requests(Point),
+    Watches,
+}
+
+/// Lines that share their servers. The keys that the first one reads are written before.
+struct Group {
+    members: usize,
+    lines: Vec<(&'static str, Load)>,
+}
+
+fn groups(scale: u64) -> Vec<Group> {
+    let one = |kind, clients| Load::Requests(Point::new(kind, clients));
+    let large = |kind, clients| {
+        Load::Requests(Point {
+            keys: 100_000 / scale,
+            value_bytes: LARGE_VALUE_BYTES,
+            ..Point::new(kind, clients)
+        })
+    };
+    let three = |kind, clients| Load::Requests(Point::at(kind, clients, Place::Spread));
+    let v2 = |kind, clients| Load::Requests(Point { keys: 250, ..Point::at(kind, clients, Place::Spread) });
+    let group = |members, lines| Group { members, lines };
+    vec![
+        group(
+            1,
+            vec![
+                ("idle member", Load::Idle),
+                ("put, 1 client", one(Kind::Put, 1)),
+                ("put, 64 clients", one(Kind::Put, 64)),
+                ("compare-and-swap", one(Kind::Cas, 64)),
+            ],
+        ),
+        group(3, vec![("put, 64 clients, three members", three(Kind::Put, 64))]),
+        group(1, vec![("put with a watch on each of 1,000 keys", Load::Watches)]),
+        group(
+            1,
+            vec![
+                ("linearizable get", one(Kind::Get, 64)),
+                ("range of 500 keys", one(Kind::Page, LIST_CLIENTS)),
+            ],
+        ),
+        group(
+            1,
+            vec![
+                ("values of 6 KB: range of 500", large(Kind::Page, LIST_CLIENTS)),
+                ("values of 6 KB: put", large(Kind::Put, 64)),
+            ],
+        ),
+        group(
+            3,
+            vec![
+                ("three members: v2 get", v2(Kind::V2Get, 64)),
+                ("three members: v2 recursive list of 250", v2(Kind::V2List, LIST_CLIENTS)),
+                ("three members: v2 put", v2(Kind::V2Put, 64)),
+                ("three members: v2 put with TTL and prevExist", v2(Kind::V2PutTtl, 64)),
+                ("three members: v2 in-order POST", v2(Kind::V2Post, 64)),
+            ],
+        ),
+        group(
+            3,
+            vec![
+                ("three members: JSON get", three(Kind::JsonRange, 64)),
+                ("three members: JSON range of 500", three(Kind::JsonPage, LIST_CLIENTS)),
+                ("three members: JSON put", three(Kind::JsonPut, 64)),
+            ],
+        ),
+    ]
+}
+
+/// Measures every round of every line.
+pub(super) async fn measure(settings: &Settings, systems: &[System], results: &mut Results) {
+    for round in 1..=settings.rounds {
+        for (at, group) in groups(settings.scale).iter().enumerate() {
+            for turn in order(systems.len(), round as usize + at) {
+                let system = &systems[turn];
+                if let Err(error) = measure_group(settings, system, round, group, &mut results.flows).await {
+                    note(results, medium(settings), "headline", system, &error);
+                }
+            }
+        }
+    }
+}
+
+async fn measure_group(
+    settings: &Settings,
+    system: &System,
+    round: u64,
+    group: &Group,
+    flows: &mut Vec<Flow>,
+) -> Result<()> {
+    // Dropped last: the servers must have exited before their folder is deleted.
+    let folder = settings.folder(medium(settings))?;
+    let mut cluster = Cluster::start(system, folder.path(), group.members).await?;
+    if let Some((_, Load::Requests(first))) = group.lines.first()
+        && first.kind.needs().is_some()
+    {
+        prepare(system, &mut cluster, first, round).await?;
+    }
+    for (title, load) in &group.lines {
+        eprintln!("bench: round {round}, {}, {title}", system.name);
+        let mut figures = measure_line(settings, &cluster, load, round).await.context(*title)?;
+        let memory = cluster.memory()?;
+        figures.push(Figure::new(RSS, mib(memory.rss_kib), Wanted::Less));
+        figures.push(Figure::new(ANON, mib(memory.anon_kib), Wanted::Less));
+        flows.push(flow(settings, system, round, title, figures));
+    }
+    Ok(())
+}
+
+async fn prepare(system: &System, cluster: &mut Cluster, reader: &Point, round: u64) -> Result<()> {
+    let leader = cluster.leader().await?.at;
+    load::prepare(&shape(reader, round, cluster.endpoints(Place::Leader, leader, None)), false).await?;
+    sleep(REPLICATION_PAUSE).await;
+    // After a burst of writes, etcd 3.4 copies a buffer of that size for every read until it is restarted.
+    if system.version.starts_with("etcd 3.4.") {
+        cluster.stop().await?;
+        cluster.restart(system).await?;
+    }
+    if reader.value_bytes == LARGE_VALUE_BYTES {
+        server::settle(cluster.servers()).await?;
+    }
+    Ok(())
+}
+
+async fn measure_line(
+    settings: &Settings,
+    cluster: &Cluster,
+    load: &Load,
+    round: u64,
+) -> Result<Vec<Figure>> {
+    let (cpu_us, throughput, p99_ms, others) = match load {
+        Load::Idle => {
+            sleep(IDLE_AGE).await;
+            return Ok(Vec::new());
+        }
+        Load::Requests(point) => {
+            let (report, elections) = measure_point(settings, cluster, point, round, WARM_UP).await?;
+            ensure!(report.failures == 0, "calls failed: {:?}", report.failure_texts);
+            ensure!(elections == 0, "the leader was lost");
+            let cpu_us = report.server_cpu_us.context("no CPU time")?;
+            (
+                cpu_us,
+                report.throughput,
+                report.latency_us.p99 / 1000.0,
+                report.foreign_cpu.unwrap_or(0.0) * 100.0,
+            )
+        }
+        Load::Watches => {
+            let server = cluster.servers().first().context("no server")?;
+            let target = Target { authority: server.authority(), pid: server.pid() };
+            let figures = Scenario::Fanout(Fanout::OWN_KEYS).measure(&target, 1).await?;
+            let value = |name: &'static str| {
+                figures.iter().find(|figure| figure.name == name).map(|figure| figure.value).context(name)
+            };
+            // Each put has one event.
+            (
+                1e6 / value(EVENTS_PER_CPU_SECOND)?,
+                value(EVENTS_PER_SECOND)?,
+                value(EVENT_P99)?,
+                value(OTHERS)?,
+            )
+        }
+    };
+    Ok(vec![
+        Figure::new(CPU, cpu_us, Wanted::Less),
+        Figure::new(THROUGHPUT, throughput, Wanted::More),
+        Figure::new(P99, p99_ms, Wanted::Less),
+        Figure::new(OTHERS, others, Wanted::Less),
+    ])
+}
+
+/// Appends the table, with a row per line and system.
+pub(super) fn render(results: &Results, out: &mut String) {
+    let (Some(first), Some((ours, _))) = (results.flows.first(), results.systems.first()) else { return };
+    let _ = writeln!(
+        out,
+        "## On {}, {} s per measurement\n\n*Advantage* is a system's CPU time divided by that of `{ours}`. CPU time \
+         and memory are the sum of all members.\n",
+        first.medium, results.seconds
+    );
+    let head = ["load", "system", CPU, "advantage", THROUGHPUT, P99, RSS, ANON, "others %"];
+    let mut grid = Grid { head: names(&head), rows: Vec::new() };
+    for Flow { scenario, .. } in results.scenarios() {
+        let our_cpu = median(&results.values(scenario, ours, CPU));
+        for (system, _) in &results.systems {
+            let values = |figure| results.values(scenario, system, figure);
+            let middle = |figure| match values(figure).as_slice() {
+                [] => "-".to_owned(),
+                found => short(median(found)),
+            };
+            let cpu = values(CPU);
+            let compared = system != ours && !cpu.is_empty();
+            grid.rows.push(vec![
+                if system == ours { scenario.clone() } else { String::new() },
+                system.clone(),
+                spread(&cpu),
+                if compared { times(median(&cpu), our_cpu) } else { String::new() },
+                spread(&values(THROUGHPUT)),
+                spread(&values(P99)),
+                middle(RSS),
+                middle(ANON),
+                middle(OTHERS),
+            ]);
+        }
+    }
+    grid.render(out);
+}

@@ -1,0 +1,266 @@
+//! The Kubernetes suite: three API servers send a mix of requests at a fixed rate to three members with mutual TLS.
+//!
+//! A cluster is filled once, and all rounds run on it. A round ends when all its responses and events have arrived, so
+//! the next one can compact up to its start without breaking a list or a watch.
+
+mod objects;
+mod requests;
+
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use tokio::task::JoinSet;
+use tokio::time::{interval, sleep};
+
+use self::objects::Objects;
+use self::requests::Model;
+use super::client::{Client, watch_of};
+use super::{flow, medium};
+use crate::compare::certificates::Certificates;
+use crate::compare::cluster::Cluster;
+use crate::compare::points::order;
+use crate::compare::streams::Flow;
+use crate::compare::systems::System;
+use crate::compare::table::{Results, mib};
+use crate::compare::{Settings, note, server};
+use crate::proc;
+use crate::stream::{Figure, Meter, Wanted};
+use crate::workload::Random;
+
+const MEMBERS: usize = 3;
+/// Number of concurrent writes while a cluster is filled.
+const FILLERS: u64 = 128;
+/// With more requests in flight, the cluster does not sustain the rate.
+const IN_FLIGHT_MAX: usize = 4096;
+/// Timeout for responses and events after a round's last request.
+const DRAIN_MAX: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Anonymous memory is read once per this number of requests: the kernel records no peak for it.
+const MEMORY_SAMPLE_REQUESTS: u64 = 100;
+
+/// The kinds of request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Update,
+    Create,
+    Get,
+    List,
+    Grant,
+}
+
+/// The kind of the request with the number `at`. Of 500 requests, 250 are updates, 197 gets, 50 creates, 2 lists, and
+/// one is a lease grant.
+fn kind(at: u64) -> Kind {
+    match (at % 500, at % 10) {
+        (1, _) => Kind::Grant,
+        (101 | 351, _) => Kind::List,
+        (_, 9) => Kind::Create,
+        (_, 1 | 3 | 5 | 7) => Kind::Get,
+        _ => Kind::Update,
+    }
+}
+
+/// Measures every size on every system.
+pub(super) async fn measure(settings: &Settings, systems: &[System], results: &mut Results) {
+    for (at, &megabytes) in settings.megabytes.iter().enumerate() {
+        for turn in order(systems.len(), at) {
+            let system = &systems[turn];
+            if let Err(error) = measure_size(settings, system, megabytes, &mut results.flows).await {
+                note(results, medium(settings), &format!("{megabytes} MB"), system, &error);
+            }
+        }
+    }
+}
+
+async fn measure_size(
+    settings: &Settings,
+    system: &System,
+    megabytes: u64,
+    flows: &mut Vec<Flow>,
+) -> Result<()> {
+    // Dropped last: the servers must have exited before their folder is deleted.
+    let folder = settings.folder(medium(settings))?;
+    let certificates = Certificates::create(folder.path())?;
+    let cluster = Cluster::start_with(system, folder.path(), MEMBERS, Some(&certificates)).await?;
+    let mut clients = Vec::new();
+    for server in cluster.servers() {
+        let authority = server.tls_authority().context("a member without TLS")?;
+        clients.push(Client::connect(&authority, Some(&certificates.connector)).await?);
+    }
+    let model = Rc::new(Model::new(Objects::new(megabytes * 1_000_000)));
+    let title =
+        format!("{megabytes} MB, {} requests/s for {} s", settings.rate, settings.measured.as_secs_f64());
+
+    eprintln!("bench: {}, writing {megabytes} MB in {} objects", system.name, model.objects.count);
+    let begin = Instant::now();
+    fill(&model, &clients[cluster.leader().await?.at]).await.context("the fill failed")?;
+    let filled = [
+        Figure::new("fill s", begin.elapsed().as_secs_f64(), Wanted::Less),
+        Figure::new("peak RSS of the fill MiB", mib(cluster.memory()?.peak_kib), Wanted::Less),
+    ];
+    server::settle(cluster.servers()).await?;
+
+    let mut run =
+        Run { cluster, clients, model, watches: JoinSet::new(), random: Random(1), rate: settings.rate };
+    run.start_watches().await?;
+    run.round(settings.measured / 3).await.context("the warm-up failed")?;
+    for round in 1..=settings.rounds {
+        eprintln!("bench: round {round}, {}, {title}", system.name);
+        let mut figures = run.round(settings.measured).await.with_context(|| format!("round {round}"))?;
+        if round == 1 {
+            figures.extend(filled.clone());
+        }
+        flows.push(flow(settings, system, round, &title, figures));
+    }
+    Ok(())
+}
+
+/// Creates each object with its own transaction, as Kubernetes does. Batches would make etcd keep all values in its
+/// Raft log, which is limited by the number of entries.
+async fn fill(model: &Rc<Model>, client: &Client) -> Result<()> {
+    let mut fillers = JoinSet::new();
+    for first in 0..FILLERS {
+        let (model, client) = (Rc::clone(model), client.clone());
+        fillers.spawn_local(async move {
+            for number in (first..model.objects.count).step_by(FILLERS as usize) {
+                model.update(&client, number).await?;
+            }
+            anyhow::Ok(())
+        });
+    }
+    while let Some(ended) = fillers.join_next().await {
+        ended??;
+    }
+    Ok(())
+}
+
+/// A filled cluster with one client per member.
+struct Run {
+    cluster: Cluster,
+    clients: Vec<Client>,
+    model: Rc<Model>,
+    watches: JoinSet<Result<()>>,
+    random: Random,
+    rate: u64,
+}
+
+impl Run {
+    /// Each client watches each resource.
+    async fn start_watches(&mut self) -> Result<()> {
+        for client in &self.clients {
+            // After a linearizable read, this member has applied the whole fill.
+            client.revision().await?;
+            for folder in Objects::resource_folders() {
+                let (model, watch) = (Rc::clone(&self.model), client.watch(watch_of(&folder)).await?);
+                self.watches.spawn_local(async move { model.follow(watch).await });
+            }
+        }
+        Ok(())
+    }
+
+    async fn round(&mut self, span: Duration) -> Result<Vec<Figure>> {
+        let term = self.cluster.leader().await?.term;
+        let start_revision = self.clients[0].revision().await?;
+        self.model.grant(&self.clients[0]).await?;
+        self.model.round.take();
+        self.cluster.pids().into_iter().try_for_each(proc::reset_peak)?;
+        let meter = Meter::start_for(self.cluster.pids())?;
+
+        let count = (span.as_secs_f64() * self.rate as f64) as u64;
+        let mut ticks = interval(Duration::from_secs_f64(1.0 / self.rate as f64));
+        let mut requests = JoinSet::new();
+        let mut anon_peak_kib = 0;
+        for at in 0..count {
+            ticks.tick().await;
+            self.send(at, &mut requests);
+            if at == count / 10 {
+                let client = self.clients[0].clone();
+                requests.spawn_local(async move { client.compact(start_revision, false).await });
+            }
+            if at % MEMORY_SAMPLE_REQUESTS == 0 {
+                anon_peak_kib = anon_peak_kib.max(self.cluster.memory()?.anon_kib);
+            }
+            self.reap(&mut requests)?;
+            ensure!(requests.len() < IN_FLIGHT_MAX, "the cluster does not sustain this --rate");
+        }
+        self.drain(&mut requests).await?;
+
+        let (used, memory) = (meter.used()?, self.cluster.memory()?);
+        ensure!(self.cluster.leader().await?.term == term, "the leader was lost");
+        let round = self.model.round.take();
+        let cpu_us = used.server_s * 1e6 / count.max(1) as f64;
+        let mut figures = vec![Figure::new("server CPU us/request", cpu_us, Wanted::Part(3.0))];
+        for (timed, tally) in &round.latencies {
+            let (name, latency) = (timed.name(), tally.latency());
+            figures.push(Figure::new(&format!("{name} p50 ms"), latency.p50 / 1000.0, Wanted::Less));
+            figures.push(Figure::new(&format!("{name} p99 ms"), latency.p99 / 1000.0, Wanted::Part(2.0)));
+        }
+        figures.extend([
+            Figure::new("peak RSS MiB", mib(memory.peak_kib), Wanted::Less),
+            Figure::new("final RSS MiB", mib(memory.rss_kib), Wanted::Less),
+            Figure::new("peak anon MiB", mib(anon_peak_kib.max(memory.anon_kib)), Wanted::Less),
+            Figure::new("final anon MiB", mib(memory.anon_kib), Wanted::Less),
+            Figure::new("requests/s", count as f64 / used.seconds, Wanted::More),
+            Figure::new("expired keys", round.delete_events as f64 / MEMBERS as f64, Wanted::More),
+        ]);
+        figures.extend(used.figures());
+        Ok(figures)
+    }
+
+    /// Starts a request without waiting for earlier ones.
+    fn send(&mut self, at: u64, requests: &mut JoinSet<Result<()>>) {
+        let client = self.clients[at as usize % MEMBERS].clone();
+        let (model, number) = (Rc::clone(&self.model), self.random.below(self.model.objects.count));
+        requests.spawn_local(async move {
+            match kind(at) {
+                Kind::Get => model.get(&client, number).await,
+                Kind::Create => model.create_event(&client).await,
+                Kind::List => model.list(&client, number).await,
+                Kind::Grant => model.grant(&client).await,
+                Kind::Update => model.update(&client, number).await,
+            }
+        });
+    }
+
+    /// Removes finished requests; returns the first error of a request or a watch.
+    fn reap(&mut self, requests: &mut JoinSet<Result<()>>) -> Result<()> {
+        while let Some(ended) = requests.try_join_next().or_else(|| self.watches.try_join_next()) {
+            ended??;
+        }
+        Ok(())
+    }
+
+    /// Waits for all responses, and until each client has the event of each write.
+    async fn drain(&mut self, requests: &mut JoinSet<Result<()>>) -> Result<()> {
+        let begin = Instant::now();
+        loop {
+            self.reap(requests)?;
+            let (events, expected) = {
+                let round = self.model.round.borrow();
+                (round.put_events, round.sent.len() * MEMBERS)
+            };
+            if requests.is_empty() && events == expected {
+                return Ok(());
+            }
+            let open = requests.len();
+            ensure!(
+                begin.elapsed() < DRAIN_MAX,
+                "{open} requests are open, and {events} of {expected} events arrived"
+            );
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_mix_is_the_documented_one() {
+        let count = |wanted| (500..1000).filter(|&at| kind(at) == wanted).count();
+        let kinds = [Kind::Update, Kind::Get, Kind::Create, Kind::List, Kind::Grant];
+        assert_eq!(kinds.map(count), [250, 197, 50, 2, 1]);
+    }
+}
