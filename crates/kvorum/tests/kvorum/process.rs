@@ -7,6 +7,7 @@ use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Child, ChildStderr, Command, Output, Stdio};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_mins(1);
@@ -23,10 +24,12 @@ fn refused(flags: &[&str]) -> (Option<i32>, String, String) {
     (status.code(), String::from_utf8_lossy(&stdout).into(), String::from_utf8_lossy(&stderr).into())
 }
 
-/// A loopback address whose port was free a moment ago.
+/// A loopback address that no other test uses: the IP address is made from the id of this process, and the port is below
+/// those that the kernel hands out.
 fn free() -> SocketAddr {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
-    listener.local_addr().expect("the listener is bound")
+    static PORT: AtomicU16 = AtomicU16::new(9000);
+    let [_, high, middle, low] = std::process::id().to_be_bytes();
+    (Ipv4Addr::new(127, 64 + high, middle, low), PORT.fetch_add(1, Ordering::Relaxed)).into()
 }
 
 /// The flags of a member with its own data and ports.
