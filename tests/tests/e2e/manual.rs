@@ -1,9 +1,12 @@
-//! The examples of the API guide give the answers that it shows, and the reference of flags is the program's own.
+//! The examples of the API guide give the answers that it shows, and the references of flags and metrics are the
+//! program's own.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::process::Command;
+use std::time::Duration;
 
-use ::tests::{Node, Program, root};
+use ::tests::{Node, Program, http1, root};
 use anyhow::{Context as _, ensure};
 
 /// Printed after each command.
@@ -56,10 +59,67 @@ fn flag_reference_is_the_output_of_help() -> anyhow::Result<()> {
          etcd's.\n\n```text\n{}\n```\n",
         help.trim_matches('\n')
     );
-    let path = root().join("docs/FLAGS.md");
+    check_generated("FLAGS.md", &page)
+}
+
+fn check_generated(name: &str, page: &str) -> anyhow::Result<()> {
+    let path = root().join("docs").join(name);
     if std::env::var_os("UPDATE_DOCS").is_some() {
-        fs::write(&path, &page)?;
+        fs::write(&path, page)?;
     }
-    ensure!(fs::read_to_string(path)? == page, "docs/FLAGS.md is outdated; run this test with UPDATE_DOCS=1");
+    ensure!(fs::read_to_string(path)? == page, "docs/{name} is outdated; run this test with UPDATE_DOCS=1");
     Ok(())
+}
+
+/// Every name of a metric in the member's source, with the text that directly follows it.
+fn metrics_in_source() -> anyhow::Result<BTreeMap<String, String>> {
+    let pattern = r#""(etcd|kvorum)_\w+"(,\s*"[^"]*")?"#;
+    let found = Command::new("grep")
+        .args([
+            "-rhozP",
+            "--exclude-dir=tests",
+            pattern,
+            "crates/server",
+            "crates/kvorum/src",
+            "crates/tls",
+            "gateway",
+        ])
+        .current_dir(root())
+        .output()?;
+    let pair = |found: &str| {
+        let mut texts = found.split('"').skip(1).step_by(2).map(str::to_owned);
+        Some((texts.next()?, texts.next().unwrap_or_default()))
+    };
+    Ok(String::from_utf8(found.stdout)?.split('\0').filter_map(pair).collect())
+}
+
+#[test]
+fn metric_reference_is_what_a_member_exports() -> anyhow::Result<()> {
+    let folder = tempfile::tempdir()?;
+    let backups =
+        ["snapshot", "archive"].map(|kind| format!("--{kind}-dir={}/{kind}", folder.path().display()));
+    let peer_url = format!("--listen-peer-urls=https://127.0.0.1:{}", ::tests::free_port()?);
+    let flags = ["--metrics=extensive", "--peer-auto-tls", &peer_url, &backups[0], &backups[1]];
+    let node = Node::start(&Program::kvorum()?, &flags)?;
+    let get = |path| {
+        http1::exchange(node.address(), &http1::request("GET", path, &[], None), Duration::from_mins(1))
+    };
+    // These create the families of health checks and of failed v2 requests.
+    get("/readyz")?;
+    get("/v2/keys/missing")?;
+    let text = get("/metrics")?.body_text();
+    let comments = |kind| text.lines().filter_map(move |line| line.strip_prefix(kind)?.split_once(' '));
+    let types: BTreeMap<&str, &str> = comments("# TYPE ").collect();
+    let mut page =
+        "# Metrics\n\nGenerated from `/metrics` of a member with TLS, backups and `--metrics=extensive`. \
+                    [Monitoring](operations/monitoring.md)\nexplains alerts and labels.\n\n\
+                    | name | type | meaning |\n|---|---|---|\n"
+            .to_owned();
+    page.extend(comments("# HELP ").map(|(name, help)| format!("| `{name}` | {} | {help} |\n", types[name])));
+    page += "\nThese appear with the first peer, snapshot or alarm:\n\n| name | meaning |\n|---|---|\n";
+    for (name, help) in metrics_in_source()?.iter().filter(|(name, _)| !types.contains_key(name.as_str())) {
+        ensure!(help.contains(' '), "{name} is not exported, and its help text does not follow its name");
+        page.extend(["| `", name, "` | ", help, " |\n"]);
+    }
+    check_generated("METRICS.md", &page)
 }
