@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lease::Leases;
-use mvcc::{Change, Changes, Mvcc, ReadError};
+use mvcc::{Change, Changes, Mvcc, Note, ReadError};
 use types::v2::{Action, Event, Node as Told, Path, Refusal, Timestamp, code};
 use types::{EventKind, KeyValue, Revision};
 
@@ -18,7 +18,7 @@ use crate::layout::{Layout, Place, head, is_below};
 use crate::note::Telling;
 use crate::tree::{Directory, tell_directory, tell_file};
 
-/// The limits of one read of the history, in changes and bytes. The last revision is always completed.
+/// The limits of one read of the history, in changes and bytes. The last revision is completed, unless it deletes a range.
 pub const SEEK_CHANGES_MAX: usize = 256;
 const SEEK_BYTES_MAX: usize = 4 << 20;
 
@@ -70,7 +70,7 @@ impl News<'_> {
         const PORTION: usize = 64;
         let mut events = Vec::new();
         for revision in changes.list.chunk_by(is_one_revision) {
-            for draft in self.drafts(revision).into_iter().filter(|draft| wanted(&draft.event)) {
+            for draft in self.drafts(revision, revision).into_iter().filter(|draft| wanted(&draft.event)) {
                 events.push(Arc::new(self.finish(draft)?));
                 if events.len() >= PORTION {
                     tell(&events);
@@ -93,44 +93,83 @@ impl News<'_> {
         events_max: usize,
         wanted: &dyn Fn(&Event) -> bool,
     ) -> Result<Result<Missed, Refusal>, ReadError> {
+        Ok(self.read(since, 0, told, events_max, wanted, |_| false)?.map(|(missed, _)| missed))
+    }
+
+    /// Like [`Self::seek`], at a cost that does not depend on the size of a revision. `told` counts from the change
+    /// number `first` at `since`, and [`Missed::told`] from the number that is returned.
+    pub fn seek_from(
+        &self,
+        since: u64,
+        first: u32,
+        told: usize,
+        events_max: usize,
+        wanted: &dyn Fn(&Event) -> bool,
+    ) -> Result<Result<(Missed, u32), Refusal>, ReadError> {
+        // The changes of a v2 write share one event.
+        let is_plain_delete =
+            |change: &Change| change.kind() == EventKind::Delete && change.note() == Note::default();
+        self.read(since, first, told, events_max, wanted, is_plain_delete)
+    }
+
+    fn read(
+        &self,
+        since: u64,
+        first: u32,
+        told: usize,
+        events_max: usize,
+        wanted: &dyn Fn(&Event) -> bool,
+        may_stop: fn(&Change) -> bool,
+    ) -> Result<Result<(Missed, u32), Refusal>, ReadError> {
         let index = self.mvcc.revision().0;
-        let piece = match self.mvcc.changes(Revision(since), SEEK_CHANGES_MAX, SEEK_BYTES_MAX, false) {
-            Ok(piece) => piece,
-            Err(ReadError::Compacted) => {
-                let oldest = self.mvcc.compacted().0;
-                let cause = format!("the requested history has been cleared [{oldest}/{since}]");
-                return Ok(Err(Refusal { code: code::HISTORY_CLEARED, cause, index }));
-            }
-            Err(error) => return Err(error),
-        };
-        let (mut events, mut bytes) = (Vec::new(), 0);
-        for revision in piece.list.chunk_by(is_one_revision) {
-            let drafts = self.drafts(revision);
-            let at = revision.first().map_or(since, |change| change.revision().0);
-            let skipped = if at == since { told } else { 0 };
-            let concerned = drafts.into_iter().filter(|draft| wanted(&draft.event));
-            for (number, draft) in concerned.enumerate().skip(skipped) {
-                if events.len() >= events_max || bytes >= SEEK_BYTES_MAX {
-                    return Ok(Ok(Missed { events, next: at, told: number, index }));
-                }
-                match self.finish(draft) {
-                    Ok(event) => {
+        let read = || {
+            let (piece, next_first) =
+                self.mvcc.change_keys(Revision(since), first, SEEK_CHANGES_MAX, SEEK_BYTES_MAX, may_stop)?;
+            let (mut events, mut bytes, mut skipped) = (Vec::new(), 0, told);
+            for changes in piece.list.chunk_by(is_one_revision) {
+                let at = changes.first().map_or(since, |change| change.revision().0);
+                let first = if at == since { first } else { 0 };
+                let is_part = first > 0 || at > piece.until.0;
+                let whole = if is_part { self.context_of(changes)? } else { None };
+                let drafts = self.drafts(changes, whole.as_deref().unwrap_or(changes));
+                for (number, draft) in drafts.into_iter().filter(|draft| wanted(&draft.event)).enumerate() {
+                    if at == since && skipped > 0 {
+                        skipped -= 1;
+                    } else if events.len() >= events_max || bytes >= SEEK_BYTES_MAX {
+                        return Ok((Missed { events, next: at, told: number, index }, first));
+                    } else {
+                        let event = self.finish(draft)?;
                         bytes += event.value_bytes();
                         events.push(Arc::new(event));
                     }
-                    // Compacted during the read: the previous node is lost, so skip the event.
-                    Err(ReadError::Compacted) => {}
-                    Err(error) => return Err(error),
                 }
             }
+            let next = piece.until.0 + 1;
+            Ok((Missed { events, next, told: if next == since { skipped } else { 0 }, index }, next_first))
+        };
+        match read() {
+            Err(ReadError::Compacted) => {
+                let cause =
+                    format!("the requested history has been cleared [{}/{since}]", self.mvcc.compacted().0);
+                Ok(Err(Refusal { code: code::HISTORY_CLEARED, cause, index }))
+            }
+            read => read.map(Ok),
         }
-        let next = (piece.until.0 + 1).max(since);
-        let told = if next == since { told } else { 0 };
-        Ok(Ok(Missed { events, next, told, index }))
     }
 
-    /// The events of one revision.
-    fn drafts<'c>(&self, changes: &'c [Change]) -> Vec<Draft<'c>> {
+    /// All changes of a revision, if this part of it writes a marker: its event depends on the others.
+    fn context_of(&self, part: &[Change]) -> Result<Option<Vec<Change>>, ReadError> {
+        let writes_marker = |change: &&Change| {
+            change.kind() == EventKind::Put
+                && self.layout.place(change.key()).is_some_and(|place| place.marker)
+        };
+        let whole =
+            |change: &Change| Ok(self.mvcc.change_keys(change.revision(), 0, 1, 1, |_| false)?.0.list);
+        part.iter().find(writes_marker).map(whole).transpose()
+    }
+
+    /// The events of some changes of one revision.
+    fn drafts<'c>(&self, changes: &'c [Change], revision: &[Change]) -> Vec<Draft<'c>> {
         let mut drafts: Vec<Draft<'c>> = Vec::new();
         for change in changes {
             let Some(Place { path, marker }) = self.layout.place(change.key()) else { continue };
@@ -149,7 +188,7 @@ impl News<'_> {
                     EventKind::Delete => removal(action, change, path, marker),
                 },
                 Telling::Plain
-                    if marker && change.kind() == EventKind::Put && self.is_by_the_way(&path, changes) =>
+                    if marker && change.kind() == EventKind::Put && self.is_by_the_way(&path, revision) =>
                 {
                     continue;
                 }
@@ -186,9 +225,13 @@ impl News<'_> {
         Draft { event, change, path, marker, replaces }
     }
 
-    /// Adds the previous node.
+    /// Adds the previous node, and the value of a change from the history.
     fn finish(&self, draft: Draft<'_>) -> Result<Event, ReadError> {
         let Draft { mut event, change, path, marker, replaces } = draft;
+        if !change.is_loaded() {
+            let change = self.mvcc.load(change)?;
+            event.node = self.tell(&path, marker, change.to_kv(Bytes::new(), change.value().clone()));
+        }
         if !replaces {
             return Ok(event);
         }

@@ -111,12 +111,12 @@ impl Bench {
 
     /// All events from an index on.
     fn told(&self, mut since: u64, events_max: usize) -> Vec<Arc<Event>> {
-        let (mut all, mut told) = (Vec::new(), 0);
+        let (mut all, mut first, mut told) = (Vec::new(), 0, 0);
         loop {
-            let missed = self.news(Timestamp(0)).seek(since, told, events_max, &|_| true);
-            let missed = missed.expect("readable").expect("remembered");
+            let missed = self.news(Timestamp(0)).seek_from(since, first, told, events_max, &|_| true);
+            let (missed, next_first) = missed.expect("readable").expect("remembered");
             all.extend(missed.events);
-            (since, told) = (missed.next, missed.told);
+            (since, first, told) = (missed.next, next_first, missed.told);
             if since > missed.index {
                 return all;
             }

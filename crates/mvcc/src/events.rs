@@ -6,7 +6,9 @@ use bytes::Bytes;
 use store::{Direction, Family, Span};
 use types::{EventKind, KeyValue, LeaseId, Revision};
 
-use crate::row::{self, Event, Kind, Meta, Note, Position, Record};
+use crate::cache::Stored;
+use crate::row::{Event, Kind, Meta, Note, Position};
+use crate::select::{Arena, Entry};
 use crate::{Damage, Mvcc, ReadError};
 
 /// A change of one key: one row of the history.
@@ -63,6 +65,11 @@ impl Change {
         self.kind == Kind::Created
     }
 
+    /// Whether it has its value and version; see [`Mvcc::change_keys`].
+    pub fn is_loaded(&self) -> bool {
+        self.kind == Kind::Deleted || self.meta.version > 0
+    }
+
     /// The state of the key after the change, with the given key and value. For a deletion, only key and revision are
     /// set.
     pub fn to_kv(&self, key: Bytes, value: Bytes) -> KeyValue {
@@ -111,41 +118,85 @@ impl Mvcc {
         bytes_max: usize,
         previous: bool,
     ) -> Result<Piece, ReadError> {
+        let (mut piece, _) = self.change_keys(from, 0, changes_max, bytes_max, |_| false)?;
+        let mut bytes = 0;
+        for change in std::mem::take(&mut piece.list) {
+            if bytes >= bytes_max && piece.list.last().is_some_and(|last| last.revision() < change.revision())
+            {
+                piece.until = Revision(change.revision().0 - 1);
+                break;
+            }
+            let change = self.load(&change)?;
+            bytes += change.key.len() + change.value.len();
+            if previous {
+                piece.previous.push(self.previous(&change)?);
+            }
+            piece.list.push(change);
+        }
+        Ok(piece)
+    }
+
+    /// Like [`Self::changes`], without reading any value: [`Self::load`] does that for the changes that are wanted.
+    ///
+    /// Starts with the change number `first` of its revision. Within a revision, it stops only before a change that
+    /// `may_stop` accepts. The list then ends with a part of the revision after [`Piece::until`], and the returned number
+    /// is the `first` for the rest of it; otherwise it is 0.
+    pub fn change_keys(
+        &self,
+        from: Revision,
+        first: u32,
+        changes_max: usize,
+        bytes_max: usize,
+        may_stop: fn(&Change) -> bool,
+    ) -> Result<(Piece, u32), ReadError> {
         let view = self.view();
         if from < view.compacted.unwrap_or_default() {
             return Err(ReadError::Compacted);
         }
-        let before = Revision(from.0.saturating_sub(1));
-        let mut piece = Piece { from, until: before, list: Vec::new(), previous: Vec::new() };
-        let until = view.revision;
+        let until = view.revision.max(Revision(from.0.saturating_sub(1)));
+        let mut piece = Piece { from, until, list: Vec::new(), previous: Vec::new() };
         if from > until {
-            return Ok(piece);
+            return Ok((piece, 0));
         }
         let span = Span {
-            lower: Some(Position::new(from.0, 0).to_row_key().to_vec()),
+            lower: Some(Position::new(from.0, first).to_row_key().to_vec()),
             upper: Some(Position::new(until.next().0, 0).to_row_key().to_vec()),
         };
         let mut cursor = view.moment.scan(Family::Revisions, &span, Direction::Forward);
-        let mut left = Left { changes: changes_max, bytes: bytes_max };
-        piece.until = until;
+        let (mut arena, mut bytes) = (Arena::new(), 0);
         while let Some((row_key, record)) = cursor.row() {
-            let (position, event) = Event::decode(row_key, record)?;
-            let ends = piece.list.last().is_some_and(|last: &Change| last.revision() < position.revision());
-            if ends && left.is_nothing() {
-                piece.until = Revision(position.main - 1);
-                break;
+            let (modified, Event { kind, replaced, note, key }) = Event::decode(row_key, record)?;
+            let (key, meta) = (arena.store(key), Meta { modified, ..Meta::default() });
+            let change = Change { key, kind, meta, value: Bytes::new(), replaced, note, previous: None };
+            if (piece.list.len() >= changes_max || bytes >= bytes_max)
+                && let Some(last) = piece.list.last()
+            {
+                let is_next = last.revision() < change.revision();
+                if is_next || may_stop(&change) {
+                    piece.until = Revision(modified.main - 1);
+                    return Ok((piece, if is_next { 0 } else { modified.sub }));
+                }
             }
-            let change = read(&view.moment, position, &event)?;
-            left.take(&change);
+            bytes += change.key.len();
             piece.list.push(change);
             cursor.step();
         }
         cursor.finish()?;
-        if previous {
-            piece.previous =
-                piece.list.iter().map(|change| self.previous(change)).collect::<Result<_, _>>()?;
-        }
-        Ok(piece)
+        Ok((piece, 0))
+    }
+
+    /// The same change with its value and version. Fails if it was compacted meanwhile.
+    pub fn load(&self, change: &Change) -> Result<Change, ReadError> {
+        let (meta, value) = if change.is_loaded() {
+            (change.meta, change.value.clone())
+        } else {
+            match self.version(None, &change.key, change.meta.modified)? {
+                Some(stored) => (stored.meta, stored.value),
+                None if change.revision() <= self.compacted() => return Err(ReadError::Compacted),
+                None => return Err(Damage::missing(Family::Keys, &change.key).into()),
+            }
+        };
+        Ok(Change { key: change.key.clone(), meta, value, ..*change })
     }
 
     /// The state of the key before a change. `None` if it did not exist, or if the previous revision has been
@@ -155,64 +206,13 @@ impl Mvcc {
         if change.kind == Kind::Created || is_forgotten() {
             return Ok(None);
         }
-        let mut row_key = Vec::with_capacity(change.key.len() + 16);
-        row::row_key(&change.key, change.replaced, &mut row_key);
-        let Some(record) = self.store.get(Family::Keys, &row_key)? else {
+        match self.version(None, &change.key, change.replaced)? {
+            Some(Stored { meta, value }) => Ok(Some(
+                Entry { key: Bytes::copy_from_slice(&change.key), meta, value: Some(value) }.into_kv(),
+            )),
             // A concurrent sweep removed the row.
-            return if is_forgotten() {
-                Ok(None)
-            } else {
-                Err(Damage::missing(Family::Keys, &row_key).into())
-            };
-        };
-        let record = Record::decode(&row_key, &record)?;
-        Ok(Some(KeyValue {
-            key: Bytes::copy_from_slice(&change.key),
-            value: Bytes::copy_from_slice(record.value),
-            create_revision: Revision(record.create),
-            mod_revision: change.replaced.revision(),
-            version: record.version,
-            lease: LeaseId(record.lease),
-        }))
+            None if is_forgotten() => Ok(None),
+            None => Err(Damage::missing(Family::Keys, &change.key).into()),
+        }
     }
-}
-
-/// The remaining capacity of a piece.
-struct Left {
-    changes: usize,
-    bytes: usize,
-}
-
-impl Left {
-    fn take(&mut self, change: &Change) {
-        self.changes = self.changes.saturating_sub(1);
-        self.bytes = self.bytes.saturating_sub(change.key.len() + change.value.len());
-    }
-
-    fn is_nothing(&self) -> bool {
-        self.changes == 0 || self.bytes == 0
-    }
-}
-
-fn read(moment: &store::Moment<'_>, position: Position, event: &Event<'_>) -> Result<Change, ReadError> {
-    let key = Bytes::copy_from_slice(event.key);
-    let (meta, value) = if event.kind == Kind::Deleted {
-        (Meta { modified: position, ..Meta::default() }, Bytes::new())
-    } else {
-        let mut row_key = Vec::with_capacity(key.len() + 16);
-        row::row_key(&key, position, &mut row_key);
-        let record = moment.get(Family::Keys, &row_key)?;
-        let record = record.ok_or_else(|| Damage::missing(Family::Keys, &row_key))?;
-        let record = Record::decode(&row_key, &record)?;
-        (record.meta(position), Bytes::copy_from_slice(record.value))
-    };
-    Ok(Change {
-        key,
-        kind: event.kind,
-        meta,
-        value,
-        replaced: event.replaced,
-        note: event.note,
-        previous: None,
-    })
 }

@@ -1,4 +1,4 @@
-//! Reads from the rows: single versions, the state at an old revision, and the changes between two revisions.
+//! Reads from the rows: the values of known versions, and the state at an old revision.
 //!
 //! No function here steps over more than [`STEPS_MAX`] unwanted rows before it seeks, so the cost of a read does not
 //! depend on the length of a key's history.
@@ -6,13 +6,14 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use store::{Cursor, Direction, Family, Moment, Span, Store};
+use store::{Cursor, Direction, Family, Moment, Span};
 use types::{KeyRange, RangeEnd, RangeQuery, RangeReply, Revision};
 
+use crate::cache::{Stored, ValueCache};
 use crate::room::Room;
-use crate::row::{self, Event, Kind, Meta, Position, Record};
-use crate::select::{self, Arena, Entry, Visit};
-use crate::{Damage, ReadError};
+use crate::row::{self, Kind, Meta, Position, Record};
+use crate::select::{self, Entry, Visit};
+use crate::{Damage, Mvcc, ReadError};
 
 /// The number of rows that a cursor steps over before it seeks. A step costs a tenth of a seek.
 const STEPS_MAX: usize = 4;
@@ -26,7 +27,7 @@ const BATCH_MAX: usize = 32;
 
 /// Answers a query for one key whose current version is known. Returns `None` if the row does not exist (any more).
 pub(crate) fn single(
-    store: &Store,
+    mvcc: &Mvcc,
     key: &[u8],
     meta: Option<Meta>,
     query: &RangeQuery,
@@ -40,23 +41,51 @@ pub(crate) fn single(
     let value = if query.keys_only {
         Some(Bytes::new())
     } else {
-        let mut row_key = Vec::with_capacity(key.len() + 16);
-        row::row_key(&key, meta.modified, &mut row_key);
-        let Some(record) = store.get(Family::Keys, &row_key)? else { return Ok(None) };
-        Some(Bytes::copy_from_slice(Record::decode(&row_key, &record)?.value))
+        let Some(value) = mvcc.current_value(&key, meta.modified)? else { return Ok(None) };
+        Some(value)
     };
     reply.kvs.push(Entry { key, meta, value }.into_kv());
     Ok(Some(reply))
 }
 
 /// Fetches the values of entries, which must be in key order and have rows, until the room is used up.
+pub(crate) fn fetch(
+    cache: &ValueCache,
+    moment: &Moment<'_>,
+    entries: &mut [&mut Entry],
+    room: &Room,
+) -> Result<(), ReadError> {
+    let mut missed = 0;
+    for at in 0..entries.len() {
+        let Some(cached) = cache.get(entries[at].meta.modified) else { continue };
+        if missed < at {
+            fetch_rows(cache, moment, &mut entries[missed..at], room)?;
+            if room.is_used_up() {
+                return Ok(());
+            }
+        }
+        room.take(cached.value.len());
+        entries[at].value = Some(cached.value);
+        if room.is_used_up() {
+            return Ok(());
+        }
+        missed = at + 1;
+    }
+    fetch_rows(cache, moment, &mut entries[missed..], room)
+}
+
+/// Like [`fetch`], for values that are not in the cache.
 ///
 /// If the keys have short histories, a cursor reaches each row from the previous one in a few steps. If old or removed
 /// versions are in between, single lookups are cheaper than seeks.
-pub(crate) fn fetch(moment: &Moment<'_>, entries: &mut [&mut Entry], room: &Room) -> Result<(), ReadError> {
+fn fetch_rows(
+    cache: &ValueCache,
+    moment: &Moment<'_>,
+    entries: &mut [&mut Entry],
+    room: &Room,
+) -> Result<(), ReadError> {
     let mut rest = entries;
     let mut lookups = LOOKUPS.0;
-    let mut arena = Arena::new();
     let mut cursor = None;
     if let [first, _, .., last] = &*rest {
         let mut span = Span { lower: Some(Vec::new()), upper: Some(Vec::new()) };
@@ -68,7 +97,7 @@ pub(crate) fn fetch(moment: &Moment<'_>, entries: &mut [&mut Entry], room: &Room
     }
     while !rest.is_empty() {
         if let Some(cursor) = &mut cursor {
-            let stepped = step_through(cursor, rest, &mut arena, room)?;
+            let stepped = step_through(cursor, rest, cache, room)?;
             rest = rest.get_mut(stepped..).unwrap_or_default();
             lookups = if stepped > LOOKUPS.0 { LOOKUPS.0 } else { LOOKUPS.1.min(lookups * 2) };
         }
@@ -77,7 +106,7 @@ pub(crate) fn fetch(moment: &Moment<'_>, entries: &mut [&mut Entry], room: &Room
             if room.is_used_up() {
                 return Ok(());
             }
-            look_up(moment, batch, &mut arena, room)?;
+            look_up(moment, batch, cache, room)?;
         }
         rest = if room.is_used_up() { Default::default() } else { later };
     }
@@ -88,7 +117,7 @@ pub(crate) fn fetch(moment: &Moment<'_>, entries: &mut [&mut Entry], room: &Room
 fn step_through(
     cursor: &mut Cursor<'_>,
     entries: &mut [&mut Entry],
-    arena: &mut Arena,
+    cache: &ValueCache,
     room: &Room,
 ) -> Result<usize, ReadError> {
     let mut wanted = Vec::new();
@@ -104,9 +133,9 @@ fn step_through(
             return Ok(at);
         }
         let Some((row_key, record)) = cursor.row() else { return Ok(at) };
-        let value = Record::decode(row_key, record)?.value;
-        entry.value = Some(arena.store(value));
-        room.take(value.len());
+        let record = Record::decode(row_key, record)?;
+        entry.value = Some(cache.keep(Stored::of(&record, entry.meta.modified)));
+        room.take(record.value.len());
         if room.is_used_up() {
             return Ok(at + 1);
         }
@@ -118,7 +147,7 @@ fn step_through(
 fn look_up(
     moment: &Moment<'_>,
     entries: &mut [&mut Entry],
-    arena: &mut Arena,
+    cache: &ValueCache,
     room: &Room,
 ) -> Result<(), ReadError> {
     let wanted = entries.iter().map(|entry| {
@@ -130,9 +159,9 @@ fn look_up(
     let records = moment.get_many(Family::Keys, &wanted)?;
     for ((entry, wanted), record) in entries.iter_mut().zip(&wanted).zip(records) {
         let record = record.ok_or_else(|| Damage::missing(Family::Keys, wanted))?;
-        let value = Record::decode(wanted, &record)?.value;
-        entry.value = Some(arena.store(value));
-        room.take(value.len());
+        let record = Record::decode(wanted, &record)?;
+        entry.value = Some(cache.keep(Stored::of(&record, entry.meta.modified)));
+        room.take(record.value.len());
     }
     Ok(())
 }
@@ -146,7 +175,7 @@ pub(crate) fn walk(
     visit: &mut Visit<'_>,
 ) -> Result<(), ReadError> {
     match direction {
-        Direction::Forward => walk_up(moment.scan(Family::Keys, &span_of(range), direction), at, visit),
+        Direction::Forward => walk_within(moment, range, at, u64::MAX, visit).map(drop),
         Direction::Backward => walk_down(moment, range, at, visit),
     }
 }
@@ -158,37 +187,20 @@ pub(crate) fn walk_once(
     at: Revision,
     visit: &mut Visit<'_>,
 ) -> Result<(), ReadError> {
-    walk_up(moment.scan_once(Family::Keys, &span_of(range)), at, visit)
+    walk_up(moment.scan_once(Family::Keys, &span_of(range)), at, u64::MAX, visit).map(drop)
 }
 
-/// Returns how many more keys of `range` were created than deleted after `after` and up to `until`. `None` if there are
-/// more than `changes_max` changes to check.
-pub(crate) fn growth(
+/// Like [`walk`] forward. After `absent_max` keys that do not exist at `at`, it returns the rest of the range instead.
+pub(crate) fn walk_within(
     moment: &Moment<'_>,
     range: &KeyRange,
-    after: Revision,
-    until: Revision,
-    changes_max: u64,
-) -> Result<Option<i64>, ReadError> {
-    let span = Span {
-        lower: Some(Position::new(after.next().0, 0).to_row_key().to_vec()),
-        upper: Some(Position::new(until.next().0, 0).to_row_key().to_vec()),
-    };
-    let mut cursor = moment.scan(Family::Revisions, &span, Direction::Forward);
-    let (mut growth, mut changes) = (0, 0);
-    while let Some((row_key, record)) = cursor.row() {
-        let (_, event) = Event::decode(row_key, record)?;
-        if event.kind != Kind::Updated && range.contains(event.key) {
-            growth += if event.kind == Kind::Created { 1 } else { -1 };
-        }
-        changes += 1;
-        if changes > changes_max {
-            return Ok(None);
-        }
-        cursor.step();
-    }
-    cursor.finish()?;
-    Ok(Some(growth))
+    at: Revision,
+    absent_max: u64,
+    visit: &mut Visit<'_>,
+) -> Result<Option<KeyRange>, ReadError> {
+    let next =
+        walk_up(moment.scan(Family::Keys, &span_of(range), Direction::Forward), at, absent_max, visit)?;
+    Ok(next.map(|start| KeyRange { start, end: range.end.clone() }))
 }
 
 /// Moves a forward cursor past the rows of the current user key.
@@ -228,23 +240,39 @@ fn approach(cursor: &mut Cursor<'_>, wanted: &[u8]) {
     }
 }
 
-fn walk_up(mut cursor: Cursor<'_>, at: Revision, visit: &mut Visit<'_>) -> Result<(), ReadError> {
+/// Returns the next key if `absent_left` is used up.
+fn walk_up(
+    mut cursor: Cursor<'_>,
+    at: Revision,
+    mut absent_left: u64,
+    visit: &mut Visit<'_>,
+) -> Result<Option<Bytes>, ReadError> {
     let (mut prefix, mut key, mut wanted) = (Vec::new(), Vec::new(), Vec::new());
     while let Some(row_key) = cursor.key() {
         prefix.clear();
         prefix.extend_from_slice(row::prefix_of(row_key)?);
+        if absent_left == 0 {
+            row::unescape(&prefix, &mut key)?;
+            return Ok(Some(key.into()));
+        }
+        absent_left -= 1;
         row::row_key_behind(&prefix, Position::end_of(at), &mut wanted);
         approach(&mut cursor, &wanted);
         let Some((row_key, record)) = cursor.row() else { break };
         if !row_key.starts_with(&prefix) {
             continue;
         }
-        if emit(&prefix, row_key, record, &mut key, visit)?.is_break() {
-            return Ok(());
+        let present = &mut |key: &[u8], meta, value: Option<&[u8]>| {
+            absent_left += 1;
+            visit(key, meta, value)
+        };
+        if emit(&prefix, row_key, record, &mut key, present)?.is_break() {
+            return Ok(None);
         }
         leave(&mut cursor, &prefix);
     }
-    Ok(cursor.finish()?)
+    cursor.finish()?;
+    Ok(None)
 }
 
 /// Uses two cursors, since the newest row of a key comes first: one finds the keys, the other the versions.

@@ -7,6 +7,7 @@ use parking_lot::{Mutex, RwLock};
 use store::{Family, Moment, Span, Store};
 use types::{KeyRange, KeyValue, LeaseId, RangeQuery, RangeReply, Revision, Txn, TxnReply};
 
+use crate::cache::ValueCache;
 use crate::index::Index;
 use crate::room::Room;
 use crate::row::{self, Kind, Record};
@@ -20,6 +21,7 @@ const SINGLE_TRIES_MAX: usize = 2;
 pub struct Mvcc {
     pub(crate) store: Arc<Store>,
     pub(crate) state: RwLock<State>,
+    pub(crate) cache: ValueCache,
     /// Held by the writer.
     pub(crate) writing: Mutex<()>,
     /// Held by the sweep.
@@ -82,6 +84,7 @@ impl Mvcc {
     ) -> Result<Self, OpenError> {
         let state = load(&store, inventory, parts_max, read, leased)?;
         let mvcc = Self {
+            cache: ValueCache::new(store.value_cache_bytes()),
             store,
             revision: AtomicU64::new(0),
             compacted: AtomicU64::new(0),
@@ -107,6 +110,11 @@ impl Mvcc {
     /// The number of keys.
     pub fn key_count(&self) -> u64 {
         self.key_count.load(Ordering::Acquire)
+    }
+
+    /// The number of keys in a range. The cost does not depend on the result.
+    pub fn count(&self, range: &KeyRange) -> u64 {
+        self.state.read().index.count(range)
     }
 
     /// The memory used by the index of live keys, in bytes, without the overhead of the allocator.
@@ -202,12 +210,12 @@ impl Mvcc {
                 let state = self.state.read();
                 (state.revision, state.index.get(key))
             };
-            if let Some(reply) = history::single(&self.store, key, meta, query)? {
+            if let Some(reply) = history::single(self, key, meta, query)? {
                 return Ok((revision, reply));
             }
         }
         let state = self.state.read();
-        let reply = history::single(&self.store, key, state.index.get(key), query)?;
+        let reply = history::single(self, key, state.index.get(key), query)?;
         let reply = reply.ok_or_else(|| Damage::missing(Family::Keys, key))?;
         Ok((state.revision, reply))
     }

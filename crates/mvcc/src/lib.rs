@@ -2,7 +2,8 @@
 //!
 //! Every version of every key is a row in the store. The live keys are also in a counted in-memory index, which knows
 //! the position of each key's newest row. Reads at the current revision find the rows and the number of keys in the
-//! index, and fetch only these rows. Reads at an old revision scan the rows.
+//! index, and fetch only these rows, or find their values in a cache. Reads at a recent revision correct the index by the
+//! changes since then, and those at an older one scan the rows.
 //!
 //! One [`Writer`] at a time collects the changes of many requests, invisible to readers. It stages them into one batch
 //! of the store, and publishes them together after the batch has been written.
@@ -16,6 +17,7 @@
 //! INVARIANT: the revision never decreases, and is never less than the compacted revision.
 //! INVARIANT: the result of a request depends only on rows that a compaction keeps, never on the progress of a sweep.
 
+mod cache;
 mod check;
 mod error;
 mod events;
@@ -26,6 +28,7 @@ mod inventory;
 mod keyspace;
 mod overlay;
 mod page;
+mod past;
 mod room;
 mod row;
 mod select;

@@ -32,7 +32,7 @@ pub(crate) const META_PREVIOUS: &[u8] = b"mvcc/previous";
 pub(crate) const META_HASHED: &[u8] = b"mvcc/hashed";
 
 /// The position of a change: the revision of the request (main), and the number of the change in it (sub).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Position {
     pub(crate) main: u64,
     pub(crate) sub: u32,
@@ -329,7 +329,7 @@ fn escape(key: &[u8], into: &mut Vec<u8>) {
 }
 
 fn find_zero(bytes: &[u8]) -> Option<usize> {
-    bytes.iter().position(|byte| *byte == 0)
+    memchr::memchr(0, bytes)
 }
 
 fn push_position(position: Position, into: &mut Vec<u8>) {

@@ -1,23 +1,30 @@
-//! Consistent reads: the current revision through the index, older ones through the rows.
+//! Consistent reads: recent revisions through the index, older ones through the rows.
 //!
-//! The index can change while a view exists. If its revision no longer matches, the view continues with the rows, which
-//! still contain the old state. So no read holds a lock for longer than one chunk takes.
+//! The index can change while a view exists. If its revision no longer matches, the view corrects it by the changes since,
+//! or continues with the rows, which still contain the old state. So no read holds a lock for longer than one chunk takes.
 
-use std::ops::ControlFlow;
+use std::cell::Cell;
+use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
-use store::{Direction, Moment};
+use store::{Direction, Family, Moment};
 use types::{KeyRange, RangeEnd, RangeQuery, RangeReply, Revision};
 
 use crate::keyspace::State;
+use crate::past::Past;
 use crate::room::Room;
-use crate::select::{self, Entry, Source, Visit};
-use crate::{Mvcc, ReadError, history};
+use crate::row::Meta;
+use crate::select::{self, Arena, Entry, Source, Visit};
+use crate::{Damage, Mvcc, ReadError, history};
 
 /// The number of entries that are visited while the lock is held.
 const CHUNK_KEYS_MAX: usize = 1024;
-/// Checking a change costs about as much as visiting a key. Up to this number, the cost does not matter.
-const CHANGES_MIN: u64 = 256;
+/// The first chunk of a read at an old revision, whose keys are copied. Each further one is twice as large.
+const CHUNK_KEYS_MIN: usize = 32;
+/// Up to this number of changes since an old revision, they are always read.
+const CHANGES_MIN: u64 = 1024;
+/// Visiting a key in the rows costs about as much as reading this many changes.
+const CHANGES_PER_KEY: u64 = 4;
 
 /// A consistent view of the keyspace.
 pub(crate) struct View<'a> {
@@ -40,7 +47,7 @@ impl<'a> View<'a> {
 
     /// The state at a revision that `admit` has accepted.
     pub(crate) fn at(&self, at: Revision) -> ViewAt<'_> {
-        ViewAt { view: self, at }
+        ViewAt { view: self, at, past: Cell::new(None) }
     }
 }
 
@@ -62,6 +69,8 @@ pub(crate) fn admit(
 pub(crate) struct ViewAt<'a> {
     view: &'a View<'a>,
     at: Revision,
+    /// The changes that the last count or visit has read, for the next page.
+    past: Cell<Option<Past>>,
 }
 
 impl ViewAt<'_> {
@@ -74,39 +83,122 @@ impl ViewAt<'_> {
         (state.revision == self.at).then(|| ask(&state))
     }
 
-    /// Corrects the current count by the changes since then, or counts the keys, whichever seems cheaper.
-    fn count_of_the_past(&self, range: &KeyRange) -> Result<u64, ReadError> {
-        if range.as_single().is_none()
-            && let Some((today, count, moment)) = self.today(range)
-        {
-            let changes_max = count.saturating_mul(2).max(CHANGES_MIN);
-            if today.0.saturating_sub(self.at.0) <= changes_max
-                && let Some(growth) = history::growth(&moment, range, self.at, today, changes_max)?
-            {
-                return Ok(count.saturating_add_signed(growth.saturating_neg()));
-            }
-        }
-        let mut count = 0;
-        history::walk(&self.view.moment, range, self.at, Direction::Forward, &mut |_, _, _| {
-            count += 1;
-            ControlFlow::Continue(())
-        })?;
-        Ok(count)
+    /// The number of revisions since `at`.
+    fn age(&self) -> u64 {
+        self.view.mvcc.revision().0.saturating_sub(self.at.0)
     }
 
-    /// The current revision, the count at that revision, and a snapshot that contains all changes since `at`.
-    fn today(&self, range: &KeyRange) -> Option<(Revision, u64, Moment<'_>)> {
+    /// Corrects the current count by the changes since then, or counts the keys, whichever turns out to be cheaper.
+    fn count_past(&self, range: &KeyRange) -> Result<u64, ReadError> {
+        let (age, live) = (self.age(), self.view.mvcc.count(range));
+        let changes_max = live.saturating_mul(CHANGES_PER_KEY).max(CHANGES_MIN);
+        let count_rows = |absent_max| {
+            let mut count = 0;
+            let rest =
+                history::walk_within(&self.view.moment, range, self.at, absent_max, &mut |_, _, _| {
+                    count += 1;
+                    ControlFlow::Continue(())
+                })?;
+            Ok::<_, ReadError>(rest.is_none().then_some(count))
+        };
+        if range.as_single().is_none() {
+            if age > changes_max
+                && let Some(count) = count_rows(age / CHANGES_PER_KEY)?
+            {
+                return Ok(count);
+            }
+            let past = Past::new(range, self.at, changes_max.max(age.saturating_mul(2)));
+            if let Some((count, past)) = self.with_past(past, |state| state.index.count(range))? {
+                let count = count.saturating_add_signed(past.growth.saturating_neg());
+                self.past.set(Some(past));
+                return Ok(count);
+            }
+        }
+        Ok(count_rows(u64::MAX)?.unwrap_or_default())
+    }
+
+    /// Reads from the index, and brings `past` to the same revision. `None` if that is too much work, or impossible.
+    fn with_past<T>(
+        &self,
+        past: Past,
+        ask: impl FnOnce(&State) -> T,
+    ) -> Result<Option<(T, Past)>, ReadError> {
         let mvcc = self.view.mvcc;
         let state = mvcc.state.read();
         // After a later compaction, a sweep may already have deleted some of these changes.
-        (state.compacted.unwrap_or_default() <= self.at)
-            .then(|| (state.revision, state.index.count(range), mvcc.store.moment()))
+        if state.compacted.unwrap_or_default() > self.at {
+            return Ok(None);
+        }
+        let (answer, today, moment) = (ask(&state), state.revision, mvcc.store.moment());
+        drop(state);
+        Ok(past.advance(&moment, today)?.map(|past| (answer, past)))
+    }
+
+    /// Visits a range in ascending order, when the index is at a later revision. Returns what is left for the rows.
+    fn visit_past(&self, mut rest: KeyRange, visit: &mut Visit<'_>) -> Result<Option<KeyRange>, ReadError> {
+        let (age, known) = (self.age(), self.past.take().filter(|past| past.covers(&rest)));
+        if known.is_none() && age > CHANGES_MIN {
+            let walked =
+                history::walk_within(&self.view.moment, &rest, self.at, age / CHANGES_PER_KEY, visit)?;
+            let Some(left) = walked else { return Ok(None) };
+            rest = left;
+        }
+        let mut past = known.unwrap_or_else(|| Past::new(&rest, self.at, 2 * age.max(CHANGES_MIN)));
+        let mut keys_max = CHUNK_KEYS_MIN;
+        loop {
+            let (mut arena, mut unchanged) = (Arena::new(), Vec::new());
+            let mut list = |key: &[u8], meta: Meta, _: Option<&[u8]>| {
+                if meta.modified.revision() <= self.at {
+                    unchanged.push(Entry { key: arena.store(key), meta, value: None });
+                }
+                ControlFlow::Continue(())
+            };
+            let Some((next, advanced)) =
+                self.with_past(past, |state| chunk_up(state, &rest, keys_max, &mut list))?
+            else {
+                return Ok(Some(rest));
+            };
+            past = advanced;
+            let end = next.as_ref().map_or(Bound::Unbounded, |next| Bound::Excluded(&next.start));
+            let flow = self.merge(&unchanged, &past, (Bound::Included(&rest.start), end), visit)?;
+            let Some(next) = next.filter(|_| flow.is_continue()) else {
+                self.past.set(Some(past));
+                return Ok(None);
+            };
+            (rest, keys_max) = (next, CHUNK_KEYS_MAX.min(2 * keys_max));
+        }
+    }
+
+    /// Visits the unchanged keys and the replaced versions within `bounds`, in the order of their keys.
+    fn merge(
+        &self,
+        unchanged: &[Entry],
+        past: &Past,
+        bounds: (Bound<&Bytes>, Bound<&Bytes>),
+        visit: &mut Visit<'_>,
+    ) -> Result<ControlFlow<()>, ReadError> {
+        let mut replaced = past.replaced.range::<Bytes, _>(bounds).peekable();
+        for entry in unchanged.iter().map(Some).chain([None]) {
+            while let Some((key, at)) =
+                replaced.next_if(|(key, _)| entry.is_none_or(|entry| **key < entry.key))
+            {
+                let old = self.view.mvcc.version(Some(&self.view.moment), key, *at)?;
+                let old = old.ok_or_else(|| Damage::missing(Family::Keys, key))?;
+                if visit(key, old.meta, Some(&old.value)).is_break() {
+                    return Ok(ControlFlow::Break(()));
+                }
+            }
+            if entry.is_some_and(|entry| visit(&entry.key, entry.meta, None).is_break()) {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        Ok(ControlFlow::Continue(()))
     }
 
     /// Visits one chunk of the index.
     fn chunk(&self, rest: &KeyRange, direction: Direction, visit: &mut Visit<'_>) -> Chunk {
         let visited = self.with_index(|state| match direction {
-            Direction::Forward => chunk_up(state, rest, visit),
+            Direction::Forward => chunk_up(state, rest, CHUNK_KEYS_MAX, visit),
             Direction::Backward => chunk_down(state, rest, visit),
         });
         match visited {
@@ -134,7 +226,7 @@ impl Source for ViewAt<'_> {
         }
         match self.with_index(|state| state.index.count(range)) {
             Some(count) => Ok(count),
-            None => self.count_of_the_past(range),
+            None => self.count_past(range),
         }
     }
 
@@ -142,42 +234,47 @@ impl Source for ViewAt<'_> {
         if range.is_empty() {
             return Ok(());
         }
-        if let Some(key) = range.as_single()
-            && let Some(meta) = self.with_index(|state| state.index.get(key))
-        {
-            if let Some(meta) = meta {
+        if let Some(key) = range.as_single() {
+            let state = self.view.mvcc.state.read();
+            let (today, meta) = (state.revision, state.index.get(key));
+            drop(state);
+            if let Some(meta) = meta.filter(|meta| meta.modified.revision() <= self.at) {
                 // There is only one key, so it does not matter whether the visitor wants to continue.
                 let _ = visit(key, meta, None);
+            } else if today != self.at {
+                history::walk(&self.view.moment, range, self.at, direction, visit)?;
             }
             return Ok(());
         }
         let mut rest = range.clone();
-        if range.as_single().is_none() {
-            loop {
-                match self.chunk(&rest, direction, visit) {
-                    Chunk::Before(left) => rest = left,
-                    Chunk::Last => return Ok(()),
-                    Chunk::MovedOn => break,
-                }
+        loop {
+            match self.chunk(&rest, direction, visit) {
+                Chunk::Before(left) => rest = left,
+                Chunk::Last => return Ok(()),
+                Chunk::MovedOn => break,
             }
+        }
+        if direction == Direction::Forward {
+            let Some(left) = self.visit_past(rest, visit)? else { return Ok(()) };
+            rest = left;
         }
         history::walk(&self.view.moment, &rest, self.at, direction, visit)
     }
 
     fn fetch(&self, entries: &mut [&mut Entry], room: &Room) -> Result<(), ReadError> {
-        history::fetch(&self.view.moment, entries, room)
+        history::fetch(&self.view.mvcc.cache, &self.view.moment, entries, room)
     }
 }
 
 /// Returns the rest of the range, or `None` if nothing is left or the visitor stopped.
-fn chunk_up(state: &State, rest: &KeyRange, visit: &mut Visit<'_>) -> Option<KeyRange> {
+fn chunk_up(state: &State, rest: &KeyRange, keys_max: usize, visit: &mut Visit<'_>) -> Option<KeyRange> {
     let mut visited = 0;
     let mut next = None;
     state.index.ascend(&rest.start, &mut |key, meta| {
         if matches!(&rest.end, RangeEnd::Before(end) if key >= end.as_ref()) {
             return ControlFlow::Break(());
         }
-        if visited == CHUNK_KEYS_MAX {
+        if visited == keys_max {
             next = Some(KeyRange { start: Bytes::copy_from_slice(key), end: rest.end.clone() });
             return ControlFlow::Break(());
         }

@@ -495,16 +495,13 @@ impl Source for OverlayAt<'_> {
     }
 
     fn fetch(&self, entries: &mut [&mut Entry], room: &Room) -> Result<(), ReadError> {
-        let mut row_key = Vec::new();
         for entry in entries {
             let modified = entry.meta.modified;
             let value = if let Some(change) = self.writer.overlay.get_exact(&entry.key, modified) {
                 change.value.clone()
             } else {
-                row::row_key(&entry.key, modified, &mut row_key);
-                let record = self.writer.mvcc.store.get(Family::Keys, &row_key)?;
-                let record = record.ok_or_else(|| Damage::missing(Family::Keys, &row_key))?;
-                Bytes::copy_from_slice(Record::decode(&row_key, &record)?.value)
+                let stored = self.writer.mvcc.version(None, &entry.key, modified)?;
+                stored.ok_or_else(|| Damage::missing(Family::Keys, &entry.key))?.value
             };
             room.take(value.len());
             entry.value = Some(value);

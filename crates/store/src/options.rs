@@ -1,7 +1,8 @@
 //! The configuration of RocksDB, and the reasons for it.
 
 use rocksdb::{
-    BlockBasedOptions, Cache, DBCompressionType, Env, Options as RocksOptions, WriteBufferManager,
+    BlockBasedIndexType, BlockBasedOptions, BlockBasedTablePinningTier, Cache, DBCompressionType, Env,
+    LruCacheOptions, Options as RocksOptions, WriteBufferManager,
 };
 
 use crate::Family;
@@ -17,10 +18,19 @@ const DELETION_RATIO: f64 = 0.5;
 const TABLES_PART: usize = 4;
 const TABLES_BYTES_MAX: usize = 64 << 20;
 
+/// Three eighths of the memory are left to the caller's cache of values, but at most this many bytes. A value that is read
+/// is also in a block, so a larger one would only make less of a large database fit.
+const VALUE_CACHE_BYTES_MAX: usize = 256 << 20;
+/// The block cache has 2 to the power of this many shards. A block that exceeds a shard is read again for every lookup, and
+/// files of earlier releases have a single index block of any size.
+const CACHE_SHARD_BITS: i32 = 2;
+/// The size of the parts of an index or a filter, which are cached one by one.
+const PARTITION_BYTES: usize = 16 << 10;
+
 /// The options of a store.
 #[derive(Clone)]
 pub struct Options {
-    /// A common limit for memtables, block cache, index blocks and filter blocks, in bytes.
+    /// A common limit for memtables, block cache, index blocks, filter blocks and cached values, in bytes.
     pub memory_bytes: usize,
     /// An in-memory file system, for tests that open thousands of stores. Clones of an `Env` share their files, so a
     /// test can "restart" a store on them.
@@ -44,19 +54,24 @@ impl Options {
 pub(crate) struct Budget {
     pub(crate) cache: Cache,
     buffers: WriteBufferManager,
+    pub(crate) value_cache_bytes: usize,
 }
 
 impl Options {
     pub(crate) fn budget(&self) -> Budget {
-        let cache = Cache::new_lru_cache(self.memory_bytes);
-        // Memtables are charged to the same cache, so that the sum is bounded; they get at most a quarter of it. Writes
+        let value_cache_bytes = (self.memory_bytes / 8 * 3).min(VALUE_CACHE_BYTES_MAX);
+        let mut blocks = LruCacheOptions::default();
+        blocks.set_capacity(self.memory_bytes - value_cache_bytes);
+        blocks.set_num_shard_bits(CACHE_SHARD_BITS);
+        let cache = Cache::new_lru_cache_opts(&blocks);
+        // Memtables are charged to the same cache, so that the sum is bounded. Writes
         // do not stall at this limit, because RocksDB's own write slowdown is gradual.
         let buffers = WriteBufferManager::new_write_buffer_manager_with_cache(
             self.tables_bytes(),
             false,
             cache.clone(),
         );
-        Budget { cache, buffers }
+        Budget { cache, buffers, value_cache_bytes }
     }
 
     fn tables_bytes(&self) -> usize {
@@ -99,6 +114,10 @@ impl Options {
         let mut table = BlockBasedOptions::default();
         table.set_block_cache(&budget.cache);
         table.set_cache_index_and_filter_blocks(true);
+        table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+        table.set_partition_filters(true);
+        table.set_metadata_block_size(PARTITION_BYTES);
+        table.set_top_level_index_pinning_tier(BlockBasedTablePinningTier::All);
         table.set_pin_l0_filter_and_index_blocks_in_cache(true);
         table.set_block_size(8 << 10);
         table.set_format_version(5);
@@ -119,6 +138,10 @@ impl Options {
         );
         options.set_write_buffer_size(self.tables_bytes());
         options.set_max_write_buffer_number(3);
+        if family == Family::Keys {
+            // Each merge of the newest files rewrites most of the next level. Reads skip these files by their filters.
+            options.set_level_zero_file_num_compaction_trigger(8);
+        }
         options.set_level_compaction_dynamic_level_bytes(true);
         Ok(options)
     }

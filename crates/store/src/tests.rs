@@ -269,3 +269,26 @@ fn a_compaction_in_steps_keeps_what_is_there() {
             .is_err()
     );
 }
+
+#[test]
+fn index_of_long_keys_is_not_read_again_for_each_lookup() {
+    let options = Options { env: Options::in_memory().env, ..Options::default() };
+    let store = open(&options, Path::new("/index"));
+    let key = |number: u32| [&[b'k'; 2_000][..], &number.to_be_bytes()].concat();
+    let mut batch = store.batch();
+    for number in 0..2_000 {
+        batch.put(Family::Keys, &key(number), &[0; 8_200]);
+    }
+    store.write(batch).expect("written");
+    store.flush().expect("flushed");
+    store.compact(Family::Keys, &Span::default());
+    let bytes_read = || {
+        let mut context = rocksdb::PerfContext::default();
+        rocksdb::perf::set_perf_stats(rocksdb::PerfStatsLevel::EnableCount);
+        context.reset();
+        assert!(store.get(Family::Keys, &key(7)).expect("read").is_some());
+        context.metric(rocksdb::PerfMetric::BlockReadByte)
+    };
+    assert!(bytes_read() < 100_000);
+    assert_eq!(bytes_read(), 0);
+}

@@ -94,6 +94,11 @@ impl Store {
         usage
     }
 
+    /// The part of [`crate::Options::memory_bytes`] that is left for a cache of values above the store.
+    pub fn value_cache_bytes(&self) -> usize {
+        self.budget.value_cache_bytes
+    }
+
     /// The memory used by the database.
     pub fn memory(&self) -> Memory {
         Memory {

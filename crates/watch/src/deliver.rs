@@ -4,7 +4,7 @@
 use mvcc::{Change, Changes, ReadError};
 use types::Revision;
 
-use crate::batch::{Batch, Events};
+use crate::batch::{Batch, Events, NoEvents};
 use crate::hub::Stream;
 use crate::outbox::Pending;
 use crate::watcher::{EventFilter, Watcher};
@@ -21,7 +21,7 @@ impl Hub {
         self.missed(after);
         if self.synced.len() > 0 {
             for part in parts(list, &self.limits) {
-                self.deliver(&mut Batch::new(part, Vec::new()), None)?;
+                self.deliver(&mut Batch::new(part, self.limits.piece_bytes_max), None)?;
             }
         }
         self.seen = until;
@@ -37,29 +37,31 @@ impl Hub {
     /// there.
     pub(crate) fn deliver(&mut self, batch: &mut Batch, until: Option<Revision>) -> Result<(), ReadError> {
         let index = if until.is_some() { &self.lagging } else { &self.synced };
-        let mut hits: Vec<(u32, u32)> = Vec::new();
-        for (at, key) in batch.keys().enumerate() {
-            index.find(key, &mut |group| hits.push((group, at as u32)));
-        }
-        hits.sort_unstable();
-        for of_group in hits.chunk_by(|one, other| one.0 == other.0) {
-            self.deliver_to_group(batch, of_group, until)?;
+        for of_group in index.hits(batch.keys()).chunk_by(|one, other| one.0 == other.0) {
+            for (slot, from) in self.deliver_to_group(batch, of_group, until)? {
+                // The thread for the history reads their previous values, and other watches do not wait for that.
+                self.move_over(slot, true);
+                self.enter_cohort(slot, from);
+            }
         }
         self.flush();
         Ok(())
     }
 
+    /// Returns the watches whose events are too costly, each with the first revision that it needs.
     fn deliver_to_group(
         &mut self,
         batch: &mut Batch,
         hits: &[(u32, u32)],
         until: Option<Revision>,
-    ) -> Result<(), ReadError> {
+    ) -> Result<Vec<(u32, Revision)>, ReadError> {
+        let mut costly = Vec::new();
         let Self { synced, lagging, watchers, streams, cohorts, touched, mvcc, .. } = self;
-        let Some(&(group, first)) = hits.first() else { return Ok(()) };
+        let Some(&(group, first)) = hits.first() else { return Ok(costly) };
         let index = if until.is_some() { lagging } else { synced };
         let first = batch.revision(first);
-        let mut shared: [Shared; EventFilter::COUNT] = Default::default();
+        // Watches with the same filters share their events.
+        let mut shared: [Option<Result<Events, NoEvents>>; EventFilter::COUNT] = Default::default();
         for &slot in index.members(group) {
             let watcher = &mut watchers[slot as usize];
             let mut from = watcher.from;
@@ -74,26 +76,25 @@ impl Hub {
             let events = if from > first {
                 batch.events(hits, event_filter, from, mvcc)?
             } else {
-                let shared = &mut shared[event_filter.number()];
-                if matches!(shared, Shared::Unmade) {
-                    *shared =
-                        batch.events(hits, event_filter, from, mvcc)?.map_or(Shared::Nothing, Shared::Made);
-                }
-                match shared {
-                    Shared::Made(events) => Some(events.clone()),
-                    Shared::Unmade | Shared::Nothing => None,
+                match &mut shared[event_filter.number()] {
+                    Some(made) => made.clone(),
+                    unmade => unmade.insert(batch.events(hits, event_filter, from, mvcc)?).clone(),
                 }
             };
-            if let Some(events) = events {
-                watcher.set_told(true);
-                let stream = &mut streams[watcher.stream as usize];
-                if stream.pending.is_empty() {
-                    touched.push(watcher.stream);
+            match events {
+                Ok(events) => {
+                    watcher.set_told(true);
+                    let stream = &mut streams[watcher.stream as usize];
+                    if stream.pending.is_empty() {
+                        touched.push(watcher.stream);
+                    }
+                    add(stream, slot, watcher, events, until);
                 }
-                add(stream, slot, watcher, events, until);
+                Err(NoEvents::TooCostly) => costly.push((slot, from.max(first))),
+                Err(NoEvents::Filtered) => {}
             }
         }
-        Ok(())
+        Ok(costly)
     }
 
     /// Offers pending replies to the outboxes. Watches whose replies do not fit are blocked until there is space.
@@ -120,15 +121,6 @@ impl Hub {
         self.ringing.done();
         self.touched = touched;
     }
-}
-
-/// The events of a batch, shared by the watches of a group that have the same filters.
-#[derive(Default)]
-enum Shared {
-    #[default]
-    Unmade,
-    Nothing,
-    Made(Events),
 }
 
 /// The capacity for pending replies that a stream keeps between deliveries.

@@ -311,9 +311,7 @@ impl Hub {
         (watcher.group, watcher.place) = (group, place);
         watcher.set_lagging(lags);
         if lags {
-            let event_filter = watcher.event_filter();
             self.streams[watcher.stream as usize].lagging += 1;
-            self.cohorts.wanting_previous += usize::from(event_filter.wants_previous());
         }
     }
 
@@ -327,8 +325,6 @@ impl Hub {
         }
         if lags {
             self.streams[stream as usize].lagging -= 1;
-            let event_filter = self.watchers[slot as usize].event_filter();
-            self.cohorts.wanting_previous -= usize::from(event_filter.wants_previous());
         }
     }
 

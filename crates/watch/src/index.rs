@@ -139,6 +139,16 @@ impl Index {
         self.singles[group as usize].members.as_slice()
     }
 
+    /// Each group with the number of each key that its range contains, sorted.
+    pub(crate) fn hits<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Vec<(u32, u32)> {
+        let mut hits = Vec::new();
+        for (at, key) in (0..).zip(keys) {
+            self.find(key, &mut |group| hits.push((group, at)));
+        }
+        hits.sort_unstable();
+        hits
+    }
+
     /// Calls `visit` for each group whose range contains a key.
     pub(crate) fn find(&self, key: &[u8], visit: &mut dyn FnMut(u32)) {
         if !self.table.is_empty() {

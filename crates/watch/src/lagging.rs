@@ -3,15 +3,17 @@
 //! Reads proceed through the history like an elevator: from the current position to the end, serving every cohort on
 //! the way, and then again from the oldest cohort. So every watch makes progress, no matter how many start further
 //! back.
+//!
+//! A part of the history is read in two steps: its keys, and then the values that some watch needs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use mvcc::{Mvcc, Piece, ReadError};
+use mvcc::{Mvcc, ReadError};
 use slab::Slab;
 use types::Revision;
 
-use crate::batch::Batch;
+use crate::batch::{Batch, Need};
 use crate::watcher::NOWHERE;
 use crate::{Hub, Limits};
 
@@ -32,26 +34,49 @@ pub(crate) struct Cohorts {
     /// The position of the next read, and whether a read is in progress.
     position: Revision,
     is_reading: bool,
-    /// The number of lagging watches that need previous values.
-    pub(crate) wanting_previous: usize,
+    /// A part of the history whose values are to be read next.
+    unloaded: Option<Part>,
+}
+
+/// All changes from one revision up to another.
+struct Part {
+    from: Revision,
+    until: Revision,
+    batch: Batch,
+}
+
+impl Part {
+    fn read_keys(mvcc: &Mvcc, from: Revision, limits: &Limits) -> Result<Self, ReadError> {
+        let (piece, _) =
+            mvcc.change_keys(from, 0, limits.piece_changes_max, limits.piece_bytes_max, |_| false)?;
+        Ok(Self { from, until: piece.until, batch: Batch::new(piece.list, usize::MAX) })
+    }
+
+    fn read_values(mut self, mvcc: &Mvcc, limits: &Limits) -> Result<Self, ReadError> {
+        self.until = self.batch.load(mvcc, limits.piece_bytes_max)?.unwrap_or(self.until);
+        // Previous values may be missing after a compaction in between.
+        if self.from < mvcc.compacted() { Err(ReadError::Compacted) } else { Ok(self) }
+    }
 }
 
 /// A request to read a part of the history.
 pub struct Fetch {
     mvcc: Arc<Mvcc>,
     from: Revision,
-    previous: bool,
+    unloaded: Option<Part>,
     limits: Limits,
 }
 
 /// The result of a [`Fetch`].
-pub struct Fetched(Result<Piece, ReadError>);
+pub struct Fetched(Result<Part, ReadError>);
 
 impl Fetch {
     /// Reads the history. May block on disk I/O.
     pub fn run(self) -> Fetched {
-        let Limits { piece_changes_max, piece_bytes_max, .. } = self.limits;
-        Fetched(self.mvcc.changes(self.from, piece_changes_max, piece_bytes_max, self.previous))
+        Fetched(match self.unloaded {
+            None => Part::read_keys(&self.mvcc, self.from, &self.limits),
+            Some(part) => part.read_values(&self.mvcc, &self.limits),
+        })
     }
 }
 
@@ -63,26 +88,32 @@ impl Hub {
         if cohorts.is_reading {
             return None;
         }
-        let ahead = cohorts.by_next.range(cohorts.position..).next();
-        let (&from, _) = ahead.or_else(|| cohorts.by_next.first_key_value())?;
+        let unloaded = cohorts.unloaded.take();
+        if unloaded.is_none() {
+            let ahead = cohorts.by_next.range(cohorts.position..).next();
+            cohorts.position = *ahead.or_else(|| cohorts.by_next.first_key_value())?.0;
+        }
         cohorts.is_reading = true;
-        cohorts.position = from;
-        let previous = cohorts.wanting_previous > 0;
-        Some(Fetch { mvcc: Arc::clone(&self.mvcc), from, previous, limits: self.limits })
+        Some(Fetch { mvcc: Arc::clone(&self.mvcc), from: cohorts.position, unloaded, limits: self.limits })
     }
 
     /// Delivers a part of the history. An error means damaged data, and the member must stop.
     pub fn fetched(&mut self, fetched: Fetched) -> Result<(), ReadError> {
         self.cohorts.is_reading = false;
-        let piece = match fetched.0 {
-            Ok(piece) => piece,
+        let mut part = match fetched.0 {
+            Ok(part) => part,
             Err(ReadError::Compacted) => {
                 self.forget_cohorts();
                 return Ok(());
             }
             Err(error) => return Err(error),
         };
-        let Some((cohort, until)) = self.advance(piece)? else { return Ok(()) };
+        // Also after the values were read, because watches may have joined meanwhile.
+        if self.note_needs(&mut part) {
+            self.cohorts.unloaded = Some(part);
+            return Ok(());
+        }
+        let Some((cohort, until)) = self.advance(part)? else { return Ok(()) };
         if until >= self.seen {
             self.join(cohort, until);
         } else if self.seen.0 - until.0 <= self.limits.join_revisions_max {
@@ -149,10 +180,32 @@ impl Hub {
         }
     }
 
+    /// Notes what the cohorts that a part serves need of it. Returns whether something is still to be read.
+    fn note_needs(&self, part: &mut Part) -> bool {
+        let served = part.from..=part.until;
+        let need = |slot: &u32| {
+            let watcher = &self.watchers[*slot as usize];
+            let cohort = self.cohorts.all.get(watcher.cohort as usize);
+            match cohort.filter(|cohort| served.contains(&cohort.next)) {
+                None => Need::Nothing,
+                Some(_) if watcher.event_filter().wants_previous() => Need::Previous,
+                Some(_) => Need::Value,
+            }
+        };
+        let mut is_unloaded = false;
+        for hits in self.lagging.hits(part.batch.keys()).chunk_by(|one, other| one.0 == other.0) {
+            let need = self.lagging.members(hits[0].0).iter().map(need).max().unwrap_or_default();
+            for (_, at) in hits {
+                is_unloaded |= part.batch.need(*at, need);
+            }
+        }
+        is_unloaded
+    }
+
     /// Delivers a part of the history to all cohorts that need it and merges them. Returns the merged cohort and its
     /// revision.
-    fn advance(&mut self, piece: Piece) -> Result<Option<(u32, Revision)>, ReadError> {
-        let Piece { from, until, list, previous } = piece;
+    fn advance(&mut self, part: Part) -> Result<Option<(u32, Revision)>, ReadError> {
+        let Part { from, until, mut batch } = part;
         let cohorts = &mut self.cohorts;
         let reached: Vec<u32> = cohorts.by_next.range(from..=until.max(from)).map(|(_, at)| *at).collect();
         for at in &reached {
@@ -164,7 +217,7 @@ impl Hub {
         if reached.is_empty() {
             return Ok(None);
         }
-        self.deliver(&mut Batch::new(list, previous), Some(until))?;
+        self.deliver(&mut batch, Some(until))?;
         Ok(self.unite(reached, until.next()).map(|cohort| (cohort, until)))
     }
 
@@ -195,12 +248,21 @@ impl Hub {
 
     /// Few changes arrived during the last read: reads them immediately, so that the cohort can become synced.
     fn close_gap(&mut self, cohort: u32, until: Revision) -> Result<(), ReadError> {
-        let Limits { piece_changes_max, piece_bytes_max, .. } = self.limits;
         let from = until.next();
         debug_assert_eq!(self.cohorts.all[cohort as usize].next, from, "it continues after the last read");
-        match self.mvcc.changes(from, piece_changes_max, piece_bytes_max, self.cohorts.wanting_previous > 0) {
-            Ok(piece) => {
-                if let Some((cohort, until)) = self.advance(piece)?
+        let mut part = match Part::read_keys(&self.mvcc, from, &self.limits) {
+            Err(ReadError::Compacted) => return Ok(()),
+            read => read?,
+        };
+        self.note_needs(&mut part);
+        if part.batch.keys().count() > self.limits.piece_changes_max {
+            // It ends with a large revision, for whose values other watches must not wait.
+            self.cohorts.unloaded = Some(part);
+            return Ok(());
+        }
+        match part.read_values(&self.mvcc, &self.limits) {
+            Ok(part) => {
+                if let Some((cohort, until)) = self.advance(part)?
                     && until >= self.seen
                 {
                     self.join(cohort, until);

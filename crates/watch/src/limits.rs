@@ -21,7 +21,8 @@ pub struct Limits {
     pub long_key_bytes_max: usize,
     /// Changes per read of the history and per reply. The last revision is always completed.
     pub piece_changes_max: usize,
-    /// Bytes of keys and values per read of the history and per reply. The last revision is always completed.
+    /// Bytes of keys and values per read of the history and per reply. The last revision is always completed. A synced
+    /// watch that needs more bytes of previous values at once gets them from the history.
     pub piece_bytes_max: usize,
     /// A lagging cohort at most this many revisions behind the synced watches catches up immediately.
     pub join_revisions_max: u64,

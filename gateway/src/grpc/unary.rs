@@ -47,7 +47,7 @@ pub(crate) struct Call<'a> {
 
 impl<'a> Call<'a> {
     /// Reads the request, executes it and returns the response.
-    pub(crate) async fn run<Q, A, F>(mut self, act: fn(&'a Arc<dyn Member>, Q) -> F) -> Response<Body>
+    pub(crate) async fn run<Q, A, F>(&mut self, act: fn(&'a Arc<dyn Member>, Q) -> F) -> Response<Body>
     where
         Q: Message + Default,
         A: Message + 'static,
@@ -60,8 +60,9 @@ impl<'a> Call<'a> {
         let gzip = encoding == Encoding::Gzip;
         let time_left = self.metadata.time_left();
         let started = MeasuredCall::start(self.shared, self.rpc, time_left);
-        let acting = self.act(encoding, act);
-        match Metadata::in_time(time_left, acting).await {
+        // Pinned here, or each future around it would have room for another copy.
+        let answer = Metadata::in_time(time_left, std::pin::pin!(self.act(encoding, act))).await;
+        match answer {
             Ok(answer) => {
                 let large_min = if gzip { LARGE_GZIP_BYTES_MIN } else { LARGE_BYTES_MIN };
                 let framing = offload::encoded(self.shared, answer.encoded_len(), large_min, move || {

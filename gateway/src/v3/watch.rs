@@ -32,6 +32,8 @@ const NO_WATCH: i64 = -1;
 /// The maximum number of unanswered creations. Then no requests are read until some are answered. This limits the
 /// memory for their keys: a stream should never need more memory than later, when it is idle.
 const PENDING_CREATES_MAX: usize = 256;
+/// Revisions share a response only below this size: half of what gRPC clients accept by default.
+const JOINED_BYTES_MAX: usize = 2 << 20;
 
 /// Serves the watches of one stream until the client disconnects, the member stops or the leader is lost.
 pub(crate) async fn serve(mut call: Call) -> Result<(), RpcError> {
@@ -224,25 +226,28 @@ async fn put(outlet: &mut Outlet, reply: &WatchReply, message_bytes_max: usize) 
         }
         WatchBody::Progress => {}
         WatchBody::Events { events, fragment } => {
-            let bytes_max = if *fragment { message_bytes_max } else { usize::MAX };
-            return put_events(outlet, head, events, bytes_max).await;
+            return put_events(outlet, head, events, fragment.then_some(message_bytes_max)).await;
         }
     }
     outlet.put(&head)
 }
 
-/// Writes events, in several messages if one would have `bytes_max` bytes or more. A single event is never split.
+/// Writes events. With `fragment_bytes`, they are split into fragments of less than that size, but a single event never is.
+/// Otherwise they are split between revisions.
 async fn put_events(
     outlet: &mut Outlet,
     mut head: pb::WatchResponse,
     mut events: &[Arc<SharedEvent>],
-    bytes_max: usize,
+    fragment_bytes: Option<usize>,
 ) -> Result<(), RpcError> {
     loop {
         head.fragment = true;
-        let (count, bytes) = fitting(head.encoded_len(), events, bytes_max);
+        let (count, bytes) = match fragment_bytes {
+            Some(bytes_max) => fitting(events.chunks(1), bytes_max.saturating_sub(head.encoded_len())),
+            None => fitting(events.chunk_by(is_one_revision), JOINED_BYTES_MAX),
+        };
         let (now, later) = events.split_at(count);
-        head.fragment = !later.is_empty();
+        head.fragment = fragment_bytes.is_some() && !later.is_empty();
         put_message(outlet, &head, now, bytes).await?;
         events = later;
         if events.is_empty() {
@@ -252,16 +257,23 @@ async fn put_events(
     }
 }
 
-/// The number of events that fit into a message with a head of `head_bytes`, at least one, and their size in bytes.
-fn fitting(head_bytes: usize, events: &[Arc<SharedEvent>], bytes_max: usize) -> (usize, usize) {
-    let (mut count, mut bytes) = (0, 0);
-    for event in events {
+fn is_one_revision(one: &Arc<SharedEvent>, other: &Arc<SharedEvent>) -> bool {
+    one.event.kv.mod_revision == other.event.kv.mod_revision
+}
+
+/// The number and the size of the events in as many of `groups` as stay below `bytes_max`, but in one at least.
+fn fitting<'e>(groups: impl Iterator<Item = &'e [Arc<SharedEvent>]>, bytes_max: usize) -> (usize, usize) {
+    let size = |event: &Arc<SharedEvent>| {
         let length = wire(event).len();
-        let more = key_len(EVENTS) + encoded_len_varint(length as u64) + length;
-        if count > 0 && head_bytes + bytes + more >= bytes_max {
+        key_len(EVENTS) + encoded_len_varint(length as u64) + length
+    };
+    let (mut count, mut bytes) = (0, 0);
+    for group in groups {
+        let more: usize = group.iter().map(size).sum();
+        if count > 0 && bytes + more >= bytes_max {
             break;
         }
-        (count, bytes) = (count + 1, bytes + more);
+        (count, bytes) = (count + group.len(), bytes + more);
     }
     (count, bytes)
 }

@@ -138,7 +138,8 @@ async fn large_and_many_events_arrive_whole_and_in_pieces_where_that_is_allowed(
         (1, 0, false, &[1][..]),
         (300, 10, true, &[300]),
         (2, 5000, true, &[2]),
-        (5, MIB, false, &[5]),
+        (5, MIB, false, &[1, 1, 1, 1, 1]),
+        (9, MIB / 2, false, &[3, 3, 3]),
         (5, MIB, true, &[1, 1, 1, 1, 1]),
         (9, MIB / 2, true, &[3, 3, 3]),
         (1, 3 * MIB, true, &[1]),
@@ -148,7 +149,7 @@ async fn large_and_many_events_arrive_whole_and_in_pieces_where_that_is_allowed(
         for (at, expect_count) in expect.iter().enumerate() {
             let answer = next(&mut answers).await;
             assert_eq!((answer.watch_id, answer.events.len()), (1, *expect_count));
-            assert_eq!(answer.fragment, at + 1 < expect.len());
+            assert_eq!(answer.fragment, fragment && at + 1 < expect.len());
             for event in answer.events {
                 let kv = event.kv.expect("there is one");
                 assert!(kv.value.len() == bytes && kv.value.iter().all(|byte| *byte == b'v'));
@@ -157,6 +158,10 @@ async fn large_and_many_events_arrive_whole_and_in_pieces_where_that_is_allowed(
         }
         assert_eq!(revisions, (2..count as i64 + 2).collect::<Vec<_>>());
     }
+    let one_revision = (0..3).map(|_| put(b"k", 2, vec![b'v'; MIB].into())).collect();
+    let body = WatchBody::Events { events: one_revision, fragment: false };
+    feed.send(Ok(WatchReply { header: HEADER, id: WatchId(1), body })).await.expect("sent");
+    assert_eq!(next(&mut answers).await.events.len(), 3);
     door.close().await;
 }
 
@@ -172,7 +177,9 @@ async fn revisions_larger_than_the_backlog_reach_all_streams_of_a_connection() {
     }
     let mut readers = tokio::task::JoinSet::new();
     for (feed, (_, mut answers)) in streams {
-        feed.send(Ok(events(1, 8000, 1000, false))).await.expect("sent");
+        let events = (0..8000).map(|_| put(b"k", 2, vec![b'v'; 1000].into())).collect();
+        let body = WatchBody::Events { events, fragment: false };
+        feed.send(Ok(WatchReply { header: HEADER, id: WatchId(1), body })).await.expect("sent");
         readers.spawn(async move { (next(&mut answers).await.events.len(), feed) });
     }
     assert!(readers.join_all().await.iter().all(|(count, _)| *count == 8000));

@@ -150,3 +150,32 @@ fn what_is_forgotten_is_refused_and_ids_of_leases_step_aside() {
         Refusal { code: 401, cause: "the requested history has been cleared [4/3]".to_owned(), index: 4 };
     assert_eq!(refusal, expect);
 }
+
+#[test]
+fn large_revision_is_read_in_parts_at_linear_cost() {
+    let cost = |keys: usize| {
+        let mut bench = Bench::new();
+        let edit = |key: String, value: Option<&'static str>| Edit {
+            key: key.into(),
+            content: value.map(|value| (value.into(), LeaseId::NONE)),
+            note: Note::default(),
+        };
+        let edits = |value| (0..keys).map(move |number| edit(format!("/reg/d/{number:05}"), value));
+        bench.in_context(|context| context.writer.edit(edits(Some("v")).collect()));
+        // The marker has no event, because the other end of the revision writes into its directory.
+        let marker = String::from_utf8(bench.layout.marker(&Path::clean("/e")).to_vec()).expect("text");
+        let mixed = [edit(marker, Some(""))]
+            .into_iter()
+            .chain(edits(None))
+            .chain([edit("/reg/e/a".into(), Some("w"))]);
+        bench.in_context(|context| context.writer.edit(mixed.collect()));
+        let since = bench.mvcc.revision().0;
+        let (events, effort) = store::Effort::of(|| bench.told(since, 100));
+        let whole = bench.news(Timestamp(0)).seek(since, 0, usize::MAX, &|_| true).expect("readable");
+        assert_eq!(events, whole.expect("remembered").events);
+        assert_eq!((events.len(), events[keys].node.value.as_deref()), (keys + 1, Some(&b"w"[..])));
+        effort.total()
+    };
+    let (small, large) = (cost(1_000), cost(10_000));
+    assert!(large < 12 * small, "{small} steps, and {large} for ten times the keys");
+}

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mvcc::Mvcc;
 use store::{Effort, Options, Store};
-use types::{Key, KeyRange, LeaseId, Put, RangeQuery, Revision, SortOrder};
+use types::{DeleteRange, Key, KeyRange, LeaseId, Put, RangeQuery, Revision, SortOrder};
 
 const PAGE_KEYS: u64 = 50;
 
@@ -34,6 +34,20 @@ impl Keyspace {
             let put = Put { key, value, lease, prev_kv: false, ignore_value: false, ignore_lease: false };
             writer.put(&put).expect("put");
         }
+        self.publish(writer);
+    }
+
+    /// Deletes keys in one batch, with one request per key.
+    fn delete(&self, keys: impl Iterator<Item = String>) {
+        let mut writer = self.mvcc.begin();
+        for key in keys {
+            let range = KeyRange::single(Key::new(key.into()).expect("not empty"));
+            writer.delete_range(&DeleteRange { range, prev_kv: false }).expect("deleted");
+        }
+        self.publish(writer);
+    }
+
+    fn publish(&self, mut writer: mvcc::Writer<'_>) {
         let mut batch = self.store.batch();
         writer.stage(&mut batch);
         self.store.write(batch).expect("write");
@@ -84,7 +98,7 @@ fn a_page_costs_the_same_from_first_to_last() {
     // following keys.
     keyspace.put((KEYS..KEYS + 100).map(name));
     let (least, most) = walk(&keyspace, Some(pinned), KEYS);
-    assert!(most <= PAGE_KEYS * 3 + 150 && most - least <= 20, "pinned: {least} to {most}");
+    assert!(most <= PAGE_KEYS + 120 && most - least <= PAGE_KEYS + 10, "pinned: {least} to {most}");
 }
 
 #[test]
@@ -146,10 +160,7 @@ fn rows_that_were_swept_cost_a_read_little() {
     let revision = keyspace.mvcc.revision();
     let mut writer = keyspace.mvcc.begin();
     writer.compact(revision.to_wire()).expect("compact");
-    let mut batch = keyspace.store.batch();
-    writer.stage(&mut batch);
-    keyspace.store.write(batch).expect("write");
-    writer.publish();
+    keyspace.publish(writer);
     let mut removed = 0;
     loop {
         let swept = keyspace.mvcc.sweep(1_000).expect("sweep");
@@ -221,5 +232,60 @@ fn a_few_large_values_are_cut_as_well() {
     assert!(part.more && part.count == 500 && (100..300).contains(&part.kvs.len()), "{}", part.kvs.len());
     for (kv, number) in part.kvs.iter().zip(0..) {
         assert_eq!((&kv.key[..], kv.value.len()), (name(number).as_bytes(), 4_000));
+    }
+}
+
+#[test]
+fn values_are_read_once_within_the_limit_of_the_cache() {
+    let keyspace = Keyspace::new();
+    keyspace.put((0..500).map(name));
+    let query = RangeQuery::of(KeyRange::all());
+    let (first, _) = keyspace.range(&query);
+    assert_eq!(keyspace.range(&query), (first, 0));
+    keyspace.put_all([name(7)].into_iter(), &Bytes::from_static(b"new"));
+    let (second, effort) = keyspace.range(&query);
+    assert_eq!((&second.kvs[7].value[..], &second.kvs[8].value[..], effort), (&b"new"[..], &b"value"[..], 1));
+    keyspace.put_all((0..2_000).map(name), &vec![b'v'; 4_000].into());
+    assert!(keyspace.range(&query).0.kvs.iter().all(|kv| kv.value.len() == 4_000));
+    assert!(
+        (1_000_000..=keyspace.store.value_cache_bytes() as u64 + 8).contains(&keyspace.mvcc.cache_bytes())
+    );
+}
+
+#[test]
+fn head_of_a_queue_at_an_old_revision_does_not_visit_the_deleted_keys() {
+    let keyspace = Keyspace::new();
+    keyspace.put((0..30_000).map(name));
+    keyspace.delete((0..28_000).map(name));
+    let pinned = keyspace.mvcc.revision();
+    let query = RangeQuery { at: Some(pinned), limit: 1, ..RangeQuery::of(KeyRange::all()) };
+    for (deleted, effort_max) in [(28_000..28_010, 50), (28_010..30_000, 5_000)] {
+        keyspace.delete(deleted.map(name));
+        let (reply, effort) = keyspace.range(&query);
+        assert_eq!((&reply.kvs[0].key[..], reply.count), (name(28_000).as_bytes(), 2_000));
+        assert!(effort <= effort_max, "{effort}");
+    }
+}
+
+/// Whether index and changes answer, or rows, or one after the other, depends on the number of changes since.
+#[test]
+fn old_revision_reads_the_same_after_any_number_of_changes() {
+    let keyspace = Keyspace::new();
+    keyspace.put((0..6_000).map(name));
+    keyspace.delete((0..6_000).filter(|number| number % 3 != 0 || *number < 900).map(name));
+    let at = Some(keyspace.mvcc.revision());
+    let (expected, _) = keyspace.range(&RangeQuery::of(KeyRange::all()));
+    for changes in [1, 300, 1_500, 6_000] {
+        let scattered = |step: u64| (0..changes).map(move |number| name(number * step % 6_007));
+        keyspace.put_all(scattered(7), &Bytes::from_static(b"later"));
+        keyspace.delete(scattered(11));
+        for limit in [0, 1, 700] {
+            let (reply, _) = keyspace.range(&RangeQuery { at, limit, ..RangeQuery::of(KeyRange::all()) });
+            let count = if limit == 0 { expected.kvs.len() } else { limit as usize };
+            assert!(
+                reply.kvs == expected.kvs[..count] && reply.count == expected.count,
+                "{changes}, {limit}"
+            );
+        }
     }
 }

@@ -15,6 +15,7 @@ pub(crate) fn show(registry: &Registry, member: &Member) {
         ("block_cache", memory.block_cache),
         ("memtables", memory.tables),
         ("table_readers", memory.readers),
+        ("value_cache", replicated.mvcc.cache_bytes()),
         ("key_index", replicated.mvcc.index_bytes() as u64),
         ("v2_tree", replicated.v2.memory_bytes() as u64),
         ("watches", member.watch_queue.bytes() as u64),

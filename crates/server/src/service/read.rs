@@ -17,7 +17,7 @@ use crate::state::ticket::Led;
 
 /// Reads of at most this many keys run on the caller's thread. Larger ones could block a network thread for
 /// milliseconds, and run on a thread of their own.
-const KEYS_INLINE_MAX: u64 = 256;
+const KEYS_INLINE_MAX: u64 = 512;
 
 /// The limit for the response of a read on the caller's thread, in bytes. A larger one is read again elsewhere.
 pub(crate) const INLINE_BYTES_MAX: usize = 1 << 20;
@@ -151,7 +151,7 @@ impl Member {
         query.range.as_single().is_some()
             || is_current && query.count_only
             || is_current && (1..=KEYS_INLINE_MAX).contains(&query.limit) && !reads_all(query)
-            || is_current && self.core.state.load().mvcc.key_count() <= KEYS_INLINE_MAX
+            || is_current && self.core.state.load().mvcc.count(&query.range) <= KEYS_INLINE_MAX
     }
 
     pub(crate) fn v2_reply(&self, result: Result<Arc<v2::Event>, v2::Refusal>) -> V2Reply {

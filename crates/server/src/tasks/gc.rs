@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use apply::Position;
 use consensus::Mailbox;
+use mvcc::Mvcc;
 use stdx::{Clock, chain};
 use store::Store;
 use telemetry::Histogram;
@@ -26,6 +27,10 @@ const SWEEP_PAUSE: Duration = Duration::from_micros(50);
 /// Changes that one step checks. What it removes is a single write, which other writes wait for: with 250 changes, p99
 /// of puts tripled during a compaction. With 50 it hardly changes, and the compaction takes no longer.
 const SWEEP_KEYS_MAX: usize = 50;
+/// The same while nothing is written.
+const SWEEP_KEYS_MAX_IDLE: usize = 500;
+/// Steps that follow each other without the rest of a round, which costs more than a step.
+const SWEEP_STEPS_MAX: usize = 64;
 /// The database is defragmented automatically if removed rows take up one part in this many of it,
 const DEAD_PART: u64 = 4;
 /// or one part in this many if the quota is nearly reached,
@@ -232,14 +237,7 @@ impl Keeper<'_> {
         if is_swept {
             return Ok(ROUND);
         }
-        let began = Instant::now();
-        let step = replicated.mvcc.sweep(SWEEP_KEYS_MAX).map_err(|error| chain(&error))?;
-        if step.changes > 0 {
-            fail::fail_point!("amid-compaction");
-            self.tools.sweeps.work.swept_step(began.elapsed(), step.removed);
-            self.sweeping.get_or_insert(began);
-        }
-        if !step.done {
+        if !self.sweep_steps(&replicated.mvcc)? {
             return Ok(SWEEP_PAUSE);
         }
         if let Some(began) = self.sweeping.take() {
@@ -249,6 +247,28 @@ impl Keeper<'_> {
         self.core.shared.set_swept(compacted);
         self.give_room_back(&replicated.store);
         Ok(ROUND)
+    }
+
+    /// Returns whether the sweep is done.
+    fn sweep_steps(&mut self, mvcc: &Mvcc) -> Result<bool, String> {
+        let applied = self.core.shared.applied();
+        for number in 0..SWEEP_STEPS_MAX {
+            let is_idle = number > SWEEP_STEPS_MAX / 8 && self.core.shared.applied() == applied;
+            let began = Instant::now();
+            let keys_max = if is_idle { SWEEP_KEYS_MAX_IDLE } else { SWEEP_KEYS_MAX };
+            let step = mvcc.sweep(keys_max).map_err(|error| chain(&error))?;
+            if step.changes > 0 {
+                fail::fail_point!("amid-compaction");
+                self.tools.sweeps.work.swept_step(began.elapsed(), step.removed);
+                self.sweeping.get_or_insert(began);
+            }
+            if step.done {
+                return Ok(true);
+            }
+            // Reason to sleep: waiting writes get their turn.
+            std::thread::sleep(SWEEP_PAUSE);
+        }
+        Ok(false)
     }
 
     /// Removed history takes up space until files are merged, which is not worthwhile for small amounts.

@@ -27,8 +27,8 @@ use crate::watch::v2_bridge::Bridging;
 
 /// Events that are queued for one wait. After that, it continues from the history; etcd cancels it instead.
 const EVENTS_WAITING_MAX: usize = 100;
-/// The same for events from the history. All changes of one v3 revision are decoded again for each read.
-const EVENTS_READ_MAX: usize = 4096;
+/// The same for events from the history.
+const EVENTS_READ_MAX: usize = 1024;
 /// The same limits in bytes of values. A single event may be larger.
 const BYTES_WAITING_MAX: usize = 4 << 20;
 
@@ -65,6 +65,8 @@ struct State {
     next: u64,
     /// Nor are this many events at exactly this index: all changes of one v3 revision have the same index.
     told: usize,
+    /// The number of the change from which `told` counts.
+    first: u32,
     /// The queue was full at `next`: the rest is in the history.
     behind: bool,
     /// No more events will be queued.
@@ -137,9 +139,12 @@ impl Waits {
         ringing.done();
     }
 
-    /// Whether an event concerns any wait.
+    /// Whether an event concerns any wait, except those that will find it in the history.
     pub(crate) fn is_awaited(&self, event: &Event) -> bool {
-        self.registry.lock().concerned(event).any(|wait| concerns(&wait.watch, event))
+        self.registry
+            .lock()
+            .concerned(event)
+            .any(|wait| concerns(&wait.watch, event) && !wait.state.lock().behind)
     }
 
     /// After another keyspace was installed, delivers what happened in between.
@@ -152,7 +157,7 @@ impl Waits {
         for wait in registry.by_path.values().flat_map(BTreeMap::values) {
             let mut state = wait.state.lock();
             if !state.behind && state.next <= index {
-                (state.next, state.told) = (index + 1, 0);
+                (state.next, state.first, state.told) = (index + 1, 0, 0);
             }
             self.read_on(wait, &mut state, new);
             let waker = state.waker.take();
@@ -192,7 +197,7 @@ impl Waits {
         };
         let mut state = State { next: since, ..State::default() };
         Ok(self.seek(watch, &state, replicated)?.map(|missed| {
-            let index = missed.index;
+            let index = missed.0.index;
             state.absorb(missed, watch.stream);
             (index, state)
         }))
@@ -219,16 +224,17 @@ impl Waits {
         watch: &Watch,
         state: &State,
         replicated: &ReplicatedState,
-    ) -> Result<Result<Missed, Refusal>, ReadError> {
+    ) -> Result<Result<(Missed, u32), Refusal>, ReadError> {
         let room = state.room(watch);
         if let Some(news) = self.bridging.news(replicated) {
-            return news.seek(state.next, state.told, room, &|event| concerns(watch, event));
+            return news
+                .seek_from(state.next, state.first, state.told, room, &|event| concerns(watch, event));
         }
         // In v2's own keyspace, each event has its own index.
         let since = if state.told > 0 { state.next + 1 } else { state.next };
         Ok(replicated.v2.seek(watch, since, room).map(|missed| {
             let v2store::Missed { events, next, index } = missed;
-            Missed { events, next, told: 0, index }
+            (Missed { events, next, told: 0, index }, 0)
         }))
     }
 
@@ -304,7 +310,7 @@ impl State {
             return false;
         }
         if news.event.index > self.next {
-            (self.next, self.told) = (news.event.index, 0);
+            (self.next, self.first, self.told) = (news.event.index, 0, 0);
         }
         let bytes = self.bytes + news.event.value_bytes();
         let is_full = self.queue.len() >= events_max || bytes > BYTES_WAITING_MAX;
@@ -320,13 +326,13 @@ impl State {
     }
 
     /// Queues a part of the history, as far as there is space.
-    fn absorb(&mut self, missed: Missed, stream: bool) {
+    fn absorb(&mut self, (missed, first): (Missed, u32), stream: bool) {
         self.behind = false;
         for event in missed.events {
             self.offer(&news_of(event), stream, EVENTS_READ_MAX);
         }
         if !self.behind {
-            (self.next, self.told) = (missed.next, missed.told);
+            (self.next, self.first, self.told) = (missed.next, first, missed.told);
             self.behind = missed.next <= missed.index;
         }
     }
@@ -376,13 +382,14 @@ impl ClientWait {
     /// Like `read_on`, without a lock for which the applying thread would wait. Returns `None`, and changes nothing, if
     /// this reaches the present, or if another keyspace was installed meanwhile.
     fn read_ahead(&self) -> Option<bool> {
-        let position =
-            |state: &State| (state.behind && state.queue.is_empty()).then_some((state.next, state.told));
-        let (next, told) = position(&self.wait.state.lock())?;
-        let mut ahead = State { next, told, behind: true, ..State::default() };
+        let position = |state: &State| {
+            (state.behind && state.queue.is_empty()).then_some((state.next, state.first, state.told))
+        };
+        let (next, first, told) = position(&self.wait.state.lock())?;
+        let mut ahead = State { next, first, told, behind: true, ..State::default() };
         self.counted.0.read_on(&self.wait, &mut ahead, &self.current_state.load());
         let mut state = self.wait.state.lock();
-        if !(ahead.behind || ahead.ended) || state.ended || position(&state) != Some((next, told)) {
+        if !(ahead.behind || ahead.ended) || state.ended || position(&state) != Some((next, first, told)) {
             return None;
         }
         *state = State { waker: state.waker.take(), ..ahead };

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use mvcc::{Changes, Mvcc};
-use store::{Options, Store};
-use types::{Key, KeyRange, LeaseId, Put, RangeEnd, Revision, WatchSpec};
+use store::{Effort, Options, Store};
+use types::{DeleteRange, Key, KeyRange, LeaseId, Put, RangeEnd, Revision, WatchSpec};
 use watch::{Hub, Limits, Outbox, Reply, StreamId};
 
 struct Bench {
@@ -41,21 +41,42 @@ impl Bench {
             };
             writer.put(&put).expect("put");
         }
+        self.publish(writer)
+    }
+
+    /// Deletes the keys of a range at one revision.
+    fn delete(&self, range: KeyRange) -> Changes {
+        let mut writer = self.mvcc.begin();
+        writer.delete_range(&DeleteRange { range, prev_kv: false }).expect("deleted");
+        self.publish(writer)
+    }
+
+    fn publish(&self, mut writer: mvcc::Writer<'_>) -> Changes {
         let mut batch = self.store.batch();
         writer.stage(&mut batch);
         self.store.write(batch).expect("written");
         writer.publish()
     }
 
+    /// Serves the lagging watches until there are none.
+    fn catch_up(&mut self) {
+        while let Some(fetch) = self.hub.wanted() {
+            self.hub.fetched(fetch.run()).expect("readable");
+        }
+    }
+
     fn watch(&mut self, stream: u64, key: String, start: Option<u64>) {
-        let range = KeyRange { start: key.into(), end: RangeEnd::Single };
+        self.watch_range(stream, KeyRange { start: key.into(), end: RangeEnd::Single }, start, false);
+    }
+
+    fn watch_range(&mut self, stream: u64, range: KeyRange, start: Option<u64>, prev_kv: bool) {
         let spec = WatchSpec {
             range,
             start: start.map(Revision),
             progress_notify: false,
             without_puts: false,
             without_deletes: false,
-            prev_kv: false,
+            prev_kv,
             fragment: false,
             id: None,
         };
@@ -102,6 +123,38 @@ fn resident_bytes() -> usize {
     let statm = std::fs::read_to_string("/proc/self/statm").expect("Linux");
     let pages: usize = statm.split(' ').nth(1).expect("two numbers").parse().expect("a number");
     pages * 4096
+}
+
+fn large_range() -> KeyRange {
+    KeyRange { start: "large/".into(), end: RangeEnd::Before("large0".into()) }
+}
+
+#[test]
+fn resumed_watch_loads_only_its_own_values() {
+    let mut bench = Bench::new();
+    let outboxes = bench.open(1);
+    bench.put((0..2_000).map(|number| format!("large/{number}")));
+    bench.delete(large_range());
+    bench.put(["small", "small"].map(String::from).into_iter());
+    bench.watch_range(0, KeyRange { start: "small".into(), end: RangeEnd::Single }, Some(1), true);
+    let ((), effort) = Effort::of(|| bench.catch_up());
+    assert_eq!((read(&mut bench, &outboxes, &mut VecDeque::new()), effort.gets), (2, 3));
+}
+
+#[test]
+fn previous_values_of_a_large_delete_do_not_delay_other_watches() {
+    const KEYS: usize = 20_000;
+    let mut bench = Bench::new();
+    let outboxes = bench.open(2);
+    bench.put((0..KEYS).map(|number| format!("large/{number}")));
+    bench.watch_range(0, large_range(), None, true);
+    bench.watch_range(1, large_range(), None, false);
+    let changes = bench.delete(large_range());
+    let ((), effort) = Effort::of(|| bench.hub.apply(changes).expect("delivered"));
+    assert!(effort.gets < 5_000, "more than one piece was read: {effort:?}");
+    assert_eq!(read(&mut bench, &outboxes, &mut VecDeque::new()), KEYS);
+    bench.catch_up();
+    assert_eq!((read(&mut bench, &outboxes, &mut VecDeque::new()), bench.hub.counts().lagging), (KEYS, 0));
 }
 
 #[test]

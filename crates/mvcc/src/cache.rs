@@ -1,0 +1,117 @@
+//! Recently read versions in memory, by their position. A hit costs neither a search in RocksDB nor a copy.
+//!
+//! INVARIANT: a position names one version forever, so an entry is never stale. Versions that are replaced or compacted
+//! are no longer asked for, and are evicted. A snapshot brings a new keyspace, with a cache of its own.
+
+use std::hash::BuildHasherDefault;
+
+use bytes::Bytes;
+use quick_cache::sync::{Cache, DefaultLifecycle};
+use quick_cache::{OptionsBuilder, Weighter};
+use rustc_hash::FxHasher;
+use store::{Family, Moment, StoreError};
+
+use crate::row::{self, Meta, Position, Record};
+use crate::{Mvcc, ReadError};
+
+/// The memory of an entry besides its value.
+const ENTRY_BYTES: usize = 192;
+/// A value above the size of a shard is not kept.
+const SHARDS: usize = 8;
+
+/// A version without its key.
+#[derive(Clone)]
+pub(crate) struct Stored {
+    pub(crate) meta: Meta,
+    pub(crate) value: Bytes,
+}
+
+impl Stored {
+    pub(crate) fn of(record: &Record<'_>, position: Position) -> Self {
+        Self { meta: record.meta(position), value: Bytes::copy_from_slice(record.value) }
+    }
+}
+
+#[derive(Clone)]
+struct BytesWeighter;
+
+impl Weighter<Position, Stored> for BytesWeighter {
+    fn weight(&self, _: &Position, stored: &Stored) -> u64 {
+        (ENTRY_BYTES + stored.value.len()) as u64
+    }
+}
+
+/// The cache; see the module documentation.
+pub(crate) struct ValueCache(Cache<Position, Stored, BytesWeighter, BuildHasherDefault<FxHasher>>);
+
+impl ValueCache {
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        let options = OptionsBuilder::new()
+            .shards(SHARDS)
+            .estimated_items_capacity(bytes_max / (8 * ENTRY_BYTES))
+            .weight_capacity(bytes_max as u64)
+            .build()
+            .expect("the capacity is set");
+        Self(Cache::with_options(
+            options,
+            BytesWeighter,
+            BuildHasherDefault::new(),
+            DefaultLifecycle::default(),
+        ))
+    }
+
+    pub(crate) fn get(&self, position: Position) -> Option<Stored> {
+        self.0.get(&position)
+    }
+
+    /// Keeps a version that was read from its row, and returns its value.
+    pub(crate) fn keep(&self, stored: Stored) -> Bytes {
+        let value = stored.value.clone();
+        self.0.insert(stored.meta.modified, stored);
+        value
+    }
+}
+
+impl Mvcc {
+    /// The memory used by the cache of values, in bytes.
+    pub fn cache_bytes(&self) -> u64 {
+        self.cache.0.weight()
+    }
+
+    /// A version from the cache or from its row, in `moment` if there is one. `None` if the row does not exist.
+    pub(crate) fn version(
+        &self,
+        moment: Option<&Moment<'_>>,
+        key: &[u8],
+        position: Position,
+    ) -> Result<Option<Stored>, ReadError> {
+        match self.cache.get(position) {
+            None => self.stored(moment, key, position),
+            cached => Ok(cached),
+        }
+    }
+
+    /// The value of a current version, which is kept for the next read. `None` if the row does not exist.
+    pub(crate) fn current_value(&self, key: &[u8], position: Position) -> Result<Option<Bytes>, ReadError> {
+        match self.cache.get(position) {
+            Some(cached) => Ok(Some(cached.value)),
+            None => Ok(self.stored(None, key, position)?.map(|stored| self.cache.keep(stored))),
+        }
+    }
+
+    fn stored(
+        &self,
+        moment: Option<&Moment<'_>>,
+        key: &[u8],
+        at: Position,
+    ) -> Result<Option<Stored>, ReadError> {
+        let mut row_key = Vec::with_capacity(key.len() + 16);
+        row::row_key(key, at, &mut row_key);
+        let record: Result<_, StoreError> = match moment {
+            Some(moment) => moment.get(Family::Keys, &row_key),
+            None => self.store.get(Family::Keys, &row_key),
+        };
+        let Some(record) = record? else { return Ok(None) };
+        Ok(Some(Stored::of(&Record::decode(&row_key, &record)?, at)))
+    }
+}
