@@ -68,6 +68,11 @@ impl Tls {
         };
         Ok(Self { grpc: client("h2")?, pages: client("http/1.1")? })
     }
+
+    /// Uses a configuration that offers no ALPN protocol, and is therefore only good for plain HTTP.
+    pub fn from_client(client: Arc<tls::Client>) -> Self {
+        Self { grpc: Arc::clone(&client), pages: client }
+    }
 }
 
 /// The configuration of a client.

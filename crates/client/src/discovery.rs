@@ -22,26 +22,53 @@ pub enum DiscoveryError {
     },
 }
 
+/// An SRV record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SrvRecord {
+    /// Its host and port, with the scheme of its service.
+    pub url: String,
+    /// Records with a lower number are used first.
+    pub priority: u16,
+    /// Its share among the records with the same priority.
+    pub weight: u16,
+}
+
 /// The endpoints of a domain, those with TLS first.
 pub async fn discover(domain: &str, suffix: &str) -> Result<Vec<String>, DiscoveryError> {
+    Ok(srv_records("etcd-client", domain, suffix).await?.into_iter().map(|record| record.url).collect())
+}
+
+/// The records of a service such as `etcd-client`, after those of its variant with TLS.
+pub async fn srv_records(
+    service: &str,
+    domain: &str,
+    suffix: &str,
+) -> Result<Vec<SrvRecord>, DiscoveryError> {
     let configuration =
         |error: hickory_resolver::net::NetError| DiscoveryError::Configuration(error.to_string());
     let resolver = TokioResolver::builder_tokio().map_err(configuration)?.build().map_err(configuration)?;
-    ask(&resolver, domain, suffix).await
+    ask(&resolver, service, domain, suffix).await
 }
 
-async fn ask(resolver: &TokioResolver, domain: &str, suffix: &str) -> Result<Vec<String>, DiscoveryError> {
+async fn ask(
+    resolver: &TokioResolver,
+    service: &str,
+    domain: &str,
+    suffix: &str,
+) -> Result<Vec<SrvRecord>, DiscoveryError> {
     let dash = if suffix.is_empty() { "" } else { "-" };
     let mut endpoints = Vec::new();
     let mut last = None;
-    for (service, scheme) in [("etcd-client-ssl", "https"), ("etcd-client", "http")] {
-        let service = format!("{service}{dash}{suffix}");
+    for (variant, scheme) in [("-ssl", "https"), ("", "http")] {
+        let service = format!("{service}{variant}{dash}{suffix}");
         match resolver.srv_lookup(format!("_{service}._tcp.{}.", domain.trim_end_matches('.'))).await {
             Ok(found) => {
                 for record in found.answers() {
                     let RData::SRV(record) = &record.data else { continue };
                     let host = record.target.to_ascii();
-                    endpoints.push(format!("{scheme}://{}:{}", host.trim_end_matches('.'), record.port));
+                    let url = format!("{scheme}://{}:{}", host.trim_end_matches('.'), record.port);
+                    endpoints.push(SrvRecord { url, priority: record.priority, weight: record.weight });
                 }
             }
             Err(error) => {
@@ -114,9 +141,10 @@ mod tests {
         let place = NameServerConfig::new(Ipv4Addr::LOCALHOST.into(), true, vec![way]);
         let config = ResolverConfig::from_parts(None, Vec::new(), vec![place]);
         let resolver = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default()).build();
-        let found = ask(&resolver.expect("well-formed"), "example.test", suffix).await;
+        let found = ask(&resolver.expect("well-formed"), "etcd-client", "example.test", suffix).await;
         match (found, expect) {
-            (Ok(mut found), Ok(expect)) => {
+            (Ok(found), Ok(expect)) => {
+                let mut found: Vec<String> = found.into_iter().map(|record| record.url).collect();
                 found.sort_unstable();
                 assert_eq!(found, expect);
             }

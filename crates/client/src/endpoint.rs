@@ -73,16 +73,20 @@ impl Endpoint {
     }
 
     /// The authority for requests.
-    pub(crate) fn authority(&self) -> &str {
+    pub fn authority(&self) -> &str {
         match &self.place {
             Place::Tcp(host) => host,
             Place::Unix(_) => "localhost",
         }
     }
 
-    /// The host name for the verification of the certificate.
-    pub(crate) fn host(&self) -> &str {
-        let host = self.authority().rsplit_once(':').map_or(self.authority(), |(host, _)| host);
+    /// The host name for the verification of the certificate. As in Go, that of a Unix socket is its file name.
+    pub fn host(&self) -> &str {
+        let authority = match &self.place {
+            Place::Tcp(host) => host,
+            Place::Unix(_) => self.text.rsplit('/').next().unwrap_or_default(),
+        };
+        let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
         host.trim_matches(['[', ']'])
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! INVARIANT: if a broken connection returns a request unsent, it was not sent.
 
+use std::error::Error;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -23,9 +24,9 @@ use crate::endpoint::{Endpoint, Place};
 use crate::fault::{Lost, innermost};
 
 /// The transport of a connection.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Transport for S {}
 
 /// The HTTP/2 flow control window for each stream and for the connection, in bytes. Large enough for large responses.
 const WINDOW_BYTES: u32 = 4 * 1024 * 1024;
@@ -43,35 +44,7 @@ pub(crate) struct Link {
 impl Link {
     /// Opens a connection.
     pub(crate) async fn open(endpoint: &Endpoint, config: &Config) -> Result<Self, String> {
-        prefetch(endpoint).await;
-        let shake = async {
-            let stream =
-                connect(endpoint, config, Inside::Grpc).await.map_err(|error| format!("connect: {error}"))?;
-            let mut builder = http2::Builder::new(TokioExecutor::new());
-            builder
-                .timer(TokioTimer::new())
-                .initial_stream_window_size(WINDOW_BYTES)
-                .initial_connection_window_size(WINDOW_BYTES);
-            if !config.keepalive_time.is_zero() {
-                builder
-                    .keep_alive_interval(config.keepalive_time.max(ASK_EVERY_MIN))
-                    .keep_alive_timeout(config.keepalive_timeout)
-                    .keep_alive_while_idle(false);
-            }
-            let (heard, greeting) = oneshot::channel();
-            let stream = TokioIo::new(Listening { stream, heard: Some(heard) });
-            let (sender, connection) = builder.handshake(stream).await.map_err(|error| innermost(&error))?;
-            // If the connection fails, the pending requests return the error.
-            tokio::spawn(async move { drop(connection.await) });
-            // The kernel also accepts connections for a process that hangs. But a member speaks first.
-            greeting.await.map_err(|_| "connect: the connection was closed".to_owned())?;
-            Ok(Self { sender })
-        };
-        let within = config.dial_timeout;
-        if within.is_zero() {
-            return shake.await;
-        }
-        timeout(within, shake).await.map_err(|_| format!("connect: no answer within {within:?}"))?
+        Ok(Self { sender: open_http2(endpoint, config, |_| ()).await? })
     }
 
     /// Whether the connection accepts requests.
@@ -80,9 +53,75 @@ impl Link {
     }
 }
 
+/// Opens an HTTP/2 connection to a member that answers. `tune` can change the settings.
+pub async fn open_http2<B>(
+    endpoint: &Endpoint,
+    config: &Config,
+    tune: impl FnOnce(&mut http2::Builder<TokioExecutor>),
+) -> Result<http2::SendRequest<B>, String>
+where
+    B: hyper::body::Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + Unpin + 'static,
+{
+    let shake = async {
+        let stream =
+            connect(endpoint, config, Inside::Grpc).await.map_err(|error| format!("connect: {error}"))?;
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        builder
+            .timer(TokioTimer::new())
+            .initial_stream_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(WINDOW_BYTES);
+        if !config.keepalive_time.is_zero() {
+            builder
+                .keep_alive_interval(config.keepalive_time.max(ASK_EVERY_MIN))
+                .keep_alive_timeout(config.keepalive_timeout)
+                .keep_alive_while_idle(false);
+        }
+        tune(&mut builder);
+        let (heard, greeting) = oneshot::channel();
+        let stream = TokioIo::new(Listening { stream, heard: Some(heard) });
+        let (sender, connection) = builder.handshake(stream).await.map_err(|error| innermost(&error))?;
+        // If the connection fails, the pending requests return the error.
+        tokio::spawn(async move { drop(connection.await) });
+        // The kernel also accepts connections for a process that hangs. But a member speaks first.
+        greeting.await.map_err(|_| "connect: the connection was closed".to_owned())?;
+        Ok(sender)
+    };
+    in_time(endpoint, config, Box::pin(shake)).await
+}
+
+/// Opens the transport for HTTP/1.
+pub async fn open_http1(endpoint: &Endpoint, config: &Config) -> Result<Box<dyn Transport>, String> {
+    open(endpoint, config, Inside::Page).await
+}
+
+/// Opens the socket of an endpoint, without TLS whatever its scheme is.
+pub async fn open_socket(endpoint: &Endpoint, config: &Config) -> Result<Box<dyn Transport>, String> {
+    open(endpoint, config, Inside::Opaque).await
+}
+
+async fn open(endpoint: &Endpoint, config: &Config, inside: Inside) -> Result<Box<dyn Transport>, String> {
+    let opening =
+        async { connect(endpoint, config, inside).await.map_err(|error| format!("connect: {error}")) };
+    in_time(endpoint, config, Box::pin(opening)).await
+}
+
+/// Applies the timeout for opening a connection, after the lookup.
+async fn in_time<T>(
+    endpoint: &Endpoint,
+    config: &Config,
+    opening: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
+    prefetch(endpoint).await;
+    let within = config.dial_timeout;
+    if within.is_zero() {
+        return opening.await;
+    }
+    timeout(within, opening).await.map_err(|_| format!("connect: no answer within {within:?}"))?
+}
+
 /// A stream that reports when the first bytes arrive.
 struct Listening {
-    stream: Box<dyn Stream>,
+    stream: Box<dyn Transport>,
     heard: Option<oneshot::Sender<()>>,
 }
 
@@ -136,11 +175,13 @@ impl AsyncWrite for Listening {
 
 /// The protocol on a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Inside {
+enum Inside {
     /// gRPC over HTTP/2.
     Grpc,
     /// HTTP/1.1.
     Page,
+    /// Whatever somebody else sends, which may be TLS.
+    Opaque,
 }
 
 /// When the kernel first checks a silent connection, and then at which interval. The same as in etcdctl.
@@ -166,25 +207,24 @@ pub(crate) async fn prefetch(endpoint: &Endpoint) {
 }
 
 /// Opens the transport to an endpoint.
-pub(crate) async fn connect(
-    endpoint: &Endpoint,
-    config: &Config,
-    inside: Inside,
-) -> io::Result<Box<dyn Stream>> {
-    let socket = match endpoint.place() {
-        Place::Tcp(host) => dial::connect(host).await?,
-        Place::Unix(path) => return Ok(Box::new(UnixStream::connect(path).await?)),
+async fn connect(endpoint: &Endpoint, config: &Config, inside: Inside) -> io::Result<Box<dyn Transport>> {
+    let socket: Box<dyn Transport> = match endpoint.place() {
+        Place::Tcp(host) => {
+            let socket = dial::connect(host).await?;
+            socket.set_nodelay(true)?;
+            // Otherwise, a client that only waits would not notice that the machine of the member is gone.
+            let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE);
+            SockRef::from(&socket).set_tcp_keepalive(&keepalive)?;
+            Box::new(socket)
+        }
+        Place::Unix(path) => Box::new(UnixStream::connect(path).await?),
     };
-    socket.set_nodelay(true)?;
-    // Otherwise, a client that only waits would not notice that the machine of the member is gone.
-    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE);
-    SockRef::from(&socket).set_tcp_keepalive(&keepalive)?;
-    if !endpoint.is_secure(config.prefers_tls) {
-        return Ok(Box::new(socket));
+    if inside == Inside::Opaque || !endpoint.is_secure(config.prefers_tls) {
+        return Ok(socket);
     }
     let Some(tls) = &config.tls else { return Err(io::Error::other("TLS is not configured")) };
     let tls = if inside == Inside::Grpc { &tls.grpc } else { &tls.pages };
-    Ok(Box::new(tls.connect(endpoint.host(), socket).await?))
+    Ok(Box::new(tls.connect_stream(endpoint.host(), socket).await?))
 }
 
 impl tower::Service<http::Request<Body>> for Link {

@@ -118,12 +118,7 @@ impl Client {
 async fn ask(endpoint: &Endpoint, config: &Config, wanted: &PageRequest) -> Result<Page, Silence> {
     let unsent = |reason| Silence { reason, sent: false };
     let lost = |reason| Silence { reason, sent: true };
-    let dial = link::connect(endpoint, config, link::Inside::Page);
-    let within = config.dial_timeout;
-    let dialed = if within.is_zero() { Ok(dial.await) } else { timeout(within, dial).await };
-    let stream = dialed
-        .map_err(|_| unsent(format!("connect: no answer within {within:?}")))?
-        .map_err(|error| unsent(format!("connect: {error}")))?;
+    let stream = link::open_http1(endpoint, config).await.map_err(unsent)?;
     let shaken = http1::handshake(TokioIo::new(stream)).await;
     let (mut requests, connection) = shaken.map_err(|error| unsent(innermost(&error)))?;
     let mut request = Request::builder()
