@@ -53,7 +53,7 @@ impl Browsers {
     }
 
     /// Adds the headers that allow a web page to read the response, if its origin is allowed.
-    pub(crate) fn allow(&self, origin: Option<&HeaderValue>, headers: &mut HeaderMap) {
+    pub fn allow(&self, origin: Option<&HeaderValue>, headers: &mut HeaderMap) {
         let origin = match &self.origins {
             Names::All => HeaderValue::from_static("*"),
             Names::These(origins) => {
@@ -69,7 +69,7 @@ impl Browsers {
     }
 
     /// The origin of the web page, if origins are restricted.
-    pub(crate) fn origin<B>(&self, request: &Request<B>) -> Option<HeaderValue> {
+    pub fn origin<B>(&self, request: &Request<B>) -> Option<HeaderValue> {
         match self.origins {
             Names::All => None,
             Names::These(_) => request.headers().get(ORIGIN).cloned(),

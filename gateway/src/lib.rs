@@ -46,3 +46,12 @@ pub use context::Connection;
 pub use cors::Browsers;
 pub use limits::Limits;
 pub use server::Gateway;
+
+/// gRPC's framing and statuses, and the repair of requests, for the proxies.
+pub mod wire {
+    pub use crate::codec::grpc_frame::{Encoding, PREFIX_BYTES, Reader, decode, put, put_prefix};
+    pub use crate::codec::grpc_status::{STATUS, status};
+    pub use crate::conn::authority::Lenient;
+    pub use crate::conn::target::RequestLine;
+    pub use crate::status::RpcError;
+}

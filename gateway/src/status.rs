@@ -6,14 +6,17 @@ use api::{Code, Fault};
 
 /// The code and text of an error, as sent over gRPC and JSON.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct RpcError {
-    pub(crate) code: Code,
-    pub(crate) text: Cow<'static, str>,
+#[non_exhaustive]
+pub struct RpcError {
+    /// The status code.
+    pub code: Code,
+    /// The message.
+    pub text: Cow<'static, str>,
 }
 
 impl RpcError {
     /// An error of the gateway itself.
-    pub(crate) fn new(code: Code, text: impl Into<Cow<'static, str>>) -> Self {
+    pub fn new(code: Code, text: impl Into<Cow<'static, str>>) -> Self {
         Self { code, text: text.into() }
     }
 

@@ -7,6 +7,7 @@ pub mod commands;
 pub mod config;
 mod deprecated;
 pub mod flags;
+mod proxy;
 pub mod runtime;
 
 #[doc(hidden)]

@@ -12,11 +12,12 @@ use crate::codec::compress;
 use crate::status::RpcError;
 
 /// The size of the prefix of a message.
-pub(crate) const PREFIX_BYTES: usize = 5;
+pub const PREFIX_BYTES: usize = 5;
 
 /// The compression of messages that the client marks as compressed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Encoding {
+#[non_exhaustive]
+pub enum Encoding {
     /// No compression.
     Identity,
     /// gzip, which is also used for responses.
@@ -27,7 +28,7 @@ pub(crate) enum Encoding {
 
 impl Encoding {
     /// The encoding named by a header.
-    pub(crate) fn of(name: Option<&http::HeaderValue>) -> Self {
+    pub fn of(name: Option<&http::HeaderValue>) -> Self {
         match name.map(http::HeaderValue::as_bytes) {
             None | Some(b"" | b"identity") => Self::Identity,
             Some(b"gzip") => Self::Gzip,
@@ -46,7 +47,7 @@ impl Encoding {
 }
 
 /// Converts pieces to messages.
-pub(crate) struct Reader {
+pub struct Reader {
     /// The unread rest of a single piece.
     have: Bytes,
     /// The start of a message that arrives in several pieces; `have` is then empty.
@@ -59,12 +60,12 @@ pub(crate) struct Reader {
 
 impl Reader {
     /// Reads messages of up to `bytes_max` bytes, compressed or not.
-    pub(crate) fn new(bytes_max: usize, encoding: Encoding) -> Self {
+    pub fn new(bytes_max: usize, encoding: Encoding) -> Self {
         Self { have: Bytes::new(), growing: BytesMut::new(), needed: PREFIX_BYTES, bytes_max, encoding }
     }
 
     /// Adds a piece. [`Reader::next`] must have returned `None` before.
-    pub(crate) fn push(&mut self, piece: Bytes) {
+    pub fn push(&mut self, piece: Bytes) {
         if self.have.is_empty() && self.growing.is_empty() {
             self.have = piece;
             return;
@@ -77,7 +78,8 @@ impl Reader {
     }
 
     /// The next message; `None` if it is incomplete.
-    pub(crate) fn next(&mut self) -> Result<Option<Bytes>, RpcError> {
+    #[expect(clippy::should_implement_trait, reason = "more messages can follow `None`")]
+    pub fn next(&mut self) -> Result<Option<Bytes>, RpcError> {
         if !self.growing.is_empty() {
             if self.growing.len() < PREFIX_BYTES {
                 return Ok(None);
@@ -158,7 +160,7 @@ impl Reader {
 }
 
 /// Appends a message with its prefix.
-pub(crate) fn put(out: &mut BytesMut, message: &impl Message, gzip: bool) {
+pub fn put(out: &mut BytesMut, message: &impl Message, gzip: bool) {
     let length = message.encoded_len();
     if gzip {
         return put_compressed(out, &message.encode_to_vec());
@@ -169,7 +171,7 @@ pub(crate) fn put(out: &mut BytesMut, message: &impl Message, gzip: bool) {
 }
 
 /// Appends the prefix of an uncompressed message.
-pub(crate) fn put_prefix(out: &mut BytesMut, length: usize) {
+pub fn put_prefix(out: &mut BytesMut, length: usize) {
     out.put_u8(0);
     // gRPC does not support responses above 4 GiB; there are none here.
     out.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
@@ -184,7 +186,7 @@ pub(crate) fn put_compressed(out: &mut BytesMut, message: &[u8]) {
 }
 
 /// Decodes a message.
-pub(crate) fn decode<Q: Message + Default>(message: Bytes) -> Result<Q, RpcError> {
+pub fn decode<Q: Message + Default>(message: Bytes) -> Result<Q, RpcError> {
     Q::decode(message)
         .map_err(|error| RpcError::new(Code::Internal, format!("grpc: error unmarshalling request: {error}")))
 }

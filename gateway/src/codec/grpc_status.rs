@@ -6,7 +6,7 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use crate::status::RpcError;
 
 /// The status code of a call.
-pub(crate) const STATUS: HeaderName = HeaderName::from_static("grpc-status");
+pub const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
 /// The error message.
 const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
@@ -15,7 +15,8 @@ const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 const TEXT: &AsciiSet = &CONTROLS.add(b'%');
 
 /// The headers or trailers for an error.
-pub(crate) fn status(refusal: &RpcError) -> HeaderMap {
+#[expect(clippy::missing_panics_doc, reason = "the text is escaped")]
+pub fn status(refusal: &RpcError) -> HeaderMap {
     let text = utf8_percent_encode(&refusal.text, TEXT).to_string();
     let text = HeaderValue::from_str(&text).expect("escaped text is visible ASCII");
     HeaderMap::from_iter([(STATUS, HeaderValue::from(refusal.code as u16)), (MESSAGE, text)])

@@ -7,6 +7,7 @@ mod deployments;
 mod kvorumctl;
 mod manual;
 mod observability;
+mod proxy;
 mod quota;
 mod snapshots;
 mod storage;

@@ -4,6 +4,7 @@
 
 pub mod config;
 pub mod health;
+mod proxy;
 pub(crate) mod reload;
 pub mod verify;
 
@@ -21,10 +22,13 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{error, info, warn};
 
 use crate::commands::config::Answer;
+use crate::config::discovery::Discovery;
 use crate::config::{Config, traces};
 use crate::flags::help;
 use crate::flags::parse::{CommandLineError, Wish, parse};
 use crate::flags::settings::{Notice, Settings};
+use crate::proxy::flags::Command;
+use crate::proxy::v2::{self, Role};
 use crate::runtime::launch::Running;
 use crate::runtime::rlimit;
 use crate::runtime::systemd::Manager;
@@ -88,13 +92,8 @@ pub fn run(mut world: World) -> ExitCode {
         }
         Some("man") => return tell(&help::manual()),
         Some("completion") => return tell(&help::completion()),
-        Some(word @ ("gateway" | "grpc-proxy")) => {
-            // These are subcommands of etcd.
-            let text =
-                format!("kvorum: `{word}` is not supported; connect clients to the members directly\n");
-            write(&mut std::io::stderr(), &text);
-            return ExitCode::FAILURE;
-        }
+        Some("gateway") => return proxy::run(Command::Gateway, &world),
+        Some("grpc-proxy") => return proxy::run(Command::GrpcProxy, &world),
         _ => {}
     }
     match parse(world.arguments.iter().cloned(), world.environment.iter().cloned()) {
@@ -138,9 +137,17 @@ fn give(answer: &Answer) -> ExitCode {
     ExitCode::from(answer.status)
 }
 
-fn run_member(settings: Settings, world: World) -> ExitCode {
-    let config = match Config::read(&settings) {
-        Ok(config) => config,
+fn run_member(mut settings: Settings, world: World) -> ExitCode {
+    let role = match Role::choose(&mut settings) {
+        Ok(role) => role,
+        Err(error) => {
+            log_to_stderr();
+            return give_up("failed to verify flags", &error);
+        }
+    };
+    let read = Config::read(&settings).and_then(|config| Ok((config, Discovery::read(&settings)?)));
+    let (config, discovery) = match read {
+        Ok(read) => read,
         Err(error) => {
             log_to_stderr();
             return give_up("failed to verify flags", &error);
@@ -180,7 +187,9 @@ fn run_member(settings: Settings, world: World) -> ExitCode {
     let manager = Manager::named(&world.environment);
     let compact_hash_check = crate::flags::feature_gates::compact_hash_check(&settings, &config.gates);
     runtime.spawn(reload::serve(world, settings, log));
-    let living = AssertUnwindSafe(|| runtime.block_on(live(&config, compact_hash_check, &manager)));
+    let living = AssertUnwindSafe(|| {
+        runtime.block_on(serve(&role, &config, &discovery, compact_hash_check, &manager))
+    });
     let ending = catch_unwind(living).unwrap_or_else(|panic| Err(stdx::panic_text(&*panic).into()));
     // The member is already stopped, so the remaining tasks do not affect the data.
     runtime.shutdown_background();
@@ -194,10 +203,32 @@ fn run_member(settings: Settings, world: World) -> ExitCode {
     }
 }
 
+/// Runs a member or a v2 proxy. Returns the number of the signal that ended it, if one did.
+async fn serve(
+    role: &Role,
+    config: &Config,
+    discovery: &Discovery,
+    compact_hash_check: Option<Duration>,
+    manager: &Manager,
+) -> Result<Option<i32>, Box<dyn Error>> {
+    let options = match role {
+        Role::Proxy(options) => options,
+        role => match (live(config, discovery, compact_hash_check, manager).await, role) {
+            (Err(error), Role::Fallback(options)) if v2::is_cluster_full(error.as_ref()) => {
+                warn!("discovery cluster is full, falling back to proxy");
+                options
+            }
+            (ending, _) => return ending,
+        },
+    };
+    proxy::serve(v2::start(options, config, discovery), manager).await.map(Some)
+}
+
 /// Runs the member until a signal arrives, until it is removed from the cluster, or until it fails. Returns the number
 /// of the signal, if there was one.
 async fn live(
     config: &Config,
+    discovery: &Discovery,
     compact_hash_check: Option<Duration>,
     manager: &Manager,
 ) -> Result<Option<i32>, Box<dyn Error>> {
@@ -210,7 +241,7 @@ async fn live(
     );
     manager.status("opening the data, or waiting for other members to bootstrap");
     let mut running = tokio::select! {
-        running = Running::launch(config) => running?,
+        running = Running::launch_with(config, discovery) => running?,
         // Bootstrapping waits for the other initial members without a time limit.
         signal = asked(&mut signals) => return Ok(Some(signal)),
     };

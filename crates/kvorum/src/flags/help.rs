@@ -30,7 +30,7 @@ pub fn version(name: &str) -> String {
 /// The usage summary.
 pub fn usage() -> String {
     "Usage:\n\n  \
-     kvorum [flags]\n    Run a member.\n\n  \
+     kvorum [flags]\n    Run a member, or with --proxy a v2 proxy.\n\n  \
      kvorum --version\n    Print the version.\n\n  \
      kvorum -h | --help\n    Print this help and all flags.\n\n  \
      kvorum health [--endpoint http://127.0.0.1:2379] [--cacert FILE] [--cert FILE --key FILE]\n    \
@@ -39,6 +39,8 @@ pub fn usage() -> String {
      kvorum config check [flags]\n    Check the configuration without starting a member.\n\n  \
      kvorum verify [--data-dir DIR] [--write-out text|json]\n    \
      Check the data of a stopped member and suggest repairs. Exit status 0: intact, 1: damaged, 2: not checked.\n\n  \
+     kvorum gateway start [flags]\n    Forward TCP connections to the members. --help lists its flags.\n\n  \
+     kvorum grpc-proxy start [flags]\n    Forward v3 calls to the members, and share watches. --help lists its flags.\n\n  \
      kvorum man\n    Print the manual page. `kvorum completion` prints the completion script for bash.\n\n\
      Every flag can also be set by an environment variable (ETCD_DATA_DIR for --data-dir), or by its name in the file\n\
      of --config-file. Flags override variables, and variables override the file. Sizes and durations may have\n\
@@ -105,5 +107,8 @@ pub fn manual() -> String {
 /// The completion script for bash.
 pub fn completion() -> String {
     let flags: Vec<String> = Flag::all().map(|flag| format!("--{}", flag.name)).collect();
-    format!("complete -o default -W 'health config verify {} --version --help' kvorum\n", flags.join(" "))
+    format!(
+        "complete -o default -W 'health config verify gateway grpc-proxy {} --version --help' kvorum\n",
+        flags.join(" ")
+    )
 }

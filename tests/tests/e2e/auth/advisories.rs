@@ -125,19 +125,6 @@ fn cve_2018_1099_a_name_that_leads_here_is_refused() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// etcd's TCP gateway could be directed to itself (15114), authenticated only endpoints found by DNS (15136), and did
-/// not verify endpoints (GHSA-j86v-2vjr-fg8f, GHSA-h8g9-6gvh-5mrc). Kvorum has no gateway.
-#[test]
-fn cve_2020_15114_15136_there_is_no_gateway() -> anyhow::Result<()> {
-    for command in ["gateway", "grpc-proxy"] {
-        let output = Program::kvorum()?.run(&[command, "start", "--endpoints=127.0.0.1:1"])?;
-        ensure!(!output.status.success(), "{command} starts");
-    }
-    let output = Program::kvorum()?.run(&["--proxy=on"])?;
-    ensure!(!output.status.success(), "--proxy=on is accepted");
-    Ok(())
-}
-
 /// Passwords of any length are accepted, as documented by etcd. A short one is logged, without the password.
 #[test]
 fn cve_2020_15115_a_short_password_is_noted() -> anyhow::Result<()> {

@@ -1,0 +1,312 @@
+//! The flags of `gateway start` and `grpc-proxy start`. As in etcd, they have two dashes, lists add up when they are
+//! repeated, and there are no environment variables for them.
+//!
+//! INVARIANT: each value has passed the check of its flag's kind.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tracing::warn;
+
+use crate::config::CHECKED;
+use crate::flags::Kind::{self, Bool, SignedBytes, Text, Unsigned};
+use crate::flags::values::{
+    check, nearest, parse_bool, parse_signed_bytes, parse_time, parse_unsigned, wanted,
+};
+use crate::flags::{Effect, Flag, Section};
+
+const LISTS: [&str; 2] = ["endpoints", "listen-cipher-suites"];
+
+const fn flag(name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
+    Flag { name, section: Section::Clustering, kind, default, help, effect: Effect::Honoured }
+}
+
+const fn without_effect(name: &'static str, kind: Kind, default: &'static str, effect: Effect) -> Flag {
+    Flag { effect, ..flag(name, kind, default, "") }
+}
+
+const COMMON: &[Flag] = &[
+    flag("listen-addr", Text, "127.0.0.1:23790", "Address for clients."),
+    flag("endpoints", Text, "127.0.0.1:2379", "Comma-separated client endpoints of the members."),
+    flag("discovery-srv", Text, "", "Domain whose SRV records name the endpoints."),
+    flag("discovery-srv-name", Text, "", "Suffix of the service name in these records."),
+    flag("insecure-discovery", Bool, "false", "Also accept records for endpoints without TLS."),
+    flag("metrics-addr", Text, "", "URL of a port for metrics and health."),
+];
+
+const GATEWAY: &[Flag] = &[
+    flag("trusted-ca-file", Text, "", "CA that must have signed the certificates of discovered endpoints."),
+    flag("retry-delay", Kind::Duration, "1m", "How long an endpoint that has failed is tried last."),
+];
+
+const GRPC_PROXY: &[Flag] = &[
+    flag(
+        "endpoints-auto-sync-interval",
+        Kind::Duration,
+        "0s",
+        "Interval for taking the endpoints from the member list.",
+    ),
+    flag("namespace", Text, "", "Prefix of all keys."),
+    flag(
+        "advertise-client-url",
+        Text,
+        "127.0.0.1:23790",
+        "URL of the proxy in member lists. If empty, they name the members.",
+    ),
+    flag("resolver-prefix", Text, "", "Prefix under which the proxies of a member list register."),
+    flag("resolver-ttl", Unsigned, "0", "TTL of the registration, in seconds."),
+    flag("max-send-bytes", SignedBytes, "1572864", "Maximum size of a request."),
+    flag("max-recv-bytes", SignedBytes, "2147483647", "Maximum size of a member's response."),
+    flag(
+        "max-concurrent-streams",
+        Unsigned,
+        "100000",
+        "Maximum number of calls on one connection of a client.",
+    ),
+    flag(
+        "dial-keepalive-time",
+        Kind::Duration,
+        "10s",
+        "Silence after which a member is pinged; at least 10s, or 0 for never.",
+    ),
+    flag("dial-keepalive-timeout", Kind::Duration, "20s", "Time for a member to answer a ping."),
+    flag("permit-without-stream", Bool, "false", "Also ping members while they have no calls."),
+    flag(
+        "grpc-keepalive-interval",
+        Kind::Duration,
+        "2h",
+        "Silence after which a client is pinged; 0 for never.",
+    ),
+    flag("grpc-keepalive-timeout", Kind::Duration, "20s", "Time for a client to answer a ping."),
+    flag("cacert", Text, "", "CA of the members' certificates."),
+    flag("cert", Text, "", "Certificate for connections to members. It must have no common name."),
+    flag("key", Text, "", "Its key."),
+    flag("insecure-skip-tls-verify", Bool, "false", "Do not verify the members' certificates."),
+    flag("cert-file", Text, "", "Certificate for connections of clients."),
+    flag("key-file", Text, "", "Its key."),
+    flag("trusted-ca-file", Text, "", "CA of the certificates that clients must have."),
+    flag("client-crl-file", Text, "", "Revocation list for these certificates."),
+    flag("auto-tls", Bool, "false", "Generate the certificate for connections of clients."),
+    flag("self-signed-cert-validity", Unsigned, "1", "Validity of that certificate, in years."),
+    flag("data-dir", Text, "default.proxy", "Directory for that certificate."),
+    flag("listen-cipher-suites", Text, "", "Comma-separated cipher suites for clients."),
+    flag("tls-min-version", Text, "TLS1.2", "Lowest TLS version for clients."),
+    flag("tls-max-version", Text, "", "Highest TLS version for clients."),
+    flag("debug", Bool, "false", "Log at the level debug."),
+    without_effect(
+        "grpc-keepalive-min-time",
+        Kind::Duration,
+        "5s",
+        Effect::Ignored("clients may ping as often as they like"),
+    ),
+    without_effect("enable-pprof", Bool, "false", Effect::Ignored("there is no Go runtime to profile")),
+    without_effect(
+        "experimental-enable-grpc-logging",
+        Bool,
+        "false",
+        Effect::Refused("calls contain values and passwords, and are not logged"),
+    ),
+    without_effect(
+        "experimental-serializable-ordering",
+        Bool,
+        "false",
+        Effect::Refused("serializable reads go to any member; use linearizable reads"),
+    ),
+    without_effect(
+        "experimental-leasing-prefix",
+        Text,
+        "",
+        Effect::Refused("the proxy has no cache; every read goes to a member"),
+    ),
+];
+
+/// A subcommand that runs a proxy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Command {
+    Gateway,
+    GrpcProxy,
+}
+
+/// Why the arguments are invalid.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ArgumentError {
+    #[error("unknown flag: {0}{1}")]
+    Unknown(String, String),
+    #[error(
+        "unexpected argument {0:?}; the command is `start`, and boolean flags are written as --flag=false"
+    )]
+    Unexpected(String),
+    #[error("flag needs an argument: --{0}")]
+    NoValue(&'static str),
+    #[error("invalid argument {value:?} for \"--{flag}\" flag: expected {wanted}")]
+    Value { flag: &'static str, value: String, wanted: String },
+    #[error("--{0} is not supported: {1}")]
+    Refused(&'static str, &'static str),
+}
+
+impl Command {
+    fn flags(self) -> impl Iterator<Item = &'static Flag> {
+        COMMON.iter().chain(if self == Self::Gateway { GATEWAY } else { GRPC_PROXY })
+    }
+
+    pub(crate) fn help(self) -> String {
+        let name = if self == Self::Gateway { "gateway" } else { "grpc-proxy" };
+        let mut text = format!("Usage:\n  kvorum {name} start [flags]\n\nFlags:\n");
+        for flag in self.flags() {
+            let _ = writeln!(text, "  --{} '{}'", flag.name, flag.default);
+            let _ = match flag.effect {
+                Effect::Ignored(reason) => writeln!(text, "    No effect: {reason}."),
+                Effect::Refused(reason) => writeln!(text, "    The proxy does not start with it: {reason}."),
+                _ => writeln!(text, "    {}", flag.help),
+            };
+        }
+        text
+    }
+
+    /// Parses the arguments after the subcommand. `None` if they ask for help.
+    pub(crate) fn parse(self, arguments: &[String]) -> Result<Option<Options>, ArgumentError> {
+        let (mut given, mut starts) = (BTreeMap::<_, String>::new(), false);
+        let mut words = arguments.iter();
+        while let Some(word) = words.next() {
+            let (name, attached) = match word.as_str() {
+                "-h" | "--help" | "help" => return Ok(None),
+                "start" if !starts => {
+                    starts = true;
+                    continue;
+                }
+                word if !word.starts_with('-') => return Err(ArgumentError::Unexpected(word.to_owned())),
+                word => word.split_once('=').map_or((word, None), |(name, value)| (name, Some(value))),
+            };
+            let Some(flag) = self.flags().find(|flag| Some(flag.name) == name.strip_prefix("--")) else {
+                let near = nearest(name.trim_start_matches('-'), self.flags().map(|flag| flag.name));
+                let advice = near.map(|near| format!("; did you mean --{near}?")).unwrap_or_default();
+                return Err(ArgumentError::Unknown(name.to_owned(), advice));
+            };
+            let value = match attached {
+                Some(value) => value,
+                None if flag.kind == Bool => "true",
+                None => words.next().ok_or(ArgumentError::NoValue(flag.name))?,
+            };
+            if check(flag, value).is_err() {
+                let (value, wanted) = (value.to_owned(), wanted(flag.kind));
+                return Err(ArgumentError::Value { flag: flag.name, value, wanted });
+            }
+            let earlier = given.remove(flag.name).filter(|_| LISTS.contains(&flag.name));
+            given.insert(
+                flag.name,
+                earlier.map_or_else(|| value.to_owned(), |earlier| format!("{earlier},{value}")),
+            );
+        }
+        let options = Options { command: self, given };
+        for flag in self.flags() {
+            if let (Effect::Refused(reason), true) = (flag.effect, options.differs(flag)) {
+                return Err(ArgumentError::Refused(flag.name, reason));
+            }
+        }
+        Ok(starts.then_some(options))
+    }
+}
+
+/// The values of the flags of a command.
+#[derive(Debug)]
+pub(crate) struct Options {
+    command: Command,
+    given: BTreeMap<&'static str, String>,
+}
+
+impl Options {
+    /// The value of a flag. It is empty if the command has no such flag.
+    pub(crate) fn text(&self, name: &str) -> &str {
+        let default = || self.command.flags().find(|flag| flag.name == name).map_or("", |flag| flag.default);
+        self.given.get(name).map_or_else(default, String::as_str)
+    }
+
+    pub(super) fn list(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.text(name).split(',').map(str::trim).filter(|word| !word.is_empty())
+    }
+
+    pub(super) fn path(&self, name: &str) -> Option<PathBuf> {
+        Some(self.text(name)).filter(|path| !path.is_empty()).map(PathBuf::from)
+    }
+
+    pub(crate) fn yes(&self, name: &str) -> bool {
+        parse_bool(self.text(name)) == Some(true)
+    }
+
+    pub(super) fn number(&self, name: &str) -> u64 {
+        parse_unsigned(self.text(name)).expect(CHECKED)
+    }
+
+    /// `None` unless it is positive.
+    pub(super) fn bytes(&self, name: &str) -> Option<usize> {
+        usize::try_from(parse_signed_bytes(self.text(name)).expect(CHECKED)).ok().filter(|bytes| *bytes > 0)
+    }
+
+    /// `None` if it is zero.
+    pub(super) fn time(&self, name: &str) -> Option<Duration> {
+        Some(parse_time(self.text(name)).expect(CHECKED)).filter(|time| !time.is_zero())
+    }
+
+    /// Warns about the flags that never have an effect.
+    pub(crate) fn warn_of_ignored(&self) {
+        for flag in self.command.flags() {
+            if let Effect::Ignored(reason) = flag.effect {
+                self.warn_if_given(&[flag.name], reason);
+            }
+        }
+    }
+
+    pub(super) fn warn_if_given(&self, names: &[&str], reason: &str) {
+        for flag in self.command.flags().filter(|flag| names.contains(&flag.name) && self.differs(flag)) {
+            warn!({ "flag-name" } = flag.name, reason, "flag has no effect");
+        }
+    }
+
+    fn differs(&self, flag: &Flag) -> bool {
+        if flag.kind == Bool { self.yes(flag.name) } else { self.text(flag.name) != flag.default }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(words: &str) -> Result<Option<Options>, String> {
+        let words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
+        Command::GrpcProxy.parse(&words).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn defaults_are_valid() {
+        for flag in Command::Gateway.flags().chain(Command::GrpcProxy.flags()) {
+            assert_eq!(check(flag, flag.default), Ok(()), "{}", flag.name);
+        }
+    }
+
+    #[test]
+    fn lists_add_up_and_other_flags_take_the_last_value() {
+        let words = "--namespace a start --endpoints=a:1,b:1 --debug --endpoints c:1 --namespace=b --dial-keepalive-time 0";
+        let options = parse(words).expect("valid").expect("it starts");
+        assert_eq!(options.list("endpoints").collect::<Vec<_>>(), ["a:1", "b:1", "c:1"]);
+        assert_eq!((options.text("namespace"), options.yes("debug")), ("b", true));
+        assert_eq!(options.time("dial-keepalive-time"), None);
+    }
+
+    #[test]
+    fn mistakes_are_named() {
+        for (words, expect) in [
+            ("start --endpoint=a", "unknown flag: --endpoint; did you mean --endpoints?"),
+            ("start --debug false", "unexpected argument \"false\""),
+            ("start --namespace", "flag needs an argument: --namespace"),
+            ("start --resolver-ttl=x", "invalid argument \"x\" for \"--resolver-ttl\""),
+            ("start --experimental-leasing-prefix=a", "--experimental-leasing-prefix is not supported: "),
+        ] {
+            let error = parse(words).expect_err(words);
+            assert!(error.starts_with(expect), "{error}");
+        }
+        assert!(matches!(parse("start --experimental-serializable-ordering=0"), Ok(Some(_))));
+        assert!(matches!(parse(""), Ok(None)));
+    }
+}

@@ -1,0 +1,150 @@
+//! Starts the proxies: converts flags to the settings of the crate `proxy`, and binds their ports.
+
+pub(crate) mod flags;
+pub(crate) mod grpc;
+pub(crate) mod tcp;
+pub(crate) mod v2;
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{io, thread};
+
+use ::proxy::{ClusterFileError, Endpoints, EndpointsError, Port, Server};
+use client::{Endpoint, EndpointError};
+use telemetry::Registry;
+use tokio::net::TcpListener;
+
+use crate::config::tls::{BadFlags, SecurityError};
+use crate::flags::values::parse_urls;
+use crate::proxy::flags::Options;
+use crate::runtime::listen::{ListenError, listen};
+use crate::runtime::rlimit;
+use crate::runtime::workers::Lanes;
+
+/// Maximum number of threads that serve clients.
+const LANES_MAX: usize = 8;
+/// How often changed certificates are read without a handshake, and how often their expiry is checked.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
+const INSPECT_INTERVAL: Duration = Duration::from_hours(24);
+
+/// Why a proxy does not start.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StartError {
+    #[error("invalid value {value:?} for --{flag}: {reason}")]
+    Value { flag: &'static str, value: String, reason: String },
+    #[error(
+        "cert has non empty Common Name ({name}): {}; members would take that name for the user of every caller \
+         without a token, so give the proxy a certificate without one", file.display()
+    )]
+    CommonName { name: String, file: PathBuf },
+    #[error("invalid datadir; both member and proxy directories exist in {}; remove the one that is not needed", .0.display())]
+    BothRoles(PathBuf),
+    #[error("a proxy needs the peer URLs of members: set --initial-cluster, --discovery or --discovery-srv")]
+    NoMembers,
+    #[error(transparent)]
+    Listen(#[from] ListenError),
+    #[error(transparent)]
+    Endpoint(#[from] EndpointError),
+    #[error(transparent)]
+    Endpoints(#[from] EndpointsError),
+    #[error(transparent)]
+    Srv(#[from] client::DiscoveryError),
+    #[error(transparent)]
+    Discovery(#[from] bootstrap::DiscoveryError),
+    #[error(transparent)]
+    ClusterFile(#[from] ClusterFileError),
+    #[error(transparent)]
+    Security(#[from] SecurityError),
+    #[error(transparent)]
+    SecurityFlags(#[from] BadFlags),
+    #[error(transparent)]
+    Tls(#[from] tls::TlsError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// A proxy with its threads. Dropping it closes its connections.
+pub(crate) struct Running {
+    pub(crate) server: Server,
+    _lanes: Lanes,
+}
+
+impl Running {
+    fn new(registry: &Registry, limits: &gateway::Limits) -> io::Result<Self> {
+        let count = thread::available_parallelism().map_or(2, usize::from).min(LANES_MAX);
+        let lanes = Lanes::start((0..count).map(|number| format!("lane-{number}")))?;
+        // A client may need a second descriptor, for its connection to a member.
+        let connections_max = limits.connections_max.min(rlimit::for_clients() / 2);
+        let server = Server::new(lanes.handles(), registry, gateway::Limits { connections_max, ..*limits });
+        Ok(Self { server, _lanes: lanes })
+    }
+}
+
+impl Options {
+    fn invalid(&self, flag: &'static str, reason: &(impl ToString + ?Sized)) -> StartError {
+        StartError::Value { flag, value: self.text(flag).to_owned(), reason: reason.to_string() }
+    }
+
+    /// Binds `host:port`, where an empty host means all addresses.
+    async fn bind(&self, flag: &'static str, address: &str) -> Result<TcpListener, StartError> {
+        let all = if address.starts_with(':') { "0.0.0.0" } else { "" };
+        let urls =
+            parse_urls(&format!("http://{all}{address}")).map_err(|error| self.invalid(flag, &error))?;
+        let mut listening = listen(&urls, flag, false).await?;
+        Ok(listening.pop().ok_or_else(|| self.invalid(flag, "it must be host:port"))?.listener)
+    }
+
+    /// The port of `--metrics-addr`, if it is set.
+    async fn monitor(&self, tls: Option<&Arc<tls::Server>>) -> Result<Option<Port>, StartError> {
+        const FLAG: &str = "metrics-addr";
+        let (tls, address) = match (self.text(FLAG).split_once("://"), tls) {
+            _ if self.text(FLAG).is_empty() => return Ok(None),
+            (Some(("http", address)), _) => (None, address),
+            (Some(("https", address)), Some(tls)) => (Some(Arc::clone(tls)), address),
+            _ => {
+                return Err(self.invalid(
+                    FLAG,
+                    "it must be an http URL, or an https URL if the proxy has a certificate",
+                ));
+            }
+        };
+        Ok(Some(Port::new(self.bind(FLAG, address.trim_end_matches('/')).await?, tls)))
+    }
+
+    fn endpoints(&self, own: SocketAddr) -> Result<Endpoints, StartError> {
+        let given = self.list("endpoints").map(Endpoint::parse).collect::<Result<_, _>>()?;
+        let mut endpoints = Endpoints::new(given, own);
+        let (domain, suffix) = (self.text("discovery-srv"), self.text("discovery-srv-name"));
+        endpoints.srv = (!domain.is_empty()).then(|| (domain.to_owned(), suffix.to_owned()));
+        endpoints.accepts_insecure = self.yes("insecure-discovery");
+        if domain.is_empty() {
+            self.warn_if_given(&["discovery-srv-name", "insecure-discovery"], "--discovery-srv is not set");
+        }
+        Ok(endpoints)
+    }
+}
+
+/// The common name of the first certificate in a file, unless it has none.
+fn common_name(file: &Path) -> Result<Option<String>, tls::TlsError> {
+    let subject = tls::not_after(file)?.into_iter().next().map(|(subject, _)| subject).unwrap_or_default();
+    let mut names = subject.split(", ").filter_map(|attribute| attribute.strip_prefix("CN="));
+    Ok(names.find(|name| !name.is_empty()).map(str::to_owned))
+}
+
+/// Applies revocation lists to open connections, and warns before the certificate expires.
+fn keep_current(tls: Option<&Arc<tls::Server>>) {
+    let Some(tls) = tls.cloned() else { return };
+    tokio::spawn(async move {
+        let mut inspected = tokio::time::Instant::now();
+        loop {
+            tokio::time::sleep(RELOAD_INTERVAL).await;
+            tls.reload();
+            if inspected.elapsed() >= INSPECT_INTERVAL {
+                inspected = tokio::time::Instant::now();
+                tls.inspect();
+            }
+        }
+    });
+}

@@ -1,0 +1,37 @@
+//! `kvorum gateway start`.
+
+use ::proxy::{Port, TcpProxy};
+use telemetry::Registry;
+use tls::{Allowed, ClientSettings, Protocol, Side, Trust};
+use tracing::info;
+
+use crate::proxy::flags::Options;
+use crate::proxy::{Running, StartError};
+
+pub(crate) async fn start(options: &Options) -> Result<Running, StartError> {
+    let (registry, address) = (Registry::new(), options.text("listen-addr"));
+    let listener = options.bind("listen-addr", address).await?;
+    let mut endpoints = options.endpoints(listener.local_addr()?)?;
+    if endpoints.srv.is_none() || endpoints.accepts_insecure {
+        options.warn_if_given(
+            &["trusted-ca-file"],
+            "it applies only to --discovery-srv without --insecure-discovery",
+        );
+    } else if let Some(file) = options.path("trusted-ca-file") {
+        let settings = ClientSettings {
+            side: Side::Client,
+            pair: None,
+            trust: Trust::File(file),
+            allowed: Allowed::All,
+            server_name: None,
+            protocol: Protocol::default(),
+            inside: Vec::new(),
+        };
+        endpoints.verifier = Some(tls::Client::new(settings, &registry)?);
+    }
+    let running = Running::new(&registry, &gateway::Limits::default())?;
+    let proxy = TcpProxy::new(endpoints, options.time("retry-delay").unwrap_or_default());
+    proxy.start(&running.server, Port::new(listener, None), options.monitor(None).await?).await?;
+    info!(address, "ready to proxy client requests");
+    Ok(running)
+}

@@ -1,0 +1,141 @@
+//! HTTP bodies: reading that of a request within limits, and the responses that a proxy gives itself.
+
+use std::error::Error;
+use std::time::Duration;
+
+use api::Code;
+use bytes::{Bytes, BytesMut};
+use gateway::wire::{self, RpcError};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::Incoming;
+use telemetry::Registry;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+pub(crate) type BoxError = Box<dyn Error + Send + Sync>;
+pub(crate) type Body = UnsyncBoxBody<Bytes, BoxError>;
+
+pub(crate) const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
+
+/// Maximum size of all requests that are kept, so that they can be sent to another member.
+const KEPT_BYTES_MAX: usize = 256 << 20;
+/// Maximum time for the body of a request to arrive.
+const BODY_TIME_MAX: Duration = Duration::from_mins(1);
+
+/// Why the body of a request was not read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReadError {
+    #[error("proxy: the request is larger than {0} bytes")]
+    TooLarge(usize),
+    #[error("proxy: too many requests")]
+    TooMany,
+    #[error("proxy: the request did not arrive completely")]
+    Incomplete,
+}
+
+/// The memory for the bodies of all requests.
+#[derive(Debug)]
+pub(crate) struct Budget(Semaphore);
+
+/// A complete body, which counts towards the budget until it is dropped.
+pub(crate) struct Kept<'a> {
+    pub(crate) bytes: Bytes,
+    _permit: SemaphorePermit<'a>,
+}
+
+impl Budget {
+    pub(crate) fn new() -> Self {
+        Self(Semaphore::new(KEPT_BYTES_MAX))
+    }
+
+    pub(crate) async fn read(&self, mut body: Incoming, bytes_max: usize) -> Result<Kept<'_>, ReadError> {
+        let take = |bytes: usize| self.0.try_acquire_many(bytes as u32).map_err(|_| ReadError::TooMany);
+        let reading = async {
+            let (mut bytes, mut permit) = (BytesMut::new(), take(0)?);
+            while let Some(frame) = body.frame().await {
+                let Ok(piece) = frame.map_err(|_| ReadError::Incomplete)?.into_data() else { continue };
+                if bytes.len() + piece.len() > bytes_max {
+                    return Err(ReadError::TooLarge(bytes_max));
+                }
+                permit.merge(take(piece.len())?);
+                bytes.extend_from_slice(&piece);
+            }
+            Ok(Kept { bytes: bytes.freeze(), _permit: permit })
+        };
+        tokio::time::timeout(BODY_TIME_MAX, reading).await.unwrap_or(Err(ReadError::Incomplete))
+    }
+}
+
+pub(crate) fn boxed<B>(body: B) -> Body
+where
+    B: hyper::body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+{
+    body.map_err(Into::into).boxed_unsync()
+}
+
+pub(crate) fn full(bytes: impl Into<Bytes>) -> Body {
+    boxed(Full::new(bytes.into()))
+}
+
+pub(crate) fn page(status: StatusCode, kind: &'static str, text: impl Into<Bytes>) -> Response<Body> {
+    let text = text.into();
+    let length = HeaderValue::from(text.len());
+    let mut response = Response::new(full(text));
+    *response.status_mut() = status;
+    response.headers_mut().extend([(CONTENT_TYPE, HeaderValue::from_static(kind)), (CONTENT_LENGTH, length)]);
+    response
+}
+
+pub(crate) fn json(status: StatusCode, value: &serde_json::Value) -> Response<Body> {
+    page(status, "application/json", value.to_string())
+}
+
+/// An error in the format of the v2 API.
+pub(crate) fn http_error(status: StatusCode, message: &str) -> Response<Body> {
+    json(status, &serde_json::json!({ "message": message }))
+}
+
+pub(crate) fn not_found() -> Response<Body> {
+    page(StatusCode::NOT_FOUND, "text/plain; charset=utf-8", "404 page not found\n")
+}
+
+pub(crate) fn metrics(text: impl Into<Bytes>) -> Response<Body> {
+    page(StatusCode::OK, "text/plain; version=0.0.4", text)
+}
+
+pub(crate) fn own_metrics(registry: &Registry) -> Response<Body> {
+    metrics(registry.render())
+}
+
+/// The response of `/health`.
+pub(crate) fn health(outcome: Result<(), String>) -> Response<Body> {
+    let status = if outcome.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let health = outcome.is_ok().to_string();
+    json(status, &serde_json::json!({ "health": health, "reason": outcome.err().unwrap_or_default() }))
+}
+
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
+    headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+}
+
+pub(crate) fn grpc(body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(CONTENT_TYPE, GRPC);
+    response
+}
+
+pub(crate) fn grpc_error(error: &RpcError) -> Response<Body> {
+    let mut response = grpc(Body::default());
+    response.headers_mut().extend(wire::status(error));
+    response
+}
+
+/// Refuses a request with these headers for now, in its protocol.
+pub(crate) fn unavailable(headers: &HeaderMap, text: String) -> Response<Body> {
+    if is_grpc(headers) {
+        return grpc_error(&RpcError::new(Code::Unavailable, text));
+    }
+    http_error(StatusCode::SERVICE_UNAVAILABLE, &text)
+}

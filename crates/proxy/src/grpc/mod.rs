@@ -1,0 +1,225 @@
+//! The gRPC proxy. Watches are shared (`watch`), and the member list names proxies (`directory`). All other calls are
+//! forwarded with the caller's own metadata, and decoded only for a namespace.
+
+mod directory;
+mod measure;
+mod namespace;
+mod relay;
+mod upstream;
+mod watch;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::Code;
+use bytes::Bytes;
+use gateway::wire::{self, Encoding, PREFIX_BYTES, Reader, RpcError};
+use http::{HeaderMap, Request, Response, StatusCode};
+use hyper::body::Incoming;
+use proto::{Method, etcdserverpb as pb};
+use telemetry::Registry;
+
+use crate::body::{self, Body, Budget, ReadError};
+use crate::discovery::{Endpoints, EndpointsError};
+use crate::grpc::directory::Directory;
+pub use crate::grpc::directory::Registration;
+use crate::grpc::measure::Measured;
+use crate::grpc::namespace::Namespace;
+use crate::grpc::relay::Relay;
+use crate::grpc::upstream::Upstream;
+use crate::grpc::watch::Hub;
+use crate::server::{Port, Server};
+
+/// Time limit for a member's answer to `/health` or `/metrics`.
+const PAGE_TIME_MAX: Duration = Duration::from_secs(5);
+/// Maximum size of a member's metrics.
+const PAGE_BYTES_MAX: usize = 16 << 20;
+
+/// The settings of the gRPC proxy.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct GrpcProxy {
+    /// TLS, timeouts and message limits for the members. Its endpoints and credentials are not used.
+    pub client: client::Config,
+    /// Whether `client` has a certificate, which members must then be told not to take for a user.
+    pub has_certificate: bool,
+    /// Whether connections to members are also pinged while they have no calls.
+    pub pings_when_idle: bool,
+    /// The interval at which the endpoints are replaced by the client URLs in the member list.
+    pub sync_interval: Option<Duration>,
+    /// The prefix of all keys; may be empty.
+    pub namespace: String,
+    /// The name and the URL by which the member list names this proxy. Without them, it names the members.
+    pub advertised: Option<(String, String)>,
+    /// Where the proxies that the member list names are registered.
+    pub registration: Option<Registration>,
+    endpoints: Endpoints,
+}
+
+struct Handler {
+    upstream: Arc<Upstream>,
+    hub: Arc<Hub>,
+    namespace: Option<Namespace>,
+    directory: Option<Arc<Directory>>,
+    budget: Budget,
+    registry: Registry,
+}
+
+impl GrpcProxy {
+    /// A proxy without a namespace and without TLS.
+    pub fn new(endpoints: Endpoints) -> Self {
+        Self {
+            client: client::Config::default(),
+            has_certificate: false,
+            pings_when_idle: false,
+            sync_interval: None,
+            namespace: String::new(),
+            advertised: None,
+            registration: None,
+            endpoints,
+        }
+    }
+
+    /// Serves `port`, and metrics and health also on `monitor`, until the server stops.
+    pub async fn start(
+        self,
+        server: &Server,
+        port: Port,
+        monitor: Option<Port>,
+    ) -> Result<(), EndpointsError> {
+        let upstream = Arc::new(Upstream::new(&self, server.limits()));
+        upstream.members.set(self.endpoints.find().await?);
+        let followed = Arc::clone(&upstream);
+        tokio::spawn(async move {
+            match self.sync_interval {
+                Some(interval) => directory::sync(&followed, &self.endpoints, interval).await,
+                None => self.endpoints.follow(&followed.members).await,
+            }
+        });
+        let directory = self.advertised.map(|(name, url)| {
+            Directory::start(Arc::clone(&upstream), name, url, &self.namespace, self.registration)
+        });
+        let namespace = Namespace::new(self.namespace);
+        let handler = Arc::new(Handler {
+            hub: Arc::new(Hub::new(Arc::clone(&upstream), namespace.clone(), server)),
+            upstream,
+            namespace,
+            directory,
+            budget: Budget::new(),
+            registry: server.registry().clone(),
+        });
+        if let Some(monitor) = monitor {
+            let handler = Arc::clone(&handler);
+            server.serve_monitors(monitor, move |path| Arc::clone(&handler).page(path));
+        }
+        server.serve(port, move |request, _| Arc::clone(&handler).answer(request));
+        Ok(())
+    }
+}
+
+impl Handler {
+    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
+        let path = request.uri().path();
+        if !body::is_grpc(request.headers()) {
+            let path = path.to_owned();
+            return self.page(path).await;
+        }
+        // A method that is not known could not be kept within the namespace.
+        let Some(method) = upstream::method_at(path) else {
+            return body::grpc_error(&RpcError::new(Code::Unimplemented, format!("unknown method {path}")));
+        };
+        let measured = Measured::begin(&self.registry, method);
+        measured.finish(self.call(method, request).await.unwrap_or_else(|error| body::grpc_error(&error)))
+    }
+
+    async fn call(
+        &self,
+        method: &'static Method,
+        request: Request<Incoming>,
+    ) -> Result<Response<Body>, RpcError> {
+        let (head, requests) = request.into_parts();
+        let mut headers = head.headers;
+        let encoding = Encoding::of(headers.get("grpc-encoding"));
+        let client::Config { request_bytes_max, reply_bytes_max, .. } = self.upstream.config;
+        if (method.service, method.name) == ("etcdserverpb.Watch", "Watch") {
+            let reader = Reader::new(request_bytes_max, encoding);
+            return Ok(body::grpc(body::boxed(watch::Stream::new(&self.hub, &headers, requests, reader))));
+        }
+        if method.streams_in {
+            let reply = self.upstream.stream(method, &headers, body::boxed(requests)).await?;
+            return Ok(Relay::unchanged(reply));
+        }
+        let kept = self.budget.read(requests, request_bytes_max.saturating_add(PREFIX_BYTES)).await;
+        let kept = kept.map_err(|error| match error {
+            ReadError::Incomplete => RpcError::new(Code::Canceled, error.to_string()),
+            _ => RpcError::new(Code::ResourceExhausted, error.to_string()),
+        })?;
+        let mut reader = Reader::new(request_bytes_max, encoding);
+        reader.push(kept.bytes.clone());
+        let mut message =
+            reader.next()?.ok_or_else(|| RpcError::new(Code::Internal, "grpc: no request message"))?;
+        if let Some(directory) = self.directory.as_ref().filter(|_| method.name == "MemberList") {
+            return Ok(relay::single(&directory.members().await));
+        }
+        let mut rewrite = None;
+        if let Some(namespace) = &self.namespace {
+            (message, rewrite) = namespace.enter(method, message)?;
+        }
+        // The message is not compressed any more, and the response must be readable.
+        for name in ["grpc-encoding", "grpc-accept-encoding", "content-length"] {
+            headers.remove(name);
+        }
+        let reply = self.upstream.call(method, &headers, &message).await?;
+        Ok(Relay::checked(reply, reply_bytes_max, rewrite))
+    }
+
+    async fn page(self: Arc<Self>, path: String) -> Response<Body> {
+        match path.as_str() {
+            "/health" | "/proxy/health" => body::health(self.health().await),
+            "/proxy/metrics" => body::own_metrics(&self.registry),
+            // As in etcd, these are the metrics of a member.
+            "/metrics" => {
+                let mut endpoints = self.upstream.members.targets();
+                // Always the same member, as long as it answers.
+                endpoints.sort_by_key(|target| target.endpoint.to_string());
+                let endpoints = endpoints.into_iter().map(|target| target.endpoint).collect();
+                let (config, reply_bytes_max) = (self.upstream.config.clone(), PAGE_BYTES_MAX);
+                let client = client::Client::new(client::Config { endpoints, reply_bytes_max, ..config });
+                match client.page("/metrics", None, Some(PAGE_TIME_MAX)).await {
+                    Ok(page) if page.status == 200 => body::metrics(page.body),
+                    Ok(page) => body::page(StatusCode::BAD_GATEWAY, "text/plain", page.body),
+                    Err(error) => body::http_error(StatusCode::BAD_GATEWAY, &error.to_string()),
+                }
+            }
+            _ => body::not_found(),
+        }
+    }
+
+    /// Healthy means that a linearizable read is answered, if only by a refusal of the anonymous caller.
+    async fn health(&self) -> Result<(), String> {
+        let read = pb::RangeRequest { key: Bytes::from_static(b"a"), count_only: true, ..Default::default() };
+        match self.upstream.ask(&read, PAGE_TIME_MAX).await {
+            Err(error) if !matches!(error.code, Code::InvalidArgument | Code::PermissionDenied) => {
+                Err(format!("GET ERROR:{}", error.text))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The status in the headers or trailers that end a call: `None` if there is none, and an error unless it is OK.
+fn status_in(headers: &HeaderMap) -> Option<Result<(), RpcError>> {
+    let code = match headers.get(wire::STATUS)?.as_bytes() {
+        b"0" => return Some(Ok(())),
+        b"3" => Code::InvalidArgument,
+        b"7" => Code::PermissionDenied,
+        b"8" => Code::ResourceExhausted,
+        b"12" => Code::Unimplemented,
+        b"14" => Code::Unavailable,
+        b"16" => Code::Unauthenticated,
+        // The proxy does not tell the others apart. Callers get the member's own headers.
+        _ => Code::Internal,
+    };
+    let text = headers.get("grpc-message").map(http::HeaderValue::as_bytes).unwrap_or_default();
+    Some(Err(RpcError::new(code, percent_encoding::percent_decode(text).decode_utf8_lossy().into_owned())))
+}

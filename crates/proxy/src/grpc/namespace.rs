@@ -1,0 +1,177 @@
+//! Adds a prefix to the keys in requests, and removes it from those in responses.
+//!
+//! INVARIANT: no key or range of a request reaches outside the prefix.
+
+use api::Code;
+use bytes::Bytes;
+use gateway::wire::{self, RpcError};
+use prost::Message;
+use proto::{Method, etcdserverpb as pb, mvccpb, v3electionpb as election, v3lockpb as lock};
+
+use crate::grpc::relay::{Rewrite, framed};
+
+#[derive(Clone, Debug)]
+pub(super) struct Namespace(Bytes);
+
+type Entered = Result<(Bytes, Option<Rewrite>), RpcError>;
+
+impl Namespace {
+    pub(super) fn new(prefix: String) -> Option<Self> {
+        (!prefix.is_empty()).then(|| Self(prefix.into()))
+    }
+
+    /// The request for the member, and the conversion of its responses.
+    pub(super) fn enter(&self, method: &Method, message: Bytes) -> Entered {
+        let range = |this: &Self, request: &mut pb::RangeRequest| {
+            this.range(&mut request.key, &mut request.range_end)
+        };
+        match method.name {
+            "Range" => self.convert(message, range, Self::strip_range),
+            "RangeStream" => self.convert(message, range, |this, response: &mut pb::RangeStreamResponse| {
+                response.range_response.iter_mut().for_each(|response| this.strip_range(response));
+            }),
+            "Put" => self.convert(
+                message,
+                |this, request: &mut pb::PutRequest| this.key(&mut request.key),
+                |this, response: &mut pb::PutResponse| this.strip_all(&mut response.prev_kv),
+            ),
+            "DeleteRange" => self.convert(
+                message,
+                |this, request: &mut pb::DeleteRangeRequest| {
+                    this.range(&mut request.key, &mut request.range_end)
+                },
+                |this, response: &mut pb::DeleteRangeResponse| this.strip_all(&mut response.prev_kvs),
+            ),
+            "Txn" => self.convert(message, Self::txn, Self::strip_txn),
+            "LeaseTimeToLive" => self.convert(
+                message,
+                |_, _: &mut pb::LeaseTimeToLiveRequest| Ok(()),
+                |this, response: &mut pb::LeaseTimeToLiveResponse| {
+                    response.keys.retain(|key| key.starts_with(&this.0));
+                    response.keys.iter_mut().for_each(|key| this.strip(key));
+                },
+            ),
+            "Lock" => self.convert(
+                message,
+                |this, request: &mut lock::LockRequest| this.key(&mut request.name),
+                |this, response: &mut lock::LockResponse| this.strip(&mut response.key),
+            ),
+            "Unlock" => self.convert(
+                message,
+                |this, request: &mut lock::UnlockRequest| this.key(&mut request.key),
+                |_, _: &mut lock::UnlockResponse| (),
+            ),
+            "Campaign" => self.convert(
+                message,
+                |this, request: &mut election::CampaignRequest| this.key(&mut request.name),
+                |this, response: &mut election::CampaignResponse| {
+                    if let Some(leader) = &mut response.leader {
+                        this.strip(&mut leader.name);
+                        this.strip(&mut leader.key);
+                    }
+                },
+            ),
+            "Proclaim" => self.convert(
+                message,
+                |this, request: &mut election::ProclaimRequest| this.leader(request.leader.as_mut()),
+                |_, _: &mut election::ProclaimResponse| (),
+            ),
+            "Resign" => self.convert(
+                message,
+                |this, request: &mut election::ResignRequest| this.leader(request.leader.as_mut()),
+                |_, _: &mut election::ResignResponse| (),
+            ),
+            "Leader" | "Observe" => self.convert(
+                message,
+                |this, request: &mut election::LeaderRequest| this.key(&mut request.name),
+                |this, response: &mut election::LeaderResponse| this.strip_all(&mut response.kv),
+            ),
+            _ => Ok((message, None)),
+        }
+    }
+
+    /// Adds the prefix to a range. An end of `\0` means all keys from the first one on.
+    pub(super) fn range(&self, key: &mut Bytes, end: &mut Bytes) -> Result<(), RpcError> {
+        match &end[..] {
+            [] => {}
+            [0] => *end = client::prefix_end(&self.0),
+            _ => self.key(end)?,
+        }
+        self.key(key)
+    }
+
+    pub(super) fn strip_all<'a>(&self, pairs: impl IntoIterator<Item = &'a mut mvccpb::KeyValue>) {
+        pairs.into_iter().for_each(|pair| self.strip(&mut pair.key));
+    }
+
+    fn convert<Q: Message + Default, R: Message + Default + 'static>(
+        &self,
+        message: Bytes,
+        add: fn(&Self, &mut Q) -> Result<(), RpcError>,
+        strip: fn(&Self, &mut R),
+    ) -> Entered {
+        let mut request = wire::decode(message)?;
+        add(self, &mut request)?;
+        let this = self.clone();
+        let rewrite = move |message| {
+            let mut response = wire::decode(message)?;
+            strip(&this, &mut response);
+            Ok(framed(&response))
+        };
+        Ok((request.encode_to_vec().into(), Some(Box::new(rewrite))))
+    }
+
+    fn key(&self, key: &mut Bytes) -> Result<(), RpcError> {
+        if key.is_empty() {
+            return Err(RpcError::new(Code::InvalidArgument, "etcdserver: key is not provided"));
+        }
+        *key = [&self.0[..], key].concat().into();
+        Ok(())
+    }
+
+    fn leader(&self, leader: Option<&mut election::LeaderKey>) -> Result<(), RpcError> {
+        let Some(leader) = leader else { return Ok(()) };
+        leader.name = [&self.0[..], &leader.name].concat().into();
+        self.key(&mut leader.key)
+    }
+
+    /// The decoder limits the depth.
+    fn txn(&self, txn: &mut pb::TxnRequest) -> Result<(), RpcError> {
+        use pb::request_op::Request;
+        txn.compare
+            .iter_mut()
+            .try_for_each(|compare| self.range(&mut compare.key, &mut compare.range_end))?;
+        let requests = txn.success.iter_mut().chain(&mut txn.failure).filter_map(|op| op.request.as_mut());
+        for request in requests {
+            match request {
+                Request::RequestRange(range) => self.range(&mut range.key, &mut range.range_end)?,
+                Request::RequestPut(put) => self.key(&mut put.key)?,
+                Request::RequestDeleteRange(delete) => self.range(&mut delete.key, &mut delete.range_end)?,
+                Request::RequestTxn(txn) => self.txn(txn)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn strip(&self, key: &mut Bytes) {
+        if key.starts_with(&self.0) {
+            *key = key.slice(self.0.len()..);
+        }
+    }
+
+    fn strip_range(&self, response: &mut pb::RangeResponse) {
+        self.strip_all(&mut response.kvs);
+    }
+
+    fn strip_txn(&self, txn: &mut pb::TxnResponse) {
+        use pb::response_op::Response;
+        for response in txn.responses.iter_mut().filter_map(|op| op.response.as_mut()) {
+            match response {
+                Response::ResponseRange(range) => self.strip_range(range),
+                Response::ResponsePut(put) => self.strip_all(&mut put.prev_kv),
+                Response::ResponseDeleteRange(delete) => self.strip_all(&mut delete.prev_kvs),
+                Response::ResponseTxn(txn) => self.strip_txn(txn),
+            }
+        }
+    }
+}

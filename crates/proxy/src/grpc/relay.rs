@@ -1,0 +1,114 @@
+//! Passes a member's response to the caller, as fast as the caller reads it.
+//!
+//! INVARIANT: a response always ends with a status, also if the member is lost.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Bytes, BytesMut};
+use gateway::wire::{self, Encoding, Reader, RpcError};
+use http::{HeaderMap, HeaderValue, Response};
+use http_body_util::StreamBody;
+use hyper::body::{Body as _, Frame, Incoming};
+
+use crate::body::{self, Body};
+use crate::grpc::upstream::{Reply, lost};
+
+/// Converts a message, and returns it with its prefix.
+pub(super) type Rewrite = Box<dyn Fn(Bytes) -> Result<Bytes, RpcError> + Send>;
+
+pub(super) struct Relay {
+    first: Option<Frame<Bytes>>,
+    /// `None` after the end.
+    rest: Option<Incoming>,
+    /// Without it, the pieces are passed as they come.
+    reader: Option<Reader>,
+    rewrite: Option<Rewrite>,
+}
+
+impl Relay {
+    pub(super) fn unchanged(reply: Reply) -> Response<Body> {
+        Self::respond(reply, None, None)
+    }
+
+    /// Messages are collected only if they are rewritten, or can exceed `bytes_max`.
+    pub(super) fn checked(reply: Reply, bytes_max: usize, rewrite: Option<Rewrite>) -> Response<Body> {
+        let reads = rewrite.is_some() || bytes_max < i32::MAX as usize;
+        Self::respond(reply, reads.then(|| Reader::new(bytes_max, Encoding::Identity)), rewrite)
+    }
+
+    fn respond(
+        Reply { mut response, first }: Reply,
+        reader: Option<Reader>,
+        rewrite: Option<Rewrite>,
+    ) -> Response<Body> {
+        response.headers_mut().remove(http::header::CONTENT_LENGTH);
+        if response.headers().contains_key(wire::STATUS) {
+            return response.map(|_| Body::default());
+        }
+        response.map(|rest| body::boxed(Self { first, rest: Some(rest), reader, rewrite }))
+    }
+
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Frame<Bytes>>, RpcError>> {
+        loop {
+            let Some(rest) = &mut self.rest else { return Poll::Ready(Ok(None)) };
+            if let Some(message) = self.reader.as_mut().map(Reader::next).transpose()?.flatten() {
+                let framed = if let Some(rewrite) = &self.rewrite {
+                    rewrite(message)?
+                } else {
+                    let mut framed = BytesMut::new();
+                    wire::put_prefix(&mut framed, message.len());
+                    framed.extend_from_slice(&message);
+                    framed.freeze()
+                };
+                return Poll::Ready(Ok(Some(Frame::data(framed))));
+            }
+            let frame = match self.first.take() {
+                Some(first) => first,
+                None => match ready!(Pin::new(rest).poll_frame(cx)) {
+                    Some(frame) => frame.map_err(|error| lost(&stdx::chain(&error)))?,
+                    None => return Poll::Ready(Err(lost("the response has ended"))),
+                },
+            };
+            match (frame.into_data(), &mut self.reader) {
+                (Ok(piece), Some(reader)) => reader.push(piece),
+                (Ok(piece), None) => return Poll::Ready(Ok(Some(Frame::data(piece)))),
+                (Err(trailers), _) => {
+                    self.rest = None;
+                    return Poll::Ready(Ok(Some(trailers)));
+                }
+            }
+        }
+    }
+}
+
+impl hyper::body::Body for Relay {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let frame = ready!(self.poll_next(cx)).unwrap_or_else(|error| {
+            self.rest = None;
+            Some(Frame::trailers(wire::status(&error)))
+        });
+        Poll::Ready(frame.map(Ok))
+    }
+}
+
+/// A message with its prefix.
+pub(super) fn framed(message: &impl prost::Message) -> Bytes {
+    let mut framed = BytesMut::new();
+    wire::put(&mut framed, message, false);
+    framed.freeze()
+}
+
+/// A successful response of the proxy itself.
+pub(super) fn single(message: &impl prost::Message) -> Response<Body> {
+    let trailers = HeaderMap::from_iter([(wire::STATUS, HeaderValue::from(0))]);
+    let frames = [Frame::data(framed(message)), Frame::trailers(trailers)];
+    body::grpc(body::boxed(StreamBody::new(tokio_stream::iter(frames.map(Ok::<_, Infallible>)))))
+}

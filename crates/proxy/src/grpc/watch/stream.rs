@@ -1,0 +1,378 @@
+//! The watch stream of one client, as the body of its response. It does its work when the connection asks for more
+//! bytes, so nothing is queued for a client that does not read.
+//!
+//! INVARIANT: requests take effect in their order, because clients match answers to creations by it.
+
+use std::collections::{HashMap, VecDeque};
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll};
+
+use api::Code;
+use bytes::Bytes;
+use gateway::wire::{self, Reader, RpcError};
+use http::HeaderMap;
+use hyper::body::{Body, Frame, Incoming};
+use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
+use slab::Slab;
+use tokio::sync::oneshot;
+
+use crate::grpc::upstream::{HAS_LEADER, NO_LEADER};
+use crate::grpc::watch::entry::{Entry, Output};
+use crate::grpc::watch::feed::{End, Inbox, Read, Subscription, Verdict};
+use crate::grpc::watch::hub::{self, Credentials, Hub, Key};
+
+/// Maximum number of requests that wait for their turn. Then no more are read.
+const PENDING_MAX: usize = 256;
+/// How often the members are asked for one progress request, while events overtake their answers.
+const PROGRESS_ROUNDS_MAX: u32 = 16;
+/// The id in a refusal, and in the answer to a progress request.
+const NO_WATCH: i64 = -1;
+
+pub(in crate::grpc) struct Stream {
+    hub: Arc<Hub>,
+    credentials: Credentials,
+    requires_leader: bool,
+    /// `None` after the last request. The client still gets events.
+    requests: Option<Incoming>,
+    reader: Reader,
+    pending: VecDeque<Pending>,
+    watches: Slab<Watch>,
+    by_id: HashMap<i64, usize>,
+    next_id: i64,
+    inbox: Arc<Inbox>,
+    /// Watches that may have something to read.
+    ready: VecDeque<usize>,
+    progress: Option<Progress>,
+    /// That of the last creation or mark.
+    header: ResponseHeader,
+    output: Output,
+    /// The status after the output.
+    error: Option<RpcError>,
+    is_ended: bool,
+}
+
+enum Pending {
+    /// The place of the watch, the id that the client wants, and the member's answer.
+    Create(usize, i64, oneshot::Receiver<Verdict>),
+    TooMany,
+    Cancel(i64),
+    Progress,
+}
+
+struct Watch {
+    key: Arc<Key>,
+    subscription: Subscription,
+    /// `None` until its creation is answered.
+    id: Option<i64>,
+    /// The revision that it needs next.
+    next: i64,
+    /// It is known to have all events up to this revision.
+    synced: i64,
+    /// The mark that it waits for.
+    ticket: Option<u64>,
+    progress_notify: bool,
+    fragment: bool,
+}
+
+/// A progress request that is not answered.
+struct Progress {
+    rounds: u32,
+    /// A mark has arrived, or a watch has ended.
+    may_be_complete: bool,
+    /// Another request came meanwhile.
+    is_repeated: bool,
+}
+
+impl Stream {
+    pub(in crate::grpc) fn new(
+        hub: &Arc<Hub>,
+        headers: &HeaderMap,
+        requests: Incoming,
+        reader: Reader,
+    ) -> Self {
+        Self {
+            hub: Arc::clone(hub),
+            credentials: hub::credentials(headers),
+            requires_leader: headers.get(HAS_LEADER).is_some_and(|value| value == "true"),
+            requests: Some(requests),
+            reader,
+            pending: VecDeque::new(),
+            watches: Slab::new(),
+            by_id: HashMap::new(),
+            next_id: 0,
+            inbox: Arc::default(),
+            ready: VecDeque::new(),
+            progress: None,
+            header: ResponseHeader::default(),
+            output: Output::default(),
+            error: None,
+            is_ended: false,
+        }
+    }
+
+    /// Works until the output is full or nothing is left to do.
+    fn advance(&mut self, cx: &mut Context<'_>) -> Result<(), RpcError> {
+        self.inbox.take(&mut self.ready, cx.waker());
+        self.read_requests(cx)?;
+        let was_full = self.pending.len() >= PENDING_MAX;
+        self.answer_requests(cx)?;
+        if was_full && self.pending.len() < PENDING_MAX {
+            cx.waker().wake_by_ref();
+        }
+        while !self.output.is_full() {
+            let Some(place) = self.ready.pop_front() else { break };
+            self.deliver(place)?;
+        }
+        self.answer_progress();
+        Ok(())
+    }
+
+    fn read_requests(&mut self, cx: &mut Context<'_>) -> Result<(), RpcError> {
+        while self.pending.len() < PENDING_MAX {
+            if let Some(message) = self.reader.next()? {
+                let pending = match wire::decode::<WatchRequest>(message)?.request_union {
+                    Some(RequestUnion::CreateRequest(_)) if self.watches.len() >= self.hub.watches_max => {
+                        Pending::TooMany
+                    }
+                    Some(RequestUnion::CreateRequest(create)) => self.create(&create)?,
+                    Some(RequestUnion::CancelRequest(cancel)) => Pending::Cancel(cancel.watch_id),
+                    Some(RequestUnion::ProgressRequest(_)) => Pending::Progress,
+                    None => continue,
+                };
+                self.pending.push_back(pending);
+                continue;
+            }
+            let Some(requests) = &mut self.requests else { break };
+            match Pin::new(requests).poll_frame(cx) {
+                Poll::Pending => break,
+                Poll::Ready(None) => self.requests = None,
+                Poll::Ready(Some(Ok(frame))) => self.reader.push(frame.into_data().unwrap_or_default()),
+                Poll::Ready(Some(Err(_))) => return Err(RpcError::new(Code::Canceled, "context canceled")),
+            }
+        }
+        Ok(())
+    }
+
+    fn create(&mut self, create: &WatchCreateRequest) -> Result<Pending, RpcError> {
+        let (key, place) = (self.hub.key(&self.credentials, create)?, self.watches.vacant_key());
+        let subscription = self.hub.subscribe(&key, create.start_revision, &self.inbox, place)?;
+        let verdict = subscription.check();
+        let WatchCreateRequest { start_revision: next, progress_notify, fragment, watch_id, .. } = *create;
+        self.watches.insert(Watch {
+            key,
+            subscription,
+            id: None,
+            next,
+            synced: 0,
+            ticket: None,
+            progress_notify,
+            fragment,
+        });
+        Ok(Pending::Create(place, watch_id, verdict))
+    }
+
+    fn answer_requests(&mut self, cx: &mut Context<'_>) -> Result<(), RpcError> {
+        while let Some(pending) = self.pending.front_mut() {
+            match *pending {
+                Pending::Create(place, wanted_id, ref mut verdict) => {
+                    match Pin::new(&mut *verdict).poll(cx) {
+                        Poll::Pending => break,
+                        Poll::Ready(Ok(Ok(response))) => self.created(place, wanted_id, response),
+                        Poll::Ready(Ok(Err(error)))
+                            if self.requires_leader && error.text.contains(NO_LEADER) =>
+                        {
+                            return Err(RpcError::new(Code::Unavailable, NO_LEADER));
+                        }
+                        Poll::Ready(Ok(Err(error))) => return Err(error),
+                        // The feed has ended meanwhile.
+                        Poll::Ready(Err(_)) => {
+                            let watch = &mut self.watches[place];
+                            watch.subscription =
+                                self.hub.subscribe(&watch.key, watch.next, &self.inbox, place)?;
+                            *verdict = watch.subscription.check();
+                            continue;
+                        }
+                    }
+                }
+                Pending::TooMany => self.refuse("kvorum: too many watches on this stream".to_owned()),
+                Pending::Cancel(id) => {
+                    if let Some(&place) = self.by_id.get(&id) {
+                        let header = self.watches[place].subscription.header();
+                        self.cancel(place, WatchResponse { header, ..Default::default() });
+                    }
+                }
+                Pending::Progress => {
+                    let is_repeated = self.progress.is_some();
+                    self.progress = Some(Progress { rounds: 0, may_be_complete: true, is_repeated });
+                    self.request_marks();
+                }
+            }
+            self.pending.pop_front();
+        }
+        Ok(())
+    }
+
+    fn created(&mut self, place: usize, wanted_id: i64, response: WatchResponse) {
+        self.header = response.header.unwrap_or_default();
+        if response.canceled || wanted_id != 0 && self.by_id.contains_key(&wanted_id) {
+            self.watches.remove(place);
+            let duplicate = "mvcc: duplicate watch ID provided on the WatchStream";
+            return self.refuse(if response.canceled {
+                response.cancel_reason
+            } else {
+                duplicate.to_owned()
+            });
+        }
+        let mut id = wanted_id;
+        if id == 0 {
+            while self.by_id.contains_key(&self.next_id) {
+                self.next_id += 1;
+            }
+            (id, self.next_id) = (self.next_id, self.next_id + 1);
+        }
+        let watch = &mut self.watches[place];
+        if watch.next == 0 {
+            // The member may be behind the one that the feed had before.
+            watch.next = watch.subscription.joined_at.max(self.header.revision + 1);
+            self.header.revision = watch.next - 1;
+        }
+        watch.id = Some(id);
+        self.by_id.insert(id, place);
+        self.ready.push_back(place);
+        self.output.put(&WatchResponse {
+            header: Some(self.header),
+            watch_id: id,
+            created: true,
+            ..Default::default()
+        });
+    }
+
+    fn refuse(&mut self, cancel_reason: String) {
+        let refusal =
+            WatchResponse { watch_id: NO_WATCH, created: true, canceled: true, ..Default::default() };
+        self.output.put(&WatchResponse { header: Some(self.header), cancel_reason, ..refusal });
+    }
+
+    fn cancel(&mut self, place: usize, response: WatchResponse) {
+        let watch_id = self.watches.remove(place).id.unwrap_or(NO_WATCH);
+        self.by_id.remove(&watch_id);
+        self.output.put(&WatchResponse { watch_id, canceled: true, ..response });
+        if let Some(progress) = &mut self.progress {
+            progress.may_be_complete = true;
+        }
+    }
+
+    /// Passes one entry to a watch, so that all watches get their turn.
+    fn deliver(&mut self, place: usize) -> Result<(), RpcError> {
+        // The place may have been given to another watch since, for which reading does no harm.
+        let Some(watch) = self.watches.get_mut(place) else { return Ok(()) };
+        let Some(id) = watch.id else { return Ok(()) };
+        let moved = match watch.subscription.read(watch.next) {
+            Read::Entry(entry, has_more) => {
+                match *entry {
+                    Entry::Events(ref batch) => {
+                        self.output.put_events(id, batch, watch.next, watch.fragment);
+                        watch.synced = watch.synced.max(batch.last_revision());
+                        watch.next = watch.next.max(batch.last_revision() + 1);
+                    }
+                    Entry::Progress(header) if header.revision + 1 >= watch.next => {
+                        watch.next = header.revision + 1;
+                        if watch.progress_notify {
+                            self.output.put(&WatchResponse {
+                                header: Some(header),
+                                watch_id: id,
+                                ..Default::default()
+                            });
+                        }
+                    }
+                    Entry::Mark(ticket, header) if watch.ticket.is_some_and(|own| own <= ticket) => {
+                        (watch.ticket, watch.synced) = (None, watch.synced.max(header.revision));
+                        self.header = header;
+                        self.progress.iter_mut().for_each(|progress| progress.may_be_complete = true);
+                    }
+                    _ => {}
+                }
+                if has_more {
+                    self.ready.push_back(place);
+                    return Ok(());
+                }
+                let mut elders = watch.subscription.feed.elders.iter().filter_map(Weak::upgrade);
+                elders.find_map(|elder| elder.join(watch.next, &self.inbox, place))
+            }
+            Read::Idle { is_lost } if is_lost && self.requires_leader => {
+                return Err(RpcError::new(Code::Unavailable, NO_LEADER));
+            }
+            Read::Idle { .. } => None,
+            Read::Elsewhere => Some(self.hub.subscribe(&watch.key, watch.next, &self.inbox, place)?),
+            Read::End(End::Failed(error)) => return Err(error),
+            Read::End(End::Canceled(response)) => {
+                self.cancel(place, response);
+                return Ok(());
+            }
+        };
+        if let Some(subscription) = moved {
+            watch.ticket = watch.ticket.map(|_| subscription.request_progress());
+            watch.subscription = subscription;
+            self.ready.push_back(place);
+        }
+        Ok(())
+    }
+
+    fn request_marks(&mut self) {
+        for (_, watch) in self.watches.iter_mut().filter(|(_, watch)| watch.id.is_some()) {
+            let ticket = watch.subscription.request_progress();
+            watch.ticket.get_or_insert(ticket);
+        }
+    }
+
+    /// A client continues all its watches after the revision of the answer. So each must have all events up to it, and
+    /// none after it. Like a member, the proxy does not answer if there is no such revision.
+    fn answer_progress(&mut self) {
+        let Some(mut progress) = self.progress.take_if(|progress| progress.may_be_complete) else { return };
+        progress.may_be_complete = false;
+        let watches = || self.watches.iter().map(|(_, watch)| watch).filter(|watch| watch.id.is_some());
+        if watches().any(|watch| watch.ticket.is_some()) {
+            self.progress = Some(progress);
+            return;
+        }
+        let Some(revision) = watches().map(|watch| watch.synced).min() else { return };
+        if watches().all(|watch| watch.next <= revision + 1) {
+            let header = Some(ResponseHeader { revision, ..self.header });
+            self.output.put(&WatchResponse { header, watch_id: NO_WATCH, ..Default::default() });
+            if !std::mem::take(&mut progress.is_repeated) {
+                return;
+            }
+        }
+        progress.rounds += 1;
+        if progress.rounds < PROGRESS_ROUNDS_MAX {
+            self.progress = Some(progress);
+            self.request_marks();
+        }
+    }
+}
+
+impl Body for Stream {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        if self.is_ended {
+            return Poll::Ready(None);
+        }
+        if self.error.is_none() && !self.output.is_full() {
+            self.error = self.advance(cx).err();
+        }
+        if let Some(piece) = self.output.take() {
+            return Poll::Ready(Some(Ok(Frame::data(piece))));
+        }
+        let Some(error) = self.error.take() else { return Poll::Pending };
+        self.is_ended = true;
+        Poll::Ready(Some(Ok(Frame::trailers(wire::status(&error)))))
+    }
+}

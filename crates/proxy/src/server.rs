@@ -1,0 +1,312 @@
+//! The clients' side of every proxy: accepts connections, performs TLS handshakes, serves HTTP, and stops gracefully.
+
+use std::convert::Infallible;
+use std::future::{pending, ready};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use client::Transport;
+use gateway::wire::Lenient;
+use gateway::{Limits, Listener};
+use http::{Request, Response, Version};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use telemetry::Registry;
+use tokio::net::{TcpStream, UnixStream};
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tracing::{debug, warn};
+
+use crate::body::{self, Body, ReadError};
+use crate::targets::Targets;
+
+/// The pause after a failed accept (usually because there are too few file descriptors).
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// At a stop, the time for sending the last responses. Streams do not end by themselves, and are cut after it.
+const FLUSH_TIME_MAX: Duration = Duration::from_millis(250);
+/// Maximum size of what an HTTP/2 stream buffers for a client that does not read, besides its last piece.
+const SEND_BUFFER_BYTES_MAX: usize = 64 * 1024;
+
+/// A listener for clients.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Port {
+    listener: Listener,
+    tls: Option<Arc<tls::Server>>,
+}
+
+impl Port {
+    /// A port on which TLS is required if `tls` is given.
+    pub fn new(listener: impl Into<Listener>, tls: Option<Arc<tls::Server>>) -> Self {
+        Self { listener: listener.into(), tls }
+    }
+}
+
+/// The connections of a proxy.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Server(Arc<Shared>);
+
+struct Shared {
+    lanes: Vec<Handle>,
+    registry: Registry,
+    limits: Limits,
+    http: auto::Builder<TokioExecutor>,
+    slots: Arc<Semaphore>,
+    calls: Arc<Semaphore>,
+    stop: CancellationToken,
+    connections: TaskTracker,
+    /// Requests whose response has not begun.
+    unanswered: TaskTracker,
+}
+
+/// A connection that is not registered with the runtime that will serve it.
+pub(crate) enum Accepted {
+    Tcp(std::net::TcpStream),
+    Unix(std::os::unix::net::UnixStream),
+}
+
+impl Accepted {
+    async fn on(listener: &Listener) -> io::Result<Self> {
+        match listener {
+            Listener::Tcp(listener) => listener.accept().await?.0.into_std().map(Self::Tcp),
+            Listener::Unix(listener) => listener.accept().await?.0.into_std().map(Self::Unix),
+        }
+    }
+
+    /// The stream, and the client's address if it has one.
+    pub(crate) fn register(self) -> io::Result<(Box<dyn Transport>, Option<SocketAddr>)> {
+        Ok(match self {
+            Self::Tcp(socket) => {
+                socket.set_nodelay(true)?;
+                let remote = socket.peer_addr()?;
+                let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
+                (Box::new(TcpStream::from_std(socket)?), Some(remote))
+            }
+            Self::Unix(socket) => (Box::new(UnixStream::from_std(socket)?), None),
+        })
+    }
+}
+
+impl Server {
+    /// Connections are distributed over `lanes`, which are runtimes with one thread each. Of `limits`, those for
+    /// connections, calls, heads, HTTP/2 and the stop apply.
+    pub fn new(lanes: &[Handle], registry: &Registry, limits: Limits) -> Self {
+        let mut http = auto::Builder::new(TokioExecutor::new());
+        http.http1()
+            .timer(TokioTimer::new())
+            .header_read_timeout(limits.idle_time_max)
+            .max_buf_size(limits.header_bytes_max as usize)
+            .title_case_headers(true);
+        http.http2()
+            .timer(TokioTimer::new())
+            .max_header_list_size(limits.header_bytes_max)
+            .max_concurrent_streams(limits.streams_max)
+            .initial_stream_window_size(limits.stream_window_bytes)
+            .initial_connection_window_size(limits.connection_window_bytes)
+            .max_send_buf_size(SEND_BUFFER_BYTES_MAX)
+            .max_pending_accept_reset_streams(limits.pending_resets_max)
+            .max_local_error_reset_streams(limits.broken_streams_max)
+            .keep_alive_interval(limits.ping_after)
+            .keep_alive_timeout(limits.ping_time_max);
+        Self(Arc::new(Shared {
+            lanes: if lanes.is_empty() { vec![Handle::current()] } else { lanes.to_vec() },
+            registry: registry.clone(),
+            limits,
+            http,
+            slots: Arc::new(Semaphore::new(limits.connections_max)),
+            calls: Arc::new(Semaphore::new(limits.calls_max)),
+            stop: CancellationToken::new(),
+            connections: TaskTracker::new(),
+            unanswered: TaskTracker::new(),
+        }))
+    }
+
+    /// Stops accepting connections, and waits a limited time for the requests in progress.
+    pub async fn stop(&self) {
+        let Shared { stop, connections, unanswered, limits, .. } = &*self.0;
+        stop.cancel();
+        connections.close();
+        unanswered.close();
+        // What has not ended in time is cut when the runtimes stop.
+        drop(timeout(limits.drain_time_max, unanswered.wait()).await);
+        drop(timeout(FLUSH_TIME_MAX, connections.wait()).await);
+    }
+
+    pub(crate) fn registry(&self) -> &Registry {
+        &self.0.registry
+    }
+
+    pub(crate) fn limits(&self) -> &Limits {
+        &self.0.limits
+    }
+
+    /// Runs `serve` for each connection of a client.
+    pub(crate) fn accept<F>(&self, port: Port, serve: impl Fn(Accepted) -> F + Send + 'static)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.accept_within(port.listener, Arc::clone(&self.0.slots), serve);
+    }
+
+    /// Answers the requests of clients with `handler`, which also gets the client's address.
+    pub(crate) fn serve<H, F>(&self, port: Port, handler: H)
+    where
+        H: Fn(Request<Incoming>, Option<IpAddr>) -> F + Clone + Send + Sync + 'static,
+        F: Future<Output = Response<Body>> + Send + 'static,
+    {
+        self.serve_within(port, Arc::clone(&self.0.slots), handler);
+    }
+
+    /// Answers requests for metrics and health with `handler`, which gets the path. They are also answered while there
+    /// are too many clients.
+    pub(crate) fn serve_monitors<H, F>(&self, port: Port, handler: H)
+    where
+        H: Fn(String) -> F + Clone + Send + Sync + 'static,
+        F: Future<Output = Response<Body>> + Send + 'static,
+    {
+        let slots = Arc::new(Semaphore::new(self.0.limits.monitors_max()));
+        self.serve_within(port, slots, move |request, _| handler(request.uri().path().to_owned()));
+    }
+
+    /// Answers each request with an error for `time`, and then closes the connection.
+    pub(crate) async fn refuse(&self, stream: impl Transport + 'static, text: String, time: Duration) {
+        let service = service_fn(move |request: Request<Incoming>| {
+            ready(Ok::<_, Infallible>(body::unavailable(request.headers(), text.clone())))
+        });
+        let mut http = self.0.http.clone();
+        http.http1().keep_alive(false);
+        let mut serving = pin!(http.serve_connection(TokioIo::new(Lenient::new(stream)), service));
+        if timeout(time, serving.as_mut()).await.is_err() {
+            serving.as_mut().graceful_shutdown();
+            drop(timeout(time, serving).await);
+        }
+    }
+
+    fn accept_within<F>(
+        &self,
+        listener: Listener,
+        slots: Arc<Semaphore>,
+        serve: impl Fn(Accepted) -> F + Send + 'static,
+    ) where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let shared = Arc::clone(&self.0);
+        let open = shared.registry.gauge("kvorum_proxy_connections", "Open connections of clients.", &[]);
+        let accepting = async move {
+            for lane in shared.lanes.iter().cycle() {
+                let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
+                match Accepted::on(&listener).await {
+                    Ok(accepted) => {
+                        let (serving, open) = (serve(accepted), open.clone());
+                        let counted = async move {
+                            open.increment(1);
+                            serving.await;
+                            open.decrement(1);
+                            drop(slot);
+                        };
+                        shared.connections.spawn_on(counted, lane);
+                    }
+                    Err(error) => {
+                        warn!(%error, "cannot accept a connection");
+                        sleep(ACCEPT_PAUSE).await;
+                    }
+                }
+            }
+        };
+        tokio::spawn(self.0.stop.clone().run_until_cancelled_owned(accepting));
+    }
+
+    fn serve_within<H, F>(&self, Port { listener, tls }: Port, slots: Arc<Semaphore>, handler: H)
+    where
+        H: Fn(Request<Incoming>, Option<IpAddr>) -> F + Clone + Send + Sync + 'static,
+        F: Future<Output = Response<Body>> + Send + 'static,
+    {
+        let shared = Arc::clone(&self.0);
+        self.accept_within(listener, slots, move |accepted| {
+            let (shared, tls, handler) = (Arc::clone(&shared), tls.clone(), handler.clone());
+            async move {
+                let Ok((stream, remote)) = accepted.register() else { return };
+                let address = remote.map(|remote| remote.ip());
+                let Some(tls) = tls else { return shared.serve_connection(stream, address, handler).await };
+                let remote = remote.unwrap_or((Ipv4Addr::LOCALHOST, 0).into());
+                let Some(session) = Box::pin(tls.accept_stream(stream, remote)).await else { return };
+                let revoked = tls.revoked(&session.stream);
+                tokio::select! {
+                    () = shared.serve_connection(Box::new(session.stream), address, handler) => {}
+                    () = revoked => {}
+                }
+            }
+        });
+    }
+}
+
+impl Shared {
+    async fn serve_connection<H, F>(&self, stream: Box<dyn Transport>, address: Option<IpAddr>, handler: H)
+    where
+        H: Fn(Request<Incoming>, Option<IpAddr>) -> F + Send + Sync + 'static,
+        F: Future<Output = Response<Body>> + Send + 'static,
+    {
+        let is_used = Arc::new(AtomicBool::new(false));
+        let (used, calls, unanswered) =
+            (Arc::clone(&is_used), Arc::clone(&self.calls), self.unanswered.clone());
+        let is_answered = Arc::new(AtomicBool::new(false));
+        let answered = Arc::clone(&is_answered);
+        let service = service_fn(move |request: Request<Incoming>| {
+            used.store(true, Ordering::Relaxed);
+            let answered = (request.version() != Version::HTTP_2).then(|| Arc::clone(&answered));
+            let call = match Arc::clone(&calls).try_acquire_owned() {
+                // Boxed, so that a stream does not keep the memory that its beginning needed.
+                Ok(permit) => Ok((Box::pin(handler(request, address)), permit)),
+                Err(_) => Err(body::unavailable(request.headers(), ReadError::TooMany.to_string())),
+            };
+            let token = unanswered.token();
+            async move {
+                let response = match call {
+                    Ok((answering, permit)) => answering.await.map(|body| {
+                        body::boxed(body.map_frame(move |frame| {
+                            let _held_until_the_end = &permit;
+                            frame
+                        }))
+                    }),
+                    Err(refusal) => refusal,
+                };
+                if let Some(answered) = answered {
+                    answered.store(true, Ordering::Relaxed);
+                }
+                drop(token);
+                Ok::<_, Infallible>(response)
+            }
+        });
+        let stream = Lenient::new(Targets::new(stream, is_answered));
+        let mut serving = pin!(self.http.serve_connection(TokioIo::new(stream), service));
+        let unused = async {
+            sleep(self.limits.idle_time_max).await;
+            if is_used.load(Ordering::Relaxed) {
+                pending::<()>().await;
+            }
+        };
+        let ended = tokio::select! {
+            biased;
+            ended = serving.as_mut() => ended,
+            () = unused => return,
+            () = self.stop.cancelled() => {
+                serving.as_mut().graceful_shutdown();
+                serving.await
+            }
+        };
+        if let Err(error) = ended {
+            debug!(%error, "a connection ended early");
+        }
+    }
+}

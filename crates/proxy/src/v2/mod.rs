@@ -1,0 +1,226 @@
+//! The v2 proxy: forwards HTTP requests to the members, which it learns from their peer ports.
+
+mod cluster;
+mod deadlines;
+mod upstream;
+mod wait;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use gateway::Browsers;
+use http::header::{self, HeaderName};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
+use hyper::body::Incoming;
+use telemetry::{Buckets, Registry};
+
+use crate::body::{self, Body, Budget, ReadError};
+use crate::server::{Port, Server};
+use crate::v2::cluster::Cluster;
+pub use crate::v2::cluster::{ClusterFile, ClusterFileError};
+use crate::v2::upstream::{ForwardError, Outgoing, Upstream};
+use crate::v2::wait::Wait;
+
+/// Headers that concern a single connection, besides those that `Connection` names.
+const HOP_HEADERS: [&str; 9] = [
+    "connection",
+    "expect",
+    "keep-alive",
+    "proxy-authenticate",
+    "proxy-authorization",
+    "te",
+    "trailers",
+    "transfer-encoding",
+    "upgrade",
+];
+const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+
+/// The settings of the v2 proxy.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct V2Proxy {
+    /// Whether only `GET` is forwarded.
+    pub is_readonly: bool,
+    /// How long a member that has failed is tried last.
+    pub failure_wait: Duration,
+    /// The interval at which the member list is read.
+    pub refresh_interval: Duration,
+    /// Time limit for connecting to a member. Zero means none, also in the next two.
+    pub dial_timeout: Duration,
+    /// Time limit for a write to a member that makes no progress.
+    pub write_timeout: Duration,
+    /// Time limit for a read from a member that makes no progress.
+    pub read_timeout: Duration,
+    /// TLS for the members' client URLs.
+    pub client_tls: Option<Arc<tls::Client>>,
+    /// TLS for their peer URLs.
+    pub peer_tls: Option<Arc<tls::Client>>,
+    /// The origins that may read responses.
+    pub browsers: Browsers,
+    peer_urls: Vec<String>,
+    file: ClusterFile,
+}
+
+struct Handler {
+    is_readonly: bool,
+    browsers: Browsers,
+    upstream: Arc<Upstream>,
+    budget: Budget,
+    body_bytes_max: usize,
+    registry: Registry,
+}
+
+impl V2Proxy {
+    /// A proxy with etcd's defaults, which first asks `peer_urls` for the members, and keeps their peer URLs in `file`.
+    pub fn new(peer_urls: Vec<String>, file: ClusterFile) -> Self {
+        Self {
+            is_readonly: false,
+            failure_wait: Duration::from_secs(5),
+            refresh_interval: Duration::from_secs(30),
+            dial_timeout: Duration::from_secs(1),
+            write_timeout: Duration::from_secs(5),
+            read_timeout: Duration::ZERO,
+            client_tls: None,
+            peer_tls: None,
+            browsers: Browsers::default(),
+            peer_urls,
+            file,
+        }
+    }
+
+    /// Serves `ports`, and metrics and health on `monitors`, until the server stops.
+    pub async fn start(self, server: &Server, ports: Vec<Port>, monitors: Vec<Port>) {
+        let upstream = Arc::new(Upstream::new(&self));
+        let mut cluster = Cluster::new(self.peer_urls, self.peer_tls, self.file, Arc::clone(&upstream));
+        cluster.refresh().await;
+        tokio::spawn(cluster.follow(self.refresh_interval));
+        let handler = Arc::new(Handler {
+            is_readonly: self.is_readonly,
+            browsers: self.browsers,
+            upstream,
+            budget: Budget::new(),
+            body_bytes_max: server.limits().body_bytes_max,
+            registry: server.registry().clone(),
+        });
+        for port in ports {
+            let handler = Arc::clone(&handler);
+            server.serve(port, move |request, address| Arc::clone(&handler).answer(request, address));
+        }
+        for port in monitors {
+            let handler = Arc::clone(&handler);
+            server.serve_monitors(port, move |path| Arc::clone(&handler).answer_monitor(path));
+        }
+    }
+}
+
+impl Handler {
+    async fn answer(self: Arc<Self>, request: Request<Incoming>, address: Option<IpAddr>) -> Response<Body> {
+        let origin = self.browsers.origin(&request);
+        let empty = |status| body::page(status, "text/plain; charset=utf-8", "");
+        let mut response = match (request.method(), request.uri().path()) {
+            (_, "/metrics") => return body::own_metrics(&self.registry),
+            (method, _) if self.is_readonly && method != Method::GET => {
+                body::http_error(StatusCode::NOT_IMPLEMENTED, "httpproxy: this proxy is read-only")
+            }
+            (&Method::OPTIONS, _) => empty(StatusCode::OK),
+            (&Method::GET, "/v2/config/local/proxy") => body::json(
+                StatusCode::OK,
+                &serde_json::json!({ "endpoints": self.upstream.members.available() }),
+            ),
+            (_, "/v2/config/local/proxy") => {
+                let mut response = empty(StatusCode::METHOD_NOT_ALLOWED);
+                response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET"));
+                response
+            }
+            _ => self.forward(request, address).await,
+        };
+        // The proxy's own list of origins decides.
+        response.headers_mut().remove(header::ACCESS_CONTROL_ALLOW_ORIGIN);
+        self.browsers.allow(origin.as_ref(), response.headers_mut());
+        response
+    }
+
+    async fn answer_monitor(self: Arc<Self>, path: String) -> Response<Body> {
+        match path.as_str() {
+            "/metrics" => body::own_metrics(&self.registry),
+            "/health" => match self.upstream.send(&Outgoing::get("/health")).await {
+                Ok(response) => response.map(body::boxed),
+                Err(error) => body::health(Err(error.to_string())),
+            },
+            _ => body::not_found(),
+        }
+    }
+
+    async fn forward(&self, request: Request<Incoming>, address: Option<IpAddr>) -> Response<Body> {
+        let (started, (head, body)) = (Instant::now(), request.into_parts());
+        // Clients choose the method, so others are not labels.
+        let methods = ["GET", "PUT", "POST", "DELETE", "HEAD"];
+        let method = ("method", methods.into_iter().find(|name| head.method == *name).unwrap_or("other"));
+        self.registry.counter("etcd_proxy_requests_total", "Requests by method.", &[method]).increment(1);
+        let kept = match self.budget.read(body, self.body_bytes_max).await {
+            Ok(kept) => kept,
+            Err(error) => {
+                let status = match error {
+                    ReadError::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
+                    ReadError::TooMany => StatusCode::SERVICE_UNAVAILABLE,
+                    ReadError::Incomplete => StatusCode::BAD_REQUEST,
+                };
+                return body::http_error(status, &error.to_string());
+            }
+        };
+        let outgoing = Outgoing {
+            method: head.method,
+            target: head.uri.path_and_query().map_or("/", |target| target.as_str()).to_owned(),
+            headers: forwarded(head.headers, address),
+            body: kept.bytes.clone(),
+        };
+        match self.upstream.send(&outgoing).await {
+            Ok(mut response) => {
+                let (status, help) = (response.status(), "Requests that a member has answered.");
+                let labels = [method, ("code", status.as_str())];
+                self.registry.counter("etcd_proxy_handled_total", help, &labels).increment(1);
+                let (help, buckets) =
+                    ("Time until the response begins.", Buckets::exponential(0.0005, 2.0, 13));
+                let time =
+                    self.registry.histogram("etcd_proxy_handling_duration_seconds", help, &[method], buckets);
+                time.record(started.elapsed());
+                remove_hop_headers(response.headers_mut());
+                match Wait::of(outgoing, &response) {
+                    Some(wait) => response.map(|first| wait.relay(Arc::clone(&self.upstream), first)),
+                    None => response.map(body::boxed),
+                }
+            }
+            Err(error) => {
+                let (status, label) = match error {
+                    ForwardError::NoMembers => (StatusCode::SERVICE_UNAVAILABLE, "zero_endpoints"),
+                    ForwardError::Unreachable(_) => (StatusCode::BAD_GATEWAY, "failed_sending_request"),
+                    ForwardError::Unanswered(_) => (StatusCode::BAD_GATEWAY, "failed_getting_response"),
+                };
+                let (labels, help) =
+                    ([method, ("proxying_error", label)], "Requests that no member has answered.");
+                self.registry.counter("etcd_proxy_dropped_total", help, &labels).increment(1);
+                body::http_error(status, &error.to_string())
+            }
+        }
+    }
+}
+
+/// The headers of a request for the member.
+fn forwarded(mut headers: HeaderMap, address: Option<IpAddr>) -> HeaderMap {
+    remove_hop_headers(&mut headers);
+    if let Some(address) = address {
+        let earlier = headers.get_all(FORWARDED_FOR).iter().filter_map(|value| value.to_str().ok());
+        let all: Vec<String> = earlier.map(str::to_owned).chain([address.to_string()]).collect();
+        headers.insert(FORWARDED_FOR, all.join(", ").parse().expect("all parts are visible ASCII"));
+    }
+    headers
+}
+
+fn remove_hop_headers(headers: &mut HeaderMap) {
+    let named =
+        headers.get(header::CONNECTION).and_then(|names| names.to_str().ok()).unwrap_or_default().to_owned();
+    for name in named.split(',').map(str::trim).chain(HOP_HEADERS) {
+        headers.remove(name);
+    }
+}

@@ -1,0 +1,127 @@
+//! Passes the events of a wait to the client. If its member is lost, the wait continues at another one.
+//!
+//! INVARIANT: only complete events are passed, and a wait continues at the index after the last one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use http::{Method, Response, StatusCode};
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::body::{Frame, Incoming};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+use tokio_stream::wrappers::ReceiverStream;
+
+use crate::body::{self, Body, BoxError};
+use crate::v2::upstream::{Outgoing, Upstream};
+
+/// Maximum number of events that wait for the client. Later ones stay with the member.
+const QUEUED_EVENTS_MAX: usize = 1;
+/// Maximum size of an event: two values, with every byte escaped.
+const EVENT_BYTES_MAX: usize = 128 << 20;
+/// The pause before a wait continues, and the time after which it fails if no member takes it.
+const RESUME_PAUSE: Duration = Duration::from_millis(100);
+const RESUME_TIME_MAX: Duration = Duration::from_secs(3);
+
+type Events = mpsc::Sender<Result<Frame<Bytes>, BoxError>>;
+
+pub(super) struct Wait {
+    request: Outgoing,
+    /// The target of the request without `waitIndex`.
+    target: String,
+    is_stream: bool,
+    /// The lowest index of the next event.
+    next: u64,
+}
+
+impl Wait {
+    /// The wait that `response` has begun, if it has.
+    pub(super) fn of(request: Outgoing, response: &Response<Incoming>) -> Option<Self> {
+        let (path, query) = request.target.split_once('?')?;
+        let value = |name: &str| query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
+        let is_set = |name| matches!(value(name), Some("1" | "t" | "T" | "true" | "TRUE" | "True"));
+        let is_wait = request.method == Method::GET && path.starts_with("/v2/keys") && is_set("wait");
+        if !is_wait || response.status() != StatusCode::OK {
+            return None;
+        }
+        let next = match value("waitIndex").filter(|index| !index.is_empty()).map(str::parse::<u64>) {
+            None | Some(Ok(0)) => {
+                response.headers().get("x-etcd-index")?.to_str().ok()?.parse::<u64>().ok()? + 1
+            }
+            Some(index) => index.ok()?,
+        };
+        let others: Vec<&str> = query.split('&').filter(|pair| !pair.starts_with("waitIndex=")).collect();
+        let (target, is_stream) = (format!("{path}?{}", others.join("&")), is_set("stream"));
+        Some(Self { request, target, is_stream, next })
+    }
+
+    /// The body for the client. If the wait cannot continue, the transfer breaks, and the client's next request gets the
+    /// reason.
+    pub(super) fn relay(mut self, upstream: Arc<Upstream>, first: Incoming) -> Body {
+        let (events, receiver) = mpsc::channel(QUEUED_EVENTS_MAX);
+        tokio::spawn(async move {
+            tokio::select! {
+                () = events.closed() => {}
+                ended = self.run(&upstream, first, &events) => if let Err(error) = ended {
+                    drop(events.send(Err(error)).await);
+                },
+            }
+        });
+        body::boxed(StreamBody::new(ReceiverStream::new(receiver)))
+    }
+
+    async fn run(
+        &mut self,
+        upstream: &Upstream,
+        mut body: Incoming,
+        events: &Events,
+    ) -> Result<(), BoxError> {
+        loop {
+            let mut buffer = BytesMut::new();
+            while let Some(Ok(frame)) = body.frame().await {
+                let piece = frame.into_data().unwrap_or_default();
+                for part in piece.split_inclusive(|byte| *byte == b'\n') {
+                    buffer.extend_from_slice(part);
+                    if buffer.len() > EVENT_BYTES_MAX {
+                        return Err("the event is too large".into());
+                    }
+                    if !part.ends_with(b"\n") {
+                        continue;
+                    }
+                    let event = buffer.split().freeze();
+                    if self.is_stream {
+                        self.next = index_of(&event).map_or(self.next, |index| index + 1);
+                    }
+                    if events.send(Ok(Frame::data(event))).await.is_err() {
+                        return Ok(());
+                    }
+                    if !self.is_stream {
+                        // Only a connection whose response was read to its end can be used again.
+                        drop(tokio::time::timeout(RESUME_PAUSE, body.frame()).await);
+                        return Ok(());
+                    }
+                }
+            }
+            body = self.resume(upstream).await?;
+        }
+    }
+
+    async fn resume(&mut self, upstream: &Upstream) -> Result<Incoming, BoxError> {
+        self.request.target = format!("{}&waitIndex={}", self.target, self.next);
+        let deadline = Instant::now() + RESUME_TIME_MAX;
+        while Instant::now() < deadline {
+            sleep(RESUME_PAUSE).await;
+            match upstream.send(&self.request).await {
+                Ok(response) if response.status() == StatusCode::OK => return Ok(response.into_body()),
+                Ok(response) if response.status().is_client_error() => break,
+                _ => {}
+            }
+        }
+        Err("no member continues the wait".into())
+    }
+}
+
+fn index_of(event: &[u8]) -> Option<u64> {
+    serde_json::from_slice::<serde_json::Value>(event).ok()?.pointer("/node/modifiedIndex")?.as_u64()
+}

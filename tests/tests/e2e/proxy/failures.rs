@@ -1,0 +1,221 @@
+//! Each proxy with etcdctl, while members die, are replaced, or are all gone.
+
+use std::io::{self, Read as _, Write as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use ::tests::cluster::Settings;
+use ::tests::v2::V2;
+use ::tests::{Client, Cluster, Node, Program, operator, until};
+use anyhow::{Context, ensure};
+
+use crate::proxy::{Background, Kind, PATIENCE, Proxy, failure, http, node};
+
+/// Writes values that count up, each to a key of its own.
+struct Writes<'a> {
+    proxy: &'a Proxy,
+    count: usize,
+}
+
+impl Writes<'_> {
+    /// Makes three writes that succeed. One that fails is not repeated, and may have been executed.
+    fn some(&mut self) -> anyhow::Result<()> {
+        for _ in 0..3 {
+            let written = until(PATIENCE, || {
+                self.count += 1;
+                self.proxy.put(&format!("/k/{:04}", self.count), &format!("value-{}.", self.count)).ok()
+            });
+            written.with_context(|| format!("no write succeeds:\n{}", self.proxy.process.output()))?;
+        }
+        Ok(())
+    }
+}
+
+fn leader_is_killed_and_members_are_replaced(kind: Kind) -> anyhow::Result<()> {
+    let mut cluster =
+        Cluster::start(&Settings::new(&Program::kvorum()?, 3).flags(&["--strict-reconfig-check=false"]))?;
+    let setups = (0..3).map(|number| &cluster.member(number).setup);
+    let urls: Vec<String> =
+        setups.map(|setup| if kind == Kind::V2 { setup.peer_url() } else { setup.client_url() }).collect();
+    let (flags, watch): (&[&str], &[&str]) = match kind {
+        Kind::V2 => (
+            &["--proxy-refresh-interval=100"],
+            &["watch", "--forever", "--recursive", "--after-index=1", "/k"],
+        ),
+        Kind::Gateway => (&[], &["watch", "--rev=1", "--prefix", "/k"]),
+        Kind::Grpc => (&["--endpoints-auto-sync-interval=100ms"], &["watch", "--rev=1", "--prefix", "/k"]),
+    };
+    let proxy = Proxy::start(kind, &urls, flags)?;
+    proxy.put("/first", "")?;
+    let watcher = Background::start(proxy.command().args(watch))?;
+    let mut writes = Writes { proxy: &proxy, count: 0 };
+    writes.some()?;
+    watcher.wait_for(&format!("value-{}.", writes.count))?;
+
+    let leader = cluster.wait_leader()?;
+    let (dead, others) = (cluster.member(leader).client()?.id()?, cluster.others(leader));
+    cluster.member_mut(leader).kill()?;
+    writes.some()?;
+    let new = if kind == Kind::Gateway {
+        // It knows only addresses.
+        operator::replace(&mut cluster, leader)?;
+        cluster.member_mut(leader).wait_ready()?;
+        leader
+    } else {
+        operator::remove(&cluster, &others, dead)?;
+        let new = operator::add(&mut cluster, &others)?;
+        proxy.process.wait_for(&cluster.member(new).setup.client_url())?;
+        new
+    };
+    // In the end, the watch and the writes can only be at the new member.
+    for other in others {
+        let id = cluster.member(other).client()?.id()?;
+        let leader = cluster.wait_leader()?;
+        if leader != new {
+            cluster.member(leader).client()?.move_leader(cluster.member(new).client()?.id()?)?;
+        }
+        operator::remove(&cluster, &[new], id)?;
+        cluster.member_mut(other).kill()?;
+        writes.some()?;
+    }
+
+    let mut stored: Vec<(u64, String)> = if kind == Kind::V2 {
+        let listed = V2::new(&[cluster.member(new).address()], PATIENCE).ask("GET", "/k", &[])?;
+        listed.nodes().into_iter().map(|(_, value, index)| (index, value)).collect()
+    } else {
+        let pairs = cluster.member(new).client()?.list("/k")?.kvs.into_iter();
+        pairs.map(|kv| (kv.mod_revision as u64, String::from_utf8_lossy(&kv.value).into_owned())).collect()
+    };
+    stored.sort();
+    let stored: Vec<&str> = stored.iter().map(|(_, value)| value.as_str()).collect();
+    ensure!(stored.len() >= 12, "{stored:?}");
+    watcher.wait_for(stored.last().context("not empty")?)?;
+    let output = watcher.output();
+    let seen: Vec<&str> = output.lines().filter(|line| line.starts_with("value-")).collect();
+    ensure!(seen == stored, "the watch saw {seen:?} of {stored:?}");
+    cluster.done()
+}
+
+#[test]
+fn v2_proxy_outlives_all_its_members() -> anyhow::Result<()> {
+    leader_is_killed_and_members_are_replaced(Kind::V2)
+}
+
+#[test]
+fn gateway_outlives_all_its_members() -> anyhow::Result<()> {
+    leader_is_killed_and_members_are_replaced(Kind::Gateway)
+}
+
+#[test]
+fn grpc_proxy_outlives_all_its_members() -> anyhow::Result<()> {
+    leader_is_killed_and_members_are_replaced(Kind::Grpc)
+}
+
+#[test]
+fn proxies_explain_an_outage_and_recover() -> anyhow::Result<()> {
+    let mut node = node()?;
+    let kinds = [Kind::V2, Kind::Gateway, Kind::Grpc];
+    let start_all = |node: &Node| {
+        kinds.map(|kind| Proxy::of(kind, node, &[])).into_iter().collect::<anyhow::Result<Vec<_>>>()
+    };
+    let mut proxies = start_all(&node)?;
+    proxies.iter().try_for_each(|proxy| proxy.put("/k", "before"))?;
+    node.kill()?;
+    proxies.extend(start_all(&node)?);
+    for (number, proxy) in proxies.iter().enumerate() {
+        // The first request may find a connection that is not known to be dead yet.
+        let health = proxy.http("GET", "/health")?;
+        let expect = if number == 3 { "no member has answered" } else { "no member is reachable" };
+        ensure!(
+            health.status >= 502 && health.body_text().contains(expect),
+            "{number}: {}",
+            health.body_text()
+        );
+        let error = failure(proxy.put("/k", "during"))?;
+        // etcdctl for v2 prints only the status.
+        let expect = if proxy.kind == Kind::V2 { "client: etcd member" } else { expect };
+        ensure!(error.contains(expect), "{number}: {error}");
+    }
+    node.restart()?;
+    for proxy in &proxies {
+        until(PATIENCE, || proxy.put("/k", "after").ok()).with_context(|| proxy.process.output())?;
+        ensure!(proxy.http("GET", "/health")?.status == 200);
+    }
+    Ok(())
+}
+
+/// Forwards connections to `node`. While `is_armed`, it passes the next request that contains `cut-here` to the member,
+/// and disconnects its client before the response.
+fn relay(listener: TcpListener, node: &Node, is_armed: &Arc<AtomicBool>) {
+    let (address, is_armed) = (node.address(), Arc::clone(is_armed));
+    let forward = move |mut client: TcpStream, is_armed: Arc<AtomicBool>| -> io::Result<()> {
+        let mut member = TcpStream::connect(address)?;
+        let (mut from, mut to) = (member.try_clone()?, client.try_clone()?);
+        // After a cut, it still reads, because a member withdraws the write of a client that has left.
+        thread::spawn(move || io::copy(&mut from, &mut to).or_else(|_| io::copy(&mut from, &mut io::sink())));
+        let mut buffer = vec![0; 65_536];
+        loop {
+            let length = client.read(&mut buffer)?;
+            let is_marked = buffer[..length].windows(8).any(|word| word == b"cut-here");
+            let is_cut = is_marked && is_armed.swap(false, Ordering::SeqCst);
+            if is_cut {
+                client.shutdown(Shutdown::Both)?;
+            }
+            member.write_all(&buffer[..length])?;
+            if is_cut || length == 0 {
+                return Ok(());
+            }
+        }
+    };
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let is_armed = Arc::clone(&is_armed);
+            thread::spawn(move || forward(client, is_armed));
+        }
+    });
+}
+
+#[test]
+fn a_write_without_a_response_is_not_repeated_but_a_read_is() -> anyhow::Result<()> {
+    let listeners = [TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?];
+    let urls = listeners.iter().map(|listener| Ok(format!("http://{}", listener.local_addr()?)));
+    let urls = urls.collect::<io::Result<Vec<String>>>()?;
+    let node = Node::start(&Program::kvorum()?, &["--advertise-client-urls", &urls.join(",")])?;
+    let is_armed = Arc::new(AtomicBool::new(false));
+    for listener in listeners {
+        relay(listener, &node, &is_armed);
+    }
+    let arm = || {
+        ensure!(!is_armed.swap(true, Ordering::SeqCst), "the last request was not cut");
+        Ok(())
+    };
+
+    let proxy = Proxy::start(Kind::Grpc, &urls, &[])?;
+    arm()?;
+    let error = failure(proxy.put("cut-here", "once"))?;
+    ensure!(error.contains("may have been executed"), "{error}");
+    let direct = Client::new(node.address())?;
+    let stored = until(PATIENCE, || direct.list("cut-here").ok()?.kvs.pop()).context("it was executed")?;
+    ensure!(stored.version == 1, "{stored:?}");
+    arm()?;
+    ensure!(Client::new(proxy.address)?.get("cut-here")?.as_deref() == Some("once"));
+
+    let proxy = Proxy::of(Kind::V2, &node, &[])?;
+    arm()?;
+    let reply = proxy.http("POST", "/v2/keys/cut-here?value=once")?;
+    ensure!(
+        reply.status == 502 && reply.body_text().contains("may have been executed"),
+        "{}",
+        reply.body_text()
+    );
+    let executed = until(PATIENCE, || {
+        http(node.address(), "GET", "/v2/keys/cut-here").ok().filter(|reply| reply.status == 200)
+    });
+    executed.context("it was executed")?;
+    arm()?;
+    let listed = proxy.http("GET", "/v2/keys/cut-here?quorum=true")?.body_text();
+    ensure!(listed.matches("once").count() == 1, "{listed}");
+    arm()
+}

@@ -1,0 +1,164 @@
+//! The services of the gRPC proxy besides watches, its namespace, and its member list.
+
+use std::process::Command;
+
+use ::tests::client::{channel, runtime};
+use ::tests::{Client, Program, until};
+use anyhow::{Context, ensure};
+use proto::etcdserverpb::LeaseKeepAliveRequest;
+use proto::etcdserverpb::lease_client::LeaseClient;
+use proto::v3electionpb::election_client::ElectionClient;
+use proto::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest};
+use proto::v3lockpb::lock_client::LockClient;
+use proto::v3lockpb::{LockRequest, UnlockRequest};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+
+use crate::proxy::{Background, Kind, PATIENCE, Proxy, failure, http, node, wait_metric};
+
+#[test]
+fn etcdctl_uses_leases_locks_and_snapshots() -> anyhow::Result<()> {
+    let node = node()?;
+    let proxy = Proxy::of(Kind::Grpc, &node, &["--max-send-bytes=1000", "--max-recv-bytes=100000"])?;
+    let lease = format!("{:x}", Client::new(proxy.address)?.lease(60)?);
+    proxy.etcdctl(&["put", "k", "v", "--lease", &lease])?;
+    Background::start(proxy.command().args(["lease", "keep-alive", &lease]))?
+        .wait_for("keepalived with TTL(60)")?;
+    ensure!(proxy.etcdctl(&["lock", "l", "echo", "locked"])?.contains("locked"));
+    ensure!(proxy.etcdctl(&["endpoint", "status"])?.contains(", true, "));
+    let folder = tempfile::tempdir()?;
+    let file = folder.path().join("snapshot").display().to_string();
+    proxy.etcdctl(&["snapshot", "save", &file])?;
+    ensure!(
+        proxy.etcdctl(&["snapshot", "status", &file])?.contains(", 4, "),
+        "the revision after put, lock and unlock"
+    );
+
+    ensure!(failure(proxy.put("k", &"x".repeat(1000)))?.contains("larger than"));
+    Client::new(node.address())?.put("large", &"x".repeat(100_000))?;
+    ensure!(failure(proxy.etcdctl(&["get", "large"]))?.contains("larger than max"));
+    let labels = r#"grpc_code="OK",grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary""#;
+    wait_metric(proxy.address, "/proxy/metrics", &format!("grpc_server_handled_total{{{labels}}} 1"))?;
+    wait_metric(proxy.address, "/metrics", "etcd_server_has_leader 1")
+}
+
+#[test]
+fn a_namespace_hides_its_prefix_and_all_other_keys() -> anyhow::Result<()> {
+    let node = node()?;
+    let (proxy, direct) =
+        (Proxy::of(Kind::Grpc, &node, &["--namespace=app/"])?, Client::new(node.address())?);
+    let watcher = Background::start(proxy.command().args(["watch", "--rev=1", "--prev-kv", "--prefix", ""]))?;
+    let lease = direct.lease(60)?;
+    for outside in ["app", "app0", "z"] {
+        direct.put_leased(outside, lease)?;
+    }
+    let hex = format!("{lease:x}");
+    proxy.put("a", "1")?;
+    ensure!(proxy.etcdctl(&["put", "a", "2", "--prev-kv", "--lease", &hex])? == "OK\na\n1\n");
+    ensure!(direct.get("app/a")?.as_deref() == Some("2"));
+    for all in [&["get", "", "--prefix"], &["get", "a", "--from-key"], &["get", "a", "zz"]] {
+        ensure!(proxy.etcdctl(all)? == "a\n2\n", "{all:?}");
+    }
+    ensure!(proxy.etcdctl(&["lease", "timetolive", "--keys", &hex])?.contains("attached keys([a])"));
+    let script = r#"printf 'value("a") = "2"\n\nget a\nput b 3\n\n\n' | etcdctl --endpoints "$0" txn"#;
+    let txn = Command::new("sh").args(["-c", script, &proxy.url()]).env("ETCDCTL_API", "3").output()?;
+    ensure!(txn.stdout == b"SUCCESS\n\na\n2\n\nOK\n", "{txn:?}");
+    ensure!(proxy.etcdctl(&["del", "", "--prefix", "--prev-kv"])? == "2\na\n2\nb\n3\n");
+    ensure!(direct.list("app")?.count == 2 && direct.get("z")?.is_some());
+    ensure!(failure(proxy.put("", "v"))?.contains("key is not provided"));
+    watcher.wait_for("DELETE\nb\n3\nb\n")?;
+    ensure!(watcher.output().starts_with("PUT\na\n1\nPUT\na\n1\na\n2\n"), "{}", watcher.output());
+
+    let channel = channel(proxy.address, PATIENCE)?;
+    let (mut locks, mut elections) = (LockClient::new(channel.clone()), ElectionClient::new(channel));
+    let key = runtime().block_on(locks.lock(LockRequest { name: "lock".into(), lease }))?.into_inner().key;
+    ensure!(key.starts_with(b"lock/") && direct.list("app/lock/")?.count == 1, "{key:?}");
+    runtime().block_on(async {
+        locks.unlock(UnlockRequest { key }).await?;
+        let campaign = CampaignRequest { name: "vote".into(), lease, value: "1".into() };
+        let leader = elections.campaign(campaign).await?.into_inner().leader;
+        elections.proclaim(ProclaimRequest { leader: leader.clone(), value: "2".into() }).await?;
+        let mut observed = elections.observe(LeaderRequest { name: "vote".into() }).await?.into_inner();
+        let kv = observed.message().await?.and_then(|response| response.kv).context("a leader")?;
+        ensure!(kv.key.starts_with(b"vote/") && kv.value == "2", "{kv:?}");
+        elections.resign(ResignRequest { leader }).await?;
+        Ok(())
+    })?;
+    ensure!(direct.list("app/")?.count == 0);
+    Ok(())
+}
+
+#[test]
+fn a_burst_of_canceled_calls_does_not_end_the_calls_of_others() -> anyhow::Result<()> {
+    const CALLS: usize = 3000;
+    let node = node()?;
+    let proxy = Proxy::of(Kind::Grpc, &node, &[])?;
+    let id = Client::new(node.address())?.lease(60)?;
+    let keep_alive = async |mut client: LeaseClient<Channel>| {
+        let (requests, receiver) = mpsc::channel(1);
+        requests.send(LeaseKeepAliveRequest { id }).await?;
+        let mut responses = client.lease_keep_alive(ReceiverStream::new(receiver)).await?.into_inner();
+        responses.message().await?.context("a response")?;
+        anyhow::Ok((requests, responses))
+    };
+    let (requests, mut responses) =
+        runtime().block_on(keep_alive(LeaseClient::new(channel(proxy.address, PATIENCE)?)))?;
+    // The connection ends with its runtime.
+    let connection = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let client = connection.block_on(LeaseClient::connect(proxy.url()))?;
+    let calls = (0..CALLS)
+        .map(|_| connection.block_on(keep_alive(client.clone())))
+        .collect::<anyhow::Result<Vec<_>>>()?;
+    // All are reset at once, while responses are on their way.
+    calls.iter().try_for_each(|(requests, _)| requests.try_send(LeaseKeepAliveRequest { id }))?;
+    connection.block_on(tokio::task::yield_now());
+    drop(connection);
+    let ended = || -> Option<usize> {
+        let page = http(node.address(), "GET", "/metrics").ok()?.body_text();
+        let lines = page
+            .lines()
+            .filter(|line| line.starts_with("grpc_server_handled_total") && line.contains("KeepAlive"));
+        lines.map(|line| line.rsplit(' ').next()?.parse::<usize>().ok()).sum()
+    };
+    until(PATIENCE, || (ended()? >= CALLS).then_some(())).context("the calls end at the member")?;
+    requests.try_send(LeaseKeepAliveRequest { id })?;
+    ensure!(runtime().block_on(responses.message())?.is_some_and(|response| response.ttl == 60));
+    Ok(())
+}
+
+#[test]
+fn the_member_list_names_proxies() -> anyhow::Result<()> {
+    let node = node()?;
+    let start = |flags: &[&str]| Proxy::of(Kind::Grpc, &node, flags);
+    let urls = |proxy: &Proxy| -> anyhow::Result<Vec<String>> {
+        Ok(Client::new(proxy.address)?
+            .members()?
+            .into_iter()
+            .flat_map(|member| member.client_ur_ls)
+            .collect())
+    };
+    ensure!(urls(&start(&["--advertise-client-url=one.test:1"])?)? == ["one.test:1"]);
+    ensure!(urls(&start(&["--advertise-client-url="])?)? == [node.url()]);
+    let registered =
+        |url| start(&["--resolver-prefix=proxies", "--resolver-ttl=2", "--advertise-client-url", url]);
+    let (one, two) = (registered("one.test:1")?, registered("two.test:1")?);
+    until(PATIENCE, || (urls(&two).ok()? == ["one.test:1", "two.test:1"]).then_some(()))
+        .context("both are listed")?;
+    drop(one);
+    until(PATIENCE, || (urls(&two).ok()? == ["two.test:1"]).then_some(())).context("one is left")?;
+    ensure!(Client::new(node.address())?.list("proxies/")?.count == 1);
+    Ok(())
+}
+
+#[test]
+fn flags_without_effect_are_logged_or_refused() -> anyhow::Result<()> {
+    let proxy = Proxy::of(Kind::Grpc, &node()?, &["--enable-pprof", "--tls-min-version=TLS1.3"])?;
+    ensure!(proxy.process.output().matches("flag has no effect").count() == 2, "{}", proxy.process.output());
+    let output = Program::kvorum()?.run(&["grpc-proxy", "start", "--experimental-leasing-prefix=x"])?;
+    ensure!(
+        !output.status.success() && String::from_utf8_lossy(&output.stderr).contains("has no cache"),
+        "{output:?}"
+    );
+    Ok(())
+}

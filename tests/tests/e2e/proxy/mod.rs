@@ -1,0 +1,170 @@
+//! The three proxies as processes, in front of real members. docs/operations/proxies.md describes them.
+
+mod failures;
+mod grpc;
+mod tcp;
+mod tls;
+mod v2;
+mod watches;
+
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use ::tests::{Node, Program, etcdctl, free_port, http1, until};
+use anyhow::{Context, ensure};
+use tempfile::TempDir;
+
+const PATIENCE: Duration = Duration::from_secs(20);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    V2,
+    Gateway,
+    Grpc,
+}
+
+/// A process whose output is in a file. It is killed when this is dropped.
+struct Background {
+    child: Child,
+    folder: TempDir,
+}
+
+impl Background {
+    fn start(command: &mut Command) -> anyhow::Result<Self> {
+        let folder = tempfile::tempdir()?;
+        let output = File::create(folder.path().join("output"))?;
+        command.current_dir(folder.path()).stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
+        Ok(Self { child: command.spawn()?, folder })
+    }
+
+    fn output(&self) -> String {
+        fs::read_to_string(self.folder.path().join("output")).unwrap_or_default()
+    }
+
+    fn wait_for(&self, text: &str) -> anyhow::Result<()> {
+        let found = until(PATIENCE, || self.output().contains(text).then_some(()));
+        found.with_context(|| format!("no {text:?} in:\n{}", self.output()))
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+struct Proxy {
+    kind: Kind,
+    address: SocketAddr,
+    process: Background,
+}
+
+impl Proxy {
+    /// `members` are peer URLs for the v2 proxy, and client URLs for the others.
+    fn start(kind: Kind, members: &[String], flags: &[&str]) -> anyhow::Result<Self> {
+        Self::start_by(Command::new(Program::kvorum()?.path), kind, members, flags)
+    }
+
+    fn start_by(
+        mut command: Command,
+        kind: Kind,
+        members: &[String],
+        flags: &[&str],
+    ) -> anyhow::Result<Self> {
+        let address = SocketAddr::from(([127, 0, 0, 1], free_port()?));
+        let (listen, endpoints) =
+            (format!("--listen-addr={address}"), format!("--endpoints={}", members.join(",")));
+        let ready = match kind {
+            Kind::V2 => {
+                command.args(["--proxy=on", &format!("--listen-client-urls=http://{address}")]);
+                let pairs: Vec<String> =
+                    (1..).zip(members).map(|(number, url)| format!("m{number}={url}")).collect();
+                command.args((!pairs.is_empty()).then(|| format!("--initial-cluster={}", pairs.join(","))));
+                "v2 proxy started listening"
+            }
+            Kind::Gateway => {
+                command.args(["gateway", "start", &listen, &endpoints]);
+                "ready to proxy client requests"
+            }
+            Kind::Grpc => {
+                command.args(["grpc-proxy", "start", &listen, &endpoints]);
+                "started gRPC proxy"
+            }
+        };
+        let process = Background::start(command.args(flags))?;
+        process.wait_for(ready)?;
+        Ok(Self { kind, address, process })
+    }
+
+    fn of(kind: Kind, node: &Node, flags: &[&str]) -> anyhow::Result<Self> {
+        let url = if kind == Kind::V2 { peer_url(node) } else { node.url() };
+        Self::start(kind, &[url], flags)
+    }
+
+    fn url(&self) -> String {
+        format!("http://{}", self.address)
+    }
+
+    /// etcdctl for this proxy, with the API that it serves.
+    fn command(&self) -> Command {
+        let mut command = Command::new("etcdctl");
+        command.args(["--endpoints", &self.url()]);
+        match self.kind {
+            // Otherwise, it asks for the members, and goes around the proxy.
+            Kind::V2 => command.env("ETCDCTL_API", "2").args(["--no-sync", "--total-timeout=10s"]),
+            _ => command.env("ETCDCTL_API", "3").arg("--command-timeout=10s"),
+        };
+        command
+    }
+
+    fn put(&self, key: &str, value: &str) -> anyhow::Result<()> {
+        let output =
+            self.command().args([if self.kind == Kind::V2 { "set" } else { "put" }, key, value]).output()?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        Ok(())
+    }
+
+    fn etcdctl(&self, arguments: &[&str]) -> anyhow::Result<String> {
+        etcdctl::run(&self.url(), arguments)
+    }
+
+    fn http(&self, method: &str, target: &str) -> anyhow::Result<http1::Reply> {
+        http(self.address, method, target)
+    }
+}
+
+fn node() -> anyhow::Result<Node> {
+    Node::start(&Program::kvorum()?, &[])
+}
+
+fn peer_url(node: &Node) -> String {
+    format!("http://127.0.0.1:{}", node.peer_port())
+}
+
+fn http(address: SocketAddr, method: &str, target: &str) -> anyhow::Result<http1::Reply> {
+    Ok(http1::exchange(address, &http1::request(method, target, &[], None), PATIENCE)?)
+}
+
+/// Waits until a page of metrics has this line.
+fn wait_metric(address: SocketAddr, path: &str, line: &str) -> anyhow::Result<()> {
+    let mut page = String::new();
+    let found = until(PATIENCE, || {
+        page = http(address, "GET", path).ok()?.body_text();
+        page.lines().any(|found| found == line).then_some(())
+    });
+    let name = line.split([' ', '{']).next().unwrap_or_default();
+    found.with_context(|| {
+        format!("no {line}: {:?}", page.lines().filter(|line| line.starts_with(name)).collect::<Vec<_>>())
+    })
+}
+
+/// The text of the error that `result` must be.
+fn failure<T: std::fmt::Debug>(result: anyhow::Result<T>) -> anyhow::Result<String> {
+    match result {
+        Ok(value) => anyhow::bail!("it succeeds: {value:?}"),
+        Err(error) => Ok(format!("{error:#}")),
+    }
+}

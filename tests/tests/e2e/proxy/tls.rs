@@ -1,0 +1,151 @@
+//! TLS on both sides of the proxies, and whose permissions their certificates carry.
+
+use std::fs;
+use std::process::Command;
+
+use ::tests::{Program, etcdctl, free_port};
+use anyhow::ensure;
+use tempfile::TempDir;
+
+use crate::proxy::{Background, Kind, Proxy, failure};
+
+/// Creates a CA, and certificates for 127.0.0.1: `member`, `root`, and `nameless` without a common name.
+const CERTIFICATES: &str = r#"
+new() { openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 "$@"; }
+new -subj /CN=ca -keyout ca.key -out ca.pem
+for pair in member:/CN=member root:/CN=root nameless:/O=proxy; do
+  new -subj "${pair#*:}" -keyout "${pair%:*}.key" -out "${pair%:*}.pem" -CA ca.pem -CAkey ca.key \
+    -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE
+done
+"#;
+
+/// A member that requires certificates on both its ports, and takes their names for users.
+struct Secured {
+    folder: TempDir,
+    url: String,
+    peer_url: String,
+}
+
+impl Secured {
+    fn start() -> anyhow::Result<(Self, Background)> {
+        let folder = tempfile::tempdir()?;
+        let made = Command::new("sh").args(["-ec", CERTIFICATES]).current_dir(&folder).output()?;
+        ensure!(made.status.success(), "{made:?}");
+        let url = || anyhow::Ok(format!("https://127.0.0.1:{}", free_port()?));
+        let this = Self { folder, url: url()?, peer_url: url()? };
+        let mut command = Command::new(Program::kvorum()?.path);
+        command.args([
+            "--listen-client-urls",
+            &format!("{},{}", this.url, this.socket_url()),
+            "--advertise-client-urls",
+            &this.url,
+        ]);
+        command.args(["--listen-peer-urls", &this.peer_url, "--initial-advertise-peer-urls", &this.peer_url]);
+        command.args(["--enable-v2", "--client-cert-auth", "--bcrypt-cost=4"]);
+        command.args(this.server_flags("", "member")).args(this.server_flags("peer-", "member"));
+        let member = Background::start(&mut command)?;
+        member.wait_for("ready to serve client requests")?;
+        Ok((this, member))
+    }
+
+    /// The name of the file is the name in the certificate.
+    fn socket_url(&self) -> String {
+        format!("unixs://{}", self.folder.path().join("127.0.0.1:1").display())
+    }
+
+    fn flags(&self, flags: [&str; 3], name: &str) -> Vec<String> {
+        let files = [format!("{name}.pem"), format!("{name}.key"), "ca.pem".to_owned()];
+        let flag = |(flag, file)| format!("--{flag}={}", self.folder.path().join::<String>(file).display());
+        flags.into_iter().zip(files).map(flag).collect()
+    }
+
+    fn server_flags(&self, side: &str, name: &str) -> Vec<String> {
+        let flags = ["cert-file", "key-file", "trusted-ca-file"].map(|flag| format!("{side}{flag}"));
+        self.flags(flags.each_ref().map(String::as_str), name)
+    }
+
+    fn client_flags(&self, name: &str) -> Vec<String> {
+        self.flags(["cert", "key", "cacert"], name)
+    }
+
+    fn etcdctl(&self, url: &str, arguments: &[&str]) -> anyhow::Result<String> {
+        etcdctl::run(url, &[&words(&self.client_flags("root")), arguments].concat())
+    }
+
+    /// The output of curl, with the certificate of `root` or without one.
+    fn curl(&self, with_certificate: bool, arguments: &[&str]) -> anyhow::Result<String> {
+        let mut command = Command::new("curl");
+        command.current_dir(&self.folder).args(["-sS", "-m", "10", "--noproxy", "*", "--cacert", "ca.pem"]);
+        if with_certificate {
+            command.args(["--cert", "root.pem", "--key", "root.key"]);
+        }
+        let output = command.args(arguments).output()?;
+        ensure!(output.status.success(), "{output:?}");
+        Ok(String::from_utf8(output.stdout)?)
+    }
+}
+
+fn words(flags: &[String]) -> Vec<&str> {
+    flags.iter().map(String::as_str).collect()
+}
+
+#[test]
+fn the_grpc_proxy_has_tls_on_both_sides_and_lends_no_user() -> anyhow::Result<()> {
+    let (secured, _member) = Secured::start()?;
+    let flags = [secured.client_flags("nameless"), secured.server_flags("", "member")].concat();
+    // Without a scheme, the flags decide.
+    let proxy = Proxy::start(Kind::Grpc, &[secured.url.replace("https://", "")], &words(&flags))?;
+    let unconnected = Proxy::start(Kind::Grpc, &[secured.socket_url()], &words(&flags))?;
+    let url = format!("https://{}", proxy.address);
+    etcdctl::found_users(|arguments| secured.etcdctl(&url, arguments).map(drop))?;
+    secured.etcdctl(&url, &["--user=root:secret", "put", "key-a", "1"])?;
+    ensure!(secured.etcdctl(&url, &["--user=ana:word", "get", "key-a"])? == "key-a\n1\n");
+    ensure!(secured.curl(true, &[&format!("{url}/health")])?.contains(r#""health":"true""#));
+    failure(secured.curl(false, &[&format!("{url}/health")]))?;
+    // The certificate of root works at the member, but neither from a client of the proxy nor from the proxy itself.
+    secured.etcdctl(&secured.url, &["get", "key-a"])?;
+    for kind in ["pem", "key"] {
+        let file = |name| secured.folder.path().join(format!("{name}.{kind}"));
+        fs::copy(file("root"), file("nameless"))?;
+    }
+    for url in [url, format!("https://{}", unconnected.address)] {
+        let error = failure(secured.etcdctl(&url, &["get", "key-a"]))?;
+        ensure!(error.contains("user name is empty"), "{error}");
+    }
+    let listen = format!("--listen-addr=127.0.0.1:{}", free_port()?);
+    let start = ["grpc-proxy", "start", &listen, "--endpoints", &secured.url];
+    let output = Program::kvorum()?.run(&[&start[..], &words(&flags)].concat())?;
+    ensure!(
+        String::from_utf8_lossy(&output.stderr).contains("cert has non empty Common Name (root)"),
+        "{output:?}"
+    );
+    Ok(())
+}
+
+#[test]
+fn the_gateway_passes_tls_through() -> anyhow::Result<()> {
+    let (secured, _member) = Secured::start()?;
+    let proxy = Proxy::start(Kind::Gateway, std::slice::from_ref(&secured.url), &[])?;
+    let url = format!("https://{}", proxy.address);
+    etcdctl::found_users(|arguments| secured.etcdctl(&url, arguments).map(drop))?;
+    ensure!(secured.etcdctl(&url, &["put", "k", "by the certificate of root"])? == "OK\n");
+    Ok(())
+}
+
+#[test]
+fn the_v2_proxy_has_tls_on_both_sides() -> anyhow::Result<()> {
+    let (secured, _member) = Secured::start()?;
+    let url = format!("https://127.0.0.1:{}", free_port()?);
+    let listen = vec![format!("--listen-client-urls={url}")];
+    let flags =
+        [secured.server_flags("", "nameless"), secured.server_flags("peer-", "member"), listen].concat();
+    let peers = std::slice::from_ref(&secured.peer_url);
+    let _proxy = Proxy::start(Kind::V2, peers, &words(&flags))?;
+    let key = format!("{url}/v2/keys/k");
+    ensure!(secured.curl(true, &["-XPUT", "-dvalue=1", &key])?.contains(r#""action":"set""#));
+    failure(secured.curl(false, &[&key]))?;
+    // As on hosts with Flannel: plain HTTP for local clients, and the peer certificate for the members.
+    let local = Proxy::start(Kind::V2, peers, &words(&secured.server_flags("peer-", "member")))?;
+    ensure!(local.http("GET", "/v2/keys/k")?.body_text().contains(r#""value":"1""#));
+    local.process.wait_for("give the permissions of this v2 user")
+}
