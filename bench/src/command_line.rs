@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
-use crate::compare::{RoomSettings, SYSTEM_NAMES, Settings, Suite};
+use crate::compare::{ProxySettings, RoomSettings, SYSTEM_NAMES, Settings, Suite};
 use crate::load::{CONNECTIONS, Plan, Until};
 use crate::stream::{SCENARIOS, Scenario, Target};
 use crate::workload::{Kind, Shape};
@@ -40,6 +40,8 @@ pub(crate) enum Verb {
     Compare(Settings),
     /// Large databases and compaction.
     Room(RoomSettings),
+    /// A comparison of gRPC proxies.
+    Proxy(ProxySettings),
 }
 
 /// Parses the command line. Help and errors exit the process.
@@ -50,6 +52,11 @@ pub(crate) fn parse() -> Result<Verb> {
         Some(("stream", matches)) => stream(matches),
         Some(("compare", matches)) => compare(matches).map(Verb::Compare),
         Some(("room", matches)) => room(matches).map(Verb::Room),
+        Some(("proxy", matches)) => Ok(Verb::Proxy(ProxySettings {
+            systems: list(matches, "systems"),
+            kvorum: matches.get_one::<String>("kvorum").map(PathBuf::from),
+            rounds: matches.get_one::<u64>("rounds").copied().unwrap_or(1),
+        })),
         _ => bail!("a command is required, see --help"),
     }
 }
@@ -62,6 +69,7 @@ fn command() -> Command {
         .subcommand(stream_command())
         .subcommand(compare_command())
         .subcommand(room_command())
+        .subcommand(proxy_command())
 }
 
 fn number(name: &'static str, default: &'static str, help: &'static str) -> Arg {
@@ -326,6 +334,14 @@ fn compare(matches: &ArgMatches) -> Result<Settings> {
     })
 }
 
+fn proxy_command() -> Command {
+    Command::new("proxy")
+        .about("Compares gRPC proxies with 10,000 watchers of one prefix")
+        .arg(systems())
+        .arg(text("kvorum", "PATH", "The kvorum program [default: next to this program]"))
+        .arg(number("rounds", "3", "Number of repetitions").value_parser(value_parser!(u64).range(1..=99)))
+}
+
 fn room_command() -> Command {
     Command::new("room")
         .about("Compares a large and a small database; measures compaction and defragmentation under load")
@@ -388,7 +404,7 @@ mod tests {
             let matches = load_command().try_get_matches_from(args).expect("good flags");
             match load(&matches).expect("a good plan") {
                 Verb::Load { plan, .. } => plan.until,
-                Verb::Compare(_) | Verb::Room(_) | Verb::Stream { .. } => unreachable!("the verb was load"),
+                _ => unreachable!("the verb was load"),
             }
         };
         assert!(matches!(until(&["load", "fill"]), Until::Calls(u64::MAX)));

@@ -68,6 +68,7 @@ async fn act(verb: Verb) -> Result<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
         Verb::Compare(settings) => compare::run(&settings).await,
+        Verb::Proxy(settings) => compare::run_proxy(&settings).await,
         Verb::Room(settings) => compare::run_room(&settings).await,
     }
 }

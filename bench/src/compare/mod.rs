@@ -10,6 +10,7 @@ mod join;
 mod machine;
 mod million;
 mod points;
+mod proxy;
 mod room;
 mod server;
 mod slow;
@@ -29,6 +30,7 @@ use tempfile::TempDir;
 use self::cluster::Cluster;
 use self::join::Join;
 use self::million::Million;
+pub(crate) use self::proxy::{ProxySettings, run as run_proxy};
 pub(crate) use self::room::{RoomSettings, run as run_room};
 
 use self::points::{CLUSTER_GROUPS, GROUPS, Group, JOIN, MILLION, Place, Point};

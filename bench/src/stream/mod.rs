@@ -18,6 +18,7 @@ mod lag;
 mod link;
 mod many;
 mod meter;
+pub(crate) mod shared;
 mod v2_expiry;
 mod v2_wait;
 mod watch;
