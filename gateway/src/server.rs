@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::error::Error;
 use std::future::Future;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -75,6 +75,7 @@ pub struct Gateway {
     lanes: Arc<[Handle]>,
     is_monitor: bool,
     is_json_shut: bool,
+    takes_plain: bool,
     tracer: Option<Tracer>,
     is_ready: Option<watch::Receiver<bool>>,
 }
@@ -114,6 +115,7 @@ impl Gateway {
             lanes: lanes.into(),
             is_monitor: false,
             is_json_shut: false,
+            takes_plain: false,
             tracer: None,
             is_ready: None,
         }
@@ -131,6 +133,12 @@ impl Gateway {
         Self { is_json_shut: true, ..self }
     }
 
+    /// Also serves connections without TLS on a TCP listener that has it.
+    #[must_use]
+    pub fn also_plain(self) -> Self {
+        Self { takes_plain: true, ..self }
+    }
+
     /// Answers only `/metrics` and health checks over HTTP/1 until `is_ready` is true. Other connections wait.
     #[must_use]
     pub fn held_until(self, is_ready: watch::Receiver<bool>) -> Self {
@@ -145,7 +153,7 @@ impl Gateway {
     }
 
     /// Serves `listener` until `shutdown` is ready, then waits up to [`Limits::drain_time_max`] for requests in
-    /// progress. `tls` is only used for TCP.
+    /// progress.
     pub async fn serve(
         &self,
         listener: impl Into<Listener>,
@@ -230,7 +238,7 @@ impl Gateway {
             Arrived::Unix(stream) => {
                 match UnixStream::from_std(stream) {
                     // Boxed, so that TCP connections do not need memory for it.
-                    Ok(stream) => Box::pin(self.serve_connection(stream, plain, leave)).await,
+                    Ok(stream) => Box::pin(self.serve_unix(stream, tls, plain, leave)).await,
                     Err(error) => debug!(%error, "the connection was closed immediately"),
                 }
                 return drop(slot);
@@ -240,24 +248,49 @@ impl Gateway {
             Ok(stream) => stream,
             Err(error) => return debug!(%error, "the connection was closed immediately"),
         };
+        let is_plain = self.takes_plain && Box::pin(begins_plain(&stream, &leave)).await;
+        match tls.filter(|_| !is_plain) {
+            None => self.serve_connection(stream, plain, leave).await,
+            // Boxed, so that connections without TLS do not need memory for it.
+            Some(tls) => Box::pin(self.serve_tls(&tls, tls.accept(stream), plain, leave)).await,
+        }
+        drop(slot);
+    }
+
+    async fn serve_unix(
+        self,
+        stream: UnixStream,
+        tls: Option<Arc<Server>>,
+        plain: Connection,
+        leave: Shutdown,
+    ) {
         match tls {
             None => self.serve_connection(stream, plain, leave).await,
             Some(tls) => {
-                // Boxed, so that connections without TLS do not need memory for it.
-                let handshake =
-                    Box::pin(async { leave.token().run_until_cancelled(tls.accept(stream)).await.flatten() });
-                if let Some(Session { stream, peer_name }) = handshake.await {
-                    let revoked = tls.revoked(&stream);
-                    let connection = Connection { peer_name, is_encrypted: true, ..plain };
-                    tokio::select! {
-                        biased;
-                        () = Box::pin(self.serve_connection(stream, connection, leave)) => {}
-                        () = revoked => {}
-                    }
-                }
+                let handshake = tls.accept_stream(stream, (Ipv4Addr::LOCALHOST, 0).into());
+                self.serve_tls(&tls, handshake, plain, leave).await;
             }
         }
-        drop(slot);
+    }
+
+    async fn serve_tls<S>(
+        self,
+        tls: &Server,
+        handshake: impl Future<Output = Option<Session<S>>>,
+        plain: Connection,
+        leave: Shutdown,
+    ) where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        let session = leave.token().run_until_cancelled(handshake).await.flatten();
+        let Some(Session { stream, peer_name }) = session else { return };
+        let revoked = tls.revoked(&stream);
+        let connection = Connection { peer_name, is_encrypted: true, ..plain };
+        tokio::select! {
+            biased;
+            () = Box::pin(self.serve_connection(stream, connection, leave)) => {}
+            () = revoked => {}
+        }
     }
 
     /// Waits until a connection may be served, and returns what was read from it meanwhile.
@@ -348,6 +381,16 @@ impl Gateway {
             }
         }
     }
+}
+
+/// Whether a client does not begin with a TLS handshake. A silent one counts as plain, and is closed for that.
+async fn begins_plain(stream: &TcpStream, leave: &Shutdown) -> bool {
+    const HANDSHAKE_RECORD: u8 = 0x16;
+    const SILENCE_MAX: Duration = Duration::from_secs(10);
+    let mut first = [0];
+    // After any failure, the byte is still zero.
+    drop(leave.token().run_until_cancelled(tokio::time::timeout(SILENCE_MAX, stream.peek(&mut first))).await);
+    first != [HANDSHAKE_RECORD]
 }
 
 /// The memory for the head of a request, roughly.

@@ -75,6 +75,8 @@ impl DiscoveryError {
     pub(crate) fn hint(&self) -> &'static str {
         match self {
             Self::Url(..) | Self::Tls(_) => "",
+            // The errors of v2 begin with their code, and those of v3 have their own advice.
+            Self::Refused(text) if text.starts_with("discovery: ") => "",
             Self::BadEndpoint => {
                 "; --discovery must be a URL from a discovery service, or a v2 key in an etcd or Kvorum cluster"
             }
@@ -98,8 +100,11 @@ impl DiscoveryError {
 }
 
 /// Registers with the discovery service, and waits for the other members. Retries while the service fails.
-pub(crate) async fn meet(plan: &Plan, url: &str) -> Result<Beginning, BootstrapError> {
-    let place = Place::parse(url)?;
+pub(crate) async fn meet(plan: &Plan, url: &str, proxy: Option<&str>) -> Result<Beginning, BootstrapError> {
+    let mut place = Place::parse(url)?;
+    // The URL of the proxy may contain a password.
+    let invalid = |_| DiscoveryError::Url("--discovery-proxy".to_owned(), "it cannot be parsed");
+    place.service.proxy = proxy.map(str::parse).transpose().map_err(invalid)?;
     let own_urls: Vec<String> = plan.peer_urls.iter().map(ToString::to_string).collect();
     let own = member_id(&own_urls, url);
     let pairs: Vec<String> = own_urls.iter().map(|url| format!("{}={url}", plan.name)).collect();
@@ -219,7 +224,7 @@ impl Place {
         if path.is_empty() {
             return Err(refused("it has no path, which identifies the cluster"));
         }
-        Ok(Self { service: Service { url: service, tls }, path })
+        Ok(Self { service: Service { url: service, tls, proxy: None }, path })
     }
 
     async fn size(&self) -> Result<usize, DiscoveryError> {

@@ -7,11 +7,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use base64::Engine as _;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Bytes;
+use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1;
-use hyper::header::{CONTENT_TYPE, HOST};
-use hyper::{Method, Request, Uri};
+use hyper::header::{CONTENT_TYPE, HOST, PROXY_AUTHORIZATION};
+use hyper::http::request::Builder;
+use hyper::{Method, Request, Response, Uri};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinSet;
@@ -37,6 +39,8 @@ pub(crate) struct Service {
     pub(crate) url: Uri,
     /// The TLS configuration for https.
     pub(crate) tls: Option<Arc<tls::Client>>,
+    /// An HTTP proxy through which it is reached.
+    pub(crate) proxy: Option<Uri>,
 }
 
 /// A TLS configuration that trusts the system's CAs and has no client certificate.
@@ -60,56 +64,81 @@ pub(crate) async fn exchange(
     path: &str,
     form: Option<String>,
 ) -> Result<Answer, String> {
-    dial::prefetch(service.url.host().unwrap_or_default()).await;
-    let exchanged = timeout(TIME_MAX, unhurried(method, service, path, form)).await;
+    dial::prefetch(service.proxy.as_ref().unwrap_or(&service.url).host().unwrap_or_default()).await;
+    let exchanged = timeout(TIME_MAX, request(method, service, path, form)).await;
     exchanged.unwrap_or_else(|_| Err(format!("no response within {TIME_MAX:?}")))
 }
 
-async fn unhurried(
+async fn request(
     method: Method,
     service: &Service,
     path: &str,
     form: Option<String>,
 ) -> Result<Answer, String> {
-    let authority = service.url.authority().map(ToString::to_string).unwrap_or_default();
-    let address = match (service.url.port(), &service.tls) {
-        (Some(_), _) => authority.clone(),
-        (None, None) => format!("{authority}:80"),
-        (None, Some(_)) => format!("{authority}:443"),
-    };
-    let stream = dial::connect(&address).await.map_err(|error| format!("connect to {address}: {error}"))?;
-    match &service.tls {
-        None => speak(method, stream, authority, path, form).await,
-        Some(tls) => {
-            let connected = tls.connect(service.url.host().unwrap_or_default(), stream).await;
-            let stream = connected.map_err(|error| format!("connect to {address}: {error}"))?;
-            speak(method, stream, authority, path, form).await
-        }
-    }
-}
-
-async fn speak(
-    method: Method,
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    authority: String,
-    path: &str,
-    form: Option<String>,
-) -> Result<Answer, String> {
-    let (mut requests, connection) =
-        http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
+    let (host, authority) =
+        (service.url.host().unwrap_or_default(), service.url.authority().map(ToString::to_string));
+    let origin = address_of(&service.url);
+    let address = service.proxy.as_ref().map_or_else(|| origin.clone(), address_of);
+    let unreachable = |error: &dyn std::fmt::Display| format!("connect to {address}: {error}");
+    let stream = dial::connect(&address).await.map_err(|error| unreachable(&error))?;
     let request = Request::builder()
         .method(method)
         .uri(path)
-        .header(HOST, authority)
-        .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
-        .body(Full::new(Bytes::from(form.unwrap_or_default())))
-        .map_err(|error| error.to_string())?;
-    // The connection's task ends with this function, even if that is cancelled.
-    let mut tasks = JoinSet::new();
-    tasks.spawn(connection);
-    let response = requests.send_request(request).await.map_err(|error| error.to_string())?;
+        .header(HOST, authority.unwrap_or_default())
+        .header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+    let body = Bytes::from(form.unwrap_or_default());
+    // The tasks of connections end with this function, even if that is cancelled.
+    let tasks = &mut JoinSet::new();
+    let response = match (&service.tls, &service.proxy) {
+        (None, None) => send(stream, request, body, tasks).await?,
+        (None, Some(proxy)) => {
+            send(stream, for_proxy(request.uri(format!("http://{origin}{path}")), proxy), body, tasks).await?
+        }
+        (Some(tls), None) => {
+            send(tls.connect(host, stream).await.map_err(|error| unreachable(&error))?, request, body, tasks)
+                .await?
+        }
+        (Some(tls), Some(proxy)) => {
+            let connect = for_proxy(Request::connect(&origin).header(HOST, &origin), proxy);
+            let response = send(stream, connect, Bytes::new(), tasks).await?;
+            if !response.status().is_success() {
+                return Err(unreachable(&response.status()));
+            }
+            let tunnel =
+                TokioIo::new(hyper::upgrade::on(response).await.map_err(|error| unreachable(&error))?);
+            let stream = tls.connect_stream(host, tunnel).await.map_err(|error| unreachable(&error))?;
+            send(stream, request, body, tasks).await?
+        }
+    };
     let status = response.status().as_u16();
     let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
-    let body = body.map_err(|error| error.to_string())?.to_bytes();
-    Ok(Answer { status, body })
+    Ok(Answer { status, body: body.map_err(|error| error.to_string())?.to_bytes() })
+}
+
+/// `host:port` of a URL.
+fn address_of(url: &Uri) -> String {
+    let port = url.port_u16().unwrap_or(if url.scheme_str() == Some("https") { 443 } else { 80 });
+    format!("{}:{port}", url.host().unwrap_or_default())
+}
+
+/// Adds the credentials in the URL of a proxy.
+fn for_proxy(request: Builder, proxy: &Uri) -> Builder {
+    let Some((user, _)) = proxy.authority().and_then(|authority| authority.as_str().rsplit_once('@')) else {
+        return request;
+    };
+    let user: Vec<u8> = percent_encoding::percent_decode_str(user).collect();
+    request.header(PROXY_AUTHORIZATION, format!("Basic {}", base64::prelude::BASE64_STANDARD.encode(user)))
+}
+
+async fn send(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    request: Builder,
+    body: Bytes,
+    tasks: &mut JoinSet<hyper::Result<()>>,
+) -> Result<Response<Incoming>, String> {
+    let request = request.body(Full::new(body)).map_err(|error| error.to_string())?;
+    let (mut sender, connection) =
+        http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
+    tasks.spawn(connection.with_upgrades());
+    sender.send_request(request).await.map_err(|error| error.to_string())
 }

@@ -59,7 +59,14 @@ async fn ask_all(plan: &Plan, listed: &InitialCluster) -> Result<Beginning, Boot
             reasons.push(format!("{url} does not report a cluster id"));
             continue;
         };
-        match compare(plan, &records, cluster, members) {
+        let known: Vec<String> = members.iter().flat_map(|member| member.peer_urls.clone()).collect();
+        let mut aligned = records.clone();
+        for url in aligned.iter_mut().flat_map(|member| &mut member.peer_urls) {
+            if let Some(same) = crate::names::equivalent(url, &known).await {
+                url.clone_from(same);
+            }
+        }
+        match compare(plan, &aligned, cluster, members) {
             Ok(beginning) => return Ok(beginning),
             Err(error) => differs = Some(error),
         }

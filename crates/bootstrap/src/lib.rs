@@ -11,6 +11,8 @@ mod error;
 
 mod discovery;
 mod joining;
+mod names;
+mod registered;
 mod srv;
 
 mod http;
@@ -29,6 +31,8 @@ use types::{ClusterId, MemberId, MemberRecord};
 
 pub use discovery::DiscoveryError;
 pub use error::BootstrapError;
+pub use names::align_own_urls;
+pub use registered::registered;
 pub use srv::SrvError;
 
 /// Time limit for the responses of other members at a start. Members that are not running refuse the connection
@@ -97,9 +101,14 @@ pub fn check(plan: &Plan) -> Result<(), BootstrapError> {
 
 /// Bootstraps or joins a cluster. May wait indefinitely for the other initial members.
 pub async fn begin(plan: &Plan) -> Result<Beginning, BootstrapError> {
+    begin_with_proxy(plan, None).await
+}
+
+/// Like [`begin`], with an HTTP proxy for the requests to a discovery URL.
+pub async fn begin_with_proxy(plan: &Plan, proxy: Option<&str>) -> Result<Beginning, BootstrapError> {
     check(plan)?;
     let cluster = match &plan.source {
-        Source::Discovery(url) => return discovery::meet(plan, url).await,
+        Source::Discovery(url) => return discovery::meet(plan, url, proxy).await,
         Source::Alone => alone(plan)?,
         Source::List(list) => listed(plan, list)?,
         Source::Srv { domain, suffix } => srv::look_up(plan, domain, suffix).await?,

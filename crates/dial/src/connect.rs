@@ -1,10 +1,10 @@
 //! Connects to the first address of a name that answers (RFC 8305).
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 
 use crate::lookup::addresses_of;
@@ -16,9 +16,14 @@ const SPREAD_MAX: Duration = Duration::from_millis(500);
 
 /// Connects to `host:port`. The caller must limit the time. If all addresses fail and one refuses, that is the error.
 pub async fn connect(authority: &str) -> io::Result<TcpStream> {
+    connect_from(None, authority).await
+}
+
+/// Like [`connect`], from the address `local` if that is of the same family.
+pub async fn connect_from(local: Option<IpAddr>, authority: &str) -> io::Result<TcpStream> {
     // This includes IPv6 addresses with a scope.
     if let Ok(address) = authority.parse::<SocketAddr>() {
-        return TcpStream::connect(address).await;
+        return attempt(local, address).await;
     }
     let invalid = || io::Error::new(io::ErrorKind::InvalidInput, "invalid socket address");
     let (host, port) = authority.rsplit_once(':').ok_or_else(invalid)?;
@@ -26,16 +31,24 @@ pub async fn connect(authority: &str) -> io::Result<TcpStream> {
     if host.contains('%') {
         return TcpStream::connect((host.trim_matches(['[', ']']), port)).await;
     }
-    race(addresses_of(host).await?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect()).await
+    race(local, addresses_of(host).await?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect()).await
 }
 
-async fn race(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
+async fn attempt(local: Option<IpAddr>, address: SocketAddr) -> io::Result<TcpStream> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    if let Some(local) = local.filter(|local| local.is_ipv4() == address.is_ipv4()) {
+        socket.bind(SocketAddr::new(local, 0))?;
+    }
+    socket.connect(address).await
+}
+
+async fn race(local: Option<IpAddr>, addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let head_start = HEAD_START_MAX.min(SPREAD_MAX / addresses.len().max(1) as u32);
     let mut error = io::Error::new(io::ErrorKind::NotFound, "the host name has no address");
     let (mut untried, mut attempts) = (addresses.into_iter(), JoinSet::new());
     loop {
         if let Some(address) = untried.next() {
-            attempts.spawn(TcpStream::connect(address));
+            attempts.spawn(attempt(local, address));
         }
         let ended = tokio::select! {
             ended = attempts.join_next() => ended,
@@ -70,8 +83,11 @@ mod tests {
         full.listen(0).expect("listens");
         let _queued = TcpStream::connect(silent).await.expect("the only place");
         open.listen(8).expect("listens");
-        let stream = race(vec![silent, silent, refusing, silent, answering]).await.expect("connected");
+        let stream = race(None, vec![silent, silent, refusing, silent, answering]).await.expect("connected");
         assert_eq!(stream.peer_addr().expect("connected"), answering);
-        assert_eq!(race(vec![refusing]).await.expect_err("closed").kind(), io::ErrorKind::ConnectionRefused);
+        assert_eq!(
+            race(None, vec![refusing]).await.expect_err("closed").kind(),
+            io::ErrorKind::ConnectionRefused
+        );
     }
 }

@@ -7,5 +7,5 @@ mod cache;
 mod connect;
 mod lookup;
 
-pub use connect::connect;
+pub use connect::{connect, connect_from};
 pub use lookup::{addresses_of, names_of, prefetch};

@@ -165,6 +165,11 @@ impl Members {
         }
     }
 
+    /// Notes a member that was removed before the data was converted, and adds its row to the batch.
+    pub fn apply_removed(&self, id: MemberId, batch: &mut Batch<'_>) {
+        remove(&mut self.member_list.write(), id, batch);
+    }
+
     /// Adds an initial member, and adds its row to the batch.
     pub fn apply_founder(&self, record: MemberRecord, batch: &mut Batch<'_>) {
         put(&mut self.member_list.write(), record, batch);

@@ -99,6 +99,19 @@ impl Member {
         Ok(())
     }
 
+    /// Like [`Self::serve_peers`], on a Unix socket.
+    pub fn serve_unix_peers(
+        &self,
+        listener: std::os::unix::net::UnixListener,
+        tls: Option<Arc<tls::Server>>,
+    ) -> std::io::Result<()> {
+        listener.set_nonblocking(true)?;
+        let _on_their_runtime = self.peers.enter();
+        let listener = tokio::net::UnixListener::from_std(listener)?;
+        self.peers.spawn(Arc::clone(&self.core.transport).serve_unix(listener, tls));
+        Ok(())
+    }
+
     /// Waits until this member has failed or left the cluster, and returns the reason. The process should then exit.
     pub async fn ended(&self) -> End {
         self.core.shared.ended().await

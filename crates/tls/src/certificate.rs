@@ -11,7 +11,7 @@ use x509_parser::asn1_rs::{BmpString, FromDer as _};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::objects::{oid_registry, oid2abbrev};
-use x509_parser::x509::{AttributeTypeAndValue, X509Name};
+use x509_parser::x509::{AttributeTypeAndValue, X509Name, X509Version};
 
 /// The names and dates of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,6 +27,10 @@ pub(crate) struct Certificate {
     pub(crate) not_before: i64,
     /// In seconds since 1970.
     pub(crate) not_after: i64,
+    /// Its `SubjectPublicKeyInfo`.
+    pub(crate) public_key: Vec<u8>,
+    /// Whether it is of X.509 version 1, and has no extensions.
+    pub(crate) is_v1: bool,
 }
 
 impl Certificate {
@@ -57,6 +61,8 @@ impl Certificate {
             serial: significant(parsed.raw_serial()).to_vec(),
             not_before: parsed.validity().not_before.timestamp(),
             not_after: parsed.validity().not_after.timestamp(),
+            public_key: parsed.public_key().raw.to_vec(),
+            is_v1: parsed.version() == X509Version::V1 && parsed.extensions().is_empty(),
         })
     }
 

@@ -8,19 +8,20 @@ use std::sync::Arc;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use telemetry::Registry;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::expiry::Expiry;
 use crate::loaded::{Loaded, Source};
 use crate::revocation::{CurrentLists, Revoked};
-use crate::server::{chain, explain, misfit, roots};
+use crate::server::{explain, own_certificate, roots};
 use crate::settings::{ClientSettings, Trust};
 use crate::verifiers::Servers;
-use crate::{TlsError, files, reason};
+use crate::{TlsError, reason};
 
 /// An outgoing TLS connection.
-pub type ClientStream = tokio_rustls::client::TlsStream<TcpStream>;
+pub type ClientStream<S = TcpStream> = tokio_rustls::client::TlsStream<S>;
 
 /// Why a connection failed.
 #[derive(Debug, thiserror::Error)]
@@ -89,7 +90,7 @@ impl Client {
     }
 
     /// Completes when the server's certificate is revoked. The connection should be closed then.
-    pub fn revoked(&self, stream: &ClientStream) -> impl Future<Output = ()> + use<> {
+    pub fn revoked<S>(&self, stream: &ClientStream<S>) -> impl Future<Output = ()> + use<S> {
         self.loaded.source().lists.revoke(stream.get_ref().1.peer_certificates())
     }
 
@@ -102,6 +103,14 @@ impl Client {
 
     /// Performs the handshake on a socket that is connected to `host`. The caller must limit the time.
     pub async fn connect(&self, host: &str, socket: TcpStream) -> Result<ClientStream, ConnectError> {
+        self.connect_stream(host, socket).await
+    }
+
+    /// Like [`Self::connect`], for streams other than TCP.
+    pub async fn connect_stream<S>(&self, host: &str, socket: S) -> Result<ClientStream<S>, ConnectError>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         let name = ServerName::try_from(bare.to_owned()).map_err(|_| ConnectError::Host(host.to_owned()))?;
         let config = Arc::clone(&self.loaded.current().config);
@@ -151,10 +160,9 @@ impl Source for Files {
         let mut config = match &settings.pair {
             None => builder.with_no_client_auth(),
             Some(pair) => {
-                let (chain, shown) = chain(pair)?;
+                let (own, shown) = own_certificate(pair)?;
                 expiries.extend(Expiry::of_chain(&pair.cert, &shown));
-                let built = builder.with_client_auth_cert(chain, files::key(&pair.key)?);
-                built.map_err(|error| misfit(pair, error))?
+                builder.with_client_cert_resolver(own)
             }
         };
         config.alpn_protocols = settings.inside.iter().map(|name| name.as_bytes().to_vec()).collect();

@@ -32,7 +32,7 @@ impl Stamp {
 
 /// All certificates in a file. There is at least one.
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let bytes = read(path)?;
+    let bytes = read_pem(path)?;
     let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
     let (certificates, reason) = match parsed {
         Ok(certificates) => (certificates, String::new()),
@@ -46,7 +46,7 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
 
 /// The first private key in a file. Other items before it, such as curve parameters, are skipped.
 pub(crate) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let bytes = read(path)?;
+    let bytes = read_pem(path)?;
     PrivateKeyDer::from_pem_slice(&bytes).map_err(|error| {
         let reason = match error {
             rustls::pki_types::pem::Error::NoItemsFound => String::new(),
@@ -67,6 +67,11 @@ pub(crate) fn check_privacy(path: &Path) {
         let path = path.display();
         tracing::warn!(%path, mode, "all users of this machine can read this private key; run `chmod 600` on it");
     }
+}
+
+/// Editors on Windows begin a file with a byte order mark, and `cat` joins such files.
+fn read_pem(path: &Path) -> Result<Vec<u8>, TlsError> {
+    Ok(String::from_utf8_lossy(&read(path)?).replace('\u{feff}', "").into_bytes())
 }
 
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {

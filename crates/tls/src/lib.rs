@@ -19,6 +19,7 @@ mod reason;
 mod revocation;
 mod trust;
 mod verifiers;
+mod x509_v1;
 
 mod addresses;
 mod expiry;
@@ -40,6 +41,6 @@ pub use error::TlsError;
 pub use expiry::not_after;
 pub use protocol::{Protocol, ProtocolError, Version};
 pub use self_signed::self_signed;
-pub use server::{Server, ServerStream, Session};
+pub use server::{Server, ServerStream, Session, with_go_text};
 pub use settings::{Allowed, ClientSettings, Pair, Rules, ServerSettings, Side, Trust};
 pub use workshop::{Made, Order, Stock, workshop};

@@ -36,12 +36,12 @@ impl Refusals {
         if suppressed == 0 {
             tracing::warn!(
                 { "remote-addr" } = %remote, { "server-name" } = server_name, listener = of, error,
-                "rejected connection"
+                "rejected connection on {of} endpoint"
             );
         } else {
             tracing::warn!(
                 { "remote-addr" } = %remote, { "server-name" } = server_name, listener = of, error,
-                { "suppressed-lines" } = suppressed, "rejected connection"
+                { "suppressed-lines" } = suppressed, "rejected connection on {of} endpoint"
             );
         }
     }

@@ -11,7 +11,8 @@ use std::sync::Arc;
 
 use rustls::pki_types::CertificateDer;
 use rustls::server::{Acceptor, NoServerSessionStorage};
-use rustls::{AlertDescription, InconsistentKeys, ServerConfig};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{AlertDescription, ServerConfig};
 use telemetry::Registry;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -272,10 +273,9 @@ impl Source for Files {
                 }))
             }
         };
-        let (chain, shown) = chain(&settings.pair)?;
+        let (own, shown) = own_certificate(&settings.pair)?;
         expiries.extend(Expiry::of_chain(&settings.pair.cert, &shown));
-        let built = builder.with_single_cert(chain, files::key(&settings.pair.key)?);
-        let mut config = built.map_err(|error| misfit(&settings.pair, error))?;
+        let mut config = builder.with_cert_resolver(own);
         config.alpn_protocols = settings.inside.iter().map(|name| name.as_bytes().to_vec()).collect();
         if settings.rules.is_some() {
             config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -313,24 +313,27 @@ pub(crate) fn roots(trust: &Trust) -> Result<Arc<Roots>, TlsError> {
     }
 }
 
-/// The certificates of a pair, raw and parsed.
-pub(crate) fn chain(pair: &Pair) -> Result<(Vec<CertificateDer<'static>>, Vec<Certificate>), TlsError> {
+/// The key of a pair with its certificates, and these parsed. rustls's own check of a pair refuses version 1.
+pub(crate) fn own_certificate(pair: &Pair) -> Result<(Arc<SingleCertAndKey>, Vec<Certificate>), TlsError> {
     let chain = files::certificates(&pair.cert)?;
     let refused = |reason| TlsError::Certificate { path: pair.cert.clone(), reason };
-    let shown = chain.iter().map(|der| Certificate::parse(der).map_err(refused)).collect::<Result<_, _>>()?;
-    Ok((chain, shown))
+    let shown: Vec<_> =
+        chain.iter().map(|der| Certificate::parse(der).map_err(refused)).collect::<Result<_, _>>()?;
+    let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&files::key(&pair.key)?);
+    let key = key.map_err(|error| TlsError::Key { path: pair.key.clone(), reason: error.to_string() })?;
+    if key.public_key().zip(shown.first()).is_some_and(|(public, leaf)| *public != leaf.public_key[..]) {
+        return Err(TlsError::Mismatch { cert: pair.cert.clone(), key: pair.key.clone() });
+    }
+    Ok((Arc::new(CertifiedKey::new(chain, key).into()), shown))
 }
 
-/// Explains why rustls rejects a certificate with its key.
-pub(crate) fn misfit(pair: &Pair, error: rustls::Error) -> TlsError {
-    match error {
-        rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
-            TlsError::Mismatch { cert: pair.cert.clone(), key: pair.key.clone() }
-        }
-        rustls::Error::InvalidCertificate(reason) => {
-            TlsError::Certificate { path: pair.cert.clone(), reason: format!("{reason:?}") }
-        }
-        other => TlsError::Key { path: pair.key.clone(), reason: other.to_string() },
+/// Gives an error of an established connection the text that Go has for it. In TLS 1.3, a client learns only then that its
+/// certificate was rejected.
+pub fn with_go_text(error: io::Error) -> io::Error {
+    let is_of_tls = error.get_ref().is_some_and(<dyn std::error::Error + Send + Sync>::is::<rustls::Error>);
+    match explain(&error, None).filter(|_| is_of_tls) {
+        Some(text) => io::Error::new(error.kind(), text),
+        None => error,
     }
 }
 

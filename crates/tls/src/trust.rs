@@ -1,8 +1,8 @@
 //! Verifies certificates by the rules of Go: chain, dates and key usage.
 //!
-//! There are three differences to rustls. A certificate that is itself trusted is accepted, even if it is a CA
+//! There are four differences to rustls. A certificate that is itself trusted is accepted, even if it is a CA
 //! certificate (the output of `openssl req -x509`). Expired CAs are not trusted. A certificate for any extended key
-//! usage is accepted.
+//! usage is accepted, and so is one of X.509 version 1.
 
 use std::path::Path;
 
@@ -14,6 +14,7 @@ use webpki::{
 };
 
 use crate::certificate::{Certificate, moment};
+use crate::x509_v1::Chain;
 use crate::{TlsError, files};
 
 /// Maximum number of CAs that an error message lists.
@@ -112,17 +113,24 @@ impl Roots {
                 sentence: format!("{sentence} ({certificate})"),
             });
         }
-        let parsed = EndEntityCert::try_from(leaf).map_err(|error| self.refusal(&certificate, &error))?;
+        let parsed = (!certificate.is_v1).then(|| EndEntityCert::try_from(leaf)).transpose();
+        let parsed = parsed.map_err(|error| self.refusal(&certificate, &error))?;
         let is_root = self.all.iter().any(|root| root.der == *leaf);
         if is_root {
             return Ok(certificate);
         }
         let valid = self.all.iter().filter(|root| out_of_date(&root.certificate, seconds).is_none());
-        let anchors: Vec<TrustAnchor<'_>> = valid.map(|root| root.anchor.clone()).collect();
         let algorithms = rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms.all;
-        let verified = parsed.verify_for_usage(algorithms, &anchors, intermediates, now, usage, None, None);
+        let verified = if let Some(parsed) = parsed {
+            let anchors: Vec<TrustAnchor<'_>> = valid.map(|root| root.anchor.clone()).collect();
+            parsed.verify_for_usage(algorithms, &anchors, intermediates, now, usage, None, None).map(drop)
+        } else {
+            let roots = valid.map(|root| &root.der).collect();
+            let chain = Chain { roots, intermediates, now: seconds, usage, algorithms };
+            chain.is_trusted(leaf).then_some(()).ok_or(webpki::Error::UnknownIssuer)
+        };
         match verified {
-            Ok(_) => Ok(certificate),
+            Ok(()) => Ok(certificate),
             Err(error) => Err(self.refusal(&certificate, &error)),
         }
     }

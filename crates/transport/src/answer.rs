@@ -4,6 +4,7 @@
 //! | path | response |
 //! |---|---|
 //! | `/kvorum/fingerprint?index=N` | the fingerprint at index N, as a decimal number |
+//! | `/kvorum/conversion` | for anybody: the last entry of etcd in the data, if that was converted |
 //! | `POST /kvorum/leases` | the leader's response to the inquiry in the body |
 //! | `/kvorum/snapshot/ID` | the manifest of a snapshot |
 //! | `/kvorum/snapshot/ID/FILE?offset=N` | a file from offset N on, in frames |
@@ -37,6 +38,8 @@ pub const INQUIRY_BYTES_MAX: usize = 256 << 10;
 /// The path for inquiries.
 pub(crate) const INQUIRIES: &str = "/kvorum/leases";
 
+/// The path at which members that start on etcd's data find out whether it was converted.
+pub const CONVERSION_PATH: &str = "/kvorum/conversion";
 const JSON: &str = "application/json";
 const PLAIN: &str = "text/plain; charset=utf-8";
 
@@ -73,7 +76,13 @@ pub(crate) async fn answer(shared: &Arc<Shared>, visit: &Visit, request: &reques
     match path {
         "/version" | "/members" if !is_get => not_allowed("GET"),
         "/version" => version(shared, visit, request),
-        "/members" => with_cluster(shared, members(shared)),
+        "/members" => {
+            with_cluster(shared, text(StatusCode::OK, JSON, members_json(shared.peer_api.members())))
+        }
+        CONVERSION_PATH => {
+            let json = serde_json::json!({ "converted": shared.peer_api.converted().map(|index| index.0) });
+            with_cluster(shared, text(StatusCode::OK, JSON, json.to_string()))
+        }
         "/raft" if request.method != Method::POST => not_allowed("POST"),
         _ if path == "/raft" || path.starts_with("/raft/") => etcd(shared, request),
         _ => match path.strip_prefix("/kvorum/") {
@@ -125,10 +134,10 @@ fn version(shared: &Shared, visit: &Visit, request: &request::Parts) -> Response
     response
 }
 
-fn members(shared: &Shared) -> Response<Reply> {
-    let members: Vec<MemberJson> = shared.peer_api.members().into_iter().map(MemberJson::from).collect();
-    let json = serde_json::to_string(&members).expect("numbers and texts");
-    text(StatusCode::OK, JSON, json + "\n")
+/// The response at `/members`.
+pub fn members_json(members: Vec<MemberRecord>) -> String {
+    let members: Vec<MemberJson> = members.into_iter().map(MemberJson::from).collect();
+    serde_json::to_string(&members).unwrap_or_default() + "\n"
 }
 
 /// Answers a member that runs etcd, with the only two errors that it understands.

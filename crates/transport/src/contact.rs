@@ -114,6 +114,8 @@ impl Contact {
             standing.trouble = None;
             drop(standing);
             tracing::info!({ "remote-peer-id" } = %self.id, "peer became active");
+            // Start scripts wait for this line.
+            tracing::info!({ "remote-peer-id" } = %self.id, "established TCP streaming connection with remote peer");
         }
     }
 

@@ -109,7 +109,10 @@ pub async fn ask(
     tls: Option<&Client>,
     time_max: Duration,
 ) -> Result<Answer, FetchError> {
-    dial::prefetch(Address::parse(url)?.host()).await;
+    let address = Address::parse(url)?;
+    if !address.is_file {
+        dial::prefetch(address.host()).await;
+    }
     let asked = async {
         let pool = Pool::new(&Handle::current(), tls.cloned(), DIAL_TIME_MAX.min(time_max));
         let mut response = Response::request(&pool, url, path, None, HeaderMap::new()).await?;

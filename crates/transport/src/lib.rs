@@ -35,13 +35,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use types::{Index, MemberId, MemberRecord};
 
-pub use answer::INQUIRY_BYTES_MAX;
+pub use answer::{CONVERSION_PATH, INQUIRY_BYTES_MAX, members_json};
 pub use config::Config;
 pub use fetch::{Answer, Census, FetchError, Response, ask, census};
 pub use frame::{Corrupt, FRAME_BYTES_MAX, Packer, Unpacker};
 pub use peer_headers::Refusal;
 pub use transport::Transport;
-pub use wire::AddressError;
+pub use wire::{AddressError, set_local_address};
 
 /// One of the two streams to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -101,6 +101,11 @@ pub trait PeerApi: Send + Sync + 'static {
 
     /// The members of the cluster, for `GET /members`.
     fn members(&self) -> Vec<MemberRecord>;
+
+    /// The last entry of etcd's log, if the data was converted from its data directory.
+    fn converted(&self) -> Option<Index> {
+        None
+    }
 
     /// Whether this id belongs to a removed member. Such ids are never reused.
     fn is_removed(&self, member: MemberId) -> bool;

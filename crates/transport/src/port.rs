@@ -15,12 +15,12 @@ use hyper::{Method, Request};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tls::Server;
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::reply::TAKE_TIME_MAX;
+use crate::socket::{Accepted, Listener};
 use crate::transport::Shared;
 use crate::wire::{Meter, Wire};
 use crate::{answer, receiver};
@@ -53,7 +53,7 @@ impl Visit {
 }
 
 /// Accepts connections forever.
-pub(crate) async fn serve(shared: &Arc<Shared>, listener: TcpListener, tls: Option<Arc<Server>>) {
+pub(crate) async fn serve(shared: &Arc<Shared>, listener: Listener, tls: Option<Arc<Server>>) {
     let slots = Arc::new(Semaphore::new(STRANGERS_MAX));
     loop {
         let slot = match &tls {
@@ -66,7 +66,7 @@ pub(crate) async fn serve(shared: &Arc<Shared>, listener: TcpListener, tls: Opti
             // separately.
             Some(_) => None,
         };
-        match accept(&listener).await {
+        match listener.accept().await {
             Ok(socket) => {
                 let door = Door { slots: Arc::clone(&slots), slot, tls: tls.clone() };
                 shared.tasks.spawn_on(receive(Arc::clone(shared), socket, door), &shared.handle);
@@ -79,11 +79,6 @@ pub(crate) async fn serve(shared: &Arc<Shared>, listener: TcpListener, tls: Opti
     }
 }
 
-/// Returns a standard socket, because the listener may belong to another runtime than the connection.
-async fn accept(listener: &TcpListener) -> std::io::Result<std::net::TcpStream> {
-    listener.accept().await.and_then(|(socket, _)| socket.into_std())
-}
-
 /// The listener's state for a new connection.
 struct Door {
     slots: Arc<Semaphore>,
@@ -91,16 +86,9 @@ struct Door {
     tls: Option<Arc<Server>>,
 }
 
-async fn receive(shared: Arc<Shared>, socket: std::net::TcpStream, door: Door) {
-    let wire = match TcpStream::from_std(socket) {
-        Ok(socket) => {
-            let silence_max = shared.config.silence_max();
-            let accepted = Wire::accept(socket, door.tls.as_deref(), silence_max);
-            let Some(accepted) = shared.stop.run_until_cancelled(accepted).await else { return };
-            accepted
-        }
-        Err(error) => Err(error),
-    };
+async fn receive(shared: Arc<Shared>, socket: Accepted, door: Door) {
+    let accepted = Wire::accept(socket, door.tls.as_deref(), shared.config.silence_max());
+    let Some(wire) = shared.stop.run_until_cancelled(accepted).await else { return };
     match wire {
         Ok(None) => {}
         Ok(Some(wire)) => {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use http::request;
 use parking_lot::{Mutex, RwLock};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, UnixListener};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -18,6 +18,7 @@ use crate::answer::{INQUIRIES, INQUIRY_BYTES_MAX};
 use crate::contact::Contact;
 use crate::fetch::{self, FetchError, Response};
 use crate::peer_headers::{self, Refusal, Visitor};
+use crate::socket::Listener;
 use crate::{Config, Inbox, Lane, Peer, PeerApi, PeerHealth, clock_probe, port, sender};
 
 /// Maximum number of peers that are not in the configured list. A member may learn of a new one from its connection
@@ -84,7 +85,12 @@ impl Transport {
     /// Serves connections on `listener`, with TLS if it is given, until [`Self::stop`].
     pub async fn serve(self: Arc<Self>, listener: TcpListener, tls: Option<Arc<tls::Server>>) {
         let shared = Arc::clone(&self.shared);
-        shared.stop.run_until_cancelled(port::serve(&shared, listener, tls)).await;
+        shared.stop.run_until_cancelled(port::serve(&shared, Listener::Tcp(listener), tls)).await;
+    }
+
+    /// Like [`Self::serve`], on a Unix socket.
+    pub async fn serve_unix(self: Arc<Self>, listener: UnixListener, tls: Option<Arc<tls::Server>>) {
+        self.shared.stop.run_until_cancelled(port::serve(&self.shared, Listener::Unix(listener), tls)).await;
     }
 
     /// Requests `path` from `peer`, trying its URLs in turn. It is aborted if there is no progress within the time

@@ -3,32 +3,42 @@
 //! INVARIANT: if the other side stops acknowledging data, the kernel closes the connection after a limited time.
 
 use std::io;
+use std::net::{IpAddr, Ipv4Addr};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use http::Uri;
 use socket2::SockRef;
-use tls::{Client, Server};
+use tls::{Client, Server, Session};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 
-use crate::socket::Socket;
+use crate::socket::{Accepted, Socket};
 
 /// The first bytes of an HTTP/2 connection, which distinguish it from HTTP/1.
 const HTTP2_PREFACE: &[u8] = b"PRI ";
+
+static LOCAL_ADDRESS: OnceLock<IpAddr> = OnceLock::new();
+
+/// From now on, this process connects to other members from `address`. Only the first call counts.
+pub fn set_local_address(address: IpAddr) {
+    LOCAL_ADDRESS.get_or_init(|| address);
+}
 
 /// The address in a URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Address {
     /// Host and port.
     pub(crate) authority: String,
-    /// Whether it is https.
+    /// Whether it is https or unixs.
     pub(crate) is_tls: bool,
+    /// Whether the authority is the name of a Unix socket in the working directory, as in etcd.
+    pub(crate) is_file: bool,
 }
 
 /// Why a URL is invalid.
@@ -38,35 +48,43 @@ pub enum AddressError {
     #[error("`{0}` is not a URL with a host and a port")]
     Malformed(String),
     /// An unsupported scheme.
-    #[error("`{0}`: only http and https are supported between members")]
+    #[error("`{0}`: only http, https, unix and unixs are supported between members")]
     Scheme(String),
 }
 
 impl Address {
-    /// Parses `http://host:port` or `https://host:port`. A path is ignored.
+    /// Parses `scheme://host:port`. A path is ignored.
     pub(crate) fn parse(url: &str) -> Result<Self, AddressError> {
         let malformed = || AddressError::Malformed(url.to_owned());
         let uri: Uri = url.parse().map_err(|_| malformed())?;
-        let is_tls = match uri.scheme_str() {
-            Some("http") => false,
-            Some("https") => true,
+        let (is_tls, is_file) = match uri.scheme_str() {
+            Some("http") => (false, false),
+            Some("https") => (true, false),
+            Some("unix") => (false, true),
+            Some("unixs") => (true, true),
             Some(_) => return Err(AddressError::Scheme(url.to_owned())),
             None => return Err(malformed()),
         };
         let authority =
             uri.authority().filter(|authority| !authority.host().is_empty()).ok_or_else(malformed)?;
         let port = authority.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
-        Ok(Self { authority: format!("{}:{port}", authority.host()), is_tls })
+        let authority = if is_file { authority.to_string() } else { format!("{}:{port}", authority.host()) };
+        Ok(Self { authority, is_tls, is_file })
     }
 
     /// The host, with an IPv6 address in brackets.
     pub(crate) fn host(&self) -> &str {
-        self.authority.rsplit_once(':').map_or("", |(host, _)| host)
+        self.authority.rsplit_once(':').map_or(&self.authority, |(host, _)| host)
     }
 
     /// The scheme of the URL.
     pub(crate) fn scheme(&self) -> &'static str {
-        if self.is_tls { "https" } else { "http" }
+        match (self.is_file, self.is_tls) {
+            (false, false) => "http",
+            (false, true) => "https",
+            (true, false) => "unix",
+            (true, true) => "unixs",
+        }
     }
 }
 
@@ -89,7 +107,7 @@ impl Meter {
 
 /// A connection.
 pub(crate) struct Wire {
-    socket: Socket,
+    socket: Box<dyn Socket>,
     /// Completes when the other side's certificate is revoked. Then reads fail.
     revoked: Option<Revocation>,
     /// Data that was read to detect the protocol, and is not consumed yet.
@@ -115,32 +133,65 @@ impl Wire {
     }
 
     async fn connect(address: &Address, tls: Option<&Client>, silence_max: Duration) -> io::Result<Self> {
-        let socket = dial::connect(&address.authority).await?;
+        if address.is_file {
+            return Self::secure(UnixStream::connect(&address.authority).await?, address, tls, silence_max)
+                .await;
+        }
+        let socket = dial::connect_from(LOCAL_ADDRESS.get().copied(), &address.authority).await?;
         socket.set_nodelay(true)?;
+        Self::secure(socket, address, tls, silence_max).await
+    }
+
+    async fn secure(
+        socket: impl Socket + 'static,
+        address: &Address,
+        tls: Option<&Client>,
+        silence_max: Duration,
+    ) -> io::Result<Self> {
         if !address.is_tls {
-            return Self::new(Socket::Plain(socket), None, silence_max);
+            return Self::new(Box::new(socket), None, silence_max);
         }
         let tls = tls.ok_or_else(|| io::Error::other("TLS for peer connections is not configured"))?;
-        let stream = tls.connect(address.host(), socket).await?;
+        let stream = tls.connect_stream(address.host(), socket).await?;
         let revoked = Box::pin(tls.revoked(&stream));
-        Self::new(Socket::Called(Box::new(stream)), Some(revoked), silence_max)
+        Self::new(Box::new(stream), Some(revoked), silence_max)
     }
 
     /// Sets up an incoming connection, including the TLS handshake if `tls` is given. `None` if it was rejected, which
     /// is already logged.
     pub(crate) async fn accept(
-        socket: TcpStream,
+        socket: Accepted,
         tls: Option<&Server>,
         silence_max: Duration,
     ) -> io::Result<Option<Self>> {
-        socket.set_nodelay(true)?;
-        let Some(tls) = tls else { return Self::new(Socket::Plain(socket), None, silence_max).map(Some) };
-        let Some(session) = tls.accept(socket).await else { return Ok(None) };
-        let revoked = Box::pin(tls.revoked(&session.stream));
-        Self::new(Socket::Came(Box::new(session.stream)), Some(revoked), silence_max).map(Some)
+        fn secured<S: Socket + 'static>(
+            tls: &Server,
+            session: Session<S>,
+        ) -> (Box<dyn Socket>, Option<Revocation>) {
+            let revoked = Box::pin(tls.revoked(&session.stream));
+            (Box::new(session.stream), Some(revoked))
+        }
+        let accepted: Option<(Box<dyn Socket>, _)> = match socket {
+            Accepted::Tcp(socket) => {
+                socket.set_nodelay(true)?;
+                let socket = TcpStream::from_std(socket)?;
+                match tls {
+                    None => Some((Box::new(socket), None)),
+                    Some(tls) => tls.accept(socket).await.map(|session| secured(tls, session)),
+                }
+            }
+            Accepted::Unix(socket) => {
+                let (socket, remote) = (UnixStream::from_std(socket)?, (Ipv4Addr::LOCALHOST, 0).into());
+                match tls {
+                    None => Some((Box::new(socket), None)),
+                    Some(tls) => tls.accept_stream(socket, remote).await.map(|session| secured(tls, session)),
+                }
+            }
+        };
+        accepted.map(|(socket, revoked)| Self::new(socket, revoked, silence_max)).transpose()
     }
 
-    fn new(socket: Socket, revoked: Option<Revocation>, silence_max: Duration) -> io::Result<Self> {
+    fn new(socket: Box<dyn Socket>, revoked: Option<Revocation>, silence_max: Duration) -> io::Result<Self> {
         let wire = Self { socket, revoked, ahead: Bytes::new(), meter: Arc::default() };
         wire.give_up_after(silence_max)?;
         Ok(wire)
@@ -150,7 +201,7 @@ impl Wire {
     /// an hour, and after a network failure its retries become rare, so a new connection is faster than waiting for
     /// recovery.
     pub(crate) fn give_up_after(&self, silence_max: Duration) -> io::Result<()> {
-        SockRef::from(self.socket.tcp()).set_tcp_user_timeout(Some(silence_max))
+        self.socket.tcp().map_or(Ok(()), |tcp| SockRef::from(tcp).set_tcp_user_timeout(Some(silence_max)))
     }
 
     /// The byte counters, which can outlive the connection.
@@ -189,7 +240,7 @@ impl AsyncRead for Wire {
             return Poll::Ready(Ok(()));
         }
         let before = buffer.filled().len();
-        ready!(Pin::new(&mut self.socket).poll_read(context, buffer))?;
+        ready!(Pin::new(&mut self.socket).poll_read(context, buffer)).map_err(tls::with_go_text)?;
         let read = buffer.filled().len() - before;
         self.meter.read.fetch_add(read as u64, Ordering::Relaxed);
         Poll::Ready(Ok(()))
@@ -242,7 +293,10 @@ mod tests {
             ("http://localhost", Ok("localhost:80")),
             ("https://a:2380", Ok("a:2380")),
             ("https://a", Ok("a:443")),
-            ("ftp://a:2380", Err("`ftp://a:2380`: only http and https are supported between members")),
+            (
+                "ftp://a:2380",
+                Err("`ftp://a:2380`: only http, https, unix and unixs are supported between members"),
+            ),
             ("127.0.0.1:2380", Err("`127.0.0.1:2380` is not a URL with a host and a port")),
             ("", Err("`` is not a URL with a host and a port")),
         ] {

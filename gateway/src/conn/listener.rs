@@ -1,6 +1,6 @@
 //! Listeners for client connections: TCP and Unix sockets.
 //!
-//! Access to a Unix socket is controlled by the permissions of its directory. Its traffic is not encrypted.
+//! Access to a Unix socket is controlled by the permissions of its directory.
 
 use std::io;
 use std::net::TcpStream as StdTcp;

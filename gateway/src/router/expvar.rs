@@ -15,6 +15,9 @@ use crate::v2::response::string;
 /// Shown instead of a password.
 const HIDDEN: &str = "(not shown)";
 
+/// The ends of the flags whose values can have a password.
+const SECRETS: [&str; 3] = ["password", "discovery-user", "discovery-proxy"];
+
 /// Returns the current values.
 pub(crate) fn answer(member: &dyn Member) -> Response<Body> {
     let mut response = Response::new(Body::of(text(&ProcessFacts::look(), member.raft_stats().as_ref())));
@@ -30,7 +33,7 @@ fn text(process: &ProcessFacts, raft: Option<&RaftStats>) -> String {
         out.push_str(if at == 0 { "" } else { "," });
         let (name, value) =
             argument.split_once('=').map_or((&**argument, None), |(name, value)| (name, Some(value)));
-        let names_secret = name.starts_with('-') && name.ends_with("password");
+        let names_secret = name.starts_with('-') && SECRETS.iter().any(|secret| name.ends_with(secret));
         let shown = match value {
             _ if is_secret => HIDDEN.to_owned(),
             Some(_) if names_secret => format!("{name}={HIDDEN}"),
@@ -108,7 +111,7 @@ mod tests {
             transferee: MemberId(0),
         };
         let process = ProcessFacts {
-            command_line: ["kvorum", "--name", "a\"b", "--x-password", "p", "-x-password=q", "password"]
+            command_line: ["kvorum", "--name", "a\"b", "--x-password", "p", "-discovery-user=u:q", "password"]
                 .map(str::to_owned)
                 .to_vec(),
             descriptors_max: 20000,
@@ -118,7 +121,7 @@ mod tests {
         assert_eq!(
             text(&process, Some(&raft)),
             "{\n\"cmdline\": [\"kvorum\",\"--name\",\"a\\\"b\",\"--x-password\",\"(not shown)\",\
-             \"-x-password=(not shown)\",\"password\"],\n\"file_descriptor_limit\": 20000,\n\
+             \"-discovery-user=(not shown)\",\"password\"],\n\"file_descriptor_limit\": 20000,\n\
              \"memstats\": {\"Alloc\":10,\"Sys\":20,\"HeapAlloc\":10,\"HeapSys\":10,\"NumGC\":0,\"PauseTotalNs\":0},\n\
              \"raft.status\": {\"id\":\"1421b0421f67d864\",\"term\":2,\"vote\":\"1421b0421f67d864\",\"commit\":4,\
              \"lead\":\"1421b0421f67d864\",\"raftState\":\"StateLeader\",\"applied\":4,\

@@ -52,6 +52,12 @@ impl PeerApi for PeerApiHandler {
         self.state.load().members.list()
     }
 
+    fn converted(&self) -> Option<Index> {
+        let replicated = self.state.load();
+        let row = replicated.store.get(store::Family::Meta, folder::CONVERTED_ROW).ok()??;
+        Some(Index(u64::from_be_bytes((*row).try_into().ok()?)))
+    }
+
     fn is_removed(&self, member: MemberId) -> bool {
         self.state.load().members.is_removed(member)
     }

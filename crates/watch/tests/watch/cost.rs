@@ -151,7 +151,7 @@ fn previous_values_of_a_large_delete_do_not_delay_other_watches() {
     bench.watch_range(1, large_range(), None, false);
     let changes = bench.delete(large_range());
     let ((), effort) = Effort::of(|| bench.hub.apply(changes).expect("delivered"));
-    assert!(effort.gets < 5_000, "more than one piece was read: {effort:?}");
+    assert!(effort.gets < KEYS as u64 / 2, "more than one piece was read: {effort:?}");
     assert_eq!(read(&mut bench, &outboxes, &mut VecDeque::new()), KEYS);
     bench.catch_up();
     assert_eq!((read(&mut bench, &outboxes, &mut VecDeque::new()), bench.hub.counts().lagging), (KEYS, 0));

@@ -1,0 +1,116 @@
+//! Less common listeners and certificates that etcd accepts: Unix sockets with TLS, one port for http and https, X.509 v1.
+
+use std::fs;
+
+use ::tests::etcdctl::kvorumctl;
+use ::tests::{Program, until};
+use anyhow::{Context, ensure};
+
+use crate::tls::member::{Member, PATIENCE, client_flags, curl, peer_files, peer_flags, wait_healthy};
+use crate::tls::serving::stocked;
+use crate::tls::shop::Shop;
+
+fn single(shop: &Shop, more: impl Fn(u16) -> Vec<String>) -> anyhow::Result<Member> {
+    let mut member = Member::new(&Program::kvorum()?, "a", |client, peer| {
+        [client_flags(shop, client), peer_flags(shop, peer), more(client)].concat()
+    })?;
+    member.spawn()?;
+    wait_healthy(shop, &member)?;
+    Ok(member)
+}
+
+#[test]
+fn one_port_serves_http_and_https_only_if_both_are_listed() -> anyhow::Result<()> {
+    let shop = stocked()?;
+    let both = |port| vec![format!("--listen-client-urls=https://127.0.0.1:{port},http://127.0.0.1:{port}")];
+    let (mixed, secure) = (single(&shop, both)?, single(&shop, |_| Vec::new())?);
+    let put = |member: &Member| {
+        kvorumctl(&["--endpoints", &member.url().replace("https", "http"), "put", "k", "v"])
+    };
+    ensure!(put(&mixed)? == "OK\n");
+    ensure!(put(&secure).is_err(), "a port for https alone serves http");
+    ensure!(
+        curl(&shop, None, &[&format!("{}/health", mixed.url())])?.code != 0,
+        "https needs no certificate"
+    );
+    Ok(())
+}
+
+#[test]
+fn members_and_clients_use_unix_sockets_with_tls() -> anyhow::Result<()> {
+    let shop = stocked()?;
+    let mut members = Vec::new();
+    for (name, own, other) in [("a", "localhost:1", "localhost:2"), ("b", "localhost:2", "localhost:1")] {
+        let more = [
+            format!("--listen-peer-urls=unixs://{own}"),
+            format!("--initial-advertise-peer-urls=unixs://{own}"),
+            "--initial-cluster=a=unixs://localhost:1,b=unixs://localhost:2".to_owned(),
+            "--peer-client-cert-auth".to_owned(),
+        ];
+        let mut member = Member::new(&Program::kvorum()?, name, |client, _| {
+            let listen =
+                format!("--listen-client-urls=https://127.0.0.1:{client},unixs://{}", shop.word(name));
+            [client_flags(&shop, client), peer_files(&shop), more.to_vec(), vec![listen]].concat()
+        })?;
+        // The sockets of members are in the working directory, which these two do not share.
+        std::os::unix::fs::symlink(shop.path(other), member.folder().join(other))?;
+        std::os::unix::fs::symlink(member.folder().join(own), shop.path(own))?;
+        member.spawn()?;
+        members.push(member);
+    }
+    members.iter().try_for_each(|member| wait_healthy(&shop, member))?;
+    let (socket, url) = (shop.word("b"), "https://localhost/v2/keys/k");
+    let put = ["--unix-socket", &socket, "-X", "PUT", url, "-d", "value=v"];
+    ensure!(curl(&shop, None, &put)?.code != 0, "the socket needs no certificate");
+    ensure!(curl(&shop, Some("client"), &put)?.body.contains("\"set\""));
+    let url = format!("{}/v2/keys/k", members[0].url());
+    let is_there =
+        || curl(&shop, Some("client"), &[&url]).ok().filter(|got| got.body.contains("\"value\":\"v\""));
+    until(PATIENCE, is_there).map(drop).context("the other member lacks the key")
+}
+
+/// Signs the key of `client` again as `name`, in a certificate without extensions.
+fn sign_v1(shop: &Shop, name: &str, authority: &str, days: &str) -> anyhow::Result<()> {
+    let (ca, key, out) = (format!("{authority}.pem"), format!("{authority}-key.pem"), format!("{name}.pem"));
+    fs::copy(shop.path("client-key.pem"), shop.path(&format!("{name}-key.pem")))?;
+    shop.openssl(&["req", "-new", "-key", "client-key.pem", "-subj", "/CN=client", "-out", "v1.csr"])?;
+    shop.openssl(&[
+        "x509", "-req", "-in", "v1.csr", "-CA", &ca, "-CAkey", &key, "-days", days, "-out", &out,
+    ])?;
+    ensure!(shop.openssl(&["x509", "-noout", "-text", "-in", &out])?.contains("Version: 1"));
+    Ok(())
+}
+
+#[test]
+fn x509_v1_certificates_are_verified_like_any_other() -> anyhow::Result<()> {
+    let shop = stocked()?;
+    let forge = ["req", "-x509", "-key", "other-key.pem", "-subj", "/CN=My own CA", "-out", "forged.pem"];
+    shop.openssl(&forge)?;
+    fs::copy(shop.path("other-key.pem"), shop.path("forged-key.pem"))?;
+    let cases = [
+        ("valid", "ca", "1"),
+        ("expired", "ca", "-1"),
+        ("foreign", "other", "1"),
+        ("same-issuer-name", "forged", "1"),
+        ("signed-by-a-leaf", "server", "1"),
+        ("revoked", "ca", "1"),
+    ];
+    cases.iter().try_for_each(|(name, authority, days)| sign_v1(&shop, name, authority, days))?;
+    shop.revoke("revoked")?;
+    // As Notepad saves it.
+    fs::write(
+        shop.path("saved.pem"),
+        format!("\u{feff}{}", fs::read_to_string(shop.path("ca.pem"))?.replace('\n', "\r\n")),
+    )?;
+    let member = single(&shop, |_| {
+        vec![
+            format!("--client-crl-file={}", shop.word("crl.der")),
+            format!("--trusted-ca-file={}", shop.word("saved.pem")),
+        ]
+    })?;
+    for (name, ..) in cases {
+        let answer = curl(&shop, Some(name), &[&format!("{}/health", member.url())])?;
+        ensure!(answer.body.contains("\"true\"") == (name == "valid"), "{name}: {answer:?}");
+    }
+    Ok(())
+}
