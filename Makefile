@@ -28,7 +28,7 @@ help:
 	echo 'make run         build, and start one member on 127.0.0.1:2379 (peers: 2380) with its data in $(KVORUM_DATA)'
 	echo 'make cluster     build, and start three members on 127.0.0.1, ports 2379, 22379 and 32379; Ctrl-C stops them'
 	echo 'make test        run the tests that every merge must pass; installs real etcd to compare answers with'
-	echo 'make test-full   run the long tests too: overload, Docker, planted faults, many kills'
+	echo 'make test-full   run the long tests too: overload, Docker, Kubernetes, planted faults, many kills'
 	echo 'make lint        check formatting, lints and, if cargo-deny is installed, licences and advisories'
 	echo 'make dist        build a tarball with the programs, manual pages and completions'
 	echo 'make deb         build a Debian package with systemd unit, manual pages and completions; needs cargo-deb'
@@ -37,7 +37,7 @@ help:
 	echo 'make sim-faults  plant known faults in the simulator, and show which seed finds each'
 	echo 'make torture     run three members under random faults for some minutes, and check every answer'
 	echo 'make fuzz        search for inputs that break a decoder: TARGET=$(TARGET) SECONDS=$(SECONDS)'
-	echo 'make bench       compare etcd 3.4, etcd 3.5 and Kvorum under the same load'
+	echo 'make bench       compare Kvorum with etcd under the same load'
 	echo 'make failover    measure how long writes stop when the leader fails, compared with etcd'
 	echo
 	echo 'The first run installs what is missing, and compiles RocksDB. The variables are explained at the top of the Makefile.'
@@ -78,6 +78,7 @@ test:
 
 test-full:
 	.ci/released
+	.ci/kubernetes
 	.ci/test --profile full $(FLAGS)
 
 sim:

@@ -35,7 +35,7 @@ pub enum FolderError {
     #[error("{0} is not an etcd data directory, but {1} is")]
     Outer(PathBuf, PathBuf),
     /// There is no log.
-    #[error("there is no etcd log in {0}: if it is in another directory, add --from-wal-dir")]
+    #[error("there is no etcd log in {0}: if it is in another directory, add --wal-dir, or for a restore --from-wal-dir")]
     NoLog(PathBuf),
     /// Another process uses the database.
     #[error("{0} is in use: stop etcd first")]
@@ -80,6 +80,11 @@ impl EtcdFolder {
             _ => return Err(FolderError::NoLog(log)),
         };
         Ok(Self { database: (path, database), snap, snapshots, segments })
+    }
+
+    /// The size of the files of the log, in bytes.
+    pub fn log_bytes(&self) -> u64 {
+        self.segments.iter().filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum()
     }
 }
 

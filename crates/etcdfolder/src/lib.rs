@@ -12,9 +12,11 @@ mod messages;
 mod permission;
 mod request;
 mod snapshot;
+mod summary;
 mod take;
 mod tree;
 mod users;
 
 pub use folder::{EtcdFolder, FolderError};
+pub use summary::{Summary, summarize};
 pub use take::{TakeError, take};

@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
 
-use crate::messages::{Entry, Record};
+use crate::messages::{Entry, HardState, Identity, Record};
+use crate::snapshot::Found;
 
 /// The maximum size of a record in bytes. By default, etcd accepts no request above 1.5 MiB.
 const RECORD_BYTES_MAX: u64 = 1 << 30;
@@ -19,7 +20,9 @@ const FRAME_BYTES: u64 = 8;
 /// Disks write this many bytes atomically.
 const SECTOR_BYTES: u64 = 512;
 
+const IDENTITY: i64 = 1;
 const ENTRY: i64 = 2;
+const HARD_STATE: i64 = 3;
 const CHECKSUM: i64 = 4;
 
 /// Why the log cannot be read.
@@ -63,12 +66,29 @@ pub(crate) struct Log {
     segments: Vec<(PathBuf, File)>,
     /// The first one has the index after `behind`.
     places: Vec<Place>,
+    pub(crate) identity: Identity,
+    pub(crate) hard_state: HardState,
 }
 
 impl Log {
+    /// Reads all files and finds the entries that continue a snapshot.
+    pub(crate) fn after(paths: &[PathBuf], snapshot: &Found) -> Result<Self, LogError> {
+        let mut log = Self::open(paths, snapshot.index)?;
+        // A snapshot from the leader has replaced the entries of a former leader.
+        if log.entry(0)?.is_some_and(|first| first.term < snapshot.term) {
+            log.places.clear();
+        }
+        Ok(log)
+    }
+
     /// Reads all files and finds the entries after the index `behind`.
     pub(crate) fn open(paths: &[PathBuf], behind: u64) -> Result<Self, LogError> {
-        let mut log = Self { segments: Vec::new(), places: Vec::new() };
+        let mut log = Self {
+            segments: Vec::new(),
+            places: Vec::new(),
+            identity: Identity::default(),
+            hard_state: HardState::default(),
+        };
         let mut crc = 0;
         for (number, path) in paths.iter().enumerate() {
             if number > 0
@@ -84,22 +104,30 @@ impl Log {
             let source = BufReader::new(file.try_clone().map_err(failed)?);
             log.segments.push((path.clone(), file));
             let is_last = number + 1 == paths.len();
-            Segment { path, source, bytes, offset: 0, is_last }.scan(&mut crc, |place, entry| {
-                let place = Place { segment: number as u32, ..place };
-                log.take(place, entry.index, behind)
+            Segment { path, source, bytes, offset: 0, is_last }.scan(&mut crc, |place, record| {
+                log.take(Place { segment: number as u32, ..place }, record, behind).err()
             })?;
         }
         Ok(log)
     }
 
-    /// Stores the location of an entry. Returns an error text if there is a gap before it.
-    fn take(&mut self, place: Place, index: u64, behind: u64) -> Option<&'static str> {
-        let at = index.checked_sub(behind)?.checked_sub(1)?;
-        let at = usize::try_from(at).ok().filter(|at| *at <= self.places.len());
-        let Some(at) = at else { return Some("the entries before it are missing") };
-        self.places.truncate(at);
-        self.places.push(place);
-        None
+    /// Notes a record, or the location of an entry. The error says what is wrong with it.
+    fn take(&mut self, place: Place, record: Record, behind: u64) -> Result<(), &'static str> {
+        let invalid = |_| "an entry is invalid";
+        match record.kind {
+            IDENTITY => self.identity = Identity::decode(record.data).map_err(invalid)?,
+            HARD_STATE => self.hard_state = HardState::decode(record.data).map_err(invalid)?,
+            ENTRY => match Entry::decode(record.data).map_err(invalid)?.index.checked_sub(behind + 1) {
+                None => self.places.clear(),
+                Some(at) if at > self.places.len() as u64 => return Err("the entries before it are missing"),
+                Some(at) => {
+                    self.places.truncate(at as usize);
+                    self.places.push(place);
+                }
+            },
+            _ => {}
+        }
+        Ok(())
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -132,7 +160,7 @@ impl Segment<'_> {
     fn scan(
         mut self,
         crc: &mut u32,
-        mut take: impl FnMut(Place, &Entry) -> Option<&'static str>,
+        mut take: impl FnMut(Place, Record) -> Option<&'static str>,
     ) -> Result<(), LogError> {
         while let Some((length, padding)) = self.frame()? {
             let offset = self.offset + FRAME_BYTES;
@@ -155,12 +183,8 @@ impl Segment<'_> {
                 }
                 return Err(self.damaged("a checksum does not match"));
             };
-            if record.kind == ENTRY {
-                let entry = Entry::decode(record.data).map_err(|_| self.damaged("an entry is invalid"))?;
-                let place = Place { segment: 0, offset, length: length as u32 };
-                if let Some(what) = take(place, &entry) {
-                    return Err(self.damaged(what));
-                }
+            if let Some(what) = take(Place { segment: 0, offset, length: length as u32 }, record) {
+                return Err(self.damaged(what));
             }
             self.offset = offset + length + padding;
         }

@@ -34,6 +34,46 @@ pub(crate) struct ConfChange {
     /// 0 adds a member, 1 removes it, 2 updates it, 3 adds a learner.
     #[prost(int32, tag = "2")]
     pub(crate) kind: i32,
+    #[prost(uint64, tag = "3")]
+    pub(crate) member: u64,
+    /// The member as JSON, except in a removal.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub(crate) context: Bytes,
+}
+
+/// The owner of a log, at the start of each of its files.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct Identity {
+    #[prost(uint64, tag = "1")]
+    pub(crate) member: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) cluster: u64,
+}
+
+/// Raft's durable state.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct HardState {
+    #[prost(uint64, tag = "1")]
+    pub(crate) term: u64,
+    #[prost(uint64, tag = "3")]
+    pub(crate) commit: u64,
+}
+
+/// A member publishes its name and its client URLs.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct SetAttributes {
+    #[prost(uint64, tag = "1")]
+    pub(crate) member: u64,
+    #[prost(message, optional, tag = "2")]
+    pub(crate) attributes: Option<Attributes>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Attributes {
+    #[prost(string, tag = "1")]
+    pub(crate) name: String,
+    #[prost(string, repeated, tag = "2")]
+    pub(crate) client_urls: Vec<String>,
 }
 
 /// A snapshot file: the encoded [`Snapshot`] and its checksum.
@@ -164,5 +204,5 @@ pub(crate) struct Internal {
     #[prost(message, optional, tag = "1300")]
     pub(crate) cluster_version: Option<ClusterVersion>,
     #[prost(message, optional, tag = "1301")]
-    pub(crate) member_attributes: Option<Mark>,
+    pub(crate) member_attributes: Option<SetAttributes>,
 }

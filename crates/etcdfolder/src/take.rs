@@ -118,7 +118,7 @@ impl Seek for Database<'_> {
 pub fn take(folder: &EtcdFolder, store: &Arc<Store>) -> Result<Position, TakeError> {
     let failed = |(path, source)| TakeError::Io { path, source };
     let found = snapshot::newest(&folder.snapshots).map_err(failed)?;
-    let log = Log::open(&folder.segments, found.index)?;
+    let log = Log::after(&folder.segments, &found)?;
     let Taken { index, term, .. } = take_database(folder, found.index, store)?;
     let mut version = etcdfile::cluster_version_in(&Database::open(&folder.database.0, &folder.database.1)?)?;
     let strict_since = strict_since(&log, term)?;

@@ -57,6 +57,21 @@ pub(crate) fn stage(json: &[u8], users: &mut Users, batch: &mut Batch<'_>) -> Re
     Ok(current_index)
 }
 
+/// The paths and values of the nodes below `/0`, where etcd keeps the members.
+pub(crate) fn internal_nodes(json: &[u8]) -> Result<BTreeMap<String, String>, TreeError> {
+    let mut found = BTreeMap::new();
+    let root = if json.is_empty() { None } else { serde_json::from_slice::<Tree>(json)?.root.children };
+    let mut pending: Vec<_> =
+        root.and_then(|mut root| root.remove("0")).map(|node| ("/0".to_owned(), node)).into_iter().collect();
+    while let Some((path, node)) = pending.pop() {
+        pending.extend(
+            node.children.into_iter().flatten().map(|(name, child)| (format!("{path}/{name}"), child)),
+        );
+        found.insert(path, node.value);
+    }
+    Ok(found)
+}
+
 fn stage_children(path: &str, node: Node, batch: &mut Batch<'_>) -> Result<(), TreeError> {
     for (name, child) in node.children.unwrap_or_default() {
         let path = format!("{path}/{name}");

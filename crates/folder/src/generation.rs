@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use apply::Position;
 use types::{Index, Term};
 
-use crate::{FolderError, failed, make, replace, sync};
+use crate::{ETCD_DATABASE, FolderError, failed, make, replace, sync};
 
 const CURRENT_FILE: &str = "current";
 const DRAFT_FILE: &str = "current.tmp";
@@ -86,7 +86,7 @@ impl Generations {
         let is_full = is_full(&self.member);
         let is_kept =
             |name: &str, path: &Path| !is_full && name.strip_suffix(".recv").is_some() && path.is_dir();
-        remove_where(&self.snap(), |name, path| !is_kept(name, path))?;
+        remove_where(&self.snap(), |name, path| !is_kept(name, path) && name != ETCD_DATABASE)?;
         make(&live.path)?;
         Ok(live)
     }

@@ -31,6 +31,13 @@ pub use look::{Look, look};
 /// The highest format version that this version writes. Data with a higher number is rejected.
 pub const FORMAT: u32 = types::LEVEL;
 
+/// The row in the family `Meta` that has the last entry of etcd's log, in data that was converted from its directory.
+pub const CONVERTED_ROW: &[u8] = b"convert/index";
+/// After a conversion, `--wal-dir` still has etcd's log, and ours is in this directory below it.
+pub const CONVERTED_LOG: &str = "kvorum";
+/// etcd's database in `snap`. After a conversion it is an empty directory, on which etcd fails.
+pub const ETCD_DATABASE: &str = "db";
+
 const FORMAT_FILE: &str = "format";
 const LOCK_FILE: &str = "lock";
 /// Tells a missing log from one that was never created.
@@ -72,10 +79,8 @@ pub enum FolderError {
     },
     /// It contains data of etcd.
     #[error(
-        "the data directory {0} was written by etcd, and Kvorum cannot use its files directly; nothing was changed. \
-         Stop etcd, import its data into a new directory with `kvorumctl snapshot restore --from-data-dir {0} \
-         --data-dir NEW_DIR` (with this member's --name, --initial-cluster and --initial-advertise-peer-urls), and \
-         start with --data-dir NEW_DIR", path.display()
+        "the data directory {0} was written by etcd; nothing was changed. Start Kvorum on it with etcd's flags, which \
+         converts it, or import it with `kvorumctl snapshot restore --from-data-dir {0}`", path.display()
     )]
     Etcd {
         /// The directory.
@@ -242,6 +247,12 @@ impl Folder {
             }
         }
         Ok(())
+    }
+
+    /// Makes etcd fail on this directory, also if it finds its own log in `--wal-dir`.
+    pub fn keep_etcd_out(&self) -> Result<(), FolderError> {
+        make(&self.member.join("snap").join(ETCD_DATABASE))?;
+        sync(&self.member.join("snap"))
     }
 
     /// The databases.
@@ -439,11 +450,10 @@ mod tests {
         check(&[("lost+found/x", "")], "fresh");
         check(&[("member/lock", "1\n"), ("member/format.tmp", "kv")], "fresh");
         check(&[("member/format", "kvorum 1\n"), ("member/wal/0.wal", "")], "old");
-        check(&[("member/snap/db", "")], "the data directory DATA was written by etcd, ");
+        check(&[("member/snap/db", "")], "the data directory DATA was written by etcd; ");
         check(
             &[("member/wal/0000000000000000-0000000000000000.wal", "")],
-            "the data directory DATA was written by etcd, and Kvorum cannot use its files directly; nothing was \
-             changed. Stop etcd",
+            "the data directory DATA was written by etcd; nothing was changed. Start Kvorum on it",
         );
         check(
             &[("member/photos/cat", "")],

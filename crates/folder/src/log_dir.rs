@@ -7,12 +7,22 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::{Control, FolderError, LOG_MARK, failed, is_free, make, make_durably};
+use crate::{CONVERTED_LOG, Control, FolderError, LOG_MARK, failed, is_free, make, make_durably};
+
+/// `wanted`, or the directory below it that a conversion has created.
+fn after_conversion(wanted: &Path) -> PathBuf {
+    let below = wanted.join(CONVERTED_LOG);
+    if wal::identity_in(wanted).is_none() && wal::identity_in(&below).is_some() {
+        below
+    } else {
+        wanted.to_owned()
+    }
+}
 
 /// Where the log of the directory `member` is, for a start with `wanted` as `--wal-dir`. Changes nothing.
 pub(crate) fn find(member: &Path, wanted: Option<&Path>) -> PathBuf {
     let at = member.join("wal");
-    let has_moved = |wanted: &&Path| {
+    let has_moved = |wanted: &PathBuf| {
         let is_own_folder = !at.is_symlink() && !is_free(&at).unwrap_or(true);
         let identity = wal::identity_in(wanted);
         let is_ours = match Control::read(member) {
@@ -22,7 +32,7 @@ pub(crate) fn find(member: &Path, wanted: Option<&Path>) -> PathBuf {
         };
         is_ours && !is_own_folder && !is_same(&at, wanted)
     };
-    wanted.filter(has_moved).map_or_else(|| at.clone(), Path::to_owned)
+    wanted.map(after_conversion).filter(has_moved).unwrap_or_else(|| at.clone())
 }
 
 /// Creates or links the directory of the log, and locks it.
@@ -38,7 +48,7 @@ pub(crate) fn open(path: &Path, member: &Path, wanted: Option<&Path>) -> Result<
     } else if at.is_symlink() && !at.exists() {
         return Err(FolderError::LogGone { path: fs::read_link(&at).unwrap_or(at) });
     } else if let Some(wanted) = wanted {
-        link(&at, wanted, has_log)?;
+        link(&at, &if has_log { after_conversion(wanted) } else { wanted.to_owned() }, has_log)?;
     }
     make(&at)?;
     if has_log && is_free(&at).map_err(failed("read the directory", &at))? {

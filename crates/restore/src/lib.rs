@@ -7,18 +7,21 @@
 //!
 //! INVARIANT: the whole snapshot file is read and checked before anything is written.
 //! INVARIANT: the directory `member` is created by a rename, complete and durable, or not at all. Existing files are
-//! not changed.
+//! not changed. Only a [`Conversion`] takes the place of an existing `member`.
 
 mod bolt_file;
+mod convert;
 mod defragment;
 mod digest;
 mod founding;
 mod hash;
+mod live_copy;
 mod own_folder;
 mod plan;
 mod replay;
 mod source;
 
+pub use convert::{Conversion, ConvertError};
 pub use defragment::{Defragmented, defragment};
 pub use digest::{Digest, DigestError, digest};
 pub use founding::{Origin, RestoreError, Restored, restore, restore_folder};

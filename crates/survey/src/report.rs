@@ -105,7 +105,9 @@ impl Survey {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             (name == "db" || name.starts_with("db-")) && live.is_some_and(|live| live.path != *path)
         };
-        let dead = names(member).into_iter().filter(is_dead).chain(names(&member.join("snap")));
+        let dead = names(member).into_iter().filter(is_dead).chain(
+            names(&member.join("snap")).into_iter().filter(|path| !path.ends_with(folder::ETCD_DATABASE)),
+        );
         for path in dead {
             let name = path.strip_prefix(&self.folder).unwrap_or(&path).display();
             self.notes.push(format!(

@@ -5,6 +5,7 @@
 use std::error::Error as _;
 use std::fmt::Write as _;
 
+use crate::config::discovery::Discovery;
 use crate::config::{Config, traces};
 use crate::flags::parse::{Wish, parse};
 use crate::flags::settings::{Notice, Origin, Settings};
@@ -53,6 +54,9 @@ pub fn run(words: &[String], environment: &[(String, String)]) -> Answer {
     if verb == "show" {
         return Answer { text: show(&settings, with_origin), complaint: String::new(), status: 0 };
     }
+    if let Err(refused) = crate::proxy::v2::Role::choose(&mut settings) {
+        return Answer::refused(1, refused);
+    }
     if let Err(refused) = traces::wanted(&settings, environment) {
         return Answer::refused(1, refused);
     }
@@ -60,6 +64,9 @@ pub fn run(words: &[String], environment: &[(String, String)]) -> Answer {
         Ok(config) => config,
         Err(refused) => return Answer::refused(1, refused),
     };
+    if let Err(refused) = Discovery::read(&settings) {
+        return Answer::refused(1, refused);
+    }
     if let Err(refused) = check_keys(&config) {
         let cause = refused.source().map(|cause| format!(": {cause}")).unwrap_or_default();
         return Answer::refused(1, format!("{refused}{cause}"));

@@ -145,12 +145,12 @@ fn run_member(mut settings: Settings, world: World) -> ExitCode {
             return give_up("failed to verify flags", &error);
         }
     };
-    let read = Config::read(&settings).and_then(|config| Ok((config, Discovery::read(&settings)?)));
-    let (config, discovery) = match read {
+    let read = || Ok::<_, Box<dyn Error>>((Config::read(&settings)?, Discovery::read(&settings)?));
+    let (config, discovery) = match read() {
         Ok(read) => read,
         Err(error) => {
             log_to_stderr();
-            return give_up("failed to verify flags", &error);
+            return give_up("failed to verify flags", error.as_ref());
         }
     };
     let config = match traces::wanted(&settings, &world.environment) {

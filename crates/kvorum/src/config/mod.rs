@@ -3,6 +3,7 @@
 //! INVARIANT: every [`Config`] is valid. A start can still fail because of the environment, such as ports and
 //! directories.
 
+pub(crate) mod discovery;
 pub(crate) mod storage;
 pub mod tls;
 pub mod tokens;
@@ -25,9 +26,8 @@ use crate::flags::settings::{Origin, Settings};
 use crate::flags::values::{parse_bool, parse_bytes, parse_count_of, parse_time, parse_unsigned, parse_urls};
 use crate::flags::{Effect, Flag, Kind};
 
-/// Flags that also accept `unix://` URLs.
-const FILE_FLAGS: [&str; 4] =
-    ["listen-client-urls", "listen-client-http-urls", "listen-metrics-urls", "advertise-client-urls"];
+/// Flags in which a Unix socket must be a name in the working directory: only that can be dialed, as in etcd.
+const PEER_FLAGS: [&str; 1] = ["initial-advertise-peer-urls"];
 
 /// Why parsing a value cannot fail.
 pub(crate) const CHECKED: &str = "the command line has validated it";
@@ -156,7 +156,7 @@ pub enum ConfigError {
     },
     /// A URL scheme that this flag does not support.
     #[error(
-        "--{flag}: {url} is not supported; use http, https or unix URLs for clients, and http or https URLs for members"
+        "--{flag}: {url} is not supported; a Unix socket for members is a name in the working directory, as in unix://m1:2380"
     )]
     SchemeNotOffered {
         /// The flag.
@@ -193,12 +193,12 @@ pub enum ConfigError {
         "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \"discovery\" or \"discovery-srv\""
     )]
     ManySources,
-    /// etcd's flag for a discovery proxy, which is not supported.
+    /// No longer returned.
     #[error("--discovery-proxy is not supported; use a --discovery URL that this member can reach directly")]
     DiscoveryProxy,
-    /// etcd's flag for the v2 proxy, which was removed in etcd 3.6.
+    /// The settings are those of a v2 proxy.
     #[error(
-        "--proxy={0} is not supported: there is no v2 proxy, as in etcd 3.6; connect clients to the members directly"
+        "--proxy={0} starts a v2 proxy, which has no member configuration"
     )]
     Proxy(String),
     /// The second flag requires the first.
@@ -354,13 +354,16 @@ fn gates(settings: &Settings) -> Gates {
 
 fn gateway_limits(settings: &Settings) -> gateway::Limits {
     const NEVER: Duration = Duration::from_hours(24 * 3650);
-    let ping_after = time(settings, "grpc-keepalive-interval");
+    let positive = |flag| Some(time(settings, flag)).filter(|time| !time.is_zero());
+    // As in etcd, the two only count together.
+    let pings = positive("grpc-keepalive-interval").zip(positive("grpc-keepalive-timeout"));
+    let (ping_after, ping_time_max) = pings.unwrap_or((NEVER, NEVER));
     gateway::Limits {
         streams_max: u32::try_from(size(settings, "max-concurrent-streams")).unwrap_or(u32::MAX),
         leaving_bytes_max: storage::response_memory(settings),
         backlog_bytes_max: storage::response_memory(settings),
-        ping_after: if ping_after.is_zero() { NEVER } else { ping_after },
-        ping_time_max: time(settings, "grpc-keepalive-timeout"),
+        ping_after,
+        ping_time_max,
         slow_after: time(settings, "warning-unary-request-duration"),
         times_by_method: settings.value("metrics") == "extensive",
         ..gateway::Limits::default()
@@ -461,12 +464,8 @@ fn initial_source(settings: &Settings) -> Result<Source, ConfigError> {
         "off" => {}
         other => return Err(ConfigError::Proxy(other.to_owned())),
     }
-    if !settings.value("discovery-proxy").is_empty() {
-        return Err(ConfigError::DiscoveryProxy);
-    }
     let value = |flag| Some(settings.value(flag).to_owned()).filter(|value| !value.is_empty());
-    let list = settings.is_given("initial-cluster").then(|| settings.value("initial-cluster").to_owned());
-    match (list, value("discovery"), value("discovery-srv")) {
+    match (value("initial-cluster"), value("discovery"), value("discovery-srv")) {
         (None, None, None) => Ok(Source::Alone),
         (Some(list), None, None) => Ok(Source::List(list)),
         (None, Some(url), None) => Ok(Source::Discovery(url)),
@@ -518,8 +517,7 @@ pub(crate) fn urls(settings: &Settings, flag: &'static str) -> Result<Vec<Member
         return Ok(Vec::new());
     }
     let urls = parse_urls(value).expect(CHECKED);
-    let offers_files = FILE_FLAGS.contains(&flag);
-    let is_offered = |url: &MemberUrl| !url.scheme().is_file() || offers_files && !url.scheme().is_tls();
+    let is_offered = |url: &MemberUrl| !(PEER_FLAGS.contains(&flag) && url.address().contains('/'));
     match urls.iter().find(|url| !is_offered(url)) {
         Some(url) => Err(ConfigError::SchemeNotOffered { flag, url: url.clone() }),
         None => Ok(urls),

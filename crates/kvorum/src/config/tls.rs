@@ -145,7 +145,7 @@ impl Security {
         data_dir: &Path,
         registry: &Registry,
     ) -> Result<Option<Arc<Server>>, SecurityError> {
-        let Some(url) = urls.iter().find(|url| url.scheme() == Scheme::Https) else { return Ok(None) };
+        let Some(url) = urls.iter().find(|url| url.scheme().is_tls()) else { return Ok(None) };
         let missing = || match self.side {
             Side::Client => SecurityError::NothingForClients(url.clone()),
             Side::Peer => SecurityError::NothingForPeers(url.clone()),
@@ -235,7 +235,7 @@ impl Security {
         if !self.makes_its_own() {
             return both(self.cert.as_ref(), self.key.as_ref());
         }
-        let hosts: Vec<String> = urls.iter().map(|url| url.host().to_owned()).collect();
+        let hosts: Vec<String> = urls.iter().map(host_of).collect();
         let folder = match self.side {
             Side::Client => "client",
             Side::Peer => "peer",
@@ -271,6 +271,12 @@ impl Security {
             }
         }
     }
+}
+
+/// The name by which a URL is called. That of a Unix socket may end with a port.
+fn host_of(url: &MemberUrl) -> String {
+    let file = url.scheme().is_file().then(|| url.host().rsplit(['/']).next()?.split(':').next()).flatten();
+    file.unwrap_or(url.host()).to_owned()
 }
 
 fn text(path: Option<&PathBuf>) -> String {

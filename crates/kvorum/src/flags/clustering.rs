@@ -2,13 +2,9 @@
 
 use crate::flags::Kind::{Bool, Choice, Duration, Gates, Text, Unsigned, Urls};
 use crate::flags::Section::Clustering;
-use crate::flags::{Flag, flag, ignored, older, refused};
+use crate::flags::{Flag, flag, ignored, older};
 
-const NO_PROXY: &str = "there is no v2 proxy, as in etcd 3.6";
 const BBOLT: &str = "it configures bbolt, which is not used here";
-const DISCOVERY: &str =
-    "v3 discovery is not available; use --initial-cluster, --discovery or --discovery-srv";
-const DISCOVERY_PART: &str = "it is part of --discovery-endpoints";
 
 pub(super) static FLAGS: &[Flag] = &[
     flag(
@@ -47,14 +43,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "Discovery URL, instead of --initial-cluster: a v2 key in an etcd or Kvorum cluster,\n\
          or a URL from the etcd discovery service.",
     ),
-    ignored(
-        Clustering,
-        "discovery-fallback",
-        Choice(&["exit", "proxy"]),
-        "exit",
-        "there is no v2 proxy, as in etcd 3.6; a surplus member exits",
-    ),
-    flag(Clustering, "discovery-proxy", Text, "", "Not supported. The member does not start with it."),
+    flag(Clustering, "discovery-proxy", Text, "", "HTTP proxy for the requests to --discovery."),
     flag(
         Clustering,
         "discovery-srv",
@@ -63,19 +52,43 @@ pub(super) static FLAGS: &[Flag] = &[
         "DNS domain whose SRV records (_etcd-server._tcp) list the initial members,\ninstead of --initial-cluster.",
     ),
     flag(Clustering, "discovery-srv-name", Text, "", "Suffix of the SRV service: _etcd-server-NAME._tcp."),
-    refused(Clustering, "discovery-endpoints", Text, "", DISCOVERY),
-    refused(Clustering, "discovery-token", Text, "", DISCOVERY),
-    ignored(Clustering, "discovery-dial-timeout", Duration, "2s", DISCOVERY_PART),
-    ignored(Clustering, "discovery-request-timeout", Duration, "5s", DISCOVERY_PART),
-    ignored(Clustering, "discovery-keepalive-time", Duration, "2s", DISCOVERY_PART),
-    ignored(Clustering, "discovery-keepalive-timeout", Duration, "6s", DISCOVERY_PART),
-    ignored(Clustering, "discovery-insecure-transport", Bool, "true", DISCOVERY_PART),
-    ignored(Clustering, "discovery-insecure-skip-tls-verify", Bool, "false", DISCOVERY_PART),
-    ignored(Clustering, "discovery-cert", Text, "", DISCOVERY_PART),
-    ignored(Clustering, "discovery-key", Text, "", DISCOVERY_PART),
-    ignored(Clustering, "discovery-cacert", Text, "", DISCOVERY_PART),
-    ignored(Clustering, "discovery-user", Text, "", DISCOVERY_PART),
-    ignored(Clustering, "discovery-password", Text, "", DISCOVERY_PART),
+    flag(
+        Clustering,
+        "discovery-endpoints",
+        Text,
+        "",
+        "v3 discovery, instead of --initial-cluster: client endpoints of an etcd or Kvorum cluster.",
+    ),
+    flag(
+        Clustering,
+        "discovery-token",
+        Text,
+        "",
+        "v3 discovery: the name of the new cluster, whose size is in\n/_etcd/registry/TOKEN/_config/size.",
+    ),
+    flag(Clustering, "discovery-dial-timeout", Duration, "2s", "v3 discovery: timeout for a connection."),
+    flag(Clustering, "discovery-request-timeout", Duration, "5s", "v3 discovery: timeout for a request."),
+    flag(Clustering, "discovery-keepalive-time", Duration, "2s", "v3 discovery: interval of pings."),
+    flag(Clustering, "discovery-keepalive-timeout", Duration, "6s", "v3 discovery: timeout for a ping."),
+    flag(
+        Clustering,
+        "discovery-insecure-transport",
+        Bool,
+        "true",
+        "v3 discovery: no TLS for endpoints without a scheme, unless certificates are given.",
+    ),
+    flag(
+        Clustering,
+        "discovery-insecure-skip-tls-verify",
+        Bool,
+        "false",
+        "v3 discovery: do not verify the service's certificate.",
+    ),
+    flag(Clustering, "discovery-cert", Text, "", "v3 discovery: client certificate."),
+    flag(Clustering, "discovery-key", Text, "", "v3 discovery: key of the client certificate."),
+    flag(Clustering, "discovery-cacert", Text, "", "v3 discovery: CAs for the service's certificate."),
+    flag(Clustering, "discovery-user", Text, "", "v3 discovery: user, or user:password."),
+    flag(Clustering, "discovery-password", Text, "", "v3 discovery: password."),
     flag(
         Clustering,
         "advertise-client-urls",
@@ -90,12 +103,12 @@ pub(super) static FLAGS: &[Flag] = &[
         "true",
         "Reject membership changes that would cause a loss of quorum.",
     ),
-    flag(
+    ignored(
         Clustering,
         "pre-vote",
         Bool,
         "true",
-        "Run a pre-vote before elections, so that a member that reconnects does not disrupt the cluster.",
+        "members always run a pre-vote, so that one that reconnects does not disrupt the cluster",
     ),
     flag(Clustering, "max-learners", Unsigned, "1", "Maximum number of learners in the cluster."),
     older(Clustering, "experimental-max-learners", Unsigned, "1", "max-learners"),
@@ -135,8 +148,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "feature-gates",
         Gates,
         "",
-        "etcd 3.6 names of the next three \
-         flags:\nInitialCorruptCheck=true,LeaseCheckpoint=true,LeaseCheckpointPersist=true.",
+        "Optional features, as NAME=true,NAME=false: InitialCorruptCheck, CompactHashCheck,\nLeaseCheckpoint, LeaseCheckpointPersist and SetMemberLocalAddr. Can be repeated.",
     ),
     flag(
         Clustering,
@@ -213,16 +225,4 @@ pub(super) static FLAGS: &[Flag] = &[
         "false",
         "requests are served during a defragmentation",
     ),
-    flag(
-        Clustering,
-        "proxy",
-        Choice(&["off", "readonly", "on"]),
-        "off",
-        "Not supported. Only off is accepted.",
-    ),
-    ignored(Clustering, "proxy-failure-wait", Unsigned, "5000", NO_PROXY),
-    ignored(Clustering, "proxy-refresh-interval", Unsigned, "30000", NO_PROXY),
-    ignored(Clustering, "proxy-dial-timeout", Unsigned, "1000", NO_PROXY),
-    ignored(Clustering, "proxy-write-timeout", Unsigned, "5000", NO_PROXY),
-    ignored(Clustering, "proxy-read-timeout", Unsigned, "0", NO_PROXY),
 ];

@@ -13,6 +13,9 @@ use crate::flags::{Flag, Kind};
 /// Maximum size of a configuration file, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
+/// A key in the sample file of etcd 3.3.
+const PEER_AUTH_OF_3_3: &str = "peer-client-cert-auth";
+
 /// Keys inside blocks and their flags. Every other key is the name of its flag.
 const BLOCKS: [(&str, &[(&str, &str)]); 4] = [
     (
@@ -41,6 +44,7 @@ const BLOCKS: [(&str, &[(&str, &str)]); 4] = [
             ("client-cert-file", "peer-client-cert-file"),
             ("client-key-file", "peer-client-key-file"),
             ("client-cert-auth", "peer-client-cert-auth"),
+            (PEER_AUTH_OF_3_3, "peer-client-cert-auth"),
             ("ca-file", "peer-trusted-ca-file"),
             ("trusted-ca-file", "peer-trusted-ca-file"),
             ("auto-tls", "peer-auto-tls"),
@@ -53,7 +57,25 @@ const BLOCKS: [(&str, &[(&str, &str)]); 4] = [
         ],
     ),
     ("socket-options", &[("reuse-port", "socket-reuse-port"), ("reuse-address", "socket-reuse-address")]),
-    ("discovery-config", &[("discovery-endpoints", "discovery-endpoints"), ("token", "discovery-token")]),
+    (
+        "discovery-config",
+        &[
+            ("discovery-endpoints", "discovery-endpoints"),
+            ("token", "discovery-token"),
+            ("client.endpoints", "discovery-endpoints"),
+            ("client.request-timeout", "discovery-request-timeout"),
+            ("client.dial-timeout", "discovery-dial-timeout"),
+            ("client.keepalive-time", "discovery-keepalive-time"),
+            ("client.keepalive-timeout", "discovery-keepalive-timeout"),
+            ("client.secure.cert", "discovery-cert"),
+            ("client.secure.key", "discovery-key"),
+            ("client.secure.cacert", "discovery-cacert"),
+            ("client.secure.insecure-transport", "discovery-insecure-transport"),
+            ("client.secure.insecure-skip-tls-verify", "discovery-insecure-skip-tls-verify"),
+            ("client.auth.username", "discovery-user"),
+            ("client.auth.password", "discovery-password"),
+        ],
+    ),
 ];
 
 /// Why a file was rejected.
@@ -117,7 +139,7 @@ impl Settings {
         if length > FILE_BYTES_MAX {
             return Err(FileError::TooLarge(path));
         }
-        let text = std::fs::read_to_string(&path).map_err(refused)?;
+        let text = decode(std::fs::read(&path).map_err(refused)?).map_err(refused)?;
         self.take_file(&path, &text)
     }
 
@@ -137,8 +159,11 @@ impl Settings {
             let block = BLOCKS.iter().find(|(name, _)| *name == key);
             match (block, value) {
                 (Some((name, keys)), Value::Mapping(inner)) => {
-                    for (key, value) in inner {
-                        let key = plain(key).unwrap_or_default();
+                    for (key, value) in leaves(inner) {
+                        // etcd ignores this key, so it must not switch off what another one asks for.
+                        if key == PEER_AUTH_OF_3_3 && *value == Value::Bool(false) {
+                            continue;
+                        }
                         let known = keys.iter().find(|(known, _)| *known == key).map(|(_, flag)| *flag);
                         let flag = known.or_else(|| {
                             (*name == "discovery-config")
@@ -155,6 +180,8 @@ impl Settings {
                     }
                 }
                 (Some(_), Value::Null) => {}
+                // By convention, these only hold anchors.
+                _ if key.starts_with("x-") || key.starts_with('.') => {}
                 _ => {
                     let flag = Flag::named(&key).ok_or_else(|| {
                         let blocks = BLOCKS.iter().map(|(name, _)| *name);
@@ -176,11 +203,11 @@ impl Settings {
             // As in etcd, a key without a value has no effect.
             (Value::Null, _) => return Ok(()),
             // In Go, a duration without a unit is in nanoseconds.
-            (Value::Number(number), Kind::Duration) => format!("{number}ns"),
+            (Value::Number(_), Kind::Duration) => format!("{}ns", plain(value).unwrap_or_default()),
             // YAML 1.1, which etcd reads, has more words for booleans.
             (Value::String(word), Kind::Bool) => match word.to_ascii_lowercase().as_str() {
-                "yes" | "on" => "true".to_owned(),
-                "no" | "off" => "false".to_owned(),
+                "y" | "yes" | "on" => "true".to_owned(),
+                "n" | "no" | "off" => "false".to_owned(),
                 _ => word.clone(),
             },
             (Value::Sequence(list), _) => {
@@ -210,8 +237,9 @@ fn tree(path: &str, text: &str) -> Result<Option<serde_norway::Mapping>, FileErr
         Err(FileError::Form { path: path.to_owned(), form, reason: reason.trim_end().replace('\n', " ") })
     };
     let is_named = |ending: &str| path.to_ascii_lowercase().ends_with(ending);
+    let text = text.trim_start_matches('\u{feff}');
     let toml = || toml::from_str::<Value>(text);
-    let yaml = serde_norway::from_str::<Value>(text);
+    let yaml = yaml(text);
     match yaml {
         _ if is_named(".toml") => match toml() {
             Ok(Value::Mapping(map)) => Ok(Some(map)),
@@ -229,12 +257,54 @@ fn tree(path: &str, text: &str) -> Result<Option<serde_norway::Mapping>, FileErr
     }
 }
 
+/// The text of a file in UTF-8, or in UTF-16 with a byte order mark, as PowerShell writes it.
+fn decode(bytes: Vec<u8>) -> std::io::Result<String> {
+    let unit = match bytes[..] {
+        [0xff, 0xfe, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] => u16::from_be_bytes,
+        _ => return String::from_utf8(bytes).map_err(std::io::Error::other),
+    };
+    let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
+    String::from_utf16(&units).map_err(std::io::Error::other)
+}
+
+/// Parses YAML as etcd does: with merge keys and a closing `---`, and of two equal keys the last one counts.
+fn yaml(text: &str) -> Result<Value, serde_norway::Error> {
+    let is_filler =
+        |line: &&str| matches!(line.split('#').next().map(str::trim_end), Some("" | "---" | "..."));
+    let filler: usize = text.split_inclusive('\n').rev().take_while(is_filler).map(str::len).sum();
+    let mut value =
+        serde_norway::to_value(serde_norway::from_str::<serde_json::Value>(&text[..text.len() - filler])?)?;
+    value.apply_merge()?;
+    Ok(value)
+}
+
+/// The values in a block, with the keys of nested blocks joined by dots.
+fn leaves(block: &serde_norway::Mapping) -> Vec<(String, &Value)> {
+    let mut found = Vec::new();
+    for (key, value) in block {
+        let key = plain(key).unwrap_or_default();
+        match value {
+            Value::Mapping(inner) => found
+                .extend(leaves(inner).into_iter().map(|(below, value)| (format!("{key}.{below}"), value))),
+            _ => found.push((key, value)),
+        }
+    }
+    found
+}
+
 /// A scalar value.
 fn plain(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
         Value::Bool(yes) => Some(yes.to_string()),
-        Value::Number(number) => Some(number.to_string()),
+        // Helm writes large integers with an exponent.
+        Value::Number(number) => Some(
+            number
+                .as_f64()
+                .filter(|_| number.is_f64())
+                .map_or_else(|| number.to_string(), |number| number.to_string()),
+        ),
         _ => None,
     }
 }

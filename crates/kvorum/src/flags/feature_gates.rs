@@ -108,6 +108,20 @@ impl Gates {
         })
     }
 
+    /// The gates that were changed from their default, and that nothing here reads.
+    pub(crate) fn without_effect(&self) -> impl Iterator<Item = &'static str> {
+        const UNUSED: [&str; 4] = [
+            "FastLeaseKeepAlive",
+            "PriorityRequest",
+            "StopGRPCServiceOnDefrag",
+            "TxnModeWriteWithSharedBuffer",
+        ];
+        GATES
+            .iter()
+            .filter(|gate| UNUSED.contains(&gate.name) && self.stands(gate) != gate.default)
+            .map(|gate| gate.name)
+    }
+
     fn stands(&self, gate: &Gate) -> bool {
         let of_stage = OF_STAGE.iter().filter(|(_, stage)| *stage == gate.stage).map(|(name, _)| *name);
         let named = [gate.name].into_iter().chain(of_stage).find_map(|name| self.given.get(name));

@@ -13,6 +13,7 @@ pub(crate) mod member;
 pub(crate) mod observability;
 pub mod parse;
 pub(crate) mod precedence;
+pub(crate) mod proxy;
 pub(crate) mod security;
 pub mod settings;
 pub(crate) mod values;
@@ -107,7 +108,8 @@ pub struct Flag {
 }
 
 /// All flags, in the order of the help.
-const TABLES: [&[Flag]; 4] = [member::FLAGS, clustering::FLAGS, security::FLAGS, observability::FLAGS];
+const TABLES: [&[Flag]; 5] =
+    [member::FLAGS, clustering::FLAGS, proxy::FLAGS, security::FLAGS, observability::FLAGS];
 
 impl Flag {
     /// All flags of a member. `--version` and `--help` are not among them.
@@ -125,9 +127,22 @@ impl Flag {
         format!("ETCD_{}", self.name.to_ascii_uppercase().replace('-', "_"))
     }
 
+    /// Whether etcd takes this value for the default.
+    pub(crate) fn means_default(&self, value: &str) -> bool {
+        const EMPTY: [&str; 6] =
+            ["auto-compaction-mode", "log-format", "log-level", "log-outputs", "logger", "metrics"];
+        const ZERO: [&str; 3] =
+            ["auth-token-ttl", "max-concurrent-streams", "warning-unary-request-duration"];
+        let name = if let Effect::Older(newer) = self.effect { newer } else { self.name };
+        let is_zero =
+            values::parse_unsigned(value) == Some(0) || values::parse_time(value) == Some(Time::ZERO);
+        value.is_empty() && (EMPTY.contains(&name) || self.kind == Kind::Urls)
+            || is_zero && ZERO.contains(&name)
+    }
+
     /// Whether the value is secret, so that it is never printed or logged.
     pub fn is_secret(&self) -> bool {
-        self.name.ends_with("password")
+        self.name.ends_with("password") || matches!(self.name, "discovery-user" | "discovery-proxy")
     }
 }
 

@@ -170,4 +170,6 @@ pub(super) static FLAGS: &[Flag] = &[
         "",
         "Maximum TLS version: TLS1.2 or TLS1.3. Default: the newest.",
     ),
+    older(Security, "ca-file", Text, "", "trusted-ca-file"),
+    older(Security, "peer-ca-file", Text, "", "peer-trusted-ca-file"),
 ];

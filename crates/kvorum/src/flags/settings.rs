@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::flags::precedence::file_wins;
-use crate::flags::{Effect, Flag};
+use crate::flags::{Effect, Flag, Kind};
 
 /// Where a value comes from.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -125,10 +125,12 @@ impl Settings {
 
     /// A setting that is given under two names by the same kind of source: the old name and the new one.
     pub fn twice(&self) -> Option<(&'static str, &'static str)> {
-        self.given.iter().find_map(|(older, (_, origin))| match Flag::named(older)?.effect {
+        self.given.iter().find_map(|(older, (value, origin))| match Flag::named(older)?.effect {
             Effect::Older(newer) => {
-                let (_, other) = self.given.get(newer)?;
-                (origin.rank() == other.rank()).then_some((*older, newer))
+                let (other_value, other) = self.given.get(newer)?;
+                // etcd 3.3 took both names of the CA file.
+                let is_same_file = older.ends_with("ca-file") && value == other_value;
+                (origin.rank() == other.rank() && !is_same_file).then_some((*older, newer))
             }
             _ => None,
         })
@@ -178,6 +180,14 @@ impl Settings {
     }
 
     pub(crate) fn set(&mut self, flag: &'static Flag, value: String, origin: Origin) {
+        let value = match self.given.get(flag.name) {
+            // As in etcd, repeated feature gates add up.
+            Some((known, Origin::Flag)) if flag.kind == Kind::Gates && origin == Origin::Flag => {
+                format!("{known},{value}")
+            }
+            _ if flag.means_default(&value) => flag.default.to_owned(),
+            _ => value,
+        };
         if let Some((known, winner)) = self.given.get(flag.name)
             && winner.rank() > origin.rank()
         {

@@ -41,7 +41,7 @@ pub(crate) fn parse_bool(word: &str) -> Option<bool> {
     }
 }
 
-/// An integer in Go's notation: decimal, or with the prefix `0x`, `0o`, `0b` or `0`.
+/// An integer in Go's notation: decimal, or with the prefix `0x`, `0o`, `0b` or `0`. Underscores may separate digits.
 pub(crate) fn parse_unsigned(word: &str) -> Option<u64> {
     let (digits, radix) = match word.as_bytes() {
         [b'0', b'x' | b'X', ..] => (word.get(2..)?, 16),
@@ -51,7 +51,8 @@ pub(crate) fn parse_unsigned(word: &str) -> Option<u64> {
         _ => (word, 10),
     };
     // `from_str_radix` accepts a plus sign, which Go does not.
-    if digits.starts_with('+') { None } else { u64::from_str_radix(digits, radix).ok() }
+    let is_malformed = digits.contains('+') || word.split('_').any(str::is_empty);
+    if is_malformed { None } else { u64::from_str_radix(&digits.replace('_', ""), radix).ok() }
 }
 
 /// Like [`parse_unsigned`], with an optional sign.
@@ -165,6 +166,7 @@ pub(crate) fn wanted(kind: Kind) -> String {
 pub(crate) fn check(flag: &Flag, value: &str) -> Result<(), String> {
     let number = |parsed: bool| if parsed { Ok(()) } else { Err("parse error".to_owned()) };
     match flag.kind {
+        _ if flag.means_default(value) => Ok(()),
         Kind::Text => Ok(()),
         Kind::Bool => number(parse_bool(value).is_some()),
         Kind::Unsigned => number(parse_unsigned(value).is_some()),
@@ -174,8 +176,6 @@ pub(crate) fn check(flag: &Flag, value: &str) -> Result<(), String> {
         Kind::Duration => number(parse_time(value).is_some()),
         Kind::CountOf(unit) => number(parse_count_of(unit, value).is_some()),
         Kind::Gates => Gates::read(value).map(drop),
-        // An empty list is valid if it is the default.
-        Kind::Urls if value.is_empty() && flag.default.is_empty() => Ok(()),
         Kind::Urls => parse_urls(value).map(drop).map_err(|error| error.to_string()),
         Kind::Choice(words) if words.contains(&value) => Ok(()),
         Kind::Choice(_) => Err("invalid value".to_owned()),

@@ -5,10 +5,12 @@
 use std::convert::Infallible;
 use std::future::{poll_fn, ready};
 use std::io;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use gateway::Listener;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::CONTENT_TYPE;
@@ -18,9 +20,10 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tls::Server;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use types::ClusterId;
 
 use crate::runtime::listen::Port;
 
@@ -31,8 +34,42 @@ const CONNECTION_TIME_MAX: Duration = Duration::from_secs(5);
 /// The pause after a failed accept, which usually means too few file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
+/// Further responses by their path: the cluster, and JSON.
+pub(crate) type Pages = Arc<dyn Fn(&str) -> Option<(ClusterId, String)> + Send + Sync>;
+
+/// An accepted connection.
+pub(crate) enum Stream {
+    Tcp(TcpStream),
+    Unix(UnixStream),
+}
+
+/// A listening socket.
+pub(crate) trait Accept {
+    fn poll_stream(&self, context: &mut Context<'_>) -> Poll<io::Result<Stream>>;
+}
+
+impl Accept for TcpListener {
+    fn poll_stream(&self, context: &mut Context<'_>) -> Poll<io::Result<Stream>> {
+        self.poll_accept(context).map_ok(|(stream, _)| Stream::Tcp(stream))
+    }
+}
+
+impl Accept for Listener {
+    fn poll_stream(&self, context: &mut Context<'_>) -> Poll<io::Result<Stream>> {
+        match self {
+            Self::Tcp(listener) => listener.poll_stream(context),
+            Self::Unix(listener) => listener.poll_accept(context).map_ok(|(stream, _)| Stream::Unix(stream)),
+        }
+    }
+}
+
 /// Answers on these listeners until the future is dropped.
 pub async fn serve(ports: &[Port]) {
+    serve_with(ports, Arc::new(|_| None)).await;
+}
+
+/// Like [`serve`], with further pages.
+pub(crate) async fn serve_with(ports: &[Port<impl Accept>], pages: Pages) {
     let mut tasks = JoinSet::new();
     loop {
         let accepted = accept_any(ports).await;
@@ -40,7 +77,7 @@ pub async fn serve(ports: &[Port]) {
         while tasks.try_join_next().is_some() {}
         match accepted {
             Ok((stream, tls)) if tasks.len() < CONNECTIONS_MAX => {
-                tasks.spawn(timeout(CONNECTION_TIME_MAX, connection(stream, tls)));
+                tasks.spawn(timeout(CONNECTION_TIME_MAX, connection(stream, tls, Arc::clone(&pages))));
             }
             Ok((stream, _)) => drop(stream),
             Err(error) => {
@@ -51,32 +88,36 @@ pub async fn serve(ports: &[Port]) {
     }
 }
 
-async fn accept_any(ports: &[Port]) -> io::Result<(TcpStream, Option<Arc<Server>>)> {
+async fn accept_any(ports: &[Port<impl Accept>]) -> io::Result<(Stream, Option<Arc<Server>>)> {
     poll_fn(|context| {
-        let mut polled = ports.iter().map(|port| (port.listener.poll_accept(context), port));
-        match polled.find(|(polled, _)| polled.is_ready()) {
-            Some((accepted, port)) => {
-                accepted.map(|accepted| accepted.map(|(stream, _)| (stream, port.tls.clone())))
-            }
-            None => Poll::Pending,
-        }
+        let mut polled = ports
+            .iter()
+            .map(|port| port.listener.poll_stream(context).map_ok(|stream| (stream, port.tls.clone())));
+        polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
     })
     .await
 }
 
-async fn connection(stream: TcpStream, tls: Option<Arc<Server>>) {
-    match tls {
-        None => speak(stream).await,
-        Some(tls) => {
-            if let Some(session) = tls.accept(stream).await {
-                speak(session.stream).await;
-            }
+async fn connection(stream: Stream, tls: Option<Arc<Server>>, pages: Pages) -> Option<()> {
+    match (stream, tls) {
+        (Stream::Tcp(stream), None) => speak(stream, &pages).await,
+        (Stream::Unix(stream), None) => speak(stream, &pages).await,
+        (Stream::Tcp(stream), Some(tls)) => speak(tls.accept(stream).await?.stream, &pages).await,
+        (Stream::Unix(stream), Some(tls)) => {
+            speak(tls.accept_stream(stream, (Ipv4Addr::LOCALHOST, 0).into()).await?.stream, &pages).await;
         }
     }
+    Some(())
 }
 
-async fn speak(stream: impl AsyncRead + AsyncWrite + Unpin) {
-    let service = service_fn(|request: Request<Incoming>| ready(Ok::<_, Infallible>(answer(&request))));
+async fn speak(stream: impl AsyncRead + AsyncWrite + Unpin, pages: &Pages) {
+    let page = |request: &Request<Incoming>| {
+        let (cluster, json) = pages(request.uri().path())?;
+        let response = Response::builder().header(CONTENT_TYPE, "application/json");
+        response.header("x-etcd-cluster-id", cluster.to_string()).body(Full::new(Bytes::from(json))).ok()
+    };
+    let service =
+        service_fn(|request| ready(Ok::<_, Infallible>(page(&request).unwrap_or_else(|| answer(&request)))));
     let mut server = http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(CONNECTION_TIME_MAX).keep_alive(false);
     if let Err(error) = server.serve_connection(TokioIo::new(stream), service).await {

@@ -1,5 +1,6 @@
 //! Builds a running member from its configuration, and configures the server and the gateway.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread;
@@ -10,6 +11,7 @@ use auth::tokens::Tokens;
 use bootstrap::{Beginning, BootstrapError, Neighbour, Plan, Source};
 use folder::{Folder, FolderError};
 use gateway::{Gateway, Listener};
+use members::{MemberUrl, Scheme};
 use server::{Member, StartError};
 use stdx::{SystemClock, chain};
 use telemetry::{Registry, TraceError, Tracer};
@@ -19,13 +21,14 @@ use tokio::task::{JoinHandle, JoinSet};
 use tracing::warn;
 use types::MemberRecord;
 
+use crate::config::discovery::Discovery;
 use crate::config::tls::SecurityError;
 use crate::config::{Config, InitialState};
 use crate::flags::feature_gates::Gates;
 use crate::runtime::data_check::check_before_start;
-use crate::runtime::listen::{ListenError, Listening, Port, file_of, listen, listen_to_clients, ports};
+use crate::runtime::listen::{ListenError, Listening, Port, file_of, listen_to_clients, ports};
 use crate::runtime::workers::Lanes;
-use crate::runtime::{bootstrap_peer, rlimit};
+use crate::runtime::{bootstrap_peer, conversion, rlimit, v3_discovery};
 
 /// The interval at which the remaining TTL of leases is recorded, as in etcd.
 const LEASE_CHECKPOINT_EVERY: Duration = Duration::from_mins(5);
@@ -45,6 +48,9 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The interval at which certificates are checked for expiry.
 const INSPECTION: Duration = Duration::from_hours(24);
+
+/// The interval at which a new member checks whether the cluster in its way has ended.
+const REFOUND_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a member did not start, as one sentence for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -97,6 +103,8 @@ pub struct Running {
     member: Arc<Member>,
     registry: Registry,
     clients: Vec<Port<Listener>>,
+    /// For each of `clients`, whether it also serves http.
+    also_plain: Vec<bool>,
     /// Listeners for metrics and health only.
     monitors: Vec<Port<Listener>>,
     /// Unix socket files, which are removed at the end.
@@ -119,15 +127,24 @@ impl Running {
     /// Binds the ports, locks the data directory, bootstraps or joins a cluster if there is no data, and starts the
     /// member. From now on, clients can connect, but they are not served yet.
     pub async fn launch(config: &Config) -> Result<Self, LaunchError> {
+        Self::launch_with(config, &Discovery::default()).await
+    }
+
+    /// Like [`Self::launch`], with further ways to find the initial members.
+    pub(crate) async fn launch_with(config: &Config, discovery: &Discovery) -> Result<Self, LaunchError> {
         let tokens = Arc::new(crate::config::tokens::tokens(config)?);
         let registry = Registry::new();
         // Existing certificate files are read before anything is changed. Others are generated in the data directory.
         let are_made = config.client_security.makes_its_own() || config.peer_security.makes_its_own();
         let early = if are_made { None } else { Some(Keys::read(config, &registry)?) };
+        // An etcd that still runs here also has the ports, which would be the less helpful error.
+        let conversion = conversion::find(config).await?;
         // The ports are bound first, so that a second start with the same settings fails before it touches the data.
-        let Sockets { peers, clients, monitors } = Sockets::open(config).await?;
+        let Sockets { peers, clients, also_plain, monitors } = Sockets::open(config).await?;
+        use_local_address(config);
         let mut plan = plan(config);
-        let folder = open_folder(config, &plan).await?;
+        bootstrap::align_own_urls(&mut plan).await;
+        let folder = if conversion.is_none() { Some(open_folder(config, &plan).await?) } else { None };
         let keys = match early {
             Some(keys) => keys,
             None => Keys::read(config, &registry)?,
@@ -135,14 +152,21 @@ impl Running {
         plan.tls.clone_from(&keys.calling);
         let (peers, clients) = (ports(peers, keys.peers.as_ref()), ports(clients, keys.clients.as_ref()));
         let monitors = ports(monitors, keys.clients.as_ref());
+        if let Some(conversion) = conversion {
+            conversion::run(conversion, config, &peers, keys.calling.as_ref()).await?;
+        }
+        let folder = match folder {
+            Some(folder) => folder,
+            None => open_folder(config, &plan).await?,
+        };
         let has_data = folder::has_log(&config.data_dir);
         let beginning = if has_data {
             // As in etcd, the bootstrap flags are used only at the first start.
             bootstrap::guess(&plan)
         } else {
             tokio::select! {
-                beginning = bootstrap::begin(&plan) => beginning?,
-                () = bootstrap_peer::serve(&peers) => unreachable!("it never completes"),
+                beginning = begin(&mut plan, discovery) => beginning?,
+                () = bootstrap_peer::serve_with(&peers, Arc::new(|_| None)) => unreachable!("it never completes"),
             }
         };
         let peer_lane = Lanes::start(["peers".to_owned()])?;
@@ -162,10 +186,13 @@ impl Running {
             started.await??
         };
         for Port { listener, tls } in peers {
-            listener.into_std().and_then(|listener| member.serve_peers(listener, tls))?;
+            match listener {
+                Listener::Tcp(listener) => member.serve_peers(listener.into_std()?, tls)?,
+                Listener::Unix(listener) => member.serve_unix_peers(listener.into_std()?, tls)?,
+            }
         }
         if has_data {
-            compare_flags(config, &member).await;
+            compare_flags(config, &plan, &member).await;
         }
         let tracer = config.traces.as_ref().map(Tracer::start).transpose()?;
         let chores = vec![tokio::spawn(inspect(keys))];
@@ -176,6 +203,7 @@ impl Running {
             member,
             registry,
             clients,
+            also_plain,
             monitors,
             files: files(config),
             tracer,
@@ -217,8 +245,9 @@ impl Running {
         }
         let gateway = self.gateway().traced(self.tracer.clone()).held_until(self.is_ready.subscribe());
         let gateway = if self.json_is_served { gateway } else { gateway.without_json() };
-        let ports = std::mem::take(&mut self.clients);
-        self.serve(&gateway, ports);
+        for (port, also_plain) in std::mem::take(&mut self.clients).into_iter().zip(self.also_plain.clone()) {
+            self.serve(&if also_plain { gateway.clone().also_plain() } else { gateway.clone() }, vec![port]);
+        }
     }
 
     fn gateway(&self) -> Gateway {
@@ -261,22 +290,69 @@ impl Running {
 
 /// The bound listeners.
 struct Sockets {
-    peers: Vec<Listening>,
+    peers: Vec<Listening<Listener>>,
     clients: Vec<Listening<Listener>>,
+    also_plain: Vec<bool>,
     monitors: Vec<Listening<Listener>>,
 }
 
 impl Sockets {
     async fn open(config: &Config) -> Result<Self, ListenError> {
         let reuse_port = config.reuse_port;
-        let peers = listen(&config.listen_peer_urls, "listen-peer-urls", reuse_port).await?;
-        let mut clients =
-            listen_to_clients(&config.listen_client_urls, "listen-client-urls", reuse_port).await?;
-        let more = &config.listen_client_http_urls;
-        clients.extend(listen_to_clients(more, "listen-client-http-urls", reuse_port).await?);
+        let peers = listen_to_clients(&config.listen_peer_urls, "listen-peer-urls", reuse_port).await?;
+        let (mut clients, mut also_plain) = (Vec::new(), Vec::new());
+        for (urls, flag) in [
+            (&config.listen_client_urls, "listen-client-urls"),
+            (&config.listen_client_http_urls, "listen-client-http-urls"),
+        ] {
+            // As in etcd, one port serves http and https if both are listed.
+            let has_twin = |url: &MemberUrl, scheme| {
+                !url.scheme().is_file()
+                    && urls.iter().any(|other| other.scheme() == scheme && other.address() == url.address())
+            };
+            let mut bound = urls.clone();
+            bound.retain(|url| url.scheme().is_tls() || !has_twin(url, Scheme::Https));
+            also_plain.extend(bound.iter().map(|url| url.scheme().is_tls() && has_twin(url, Scheme::Http)));
+            clients.extend(listen_to_clients(&bound, flag, reuse_port).await?);
+        }
         let monitors =
             listen_to_clients(&config.listen_metrics_urls, "listen-metrics-urls", reuse_port).await?;
-        Ok(Self { peers, clients, monitors })
+        Ok(Self { peers, clients, also_plain, monitors })
+    }
+}
+
+/// Bootstraps or joins a cluster. While the other members still belong to a former cluster, it waits for them.
+async fn begin(plan: &mut Plan, discovery: &Discovery) -> Result<Beginning, BootstrapError> {
+    if let Some(v3) = &discovery.v3 {
+        v3_discovery::complete(plan, v3).await?;
+    }
+    let mut logged = String::new();
+    loop {
+        match bootstrap::begin_with_proxy(plan, discovery.proxy.as_deref()).await {
+            Err(error @ BootstrapError::ClusterRuns { .. }) if error.to_string() == logged => {}
+            Err(error @ BootstrapError::ClusterRuns { .. }) => {
+                logged = error.to_string();
+                warn!(
+                    error = logged,
+                    "waiting until no member in --initial-cluster belongs to another cluster"
+                );
+            }
+            begun => return begun,
+        }
+        tokio::time::sleep(REFOUND_INTERVAL).await;
+    }
+}
+
+/// With etcd's feature gate, connections to peers come from the first advertised address that is not a loopback address.
+fn use_local_address(config: &Config) {
+    if config.gates.is_open("SetMemberLocalAddr") {
+        let mut addresses =
+            config.advertise_peer_urls.iter().filter_map(|url| url.host().parse::<IpAddr>().ok());
+        if let Some(address) = addresses.find(|address| !address.is_loopback() && !address.is_unspecified()) {
+            transport::set_local_address(address);
+        } else {
+            warn!("unable to set a member local address due to lack of suitable local addresses");
+        }
     }
 }
 
@@ -291,9 +367,14 @@ async fn open_folder(config: &Config, plan: &Plan) -> Result<Folder, LaunchError
     Ok(folder::open_with_log(&config.data_dir, config.wal_dir.as_deref())?)
 }
 
-/// The Unix socket files for clients.
+/// The Unix socket files.
 fn files(config: &Config) -> Vec<PathBuf> {
-    let urls = [&config.listen_client_urls, &config.listen_client_http_urls, &config.listen_metrics_urls];
+    let urls = [
+        &config.listen_client_urls,
+        &config.listen_client_http_urls,
+        &config.listen_metrics_urls,
+        &config.listen_peer_urls,
+    ];
     urls.into_iter().flatten().filter(|url| url.scheme().is_file()).map(file_of).collect()
 }
 
@@ -307,6 +388,13 @@ fn gateway_limits(config: &Config) -> gateway::Limits {
 
 /// Reports the enabled features as a metric, as etcd does since 3.6.
 fn tell_gates(registry: &Registry, gates: &Gates) {
+    for name in gates.without_effect() {
+        warn!(
+            { "flag-name" } = format!("feature-gates={name}"),
+            reason = "it tunes etcd's own design",
+            "flag has no effect"
+        );
+    }
     for gate in gates.states() {
         let labels = [("name", gate.name), ("stage", gate.stage)];
         let help = "Whether or not a feature is enabled. 1 is enabled, 0 is not.";
@@ -447,13 +535,13 @@ async fn check_neighbours(
 }
 
 /// Warns if the data directory and the flags have different peer URLs. The data directory takes precedence.
-async fn compare_flags(config: &Config, member: &Member) {
+async fn compare_flags(config: &Config, plan: &Plan, member: &Member) {
     if !config.peer_urls_are_given {
         return;
     }
     let Ok(known) = api::Member::members(member, Consistency::Serializable).await else { return };
     let Some(own) = known.body.into_iter().find(|known| known.id == member.id()) else { return };
-    let mut advertised: Vec<String> = config.advertise_peer_urls.iter().map(ToString::to_string).collect();
+    let mut advertised: Vec<String> = plan.peer_urls.iter().map(ToString::to_string).collect();
     let mut stored = own.peer_urls;
     advertised.sort_unstable();
     stored.sort_unstable();

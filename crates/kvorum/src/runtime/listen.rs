@@ -1,4 +1,4 @@
-//! Binds the listeners of a member: TCP sockets, and also Unix sockets for clients.
+//! Binds the listeners of a member: TCP and Unix sockets.
 //!
 //! INVARIANT: a file is removed only if it is a socket on which nobody listens.
 

@@ -1,10 +1,13 @@
 //! A running member: its start, its listeners and threads, and the service manager.
 
 pub mod bootstrap_peer;
+pub(crate) mod conversion;
+pub(crate) mod conversion_vote;
 pub(crate) mod data_check;
 pub(crate) mod failpoint;
 pub mod launch;
 pub mod listen;
 pub(crate) mod rlimit;
 pub mod systemd;
+pub(crate) mod v3_discovery;
 pub mod workers;

@@ -304,7 +304,6 @@ fn older_names_are_the_newer_ones() {
 #[test]
 fn what_could_do_harm_in_silence_is_refused() {
     for (line, words) in [
-        ("--discovery-endpoints=http://h:1", "--discovery-endpoints is not supported: v3 discovery"),
         (
             "--experimental-enable-v2v3=/v2",
             "--experimental-enable-v2v3 is not supported: use --v2-bridge-prefix",
@@ -393,9 +392,9 @@ fn settings_that_do_not_go_together_are_refused_in_etcds_text() {
         ),
         ("--log-outputs=default,stderr", "multi logoutput for \"default\" is not supported yet"),
         (
-            "--listen-peer-urls=unixs:///x",
-            "--listen-peer-urls: unixs:///x is not supported; use http, https or unix URLs for clients, and http or \
-             https URLs for members",
+            "--initial-advertise-peer-urls=unixs:///x",
+            "--initial-advertise-peer-urls: unixs:///x is not supported; a Unix socket for members is a name in the \
+             working directory, as in unix://m1:2380",
         ),
         ("--tls-min-version=TLS1.1", "unexpected TLS version \"TLS1.1\""),
         (
@@ -434,16 +433,13 @@ fn the_first_members_are_written_down_in_one_place() {
             ),
         ),
         (
-            "--discovery http://h:1/x --discovery-proxy http://h:2",
-            Err(
-                "--discovery-proxy is not supported; use a --discovery URL that this member can reach directly",
-            ),
+            "--discovery http://h:1/x --discovery-proxy http://h:2 --initial-cluster=",
+            Ok(Source::Discovery("http://h:1/x".to_owned())),
         ),
         (
             "--proxy on",
             Err(
-                "--proxy=on is not supported: there is no v2 proxy, as in etcd 3.6; connect clients to the members \
-                 directly",
+                "--proxy=on starts a v2 proxy, which has no member configuration",
             ),
         ),
     ];
@@ -507,4 +503,23 @@ fn feature_gates_are_the_newer_names_of_flags() {
     check_usage("--feature-gates=Nope=true", text);
     let given = settings("", &[("ETCD_FEATURE_GATES", "LeaseCheckpoint=true")]);
     assert!(Config::read(&given).expect("a variable").lease_checkpoints);
+}
+
+#[test]
+fn zero_empty_and_repeated_values_mean_what_they_do_in_etcd() {
+    for (line, same_as) in [
+        ("--max-concurrent-streams=0 --auth-token-ttl=0 --warning-unary-request-duration=0s", ""),
+        ("--auto-compaction-mode= --log-level= --log-outputs= --logger= --metrics= --initial-cluster=", ""),
+        ("--listen-peer-urls= --listen-metrics-urls=", ""),
+        ("--snapshot-count=1 --snapshot-count=10_000", "--snapshot-count=10000"),
+        ("--grpc-keepalive-timeout=0", "--grpc-keepalive-interval=0"),
+        (
+            "--feature-gates=LeaseCheckpoint=true --feature-gates=InitialCorruptCheck=true",
+            "--feature-gates=LeaseCheckpoint=true,InitialCorruptCheck=true",
+        ),
+        ("--ca-file=ca.pem --trusted-ca-file=ca.pem", "--trusted-ca-file=ca.pem"),
+    ] {
+        let [one, other] = [line, same_as].map(|line| format!("{:?}", config(line).expect(line)));
+        assert_eq!(one, other, "{line}");
+    }
 }

@@ -223,3 +223,32 @@ fn variable_cannot_replace_existing_data_by_an_empty_directory() {
     std::fs::create_dir_all(path("variable/member")).expect("created");
     assert_eq!(used(), path("variable"), "both have data");
 }
+
+#[test]
+fn yaml_is_read_as_people_and_templates_write_it() {
+    for text in [
+        "\u{feff}name: a\nquota-backend-bytes: 8000000000",
+        "name: a\r\nquota-backend-bytes: 8e+09\r\n",
+        "---\nname: a\nquota-backend-bytes: 8_000_000_000\n---\n# the end\n",
+        "x-base: &base\n  name: a\n  quota-backend-bytes: 1\n<<: *base\nquota-backend-bytes: 8000000000",
+        "name: b\nname: a\nquota-backend-bytes: 8000000000\n...",
+    ] {
+        let read = settings("", "a.yml", text).expect(text);
+        let plain = settings("", "a.yml", "name: a\nquota-backend-bytes: 8000000000").expect("valid");
+        let [read, plain] = [read, plain].map(|one| format!("{:?}", Config::read(&one).expect(text)));
+        assert_eq!(read, plain, "{text:?}");
+    }
+    assert!(refusal("name: a\n---\nname: b").contains("more than one document"));
+}
+
+#[test]
+fn config_check_refuses_incomplete_discovery_flags() {
+    for (flags, words) in [
+        ("--discovery-endpoints=h:1", "both --discovery-token and --discovery-endpoints must be set"),
+        ("--discovery-endpoints=h:1 --discovery-token=t --discovery-srv=d", "do not combine it"),
+        ("--discovery-proxy=socks5://h:1", "only http:// is supported"),
+    ] {
+        let answer = config_command(&format!("check {flags}"), &[]);
+        assert!(answer.status == 1 && answer.complaint.contains(words), "{}", answer.complaint);
+    }
+}

@@ -299,7 +299,7 @@ fn a_taken_port_is_told_before_the_folder_is_touched() {
 }
 
 #[test]
-fn a_folder_of_etcd_is_left_alone() {
+fn an_incomplete_folder_of_etcd_is_left_alone() {
     let parent = tempfile::tempdir().expect("a temporary directory");
     let database = parent.path().join("member/snap/db");
     fs::create_dir_all(database.parent().expect("a parent directory")).expect("created");
@@ -307,7 +307,7 @@ fn a_folder_of_etcd_is_left_alone() {
     let flags = flags(parent.path(), free(), free());
     let (code, _, stderr) = refused(&flags.iter().map(String::as_str).collect::<Vec<_>>());
     assert_eq!(code, Some(1));
-    assert!(stderr.contains("kvorumctl snapshot restore --from-data-dir "), "{stderr}");
+    assert!(stderr.contains("there is no etcd log in "), "{stderr}");
     let entries = fs::read_dir(parent.path().join("member")).expect("exists").count();
     assert_eq!(entries, 1, "nothing was added");
 }

@@ -1,11 +1,11 @@
 //! Members that find each other through a discovery URL: stored in our own v2 keys, and through etcd's discovery
-//! service (Debian's etcd-discovery) on top of Kvorum and of etcd.
+//! service (Debian's etcd-discovery) on top of Kvorum and of etcd. Also v3 discovery.
 
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use ::tests::cluster::Settings;
-use ::tests::{Cluster, Node, Program, http1, until};
+use ::tests::{Client, Cluster, Node, Program, etcdctl, http1, until};
 use anyhow::{Context, ensure};
 
 /// The program's name in Debian's package.
@@ -51,15 +51,14 @@ impl Drop for Service {
     }
 }
 
-/// Three members form a cluster through `url`. A fourth finds the cluster full, and a member without its data finds
-/// its place taken.
-fn meet(url: &str) -> anyhow::Result<()> {
+/// Three members form a cluster with these flags. A fourth finds the cluster full.
+fn form(flags: &[&str]) -> anyhow::Result<Cluster> {
     let mut cluster = Cluster::prepare(&Settings::new(&Program::kvorum()?, 3))?;
     let fourth = cluster.add_process("new")?;
     for number in 0..=fourth {
         let setup = &mut cluster.member_mut(number).setup;
         setup.initial_cluster.clear();
-        setup.flags.extend(["--discovery".to_owned(), url.to_owned()]);
+        setup.flags.extend(flags.iter().map(ToString::to_string));
     }
     for number in 0..3 {
         cluster.spawn(number)?;
@@ -79,6 +78,12 @@ fn meet(url: &str) -> anyhow::Result<()> {
     cluster.member_mut(1).kill()?;
     cluster.spawn(1)?;
     cluster.member_mut(1).wait_ready().context("a member with its data does not need the service")?;
+    Ok(cluster)
+}
+
+/// Like [`form`], through `url`. A member without its data finds its place taken.
+fn meet(url: &str) -> anyhow::Result<()> {
+    let mut cluster = form(&["--discovery", url])?;
     cluster.member_mut(1).kill()?;
     cluster.member(1).wipe()?;
     cluster.spawn(1)?;
@@ -93,7 +98,40 @@ fn refused(cluster: &mut Cluster, number: usize, words: &str) -> anyhow::Result<
 }
 
 #[test]
-fn under_a_key_of_kvorum() -> anyhow::Result<()> {
+fn v3_discovery_with_kvorum_and_with_etcd_as_the_service() -> anyhow::Result<()> {
+    for program in [Program::kvorum()?, Program::etcd()?] {
+        let service = Node::start(&program, &["--bcrypt-cost=4"])?;
+        Client::new(service.address())?.put("/_etcd/registry/here/_config/size", "3")?;
+        etcdctl::found_users(|words| etcdctl::run(&service.url(), words).map(drop))?;
+        let endpoints = format!("--discovery-endpoints={}", service.url());
+        let mut cluster = form(&["--discovery-token=here", &endpoints, "--discovery-user=root:secret"])?;
+        for (flag, words) in [
+            ("--discovery-token=other", "discovery: size key not found"),
+            ("--discovery-user=root:wrong", "authentication failed"),
+        ] {
+            cluster.member_mut(3).setup.flags.push(flag.to_owned());
+            cluster.spawn(3)?;
+            refused(&mut cluster, 3, words)?;
+        }
+        cluster.done()?;
+    }
+    Ok(())
+}
+
+/// An HTTP proxy gets the whole URL in the request line, which a member accepts as well. So it can be its own proxy.
+#[test]
+fn through_a_proxy_without_resolving_the_name_of_the_service() -> anyhow::Result<()> {
+    let keys = with_size()?;
+    form(&[
+        "--discovery=http://discovery.invalid/v2/keys/_etcd/registry/here",
+        "--discovery-proxy",
+        &keys.url(),
+    ])?
+    .done()
+}
+
+/// A node with the v2 key that announces three members.
+fn with_size() -> anyhow::Result<Node> {
     let keys = Node::start(&Program::kvorum()?, &[])?;
     let size = http1::request(
         "PUT",
@@ -103,6 +141,12 @@ fn under_a_key_of_kvorum() -> anyhow::Result<()> {
     );
     let reply = http1::exchange(keys.address(), &size, PATIENCE)?;
     ensure!(reply.status == 201, "{}", reply.body_text());
+    Ok(keys)
+}
+
+#[test]
+fn under_a_key_of_kvorum() -> anyhow::Result<()> {
+    let keys = with_size()?;
     meet(&format!("{}/v2/keys/_etcd/registry/here", keys.url()))
 }
 

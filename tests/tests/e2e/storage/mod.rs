@@ -1,6 +1,7 @@
 //! Stored data through damage, mistakes with directories, and upgrades.
 
 mod content;
+mod conversion;
 mod damage;
 mod directories;
 mod fixtures;

@@ -36,7 +36,7 @@ fn v2_put(shop: &Shop, member: &Member, key: &str, form: &str) -> anyhow::Result
     Ok(())
 }
 
-fn fill(shop: &Shop, members: &[Member]) -> anyhow::Result<()> {
+pub(super) fn fill(shop: &Shop, members: &[Member]) -> anyhow::Result<()> {
     for number in 0..30 {
         ctl(shop, members, &["put", &format!("key-{}", number % 10), &format!("value {number}")])?;
     }
@@ -53,7 +53,7 @@ fn fill(shop: &Shop, members: &[Member]) -> anyhow::Result<()> {
 }
 
 /// Everything that a member shows, at the latest and at an old revision.
-fn image(shop: &Shop, member: &Member) -> anyhow::Result<String> {
+pub(super) fn image(shop: &Shop, member: &Member) -> anyhow::Result<String> {
     let at = std::slice::from_ref(member);
     let mut image = String::new();
     for words in [

@@ -25,7 +25,8 @@ pub(crate) struct Member {
     pub(crate) peer_port: u16,
     /// The flags for its next start.
     pub(crate) flags: Vec<String>,
-    program: Program,
+    /// The program for its next start.
+    pub(crate) program: Program,
     folder: TempDir,
     child: Option<Child>,
 }
@@ -83,6 +84,12 @@ impl Member {
         Ok(())
     }
 
+    pub(crate) fn kill(&mut self) -> anyhow::Result<()> {
+        let mut child = self.child.take().context("it is not running")?;
+        child.kill()?;
+        Ok(child.wait().map(drop)?)
+    }
+
     pub(crate) fn url(&self) -> String {
         format!("https://127.0.0.1:{}", self.client_port)
     }
@@ -136,10 +143,14 @@ impl Drop for Member {
 /// Three members that use the shop's certificates for each other and require client certificates. `more` are
 /// additional flags.
 pub(crate) fn three(shop: &Shop, more: &[&str]) -> anyhow::Result<Vec<Member>> {
-    let program = Program::kvorum()?;
+    three_of(&Program::kvorum()?, shop, more)
+}
+
+/// Like [`three`], with any program.
+pub(crate) fn three_of(program: &Program, shop: &Shop, more: &[&str]) -> anyhow::Result<Vec<Member>> {
     let mut members = Vec::new();
     for name in ["a", "b", "c"] {
-        members.push(Member::new(&program, name, |client, peer| {
+        members.push(Member::new(program, name, |client, peer| {
             let mut flags = client_flags(shop, client);
             flags.extend(peer_flags(shop, peer));
             flags.extend(more.iter().map(ToString::to_string));

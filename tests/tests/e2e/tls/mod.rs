@@ -3,9 +3,11 @@
 //! docs/operations/tls.md describes the same steps.
 
 mod changes;
+mod conversion;
 mod disaster;
 mod floods;
 mod init;
+mod listeners;
 mod member;
 mod mirror;
 mod names;

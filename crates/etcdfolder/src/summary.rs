@@ -1,0 +1,160 @@
+//! Who a stopped etcd member is, how far its log goes, and which members the cluster has at the end of that log.
+//!
+//! All versions from 3.4 to 3.7 write the members into the v2 tree of their snapshots.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use apply::Position;
+use prost::Message;
+use serde::Deserialize;
+use types::{ClusterId, Index, MemberId, MemberRecord, Term};
+
+use crate::log::Log;
+use crate::messages::{ConfChange, Entry, Internal, V2Request};
+use crate::{EtcdFolder, TakeError, snapshot, tree};
+
+/// See the module documentation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Summary {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The owner of the directory.
+    pub member: MemberId,
+    /// The highest term that it has seen.
+    pub term: Term,
+    /// It knew that the log is committed up to here.
+    pub committed: Index,
+    /// Its last entry, committed or not.
+    pub last: Position,
+    /// The members after that entry, ordered by id.
+    pub members: Vec<MemberRecord>,
+    /// The members that were removed.
+    pub removed: Vec<MemberId>,
+}
+
+/// A member, or a part of one, in etcd's JSON.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct MemberJson {
+    #[serde(rename = "peerURLs")]
+    peer_urls: Option<Vec<String>>,
+    #[serde(rename = "isLearner")]
+    is_learner: bool,
+    #[serde(rename = "isPromote")]
+    is_promotion: bool,
+    name: String,
+    #[serde(rename = "clientURLs")]
+    client_urls: Option<Vec<String>>,
+}
+
+#[derive(Default)]
+struct Membership {
+    members: BTreeMap<MemberId, MemberRecord>,
+    removed: BTreeSet<MemberId>,
+}
+
+/// Reads the newest snapshot and the log, but not the database.
+pub fn summarize(folder: &EtcdFolder) -> Result<Summary, TakeError> {
+    let found =
+        snapshot::newest(&folder.snapshots).map_err(|(path, source)| TakeError::Io { path, source })?;
+    let log = Log::after(&folder.segments, &found)?;
+    let mut membership = Membership::default();
+    // Sorted by path, in which `raftAttributes` would come after `attributes`.
+    for (path, value) in tree::internal_nodes(&found.json)?.iter().rev() {
+        membership.put(path, value.as_bytes()).ok_or_else(|| tree::TreeError::Node(path.clone()))?;
+    }
+    let mut last = Position { index: Index(found.index), term: Term(found.term) };
+    for at in 0..log.len() {
+        let Some(entry) = log.entry(at)? else { break };
+        last = Position { index: Index(entry.index), term: Term(entry.term) };
+        membership.apply(&entry).ok_or(TakeError::Entry(entry.index))?;
+    }
+    Ok(Summary {
+        cluster: ClusterId(log.identity.cluster),
+        member: MemberId(log.identity.member),
+        term: Term(log.hard_state.term).max(last.term),
+        committed: Index(log.hard_state.commit.max(found.index)),
+        last,
+        members: membership.members.into_values().collect(),
+        removed: membership.removed.into_iter().collect(),
+    })
+}
+
+impl Membership {
+    /// `None` if the entry cannot be decoded.
+    fn apply(&mut self, entry: &Entry) -> Option<()> {
+        if entry.kind == 1 {
+            return self.change(&ConfChange::decode(entry.data.clone()).ok()?);
+        }
+        let v2 = match Internal::decode(entry.data.clone()) {
+            Ok(Internal { member_attributes: Some(set), .. }) => {
+                let attributes = set.attributes.unwrap_or_default();
+                self.describe(MemberId(set.member), attributes.name, attributes.client_urls);
+                None
+            }
+            Ok(request) => request.v2,
+            Err(_) => Some(V2Request::decode(entry.data.clone()).ok()?),
+        };
+        match v2.filter(|request| request.method == "PUT") {
+            Some(request) => self.put(&String::from_utf8_lossy(&request.path), &request.value),
+            None => Some(()),
+        }
+    }
+
+    /// Takes a node of the v2 tree. `None` if it describes a member, and is not valid.
+    fn put(&mut self, path: &str, value: &[u8]) -> Option<()> {
+        let id = |hex| u64::from_str_radix(hex, 16).ok().map(MemberId);
+        match path.split('/').collect::<Vec<_>>()[..] {
+            ["", "0", "members", hex, "raftAttributes"] => {
+                self.add(id(hex)?, serde_json::from_slice(value).ok()?);
+            }
+            ["", "0", "members", hex, "attributes"] => {
+                let json: MemberJson = serde_json::from_slice(value).ok()?;
+                self.describe(id(hex)?, json.name, json.client_urls.unwrap_or_default());
+            }
+            ["", "0", "removed_members", hex] => drop(self.removed.insert(id(hex)?)),
+            _ => {}
+        }
+        Some(())
+    }
+
+    /// Like etcd, ignores a change that does not fit the members.
+    fn change(&mut self, change: &ConfChange) -> Option<()> {
+        let id = MemberId(change.member);
+        if change.kind == 1 {
+            self.removed.extend(self.members.remove(&id).map(|member| member.id));
+            return Some(());
+        }
+        let json: MemberJson = serde_json::from_slice(&change.context).ok()?;
+        let urls = json.peer_urls.clone().unwrap_or_default();
+        let is_taken = self
+            .members
+            .values()
+            .any(|other| other.id != id && other.peer_urls.iter().any(|url| urls.contains(url)));
+        match self.members.get_mut(&id) {
+            Some(member) if json.is_promotion => member.learner = false,
+            Some(member) if change.kind == 2 && !is_taken => member.peer_urls = urls,
+            None if change.kind != 2 && !json.is_promotion && !is_taken && !self.removed.contains(&id) => {
+                self.add(id, json);
+            }
+            _ => {}
+        }
+        Some(())
+    }
+
+    fn add(&mut self, id: MemberId, json: MemberJson) {
+        let (peer_urls, client_urls) =
+            (json.peer_urls.unwrap_or_default(), json.client_urls.unwrap_or_default());
+        self.members.insert(
+            id,
+            MemberRecord { id, name: json.name, peer_urls, client_urls, learner: json.is_learner },
+        );
+    }
+
+    fn describe(&mut self, id: MemberId, name: String, client_urls: Vec<String>) {
+        if let Some(member) = self.members.get_mut(&id) {
+            (member.name, member.client_urls) = (name, client_urls);
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! v3 discovery: each initial member registers in the keys of another cluster, and waits for the others.
+//!
+//! ```text
+//! /_etcd/registry/TOKEN/_config/size          initial number of members
+//! /_etcd/registry/TOKEN/members/<member id>   name=url,name=url of a member
+//! ```
+//!
+//! The first members by create revision form the cluster.
+
+use std::time::Duration;
+
+use bootstrap::{BootstrapError, DiscoveryError, Plan, Source};
+use client::{Call, Client, Code, Fault, Tls};
+use members::{InitialCluster, member_id};
+use proto::etcdserverpb::{PutRequest, RangeRequest};
+use proto::mvccpb::KeyValue;
+use tokio::time::sleep;
+
+use crate::config::discovery::V3Discovery;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+struct Service {
+    client: Client,
+    timeout: Option<Duration>,
+    prefix: String,
+}
+
+/// Completes `plan` with the initial members. Waits for them, and for the service, without a time limit.
+pub(crate) async fn complete(plan: &mut Plan, discovery: &V3Discovery) -> Result<(), BootstrapError> {
+    if plan.joins {
+        return Err(BootstrapError::DiscoveryJoins);
+    }
+    let service = Service::new(discovery)?;
+    let urls: Vec<String> = plan.peer_urls.iter().map(ToString::to_string).collect();
+    let own = format!("{}/members/{}", service.prefix, member_id(&urls, &discovery.token));
+    let pairs: Vec<String> = urls.iter().map(|url| format!("{}={url}", plan.name)).collect();
+    let size = service.size().await?;
+    service.founders(size, &own).await?;
+    service
+        .call(PutRequest { key: own.clone().into(), value: pairs.join(",").into(), ..PutRequest::default() })
+        .await?;
+    tracing::info!(key = own, size, "registered with the discovery service; waiting for the other members");
+    let founders = loop {
+        let founders = service.founders(size, &own).await?;
+        if founders.len() == size {
+            break founders;
+        }
+        sleep(POLL_INTERVAL).await;
+    };
+    let values: Vec<_> =
+        founders.iter().map(|founder| String::from_utf8_lossy(founder.value.trim_ascii())).collect();
+    let list = values.join(",");
+    if InitialCluster::parse(&list).map_err(DiscoveryError::BadValue)?.names().count() != size {
+        return Err(DiscoveryError::DuplicateName.into());
+    }
+    tracing::info!(cluster = list, "found all needed peers from discovery service");
+    (plan.source, plan.token) = (Source::List(list), discovery.token.clone());
+    Ok(())
+}
+
+impl Service {
+    fn new(discovery: &V3Discovery) -> Result<Self, DiscoveryError> {
+        let mut config = discovery.client.clone();
+        if config.endpoints.iter().any(|endpoint| endpoint.is_secure(config.prefers_tls)) {
+            config.tls =
+                Some(Tls::new(&discovery.tls).map_err(|error| DiscoveryError::Tls(error.to_string()))?);
+        }
+        Ok(Self {
+            client: Client::new(config),
+            timeout: Some(discovery.request_timeout).filter(|timeout| !timeout.is_zero()),
+            prefix: format!("/_etcd/registry/{}", discovery.token.trim_matches('/')),
+        })
+    }
+
+    async fn size(&self) -> Result<usize, DiscoveryError> {
+        let key = format!("{}/_config/size", self.prefix);
+        let found = self.call(RangeRequest { key: key.clone().into(), ..RangeRequest::default() }).await?.kvs;
+        let size = found.first().map(|kv| String::from_utf8_lossy(&kv.value).trim().parse::<usize>());
+        let reason = match size {
+            Some(Ok(size @ 1..)) => return Ok(size),
+            Some(_) => "is bad",
+            None => "not found",
+        };
+        Err(DiscoveryError::Refused(format!(
+            "discovery: size key {reason}: run `etcdctl put {key} 3` for three members"
+        )))
+    }
+
+    /// The first `size` members that have registered. Fails if they are complete without the key `own`.
+    async fn founders(&self, size: usize, own: &str) -> Result<Vec<KeyValue>, DiscoveryError> {
+        let (key, range_end) =
+            (format!("{}/members/", self.prefix).into(), format!("{}/members0", self.prefix).into());
+        let mut founders = self.call(RangeRequest { key, range_end, ..RangeRequest::default() }).await?.kvs;
+        // As in etcd, other values are ignored.
+        founders.retain(|founder| founder.value.contains(&b'='));
+        founders.sort_by_key(|founder| founder.create_revision);
+        founders.truncate(size);
+        let is_full = founders.len() == size && founders.iter().all(|founder| founder.key != own);
+        if is_full { Err(DiscoveryError::Full) } else { Ok(founders) }
+    }
+
+    /// Repeats a request until the service answers it, or denies it.
+    async fn call<C: Call>(&self, request: C) -> Result<C::Reply, DiscoveryError> {
+        loop {
+            match self.client.call(request.clone(), self.timeout).await {
+                Ok(reply) => return Ok(reply),
+                Err(denied) if is_final(&denied) => {
+                    return Err(DiscoveryError::Refused(format!("discovery: {denied}")));
+                }
+                Err(error) => tracing::warn!(%error, "failed to get from discovery server"),
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+}
+
+/// Whether the service has refused this member's credentials or its request.
+fn is_final(fault: &Fault) -> bool {
+    matches!(
+        fault.code(),
+        Some(Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated | Code::Unimplemented)
+    )
+}
