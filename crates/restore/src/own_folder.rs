@@ -1,4 +1,4 @@
-//! Restores from the data directory of a stopped Kvorum member: its database and the later entries of its log.
+//! Restores from the data directory of a Kvorum member, stopped or running: its database and the later entries of its log.
 //!
 //! The directory is not changed. All entries of its log are used: a member learns that an entry is committed only after
 //! it has written it, so the last acknowledged ones may not be marked as committed.
@@ -12,18 +12,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use apply::{Entry, Machine, Position};
+use folder::{FolderError, Generations};
 use members::Members;
 use store::{Options, Store};
 use types::{ClusterId, Index, MemberRecord, Term};
 use wal::WalReader;
 
 use crate::founding::open;
-use crate::{Origin, RestoreError};
+use crate::{Origin, RestoreError, live_copy};
 
 /// The size of the part of the log that is applied at once, in bytes.
 const READ_BYTES: u64 = 4 << 20;
 /// Memory for reading the database, in bytes.
 const LOOK_BYTES: usize = 16 << 20;
+/// How often the files of a running member are read, if they change in a way that spoils the result.
+const ATTEMPTS_MAX: usize = 5;
 
 /// Whether `path` is a data directory of Kvorum.
 pub fn is_own(path: &Path) -> bool {
@@ -39,14 +42,24 @@ pub fn check_folder(path: &Path) -> Result<(), RestoreError> {
 /// The member that owns the data directory, if the log and the database identify it. `log` is the directory of the log, if
 /// it is stored elsewhere.
 pub fn member_of(path: &Path, log: Option<&Path>) -> Result<Option<MemberRecord>, RestoreError> {
-    let look = folder::look(path)?;
+    match folder::look(path) {
+        Err(FolderError::InUse { .. }) => retry(|| read_member(&path.join("member"), log)),
+        look => read_member(look?.member(), log),
+    }
+}
+
+fn read_member(member: &Path, log: Option<&Path>) -> Result<Option<MemberRecord>, RestoreError> {
     let options = Options { memory_bytes: LOOK_BYTES, ..Options::default() };
-    let store = Store::open_to_read(&look.generations().live()?.path, &options)?;
+    let store = Store::open_to_read(&Generations::new(member.to_owned()).live()?.path, &options)?;
     let members =
         Members::open(&store).map_err(|error| RestoreError::State(apply::OpenError::Members(error)))?;
-    let log = wal::look(log.map_or_else(|| look.wal(), Path::to_owned)).ok().flatten();
-    let id = log.and_then(|log| log.identity).map(|identity| identity.member);
+    let id = wal::identity_in(log.unwrap_or(&member.join("wal"))).map(|identity| identity.member);
     Ok(members.list().into_iter().find(|member| Some(member.id.0) == id))
+}
+
+/// Returns the first success, or the last error.
+fn retry<T>(mut attempt: impl FnMut() -> Result<T, RestoreError>) -> Result<T, RestoreError> {
+    (1..ATTEMPTS_MAX).find_map(|_| attempt().ok()).map_or_else(attempt, Ok)
 }
 
 /// Imports the data directory `path` into a new database in the directory `received`, which must not exist. `log` is the
@@ -57,11 +70,39 @@ pub(crate) fn take(
     salvage: bool,
     received: &Path,
 ) -> Result<Origin, RestoreError> {
-    let look = folder::look(path)?;
+    let look = match folder::look(path) {
+        Err(FolderError::InUse { .. }) if !salvage => return retry(|| take_running(path, log, received)),
+        look => look?,
+    };
     copy(&look.generations().live()?.path, received)
         .map_err(|source| RestoreError::Disk { path: received.to_owned(), source })?;
-    let mut machine = Machine::open(Arc::new(open(received)?))?;
-    let log = log.map_or_else(|| look.wal(), Path::to_owned);
+    catch_up(received, log.map_or_else(|| look.wal(), Path::to_owned), path, salvage)
+}
+
+/// Like [`take`], beside a running member.
+fn take_running(path: &Path, log: Option<&Path>, received: &Path) -> Result<Origin, RestoreError> {
+    let failed = |source| RestoreError::Disk { path: received.to_owned(), source };
+    // A data directory with only the format and the log.
+    let (member, image) = (path.join("member"), received.with_extension("log"));
+    let image_log = image.join("member/wal");
+    for (folder, inner) in [(received, received), (&image, &image_log)] {
+        if folder.exists() {
+            fs::remove_dir_all(folder).map_err(failed)?;
+        }
+        DirBuilder::new().mode(0o700).recursive(true).create(inner).map_err(failed)?;
+    }
+    fs::copy(member.join("format"), image.join("member/format")).map_err(failed)?;
+    check_folder(&image)?;
+    live_copy::log(log.unwrap_or(&member.join("wal")), &image_log).map_err(failed)?;
+    live_copy::database(&Generations::new(member).live()?.path, received).map_err(failed)?;
+    let origin = catch_up(received, image_log, path, false)?;
+    fs::remove_dir_all(&image).map_err(failed)?;
+    Ok(origin)
+}
+
+/// Brings the copy of a database to the end of the log.
+fn catch_up(database: &Path, log: PathBuf, path: &Path, salvage: bool) -> Result<Origin, RestoreError> {
+    let mut machine = Machine::open(Arc::new(open(database)?))?;
     let cluster = replay(&mut machine, log, path, salvage)?;
     machine.store().flush()?;
     Ok(Origin::Stopped(cluster, machine.position()))

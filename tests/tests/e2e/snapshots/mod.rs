@@ -4,5 +4,6 @@
 mod by_itself;
 mod disaster;
 mod refused;
+mod running;
 mod state;
 mod verified;

@@ -1,5 +1,5 @@
-//! `backup`: copies the data directory of a stopped Kvorum or etcd member, like etcdutl 3.5 and the v2 client. The copy
-//! is a new single-member cluster, so it can never be mistaken for the old member.
+//! `backup`: copies the data directory of a Kvorum member or of a stopped etcd, like etcdutl 3.5 and the v2 client. The
+//! copy is a new single-member cluster, so it can never be mistaken for the old member.
 
 use std::path::{Path, PathBuf};
 
@@ -17,12 +17,12 @@ const URL: &str = "http://localhost:2380";
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Stop the member first, or use `snapshot save` while it runs. The copy is a new cluster with only this member: start it \
+    after_help = "A Kvorum member may keep running; etcd must be stopped. The copy is a new cluster with only this member: start it \
                   with --data-dir FOLDER, then add the others.\n\nExample:\n  kvorumctl backup \
                   --data-dir /var/lib/kvorum --backup-dir /backup/kvorum"
 )]
 pub(crate) struct Backup {
-    /// Data folder of the stopped member.
+    /// Data folder of the member.
     #[arg(long, default_value = "", hide_default_value = true, value_name = "FOLDER")]
     data_dir: String,
     /// Folder of the log, if it is not in the data folder.
