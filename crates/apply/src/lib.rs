@@ -84,6 +84,7 @@ pub struct Machine {
     fingerprint: Fingerprint,
     fingerprints: Arc<Fingerprints>,
     is_hash_due: bool,
+    labels: Vec<Option<&'static str>>,
 }
 
 impl Machine {
@@ -109,6 +110,7 @@ impl Machine {
             fingerprint,
             fingerprints,
             is_hash_due: false,
+            labels: Vec::new(),
             mvcc: Arc::new(mvcc),
             leases: Arc::new(leases),
             v2: Arc::new(V2Store::open(&store).map_err(OpenError::V2)?),
@@ -220,6 +222,11 @@ impl Machine {
         self.is_hash_due
     }
 
+    /// The [`Command::label`] for each outcome of the last run.
+    pub fn labels(&self) -> &[Option<&'static str>] {
+        &self.labels
+    }
+
     /// The underlying database.
     pub fn store(&self) -> &Arc<Store> {
         &self.store
@@ -256,6 +263,7 @@ impl Machine {
         let mut fingerprints = Vec::new();
         let (mut rows_bytes, mut values_bytes) = (0, 0);
         let mut is_hash_due = false;
+        self.labels.clear();
         for entry in run {
             let is_full =
                 rows_bytes >= RUN_ROWS_BYTES_MAX || values_bytes + batch.bytes() >= RUN_BATCH_BYTES_MAX;
@@ -287,9 +295,11 @@ impl Machine {
                 }
                 let Step::Command(signed) = step else {
                     is_hash_due = true;
+                    self.labels.push(None);
                     done.push(executor.control(&step, &self.store, &mut batch)?);
                     continue;
                 };
+                self.labels.push(signed.command.label());
                 let is_awaited = entry.awaited.binary_search(&number).is_ok();
                 let room = if is_awaited { rows_left.max(ROWS_BYTES_MIN) } else { 0 };
                 executor.writer.limit_rows(room);

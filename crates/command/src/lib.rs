@@ -10,6 +10,7 @@
 mod auth;
 mod decode;
 mod encode;
+mod label;
 mod outcome;
 mod record;
 mod v2auth;

@@ -22,4 +22,5 @@ pub(crate) const CLUSTER_VERSION: &[u8] = b"clusterVersion";
 pub(crate) const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 pub(crate) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
 pub(crate) const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
+pub(crate) const STORAGE_VERSION: &[u8] = b"storageVersion";
 pub(crate) const TERM: &[u8] = b"term";

@@ -38,3 +38,14 @@ pub fn digest(file: &Reader<impl Seek>) -> Result<Digest, BoltError> {
     }
     Ok(digest)
 }
+
+/// The version of the file's schema. etcd records it since 3.6.
+pub fn storage_version(file: &Reader<impl Seek>) -> Result<Option<String>, BoltError> {
+    let Some(mut rows) = file.bucket(buckets::META)? else { return Ok(None) };
+    while let Some(Row { key, value, .. }) = rows.next_row()? {
+        if key == buckets::STORAGE_VERSION && !value.is_empty() {
+            return Ok(Some(String::from_utf8_lossy(value).into_owned()));
+        }
+    }
+    Ok(None)
+}

@@ -14,7 +14,7 @@ mod outgo;
 mod revision;
 mod sealed;
 
-pub use digest::{Digest, digest};
+pub use digest::{Digest, digest, storage_version};
 pub use hash::{BucketHash, hash_etcd};
 pub use intake::{IntakeError, Taken, cluster_version_in, index_in, take_etcd};
 pub use outgo::{OutgoError, write};

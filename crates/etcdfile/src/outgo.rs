@@ -197,6 +197,7 @@ fn write_meta<W: Write>(store: &Store, head: &ArchiveHead, file: &mut Writer<W>)
         }
         file.put(buckets::SCHEDULED_COMPACTION, compacted)?;
     }
+    file.put(buckets::STORAGE_VERSION, types::SNAPSHOT_STORAGE_VERSION.as_bytes())?;
     file.put(buckets::TERM, &head.id.term.0.to_be_bytes())?;
     Ok(())
 }

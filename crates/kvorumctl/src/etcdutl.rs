@@ -19,7 +19,7 @@ use crate::commands::maintenance::snapshot;
 use crate::failure::{Done, Failure};
 use crate::help::with_help;
 use crate::output::Output;
-use crate::program::{World, refused, run_to_end};
+use crate::program::{World, error_last, refused, run_to_end};
 use crate::word_order::names_first;
 
 /// The program name that selects this tool.
@@ -48,7 +48,7 @@ enum Action {
     Snapshot(Snapshot),
     /// Print the hash of the keys in a snapshot.
     Hashkv(hashkv::HashKv),
-    /// Copy the data folder of a stopped member.
+    /// Copy the data folder of a member.
     Backup(backup::Backup),
     /// Prepare a data folder for another version.
     Migrate(Migrate),
@@ -121,7 +121,7 @@ pub(crate) fn act(world: &World) -> Done {
         Err(error) => return refused::<()>(&typed, &error).map(drop),
     };
     let output = Output::new(&parsed.write_out, false)?;
-    run_to_end(parsed.verb.run(output))
+    run_to_end(parsed.verb.run(output)).map_err(error_last)
 }
 
 impl Action {

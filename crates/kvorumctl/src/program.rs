@@ -15,7 +15,7 @@ use crate::environment;
 use crate::etcdutl;
 use crate::failure::{Done, Failure, exit};
 use crate::help::shown;
-use crate::output::{columns, wrapped};
+use crate::output::{columns, etcd_tool, say, wrapped};
 use crate::session::Session;
 use crate::v2;
 use crate::word_order::names_first;
@@ -51,6 +51,7 @@ fn act(world: World) -> Done {
     let called = world.arguments.first().map(Path::new).and_then(Path::file_name);
     let called = called.and_then(|name| name.to_str()).unwrap_or_default();
     let name = NAMES.into_iter().find(|name| *name == called).unwrap_or(NAMES[0]);
+    etcd_tool::select(name);
     if name == etcdutl::NAME {
         return etcdutl::act(&world);
     }
@@ -67,8 +68,18 @@ fn act(world: World) -> Done {
         if failure.status == exit::BAD_ARGUMENTS && failure.details.is_empty() {
             failure.details.push(format!("hint: see `{verb} --help`"));
         }
-        failure
+        error_last(failure)
     })
+}
+
+/// etcd's tools end their output with the error, so under their names the details are printed at once.
+pub(crate) fn error_last(mut failure: Failure) -> Failure {
+    if etcd_tool::is_active() {
+        for detail in std::mem::take(&mut failure.details) {
+            say(&detail);
+        }
+    }
+    failure
 }
 
 /// Runs a future on a new multi-threaded runtime.
@@ -191,7 +202,7 @@ fn verbs_with(table: &Command, word: &str) -> Vec<String> {
 
 /// Formats messages for a terminal: wraps hints, and colors errors and hints if colors are enabled.
 fn seen(lines: &str) -> String {
-    if !io::stderr().is_terminal() {
+    if !io::stderr().is_terminal() || etcd_tool::is_active() {
         return lines.to_owned();
     }
     let width = columns(std::env::var("COLUMNS").ok().as_deref(), io::stderr());

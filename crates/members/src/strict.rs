@@ -44,7 +44,9 @@ pub fn check_strictly(members: &[MemberRecord], change: &Change, reach: &Reach) 
             if !member.learner && !is_alone && !has_quorum(started(&voters), voters.len() + 1) {
                 return Err(Risk::NotEnoughStarted);
             }
-            if healthy(&voters, reach) == voters.len() { Ok(()) } else { Err(Risk::Unhealthy) }
+            // A learner is counted too, because it is added to be promoted.
+            let keeps_quorum = voters.len() == 1 || has_quorum(healthy(&voters, reach), voters.len() + 1);
+            if keeps_quorum { Ok(()) } else { Err(Risk::Unhealthy) }
         }
         Change::Promote(_) => {
             // A learner that is being promoted has the log, so it has started.
@@ -131,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_is_added_when_all_are_well() {
+    fn member_is_added_if_healthy_voters_are_a_quorum_afterwards() {
         let not_started = Err(Risk::NotEnoughStarted);
         for (cluster, expect) in [
             ("s", Ok(())),
@@ -143,11 +145,16 @@ mod tests {
             ("ssd", Err(Risk::Unhealthy)),
             ("ssc", Err(Risk::Unhealthy)),
             ("ssnn", not_started),
+            ("sssd", Ok(())),
+            ("ssssd", Ok(())),
+            ("sssdd", Err(Risk::Unhealthy)),
         ] {
             check(cluster, &add(false), expect);
         }
         check("sn", &add(true), Err(Risk::Unhealthy));
         check("s", &add(true), Ok(()));
+        check("ssd", &add(true), Err(Risk::Unhealthy));
+        check("ssssd", &add(true), Ok(()));
     }
 
     #[test]

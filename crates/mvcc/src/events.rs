@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use store::{Direction, Family, Span};
-use types::{EventKind, KeyValue, LeaseId, Revision};
+use types::{EventKind, KeyRange, KeyValue, LeaseId, RangeEnd, RangeQuery, Revision};
 
 use crate::cache::Stored;
 use crate::row::{Event, Kind, Meta, Note, Position};
@@ -197,6 +197,21 @@ impl Mvcc {
             }
         };
         Ok(Change { key: change.key.clone(), meta, value, ..*change })
+    }
+
+    /// Like [`Self::previous`], but the state before the whole revision. They differ if a transaction has changed the key
+    /// twice: what it wrote first was never visible.
+    pub fn before_revision(&self, change: &Change) -> Result<Option<KeyValue>, ReadError> {
+        if change.is_creation() || change.replaced() < change.revision() {
+            return self.previous(change);
+        }
+        let range = KeyRange { start: Bytes::copy_from_slice(&change.key), end: RangeEnd::Single };
+        let at = Some(Revision(change.revision().0 - 1));
+        match self.range(&RangeQuery { at, ..RangeQuery::of(range) }) {
+            Ok((_, mut reply)) => Ok(reply.kvs.pop()),
+            Err(ReadError::Compacted) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// The state of the key before a change. `None` if it did not exist, or if the previous revision has been

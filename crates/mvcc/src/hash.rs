@@ -10,6 +10,13 @@ use crate::{Damage, Mvcc, ReadError};
 /// A compaction records the hash at its revision if the keyspace has at most this many bytes: it has to read them all.
 const RECORDED_BYTES_MAX: u64 = 2 << 30;
 
+/// What etcd reports for an empty keyspace. Responses omit fields that are zero, and scripts expect this one.
+const EMPTY_HASH: u32 = 0x40a4_756d;
+
+fn reported(hash: u32) -> u32 {
+    if hash == 0 { EMPTY_HASH } else { hash }
+}
+
 /// The hash of the history up to a revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HashKv {
@@ -33,7 +40,11 @@ impl Mvcc {
         if revision == compacted {
             match numbers::<3, ReadError>(&view.moment, row::META_HASHED)? {
                 Some([at, previous, hash]) if at == revision.0 => {
-                    return Ok(HashKv { hash: hash as u32, compacted: Revision(previous), revision });
+                    return Ok(HashKv {
+                        hash: reported(hash as u32),
+                        compacted: Revision(previous),
+                        revision,
+                    });
                 }
                 _ if numbers::<3, ReadError>(&view.moment, row::META_SWEPT)?
                     .is_some_and(|[at, ..]| at == revision.0) => {}
@@ -45,7 +56,7 @@ impl Mvcc {
             }
         }
         history.advance::<ReadError>(&view.moment, usize::MAX)?;
-        Ok(HashKv { hash: history.hash, compacted: history.compacted, revision })
+        Ok(HashKv { hash: reported(history.hash), compacted: history.compacted, revision })
     }
 
     /// Hashes every stored row of the keyspace, including the progress of the sweep.
@@ -64,7 +75,7 @@ impl Mvcc {
             }
             cursor.finish()?;
         }
-        Ok(hash)
+        Ok(reported(hash))
     }
 }
 

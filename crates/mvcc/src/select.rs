@@ -301,7 +301,8 @@ fn last_or_filtered(
     if listing.bytes >= room.left() { Err(ReadError::TooLarge) } else { Ok(listing.entries) }
 }
 
-/// The first `enough` entries in another order. Every key must be visited, but not kept.
+/// The first `enough` entries in another order. Every key must be visited, but not kept. Without a direction and without
+/// filters, etcd sorts only the first `enough` keys.
 fn best(
     source: &dyn Source,
     query: &RangeQuery,
@@ -314,7 +315,11 @@ fn best(
     let mut listing = Listing::new(by_value);
     // Sorting costs no more than visiting if much was added since the last time.
     let mut heavy = room.left();
+    let mut keys_left =
+        if query.order == SortOrder::None && !is_filtered(query) { enough } else { usize::MAX };
     each(source, &query.range, by_value, &mut |entry| {
+        let Some(left) = keys_left.checked_sub(1) else { return ControlFlow::Break(()) };
+        keys_left = left;
         if admits(query, &entry.meta) {
             listing.push(&entry.key, entry.meta, entry.value.as_deref());
         }

@@ -14,6 +14,7 @@ use sha2::Digest as _;
 use types::{Revision, Term};
 
 use crate::founding::open;
+use crate::source::Form;
 use crate::{Digest, Origin, RestoreError, Source, SourceError};
 
 /// The size of the SHA-256 at the end of the file.
@@ -66,6 +67,16 @@ impl Source {
         let found = etcdfile::digest(&reader).map_err(|error| self.bad(error))?;
         let etcdfile::Digest { hash, revision, rows, bytes } = found;
         Ok(Digest { revision: Revision(revision), rows, hash, bytes })
+    }
+
+    /// The storage version that the file records, if any.
+    pub fn storage_version(&self) -> Result<Option<String>, SourceError> {
+        if self.form() != Form::Bolt {
+            return Ok(None);
+        }
+        Reader::open(self)
+            .and_then(|reader| etcdfile::storage_version(&reader))
+            .map_err(|error| self.bad(error))
     }
 
     /// Imports the file into a new database in the directory `received`, which must not exist.

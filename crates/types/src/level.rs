@@ -9,5 +9,9 @@ pub const FIRST_LEVEL: u32 = 1;
 /// The highest level that this version supports. Level 2 adds the log entries for levels and for hash checks.
 pub const LEVEL: u32 = 2;
 
+/// The storage version that snapshots for operators record. The schema of etcd 3.7 is that of 3.6, which refuses a file
+/// with a later version. Older versions ignore it.
+pub const SNAPSHOT_STORAGE_VERSION: &str = "3.6.0";
+
 /// The key of the database row with the cluster's level. A restored cluster does not inherit it.
 pub const LEVEL_ROW: &[u8] = b"apply/level";

@@ -27,7 +27,7 @@ pub use kv::{
     RangeQuery, RangeReply, RevisionBounds, SortOrder, SortTarget, TXN_DEPTH_MAX, Txn, TxnOp, TxnReply,
     TxnResponse,
 };
-pub use level::{FIRST_LEVEL, LEVEL, LEVEL_ROW};
+pub use level::{FIRST_LEVEL, LEVEL, LEVEL_ROW, SNAPSHOT_STORAGE_VERSION};
 pub use limits::Limits;
 pub use member::{Alarm, AlarmKind, MemberRecord, MemberRefusal};
 pub use revision::{FORCED_TERMS, Index, Revision, Term};

@@ -154,7 +154,7 @@ impl Item {
     /// Looks up the previous value, unless it is known. Returns its size.
     fn look_up(&mut self, mvcc: &Mvcc) -> Result<usize, ReadError> {
         if matches!(self.previous, Previous::Unknown) {
-            self.previous = Previous::Known(mvcc.previous(&self.change)?);
+            self.previous = Previous::Known(mvcc.before_revision(&self.change)?);
         }
         Ok(if let Previous::Known(Some(previous)) = &self.previous { previous.value.len() } else { 0 })
     }

@@ -1,14 +1,15 @@
 //! Messages in protobuf's JSON format: with the field names of the .proto files, 64-bit numbers as strings, bytes in
 //! base64, and without default values.
 
-use std::sync::LazyLock;
+use std::collections::BTreeSet;
+use std::sync::{LazyLock, OnceLock};
 
 use api::Code;
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor};
 
-use crate::codec::json_transcode;
+use crate::codec::{json_base64, json_transcode};
 use crate::descriptors::POOL;
 use crate::rpc::Rpc;
 use crate::status::RpcError;
@@ -19,6 +20,7 @@ pub(crate) struct Form {
     request: MessageDescriptor,
     /// The layout of the response, for [`json_transcode::put`].
     response: usize,
+    bytes_fields: OnceLock<BTreeSet<String>>,
 }
 
 /// The message types of all calls, by their numbers.
@@ -34,7 +36,11 @@ impl Form {
         let (service, method) = rpc.names();
         let service = POOL.get_service_by_name(service).expect("the services are built in");
         let method = service.methods().find(|known| known.name() == method).expect("a known method");
-        Self { request: method.input(), response: json_transcode::layout(&method.output()) }
+        Self {
+            request: method.input(),
+            response: json_transcode::layout(&method.output()),
+            bytes_fields: OnceLock::new(),
+        }
     }
 
     /// Parses a request body. An empty body and `null` are the empty message.
@@ -48,6 +54,13 @@ impl Form {
 
     /// Parses a JSON object.
     pub(crate) fn parse(&self, object: &[u8]) -> Result<DynamicMessage, RpcError> {
+        self.parse_strictly(object).or_else(|error| {
+            let fields = self.bytes_fields.get_or_init(|| json_base64::bytes_fields(&self.request));
+            self.parse_strictly(&json_base64::without_line_breaks(object, fields).ok_or(error)?)
+        })
+    }
+
+    fn parse_strictly(&self, object: &[u8]) -> Result<DynamicMessage, RpcError> {
         let options = DeserializeOptions::new().deny_unknown_fields(false);
         let mut source = serde_json::Deserializer::from_slice(object);
         DynamicMessage::deserialize_with_options(self.request.clone(), &mut source, &options)

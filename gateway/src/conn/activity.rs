@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, MissedTickBehavior, Sleep, interval, sleep};
 
+use crate::conn::target::RequestLine;
 use crate::conn::upgrade::Session;
 use crate::limits::Limits;
 use crate::limits::backlog::{Account, Charge};
@@ -202,8 +203,9 @@ pub(crate) struct Watched<S> {
     /// The rest of HTTP/2's preface that is expected; `None` once the protocol is known.
     preface_left: Option<&'static [u8]>,
     wrote: bool,
-    /// The request line has begun, and is not complete.
-    in_line: bool,
+    line: RequestLine,
+    /// What was read and got escapes, and is still to be delivered.
+    escaped: BytesMut,
     /// hyper waits for more data. So it also notices the end of the connection.
     is_awaited: bool,
     half_closed_time_max: Duration,
@@ -222,7 +224,8 @@ impl<S> Watched<S> {
             activity,
             preface_left: Some(PREFACE),
             wrote: false,
-            in_line: false,
+            line: RequestLine::Past,
+            escaped: BytesMut::new(),
             is_awaited: false,
             half_closed_time_max: limits.half_closed_time_max,
             farewell: None,
@@ -237,38 +240,23 @@ impl<S> Watched<S> {
         self.activity.moved.store(true, Ordering::Relaxed);
     }
 
-    /// Makes hyper refuse a request whose URL has a `#`, as it does for `<`. It would ignore the rest of the URL, and so
-    /// change another key. etcd takes it as part of the key.
-    fn refuse_fragment(&mut self, bytes: &mut [u8]) {
-        let activity = &self.activity;
-        self.in_line |= !activity.http2.load(Ordering::Relaxed)
-            && activity.in_flight.load(Ordering::Relaxed) == 0
-            && !activity.head_open.load(Ordering::Relaxed);
-        if !self.in_line {
-            return;
-        }
-        // Line breaks before the request are ignored.
-        let start = bytes.iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count();
-        for byte in bytes.iter_mut().skip(start) {
-            match byte {
-                b'\n' => {
-                    self.in_line = false;
-                    return;
-                }
-                b'#' => *byte = b'<',
-                _ => {}
-            }
-        }
-    }
-
-    fn note_read(&mut self, bytes: &mut [u8]) {
+    /// Records received bytes. Returns their replacement, if they have a request target that needs escapes.
+    fn note_read(&mut self, bytes: &[u8]) -> Option<BytesMut> {
         if bytes.is_empty() {
-            return;
+            return None;
         }
-        self.refuse_fragment(bytes);
+        let activity = &self.activity;
+        if self.line == RequestLine::Past
+            && !activity.http2.load(Ordering::Relaxed)
+            && activity.in_flight.load(Ordering::Relaxed) == 0
+            && !activity.head_open.load(Ordering::Relaxed)
+        {
+            self.line = RequestLine::Expected;
+        }
         self.match_preface(bytes);
         self.activity.moved.store(true, Ordering::Relaxed);
         self.activity.head_open.store(true, Ordering::Relaxed);
+        self.line.push(bytes)
     }
 
     /// A connection is HTTP/2 if it starts with the complete preface, which may arrive in pieces. Until then, the
@@ -349,18 +337,28 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if !self.ahead.is_empty() {
-            let length = self.ahead.len().min(buf.remaining());
-            let mut ahead = self.ahead.split_to(length);
-            self.note_read(&mut ahead);
-            buf.put_slice(&ahead);
-            return Poll::Ready(Ok(()));
+        if self.escaped.is_empty() {
+            let before = buf.filled().len();
+            if self.ahead.is_empty() {
+                let read = Pin::new(&mut self.socket).poll_read(cx, buf);
+                self.is_awaited = read.is_pending();
+                ready!(read)?;
+            } else {
+                let length = self.ahead.len().min(buf.remaining());
+                buf.put_slice(&self.ahead.split_to(length));
+            }
+            let Some(escaped) = self.note_read(buf.filled().get(before..).unwrap_or_default()) else {
+                return Poll::Ready(Ok(()));
+            };
+            buf.set_filled(before);
+            self.escaped = escaped;
         }
-        let before = buf.filled().len();
-        let read = Pin::new(&mut self.socket).poll_read(cx, buf);
-        self.is_awaited = read.is_pending();
-        ready!(read)?;
-        self.note_read(buf.filled_mut().get_mut(before..).unwrap_or_default());
+        let length = self.escaped.len().min(buf.remaining());
+        buf.put_slice(&self.escaped.split_to(length));
+        if self.escaped.is_empty() {
+            // Frees the memory.
+            self.escaped = BytesMut::new();
+        }
         Poll::Ready(Ok(()))
     }
 }

@@ -4,20 +4,23 @@
 //! status`, `hashkv`, `defrag`, `snapshot save`), and 3.5.0 sends `#initially=[http://a:2379;http://b:2379]` in every
 //! call. Go's server accepts this, but our HTTP/2 library resets the stream. Therefore everything except the (first)
 //! host is removed from incoming requests. So is what other clients add: a slash at the end of the endpoint, further
-//! addresses, and the path of a Unix socket. Only the first request of a connection is inspected, unless its authority
-//! had to be fixed.
+//! addresses, and the path of a Unix socket. A `:path` gets the escapes of `target`. Only the first request of a connection
+//! is inspected, unless it had to be fixed.
 //!
 //! INVARIANT: an authority that is a host, with or without a port, is not changed.
 //! INVARIANT: at most one frame of [`FRAME_BYTES_MAX`] bytes is buffered.
 //!
 //! The client's HPACK table contains the longer value, and ours the shorter one. Ours therefore evicts entries later
-//! than the client assumes, which does not affect any index.
+//! than the client assumes, which does not affect any index. A path gets longer, so it is only changed if it does not
+//! enter the table, which is how curl sends it.
 
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use crate::conn::target;
 
 /// The start of every HTTP/2 connection.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -31,11 +34,14 @@ const READ_BYTES: usize = 4 * 1024;
 const TYPE_HEADERS: u8 = 1;
 const FLAG_PADDED: u8 = 0x8;
 const FLAG_PRIORITY: u8 = 0x20;
-/// The index of `:authority` in HPACK's static table.
-const AUTHORITY: usize = 1;
+
+/// A header field's name, and its indexes in HPACK's static table.
+type Name = (&'static [u8], &'static [usize]);
+const AUTHORITY: Name = (b":authority", &[1]);
+const PATH: Name = (b":path", &[4, 5]);
 
 /// A connection with fixed authorities.
-pub(crate) struct Lenient<S> {
+pub struct Lenient<S> {
     stream: S,
     filter: Option<Filter>,
     /// Bytes that were inspected, but not read yet.
@@ -45,7 +51,8 @@ pub(crate) struct Lenient<S> {
 
 impl<S> Lenient<S> {
     /// Wraps `stream`, from which nothing has been read yet.
-    pub(crate) fn new(stream: S) -> Self {
+    /// Wraps a connection from which nothing was read yet.
+    pub fn new(stream: S) -> Self {
         Self { stream, filter: Some(Filter::default()), ready: Vec::new(), taken: 0 }
     }
 }
@@ -127,7 +134,7 @@ enum Look {
 struct Filter {
     /// The preface is complete.
     begun: bool,
-    /// An authority was fixed.
+    /// A request was fixed.
     mended: bool,
     /// The number of bytes to pass on without inspection.
     skip: usize,
@@ -199,8 +206,16 @@ fn take<'a>(rest: &mut &'a [u8], length: usize) -> &'a [u8] {
     taken
 }
 
-/// Fixes the authority in a HEADERS frame; `None` if it is correct or cannot be parsed.
+/// Fixes the authority and the path in a HEADERS frame; `None` if they are correct or cannot be parsed.
 fn mend(frame: &[u8]) -> Option<Vec<u8>> {
+    let with_host = replace(frame, AUTHORITY, |field| Some(host_of(&field.value)?.into()));
+    let escape =
+        |field: &Field| target::escape(field.value.as_bytes()).filter(|_| !field.is_indexed).map(Vec::from);
+    replace(with_host.as_deref().unwrap_or(frame), PATH, escape).or(with_host)
+}
+
+/// The HEADERS frame with another value for a field, if `change` returns one.
+fn replace(frame: &[u8], name: Name, change: impl FnOnce(&Field) -> Option<Vec<u8>>) -> Option<Vec<u8>> {
     let flags = frame[4];
     let mut start = HEAD_BYTES;
     let mut end = frame.len();
@@ -212,15 +227,13 @@ fn mend(frame: &[u8]) -> Option<Vec<u8>> {
         start += 5;
     }
     let block = frame.get(start..end)?;
-    let (value_start, value_end, authority) = authority(block)?;
-    let host = host_of(&authority)?;
-    // The host is short enough for a length of one byte, and is written without Huffman coding.
-    let length = u8::try_from(host.len()).ok().filter(|length| *length < 0x7f)?;
-    let mut mended = frame[..start + value_start].to_vec();
-    mended.push(length);
-    mended.extend_from_slice(host.as_bytes());
-    mended.extend_from_slice(&frame[start + value_end..]);
-    let payload = u32::try_from(mended.len() - HEAD_BYTES).ok()?.to_be_bytes();
+    let field = find(block, name)?;
+    let value = change(&field)?;
+    let mut mended = frame[..start + field.start].to_vec();
+    put_string(&mut mended, &value);
+    mended.extend_from_slice(&frame[start + field.end..]);
+    let length = Some(mended.len() - HEAD_BYTES).filter(|length| *length <= FRAME_BYTES_MAX)?;
+    let payload = u32::try_from(length).ok()?.to_be_bytes();
     mended[..3].copy_from_slice(&payload[1..]);
     Some(mended)
 }
@@ -237,8 +250,18 @@ fn host_of(authority: &str) -> Option<&str> {
     (host != authority).then_some(host)
 }
 
-/// The authority in a header block, and where its value starts and ends, including the length.
-fn authority(block: &[u8]) -> Option<(usize, usize, String)> {
+/// A literal field of a header block.
+#[derive(Debug, PartialEq, Eq)]
+struct Field {
+    /// Where its value starts and ends, including the length.
+    start: usize,
+    end: usize,
+    value: String,
+    /// It enters the dynamic table.
+    is_indexed: bool,
+}
+
+fn find(block: &[u8], (name, indexes): Name) -> Option<Field> {
     let mut at = 0;
     while let Some(&first) = block.get(at) {
         let name_bits = match first {
@@ -253,16 +276,17 @@ fn authority(block: &[u8]) -> Option<(usize, usize, String)> {
             }
             _ => 4,
         };
-        // gRPC's C++ library does not use the static table for this name.
-        let is_authority = match integer(block, &mut at, name_bits)? {
-            0 => string(block, &mut at)? == (false, &b":authority"[..]),
-            name => name == AUTHORITY,
+        // gRPC's C++ library does not use the static table for names.
+        let is_wanted = match integer(block, &mut at, name_bits)? {
+            0 => string(block, &mut at)? == (false, name),
+            index => indexes.contains(&index),
         };
         let start = at;
         let (coded, value) = string(block, &mut at)?;
-        if is_authority {
+        if is_wanted {
             let value = if coded { decode(value)? } else { value.to_vec() };
-            return Some((start, at, String::from_utf8(value).ok()?));
+            let value = String::from_utf8(value).ok()?;
+            return Some(Field { start, end: at, value, is_indexed: name_bits == 6 });
         }
     }
     None
@@ -286,6 +310,19 @@ fn integer(block: &[u8], at: &mut usize, prefix_bits: u32) -> Option<usize> {
     None
 }
 
+/// Appends a string without Huffman coding.
+fn put_string(out: &mut Vec<u8>, bytes: &[u8]) {
+    out.push(bytes.len().min(0x7f) as u8);
+    if let Some(mut rest) = bytes.len().checked_sub(0x7f) {
+        while rest >= 0x80 {
+            out.push(rest as u8 | 0x80);
+            rest >>= 7;
+        }
+        out.push(rest as u8);
+    }
+    out.extend_from_slice(bytes);
+}
+
 /// Whether a string is Huffman-coded, and its bytes.
 fn string<'a>(block: &'a [u8], at: &mut usize) -> Option<(bool, &'a [u8])> {
     let coded = *block.get(*at)? >= 0x80;
@@ -295,19 +332,24 @@ fn string<'a>(block: &'a [u8], at: &mut usize) -> Option<(bool, &'a [u8])> {
     Some((coded, bytes))
 }
 
-/// The part of HPACK's Huffman code that an authority can contain: the length of the codes, the first one, and the
+/// The part of HPACK's Huffman code for printable ASCII: the length of the codes, the first one, and the
 /// characters in order.
-const CODES: [(u32, u32, &[u8]); 6] = [
+const CODES: [(u32, u32, &[u8]); 11] = [
     (5, 0x00, b"012aceiost"),
     (6, 0x14, b" %-./3456789=A_bdfghlmnpru"),
     (7, 0x5c, b":BCDEFGHIJKLMNOPQRSTUVWYjkqvwxyz"),
     (8, 0xf8, b"&*,;XZ"),
+    (10, 0x3f8, b"!\"()?"),
+    (11, 0x7fa, b"'+|"),
     (12, 0xffa, b"#>"),
     (13, 0x1ff8, b"\0$@[]~"),
+    (14, 0x3ffc, b"^}"),
+    (15, 0x7ffc, b"<`{"),
+    (19, 0x7fff0, b"\\"),
 ];
 
 /// The length of the longest code in [`CODES`], in bits.
-const CODE_BITS_MAX: u32 = 13;
+const CODE_BITS_MAX: u32 = 19;
 
 fn decode(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::new();
@@ -345,6 +387,27 @@ mod tests {
     const BLOCK: &str = "8386459760a924882d9dcb6571afa066a925a87510ac6e48d36a3f41909d29aee30c044eae05c0b86e34dbecb75f\
         8b1d75d0620d263d4c4d65647a8b9acac8b4c7602bb2caecff40027465864d833505b11f40899acac8b24d494f6a7f860befbe1006df408d\
         25062d495875996ee5b1063d5f03332e34";
+
+    fn authority(block: &[u8]) -> Option<(usize, usize, String)> {
+        find(block, AUTHORITY).map(|field| (field.start, field.end, field.value))
+    }
+
+    #[test]
+    fn path_is_escaped_unless_it_enters_the_table() {
+        let frame = |first: u8, path: &str| {
+            let mut block = vec![first];
+            put_string(&mut block, path.as_bytes());
+            [&(block.len() as u32).to_be_bytes()[1..], &hex("010400000001"), &block].concat()
+        };
+        for count in [1, 42, 43, 200] {
+            let (raw, escaped) = (format!("/{}", "<".repeat(count)), format!("/{}", "%3C".repeat(count)));
+            let mended = mend(&frame(0x04, &raw)).expect("a path that needs escapes");
+            assert_eq!(find(&mended[HEAD_BYTES..], PATH).expect("a path").value, escaped);
+            assert_eq!(mended, frame(0x04, &escaped));
+            assert_eq!(mend(&frame(0x44, &raw)), None);
+        }
+        assert_eq!(mend(&frame(0x04, &"<".repeat(FRAME_BYTES_MAX / 2))), None);
+    }
 
     fn hex(text: &str) -> Vec<u8> {
         let digits: Vec<u8> =

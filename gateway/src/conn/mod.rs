@@ -5,4 +5,5 @@ pub(crate) mod authority;
 pub(crate) mod listener;
 pub(crate) mod read_ahead;
 pub(crate) mod startup;
+pub(crate) mod target;
 pub(crate) mod upgrade;

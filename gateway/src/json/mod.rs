@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 
 use api::{Code, Member};
 use bytes::Bytes;
-use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, WWW_AUTHENTICATE};
 use http::{Method, Response};
 use prost::Message;
 
@@ -213,5 +213,10 @@ pub(crate) fn failure(refusal: &RpcError) -> Response<Body> {
     let mut response = Response::new(Body::of(body));
     *response.status_mut() = status(refusal.code);
     response.headers_mut().insert(CONTENT_TYPE, JSON);
+    if refusal.code == Code::Unauthenticated
+        && let Ok(challenge) = HeaderValue::from_str(&refusal.text)
+    {
+        response.headers_mut().insert(WWW_AUTHENTICATE, challenge);
+    }
     response
 }

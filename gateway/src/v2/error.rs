@@ -20,10 +20,11 @@ impl Refused {
         Self { status, message: message.into() }
     }
 
-    /// Internal errors are hidden from the client, except for "too many requests".
+    /// Internal errors are hidden from the client, except for "too many requests" and "request is too large".
     pub(super) fn internal(fault: &Fault) -> Self {
         tracing::debug!(%fault, "a request for v2 failed");
         let message = match fault {
+            Fault::RequestTooLarge => return Self::new(StatusCode::BAD_REQUEST, fault.text()),
             Fault::TooManyRequests => fault.text(),
             _ => "Internal Server Error",
         };

@@ -145,8 +145,11 @@ async fn run(
 
 async fn respond(shared: &Shared, result: Result<V2Reply, Fault>, quiet: bool) -> Response<Body> {
     let response = async { response::reply(shared, result?, quiet).await };
-    // All errors outside of the keyspace have the same code.
-    response.await.unwrap_or_else(|fault| refuse(shared, Wrong::new(300, fault.text())))
+    response.await.unwrap_or_else(|fault| {
+        // Clients repeat a request with code 300 on other members, which cannot help one that is too large.
+        let code = if fault == Fault::RequestTooLarge { 210 } else { 300 };
+        refuse(shared, Wrong::new(code, fault.text()))
+    })
 }
 
 fn refuse(shared: &Shared, Wrong { code, cause }: Wrong) -> Response<Body> {

@@ -1,4 +1,4 @@
-//! Tests of v2's parameters and their order, all observed in 3.4.23 and 3.5.1.
+//! Tests of v2's parameters and their order, all observed in etcd 3.4 and 3.5.
 
 use super::*;
 

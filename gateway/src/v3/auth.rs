@@ -192,7 +192,8 @@ async fn set_password(
     }
     voting(member)?;
     // Anything else would match no password, and lock the user out.
-    let hash = STANDARD.decode(hashed).ok().and_then(|hash| String::from_utf8(hash).ok());
+    let hash =
+        STANDARD.decode(hashed.replace(['\r', '\n'], "")).ok().and_then(|hash| String::from_utf8(hash).ok());
     let hash = hash.filter(|hash| is_bcrypt(hash)).ok_or_else(|| {
         RpcError::new(api::Code::InvalidArgument, "kvorum: hashedPassword is not a bcrypt hash in base64")
     })?;

@@ -88,10 +88,10 @@ pub(crate) async fn alarm(
         (Ok(Wire::Get), kind) => AlarmAction::Get(kind),
         (Ok(Wire::Activate), Some(kind)) => AlarmAction::Raise(one(kind)),
         (Ok(Wire::Deactivate), Some(kind)) => AlarmAction::Lower(one(kind)),
-        (Ok(Wire::Activate), None) | (Err(_), _) => return Err(no_such("alarm")),
-        (Ok(Wire::Deactivate), None) => {
-            // Every alarm has a kind, so there is nothing to disarm.
-            let header = convert::header(member.header());
+        (Err(_), _) => return Err(no_such("alarm")),
+        (Ok(Wire::Activate | Wire::Deactivate), None) => {
+            // Every alarm has a kind, so nothing changes. The read refuses a caller without a valid token.
+            let header = convert::header(member.alarm(AlarmAction::Get(None)).await?.header);
             return Ok(pb::AlarmResponse { header: Some(header), alarms: Vec::new() });
         }
     };

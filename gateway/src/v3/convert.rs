@@ -47,10 +47,11 @@ pub(crate) fn range(request: pb::RangeRequest) -> Result<RangeQuery, Fault> {
     })
 }
 
-/// Zero means no bound. A negative maximum matches nothing, like revision 0; a negative minimum matches everything.
+/// Zero means no bound. A negative bound is below all keys, like the revision of the empty keyspace. It is replaced by
+/// that one, because the log cannot tell revision 0 from no bound.
 fn bounds(min: i64, max: i64) -> RevisionBounds {
-    let max = (max != 0).then(|| Revision::from_wire(max).unwrap_or_default());
-    RevisionBounds { min: Revision::from_wire(min), max }
+    let bound = |wire| (wire != 0).then(|| Revision::from_wire(wire).unwrap_or(Revision::FIRST));
+    RevisionBounds { min: bound(min), max: bound(max) }
 }
 
 /// A put request, also within a transaction.

@@ -42,7 +42,7 @@ fn a_branch_writes_a_key_once() {
     check(vec![put_of("b"), delete_of("a", "c")], duplicate());
     check(vec![put_of("c"), delete_of("a", "c")], Ok(()));
     check(vec![delete_of("a", ""), delete_of("a", "z")], Ok(()));
-    // Observed in 3.4.23 and 3.5.1: a deletion whose end is not greater than its start conflicts with no put.
+    // Observed in etcd 3.4 and 3.5: a deletion whose end is not greater than its start conflicts with no put.
     check(vec![delete_of("a", "\0"), put_of("b"), put_of("a")], Ok(()));
     check(vec![delete_of("c", "a"), put_of("c")], Ok(()));
 }
@@ -152,7 +152,7 @@ fn numbers_that_name_nothing_are_left_out() {
     };
     let query = range(request.clone()).expect("a valid request");
     assert_eq!((query.limit, query.at), (0, None));
-    assert_eq!(query.mod_bounds, RevisionBounds { min: None, max: Some(Revision(0)) });
+    assert_eq!(query.mod_bounds, RevisionBounds { min: Some(Revision::FIRST), max: Some(Revision::FIRST) });
     assert_eq!(query.create_bounds, RevisionBounds { min: None, max: Some(Revision(9)) });
     for (sort_order, sort_target) in [(3, 0), (0, 5), (-1, 0)] {
         let request = pb::RangeRequest { sort_order, sort_target, ..request.clone() };

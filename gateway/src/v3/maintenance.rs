@@ -35,7 +35,7 @@ pub(crate) async fn snapshot(mut call: Call) -> Result<(), RpcError> {
             header: None,
             remaining_bytes: piece.body.remaining,
             blob: Bytes::new(),
-            version: api::level::STORAGE.to_owned(),
+            version: types::SNAPSHOT_STORAGE_VERSION.to_owned(),
         };
         call.outlet.put_with(answer, BLOB, piece.body.bytes, |answer, blob| answer.blob = blob)?;
         call.outlet.flush().await;

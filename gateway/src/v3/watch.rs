@@ -8,7 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
-use api::{SharedEvent, WatchBody, WatchId, WatchReply, WatchSpec, WatchStream};
+use api::{Fault, SharedEvent, WatchBody, WatchId, WatchReply, WatchSpec, WatchStream};
 use bytes::Bytes;
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
@@ -45,8 +45,7 @@ pub(crate) async fn serve(mut call: Call) -> Result<(), RpcError> {
     let Call { mut inlet, mut outlet, .. } = call;
     // A client that sends no more requests still gets events.
     let mut asks = true;
-    let mut tally =
-        Tally { owed: 0, living: 0, living_max: shared.limits.watches_max, is_refusal_owed: false };
+    let mut tally = Tally { owed: 0, living: 0, living_max: shared.limits.watches_max, refusal: None };
     // The number of responses since the last check for requests.
     let mut unheard = 0;
     loop {
@@ -93,8 +92,8 @@ pub(crate) async fn serve(mut call: Call) -> Result<(), RpcError> {
             }
         }
         // Clients match answers to requests by their order.
-        if tally.owed == 0 && std::mem::take(&mut tally.is_refusal_owed) {
-            refuse(&shared, &mut outlet)?;
+        if let Some(refusal) = tally.refusal.take_if(|_| tally.owed == 0) {
+            refuse(&shared, &mut outlet, refusal)?;
             outlet.flush().await;
         }
     }
@@ -107,13 +106,20 @@ struct Tally {
     /// Created and still active.
     living: usize,
     living_max: usize,
-    /// The last request was above the limit, and is not answered yet.
-    is_refusal_owed: bool,
+    /// The last request is refused, and not answered yet.
+    refusal: Option<CreateError>,
+}
+
+/// Why a creation is not passed to the member.
+#[derive(Clone, Copy)]
+enum CreateError {
+    TooMany,
+    NegativeRevision,
 }
 
 impl Tally {
     fn takes_requests(&self) -> bool {
-        self.owed < PENDING_CREATES_MAX && !self.is_refusal_owed
+        self.owed < PENDING_CREATES_MAX && self.refusal.is_none()
     }
 
     fn note(&mut self, body: &WatchBody) {
@@ -152,7 +158,10 @@ fn take(watches: &mut dyn WatchStream, request: Option<pb::WatchRequest>, tally:
     let Some(request) = request else { return false };
     match request.request_union {
         Some(Wish::CreateRequest(_)) if tally.owed + tally.living >= tally.living_max => {
-            tally.is_refusal_owed = true;
+            tally.refusal = Some(CreateError::TooMany);
+        }
+        Some(Wish::CreateRequest(create)) if create.start_revision < 0 => {
+            tally.refusal = Some(CreateError::NegativeRevision);
         }
         Some(Wish::CreateRequest(create)) => {
             tally.owed += 1;
@@ -165,15 +174,21 @@ fn take(watches: &mut dyn WatchStream, request: Option<pb::WatchRequest>, tally:
     true
 }
 
-/// Reports a watch above the limit, like other watches that cannot be created.
-fn refuse(shared: &Shared, outlet: &mut Outlet) -> Result<(), RpcError> {
-    shared.metrics.limits.watches.increment(1);
+/// Reports a refused watch, like other watches that cannot be created.
+fn refuse(shared: &Shared, outlet: &mut Outlet, error: CreateError) -> Result<(), RpcError> {
+    let reason = match error {
+        CreateError::TooMany => {
+            shared.metrics.limits.watches.increment(1);
+            "kvorum: too many watches on this stream"
+        }
+        CreateError::NegativeRevision => Fault::Compacted.text(),
+    };
     outlet.put(&pb::WatchResponse {
         header: Some(convert::header(shared.member.header())),
         watch_id: NO_WATCH,
         created: true,
         canceled: true,
-        cancel_reason: "kvorum: too many watches on this stream".to_owned(),
+        cancel_reason: reason.to_owned(),
         ..Default::default()
     })
 }
@@ -191,11 +206,7 @@ fn spec(create: &pb::WatchCreateRequest) -> WatchSpec {
     let filters = |filter: Filter| create.filters.contains(&i32::from(filter));
     WatchSpec {
         range,
-        start: match create.start_revision {
-            0 => None,
-            // Before the first revision, which may have been compacted.
-            start => Some(Revision::from_wire(start).unwrap_or_default()),
-        },
+        start: Revision::from_wire(create.start_revision),
         progress_notify: create.progress_notify,
         without_puts: filters(Filter::Noput),
         without_deletes: filters(Filter::Nodelete),

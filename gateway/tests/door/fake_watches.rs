@@ -62,7 +62,7 @@ impl WatchStream for FakeWatches {
         let id = spec.id.unwrap_or(WatchId(self.ids.len() as i64));
         self.ids.push(id);
         self.reply(id, WatchBody::Created);
-        if spec.start == Some(Revision(0)) {
+        if spec.start == Some(Revision::FIRST) {
             let compacted = Some(Revision(5));
             self.reply(id, WatchBody::Canceled { compacted, reason: String::new() });
         } else if spec.range.start == "event" {

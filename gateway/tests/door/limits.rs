@@ -39,8 +39,6 @@ async fn what_is_no_request_is_refused() {
     check(b"GET / HTTP/1.1\r\nContent-Length: x\r\n\r\n", "HTTP/1.1 400 ").await;
     check(b"\x16\x03\x01\x02\x00\x01\x00", "HTTP/1.1 400 ").await;
     check(b"GET /v2/keys/a%zz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", "HTTP/1.1 400 ").await;
-    // Go takes `#` as part of the key. Ignoring the rest would change another one.
-    check(b"\r\nDELETE /v2/keys/a#b HTTP/1.1\r\nHost: x\r\n\r\n", "HTTP/1.1 400 ").await;
     // An incomplete head, and an incomplete HTTP/2 preface.
     check(b"GET / HTTP/1.1\r\n", "").await;
     check(b"PRI * HT", "").await;

@@ -100,7 +100,7 @@ async fn a_stream_of_watches_asks_and_is_answered() {
     let refused = next(&mut answers).await;
     assert_eq!((refused.watch_id, refused.created, refused.canceled), (-1, true, true));
     assert_eq!(refused.cancel_reason, "mvcc: watcher range is empty");
-    asks.send(ask(pb::WatchCreateRequest { start_revision: -9, ..create("a") })).await.expect("sent");
+    asks.send(ask(pb::WatchCreateRequest { start_revision: 1, ..create("a") })).await.expect("sent");
     assert!(next(&mut answers).await.created);
     let canceled = next(&mut answers).await;
     assert_eq!((canceled.canceled, canceled.compact_revision), (true, 5));
@@ -112,7 +112,7 @@ async fn a_stream_of_watches_asks_and_is_answered() {
             r#"watch KeyRange { start: b"event", end: Single } start=None id=None flags=00000"#,
             r#"watch KeyRange { start: b"\0", end: Unbounded } start=Some(9) id=Some(-4) flags=11111"#,
             r#"watch KeyRange { start: b"b", end: Before(b"a") } start=None id=None flags=00000"#,
-            r#"watch KeyRange { start: b"a", end: Single } start=Some(0) id=None flags=00000"#,
+            r#"watch KeyRange { start: b"a", end: Single } start=Some(1) id=None flags=00000"#,
         ]
     );
     door.close().await;
@@ -381,7 +381,7 @@ async fn snapshots_and_ranges_come_in_parts() {
     for (remaining, length) in [(100, 5), (32, 68), (0, 32)] {
         let piece = next(&mut pieces).await;
         assert_eq!((piece.remaining_bytes, piece.blob.as_ref()), (remaining, &vec![7; length][..]));
-        assert_eq!((piece.header, piece.version.as_str()), (None, "3.7.0"));
+        assert_eq!((piece.header, piece.version.as_str()), (None, "3.6.0"));
     }
     assert_eq!(pieces.message().await.expect("no error"), None);
     let refusal = WatchClient::new(channel).watch(tokio_stream::empty()).await;

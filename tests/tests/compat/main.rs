@@ -4,6 +4,7 @@ mod acceptance;
 mod etcdctl;
 mod metrics;
 mod migration;
+mod newest;
 mod protocol;
 mod python;
 mod rust_client;

@@ -64,7 +64,7 @@ pub(crate) enum Action {
     /// Save, check and restore snapshots.
     #[command(subcommand)]
     Snapshot(snapshot::Snapshot),
-    /// Copy the data folder of a stopped member.
+    /// Copy the data folder of a member.
     Backup(backup::Backup),
     /// Print the hash of the keys in a snapshot.
     Hashkv(hashkv::HashKv),

@@ -9,7 +9,11 @@ use crate::go;
 
 /// A text in this format.
 #[derive(Debug, Default)]
-pub(crate) struct Fields(String);
+pub(crate) struct Fields {
+    decimal: String,
+    /// The same for `--hex`, which only changes IDs.
+    hex: String,
+}
 
 impl Fields {
     /// Starts with the fields of the response header.
@@ -21,20 +25,44 @@ impl Fields {
 
     pub(crate) fn header(&mut self, header: Option<&ResponseHeader>) {
         let header = header.copied().unwrap_or_default();
-        self.value("ClusterID", header.cluster_id);
-        self.value("MemberID", header.member_id);
+        self.member_id("ClusterID", header.cluster_id);
+        self.member_id("MemberID", header.member_id);
         self.value("Revision", header.revision);
         self.value("RaftTerm", header.raft_term);
     }
 
     /// Adds a value without quotes.
     pub(crate) fn value(&mut self, name: &str, value: impl Display) {
-        let _ = writeln!(self.0, "\"{name}\" : {value}");
+        self.put(name, &value, &value);
+    }
+
+    /// Adds the ID of a member or a cluster.
+    pub(crate) fn member_id(&mut self, name: &str, id: u64) {
+        self.put(name, id, format_args!("{id:x}"));
+    }
+
+    /// Adds the ID of a lease.
+    pub(crate) fn lease_id(&mut self, name: &str, id: i64) {
+        self.put(name, id, format_args!("{id:016x}"));
+    }
+
+    fn put(&mut self, name: &str, decimal: impl Display, hex: impl Display) {
+        let _ = writeln!(self.decimal, "\"{name}\" : {decimal}");
+        let _ = writeln!(self.hex, "\"{name}\" : {hex}");
     }
 
     /// Adds bytes in quotes.
     pub(crate) fn quoted(&mut self, name: &str, bytes: &[u8]) {
         self.value(name, go::quoted(bytes));
+    }
+
+    /// Adds texts in quotes, on one line.
+    pub(crate) fn list(&mut self, name: &str, values: &[String]) {
+        let words = values.iter().map(|value| go::quoted(value.as_bytes()));
+        let line = std::iter::once(format!("\"{name}\" :")).chain(words).collect::<Vec<_>>().join(" ");
+        self.decimal.push_str(&line);
+        self.hex.push_str(&line);
+        self.gap();
     }
 
     /// Adds all fields of a key; `prefix` is prepended to their names.
@@ -44,20 +72,22 @@ impl Fields {
         self.value(&format!("{prefix}ModRevision"), pair.mod_revision);
         self.value(&format!("{prefix}Version"), pair.version);
         self.quoted(&format!("{prefix}Value"), &pair.value);
-        self.value(&format!("{prefix}Lease"), pair.lease);
+        self.lease_id(&format!("{prefix}Lease"), pair.lease);
     }
 
     /// Adds an empty line.
     pub(crate) fn gap(&mut self) {
-        self.0.push('\n');
+        self.decimal.push('\n');
+        self.hex.push('\n');
     }
 
     /// Appends other fields.
     pub(crate) fn append(&mut self, other: &Self) {
-        self.0.push_str(&other.0);
+        self.decimal.push_str(&other.decimal);
+        self.hex.push_str(&other.hex);
     }
 
-    pub(crate) fn into_text(self) -> String {
-        self.0
+    pub(crate) fn into_text(self, hex: bool) -> String {
+        if hex { self.hex } else { self.decimal }
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! This is the only module that writes to stdout.
 
+pub(crate) mod etcd_tool;
 mod fields;
 mod json;
 mod lines;
@@ -86,7 +87,7 @@ impl Output {
             |form: &str| Failure::new(exit::BAD_FEATURE, format!("{form} not supported as output format"));
         let text = match self.form {
             Form::Simple => shown.simple(self),
-            Form::Fields => shown.fields(self).into_text().into_bytes(),
+            Form::Fields => shown.fields(self).into_text(self.hex).into_bytes(),
             Form::Json => json::line(&shown.json(self)).into_bytes(),
             Form::JsonLines => shown.lines(self).iter().map(json::line).collect::<String>().into_bytes(),
             Form::Yaml => serde_norway::to_string(&shown.json(self))
@@ -94,7 +95,7 @@ impl Output {
                 .into_bytes(),
             Form::Protobuf => shown.protobuf().ok_or_else(|| unsupported("protobuf"))?,
             Form::Table => {
-                let seen = io::stdout().is_terminal();
+                let seen = io::stdout().is_terminal() && !etcd_tool::is_active();
                 let columns = seen.then(|| columns(std::env::var("COLUMNS").ok().as_deref(), io::stdout()));
                 shown.table(self).ok_or_else(|| unsupported("table"))?.into_text(columns).into_bytes()
             }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use telemetry::{Buckets, Counter, Gauge, Histogram, Registry};
 use types::MemberId;
 
+use crate::metrics::durations::Durations;
 use crate::metrics::stages::StageDurations;
 use crate::metrics::wal_sync::Syncs;
 use crate::metrics::window::RecentDurations;
@@ -27,6 +28,8 @@ pub(crate) struct WorkMetrics {
     applies: Arc<RecentDurations>,
     /// Syncs of the log.
     pub(crate) syncs: Arc<Syncs>,
+    /// Requests and applied commands, by type.
+    pub(crate) durations: Arc<Durations>,
     /// Measured writes.
     pub(crate) stage_durations: StageDurations,
     /// Linearizable reads that were not confirmed in time.
@@ -69,6 +72,7 @@ impl WorkMetrics {
             slow_apply,
             applies: Arc::new(RecentDurations::new()),
             syncs: Arc::new(Syncs::new()),
+            durations: Arc::new(Durations::new(registry.clone())),
             stage_durations: StageDurations::new(registry),
             slow_reads: registry.counter(
                 "etcd_server_slow_read_indexes_total",

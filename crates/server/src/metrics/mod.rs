@@ -1,5 +1,6 @@
 //! The member's metrics, with etcd's names. Events are counted when they happen.
 
+pub(crate) mod durations;
 pub(crate) mod maintenance;
 pub(crate) mod operations;
 pub(crate) mod snapshot_send;

@@ -295,6 +295,7 @@ impl Applier {
         self.parts.watch_queue.tell(changed);
         let took = began.elapsed();
         self.parts.work.applied(began, took, entries.len());
+        self.parts.work.durations.applied(machine.labels(), &outcomes, took);
         for ((tickets, outcomes), entry) in tickets.into_iter().zip(outcomes).zip(&entries) {
             let mut outcomes = outcomes.into_iter().enumerate();
             for (number, mut ticket) in tickets {

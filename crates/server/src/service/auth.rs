@@ -2,11 +2,14 @@
 //!
 //! INVARIANT: passwords are hashed and compared on separate threads, and only hashes enter the log.
 
+use std::time::Instant;
+
 use api::{AuthReply, AuthRequest, Caller, Consistency, Fault, Reply};
 use auth::tokens::{PREFIX_CHARS, SignError, Tokens};
+use bytes::Bytes;
 use command::{Command, Effect};
 use rand::seq::IndexedRandom as _;
-use types::{AuthChange, AuthDone, AuthRefusal, Author, Secret};
+use types::{Access, AuthChange, AuthDone, AuthRefusal, Author, Permission, ROOT, Secret};
 
 use crate::auth::authenticator::{NOBODY, refused};
 use crate::auth::passwords::{Busy, Login, PASSWORD_BYTES_MAX};
@@ -33,11 +36,11 @@ impl Member {
             AuthRequest::Authenticate { name, password } => {
                 return self.authenticate(Login { name, password, address: caller.address }).await;
             }
-            AuthRequest::Status
-            | AuthRequest::UserGet { .. }
-            | AuthRequest::UserList
-            | AuthRequest::RoleGet { .. }
-            | AuthRequest::RoleList => return self.look_up(caller, request).await,
+            AuthRequest::Status => return self.look_up(caller, request, "AuthStatus").await,
+            AuthRequest::UserGet { .. } => return self.look_up(caller, request, "AuthUserGet").await,
+            AuthRequest::UserList => return self.look_up(caller, request, "AuthUserList").await,
+            AuthRequest::RoleGet { .. } => return self.look_up(caller, request, "AuthRoleGet").await,
+            AuthRequest::RoleList => return self.look_up(caller, request, "AuthRoleList").await,
             AuthRequest::Enable => AuthChange::Enable,
             AuthRequest::Disable => AuthChange::Disable,
             AuthRequest::UserAdd { name, password } => {
@@ -173,8 +176,15 @@ impl Member {
         }
     }
 
-    async fn look_up(&self, caller: &Caller, request: AuthRequest) -> Result<Reply<AuthReply>, Fault> {
+    async fn look_up(
+        &self,
+        caller: &Caller,
+        request: AuthRequest,
+        label: &'static str,
+    ) -> Result<Reply<AuthReply>, Fault> {
+        let timer = self.metrics.work.durations.request(label);
         self.linearize(Consistency::Linearizable).await?;
+        timer.succeed(Instant::now());
         let author = self.core.identify(caller)?;
         let replicated = self.core.state.load_full();
         let auth = &replicated.auth;
@@ -184,8 +194,8 @@ impl Member {
             Author::Nobody | Author::Member => "",
         };
         let body = match request {
+            // Everybody may ask whether a token is needed.
             AuthRequest::Status => {
-                root.map_err(refused)?;
                 AuthReply::Status { enabled: auth.is_enabled(), revision: auth.revision() }
             }
             AuthRequest::UserList => {
@@ -203,12 +213,18 @@ impl Member {
             }
             AuthRequest::RoleGet { role } => {
                 own(root, auth.has_role(user, &role))?;
-                AuthReply::Permissions(auth.permissions(&role).map_err(refused)?)
+                let granted = auth.permissions(&role).map_err(refused)?;
+                AuthReply::Permissions(if role == ROOT { vec![everything()] } else { granted })
             }
             _ => return Err(odd()),
         };
         Ok(self.reply(self.revision(), body))
     }
+}
+
+/// What the role root permits, whatever was granted to it.
+fn everything() -> Permission {
+    Permission { access: Access::ReadWrite, key: Bytes::new(), range_end: Bytes::from_static(b"\0") }
 }
 
 fn own(root: Result<(), AuthRefusal>, is_own: bool) -> Result<(), Fault> {

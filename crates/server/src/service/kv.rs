@@ -43,8 +43,11 @@ impl Member {
         query: RangeQuery,
         consistency: Consistency,
     ) -> Result<Reply<RangeReply>, Fault> {
+        let durations = &self.metrics.work.durations;
+        let timer = durations.request("Range");
         self.linearize(consistency).await?;
         self.metrics.operations.range();
+        let began = if consistency == Consistency::Serializable { timer.began() } else { Instant::now() };
         for _ in 0..ROUNDS_MAX {
             let authorization = self.core.authorize(caller)?;
             authorization.permissions.read(&query.range).map_err(refused)?;
@@ -60,7 +63,10 @@ impl Member {
                 Some(found) => found,
             };
             if self.core.is_current(&authorization) {
+                let now = Instant::now();
+                durations.range(now - began, found.is_ok());
                 let (revision, reply) = found.map_err(|error| self.unreadable(error))?;
+                timer.succeed(now);
                 return Ok(self.reply(revision, reply));
             }
         }
@@ -97,6 +103,7 @@ impl Member {
         serializable_reads: bool,
     ) -> Result<Reply<TxnReply>, Fault> {
         if txn.is_read_only() {
+            let timer = self.metrics.work.durations.request("ReadonlyTxn");
             let consistency =
                 if serializable_reads { Consistency::Serializable } else { Consistency::Linearizable };
             self.linearize(consistency).await?;
@@ -111,6 +118,7 @@ impl Member {
                 if self.core.is_current(&authorization) {
                     let (revision, reply) = found.map_err(|error| self.unreadable(error))?;
                     self.metrics.operations.read_txn(&reply);
+                    timer.succeed(Instant::now());
                     return Ok(self.reply(revision, reply));
                 }
             }
@@ -170,7 +178,9 @@ impl Member {
         let (raise, alarm) = match action {
             AlarmAction::Get(kind) => {
                 self.core.admit_user(caller)?;
+                let timer = self.metrics.work.durations.request("Alarm");
                 self.catch_up(Consistency::Linearizable).await?;
+                timer.succeed(Instant::now());
                 let mut alarms = self.core.state.load().alarms.list();
                 alarms.retain(|alarm| kind.is_none_or(|kind| alarm.kind == kind));
                 return Ok(self.reply(self.revision(), alarms));

@@ -245,6 +245,7 @@ impl Metrics {
         let (local, peers) = (member.id.to_string(), transport.peers());
         let mut shown = self.members.lock();
         shown.extend(replicated.members.list().iter().map(|known| known.id));
+        shown.extend(replicated.members.removed());
         for id in &*shown {
             let remote = id.to_string();
             let between = [("Local", local.as_str()), ("Remote", remote.as_str())];

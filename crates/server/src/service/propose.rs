@@ -1,5 +1,7 @@
 //! The write path of v2 and v3: authorize, admit, propose, await.
 
+use std::time::Instant;
+
 use api::{Caller, Consistency, Fault};
 use apply::grows;
 use bytes::Bytes;
@@ -52,20 +54,27 @@ impl Member {
         // A corrupt member refuses strangers too, and a stranger raises no NOSPACE alarm.
         self.check_corrupt(served)?;
         let author = self.core.identify(caller)?;
+        let timer = command.label().map(|label| self.metrics.work.durations.request(label));
         self.check_space(&command).await?;
         let mut author = self.authorize_write(caller, author, &command).await?;
-        for _ in 1..ROUNDS_MAX {
+        let mut rounds = 1..ROUNDS_MAX;
+        let outcome = loop {
             let outcome = self.propose(command.encode_by(&author), kind).await?;
-            if !matches!(outcome.result, Err(Refused::Auth(AuthRefusal::OldRevision))) {
-                return Ok(outcome);
+            if !matches!(outcome.result, Err(Refused::Auth(AuthRefusal::OldRevision)))
+                || rounds.next().is_none()
+            {
+                break outcome;
             }
             let again = self.core.identify(caller)?;
             if again == author {
-                return Ok(outcome);
+                break outcome;
             }
             author = again;
+        };
+        if let Some(timer) = timer {
+            timer.succeed(Instant::now());
         }
-        self.propose(command.encode_by(&author), kind).await
+        Ok(outcome)
     }
 
     fn check_corrupt(&self, served: bool) -> Result<(), Fault> {

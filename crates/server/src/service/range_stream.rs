@@ -1,14 +1,14 @@
 //! Answers a range in parts. All parts show the same revision.
 //!
 //! Between two parts, only the position is kept. If the revision is compacted meanwhile, the stream ends with an
-//! error.
+//! error. The parts are in key order. As in etcd, a sort target without a direction sorts within each part.
 
 use std::sync::Arc;
 
 use api::{Caller, Consistency, Fault, Header, RangeStream, Reply};
 use async_trait::async_trait;
 use mvcc::PageLimits;
-use types::{KeyRange, RangeQuery, RangeReply, Revision, SortOrder, SortTarget};
+use types::{KeyRange, KeyValue, RangeQuery, RangeReply, Revision, SortOrder, SortTarget};
 
 use crate::auth::authenticator::refused;
 use crate::member::Member;
@@ -32,6 +32,7 @@ struct Parts {
     header: Header,
     at: Revision,
     keys_only: bool,
+    target: SortTarget,
     /// `None` after the last part.
     rest: Option<KeyRange>,
     /// Pairs that may still be sent; `None` means no limit.
@@ -49,7 +50,8 @@ impl Member {
         query: RangeQuery,
         consistency: Consistency,
     ) -> Result<Box<dyn RangeStream>, Fault> {
-        if query.target != SortTarget::Key || query.order == SortOrder::Descend {
+        if !matches!((query.order, query.target), (SortOrder::None, _) | (SortOrder::Ascend, SortTarget::Key))
+        {
             return Err(Fault::StreamSorted);
         }
         if query.mod_bounds.is_bounded() || query.create_bounds.is_bounded() {
@@ -58,7 +60,7 @@ impl Member {
         self.linearize(consistency).await?;
         self.core.authorize(caller)?.permissions.read(&query.range).map_err(refused)?;
         self.metrics.operations.range();
-        let (range, limit) = (query.range.clone(), query.limit);
+        let (range, limit, target) = (query.range.clone(), query.limit, query.target);
         let count_first = query.count_only || limit > 0;
         let begin = move |replicated: &crate::state::replicated::ReplicatedState| {
             let (at, current) = replicated.mvcc.admit(query.at)?;
@@ -77,6 +79,7 @@ impl Member {
             header: self.header_at(current),
             at,
             keys_only,
+            target,
             rest: Some(range),
             left,
             sent: 0,
@@ -98,14 +101,20 @@ impl RangeStream for Parts {
         let (kvs, rest) = if keys_max == 0 {
             (Vec::new(), None)
         } else {
-            let limits = PageLimits { keys_max, bytes_max: PART_BYTES_MAX, keys_only: self.keys_only };
-            let at = self.at;
-            let page = large_reads::read_blocking(&self.turns, &self.core.state, move |replicated| {
-                replicated.mvcc.page(&range, at, limits)
+            let (at, target, keys_only) = (self.at, self.target, self.keys_only);
+            let limits = PageLimits {
+                keys_max,
+                bytes_max: PART_BYTES_MAX,
+                keys_only: keys_only && target != SortTarget::Value,
+            };
+            large_reads::read_blocking(&self.turns, &self.core.state, move |replicated| {
+                replicated
+                    .mvcc
+                    .page(&range, at, limits)
+                    .map(|page| (sorted(page.kvs, target, keys_only), page.rest))
             })
             .await?
-            .map_err(|error| self.core.unreadable(error))?;
-            (page.kvs, page.rest)
+            .map_err(|error| self.core.unreadable(error))?
         };
         if !self.core.is_current(&authorization) {
             self.core.authorize(&self.caller)?.permissions.read(&self.range).map_err(refused)?;
@@ -120,4 +129,23 @@ impl RangeStream for Parts {
         }
         Ok(Some(Reply { header: self.header, body }))
     }
+}
+
+/// Sorts pairs that are in key order, and drops the values that were only read for that.
+fn sorted(mut kvs: Vec<KeyValue>, target: SortTarget, keys_only: bool) -> Vec<KeyValue> {
+    match target {
+        SortTarget::Key => {}
+        SortTarget::Version => kvs.sort_by_key(|kv| kv.version),
+        SortTarget::Create => kvs.sort_by_key(|kv| kv.create_revision),
+        SortTarget::Mod => kvs.sort_by_key(|kv| kv.mod_revision),
+        SortTarget::Value => {
+            kvs.sort_by(|left, right| left.value.cmp(&right.value));
+            if keys_only {
+                for kv in &mut kvs {
+                    kv.value.clear();
+                }
+            }
+        }
+    }
+    kvs
 }

@@ -78,7 +78,7 @@ async fn what_a_stream_cannot_be_asked_for() {
     let refused = async |query| stream(&member, query).await.err();
     let down = RangeQuery { order: SortOrder::Descend, ..all.clone() };
     assert_eq!(refused(down).await, Some(Fault::StreamSorted));
-    let by_value = RangeQuery { target: SortTarget::Value, ..all.clone() };
+    let by_value = RangeQuery { target: SortTarget::Value, order: types::SortOrder::Ascend, ..all.clone() };
     assert_eq!(refused(by_value).await, Some(Fault::StreamSorted));
     let bounds = RevisionBounds { min: Some(Revision(3)), max: None };
     assert_eq!(refused(RangeQuery { mod_bounds: bounds, ..all.clone() }).await, Some(Fault::StreamFiltered));

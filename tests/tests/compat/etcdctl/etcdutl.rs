@@ -1,4 +1,4 @@
-//! kvorumctl under the name etcdutl, compared with etcdutl 3.5.1: for the same files, it must have the same stdout,
+//! kvorumctl under the name etcdutl, compared with etcdutl 3.5.16: for the same files, it must have the same stdout,
 //! exit status and error.
 
 use std::fs;
@@ -65,6 +65,11 @@ impl Tool {
         let is_usage = output.stderr.starts_with(b"Error: required flag");
         let stdout = if is_usage { String::new() } else { text(&output.stdout) };
         let reason = text(&output.stderr).lines().find(|line| line.starts_with("Error: ")).map(str::to_owned);
+        // The details of URLs that do not match differ between versions of etcd.
+        let reason = reason.map(|reason| match reason.split_once(" (") {
+            Some((start, _)) if start.contains("--initial-cluster") => start.to_owned(),
+            _ => reason,
+        });
         Ok((stdout, reason, output.status.code()))
     }
 }
@@ -75,7 +80,8 @@ fn text(bytes: &[u8]) -> String {
 
 #[test]
 fn etcdutl_notices_no_difference() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&Settings::new(&Program::kvorum()?, 1))?;
+    // Kvorum's snapshots have a storage version, which only newer versions of etcdutl show.
+    let cluster = Cluster::start(&Settings::new(&Program::release(Release::Pypi)?, 1))?;
     let endpoints = format!("--endpoints={}", cluster.member(0).setup.client_url());
     for value in ["1", "2"] {
         kvorumctl(&[&endpoints, "put", "foo", value])?;
@@ -99,7 +105,7 @@ fn etcdutl_notices_no_difference() -> anyhow::Result<()> {
     let words = text(&said.stdout);
     ensure!(words.starts_with("etcdutl version: 3.") && words.contains("\nAPI version: 3."), "{said:?}");
 
-    // Commands that 3.5.1 does not have, or that Kvorum does not support.
+    // Commands that 3.5.16 does not have, or that Kvorum does not support.
     let hash = text(&ours.run(&["hashkv", "file"], &[])?.stdout);
     ensure!(hash.split(", ").nth(1) == Some("3"), "revision 3: {hash}");
     for (words, status, sentence) in [

@@ -1,4 +1,4 @@
-//! etcdctl 3.4.23 and 3.5.1 with etcd of the same version, and with Kvorum: stdout, stderr and exit status may differ
+//! etcdctl 3.4.23 and 3.5.16 with etcd of the same version, and with Kvorum: stdout, stderr and exit status may differ
 //! only as listed in tests/compat/DIFFERENCES.md. Also kvorumctl with Kvorum, which must behave like both.
 //!
 //! The commands are in the text files of `tests/etcdctl/`. Each file runs on new servers. The output is written to

@@ -1,7 +1,7 @@
 //! etcd's metrics: each family must exist here with the same type, labels and bounds, or be listed in [`ABSENT`] with
 //! a reason.
 //!
-//! `tests/compat/metrics.names` lists all metrics since etcd 3.4. Real etcd 3.4.23 and 3.5.1 are queried too, to
+//! `tests/compat/metrics.names` lists all metrics since etcd 3.4. Real etcd 3.4.23 and 3.5.16 are queried too, to
 //! check that the list is complete.
 
 mod exposition;
@@ -18,9 +18,7 @@ use crate::metrics::exposition::{Families, Family};
 const BBOLT: &str = "a phase of a bbolt commit; Kvorum does not use bbolt";
 const PROXY: &str = "there is no proxy";
 const NOT_YET: &str = "it has labels and appears after the first event, which this test does not cause";
-const RUNS: &str = "entries are applied in batches, measured by etcd_disk_backend_commit_duration_seconds";
 const V2_SNAPSHOT: &str = "a part of etcd's v2 snapshots, which Kvorum does not create";
-const TIMED: &str = "grpc_server_* and etcd_disk_* show the same without reading the clock for each request";
 const LOOPS: &str = "a part of etcd's loop that sends watch events";
 
 /// etcd's families that no member has at the end of the test, with the reason.
@@ -55,10 +53,7 @@ const ABSENT: &[(&str, &str)] = &[
     ("etcd_proxy_handled_total", PROXY),
     ("etcd_proxy_handling_duration_seconds", PROXY),
     ("etcd_proxy_requests_total", PROXY),
-    ("etcd_server_apply_duration_seconds", RUNS),
     ("etcd_server_go_version", "Kvorum is not written in Go"),
-    ("etcd_server_range_duration_seconds", TIMED),
-    ("etcd_server_request_duration_seconds", TIMED),
     ("etcd_snap_fsync_duration_seconds", V2_SNAPSHOT),
 ];
 
@@ -94,8 +89,8 @@ const QUERIED: [&str; 27] = [
     "process_max_fds",
 ];
 
-/// Prefixes of families from Go libraries.
-const OF_GO: [&str; 2] = ["go_", "promhttp_"];
+/// Prefixes of families from Go libraries. `process_network_*` is the traffic of the whole network namespace.
+const OF_GO: [&str; 3] = ["go_", "promhttp_", "process_network_"];
 
 /// Reads the list of all metrics that etcd has ever had.
 fn known() -> anyhow::Result<Families> {

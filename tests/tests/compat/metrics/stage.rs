@@ -39,7 +39,7 @@ pub(crate) fn play(program: &Program) -> anyhow::Result<Families> {
             // On the second member, objects may already exist or be deleted, so errors are ignored.
             ask(address, "POST", path, Some(body))?;
         }
-        // Does not exist in 3.4.23 and 3.5.1.
+        // Does not exist in 3.4.23.
         ask(address, "GET", "/readyz", None)?;
         ensure!(ask(address, "PUT", "/v2/keys/a", Some("value=1"))? < 300, "a v2 key could not be set");
         ensure!(ask(address, "GET", "/v2/keys/none", None)? == 404, "a v2 key exists that should not");

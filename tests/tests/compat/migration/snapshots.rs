@@ -76,7 +76,9 @@ fn there_and_back(release: Release) -> anyhow::Result<()> {
     // Back to etcd, with etcd's own tool.
     let returned = system.save(&kvorum, "kvorum.db")?;
     lap("etcdctl saved Kvorum's data");
-    ensure_same_status(system, &returned)?;
+    let status = |system: System| system.tool(&["snapshot", "status", &returned.to_string_lossy()]);
+    let (own, real) = (status(System::Kvorum)?, status(system)?);
+    ensure!(own == real.replace('\n', ", 3.6.0\n"), "{own} and {real}");
     is_guarded(&kvorum)?;
     etcd.member_mut(0).terminate()?;
     let back = system.restored(&returned, &[])?;

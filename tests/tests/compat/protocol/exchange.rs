@@ -5,6 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use ::tests::answer::{ABSENT, Answer};
+use ::tests::node::Flavor;
 use ::tests::{Client, Node, Program, grpc, http1, text, until};
 use anyhow::Context;
 use bytes::Bytes;
@@ -127,12 +128,28 @@ fn ask(node: &Node, step: &Step, names: &mut Names, streams: &mut Streams) -> an
         }
         ask_until(node, &step)?
     };
+    if node.flavor() == Flavor::Etcd && answer.part("body").starts_with("{\"") {
+        answer.rewrite("body", without_spaces);
+    }
     names.learn(step.body.as_deref(), answer.part("body"));
     answer.normalise((node.address().port(), node.peer_port()));
     for (name, id) in names.0.iter().filter(|(name, _)| *name != "peer") {
         answer.blank("body", id, &format!("<{name}>"));
     }
     Ok(answer)
+}
+
+/// Removes the spaces that Go's protobuf library adds after commas in JSON, in some builds and not in others.
+fn without_spaces(json: &str) -> String {
+    let (mut in_string, mut previous) = (false, ' ');
+    let keep = |char: &char| {
+        let is_escaped = in_string && previous == '\\';
+        let is_added = !in_string && previous == ',' && *char == ' ';
+        in_string ^= *char == '"' && !is_escaped;
+        previous = if is_escaped { ' ' } else { *char };
+        !is_added
+    };
+    json.chars().filter(keep).collect()
 }
 
 fn ask_until(node: &Node, step: &Step) -> anyhow::Result<Answer> {

@@ -1,4 +1,4 @@
-//! Sends the same requests to etcd and Kvorum: to etcd 3.4.23, and for v2 and v3 also to 3.5.1. Responses may differ
+//! Sends the same requests to etcd and Kvorum: to etcd 3.4.23, and for v2 and v3 also to 3.5.16. Responses may differ
 //! only as listed in tests/compat/DIFFERENCES.md, and every listed difference must still occur.
 //!
 //! Each scenario runs on two new servers, so that revisions and indexes are equal from the start. The responses are
@@ -62,7 +62,7 @@ fn answers_are_those_of_etcd_3_4_where_not_said_otherwise() {
 
 #[test]
 fn answers_are_those_of_etcd_3_5_where_not_said_otherwise() {
-    if let Err(error) = compare_all(Release::Pypi, "## Allowed differences from 3.5.1") {
+    if let Err(error) = compare_all(Release::Pypi, "## Allowed differences from 3.5.16") {
         panic!("{error:#}");
     }
 }
@@ -130,10 +130,9 @@ fn compare_all(release: Release, heading: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Scenarios that do not work with 3.5.1: it loses a change of members that immediately follows another, and refuses
-/// to change a v2 directory.
-const OLDER_ONLY: [&str; 5] =
-    ["grpc-members", "json-members", "json-members-urls", "v2-members", "v2-dirs-update"];
+/// Scenarios that do not work with 3.5: it refuses to change a v2 directory, and does not answer a malformed request of
+/// a JSON stream.
+const OLDER_ONLY: [&str; 2] = ["v2-dirs-update", "stream-malformed-json"];
 
 /// Prefixes of the names of v3 scenarios.
 const V3: [&str; 3] = ["json-", "grpc-", "stream-"];

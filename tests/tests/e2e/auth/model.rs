@@ -450,7 +450,6 @@ fn some_of_root(chance: &mut Chance, is_root: bool) -> (&'static str, Value) {
     let harmless = [
         ("Auth/UserList", json!({})),
         ("Auth/RoleList", json!({})),
-        ("Auth/AuthStatus", json!({})),
         ("Maintenance/HashKV", json!({})),
         ("Maintenance/Hash", json!({})),
     ];

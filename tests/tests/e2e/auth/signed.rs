@@ -38,7 +38,7 @@ const METHODS: [(&str, &[&str]); 13] = [
 const RSA: &[&str] = &["genpkey", "-algorithm", "RSA", "-pkeyopt", "rsa_keygen_bits:2048"];
 const SECRET: &[&str] = &["rand", "-hex", "64"];
 
-/// Tokens that crash etcd 3.5.1.
+/// Tokens that crash early versions of etcd 3.5.
 const CRASHES: [&str; 3] = ["no user", "no revision", "an invalid user"];
 
 /// The only method that etcd 3.5 does not support.

@@ -172,5 +172,14 @@ fn a_file_that_is_damaged_or_not_whole_is_refused() -> anyhow::Result<()> {
         ensure!(refused.status.code() == Some(3) && said.contains(reason), "{reason}: {refused:?}");
         ensure!(client.get("torn/0")?.is_none(), "{reason}: nothing was imported");
     }
+    // What editors and Git do to a file is no damage.
+    let crlf = whole.replace('\n', "\r\n");
+    for text in [format!("\u{feff}{crlf}\r\n"), crlf, format!("{whole}\n \n"), whole.trim_end().to_owned()] {
+        let path = folder.path().join("file");
+        fs::write(&path, &text)?;
+        let imported = member.run(&["import", &path.display().to_string()])?;
+        ensure!(imported.status.success() && client.get("torn/0")?.is_some(), "{text:?}: {imported:?}");
+        client.delete("torn/0")?;
+    }
     member.done()
 }

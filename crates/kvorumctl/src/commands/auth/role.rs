@@ -13,7 +13,6 @@ use proto::etcdserverpb::{
 use serde_json::Value;
 use std::ffi::OsString;
 
-use crate::commands::names;
 use crate::commands::one;
 use crate::commands::support::shown::{self, Told, open_range};
 use crate::failure::{Done, Failure};
@@ -96,7 +95,7 @@ impl Role {
                 let answer = session.call(AuthRoleListRequest {}).await?;
                 let kind = "etcdserverpb.AuthRoleListResponse";
                 let told = Told::new(answer.roles.join("\n"), kind, answer.header, &answer);
-                session.show(&told.with("Role", names(&answer.roles)))
+                session.show(&told.with_list("Roles", &answer.roles))
             }
             Self::GrantPermission(range) => grant(session, &range).await,
             Self::RevokePermission(range) => revoke(session, &range).await,
@@ -138,7 +137,7 @@ async fn revoke(session: &Session, range: &Range) -> Done {
         }
     };
     let (key, range_end) = range.keys(keys)?;
-    let said = String::from_utf8_lossy(&key).into_owned();
+    let said = keys.first().map(|given| given.to_string_lossy()).unwrap_or_default();
     let what = match range_end.as_ref() {
         [] => format!("key {said}"),
         OPEN => format!("range [{said}, <open ended>"),
@@ -158,6 +157,10 @@ impl Range {
             return Err(Failure::arguments("--from-key and --prefix flags are mutually exclusive"));
         }
         match keys {
+            // An empty key stands for the first possible key.
+            [key, ..] if key.is_empty() => {
+                Ok(open_range(Bytes::from_static(b"\0"), false, self.prefix || self.from_key))
+            }
             [key] => Ok(open_range(bytes(key), self.prefix, self.from_key)),
             [_, _] if self.prefix => Err(Failure::arguments("unexpected endkey argument with --prefix flag")),
             [_, _] if self.from_key => {
@@ -178,7 +181,7 @@ fn line(permission: &Permission) -> String {
         OPEN => format!("\t[{}, <open ended>", text(key)),
         end => format!("\t[{}, {})", text(key), text(end)),
     };
-    let is_prefix = prefix_end(key) == *end;
+    let is_prefix = !key.is_empty() && prefix_end(key) == *end;
     range + &if is_prefix { format!(" (prefix {})\n", text(key)) } else { "\n".to_owned() }
 }
 
@@ -187,6 +190,10 @@ impl Shown for RoleShown {
         let lines = |kind: Type| -> String {
             let permits =
                 |permission: &&Permission| [kind, Type::Readwrite].contains(&permission.perm_type());
+            // etcd before 3.5 lists nothing for the role that may do everything.
+            if self.role == "root" && self.answer.perm.is_empty() {
+                return "\t[, <open ended>\n".to_owned();
+            }
             self.answer.perm.iter().filter(permits).map(line).collect()
         };
         format!("Role {}\nKV Read:\n{}KV Write:\n{}", self.role, lines(Type::Read), lines(Type::Write))

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::failure::{Done, Failure};
 use crate::go;
-use crate::output::{Fields, Form, Output, Shown, Table, message, print};
+use crate::output::{Fields, Form, Output, Shown, Table, etcd_tool, message, print};
 use crate::session::Session;
 
 /// The maximum number of attempts to add a member if it is refused for a temporary reason, and the pause between them.
@@ -248,7 +248,7 @@ async fn add(session: &Session, verb: AddMember) -> Done {
     let (members, header) = (answer.members.clone(), answer.header);
     session.show(&Changed {
         member: new.id,
-        done: "added to",
+        done: if new.is_learner && etcd_tool::is_active() { "added as learner to" } else { "added to" },
         name: "etcdserverpb.MemberAddResponse",
         header,
         answer,
@@ -283,13 +283,17 @@ impl<M: Message> Shown for Changed<M> {
         format!("Member {:16x} {} cluster {cluster:16x}\n", self.member, self.done).into_bytes()
     }
 
-    fn json(&self, _output: Output) -> Value {
-        message(self.name, &self.answer)
+    fn json(&self, output: Output) -> Value {
+        let mut json = message(self.name, &self.answer);
+        if output.hex {
+            hex_ids(&mut json);
+        }
+        json
     }
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::of(self.header.as_ref());
-        fields.value("ID", self.member);
+        fields.member_id("ID", self.member);
         fields
     }
 
@@ -324,14 +328,10 @@ impl Shown for MemberListResponse {
         json
     }
 
-    fn fields(&self, output: Output) -> Fields {
+    fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::of(self.header.as_ref());
         for member in &self.members {
-            if output.hex {
-                fields.value("ID", format!("{:x}", member.id));
-            } else {
-                fields.value("ID", member.id);
-            }
+            fields.member_id("ID", member.id);
             fields.quoted("Name", member.name.as_bytes());
             member.peer_ur_ls.iter().for_each(|url| fields.quoted("PeerURL", url.as_bytes()));
             member.client_ur_ls.iter().for_each(|url| fields.quoted("ClientURL", url.as_bytes()));

@@ -152,7 +152,7 @@ impl Shown for LeaseGrantResponse {
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::of(self.header.as_ref());
-        fields.value("ID", self.id);
+        fields.lease_id("ID", self.id);
         fields.value("TTL", self.ttl);
         fields
     }
@@ -211,7 +211,7 @@ impl Shown for Lasting {
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::of(self.0.header.as_ref());
-        fields.value("ID", self.0.id);
+        fields.lease_id("ID", self.0.id);
         fields.value("TTL", self.0.ttl);
         fields.value("GrantedTTL", self.0.granted_ttl);
         for key in &self.0.keys {
@@ -241,7 +241,7 @@ impl Shown for LeaseLeasesResponse {
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::of(self.header.as_ref());
         for lease in &self.leases {
-            fields.value("ID", lease.id);
+            fields.lease_id("ID", lease.id);
         }
         fields
     }
@@ -265,7 +265,7 @@ impl Shown for LeaseKeepAliveResponse {
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::of(self.header.as_ref());
-        fields.value("ID", self.id);
+        fields.lease_id("ID", self.id);
         fields.value("TTL", self.ttl);
         fields
     }

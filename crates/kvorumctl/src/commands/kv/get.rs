@@ -134,6 +134,15 @@ impl Get {
                 return Err(Failure::new(exit::BAD_FEATURE, format!("unknown consistency flag {other:?}")));
             }
         };
+        for (kind, min, max) in [
+            ("Create", self.min_create_rev, self.max_create_rev),
+            ("Mod", self.min_mod_rev, self.max_mod_rev),
+        ] {
+            if max > 0 && min > max {
+                let text = format!("getMin{kind}Rev(={min}) > getMax{kind}Rev(={max})");
+                return Err(Failure::new(exit::BAD_FEATURE, text));
+            }
+        }
         let (sort_order, sort_target) = sorting(&self.order, &self.sort_by)?;
         Ok(RangeRequest {
             key,
@@ -145,10 +154,10 @@ impl Get {
             serializable,
             keys_only: self.keys_only,
             count_only: self.count_only,
-            min_mod_revision: self.min_mod_rev,
-            max_mod_revision: self.max_mod_rev,
-            min_create_revision: self.min_create_rev,
-            max_create_revision: self.max_create_rev,
+            min_mod_revision: self.min_mod_rev.max(0),
+            max_mod_revision: self.max_mod_rev.max(0),
+            min_create_revision: self.min_create_rev.max(0),
+            max_create_revision: self.max_create_rev.max(0),
         })
     }
 }

@@ -67,7 +67,7 @@ impl Shown for AlarmResponse {
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::of(self.header.as_ref());
         for alarm in &self.alarms {
-            fields.value("MemberID", alarm.member_id);
+            fields.member_id("MemberID", alarm.member_id);
             fields.value("AlarmType", name(alarm.alarm));
             fields.gap();
         }

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Mutex;
+use std::time::Instant;
 
 use clap::Args;
 use client::Endpoint;
@@ -14,7 +15,7 @@ use crate::commands::support::signal::unless_stopped;
 use crate::commands::watched;
 use crate::failure::{Done, Failure, exit};
 use crate::go;
-use crate::output::{print_line, say};
+use crate::output::{etcd_tool, print_line, say};
 use crate::session::Session;
 
 #[derive(Debug, Args)]
@@ -78,13 +79,20 @@ async fn defrag(session: &Session, all: &[Endpoint], state: &Mutex<State>) -> Do
     for endpoint in all {
         held().asks();
         let client = session.client.only(endpoint);
-        match client.call(DefragmentRequest {}, session.patience()).await {
+        let began = Instant::now();
+        let answer = client.call(DefragmentRequest {}, session.patience()).await;
+        let (took, stop) = if etcd_tool::is_active() {
+            (format!(". took {}", go::duration(began.elapsed())), ".")
+        } else {
+            (String::new(), "")
+        };
+        match answer {
             Ok(_) => {
                 held().done.push(endpoint.to_string());
-                print_line(&format!("Finished defragmenting etcd member[{endpoint}]"))?;
+                print_line(&format!("Finished defragmenting etcd member[{endpoint}]{took}"))?;
             }
             Err(fault) => {
-                say(&format!("Failed to defragment etcd member[{endpoint}] ({fault})"));
+                say(&format!("Failed to defragment etcd member[{endpoint}]{took}{stop} ({fault})"));
                 failures += 1;
             }
         }

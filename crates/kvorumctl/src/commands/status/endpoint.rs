@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 use crate::command_line::number;
 use crate::failure::{Done, Failure, exit};
 use crate::go;
-use crate::output::{Fields, Output, Shown, Table, message, say};
+use crate::output::{Fields, Output, Shown, Table, etcd_tool, message, say};
 use crate::session::Session;
 
 #[derive(Debug, Args)]
@@ -259,16 +259,26 @@ impl Shown for Statuses {
         for (endpoint, status) in &self.0 {
             fields.header(status.header.as_ref());
             fields.quoted("Version", status.version.as_bytes());
+            if etcd_tool::is_active() {
+                fields.quoted("StorageVersion", status.storage_version.as_bytes());
+            }
             fields.value("DBSize", status.db_size);
+            if etcd_tool::is_active() {
+                fields.value("DBSizeInUse", status.db_size_in_use);
+                fields.value("DBSizeQuota", status.db_size_quota);
+            }
             fields.value("Leader", status.leader);
             fields.value("IsLearner", status.is_learner);
             fields.value("RaftIndex", status.raft_index);
             fields.value("RaftTerm", status.raft_term);
             fields.value("RaftAppliedIndex", status.raft_applied_index);
-            let errors: Vec<String> =
-                status.errors.iter().map(|error| go::quoted(error.as_bytes())).collect();
-            fields.value("Errors", format!("[{}]", errors.join(" ")));
+            fields.value("Errors", format!("[{}]", status.errors.join(" ")));
             fields.quoted("Endpoint", endpoint.as_bytes());
+            if etcd_tool::is_active() {
+                let downgrade = status.downgrade_info.clone().unwrap_or_default();
+                fields.quoted("DowngradeTargetVersion", downgrade.target_version.as_bytes());
+                fields.value("DowngradeEnabled", downgrade.enabled);
+            }
             fields.gap();
         }
         fields
@@ -313,6 +323,9 @@ impl Shown for Hashes {
             fields.header(answer.header.as_ref());
             fields.quoted("Endpoint", endpoint.as_bytes());
             fields.value("Hash", answer.hash);
+            if etcd_tool::is_active() {
+                fields.value("HashRevision", answer.hash_revision);
+            }
             fields.gap();
         }
         fields

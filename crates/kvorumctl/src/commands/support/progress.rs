@@ -1,9 +1,12 @@
-//! Progress bars for long operations. They are only drawn if stderr is a terminal, and removed at the end.
+//! Progress bars for long operations. They are only drawn if stderr is a terminal and the name is `kvorumctl`, and
+//! removed at the end.
 
 use std::fmt::Write;
 use std::time::Duration;
 
-use indicatif::{ProgressBar, ProgressFinish, ProgressState, ProgressStyle};
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressState, ProgressStyle};
+
+use crate::output::etcd_tool;
 
 /// The interval for redrawing, also without progress, so that a stall is visible.
 pub(crate) const DRAW_PAUSE: Duration = Duration::from_millis(100);
@@ -18,6 +21,9 @@ fn rate(state: &ProgressState, text: &mut dyn Write) {
 }
 
 fn styled(bar: ProgressBar, template: &str) -> ProgressBar {
+    if etcd_tool::is_active() {
+        bar.set_draw_target(ProgressDrawTarget::hidden());
+    }
     let style =
         ProgressStyle::with_template(template).expect("the template is well-formed").with_key("rate", rate);
     bar.with_style(style).with_finish(ProgressFinish::AndClear)

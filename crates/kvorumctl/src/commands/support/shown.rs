@@ -88,7 +88,7 @@ pub(crate) struct Told {
     json: Value,
     bytes: Vec<u8>,
     header: Option<ResponseHeader>,
-    fields: Vec<(&'static str, Vec<u8>)>,
+    fields: Fields,
 }
 
 impl Told {
@@ -100,12 +100,18 @@ impl Told {
         answer: &impl Message,
     ) -> Self {
         let (json, bytes) = (message(name, answer), answer.encode_to_vec());
-        Self { sentence: sentence.into(), json, bytes, header, fields: Vec::new() }
+        Self { sentence: sentence.into(), json, bytes, header, fields: Fields::default() }
     }
 
     /// Adds fields.
     pub(crate) fn with(mut self, name: &'static str, values: impl IntoIterator<Item = Vec<u8>>) -> Self {
-        self.fields.extend(values.into_iter().map(|value| (name, value)));
+        values.into_iter().for_each(|value| self.fields.quoted(name, &value));
+        self
+    }
+
+    /// Adds one field with several values.
+    pub(crate) fn with_list(mut self, name: &'static str, values: &[String]) -> Self {
+        self.fields.list(name, values);
         self
     }
 }
@@ -121,7 +127,7 @@ impl Shown for Told {
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::of(self.header.as_ref());
-        self.fields.iter().for_each(|(name, value)| fields.quoted(name, value));
+        fields.append(&self.fields);
         fields
     }
 

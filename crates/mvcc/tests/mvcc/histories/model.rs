@@ -81,6 +81,10 @@ impl Model {
                 within(&query.mod_bounds, kv.mod_revision) && within(&query.create_bounds, kv.create_revision)
             })
             .collect();
+        let is_filtered = query.mod_bounds.is_bounded() || query.create_bounds.is_bounded();
+        if query.order == SortOrder::None && !is_filtered && query.limit > 0 {
+            kvs.truncate(query.limit as usize + 1);
+        }
         let sign = |order: std::cmp::Ordering| {
             if query.order == SortOrder::Descend { order.reverse() } else { order }
         };

@@ -25,7 +25,7 @@ impl Past {
             lease: types::LeaseId::NONE,
         };
         self.keys.insert(key.to_vec(), kv.clone());
-        self.events.push(Event { kind: EventKind::Put, kv, prev });
+        self.push(Event { kind: EventKind::Put, kv, prev });
     }
 
     pub(crate) fn delete(&mut self, revision: u64, key: &[u8]) {
@@ -38,7 +38,19 @@ impl Past {
             version: 0,
             lease: types::LeaseId::NONE,
         };
-        self.events.push(Event { kind: EventKind::Delete, kv, prev });
+        self.push(Event { kind: EventKind::Delete, kv, prev });
+    }
+
+    /// The previous value of an event is the one before its revision.
+    fn push(&mut self, mut event: Event) {
+        let revision =
+            self.events.iter().rev().take_while(|earlier| earlier.kv.mod_revision == event.kv.mod_revision);
+        if let Some(first) = revision.filter(|earlier| earlier.kv.key == event.kv.key).last()
+            && event.prev.is_some()
+        {
+            event.prev.clone_from(&first.prev);
+        }
+        self.events.push(event);
     }
 }
 

@@ -111,7 +111,7 @@ impl Import {
         Failure::new(exit::INVALID_INPUT, format!("{}: {text}; nothing was imported", self.file.display()))
     }
 
-    /// The lines of the file with their numbers.
+    /// The lines of the file with their numbers, as `export` wrote them: without what editors and Git may have added.
     fn lines(&self) -> Result<impl Iterator<Item = Result<(u64, String), Failure>>, Failure> {
         let file = File::open(&self.file).map_err(|error| self.failed(error))?;
         let (mut reader, mut number, name) = (BufReader::new(file), 0, self.file.display().to_string());
@@ -121,8 +121,18 @@ impl Import {
             let refused = |why: String| Failure::new(exit::INVALID_INPUT, format!("{name}:{number}: {why}"));
             match std::io::Read::take(&mut reader, LINE_BYTES_MAX).read_line(&mut line) {
                 Ok(0) => None,
-                Ok(_) if !line.ends_with('\n') => Some(Err(refused("the line is truncated".to_owned()))),
-                Ok(_) => Some(Ok((number, line))),
+                Ok(_) => {
+                    let text = line.trim_end_matches(['\r', '\n']);
+                    let text = text.strip_prefix('\u{feff}').filter(|_| number == 1).unwrap_or(text);
+                    let is_whole = line.ends_with('\n')
+                        || text.trim().is_empty()
+                        || matches!(read(text), Ok(Line::End { .. }));
+                    Some(if is_whole {
+                        Ok((number, format!("{text}\n")))
+                    } else {
+                        Err(refused("the line is truncated".to_owned()))
+                    })
+                }
                 Err(error) => Some(Err(refused(error.to_string()))),
             }
         }))
@@ -134,6 +144,9 @@ impl Import {
             (Sha256::new(), Checked { prefix: Vec::new(), lines: 0 }, false);
         for line in self.lines()? {
             let (number, text) = line?;
+            if is_whole && text.trim().is_empty() {
+                continue;
+            }
             let parsed = read(&text).map_err(|reason| self.failed(format!("line {number}: {reason}")))?;
             match (number, parsed) {
                 _ if is_whole => return Err(self.failed(format!("line {number} is after the end"))),

@@ -41,7 +41,7 @@ fn take(object: &Value, name: &str) -> Option<Vec<u8>> {
     if let Some(text) = object[name].as_str() {
         return Some(text.as_bytes().to_vec());
     }
-    STANDARD.decode(object[format!("{name}Base64")].as_str()?).ok()
+    STANDARD.decode(object[format!("{name}Base64")].as_str()?.replace(['\r', '\n'], "")).ok()
 }
 
 /// The first line.

@@ -1,10 +1,11 @@
 //! `snapshot restore`: creates the data directory of a member of a new cluster from a snapshot. Works offline.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use restore::{
-    Archive, Goal, Origin, Plan, Replayed, RestoreError, Sight, Source, SourceError, restore, restore_folder,
+    Archive, Goal, Origin, Plan, Replayed, RestoreError, Sight, Source, SourceError, check_folder, is_own,
+    restore, restore_folder,
 };
 use stdx::chain;
 use time::OffsetDateTime;
@@ -13,7 +14,7 @@ use types::Revision;
 
 use crate::commands::watched;
 use crate::failure::{Done, Failure, exit};
-use crate::output::say;
+use crate::output::{etcd_tool, say};
 
 #[derive(Debug, Args)]
 #[command(
@@ -85,6 +86,11 @@ impl Restore {
         let sight = Sight::default();
         let (name, (done, plan)) = match (self.from_data_dir, self.args.as_slice()) {
             (Some(folder), []) => {
+                if is_own(&folder) {
+                    // A member that still runs could acknowledge writes that the new cluster lacks.
+                    check_folder(&folder).map_err(|error| refused(&error))?;
+                }
+                log_step("restoring snapshot", &folder, &plan);
                 let (name, log) = (folder.display().to_string(), self.from_wal_dir);
                 let salvage = self.salvage;
                 let work = move || (restore_folder(&folder, log.as_deref(), salvage, &plan), plan);
@@ -97,6 +103,7 @@ impl Restore {
                     _ => return Err(Failure::arguments("snapshot restore requires exactly one argument")),
                 };
                 let mut source = Source::open(&path, sight.clone()).map_err(|error| refused(&error))?;
+                log_step("restoring snapshot", &path, &plan);
                 let bytes = source.bytes();
                 let work = move || (restore(&mut source, archive.as_ref(), &plan), plan);
                 (path.display().to_string(), watched(bytes * 2, sight, work).await?)
@@ -144,6 +151,7 @@ impl Restore {
                 "hint: the snapshot contains active alarms: see `alarm list`, and use `alarm disarm` when all members run",
             );
         }
+        log_step("restored snapshot", Path::new(&name), &plan);
         Ok(())
     }
 
@@ -184,6 +192,17 @@ impl Restore {
         let plan = plan.map_err(|error| refused(&error))?;
         Ok(Plan { log, leap: self.bump_revision, skip_hash_check: self.skip_hash_check, ..plan })
     }
+}
+
+/// Writes one of etcdutl's log lines.
+fn log_step(message: &str, source: &Path, plan: &Plan) {
+    let log = plan.log.clone().unwrap_or_else(|| plan.data_dir.join("member/wal"));
+    let snap = plan.data_dir.join("member/snap");
+    let [source, log, data, snap] = [source, &log, &plan.data_dir, &snap].map(Path::to_string_lossy);
+    etcd_tool::log_columns(
+        message,
+        &[("path", &source), ("wal-dir", &log), ("data-dir", &data), ("snap-dir", &snap)],
+    );
 }
 
 /// Describes how far the archive was replayed.

@@ -6,6 +6,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use clap::Args;
 use client::Fault;
@@ -15,6 +16,8 @@ use sha2::{Digest as _, Sha256};
 use crate::commands::support::progress;
 use crate::commands::support::signal::Stop;
 use crate::failure::{Done, Failure, exit};
+use crate::go;
+use crate::output::etcd_tool::{self, log_json};
 use crate::output::print_line;
 use crate::session::Session;
 
@@ -45,15 +48,29 @@ impl Save {
         }
         let mut stop = Stop::listen()?;
         let mut part = Part::create(Path::new(name))?;
-        tokio::select! {
+        log_json("created temporary db file", &[("path", &part.path.to_string_lossy())]);
+        let (endpoint, began) = (endpoints.concat(), Instant::now());
+        log_json("fetching snapshot", &[("endpoint", &endpoint)]);
+        let version = tokio::select! {
             fetched = fetch(session, &mut part) => fetched?,
             () = stop.heard() => {
                 let text = format!("stopped: nothing was saved, {} was removed", part.path.display());
                 return Err(Failure::new(exit::INTERRUPTED, text));
             }
-        }
+        };
+        let size = go::size(part.bytes);
         part.finish(Path::new(name))?;
-        print_line(&format!("Snapshot saved at {name}"))
+        let took = go::duration(began.elapsed());
+        log_json(
+            "fetched snapshot",
+            &[("endpoint", &endpoint), ("size", &size), ("took", &took), ("etcd-version", &version)],
+        );
+        log_json("saved", &[("path", name)]);
+        print_line(&format!("Snapshot saved at {name}"))?;
+        if etcd_tool::is_active() && !version.is_empty() {
+            print_line(&format!("Server version {version}"))?;
+        }
+        Ok(())
     }
 }
 
@@ -68,7 +85,8 @@ struct Part {
     is_finished: bool,
 }
 
-async fn fetch(session: &Session, part: &mut Part) -> Done {
+/// Returns the storage version, which etcd sends since 3.6.
+async fn fetch(session: &Session, part: &mut Part) -> Result<String, Failure> {
     let interrupted = |fault| {
         let mut failure = Failure::from(fault).with_status(exit::INTERRUPTED);
         failure.details.push("nothing was saved".to_owned());
@@ -84,6 +102,7 @@ async fn fetch(session: &Session, part: &mut Part) -> Done {
     let mut bar = progress::waiting("the member prepares the snapshot");
     let mut pieces =
         session.client.ask(SnapshotRequest {}, session.long_patience()).await.map_err(interrupted)?;
+    let mut version = String::new();
     while let Some(piece) = pieces.next().await {
         let piece = piece.map_err(interrupted)?;
         if part.bytes == 0 {
@@ -93,9 +112,10 @@ async fn fetch(session: &Session, part: &mut Part) -> Done {
         part.write(&piece.blob)?;
         bar.set_length(part.bytes + piece.remaining_bytes);
         bar.set_position(part.bytes);
+        version = piece.version;
     }
     bar.finish_and_clear();
-    Ok(())
+    Ok(version)
 }
 
 impl Part {

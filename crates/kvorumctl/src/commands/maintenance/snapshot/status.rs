@@ -1,8 +1,8 @@
 //! `snapshot status`: checks a snapshot file and summarizes it. Works offline.
 
 use clap::Args;
-use restore::{Digest, digest};
-use serde_json::{Map, Value};
+use restore::{Digest, DigestError, digest};
+use serde_json::{Value, json};
 
 use crate::commands::look_into;
 use crate::failure::{Done, Failure};
@@ -22,18 +22,21 @@ impl Status {
             return Err(Failure::arguments("snapshot status requires exactly one argument"));
         };
         // The file is read twice: to check it, and to summarize it.
-        let digest = look_into(name, 2, digest).await?;
-        output.show(&Found(digest))
+        let found = look_into(name, 2, |source, place| {
+            Ok::<_, DigestError>(Found(digest(source, place)?, source.storage_version()?))
+        });
+        output.show(&found.await?)
     }
 }
 
-/// The summary, printed like etcdutl.
-struct Found(Digest);
+/// The summary, printed like etcdutl. Files from before 3.6 have no storage version, and are shown as they were then.
+struct Found(Digest, Option<String>);
 
 impl Found {
     fn cells(&self) -> Vec<String> {
         let Digest { hash, revision, rows, bytes, .. } = &self.0;
-        vec![format!("{hash:x}"), revision.to_string(), rows.to_string(), go::size(*bytes)]
+        let cells = [format!("{hash:x}"), revision.to_string(), rows.to_string(), go::size(*bytes)];
+        cells.into_iter().chain(self.1.clone()).collect()
     }
 }
 
@@ -44,11 +47,11 @@ impl Shown for Found {
 
     fn json(&self, _output: Output) -> Value {
         let Digest { hash, revision, rows, bytes, .. } = self.0;
-        let numbers =
-            [("hash", u64::from(hash)), ("revision", revision.0), ("totalKey", rows), ("totalSize", bytes)];
-        Value::Object(
-            numbers.map(|(name, number)| (name.to_owned(), number.into())).into_iter().collect::<Map<_, _>>(),
-        )
+        let mut json = json!({ "hash": hash, "revision": revision.0, "totalKey": rows, "totalSize": bytes });
+        if let Some(version) = &self.1 {
+            json["version"] = version.as_str().into();
+        }
+        json
     }
 
     fn fields(&self, _output: Output) -> Fields {
@@ -57,12 +60,17 @@ impl Shown for Found {
         fields.value("Revision", self.0.revision.0);
         fields.value("Keys", self.0.rows);
         fields.value("Size", self.0.bytes);
+        if let Some(version) = &self.1 {
+            fields.value("Version", version);
+        }
         fields
     }
 
     fn table(&self, _output: Output) -> Option<Table> {
-        let mut table = Table::new(&["Hash", "Revision", "Total Keys", "Total Size"]);
-        table.row(self.cells());
+        let cells = self.cells();
+        let mut table =
+            Table::new(["Hash", "Revision", "Total Keys", "Total Size", "Version"].get(..cells.len())?);
+        table.row(cells);
         Some(table)
     }
 }

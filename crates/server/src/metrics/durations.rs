@@ -1,0 +1,153 @@
+//! etcd's histograms of the durations of requests, of range reads, and of applying commands.
+//!
+//! Every request is counted. That costs two readings of the clock, and a sample in the thread's own stripe. Commands are
+//! applied in runs, so each gets an equal share of its run's time, and costs no reading of the clock.
+
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
+
+use command::{Effect, Outcome, Refused};
+use telemetry::{Buckets, Histogram, Registry};
+
+/// The labels of requests and commands, the frequent ones first.
+const LABELS: [&str; 32] = [
+    "Range",
+    "Put",
+    "Txn",
+    "PUT",
+    "ReadonlyTxn",
+    "DeleteRange",
+    "LeaseGrant",
+    "LeaseRevoke",
+    "POST",
+    "DELETE",
+    "SYNC",
+    "LeaseCheckpoint",
+    "Authenticate",
+    "Compaction",
+    "Alarm",
+    "ClusterMemberAttrSet",
+    "AuthEnable",
+    "AuthDisable",
+    "AuthStatus",
+    "AuthUserAdd",
+    "AuthUserDelete",
+    "AuthUserChangePassword",
+    "AuthUserGrantRole",
+    "AuthUserGet",
+    "AuthUserRevokeRole",
+    "AuthUserList",
+    "AuthRoleAdd",
+    "AuthRoleGrantPermission",
+    "AuthRoleGet",
+    "AuthRoleRevokePermission",
+    "AuthRoleDelete",
+    "AuthRoleList",
+];
+
+/// The series of one label, for failure and success. As in etcd, a series appears with its first sample.
+type Series = [OnceLock<Histogram>; 2];
+
+/// The histograms.
+pub(crate) struct Durations {
+    registry: Registry,
+    requests: [Series; LABELS.len()],
+    ranges: Series,
+    applies: [Series; LABELS.len()],
+}
+
+/// A request in progress. It is recorded when it is dropped, so also if its client gives up.
+pub(crate) struct RequestTimer<'a> {
+    durations: &'a Durations,
+    label: &'static str,
+    began: Instant,
+    /// When it succeeded.
+    ended: Option<Instant>,
+}
+
+impl Durations {
+    pub(crate) fn new(registry: Registry) -> Self {
+        Self {
+            registry,
+            requests: Default::default(),
+            ranges: Default::default(),
+            applies: Default::default(),
+        }
+    }
+
+    /// Starts to measure a request.
+    pub(crate) fn request(&self, label: &'static str) -> RequestTimer<'_> {
+        RequestTimer { durations: self, label, began: Instant::now(), ended: None }
+    }
+
+    /// Records the read of a range, without the wait for the leader.
+    pub(crate) fn range(&self, took: Duration, success: bool) {
+        let help = "Reads of a range, without the wait for the leader's confirmation.";
+        let labels = [("success", text(success))];
+        let new =
+            || self.registry.histogram("etcd_server_range_duration_seconds", help, &labels, Buckets::WORK);
+        self.ranges[usize::from(success)].get_or_init(new).record(took);
+    }
+
+    /// Records the commands of a run, with one label for each outcome.
+    pub(crate) fn applied(&self, labels: &[Option<&'static str>], outcomes: &[Vec<Outcome>], took: Duration) {
+        let seconds = took.as_secs_f64() / labels.len() as f64;
+        for (label, outcome) in labels.iter().zip(outcomes.iter().flatten()) {
+            let Some(label) = *label else { continue };
+            let Some(series) = series(&self.applies, label) else { continue };
+            let success = is_success(outcome);
+            let new = || {
+                let help = "Applied commands, each with an equal share of the time of its batch.";
+                let version = if label.contains(char::is_lowercase) { "v3" } else { "v2" };
+                let labels = [("op", label), ("success", text(success)), ("version", version)];
+                self.registry.histogram("etcd_server_apply_duration_seconds", help, &labels, Buckets::WORK)
+            };
+            series[usize::from(success)].get_or_init(new).record(seconds);
+        }
+    }
+}
+
+impl RequestTimer<'_> {
+    /// When the request began.
+    pub(crate) fn began(&self) -> Instant {
+        self.began
+    }
+
+    /// Ends a request that succeeded at this time.
+    pub(crate) fn succeed(mut self, now: Instant) {
+        self.ended = Some(now);
+    }
+}
+
+impl Drop for RequestTimer<'_> {
+    fn drop(&mut self) {
+        let Durations { registry, requests, .. } = self.durations;
+        let Some(series) = series(requests, self.label) else { return };
+        let success = self.ended.is_some();
+        let new = || {
+            let help = "v3 requests by type. A write is a success if it was applied, even with a refusal.";
+            let labels = [("success", text(success)), ("type", self.label)];
+            registry.histogram("etcd_server_request_duration_seconds", help, &labels, Buckets::WAIT)
+        };
+        let took = self.ended.unwrap_or_else(Instant::now) - self.began;
+        series[usize::from(success)].get_or_init(new).record(took);
+    }
+}
+
+fn series<'a>(all: &'a [Series; LABELS.len()], label: &str) -> Option<&'a Series> {
+    all.get(LABELS.iter().position(|known| *known == label)?)
+}
+
+/// As in etcd, asking for a compacted revision is no failure.
+fn is_success(outcome: &Outcome) -> bool {
+    match &outcome.result {
+        Ok(Effect::V2(result)) => result.is_ok(),
+        Ok(Effect::Bridged(bridged)) => bridged.result.is_ok(),
+        Ok(_) | Err(Refused::Compacted) => true,
+        Err(_) => false,
+    }
+}
+
+fn text(success: bool) -> &'static str {
+    if success { "true" } else { "false" }
+}
