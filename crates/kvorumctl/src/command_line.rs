@@ -158,11 +158,22 @@ const VARIABLES: &str = "Each can also be set by an\nenvironment variable: --end
 
 /// The groups of commands in the help.
 const GROUPS: [(&str, &[&str]); 6] = [
-    ("Keys", &["put", "get", "del", "txn", "watch", "compaction", "keys", "export", "import"]),
+    ("Keys", &["put", "get", "ls", "del", "txn", "watch", "compaction", "keys", "export", "import"]),
     ("Leases, locks, elections", &["lease", "lock", "elect"]),
     (
         "Cluster",
-        &["member", "endpoint", "top", "doctor", "check", "alarm", "defrag", "move-leader", "downgrade"],
+        &[
+            "status",
+            "member",
+            "endpoint",
+            "top",
+            "doctor",
+            "check",
+            "alarm",
+            "defrag",
+            "move-leader",
+            "downgrade",
+        ],
     ),
     ("Backup, copies, migration", &["snapshot", "hashkv", "backup", "make-mirror", "migrate"]),
     ("Access control", &["auth", "user", "role", "tls"]),
@@ -256,6 +267,13 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
         };
         format!("time: {what} duration {text:?}")
     })
+}
+
+/// Parses a number of seconds, or a duration such as `10s` or `5m`, which is rounded up to seconds.
+pub(crate) fn seconds(text: &str) -> Result<i64, String> {
+    let with_unit =
+        stdx::parse_duration(text).and_then(|time| time.as_nanos().div_ceil(1_000_000_000).try_into().ok());
+    number(text).or_else(|error| with_unit.ok_or(error))
 }
 
 /// Parses a number like Go.

@@ -22,6 +22,8 @@ pub(crate) mod exit {
     pub(crate) const BAD_ARGUMENTS: u8 = 128;
 }
 
+const NO_CLIENT_PORT: &str = "the endpoint answers, but does not serve the v3 API";
+
 /// An error message and the exit code.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
@@ -101,6 +103,9 @@ impl From<Fault> for Failure {
 /// The message in etcdctl's format. Errors unknown to etcdctl are printed as gRPC errors.
 fn text_of(fault: &Fault) -> String {
     match fault {
+        Fault::Refused(status) if status.message().ends_with("status: 404 Not Found") => {
+            NO_CLIENT_PORT.to_owned()
+        }
         Fault::Refused(status) if !status.message().starts_with("etcdserver: ") => {
             format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
         }
@@ -109,9 +114,38 @@ fn text_of(fault: &Fault) -> String {
     }
 }
 
+const PEER_PORT: &str =
+    "this looks like a peer port (2380) or a metrics port: use the client port, usually 2379";
+
+/// A hint for an endpoint that was reached, but with which no connection came about.
+fn connection_hint(failure: &client::Failure) -> Option<&'static str> {
+    let has = |words: &[&str]| words.iter().any(|word| failure.reason.contains(word));
+    let was_closed = has(&["connect: the connection was closed", "connect: Connection reset"]);
+    Some(match () {
+        () if has(&["InvalidContentType", "handshake eof"]) => {
+            "this port does not use TLS: use http://, and leave out --cacert, --cert and --key"
+        }
+        () if has(&["unknown authority"]) => {
+            "name the CA that has signed the member's certificate with --cacert"
+        }
+        () if has(&["certificate is valid for"]) => {
+            "use a name that the certificate has, or create one with this name"
+        }
+        () if has(&["remote error: tls", "CertificateRequired"])
+            || was_closed && failure.place.starts_with("https") =>
+        {
+            "the member requires a client certificate from a CA that it trusts: use --cert and --key"
+        }
+        () if was_closed => "this port seems to require TLS: use https://, with --cacert",
+        () if has(&["frame with invalid size"]) => PEER_PORT,
+        () => return None,
+    })
+}
+
 /// A hint for solving the problem.
 fn hint(fault: &Fault, text: &str) -> Option<&'static str> {
-    const HINTS: [(&str, &str); 10] = [
+    const HINTS: [(&str, &str); 11] = [
+        (NO_CLIENT_PORT, PEER_PORT),
         (
             "database space exceeded",
             "the database is full: compact old revisions (`compaction REVISION`), then `defrag` and `alarm disarm`",
@@ -138,6 +172,9 @@ fn hint(fault: &Fault, text: &str) -> Option<&'static str> {
         ("too many requests", "the cluster is overloaded: try again, or send fewer requests at a time"),
         ("requested lease not found", "the lease has expired or never existed: `lease list` shows all"),
     ];
+    if let Some(hint) = fault.failures().iter().find_map(connection_hint) {
+        return Some(hint);
+    }
     if matches!(fault, Fault::Deadline { failures, .. } if !failures.is_empty()) {
         return Some(
             "is a member running there? Set its address with --endpoints; wait longer with --command-timeout",

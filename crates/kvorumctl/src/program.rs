@@ -55,6 +55,9 @@ fn act(world: World) -> Done {
     if name == etcdutl::NAME {
         return etcdutl::act(&world);
     }
+    if name == NAMES[0] && world.arguments.get(1).is_some_and(|word| word == "--version" || word == "-V") {
+        return crate::commands::local::version::Version::run(name);
+    }
     if world.environment.get("ETCDCTL_API").is_some_and(|version| version == "2") {
         return v2::act(name, &world);
     }
@@ -172,17 +175,37 @@ pub(crate) fn refusal(table: &Command, error: &clap::Error) -> Failure {
         }
         _ => error.to_string().lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned(),
     };
-    let hint = match context(ContextKind::SuggestedArg) + &context(ContextKind::SuggestedSubcommand) {
-        known if known.is_empty() => {
-            let inner = verbs_with(table, &context(ContextKind::InvalidSubcommand));
-            match inner.as_slice() {
-                [] => format!("hint: see `{} --help`", asked(error).unwrap_or_else(|| name.to_owned())),
-                inner => format!("hint: did you mean {}?", inner.join(" or ")),
-            }
-        }
-        known => format!("hint: did you mean {known}?"),
+    let hint = match suggestions(table, error).as_slice() {
+        [] => format!("hint: see `{} --help`", asked(error).unwrap_or_else(|| name.to_owned())),
+        known => format!("hint: did you mean {}?", known.join(" or ")),
     };
     Failure { status: exit::ERROR, text: Some(text), details: vec![hint] }
+}
+
+/// The commands or flags that an unknown one may stand for.
+fn suggestions(table: &Command, error: &clap::Error) -> Vec<String> {
+    const SYNONYMS: [(&str, &str); 6] = [
+        ("delete", "del"),
+        ("rm", "del"),
+        ("set", "put"),
+        ("list", "ls"),
+        ("compact", "compaction"),
+        ("health", "endpoint health"),
+    ];
+    let context = |kind| match error.get(kind) {
+        Some(ContextValue::String(text)) => vec![text.clone()],
+        // clap has the most similar one last.
+        Some(ContextValue::Strings(texts)) => texts.iter().rev().cloned().collect(),
+        _ => Vec::new(),
+    };
+    let similar = [context(ContextKind::SuggestedArg), context(ContextKind::SuggestedSubcommand)].concat();
+    let is_top = asked(error).is_none_or(|command| command == table.get_name());
+    let Some(word) = context(ContextKind::InvalidSubcommand).pop().filter(|_| is_top) else { return similar };
+    let synonyms = SYNONYMS.iter().filter(|(other, _)| *other == word).map(|(_, ours)| (*ours).to_owned());
+    let names = table.get_subcommands().map(|verb| verb.get_name().to_owned());
+    let typos = names.filter(|name| strsim::damerau_levenshtein(name, &word) == 1);
+    let candidates = [synonyms.collect(), verbs_with(table, &word), typos.collect(), similar];
+    candidates.into_iter().find(|found| !found.is_empty()).unwrap_or_default()
 }
 
 /// The command that caused the error, taken from its usage text.

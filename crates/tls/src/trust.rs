@@ -138,7 +138,8 @@ impl Roots {
     fn refusal(&self, certificate: &Certificate, error: &webpki::Error) -> Refusal {
         use webpki::Error as E;
         let (kind, why) = match error {
-            E::UnknownIssuer => (CertificateError::UnknownIssuer, self.unknown_authority()),
+            // The second is a CA with the same name and another key.
+            E::UnknownIssuer | E::InvalidSignatureForPublicKey => (CertificateError::UnknownIssuer, self.unknown_authority()),
             E::CertExpired { .. } | E::CertNotValidYet { .. } => (
                 CertificateError::Expired,
                 "x509: certificate has expired or is not yet valid: an intermediate certificate".to_owned(),

@@ -14,10 +14,10 @@ use clap::Subcommand;
 use self::auth::{enable, role, user};
 use self::cluster::{downgrade, member, migrate, move_leader};
 use self::concurrency::{elect, lease, lock};
-use self::kv::{compaction, del, get, keys, make_mirror, put, transfer, txn, watch};
+use self::kv::{compaction, del, get, keys, ls, make_mirror, put, transfer, txn, watch};
 use self::local::{completion, context, man, options, tls, version};
 use self::maintenance::{alarm, backup, defrag, hashkv, snapshot};
-use self::status::{check, doctor, endpoint, top};
+use self::status::{check, doctor, endpoint, overview, top};
 use crate::command_line::command;
 use crate::failure::{Done, Failure};
 use crate::session::Session;
@@ -31,6 +31,8 @@ pub(crate) enum Action {
     Put(put::Put),
     /// Read a key or a range of keys.
     Get(get::Get),
+    /// List one level of the keys below a prefix.
+    Ls(ls::Ls),
     /// Delete a key or a range of keys.
     Del(del::Del),
     /// Compare, then read and write, in one transaction.
@@ -62,7 +64,8 @@ pub(crate) enum Action {
     /// Return free space of the database to the disk.
     Defrag(defrag::Defrag),
     /// Save, check and restore snapshots.
-    #[command(subcommand)]
+    // As in etcdctl, where no other command begins with that letter.
+    #[command(subcommand, alias = "s")]
     Snapshot(snapshot::Snapshot),
     /// Copy the data folder of a member.
     Backup(backup::Backup),
@@ -88,6 +91,8 @@ pub(crate) enum Action {
     /// Manage roles and their permissions.
     #[command(subcommand)]
     Role(role::Role),
+    /// Show each member in one line.
+    Status(overview::Status),
     /// Check the cluster for problems.
     Doctor(doctor::Doctor),
     /// Show members, request rates and latencies, live.
@@ -132,6 +137,8 @@ impl Action {
         match self {
             Self::Put(action) => action.run(session).await,
             Self::Get(action) => action.run(session).await,
+            Self::Ls(action) => action.run(session).await,
+            Self::Status(_) => overview::Status::run(session).await,
             Self::Del(action) => action.run(session).await,
             Self::Txn(action) => action.run(session).await,
             Self::Watch(action) => action.run(session).await,

@@ -8,6 +8,7 @@ mod looks;
 mod srv;
 mod stops;
 mod transfer;
+mod verdicts;
 mod words;
 
 use std::ffi::OsStr;

@@ -80,7 +80,8 @@ fn a_wrong_word_gets_a_hint() -> anyhow::Result<()> {
     for (word, hint) in [
         ("restore", "hint: did you mean snapshot restore?\n"),
         ("disable", "hint: did you mean auth disable?\n"),
-        ("status", "hint: did you mean endpoint status or snapshot status or auth status?\n"),
+        ("passwd", "hint: did you mean user passwd?\n"),
+        ("add", "hint: did you mean member add or user add or role add or context add?\n"),
     ] {
         let wrong = stderr(&run_with(&[word], &[])?);
         ensure!(wrong.starts_with("Error: unknown command ") && wrong.ends_with(hint), "{wrong}");

@@ -21,6 +21,9 @@ use crate::session::Session;
 const ADDS_MAX: usize = 10;
 const ADD_PAUSE: Duration = Duration::from_secs(1);
 
+/// A hexadecimal word of this length is not looked up as a name.
+const ID_DIGITS_MIN: usize = 12;
+
 /// The timeout after which a member is considered lost.
 const ANSWER: Duration = Duration::from_secs(3);
 
@@ -54,7 +57,7 @@ pub(crate) struct AddMember {
 
 #[derive(Debug, Args)]
 pub(crate) struct OneMember {
-    #[arg(value_name = "ID")]
+    #[arg(value_name = "NAME|ID")]
     args: Vec<String>,
 }
 
@@ -78,7 +81,7 @@ pub(crate) struct ReplaceMember {
 
 #[derive(Debug, Args)]
 pub(crate) struct UpdateMember {
-    #[arg(value_name = "ID")]
+    #[arg(value_name = "NAME|ID")]
     args: Vec<String>,
     /// New peer URLs of the member.
     #[arg(long, default_value = "", hide_default_value = true, value_name = "URLS")]
@@ -110,14 +113,14 @@ impl MemberAction {
         match self {
             Self::Add(verb) => add(session, verb).await,
             Self::Remove(verb) => {
-                let member = member_of(&verb.args)?;
+                let member = member_of(session, &verb.args).await?;
                 let answer: MemberRemoveResponse = session.call(MemberRemoveRequest { id: member }).await?;
                 let name = "etcdserverpb.MemberRemoveResponse";
                 session.show(&Changed { member, done: "removed from", name, header: answer.header, answer })
             }
             Self::Replace(verb) => verb.run(session).await,
             Self::Update(verb) => {
-                let member = member_of(&verb.args)?;
+                let member = member_of(session, &verb.args).await?;
                 let peer_ur_ls = peer_urls(&verb.peer_urls)?;
                 let answer: MemberUpdateResponse =
                     session.call(MemberUpdateRequest { id: member, peer_ur_ls }).await?;
@@ -125,7 +128,7 @@ impl MemberAction {
                 session.show(&Changed { member, done: "updated in", name, header: answer.header, answer })
             }
             Self::Promote(verb) => {
-                let member = member_of(&verb.args)?;
+                let member = member_of(session, &verb.args).await?;
                 let answer: MemberPromoteResponse = session.call(MemberPromoteRequest { id: member }).await?;
                 let name = "etcdserverpb.MemberPromoteResponse";
                 session.show(&Changed { member, done: "promoted in", name, header: answer.header, answer })
@@ -138,10 +141,29 @@ impl MemberAction {
     }
 }
 
-fn member_of(args: &[String]) -> Result<u64, Failure> {
-    let [id] = args else { return Err(Failure::arguments("member ID is not provided")) };
-    go::parse_hex_unsigned(id)
-        .map_err(|reason| Failure::arguments(format!("bad member ID arg ({reason}), expecting ID in Hex")))
+async fn member_of(session: &Session, args: &[String]) -> Result<u64, Failure> {
+    let [word] = args else { return Err(Failure::arguments("member ID is not provided")) };
+    let id = id_of(session, word).await?;
+    id.map_err(|reason| Failure::arguments(format!("bad member ID arg ({reason}), expecting ID in Hex")))
+}
+
+/// The id in `word`, or of the only member with that name. An existing id counts before a name.
+pub(super) async fn id_of(session: &Session, word: &str) -> Result<Result<u64, String>, Failure> {
+    let parsed = go::parse_hex_unsigned(word);
+    if etcd_tool::is_active() || parsed.is_ok() && word.len() >= ID_DIGITS_MIN {
+        return Ok(parsed);
+    }
+    let members = session.call(MemberListRequest { linearizable: false }).await?.members;
+    let named: Vec<u64> =
+        members.iter().filter(|one| !word.is_empty() && one.name == word).map(|one| one.id).collect();
+    match named[..] {
+        _ if members.iter().any(|member| parsed == Ok(member.id)) => Ok(parsed),
+        [] => Ok(parsed),
+        [id] => Ok(Ok(id)),
+        _ => Err(Failure::arguments(format!(
+            "several members have the name {word:?}; `member list` shows their IDs"
+        ))),
+    }
 }
 
 /// Parses peer URLs, with the error messages of Go's client.

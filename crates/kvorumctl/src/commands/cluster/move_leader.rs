@@ -4,7 +4,6 @@ use clap::Args;
 use proto::etcdserverpb::{MoveLeaderRequest, StatusRequest};
 
 use crate::failure::{Done, Failure};
-use crate::go;
 use crate::output::print_line;
 use crate::session::Session;
 
@@ -13,8 +12,8 @@ use crate::session::Session;
     after_help = "--endpoints must include the current leader.\n\nExample:\n  kvorumctl move-leader c89feb932daef420"
 )]
 pub(crate) struct MoveLeader {
-    /// ID of the new leader.
-    #[arg(value_name = "ID")]
+    /// Name or ID of the new leader.
+    #[arg(value_name = "NAME|ID")]
     args: Vec<String>,
 }
 
@@ -23,7 +22,7 @@ impl MoveLeader {
         let [target] = self.args.as_slice() else {
             return Err(Failure::arguments("move-leader command needs 1 argument"));
         };
-        let target_id = go::parse_hex_unsigned(target).map_err(Failure::arguments)?;
+        let target_id = super::member::id_of(session, target).await?.map_err(Failure::arguments)?;
         let mut places = Vec::new();
         for endpoint in session.client.endpoints() {
             let client = session.client.only(endpoint);

@@ -16,7 +16,7 @@ use crate::session::Session;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Lease {
-    /// Create a lease of this many seconds.
+    /// Create a lease of this many seconds, or of a duration such as 5m.
     Grant(Seconds),
     /// Revoke a lease and delete its keys.
     Revoke(Id),
@@ -95,7 +95,8 @@ fn lease_of(args: &[String], words: &str) -> Result<i64, Failure> {
 
 async fn grant(session: &Session, args: &[String]) -> Done {
     let [ttl] = args else { return Err(Failure::arguments("lease grant command needs TTL argument")) };
-    let ttl = go::parse_int(ttl).map_err(|reason| Failure::arguments(format!("bad TTL ({reason})")))?;
+    let ttl = crate::command_line::seconds(ttl)
+        .map_err(|reason| Failure::arguments(format!("bad TTL ({reason})")))?;
     let granted = session.call(LeaseGrantRequest { ttl, id: 0 }).await;
     session.show(&granted.map_err(|failure| failure.within("failed to grant lease ({})"))?)
 }

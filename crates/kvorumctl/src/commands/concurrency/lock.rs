@@ -9,7 +9,7 @@ use client::{Beat, KeepAlive};
 use proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, RangeRequest};
 use proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 
-use crate::command_line::number;
+use crate::command_line::seconds;
 use crate::commands::support::shown;
 use crate::commands::support::signal::Stop;
 use crate::failure::{Done, Failure, exit};
@@ -28,7 +28,7 @@ pub(crate) struct Lock {
     #[arg(last = true, hide = true)]
     command: Vec<OsString>,
     /// Seconds until the lock is released if this program dies.
-    #[arg(long, default_value = "10", value_parser = number, value_name = "SECONDS")]
+    #[arg(long, default_value = "10", value_parser = seconds, value_name = "SECONDS")]
     ttl: i64,
 }
 

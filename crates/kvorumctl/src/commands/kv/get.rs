@@ -11,7 +11,8 @@ use serde_json::Value;
 use crate::command_line::number;
 use crate::commands::support::shown;
 use crate::failure::{Done, Failure, exit};
-use crate::output::{Fields, Form, Output, Shown, message};
+use crate::go;
+use crate::output::{Fields, Form, Output, Shown, Table, etcd_tool, message};
 use crate::session::Session;
 
 #[derive(Debug, Args)]
@@ -205,6 +206,26 @@ impl Shown for RangeResponse {
 
     fn protobuf(&self) -> Option<Vec<u8>> {
         Some(self.encode_to_vec())
+    }
+
+    fn table(&self, output: Output) -> Option<Table> {
+        // Text that would break a row is quoted.
+        let cell = |bytes: &[u8]| match String::from_utf8(output.bytes(bytes)) {
+            Ok(text) if !text.contains(char::is_control) => text,
+            _ => go::quoted(bytes),
+        };
+        let mut table = Table::new(&["key", "value", "version", "revision", "lease"]);
+        for pair in &self.kvs {
+            let lease = if pair.lease == 0 { String::new() } else { format!("{:x}", pair.lease) };
+            table.row(vec![
+                cell(&pair.key),
+                cell(&pair.value),
+                pair.version.to_string(),
+                pair.mod_revision.to_string(),
+                lease,
+            ]);
+        }
+        Some(table).filter(|_| !etcd_tool::is_active())
     }
 
     fn lines(&self, _output: Output) -> Vec<Value> {

@@ -4,6 +4,7 @@ pub(crate) mod compaction;
 pub(crate) mod del;
 pub(crate) mod get;
 pub(crate) mod keys;
+pub(crate) mod ls;
 pub(crate) mod make_mirror;
 pub(crate) mod put;
 pub(crate) mod transfer;

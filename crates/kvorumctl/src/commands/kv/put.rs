@@ -6,9 +6,10 @@ use std::io::Read as _;
 use bytes::Bytes;
 use clap::Args;
 use prost::Message as _;
-use proto::etcdserverpb::{PutRequest, PutResponse};
+use proto::etcdserverpb::{LeaseGrantRequest, PutRequest, PutResponse};
 use serde_json::Value;
 
+use crate::command_line::seconds;
 use crate::commands::support::shown;
 use crate::failure::{Done, Failure, exit};
 use crate::go;
@@ -17,7 +18,7 @@ use crate::session::Session;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvorumctl put greeting hello\n  kvorumctl put config < config.json\n  \
-                  kvorumctl put session x --lease=6eb4a1f910977023")]
+                  kvorumctl put session x --ttl=5m")]
 #[allow(clippy::struct_excessive_bools, reason = "each is a separate flag")]
 pub(crate) struct Put {
     /// Key and value. Without a value, it is read from stdin.
@@ -26,6 +27,9 @@ pub(crate) struct Put {
     /// Attach the key to this lease (its ID in hex).
     #[arg(long, value_name = "ID")]
     lease: Option<String>,
+    /// Delete the key after this time, such as 30 or 5m. It gets a lease of its own.
+    #[arg(long, value_parser = seconds, value_name = "TIME")]
+    pub(crate) ttl: Option<i64>,
     /// Print the previous key and value, too.
     #[arg(long)]
     prev_kv: bool,
@@ -39,7 +43,16 @@ pub(crate) struct Put {
 
 impl Put {
     pub(crate) async fn run(self, session: &Session) -> Done {
-        let request = self.request()?;
+        let mut request = self.request()?;
+        if let Some(ttl) = self.ttl {
+            if ttl <= 0 || self.lease.is_some() || self.ignore_lease {
+                return Err(Failure::arguments(
+                    "--ttl must be positive, and excludes --lease and --ignore-lease",
+                ));
+            }
+            // If the put fails, the lease expires by itself.
+            request.lease = session.call(LeaseGrantRequest { ttl, id: 0 }).await?.id;
+        }
         session.show(&session.call(request).await?)
     }
 

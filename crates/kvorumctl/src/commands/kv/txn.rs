@@ -125,6 +125,9 @@ fn operation(line: &str) -> Result<RequestOp, String> {
     let request = match matches.subcommand() {
         Some(("put", matches)) => {
             let verb = put::Put::from_arg_matches(matches).map_err(|_| invalid())?;
+            if verb.ttl.is_some() {
+                return Err("a transaction cannot grant a lease: use --lease instead of --ttl".to_owned());
+            }
             Request::RequestPut(verb.request().map_err(said)?)
         }
         Some(("get", matches)) => {

@@ -3,4 +3,6 @@
 pub(crate) mod check;
 pub(crate) mod doctor;
 pub(crate) mod endpoint;
+pub(crate) mod overview;
+mod reach;
 pub(crate) mod top;

@@ -10,17 +10,15 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use clap::Args;
-use client::{Endpoint, Watch};
-use proto::etcdserverpb::{
-    AlarmRequest, AlarmType, LeaseLeasesRequest, MemberListRequest, StatusRequest, StatusResponse,
-    WatchCreateRequest,
-};
+use client::Watch;
+use proto::etcdserverpb::{LeaseLeasesRequest, StatusResponse, WatchCreateRequest};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::command_line::duration;
-use crate::commands::status::endpoint::endpoints;
+use crate::commands::status::reach::{self, Absence, Place};
+use crate::commands::support::keyboard;
 use crate::commands::support::metrics::{self, Metrics, seconds};
 use crate::commands::support::signal::Stop;
 use crate::failure::{Done, Failure};
@@ -33,8 +31,6 @@ const FIRST: Duration = Duration::from_secs(1);
 /// The maximum number of prefixes that are counted, and that are shown.
 const PREFIXES_MAX: usize = 10_000;
 const PREFIXES_SHOWN: usize = 5;
-/// The role shown for a member that does not respond.
-const SILENT: &str = "down";
 /// The maximum length of a name, so that a row fits into 80 columns.
 const NAME_MAX: usize = 20;
 /// The escape sequence for redrawing: moves the cursor home and clears the screen below it.
@@ -43,7 +39,8 @@ const AGAIN: &str = "\x1b[H\x1b[J";
 #[derive(Debug, Args)]
 #[command(
     after_help = "puts, reads, txns and v2 are requests per second. sync is the 99th percentile of fsyncs of the log. lag is the number \
-                  of log entries that a member has not applied yet. rtt is the round trip from here to the member.\n\n\
+                  of log entries that a member has not applied yet. rtt is the round trip from here to the member. A member is down if the others have no connection to it, \
+                  and unreachable if only this program has none. q ends it.\n\n\
                   Examples:\n  kvorumctl top\n  kvorumctl top --once -w json\n  kvorumctl top --hot --every 5s"
 )]
 pub(crate) struct Top {
@@ -74,6 +71,7 @@ struct Seen {
 struct Row {
     name: String,
     role: &'static str,
+    answers: bool,
     version: String,
     size: u64,
     puts: f64,
@@ -109,19 +107,14 @@ impl Top {
         tokio::select! {
             done = Box::pin(self.look_on(session)) => done,
             () = stop.heard() => Ok(()),
+            () = keyboard::quit(), if !self.once => Ok(()),
         }
     }
 
     async fn look_on(&self, session: &Session) -> Done {
-        let places = endpoints(session, true)
-            .await
-            .or_else(|_| Ok::<_, Failure>(session.client.endpoints().cloned().collect()))?;
+        let (_, places) = reach::locate(session, false).await?;
         let mut before = look(session, &places).await;
         let mut since = Instant::now();
-        if before.iter().all(|seen| seen.status.is_none()) {
-            let asked: Vec<String> = places.iter().map(ToString::to_string).collect();
-            return Err(Failure::error(format!("no member answers at {}", asked.join(", "))));
-        }
         let mut watch = self.hot.then(|| {
             let everything = Bytes::from_static(b"\0");
             let create =
@@ -192,15 +185,19 @@ impl Heat {
 }
 
 /// Reads all members in parallel and returns the results in order.
-async fn look(session: &Session, places: &[Endpoint]) -> Vec<Seen> {
+async fn look(session: &Session, places: &[Place]) -> Vec<Seen> {
     let mut asked = JoinSet::new();
     for (at, place) in places.iter().enumerate() {
-        let (client, place, patience) = (session.client.only(place), place.clone(), session.patience());
+        let (id, endpoint, patience) = (place.member.id, place.endpoint.clone(), session.patience());
+        let (client, status) = (session.client.clone(), reach::status(session, &endpoint));
         asked.spawn(async move {
             let begun = Instant::now();
-            let status = client.call(StatusRequest {}, patience).await.ok();
+            let status =
+                status.await.ok().filter(|status| status.header.is_some_and(|header| header.member_id == id));
             let way = begun.elapsed();
-            let metrics = metrics::fetch(&client, &place, patience).await.map(|(metrics, _)| metrics);
+            let page =
+                if status.is_some() { metrics::fetch(&client, &endpoint, patience).await } else { None };
+            let metrics = page.map(|(metrics, _)| metrics);
             (at, Seen { status, way, metrics })
         });
     }
@@ -211,26 +208,31 @@ async fn look(session: &Session, places: &[Endpoint]) -> Vec<Seen> {
 
 async fn picture(
     session: &Session,
-    places: &[Endpoint],
+    places: &[Place],
     before: &[Seen],
     now: &[Seen],
     within: Duration,
 ) -> Picture {
-    let members = session.call(MemberListRequest { linearizable: false }).await.map(|list| list.members);
-    let members = members.unwrap_or_default();
-    let alarms = session.call(AlarmRequest::default()).await.map(|answer| answer.alarms).unwrap_or_default();
-    let leases = session.call(LeaseLeasesRequest {}).await.ok().map(|answer| answer.leases.len());
-    let applied = now.iter().filter_map(|seen| seen.status.as_ref()).map(|status| status.raft_index).max();
-    let rows = places.iter().zip(before).zip(now).map(|((place, before), now)| {
-        let id = now.status.as_ref().and_then(|status| status.header).map(|header| header.member_id);
-        let member = members.iter().find(|member| {
-            Some(member.id) == id || member.client_ur_ls.iter().any(|url| url == place.as_str())
-        });
-        let name = member.map(|member| member.name.clone()).filter(|name| !name.is_empty());
-        row(name.unwrap_or_else(|| place.to_string()), before, now, applied.unwrap_or(0), within)
-    });
-    let word = |kind: i32| AlarmType::try_from(kind).map_or("alarm", |kind| kind.as_str_name());
     let statuses = now.iter().filter_map(|seen| seen.status.as_ref());
+    let led = places
+        .iter()
+        .zip(now)
+        .find(|(_, seen)| seen.status.as_ref().is_some_and(|status| status.leader != 0));
+    let leases = match led {
+        Some((place, _)) => {
+            session.client.only(&place.endpoint).call(LeaseLeasesRequest {}, session.patience()).await.ok()
+        }
+        None => None,
+    };
+    let applied = statuses.clone().map(|status| status.raft_index).max().unwrap_or(0);
+    let rows = places.iter().zip(before).zip(now).map(|((place, before), seen)| {
+        let absence = Absence::of(place.member.id, now.iter().filter_map(|seen| seen.metrics.as_ref()));
+        let silent = || Row { name: place.name(), role: absence.word(), ..Row::default() };
+        row(place.name(), before, seen, applied, within).unwrap_or_else(silent)
+    });
+    let is_raised =
+        |alarm: &&str| statuses.clone().flat_map(|status| &status.errors).any(|error| error.contains(alarm));
+    let alarms = ["NOSPACE", "CORRUPT"].into_iter().filter(is_raised).map(str::to_owned).collect();
     let keys = now.iter().filter_map(|seen| seen.metrics.as_ref()?.sum("etcd_debugging_mvcc_keys_total"));
     Picture {
         revision: statuses
@@ -239,30 +241,25 @@ async fn picture(
             .max()
             .unwrap_or(0),
         keys: keys.reduce(f64::max),
-        leases,
-        alarms: alarms.iter().map(|alarm| word(alarm.alarm).to_owned()).collect(),
+        leases: leases.map(|answer| answer.leases.len()),
+        alarms,
         rows: rows.collect(),
         hot: None,
     }
 }
 
-fn row(name: String, before: &Seen, now: &Seen, applied: u64, within: Duration) -> Row {
-    let Some(status) = &now.status else { return Row { name, role: SILENT, ..Row::default() } };
-    let id = status.header.map(|header| header.member_id);
-    let role = match status {
-        status if Some(status.leader) == id => "leader",
-        status if status.is_learner => "learner",
-        _ => "follower",
-    };
+fn row(name: String, before: &Seen, now: &Seen, applied: u64, within: Duration) -> Option<Row> {
+    let status = now.status.as_ref()?;
     let all = now.metrics.clone().unwrap_or_default();
     let new = before.metrics.as_ref().map(|before| all.since(before)).unwrap_or_default();
     let rate = |names: &[&str]| {
         let sum: f64 = names.iter().filter_map(|name| new.sum(name)).sum();
         sum / within.as_secs_f64().max(0.001)
     };
-    Row {
+    Some(Row {
         name,
-        role,
+        role: reach::role(status),
+        answers: true,
         version: status.version.clone(),
         size: status.db_size.unsigned_abs(),
         puts: rate(&["etcd_mvcc_put_total", "etcd_mvcc_delete_total"]),
@@ -276,7 +273,7 @@ fn row(name: String, before: &Seen, now: &Seen, applied: u64, within: Duration) 
         way: now.way,
         cpu: rate(&["process_cpu_seconds_total"]) * 100.0,
         memory: all.sum("process_resident_memory_bytes").unwrap_or(0.0),
-    }
+    })
 }
 
 /// Shortens a name, which may be an address.
@@ -290,6 +287,9 @@ fn shortened(name: &str) -> String {
 
 impl Shown for Picture {
     fn simple(&self, _output: Output) -> Vec<u8> {
+        if !self.rows.iter().any(|row| row.answers) {
+            return b"no member answers\n".to_vec();
+        }
         let mut text = format!("revision {}", self.revision);
         let _ = self.keys.map(|keys| write!(text, ", {}", counted(keys as u64, "key")));
         let _ = self.leases.map(|leases| write!(text, ", {}", counted(leases as u64, "lease")));
@@ -301,9 +301,9 @@ impl Shown for Picture {
         ];
         let mut rows = vec![titles.map(str::to_owned).to_vec()];
         for row in &self.rows {
-            if row.role == SILENT {
+            if !row.answers {
                 // Leave the other cells empty, since the values are unknown.
-                let cells = [shortened(&row.name), SILENT.to_owned()];
+                let cells = [shortened(&row.name), row.role.to_owned()];
                 rows.push(cells.into_iter().chain(titles.iter().skip(2).map(|_| "-".to_owned())).collect());
                 continue;
             }

@@ -1,5 +1,6 @@
 //! What several commands share.
 
+pub(crate) mod keyboard;
 pub(crate) mod metrics;
 pub(crate) mod pages;
 pub(crate) mod password;

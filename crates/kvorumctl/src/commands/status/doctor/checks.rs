@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::facts::{Facts, Told};
 use super::{Finding, Level};
+use crate::commands::status::reach::Absence;
 use crate::commands::support::metrics::{Metrics, seconds};
 use crate::go;
 use crate::output::counted;
@@ -91,8 +92,8 @@ impl Findings<'_> {
         text: String,
         hint: &'static str,
     ) {
-        let member = told.map(|told| self.facts.name(told)).unwrap_or_default();
-        let hint = Some(hint).filter(|hint| !hint.is_empty());
+        let member = told.map(|told| told.name.clone()).unwrap_or_default();
+        let hint = Some(hint).filter(|hint| !hint.is_empty()).map(str::to_owned);
         self.all.push(Finding { level, area, member, text, hint });
     }
 
@@ -103,7 +104,7 @@ impl Findings<'_> {
         if all == 0 {
             return;
         }
-        let silent = self.facts.silent_voters();
+        let down = self.facts.voters_down();
         let spare = voters.saturating_sub(1) / 2;
         let (level, hint) = match voters {
             1 => (
@@ -114,17 +115,22 @@ impl Findings<'_> {
                 Level::Warning,
                 "an even number of members survives no more failures than one member fewer: add or remove one",
             ),
+            _ if down > 0 => (Level::Warning, "start the members that are down, or replace them"),
             _ => (Level::Fine, ""),
         };
         let text = format!(
-            "{}, {}; can lose {spare} and keep working; not answering now: {silent}",
+            "{}, {}; {down} down; {} more can fail",
             counted(voters as u64, "voter"),
-            counted(learners as u64, "learner")
+            counted(learners as u64, "learner"),
+            spare.saturating_sub(down)
         );
         self.add(level, "members", None, text, hint);
-        if silent > spare {
-            let text =
-                format!("{silent} of {voters} voters do not answer: there is no majority, so writes fail");
+        // A linearizable read that has succeeded proves a majority.
+        if down > spare && self.facts.told.iter().all(|told| told.read.is_none()) {
+            let text = format!(
+                "the members that answer have no connection to {down} of {voters} voters: they are no majority, so writes \
+                 through them fail"
+            );
             self.add(
                 Level::Bad,
                 "members",
@@ -163,7 +169,7 @@ impl Findings<'_> {
         let list = versions.iter().copied().collect::<Vec<_>>().join(", ");
         match versions.len() {
             0 => {}
-            1 => self.add(Level::Fine, "version", None, format!("all members run {list}"), ""),
+            1 => self.add(Level::Fine, "version", None, format!("all members that answer run {list}"), ""),
             _ => {
                 let text = format!("members run different versions: {list}");
                 self.add(
@@ -195,12 +201,19 @@ impl Findings<'_> {
             (1, Some(leader)) => {
                 let named = self.facts.members.iter().find(|member| member.id == *leader);
                 let name = named.map_or_else(|| format!("{leader:x}"), |member| member.name.clone());
-                self.add(Level::Fine, "leader", None, format!("{name} is the leader; all members agree"), "");
+                self.add(
+                    Level::Fine,
+                    "leader",
+                    None,
+                    format!("{name} is the leader; all members that answer agree"),
+                    "",
+                );
             }
             _ => {
                 let text = format!(
-                    "members disagree about the leader ({} different answers, terms {terms:?})",
-                    leaders.len()
+                    "members disagree about the leader ({} different answers, {})",
+                    leaders.len(),
+                    counted(terms.len() as u64, "term")
                 );
                 self.add(
                     Level::Bad,
@@ -215,7 +228,13 @@ impl Findings<'_> {
 
     fn alarms(&mut self) {
         let Some(alarms) = &self.facts.alarms else {
-            self.add(Level::Note, "alarms", None, "unknown: the request failed".to_owned(), "");
+            self.add(
+                Level::Note,
+                "alarms",
+                None,
+                "unknown: no member with a leader has listed them".to_owned(),
+                "",
+            );
             return;
         };
         let alarms: Vec<String> =
@@ -356,14 +375,22 @@ impl Findings<'_> {
 
     fn reach(&mut self, told: &Told) {
         if let Some(reason) = &told.silent {
-            let text = format!("does not answer: {reason}");
-            self.add(
-                Level::Bad,
-                "reach",
-                Some(told),
-                text,
-                "check that it is running, and that no firewall blocks the port",
-            );
+            let (level, known, hint) = match self.facts.absence(told.id) {
+                Absence::Down => (
+                    Level::Bad,
+                    "is down or cut off: no other member is connected to it, and it does not answer",
+                    "check that it is running, and that the other members can reach its peer URL",
+                ),
+                Absence::Unreachable => (
+                    Level::Warning,
+                    "is connected to the cluster, but not reachable from here, so it was not checked",
+                    "add an address that works from here to --endpoints, or correct its --advertise-client-urls",
+                ),
+                Absence::Unknown => {
+                    (Level::Warning, "may be down, or not reachable from here", "check that it is running")
+                }
+            };
+            self.add(level, "reach", Some(told), format!("{known} ({}: {reason})", told.place), hint);
             return;
         }
         let Some(status) = &told.status else { return };

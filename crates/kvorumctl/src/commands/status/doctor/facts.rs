@@ -3,15 +3,14 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
-use client::{Client, Endpoint};
-use proto::etcdserverpb::{
-    AlarmRequest, AlarmType, Member, MemberListRequest, RangeRequest, StatusRequest, StatusResponse,
-};
+use client::Client;
+use proto::etcdserverpb::{AlarmRequest, AlarmType, Member, RangeRequest, StatusRequest, StatusResponse};
 use serde_json::{Value, json};
 use time::PrimitiveDateTime;
 use time::macros::format_description;
 use tokio::task::JoinSet;
 
+use crate::commands::status::reach::{self, Absence, Place};
 use crate::commands::support::metrics::{self, Metrics};
 use crate::session::Session;
 
@@ -21,6 +20,8 @@ const ASKS: usize = 5;
 /// The facts about one member.
 #[derive(Debug, Default)]
 pub(super) struct Told {
+    pub(super) id: u64,
+    pub(super) name: String,
     pub(super) place: String,
     pub(super) secure: bool,
     /// The error, if the member does not respond.
@@ -36,13 +37,6 @@ pub(super) struct Told {
     pub(super) ahead_seconds: Option<f64>,
 }
 
-impl Told {
-    /// The member that answered.
-    fn member_id(&self) -> Option<u64> {
-        self.status.as_ref()?.header.map(|header| header.member_id)
-    }
-}
-
 /// All collected facts.
 #[derive(Debug, Default)]
 pub(super) struct Facts {
@@ -55,50 +49,44 @@ pub(super) struct Facts {
 }
 
 impl Facts {
-    pub(super) async fn gather(session: &Session, places: &[Endpoint]) -> Self {
-        let mut facts = Self { files: files(session), ..Self::default() };
-        // Without a majority, the list that a member has is good enough.
-        for linearizable in [true, false] {
-            if let Ok(list) = session.call(MemberListRequest { linearizable }).await {
-                facts.members = list.members;
-                break;
-            }
-        }
-        if let Ok(answer) = session.call(AlarmRequest::default()).await {
+    /// What is known without a member.
+    pub(super) fn local(session: &Session) -> Self {
+        Self { files: files(session), ..Self::default() }
+    }
+
+    pub(super) async fn gather(session: &Session, members: Vec<Member>, places: Vec<Place>) -> Self {
+        let mut facts = Self { members, ..Self::local(session) };
+        // Listing alarms needs a leader.
+        let led = places.iter().find(|place| place.status.as_ref().is_ok_and(|status| status.leader != 0));
+        if let Some(place) = led
+            && let Ok(answer) =
+                session.client.only(&place.endpoint).call(AlarmRequest::default(), session.patience()).await
+        {
             let word =
                 |kind: i32| AlarmType::try_from(kind).map_or("of an unknown kind", |kind| kind.as_str_name());
             let told = answer.alarms.iter().map(|alarm| (alarm.member_id, word(alarm.alarm).to_owned()));
             facts.alarms = Some(told.collect());
         }
         let mut asked = JoinSet::new();
-        for (at, place) in places.iter().enumerate() {
-            let secure = place.is_secure(session.client.prefers_tls());
-            let (client, place, patience) = (session.client.only(place), place.clone(), session.patience());
-            asked.spawn(async move { (at, ask(client, place, secure, patience).await) });
+        for place in places {
+            let secure = place.endpoint.is_secure(session.client.prefers_tls());
+            asked.spawn(ask(session.client.only(&place.endpoint), place, secure, session.patience()));
         }
-        let mut told = asked.join_all().await;
-        told.sort_by_key(|(at, _)| *at);
-        facts.told = told.into_iter().map(|(_, told)| told).collect();
+        facts.told = asked.join_all().await;
+        facts.told.sort_by(|one, other| one.name.cmp(&other.name));
         facts
     }
 
-    /// The number of voters that do not answer, as far as they were asked. A member can have several endpoints.
-    pub(super) fn silent_voters(&self) -> usize {
-        let answered = |member: &&Member| self.told.iter().any(|told| told.member_id() == Some(member.id));
-        let voters = self.members.iter().filter(|member| !member.is_learner);
-        let silent_endpoints = self.told.iter().filter(|told| told.silent.is_some()).count();
-        silent_endpoints.min(voters.filter(|member| !answered(member)).count())
+    /// What the others know about a member that does not answer.
+    pub(super) fn absence(&self, member: u64) -> Absence {
+        Absence::of(member, self.told.iter().filter_map(|told| told.metrics.as_ref()))
     }
 
-    /// The name of a member, or its endpoint if the name is unknown.
-    pub(super) fn name(&self, told: &Told) -> String {
-        let id = told.member_id();
-        let by_id = self.members.iter().find(|member| Some(member.id) == id);
-        let by_place = || self.members.iter().find(|member| member.client_ur_ls.contains(&told.place));
-        match by_id.or_else(by_place) {
-            Some(member) if !member.name.is_empty() => member.name.clone(),
-            _ => told.place.clone(),
-        }
+    /// The number of voters that neither answer nor are connected to one that does.
+    pub(super) fn voters_down(&self) -> usize {
+        let answers = |id| self.told.iter().any(|told| told.id == id && told.silent.is_none());
+        let voters = self.members.iter().filter(|member| !member.is_learner);
+        voters.filter(|member| !answers(member.id) && self.absence(member.id) == Absence::Down).count()
     }
 
     pub(super) fn json(&self) -> Value {
@@ -106,7 +94,7 @@ impl Facts {
         let one = |told: &Told| {
             let status = told.status.as_ref();
             json!({
-                "name": self.name(told),
+                "name": told.name,
                 "endpoint": told.place,
                 "version": status.map(|status| status.version.clone()),
                 "leader": status.map(|status| format!("{:x}", status.leader)),
@@ -126,17 +114,19 @@ impl Facts {
     }
 }
 
-async fn ask(client: Client, place: Endpoint, secure: bool, patience: Option<Duration>) -> Told {
-    let mut told = Told { place: place.to_string(), secure, ..Told::default() };
+async fn ask(client: Client, place: Place, secure: bool, patience: Option<Duration>) -> Told {
+    let (id, name) = (place.member.id, place.name());
+    let mut told = Told { id, name, place: place.endpoint.to_string(), secure, ..Told::default() };
+    if let Err(reason) = place.status {
+        return Told { silent: Some(reason), ..told };
+    }
     let mut ways = Vec::new();
     for _ in 0..ASKS {
         let begun = Instant::now();
         match client.call(StatusRequest {}, patience).await {
             Ok(status) => told.status = Some(status),
             Err(fault) => {
-                let reason =
-                    fault.failures().first().map_or_else(|| fault.to_string(), |known| known.reason.clone());
-                told.silent = Some(reason);
+                told.silent = Some(reach::reason(&fault));
                 return told;
             }
         }
@@ -153,7 +143,7 @@ async fn ask(client: Client, place: Endpoint, secure: bool, patience: Option<Dur
         Err(fault) => told.read_failed = Some(fault.to_string()),
     }
     let (asked, clock) = (Instant::now(), SystemTime::now());
-    if let Some((metrics, page)) = metrics::fetch(&client, &place, patience).await {
+    if let Some((metrics, page)) = metrics::fetch(&client, &place.endpoint, patience).await {
         let date = page.headers.get("date").and_then(|date| date.to_str().ok()).and_then(moment);
         let ours = clock + asked.elapsed() / 2;
         let ours = ours.duration_since(SystemTime::UNIX_EPOCH).map_or(0.0, |since| since.as_secs_f64());

@@ -10,7 +10,7 @@ use std::fmt::Write as _;
 use clap::Args;
 use serde_json::{Value, json};
 
-use crate::commands::status::endpoint::endpoints;
+use crate::commands::status::reach;
 use crate::failure::{Done, Failure, exit};
 use crate::output::{Fields, Output, Shown, Table, counted, wrapped};
 use crate::session::Session;
@@ -48,7 +48,7 @@ struct Finding {
     /// The member, or empty if it concerns the whole cluster.
     member: String,
     text: String,
-    hint: Option<&'static str>,
+    hint: Option<String>,
 }
 
 /// The complete report.
@@ -61,25 +61,10 @@ struct Diagnosis {
 
 impl Doctor {
     pub(crate) async fn run(self, session: &Session) -> Done {
-        let given: Vec<_> = session.client.endpoints().cloned().collect();
-        let asked = if self.given_only { Ok(given.clone()) } else { endpoints(session, true).await };
-        let mut findings = Vec::new();
-        let places = match asked {
-            Ok(places) if !places.is_empty() => places,
-            Ok(_) => given,
-            Err(failure) => {
-                let text = failure.text.unwrap_or_default();
-                findings.push(Finding {
-                    level: Level::Bad,
-                    area: "members",
-                    member: String::new(),
-                    text: format!("cannot get the list of members: {text}"),
-                    hint: Some("more than half of the members must be running and reachable from here"),
-                });
-                given
-            }
+        let (facts, mut findings) = match reach::locate(session, self.given_only).await {
+            Ok((members, places)) => (Facts::gather(session, members, places).await, Vec::new()),
+            Err(failure) => (Facts::local(session), vec![Finding::of(failure)]),
         };
-        let facts = Facts::gather(session, &places).await;
         findings.extend(checks::judge(&facts, session));
         findings.sort_by(|one, next| next.level.cmp(&one.level).then_with(|| one.area.cmp(next.area)));
         let diagnosis = Diagnosis { findings, facts, columns: session.columns() };
@@ -87,6 +72,22 @@ impl Doctor {
         match diagnosis.verdict() {
             Level::Bad => Err(Failure::silent(exit::ERROR)),
             _ => Ok(()),
+        }
+    }
+}
+
+impl Finding {
+    /// Nothing is known about the cluster.
+    fn of(failure: Failure) -> Self {
+        let hint = failure.details.iter().find_map(|line| line.strip_prefix("hint: ")).map(str::to_owned);
+        let causes = failure.details.into_iter().filter(|line| !line.starts_with("hint: "));
+        let text = failure.text.into_iter().chain(causes).collect::<Vec<_>>().join("; ");
+        Self {
+            level: Level::Bad,
+            area: "reach",
+            member: String::new(),
+            text: format!("cannot check the cluster: {text}"),
+            hint,
         }
     }
 }
@@ -119,7 +120,7 @@ impl Shown for Diagnosis {
             let member = if member.is_empty() { String::new() } else { format!("{member}: ") };
             let begin = format!("{:<8} {area:<9} ", level.word());
             text += &wrapped(&begin, &format!("{member}{what}"), self.columns);
-            if let Some(hint) = hint.filter(|_| *level > Level::Note) {
+            if let Some(hint) = hint.as_ref().filter(|_| *level > Level::Note) {
                 text += &wrapped(&" ".repeat(begin.len()), &format!("hint: {hint}"), self.columns);
             }
         }

@@ -1,0 +1,98 @@
+//! `status`: one line for each member of the cluster.
+
+use clap::Args;
+use serde_json::{Value, json};
+
+use crate::commands::status::reach::{self, Absence, Place};
+use crate::commands::support::metrics;
+use crate::failure::{Done, Failure, exit};
+use crate::go;
+use crate::output::{Fields, Output, Shown, Table};
+use crate::session::Session;
+
+const TITLES: [&str; 7] = ["member", "id", "state", "endpoint", "size", "revision", "problem"];
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "A member is down if the others have no connection to it, and unreachable if only this program has \
+                  none. The exit status is 1 if one is down or reports a problem. `doctor` checks more."
+)]
+pub(crate) struct Status {}
+
+/// The cells under [`TITLES`].
+struct Rows(Vec<[String; 7]>);
+
+impl Status {
+    pub(crate) async fn run(session: &Session) -> Done {
+        let (members, places) = reach::locate(session, false).await?;
+        let mut known = Vec::new();
+        if places.iter().any(|place| place.status.is_err()) {
+            for place in places.iter().filter(|place| place.status.is_ok()) {
+                known.extend(metrics::fetch(&session.client, &place.endpoint, session.patience()).await);
+            }
+        }
+        let absence = |place: &Place| Absence::of(place.member.id, known.iter().map(|(metrics, _)| metrics));
+        let row = |place: &Place| {
+            let (state, size, revision, problem) = match &place.status {
+                Ok(status) => (
+                    reach::role(status),
+                    go::size(status.db_size.unsigned_abs()),
+                    status.header.unwrap_or_default().revision.to_string(),
+                    status.errors.join(", "),
+                ),
+                Err(reason) => (absence(place).word(), String::new(), String::new(), reason.clone()),
+            };
+            let id = format!("{:x}", place.member.id);
+            [place.name(), id, state.to_owned(), place.endpoint.to_string(), size, revision, problem]
+        };
+        let unstarted = members.iter().filter(|member| member.client_ur_ls.is_empty());
+        let unstarted = unstarted
+            .map(|member| ["", &format!("{:x}", member.id), "unstarted", "", "", "", ""].map(str::to_owned));
+        session.show(&Rows(places.iter().map(row).chain(unstarted).collect()))?;
+        let is_ill = |place: &Place| match &place.status {
+            Ok(status) => status.leader == 0 || !status.errors.is_empty(),
+            Err(_) => absence(place) == Absence::Down,
+        };
+        if places.iter().any(is_ill) { Err(Failure::silent(exit::ERROR)) } else { Ok(()) }
+    }
+}
+
+impl Shown for Rows {
+    fn simple(&self, _output: Output) -> Vec<u8> {
+        let rows: Vec<_> =
+            std::iter::once(TITLES.map(str::to_ascii_uppercase)).chain(self.0.iter().cloned()).collect();
+        let width = |at: usize| rows.iter().map(|row| row[at].chars().count()).max().unwrap_or(0);
+        let line = |row: &[String; 7]| {
+            let cells: Vec<String> =
+                row.iter().enumerate().map(|(at, cell)| format!("{cell:<0$}", width(at))).collect();
+            format!("{}\n", cells.join("  ").trim_end()).into_bytes()
+        };
+        rows.iter().flat_map(line).collect()
+    }
+
+    fn json(&self, output: Output) -> Value {
+        self.lines(output).into()
+    }
+
+    fn lines(&self, _output: Output) -> Vec<Value> {
+        self.0
+            .iter()
+            .map(|row| TITLES.into_iter().zip(row).map(|(title, cell)| (title, json!(cell))).collect())
+            .collect()
+    }
+
+    fn fields(&self, _output: Output) -> Fields {
+        let mut fields = Fields::default();
+        for row in &self.0 {
+            TITLES.into_iter().zip(row).for_each(|(title, cell)| fields.quoted(title, cell.as_bytes()));
+            fields.gap();
+        }
+        fields
+    }
+
+    fn table(&self, _output: Output) -> Option<Table> {
+        let mut table = Table::new(&TITLES);
+        self.0.iter().for_each(|row| table.row(row.to_vec()));
+        Some(table)
+    }
+}
