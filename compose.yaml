@@ -2,6 +2,10 @@
 #
 #   etcdctl --endpoints=http://127.0.0.1:2379,http://127.0.0.1:22379,http://127.0.0.1:32379 endpoint status -w table
 #
+# The console is at http://127.0.0.1:2379/ui/. Members advertise their fixed addresses in the network of the containers,
+# which other containers and this machine can both reach. docs/operations/install.md#clients-of-the-compose-cluster says
+# what to set with Docker Desktop or rootless Docker.
+#
 # The file works with Compose v2 and docker-compose 1.29. Set BUILDER_IMAGE and RUNTIME_IMAGE to use other base images.
 #
 # The members have no TLS and no users, so all ports are published on loopback only. KVORUM_BIND_ADDRESS=0.0.0.0 opens
@@ -28,7 +32,6 @@ x-cluster: &cluster
   ETCD_INITIAL_CLUSTER: infra0=http://infra0:2380,infra1=http://infra1:2380,infra2=http://infra2:2380
   ETCD_INITIAL_CLUSTER_STATE: new
   ETCD_INITIAL_CLUSTER_TOKEN: kvorum-compose
-  ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
   ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
   ETCD_LISTEN_METRICS_URLS: http://127.0.0.1:2381
 
@@ -46,8 +49,9 @@ services:
       <<: *cluster
       ETCD_NAME: infra0
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://infra0:2380
-      # The URL that clients on this machine use.
-      ETCD_ADVERTISE_CLIENT_URLS: http://127.0.0.1:2379
+      ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
+      ETCD_ADVERTISE_CLIENT_URLS: "http://${KVORUM_ADVERTISE_HOST:-172.30.79.10}:2379"
+    networks: {default: {ipv4_address: "172.30.79.10"}}
     ports: ["${KVORUM_BIND_ADDRESS:-127.0.0.1}:2379:2379"]
     volumes: ["infra0:/var/lib/kvorum"]
 
@@ -58,7 +62,9 @@ services:
       <<: *cluster
       ETCD_NAME: infra1
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://infra1:2380
-      ETCD_ADVERTISE_CLIENT_URLS: http://127.0.0.1:22379
+      ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379,http://0.0.0.0:22379
+      ETCD_ADVERTISE_CLIENT_URLS: "http://${KVORUM_ADVERTISE_HOST:-172.30.79.11}:22379"
+    networks: {default: {ipv4_address: "172.30.79.11"}}
     ports: ["${KVORUM_BIND_ADDRESS:-127.0.0.1}:22379:2379"]
     volumes: ["infra1:/var/lib/kvorum"]
 
@@ -69,7 +75,9 @@ services:
       <<: *cluster
       ETCD_NAME: infra2
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://infra2:2380
-      ETCD_ADVERTISE_CLIENT_URLS: http://127.0.0.1:32379
+      ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379,http://0.0.0.0:32379
+      ETCD_ADVERTISE_CLIENT_URLS: "http://${KVORUM_ADVERTISE_HOST:-172.30.79.12}:32379"
+    networks: {default: {ipv4_address: "172.30.79.12"}}
     ports: ["${KVORUM_BIND_ADDRESS:-127.0.0.1}:32379:2379"]
     volumes: ["infra2:/var/lib/kvorum"]
 
@@ -91,6 +99,12 @@ services:
     volumes:
       - "./docker/grafana/provisioning:/etc/grafana/provisioning:ro"
       - "./docker/grafana/dashboards:/var/lib/grafana/dashboards:ro"
+
+networks:
+  default:
+    ipam:
+      # Other containers get addresses from the upper half.
+      config: [{subnet: 172.30.79.0/24, ip_range: 172.30.79.128/25}]
 
 volumes:
   infra0:

@@ -2,8 +2,8 @@
 #
 #   kubectl exec kvorum-0 -- kvorum health --endpoint http://127.0.0.1:2379
 #
-# Clients use http://kvorum-client:2379. Build the image with docker/Dockerfile. For TLS, mount certificates from a
-# secret and use https in the URLs.
+# Clients use http://kvorum-client.NAMESPACE.svc:2379. Build the image with docker/Dockerfile. For TLS, mount
+# certificates from a secret and use https in the URLs.
 apiVersion: v1
 kind: Service
 metadata:
@@ -81,7 +81,7 @@ spec:
             - --name=$(POD_NAME)
             - --data-dir=/var/lib/kvorum/data
             - --listen-client-urls=http://0.0.0.0:2379
-            - --advertise-client-urls=http://$(POD_NAME).kvorum:2379
+            - --advertise-client-urls=http://$(POD_NAME).kvorum.$(POD_NAMESPACE).svc:2379
             - --listen-peer-urls=http://0.0.0.0:2380
             - --initial-advertise-peer-urls=http://$(POD_NAME).kvorum:2380
             - --initial-cluster=kvorum-0=http://kvorum-0.kvorum:2380,kvorum-1=http://kvorum-1.kvorum:2380,kvorum-2=http://kvorum-2.kvorum:2380
@@ -94,6 +94,9 @@ spec:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef: {fieldPath: metadata.namespace}
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}

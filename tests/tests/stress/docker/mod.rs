@@ -48,6 +48,7 @@ fn three_containers_go_on_without_their_leader_and_get_it_back_needs_root() -> a
         check_confined(&engine, &engine.container(name)?)?;
     }
     check_tables()?;
+    check_clients_that_follow_the_member_list(&engine)?;
     check_prometheus(&engine)?;
 
     put(&all(), "before", "1")?;
@@ -124,10 +125,30 @@ fn check_tables() -> anyhow::Result<()> {
     let leaders = status.lines().filter(|line| line.split('|').any(|cell| cell.trim() == "true")).count();
     ensure!(leaders == 1, "one leads: {status}");
     let members = etcdctl(&all(), &["member", "list"])?;
-    for (name, port) in MEMBERS {
-        let row = format!("started, {name}, http://{name}:2380, http://127.0.0.1:{port}, false");
+    for (number, (name, port)) in MEMBERS.into_iter().enumerate() {
+        let row = format!("started, {name}, http://{name}:2380, http://172.30.79.1{number}:{port}, false");
         ensure!(members.contains(&row), "{row} is not in: {members}");
     }
+    Ok(())
+}
+
+/// Debian's etcdctl on this machine and in a fourth container, and `kvorumctl` in a member's.
+fn check_clients_that_follow_the_member_list(engine: &Engine) -> anyhow::Result<()> {
+    let network = format!("--network={}_default", engine.project());
+    let run =
+        ["run", "--rm", &network, "--volume=/usr/bin/etcdctl:/etcdctl:ro", "--entrypoint=/etcdctl", "--env"];
+    for (api, words) in
+        [("2", &["mk", "/k", "v"][..]), ("2", &["rm", "/k"]), ("3", &["endpoint", "health", "--cluster"])]
+    {
+        let inside = [&format!("ETCDCTL_API={api}"), "kvorum", "--endpoints=http://infra1:2379"];
+        engine.docker(&[&run[..], &inside, words].concat())?;
+        let words: Vec<String> = words.iter().map(|word| word.replace("/k", "/host")).collect();
+        engine::run(
+            std::process::Command::new("etcdctl").env("ETCDCTL_API", api).arg(endpoints(&[2379])).args(words),
+        )?;
+    }
+    let status = engine.docker(&["exec", &engine.container("infra2")?, "kvorumctl", "status"])?;
+    ensure!(status.matches("follower").count() == 2, "{status}");
     Ok(())
 }
 
