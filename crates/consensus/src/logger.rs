@@ -57,6 +57,8 @@ impl Serializer for Fields {
     fn emit_arguments(&mut self, key: Key, value: &fmt::Arguments<'_>) -> slog::Result {
         match key {
             "raft_id" => self.member = format!("{value} "),
+            // Dumps of raft's structures. The member logs changes of its configuration itself.
+            _ if value.to_string().contains(" { ") => {}
             _ => write!(self.others, "{key}={value} ")?,
         }
         Ok(())

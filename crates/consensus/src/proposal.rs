@@ -16,6 +16,18 @@ pub enum Change {
     Remove(MemberId),
 }
 
+impl std::fmt::Display for Change {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let action = match self {
+            Self::AddVoter(_) => "add voter",
+            Self::AddLearner(_) => "add learner",
+            Self::Promote(_) => "promote",
+            Self::Remove(_) => "remove",
+        };
+        write!(formatter, "{action} {}", self.member())
+    }
+}
+
 impl Change {
     /// The member that is changed.
     pub fn member(self) -> MemberId {

@@ -377,7 +377,7 @@ impl<W, R> Replica<W, R> {
             return;
         }
         if let Err(error) = self.node.apply_conf_change(&entry_context::to_raft(change)) {
-            tracing::error!(?change, %error, "raft rejected a membership change");
+            tracing::error!(%change, %error, "raft rejected a membership change");
         }
         self.look_at_members();
         if self.leads() && !self.voters.contains(&self.id) {

@@ -110,7 +110,7 @@ impl<W, R> Replica<W, R> {
             self.queue.await_entry(index, self.node.raft.term, draft.tickets);
         } else {
             // raft rejects it only if the leader is overloaded or is stepping down. The data is not in the log.
-            tracing::warn!(error = ?proposed.err(), "raft refused a proposal");
+            tracing::warn!(error = proposed.err().map(|error| error.to_string()), "raft refused a proposal");
             self.outbox.extend(refusals(self.id, &draft.runs, ProposeError::NoRoom));
             for (_, ticket) in draft.tickets {
                 self.refuse(Owner::Here(ticket), ProposeError::NoRoom);

@@ -16,10 +16,12 @@ use crate::metrics::wal_sync::Syncs;
 
 /// One write in this many is measured.
 const SAMPLE_INTERVAL: u32 = 32;
+/// So is every write that comes this long after the last measured one, or low rates would leave gaps.
+const SAMPLE_GAP_MAX: Duration = Duration::from_millis(100);
 
 thread_local! {
-    /// Writes of this thread since the last measured one.
-    static COUNT: Cell<u32> = const { Cell::new(0) };
+    /// The writes of this thread since the last measured one, and the time of that.
+    static SAMPLED: Cell<Option<(u32, Instant)>> = const { Cell::new(None) };
 }
 
 /// The times of a measured write.
@@ -34,12 +36,12 @@ pub(crate) struct RequestTimings {
 impl RequestTimings {
     /// For a write that is about to be proposed. `None` if it is not measured, as most are not.
     pub(crate) fn begin() -> Option<Box<Self>> {
-        let count = COUNT.get();
-        COUNT.set((count + 1) % SAMPLE_INTERVAL);
-        let trace = telemetry::current_trace();
-        let is_counted = count == 0;
-        (is_counted || trace.is_some())
-            .then(|| Box::new(Self { asked: Instant::now(), committed: None, is_counted, trace }))
+        let asked = Instant::now();
+        let recent =
+            SAMPLED.get().filter(|(count, at)| *count < SAMPLE_INTERVAL && asked - *at < SAMPLE_GAP_MAX);
+        SAMPLED.set(Some(recent.map_or((1, asked), |(count, at)| (count + 1, at))));
+        let (trace, is_counted) = (telemetry::current_trace(), recent.is_none());
+        (is_counted || trace.is_some()).then(|| Box::new(Self { asked, committed: None, is_counted, trace }))
     }
 
     /// Records that a majority has the entry.
@@ -69,7 +71,7 @@ struct Stages {
 impl StageDurations {
     pub(crate) fn new(registry: &Registry) -> Self {
         let stage = |stage| {
-            let help = "For one write in 32: how long it waited for this member's log (queue), for the log's disk \
+            let help = "For a sample of the writes: how long it waited for this member's log (queue), for the log's disk \
                         (log), for a majority (peers), and until it was applied (apply).";
             // 10 µs to 5 s.
             let buckets = Buckets::exponential(0.000_01, 2.0, 20);

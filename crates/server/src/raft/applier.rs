@@ -331,7 +331,7 @@ impl Applier {
             let accepted = outcomes.get(*number).and_then(|of_entry| of_entry.first());
             if accepted.is_some_and(|outcome| outcome.result.is_ok()) {
                 tracing::info!(
-                    ?change, { "local-member-id" } = %self.parts.member,
+                    %change, { "local-member-id" } = %self.parts.member,
                     "applied a configuration change through raft"
                 );
                 self.parts.replica_handle.change_applied(*change);

@@ -215,13 +215,13 @@ impl Keeper<'_> {
                 tracing::info!(revision = target.0, took = ?since.elapsed(), "completed auto compaction");
                 self.forgetting.forgot(now, *target);
             } else {
-                tracing::warn!(revision = target.0, ?result, "failed auto compaction; trying again");
+                tracing::warn!(revision = target.0, "failed auto compaction; trying again");
             }
             self.compacting = None;
         }
         let revision = self.core.state.load().mvcc.revision();
         if let Some(target) = self.forgetting.look(now, revision, shared.confirmed()) {
-            tracing::info!(revision = target.0, retention = ?self.duties.retention, "starting auto compaction");
+            tracing::info!(revision = target.0, "starting auto compaction");
             let (reply, outcome) = oneshot::channel();
             // Dropped if this member is no longer the leader when it reaches the log: the next leader does the same.
             let kind = Kind::Chore(shared.term());
