@@ -48,8 +48,7 @@ impl Browsers {
             return false;
         };
         let Ok(origin) = origin.to_str() else { return true };
-        let is_own = || origin.split_once("://").is_some_and(|(_, own)| own == host(request));
-        !origin.is_empty() && !origins.contains(origin) && !is_own()
+        !origin.is_empty() && !origins.contains(origin) && !is_same_origin(request)
     }
 
     /// Adds the headers that allow a web page to read the response, if its origin is allowed.
@@ -81,6 +80,18 @@ impl Names {
     fn of(list: Vec<String>) -> Self {
         let is_all = list.is_empty() || list.iter().any(|name| name == "*");
         if is_all { Self::All } else { Self::These(list.into_iter().collect()) }
+    }
+}
+
+/// Whether a page of this member has sent the request. Pages cannot set these headers. The first also holds behind a proxy
+/// that changes the host, but browsers send it only with https or to localhost.
+pub(crate) fn is_same_origin<B>(request: &Request<B>) -> bool {
+    let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
+    match header("sec-fetch-site") {
+        Some(site) => site == "same-origin",
+        None => header("origin")
+            .and_then(|origin| origin.split_once("://"))
+            .is_some_and(|(_, own)| own == host(request)),
     }
 }
 

@@ -66,6 +66,7 @@ const ENCODING_MAX: usize = 2;
 
 /// The client protocols of one member. Can serve any number of listeners.
 #[derive(Clone)]
+#[allow(clippy::struct_excessive_bools, reason = "independent options")]
 pub struct Gateway {
     shared: Arc<Shared>,
     registry: Registry,
@@ -75,6 +76,7 @@ pub struct Gateway {
     lanes: Arc<[Handle]>,
     is_monitor: bool,
     is_json_shut: bool,
+    has_console: bool,
     takes_plain: bool,
     tracer: Option<Tracer>,
     is_ready: Option<watch::Receiver<bool>>,
@@ -115,6 +117,7 @@ impl Gateway {
             lanes: lanes.into(),
             is_monitor: false,
             is_json_shut: false,
+            has_console: false,
             takes_plain: false,
             tracer: None,
             is_ready: None,
@@ -131,6 +134,12 @@ impl Gateway {
     #[must_use]
     pub fn without_json(self) -> Self {
         Self { is_json_shut: true, ..self }
+    }
+
+    /// Serves the web console at `/ui/`.
+    #[must_use]
+    pub fn with_console(self) -> Self {
+        Self { has_console: true, ..self }
     }
 
     /// Also serves connections without TLS on a TCP listener that has it.
@@ -229,7 +238,8 @@ impl Gateway {
 
     async fn connection(self, stream: Arrived, tls: Option<Arc<Server>>, slot: Slot, leave: Shutdown) {
         let (is_monitor, is_json_shut) = (self.is_monitor, self.is_json_shut);
-        let mut plain = Connection { is_monitor, is_json_shut, ..Connection::default() };
+        let mut plain =
+            Connection { is_monitor, is_json_shut, has_console: self.has_console, ..Connection::default() };
         if let Arrived::Tcp(stream) = &stream {
             plain.address = stream.peer_addr().ok().map(|address| who(address.ip()));
         }

@@ -16,7 +16,8 @@ pub use auth::{AuthReply, AuthRequest, Caller};
 pub use fault::{Code, Fault};
 pub use lease::{Grant, LeaseStatus};
 pub use stats::{
-    AppendRates, Feed, KeyspaceStats, Latency, PeerStats, Progress, RaftStats, Stages, Stand, Stats, Tally,
+    AppendRates, Feed, KeyspaceStats, Latency, PeerStats, Progress, RaftStats, Report, Stages, Stand, Stats,
+    Tally,
 };
 pub use types::{Secret, SharedEvent, WatchId, WatchSpec};
 pub use upkeep::{Downgrade, RangeStream, SnapshotPiece, SnapshotStream};
@@ -307,6 +308,11 @@ pub trait Member: Send + Sync + 'static {
     /// The state of Raft; `None` if this member does not use Raft.
     fn raft_stats(&self) -> Option<RaftStats> {
         None
+    }
+
+    /// The reports of this member and of those that it reaches now. Checks no permission.
+    async fn reports(&self) -> Vec<Report> {
+        Vec::new()
     }
 
     /// Whether this member can serve requests: checked with a linearizable read, or for `Serializable` by its own

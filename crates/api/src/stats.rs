@@ -206,3 +206,22 @@ pub struct Stages {
     /// Applying a batch of entries.
     pub apply: Duration,
 }
+
+/// What a member tells about itself. One of version 0.1 tells nothing but that it runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Report {
+    /// The member.
+    pub id: MemberId,
+    /// Its version of Kvorum.
+    pub version: Option<String>,
+    /// The last entry that it has applied.
+    pub applied: Option<Index>,
+}
+
+impl Report {
+    /// See the fields.
+    pub fn new(id: MemberId, version: Option<String>, applied: Option<Index>) -> Self {
+        Self { id, version, applied }
+    }
+}

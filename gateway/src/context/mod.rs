@@ -21,6 +21,7 @@ use crate::status::RpcError;
 
 /// The properties of a connection.
 #[derive(Clone, Debug, Default)]
+#[allow(clippy::struct_excessive_bools, reason = "independent properties")]
 pub struct Connection {
     /// The verified common name of the client's certificate; `None` without a certificate, or if certificates do not
     /// identify users.
@@ -33,6 +34,8 @@ pub struct Connection {
     pub is_monitor: bool,
     /// Whether the JSON form of v3 is disabled.
     pub is_json_shut: bool,
+    /// Whether it serves the web console.
+    pub(crate) has_console: bool,
     /// Its activity, once it is being served.
     pub(crate) activity: Option<Arc<Activity>>,
 }

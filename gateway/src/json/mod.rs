@@ -50,6 +50,8 @@ pub(crate) struct Request<'a> {
     /// The path without the version prefix.
     pub(crate) path: &'a str,
     pub(crate) headers: &'a HeaderMap,
+    /// The name in the client's certificate, if that authenticates the request.
+    pub(crate) peer_name: Option<&'a Arc<str>>,
     pub(crate) upload: &'a mut Upload,
     pub(crate) connection: &'a Connection,
     /// Ends endless streams at shutdown.
@@ -95,6 +97,7 @@ async fn call(rpc: Rpc, request: Request<'_>) -> Result<Bytes, RpcError> {
         metadata,
         body,
         address: request.connection.address,
+        peer_name: request.peer_name,
         authenticated: &authenticated,
     };
     let running: Boxed<'_, _> = with_unary!(rpc, act => Box::pin(call.run(act)), _ => return Err(RpcError::unimplemented(rpc.names().1)));
@@ -115,7 +118,7 @@ async fn stream(rpc: Rpc, request: Request<'_>) -> Result<Response<Body>, RpcErr
     let call = stream::Call {
         outlet: Outlet::new(Arc::clone(&shared), rpc, stream::Form::Json(lines), request.connection.charge()),
         inlet: Inlet::Json(values),
-        member: shared.authenticated(metadata.caller(None, request.connection.address)),
+        member: shared.authenticated(metadata.caller(request.peer_name, request.connection.address)),
         metadata,
         shared,
         rpc,
@@ -163,6 +166,7 @@ struct Call<'a> {
     metadata: Metadata,
     body: Bytes,
     address: Option<IpAddr>,
+    peer_name: Option<&'a Arc<str>>,
     authenticated: &'a OnceLock<Arc<dyn Member>>,
 }
 
@@ -200,9 +204,11 @@ impl<'a> Call<'a> {
         F: Future<Output = Result<A, RpcError>>,
     {
         self.metadata.check(self.shared.member.as_ref())?;
-        // As in etcd, a client certificate authenticates gRPC calls, but not JSON requests.
-        act(self.shared.member_for(self.authenticated, || self.metadata.caller(None, self.address)), request)
-            .await
+        act(
+            self.shared.member_for(self.authenticated, || self.metadata.caller(self.peer_name, self.address)),
+            request,
+        )
+        .await
     }
 }
 

@@ -113,7 +113,8 @@ impl Session {
         let mut upload = Upload::of_messages(body);
         let (method, upload) = (&Method::POST, &mut upload);
         let (path, headers) = (&path, &headers);
-        let request = json::Request { shared, method, path, headers, upload, connection, leave };
+        let request =
+            json::Request { shared, method, path, headers, peer_name: None, upload, connection, leave };
         // If the connection is broken, there is nobody to tell.
         if let Ok(reason) = converse(request, &mut inbound, &mut outbound).await
             && outbound.close(reason).await.is_ok()

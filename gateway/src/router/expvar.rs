@@ -111,9 +111,17 @@ mod tests {
             transferee: MemberId(0),
         };
         let process = ProcessFacts {
-            command_line: ["kvorum", "--name", "a\"b", "--x-password", "p", "-discovery-user=u:q", "password"]
-                .map(str::to_owned)
-                .to_vec(),
+            command_line: [
+                "kvorum",
+                "--name",
+                "a\"b",
+                "--x-password",
+                "p",
+                "-discovery-user=u:q",
+                "password",
+            ]
+            .map(str::to_owned)
+            .to_vec(),
             descriptors_max: 20000,
             heap_bytes: 10,
             resident_bytes: 20,

@@ -1,5 +1,6 @@
 //! Routes plain HTTP requests by their paths, like Go's mux, and adds etcd's CORS headers to every response.
 
+mod console;
 pub(crate) mod expvar;
 pub(crate) mod probes;
 
@@ -111,6 +112,9 @@ async fn route(
         });
         return if is_served { probes::answer(shared, path, &request).await } else { not_found() };
     }
+    if connection.has_console && console::is_wanted(path, &request) {
+        return Box::pin(console::answer(shared, path, request, upload, connection, leave)).await;
+    }
     if let Some(path) = path.strip_prefix("/v3").filter(|path| path.starts_with('/')) {
         if connection.is_json_shut {
             return not_found();
@@ -122,10 +126,35 @@ async fn route(
         if websocket::is_wanted(&request) {
             return websocket::accept(request, path, connection);
         }
-        let (method, headers) = (request.method(), request.headers());
-        return json::answer(json::Request { shared, method, path, headers, upload, connection, leave })
-            .await;
+        // As in etcd, a client certificate authenticates gRPC calls, but not these.
+        let (method, headers, peer_name) = (request.method(), request.headers(), None);
+        return json::answer(json::Request {
+            shared,
+            method,
+            path,
+            headers,
+            peer_name,
+            upload,
+            connection,
+            leave,
+        })
+        .await;
     }
+    match path {
+        "/v3" => redirect(&request, b"/v3/"),
+        _ if path.starts_with("/v2/") => route_v2(shared, path, request, upload, connection, leave).await,
+        _ => probes::answer(shared, path, &request).await,
+    }
+}
+
+async fn route_v2(
+    shared: &Arc<Shared>,
+    path: &str,
+    request: Request<()>,
+    upload: &mut Upload,
+    connection: &Connection,
+    leave: &Shutdown,
+) -> Response<Body> {
     if let Some(key) = path.strip_prefix("/v2/keys").filter(|key| key.is_empty() || key.starts_with('/')) {
         return v2::answer(shared, key, request, upload, connection, leave).await;
     }
@@ -142,8 +171,7 @@ async fn route(
     }
     match path {
         "/v2/machines" => v2::members::machines(shared, request.method()).await,
-        "/v3" => redirect(&request, b"/v3/"),
-        _ => probes::answer(shared, path, &request).await,
+        _ => not_found(),
     }
 }
 

@@ -82,7 +82,7 @@ fn metrics_in_source() -> anyhow::Result<BTreeMap<String, String>> {
             "crates/server",
             "crates/kvorum/src",
             "crates/tls",
-            "gateway",
+            "gateway/src",
         ])
         .current_dir(root())
         .output()?;

@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::Context;
 
 /// Folders without sources.
-const SKIPPED: [&str; 3] = ["target", ".git", "results"];
+const SKIPPED: [&str; 4] = ["target", "node_modules", ".git", "results"];
 
 /// A violation of a rule.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -214,6 +214,10 @@ impl api::Member for Member {
         Some(self.count_up())
     }
 
+    async fn reports(&self) -> Vec<api::Report> {
+        super::reports::gather(&self.core, self.id).await
+    }
+
     fn raft_stats(&self) -> Option<RaftStats> {
         Some(self.look_at_raft())
     }

@@ -14,6 +14,7 @@ pub(crate) mod peer;
 pub(crate) mod propose;
 pub(crate) mod range_stream;
 pub(crate) mod read;
+mod reports;
 pub(crate) mod stats;
 pub(crate) mod v2_auth;
 pub(crate) mod v2_bridge;

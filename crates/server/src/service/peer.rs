@@ -45,7 +45,9 @@ impl PeerApiHandler {
 
 impl PeerApi for PeerApiHandler {
     fn version(&self) -> String {
-        crate::tasks::upgrade::announcement()
+        crate::tasks::upgrade::announcement(
+            self.core.get().and_then(Weak::upgrade).map(|core| core.shared.applied()),
+        )
     }
 
     fn members(&self) -> Vec<MemberRecord> {

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use types::{FIRST_LEVEL, LEVEL, MemberId};
+use types::{FIRST_LEVEL, Index, LEVEL, MemberId};
 
 use crate::config::VERSION;
 use crate::node::Node;
@@ -14,11 +14,12 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum length of an answer.
 const ANSWER_BYTES_MAX: usize = 4096;
 
-/// The body of `/version` on the peer port: etcd's fields, and this member's version and level.
-pub(crate) fn announcement() -> String {
+/// The body of `/version` on the peer port: etcd's fields, and this member's version, level and progress.
+pub(crate) fn announcement(applied: Option<Index>) -> String {
     let (server, cluster, storage) = (api::level::SERVER, api::level::CLUSTER, api::level::STORAGE);
     let fields = serde_json::json!({
         "etcdserver": server, "etcdcluster": cluster, "storage": storage, "kvorum": VERSION, "kvorumLevel": LEVEL,
+        "applied": applied.map(|index| index.0),
     });
     fields.to_string()
 }
@@ -43,6 +44,11 @@ pub(crate) async fn negotiate(core: &Node, me: MemberId) {
 }
 
 async fn ask(core: &Node, peer: MemberId) -> Option<u32> {
+    announcement_of(core, peer).await?["kvorumLevel"].as_u64()?.try_into().ok()
+}
+
+/// The [`announcement`] of another member.
+pub(crate) async fn announcement_of(core: &Node, peer: MemberId) -> Option<serde_json::Value> {
     let answer = core.transport.get(peer, "/version").await.ok()?.whole(ANSWER_BYTES_MAX).await.ok()?;
-    serde_json::from_slice::<serde_json::Value>(&answer).ok()?["kvorumLevel"].as_u64()?.try_into().ok()
+    serde_json::from_slice(&answer).ok()
 }

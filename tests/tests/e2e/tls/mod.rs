@@ -3,6 +3,7 @@
 //! docs/operations/tls.md describes the same steps.
 
 mod changes;
+mod console;
 mod conversion;
 mod disaster;
 mod floods;

@@ -1,0 +1,86 @@
+// Keys and values as bytes, and the ways to show and type them without losing any.
+
+/** @typedef {string} Bytes One character from 0 to 255 for each byte. */
+
+const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+/** Control characters, and those that are invisible or reorder the text around them. */
+const INVISIBLE = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu;
+
+/** @param {Bytes} bytes */
+export const toArray = (bytes) => Uint8Array.from(bytes, (byte) => byte.charCodeAt(0));
+
+/** @param {string} text @returns {Bytes} */
+export const fromText = (text) => Array.from(new TextEncoder().encode(text), (n) => String.fromCharCode(n)).join("");
+
+/** @param {Bytes} bytes @returns {string | undefined} Nothing if it is not UTF-8. */
+export function toText(bytes) {
+  try {
+    return decoder.decode(toArray(bytes));
+  } catch {
+    return undefined;
+  }
+}
+
+/** @param {Bytes} bytes @param {string} prefix */
+const hexBytes = (bytes, prefix) => Array.from(bytes, (b) => prefix + b.charCodeAt(0).toString(16).padStart(2, "0"));
+
+/** @param {string} _match @param {string} digits */
+const byteOf = (_match, digits) => String.fromCharCode(parseInt(digits, 16));
+
+/** One line of text in which `\xNN` stands for what cannot be seen. {@link unescape} reverses it. @param {Bytes} bytes */
+export function escape(bytes) {
+  const hex = (/** @type {Bytes} */ part) => hexBytes(part, "\\x").join("");
+  return bytes.replace(
+    /[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf4][\x80-\xbf]{3}|[^ -[\]-~]/g,
+    (part) => (part === "\\" ? "\\\\" : (toText(part)?.replace(INVISIBLE, () => hex(part)) ?? hex(part))),
+  );
+}
+
+/** @param {string} text @returns {Bytes} */
+export const unescape = (text) =>
+  fromText(text).replace(/\\\\|\\x([0-9a-f]{2})/gi, (match, digits) => (digits ? byteOf(match, digits) : "\\"));
+
+/** @param {Bytes} bytes */
+export const toHex = (bytes) =>
+  hexBytes(bytes, "")
+    .join(" ")
+    .replace(/(.{47}) /g, "$1\n");
+
+/** @param {string} text @returns {Bytes} */
+export function fromHex(text) {
+  const digits = text.replace(/\s/g, "");
+  if (digits.length % 2 || /[^0-9a-f]/i.test(digits))
+    throw new Error("Hex needs two digits from 0 to f for each byte.");
+  return digits.replace(/(..)/g, byteOf);
+}
+
+/** @param {Bytes} bytes */
+export const toUrl = (bytes) => bytes.replace(/[^\w/.-]/g, (byte) => hexBytes(byte, "%")[0]);
+
+/** @param {string} text @returns {Bytes} */
+export const fromUrl = (text) => fromText(text).replace(/%([0-9a-f]{2})/gi, byteOf);
+
+/** The first key after all that begin with `prefix`; a zero byte stands for the end of the keyspace. @param {Bytes} prefix */
+export function prefixEnd(prefix) {
+  let end = prefix.length - 1;
+  while (prefix[end] === "\xff") end--;
+  return end < 0 ? "\0" : prefix.slice(0, end) + String.fromCharCode(prefix.charCodeAt(end) + 1);
+}
+
+/** Indents a JSON object or array without parsing its numbers, which could round them. @param {string} text */
+export function indentJson(text) {
+  try {
+    if (typeof JSON.parse(text) !== "object") return undefined;
+  } catch {
+    return undefined;
+  }
+  let depth = 0;
+  const newline = () => "\n" + "  ".repeat(Math.min(depth, 40));
+  return text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g, (token) => {
+    if (token === "{" || token === "[") depth++;
+    if (token === "}" || token === "]") depth--;
+    if ("{[,".includes(token)) return token + newline();
+    if ("}]".includes(token)) return newline() + token;
+    return token === ":" ? ": " : token.trim();
+  });
+}

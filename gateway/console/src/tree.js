@@ -1,0 +1,59 @@
+// The flat keys of v3 as a tree, with "/" between its levels. No request reads more than a page of keys.
+
+import { prefixRange, range } from "./api.js";
+import { escape, prefixEnd, unescape } from "./bytes.js";
+import { code, field, form, h, href, link, submit, textInput } from "./dom.js";
+
+/** @typedef {import("./bytes.js").Bytes} Bytes */
+/** A key, or with a count, all keys that begin with it. @typedef {import("./api.js").Pair & {count?: number}} Entry */
+
+export const PAGE_ENTRIES = 50;
+
+/**
+ * The next entries directly below `prefix`. It skips over the content of each folder.
+ * @param {Bytes} prefix @param {Bytes} from @param {AbortSignal} signal
+ * @returns {Promise<{entries: Entry[], next?: Bytes}>}
+ */
+export async function children(prefix, from, signal) {
+  /** @type {Entry[]} */
+  const entries = [];
+  /** @type {Promise<unknown>[]} */
+  const counts = [];
+  /** @type {Bytes | undefined} */
+  let next = from || "\0";
+  while (next !== undefined && entries.length < PAGE_ENTRIES) {
+    const query = { ...prefixRange(prefix), key: btoa(next), keys_only: true, limit: PAGE_ENTRIES - entries.length };
+    const { pairs, more } = await range(query, signal);
+    for (const pair of pairs) {
+      if (pair.key < next) continue;
+      const slash = pair.key.indexOf("/", prefix.length);
+      /** @type {Entry} */
+      const entry = slash < 0 ? pair : { ...pair, key: pair.key.slice(0, slash + 1), count: 0 };
+      entries.push(entry);
+      next = slash < 0 ? `${pair.key}\0` : prefixEnd(entry.key);
+      if (slash < 0) continue;
+      counts.push(
+        range({ ...prefixRange(entry.key), count_only: true }, signal).then(({ count }) => (entry.count = count)),
+      );
+    }
+    if (!more) next = undefined;
+  }
+  await Promise.all(counts);
+  return { entries, next };
+}
+
+/** Links to all folders above `key`. @param {Bytes} key @param {string} view @param {string} root */
+export function breadcrumbs(key, view, root = "All keys") {
+  const parts = key.match(/[^/]*\/|[^/]+/g) ?? [];
+  const crumb = (/** @type {Bytes} */ part, /** @type {number} */ at) =>
+    at === parts.length - 1 ? code(part) : link(code(part), view, { prefix: parts.slice(0, at + 1).join("") });
+  return h("nav", { className: "crumbs", ariaLabel: "Path" }, link(root, view), parts.map(crumb));
+}
+
+/** A field whose bytes become a parameter of a view. @param {string} label @param {string} view @param {string} name
+ * @param {import("./dom.js").Params} params */
+export function search(label, view, name, params, action = "Search") {
+  const input = textInput(escape(params[name] ?? ""), "");
+  const go = () => (location.hash = href(view, { ...params, [name]: unescape(input.value) }));
+  return form("search", go, field(label, input), submit(action, ""));
+}

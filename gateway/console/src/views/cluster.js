@@ -1,0 +1,117 @@
+// The members, as the one that serves this page sees them, and its load.
+
+import { ApiError, hexId, v3 } from "../api.js";
+import { chart } from "../chart.js";
+import { curlButton, v3Command } from "../curl.js";
+import { badge, box, card, fill, h, heading, link, muted, notice, stat, tableOf } from "../dom.js";
+import { counted, duration, rate, size } from "../format.js";
+import { gauge, monitor } from "../monitor.js";
+
+/** @typedef {{ID: string, name?: string, clientURLs?: string[], isLearner?: boolean}} Member */
+/** What a member has told over the peer port. @typedef {{id: string, version?: string, applied?: number}} Report */
+/** @typedef {{status: any, members: Member[], reports: Report[]}} Facts */
+
+/** @param {AbortSignal} signal @returns {Promise<Facts>} */
+export async function clusterFacts(signal) {
+  const paths = ["maintenance/status", "cluster/member/list", "cluster/reports"];
+  const [status, { members }, reports] = await Promise.all(paths.map((path) => v3(path, {}, signal)));
+  members.sort((/** @type {Member} */ one, /** @type {Member} */ other) => nameOf(one).localeCompare(nameOf(other)));
+  return { status, members, reports };
+}
+
+/** @param {Member} member */
+export const nameOf = (member) => member.name || hexId(member.ID);
+
+/** The kinds of the active alarms. @param {any} status @returns {string[]} */
+export const alarmsOf = (status) => [...new Set((status.errors ?? []).join().match(/NOSPACE|CORRUPT/g) ?? [])];
+
+/** @param {Facts} facts */
+function summary({ status, members, reports }) {
+  const leader = members.find((member) => member.ID === status.leader);
+  const voters = members.filter((member) => !member.isLearner);
+  const reached = voters.filter((member) => reports.some((report) => report.id === member.ID)).length;
+  const spare = reached - (Math.floor(voters.length / 2) + 1);
+  const [used, quota] = [Number(status.dbSize ?? 0), Number(status.dbSizeQuota ?? 0)];
+  const alarms = alarmsOf(status);
+  const tolerance = spare < 0 ? "No majority" : spare ? `${spare} more may fail` : "None may fail";
+  const meter = h("progress", { max: quota, value: used, className: used > 0.8 * quota ? "bad" : "" });
+  meter.ariaLabel = "Used part of the quota";
+  return [
+    stat("Leader", leader ? nameOf(leader) : "None", muted(`term ${status.raftTerm}`)),
+    stat(
+      "Fault tolerance",
+      tolerance,
+      badge(
+        `${reached} of ${voters.length} voters reached`,
+        spare < 0 ? "bad" : reached < voters.length ? "warn" : "good",
+      ),
+    ),
+    stat("Database", size(used), quota ? box("stack tight", meter, muted(`of ${size(quota)}`)) : muted("no quota")),
+    stat(
+      "Alarms",
+      alarms.join(", ") || "None",
+      alarms.length ? link("Resolve", "maintenance") : muted(`revision ${status.header.revision}`),
+    ),
+  ];
+}
+
+/** @param {Facts} facts */
+function memberTable({ status, members, reports }) {
+  const newest = Math.max(...reports.map((report) => report.applied ?? 0));
+  const row = (/** @type {Member} */ member) => {
+    const report = reports.find((one) => one.id === member.ID);
+    const role =
+      member.ID === status.leader ? badge("leader", "accent") : badge(member.isLearner ? "learner" : "voter");
+    const lag = report?.applied === undefined ? "–" : counted(newest - report.applied, "entry").replace("ys", "ies");
+    return [
+      [h("strong", {}, nameOf(member)), member.ID === status.header.member_id && h("small", {}, " serves this page")],
+      role,
+      report ? badge("up", "good") : badge(member.name ? "no contact" : "not started", "bad"),
+      lag,
+      report?.version ?? "–",
+      h("span", { className: "code" }, member.clientURLs?.join(" ") ?? "–"),
+    ];
+  };
+  return tableOf(["Member", "Role", "State", "Lag", "Version", "Client URLs"], members.map(row));
+}
+
+/** @param {import("../dom.js").Context} context */
+export async function cluster({ signal, reload }) {
+  const [stats, members, charts] = [box("stats"), h("div"), box("charts")];
+  const show = (/** @type {Facts} */ facts) => {
+    // Replacing a link would take the keyboard's focus from it.
+    if (!stats.contains(document.activeElement)) fill(stats, summary(facts));
+    fill(members, memberTable(facts));
+  };
+  const plot = () => {
+    const values = (/** @type {"requests" | "latency" | "sync"} */ name) => monitor.samples.map((one) => one?.[name]);
+    fill(
+      charts,
+      chart("Requests", values("requests"), rate),
+      chart("v3 latency, p99", values("latency"), duration),
+      chart("Disk sync, p99", values("sync"), duration),
+    );
+  };
+  let isBusy = false;
+  const update = async () => {
+    plot();
+    if (isBusy || !monitor.isConnected) return;
+    isBusy = true;
+    await clusterFacts(signal).then(show, (error) => error.needsLogin && reload());
+    isBusy = false;
+  };
+  try {
+    show(await clusterFacts(signal));
+  } catch (error) {
+    // A login needs a leader. The metrics do not.
+    if (!(error instanceof ApiError && error.needsLogin && monitor.metrics.size) || gauge("etcd_server_has_leader"))
+      throw error;
+    const peers = counted(gauge("etcd_network_active_peers"), "other member");
+    monitor.events.addEventListener("update", () => gauge("etcd_server_has_leader") && reload(), { signal });
+    return [heading("Cluster"), notice("warn", `Nobody can log in without a leader. This member reaches ${peers}.`)];
+  }
+  plot();
+  monitor.events.addEventListener("update", update, { signal });
+  const curl = curlButton(v3Command("maintenance/status", {}));
+  return [heading("Cluster", curl), stats, card("Members", members), h("h2", {}, "Load of this member"), charts];
+}

@@ -1,0 +1,34 @@
+// A user who may only read keys that begin with "key-", and root.
+
+import assert from "node:assert/strict";
+import { inBrowser } from "./browser.js";
+
+await inBrowser(async ({ page, open, click, see, type }) => {
+  const logIn = async (name, password) => {
+    await type("User", name);
+    await type("Password", password);
+    await page.keyboard.press("Enter");
+  };
+  await logIn("ana", "wrong");
+  await see("authentication failed");
+  await logIn("ana", "word");
+  await see("Fault tolerance");
+  assert.deepEqual(await page.context().cookies(), []);
+  await open("keys");
+  await see("You may not read all keys");
+  await click("key-");
+  await click("key-1");
+  await click("Edit");
+  await click("Save");
+  await see("permission denied");
+  await open("key?key=secret");
+  await see("Not allowed");
+  await open("access");
+  await see("Only the role root can see other users.");
+  await click("Log out");
+  await logIn("root", "secret");
+  await see("Who may read or write this key?");
+  await open("access?key=key-1");
+  await page.locator("tr", { hasText: /ana\s*reader\s*yes\s*no/ }).waitFor();
+  await page.locator("tr", { hasText: /root\s*root\s*yes\s*yes/ }).waitFor();
+});

@@ -1,0 +1,144 @@
+//! The web console: its files from `gateway/console/src` under `/ui/`, and the routes that it calls under `/ui/api/`.
+//!
+//! INVARIANT: a caller may do here what the same credentials allow over gRPC and v2. A browser sends a client certificate
+//! with the requests of any page, so v3 calls must come from the console's own origin.
+
+use std::sync::Arc;
+
+use api::{Code, Consistency};
+use http::header::{
+    ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION,
+    REFERRER_POLICY, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
+};
+use http::{Method, Request, Response, StatusCode};
+use serde_json::{Value, json};
+
+use crate::body::request::Upload;
+use crate::body::{Body, text};
+use crate::codec::metadata::Metadata;
+use crate::context::{Connection, Shared};
+use crate::cors::is_same_origin;
+use crate::json;
+use crate::shutdown::Shutdown;
+use crate::status::RpcError;
+
+macro_rules! files {
+    ($($name:literal)*) => { &[$(($name, include_str!(concat!("../../console/src/", $name)))),*] };
+}
+
+const FILES: &[(&str, &str)] = files!(
+    "index.html" "icon.svg" "style.css" "api.js" "bytes.js" "chart.js" "curl.js" "diff.js" "dom.js" "format.js"
+    "main.js" "monitor.js" "tree.js" "value.js" "views/access.js" "views/cluster.js" "views/history.js" "views/key.js"
+    "views/keys.js" "views/leases.js" "views/live.js" "views/maintenance.js" "views/v2.js"
+);
+
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+                      base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
+
+const HEADERS: [(HeaderName, &str); 5] = [
+    (CONTENT_SECURITY_POLICY, POLICY),
+    (X_FRAME_OPTIONS, "DENY"),
+    (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    (REFERRER_POLICY, "same-origin"),
+    (CACHE_CONTROL, "no-store"),
+];
+
+/// Whether the request is for the console, or a browser's for the root.
+pub(super) fn is_wanted(path: &str, request: &Request<()>) -> bool {
+    let accept = || request.headers().get(ACCEPT).and_then(|accept| accept.to_str().ok());
+    let is_browser =
+        || request.method() == Method::GET && accept().is_some_and(|all| all.contains("text/html"));
+    path == "/ui" || path.starts_with("/ui/") || path == "/" && is_browser()
+}
+
+pub(super) async fn answer(
+    shared: &Arc<Shared>,
+    path: &str,
+    request: Request<()>,
+    upload: &mut Upload,
+    connection: &Connection,
+    leave: &Shutdown,
+) -> Response<Body> {
+    let mut response = match path.strip_prefix("/ui/api").filter(|rest| rest.starts_with('/')) {
+        Some("/session") => session(shared, connection),
+        Some(path) if path.starts_with("/v2/") => {
+            super::route_v2(shared, path, request, upload, connection, leave).await
+        }
+        Some(_) if !is_same_origin(&request) => json::failure(&RpcError::new(
+            Code::PermissionDenied,
+            "kvorum: this route is only for the console's own pages",
+        )),
+        Some("/v3/cluster/reports") => {
+            reports(shared, &request, connection).await.unwrap_or_else(|error| json::failure(&error))
+        }
+        Some(path) => {
+            let (method, headers, peer_name) =
+                (request.method(), request.headers(), connection.peer_name.as_ref());
+            let path = path.strip_prefix("/v3").unwrap_or_default();
+            json::answer(json::Request {
+                shared,
+                method,
+                path,
+                headers,
+                peer_name,
+                upload,
+                connection,
+                leave,
+            })
+            .await
+        }
+        None if !matches!(*request.method(), Method::GET | Method::HEAD) => text::method_not_allowed("GET"),
+        None => path.strip_prefix("/ui/").map_or_else(redirect, file),
+    };
+    // The browser would ask for the password itself, and then send it with the requests of any page.
+    response.headers_mut().remove(WWW_AUTHENTICATE);
+    response.headers_mut().extend(HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))));
+    response
+}
+
+/// The target is relative, so that it also works behind a proxy with a path.
+fn redirect() -> Response<Body> {
+    let mut response = Response::new(Body::default());
+    *response.status_mut() = StatusCode::FOUND;
+    response.headers_mut().insert(LOCATION, HeaderValue::from_static("ui/"));
+    response
+}
+
+fn file(name: &str) -> Response<Body> {
+    let name = if name.is_empty() { "index.html" } else { name };
+    let Some((_, content)) = FILES.iter().find(|(known, _)| *known == name) else { return text::not_found() };
+    let kind = match name.rsplit('.').next() {
+        Some("html") => "text/html; charset=utf-8",
+        Some("css") => "text/css; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        _ => "text/javascript; charset=utf-8",
+    };
+    typed(Body::of(*content), kind)
+}
+
+/// What the console must know before a login.
+fn session(shared: &Shared, connection: &Connection) -> Response<Body> {
+    let certificate = connection.peer_name.as_deref().filter(|name| !name.is_empty());
+    let session = json!({ "v2": shared.member.v2_enabled(), "auth": shared.member.guards(), "certificate": certificate });
+    typed(Body::of(session.to_string()), "application/json")
+}
+
+/// For everybody who may list the members.
+async fn reports(
+    shared: &Shared,
+    request: &Request<()>,
+    connection: &Connection,
+) -> Result<Response<Body>, RpcError> {
+    let caller =
+        Metadata::of_json(request.headers())?.caller(connection.peer_name.as_ref(), connection.address);
+    shared.authenticated(caller).members(Consistency::Serializable).await?;
+    let one = |report: api::Report| json!({ "id": report.id.0.to_string(), "version": report.version, "applied": report.applied.map(|index| index.0) });
+    let all: Value = shared.member.reports().await.into_iter().map(one).collect();
+    Ok(typed(Body::of(all.to_string()), "application/json"))
+}
+
+fn typed(body: Body, kind: &'static str) -> Response<Body> {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
+}
