@@ -15,7 +15,7 @@ SHELL := bash
 .ONESHELL:
 .SILENT:
 .DEFAULT_GOAL := help
-.PHONY: help build run cluster test test-full lint fuzz bench torture failover sim sim-faults dist deb
+.PHONY: help build run cluster demo test test-full lint fuzz bench torture failover sim sim-faults dist deb
 
 KVORUM_DATA ?= ./kvorum-data
 FLAGS ?=
@@ -26,6 +26,7 @@ SECONDS ?= 60
 help:
 	echo 'make build       build kvorum and kvorumctl in release mode, and print their folder'
 	echo 'make run         build, and start one member on 127.0.0.1:2379 (peers: 2380) with its data in $(KVORUM_DATA)'
+	echo 'make demo        build, and start three temporary members with sample data and the console'
 	echo 'make cluster     build, and start three members on 127.0.0.1, ports 2379, 22379 and 32379; Ctrl-C stops them'
 	echo 'make test        run the tests that every merge must pass; installs real etcd to compare answers with'
 	echo 'make test-full   run the long tests too: overload, Docker, Kubernetes, planted faults, many kills'
@@ -53,19 +54,16 @@ run:
 	settings="$$(.ci/prepare build)"; eval "$$settings"
 	echo 'run: building in release mode'
 	cargo build --locked --release --package kvorum --package kvorumctl --bin kvorum
-	echo 'run: starting a member on http://127.0.0.1:2379 with its data in $(KVORUM_DATA); stop it with Ctrl-C'
-	.ci/greet $$$$ &
 	exec "$$CARGO_TARGET_DIR/release/kvorum" --data-dir '$(KVORUM_DATA)' \
 	  --listen-client-urls http://127.0.0.1:2379 --advertise-client-urls http://127.0.0.1:2379 \
 	  --listen-peer-urls http://127.0.0.1:2380 --initial-advertise-peer-urls http://127.0.0.1:2380 \
 	  --initial-cluster default=http://127.0.0.1:2380 $(FLAGS)
 
-cluster:
+cluster demo:
 	settings="$$(.ci/prepare build)"; eval "$$settings"
-	echo 'cluster: building in release mode'
+	echo '$@: building in release mode'
 	cargo build --locked --release --package kvorum --package kvorumctl --bin kvorum
-	echo 'cluster: starting three members with their data in $(KVORUM_DATA)/cluster'
-	exec .ci/cluster "$$CARGO_TARGET_DIR/release/kvorum" '$(KVORUM_DATA)/cluster'
+	exec "$$CARGO_TARGET_DIR/release/kvorum" demo $(if $(filter cluster,$@),--data-dir '$(KVORUM_DATA)/cluster')
 
 dist:
 	.ci/package tar
@@ -92,7 +90,9 @@ lint:
 	echo 'lint: format'
 	cargo fmt --all --check
 	echo 'lint: scripts'
-	shellcheck .ci/{package,prepare,released,rocksdb,run,test} tests/fixtures/write
+	shellcheck .ci/{kubernetes,package,prepare,released,rocksdb,run,test} tests/fixtures/write
+	echo 'lint: console'
+	npm run --silent --prefix gateway/console lint
 	echo 'lint: clippy'
 	cargo clippy --locked --workspace --all-targets -- -D warnings
 	if cargo deny --version > /dev/null 2>&1; then

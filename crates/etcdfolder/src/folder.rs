@@ -35,7 +35,9 @@ pub enum FolderError {
     #[error("{0} is not an etcd data directory, but {1} is")]
     Outer(PathBuf, PathBuf),
     /// There is no log.
-    #[error("there is no etcd log in {0}: if it is in another directory, add --wal-dir, or for a restore --from-wal-dir")]
+    #[error(
+        "there is no etcd log in {0}: if it is in another directory, add --wal-dir, or for a restore --from-wal-dir"
+    )]
     NoLog(PathBuf),
     /// Another process uses the database.
     #[error("{0} is in use: stop etcd first")]

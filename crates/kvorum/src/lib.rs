@@ -5,6 +5,7 @@
 
 pub mod commands;
 pub mod config;
+mod demo;
 mod deprecated;
 pub mod flags;
 mod proxy;

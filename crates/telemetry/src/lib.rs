@@ -19,7 +19,7 @@ mod traces;
 pub use lines::LogFormat;
 pub use log::{
     FATAL, Log, LogError, LogLevel, LogOutput, LogSettings, dropped_log_lines, flush_log, init_log,
-    init_queued_log,
+    init_queued_log, init_terminal_log,
 };
 pub use metrics::{Counter, Gauge, Histogram};
 pub use process::ProcessFacts;

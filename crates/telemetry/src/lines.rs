@@ -1,8 +1,9 @@
-//! Formats log events: as JSON in the format of etcd, or as text in the format of zap's console encoder.
+//! Formats log events: as JSON in the format of etcd, as text in the format of zap's console encoder, or
+//! short, for a person at a terminal.
 //!
 //! Timestamps are in UTC.
 
-use std::fmt;
+use std::fmt::{self, Write as _};
 
 use serde_json::Value;
 use time::OffsetDateTime;
@@ -45,6 +46,42 @@ where
             Self::Json => json(&mut out, level, &now, caller.as_deref(), &fields),
             Self::Console => console(&mut out, level, &now, caller.as_deref(), &fields),
         }
+    }
+}
+
+/// The format of a log. `None` is the short one.
+pub(crate) struct Style(pub(crate) Option<LogFormat>);
+
+impl<S, N> FormatEvent<S, N> for Style
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+{
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, S, N>,
+        mut out: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
+        if let Some(format) = self.0 {
+            return format.format_event(context, out, event);
+        }
+        let metadata = event.metadata();
+        // The steps of an election. The member logs its outcome.
+        if metadata.target() == "raft" && *metadata.level() == Level::INFO {
+            return Ok(());
+        }
+        let mut fields = Fields::default();
+        event.record(&mut fields);
+        let (hour, minute, second) = OffsetDateTime::now_utc().to_hms();
+        let mut line =
+            format!("{hour:02}:{minute:02}:{second:02}Z {:<5} {}", level_word(metadata), fields.message);
+        for (name, value) in &fields.rest {
+            let word = value.as_str().filter(|text| !text.is_empty() && !text.contains([' ', '"']));
+            write!(line, "  {name}={}", word.map_or_else(|| value.to_string(), str::to_owned))?;
+        }
+        // A client's text must not control the terminal.
+        writeln!(out, "{}", line.replace(char::is_control, " "))
     }
 }
 

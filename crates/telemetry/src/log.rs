@@ -13,7 +13,7 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::{Registry, reload};
 
-use crate::lines::LogFormat;
+use crate::lines::{LogFormat, Style};
 use crate::rotation::Rotation;
 use crate::sinks::Tee;
 
@@ -144,13 +144,27 @@ impl LogLevel {
 
 /// Sets up the log of this process. Must be called by `main` only, once, and before other threads are started.
 pub fn init_log(settings: &LogSettings) -> Result<Log, LogError> {
-    install(settings, Tee::open(&settings.outputs, settings.rotation.as_ref())?)
+    install(
+        settings.level,
+        Style(Some(settings.format)),
+        Tee::open(&settings.outputs, settings.rotation.as_ref())?,
+    )
 }
 
 /// Like [`init_log`], but no thread waits for an output: lines are queued, or dropped and counted. The process must call
 /// [`flush_log`] before it ends.
 pub fn init_queued_log(settings: &LogSettings) -> Result<Log, LogError> {
-    let log = install(settings, Tee::open(&settings.outputs, settings.rotation.as_ref())?.queued())?;
+    install_queued(settings, Style(Some(settings.format)))
+}
+
+/// Like [`init_queued_log`], with short lines for a person instead of the format in `settings`.
+pub fn init_terminal_log(settings: &LogSettings) -> Result<Log, LogError> {
+    install_queued(settings, Style(None))
+}
+
+fn install_queued(settings: &LogSettings, style: Style) -> Result<Log, LogError> {
+    let log =
+        install(settings.level, style, Tee::open(&settings.outputs, settings.rotation.as_ref())?.queued())?;
     QUEUED.get_or_init(|| log.outputs.clone());
     Ok(log)
 }
@@ -167,15 +181,15 @@ pub fn flush_log() {
     }
 }
 
-fn install(settings: &LogSettings, outputs: Tee) -> Result<Log, LogError> {
-    let (log, subscriber) = set_up(settings, outputs);
+fn install(level: LogLevel, style: Style, outputs: Tee) -> Result<Log, LogError> {
+    let (log, subscriber) = set_up(level, style, outputs);
     tracing::subscriber::set_global_default(subscriber).map_err(|_| LogError::SetUpAlready)?;
     Ok(log)
 }
 
-fn set_up(settings: &LogSettings, outputs: Tee) -> (Log, impl Subscriber + Send + Sync + use<>) {
-    let (filter, handle) = reload::Layer::new(targets(settings.level));
-    let lines = tracing_subscriber::fmt::layer().event_format(settings.format).with_writer(outputs.clone());
+fn set_up(level: LogLevel, style: Style, outputs: Tee) -> (Log, impl Subscriber + Send + Sync + use<>) {
+    let (filter, handle) = reload::Layer::new(targets(level));
+    let lines = tracing_subscriber::fmt::layer().event_format(style).with_writer(outputs.clone());
     (Log { filter: handle, outputs }, tracing_subscriber::registry().with(filter).with(lines))
 }
 
@@ -205,7 +219,7 @@ mod tests {
             [LogOutput::File(folder.path().join("a.log")), LogOutput::File(folder.path().join("b.log"))];
         let settings = LogSettings { level, outputs: outputs.to_vec(), format, rotation: None };
         let outputs = Tee::open(&settings.outputs, settings.rotation.as_ref()).expect("the files open");
-        let (log, subscriber) = set_up(&settings, outputs);
+        let (log, subscriber) = set_up(settings.level, Style(Some(settings.format)), outputs);
         tracing::subscriber::with_default(subscriber, || write(&log));
         let [a, b] =
             ["a.log", "b.log"].map(|name| fs::read_to_string(folder.path().join(name)).expect("written"));

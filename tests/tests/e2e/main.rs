@@ -4,6 +4,7 @@ mod auth;
 mod bootstrap;
 mod cluster;
 mod deployments;
+mod first_use;
 mod kvorumctl;
 mod manual;
 mod observability;

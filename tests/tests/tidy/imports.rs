@@ -17,7 +17,7 @@ const ORDERS: [(&str, &str); 4] = [
         "crates/consensus/src/",
         "logger mailbox proposal snapshot status message entry_context storage replica driver deprecated",
     ),
-    ("crates/kvorum/src/", "flags config runtime proxy commands deprecated"),
+    ("crates/kvorum/src/", "flags config runtime proxy demo commands deprecated"),
 ];
 
 /// Finds the imports that lead upwards, and the modules that have no place.

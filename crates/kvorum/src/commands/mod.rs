@@ -6,6 +6,7 @@ pub mod config;
 pub mod health;
 mod proxy;
 pub(crate) mod reload;
+mod summary;
 pub mod verify;
 
 use std::error::Error;
@@ -17,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use server::End;
-use telemetry::{FATAL, LogSettings, flush_log, init_log, init_queued_log};
+use telemetry::{FATAL, LogSettings, flush_log, init_log, init_queued_log, init_terminal_log};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{error, info, warn};
 
@@ -90,6 +91,13 @@ pub fn run(mut world: World) -> ExitCode {
         Some("verify") => {
             return give(&verify::run(&world.arguments[1..], &world.environment));
         }
+        Some("demo") => {
+            let complaint =
+                crate::demo::run(&world.arguments[1..]).err().map(|error| format!("kvorum: {error}\n"));
+            let status = u8::from(complaint.is_some());
+            return give(&Answer { text: String::new(), complaint: complaint.unwrap_or_default(), status });
+        }
+        Some("version") => return tell(&help::version(&world.name)),
         Some("man") => return tell(&help::manual()),
         Some("completion") => return tell(&help::completion()),
         Some("gateway") => return proxy::run(Command::Gateway, &world),
@@ -137,6 +145,15 @@ fn give(answer: &Answer) -> ExitCode {
     ExitCode::from(answer.status)
 }
 
+/// The settings that [`Config`] has no place for.
+struct Options {
+    discovery: Discovery,
+    compact_hash_check: Option<Duration>,
+    has_console: bool,
+    /// Whether a summary replaces the log lines that scripts wait for.
+    has_summary: bool,
+}
+
 fn run_member(mut settings: Settings, world: World) -> ExitCode {
     let role = match Role::choose(&mut settings) {
         Ok(role) => role,
@@ -160,7 +177,14 @@ fn run_member(mut settings: Settings, world: World) -> ExitCode {
             return give_up("failed to verify flags", &error);
         }
     };
-    let log = match init_queued_log(&config.log) {
+    let options = Options {
+        discovery,
+        compact_hash_check: crate::flags::feature_gates::compact_hash_check(&settings, &config.gates),
+        has_console: crate::config::yes(&settings, "enable-ui"),
+        has_summary: summary::is_wanted(&world.name, &settings),
+    };
+    let init = if options.has_summary { init_terminal_log } else { init_queued_log };
+    let log = match init(&config.log) {
         Ok(log) => log,
         Err(error) => {
             log_to_stderr();
@@ -185,11 +209,8 @@ fn run_member(mut settings: Settings, world: World) -> ExitCode {
         Err(error) => return give_up("failed to start", &error),
     };
     let manager = Manager::named(&world.environment);
-    let compact_hash_check = crate::flags::feature_gates::compact_hash_check(&settings, &config.gates);
     runtime.spawn(reload::serve(world, settings, log));
-    let living = AssertUnwindSafe(|| {
-        runtime.block_on(serve(&role, &config, &discovery, compact_hash_check, &manager))
-    });
+    let living = AssertUnwindSafe(|| runtime.block_on(serve(&role, &config, &options, &manager)));
     let ending = catch_unwind(living).unwrap_or_else(|panic| Err(stdx::panic_text(&*panic).into()));
     // The member is already stopped, so the remaining tasks do not affect the data.
     runtime.shutdown_background();
@@ -207,13 +228,12 @@ fn run_member(mut settings: Settings, world: World) -> ExitCode {
 async fn serve(
     role: &Role,
     config: &Config,
-    discovery: &Discovery,
-    compact_hash_check: Option<Duration>,
+    options: &Options,
     manager: &Manager,
 ) -> Result<Option<i32>, Box<dyn Error>> {
-    let options = match role {
+    let proxy_options = match role {
         Role::Proxy(options) => options,
-        role => match (live(config, discovery, compact_hash_check, manager).await, role) {
+        role => match (live(config, options, manager).await, role) {
             (Err(error), Role::Fallback(options)) if v2::is_cluster_full(error.as_ref()) => {
                 warn!("discovery cluster is full, falling back to proxy");
                 options
@@ -221,17 +241,12 @@ async fn serve(
             (ending, _) => return ending,
         },
     };
-    proxy::serve(v2::start(options, config, discovery), manager).await.map(Some)
+    proxy::serve(v2::start(proxy_options, config, &options.discovery), manager).await.map(Some)
 }
 
 /// Runs the member until a signal arrives, until it is removed from the cluster, or until it fails. Returns the number
 /// of the signal, if there was one.
-async fn live(
-    config: &Config,
-    discovery: &Discovery,
-    compact_hash_check: Option<Duration>,
-    manager: &Manager,
-) -> Result<Option<i32>, Box<dyn Error>> {
+async fn live(config: &Config, options: &Options, manager: &Manager) -> Result<Option<i32>, Box<dyn Error>> {
     let mut signals = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     info!(
         { "server-version" } = api::level::SERVER, { "kvorum-version" } = help::VERSION, name = config.name,
@@ -241,15 +256,18 @@ async fn live(
     );
     manager.status("opening the data, or waiting for other members to bootstrap");
     let mut running = tokio::select! {
-        running = Running::launch_with(config, discovery) => running?,
+        running = Running::launch_with(config, &options.discovery) => running?,
         // Bootstrapping waits for the other initial members without a time limit.
         signal = asked(&mut signals) => return Ok(Some(signal)),
     };
     let member = running.member().clone();
-    if let Some(every) = compact_hash_check {
+    if let Some(every) = options.compact_hash_check {
         member.check_after_compactions(every);
     }
-    present(config, &member);
+    if !options.has_summary {
+        present(config, &member);
+    }
+    running.has_console = options.has_console;
     running.serve_monitors();
     running.accept_clients();
     manager.status("waiting for a leader, and catching up with the log");
@@ -261,7 +279,14 @@ async fn live(
         ended
     } else {
         running.serve_clients();
-        announce(config, &member, manager);
+        if options.has_summary {
+            flush_log();
+            write(&mut std::io::stderr(), &summary::text(config, &member, options.has_console));
+        } else {
+            announce(config, &member);
+        }
+        let urls: Vec<String> = config.listen_client_urls.iter().map(ToString::to_string).collect();
+        manager.ready(&format!("serving clients at {}", urls.join(", ")));
         let pulse = tokio::spawn(beat(manager.clone(), Arc::clone(&member)));
         let ended = end(&member, &mut signals).await;
         pulse.abort();
@@ -335,7 +360,7 @@ fn present(config: &Config, member: &server::Member) {
 }
 
 /// Logs that clients are served, with the lines that other software waits for.
-fn announce(config: &Config, member: &server::Member, manager: &Manager) {
+fn announce(config: &Config, member: &server::Member) {
     let urls: Vec<String> = config.advertise_client_urls.iter().map(ToString::to_string).collect();
     let version = api::level::CLUSTER;
     let version = version.rsplit_once('.').map_or(version, |(minor, _)| minor);
@@ -365,8 +390,6 @@ fn announce(config: &Config, member: &server::Member, manager: &Manager) {
     for url in &config.listen_metrics_urls {
         info!(address = url.to_string(), "serving metrics");
     }
-    let urls: Vec<String> = config.listen_client_urls.iter().map(ToString::to_string).collect();
-    manager.ready(&format!("serving clients at {}", urls.join(", ")));
 }
 
 /// Sends watchdog messages as long as the member answers. A missing leader does not matter, because a restart would not

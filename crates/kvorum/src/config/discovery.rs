@@ -47,7 +47,10 @@ impl Discovery {
             (Some(_), None) => return Err(refused("discovery-token", BOTH)),
         };
         if ["initial-cluster", "discovery", "discovery-srv"].into_iter().any(|flag| text(flag).is_some()) {
-            return Err(refused("discovery-token", "do not combine it with --initial-cluster, --discovery or --discovery-srv"));
+            return Err(refused(
+                "discovery-token",
+                "do not combine it with --initial-cluster, --discovery or --discovery-srv",
+            ));
         }
         let endpoints: Result<_, _> = endpoints.split(',').map(|one| Endpoint::parse(one.trim())).collect();
         let endpoints =

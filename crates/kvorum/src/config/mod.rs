@@ -197,9 +197,7 @@ pub enum ConfigError {
     #[error("--discovery-proxy is not supported; use a --discovery URL that this member can reach directly")]
     DiscoveryProxy,
     /// The settings are those of a v2 proxy.
-    #[error(
-        "--proxy={0} starts a v2 proxy, which has no member configuration"
-    )]
+    #[error("--proxy={0} starts a v2 proxy, which has no member configuration")]
     Proxy(String),
     /// The second flag requires the first.
     #[error(

@@ -31,7 +31,8 @@ pub fn version(name: &str) -> String {
 pub fn usage() -> String {
     "Usage:\n\n  \
      kvorum [flags]\n    Run a member, or with --proxy a v2 proxy.\n\n  \
-     kvorum --version\n    Print the version.\n\n  \
+     kvorum demo [--data-dir DIR]\n    Run three members with sample data, to try things out.\n\n  \
+     kvorum version | --version\n    Print the version.\n\n  \
      kvorum -h | --help\n    Print this help and all flags.\n\n  \
      kvorum health [--endpoint http://127.0.0.1:2379] [--cacert FILE] [--cert FILE --key FILE]\n    \
      Check whether a member is healthy. Exit status 0 if it is, or 1 and the reason.\n\n  \
@@ -108,7 +109,7 @@ pub fn manual() -> String {
 pub fn completion() -> String {
     let flags: Vec<String> = Flag::all().map(|flag| format!("--{}", flag.name)).collect();
     format!(
-        "complete -o default -W 'health config verify gateway grpc-proxy {} --version --help' kvorum\n",
+        "complete -o default -W 'demo version health config verify gateway grpc-proxy {} --version --help' kvorum\n",
         flags.join(" ")
     )
 }

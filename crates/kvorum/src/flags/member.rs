@@ -181,6 +181,7 @@ pub(super) static FLAGS: &[Flag] = &[
     ignored(Member, "raft-read-timeout", Duration, "5s", RAFT),
     ignored(Member, "raft-write-timeout", Duration, "5s", RAFT),
     flag(Member, "enable-grpc-gateway", Bool, "true", "Serve the JSON API under /v3/."),
+    flag(Member, "enable-ui", Bool, "true", "Serve the web console under /ui/."),
     flag(Member, "enable-v2", Bool, "true", "Serve the v2 API. Unlike in etcd, it is enabled by default."),
     flag(
         Member,

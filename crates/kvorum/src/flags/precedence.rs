@@ -37,6 +37,7 @@ pub(crate) fn file_wins(name: &str, file: &Settings, all: &Settings) -> bool {
         // Each of these opens another way in.
         "enable-v2"
         | "enable-grpc-gateway"
+        | "enable-ui"
         | "discovery-insecure-transport"
         | "discovery-insecure-skip-tls-verify" => file.is_given(name) && is_on(value) && !is_on(wanted),
         // "TLS1.2" sorts before "TLS1.3".

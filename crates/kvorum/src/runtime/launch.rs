@@ -114,6 +114,8 @@ pub struct Running {
     gateway_limits: gateway::Limits,
     browsers: gateway::Browsers,
     json_is_served: bool,
+    /// Whether the client ports serve the web console.
+    pub(crate) has_console: bool,
     is_ready: watch::Sender<bool>,
     stop: watch::Sender<bool>,
     chores: Vec<JoinHandle<()>>,
@@ -211,6 +213,7 @@ impl Running {
             gateway_limits: gateway_limits(config),
             browsers: config.browsers.clone(),
             json_is_served: config.json_is_served,
+            has_console: false,
             is_ready: watch::Sender::new(false),
             stop,
             chores,
@@ -245,6 +248,7 @@ impl Running {
         }
         let gateway = self.gateway().traced(self.tracer.clone()).held_until(self.is_ready.subscribe());
         let gateway = if self.json_is_served { gateway } else { gateway.without_json() };
+        let gateway = if self.has_console { gateway.with_console() } else { gateway };
         for (port, also_plain) in std::mem::take(&mut self.clients).into_iter().zip(self.also_plain.clone()) {
             self.serve(&if also_plain { gateway.clone().also_plain() } else { gateway.clone() }, vec![port]);
         }

@@ -303,15 +303,11 @@ fn older_names_are_the_newer_ones() {
 
 #[test]
 fn what_could_do_harm_in_silence_is_refused() {
-    for (line, words) in [
-        (
-            "--experimental-enable-v2v3=/v2",
-            "--experimental-enable-v2v3 is not supported: use --v2-bridge-prefix",
-        ),
-    ] {
-        let refused = config(line).expect_err(line);
-        assert!(refused.starts_with(words), "{refused}");
-    }
+    let refused = config("--experimental-enable-v2v3=/v2").expect_err("it is refused");
+    assert!(
+        refused.starts_with("--experimental-enable-v2v3 is not supported: use --v2-bridge-prefix"),
+        "{refused}"
+    );
 }
 
 #[test]
@@ -436,12 +432,7 @@ fn the_first_members_are_written_down_in_one_place() {
             "--discovery http://h:1/x --discovery-proxy http://h:2 --initial-cluster=",
             Ok(Source::Discovery("http://h:1/x".to_owned())),
         ),
-        (
-            "--proxy on",
-            Err(
-                "--proxy=on starts a v2 proxy, which has no member configuration",
-            ),
-        ),
+        ("--proxy on", Err("--proxy=on starts a v2 proxy, which has no member configuration")),
     ];
     for (line, expect) in table {
         let initial = config(line).map(|config| config.initial);

@@ -16,7 +16,7 @@ use anyhow::{Context, ensure};
 use crate::metrics::exposition::{Families, Family};
 
 const BBOLT: &str = "a phase of a bbolt commit; Kvorum does not use bbolt";
-const PROXY: &str = "there is no proxy";
+const PROXY: &str = "only a proxy has it, and the gRPC proxy has no cache";
 const NOT_YET: &str = "it has labels and appears after the first event, which this test does not cause";
 const V2_SNAPSHOT: &str = "a part of etcd's v2 snapshots, which Kvorum does not create";
 const LOOPS: &str = "a part of etcd's loop that sends watch events";

@@ -1,0 +1,82 @@
+//! The web console: its routes, and the scripts in `gateway/console/tests`, which drive Chromium against three members.
+
+use std::process::Command;
+
+use ::tests::cluster::Settings;
+use ::tests::{Cluster, Node, Program, etcdctl, http1, root};
+use anyhow::ensure;
+use serde_json::{Value, json};
+
+use crate::kvorumctl::PATIENCE;
+
+fn three(flags: &[&str]) -> anyhow::Result<Cluster> {
+    // Chromium's start must not cause an election.
+    Cluster::start(&Settings::new(&Program::kvorum()?, 3).pace(100, 3000).flags(flags))
+}
+
+fn browse(cluster: Cluster, leader: usize, script: &str) -> anyhow::Result<()> {
+    let member = |at: usize| json!({ "url": cluster.member(at).setup.client_url(), "pid": cluster.member(at).pid(), "leads": at == leader });
+    let output = Command::new("node")
+        .arg(root().join("gateway/console/tests").join(script))
+        .env("MEMBERS", (0..3).map(member).collect::<Value>().to_string())
+        .output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    cluster.done()
+}
+
+fn run(script: &str, flags: &[&str]) -> anyhow::Result<()> {
+    let mut cluster = three(flags)?;
+    let leader = cluster.wait_leader()?;
+    browse(cluster, leader, script)
+}
+
+#[test]
+fn edits_keep_concurrent_changes_and_odd_bytes() -> anyhow::Result<()> {
+    run("edit.js", &[])
+}
+
+#[test]
+fn pages_v2_locks_snapshot_and_leader_at_length() -> anyhow::Result<()> {
+    run("browse.js", &[])
+}
+
+#[test]
+fn live_events_and_states_through_failures_at_length() -> anyhow::Result<()> {
+    run("failover.js", &[])
+}
+
+#[test]
+fn nospace_is_resolved_at_length() -> anyhow::Result<()> {
+    run("nospace.js", &["--quota-backend-bytes=4MiB"])
+}
+
+#[test]
+fn restricted_user_gets_only_her_permissions_at_length() -> anyhow::Result<()> {
+    let mut cluster = three(&["--bcrypt-cost=4"])?;
+    let leader = cluster.wait_leader()?;
+    cluster.member(leader).client()?.put("key-1", "readable")?;
+    etcdctl::found_users(|words| cluster.etcdctl(&[leader], words).map(drop))?;
+    browse(cluster, leader, "users.js")
+}
+
+#[test]
+fn only_browsers_are_sent_to_it_and_a_flag_removes_it() -> anyhow::Result<()> {
+    let get = |node: &Node, path: &str, accept: &str| {
+        let request = http1::request("GET", path, &[("Accept".to_owned(), accept.to_owned())], None);
+        http1::exchange(node.address(), &request, PATIENCE)
+    };
+    let with = Node::start(&Program::kvorum()?, &[])?;
+    ensure!(get(&with, "/", "text/html,*/*")?.header("location") == Some("ui/"));
+    ensure!(get(&with, "/", "*/*")?.status == 404);
+    let page = get(&with, "/ui/", "*/*")?;
+    let policy = page.header("content-security-policy").unwrap_or_default();
+    ensure!(
+        policy.starts_with("default-src 'none'") && policy.contains("frame-ancestors 'none'"),
+        "{policy}"
+    );
+    let without = Node::start(&Program::kvorum()?, &["--enable-ui=false"])?;
+    for path in ["/", "/ui", "/ui/", "/ui/main.js", "/ui/api/session"] {
+        ensure!(get(&without, path, "text/html")?.status == 404, "{path}");
+    }
+    Ok(())
+}

@@ -1,0 +1,53 @@
+//! The programs on a terminal, which `script` provides.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::process::{Command, Stdio};
+
+use ::tests::{Node, Program, etcdctl, free_port};
+use anyhow::{Context, ensure};
+
+/// Runs a command until it prints `sign`, types `keys`, and waits for its end. Returns the lines up to the sign.
+fn on_terminal(command: &str, sign: &str, keys: &str) -> anyhow::Result<String> {
+    let folder = tempfile::tempdir()?;
+    let mut script = Command::new("script")
+        .args(["--quiet", "--command", &format!("exec {command}"), "/dev/null"])
+        .current_dir(folder.path())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()?;
+    let mut keyboard = script.stdin.take().context("piped")?;
+    let mut lines = BufReader::new(script.stdout.take().context("piped")?).lines().map_while(Result::ok);
+    let mut printed = String::new();
+    while !printed.contains(sign) {
+        printed += &lines.next().with_context(|| format!("it ended without {sign:?}: {printed}"))?;
+        printed.push('\n');
+    }
+    keyboard.write_all(keys.as_bytes())?;
+    lines.for_each(drop);
+    script.wait()?;
+    Ok(printed)
+}
+
+#[test]
+fn member_prints_a_summary_unless_etcds_log_is_asked_for() -> anyhow::Result<()> {
+    let (client, peer) = (format!("http://127.0.0.1:{}", free_port()?), free_port()?);
+    let flags = format!(
+        "--listen-client-urls={client} --advertise-client-urls={client} --listen-peer-urls=http://127.0.0.1:{peer}"
+    );
+    let program = Program::kvorum()?.path.display().to_string();
+    let summary = on_terminal(&format!("{program} {flags}"), "Ctrl-C", "\x03")?;
+    ensure!(summary.contains(&format!("Console   {client}/ui/")) && !summary.contains('{'), "{summary}");
+    for first in ["etcd", "--log-level=info"] {
+        let log =
+            on_terminal(&format!("{program} {first} {flags}"), "ready to serve client requests", "\x03")?;
+        ensure!(log.lines().all(|line| line.starts_with('{') && !line.contains(" { ")), "{log}");
+    }
+    Ok(())
+}
+
+#[test]
+fn q_ends_top() -> anyhow::Result<()> {
+    let node = Node::start(&Program::kvorum()?, &[])?;
+    on_terminal(&format!("{} --endpoints={} top", etcdctl::own()?.display(), node.url()), "leader", "q")
+        .map(drop)
+}
