@@ -89,10 +89,22 @@ fn leader_is_killed_and_members_are_replaced(kind: Kind) -> anyhow::Result<()> {
         pairs.map(|kv| (kv.mod_revision as u64, String::from_utf8_lossy(&kv.value).into_owned())).collect()
     };
     stored.sort();
-    let stored: Vec<&str> = stored.iter().map(|(_, value)| value.as_str()).collect();
+    let (revisions, stored): (Vec<u64>, Vec<&str>) =
+        stored.iter().map(|(at, value)| (*at, value.as_str())).unzip();
     ensure!(stored.len() >= 12, "{stored:?}");
-    watcher.wait_for(stored.last().context("not empty")?)?;
-    let output = watcher.output();
+    let last = *stored.last().context("not empty")?;
+    // Through the gateway, etcdctl connects again by itself. It exits if that member knows no leader at the moment.
+    let has_exited = |output: &str| kind == Kind::Gateway && output.contains("(etcdserver: no leader)");
+    let output = until(PATIENCE, || {
+        Some(watcher.output()).filter(|output| output.contains(last) || has_exited(output))
+    });
+    let mut output = output.with_context(|| watcher.output())?;
+    if let Some(next) = revisions.get(output.matches("value-").count()).filter(|_| has_exited(&output)) {
+        let again =
+            Background::start(proxy.command().args(["watch", &format!("--rev={next}"), "--prefix", "/k"]))?;
+        again.wait_for(last)?;
+        output += &again.output();
+    }
     let seen: Vec<&str> = output.lines().filter(|line| line.starts_with("value-")).collect();
     ensure!(seen == stored, "the watch saw {seen:?} of {stored:?}");
     cluster.done()

@@ -91,7 +91,8 @@ fn a_namespace_hides_its_prefix_and_all_other_keys() -> anyhow::Result<()> {
 
 #[test]
 fn a_burst_of_canceled_calls_does_not_end_the_calls_of_others() -> anyhow::Result<()> {
-    const CALLS: usize = 3000;
+    // More than h2's default limits on resets.
+    const CALLS: usize = 1500;
     let node = node()?;
     let proxy = Proxy::of(Kind::Grpc, &node, &[])?;
     let id = Client::new(node.address())?.lease(60)?;
