@@ -58,7 +58,8 @@ fn a_watch_with_a_password_goes_on_after_a_restart() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let secret = folder.path().join("secret");
     fs::write(&secret, "0123456789abcdef0123456789abcdef")?;
-    let token = format!("--auth-token=jwt,priv-key={},sign-method=HS256,ttl=1s", secret.display());
+    // Its expiry is rounded down to a second, so a shorter token could expire before its first use.
+    let token = format!("--auth-token=jwt,priv-key={},sign-method=HS256,ttl=4s", secret.display());
     let mut cluster = Cluster::start(&Settings::new(&Program::kvorum()?, 1).flags(&[&token]))?;
     let endpoints = endpoints(&cluster, &[0]);
     found_users(|words| kvorumctl(&[&[endpoints.as_str()], words].concat()).map(drop))?;
@@ -69,7 +70,7 @@ fn a_watch_with_a_password_goes_on_after_a_restart() -> anyhow::Result<()> {
     watch.shows("seen/a")?;
     cluster.member_mut(0).kill()?;
     // Reason to sleep: the token must expire.
-    thread::sleep(Duration::from_secs(2));
+    thread::sleep(Duration::from_secs(5));
     cluster.restart(0)?;
     put("seen/b")?;
     watch.shows("seen/b")?;
