@@ -26,8 +26,9 @@ fn unreachable_down_and_without_majority_are_told_apart() -> anyhow::Result<()> 
         cluster.member_mut(number).setup.flags.push(format!("--advertise-client-urls={advertised}"));
     }
     cluster.start_all()?;
-    let well = wait_said(&url, &["doctor"], "m3: is connected to the cluster, but not reachable from here")?;
-    ensure!(well.contains("0 down; 1 more can fail") && !well.contains("majority"), "{well}");
+    let well = wait_said(&url, &["doctor"], "0 down; 1 more can fail")?;
+    ensure!(well.contains("m3: is connected to the cluster, but not reachable from here"), "{well}");
+    ensure!(!well.contains("no majority"), "{well}");
     wait_said(&url, &["top", "--once"], "m2 unreachable")?;
 
     cluster.member_mut(2).kill()?;
@@ -84,6 +85,7 @@ fn keys_are_listed_by_level_and_expire_and_members_have_names() -> anyhow::Resul
     let (id, all) =
         (other.client()?.id()?, (0..3).map(|at| cluster.member(at).setup.client_url()).collect::<Vec<_>>());
     wait_said(&all.join(","), &["move-leader", &other.setup.name], &format!("to {id:x}"))?;
-    wait_said(&all.join(","), &["member", "remove", &other.setup.name], &format!("{id:x} removed"))?;
+    let (former, removed) = (&cluster.member(leader).setup.name, format!("{:x} removed", client.id()?));
+    wait_said(&other.setup.client_url(), &["member", "remove", former], &removed)?;
     cluster.done()
 }

@@ -28,7 +28,7 @@ fn root(shop: &Shop, member: &Member) -> anyhow::Result<Client> {
 }
 
 fn call<C: client::Call>(client: &Client, request: C) -> anyhow::Result<C::Reply> {
-    Ok(tests::client::runtime().block_on(client.call(request, Some(Duration::from_secs(3))))?)
+    Ok(tests::client::runtime().block_on(client.call(request, Some(PATIENCE)))?)
 }
 
 /// The id of the cluster, and the ids and URLs of its members.
@@ -46,8 +46,10 @@ fn kill_under_load(shop: &Shop, members: &mut [Member]) -> anyhow::Result<Vec<(S
     let write = |writer: usize| {
         let keys = (0..).map(|number| format!("load/{writer}/{number}"));
         let put = |key: String| {
-            let reply =
-                call(&clients[writer % 2], PutRequest { key: key.clone().into(), ..Default::default() });
+            let request = PutRequest { key: key.clone().into(), ..Default::default() };
+            // The last writes wait for members that are gone.
+            let reply = tests::client::runtime()
+                .block_on(clients[writer % 2].call(request, Some(Duration::from_secs(3))));
             let revision = reply.ok()?.header?.revision;
             count.fetch_add(1, Ordering::Relaxed);
             Some((key, revision))
