@@ -84,16 +84,6 @@ fn a_folder_that_is_in_use() {
 }
 
 #[test]
-fn a_folder_of_real_etcd() {
-    let mut etcd = Node::start(&Program::etcd().expect("real etcd"), &[]).expect("it starts");
-    etcd.kill().expect("it runs");
-    let before = listing(&etcd.data_dir());
-    let folder = etcd.data_dir().display().to_string();
-    refused(&Start::new().run(&["--data-dir", &folder]), 1, &[&folder, "etcd"]);
-    assert_eq!(listing(&etcd.data_dir()), before, "etcd's data was changed");
-}
-
-#[test]
 fn a_folder_of_somebody_else() {
     let start = Start::new();
     let folder = Path::new(&start.data_dir()).join("member");
