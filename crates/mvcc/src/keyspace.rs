@@ -9,6 +9,7 @@ use types::{KeyRange, KeyValue, LeaseId, RangeQuery, RangeReply, Revision, Txn, 
 
 use crate::cache::ValueCache;
 use crate::index::Index;
+use crate::pages::PageCounts;
 use crate::room::Room;
 use crate::row::{self, Kind, Record};
 use crate::view::{View, admit};
@@ -22,6 +23,7 @@ pub struct Mvcc {
     pub(crate) store: Arc<Store>,
     pub(crate) state: RwLock<State>,
     pub(crate) cache: ValueCache,
+    pub(crate) page_counts: PageCounts,
     /// Held by the writer.
     pub(crate) writing: Mutex<()>,
     /// Held by the sweep.
@@ -85,6 +87,7 @@ impl Mvcc {
         let state = load(&store, inventory, parts_max, read, leased)?;
         let mvcc = Self {
             cache: ValueCache::new(store.value_cache_bytes()),
+            page_counts: PageCounts::default(),
             store,
             revision: AtomicU64::new(0),
             compacted: AtomicU64::new(0),

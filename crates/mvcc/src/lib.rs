@@ -28,6 +28,7 @@ mod inventory;
 mod keyspace;
 mod overlay;
 mod page;
+mod pages;
 mod past;
 mod room;
 mod row;

@@ -98,7 +98,7 @@ pub(crate) fn range(source: &dyn Source, query: &RangeQuery, room: &Room) -> Res
     if query.count_only {
         return Ok(RangeReply { kvs: Vec::new(), more: false, count: source.count(&query.range)? });
     }
-    if query.target != SortTarget::Key || query.order == SortOrder::Descend || is_filtered(query) {
+    if !is_in_key_order(query) {
         return sorted(source, query, room);
     }
     if query.limit == 0 {
@@ -108,6 +108,11 @@ pub(crate) fn range(source: &dyn Source, query: &RangeQuery, room: &Room) -> Res
     let count = source.count(&query.range)?;
     let kvs = first(source, &query.range, limit_of(query), query.keys_only, room)?;
     Ok(RangeReply { more: count > kvs.len() as u64, kvs, count })
+}
+
+/// Whether the result is the first keys of the range, in ascending order and without gaps.
+pub(crate) fn is_in_key_order(query: &RangeQuery) -> bool {
+    query.target == SortTarget::Key && query.order != SortOrder::Descend && !is_filtered(query)
 }
 
 /// The first pairs of a range. Reads page by page, so that little more than the result is kept in memory.

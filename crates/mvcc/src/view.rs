@@ -42,7 +42,11 @@ impl<'a> View<'a> {
 
     pub(crate) fn range(&self, query: &RangeQuery, room: &Room) -> Result<RangeReply, ReadError> {
         let at = admit(query.at, self.revision, self.compacted)?;
-        select::range(&self.at(at), query, room)
+        let reply = select::range(&self.at(at), query, room)?;
+        if reply.more && query.at.is_some() && select::is_in_key_order(query) {
+            self.mvcc.page_counts.remember(at, &query.range.end, &reply);
+        }
+        Ok(reply)
     }
 
     /// The state at a revision that `admit` has accepted.
@@ -226,7 +230,7 @@ impl Source for ViewAt<'_> {
         }
         match self.with_index(|state| state.index.count(range)) {
             Some(count) => Ok(count),
-            None => self.count_past(range),
+            None => self.view.mvcc.page_counts.get(self.at, range).map_or_else(|| self.count_past(range), Ok),
         }
     }
 

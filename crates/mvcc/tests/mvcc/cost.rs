@@ -289,3 +289,21 @@ fn old_revision_reads_the_same_after_any_number_of_changes() {
         }
     }
 }
+
+#[test]
+fn list_at_an_old_revision_is_linear_when_all_keys_have_changed() {
+    const KEYS: u64 = 20_000;
+    let keyspace = Keyspace::new();
+    keyspace.put((0..KEYS).map(name));
+    let mut query =
+        RangeQuery { at: Some(keyspace.mvcc.revision()), limit: 500, ..RangeQuery::of(KeyRange::all()) };
+    keyspace.put((0..KEYS + 100).map(name));
+    let mut total = 0;
+    for left in (500..=KEYS).rev().step_by(500) {
+        let (page, effort) = keyspace.range(&query);
+        assert_eq!((page.count, &page.kvs[0].key[..]), (left, name(KEYS - left).as_bytes()));
+        query.range.start = [&page.kvs[499].key[..], b"\0"].concat().into();
+        total += effort;
+    }
+    assert!(total < 8 * KEYS, "{total}");
+}
