@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
-import { get, inBrowser, put } from "./browser.js";
+import { call, get, inBrowser, put } from "./browser.js";
 
 await assert.rejects(async () => {
   for (let count = 0; count < 1000; count++) await put("large", randomBytes(100_000));
@@ -10,8 +10,7 @@ await assert.rejects(async () => {
 
 await inBrowser(async ({ page, click, confirm, see }) => {
   await click("Resolve");
-  await click("Disarm the alarm");
-  await see("the alarm would come back");
+  await see("the cluster refuses writes");
   await click("Compact");
   await confirm("Compact");
   await page.getByRole("dialog").waitFor({ state: "detached" });
@@ -24,5 +23,6 @@ await inBrowser(async ({ page, click, confirm, see }) => {
     if (await disarm.count()) await Promise.all([page.waitForResponse("**/status"), disarm.click()]);
     await page.locator('[aria-busy="true"]').waitFor({ state: "detached" });
   }
+  assert.ok(Number((await call("maintenance/status", {})).dbSize) < 1_000_000);
   assert.equal((await get("large")).length, 100_000);
 });

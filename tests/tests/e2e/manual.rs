@@ -104,7 +104,10 @@ fn metric_reference_is_what_a_member_exports() -> anyhow::Result<()> {
     let get = |path| {
         http1::exchange(node.address(), &http1::request("GET", path, &[], None), Duration::from_mins(1))
     };
-    // These create the families of health checks and of failed v2 requests.
+    // These create the families of durations, of health checks and of failed v2 requests.
+    let client = ::tests::Client::new(node.address())?;
+    client.put("key", "value")?;
+    client.get("key")?;
     get("/readyz")?;
     get("/v2/keys/missing")?;
     let text = get("/metrics")?.body_text();
