@@ -3,7 +3,9 @@
 //! INVARIANT: a position names one version forever, so an entry is never stale. Versions that are replaced or compacted
 //! are no longer asked for, and are evicted. A snapshot brings a new keyspace, with a cache of its own.
 
+use std::cmp::Reverse;
 use std::hash::BuildHasherDefault;
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use quick_cache::sync::{Cache, DefaultLifecycle};
@@ -11,6 +13,7 @@ use quick_cache::{OptionsBuilder, Weighter};
 use rustc_hash::FxHasher;
 use store::{Family, Moment, StoreError};
 
+use crate::history::versions;
 use crate::row::{self, Meta, Position, Record};
 use crate::{Mvcc, ReadError};
 
@@ -18,6 +21,8 @@ use crate::{Mvcc, ReadError};
 const ENTRY_BYTES: usize = 192;
 /// A value above the size of a shard is not kept.
 const SHARDS: usize = 8;
+/// Fewer versions are read one by one: a cursor has to read a block of every file first.
+const TOGETHER_MIN: usize = 16;
 
 /// A version without its key.
 #[derive(Clone)]
@@ -89,6 +94,29 @@ impl Mvcc {
             None => self.stored(moment, key, position),
             cached => Ok(cached),
         }
+    }
+
+    /// Like [`Self::version`] for many versions in any order, which is much cheaper if their keys are neighbours.
+    pub(crate) fn versions(&self, wanted: &[(&[u8], Position)]) -> Result<Vec<Option<Stored>>, ReadError> {
+        if wanted.len() < TOGETHER_MIN {
+            return wanted.iter().map(|(key, position)| self.version(None, key, *position)).collect();
+        }
+        let mut found: Vec<_> = wanted.iter().map(|(_, position)| self.cache.get(*position)).collect();
+        let mut missed: Vec<_> = wanted.iter().zip(&mut found).filter(|(_, found)| found.is_none()).collect();
+        if !missed.is_empty() {
+            missed.sort_unstable_by_key(|((key, position), _)| (*key, Reverse(*position)));
+            versions::read(
+                &self.store.moment(),
+                &mut missed,
+                |(wanted, _)| **wanted,
+                &mut |item, record| {
+                    let ((_, position), found) = item;
+                    **found = record.map(|record| Stored::of(record, *position));
+                    Ok(ControlFlow::Continue(()))
+                },
+            )?;
+        }
+        Ok(found)
     }
 
     /// The value of a current version, which is kept for the next read. `None` if the row does not exist.

@@ -187,16 +187,50 @@ impl Mvcc {
 
     /// The same change with its value and version. Fails if it was compacted meanwhile.
     pub fn load(&self, change: &Change) -> Result<Change, ReadError> {
-        let (meta, value) = if change.is_loaded() {
-            (change.meta, change.value.clone())
+        let stored = if change.is_loaded() {
+            Some(Stored { meta: change.meta, value: change.value.clone() })
         } else {
-            match self.version(None, &change.key, change.meta.modified)? {
-                Some(stored) => (stored.meta, stored.value),
-                None if change.revision() <= self.compacted() => return Err(ReadError::Compacted),
-                None => return Err(Damage::missing(Family::Keys, &change.key).into()),
+            self.version(None, &change.key, change.meta.modified)?
+        };
+        self.loaded(change, stored)
+    }
+
+    /// Like [`Self::load`] for many changes, in place. Cheaper than one by one.
+    pub fn load_each<'a>(&self, changes: impl Iterator<Item = &'a mut Change>) -> Result<(), ReadError> {
+        let changes: Vec<_> = changes.filter(|change| !change.is_loaded()).collect();
+        let wanted: Vec<_> = changes.iter().map(|change| (change.key(), change.meta.modified)).collect();
+        let found = self.versions(&wanted)?;
+        for (change, stored) in changes.into_iter().zip(found) {
+            *change = self.loaded(change, stored)?;
+        }
+        Ok(())
+    }
+
+    fn loaded(&self, change: &Change, stored: Option<Stored>) -> Result<Change, ReadError> {
+        match stored {
+            Some(Stored { meta, value }) => Ok(Change { key: change.key.clone(), meta, value, ..*change }),
+            None if change.revision() <= self.compacted() => Err(ReadError::Compacted),
+            None => Err(Damage::missing(Family::Keys, &change.key).into()),
+        }
+    }
+
+    /// [`Self::before_revision`] of many changes, in their order. Cheaper than one by one.
+    pub fn before_revision_of_each(&self, changes: &[&Change]) -> Result<Vec<Option<KeyValue>>, ReadError> {
+        let compacted = self.compacted();
+        let is_replaced_version = |change: &Change| {
+            !change.is_creation() && change.replaced() < change.revision() && change.revision() > compacted
+        };
+        let replacing = changes.iter().filter(|change| is_replaced_version(change));
+        let wanted: Vec<_> = replacing.map(|change| (change.key(), change.replaced)).collect();
+        let mut found = self.versions(&wanted)?.into_iter();
+        let before = |change: &&Change| {
+            if is_replaced_version(change) {
+                self.replaced(change, found.next().flatten())
+            } else {
+                self.before_revision(change)
             }
         };
-        Ok(Change { key: change.key.clone(), meta, value, ..*change })
+        changes.iter().map(before).collect()
     }
 
     /// Like [`Self::previous`], but the state before the whole revision. They differ if a transaction has changed the key
@@ -217,16 +251,19 @@ impl Mvcc {
     /// The state of the key before a change. `None` if it did not exist, or if the previous revision has been
     /// compacted.
     pub fn previous(&self, change: &Change) -> Result<Option<KeyValue>, ReadError> {
-        let is_forgotten = || change.revision() <= self.compacted();
-        if change.kind == Kind::Created || is_forgotten() {
+        if change.kind == Kind::Created || change.revision() <= self.compacted() {
             return Ok(None);
         }
-        match self.version(None, &change.key, change.replaced)? {
+        self.replaced(change, self.version(None, &change.key, change.replaced)?)
+    }
+
+    fn replaced(&self, change: &Change, stored: Option<Stored>) -> Result<Option<KeyValue>, ReadError> {
+        match stored {
             Some(Stored { meta, value }) => Ok(Some(
                 Entry { key: Bytes::copy_from_slice(&change.key), meta, value: Some(value) }.into_kv(),
             )),
             // A concurrent sweep removed the row.
-            None if is_forgotten() => Ok(None),
+            None if change.revision() <= self.compacted() => Ok(None),
             None => Err(Damage::missing(Family::Keys, &change.key).into()),
         }
     }

@@ -3,27 +3,20 @@
 //! No function here steps over more than [`STEPS_MAX`] unwanted rows before it seeks, so the cost of a read does not
 //! depend on the length of a key's history.
 
+pub(crate) mod versions;
+
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use store::{Cursor, Direction, Family, Moment, Span};
 use types::{KeyRange, RangeEnd, RangeQuery, RangeReply, Revision};
 
+use self::versions::STEPS_MAX;
 use crate::cache::{Stored, ValueCache};
 use crate::room::Room;
 use crate::row::{self, Kind, Meta, Position, Record};
 use crate::select::{self, Entry, Visit};
 use crate::{Damage, Mvcc, ReadError};
-
-/// The number of rows that a cursor steps over before it seeks. A step costs a tenth of a seek.
-const STEPS_MAX: usize = 4;
-/// The number of consecutive removed rows, not yet dropped by RocksDB, that a cursor steps over before it gives up. All
-/// removed rows of a key are older than its live ones, so seeking to the next key never skips a live row.
-const DEAD_MAX: u64 = 16;
-/// The minimum and maximum number of rows that are looked up one by one before a cursor is tried again.
-const LOOKUPS: (usize, usize) = (8, 256);
-/// The number of rows that are looked up at once, as in RocksDB. Together they may be large.
-const BATCH_MAX: usize = 32;
 
 /// Answers a query for one key whose current version is known. Returns `None` if the row does not exist (any more).
 pub(crate) fn single(
@@ -75,95 +68,18 @@ pub(crate) fn fetch(
 }
 
 /// Like [`fetch`], for values that are not in the cache.
-///
-/// If the keys have short histories, a cursor reaches each row from the previous one in a few steps. If old or removed
-/// versions are in between, single lookups are cheaper than seeks.
 fn fetch_rows(
     cache: &ValueCache,
     moment: &Moment<'_>,
     entries: &mut [&mut Entry],
     room: &Room,
 ) -> Result<(), ReadError> {
-    let mut rest = entries;
-    let mut lookups = LOOKUPS.0;
-    let mut cursor = None;
-    if let [first, _, .., last] = &*rest {
-        let mut span = Span { lower: Some(Vec::new()), upper: Some(Vec::new()) };
-        if let (Some(lower), Some(upper)) = (&mut span.lower, &mut span.upper) {
-            row::row_key(&first.key, first.meta.modified, lower);
-            row::row_key(&last.key, Position::default(), upper);
-        }
-        cursor = Some(moment.scan_within(Family::Keys, &span, Direction::Forward, DEAD_MAX));
-    }
-    while !rest.is_empty() {
-        if let Some(cursor) = &mut cursor {
-            let stepped = step_through(cursor, rest, cache, room)?;
-            rest = rest.get_mut(stepped..).unwrap_or_default();
-            lookups = if stepped > LOOKUPS.0 { LOOKUPS.0 } else { LOOKUPS.1.min(lookups * 2) };
-        }
-        let (now, later) = rest.split_at_mut(lookups.min(rest.len()));
-        for batch in now.chunks_mut(BATCH_MAX) {
-            if room.is_used_up() {
-                return Ok(());
-            }
-            look_up(moment, batch, cache, room)?;
-        }
-        rest = if room.is_used_up() { Default::default() } else { later };
-    }
-    Ok(())
-}
-
-/// Fetches the first entries with a cursor, as long as it reaches them by steps. Returns how many it fetched.
-fn step_through(
-    cursor: &mut Cursor<'_>,
-    entries: &mut [&mut Entry],
-    cache: &ValueCache,
-    room: &Room,
-) -> Result<usize, ReadError> {
-    let mut wanted = Vec::new();
-    for (at, entry) in entries.iter_mut().enumerate() {
-        row::row_key(&entry.key, entry.meta.modified, &mut wanted);
-        if at == 0 && cursor.key() != Some(&wanted) {
-            cursor.seek(&wanted);
-        }
-        if !step_to(cursor, &wanted) {
-            if !cursor.gave_up() {
-                cursor.finish()?;
-            }
-            return Ok(at);
-        }
-        let Some((row_key, record)) = cursor.row() else { return Ok(at) };
-        let record = Record::decode(row_key, record)?;
-        entry.value = Some(cache.keep(Stored::of(&record, entry.meta.modified)));
+    versions::read(moment, entries, |entry| (&entry.key, entry.meta.modified), &mut |entry, record| {
+        let record = record.ok_or_else(|| Damage::missing(Family::Keys, &entry.key))?;
+        entry.value = Some(cache.keep(Stored::of(record, entry.meta.modified)));
         room.take(record.value.len());
-        if room.is_used_up() {
-            return Ok(at + 1);
-        }
-    }
-    Ok(entries.len())
-}
-
-/// Fetches entries by single lookups.
-fn look_up(
-    moment: &Moment<'_>,
-    entries: &mut [&mut Entry],
-    cache: &ValueCache,
-    room: &Room,
-) -> Result<(), ReadError> {
-    let wanted = entries.iter().map(|entry| {
-        let mut wanted = Vec::with_capacity(entry.key.len() + 16);
-        row::row_key(&entry.key, entry.meta.modified, &mut wanted);
-        wanted
-    });
-    let wanted: Vec<Vec<u8>> = wanted.collect();
-    let records = moment.get_many(Family::Keys, &wanted)?;
-    for ((entry, wanted), record) in entries.iter_mut().zip(&wanted).zip(records) {
-        let record = record.ok_or_else(|| Damage::missing(Family::Keys, wanted))?;
-        let record = Record::decode(wanted, &record)?;
-        entry.value = Some(cache.keep(Stored::of(&record, entry.meta.modified)));
-        room.take(record.value.len());
-    }
-    Ok(())
+        Ok(if room.is_used_up() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    })
 }
 
 /// Visits the state of the keys in a range at the revision `at`.
@@ -214,17 +130,6 @@ pub(crate) fn leave(cursor: &mut Cursor<'_>, prefix: &[u8]) {
     let mut past = Vec::with_capacity(prefix.len());
     row::past(prefix, &mut past);
     cursor.seek(&past);
-}
-
-/// Whether a few steps bring a forward cursor exactly to the row `wanted`.
-fn step_to(cursor: &mut Cursor<'_>, wanted: &[u8]) -> bool {
-    for _ in 0..STEPS_MAX {
-        match cursor.key() {
-            Some(row_key) if row_key < wanted => cursor.step(),
-            found => return found == Some(wanted),
-        }
-    }
-    cursor.key() == Some(wanted)
 }
 
 /// Moves a forward cursor to the row `wanted`, or to the first one after it.

@@ -19,7 +19,12 @@ use crate::room::Room;
 use crate::row::{self, Event, Kind, Meta, Note, Position, Record};
 use crate::select::{self, Entry, Source, Visit};
 use crate::view::admit;
-use crate::{Damage, Mvcc, ReadError, Refusal, WriteError, txn};
+use crate::{Damage, Mvcc, ReadError, Refusal, WriteError, history, txn};
+
+/// What the two rows of a change take in a batch besides its key and value, at most.
+const ROWS_OVERHEAD_BYTES: usize = 96;
+/// Room in a batch for the rows that follow those of the changes, such as the applied index.
+const OTHER_ROWS_BYTES: usize = 512;
 
 /// Writes to a keyspace. If it is dropped without [`Writer::publish`], nothing has changed.
 pub struct Writer<'a> {
@@ -251,7 +256,10 @@ impl<'a> Writer<'a> {
     /// Adds the rows of all changes that are not in a batch yet to `batch`, with the new revisions.
     pub fn stage(&mut self, batch: &mut Batch<'_>) {
         let (mut row_key, mut record) = (Vec::new(), Vec::new());
-        for change in self.overlay.changes().get(self.staged..).unwrap_or_default() {
+        let changes = self.overlay.changes().get(self.staged..).unwrap_or_default();
+        let rows_bytes = |change: &Change| 2 * change.key.len() + change.value.len() + ROWS_OVERHEAD_BYTES;
+        batch.reserve(changes.iter().map(rows_bytes).sum::<usize>() + OTHER_ROWS_BYTES);
+        for change in changes {
             let Meta { modified, create, version, lease } = change.meta;
             row::row_key(&change.key, modified, &mut row_key);
             Record { kind: change.kind, create, version, lease, value: &change.value }
@@ -495,16 +503,22 @@ impl Source for OverlayAt<'_> {
     }
 
     fn fetch(&self, entries: &mut [&mut Entry], room: &Room) -> Result<(), ReadError> {
-        for entry in entries {
-            let modified = entry.meta.modified;
-            let value = if let Some(change) = self.writer.overlay.get_exact(&entry.key, modified) {
-                change.value.clone()
+        let Writer { mvcc, overlay, base, .. } = self.writer;
+        let is_published = |entry: &Entry| entry.meta.modified.revision() <= *base;
+        for run in entries.chunk_by_mut(|one, next| is_published(one) && is_published(next)) {
+            if let [entry] = run {
+                let modified = entry.meta.modified;
+                let value = if let Some(change) = overlay.get_exact(&entry.key, modified) {
+                    change.value.clone()
+                } else {
+                    let stored = mvcc.version(None, &entry.key, modified)?;
+                    stored.ok_or_else(|| Damage::missing(Family::Keys, &entry.key))?.value
+                };
+                room.take(value.len());
+                entry.value = Some(value);
             } else {
-                let stored = self.writer.mvcc.version(None, &entry.key, modified)?;
-                stored.ok_or_else(|| Damage::missing(Family::Keys, &entry.key))?.value
-            };
-            room.take(value.len());
-            entry.value = Some(value);
+                history::fetch(&mvcc.cache, &mvcc.store.moment(), run, room)?;
+            }
             if room.is_used_up() {
                 break;
             }

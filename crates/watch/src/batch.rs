@@ -76,29 +76,23 @@ impl Batch {
     pub(crate) fn need(&mut self, at: u32, need: Need) -> bool {
         let item = &mut self.items[at as usize];
         item.need = item.need.max(need);
-        need >= Need::Value && !item.change.is_loaded()
-            || need == Need::Previous && matches!(item.previous, Previous::Unknown)
+        need >= Need::Value && !item.change.is_loaded() || need == Need::Previous && item.lacks_previous()
     }
 
     /// Reads what is needed, up to the end of the revision in which `bytes_max` is reached. If that is not the last one,
     /// drops the rest, and returns the revision up to which the batch is complete.
     pub(crate) fn load(&mut self, mvcc: &Mvcc, bytes_max: usize) -> Result<Option<Revision>, ReadError> {
-        let (mut bytes, mut last) = (0, None);
-        for (at, item) in self.items.iter_mut().enumerate() {
-            let revision = item.change.revision();
-            if last.replace(revision).is_some_and(|last| last < revision && bytes >= bytes_max) {
-                self.items.truncate(at);
-                return Ok(Some(Revision(revision.0 - 1)));
+        let (mut bytes, mut complete) = (0, 0);
+        for items in self.items.chunk_by_mut(|one, next| one.change.revision() == next.change.revision()) {
+            if complete > 0 && bytes >= bytes_max {
+                break;
             }
-            if item.need >= Need::Value {
-                item.change = mvcc.load(&item.change)?;
-                bytes += item.change.key().len() + item.change.value().len();
-            }
-            if item.need == Need::Previous {
-                bytes += item.look_up(mvcc)?;
-            }
+            bytes += load_revision(items, mvcc)?;
+            complete += items.len();
         }
-        Ok(None)
+        let until = self.items.get(complete).map(|next| Revision(next.change.revision().0 - 1));
+        self.items.truncate(complete);
+        Ok(until)
     }
 
     /// The keys of all changes, in order.
@@ -119,22 +113,33 @@ impl Batch {
         from: Revision,
         mvcc: &Mvcc,
     ) -> Result<Result<Events, NoEvents>, ReadError> {
+        let is_wanted = |item: &Item| {
+            let is_kind_wanted = match item.change.kind() {
+                EventKind::Put => event_filter.wants_puts(),
+                EventKind::Delete => event_filter.wants_deletes(),
+            };
+            is_kind_wanted && item.change.revision() >= from
+        };
+        if event_filter.wants_previous() {
+            let items = hits.iter().map(|(_, at)| &self.items[*at as usize]);
+            let lookups = items.filter(|item| is_wanted(item) && item.lacks_previous()).count();
+            if lookups > self.lookup_bytes_left.div_ceil(LOOKUP_BYTES) {
+                return Ok(Err(NoEvents::TooCostly));
+            }
+        }
         let mut events = Vec::with_capacity(hits.len());
         let mut bytes = 0;
         for (_, at) in hits {
             let item = &mut self.items[*at as usize];
-            let is_wanted = match item.change.kind() {
-                EventKind::Put => event_filter.wants_puts(),
-                EventKind::Delete => event_filter.wants_deletes(),
-            };
-            if !is_wanted || item.change.revision() < from {
+            if !is_wanted(item) {
                 continue;
             }
-            if event_filter.wants_previous() && matches!(item.previous, Previous::Unknown) {
+            if event_filter.wants_previous() && item.lacks_previous() {
                 if self.lookup_bytes_left == 0 {
                     return Ok(Err(NoEvents::TooCostly));
                 }
-                let bytes = LOOKUP_BYTES + item.look_up(mvcc)?;
+                item.previous = Previous::Known(mvcc.before_revision(&item.change)?);
+                let bytes = LOOKUP_BYTES + item.previous_bytes();
                 self.lookup_bytes_left = self.lookup_bytes_left.saturating_sub(bytes);
             }
             let event = if event_filter.wants_previous() { item.full() } else { item.plain() };
@@ -151,12 +156,12 @@ impl Item {
         Arc::clone(self.plain.get_or_insert_with(|| share(change, None)))
     }
 
-    /// Looks up the previous value, unless it is known. Returns its size.
-    fn look_up(&mut self, mvcc: &Mvcc) -> Result<usize, ReadError> {
-        if matches!(self.previous, Previous::Unknown) {
-            self.previous = Previous::Known(mvcc.before_revision(&self.change)?);
-        }
-        Ok(if let Previous::Known(Some(previous)) = &self.previous { previous.value.len() } else { 0 })
+    fn lacks_previous(&self) -> bool {
+        matches!(self.previous, Previous::Unknown)
+    }
+
+    fn previous_bytes(&self) -> usize {
+        if let Previous::Known(Some(previous)) = &self.previous { previous.value.len() } else { 0 }
     }
 
     /// The event with the previous value, which must have been looked up.
@@ -164,6 +169,18 @@ impl Item {
         let Previous::Known(previous @ Some(_)) = &self.previous else { return self.plain() };
         Arc::clone(self.full.get_or_insert_with(|| share(&self.change, previous.clone())))
     }
+}
+
+/// Reads what is needed of the changes of one revision. Returns its size in bytes.
+fn load_revision(items: &mut [Item], mvcc: &Mvcc) -> Result<usize, ReadError> {
+    mvcc.load_each(items.iter_mut().filter(|item| item.need >= Need::Value).map(|item| &mut item.change))?;
+    let lacking = items.iter_mut().filter(|item| item.need == Need::Previous && item.lacks_previous());
+    let (changes, places): (Vec<_>, Vec<_>) = lacking.map(|item| (&item.change, &mut item.previous)).unzip();
+    for (place, previous) in places.into_iter().zip(mvcc.before_revision_of_each(&changes)?) {
+        *place = Previous::Known(previous);
+    }
+    let needed = items.iter().filter(|item| item.need >= Need::Value);
+    Ok(needed.map(|item| item.change.key().len() + item.change.value().len() + item.previous_bytes()).sum())
 }
 
 fn share(change: &Change, prev: Option<KeyValue>) -> Arc<SharedEvent> {

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mvcc::Mvcc;
+use mvcc::{Change, Mvcc};
 use store::{Effort, Options, Store};
-use types::{DeleteRange, Key, KeyRange, LeaseId, Put, RangeQuery, Revision, SortOrder};
+use types::{DeleteRange, Key, KeyRange, LeaseId, Put, RangeEnd, RangeQuery, Revision, SortOrder};
 
 const PAGE_KEYS: u64 = 50;
 
@@ -306,4 +306,49 @@ fn list_at_an_old_revision_is_linear_when_all_keys_have_changed() {
         total += effort;
     }
     assert!(total < 8 * KEYS, "{total}");
+}
+
+#[test]
+fn a_delete_reads_its_previous_values_in_one_pass_over_their_blocks() {
+    const KEYS: u64 = 10_000;
+    let keyspace = Keyspace::new();
+    keyspace.put((0..KEYS).map(name));
+    keyspace.store.flush().expect("flushed");
+    let mut writer = keyspace.mvcc.begin();
+    let (key, value) = (Key::new(name(5_000).into()).expect("not empty"), Bytes::from_static(b"unpublished"));
+    let put =
+        Put { key, value, lease: LeaseId::NONE, prev_kv: false, ignore_value: false, ignore_lease: false };
+    writer.put(&put).expect("put");
+    let range = KeyRange { start: name(0).into(), end: RangeEnd::Unbounded };
+    let (reply, effort) = Effort::of(|| writer.delete_range(&DeleteRange { range, prev_kv: true }));
+    let previous = reply.expect("deleted").prev_kvs;
+    let expected =
+        (0..KEYS).map(|number| (name(number), if number == 5_000 { "unpublished" } else { "value" }));
+    assert!(
+        previous
+            .iter()
+            .map(|kv| (kv.key.clone(), kv.value.clone()))
+            .eq(expected.map(|(key, value)| (key.into(), value.into())))
+    );
+    assert!(effort.blocks < KEYS / 10, "{effort:?}");
+}
+
+#[test]
+fn changes_that_are_read_together_equal_those_read_one_by_one() {
+    let keyspace = Keyspace::new();
+    // Out of key order, with long histories, deletions, and keys in between that are not wanted.
+    keyspace.put((0..600).map(name));
+    keyspace.store.flush().expect("flushed");
+    let from = keyspace.mvcc.revision().next();
+    keyspace.put((0..900).map(|step| name(step * 7 % 300 * 2)));
+    keyspace.delete((100..200).rev().map(name));
+    keyspace.put((150..250).map(name));
+    let whole = keyspace.mvcc.changes(from, usize::MAX, usize::MAX, true).expect("read");
+    let (mut piece, _) = keyspace.mvcc.change_keys(from, 0, usize::MAX, usize::MAX, |_| false).expect("read");
+    keyspace.mvcc.load_each(piece.list.iter_mut()).expect("loaded");
+    let pair = |change: &Change| change.to_kv(Bytes::copy_from_slice(change.key()), change.value().clone());
+    assert_eq!(piece.list.len(), 1_100);
+    assert!(piece.list.iter().map(pair).eq(whole.list.iter().map(pair)));
+    let changes: Vec<&Change> = piece.list.iter().collect();
+    assert_eq!(keyspace.mvcc.before_revision_of_each(&changes).expect("read"), whole.previous);
 }

@@ -151,10 +151,24 @@ fn previous_values_of_a_large_delete_do_not_delay_other_watches() {
     bench.watch_range(1, large_range(), None, false);
     let changes = bench.delete(large_range());
     let ((), effort) = Effort::of(|| bench.hub.apply(changes).expect("delivered"));
-    assert!(effort.gets < KEYS as u64 / 2, "more than one piece was read: {effort:?}");
+    assert_eq!(effort, Effort::default(), "previous values were read while other watches wait");
     assert_eq!(read(&mut bench, &outboxes, &mut VecDeque::new()), KEYS);
     bench.catch_up();
     assert_eq!((read(&mut bench, &outboxes, &mut VecDeque::new()), bench.hub.counts().lagging), (KEYS, 0));
+}
+
+#[test]
+fn values_of_a_large_revision_are_read_in_one_pass_over_their_blocks() {
+    const KEYS: usize = 20_000;
+    let mut bench = Bench::new();
+    let outboxes = bench.open(1);
+    bench.put((0..KEYS).map(|number| format!("large/{number}")));
+    let deleted = bench.delete(large_range()).until;
+    bench.store.flush().expect("flushed");
+    bench.watch_range(0, large_range(), Some(deleted.0), true);
+    let ((), effort) = Effort::of(|| bench.catch_up());
+    assert_eq!(read(&mut bench, &outboxes, &mut VecDeque::new()), KEYS);
+    assert!(effort.blocks < KEYS as u64 / 10, "{effort:?}");
 }
 
 #[test]
