@@ -8,8 +8,9 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Zeros are written in blocks of this size.
-const ZERO_BYTES: usize = 1 << 20;
+/// Zeros are written in blocks of this size. Linux caches a file in folios as large as the writes that filled it, and every
+/// later write and sync walks all blocks of its folio.
+const ZERO_BYTES: usize = 64 << 10;
 
 /// A directory that belongs to the log.
 ///
