@@ -38,7 +38,8 @@ pub(super) async fn run_all(meter: &mut Meter<'_>, keys: u64) -> Result<()> {
     watches(meter, &data, written.0).await?;
     maintenance(meter, &data).await?;
     writes(meter, &data).await?;
-    v2(meter, keys).await
+    v2(meter, keys).await?;
+    long_keys(meter, &data).await
 }
 
 /// A connection, and the size of the operations.
@@ -234,7 +235,6 @@ async fn writes(meter: &mut Meter<'_>, data: &Data) -> Result<()> {
     let lease = data.client.grant(LEASE_SECONDS).await?;
     data.fill("/leased", 0, lease).await?;
     data.fill("/watched", 0, 0).await?;
-    data.fill("/long", LONG_KEY_BYTES, 0).await?;
     meter.settle().await?;
 
     let puts =
@@ -242,7 +242,6 @@ async fn writes(meter: &mut Meter<'_>, data: &Data) -> Result<()> {
     let puts = puts.collect();
     meter.write("transaction of N/10 puts", async { data.txn(puts).await.map(drop) }).await?;
     meter.write("prefix delete", data.delete(prefix("/data"), data.keys)).await?;
-    meter.write("prefix delete, keys of 1 KB", data.delete(prefix("/long"), data.keys)).await?;
 
     let mut watch = data.client.watch(watch_of("/watched")).await?;
     let watched = async {
@@ -260,6 +259,13 @@ async fn writes(meter: &mut Meter<'_>, data: &Data) -> Result<()> {
     let left = data.client.range(RangeRequest { count_only: true, ..range_of("/leased") }).await?.count;
     ensure!(left == 0, "{left} keys have outlived their lease");
     Ok(())
+}
+
+/// Last, because it fills a server's write buffers, and the next operation would pay for flushing them.
+async fn long_keys(meter: &mut Meter<'_>, data: &Data) -> Result<()> {
+    data.fill("/long", LONG_KEY_BYTES, 0).await?;
+    meter.settle().await?;
+    meter.write("prefix delete, keys of 1 KB", data.delete(prefix("/long"), data.keys)).await
 }
 
 async fn v2(meter: &mut Meter<'_>, keys: u64) -> Result<()> {
