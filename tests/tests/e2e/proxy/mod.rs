@@ -2,6 +2,7 @@
 
 mod failures;
 mod grpc;
+mod srv;
 mod tcp;
 mod tls;
 mod v2;

@@ -7,7 +7,7 @@ use ::tests::{Program, etcdctl, free_port};
 use anyhow::ensure;
 use tempfile::TempDir;
 
-use crate::proxy::{Background, Kind, Proxy, failure};
+use crate::proxy::{Background, Kind, Proxy, failure, node};
 
 /// Creates a CA, and certificates for 127.0.0.1: `member`, `root`, and `nameless` without a common name.
 const CERTIFICATES: &str = r#"
@@ -15,22 +15,30 @@ new() { openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -da
 new -subj /CN=ca -keyout ca.key -out ca.pem
 for pair in member:/CN=member root:/CN=root nameless:/O=proxy; do
   new -subj "${pair#*:}" -keyout "${pair%:*}.key" -out "${pair%:*}.pem" -CA ca.pem -CAkey ca.key \
-    -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE
+    -addext subjectAltName=IP:127.0.0.1,DNS:localhost -addext basicConstraints=CA:FALSE
 done
 "#;
 
+/// Creates `revoked.crl`, which lists the certificate `root`.
+const REVOCATION: &str = r"
+printf '[ca]\ndefault_ca=list\n[list]\ndatabase=index\ndefault_md=sha256\ndefault_crl_days=2\n' > ca.cnf
+: > index
+ca() { openssl ca -config ca.cnf -cert ca.pem -keyfile ca.key $@; }
+ca -revoke root.pem
+ca -gencrl -out revoked.crl
+";
+
 /// A member that requires certificates on both its ports, and takes their names for users.
-struct Secured {
+pub(super) struct Secured {
     folder: TempDir,
     url: String,
     peer_url: String,
 }
 
 impl Secured {
-    fn start() -> anyhow::Result<(Self, Background)> {
+    pub(super) fn start() -> anyhow::Result<(Self, Background)> {
         let folder = tempfile::tempdir()?;
-        let made = Command::new("sh").args(["-ec", CERTIFICATES]).current_dir(&folder).output()?;
-        ensure!(made.status.success(), "{made:?}");
+        run_script(&folder, CERTIFICATES)?;
         let url = || anyhow::Ok(format!("https://127.0.0.1:{}", free_port()?));
         let this = Self { folder, url: url()?, peer_url: url()? };
         let mut command = Command::new(Program::kvorum()?.path);
@@ -46,6 +54,14 @@ impl Secured {
         let member = Background::start(&mut command)?;
         member.wait_for("ready to serve client requests")?;
         Ok((this, member))
+    }
+
+    pub(super) fn port(&self) -> anyhow::Result<u16> {
+        Ok(self.url.rsplit(':').next().unwrap_or_default().parse()?)
+    }
+
+    pub(super) fn file(&self, name: &str) -> String {
+        self.folder.path().join(name).display().to_string()
     }
 
     /// The name of the file is the name in the certificate.
@@ -68,7 +84,7 @@ impl Secured {
         self.flags(["cert", "key", "cacert"], name)
     }
 
-    fn etcdctl(&self, url: &str, arguments: &[&str]) -> anyhow::Result<String> {
+    pub(super) fn etcdctl(&self, url: &str, arguments: &[&str]) -> anyhow::Result<String> {
         etcdctl::run(url, &[&words(&self.client_flags("root")), arguments].concat())
     }
 
@@ -83,6 +99,12 @@ impl Secured {
         ensure!(output.status.success(), "{output:?}");
         Ok(String::from_utf8(output.stdout)?)
     }
+}
+
+fn run_script(folder: &TempDir, script: &str) -> anyhow::Result<()> {
+    let output = Command::new("sh").args(["-ec", script]).current_dir(folder).output()?;
+    ensure!(output.status.success(), "{output:?}");
+    Ok(())
 }
 
 fn words(flags: &[String]) -> Vec<&str> {
@@ -119,6 +141,43 @@ fn the_grpc_proxy_has_tls_on_both_sides_and_lends_no_user() -> anyhow::Result<()
         String::from_utf8_lossy(&output.stderr).contains("cert has non empty Common Name (root)"),
         "{output:?}"
     );
+    Ok(())
+}
+
+#[test]
+fn proxies_refuse_a_revoked_client_certificate() -> anyhow::Result<()> {
+    let (secured, _member) = Secured::start()?;
+    run_script(&secured.folder, REVOCATION)?;
+    let list = vec![format!("--client-crl-file={}", secured.file("revoked.crl"))];
+    let listener = [secured.server_flags("", "nameless"), list].concat();
+    let flags = [secured.client_flags("nameless"), listener.clone()].concat();
+    let grpc = Proxy::start(Kind::Grpc, std::slice::from_ref(&secured.url), &words(&flags))?;
+    let v2_url = format!("https://127.0.0.1:{}", free_port()?);
+    let listen = vec![format!("--listen-client-urls={v2_url}")];
+    let flags = [secured.server_flags("peer-", "member"), listener, listen].concat();
+    let _v2 = Proxy::start(Kind::V2, std::slice::from_ref(&secured.peer_url), &words(&flags))?;
+    for url in [format!("https://{}/health", grpc.address), format!("{v2_url}/health")] {
+        let valid = secured.curl(false, &["--cert", "member.pem", "--key", "member.key", &url])?;
+        ensure!(valid.contains(r#""health":"true""#), "{url}: {valid}");
+        failure(secured.curl(true, &[&url]))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn the_grpc_proxy_generates_a_certificate_and_keeps_it() -> anyhow::Result<()> {
+    let (node, folder) = (node()?, tempfile::tempdir()?);
+    let data_dir = format!("--data-dir={}", folder.path().display());
+    let mut trusted = None;
+    for value in ["first start", "second start"] {
+        let proxy = Proxy::of(Kind::Grpc, &node, &["--auto-tls", &data_dir])?;
+        let copy = folder.path().join("trusted.pem");
+        if trusted.is_none() {
+            fs::copy(folder.path().join("fixtures/proxy/cert.pem"), &copy)?;
+        }
+        let flag = trusted.get_or_insert_with(|| format!("--cacert={}", copy.display()));
+        ensure!(etcdctl::run(&format!("https://{}", proxy.address), &[flag, "put", "k", value])? == "OK\n");
+    }
     Ok(())
 }
 

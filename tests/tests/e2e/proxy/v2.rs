@@ -1,9 +1,10 @@
 //! The v2 proxy: read-only mode, waits, its data directory, and discovery.
 
+use std::net::TcpListener;
 use std::process::Command;
 
 use ::tests::cluster::Settings;
-use ::tests::{Cluster, Program, free_port, http1, until};
+use ::tests::{Cluster, Node, Program, free_port, http1, until};
 use anyhow::{Context, ensure};
 
 use crate::proxy::{Background, Kind, PATIENCE, Proxy, http, node, wait_metric};
@@ -109,5 +110,27 @@ fn a_proxy_without_members_does_not_start() -> anyhow::Result<()> {
     let mut process = Background::start(Command::new(Program::kvorum()?.path).args(["--proxy=on", &listen]))?;
     process.wait_for("a proxy needs the peer URLs of members")?;
     ensure!(process.child.wait()?.code() == Some(1));
+    Ok(())
+}
+
+#[test]
+fn the_read_timeout_ends_a_request_that_its_member_does_not_answer() -> anyhow::Result<()> {
+    // It accepts connections, and never reads.
+    let silent = TcpListener::bind("127.0.0.1:0")?;
+    let advertised = format!("--advertise-client-urls=http://{}", silent.local_addr()?);
+    let node = Node::start(&Program::kvorum()?, &[&advertised])?;
+    let proxy = Proxy::of(Kind::V2, &node, &["--proxy-read-timeout=200"])?;
+    let write = proxy.http("PUT", "/v2/keys/k?value=1")?;
+    ensure!(
+        write.status == 502 && write.body_text().contains("may have been executed"),
+        "{}",
+        write.body_text()
+    );
+    let read = proxy.http("GET", "/v2/keys/k")?;
+    ensure!(
+        read.status == 502 && read.body_text().contains("no member is reachable"),
+        "{}",
+        read.body_text()
+    );
     Ok(())
 }
