@@ -20,6 +20,8 @@ use crate::state::replicated::ReplicatedState;
 
 /// What a flush needs beyond the data itself, in bytes.
 const FLUSH_BYTES: u64 = 8 << 20;
+/// A disk is being filled if it has lost this many bytes of free space between two checks.
+const FILLING_BYTES_MIN: u64 = 1 << 20;
 
 /// The space that is left for writes.
 pub(crate) struct WriteSpace {
@@ -31,6 +33,7 @@ pub(crate) struct WriteSpace {
     over_quota: AtomicBool,
     v2_full: AtomicBool,
     disk_short: AtomicBool,
+    disk_filling: AtomicBool,
     // Free bytes at the last check of the disk; all ones before the first.
     disk_free: AtomicU64,
     disk_room: AtomicU64,
@@ -59,6 +62,7 @@ impl WriteSpace {
             brim: AtomicU64::new(u64::MAX),
             over_quota: AtomicBool::new(false),
             disk_short: AtomicBool::new(false),
+            disk_filling: AtomicBool::new(false),
             disk_free: AtomicU64::new(u64::MAX),
             v2_full: AtomicBool::new(false),
             disk_room: AtomicU64::new(u64::MAX),
@@ -74,6 +78,12 @@ impl WriteSpace {
     /// Whether the disk is so full that only essential writes are allowed.
     pub(crate) fn is_disk_short(&self) -> bool {
         self.disk_short.load(Ordering::Relaxed)
+    }
+
+    /// Whether the disk is almost full, and its free space can be relied on for reclaiming. While another program is still
+    /// filling it, the flush of a defragmentation may find no room, which stops the member.
+    pub(crate) fn may_reclaim(&self) -> bool {
+        self.is_disk_short() && !self.disk_filling.load(Ordering::Relaxed)
     }
 
     /// Free bytes on the disk, if known.
@@ -98,7 +108,8 @@ impl WriteSpace {
     /// Records the free space of the disk, and whether it is too little.
     pub(crate) fn saw_disk(&self, free: u64, room: u64, short: bool) {
         self.disk_room.store(room, Ordering::Relaxed);
-        self.disk_free.store(free, Ordering::Relaxed);
+        let lost = self.disk_free.swap(free, Ordering::Relaxed).saturating_sub(free);
+        self.disk_filling.store(lost >= FILLING_BYTES_MIN, Ordering::Relaxed);
         self.disk_short.store(short, Ordering::Relaxed);
     }
 
@@ -186,6 +197,16 @@ mod tests {
         assert!(write_space.is_full() && !write_space.needs_alarm());
         write_space.saw_disk(1 << 30, 1 << 30, false);
         assert!(!write_space.is_full() && !write_space.needs_alarm());
+    }
+
+    #[test]
+    fn space_is_reclaimed_only_after_it_has_stopped_falling() {
+        let write_space = WriteSpace::new(None);
+        let may_reclaim = |free_mib: u64| {
+            write_space.saw_disk(free_mib << 20, 0, free_mib < 64);
+            write_space.may_reclaim()
+        };
+        assert_eq!([200, 200, 60, 13, 13, 40].map(may_reclaim), [false, false, false, false, true, true]);
     }
 
     #[test]

@@ -37,7 +37,7 @@ const DEAD_PART: u64 = 4;
 const DEAD_PART_SCARCE: u64 = 20;
 /// which means from this percentage on,
 const SCARCE_PERCENT: u128 = 80;
-/// and at least this many bytes.
+/// and at least this many bytes. With less in the database and its log, an almost full disk causes none either.
 const DEAD_BYTES_MIN: u64 = 1 << 20;
 /// The amount of kept log is known with an accuracy of one part in this many.
 pub(crate) const LOG_SIZE_MARKS: u64 = 16;
@@ -192,7 +192,10 @@ impl Keeper<'_> {
         self.tools.space_monitor.round(self.core, &replicated);
         let is_tried =
             |(index, at): (Index, Instant)| index == applied || at.elapsed() < DEFRAG_RETRY_INTERVAL;
-        if self.core.write_space.is_disk_short() && !self.reclaimed.is_some_and(is_tried) {
+        if self.core.write_space.may_reclaim()
+            && replicated.store.size_bytes() + (applied_bytes - self.flushed_bytes) >= DEAD_BYTES_MIN
+            && !self.reclaimed.is_some_and(is_tried)
+        {
             self.reclaimed = Some((applied, Instant::now()));
             self.defragment();
         }
