@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use ::tests::Cluster;
 use ::tests::cluster::{Settings, is_etcd, program};
 use ::tests::v2::V2;
+use ::tests::{Cluster, until};
 use anyhow::{Context, ensure};
 
 pub(crate) const QUOTA: &str = "--quota-backend-bytes=16777216";
@@ -12,6 +12,7 @@ const QUOTA_BYTES: i64 = 16 << 20;
 /// With a single writing client, the database does not exceed the quota by more.
 const OVERSHOOT_BYTES: i64 = 4 << 20;
 const VALUE_BYTES: usize = 16 << 10;
+const PATIENCE: Duration = Duration::from_secs(20);
 const KEYS: u32 = 40;
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
@@ -85,8 +86,11 @@ fn check(size: usize) -> anyhow::Result<()> {
     );
     if !is_etcd(&program) {
         ensure!(status.db_size_quota == QUOTA_BYTES, "{status:?}");
-        cluster.member(0).wait_logged(&["has exceeded --quota-backend-bytes"])?;
-        let log = cluster.member(0).log();
+        // Sizes differ a little between members, and the alarm of the first one stops the others short of the quota.
+        let mut logs = all.iter().cycle().map(|at| cluster.member(*at).log());
+        let exceeded =
+            until(PATIENCE, || logs.next().filter(|log| log.contains("has exceeded --quota-backend-bytes")));
+        let log = exceeded.context("no member logs that it has exceeded the quota")?;
         for word in ["/load/ ", "`etcdctl compact ", "then `etcdctl alarm disarm`"] {
             ensure!(log.contains(word), "{word} is not in the log");
         }
