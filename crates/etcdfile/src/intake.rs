@@ -221,7 +221,7 @@ fn read_role(row: &[u8]) -> Option<auth::RoleRecord> {
 
 fn read_user(row: &[u8]) -> Option<auth::UserRecord> {
     let user = authpb::User::decode(row).ok()?;
-    let has_none = user.password.is_empty() || user.options.is_some_and(|options| options.no_password);
+    let has_none = user.options.is_some_and(|options| options.no_password);
     let hash = if has_none { None } else { Some(text(&user.password)?) };
     Some(auth::UserRecord { name: text(&user.name)?, hash, roles: user.roles.into_iter().collect() })
 }

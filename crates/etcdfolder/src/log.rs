@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
 
-use crate::messages::{Entry, HardState, Identity, Record};
+use crate::messages::{Entry, HardState, Identity, Record, SnapshotRecord};
 use crate::snapshot::Found;
 
 /// The maximum size of a record in bytes. By default, etcd accepts no request above 1.5 MiB.
@@ -24,6 +24,7 @@ const IDENTITY: i64 = 1;
 const ENTRY: i64 = 2;
 const HARD_STATE: i64 = 3;
 const CHECKSUM: i64 = 4;
+const SNAPSHOT: i64 = 5;
 
 /// Why the log cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -68,6 +69,7 @@ pub(crate) struct Log {
     places: Vec<Place>,
     pub(crate) identity: Identity,
     pub(crate) hard_state: HardState,
+    pub(crate) snapshots: Vec<SnapshotRecord>,
 }
 
 impl Log {
@@ -88,6 +90,7 @@ impl Log {
             places: Vec::new(),
             identity: Identity::default(),
             hard_state: HardState::default(),
+            snapshots: Vec::new(),
         };
         let mut crc = 0;
         for (number, path) in paths.iter().enumerate() {
@@ -117,6 +120,7 @@ impl Log {
         match record.kind {
             IDENTITY => self.identity = Identity::decode(record.data).map_err(invalid)?,
             HARD_STATE => self.hard_state = HardState::decode(record.data).map_err(invalid)?,
+            SNAPSHOT => self.snapshots.push(SnapshotRecord::decode(record.data).map_err(invalid)?),
             ENTRY => match Entry::decode(record.data).map_err(invalid)?.index.checked_sub(behind + 1) {
                 None => self.places.clear(),
                 Some(at) if at > self.places.len() as u64 => return Err("the entries before it are missing"),

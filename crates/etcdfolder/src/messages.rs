@@ -59,6 +59,15 @@ pub(crate) struct HardState {
     pub(crate) commit: u64,
 }
 
+/// The log's record of a snapshot.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct SnapshotRecord {
+    #[prost(uint64, tag = "1")]
+    pub(crate) index: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) term: u64,
+}
+
 /// A member publishes its name and its client URLs.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct SetAttributes {

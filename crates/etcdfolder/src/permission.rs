@@ -1,35 +1,46 @@
-//! Decides whether the etcd that wrote a log executed an entry. The log also has the requests that it denied.
+//! Decides whether the etcd that wrote a log permitted a request. The log also has the requests that it denied.
 //!
 //! Two checks came in patch releases: of nested transactions (3.4.42, 3.5.28, 3.6.9), and of the lease and `prev_kv` of
 //! a put in a transaction (3.4.44, 3.5.30, 3.6.11). etcd's files name only its minor version.
 
-use apply::{Machine, may};
+use apply::may;
+use auth::Auth;
 use command::Command;
-use types::{Author, LeaseId, Txn, TxnOp};
+use lease::Leases;
+use types::{Author, LeaseId, ROOT, Txn, TxnOp};
 
-/// The first minor version whose releases all make both checks.
-const ALWAYS_CHECKED_SINCE: (u32, u32) = (3, 7);
+use crate::version::Version;
 
-/// The author with whom the state machine decides as etcd did. `None` if that depends on etcd's patch release.
-/// `version` is the cluster's, such as `3.5.0`.
-pub(crate) fn author_for(
-    machine: &Machine,
+/// Whether etcd permits the command. `None` if that depends on its patch release.
+pub(crate) fn is_permitted(
+    auth: &Auth,
+    leases: &Leases,
     command: &Command,
-    author: Author,
-    version: &str,
-) -> Option<Author> {
-    let (auth, leases) = (machine.auth(), machine.leases());
+    author: &Author,
+    version: Version,
+) -> Option<bool> {
+    if !auth.is_enabled() {
+        return Some(true);
+    }
+    // Unlike Kvorum, etcd does not ask whether the password has changed since the authentication.
+    let is_root = matches!(author, Author::User(identity) if auth.has_role(&identity.user, ROOT));
+    let is_allowed = |command: &Command| may(auth, leases, author, command).is_ok();
     match command {
-        // etcd checks these before it proposes them, if at all.
-        Command::GrantLease { .. } | Command::Compact(_) | Command::Alarm { .. } => Some(Author::Member),
-        Command::RevokeLeases(revoked) if revoked.iter().all(|lease| leases.key_count(lease.id) == 0) => {
-            Some(Author::Member)
+        Command::Txn(txn) if version < Version::V3_7 && !is_allowed(command) => {
+            let checked = always_checked(txn);
+            let is_empty =
+                checked.compare.is_empty() && checked.success.is_empty() && checked.failure.is_empty();
+            (!is_empty && !is_allowed(&Command::Txn(checked))).then_some(false)
         }
-        Command::Txn(txn) if minor(version) < Some(ALWAYS_CHECKED_SINCE) => {
-            let is_allowed = |command: &Command| may(auth, leases, &author, command).is_ok();
-            (is_allowed(command) == is_allowed(&Command::Txn(always_checked(txn)))).then_some(author)
+        Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) => Some(is_allowed(command)),
+        Command::RevokeLeases(revoked) => {
+            let permissions = auth.admit(author);
+            let writes = |key: &[u8]| permissions.as_ref().is_ok_and(|permissions| permissions.writes(key));
+            Some(is_root || revoked.iter().all(|lease| leases.all_keys(lease.id, writes)))
         }
-        _ => Some(author),
+        Command::Auth(_) => Some(is_root),
+        // etcd checks the others before it proposes them, if at all.
+        _ => Some(true),
     }
 }
 
@@ -47,23 +58,19 @@ fn always_checked(txn: &Txn) -> Txn {
     txn
 }
 
-fn minor(version: &str) -> Option<(u32, u32)> {
-    let mut numbers = version.split('.').map(str::parse);
-    Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
-}
-
 #[cfg(test)]
 mod tests {
     use std::path::Path;
     use std::sync::Arc;
 
-    use apply::{Entry, Position};
+    use apply::{Entry, Machine, Position};
     use proto::etcdserverpb as pb;
     use store::{Options, Store};
     use types::{Access, AuthChange, Identity, Index, Permission, Term};
 
     use super::*;
     use crate::messages::Internal;
+    use crate::request::Origin;
 
     /// Authentication is enabled, and the user `w` may write the key `w`, and read the key `r`.
     fn machine() -> (Machine, Author) {
@@ -109,12 +116,11 @@ mod tests {
             (in_txn(RequestTxn(txn(RequestPut(put("secret", false))))), None, false),
             (in_txn(RequestPut(put("w", true))), None, false),
         ] {
-            let command = crate::request::v3(request, |_| None).expect("a command");
-            let is_executed = |version| {
-                let author = author_for(&machine, &command, author.clone(), version)?;
-                Some(may(machine.auth(), machine.leases(), &author, &command).is_ok())
-            };
-            let verdicts = ["", "3.5.0", "3.7.0"].map(is_executed);
+            let origin = Origin { cluster: 1, index: Index(2), version: Version::V3_5, has_peers: false };
+            let command = crate::request::v3(request, &origin, |_| None).expect("a command");
+            let verdicts = ["", "3.5.0", "3.7.0"].map(|version| {
+                is_permitted(machine.auth(), machine.leases(), &command, &author, Version::parse(version))
+            });
             assert_eq!(verdicts, [before_3_7, before_3_7, Some(since_3_7)], "{command:?}");
         }
     }

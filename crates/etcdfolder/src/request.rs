@@ -4,15 +4,38 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use command::{Checkpoint, Command, Revocation};
+use prost::Message;
 use proto::authpb::permission::Type;
 use proto::etcdserverpb as pb;
 use types::v2::{Condition, Expiry, Path, Timestamp, Write};
 use types::{
-    Access, AlarmKind, AuthChange, Compare, CompareResult, CompareTarget, DeleteRange, Index, Key, KeyRange,
-    LeaseId, MemberId, Permission, Put, RangeQuery, Revision, Txn, TxnOp,
+    Access, AlarmKind, AuthChange, Author, Compare, CompareResult, CompareTarget, DeleteRange, Identity,
+    Index, Key, KeyRange, LeaseId, MemberId, Permission, Put, RangeQuery, Revision, Txn, TxnOp,
 };
 
-use crate::messages::{Internal, V2Request};
+use crate::messages::{Entry, Internal, V2Request};
+use crate::tree::as_in_snapshot;
+use crate::version::Version;
+
+/// etcd's default of `--bcrypt-cost`.
+const BCRYPT_COST: u32 = 10;
+/// etcd raises the TTL of a lease to one and a half election timeouts: by default, to this many seconds.
+const LEASE_TTL_MIN: i64 = 2;
+
+/// The content of an entry.
+pub(crate) enum Request {
+    V2(V2),
+    V3(Box<Internal>),
+}
+
+/// Where a v3 request comes from.
+pub(crate) struct Origin {
+    pub(crate) cluster: u64,
+    pub(crate) index: Index,
+    pub(crate) version: Version,
+    /// Whether the cluster had more than one member.
+    pub(crate) has_peers: bool,
+}
 
 /// The effect of a v2 request.
 pub(crate) enum V2 {
@@ -20,26 +43,42 @@ pub(crate) enum V2 {
     Keys(Write, Timestamp),
     /// A change of users or roles, with its path below `/2`.
     Users(String, Box<V2Request>),
-    /// An internal change of etcd, which uses up one index.
-    Own,
+    /// A change of the members or of the cluster's version.
+    Cluster,
     /// No effect.
     Nothing,
 }
 
+/// `None` if the entry cannot be decoded.
+pub(crate) fn decode(entry: &Entry) -> Option<Request> {
+    Some(match entry.kind {
+        0 if entry.data.is_empty() => Request::V2(V2::Nothing),
+        0 => match Internal::decode(entry.data.clone()) {
+            Ok(Internal { v2: Some(request), .. }) => Request::V2(v2(&request)),
+            Ok(request) if request.cluster_version.is_some() || request.member_attributes.is_some() => {
+                Request::V2(V2::Cluster)
+            }
+            Ok(request) => Request::V3(Box::new(request)),
+            Err(_) => Request::V2(v2(&V2Request::decode(entry.data.clone()).ok()?)),
+        },
+        1 => Request::V2(V2::Cluster),
+        _ => return None,
+    })
+}
+
 /// Converts a v2 request.
-pub(crate) fn v2(request: &V2Request) -> V2 {
+fn v2(request: &V2Request) -> V2 {
     let now = Timestamp(request.time);
     if request.method == "SYNC" {
         return V2::Keys(Write::Expire { now, nodes_max: u64::MAX }, now);
     }
-    // Like etcd's own snapshot.
-    let path = String::from_utf8_lossy(&request.path);
+    let path = as_in_snapshot(&request.path);
     if let Some(path) = path.strip_prefix("/2") {
         // Directories have a slash at the end.
         return V2::Users(path.trim_end_matches('/').to_owned(), Box::new(request.clone()));
     }
     let Some(path) = path.strip_prefix("/1") else {
-        return if request.method == "PUT" { V2::Own } else { V2::Nothing };
+        return if request.method == "PUT" { V2::Cluster } else { V2::Nothing };
     };
     let path = Path::clean(path);
     let value = request.value.clone();
@@ -67,9 +106,21 @@ pub(crate) fn v2(request: &V2Request) -> V2 {
     V2::Keys(write, now)
 }
 
+/// The user who sent a v3 request.
+pub(crate) fn author(request: &Internal) -> Author {
+    let header = request.header.as_ref().filter(|header| !header.user.is_empty());
+    header.map_or(Author::Nobody, |header| {
+        Author::User(Identity { user: header.user.clone(), revision: header.auth_revision })
+    })
+}
+
 /// Converts a v3 request. Returns `None` if it changes nothing. `born` returns the log index at which a lease was
 /// granted.
-pub(crate) fn v3(request: Internal, born: impl Fn(LeaseId) -> Option<Index>) -> Option<Command> {
+pub(crate) fn v3(
+    request: Internal,
+    origin: &Origin,
+    born: impl Fn(LeaseId) -> Option<Index>,
+) -> Option<Command> {
     if let Some(request) = request.put {
         return put(request).map(Command::Put);
     }
@@ -77,13 +128,21 @@ pub(crate) fn v3(request: Internal, born: impl Fn(LeaseId) -> Option<Index>) -> 
         return delete(request).map(Command::DeleteRange);
     }
     if let Some(request) = request.txn {
-        return txn(request).map(Command::Txn);
+        let mut txn = txn(request)?;
+        // Before 3.7, only the member that answers the client looks at the outermost reads. The others, which are the
+        // majority, execute the transaction even if such a read is denied or its revision is compacted.
+        if origin.has_peers && origin.version < Version::V3_7 {
+            for branch in [&mut txn.success, &mut txn.failure] {
+                branch.retain(|op| !matches!(op, TxnOp::Range(_)));
+            }
+        }
+        return Some(Command::Txn(txn));
     }
     if let Some(request) = request.compaction {
         return Some(Command::Compact(request.revision));
     }
     if let Some(request) = request.lease_grant {
-        return Some(Command::GrantLease { id: LeaseId(request.id), ttl: request.ttl });
+        return Some(Command::GrantLease { id: LeaseId(request.id), ttl: request.ttl.max(LEASE_TTL_MIN) });
     }
     if let Some(request) = request.lease_revoke {
         return Some(Command::RevokeLeases(vec![Revocation { id: LeaseId(request.id), born: None }]));
@@ -100,7 +159,7 @@ pub(crate) fn v3(request: Internal, born: impl Fn(LeaseId) -> Option<Index>) -> 
     if let Some(request) = request.alarm {
         return alarm(&request);
     }
-    auth(request).map(Command::Auth)
+    auth(request, origin).map(Command::Auth)
 }
 
 fn alarm(request: &pb::AlarmRequest) -> Option<Command> {
@@ -118,7 +177,7 @@ fn alarm(request: &pb::AlarmRequest) -> Option<Command> {
     Some(Command::Alarm { raise, member: MemberId(request.member_id), kind })
 }
 
-fn auth(request: Internal) -> Option<AuthChange> {
+fn auth(request: Internal, origin: &Origin) -> Option<AuthChange> {
     if request.auth_enable.is_some() {
         return Some(AuthChange::Enable);
     }
@@ -127,14 +186,15 @@ fn auth(request: Internal) -> Option<AuthChange> {
     }
     if let Some(request) = request.user_add {
         let has_none = request.options.is_some_and(|options| options.no_password);
-        let hash = if has_none { None } else { Some(hash(request.hashed_password, &request.password)?) };
+        let hash =
+            if has_none { None } else { Some(hash(request.hashed_password, &request.password, origin)?) };
         return Some(AuthChange::AddUser { name: request.name, hash });
     }
     if let Some(request) = request.user_delete {
         return Some(AuthChange::DeleteUser { name: request.name });
     }
     if let Some(request) = request.user_password {
-        let hash = hash(request.hashed_password, &request.password)?;
+        let hash = hash(request.hashed_password, &request.password, origin)?;
         return Some(AuthChange::SetPassword { name: request.name, hash });
     }
     if let Some(request) = request.user_grant {
@@ -168,9 +228,12 @@ fn auth(request: Internal) -> Option<AuthChange> {
 }
 
 /// Since 3.5, the log contains the base64-encoded hash; before that, the password itself.
-fn hash(hashed: String, password: &str) -> Option<String> {
-    if hashed.is_empty() {
-        return bcrypt::hash(password, bcrypt::DEFAULT_COST).ok();
+fn hash(hashed: String, password: &str, origin: &Origin) -> Option<String> {
+    // Since 3.5, changing a password to the empty one stores an empty hash, which nothing matches.
+    if hashed.is_empty() && (!password.is_empty() || origin.version < Version::V3_5) {
+        // The salt is unique, and yet copies of a directory are imported to the same state.
+        let salt = (u128::from(origin.cluster) << 64 | u128::from(origin.index.0)).to_be_bytes();
+        return bcrypt::hash_with_salt(password, BCRYPT_COST, salt).ok().map(|hash| hash.to_string());
     }
     if hashed.starts_with('$') {
         return Some(hashed);
@@ -217,9 +280,9 @@ fn operation(op: pb::RequestOp) -> Option<TxnOp> {
         Request::RequestTxn(request) => TxnOp::Txn(txn(request)?),
         Request::RequestRange(request) => {
             // The result of a read is not needed, but a read without permission or at an invalid revision fails the
-            // whole transaction.
+            // whole transaction. Unlike elsewhere, a negative revision counts as an old one.
             let range = KeyRange::from_wire(key(request.key)?, request.range_end);
-            let at = Revision::from_wire(request.revision);
+            let at = (request.revision != 0).then(|| Revision(request.revision.max(0) as u64));
             TxnOp::Range(RangeQuery { at, count_only: true, ..RangeQuery::of(range) })
         }
     })

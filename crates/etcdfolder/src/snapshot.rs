@@ -1,13 +1,13 @@
-//! Finds the newest valid snapshot, which contains the v2 tree as JSON.
+//! Finds the snapshot that etcd would start from, which contains the v2 tree as JSON.
 
 use std::fs;
-use std::io;
-use std::path::PathBuf;
 
 use bytes::Bytes;
 use prost::Message;
 
-use crate::messages::{Sealed, Snapshot, SnapshotMetadata};
+use crate::log::Log;
+use crate::messages::{Sealed, Snapshot, SnapshotMetadata, SnapshotRecord};
+use crate::{EtcdFolder, TakeError};
 
 /// A snapshot, or all fields empty if there is none.
 #[derive(Clone, Debug, Default)]
@@ -17,15 +17,19 @@ pub(crate) struct Found {
     pub(crate) json: Bytes,
 }
 
-/// Returns the newest valid snapshot. Like etcd, skips damaged ones.
-pub(crate) fn newest(paths: &[PathBuf]) -> Result<Found, (PathBuf, io::Error)> {
-    for path in paths {
-        let bytes = fs::read(path).map_err(|error| (path.clone(), error))?;
-        if let Some(found) = open(bytes.into()) {
-            return Ok(found);
+/// Returns the newest valid snapshot, and the log after it. Like etcd, skips snapshots that are damaged, and those that
+/// the log has not recorded as committed: their installation was interrupted, or they belong to another log.
+pub(crate) fn with_log(folder: &EtcdFolder) -> Result<(Found, Log), TakeError> {
+    for path in &folder.snapshots {
+        let bytes = fs::read(path).map_err(|source| TakeError::Io { path: path.clone(), source })?;
+        let Some(found) = open(bytes.into()) else { continue };
+        let log = Log::after(&folder.segments, &found)?;
+        let record = SnapshotRecord { index: found.index, term: found.term };
+        if log.snapshots.contains(&record) && found.index <= log.hard_state.commit {
+            return Ok((found, log));
         }
     }
-    Ok(Found::default())
+    Ok((Found::default(), Log::after(&folder.segments, &Found::default())?))
 }
 
 fn open(bytes: Bytes) -> Option<Found> {

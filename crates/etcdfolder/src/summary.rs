@@ -9,8 +9,8 @@ use prost::Message;
 use serde::Deserialize;
 use types::{ClusterId, Index, MemberId, MemberRecord, Term};
 
-use crate::log::Log;
 use crate::messages::{ConfChange, Entry, Internal, V2Request};
+use crate::version::Version;
 use crate::{EtcdFolder, TakeError, snapshot, tree};
 
 /// See the module documentation.
@@ -48,22 +48,18 @@ struct MemberJson {
     client_urls: Option<Vec<String>>,
 }
 
+/// What etcd keeps below `/0` in the v2 tree.
 #[derive(Default)]
-struct Membership {
+pub(crate) struct Membership {
     members: BTreeMap<MemberId, MemberRecord>,
     removed: BTreeSet<MemberId>,
+    version: Version,
 }
 
 /// Reads the newest snapshot and the log, but not the database.
 pub fn summarize(folder: &EtcdFolder) -> Result<Summary, TakeError> {
-    let found =
-        snapshot::newest(&folder.snapshots).map_err(|(path, source)| TakeError::Io { path, source })?;
-    let log = Log::after(&folder.segments, &found)?;
-    let mut membership = Membership::default();
-    // Sorted by path, in which `raftAttributes` would come after `attributes`.
-    for (path, value) in tree::internal_nodes(&found.json)?.iter().rev() {
-        membership.put(path, value.as_bytes()).ok_or_else(|| tree::TreeError::Node(path.clone()))?;
-    }
+    let (found, log) = snapshot::with_log(folder)?;
+    let mut membership = Membership::in_snapshot(&found.json)?;
     let mut last = Position { index: Index(found.index), term: Term(found.term) };
     for at in 0..log.len() {
         let Some(entry) = log.entry(at)? else { break };
@@ -82,28 +78,48 @@ pub fn summarize(folder: &EtcdFolder) -> Result<Summary, TakeError> {
 }
 
 impl Membership {
-    /// `None` if the entry cannot be decoded.
-    fn apply(&mut self, entry: &Entry) -> Option<()> {
+    pub(crate) fn in_snapshot(json: &[u8]) -> Result<Self, tree::TreeError> {
+        let mut membership = Self::default();
+        // Sorted by path, in which `raftAttributes` would come after `attributes`.
+        for (path, value) in tree::internal_nodes(json)?.iter().rev() {
+            membership.put(path, value.as_bytes()).ok_or_else(|| tree::TreeError::Node(path.clone()))?;
+        }
+        Ok(membership)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.members.len()
+    }
+
+    /// The cluster's version.
+    pub(crate) fn version(&self) -> Version {
+        self.version
+    }
+
+    /// Returns the number of v2 indexes that the change uses up in etcd. `None` if the entry cannot be decoded.
+    pub(crate) fn apply(&mut self, entry: &Entry) -> Option<u64> {
         if entry.kind == 1 {
             return self.change(&ConfChange::decode(entry.data.clone()).ok()?);
         }
         let v2 = match Internal::decode(entry.data.clone()) {
             Ok(Internal { member_attributes: Some(set), .. }) => {
                 let attributes = set.attributes.unwrap_or_default();
-                self.describe(MemberId(set.member), attributes.name, attributes.client_urls);
-                None
+                return Some(self.describe(MemberId(set.member), attributes.name, attributes.client_urls));
+            }
+            Ok(Internal { cluster_version: Some(set), .. }) => {
+                return self.put("/0/version", set.version.as_bytes());
             }
             Ok(request) => request.v2,
             Err(_) => Some(V2Request::decode(entry.data.clone()).ok()?),
         };
         match v2.filter(|request| request.method == "PUT") {
             Some(request) => self.put(&String::from_utf8_lossy(&request.path), &request.value),
-            None => Some(()),
+            None => Some(0),
         }
     }
 
     /// Takes a node of the v2 tree. `None` if it describes a member, and is not valid.
-    fn put(&mut self, path: &str, value: &[u8]) -> Option<()> {
+    fn put(&mut self, path: &str, value: &[u8]) -> Option<u64> {
         let id = |hex| u64::from_str_radix(hex, 16).ok().map(MemberId);
         match path.split('/').collect::<Vec<_>>()[..] {
             ["", "0", "members", hex, "raftAttributes"] => {
@@ -111,20 +127,23 @@ impl Membership {
             }
             ["", "0", "members", hex, "attributes"] => {
                 let json: MemberJson = serde_json::from_slice(value).ok()?;
-                self.describe(id(hex)?, json.name, json.client_urls.unwrap_or_default());
+                return Some(self.describe(id(hex)?, json.name, json.client_urls.unwrap_or_default()));
             }
             ["", "0", "removed_members", hex] => drop(self.removed.insert(id(hex)?)),
+            ["", "0", "version"] => self.version = Version::parse(&String::from_utf8_lossy(value)),
             _ => {}
         }
-        Some(())
+        Some(1)
     }
 
     /// Like etcd, ignores a change that does not fit the members.
-    fn change(&mut self, change: &ConfChange) -> Option<()> {
+    fn change(&mut self, change: &ConfChange) -> Option<u64> {
         let id = MemberId(change.member);
         if change.kind == 1 {
-            self.removed.extend(self.members.remove(&id).map(|member| member.id));
-            return Some(());
+            let is_member = self.members.remove(&id).is_some();
+            self.removed.extend(is_member.then_some(id));
+            // etcd also records the removed member.
+            return Some(if is_member { 2 } else { 0 });
         }
         let json: MemberJson = serde_json::from_slice(&change.context).ok()?;
         let urls = json.peer_urls.clone().unwrap_or_default();
@@ -132,15 +151,18 @@ impl Membership {
             .members
             .values()
             .any(|other| other.id != id && other.peer_urls.iter().any(|url| urls.contains(url)));
+        // Since 3.6, the limit is a flag.
+        let is_second_learner = json.is_learner
+            && (Version::V3_4..Version::V3_6).contains(&self.version)
+            && self.members.values().any(|member| member.learner);
+        let is_new = change.kind != 2 && !json.is_promotion && !self.removed.contains(&id);
         match self.members.get_mut(&id) {
-            Some(member) if json.is_promotion => member.learner = false,
+            Some(member) if json.is_promotion && member.learner => member.learner = false,
             Some(member) if change.kind == 2 && !is_taken => member.peer_urls = urls,
-            None if change.kind != 2 && !json.is_promotion && !is_taken && !self.removed.contains(&id) => {
-                self.add(id, json);
-            }
-            _ => {}
+            None if is_new && !is_taken && !is_second_learner => self.add(id, json),
+            _ => return Some(0),
         }
-        Some(())
+        Some(1)
     }
 
     fn add(&mut self, id: MemberId, json: MemberJson) {
@@ -152,9 +174,9 @@ impl Membership {
         );
     }
 
-    fn describe(&mut self, id: MemberId, name: String, client_urls: Vec<String>) {
-        if let Some(member) = self.members.get_mut(&id) {
-            (member.name, member.client_urls) = (name, client_urls);
-        }
+    fn describe(&mut self, id: MemberId, name: String, client_urls: Vec<String>) -> u64 {
+        let Some(member) = self.members.get_mut(&id) else { return 0 };
+        (member.name, member.client_urls) = (name, client_urls);
+        1
     }
 }

@@ -10,22 +10,23 @@ use apply::{Entry as OurEntry, Machine, Position};
 use bolt::{BoltError, Reader, Seek};
 use bytes::Bytes;
 use command::Command;
-use etcdfile::{IntakeError, Taken};
-use prost::Message;
+use etcdfile::IntakeError;
 use store::{Store, StoreError};
 use types::v2::{Get, Timestamp, Write};
-use types::{Author, Identity, Index, Term};
+use types::{Author, Index, Term};
 use v2auth::V2Auth;
-use v2store::V2Store;
 
+use crate::applier::{Applier, Verdict, changes_keys};
+use crate::digest::Digest;
 use crate::folder::EtcdFolder;
 use crate::log::{Log, LogError};
-use crate::messages::{ConfChange, Entry, Internal, V2Request};
-use crate::permission::author_for;
-use crate::request::{self, V2};
+use crate::messages::{Entry, Internal};
+use crate::request::{self, Request, V2};
 use crate::snapshot;
+use crate::summary::Membership;
 use crate::tree::{self, TreeError};
 use crate::users::Users;
+use crate::version::Version;
 
 /// Why an import failed. Any data written so far must be discarded.
 #[derive(Debug, thiserror::Error)]
@@ -116,196 +117,225 @@ impl Seek for Database<'_> {
 
 /// Imports `folder` into an empty store, durably. Returns the last applied position.
 pub fn take(folder: &EtcdFolder, store: &Arc<Store>) -> Result<Position, TakeError> {
-    let failed = |(path, source)| TakeError::Io { path, source };
-    let found = snapshot::newest(&folder.snapshots).map_err(failed)?;
-    let log = Log::after(&folder.segments, &found)?;
-    let Taken { index, term, .. } = take_database(folder, found.index, store)?;
-    let mut version = etcdfile::cluster_version_in(&Database::open(&folder.database.0, &folder.database.1)?)?;
-    let strict_since = strict_since(&log, term)?;
-    let last = found.index + log.len() as u64;
-    if last < index.0 {
-        return Err(TakeError::Short { log: last, database: index.0 });
+    Import::begin(folder, store)?.finish()
+}
+
+/// An import that can pause at an entry of the log. The store is complete only after [`Import::finish`].
+pub struct Import {
+    machine: Machine,
+    applier: Applier,
+    users: Users,
+    membership: Membership,
+    log: Log,
+    /// The index of the entry before the first one of `log`.
+    snapshot: u64,
+    /// The oldest version of etcd that can have written the database.
+    database_version: Version,
+    /// The last file of the log, for errors.
+    log_path: PathBuf,
+}
+
+impl Import {
+    /// Imports the database, the v2 tree, and the entries that the database already has, into an empty store.
+    pub fn begin(folder: &EtcdFolder, store: &Arc<Store>) -> Result<Self, TakeError> {
+        let (found, log) = snapshot::with_log(folder)?;
+        let (path, file) = database_with(folder, found.index)?;
+        let database = Database::open(&path, &file)?;
+        let applied = etcdfile::index_in(&database)?.0.max(found.index);
+        let last = found.index + log.len() as u64;
+        if last < applied {
+            return Err(TakeError::Short { log: last, database: applied });
+        }
+        let taken = etcdfile::take_etcd(&database, store)?;
+        // The database has a term since 3.5, also while the cluster still has an older version.
+        let by_term = if taken.term == Term::default() { Version::default() } else { Version::V3_5 };
+        let mut users = Users::default();
+        let mut batch = store.batch();
+        tree::stage(&found.json, &mut users, &mut batch)?;
+        store.write(batch)?;
+        let machine = Machine::open(Arc::clone(store))?;
+        let mut import = Self {
+            applier: Applier::open(&machine)?,
+            machine,
+            users,
+            membership: Membership::in_snapshot(&found.json)?,
+            log,
+            snapshot: found.index,
+            database_version: Version::parse(&etcdfile::cluster_version_in(&database)?).max(by_term),
+            log_path: folder.segments.last().cloned().unwrap_or_default(),
+        };
+
+        // The v2 tree is as old as the snapshot, so it needs the entries that the database already contains.
+        let mut position = Position { index: Index(found.index), term: Term(found.term) };
+        while position.index.0 < applied
+            && let Some(entry) = import.entry_after(position.index)?
+        {
+            import.apply_v2(&entry)?;
+            position = Position { index: Index(entry.index), term: Term(entry.term) };
+        }
+        import.machine.bootstrap(position, &[])?;
+        if import.version() < Version::V3_5 {
+            import.advance(import.last_in_database()?)?;
+        }
+        Ok(import)
     }
 
-    let mut users = Users::default();
-    let mut batch = store.batch();
-    tree::stage(&found.json, &mut users, &mut batch)?;
-    store.write(batch)?;
-    // The v2 tree is as old as the snapshot, so it needs the entries that the v3 database already contains.
-    let done = index.0.max(found.index);
-    let ahead = usize::try_from(done - found.index).unwrap_or(usize::MAX).min(log.len());
-    let v2 = V2Store::open(store)?;
-    let mut last_term = found.term;
-    for at in 0..ahead {
-        let Some(entry) = log.entry(at)? else { break };
-        last_term = entry.term;
-        version = version_in(&entry).unwrap_or(version);
+    /// The last entry that was applied. After [`Import::begin`], the last one that etcd's database or snapshot has.
+    pub fn position(&self) -> Position {
+        self.machine.position()
+    }
+
+    /// Replays the log up to the entry `to`, or to its end if that comes first.
+    pub fn advance(&mut self, to: Index) -> Result<(), TakeError> {
+        while self.position().index < to
+            && let Some(entry) = self.entry_after(self.position().index)?
+        {
+            let data = match self.apply_v2(&entry)? {
+                Some(request) => self.replay_v3(*request, Index(entry.index))?,
+                None => Bytes::new(),
+            };
+            let (index, term) = (Index(entry.index), Term(entry.term));
+            self.machine.apply([&OurEntry { index, term, data, awaited: Vec::new() }])?;
+        }
+        Ok(())
+    }
+
+    /// The digest of the state at [`Import::position`]. It reads all keys with their history once.
+    pub fn digest(&self) -> Result<Digest, TakeError> {
+        Digest::of(&self.machine, self.applier.auth(), &self.users)
+    }
+
+    /// Replays the rest of the log, and makes everything durable. Returns the last applied position.
+    pub fn finish(mut self) -> Result<Position, TakeError> {
+        self.advance(Index(u64::MAX))?;
+        let store = self.machine.store();
+        let auth = V2Auth::open(store)?;
         let mut batch = store.batch();
-        match what(&entry)? {
-            What::V2(V2::Keys(write, now)) => {
-                if !(entry.index > strict_since && is_of_directory(&v2, &write, now)) {
-                    let _refused_in_etcd_too = v2.apply(&write, now, &mut batch);
-                }
-            }
-            other => v2.pass(own_indexes(&other, &mut users)),
+        self.users.stage(&auth, &mut batch).map_err(TakeError::User)?;
+        self.applier.stage_alarms(&self.machine, &mut batch);
+        store.write(batch)?;
+        store.flush()?;
+        Ok(self.position())
+    }
+
+    fn entry_after(&self, index: Index) -> Result<Option<Entry>, LogError> {
+        self.log.entry(usize::try_from(index.0 - self.snapshot).unwrap_or(usize::MAX))
+    }
+
+    fn version(&self) -> Version {
+        self.database_version.max(self.membership.version())
+    }
+
+    /// Applies an entry to the v2 tree, which includes the members. Returns a v3 request, which does not concern it.
+    fn apply_v2(&mut self, entry: &Entry) -> Result<Option<Box<Internal>>, TakeError> {
+        let request = match request::decode(entry).ok_or(TakeError::Entry(entry.index))? {
+            Request::V3(request) => return Ok(Some(request)),
+            Request::V2(request) => request,
+        };
+        let (store, v2) = (self.machine.store(), self.machine.v2());
+        let mut batch = store.batch();
+        match request {
+            V2::Keys(write, now)
+                if self.version() >= Version::V3_5 && self.updates_directory(&write, now) => {}
+            V2::Keys(write, now) => drop(v2.apply(&write, now, &mut batch)),
+            V2::Users(path, request) => v2.pass(u64::from(self.users.apply(&path, &request))),
+            V2::Cluster => v2.pass(self.membership.apply(entry).ok_or(TakeError::Entry(entry.index))?),
+            V2::Nothing => return Ok(None),
         }
         v2.stage(&mut batch);
         store.write(batch)?;
+        Ok(None)
     }
-    drop(v2);
 
-    let mut machine = Machine::open(Arc::clone(store))?;
-    let term = term.0.max(last_term).max(1);
-    machine.bootstrap(Position { index: Index(done), term: Term(term) }, &[])?;
-    for at in ahead..log.len() {
-        let Some(entry) = log.entry(at)? else { break };
-        version = version_in(&entry).unwrap_or(version);
-        if !go_on(&mut machine, &entry, entry.index > strict_since, &version, &mut users)? {
-            return Err(undecided(folder, entry.index));
+    /// etcd refuses this since 3.5.
+    fn updates_directory(&self, write: &Write, now: Timestamp) -> bool {
+        let Write::Update { path, .. } = write else { return false };
+        let get = Get { path: path.clone(), recursive: false, sorted: false };
+        self.machine.v2().get(&get, now).is_ok_and(|event| event.node.dir)
+    }
+
+    fn command(&self, request: Internal, index: Index) -> Option<(Command, Author)> {
+        let origin = request::Origin {
+            cluster: self.log.identity.cluster,
+            index,
+            version: self.version(),
+            has_peers: self.membership.len() > 1,
+        };
+        let author = request::author(&request);
+        let born = |id| self.machine.leases().get(id).map(|terms| terms.born);
+        Some((request::v3(request, &origin, born)?, author))
+    }
+
+    /// Returns what is left for the state machine to execute.
+    fn replay_v3(&mut self, request: Internal, index: Index) -> Result<Bytes, TakeError> {
+        let Some((command, author)) = self.command(request, index) else { return Ok(Bytes::new()) };
+        let version = self.version();
+        match self.applier.judge(&self.machine, &command, &author, version) {
+            Verdict::Executed => {
+                let rest = self.applier.apply(self.machine.store(), command, index, version)?;
+                Ok(rest.map_or_else(Bytes::new, |command| command.encode_by(&Author::Member)))
+            }
+            Verdict::DependsOnRelease if changes_keys(&self.machine, &command)? => {
+                let text = format!(
+                    "entry {index} is a transaction without full permission, which some patch releases of etcd execute \
+                     and others deny, and the files do not name the release: start that etcd once, stop it with \
+                     SIGTERM, and import again"
+                );
+                Err(TakeError::Io { path: self.log_path.clone(), source: io::Error::other(text) })
+            }
+            Verdict::Refused | Verdict::DependsOnRelease => Ok(Bytes::new()),
         }
     }
-    let auth = V2Auth::open(store)?;
-    let mut batch = store.batch();
-    users.stage(&auth, &mut batch).map_err(TakeError::User)?;
-    machine.v2().stage(&mut batch);
-    store.write(batch)?;
-    store.flush()?;
-    Ok(machine.position())
+
+    /// etcd 3.4 saves its consistent index only with changes of keys, users and roles. So its database can have the
+    /// effects of later entries, up to the next change of keys. Returns the last entry whose effect it has.
+    fn last_in_database(&self) -> Result<Index, TakeError> {
+        let machine = &self.machine;
+        let (mut index, mut last) = (self.position().index, self.position().index);
+        while let Some(entry) = self.entry_after(index)? {
+            index = Index(entry.index);
+            let Some(Request::V3(request)) = request::decode(&entry) else { continue };
+            // These are saved with their index, and hashing a password is slow.
+            if request.user_add.is_some() || request.user_password.is_some() {
+                continue;
+            }
+            let Some((command, author)) = self.command(*request, index) else { continue };
+            let has_effect = match &command {
+                Command::GrantLease { id, .. } => machine.leases().contains(*id),
+                Command::RevokeLeases(leases) => {
+                    !leases.iter().any(|lease| machine.leases().contains(lease.id))
+                }
+                Command::Compact(revision) => u64::try_from(*revision) == Ok(machine.mvcc().compacted().0),
+                Command::Auth(types::AuthChange::Enable) => self.applier.auth().is_enabled(),
+                _ => false,
+            };
+            if has_effect {
+                last = index;
+            } else if self.applier.judge(machine, &command, &author, self.version()) == Verdict::Executed
+                && changes_keys(machine, &command)?
+            {
+                break;
+            }
+        }
+        Ok(last)
+    }
 }
 
-/// Imports the database, which must include entry `snapshot`.
-fn take_database(folder: &EtcdFolder, snapshot: u64, store: &Store) -> Result<Taken, TakeError> {
+/// Opens the database that includes the entry `snapshot`.
+fn database_with(folder: &EtcdFolder, snapshot: u64) -> Result<(PathBuf, File), TakeError> {
     let (path, file) = &folder.database;
-    let reader = Database::open(path, file)?;
-    let database = etcdfile::index_in(&reader)?.0;
-    if database >= snapshot {
-        return Ok(etcdfile::take_etcd(&reader, store)?);
-    }
-    // etcd received the database from another member, but stopped before putting it in place.
-    let path = folder.snap.join(format!("{snapshot:016x}.snap.db"));
-    let file = File::open(&path).map_err(|source| match source.kind() {
-        io::ErrorKind::NotFound => TakeError::Older { database, snapshot, missing: path.clone() },
-        _ => TakeError::Io { path: path.clone(), source },
-    })?;
-    Ok(etcdfile::take_etcd(&Database::open(&path, &file)?, store)?)
-}
-
-/// The index from which on the log was written by etcd 3.5 or later, which refuses to update v2 directories. `term` is
-/// the one in the database, which only these versions have.
-fn strict_since(log: &Log, term: Term) -> Result<u64, TakeError> {
-    if term == Term::default() {
-        return Ok(u64::MAX);
-    }
-    // If older versions have written a part of the log, the cluster's version was raised after it.
-    let mut since = 0;
-    for at in 0..log.len() {
-        let Some(entry) = log.entry(at)? else { break };
-        if matches!(Internal::decode(entry.data), Ok(Internal { cluster_version: Some(_), .. })) {
-            since = entry.index;
-        }
-    }
-    Ok(since)
-}
-
-/// Whether a write updates a directory.
-fn is_of_directory(v2: &V2Store, write: &Write, now: Timestamp) -> bool {
-    let Write::Update { path, .. } = write else { return false };
-    let get = Get { path: path.clone(), recursive: false, sorted: false };
-    v2.get(&get, now).is_ok_and(|event| event.node.dir)
-}
-
-/// The cluster version that an entry sets.
-fn version_in(entry: &Entry) -> Option<String> {
-    Some(Internal::decode(entry.data.clone()).ok()?.cluster_version?.version)
-}
-
-fn undecided(folder: &EtcdFolder, index: u64) -> TakeError {
-    let text = format!(
-        "entry {index} is a transaction without full permission, which some patch releases of etcd execute and others \
-         deny, and the files do not name the release: start that etcd once, stop it with SIGTERM, and import again"
-    );
-    let path = folder.segments.last().cloned().unwrap_or_default();
-    TakeError::Io { path, source: io::Error::other(text) }
-}
-
-/// Applies an entry to the complete state. `strict` means that etcd did not update v2 directories, and `version` is
-/// the cluster's. Returns `false` if it cannot be told whether etcd executed the entry.
-fn go_on(
-    machine: &mut Machine,
-    entry: &Entry,
-    strict: bool,
-    version: &str,
-    users: &mut Users,
-) -> Result<bool, TakeError> {
-    let data = match what(entry)? {
-        What::V2(V2::Keys(write, now)) if strict && is_of_directory(machine.v2(), &write, now) => {
-            Bytes::new()
-        }
-        What::V2(V2::Keys(write, now)) => Command::V2 { write, now }.encode(),
-        What::V3(request) => {
-            let leases = Arc::clone(machine.leases());
-            let author = request.header.as_ref().filter(|header| !header.user.is_empty());
-            let author = author.map_or(Author::Nobody, |header| {
-                Author::User(Identity { user: header.user.clone(), revision: header.auth_revision })
-            });
-            // Requests of etcd itself have no header.
-            let author = if request.header.is_none() { Author::Member } else { author };
-            match request::v3(*request, |id| leases.get(id).map(|terms| terms.born)) {
-                Some(command) => match author_for(machine, &command, author, version) {
-                    Some(author) => command.encode_by(&author),
-                    None => return Ok(false),
-                },
-                None => Bytes::new(),
-            }
-        }
-        other => {
-            machine.v2().pass(own_indexes(&other, users));
-            Bytes::new()
-        }
+    let database = etcdfile::index_in(&Database::open(path, file)?)?.0;
+    // In the second case, etcd received the database from another member, but stopped before putting it in place.
+    let path = if database >= snapshot {
+        path.clone()
+    } else {
+        folder.snap.join(format!("{snapshot:016x}.snap.db"))
     };
-    let entry = OurEntry { index: Index(entry.index), term: Term(entry.term), data, awaited: Vec::new() };
-    machine.apply(std::iter::once(&entry))?;
-    Ok(true)
-}
-
-/// The content of an entry.
-enum What {
-    V2(V2),
-    V3(Box<Internal>),
-    /// An internal change of etcd, with the number of v2 indexes it uses up.
-    Own(u64),
-}
-
-fn what(entry: &Entry) -> Result<What, TakeError> {
-    let bad = |_| TakeError::Entry(entry.index);
-    match entry.kind {
-        0 if entry.data.is_empty() => Ok(What::Own(0)),
-        0 => match Internal::decode(entry.data.clone()) {
-            Ok(Internal { v2: Some(request), .. }) => Ok(What::V2(request::v2(&request))),
-            Ok(request) if request.cluster_version.is_some() || request.member_attributes.is_some() => {
-                Ok(What::Own(1))
-            }
-            Ok(request) => Ok(What::V3(Box::new(request))),
-            Err(_) => {
-                let request = V2Request::decode(entry.data.clone()).map_err(bad)?;
-                Ok(What::V2(request::v2(&request)))
-            }
-        },
-        // A removal uses up two indexes, because etcd also records the removed member.
-        1 => match ConfChange::decode(entry.data.clone()).map_err(bad)?.kind {
-            1 => Ok(What::Own(2)),
-            _ => Ok(What::Own(1)),
-        },
-        _ => Err(TakeError::Entry(entry.index)),
-    }
-}
-
-/// The number of v2 indexes used up by anything except changes of client keys.
-fn own_indexes(what: &What, users: &mut Users) -> u64 {
-    match what {
-        What::V2(V2::Own) => 1,
-        What::V2(V2::Users(path, request)) => u64::from(users.apply(path, request)),
-        What::Own(indexes) => *indexes,
-        What::V2(V2::Keys(..) | V2::Nothing) | What::V3(_) => 0,
+    match File::open(&path) {
+        Ok(file) => Ok((path, file)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound && database < snapshot => {
+            Err(TakeError::Older { database, snapshot, missing: path })
+        }
+        Err(source) => Err(TakeError::Io { path, source }),
     }
 }

@@ -1,5 +1,6 @@
 //! The v2 tree in etcd's snapshot: client keys below `/1`, users and roles below `/2`, internal data below `/0`.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -70,6 +71,15 @@ pub(crate) fn internal_nodes(json: &[u8]) -> Result<BTreeMap<String, String>, Tr
         found.insert(path, node.value);
     }
     Ok(found)
+}
+
+/// A path or value as etcd writes it to a snapshot: each byte that is not UTF-8 becomes a replacement character.
+pub(crate) fn as_in_snapshot(bytes: &[u8]) -> Cow<'_, str> {
+    if let Ok(text) = str::from_utf8(bytes) {
+        return text.into();
+    }
+    let chunks = bytes.utf8_chunks();
+    chunks.flat_map(|chunk| chunk.valid().chars().chain(chunk.invalid().iter().map(|_| '\u{fffd}'))).collect()
 }
 
 fn stage_children(path: &str, node: Node, batch: &mut Batch<'_>) -> Result<(), TreeError> {

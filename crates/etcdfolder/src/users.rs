@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use store::Batch;
-use types::v2auth::{Change, Rights, Role};
+use types::v2auth::{Change, GUEST, Rights, Role};
 use v2auth::V2Auth;
 
 use crate::messages::V2Request;
@@ -48,6 +48,11 @@ impl Users {
         self.nodes.insert(path.to_owned(), value);
     }
 
+    /// The paths and values of users, roles, and the flag that enables them.
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.nodes.iter()
+    }
+
     /// Applies a request, as far as etcd uses such requests here. Returns whether anything changed.
     pub(crate) fn apply(&mut self, path: &str, request: &V2Request) -> bool {
         let is_there = self.nodes.contains_key(path);
@@ -83,6 +88,11 @@ impl Users {
         }
         if self.nodes.get("/enabled").is_some_and(|enabled| enabled == "true") {
             auth.apply(&Change::Enable, batch).result.map_err(|_| "/enabled".to_owned())?;
+            // Enabling creates this role with all rights.
+            let guest = format!("/roles/{GUEST}");
+            if !self.nodes.contains_key(&guest) {
+                auth.apply(&Change::DeleteRole(GUEST.to_owned()), batch).result.map_err(|_| guest)?;
+            }
         }
         Ok(())
     }

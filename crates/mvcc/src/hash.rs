@@ -112,10 +112,22 @@ pub fn hash_stored(
     Ok(Some(hash))
 }
 
+/// Hashes the versions in `moment` that a range can read at some revision, in one pass. Unlike [`hash_stored`], it leaves
+/// out deletions at the compacted revision, which only some releases of etcd keep.
+pub fn hash_readable(moment: &Moment<'_>) -> Result<u32, ReadError> {
+    let [compacted] = numbers::<1, ReadError>(moment, row::META_COMPACTED)?.unwrap_or_default();
+    let mut history = HistoryHash::new(Revision(u64::MAX), Revision(compacted));
+    history.deletions_from = Revision(compacted).next();
+    history.advance::<ReadError>(moment, usize::MAX)?;
+    Ok(history.hash)
+}
+
 /// The hash of the versions up to a revision that a compaction keeps, computed in steps.
 pub(crate) struct HistoryHash {
     until: Revision,
     compacted: Revision,
+    /// Earlier deletions are left out.
+    deletions_from: Revision,
     hash: u32,
     /// The first row of the next step.
     next: Option<Vec<u8>>,
@@ -123,7 +135,7 @@ pub(crate) struct HistoryHash {
 
 impl HistoryHash {
     fn new(until: Revision, compacted: Revision) -> Self {
-        Self { until, compacted, hash: 0, next: None }
+        Self { until, compacted, deletions_from: compacted, hash: 0, next: None }
     }
 
     /// The hash at `target` as it was before the compaction at `target`, if that is still to be recorded. The caller
@@ -173,7 +185,7 @@ impl HistoryHash {
             let kept = position.revision() > self.compacted || !std::mem::replace(&mut met, true);
             if kept && position <= last {
                 let kind = Record::decode(row_key, record)?.kind;
-                if kind != Kind::Deleted || position.revision() >= self.compacted {
+                if kind != Kind::Deleted || position.revision() >= self.deletions_from {
                     self.hash = crc32c::crc32c_append(crc32c::crc32c_append(self.hash, row_key), record);
                 }
             }

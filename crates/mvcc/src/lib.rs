@@ -43,7 +43,7 @@ mod writer;
 pub use check::{Checked, check};
 pub use error::{Damage, OpenError, ReadError, Refusal, SweepError, WriteError};
 pub use events::{Change, Changes, Piece};
-pub use hash::{HashKv, hash_stored};
+pub use hash::{HashKv, hash_readable, hash_stored};
 pub use inventory::Inventory;
 pub use keyspace::{IndexPart, Mvcc, ReadPart, revision_in};
 pub use page::{Page, PageLimits};

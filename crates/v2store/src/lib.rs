@@ -37,7 +37,7 @@ use keyspace::Keyspace;
 pub use load::OpenError;
 pub use row::Damage;
 use row::Rows;
-pub use transfer::{stage_index, stage_node};
+pub use transfer::{each_node, stage_index, stage_node};
 
 /// The index of an empty keyspace. A new single-member etcd uses up three indexes internally before it serves clients.
 pub const INDEX_FIRST: u64 = 3;

@@ -1,0 +1,192 @@
+//! What etcd's chain of appliers does with a v3 request when it replays its log after a restart.
+//!
+//! It differs from Kvorum's state machine in what it refuses. So alarms, users and roles are kept here during an import,
+//! and the state machine only gets the commands that etcd executed, with nothing to refuse them for. A request that
+//! crosses the quota is executed, although its client gets an error; the alarm is a later entry.
+
+use std::collections::BTreeSet;
+
+use apply::{ApplyError, Machine, OpenError};
+use auth::{Auth, RoleRecord};
+use command::Command;
+use mvcc::WriteError;
+use store::{Batch, Store};
+use types::{Alarm, AlarmKind, AuthChange, Author, Index, Permission, TxnOp};
+
+use crate::TakeError;
+use crate::permission::is_permitted;
+use crate::version::Version;
+
+/// What etcd did with a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Executed,
+    Refused,
+    /// Some patch releases execute it, and others do not.
+    DependsOnRelease,
+}
+
+/// The appliers that a request passes.
+#[derive(Clone, Copy, Debug)]
+struct Chain {
+    corrupt: bool,
+    capped: bool,
+    auth: bool,
+}
+
+/// See the module documentation.
+pub(crate) struct Applier {
+    alarms: BTreeSet<Alarm>,
+    chain: Chain,
+    auth: Auth,
+}
+
+impl Chain {
+    /// The chain after a start.
+    fn restored(alarms: &BTreeSet<Alarm>) -> Self {
+        Self { corrupt: has(alarms, AlarmKind::Corrupt), capped: has(alarms, AlarmKind::NoSpace), auth: true }
+    }
+}
+
+impl Applier {
+    /// Takes the alarms out of `machine`, until [`Applier::stage_alarms`].
+    pub(crate) fn open(machine: &Machine) -> Result<Self, TakeError> {
+        let alarms: BTreeSet<Alarm> = machine.alarms().list().into_iter().collect();
+        let store = machine.store();
+        let mut batch = store.batch();
+        for alarm in &alarms {
+            machine.alarms().apply_alarm(false, *alarm, &mut batch);
+        }
+        store.write(batch)?;
+        Ok(Self {
+            chain: Chain::restored(&alarms),
+            alarms,
+            auth: Auth::open(store).map_err(OpenError::Auth)?,
+        })
+    }
+
+    pub(crate) fn stage_alarms(&self, machine: &Machine, batch: &mut Batch<'_>) {
+        for alarm in &self.alarms {
+            machine.alarms().apply_alarm(true, *alarm, batch);
+        }
+    }
+
+    pub(crate) fn auth(&self) -> &Auth {
+        &self.auth
+    }
+
+    pub(crate) fn judge(
+        &self,
+        machine: &Machine,
+        command: &Command,
+        author: &Author,
+        version: Version,
+    ) -> Verdict {
+        let is_refused = match command {
+            Command::Put(_) | Command::GrantLease { .. } => self.chain.corrupt || self.chain.capped,
+            // Nested puts are refused only since 3.5.33, 3.6.14 and 3.7.1. Executing them loses no acknowledged write,
+            // and a client that is told that there is no space cannot count on its request having had no effect.
+            Command::Txn(txn) => {
+                let puts = txn.success.iter().chain(&txn.failure).any(|op| matches!(op, TxnOp::Put(_)));
+                self.chain.corrupt || self.chain.capped && puts
+            }
+            Command::DeleteRange(_) | Command::Compact(_) | Command::RevokeLeases(_) => self.chain.corrupt,
+            _ => false,
+        };
+        if is_refused {
+            return Verdict::Refused;
+        }
+        if !self.chain.auth {
+            return Verdict::Executed;
+        }
+        match is_permitted(&self.auth, machine.leases(), command, author, version) {
+            Some(true) => Verdict::Executed,
+            Some(false) => Verdict::Refused,
+            None => Verdict::DependsOnRelease,
+        }
+    }
+
+    /// Executes a change of alarms, users or roles. Returns any other command.
+    pub(crate) fn apply(
+        &mut self,
+        store: &Store,
+        command: Command,
+        index: Index,
+        version: Version,
+    ) -> Result<Option<Command>, TakeError> {
+        match command {
+            Command::Alarm { raise, member, kind } => {
+                self.apply_alarm(raise, Alarm { member, kind }, version);
+            }
+            Command::Auth(change) => self.apply_auth(store, change, index)?,
+            other => return Ok(Some(other)),
+        }
+        Ok(None)
+    }
+
+    fn apply_alarm(&mut self, raise: bool, alarm: Alarm, version: Version) {
+        let was_raised = has(&self.alarms, alarm.kind);
+        if raise {
+            self.alarms.insert(alarm);
+        } else {
+            self.alarms.remove(&alarm);
+        }
+        if version >= Version::V3_6 {
+            self.chain = Chain::restored(&self.alarms);
+        } else if was_raised != has(&self.alarms, alarm.kind) {
+            // The first alarm of a kind replaces the whole chain, including the check of permissions. Disarming the last
+            // one brings back the normal chain, even if the other kind is still raised.
+            let is = |kind| raise && alarm.kind == kind;
+            self.chain =
+                Chain { corrupt: is(AlarmKind::Corrupt), capped: is(AlarmKind::NoSpace), auth: !raise };
+        }
+    }
+
+    fn apply_auth(&mut self, store: &Store, change: AuthChange, index: Index) -> Result<(), TakeError> {
+        let mut batch = store.batch();
+        if let AuthChange::GrantPermission { role, permission } = &change
+            && let Ok(mut permissions) = self.auth.permissions(role)
+            && is_granted_again(&permissions, permission)
+        {
+            permissions.push(permission.clone());
+            auth::stage_role(RoleRecord { name: role.clone(), permissions }, &mut batch);
+            auth::stage_state(self.auth.is_enabled(), self.auth.revision() + 1, &mut batch);
+            store.write(batch)?;
+            self.auth = Auth::open(store).map_err(OpenError::Auth)?;
+            return Ok(());
+        }
+        let _refused_in_etcd_too = self.auth.apply(change, index, &mut batch);
+        Ok(store.write(batch)?)
+    }
+}
+
+fn has(alarms: &BTreeSet<Alarm>, kind: AlarmKind) -> bool {
+    alarms.iter().any(|alarm| alarm.kind == kind)
+}
+
+/// Whether etcd keeps the earlier permission for the same range: it only replaces the first one with the same key.
+fn is_granted_again(permissions: &[Permission], new: &Permission) -> bool {
+    let mut same_key = permissions.iter().filter(|old| old.key == new.key);
+    same_key.position(|old| old.range_end == new.range_end).is_some_and(|at| at > 0)
+}
+
+/// Whether executing the command would change a key.
+pub(crate) fn changes_keys(machine: &Machine, command: &Command) -> Result<bool, TakeError> {
+    let leases = machine.leases();
+    // It is never published.
+    let mut writer = machine.mvcc().begin();
+    writer.limit_rows(0);
+    let done = match command {
+        Command::Put(put) if !put.lease.is_some() || leases.contains(put.lease) => writer.put(put).map(drop),
+        Command::DeleteRange(delete) => writer.delete_range(delete).map(drop),
+        Command::Txn(txn) => writer.txn_with_leases(txn, &|lease| leases.contains(lease)).map(drop),
+        Command::RevokeLeases(revoked) => {
+            return Ok(revoked.iter().any(|lease| leases.key_count(lease.id) > 0));
+        }
+        _ => Ok(()),
+    };
+    match done {
+        Ok(()) | Err(WriteError::Refused(_)) => Ok(!writer.changes().is_empty()),
+        Err(source) => Err(ApplyError::Mvcc { index: machine.position().index, source }.into()),
+    }
+}
