@@ -1,25 +1,31 @@
-//! Protects against malicious web pages: checks the host names by which this member is addressed, and the origins that
-//! can read its responses.
+//! Protects against malicious web pages: checks the host names by which this member is addressed, the origins that can
+//! read its responses, and those that can use a browser's client certificate.
 //!
 //! Host names are only checked without TLS, because a certificate already verifies them (CVE-2018-1099: a page resolves
-//! its own name to this member). gRPC is not checked, because browsers cannot use it.
+//! its own name to this member). They are not checked for gRPC, which browsers only use with TLS.
 
 use std::collections::BTreeSet;
 
 use http::Request;
 use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, HOST, HeaderMap,
-    HeaderValue, ORIGIN,
+    HeaderName, HeaderValue, ORIGIN,
 };
+
+/// How the page that caused a request is related to its target. Unlike `Origin`, it also comes with images and links.
+const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 const ALLOWED_HEADERS: HeaderValue = HeaderValue::from_static("accept, content-type, authorization");
 const ALLOWED_METHODS: HeaderValue = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
 
-/// The allowed host names and origins.
+/// The allowed host names and origins, and the certificates that are users in the console.
 #[derive(Clone, Debug, Default)]
 pub struct Browsers {
     hosts: Names,
     origins: Names,
+    /// The origins that are listed by name, also beside `*`.
+    named_origins: BTreeSet<String>,
+    certificate_users: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -30,9 +36,62 @@ enum Names {
 }
 
 impl Browsers {
+    /// The text of the response to a request that [`Self::misuses_certificate`].
+    pub const CERTIFICATE_MISUSED: &str = "kvorum: a page of another origin may not use a client certificate, unless \
+                                           --cors names that origin; * does not count";
+
     /// An empty list, or one that contains `*`, allows everything.
     pub fn new(hosts: Vec<String>, origins: Vec<String>) -> Self {
-        Self { hosts: Names::of(hosts), origins: Names::of(origins) }
+        Self {
+            hosts: Names::of(hosts),
+            named_origins: origins.iter().filter(|origin| *origin != "*").cloned().collect(),
+            origins: Names::of(origins),
+            certificate_users: BTreeSet::new(),
+        }
+    }
+
+    /// Lets the console take client certificates with these common names for users. By default it takes none, because
+    /// the certificate may be that of a proxy (CVE-2018-16886).
+    #[must_use]
+    pub fn with_certificate_users(self, names: Vec<String>) -> Self {
+        Self { certificate_users: names.into_iter().collect(), ..self }
+    }
+
+    pub(crate) fn is_certificate_user(&self, name: &str) -> bool {
+        self.certificate_users.contains(name)
+    }
+
+    /// Whether a request must be refused if its connection has a client certificate: a browser sends its certificate
+    /// for every page, and this page is neither the server's own nor of an origin that is listed by name.
+    pub fn misuses_certificate<B>(&self, request: &Request<B>) -> bool {
+        let headers = request.headers();
+        let origin = headers.get(ORIGIN).filter(|origin| !origin.is_empty());
+        let is_other_page = match (headers.get(FETCH_SITE), origin) {
+            (Some(site), _) if site == "same-origin" => false,
+            // Whoever controls the network can forge the page of an http origin, also with this host and port.
+            (None, Some(origin)) => {
+                origin.as_bytes().strip_prefix(b"https://") != Some(host(request).as_bytes())
+            }
+            (Some(_), Some(_)) => true,
+            // With `none`, the user has typed the address.
+            (Some(site), None) => site != "none",
+            (None, None) => false,
+        };
+        is_other_page && !self.names_origin(headers)
+    }
+
+    /// For a proxy: removes what tells the page of a request, if its origin is listed by name. A member then does not
+    /// refuse it for the proxy's certificate.
+    pub fn remove_named_origin(&self, headers: &mut HeaderMap) {
+        if self.names_origin(headers) {
+            headers.remove(ORIGIN);
+            headers.remove(FETCH_SITE);
+        }
+    }
+
+    fn names_origin(&self, headers: &HeaderMap) -> bool {
+        let origin = headers.get(ORIGIN).and_then(|origin| origin.to_str().ok());
+        origin.is_some_and(|origin| self.named_origins.contains(origin))
     }
 
     /// The error text if the request uses a host name that is not allowed.
@@ -87,9 +146,9 @@ impl Names {
 /// that changes the host, but browsers send it only with https or to localhost.
 pub(crate) fn is_same_origin<B>(request: &Request<B>) -> bool {
     let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
-    match header("sec-fetch-site") {
+    match header(FETCH_SITE) {
         Some(site) => site == "same-origin",
-        None => header("origin")
+        None => header(ORIGIN)
             .and_then(|origin| origin.split_once("://"))
             .is_some_and(|(_, own)| own == host(request)),
     }
@@ -128,6 +187,43 @@ fn unknown(host: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_own_pages_and_named_origins_may_use_a_certificate() {
+        let browsers = Browsers::new(Vec::new(), vec!["*".to_owned(), "https://app".to_owned()]);
+        for (site, origin, is_refused) in [
+            (None, None, false),
+            (None, Some(""), false),
+            (Some("none"), None, false),
+            (Some("same-origin"), None, false),
+            // Behind a proxy that changes the host.
+            (Some("same-origin"), Some("https://front"), false),
+            (None, Some("https://member:2379"), false),
+            (Some("cross-site"), Some("https://app"), false),
+            (None, Some("https://app"), false),
+            (Some("cross-site"), None, true),
+            (Some("same-site"), None, true),
+            (Some("same-site"), Some("https://member:8443"), true),
+            (Some("cross-site"), Some("https://member:2379"), true),
+            (Some("none"), Some("chrome-extension://abc"), true),
+            (None, Some("null"), true),
+            (None, Some("*"), true),
+            (None, Some("https://member"), true),
+            (None, Some("http://member:2379"), true),
+            (None, Some("http://app"), true),
+            (None, Some("https://app.example"), true),
+            (None, Some("https://äpp"), true),
+        ] {
+            let mut request = Request::builder().header(HOST, "member:2379");
+            for (name, value) in [(FETCH_SITE, site), (ORIGIN, origin)] {
+                if let Some(value) = value {
+                    request = request.header(name, value.as_bytes());
+                }
+            }
+            let request = request.body(()).expect("a request");
+            assert_eq!(browsers.misuses_certificate(&request), is_refused, "{site:?} {origin:?}");
+        }
+    }
 
     #[test]
     fn a_port_is_no_part_of_a_name() {

@@ -47,11 +47,12 @@ pub use cors::Browsers;
 pub use limits::Limits;
 pub use server::Gateway;
 
-/// gRPC's framing and statuses, and the repair of requests, for the proxies.
+/// gRPC's framing and statuses, the repair of requests, and the console's paths, for the proxies.
 pub mod wire {
     pub use crate::codec::grpc_frame::{Encoding, PREFIX_BYTES, Reader, decode, put, put_prefix};
     pub use crate::codec::grpc_status::{STATUS, status};
     pub use crate::conn::authority::Lenient;
     pub use crate::conn::target::RequestLine;
+    pub use crate::router::is_console_path;
     pub use crate::status::RpcError;
 }

@@ -295,7 +295,8 @@ impl Gateway {
         let session = leave.token().run_until_cancelled(handshake).await.flatten();
         let Some(Session { stream, peer_name }) = session else { return };
         let revoked = tls.revoked(&stream);
-        let connection = Connection { peer_name, is_encrypted: true, ..plain };
+        let has_certificate = stream.get_ref().1.peer_certificates().is_some();
+        let connection = Connection { peer_name, has_certificate, is_encrypted: true, ..plain };
         tokio::select! {
             biased;
             () = Box::pin(self.serve_connection(stream, connection, leave)) => {}
@@ -498,6 +499,10 @@ fn dispatch<'a>(
         }));
     }
     if is_grpc {
+        if connection.has_certificate && shared.browsers.misuses_certificate(&request) {
+            let refusal = RpcError::new(Code::PermissionDenied, Browsers::CERTIFICATE_MISUSED);
+            return Box::pin(std::future::ready(grpc::failure(&refusal)));
+        }
         grpc::answer(shared, request, connection, leave)
     } else {
         Box::pin(async move {

@@ -139,3 +139,11 @@ pub(crate) fn unavailable(headers: &HeaderMap, text: String) -> Response<Body> {
     }
     http_error(StatusCode::SERVICE_UNAVAILABLE, &text)
 }
+
+/// Refuses a request with these headers for good, in its protocol.
+pub(crate) fn forbidden(headers: &HeaderMap, text: &'static str) -> Response<Body> {
+    if is_grpc(headers) {
+        return grpc_error(&RpcError::new(Code::PermissionDenied, text));
+    }
+    http_error(StatusCode::FORBIDDEN, text)
+}

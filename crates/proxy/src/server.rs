@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use client::Transport;
 use gateway::wire::Lenient;
-use gateway::{Limits, Listener};
+use gateway::{Browsers, Limits, Listener};
 use http::{Request, Response, Version};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -43,12 +43,18 @@ const SEND_BUFFER_BYTES_MAX: usize = 64 * 1024;
 pub struct Port {
     listener: Listener,
     tls: Option<Arc<tls::Server>>,
+    browsers: Arc<Browsers>,
 }
 
 impl Port {
     /// A port on which TLS is required if `tls` is given.
     pub fn new(listener: impl Into<Listener>, tls: Option<Arc<tls::Server>>) -> Self {
-        Self { listener: listener.into(), tls }
+        Self { listener: listener.into(), tls, browsers: Arc::default() }
+    }
+
+    /// Lets pages of the origins that `browsers` names use a client certificate. By default, none may.
+    pub(crate) fn with_browsers(self, browsers: &Browsers) -> Self {
+        Self { browsers: Arc::new(browsers.clone()), ..self }
     }
 }
 
@@ -227,7 +233,7 @@ impl Server {
         tokio::spawn(self.0.stop.clone().run_until_cancelled_owned(accepting));
     }
 
-    fn serve_within<H, F>(&self, Port { listener, tls }: Port, slots: Arc<Semaphore>, handler: H)
+    fn serve_within<H, F>(&self, Port { listener, tls, browsers }: Port, slots: Arc<Semaphore>, handler: H)
     where
         H: Fn(Request<Incoming>, Option<IpAddr>) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Response<Body>> + Send + 'static,
@@ -235,15 +241,19 @@ impl Server {
         let shared = Arc::clone(&self.0);
         self.accept_within(listener, slots, move |accepted| {
             let (shared, tls, handler) = (Arc::clone(&shared), tls.clone(), handler.clone());
+            let browsers = Arc::clone(&browsers);
             async move {
                 let Ok((stream, remote)) = accepted.register() else { return };
                 let address = remote.map(|remote| remote.ip());
-                let Some(tls) = tls else { return shared.serve_connection(stream, address, handler).await };
+                let Some(tls) = tls else {
+                    return shared.serve_connection(stream, address, None, handler).await;
+                };
                 let remote = remote.unwrap_or((Ipv4Addr::LOCALHOST, 0).into());
                 let Some(session) = Box::pin(tls.accept_stream(stream, remote)).await else { return };
                 let revoked = tls.revoked(&session.stream);
+                let browsers = session.stream.get_ref().1.peer_certificates().map(|_| browsers);
                 tokio::select! {
-                    () = shared.serve_connection(Box::new(session.stream), address, handler) => {}
+                    () = shared.serve_connection(Box::new(session.stream), address, browsers, handler) => {}
                     () = revoked => {}
                 }
             }
@@ -252,8 +262,14 @@ impl Server {
 }
 
 impl Shared {
-    async fn serve_connection<H, F>(&self, stream: Box<dyn Transport>, address: Option<IpAddr>, handler: H)
-    where
+    /// `browsers` is given if the client has shown a certificate.
+    async fn serve_connection<H, F>(
+        &self,
+        stream: Box<dyn Transport>,
+        address: Option<IpAddr>,
+        browsers: Option<Arc<Browsers>>,
+        handler: H,
+    ) where
         H: Fn(Request<Incoming>, Option<IpAddr>) -> F + Send + Sync + 'static,
         F: Future<Output = Response<Body>> + Send + 'static,
     {
@@ -266,6 +282,9 @@ impl Shared {
             used.store(true, Ordering::Relaxed);
             let answered = (request.version() != Version::HTTP_2).then(|| Arc::clone(&answered));
             let call = match Arc::clone(&calls).try_acquire_owned() {
+                _ if browsers.as_ref().is_some_and(|browsers| browsers.misuses_certificate(&request)) => {
+                    Err(body::forbidden(request.headers(), Browsers::CERTIFICATE_MISUSED))
+                }
                 // Boxed, so that a stream does not keep the memory that its beginning needed.
                 Ok(permit) => Ok((Box::pin(handler(request, address)), permit)),
                 Err(_) => Err(body::unavailable(request.headers(), ReadError::TooMany.to_string())),

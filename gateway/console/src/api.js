@@ -4,7 +4,7 @@ import { fromText, prefixEnd, toUrl } from "./bytes.js";
 
 /** @typedef {import("./bytes.js").Bytes} Bytes */
 /** @typedef {{key: Bytes, value: Bytes, created: string, modified: string, version: number, lease: string}} Pair */
-/** @typedef {{v2: boolean, auth: boolean, certificate: string | null}} Session */
+/** @typedef {{v2: boolean, auth: boolean, certificate: string | null, unlistedCertificate: string | null}} Session */
 /** @typedef {{method?: string, body?: BodyInit, signal?: AbortSignal}} Options */
 
 /** A request that the member has refused, or, with the status 0, not answered. */

@@ -33,23 +33,26 @@ const element = (/** @type {string} */ selector) => /** @type {HTMLElement} */ (
 let shown = new AbortController();
 let hasFailed = false;
 
-/** @param {"v2" | "v3"} api */
-function login(api) {
+/** @param {"v2" | "v3"} api @param {string | null | undefined} unlisted The name of a certificate that is no user. */
+function login(api, unlisted) {
   const name = h("input", { autocomplete: "username", required: true, autocapitalize: "off" });
   const password = h("input", { type: "password", autocomplete: "current-password" });
   const done = () => logIn(api, name.value, password.value).then(render);
   const why = account[api === "v2" ? "basic" : "token"]
     ? "Your login is not valid for this, or no longer."
     : `This cluster requires a user of the ${api} API.`;
-  const fields = [muted(why), field("User", name), field("Password", password), submit("Log in")];
+  const hint = unlisted && muted(`The certificate "${unlisted}" is a user here only if --ui-cert-users lists it.`);
+  const fields = [muted(why), hint, field("User", name), field("Password", password), submit("Log in")];
   return box("narrow", card("Log in", form("stack", done, fields)));
 }
 
-/** @param {unknown} error @param {"v2" | "v3"} api */
-function failure(error, api) {
-  if (error instanceof ApiError && error.needsLogin) return login(api);
+/** @param {unknown} error @param {"v2" | "v3"} api @param {import("./api.js").Session | undefined} known */
+function failure(error, api, known) {
+  const loginForm = () => login(api, known?.unlistedCertificate);
+  if (error instanceof ApiError && error.needsLogin) return loginForm();
   if (error instanceof ApiError && error.isDenied) {
-    const other = button("Log in as another user", () => fill(element("main"), login(api)));
+    const other = button("Log in as another user", () => fill(element("main"), loginForm()));
+    if (error.message.includes("--cors")) return state("Not allowed", error.message);
     return state("Not allowed", "Your roles do not permit this.", other, link("Show my permissions", "access"));
   }
   hasFailed = error instanceof ApiError && error.status === 0;
@@ -96,7 +99,7 @@ async function render() {
     const missing = [state("No such page", "Choose a section above.")];
     content = view ? await view({ params, signal, session: known, reload: render }) : missing;
   } catch (error) {
-    if (!signal.aborted) content = failure(error, name === "v2" || params.api === "v2" ? "v2" : "v3");
+    if (!signal.aborted) content = failure(error, name === "v2" || params.api === "v2" ? "v2" : "v3", known);
   }
   if (signal.aborted) return;
   frame(known, section);

@@ -34,6 +34,8 @@ pub struct Connection {
     pub is_monitor: bool,
     /// Whether the JSON form of v3 is disabled.
     pub is_json_shut: bool,
+    /// Whether the client has shown a certificate, also one that identifies no user.
+    pub(crate) has_certificate: bool,
     /// Whether it serves the web console.
     pub(crate) has_console: bool,
     /// Its activity, once it is being served.

@@ -2,12 +2,14 @@
 //!
 //! INVARIANT: a caller may do here what the same credentials allow over gRPC and v2. A browser sends a client certificate
 //! with the requests of any page, so v3 calls must come from the console's own origin.
+//! INVARIANT: a certificate is a user here only if the operator has listed its name. It may be that of a proxy, and no
+//! header tells a proxy's callers from a browser.
 
 use std::sync::Arc;
 
 use api::{Code, Consistency};
 use http::header::{
-    ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION,
+    ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, ORIGIN,
     REFERRER_POLICY, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
 };
 use http::{Method, Request, Response, StatusCode};
@@ -43,12 +45,27 @@ const HEADERS: [(HeaderName, &str); 5] = [
     (CACHE_CONTROL, "no-store"),
 ];
 
+/// The response to a caller who has nothing but a certificate that is not listed.
+const CERTIFICATE_NOT_LISTED: &str = "kvorum: the console takes a client certificate for a user only if \
+                                      --ui-cert-users lists its common name; log in with a password";
+
+pub(super) fn has_path(path: &[u8]) -> bool {
+    path == b"/ui" || path.starts_with(b"/ui/")
+}
+
+/// Whether a request only opens the console, as a link from another site or member does. That page contains no data.
+pub(super) fn is_link_to_start_page(request: &Request<()>) -> bool {
+    request.method() == Method::GET
+        && matches!(request.uri().path(), "/" | "/ui" | "/ui/")
+        && !request.headers().contains_key(ORIGIN)
+}
+
 /// Whether the request is for the console, or a browser's for the root.
 pub(super) fn is_wanted(path: &str, request: &Request<()>) -> bool {
     let accept = || request.headers().get(ACCEPT).and_then(|accept| accept.to_str().ok());
     let is_browser =
         || request.method() == Method::GET && accept().is_some_and(|all| all.contains("text/html"));
-    path == "/ui" || path.starts_with("/ui/") || path == "/" && is_browser()
+    has_path(path.as_bytes()) || path == "/" && is_browser()
 }
 
 pub(super) async fn answer(
@@ -59,8 +76,12 @@ pub(super) async fn answer(
     connection: &Connection,
     leave: &Shutdown,
 ) -> Response<Body> {
+    let name = connection.peer_name.as_deref().filter(|name| !name.is_empty());
+    let unlisted = name.filter(|name| !shared.browsers.is_certificate_user(name));
+    let peer_name = name.filter(|_| unlisted.is_none()).map(Arc::from);
+    let connection = &Connection { peer_name, ..connection.clone() };
     let mut response = match path.strip_prefix("/ui/api").filter(|rest| rest.starts_with('/')) {
-        Some("/session") => session(shared, connection),
+        Some("/session") => session(shared, connection, unlisted),
         Some(path) if path.starts_with("/v2/") => {
             super::route_v2(shared, path, request, upload, connection, leave).await
         }
@@ -68,6 +89,9 @@ pub(super) async fn answer(
             Code::PermissionDenied,
             "kvorum: this route is only for the console's own pages",
         )),
+        Some(path) if unlisted.is_some() && lacks_token(shared, path, &request) => {
+            json::failure(&RpcError::new(Code::Unauthenticated, CERTIFICATE_NOT_LISTED))
+        }
         Some("/v3/cluster/reports") => {
             reports(shared, &request, connection).await.unwrap_or_else(|error| json::failure(&error))
         }
@@ -96,6 +120,14 @@ pub(super) async fn answer(
     response
 }
 
+/// Whether a v3 call needs a user, and has no token.
+fn lacks_token(shared: &Shared, path: &str, request: &Request<()>) -> bool {
+    let is_anonymous = |metadata: Metadata| metadata.caller(None, None).token.is_none();
+    shared.member.guards()
+        && path != "/v3/auth/authenticate"
+        && Metadata::of_json(request.headers()).is_ok_and(is_anonymous)
+}
+
 /// The target is relative, so that it also works behind a proxy with a path.
 fn redirect() -> Response<Body> {
     let mut response = Response::new(Body::default());
@@ -117,9 +149,13 @@ fn file(name: &str) -> Response<Body> {
 }
 
 /// What the console must know before a login.
-fn session(shared: &Shared, connection: &Connection) -> Response<Body> {
-    let certificate = connection.peer_name.as_deref().filter(|name| !name.is_empty());
-    let session = json!({ "v2": shared.member.v2_enabled(), "auth": shared.member.guards(), "certificate": certificate });
+fn session(shared: &Shared, connection: &Connection, unlisted: Option<&str>) -> Response<Body> {
+    let session = json!({
+        "v2": shared.member.v2_enabled(),
+        "auth": shared.member.guards(),
+        "certificate": connection.peer_name.as_deref(),
+        "unlistedCertificate": unlisted,
+    });
     typed(Body::of(session.to_string()), "application/json")
 }
 

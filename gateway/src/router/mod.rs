@@ -8,12 +8,13 @@ use std::sync::Arc;
 
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, LOCATION};
 use http::{Method, Request, Response, StatusCode, Version};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
 use crate::body::Body;
 use crate::body::request::Upload;
 use crate::body::text::{TEXT, error, not_found};
 use crate::context::{Connection, Shared};
+use crate::cors::Browsers;
 use crate::grpc;
 use crate::json;
 use crate::json::websocket;
@@ -58,6 +59,12 @@ pub(crate) async fn answer(
         && let Some(text) = shared.browsers.misdirected(&request)
     {
         return error(StatusCode::MISDIRECTED_REQUEST, &text);
+    }
+    if connection.has_certificate
+        && shared.browsers.misuses_certificate(&request)
+        && !(connection.has_console && console::is_link_to_start_page(&request))
+    {
+        return error(StatusCode::FORBIDDEN, Browsers::CERTIFICATE_MISUSED);
     }
     // Safe methods, including OPTIONS, change nothing, and the browser does not let the page read the response. But it
     // lets every page use a WebSocket.
@@ -173,6 +180,12 @@ async fn route_v2(
         "/v2/machines" => v2::members::machines(shared, request.method()).await,
         _ => not_found(),
     }
+}
+
+/// Whether the path of a request leads to the console, however it is escaped, and also after a redirect.
+pub fn is_console_path(path: &str) -> bool {
+    let path: Vec<u8> = percent_decode_str(path).collect();
+    console::has_path(&path) || console::has_path(&clean(&path))
 }
 
 /// Decodes a percent-encoded path; `None` if an escape is invalid.

@@ -433,7 +433,8 @@ fn browsers(settings: &Settings) -> Result<gateway::Browsers, ConfigError> {
     };
     match origins.iter().find(|word| !is_origin(word)) {
         Some(word) => Err(ConfigError::Origin(word.clone())),
-        None => Ok(gateway::Browsers::new(words("host-whitelist"), origins)),
+        None => Ok(gateway::Browsers::new(words("host-whitelist"), origins)
+            .with_certificate_users(words("ui-cert-users"))),
     }
 }
 
@@ -569,7 +570,9 @@ fn log(settings: &Settings) -> Result<LogSettings, ConfigError> {
     let debug = yes(settings, "debug") && !settings.is_given("log-level");
     let rotation = yes(settings, "enable-log-rotation").then(|| settings.value("log-rotation-config-json"));
     let rotation = rotation.map(Rotation::parse).transpose().map_err(ConfigError::Rotation)?;
-    if rotation.is_some() && !matches!(outputs[..], [LogOutput::File(_)]) {
+    // etcd also starts without a file, unless the only output is stderr or stdout.
+    let files = outputs.iter().filter(|output| matches!(output, LogOutput::File(_))).count();
+    if rotation.is_some() && (files > 1 || matches!(outputs[..], [LogOutput::Stderr | LogOutput::Stdout])) {
         return Err(ConfigError::RotationNeedsOneFile);
     }
     let format = match settings.value("log-format") {

@@ -56,6 +56,7 @@ pub(crate) fn file_wins(name: &str, file: &Settings, all: &Settings) -> bool {
         | "cipher-suites"
         | "auth-token"
         | "cors"
+        | "ui-cert-users"
         | "host-whitelist"
         | "discovery-cacert" => file.is_given(name) && value != wanted,
         _ => false,

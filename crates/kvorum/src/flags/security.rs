@@ -47,7 +47,16 @@ pub(super) static FLAGS: &[Flag] = &[
         "cors",
         Text,
         "*",
-        "Origins whose web pages may read HTTP responses, as https://host:port; * allows all.",
+        "Origins whose web pages may read HTTP responses, as https://host:port; * allows all.\n\
+         Only origins that are listed by name may use a browser's client certificate.",
+    ),
+    flag(
+        Security,
+        "ui-cert-users",
+        Text,
+        "",
+        "Common names of client certificates that are users in the web console, separated by commas.\n\
+         Others log in with a password. Never list the name of a proxy's certificate.",
     ),
     flag(
         Security,

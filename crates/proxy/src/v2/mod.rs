@@ -1,4 +1,6 @@
 //! The v2 proxy: forwards HTTP requests to the members, which it learns from their peer ports.
+//!
+//! INVARIANT: no request reaches a member's console, which may take the proxy's certificate for a v3 user.
 
 mod cluster;
 mod deadlines;
@@ -9,7 +11,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use gateway::Browsers;
+use gateway::{Browsers, wire};
 use http::header::{self, HeaderName};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
@@ -104,11 +106,11 @@ impl V2Proxy {
             registry: server.registry().clone(),
         });
         for port in ports {
-            let handler = Arc::clone(&handler);
+            let (port, handler) = (port.with_browsers(&handler.browsers), Arc::clone(&handler));
             server.serve(port, move |request, address| Arc::clone(&handler).answer(request, address));
         }
         for port in monitors {
-            let handler = Arc::clone(&handler);
+            let (port, handler) = (port.with_browsers(&handler.browsers), Arc::clone(&handler));
             server.serve_monitors(port, move |path| Arc::clone(&handler).answer_monitor(path));
         }
     }
@@ -120,6 +122,10 @@ impl Handler {
         let empty = |status| body::page(status, "text/plain; charset=utf-8", "");
         let mut response = match (request.method(), request.uri().path()) {
             (_, "/metrics") => return body::own_metrics(&self.registry),
+            (_, path) if wire::is_console_path(path) => body::http_error(
+                StatusCode::NOT_FOUND,
+                "httpproxy: the console is not served through a proxy; open /ui/ at a member",
+            ),
             (method, _) if self.is_readonly && method != Method::GET => {
                 body::http_error(StatusCode::NOT_IMPLEMENTED, "httpproxy: this proxy is read-only")
             }
@@ -133,7 +139,9 @@ impl Handler {
                 response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET"));
                 response
             }
-            _ => self.forward(request, address).await,
+            (_, path) if path.starts_with('/') => self.forward(request, address).await,
+            // A member would read such a target as a URL, with another path than the one that was checked.
+            _ => body::not_found(),
         };
         // The proxy's own list of origins decides.
         response.headers_mut().remove(header::ACCESS_CONTROL_ALLOW_ORIGIN);
@@ -153,7 +161,8 @@ impl Handler {
     }
 
     async fn forward(&self, request: Request<Incoming>, address: Option<IpAddr>) -> Response<Body> {
-        let (started, (head, body)) = (Instant::now(), request.into_parts());
+        let (started, (mut head, body)) = (Instant::now(), request.into_parts());
+        self.browsers.remove_named_origin(&mut head.headers);
         // Clients choose the method, so others are not labels.
         let methods = ["GET", "PUT", "POST", "DELETE", "HEAD"];
         let method = ("method", methods.into_iter().find(|name| head.method == *name).unwrap_or("other"));

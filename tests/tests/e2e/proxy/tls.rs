@@ -208,3 +208,69 @@ fn the_v2_proxy_has_tls_on_both_sides() -> anyhow::Result<()> {
     ensure!(local.http("GET", "/v2/keys/k")?.body_text().contains(r#""value":"1""#));
     local.process.wait_for("give the permissions of this v2 user")
 }
+
+#[test]
+fn cve_2018_16886_the_v2_proxy_does_not_forward_the_console() -> anyhow::Result<()> {
+    let (secured, _member) = Secured::start()?;
+    let peers = std::slice::from_ref(&secured.peer_url);
+    let proxy = Proxy::start(Kind::V2, peers, &words(&secured.server_flags("peer-", "root")))?;
+    let url = format!("http://{}", proxy.address);
+    let get = |version, target| secured.curl(false, &["-i", version, "--request-target", target, &url]);
+    for version in ["--http1.1", "--http2-prior-knowledge"] {
+        for target in [
+            "/ui",
+            "/ui/api/session?x",
+            "/%75i/api/session",
+            "/ui%2Fapi%2fsession",
+            "//ui/api/session",
+            "/./ui/api/session",
+            "/v2/keys/%2e%2e/../ui/api/session",
+            "/ui/api/v2/keys/%zz",
+        ] {
+            let answer = get(version, target)?;
+            ensure!(answer.contains("console is not served through a proxy"), "{version} {target}: {answer}");
+        }
+        ensure!(get(version, "/v2/keys/ui/api")?.contains("Key not found"));
+    }
+    let absolute = format!("{url}/ui/api/session");
+    ensure!(get("--http1.1", &absolute)?.contains("console is not served through a proxy"));
+    // HTTP/2 has no absolute form, so the stream may also be reset.
+    let answer = get("--http2-prior-knowledge", &absolute).unwrap_or_else(|reset| reset.to_string());
+    ensure!(answer.contains("404 page not found") || answer.contains("PROTOCOL_ERROR"), "{answer}");
+    Ok(())
+}
+
+#[test]
+fn other_origins_cannot_use_a_client_certificate_at_proxies() -> anyhow::Result<()> {
+    const MISUSED: &str = "unless --cors names that origin";
+    let (secured, _member) = Secured::start()?;
+    let listener = secured.server_flags("", "nameless");
+    let flags = [secured.client_flags("nameless"), listener.clone()].concat();
+    let grpc = Proxy::start(Kind::Grpc, std::slice::from_ref(&secured.url), &words(&flags))?;
+    let url = format!("https://127.0.0.1:{}", free_port()?);
+    let own = vec![format!("--listen-client-urls={url}"), "--cors=https://app.example".to_owned()];
+    let (peers, peer_flags) =
+        (std::slice::from_ref(&secured.peer_url), secured.server_flags("peer-", "member"));
+    let _v2 = Proxy::start(Kind::V2, peers, &words(&[peer_flags.clone(), listener, own].concat()))?;
+    let plain = Proxy::start(Kind::V2, peers, &words(&peer_flags))?;
+    let (key, range) =
+        (format!("{url}/v2/keys/k"), format!("https://{}/etcdserverpb.KV/Range", grpc.address));
+    let requests: [&[&str]; 5] = [
+        &["-XPUT", "-dvalue=1", &key],
+        &[&format!("{url}/metrics")],
+        &[&format!("https://{}/metrics", grpc.address)],
+        &["-H", "Content-Type: application/grpc", "-d", "", &range],
+        // The member refuses this one, because of the proxy's certificate.
+        &["-XPUT", "-dvalue=1", &format!("http://{}/v2/keys/k", plain.address)],
+    ];
+    for request in requests {
+        for header in ["Origin: https://wiki.example", "Sec-Fetch-Site: cross-site"] {
+            let answer = secured.curl(true, &[&["-i", "-H", header], request].concat())?;
+            ensure!(answer.contains(MISUSED), "{header} {request:?}: {answer}");
+        }
+    }
+    ensure!(secured.curl(true, &[&key])?.contains("Key not found"));
+    let named = ["-H", "Origin: https://app.example", "-H", "Sec-Fetch-Site: cross-site"];
+    ensure!(secured.curl(true, &[&named, requests[0]].concat())?.contains(r#""action":"set""#));
+    Ok(())
+}

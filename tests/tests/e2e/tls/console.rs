@@ -1,36 +1,146 @@
-//! The console's routes take a client certificate for its user, but only from the console's own pages.
+//! Client certificates in browsers: which of them are users in the console, and which pages may use them.
 
-use ::tests::Release;
 use ::tests::etcdctl::found_users;
+use ::tests::{Program, Release, free_port};
 use anyhow::ensure;
 
-use crate::tls::member::{curl, etcdctl, three};
-use crate::tls::serving::stocked;
-use crate::tls::shop::Key;
+use crate::tls::member::{Member, curl, etcdctl, wait_healthy};
+use crate::tls::serving::{solo, stocked};
+use crate::tls::shop::{Key, Shop};
+
+const MISUSED: &str = "unless --cors names that origin";
+const NOT_LISTED: &str = "only if --ui-cert-users lists";
+const OWN_PAGE: &str = "Sec-Fetch-Site: same-origin";
+
+fn member(shop: &Shop, flags: &[&str]) -> anyhow::Result<Member> {
+    let flags: Vec<String> = flags.iter().map(ToString::to_string).collect();
+    let member = solo(shop, &Program::kvorum()?, &flags)?;
+    wait_healthy(shop, &member)?;
+    Ok(member)
+}
+
+/// The head and the body of the response.
+fn ask(shop: &Shop, name: &str, headers: &[&str], request: &[&str]) -> anyhow::Result<String> {
+    let headers = headers.iter().flat_map(|header| ["-H", header]);
+    let arguments: Vec<&str> = headers.chain(["-i"]).chain(request.iter().copied()).collect();
+    Ok(curl(shop, Some(name), &arguments)?.body)
+}
 
 #[test]
-fn certificate_counts_for_the_own_origin_only() -> anyhow::Result<()> {
+fn listed_certificate_is_a_user_for_the_own_origin_only() -> anyhow::Result<()> {
     let shop = stocked()?;
-    shop.sign("ca", "ana", "client", &[""], Key::Ecdsa)?;
-    let members = three(&shop, &["--bcrypt-cost=4"])?;
-    let url = members[0].url();
+    for name in ["ana", "root"] {
+        shop.sign("ca", name, "client", &[""], Key::Ecdsa)?;
+    }
+    let flags = ["--bcrypt-cost=4", "--ui-cert-users=client, ana,*", "--cors=https://app.example"];
+    let member = member(&shop, &flags)?;
+    let url = member.url();
     found_users(|words| etcdctl(&shop, Release::ALL[0], &url, words).map(drop))?;
     let own = format!("Origin: {url}");
     // The keys are "key-" and "other".
     for (name, header, path, key, expected) in [
         ("ana", own.as_str(), "kv/range", "a2V5LQ==", "\"header\""),
-        ("ana", "Sec-Fetch-Site: same-origin", "kv/range", "a2V5LQ==", "\"header\""),
+        ("ana", OWN_PAGE, "kv/range", "a2V5LQ==", "\"header\""),
         ("ana", &own, "kv/range", "b3RoZXI=", "permission denied"),
         ("ana", &own, "cluster/reports", "", "\"applied\""),
-        ("ana", "Origin: https://example.com", "kv/range", "a2V5LQ==", "only for the console's own pages"),
-        ("ana", "Sec-Fetch-Site: same-site", "kv/range", "a2V5LQ==", "only for the console's own pages"),
+        ("ana", "Origin: https://app.example", "kv/range", "a2V5LQ==", "only for the console's own pages"),
+        ("ana", "Sec-Fetch-Site: same-site", "kv/range", "a2V5LQ==", MISUSED),
         ("ana", "Accept: */*", "kv/range", "a2V5LQ==", "only for the console's own pages"),
         ("client", &own, "kv/range", "a2V5LQ==", "permission denied"),
+        ("root", &own, "kv/range", "a2V5LQ==", NOT_LISTED),
     ] {
-        let request =
-            ["-H", header, &format!("{url}/ui/api/v3/{path}"), "-d", &format!(r#"{{"key":"{key}"}}"#)];
-        let answer = curl(&shop, Some(name), &request)?;
-        ensure!(answer.body.contains(expected), "{name} {header} {path}: {answer:?}");
+        let request = [&format!("{url}/ui/api/v3/{path}"), "-d", &format!(r#"{{"key":"{key}"}}"#)];
+        let answer = ask(&shop, name, &[header], &request)?;
+        ensure!(answer.contains(expected), "{name} {header} {path}: {answer}");
     }
+    Ok(())
+}
+
+#[test]
+fn cve_2018_16886_unlisted_certificate_is_no_user_in_the_console() -> anyhow::Result<()> {
+    let shop = stocked()?;
+    shop.sign("ca", "root", "client", &[""], Key::Ecdsa)?;
+    let member = member(&shop, &["--bcrypt-cost=4"])?;
+    let url = member.url();
+    let call = |path: &str, header: &str, body: &str| {
+        let target = format!("{url}/ui/api/v3/{path}");
+        anyhow::Ok(curl(&shop, Some("root"), &["-H", OWN_PAGE, "-H", header, &target, "-d", body])?.body)
+    };
+    ensure!(call("kv/range", "X: y", r#"{"key":"YQ=="}"#)?.contains("revision"), "without authentication");
+    found_users(|words| etcdctl(&shop, Release::ALL[0], &url, words).map(drop))?;
+    for path in ["kv/range", "auth/user/list", "watch", "maintenance/snapshot", "cluster/reports"] {
+        let answer = call(path, "X: y", "{}")?;
+        ensure!(answer.contains(NOT_LISTED), "{path}: {answer}");
+    }
+    for header in ["Authorization;", "Authorization: Bearer", "Grpc-Metadata-Token: x", "Grpc-Timeout: x"] {
+        let answer = call("auth/user/list", header, "{}")?;
+        ensure!(answer.contains("\"code\"") && !answer.contains("\"users\""), "{header}: {answer}");
+    }
+    let session = ask(&shop, "root", &[], &[&format!("{url}/ui/api/session")])?;
+    ensure!(session.contains(r#""certificate":null"#) && session.contains(r#""unlistedCertificate":"root""#));
+
+    let login = call("auth/authenticate", "X: y", r#"{"name":"ana","password":"word"}"#)?;
+    let login: serde_json::Value = serde_json::from_str(&login)?;
+    let token = format!("Authorization: {}", login["token"].as_str().unwrap_or_default());
+    ensure!(call("kv/range", &token, r#"{"key":"a2V5LQ=="}"#)?.contains("revision"));
+    ensure!(call("auth/user/list", &token, "{}")?.contains("permission denied"));
+
+    // `/v2` itself takes the name, as in etcd.
+    let v2 = |request: &[&str]| ask(&shop, "root", &[OWN_PAGE], request);
+    v2(&["-XPUT", &format!("{url}/v2/auth/users/root"), "-d", r#"{"user":"root","password":"secret"}"#])?;
+    v2(&["-XPUT", &format!("{url}/v2/auth/enable")])?;
+    ensure!(v2(&[&format!("{url}/v2/auth/users")])?.contains(r#""user":"root""#));
+    let answer = v2(&[&format!("{url}/ui/api/v2/auth/users")])?;
+    ensure!(answer.contains("Insufficient credentials"), "{answer}");
+    Ok(())
+}
+
+#[test]
+fn cve_2018_1098_other_origins_cannot_use_a_client_certificate() -> anyhow::Result<()> {
+    let shop = stocked()?;
+    let metrics = format!("https://127.0.0.1:{}", free_port()?);
+    // Certificates are required, but name no users.
+    let flags = ["--client-cert-auth=false", "--cors=*,https://app.example"];
+    let member = member(&shop, &[&flags[..], &[&format!("--listen-metrics-urls={metrics}")]].concat())?;
+    let at = |path: &str| format!("{}{path}", member.url());
+    let put = r#"{"key":"YQ==","value":"Yg=="}"#;
+    let socket = ["--http1.1", "-H", "Connection: Upgrade", "-H", "Upgrade: websocket"];
+    let grpc = ["--http2", "-H", "Content-Type: application/grpc", "-d", ""];
+    let requests: [(&[&str], String); 12] = [
+        (&["-d", put], at("/v3/kv/put")),
+        (&["--http1.1", "-d", put], at("/v3beta/kv/put")),
+        (&["-d", "value=1"], at("/v2/keys/queue")),
+        (&["-d", "value=1"], at("/ui/api/v2/keys/queue")),
+        (&["-XOPTIONS"], at("/v2/keys/queue")),
+        (&[], at("/v2/keys/")),
+        (&[], at("/v2/members")),
+        (&[], at("/ui/api/session")),
+        (&[], at("/metrics")),
+        (&[], format!("{metrics}/metrics")),
+        (&socket, at("/v3/watch")),
+        (&grpc, at("/etcdserverpb.KV/Put")),
+    ];
+    let send_all = |headers: &[&str], is_refused: bool| {
+        for (options, url) in &requests {
+            let answer = ask(&shop, "client", headers, &[options, &[url.as_str()][..]].concat())?;
+            ensure!(answer.starts_with("HTTP/"), "{headers:?} {url}: {answer}");
+            ensure!(answer.contains(MISUSED) == is_refused, "{headers:?} {url}: {answer}");
+        }
+        Ok(())
+    };
+    send_all(&["Origin: http://wiki.example", "Sec-Fetch-Site: cross-site"], true)?;
+    send_all(&["Origin: null"], true)?;
+    send_all(&["Sec-Fetch-Site: same-site"], true)?;
+    send_all(&[&format!("Origin: {}", member.url().replace("https", "http"))], true)?;
+    ensure!(!ask(&shop, "client", &[], &[&at("/v2/keys/")])?.contains("queue"));
+    ensure!(!ask(&shop, "client", &[], &[&at("/v3/kv/range"), "-d", r#"{"key":"YQ=="}"#])?.contains("kvs"));
+
+    send_all(&["Origin: https://app.example", "Sec-Fetch-Site: cross-site"], false)?;
+    send_all(&[&format!("Origin: {}", member.url())], false)?;
+    send_all(&["Sec-Fetch-Site: none"], false)?;
+    // Node.js sends this.
+    send_all(&["Sec-Fetch-Mode: cors"], false)?;
+    let link = ["Sec-Fetch-Site: cross-site", "Sec-Fetch-Mode: navigate", "Accept: text/html"];
+    ensure!(ask(&shop, "client", &link, &["-L", &at("/")])?.contains("main.js"), "a link opens the console");
     Ok(())
 }
