@@ -45,6 +45,12 @@ impl Rotation {
     /// Parses etcd's JSON.
     pub fn parse(json: &str) -> Result<Self, String> {
         let map: Map<String, Value> = serde_json::from_str(json).map_err(|error| error.to_string())?;
+        // Go ignores the case of keys, and null. etcd replaces the file name by that in `--log-outputs`.
+        let map: Map<String, Value> = map
+            .into_iter()
+            .map(|(name, value)| (name.to_ascii_lowercase(), value))
+            .filter(|(name, value)| name != "filename" && !value.is_null())
+            .collect();
         let known = ["maxsize", "maxage", "maxbackups", "localtime", "compress"];
         if let Some(name) = map.keys().find(|name| !known.contains(&name.as_str())) {
             return Err(format!("unknown key {name:?}; valid keys are {}", known.join(", ")));
@@ -206,6 +212,9 @@ mod tests {
         let rotation = Rotation::parse(r#"{"maxage": 2, "maxbackups": 3, "compress": true}"#).expect("valid");
         assert_eq!((rotation.age_max, rotation.backups_max), (Some(DAY * 2), Some(3)));
         assert!(rotation.compress && !rotation.local_time && rotation.file_bytes_max == 100 << 20);
+        let as_in_go =
+            r#"{"Filename": "a", "MaxAge": 2, "maxBackups": 3, "maxsize": null, "Compress": true}"#;
+        assert_eq!(Rotation::parse(as_in_go), Ok(rotation));
         for (json, words) in [
             ("{", "EOF while parsing"),
             (r#"{"size": 1}"#, "unknown key \"size\""),

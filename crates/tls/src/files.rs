@@ -32,8 +32,8 @@ impl Stamp {
 
 /// All certificates in a file. There is at least one.
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let bytes = read_pem(path)?;
-    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
+    let text = read_pem(path)?;
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     let (certificates, reason) = match parsed {
         Ok(certificates) => (certificates, String::new()),
         Err(error) => (Vec::new(), format!(": {error}")),
@@ -46,8 +46,8 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
 
 /// The first private key in a file. Other items before it, such as curve parameters, are skipped.
 pub(crate) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let bytes = read_pem(path)?;
-    PrivateKeyDer::from_pem_slice(&bytes).map_err(|error| {
+    let text = read_pem(path)?;
+    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
         let reason = match error {
             rustls::pki_types::pem::Error::NoItemsFound => String::new(),
             // These errors tell the position, and nothing of the content.
@@ -70,15 +70,17 @@ pub(crate) fn check_privacy(path: &Path) {
 }
 
 /// Editors on Windows begin a file with a byte order mark, and `cat` joins such files.
-fn read_pem(path: &Path) -> Result<Vec<u8>, TlsError> {
-    Ok(String::from_utf8_lossy(&read(path)?).replace('\u{feff}', "").into_bytes())
+pub(crate) fn read_pem(path: &Path) -> Result<String, TlsError> {
+    Ok(String::from_utf8_lossy(&read(path)?).replace('\u{feff}', ""))
 }
 
+/// The content of a file, in UTF-8 if it is text. DER, and PEM with comments in other encodings, stay as they are.
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     let refused = |source| TlsError::Read { path: path.to_owned(), source };
     let size = fs::metadata(path).map_err(refused)?.len();
     if size > FILE_BYTES_MAX {
         return Err(refused(std::io::Error::other(format!("larger than {FILE_BYTES_MAX} bytes"))));
     }
-    fs::read(path).map_err(refused)
+    let bytes = fs::read(path).map_err(refused)?;
+    Ok(stdx::decode_text(&bytes).map_or(bytes, String::into_bytes))
 }

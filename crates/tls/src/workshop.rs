@@ -129,8 +129,7 @@ fn found(pair: &Pair, order: &Order) -> Result<Issuer<'static, KeyPair>, TlsErro
             shown.subject
         )));
     }
-    let text =
-        fs::read_to_string(&pair.key).map_err(|source| TlsError::Read { path: pair.key.clone(), source })?;
+    let text = files::read_pem(&pair.key)?;
     let key = KeyPair::from_pem(&text).map_err(refused)?;
     let fits = der.is_some_and(|der| {
         let public = key.public_key_raw();

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use auth::tokens::{Options, SetUpError, Signer, Simple, Tokens};
+use auth::tokens::{Method, Options, SetUpError, Signer, Simple, Tokens};
 
 use crate::config::Config;
 
@@ -40,6 +40,13 @@ pub(crate) fn tokens(config: &Config) -> Result<Tokens, AuthError> {
     if !options.unknown.is_empty() {
         tracing::warn!(keys = options.unknown.join(","), "unknown JWT options");
     }
+    let is_secret = matches!(options.method, Method::Hs256 | Method::Hs384 | Method::Hs512);
+    // Every byte of a shared secret counts. The other keys are PEM.
+    let read = |path| {
+        read(path).map(|bytes| {
+            if is_secret { bytes } else { stdx::decode_text(&bytes).map_or(bytes, String::into_bytes) }
+        })
+    };
     let public = options.public_key.as_deref().map(read).transpose()?;
     let private = options.private_key.as_deref().map(read).transpose()?;
     if let Some(path) = &options.private_key {

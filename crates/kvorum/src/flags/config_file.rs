@@ -13,6 +13,9 @@ use crate::flags::{Flag, Kind};
 /// Maximum size of a configuration file, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
+/// What ends a line, and so a comment, in YAML 1.1.
+const LINE_BREAKS: [char; 5] = ['\n', '\r', '\u{85}', '\u{2028}', '\u{2029}'];
+
 /// A key in the sample file of etcd 3.3.
 const PEER_AUTH_OF_3_3: &str = "peer-client-cert-auth";
 
@@ -139,7 +142,7 @@ impl Settings {
         if length > FILE_BYTES_MAX {
             return Err(FileError::TooLarge(path));
         }
-        let text = decode(std::fs::read(&path).map_err(refused)?).map_err(refused)?;
+        let text = stdx::decode_text(&std::fs::read(&path).map_err(refused)?).map_err(refused)?;
         self.take_file(&path, &text)
     }
 
@@ -257,22 +260,11 @@ fn tree(path: &str, text: &str) -> Result<Option<serde_norway::Mapping>, FileErr
     }
 }
 
-/// The text of a file in UTF-8, or in UTF-16 with a byte order mark, as PowerShell writes it.
-fn decode(bytes: Vec<u8>) -> std::io::Result<String> {
-    let unit = match bytes[..] {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8(bytes).map_err(std::io::Error::other),
-    };
-    let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
-    String::from_utf16(&units).map_err(std::io::Error::other)
-}
-
 /// Parses YAML as etcd does: with merge keys and a closing `---`, and of two equal keys the last one counts.
 fn yaml(text: &str) -> Result<Value, serde_norway::Error> {
     let is_filler =
         |line: &&str| matches!(line.split('#').next().map(str::trim_end), Some("" | "---" | "..."));
-    let filler: usize = text.split_inclusive('\n').rev().take_while(is_filler).map(str::len).sum();
+    let filler: usize = text.split_inclusive(LINE_BREAKS).rev().take_while(is_filler).map(str::len).sum();
     let mut value =
         serde_norway::to_value(serde_norway::from_str::<serde_json::Value>(&text[..text.len() - filler])?)?;
     value.apply_merge()?;

@@ -44,7 +44,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "enable-log-rotation",
         Bool,
         "false",
-        "Rotate the log file. Requires a single file path in --log-outputs.",
+        "Rotate the log file. Requires one file path in --log-outputs; stderr and stdout may be beside it.",
     ),
     flag(
         Logging,

@@ -330,8 +330,14 @@ fn the_log_is_what_the_flags_say() {
     assert_eq!(read.outputs, [telemetry::LogOutput::Stdout, telemetry::LogOutput::Journal]);
     let read = config("--enable-log-rotation --log-outputs=/a.log").expect("valid").log;
     assert_eq!(read.rotation.map(|rotation| rotation.file_bytes_max), Some(100 << 20));
-    let refused = config("--enable-log-rotation").expect_err("rotation without a file");
-    assert!(refused.starts_with("--log-outputs requires a single file path"), "{refused}");
+    for outputs in ["stderr,/a.log", "a.log,stdout,stderr", "stderr,stdout", "systemd/journal"] {
+        let read = config(&format!("--enable-log-rotation --log-outputs={outputs}")).expect(outputs).log;
+        assert!(read.rotation.is_some() && read.outputs.len() == outputs.split(',').count(), "{outputs}");
+    }
+    for outputs in ["default", "stderr", "stdout", "/a.log,/b.log", "stderr,/a.log,/a.log"] {
+        let refused = config(&format!("--enable-log-rotation --log-outputs={outputs}")).expect_err(outputs);
+        assert!(refused.starts_with("--log-outputs requires a single file path"), "{refused}");
+    }
     let line = "--enable-log-rotation --log-outputs=/a.log --log-rotation-config-json={\"x\":1}";
     assert!(config(line).is_err_and(|error| error.contains("unknown key \"x\"")));
 }

@@ -228,6 +228,8 @@ fn variable_cannot_replace_existing_data_by_an_empty_directory() {
 fn yaml_is_read_as_people_and_templates_write_it() {
     for text in [
         "\u{feff}name: a\nquota-backend-bytes: 8000000000",
+        "# first\rname: a\rquota-backend-bytes: 8000000000\r---\r",
+        "name: a\n# pasted\u{2028}quota-backend-bytes: 8000000000\n",
         "name: a\r\nquota-backend-bytes: 8e+09\r\n",
         "---\nname: a\nquota-backend-bytes: 8_000_000_000\n---\n# the end\n",
         "x-base: &base\n  name: a\n  quota-backend-bytes: 1\n<<: *base\nquota-backend-bytes: 8000000000",
@@ -239,6 +241,27 @@ fn yaml_is_read_as_people_and_templates_write_it() {
         assert_eq!(read, plain, "{text:?}");
     }
     assert!(refusal("name: a\n---\nname: b").contains("more than one document"));
+}
+
+#[test]
+fn encoding_and_line_ends_of_a_file_do_not_matter() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let read = |name: &str, bytes: &[u8]| {
+        let path = folder.path().join(name);
+        std::fs::write(&path, bytes).expect("written");
+        let words = [format!("--config-file={}", path.display())];
+        let Ok(Wish::Run(mut settings)) = parse(words, []) else { panic!("not a member") };
+        settings.read_file().map(|()| settings.value("name").to_owned()).map_err(|error| error.to_string())
+    };
+    for (name, clean) in [("a.yml", "# first\nname: ä\n"), ("a.toml", "# first\nname = 'ä'\n")] {
+        for text in ["\r", "\r\n"].map(|end| clean.replace('\n', end)) {
+            let utf_16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            for bytes in [text.as_bytes(), &utf_16, &[b"\xff\xfe", &utf_16[..]].concat()] {
+                assert_eq!(read(name, bytes).as_deref(), Ok("ä"), "{bytes:?}");
+            }
+        }
+    }
+    assert!(read("a.yml", b"#\nname: \xe4").is_err_and(|error| error.contains("line 2 is not valid UTF-8")));
 }
 
 #[test]

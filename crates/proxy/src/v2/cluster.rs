@@ -52,7 +52,8 @@ impl ClusterFile {
             if !self.exists() {
                 return Ok(None);
             }
-            let mut content: serde_json::Map<_, _> = serde_json::from_slice(&fs::read(&self.0)?)?;
+            let mut content: serde_json::Map<_, _> =
+                serde_json::from_str(&stdx::decode_text(&fs::read(&self.0)?)?)?;
             Ok(Some(serde_json::from_value(content.remove("PeerURLs").unwrap_or_default())?))
         };
         read().map_err(|source| ClusterFileError { path: self.0.clone(), source })

@@ -174,12 +174,68 @@ fn a_file_that_is_damaged_or_not_whole_is_refused() -> anyhow::Result<()> {
     }
     // What editors and Git do to a file is no damage.
     let crlf = whole.replace('\n', "\r\n");
-    for text in [format!("\u{feff}{crlf}\r\n"), crlf, format!("{whole}\n \n"), whole.trim_end().to_owned()] {
+    let utf_16 = format!("\u{feff}{crlf}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let texts = [
+        format!("\u{feff}{crlf}\r\n"),
+        crlf,
+        whole.replace('\n', "\r"),
+        format!("\n{}", whole.replace('\n', " \n\n")),
+        whole.trim_end().to_owned(),
+    ];
+    for text in texts.map(String::into_bytes).into_iter().chain([utf_16]) {
         let path = folder.path().join("file");
         fs::write(&path, &text)?;
         let imported = member.run(&["import", &path.display().to_string()])?;
         ensure!(imported.status.success() && client.get("torn/0")?.is_some(), "{text:?}: {imported:?}");
         client.delete("torn/0")?;
     }
+    member.done()
+}
+
+#[test]
+fn edited_export_is_imported_with_the_flag_that_the_error_names() -> anyhow::Result<()> {
+    let member = TestMember::start()?;
+    let client = member.client()?;
+    for key in ["app/changed", "app/kept", "app/removed", "other"] {
+        client.put(key, "old")?;
+    }
+    let whole = stdout(&member.run(&["export", "--prefix", "app/"])?);
+    let [head, changed, kept, _, end] = whole.lines().collect::<Vec<_>>()[..] else {
+        anyhow::bail!("{whole}")
+    };
+    let changed = changed.replace("old", "new");
+    let folder = tempfile::tempdir()?;
+    let path = folder.path().join("file").display().to_string();
+    let import = |lines: &[&str], flags: &[&str]| {
+        fs::write(&path, lines.join("\n"))?;
+        member.run(&[&["import", "--delete", &path], flags].concat())
+    };
+    let edited = [head, &changed, "", kept, end, r#"{"key": "app/added", "value": "1"}"#];
+    let refused = import(&edited, &[])?;
+    ensure!(
+        refused.status.code() == Some(3) && stderr(&refused).contains("add --skip-hash-check"),
+        "{refused:?}"
+    );
+    for (lines, reason) in [
+        ([head, &changed, kept, ""], "its last line is missing"),
+        ([head, &changed, &changed, end], "lines 2 and 3 have the same key"),
+        ([r#"{"kvorumExport":1}"#, &changed, kept, end], "line 1: the prefix is missing"),
+        ([head, &changed, r#"{"key":"app/n","value":1}"#, end], "line 3: the value must be a string"),
+        ([head, &changed, r#"{"key":"app/n","value":"","valueBase64":"/w=="}"#, end], "remove one"),
+    ] {
+        let refused = import(&lines, &["--skip-hash-check"])?;
+        ensure!(
+            refused.status.code() == Some(3) && stderr(&refused).contains(reason),
+            "{reason}: {refused:?}"
+        );
+    }
+    let pipe = folder.path().join("pipe").display().to_string();
+    ensure!(std::process::Command::new("mkfifo").arg(&pipe).status()?.success());
+    ensure!(stderr(&member.run(&["import", "--delete", &pipe])?).contains("must be a regular file"));
+
+    let done = import(&edited, &["--skip-hash-check"])?;
+    ensure!(stdout(&done) == "1 created, 1 updated, 1 deleted, 1 unchanged\n", "{done:?}");
+    let all = stdout(&member.run(&["get", "", "--prefix"])?);
+    ensure!(all == "app/added\n1\napp/changed\nnew\napp/kept\nold\nother\nold\n", "{all}");
     member.done()
 }

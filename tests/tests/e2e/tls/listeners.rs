@@ -102,9 +102,12 @@ fn x509_v1_certificates_are_verified_like_any_other() -> anyhow::Result<()> {
         shop.path("saved.pem"),
         format!("\u{feff}{}", fs::read_to_string(shop.path("ca.pem"))?.replace('\n', "\r\n")),
     )?;
+    // As `>` of PowerShell saves it.
+    let list = format!("\u{feff}{}", shop.openssl(&["crl", "-inform", "DER", "-in", "crl.der"])?);
+    fs::write(shop.path("saved.crl"), list.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>())?;
     let member = single(&shop, |_| {
         vec![
-            format!("--client-crl-file={}", shop.word("crl.der")),
+            format!("--client-crl-file={}", shop.word("saved.crl")),
             format!("--trusted-ca-file={}", shop.word("saved.pem")),
         ]
     })?;

@@ -10,6 +10,7 @@ use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{Compare, RequestOp, ResponseOp, TxnRequest, TxnResponse};
 use serde_json::Value;
+use stdx::LineDecoder;
 
 use crate::commands::kv::del;
 use crate::commands::kv::get;
@@ -40,30 +41,28 @@ impl Txn {
         }
         let prompt = |words: &str| if self.interactive { print_line(words) } else { Ok(()) };
         prompt("compares:")?;
-        let compare = part(compare)?;
+        let input = &mut LineDecoder::default();
+        let compare = part(input, compare)?;
         prompt("success requests (get, put, del):")?;
-        let success = part(operation)?;
+        let success = part(input, operation)?;
         prompt("failure requests (get, put, del):")?;
-        let failure = part(operation)?;
+        let failure = part(input, operation)?;
         session.show(&session.call(TxnRequest { compare, success, failure }).await?)
     }
 }
 
 /// Reads lines up to an empty one. Does not lock stdin meanwhile, since `put` may read a value from it.
-fn part<T>(read: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, Failure> {
+fn part<T>(input: &mut LineDecoder, read: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, Failure> {
     let invalid = |reason: String| Failure::new(exit::INVALID_INPUT, reason);
     let mut items = Vec::new();
     loop {
-        let mut line = String::new();
-        let taken = io::stdin().read_line(&mut line).map_err(|error| match error.kind() {
+        let taken = input.read_line(&mut io::stdin().lock()).map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData => {
                 invalid("a line is not valid UTF-8: write other bytes in quotes, as \"\\xff\"".to_owned())
             }
             _ => invalid(error.to_string()),
         });
-        if taken? == 0 {
-            return Err(invalid("EOF".to_owned()));
-        }
+        let line = taken?.ok_or_else(|| invalid("EOF".to_owned()))?;
         let line = line.trim();
         if line.is_empty() {
             return Ok(items);

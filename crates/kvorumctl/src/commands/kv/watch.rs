@@ -213,8 +213,9 @@ fn kind(event: &Event) -> &'static str {
 fn lines() -> mpsc::Receiver<String> {
     let (sender, lines) = mpsc::channel(LINES_MAX);
     thread::spawn(move || {
-        for line in io::stdin().lines().map_while(Result::ok) {
-            if sender.blocking_send(line).is_err() {
+        let mut input = stdx::LineDecoder::default();
+        while let Ok(Some(line)) = input.read_line(&mut io::stdin().lock()) {
+            if sender.blocking_send(line.trim_end_matches('\n').to_owned()).is_err() {
                 return;
             }
         }

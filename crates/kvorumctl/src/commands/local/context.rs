@@ -80,21 +80,33 @@ impl Contexts {
     /// Reads the file. A missing file is treated as empty.
     pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
         let failed = |reason: String| Failure::io(format!("{}: {reason}", path.display()));
-        let text = match fs::read_to_string(path) {
+        let text = match fs::read(path).and_then(|bytes| stdx::decode_text(&bytes)) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Self::default()),
             Err(error) => return Err(failed(error.to_string())),
         };
         let value: Value = serde_json::from_str(&text).map_err(|error| failed(error.to_string()))?;
-        let flags = |flags: &Value| -> BTreeMap<String, String> {
-            let flags = flags.as_object().into_iter().flatten();
-            flags.filter_map(|(flag, value)| Some((flag.clone(), value.as_str()?.to_owned()))).collect()
+        Self::parse(&value).map_err(failed)
+    }
+
+    /// A value that is skipped could send a command to another cluster, so every other form is an error.
+    fn parse(file: &Value) -> Result<Self, String> {
+        let object = |value: &Value, what: &str| match value {
+            Value::Object(object) => Ok(object.clone()),
+            Value::Null => Ok(Map::new()),
+            _ => Err(format!("{what} must be an object")),
         };
-        let all = value["contexts"].as_object().into_iter().flatten();
-        Ok(Self {
-            current: value["current"].as_str().map(str::to_owned),
-            all: all.map(|(name, kept)| (name.clone(), flags(kept))).collect(),
-        })
+        object(file, "the content")?;
+        let mut all = BTreeMap::new();
+        for (name, flags) in object(&file["contexts"], "\"contexts\"")? {
+            let mut texts = BTreeMap::new();
+            for (flag, value) in object(&flags, &format!("the context {name:?}"))? {
+                let text = flag_text(&value, &format!("{flag:?} of the context {name:?}"))?;
+                texts.extend(text.map(|text| (flag, text)));
+            }
+            all.insert(name, texts);
+        }
+        Ok(Self { current: flag_text(&file["current"], "\"current\"")?, all })
     }
 
     /// Replaces the file atomically.
@@ -127,6 +139,20 @@ impl Contexts {
     pub(crate) fn current(&self) -> Option<&str> {
         self.current.as_deref()
     }
+}
+
+/// A value as it would be given on the command line; `None` for null.
+fn flag_text(value: &Value, what: &str) -> Result<Option<String>, String> {
+    let invalid = || format!("{what} must be a string, a number, a boolean or a list of strings");
+    Ok(Some(match value {
+        Value::Null => return Ok(None),
+        Value::String(text) => text.clone(),
+        Value::Bool(_) | Value::Number(_) => value.to_string(),
+        Value::Array(list) => {
+            list.iter().map(Value::as_str).collect::<Option<Vec<_>>>().ok_or_else(invalid)?.join(",")
+        }
+        Value::Object(_) => return Err(invalid()),
+    }))
 }
 
 impl ContextAction {
@@ -257,6 +283,26 @@ mod tests {
         let shown = String::from_utf8(listed.simple(output)).expect("text");
         assert_eq!(shown, "* prod  --endpoints=a:1,b:2 --password=*** --user=ana\n");
         assert!(!listed.json(output).to_string().contains("secret"));
+    }
+
+    #[test]
+    fn edited_file_is_read_completely_or_refused() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("contexts.json");
+        let text = "\u{feff}{\"contexts\": {\"a\":\r\n{\"endpoints\": [\"a:1\", \"b:2\"], \"insecure-transport\": false}}}";
+        for bytes in [text.as_bytes().to_vec(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
+            fs::write(&path, bytes).expect("written");
+            let flags = &Contexts::read(&path).expect("read").all["a"];
+            assert_eq!([&flags["endpoints"], &flags["insecure-transport"]], ["a:1,b:2", "false"]);
+        }
+        for wrong in [
+            json!([]),
+            json!({"contexts": []}),
+            json!({"contexts": {"a": "a:1"}}),
+            json!({"contexts": {"a": {"endpoints": {}}}}),
+        ] {
+            assert!(Contexts::parse(&wrong).is_err_and(|error| error.contains("must be")), "{wrong}");
+        }
     }
 
     #[test]

@@ -4,9 +4,9 @@
 //!
 //! INVARIANT: a key that another client changes between the comparison and the write is not changed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
-use std::io::{BufRead as _, BufReader};
+use std::io::{BufReader, Read as _};
 use std::path::PathBuf;
 
 use bytes::Bytes;
@@ -33,7 +33,7 @@ const PIECE_KEYS_MAX: usize = 100;
 const PIECE_BYTES_MAX: usize = 1024 * 1024;
 /// The maximum length of a line in bytes: two values of the maximum size in base64.
 const LINE_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// The maximum number of keys in a file that can be remembered for `--delete`.
+/// The maximum number of keys in a file that can be remembered for `--delete`, or to find duplicates.
 const KEYS_MAX: usize = 10_000_000;
 
 #[derive(Debug, Args)]
@@ -58,6 +58,9 @@ pub(crate) struct Import {
     /// Show what would change, key by key, and change nothing.
     #[arg(long)]
     dry_run: bool,
+    /// Accept a file that was edited: ignore the checksum and the number of keys in its last line.
+    #[arg(long)]
+    skip_hash_check: bool,
 }
 
 /// The number of changes, made or simulated.
@@ -74,7 +77,7 @@ struct Report {
 /// The result of checking a file.
 struct Checked {
     prefix: Vec<u8>,
-    lines: u64,
+    keys: u64,
 }
 
 impl Import {
@@ -113,65 +116,71 @@ impl Import {
 
     /// The lines of the file with their numbers, as `export` wrote them: without what editors and Git may have added.
     fn lines(&self) -> Result<impl Iterator<Item = Result<(u64, String), Failure>>, Failure> {
+        if !self.file.metadata().map_err(|error| self.failed(error))?.is_file() {
+            return Err(self.failed("it is read twice, so it must be a regular file and not a pipe"));
+        }
         let file = File::open(&self.file).map_err(|error| self.failed(error))?;
-        let (mut reader, mut number, name) = (BufReader::new(file), 0, self.file.display().to_string());
-        Ok(std::iter::from_fn(move || {
-            number += 1;
-            let mut line = String::new();
+        let (mut reader, mut decoder) = (BufReader::new(file), stdx::LineDecoder::default());
+        let lines = std::iter::from_fn(move || {
+            decoder.read_line(&mut (&mut reader).take(LINE_BYTES_MAX)).transpose()
+        });
+        let name = self.file.display().to_string();
+        Ok(lines.zip(1..).filter_map(move |(line, number)| {
             let refused = |why: String| Failure::new(exit::INVALID_INPUT, format!("{name}:{number}: {why}"));
-            match std::io::Read::take(&mut reader, LINE_BYTES_MAX).read_line(&mut line) {
-                Ok(0) => None,
-                Ok(_) => {
-                    let text = line.trim_end_matches(['\r', '\n']);
-                    let text = text.strip_prefix('\u{feff}').filter(|_| number == 1).unwrap_or(text);
-                    let is_whole = line.ends_with('\n')
-                        || text.trim().is_empty()
-                        || matches!(read(text), Ok(Line::End { .. }));
-                    Some(if is_whole {
-                        Ok((number, format!("{text}\n")))
-                    } else {
-                        Err(refused("the line is truncated".to_owned()))
-                    })
+            Some(match line {
+                Ok(line) if line.trim().is_empty() => return None,
+                Ok(line) if line.ends_with('\n') || read(&line).is_ok() => {
+                    Ok((number, format!("{}\n", line.trim())))
                 }
-                Err(error) => Some(Err(refused(error.to_string()))),
-            }
+                Ok(_) => Err(refused("the line is truncated".to_owned())),
+                Err(error) => Err(refused(error.to_string())),
+            })
         }))
     }
 
     /// Reads the whole file, so that nothing is written if it is damaged or incomplete.
     fn check(&self) -> Result<Checked, Failure> {
-        let (mut sum, mut checked, mut is_whole) =
-            (Sha256::new(), Checked { prefix: Vec::new(), lines: 0 }, false);
+        let edited =
+            |what: &str| self.failed(format!("{what}; if you have edited the file, add --skip-hash-check"));
+        let (mut sum, mut prefix, mut keys, mut is_whole) = (Sha256::new(), None, 0, false);
+        let mut seen = HashMap::new();
         for line in self.lines()? {
             let (number, text) = line?;
-            if is_whole && text.trim().is_empty() {
-                continue;
-            }
             let parsed = read(&text).map_err(|reason| self.failed(format!("line {number}: {reason}")))?;
-            match (number, parsed) {
-                _ if is_whole => return Err(self.failed(format!("line {number} is after the end"))),
-                (1, Line::Head { prefix }) => checked.prefix = prefix,
-                (1, _) => return Err(self.failed("the first line is not an export header")),
-                (_, Line::Head { .. }) => {
-                    return Err(self.failed(format!("line {number} is another header")));
+            match parsed {
+                Line::Head { prefix: exported } if prefix.is_none() => prefix = Some(exported),
+                _ if prefix.is_none() => return Err(self.failed("the first line is not an export header")),
+                Line::Head { .. } => return Err(self.failed(format!("line {number} is another header"))),
+                _ if is_whole && !self.skip_hash_check => {
+                    return Err(edited(&format!("line {number} is after the end")));
                 }
-                (_, Line::Key(_)) => checked.lines += 1,
-                (_, Line::End { keys, sha256 }) => {
-                    if keys != checked.lines || sha256 != hex(&sum.clone().finalize()) {
-                        return Err(
-                            self.failed("the checksum does not match: a line was changed or is missing")
-                        );
+                Line::Key(Entry { key, .. }) => {
+                    keys += 1;
+                    // `export` writes no key twice.
+                    if self.skip_hash_check
+                        && seen.len() < KEYS_MAX
+                        && let Some(first) = seen.insert(key, number)
+                    {
+                        return Err(self.failed(format!("lines {first} and {number} have the same key")));
+                    }
+                }
+                Line::End { keys: count, sha256 } => {
+                    if !self.skip_hash_check && (count != keys || sha256 != hex(&sum.clone().finalize())) {
+                        return Err(edited("the checksum does not match: a line was changed or is missing"));
                     }
                     is_whole = true;
                 }
             }
             sum.update(&text);
         }
-        if is_whole {
-            Ok(checked)
-        } else {
-            Err(self.failed("the file is incomplete: its last line is missing"))
-        }
+        // Also with --skip-hash-check: with a file that is cut off, --delete would delete the remaining keys.
+        let prefix = prefix.filter(|_| is_whole).ok_or_else(|| {
+            self.failed(
+                "the file is incomplete: its last line is missing. If you have removed it, append {\"end\":true} and add \
+                 --skip-hash-check",
+            )
+        })?;
+        Ok(Checked { prefix, keys })
     }
 
     /// The key at the destination, or `None` if it does not have the prefix.
@@ -190,8 +199,10 @@ impl Import {
     async fn act(&self, session: &Session, checked: &Checked, report: &std::sync::Mutex<Report>) -> Done {
         let bar = progress::counting("keys");
         let (mut piece, mut bytes, mut known) = (Vec::new(), 0, BTreeSet::new());
+        let mut keys = 0;
         for line in self.lines()? {
             let Ok(Line::Key(Entry { key, value })) = read(&line?.1) else { continue };
+            keys += 1;
             let Some(key) = self.renamed(&key) else { continue };
             if self.delete {
                 if known.len() >= KEYS_MAX {
@@ -209,6 +220,9 @@ impl Import {
             }
             bytes += more;
             piece.push((key, Bytes::from(value)));
+        }
+        if keys != checked.keys {
+            return Err(Failure::error(format!("{} was changed during the import", self.file.display())));
         }
         if !piece.is_empty() {
             self.import(session, piece, report).await?;

@@ -37,11 +37,16 @@ fn put(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
     };
 }
 
-fn take(object: &Value, name: &str) -> Option<Vec<u8>> {
-    if let Some(text) = object[name].as_str() {
-        return Some(text.as_bytes().to_vec());
+fn take(object: &Value, name: &str) -> Result<Vec<u8>, String> {
+    match (&object[name], &object[format!("{name}Base64")]) {
+        (Value::String(text), Value::Null) => Ok(text.as_bytes().to_vec()),
+        (Value::Null, Value::String(encoded)) => STANDARD
+            .decode(encoded.replace(['\r', '\n'], ""))
+            .map_err(|_| format!("{name}Base64 is not valid base64")),
+        (Value::Null, Value::Null) => Err(format!("the {name} is missing")),
+        (Value::Null, _) | (_, Value::Null) => Err(format!("the {name} must be a string in quotes")),
+        _ => Err(format!("it has both {name} and {name}Base64; remove one")),
     }
-    STANDARD.decode(object[format!("{name}Base64")].as_str()?.replace(['\r', '\n'], "")).ok()
 }
 
 /// The first line.
@@ -66,14 +71,14 @@ fn read(text: &str) -> Result<Line, String> {
         if version.as_u64() != Some(VERSION) {
             return Err(format!("unsupported format {version}; this version reads {VERSION}"));
         }
-        return Ok(Line::Head { prefix: take(&value, "prefix").unwrap_or_default() });
+        return Ok(Line::Head { prefix: take(&value, "prefix")? });
     }
     if value["end"].as_bool() == Some(true) {
         let sha256 = value["sha256"].as_str().unwrap_or_default().to_owned();
         return Ok(Line::End { keys: value["keys"].as_u64().unwrap_or_default(), sha256 });
     }
-    let key = take(&value, "key").filter(|key| !key.is_empty()).ok_or("the key is missing")?;
-    let value = take(&value, "value").ok_or("the value is missing")?;
+    let key = Some(take(&value, "key")?).filter(|key| !key.is_empty()).ok_or("the key is empty")?;
+    let value = take(&value, "value")?;
     Ok(Line::Key(Entry { key, value }))
 }
 
