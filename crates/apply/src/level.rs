@@ -5,8 +5,11 @@ use types::{FIRST_LEVEL, LEVEL_ROW};
 
 /// The level that all members are known to support.
 pub fn cluster_level(store: &Store) -> Result<u32, StoreError> {
-    let row = store.get(Family::Meta, LEVEL_ROW)?;
-    Ok(row.and_then(|row| Some(u32::from_be_bytes(*row.first_chunk()?))).unwrap_or(FIRST_LEVEL))
+    Ok(decode(store.get(Family::Meta, LEVEL_ROW)?.as_deref()))
+}
+
+pub(crate) fn decode(row: Option<&[u8]>) -> u32 {
+    row.and_then(|row| Some(u32::from_be_bytes(*row.first_chunk()?))).unwrap_or(FIRST_LEVEL)
 }
 
 /// The level never goes back.

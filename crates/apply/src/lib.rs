@@ -10,8 +10,10 @@ mod content;
 mod error;
 mod fingerprint;
 mod guard;
+mod history;
 mod level;
 mod position;
+mod rebase;
 
 use std::sync::Arc;
 
@@ -33,9 +35,11 @@ pub use content::{HASH_STEP_BYTES, content_hash};
 pub use error::{ApplyError, ForsakeError, OpenError, RefoundError};
 pub use fingerprint::{FINGERPRINTS_MAX, Fingerprint, Fingerprints};
 pub use guard::{may, may_txn};
+pub use history::history;
 pub use level::cluster_level;
 pub use mvcc::{IndexPart, Inventory, ReadPart};
 pub use position::{Position, PositionError};
+pub use rebase::restore_hash;
 
 /// A committed entry of the log.
 #[derive(Clone, Debug)]
@@ -262,12 +266,13 @@ impl Machine {
         let mut fingerprint = self.fingerprint;
         let mut fingerprints = Vec::new();
         let (mut rows_bytes, mut values_bytes) = (0, 0);
-        let mut is_hash_due = false;
+        // A step that is no command ends the run, because the next one must find its rows in the database.
+        let (mut has_step, mut is_hash_due) = (false, false);
         self.labels.clear();
         for entry in run {
             let is_full =
                 rows_bytes >= RUN_ROWS_BYTES_MAX || values_bytes + batch.bytes() >= RUN_BATCH_BYTES_MAX;
-            if end.is_some_and(|end| writer.revision() >= end) || is_full || is_hash_due {
+            if end.is_some_and(|end| writer.revision() >= end) || is_full || has_step {
                 break;
             }
             if entry.index.0 != position.index.0 + 1 {
@@ -294,7 +299,8 @@ impl Machine {
                     break;
                 }
                 let Step::Command(signed) = step else {
-                    is_hash_due = true;
+                    has_step = true;
+                    is_hash_due |= !matches!(step, Step::NameHistory(_));
                     self.labels.push(None);
                     done.push(executor.control(&step, &self.store, &mut batch)?);
                     continue;
@@ -374,6 +380,7 @@ impl<'w> CommandExecutor<'_, 'w> {
         match step {
             Step::RaiseLevel(level) => level::raise(store, *level, batch)?,
             Step::CheckHash => {}
+            Step::NameHistory(id) => history::name(store, *id, self.index, batch)?,
             _ => {
                 return Err(ApplyError::Entry {
                     index: self.index,

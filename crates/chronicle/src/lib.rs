@@ -17,6 +17,6 @@ mod tests;
 
 pub use format::{Chunk, Entry, Head};
 pub use names::{LogFile, SnapshotFile, log_files, snapshot_files, sync_folder};
-pub use reader::{ReadError, Reader};
+pub use reader::{ReadError, Reader, last_entry};
 pub use walk::{Walk, WalkError};
 pub use writer::Writer;

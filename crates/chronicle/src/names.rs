@@ -1,12 +1,13 @@
-//! The file names in an archive directory. Several members can share a directory, because their names differ.
+//! The file names in an archive directory. Several members and histories can share a directory, because their names differ.
+//! Versions before 0.3 wrote names without a history, and ignore those with one.
 
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use types::{Index, MemberId};
+use types::{HistoryId, Index, MemberId};
 
-/// An archive file: `log-MEMBER-FIRST.kvlog`, both with sixteen hexadecimal digits.
+/// An archive file: `log-MEMBER-FIRST-HISTORY.kvlog`, each with sixteen hexadecimal digits.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogFile {
     /// The index of its first entry.
@@ -17,8 +18,8 @@ pub struct LogFile {
     pub path: PathBuf,
 }
 
-/// A snapshot file: `snapshot-MEMBER-INDEX-SECONDS.db`. The first two have sixteen hexadecimal digits, the seconds are
-/// decimal.
+/// A snapshot file: `snapshot-MEMBER-INDEX-SECONDS-HISTORY.db`. The seconds are decimal, the others have sixteen
+/// hexadecimal digits.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SnapshotFile {
     /// The index of the last entry in it.
@@ -32,37 +33,67 @@ pub struct SnapshotFile {
 }
 
 impl LogFile {
-    /// The path of such a file in `folder`.
+    /// The path of such a file in `folder`, without a history.
     pub fn path(folder: &Path, member: MemberId, first: Index) -> PathBuf {
         folder.join(format!("log-{:016x}-{:016x}.kvlog", member.0, first.0))
+    }
+
+    /// The path of such a file in `folder`.
+    pub fn path_in_history(folder: &Path, history: HistoryId, member: MemberId, first: Index) -> PathBuf {
+        folder.join(format!("log-{:016x}-{:016x}-{history}.kvlog", member.0, first.0))
+    }
+
+    /// The history in its name.
+    pub fn history(&self) -> Option<HistoryId> {
+        fields::<2>(&self.path, "log-", ".kvlog")?.1
     }
 }
 
 impl SnapshotFile {
-    /// The path of such a file in `folder`.
+    /// The path of such a file in `folder`, without a history.
     pub fn path(folder: &Path, member: MemberId, index: Index, seconds: u64) -> PathBuf {
         folder.join(format!("snapshot-{:016x}-{:016x}-{seconds}.db", member.0, index.0))
     }
+
+    /// The path of such a file in `folder`.
+    pub fn path_in_history(
+        folder: &Path,
+        history: HistoryId,
+        member: MemberId,
+        index: Index,
+        seconds: u64,
+    ) -> PathBuf {
+        folder.join(format!("snapshot-{:016x}-{:016x}-{seconds}-{history}.db", member.0, index.0))
+    }
+
+    /// What the name of `path` says, if it is that of a snapshot.
+    pub fn parse(path: &Path) -> Option<Self> {
+        let ([member, index, seconds], _) = fields(path, "snapshot-", ".db")?;
+        let (member, index) = (MemberId(number(member)?), Index(number(index)?));
+        Some(Self { index, seconds: seconds.parse().ok()?, member, path: path.to_owned() })
+    }
+
+    /// The history in its name.
+    pub fn history(&self) -> Option<HistoryId> {
+        fields::<3>(&self.path, "snapshot-", ".db")?.1
+    }
 }
 
-/// The archive files in `folder`, sorted by their first entries.
+/// The archive files of all histories in `folder`, sorted by their first entries.
 pub fn log_files(folder: &Path) -> io::Result<Vec<LogFile>> {
-    let read = |name: &str, path| {
-        let (member, first) = name.strip_prefix("log-")?.strip_suffix(".kvlog")?.split_once('-')?;
-        Some(LogFile { first: Index(number(first)?), member: MemberId(number(member)?), path })
-    };
-    named(folder, read)
+    named(folder, |path| {
+        let ([member, first], _) = fields(path, "log-", ".kvlog")?;
+        Some(LogFile {
+            first: Index(number(first)?),
+            member: MemberId(number(member)?),
+            path: path.to_owned(),
+        })
+    })
 }
 
-/// The snapshots in `folder`, sorted by their last entries. Unfinished ones are ignored.
+/// The snapshots of all histories in `folder`, sorted by their last entries. Unfinished ones are ignored.
 pub fn snapshot_files(folder: &Path) -> io::Result<Vec<SnapshotFile>> {
-    let read = |name: &str, path| {
-        let mut parts = name.strip_prefix("snapshot-")?.strip_suffix(".db")?.split('-');
-        let (member, index) = (MemberId(number(parts.next()?)?), Index(number(parts.next()?)?));
-        let seconds = parts.next()?.parse().ok()?;
-        parts.next().is_none().then_some(SnapshotFile { index, seconds, member, path })
-    };
-    named(folder, read)
+    named(folder, SnapshotFile::parse)
 }
 
 /// Syncs the directory, which makes the file names in it durable.
@@ -70,14 +101,28 @@ pub fn sync_folder(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
-fn named<T: Ord>(folder: &Path, read: impl Fn(&str, PathBuf) -> Option<T>) -> io::Result<Vec<T>> {
+fn named<T: Ord>(folder: &Path, read: impl Fn(&Path) -> Option<T>) -> io::Result<Vec<T>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(folder)? {
-        let entry = entry?;
-        files.extend(entry.file_name().to_str().and_then(|name| read(name, entry.path())));
+        files.extend(read(&entry?.path()));
     }
     files.sort();
     Ok(files)
+}
+
+/// Splits a name into `N` fields, and the history that may follow them.
+fn fields<'a, const N: usize>(
+    path: &'a Path,
+    prefix: &str,
+    suffix: &str,
+) -> Option<([&'a str; N], Option<HistoryId>)> {
+    let name = path.file_name()?.to_str()?.strip_prefix(prefix)?.strip_suffix(suffix)?;
+    let parts: Vec<&str> = name.split('-').collect();
+    match parts.split_first_chunk()? {
+        (fields, []) => Some((*fields, None)),
+        (fields, [history]) => Some((*fields, Some(HistoryId(number(history)?)))),
+        _ => None,
+    }
 }
 
 fn number(digits: &str) -> Option<u64> {

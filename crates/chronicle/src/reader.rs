@@ -5,8 +5,10 @@ use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use bytes::Buf;
+use types::{Index, Term};
 
 use crate::format::{Chunk, FRAME_BYTES, HEAD_BYTES, Head, decode_entries};
+use crate::names::LogFile;
 
 /// A reader of one archive file.
 #[derive(Debug)]
@@ -103,4 +105,17 @@ impl Reader {
         self.offset += FRAME_BYTES as u64 + length;
         Ok(Some(Chunk { wall_ns, entries }))
     }
+}
+
+/// The last entry of the last of these files, before any damage, and its term if the entry itself is readable.
+pub fn last_entry<'a>(files: impl DoubleEndedIterator<Item = &'a LogFile>) -> Option<(Index, Option<Term>)> {
+    // A file that was created but never written contains no information.
+    let mut reader = files.rev().find_map(|file| Reader::open(&file.path).ok())?;
+    let mut last = (Index(reader.head().first.0.saturating_sub(1)), None);
+    while let Ok(Some(chunk)) = reader.next_chunk() {
+        if let Some(entry) = chunk.entries.last() {
+            last = (entry.index, Some(entry.term));
+        }
+    }
+    Some(last)
 }

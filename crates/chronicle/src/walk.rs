@@ -3,14 +3,15 @@
 //! The files can overlap: after a restart of a member, or if several members share the directory. Each entry is
 //! returned once.
 //!
-//! A cluster that was started with `--force-new-cluster` continues an old history, while the archive may contain what
-//! others have written since. As in Raft, entries with the same index and term have the same history.
+//! Only the files of one history are read. Those of versions before 0.3 name none, and can contain both what a cluster
+//! wrote after `--force-new-cluster` and what the lost members wrote. As in Raft, entries with the same index and term
+//! have the same history.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use types::{ClusterId, FORCED_TERMS, Index, MemberId, Term};
+use types::{ClusterId, FORCED_TERMS, HistoryId, Index, MemberId, Term};
 
 use crate::format::Chunk;
 use crate::names::{LogFile, log_files};
@@ -20,6 +21,7 @@ use crate::reader::{ReadError, Reader};
 #[derive(Debug)]
 pub struct Walk {
     cluster: ClusterId,
+    history: Option<HistoryId>,
     files: VecDeque<LogFile>,
     file: Option<Reader>,
     next: Index,
@@ -65,12 +67,28 @@ pub enum WalkError {
 }
 
 impl Walk {
-    /// Iterates over the entries of `cluster` in `folder` that come after the entry `after` with this term.
+    /// Like [`Self::in_history`], for files that name no history.
     pub fn new(folder: &Path, cluster: ClusterId, after: Index, term: Term) -> Result<Self, WalkError> {
+        Self::in_history(folder, cluster, None, after, term)
+    }
+
+    /// Iterates over the entries of `cluster` and `history` in `folder` that come after the entry `after` with this term.
+    pub fn in_history(
+        folder: &Path,
+        cluster: ClusterId,
+        history: Option<HistoryId>,
+        after: Index,
+        term: Term,
+    ) -> Result<Self, WalkError> {
         let failed = |source| WalkError::Folder { path: folder.to_owned(), source };
         let files = log_files(folder).map_err(failed)?.into();
         let next = Index(after.0 + 1);
-        Ok(Self { cluster, files, file: None, next, term, holders: BTreeSet::new(), ended: None })
+        Ok(Self { cluster, history, files, file: None, next, term, holders: BTreeSet::new(), ended: None })
+    }
+
+    /// Continues with the files of `history`, because the last entry gave the history this id.
+    pub fn follow(&mut self, history: HistoryId) {
+        self.history = Some(history);
     }
 
     /// The next chunk, without entries that were already returned; `None` at the end.
@@ -149,6 +167,9 @@ impl Walk {
                 Some(error) => Err(error.into()),
             };
         };
+        if file.history() != self.history {
+            return Ok(true);
+        }
         match Reader::open(&file.path) {
             Ok(reader) if reader.head().cluster != self.cluster => {}
             Ok(reader) => self.file = Some(reader),

@@ -39,7 +39,9 @@ pub fn decode_run(data: Bytes) -> Result<Vec<Command>, DecodeError> {
 pub fn decode_signed(data: Bytes) -> Result<Vec<Signed>, DecodeError> {
     let signed = |step| match step {
         Step::Command(signed) => Ok(signed),
-        Step::RaiseLevel(_) | Step::CheckHash => Err(DecodeError::Unknown("operation")),
+        Step::RaiseLevel(_) | Step::CheckHash | Step::NameHistory(_) => {
+            Err(DecodeError::Unknown("operation"))
+        }
     };
     decode_steps(data)?.into_iter().map(signed).collect()
 }
@@ -61,6 +63,7 @@ pub fn decode_steps(mut data: Bytes) -> Result<Vec<Step>, DecodeError> {
         commands.push(match record.operation {
             Some(Operation::RaiseLevel(level)) if level <= LEVEL => Step::RaiseLevel(level),
             Some(Operation::CheckHash(true)) => Step::CheckHash,
+            Some(Operation::NameHistory(id)) => Step::NameHistory(types::HistoryId(id)),
             _ => Step::Command(Signed { author, command: command(record)? }),
         });
     }
@@ -128,7 +131,9 @@ fn command(record: CommandRecord) -> Result<Command, DecodeError> {
         }
         Operation::V2Auth(record) => Command::V2Auth(v2auth::change(record)?),
         Operation::Auth(record) => Command::Auth(auth::change(record)?),
-        Operation::RaiseLevel(_) | Operation::CheckHash(_) => return Err(DecodeError::Unknown("level")),
+        Operation::RaiseLevel(_) | Operation::CheckHash(_) | Operation::NameHistory(_) => {
+            return Err(DecodeError::Unknown("level"));
+        }
     })
 }
 

@@ -25,6 +25,11 @@ pub fn encode_hash_check() -> Bytes {
     encode_step(Operation::CheckHash(true))
 }
 
+/// Encodes [`crate::Step::NameHistory`], preceded by its length.
+pub fn encode_history(id: types::HistoryId) -> Bytes {
+    encode_step(Operation::NameHistory(id.0))
+}
+
 fn encode_step(operation: Operation) -> Bytes {
     let record = CommandRecord { operation: Some(operation), chore: true, ..CommandRecord::default() };
     record.encode_length_delimited_to_vec().into()

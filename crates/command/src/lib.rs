@@ -21,7 +21,7 @@ use types::v2::{self, Timestamp};
 use types::{AlarmKind, AuthChange, Author, DeleteRange, Index, LeaseId, MemberId, MemberRecord, Put, Txn};
 
 pub use decode::{DecodeError, decode_run, decode_signed, decode_steps};
-pub use encode::{encode_hash_check, encode_level};
+pub use encode::{encode_hash_check, encode_history, encode_level};
 pub use outcome::{Bridged, Effect, Granted, Outcome, Refused};
 
 /// A change of the replicated state.
@@ -115,7 +115,6 @@ pub struct Signed {
 /// A part of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-#[expect(clippy::large_enum_variant, reason = "almost every step is a command")]
 pub enum Step {
     /// A command.
     Command(Signed),
@@ -123,6 +122,8 @@ pub enum Step {
     RaiseLevel(u32),
     /// Makes every member hash its stored content after this entry. Needs level 2.
     CheckHash,
+    /// Gives the history this id, unless it has one. Needs level 3.
+    NameHistory(types::HistoryId),
 }
 
 /// A lease to be revoked.

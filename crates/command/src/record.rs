@@ -7,7 +7,7 @@ use prost::{Message, Oneof};
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct CommandRecord {
-    #[prost(oneof = "Operation", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23")]
+    #[prost(oneof = "Operation", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24")]
     pub(crate) operation: Option<Operation>,
     /// The user, and the auth revision at which the user was authenticated. Empty if there is none.
     #[prost(string, tag = "16")]
@@ -60,6 +60,8 @@ pub(crate) enum Operation {
     RaiseLevel(u32),
     #[prost(bool, tag = "23")]
     CheckHash(bool),
+    #[prost(fixed64, tag = "24")]
+    NameHistory(u64),
 }
 
 #[derive(Clone, PartialEq, Message)]

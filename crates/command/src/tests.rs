@@ -291,5 +291,11 @@ fn steps_of_level_2_keep_their_encoding_and_higher_levels_are_refused() {
     assert_eq!(entry, b"\x06\xb0\x01\x02\x90\x01\x01\x06\xb8\x01\x01\x90\x01\x01");
     let steps = crate::decode_steps(entry.into()).expect("known");
     assert_eq!(steps, [crate::Step::RaiseLevel(2), crate::Step::CheckHash]);
+    let id = types::HistoryId(7);
+    assert_eq!(crate::encode_history(id)[..], [13, 0x90, 1, 1, 0xc1, 1, 7, 0, 0, 0, 0, 0, 0, 0]);
+    assert_eq!(
+        crate::decode_steps(crate::encode_history(id)).expect("known"),
+        [crate::Step::NameHistory(id)]
+    );
     assert!(crate::decode_steps(crate::encode_level(types::LEVEL + 1)).is_err());
 }

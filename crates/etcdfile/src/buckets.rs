@@ -8,6 +8,8 @@ pub(crate) const CLUSTER: &[u8] = b"cluster";
 pub(crate) const KEY: &[u8] = b"key";
 /// Not one of etcd's buckets; see `sealed`.
 pub(crate) const KVORUM: &[u8] = b"kvorum";
+/// Not one of etcd's buckets either. It has one row, with the same name.
+pub(crate) const KVORUM_HISTORY: &[u8] = b"kvorumHistory";
 pub(crate) const LEASE: &[u8] = b"lease";
 pub(crate) const MEMBERS: &[u8] = b"members";
 pub(crate) const MEMBERS_REMOVED: &[u8] = b"members_removed";

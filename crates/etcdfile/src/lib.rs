@@ -17,5 +17,5 @@ mod sealed;
 pub use digest::{Digest, digest, storage_version};
 pub use hash::{BucketHash, hash_etcd};
 pub use intake::{IntakeError, Taken, cluster_version_in, index_in, take_etcd};
-pub use outgo::{OutgoError, write};
-pub use sealed::{head, take_sealed};
+pub use outgo::{OutgoError, write, write_in_history};
+pub use sealed::{head, history, take_sealed};

@@ -46,6 +46,16 @@ pub enum OutgoError {
 pub fn write<W: Write>(
     store: &Store,
     head: &ArchiveHead,
+    file: Writer<W>,
+) -> Result<(W, bolt::Measured), OutgoError> {
+    write_in_history(store, head, None, file)
+}
+
+/// Like [`write`], and records the history that the data belongs to.
+pub fn write_in_history<W: Write>(
+    store: &Store,
+    head: &ArchiveHead,
+    history: Option<types::History>,
     mut file: Writer<W>,
 ) -> Result<(W, bolt::Measured), OutgoError> {
     // Buckets are ordered by name.
@@ -54,6 +64,10 @@ pub fn write<W: Write>(
     file.bucket(buckets::CLUSTER)?;
     write_history(store, &mut file)?;
     sealed::write(store, head, &mut file)?;
+    if let Some(history) = history {
+        file.bucket(buckets::KVORUM_HISTORY)?;
+        file.put(buckets::KVORUM_HISTORY, &history.encode())?;
+    }
     write_leases(store, &mut file)?;
     write_members(store, &mut file)?;
     write_meta(store, head, &mut file)?;

@@ -5,7 +5,7 @@
 use bolt::{BoltError, Measured, Reader, Row, Seek, Writer};
 use snap::{ArchiveHead, SnapshotId};
 use store::{Direction, Family, Span, Store};
-use types::{ClusterId, Index, MemberId, Revision, Term};
+use types::{ClusterId, History, Index, MemberId, Revision, Term};
 
 use crate::intake::{Batches, IntakeError, take_keys};
 use crate::{OutgoError, buckets};
@@ -38,8 +38,9 @@ pub(crate) fn write<W: std::io::Write>(
             prefixed.clear();
             prefixed.push(letter);
             prefixed.extend_from_slice(key);
-            // An older version may restore the file, and must then be able to join a newer one.
-            if family != Family::Meta || key != types::LEVEL_ROW {
+            // An older version may restore the file, and must then be able to join a newer one. It would also pass the
+            // id of the history on to the new cluster, so that has a bucket which it ignores.
+            if family != Family::Meta || ![types::LEVEL_ROW, types::HISTORY_ROW].contains(&key) {
                 file.put(&prefixed, value)?;
             }
             cursor.step();
@@ -62,6 +63,12 @@ pub fn head(file: &Reader<impl Seek>) -> Result<Option<ArchiveHead>, BoltError> 
         }
     }
     Ok(None)
+}
+
+/// The history that a file with a [`head`] belongs to. Versions before 0.3 did not record it.
+pub fn history(file: &Reader<impl Seek>) -> Result<Option<History>, BoltError> {
+    let Some(mut rows) = file.bucket(buckets::KVORUM_HISTORY)? else { return Ok(None) };
+    rows.next_row()?.and_then(|row| History::decode(row.value)).map(Some).ok_or_else(|| unknown("format"))
 }
 
 /// Restores a file with a [`head`] into an empty store, durably. The restored rows are identical to the original ones.

@@ -205,6 +205,14 @@ impl Leases {
         Ok(())
     }
 
+    /// Makes all leases count as granted at `born`, the beginning of a new log, and stages their rows.
+    pub fn apply_rebase(&self, born: Index, batch: &mut Batch<'_>) {
+        for (id, lease) in self.table.write().iter_mut() {
+            lease.terms.born = born;
+            stage(*id, &lease.terms, batch);
+        }
+    }
+
     /// Ends a lease and stages this. If `born` is given, only the lease that was granted then is ended. Returns when
     /// it was granted, and its keys in order, which the caller has to delete.
     pub fn apply_revoke(

@@ -11,7 +11,7 @@ use etcdfolder::EtcdFolder;
 use folder::FolderError;
 use snap::{ArchiveHead, unpack, verify};
 use store::{Options, Store, StoreError};
-use types::{ClusterId, FORCED_TERMS, Revision};
+use types::{ClusterId, FORCED_TERMS, Index, Revision, Term};
 use wal::{HardState, Identity, Wal};
 
 use crate::source::Form;
@@ -25,6 +25,11 @@ const RECEIVED: &str = "restore.recv";
 const MEMBER: &str = "member";
 /// Memory for the database while it is changed, in bytes.
 const MEMORY_BYTES: usize = 64 << 20;
+
+/// Where the log of every restored cluster begins, so that members whose snapshots end at different entries agree. The
+/// index is beyond that of an empty founder, which therefore gets a snapshot, and the term makes it lose elections.
+const RESTORED: Position =
+    Position { index: Index(consensus::BOOTSTRAP_INDEX + 1), term: Term(FORCED_TERMS) };
 
 /// The result of a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -169,7 +174,7 @@ pub fn restore(
             Form::Archive => take_archive(source, received, plan)?,
             Form::Bolt => source.take_bolt(received)?,
         };
-        archive.map_or(Ok(origin), |archive| archive.replay(received, origin, &source.path, &source.sight))
+        archive.map_or(Ok(origin), |archive| archive.replay(received, origin, source))
     })
 }
 
@@ -268,11 +273,10 @@ fn make(
     let generations = folder.generations();
     let received = generations.snap().join(RECEIVED);
     let origin = take(&received)?;
-    let position = origin.position();
-    let database = generations.adopt(&received, position.index)?;
+    let database = generations.adopt(&received, RESTORED.index)?;
     let restored = change(&database, origin, plan)?;
-    generations.activate(position)?;
-    begin_log(folder.wal(), plan, position)?;
+    generations.activate(RESTORED)?;
+    begin_log(folder.wal(), plan)?;
     drop(folder);
     fs::rename(draft.join(MEMBER), plan.data_dir.join(MEMBER)).map_err(on_disk)?;
     folder::sync(&plan.data_dir)?;
@@ -280,7 +284,7 @@ fn make(
     Ok(restored)
 }
 
-/// Replaces the membership in the database.
+/// Replaces the membership and the position in the database.
 fn change(database: &Path, origin: Origin, plan: &Plan) -> Result<Restored, RestoreError> {
     let mut machine = Machine::open(Arc::new(open(database)?))?;
     let (told, found) = (origin.position(), machine.position());
@@ -288,7 +292,11 @@ fn change(database: &Path, origin: Origin, plan: &Plan) -> Result<Restored, Rest
         return Err(RestoreError::Mixed { told, found });
     }
     machine.refound(&plan.members, plan.leap)?;
-    Ok(Restored { origin, revision: machine.mvcc().revision(), alarms: machine.alarms().list().len() })
+    let restored =
+        Restored { origin, revision: machine.mvcc().revision(), alarms: machine.alarms().list().len() };
+    let failed = |error| RestoreError::Disk { path: plan.data_dir.clone(), source: io::Error::other(error) };
+    machine.rebase(RESTORED).map_err(failed)?;
+    Ok(restored)
 }
 
 /// Opens a database for writing.
@@ -296,14 +304,12 @@ pub(crate) fn open(database: &Path) -> Result<Store, StoreError> {
     Store::open(database, &Options { memory_bytes: MEMORY_BYTES, ..Options::default() })
 }
 
-/// Creates an empty log that continues after `position`.
-fn begin_log(path: PathBuf, plan: &Plan, position: Position) -> Result<(), RestoreError> {
+/// Creates an empty log that continues after [`RESTORED`].
+fn begin_log(path: PathBuf, plan: &Plan) -> Result<(), RestoreError> {
     let identity = Identity { cluster: plan.cluster.0, member: plan.member.0, salt: rand::random() };
     let (mut wal, _) = Wal::open(Arc::new(wal::Folder::new(path)), &wal::Config::new(identity))?;
-    let (index, term) = (position.index.0, position.term.0);
-    // The cluster that the snapshot is from may have continued with the next terms. An archive that has both histories
-    // tells them apart by this.
-    let hard_state = HardState { term: term.saturating_add(FORCED_TERMS), vote: 0, commit: index };
+    let (index, term) = (RESTORED.index.0, RESTORED.term.0);
+    let hard_state = HardState { term, vote: 0, commit: index };
     wal.reset_to(index, term, Some(hard_state))?;
     Ok(())
 }

@@ -9,6 +9,7 @@
 //! INVARIANT: the directory `member` is created by a rename, complete and durable, or not at all. Existing files are
 //! not changed. Only a [`Conversion`] takes the place of an existing `member`.
 
+mod base;
 mod bolt_file;
 mod convert;
 mod defragment;

@@ -1,19 +1,21 @@
 //! Point-in-time recovery: continues from a snapshot with the entries of an archive.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use apply::{Entry, Machine, Position};
 use bolt::Reader;
-use chronicle::{SnapshotFile, Walk, WalkError, snapshot_files};
+use chronicle::{SnapshotFile, Walk, WalkError, log_files, snapshot_files};
 use snap::ArchiveHead;
-use types::Revision;
+use types::{History, Revision};
 
 use crate::founding::open;
-use crate::{Origin, RestoreError, Sight, Source, SourceError};
+use crate::source::Form;
+use crate::{Origin, RestoreError, Source, SourceError};
 
 /// Nanoseconds in a second.
-const SECOND_NS: i64 = 1_000_000_000;
+pub(crate) const SECOND_NS: i64 = 1_000_000_000;
 
 /// The target of a recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,8 +59,10 @@ pub enum ArchiveError {
     /// There is no suitable snapshot.
     #[error("no snapshot in {0} is old enough: specify a snapshot or a later target")]
     NoBase(PathBuf),
-    /// There are snapshots of several clusters.
-    #[error("the directory contains snapshots of several clusters: specify one, such as {0} or {1}")]
+    /// There are snapshots of several clusters, or of histories that do not continue each other.
+    #[error(
+        "the directory contains snapshots of several clusters or histories: specify one, such as {0} or {1}"
+    )]
     Several(PathBuf, PathBuf),
     /// The snapshot is from etcd.
     #[error("an archive can only be applied to a Kvorum snapshot")]
@@ -88,42 +92,21 @@ pub enum ArchiveError {
 }
 
 impl Archive {
-    /// The newest snapshot in the directory of the archive that is not newer than the target.
-    pub fn base(&self) -> Result<PathBuf, RestoreError> {
-        let failed = |source| SourceError::Io { path: self.folder.clone(), source };
-        let files = snapshot_files(&self.folder).map_err(failed)?;
-        // Skip unreadable snapshots; an older one may do.
-        let known = files.into_iter().filter_map(|file| Some((head_of(&file.path)?, file)));
-        let mut bases: Vec<_> = known.filter(|(head, file)| self.may_begin_with(head, file)).collect();
-        // After a start with --force-new-cluster, indexes are used again, but with higher terms.
-        bases.sort_by_key(|(head, _)| (head.id.term, head.id.index));
-        if let Goal::Revision(end) = self.goal
-            && let Some(at) = bases.iter().rposition(|(head, _)| head.revision < end && self.continues(head))
+    /// The entries after a snapshot. Fails if the directory only has those of other histories.
+    fn walk(&self, head: &ArchiveHead, history: Option<History>) -> Result<Walk, WalkError> {
+        let failed = |source| WalkError::Folder { path: self.folder.clone(), source };
+        let id = history.map(|history| history.id);
+        let (logs, snapshots) =
+            (log_files(&self.folder).map_err(failed)?, snapshot_files(&self.folder).map_err(failed)?);
+        if !logs.is_empty()
+            && logs.iter().all(|file| file.history() != id)
+            && snapshots.iter().all(|file| file.history() != id)
         {
-            // Those at the same revision may have later changes of v2 data, users and leases.
-            bases.truncate(at + 1);
+            return Err(failed(io::Error::other(
+                "it has no files of the history that the snapshot is from: specify another snapshot, or leave it out",
+            )));
         }
-        let (head, base) = bases.pop().ok_or_else(|| ArchiveError::NoBase(self.folder.clone()))?;
-        match bases.into_iter().rev().find(|(other, _)| other.cluster != head.cluster) {
-            None => Ok(base.path),
-            Some((_, other)) => Err(ArchiveError::Several(base.path, other.path).into()),
-        }
-    }
-
-    /// Whether the archive has the entries after a snapshot.
-    fn continues(&self, head: &ArchiveHead) -> bool {
-        let walk = Walk::new(&self.folder, head.cluster, head.id.index, head.id.term);
-        walk.and_then(|mut walk| walk.next_chunk()).is_ok_and(|chunk| chunk.is_some())
-    }
-
-    fn may_begin_with(&self, head: &ArchiveHead, file: &SnapshotFile) -> bool {
-        match self.goal {
-            Goal::End => true,
-            Goal::Time(end) => {
-                i64::try_from(file.seconds).is_ok_and(|at| at.saturating_mul(SECOND_NS) <= end)
-            }
-            Goal::Revision(end) => head.revision <= end,
-        }
+        Walk::in_history(&self.folder, head.cluster, id, head.id.index, head.id.term)
     }
 
     /// Applies the archive to the database in `received`, which was created from a snapshot, up to the target.
@@ -131,8 +114,7 @@ impl Archive {
         &self,
         received: &Path,
         origin: Origin,
-        snapshot: &Path,
-        sight: &Sight,
+        source: &Source,
     ) -> Result<Origin, RestoreError> {
         let Origin::Kvorum(head) = origin else { return Err(ArchiveError::NotOurs.into()) };
         let mut machine = Machine::open(Arc::new(open(received)?))?;
@@ -144,11 +126,11 @@ impl Archive {
             Goal::Revision(wanted) => Some(wanted),
             Goal::End | Goal::Time(_) => None,
         };
-        let mut walk =
-            Walk::new(&self.folder, head.cluster, head.id.index, head.id.term).map_err(ArchiveError::from)?;
+        let history = history_of(source)?;
+        let mut walk = self.walk(&head, history).map_err(ArchiveError::from)?;
         let (mut wall_ns, mut is_end) = (None, false);
         while end.is_none_or(|end| machine.mvcc().revision() < end) {
-            if sight.is_stopped() {
+            if source.sight.is_stopped() {
                 return Err(SourceError::Stopped.into());
             }
             let Some(chunk) = walk.next_chunk().map_err(ArchiveError::from)? else {
@@ -167,12 +149,17 @@ impl Archive {
             };
             let entries: Vec<Entry> = chunk.entries.into_iter().map(entry).collect();
             machine.replay(&entries, end)?;
+            if history.is_some_and(|history| history.is_provisional())
+                && let Some(named) = apply::history(machine.store())?
+            {
+                walk.follow(named.id);
+            }
         }
         if wall_ns.is_none()
             && let Goal::Time(end) = self.goal
-            && !is_named_before(snapshot, end)
+            && !is_named_before(&source.path, end)
         {
-            return Err(ArchiveError::MaybeLater(snapshot.to_owned()).into());
+            return Err(ArchiveError::MaybeLater(source.path.clone()).into());
         }
         let reached = machine.mvcc().revision();
         if let Some(wanted) = end.filter(|wanted| reached < *wanted) {
@@ -185,17 +172,15 @@ impl Archive {
 
 /// Whether the name of an automatic snapshot says that it contains nothing from after this time.
 fn is_named_before(snapshot: &Path, end: i64) -> bool {
-    let folder = snapshot.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let files = snapshot_files(folder).unwrap_or_default();
-    let named = files.iter().find(|file| file.path.file_name() == snapshot.file_name());
-    named
+    SnapshotFile::parse(snapshot)
         .and_then(|file| i64::try_from(file.seconds).ok())
         .is_some_and(|at| at.saturating_mul(SECOND_NS) <= end)
 }
 
-/// The header of a Kvorum snapshot.
-fn head_of(path: &Path) -> Option<ArchiveHead> {
-    let source = Source::open(path, Sight::default()).ok()?;
-    let reader: Reader<&Source> = Reader::open(&source).ok()?;
-    etcdfile::head(&reader).ok()?
+/// The history that a Kvorum snapshot records.
+fn history_of(source: &Source) -> Result<Option<History>, SourceError> {
+    if source.form() != Form::Bolt {
+        return Ok(None);
+    }
+    Reader::open(source).and_then(|reader| etcdfile::history(&reader)).map_err(|error| source.bad(error))
 }

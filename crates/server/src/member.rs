@@ -26,8 +26,8 @@ use crate::state::replicated::ReplicatedState;
 use crate::state::status::End;
 use crate::storage::databases::Databases;
 use crate::storage::key_index_cache;
-use crate::tasks::corrupt_check;
 use crate::tasks::defragment::Defragmenter;
+use crate::tasks::{corrupt_check, restore_check};
 use crate::watch::dispatcher::WatchQueue;
 
 /// The polling interval while waiting for rare events.
@@ -134,7 +134,12 @@ impl Member {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        let mut ready = pin!(ready);
+        let mut ready = pin!(async {
+            tokio::select! {
+                () = ready => {}
+                () = restore_check::run(&self.core, self.id) => {}
+            }
+        });
         while tokio::time::timeout(STARTUP_LOG_INTERVAL, &mut ready).await.is_err() {
             self.tell_what_is_missing();
         }

@@ -153,7 +153,7 @@ pub(crate) async fn from_peer(
     let pool =
         contact.pool(|| Pool::new(&shared.handle, config.tls.as_deref().cloned(), config.dial_time_max()));
     for url in &contact.urls() {
-        let headers = peer_headers::issue(config, contact.id);
+        let headers = shared.headers(contact.id);
         match Response::request(&pool, url, path, question.clone(), headers).await {
             Ok(response) => return response.accepted().await,
             Err(error) => last = error,

@@ -123,6 +123,12 @@ pub trait PeerApi: Send + Sync + 'static {
         types::FIRST_LEVEL
     }
 
+    /// Identifies the data that this member's cluster was restored from, or `None` while it has no data. Members with
+    /// different hashes refuse each other.
+    fn restore_hash(&self) -> Option<u64> {
+        None
+    }
+
     /// Answers an inquiry from another member, of at most [`INQUIRY_BYTES_MAX`] bytes.
     fn inquire(&self, question: Bytes) -> Inquired;
 

@@ -21,6 +21,7 @@ const FORM: HeaderName = HeaderName::from_static("x-kvorum-form");
 /// In responses to members: the wall clock, in milliseconds since 1970.
 pub(crate) const TIME: HeaderName = HeaderName::from_static("x-kvorum-time");
 const LEVEL: HeaderName = HeaderName::from_static("x-kvorum-level");
+pub(crate) const RESTORE_HASH: HeaderName = HeaderName::from_static("x-kvorum-restore-hash");
 
 /// The version of the stream format.
 const FORM_SPOKEN: &str = "1";
@@ -154,6 +155,20 @@ pub(crate) fn check_level(headers: &HeaderMap, cluster_level: u32) -> Result<(),
     let (server, least) =
         (format!("of Kvorum level {level}"), format!("level {cluster_level}: upgrade the sender"));
     Err(Refusal::Version { server, least, form: FORM_SPOKEN.to_owned() })
+}
+
+/// Fails if the sender was restored from other data than this member. Raft would take their logs for the same one.
+pub(crate) fn check_restore_hash(
+    headers: &HeaderMap,
+    config: &Config,
+    own: Option<u64>,
+) -> Result<(), Refusal> {
+    let theirs = headers.get(&RESTORE_HASH).and_then(|hash| hash.to_str().ok()?.parse::<u64>().ok());
+    if theirs.zip(own).is_none_or(|(theirs, own)| theirs == own) {
+        return Ok(());
+    }
+    let got = format!("{}, but not restored from the same data,", config.cluster);
+    Err(Refusal::Cluster { got, want: config.cluster })
 }
 
 /// The id that the sender claims to have, for the log.

@@ -270,7 +270,7 @@ fn request(shared: &Shared, contact: &Contact, lane: Lane, address: &Address) ->
     let mut request = Request::new(());
     *request.method_mut() = Method::POST;
     *request.uri_mut() = uri.parse().expect("the authority was parsed before");
-    *request.headers_mut() = peer_headers::issue(&shared.config, contact.id);
+    *request.headers_mut() = shared.headers(contact.id);
     request
 }
 

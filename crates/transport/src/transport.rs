@@ -252,11 +252,20 @@ impl Shared {
         }
     }
 
+    /// The headers for a request to `receiver`.
+    pub(crate) fn headers(&self, receiver: MemberId) -> http::HeaderMap {
+        let mut headers = peer_headers::issue(&self.config, receiver);
+        headers.extend(self.peer_api.restore_hash().map(|hash| (peer_headers::RESTORE_HASH, hash.into())));
+        headers
+    }
+
     /// Verifies a request. Logs the reason if it is rejected.
     pub(crate) fn check(&self, request: &request::Parts) -> Result<Visitor, Refusal> {
         let checked = peer_headers::check(request, &self.config, |member| self.peer_api.is_removed(member));
         let level = peer_headers::check_level(&request.headers, self.peer_api.cluster_level());
-        let checked = checked.and_then(|visitor| level.map(|()| visitor));
+        let data =
+            peer_headers::check_restore_hash(&request.headers, &self.config, self.peer_api.restore_hash());
+        let checked = checked.and_then(|visitor| level.and(data).map(|()| visitor));
         if let Err(refusal) = &checked {
             let (who, why) = (peer_headers::claimed(&request.headers), refusal.to_string());
             let mut refused = self.refused.lock();

@@ -16,13 +16,14 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use apply::Position;
-use chronicle::{Entry, Head, Reader, Writer, log_files};
+use chronicle::{Entry, Head, Writer, last_entry, log_files};
 use consensus::{Mailbox, commands_in};
 use stdx::{Clock, chain};
 use telemetry::{Counter, Gauge, Registry};
-use types::{ClusterId, Index, MemberId, Term};
+use types::{ClusterId, HistoryId, Index, MemberId, Term};
 use wal::{ReadError, WalReader};
 
+use crate::backup::owner::Owner;
 use crate::backup::schedule::Signals;
 use crate::node::Node;
 use crate::tasks::disk_monitor::spare_bytes;
@@ -79,7 +80,9 @@ struct Work<'a> {
     archiver: &'a Archiver,
     // `None` until the directory has been read.
     next: Option<Index>,
-    writer: Option<Writer>,
+    // The owner whose files were read for that.
+    owner: Option<Owner>,
+    writer: Option<(HistoryId, Writer)>,
     // The number of snapshots when the file was started.
     saved: u64,
 }
@@ -87,7 +90,7 @@ struct Work<'a> {
 impl Archiver {
     /// Runs until `stop` is closed. Nothing is ever sent to it.
     pub(crate) fn run(&self, stop: &Mailbox<()>) {
-        let mut work = Work { archiver: self, next: None, writer: None, saved: 0 };
+        let mut work = Work { archiver: self, next: None, owner: None, writer: None, saved: 0 };
         let mut nothing = Vec::new();
         let mut next = Instant::now();
         while stop.take(&mut nothing, Some(next)) {
@@ -99,26 +102,12 @@ impl Archiver {
     }
 
     /// Returns the last archived entry of this member, and its term if the entry itself is readable.
-    fn last_archived(&self) -> Result<Option<(Index, Option<Term>)>, String> {
+    fn last_archived(&self, owner: Owner) -> Result<Option<(Index, Option<Term>)>, String> {
         let failed = |error: io::Error| format!("{}: {error}", self.folder.display());
         DirBuilder::new().recursive(true).mode(0o700).create(&self.folder).map_err(failed)?;
         let files = log_files(&self.folder).map_err(failed)?;
-        // A file that was created but never written contains no information.
-        for file in files.iter().rev().filter(|file| file.member == self.member) {
-            let Ok(mut reader) = Reader::open(&file.path) else { continue };
-            if reader.head().cluster != self.cluster {
-                return Err(format!("{} belongs to another cluster", file.path.display()));
-            }
-            let mut last = (Index(file.first.0.saturating_sub(1)), None);
-            // Entries after damage are written again.
-            while let Ok(Some(chunk)) = reader.next_chunk() {
-                if let Some(entry) = chunk.entries.last() {
-                    last = (entry.index, Some(entry.term));
-                }
-            }
-            return Ok(Some(last));
-        }
-        Ok(None)
+        // Entries after damage are written again.
+        Ok(last_entry(files.iter().filter(|file| owner.owns(file.member, file.history()))))
     }
 }
 
@@ -147,8 +136,12 @@ impl Work<'_> {
     }
 
     fn round(&mut self) -> Result<(), String> {
-        let Archiver { core, log, clock, metrics, .. } = self.archiver;
-        let position = Position::load(&core.state.load().store).map_err(|error| chain(&error))?;
+        let Archiver { core, log, clock, metrics, member, .. } = self.archiver;
+        let store = Arc::clone(&core.state.load().store);
+        let position = Position::load(&store).map_err(|error| chain(&error))?;
+        // Read afterwards, so that it knows the id of all these entries.
+        let owner = Owner::load(&store, *member, core.provisional_history).map_err(|error| chain(&error))?;
+        drop(store);
         // Read afterwards, so that nothing is archived with a time before it was applied.
         let wall_ns = clock.wall_ns();
         let applied = position.unwrap_or_default();
@@ -157,12 +150,14 @@ impl Work<'_> {
             return Ok(());
         }
         let mut next = match self.next {
-            Some(next) => next,
-            None => self.begin()?,
+            Some(next) if self.owner == Some(owner) => next,
+            _ => self.begin(owner)?,
         };
+        self.owner = Some(owner);
         let end = applied.index.0.min(log.last_index());
         while next.0 <= end {
-            let read = match log.entries(next.0, end + 1, CHUNK_BYTES_MAX) {
+            let (history, last) = owner.id_of_entries(next, Index(end));
+            let read = match log.entries(next.0, last.0 + 1, CHUNK_BYTES_MAX) {
                 Ok(read) => read,
                 Err(ReadError::Released { .. }) => {
                     self.begin_anew("the next entry is no longer in the log");
@@ -176,7 +171,7 @@ impl Work<'_> {
                 data: commands_in(read),
             };
             let entries: Vec<Entry> = read.into_iter().map(entry).collect();
-            self.write(wall_ns, next, &entries)?;
+            self.write(wall_ns, history, next, &entries)?;
             next = Index(next.0 + entries.len() as u64);
             self.next = Some(next);
             core.shared.set_archived(Index(next.0 - 1));
@@ -188,10 +183,10 @@ impl Work<'_> {
     }
 
     /// Continues after the last archived entry, if that belongs to this log.
-    fn begin(&mut self) -> Result<Index, String> {
+    fn begin(&mut self, owner: Owner) -> Result<Index, String> {
         let log = &self.archiver.log;
-        let Some((last, term)) = self.archiver.last_archived()? else {
-            return Ok(self.begin_anew("there was no archive"));
+        let Some((last, term)) = self.archiver.last_archived(owner)? else {
+            return Ok(self.next.unwrap_or_else(|| self.begin_anew("there was no archive")));
         };
         let is_other = term.zip(log.term(last.0)).is_some_and(|(archived, known)| archived.0 != known);
         if last.0 > log.last_index() || is_other {
@@ -201,7 +196,7 @@ impl Work<'_> {
             ));
         }
         let next = Index(last.0 + 1);
-        self.next = Some(next);
+        (self.next, self.writer) = (Some(next), None);
         self.archiver.core.shared.set_archived(last);
         Ok(next)
     }
@@ -221,24 +216,33 @@ impl Work<'_> {
         next
     }
 
-    fn write(&mut self, wall_ns: i64, first: Index, entries: &[Entry]) -> Result<(), String> {
+    fn write(
+        &mut self,
+        wall_ns: i64,
+        history: HistoryId,
+        first: Index,
+        entries: &[Entry],
+    ) -> Result<(), String> {
         let Archiver { folder, cluster, member, signals, .. } = self.archiver;
         if spare_bytes(folder).is_ok_and(|spare| spare == 0) {
             return Err("no space left on device".to_owned());
         }
         let saved = signals.saved.load(Ordering::Relaxed);
         // After each snapshot, a new file is started, so that it can be deleted together with the snapshot.
-        let writer =
-            self.writer.take().filter(|writer| writer.bytes() < FILE_BYTES_MAX && saved == self.saved);
+        let writer = self
+            .writer
+            .take()
+            .filter(|(id, writer)| *id == history && writer.bytes() < FILE_BYTES_MAX && saved == self.saved);
         let failed = |error: io::Error| error.to_string();
         let mut writer = match writer {
-            Some(writer) => writer,
+            Some((_, writer)) => writer,
             None => {
-                Writer::create(folder, Head { cluster: *cluster, member: *member, first }).map_err(failed)?
+                Writer::create_in_history(folder, history, Head { cluster: *cluster, member: *member, first })
+                    .map_err(failed)?
             }
         };
         writer.append(wall_ns, entries).map_err(failed)?;
-        (self.writer, self.saved) = (Some(writer), saved);
+        (self.writer, self.saved) = (Some((history, writer)), saved);
         Ok(())
     }
 }

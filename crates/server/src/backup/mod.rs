@@ -1,5 +1,6 @@
 //! Snapshots for operators, and the archive.
 
 pub(crate) mod archiver;
+pub(crate) mod owner;
 pub(crate) mod schedule;
 pub(crate) mod snapshot;

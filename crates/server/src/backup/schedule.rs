@@ -4,23 +4,23 @@
 //! a snapshot for an operator does. Failures are logged and counted, and it tries again.
 //!
 //! INVARIANT: a snapshot with its final name is complete and durable.
+//! INVARIANT: files of other histories are never deleted, not even to make room: see [`Owner`].
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use apply::Position;
-use bolt::{Reader, Seek};
 use chronicle::{SnapshotFile, log_files, snapshot_files, sync_folder};
 use consensus::Mailbox;
 use stdx::{Clock, chain};
 use telemetry::{Buckets, Counter, Gauge, Histogram, Registry};
-use types::{ClusterId, FORCED_TERMS, Index, MemberId, Term};
+use types::{ClusterId, HistoryId, Index, MemberId};
 
+use crate::backup::owner::Owner;
 use crate::backup::snapshot;
 use crate::config::Backups;
 use crate::node::Node;
@@ -104,36 +104,20 @@ impl SnapshotWriterMetrics {
 }
 
 /// What is known about the last snapshot.
+#[derive(Default)]
 struct LastSnapshot {
     /// When it was written, if that was since the start. The wall clock can be set.
     saved_at: Option<Instant>,
-    /// Its term, if it was written before the start.
-    term: Option<Term>,
-}
-
-/// A snapshot that is being read.
-struct SavedFile {
-    file: File,
-    bytes: u64,
-}
-
-impl Seek for SavedFile {
-    fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
-        self.file.read_exact_at(into, offset)
-    }
-
-    fn bytes(&self) -> u64 {
-        self.bytes
-    }
+    /// The history that this is about. One with a new id gets a snapshot at once.
+    history: Option<HistoryId>,
 }
 
 impl SnapshotWriter {
     /// Runs until `stop` is closed. Nothing is ever sent to it.
     pub(crate) fn run(&self, stop: &Mailbox<()>) {
-        self.remove_halves();
         let mut nothing = Vec::new();
         let mut next = Instant::now();
-        let mut last = LastSnapshot { saved_at: None, term: self.newest_term() };
+        let mut last = LastSnapshot::default();
         while stop.take(&mut nothing, Some(next)) {
             let round = self.round(&mut last);
             if let Err(reason) = &round {
@@ -157,14 +141,19 @@ impl SnapshotWriter {
         if self.backups.archive.is_some() && !self.signals.placed.load(Ordering::Acquire) {
             return Ok(());
         }
+        let owner = self.owner().map_err(|error| error.to_string())?;
+        if last.history != Some(owner.history.id) {
+            *last = LastSnapshot { saved_at: None, history: Some(owner.history.id) };
+            self.remove_halves(owner);
+            self.log_other_histories(owner);
+        }
         let now = self.clock.now();
         let is_due = if let Some(at) = last.saved_at {
             now.saturating_duration_since(at) >= self.backups.every
         } else {
             let own = self.own().map_err(|error| error.to_string())?;
             let wall_s = self.seconds();
-            let newest =
-                own.last().filter(|file| !is_ahead(file, wall_s) && !self.is_forced_since(last.term));
+            let newest = own.iter().rfind(|file| !is_ahead(file, wall_s) && file.history() == last.history);
             newest.is_none_or(|file| wall_s.saturating_sub(file.seconds) >= self.backups.every.as_secs())
         };
         // If another snapshot is requested while this one is written, it is written next.
@@ -181,27 +170,32 @@ impl SnapshotWriter {
         self.prune(self.backups.keep).map_err(|error| format!("cannot remove old snapshots: {error}"))
     }
 
-    /// Whether the member was started with `--force-new-cluster` after this term. Then the archive needs a new snapshot,
-    /// as soon as there is an entry of the new history.
-    fn is_forced_since(&self, term: Option<Term>) -> bool {
-        let Ok(Some(position)) = Position::load(&self.core.state.load().store) else { return false };
-        term.is_some_and(|term| term.0.saturating_add(FORCED_TERMS) <= position.term.0)
+    fn owner(&self) -> io::Result<Owner> {
+        Owner::load(&self.core.state.load().store, self.member, self.core.provisional_history)
+            .map_err(io::Error::other)
     }
 
-    /// The term of the last entry in the newest snapshot.
-    fn newest_term(&self) -> Option<Term> {
-        let file = File::open(&self.own().ok()?.last()?.path).ok()?;
-        let bytes = file.metadata().ok()?.len();
-        let head = etcdfile::head(&Reader::open(SavedFile { file, bytes }).ok()?).ok()?;
-        head.map(|head| head.id.term)
+    /// Tells the operator about snapshots with this member's id that only they can delete.
+    fn log_other_histories(&self, owner: Owner) {
+        let mut files = snapshot_files(&self.backups.snapshots).unwrap_or_default();
+        files.retain(|file| file.member == self.member && !owner.owns(file.member, file.history()));
+        if let Some(newest) = files.iter().max_by_key(|file| file.seconds)
+            && !owner.history.is_provisional()
+        {
+            tracing::warn!(
+                history = %owner.history.id, count = files.len(), newest = %newest.path.display(),
+                "found snapshots of another history or an older version; they stay until you delete them"
+            );
+        }
     }
 
-    /// The snapshots of this member, in the order in which they were created. After a restore, the indexes start lower.
-    /// Those from the future are from before the clock was corrected.
+    /// The snapshots of this member and history, in the order in which they were created. Those from the future are from
+    /// before the clock was corrected.
     fn own(&self) -> io::Result<Vec<SnapshotFile>> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.backups.snapshots)?;
         let mut own = snapshot_files(&self.backups.snapshots)?;
-        own.retain(|file| file.member == self.member);
+        let owner = self.owner()?;
+        own.retain(|file| owner.owns(file.member, file.history()));
         let wall_s = self.seconds();
         own.sort_by_key(|file| (!is_ahead(file, wall_s), file.seconds, file.index));
         Ok(own)
@@ -215,12 +209,15 @@ impl SnapshotWriter {
         let replicated = self.core.state.load_full();
         // Also checked before the copy, which takes time.
         self.excess(replicated.store.size_bytes())?;
-        let copy = snapshot::make(&replicated, &self.core.write_space, copy, (self.cluster, self.member))?;
+        let ids = (self.cluster, self.member, self.core.provisional_history);
+        let copy = snapshot::make(&replicated, &self.core.write_space, copy, ids)?;
         drop(replicated);
         self.make_room(copy.bytes())?;
         // Rounded up, so that the snapshot contains nothing from after this time.
         let seconds = self.seconds() + 1;
-        let path = SnapshotFile::path(&self.backups.snapshots, self.member, copy.head.id.index, seconds);
+        let (history, index) = (copy.history.id, copy.head.id.index);
+        let path =
+            SnapshotFile::path_in_history(&self.backups.snapshots, history, self.member, index, seconds);
         let draft = path.with_extension("db.tmp");
         let write = || -> Result<u64, String> {
             // Like the data directory, only for the owner.
@@ -291,8 +288,8 @@ impl SnapshotWriter {
         }
         let oldest = kept.iter().min_by_key(|file| file.index);
         let (Some(folder), Some(oldest)) = (&self.backups.archive, oldest) else { return Ok(()) };
-        let mut logs = log_files(folder)?;
-        logs.retain(|file| file.member == self.member);
+        let (mut logs, owner) = (log_files(folder)?, self.owner()?);
+        logs.retain(|file| owner.owns(file.member, file.history()));
         for (file, next) in logs.iter().zip(logs.iter().skip(1)) {
             if next.first.0 <= oldest.index.0 + 1 {
                 remove(&file.path)?;
@@ -302,12 +299,12 @@ impl SnapshotWriter {
     }
 
     /// Deletes snapshots that were not finished before the last restart.
-    fn remove_halves(&self) {
-        let begin = format!("snapshot-{:016x}-", self.member.0);
+    fn remove_halves(&self, owner: Owner) {
         let Ok(entries) = fs::read_dir(&self.backups.snapshots) else { return };
         for entry in entries.flatten() {
-            let name = entry.file_name();
-            if name.to_str().is_some_and(|name| name.starts_with(&begin) && name.ends_with(".db.tmp"))
+            if entry.path().extension().is_some_and(|extension| extension == "tmp")
+                && let Some(file) = SnapshotFile::parse(&entry.path().with_extension(""))
+                && owner.owns(file.member, file.history())
                 && let Err(error) = fs::remove_file(entry.path())
             {
                 tracing::warn!(

@@ -23,8 +23,9 @@ use store::{Options, Store};
 use telemetry::Histogram;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use types::{ClusterId, MemberId};
+use types::{ClusterId, History, HistoryId, MemberId};
 
+use crate::backup::owner::history_of;
 use crate::node::Node;
 use crate::state::replicated::ReplicatedState;
 use crate::state::space::WriteSpace;
@@ -68,7 +69,12 @@ impl Exports {
         let replicated = node.state.load_full();
         let core = Arc::clone(node);
         let making = tokio::task::spawn_blocking(move || {
-            make(&replicated, &core.write_space, folder, (header.cluster, header.member))
+            make(
+                &replicated,
+                &core.write_space,
+                folder,
+                (header.cluster, header.member, core.provisional_history),
+            )
         });
         let copy = making.await.map_err(|_| Fault::Stopped)?.map_err(|reason| broken(&reason))?;
         let (head, bytes) = (copy.head, copy.measured.bytes());
@@ -110,6 +116,7 @@ pub(crate) struct Copy {
     // Must be dropped before its files.
     store: Store,
     pub(crate) head: ArchiveHead,
+    pub(crate) history: History,
     measured: Measured,
     _files: ArchiveFiles,
 }
@@ -119,7 +126,7 @@ pub(crate) fn make(
     replicated: &ReplicatedState,
     write_space: &WriteSpace,
     folder: PathBuf,
-    (cluster, member): (ClusterId, MemberId),
+    (cluster, member, provisional): (ClusterId, MemberId, HistoryId),
 ) -> Result<Copy, String> {
     // The copy includes a flush.
     write_space.check_flush(&replicated.store)?;
@@ -134,8 +141,10 @@ pub(crate) fn make(
     let revision = mvcc::revision_in(&store).map_err(|error| chain(&error))?;
     let id = SnapshotId { index: position.index, term: position.term };
     let head = ArchiveHead { cluster, member, id, revision };
-    let (_, measured) = etcdfile::write(&store, &head, Writer::measure()).map_err(|error| chain(&error))?;
-    Ok(Copy { store, head, measured, _files: files })
+    let history = history_of(&store, provisional).map_err(|error| chain(&error))?;
+    let (_, measured) = etcdfile::write_in_history(&store, &head, Some(history), Writer::measure())
+        .map_err(|error| chain(&error))?;
+    Ok(Copy { store, head, history, measured, _files: files })
 }
 
 impl Copy {
@@ -161,7 +170,8 @@ impl Copy {
     pub(crate) fn write_to<W: Write>(&self, sink: W) -> Result<W, String> {
         let summed = Summed { sink, sum: Sha256::new() };
         let file = Writer::begin(summed, self.measured).map_err(|error| chain(&error))?;
-        let (summed, _) = etcdfile::write(&self.store, &self.head, file).map_err(|error| chain(&error))?;
+        let (summed, _) = etcdfile::write_in_history(&self.store, &self.head, Some(self.history), file)
+            .map_err(|error| chain(&error))?;
         let Summed { mut sink, sum } = summed;
         let wrote = sink.write_all(&sum.finalize()).and_then(|()| sink.flush());
         wrote.map_err(|error| error.to_string())?;

@@ -1,14 +1,17 @@
 //! `--force-new-cluster`: makes this member the only one, when most of the others are permanently lost.
 //!
 //! First it applies its whole log, including entries that may not have been committed, so that no acknowledged write
-//! that it has is lost. Then it removes the others from the member list.
+//! that it has is lost. Then it begins a new history, because others may have continued the old one, and removes them from
+//! the member list.
 //!
 //! INVARIANT: this can be repeated safely, even after a crash in the middle.
 
 use apply::{ApplyError, Entry, ForsakeError, Machine};
 use consensus::commands_in;
-use types::{FORCED_TERMS, Index, MemberId, Term};
+use types::{FORCED_TERMS, HistoryId, Index, MemberId, Term};
 use wal::{AppendError, Batch, Durability, HardState, ReadError, Wal};
+
+use crate::backup::owner::history_of;
 
 /// Entries are applied in runs of up to this many bytes of log.
 const RUN_BYTES_MAX: u64 = 4 << 20;
@@ -35,6 +38,7 @@ pub(crate) fn go_on_alone(
     machine: &mut Machine,
     wal: &mut Wal,
     member: MemberId,
+    provisional: HistoryId,
 ) -> Result<HardState, AloneError> {
     let (reader, last) = (wal.reader(), wal.last_index());
     while machine.position().index.0 < last {
@@ -51,6 +55,8 @@ pub(crate) fn go_on_alone(
             .collect();
         machine.apply(&entries)?;
     }
+    let parent = history_of(machine.store(), provisional).map_err(ApplyError::from)?.id;
+    machine.fork_history(HistoryId(rand::random()), parent).map_err(ApplyError::from)?;
     machine.forsake_others(member)?;
     // The lost members may have continued the history with the next terms.
     let term = wal.hard_state().term.saturating_add(FORCED_TERMS);

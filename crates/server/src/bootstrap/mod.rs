@@ -18,13 +18,14 @@ use stdx::{chain, panic_text};
 use store::{Store, StoreError};
 use tokio::sync::Semaphore;
 use transport::Transport;
-use types::{ClusterId, Index, MemberId, MemberRecord};
+use types::{ClusterId, HistoryId, Index, MemberId, MemberRecord};
 use wal::{Wal, WalReader};
 
 use crate::auth::authenticator::Authenticator;
 use crate::auth::passwords;
 use crate::auth::passwords::Passwords;
 use crate::backup::archiver::{Archiver, ArchiverMetrics};
+use crate::backup::owner::provisional_id;
 use crate::backup::schedule::{Signals, SnapshotWriter, SnapshotWriterMetrics};
 use crate::backup::snapshot::Exports;
 use crate::bootstrap::force_new_cluster::AloneError;
@@ -120,6 +121,7 @@ pub enum StartError {
 struct BaseParts {
     cluster: ClusterId,
     id: MemberId,
+    provisional_history: HistoryId,
     metrics: Metrics,
     background_jobs: Arc<Mailbox<BackgroundJob>>,
     outgoing_snapshots: Arc<OutgoingSnapshots>,
@@ -214,7 +216,16 @@ impl Member {
             last = recovered.last_index,
             "opened the data directory; replaying the log entries that the database does not have yet"
         );
-        let base = BaseParts { cluster, id, metrics, background_jobs, outgoing_snapshots, databases };
+        let provisional_history = provisional_id(recovered.identity.salt);
+        let base = BaseParts {
+            cluster,
+            id,
+            provisional_history,
+            metrics,
+            background_jobs,
+            outgoing_snapshots,
+            databases,
+        };
         Self::run(config, machine, wal, replica, base)
     }
 
@@ -289,7 +300,7 @@ impl Member {
             shared.applied_number(),
         )?;
         let applier = created.expect("the driver creates its sink before it runs");
-        let core = Self::core(config, driver, applier.parts());
+        let core = Self::core(config, &base, driver, applier.parts());
         peer_api.attach(&core);
         let member = Arc::new(Self::assemble(config, base, DriverParts { core, watch_queue, applier }));
         member.start_threads(config, inherited, log)?;
@@ -298,7 +309,12 @@ impl Member {
     }
 
     /// Combines the driver with the parts that the applier uses as well.
-    fn core(config: &Config, driver: Driver<WriteTicket, ReadTicket>, parts: &Parts) -> Arc<Node> {
+    fn core(
+        config: &Config,
+        base: &BaseParts,
+        driver: Driver<WriteTicket, ReadTicket>,
+        parts: &Parts,
+    ) -> Arc<Node> {
         let (transport, shared) = (Arc::clone(&parts.transport), Arc::clone(&parts.shared));
         let lease_forwarder =
             LeaseForwarder::new(Arc::clone(&transport), Arc::clone(&shared), config.peers.clone());
@@ -314,6 +330,7 @@ impl Member {
             lease_forwarder: Arc::new(lease_forwarder),
             authenticator: Arc::clone(&parts.authenticator),
             content_hashes: Arc::clone(&parts.content_hashes),
+            provisional_history: base.provisional_history,
         })
     }
 

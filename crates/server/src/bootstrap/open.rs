@@ -12,6 +12,7 @@ use telemetry::{Gauge, Histogram};
 use types::{ClusterId, Index, MemberId, Term};
 use wal::{Disk, HardState, Identity, Observer, Recovered, Wal};
 
+use crate::backup::owner::provisional_id;
 use crate::bootstrap::StartError;
 use crate::bootstrap::force_new_cluster::go_on_alone;
 use crate::config::{Beginning, Config};
@@ -73,7 +74,8 @@ pub(crate) fn begin(
     }
     let (cluster, id) = (ClusterId(recovered.identity.cluster), MemberId(recovered.identity.member));
     if config.force_alone && has_log && machine.position() != Position::default() {
-        recovered.hard_state = go_on_alone(&mut machine, &mut wal, id)?;
+        let provisional = provisional_id(recovered.identity.salt);
+        recovered.hard_state = go_on_alone(&mut machine, &mut wal, id, provisional)?;
     } else if config.force_alone {
         // An empty member that expelled the others would take their data with them, after a mistake in --data-dir.
         tracing::warn!("--force-new-cluster has no effect: this member has no data yet; check --data-dir");

@@ -38,6 +38,8 @@ pub(crate) struct Node {
     pub(crate) lease_forwarder: Arc<LeaseForwarder>,
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) content_hashes: Arc<ContentHashes>,
+    /// The id that backups have until the cluster has given its history one.
+    pub(crate) provisional_history: types::HistoryId,
 }
 
 impl Node {
@@ -71,7 +73,8 @@ impl Node {
         self.propose_now(command.encode_by(&Author::Member), kind, ticket);
     }
 
-    fn propose_now(&self, data: bytes::Bytes, kind: Kind, ticket: WriteTicket) {
+    /// Like [`Self::propose_background`], for what is already encoded.
+    pub(crate) fn propose_now(&self, data: bytes::Bytes, kind: Kind, ticket: WriteTicket) {
         match self.driver.queue_proposal(data, kind, ticket) {
             Ok(true) => self.driver.step(),
             Ok(false) => {}

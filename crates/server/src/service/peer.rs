@@ -47,6 +47,7 @@ impl PeerApi for PeerApiHandler {
     fn version(&self) -> String {
         crate::tasks::upgrade::announcement(
             self.core.get().and_then(Weak::upgrade).map(|core| core.shared.applied()),
+            self.restore_hash(),
         )
     }
 
@@ -74,6 +75,10 @@ impl PeerApi for PeerApiHandler {
 
     fn cluster_level(&self) -> u32 {
         self.state.load().level()
+    }
+
+    fn restore_hash(&self) -> Option<u64> {
+        self.state.load().restore_hash()
     }
 
     fn inquire(&self, question: Bytes) -> Inquired {

@@ -50,6 +50,12 @@ impl ReplicatedState {
     pub(crate) fn level(&self) -> u32 {
         apply::cluster_level(&self.store).unwrap_or(types::FIRST_LEVEL)
     }
+
+    /// See [`apply::restore_hash`]. `None` for a member that has applied nothing: it can get its data from anybody.
+    pub(crate) fn restore_hash(&self) -> Option<u64> {
+        let (applied, _) = self.fingerprints.newest()?;
+        apply::restore_hash(&self.store).ok().filter(|_| applied.0 > consensus::BOOTSTRAP_INDEX)
+    }
 }
 
 impl CurrentState {

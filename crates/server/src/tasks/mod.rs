@@ -7,6 +7,7 @@ pub(crate) mod disk_monitor;
 pub(crate) mod gc;
 pub(crate) mod lease_expiry;
 pub(crate) mod quota;
+pub(crate) mod restore_check;
 pub(crate) mod scheduler;
 pub(crate) mod upgrade;
 pub(crate) mod worker;

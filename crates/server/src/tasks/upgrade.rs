@@ -14,12 +14,12 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum length of an answer.
 const ANSWER_BYTES_MAX: usize = 4096;
 
-/// The body of `/version` on the peer port: etcd's fields, and this member's version, level and progress.
-pub(crate) fn announcement(applied: Option<Index>) -> String {
+/// The body of `/version` on the peer port: etcd's fields, and this member's version, level, progress and restore hash.
+pub(crate) fn announcement(applied: Option<Index>, restore_hash: Option<u64>) -> String {
     let (server, cluster, storage) = (api::level::SERVER, api::level::CLUSTER, api::level::STORAGE);
     let fields = serde_json::json!({
         "etcdserver": server, "etcdcluster": cluster, "storage": storage, "kvorum": VERSION, "kvorumLevel": LEVEL,
-        "applied": applied.map(|index| index.0),
+        "applied": applied.map(|index| index.0), "restoreHash": restore_hash,
     });
     fields.to_string()
 }

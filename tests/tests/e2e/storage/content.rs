@@ -15,7 +15,7 @@ fn without_a_row(family: Family, prefix: &[u8], flags: &[&str]) -> anyhow::Resul
     // Raising the level is followed by a check, which must be over before the row is lost.
     let hashed = || {
         let metrics = http1::exchange(address, &http1::request("GET", "/metrics", &[], None), LONG).ok()?;
-        metrics.body_text().contains("kvorum_cluster_level 2").then_some(())
+        metrics.body_text().contains("kvorum_cluster_level 3").then_some(())
     };
     until(LONG, hashed).context("the level is not raised")?;
     client.put("key", "value")?;

@@ -1,0 +1,34 @@
+//! The id of the cluster's history, as stored in the database: see [`History`].
+
+use store::{Batch, Family, Store, StoreError};
+use types::{HISTORY_ROW, History, HistoryId, Index};
+
+use crate::Machine;
+
+/// The history, once the cluster has given it an id.
+pub fn history(store: &Store) -> Result<Option<History>, StoreError> {
+    Ok(store.get(Family::Meta, HISTORY_ROW)?.and_then(|row| History::decode(&row)))
+}
+
+/// The first id in the log counts: a leader may propose one while another is on its way.
+pub(crate) fn name(
+    store: &Store,
+    id: HistoryId,
+    index: Index,
+    batch: &mut Batch<'_>,
+) -> Result<(), StoreError> {
+    if history(store)?.is_none() {
+        batch.put(Family::Meta, HISTORY_ROW, &History::new(id, index, None).encode());
+    }
+    Ok(())
+}
+
+impl Machine {
+    /// Begins a new history after the last applied entry. This bypasses the log, so it is only for a member that is about
+    /// to [become the only one](Self::forsake_others), which also makes it durable.
+    pub fn fork_history(&mut self, id: HistoryId, parent: HistoryId) -> Result<(), StoreError> {
+        let mut batch = self.store.batch();
+        batch.put(Family::Meta, HISTORY_ROW, &History::new(id, self.position.index, Some(parent)).encode());
+        self.store.write(batch)
+    }
+}

@@ -1,0 +1,52 @@
+//! Which backup files are this member's own: those with its id and that of its history.
+//!
+//! A cluster gives its history an id through the log, once all members support that. Until then, each member uses a
+//! provisional id, which is derived from the random salt of its log, and so changes whenever its data directory is new.
+//!
+//! INVARIANT: a member only continues, replaces and deletes files that it owns. Files without an id have no owner.
+
+use sha2::{Digest, Sha256};
+use store::{Store, StoreError};
+use types::{History, HistoryId, Index, MemberId};
+
+/// A member at one point of its history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Owner {
+    pub(crate) member: MemberId,
+    pub(crate) history: History,
+    provisional: HistoryId,
+}
+
+/// The provisional id of the member whose log has this salt. The salt itself is kept from clients.
+pub(crate) fn provisional_id(salt: u64) -> HistoryId {
+    let digest = Sha256::digest(salt.to_be_bytes());
+    HistoryId(u64::from_be_bytes(*digest.first_chunk().expect("a digest has 32 bytes")))
+}
+
+/// The history of the data in `store`.
+pub(crate) fn history_of(store: &Store, provisional: HistoryId) -> Result<History, StoreError> {
+    Ok(apply::history(store)?.unwrap_or(History::provisional(provisional)))
+}
+
+impl Owner {
+    pub(crate) fn load(store: &Store, member: MemberId, provisional: HistoryId) -> Result<Self, StoreError> {
+        Ok(Self { member, history: history_of(store, provisional)?, provisional })
+    }
+
+    /// Whether a file with these ids in its name is this member's own.
+    pub(crate) fn owns(&self, member: MemberId, history: Option<HistoryId>) -> bool {
+        // A forced member may run on a copy of the directory, whose original has the same provisional id.
+        let is_earlier_id = |id| id == self.provisional && self.history.parent.is_none();
+        member == self.member && history.is_some_and(|id| id == self.history.id || is_earlier_id(id))
+    }
+
+    /// The id under which entry `first` is archived, and the last entry up to `end` with the same id. The entry that names
+    /// the history still has the provisional id, so that a restore can follow from one to the other.
+    pub(crate) fn id_of_entries(&self, first: Index, end: Index) -> (HistoryId, Index) {
+        if first <= self.history.since {
+            (self.provisional, end.min(self.history.since))
+        } else {
+            (self.history.id, end)
+        }
+    }
+}
