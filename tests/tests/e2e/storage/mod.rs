@@ -5,6 +5,7 @@ mod conversion;
 mod damage;
 mod directories;
 mod fixtures;
+mod replay;
 
 use std::collections::BTreeMap;
 use std::fs;

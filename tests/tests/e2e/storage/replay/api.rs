@@ -1,0 +1,180 @@
+//! Requests in JSON that etcd and Kvorum both understand, and the state that they show.
+
+use std::net::SocketAddr;
+
+use ::tests::http1::{self, Connection};
+use ::tests::json::base64;
+use ::tests::until;
+use anyhow::{Context, ensure};
+use serde_json::{Value, json};
+
+use crate::storage::LONG;
+
+/// The password of root is always the first one.
+pub(super) const PASSWORDS: [&str; 3] = ["first", "second", ""];
+
+/// A client of one member. Only a missing response is an error: a refusal is a response.
+pub(super) struct Api {
+    connection: Connection,
+    token: Option<String>,
+}
+
+pub(super) fn number(value: &Value) -> i64 {
+    value.as_i64().or_else(|| value.as_str()?.parse().ok()).unwrap_or_default()
+}
+
+fn list(value: &Value) -> Vec<Value> {
+    value.as_array().cloned().unwrap_or_default()
+}
+
+fn sorted(value: &Value) -> Vec<String> {
+    let mut items: Vec<_> = list(value).iter().map(Value::to_string).collect();
+    items.sort();
+    items
+}
+
+impl Api {
+    pub(super) fn new(address: SocketAddr) -> Self {
+        Self { connection: Connection::new(address, LONG), token: None }
+    }
+
+    /// Waits until the member has applied its log, and logs in as root. Alarms keep `/health` from telling that.
+    pub(super) fn wait(address: SocketAddr) -> anyhow::Result<Self> {
+        let ready = until(LONG, || {
+            let mut api = Self::new(address);
+            api.log_in("root").ok()?;
+            api.must("maintenance/alarm", &json!({})).ok()?;
+            // etcd has no v2 users until it knows the cluster's version.
+            api.v2("GET", "auth/enable", "").ok()?.get("enabled").map(|_| api)
+        });
+        ready.context("the member does not answer")
+    }
+
+    fn send(
+        &mut self,
+        method: &str,
+        target: &str,
+        login: Option<String>,
+        body: &str,
+    ) -> anyhow::Result<Value> {
+        let mut headers: Vec<_> =
+            login.into_iter().map(|login| ("Authorization".to_owned(), login)).collect();
+        if body.starts_with('{') {
+            headers.push(("Content-Type".to_owned(), "application/json".to_owned()));
+        }
+        let reply = self.connection.ask(&http1::request(method, target, &headers, Some(body.as_bytes())));
+        let reply = reply.with_context(|| format!("{method} {target} {body}"))?;
+        Ok(serde_json::from_slice(&reply.body).unwrap_or_default())
+    }
+
+    pub(super) fn v3(&mut self, path: &str, body: &Value) -> anyhow::Result<Value> {
+        self.send("POST", &format!("/v3/{path}"), self.token.clone(), &body.to_string())
+    }
+
+    /// Like [`Self::v3`], but a refusal is an error.
+    pub(super) fn must(&mut self, path: &str, body: &Value) -> anyhow::Result<Value> {
+        let reply = self.v3(path, body)?;
+        ensure!(reply.is_object() && reply.get("code").is_none(), "{path} {body}: {reply}");
+        Ok(reply)
+    }
+
+    pub(super) fn v2(&mut self, method: &str, path: &str, body: &str) -> anyhow::Result<Value> {
+        self.send(method, &format!("/v2/{path}"), None, body)
+    }
+
+    pub(super) fn v2_as_root(&mut self, method: &str, path: &str, body: &str) -> anyhow::Result<Value> {
+        let login = format!("Basic {}", base64(&format!("root:{}", PASSWORDS[0])));
+        self.send(method, &format!("/v2/{path}"), Some(login), body)
+    }
+
+    /// Returns the password that works. Without one, later requests have no user.
+    pub(super) fn log_in(&mut self, user: &str) -> anyhow::Result<Option<&'static str>> {
+        self.token = None;
+        for password in PASSWORDS {
+            let reply = self.v3("auth/authenticate", &json!({"name": user, "password": password}))?;
+            if let Some(token) = reply["token"].as_str() {
+                self.token = Some(token.to_owned());
+                return Ok(Some(password));
+            }
+            if reply.to_string().contains("not enabled") {
+                break;
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) fn add_root(&mut self) -> anyhow::Result<()> {
+        self.must("auth/user/add", &json!({"name": "root", "password": PASSWORDS[0]}))?;
+        self.must("auth/user/grant", &json!({"user": "root", "role": "root"})).map(drop)
+    }
+
+    /// Everything that clients can see, one item per line. To see it, this disarms alarms and enables authentication.
+    pub(super) fn state(&mut self) -> anyhow::Result<Vec<String>> {
+        let mut lines = vec![format!("authentication: {}", self.log_in("root")?.is_some())];
+        let alarms = self.must("maintenance/alarm", &json!({}))?;
+        lines.push(format!("alarms: {:?}", sorted(&alarms["alarms"])));
+        for mut alarm in list(&alarms["alarms"]) {
+            alarm["action"] = json!("DEACTIVATE");
+            self.must("maintenance/alarm", &alarm)?;
+        }
+        lines.extend(self.history()?);
+
+        let mut leases: Vec<_> = list(&self.must("lease/leases", &json!({}))?["leases"])
+            .iter()
+            .map(|one| number(&one["ID"]))
+            .collect();
+        leases.sort_unstable();
+        for id in leases {
+            let lease = self.must("lease/timetolive", &json!({"ID": id, "keys": true}))?;
+            lines.push(format!("lease {id}: {} {:?}", lease["grantedTTL"], sorted(&lease["keys"])));
+        }
+
+        for role in list(&self.must("auth/role/list", &json!({}))?["roles"]) {
+            let found = self.must("auth/role/get", &json!({"role": role}))?;
+            lines.push(format!("role {role}: {:?}", sorted(&found["perm"])));
+        }
+        let users = list(&self.must("auth/user/list", &json!({}))?["users"]);
+        for user in &users {
+            lines.push(format!(
+                "user {user}: {}",
+                self.must("auth/user/get", &json!({"name": user}))?["roles"]
+            ));
+        }
+        self.must("auth/enable", &json!({}))?;
+        for user in users.iter().filter_map(Value::as_str) {
+            lines.push(format!("password of {user}: {:?}", self.log_in(user)?));
+        }
+
+        for path in ["keys/?recursive=true&sorted=true", "keys/_hidden?recursive=true&sorted=true"] {
+            v2_nodes(&self.v2_as_root("GET", path, "")?["node"], &mut lines);
+        }
+        for path in ["auth/enable", "auth/users", "auth/roles"] {
+            lines.push(format!("v2 {path}: {}", self.v2_as_root("GET", path, "")?));
+        }
+        Ok(lines)
+    }
+
+    /// All keys at every revision that is not compacted.
+    pub(super) fn history(&mut self) -> anyhow::Result<Vec<String>> {
+        let all = |revision| json!({"key": base64("\0"), "range_end": base64("\0"), "revision": revision});
+        let newest = number(&self.must("kv/range", &all(0))?["header"]["revision"]);
+        let mut lines = Vec::new();
+        for revision in (1..=newest).rev() {
+            let reply = self.v3("kv/range", &all(revision))?;
+            if reply.get("code").is_some() {
+                ensure!(reply.to_string().contains("compacted"), "{reply}");
+                break;
+            }
+            lines.push(format!("revision {revision}: {}", reply["kvs"]));
+        }
+        Ok(lines)
+    }
+}
+
+fn v2_nodes(node: &Value, lines: &mut Vec<String>) {
+    let fields = ["key", "value", "dir", "expiration", "createdIndex", "modifiedIndex"];
+    lines.push(format!("v2 node: {}", fields.map(|field| node[field].to_string()).join(" ")));
+    for child in list(&node["nodes"]) {
+        v2_nodes(&child, lines);
+    }
+}
