@@ -278,8 +278,8 @@ impl Import {
             Verdict::DependsOnRelease if changes_keys(&self.machine, &command)? => {
                 let text = format!(
                     "entry {index} is a transaction without full permission, which some patch releases of etcd execute \
-                     and others deny, and the files do not name the release: start that etcd once, stop it with \
-                     SIGTERM, and import again"
+                     and others deny, and the files do not name the release: start that etcd once, write any key, \
+                     stop it with SIGTERM, and import again"
                 );
                 Err(TakeError::Io { path: self.log_path.clone(), source: io::Error::other(text) })
             }
