@@ -583,7 +583,10 @@ fn log(settings: &Settings) -> Result<LogSettings, ConfigError> {
 }
 
 fn log_outputs(list: &str) -> Result<Vec<LogOutput>, ConfigError> {
-    let places: Vec<&str> = list.split(',').map(str::trim).collect();
+    let mut places: Vec<&str> = list.split(',').map(str::trim).collect();
+    // As in etcd, an output that is listed twice counts once.
+    let mut seen = std::collections::BTreeSet::new();
+    places.retain(|place| seen.insert(*place));
     if places.len() > 1 && places.contains(&"default") {
         return Err(ConfigError::LogOutputs);
     }

@@ -334,7 +334,9 @@ fn the_log_is_what_the_flags_say() {
         let read = config(&format!("--enable-log-rotation --log-outputs={outputs}")).expect(outputs).log;
         assert!(read.rotation.is_some() && read.outputs.len() == outputs.split(',').count(), "{outputs}");
     }
-    for outputs in ["default", "stderr", "stdout", "/a.log,/b.log", "stderr,/a.log,/a.log"] {
+    let twice = config("--enable-log-rotation --log-outputs=/a.log,stderr,/a.log").expect("valid").log;
+    assert_eq!(twice.outputs.len(), 2);
+    for outputs in ["default", "stderr", "stdout", "/a.log,/b.log", "stderr,/a.log,/b.log"] {
         let refused = config(&format!("--enable-log-rotation --log-outputs={outputs}")).expect_err(outputs);
         assert!(refused.starts_with("--log-outputs requires a single file path"), "{refused}");
     }

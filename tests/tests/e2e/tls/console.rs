@@ -136,7 +136,7 @@ fn cve_2018_1098_other_origins_cannot_use_a_client_certificate() -> anyhow::Resu
     ensure!(!ask(&shop, "client", &[], &[&at("/v3/kv/range"), "-d", r#"{"key":"YQ=="}"#])?.contains("kvs"));
 
     send_all(&["Origin: https://app.example", "Sec-Fetch-Site: cross-site"], false)?;
-    send_all(&[&format!("Origin: {}", member.url())], false)?;
+    send_all(&[&format!("Origin: {}", member.url()), OWN_PAGE], false)?;
     send_all(&["Sec-Fetch-Site: none"], false)?;
     // Node.js sends this.
     send_all(&["Sec-Fetch-Mode: cors"], false)?;
