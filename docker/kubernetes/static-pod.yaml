@@ -1,11 +1,11 @@
 # A static pod that replaces the etcd of kubeadm, on a cluster with a single control-plane node. With several of them, each
-# node would continue with data of its own.
+# node would continue with data of its own. docs/operations/swap-platforms.md swaps any number of nodes in place.
 #
 # Replace 10.0.1.10 with the machine's address and control-plane with its name, and import the image into containerd. Then,
 # as root:
 #
 # 1. Move /etc/kubernetes/manifests/etcd.yaml to another directory, and wait until etcd has stopped.
-# 2. Convert its data. Kvorum needs a directory of its own:
+# 2. Convert its data into a new directory:
 #
 #      kvorumctl snapshot restore --from-data-dir /var/lib/etcd --data-dir /var/lib/kvorum-pod/data --name control-plane \
 #        --initial-cluster control-plane=https://10.0.1.10:2380 --initial-advertise-peer-urls https://10.0.1.10:2380
