@@ -97,6 +97,11 @@ impl<S: Seek> Reader<S> {
         self.meta.transaction
     }
 
+    /// Reads a value again, or a part of it: see [`Rows::value_offset`].
+    pub fn read_at(&self, offset: u64, into: &mut [u8]) -> Result<(), BoltError> {
+        Ok(self.source.read_at(offset, into)?)
+    }
+
     /// The buckets, ordered by name. Use [`Reader::bucket`] to read the rows of one.
     pub fn buckets(&self) -> Result<Rows<'_, S>, BoltError> {
         Rows::new(self, Page::Number(self.meta.root))

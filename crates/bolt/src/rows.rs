@@ -86,6 +86,14 @@ impl<'a, S: Seek> Rows<'a, S> {
         }
     }
 
+    /// The offset in the file at which the value of the last returned row begins, for [`Reader::read_at`]. `None` in a
+    /// bucket that has no pages of its own.
+    pub fn value_offset(&self) -> Option<u64> {
+        let level = self.levels.last().filter(|level| level.number != 0)?;
+        let Element::Row { value, .. } = level.element(level.next.checked_sub(1)?)? else { return None };
+        Some(level.number * self.reader.meta.page_bytes + value.start as u64)
+    }
+
     fn keep_order(&mut self, number: u64, key: &Range<usize>) -> Result<(), BoltError> {
         let bytes = self.levels.last().map(|level| level.bytes.as_slice()).unwrap_or_default();
         let key = bytes.get(key.clone()).unwrap_or_default();

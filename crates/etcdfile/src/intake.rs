@@ -1,8 +1,9 @@
 //! Imports an etcd database file into Kvorum's database.
 
 use bolt::{BoltError, Reader, Row, Seek};
+use bytes::Bytes;
 use lease::{Leases, TTL_MAX_SECONDS, Terms};
-use mvcc::{Held, Intake, Version};
+use mvcc::{Held, Import, Version};
 use prost::Message;
 use proto::{authpb, etcdserverpb, mvccpb};
 use store::{Batch, Family, Store, StoreError};
@@ -62,13 +63,11 @@ pub enum IntakeError {
 /// imported, and the caller must set the applied position.
 pub fn take_etcd(file: &Reader<impl Seek>, store: &Store) -> Result<Taken, IntakeError> {
     let meta = read_meta(file)?;
-    let mut intake = Intake::new(store);
-    let last = take_keys(file, &mut intake)?;
+    let read_at = |offset, into: &mut [u8]| Ok(file.read_at(offset, into)?);
+    let mut import = Import::new(store, &read_at);
+    let last = read_keys(file, &mut |version, offset| import.add(version, offset))?;
     let revision = last.max(meta.compacted.unwrap_or_default()).max(Revision::FIRST);
-    let mut named = std::collections::BTreeSet::new();
-    intake.link(revision, meta.compacted, &mut |lease| {
-        named.insert(lease);
-    })?;
+    let named = import.finish(revision, meta.compacted)?;
     let index = Index(meta.index.0.max(1));
     take_leases(file, store, index, named)?;
     take_auth(file, store)?;
@@ -120,9 +119,19 @@ pub(crate) fn read_meta(file: &Reader<impl Seek>) -> Result<Meta, IntakeError> {
 }
 
 /// Imports all versions of all keys. Returns the last revision.
-pub(crate) fn take_keys(file: &Reader<impl Seek>, intake: &mut Intake<'_>) -> Result<Revision, IntakeError> {
+pub(crate) fn take_keys(
+    file: &Reader<impl Seek>,
+    intake: &mut mvcc::Intake<'_>,
+) -> Result<Revision, IntakeError> {
+    read_keys(file, &mut |version, _| Ok(intake.take(version)?))
+}
+
+fn read_keys(
+    file: &Reader<impl Seek>,
+    add: &mut impl FnMut(&Version<'_>, Option<u64>) -> Result<(), IntakeError>,
+) -> Result<Revision, IntakeError> {
     let mut rows = file.bucket(buckets::KEY)?.ok_or(IntakeError::Missing("key"))?;
-    let mut last = Revision::default();
+    let (mut last, mut previous) = (Revision::default(), None);
     while let Some(Row { key: row, value, .. }) = rows.next_row()? {
         if value.is_empty()
             && let Some((stamp, false)) = revision::decode(row)
@@ -131,20 +140,33 @@ pub(crate) fn take_keys(file: &Reader<impl Seek>, intake: &mut Intake<'_>) -> Re
             last = Revision(stamp.main.unsigned_abs());
             continue;
         }
+        let message = Bytes::copy_from_slice(value);
         let read = || {
             let (stamp, is_removal) = revision::decode(row)?;
-            let pair = mvccpb::KeyValue::decode(value).ok()?;
+            let pair = mvccpb::KeyValue::decode(message.clone()).ok()?;
             let sub = u32::try_from(stamp.sub).ok()?;
             let numbers = (u64::try_from(pair.create_revision).ok()?, u64::try_from(pair.version).ok()?);
             let is_sound = !pair.key.is_empty() && (is_removal || (numbers.0 > 0 && numbers.1 > 0));
             is_sound.then_some((stamp.main.unsigned_abs(), sub, numbers, is_removal, pair))
         };
         let (main, sub, (create, version), is_removal, pair) = read().ok_or_else(|| bad_row("key", row))?;
+        // The keys of a put and a deletion with the same revision differ, so the file's order allows both.
+        if previous.replace((main, sub)) == Some((main, sub)) {
+            return Err(bad_row("key", row));
+        }
+        let value_offset =
+            rows.value_offset().zip(offset_in(&message, &pair.value)).map(|(row, value)| row + value);
         let held = Held { create, version, lease: pair.lease, value: &pair.value };
-        intake.take(&Version { main, sub, key: &pair.key, held: (!is_removal).then_some(held) })?;
+        add(&Version { main, sub, key: &pair.key, held: (!is_removal).then_some(held) }, value_offset)?;
         last = Revision(main);
     }
     Ok(last)
+}
+
+/// Where a field begins in the message from which it was decoded, unless decoding has copied it.
+fn offset_in(message: &Bytes, field: &Bytes) -> Option<u64> {
+    let offset = field.as_ptr().addr().checked_sub(message.as_ptr().addr())?;
+    (offset + field.len() <= message.len()).then_some(offset as u64)
 }
 
 /// `named` contains all leases that are attached to live keys. Missing ones are granted with the maximum TTL, because
@@ -305,6 +327,69 @@ mod tests {
         file.put(buckets::CONSISTENT_INDEX, &9_u64.to_be_bytes()).expect("written");
         file.put(buckets::SCHEDULED_COMPACTION, &bumped).expect("written");
         file.finish().expect("written")
+    }
+
+    /// A file with these changes, each with its key and, unless it is a deletion, its value. Its pages are full.
+    fn file_of(changes: &[(Vec<u8>, Option<Vec<u8>>)]) -> Vec<u8> {
+        fn write<W: std::io::Write>(
+            mut file: Writer<W>,
+            changes: &[(Vec<u8>, Option<Vec<u8>>)],
+        ) -> (W, bolt::Measured) {
+            file.bucket(buckets::KEY).expect("written");
+            for (sub, (key, value)) in (0..).zip(changes) {
+                let mut pair = mvccpb::KeyValue { key: key.clone().into(), ..Default::default() };
+                if let Some(value) = value {
+                    (pair.create_revision, pair.mod_revision, pair.version) = (2, 2, 2);
+                    pair.value = value.clone().into();
+                }
+                let row = encode(Stamp { main: 2, sub }, value.is_none());
+                file.put(&row, &pair.encode_to_vec()).expect("written");
+            }
+            file.bucket(buckets::META).expect("written");
+            file.finish().expect("written")
+        }
+        let (_, measured) = write(Writer::measure(), changes);
+        write(Writer::begin(Vec::new(), measured).expect("written"), changes).0
+    }
+
+    #[test]
+    fn any_shape_of_data_is_imported_unchanged_and_counts_less_than_its_file() {
+        let mut state = 1_u64;
+        let mut random = |bytes: usize| -> Vec<u8> {
+            let mut next = || {
+                state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+                (state >> 56) as u8
+            };
+            (0..bytes).map(|_| next()).collect()
+        };
+        // The bytes of a key, whether every other one is zero, the bytes of a value, and the number of changes.
+        for shape @ (key_bytes, has_zeros, value_bytes, count) in [
+            (200, false, Some(0), 5000),
+            (4000, true, Some(0), 300),
+            (3, false, Some(1), 20_000),
+            (1, false, Some(0), 20_000),
+            (3, true, None, 20_000),
+            (20, false, Some(100_000), 20),
+        ] {
+            let mut change = || {
+                let mut key = random(key_bytes);
+                key.iter_mut().step_by(2).filter(|_| has_zeros).for_each(|byte| *byte = 0);
+                (key, value_bytes.map(&mut random))
+            };
+            let changes: Vec<_> = (0..count).map(|_| change()).collect();
+            let file = Reader::open(file_of(&changes)).expect("a database");
+            let store = Store::open(Path::new("/shape"), &Options::in_memory()).expect("opens");
+            take_etcd(&file, &store).expect("imported");
+            let (counted, physical) = (store.counted_bytes(), store.size_bytes());
+            assert!(counted <= file.bytes(), "{shape:?}: {counted} of {} bytes", file.bytes());
+            assert!(physical <= 4 * counted, "{shape:?}: {physical} bytes count as {counted}");
+            let mut found = Vec::new();
+            let visited = mvcc::each_version::<()>(&store, &mut |version| {
+                found.push((version.key.to_vec(), version.held.map(|held| held.value.to_vec())));
+                std::ops::ControlFlow::Continue(())
+            });
+            assert!(visited.is_ok() && found == changes, "{shape:?}");
+        }
     }
 
     #[test]

@@ -29,6 +29,18 @@ pub struct Version<'a> {
     pub held: Option<Held<'a>>,
 }
 
+impl<'a> Version<'a> {
+    pub(crate) fn record(&self) -> Record<'a> {
+        match self.held {
+            Some(Held { create, version, lease, value }) => {
+                let kind = if version == 1 { Kind::Created } else { Kind::Updated };
+                Record { kind, create, version, lease, value }
+            }
+            None => Record { kind: Kind::Deleted, create: 0, version: 0, lease: 0, value: &[] },
+        }
+    }
+}
+
 /// The content of a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Held<'a> {
@@ -42,7 +54,8 @@ pub struct Held<'a> {
     pub value: &'a [u8],
 }
 
-/// Imports a history into an empty store. It is durable only after the store has been flushed.
+/// Imports a history into an empty store. It is durable only after the store has been flushed. For versions in the order
+/// of their changes, [`crate::Import`] is much faster.
 pub struct Intake<'s> {
     store: &'s Store,
     batch: Batch<'s>,
@@ -61,14 +74,7 @@ impl<'s> Intake<'s> {
     pub fn take(&mut self, version: &Version<'_>) -> Result<(), OpenError> {
         let position = Position::new(version.main, version.sub);
         row::row_key(version.key, position, &mut self.row_key);
-        let record = match version.held {
-            Some(Held { create, version, lease, value }) => {
-                let kind = if version == 1 { Kind::Created } else { Kind::Updated };
-                Record { kind, create, version, lease, value }
-            }
-            None => Record { kind: Kind::Deleted, create: 0, version: 0, lease: 0, value: &[] },
-        };
-        record.encode(&self.row_key, &mut self.record);
+        version.record().encode(&self.row_key, &mut self.record);
         self.batch.put(Family::Keys, &self.row_key, &self.record);
         self.bytes += self.row_key.len() + self.record.len();
         self.write_if(BATCH_BYTES)
@@ -114,12 +120,7 @@ impl<'s> Intake<'s> {
         if let Some((at, kind)) = newer {
             self.put_change(at, kind, Position::default(), &key)?;
         }
-        let numbers = [(row::META_REVISION, Some(revision)), (row::META_COMPACTED, compacted)];
-        for (name, number) in numbers {
-            if let Some(Revision(number)) = number {
-                self.batch.put(Family::Meta, name, &row::encode_numbers(name, &[number]));
-            }
-        }
+        stage_revisions(revision, compacted, &mut self.batch);
         self.write_if(0)
     }
 
@@ -143,6 +144,14 @@ impl<'s> Intake<'s> {
             self.bytes = 0;
         }
         Ok(())
+    }
+}
+
+pub(crate) fn stage_revisions(revision: Revision, compacted: Option<Revision>, batch: &mut Batch<'_>) {
+    for (name, number) in [(row::META_REVISION, Some(revision)), (row::META_COMPACTED, compacted)] {
+        if let Some(Revision(number)) = number {
+            batch.put(Family::Meta, name, &row::encode_numbers(name, &[number]));
+        }
     }
 }
 

@@ -2,19 +2,26 @@
 
 use rocksdb::WriteBatch;
 
+use crate::flush::DeletedKeys;
+use crate::quota::PutBytes;
 use crate::{Family, Store};
 
 /// Changes that are written together. If a key is changed more than once, the last change wins.
 pub struct Batch<'a> {
     store: &'a Store,
     inner: WriteBatch,
-    /// Bytes of keys and values that are set in the v3 keyspace.
-    pub(crate) put_bytes: u64,
+    pub(crate) put_bytes: PutBytes,
+    pub(crate) deleted: DeletedKeys,
 }
 
 impl<'a> Batch<'a> {
     pub(crate) fn new(store: &'a Store) -> Self {
-        Self { store, inner: WriteBatch::default(), put_bytes: 0 }
+        Self {
+            store,
+            inner: WriteBatch::default(),
+            put_bytes: PutBytes::default(),
+            deleted: DeletedKeys::default(),
+        }
     }
 
     /// The size in memory, in bytes.
@@ -31,19 +38,19 @@ impl<'a> Batch<'a> {
 
     /// Sets a row.
     pub fn put(&mut self, family: Family, key: &[u8], value: &[u8]) {
-        if crate::quota::COUNTED.contains(&family) {
-            self.put_bytes += (key.len() + value.len()) as u64;
-        }
+        self.put_bytes.add(family, key, value);
         self.inner.put_cf(self.store.handle(family), key, value);
     }
 
     /// Removes a row. It does not have to exist.
     pub fn delete(&mut self, family: Family, key: &[u8]) {
+        self.deleted.add(family, key.len());
         self.inner.delete_cf(self.store.handle(family), key);
     }
 
     /// Removes all rows from `from` (inclusive) to `to` (exclusive).
     pub fn delete_range(&mut self, family: Family, from: &[u8], to: &[u8]) {
+        self.deleted.add(family, from.len() + to.len());
         self.inner.delete_range_cf(self.store.handle(family), from, to);
     }
 

@@ -11,14 +11,17 @@ mod compaction;
 mod cursor;
 mod effort;
 mod family;
+mod flush;
+mod frozen;
+mod ingest;
 mod moment;
 mod options;
 mod quota;
 mod usage;
 
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
 use rocksdb::{ColumnFamily, ColumnFamilyDescriptor, DB, FlushOptions, ReadOptions, ReadTier, WriteOptions};
 
@@ -26,6 +29,7 @@ pub use batch::Batch;
 pub use cursor::{Cursor, Direction, Span};
 pub use effort::Effort;
 pub use family::Family;
+pub use ingest::SortedRows;
 pub use moment::Moment;
 pub use options::Options;
 pub use rocksdb::DBPinnableSlice as Pinned;
@@ -56,12 +60,17 @@ pub enum StoreError {
 
 /// The database of one member. Any number of threads can read; only one writes.
 pub struct Store {
-    db: DB,
+    db: Arc<DB>,
+    // The state that all reads see, in the result of `freeze`.
+    frozen: Option<frozen::OwnedSnapshot>,
+    options: Options,
     write_options: WriteOptions,
     // Bytes of all batches written since the store was opened.
     written: AtomicU64,
-    put: AtomicU64,
-    counted: Mutex<Option<quota::Counted>>,
+    put: quota::PutTotals,
+    counted: Mutex<quota::Counted>,
+    // For each family, the longest key that was removed since the store was opened.
+    deleted_key_bytes_max: [AtomicU64; Family::ALL.len()],
     // For each family, whether RocksDB's own compactions are paused.
     paused: [AtomicBool; Family::ALL.len()],
     // Must live as long as the database, which uses it.
@@ -100,22 +109,29 @@ impl Store {
         for family in Family::ALL {
             db.cf_handle(family.name()).ok_or(StoreError::MissingFamily(family.name()))?;
         }
+        Ok(Self::of(Arc::new(db), options.clone(), budget))
+    }
+
+    fn of(db: Arc<DB>, options: Options, budget: options::Budget) -> Self {
         let mut write_options = WriteOptions::default();
         write_options.disable_wal(true);
-        Ok(Self {
+        Self {
             db,
+            frozen: None,
+            options,
             write_options,
             written: AtomicU64::new(0),
-            put: AtomicU64::new(0),
+            put: quota::PutTotals::default(),
+            deleted_key_bytes_max: Default::default(),
             counted: Mutex::default(),
             paused: Default::default(),
             budget,
-        })
+        }
     }
 
     /// The latest value of `key`.
     pub fn get(&self, family: Family, key: &[u8]) -> Result<Option<Pinned<'_>>, StoreError> {
-        self.db.get_pinned_cf(self.handle(family), key).map_err(StoreError::Read)
+        self.db.get_pinned_cf_opt(self.handle(family), key, &self.read_options()).map_err(StoreError::Read)
     }
 
     /// The value of `key` in the files, ignoring data that is only in memory: the value that the next start would find.
@@ -131,11 +147,16 @@ impl Store {
     }
 
     /// Applies a batch atomically. It becomes durable only with [`Store::flush`] (or a flush by RocksDB itself).
+    ///
+    /// # Panics
+    /// If the store is the result of [`Store::freeze`].
     pub fn write(&self, batch: Batch<'_>) -> Result<(), StoreError> {
+        assert!(self.frozen.is_none(), "a frozen store is read-only");
+        batch.deleted.record(&self.deleted_key_bytes_max);
         self.written.fetch_add(batch.bytes() as u64, Ordering::Relaxed);
         let put_bytes = batch.put_bytes;
         self.db.write_opt(batch.into_inner(), &self.write_options).map_err(StoreError::Write)?;
-        self.put.fetch_add(put_bytes, Ordering::Release);
+        self.put.add(put_bytes);
         Ok(())
     }
 
@@ -146,7 +167,7 @@ impl Store {
 
     /// Iterates over the rows of a span in key order. The cursor sees the database as of its creation.
     pub fn scan(&self, family: Family, span: &Span, direction: Direction) -> Cursor<'_> {
-        Cursor::new(&self.db, self.handle(family), span, direction, ReadOptions::default())
+        Cursor::new(&self.db, self.handle(family), span, direction, self.read_options())
     }
 
     /// Returns at most `parts_max` - 1 keys, ascending, that split the rows in the family's files into parts of similar
@@ -175,8 +196,9 @@ impl Store {
     }
 
     /// Starts writing all data in memory to files in the background. Does not guarantee durability when it returns.
+    /// Does nothing while flushes are paused.
     pub fn flush_soon(&self) -> Result<(), StoreError> {
-        self.flush_families(false)
+        if self.are_flushes_paused() { Ok(()) } else { self.flush_families(false) }
     }
 
     fn flush_families(&self, wait: bool) -> Result<(), StoreError> {

@@ -10,12 +10,13 @@ const WALK_AHEAD_BYTES: usize = 2 << 20;
 /// A snapshot of the database. All reads through it see the same state.
 pub struct Moment<'a> {
     store: &'a Store,
-    snapshot: Snapshot<'a>,
+    // `None` in a frozen store, which has its own.
+    snapshot: Option<Snapshot<'a>>,
 }
 
 impl<'a> Moment<'a> {
     pub(crate) fn new(store: &'a Store) -> Self {
-        Self { store, snapshot: store.database().snapshot() }
+        Self { store, snapshot: store.frozen.is_none().then(|| store.database().snapshot()) }
     }
 
     /// The value of `key` in this snapshot.
@@ -71,8 +72,10 @@ impl<'a> Moment<'a> {
     }
 
     fn read_options(&self) -> ReadOptions {
-        let mut read = ReadOptions::default();
-        read.set_snapshot(&self.snapshot);
+        let mut read = self.store.read_options();
+        if let Some(snapshot) = &self.snapshot {
+            read.set_snapshot(snapshot);
+        }
         read
     }
 }

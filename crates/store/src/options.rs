@@ -17,6 +17,10 @@ const DELETION_RATIO: f64 = 0.5;
 /// memtable.
 const TABLES_PART: usize = 4;
 const TABLES_BYTES_MAX: usize = 64 << 20;
+/// The limit of the memtables while the disk has no room for them.
+pub(crate) const PAUSED_TABLES_BYTES: usize = 1 << 30;
+/// Memtables grow in steps of an eighth of their limit, but of at most this many bytes.
+const ARENA_BLOCK_BYTES_MAX: usize = 1 << 20;
 
 /// Three eighths of the memory are left to the caller's cache of values, but at most this many bytes. A value that is read
 /// is also in a block, so a larger one would only make less of a large database fit.
@@ -51,9 +55,10 @@ impl Options {
 }
 
 /// The shared memory limits.
+#[derive(Clone)]
 pub(crate) struct Budget {
     pub(crate) cache: Cache,
-    buffers: WriteBufferManager,
+    pub(crate) buffers: WriteBufferManager,
     pub(crate) value_cache_bytes: usize,
 }
 
@@ -74,7 +79,7 @@ impl Options {
         Budget { cache, buffers, value_cache_bytes }
     }
 
-    fn tables_bytes(&self) -> usize {
+    pub(crate) fn tables_bytes(&self) -> usize {
         (self.memory_bytes / TABLES_PART).min(TABLES_BYTES_MAX)
     }
 
@@ -136,7 +141,9 @@ impl Options {
             DELETION_WINDOW_ROWS / 2,
             DELETION_RATIO,
         );
-        options.set_write_buffer_size(self.tables_bytes());
+        // Flushes are started by the common limit of all families, which can be changed without writing a file.
+        options.set_write_buffer_size(PAUSED_TABLES_BYTES);
+        options.set_arena_block_size((self.tables_bytes() / 8).min(ARENA_BLOCK_BYTES_MAX));
         options.set_max_write_buffer_number(3);
         if family == Family::Keys {
             // Each merge of the newest files rewrites most of the next level. Reads skip these files by their filters.

@@ -1,50 +1,145 @@
-//! The size of the v3 keyspace that counts towards the quota.
+//! The size of the v3 keyspace that counts towards the quota: the smaller of its physical and its logical size.
+//!
+//! The physical size is that of files and memtables. It gains from compression, but has every key twice, and once with
+//! its zero bytes escaped. The logical size has the key and the value of each version once, and less overhead than
+//! etcd's file. It is computed from the values of the rows, because those of `Keys` have the user's value and those of
+//! `Revisions` the user's key. The physical size is at most a small multiple of it, so the quota limits both.
 //!
 //! Files and memtables also grow by maintenance: removed history leaves tombstones, and rows exist twice while they are
 //! flushed.
 //!
 //! INVARIANT: the counted size is at most that of files and memtables, and rises only when rows are set.
+//! INVARIANT: the same versions take at least the counted size in etcd's file, however well its pages are filled.
 
 use std::sync::PoisonError;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::usage::{FILES, TABLES};
 use crate::{Family, Store};
 
 /// The families of the v3 keyspace.
-pub(crate) const COUNTED: [Family; 2] = [Family::Keys, Family::Revisions];
+const COUNTED: [Family; 2] = [Family::Keys, Family::Revisions];
 
 /// A row takes at most this many times the bytes of its key and value, which for a v3 row are 30 at least.
 const GROWTH_MAX: u64 = 2;
+/// The checksum and the kind at the start of a row's value are not part of the logical size. That leaves 24 bytes beside
+/// the key and the value of a key's first version, and 36 for the others. etcd needs 41, and 36 for a deletion.
+const ROW_HEADER_BYTES: u64 = 5;
+/// The logical size without any row: the four pages of an empty bbolt file. Clients divide by the size.
+const EMPTY_BYTES: u64 = 16 << 10;
 
-/// The last counted size.
-#[derive(Clone, Copy, Debug)]
+/// The size of rows that are set in the v3 keyspace.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PutBytes {
+    physical: u64,
+    logical: u64,
+}
+
+impl PutBytes {
+    pub(crate) fn add(&mut self, family: Family, key: &[u8], value: &[u8]) {
+        if COUNTED.contains(&family) {
+            self.physical += (key.len() + value.len()) as u64;
+            self.logical += (value.len() as u64).saturating_sub(ROW_HEADER_BYTES);
+        }
+    }
+}
+
+/// The sum of all [`PutBytes`] since the store was opened.
+#[derive(Default)]
+pub(crate) struct PutTotals {
+    physical: AtomicU64,
+    logical: AtomicU64,
+}
+
+impl PutTotals {
+    /// Adds rows after they have become visible.
+    pub(crate) fn add(&self, put: PutBytes) {
+        self.physical.fetch_add(put.physical, Ordering::Release);
+        self.logical.fetch_add(put.logical, Ordering::Release);
+    }
+}
+
+/// What the last count found.
+#[derive(Debug, Default)]
 pub(crate) struct Counted {
-    bytes: u64,
-    /// [`Store::put_bytes`] at that time.
-    put_bytes: u64,
+    physical: LastSize,
+    logical: LastSize,
+    files: [Files; COUNTED.len()],
+}
+
+/// A size, and how much the rows that had been set until then could have added.
+#[derive(Debug, Default)]
+struct LastSize(Option<(u64, u64)>);
+
+impl LastSize {
+    /// Records and returns `measured`, without an increase that new rows do not explain.
+    fn update(&mut self, measured: u64, added: u64) -> u64 {
+        let bytes = self.0.map_or(measured, |(last, before)| measured.min(last + (added - before)));
+        self.0 = Some((bytes, added));
+        bytes
+    }
+}
+
+/// The sizes of the files of a family.
+#[derive(Debug, Default)]
+struct Files {
+    physical: u64,
+    logical: u64,
 }
 
 impl Store {
     /// Bytes of keys and values that were set in the v3 keyspace since the store was opened.
     pub fn put_bytes(&self) -> u64 {
-        self.put.load(Ordering::Acquire)
+        self.put.physical.load(Ordering::Acquire)
     }
 
-    /// The size of the v3 keyspace in bytes, without what maintenance adds for a while. Cheap.
+    /// What the rows that were set since the store was opened have added to the logical size of the v3 keyspace. This
+    /// estimates how much [`Self::counted_bytes`] has grown since it was last called.
+    pub fn logical_put_bytes(&self) -> u64 {
+        self.put.logical.load(Ordering::Acquire)
+    }
+
+    /// The size that a member with this store compares with `--quota-backend-bytes`, and reports as its DB size. This is
+    /// the call that tells whether converted data fits a quota; it also works on a read-only store. Cheap.
     pub fn counted_bytes(&self) -> u64 {
         let mut last = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
-        // Read first, so that everything it includes is in the measured size.
-        let put_bytes = self.put_bytes();
-        let measured = COUNTED.into_iter().map(|family| self.family_bytes(family)).sum::<u64>();
-        let bytes = last
-            .map_or(measured, |last| measured.min(last.bytes + GROWTH_MAX * (put_bytes - last.put_bytes)));
-        *last = Some(Counted { bytes, put_bytes });
-        bytes
+        // Read first, so that everything they include is in the measured sizes.
+        let (put_bytes, logical_put_bytes) = (self.put_bytes(), self.logical_put_bytes());
+        let (mut in_memory, mut physical, mut logical) = (0, 0, EMPTY_BYTES);
+        for (family, files) in COUNTED.into_iter().zip(&mut last.files) {
+            // In this order, a memtable that is flushed meanwhile counts twice rather than not at all.
+            in_memory += self.number(family, TABLES);
+            let file_bytes = self.number(family, FILES);
+            if file_bytes != files.physical
+                && let Some(logical) = self.logical_file_bytes(family)
+            {
+                *files = Files { physical: file_bytes, logical };
+            }
+            physical += file_bytes;
+            // If a file cannot be read, the next read of a row reports the error.
+            logical += if file_bytes == files.physical { files.logical } else { file_bytes };
+        }
+        let physical = last.physical.update(physical + in_memory, GROWTH_MAX * put_bytes);
+        let logical = last.logical.update(logical + in_memory.min(logical_put_bytes), logical_put_bytes);
+        physical.min(logical)
     }
 
     /// The part of [`Self::counted_bytes`] that live rows use. Reads the list of all files.
     pub fn counted_bytes_in_use(&self) -> u64 {
-        self.usage_of(&COUNTED).in_use.min(self.counted_bytes())
+        let (usage, counted) = (self.usage_of(&COUNTED), self.counted_bytes());
+        let in_use = u128::from(counted) * u128::from(usage.in_use) / u128::from(usage.total.max(1));
+        u64::try_from(in_use).unwrap_or(counted)
+    }
+
+    /// The logical size of the rows in the files of a family. Reads the properties of each file.
+    fn logical_file_bytes(&self, family: Family) -> Option<u64> {
+        let name = "rocksdb.aggregated-table-properties";
+        let properties = self.database().property_value_cf(self.handle(family), name).ok()??;
+        let number = |name: &str| {
+            properties.split(';').find_map(|property| property.trim().strip_prefix(name)?.parse::<u64>().ok())
+        };
+        let rows = number("# entries=")?.saturating_sub(number("# deletions=")?);
+        Some(number("raw value size=")?.saturating_sub(rows * ROW_HEADER_BYTES))
     }
 }
 
@@ -65,7 +160,7 @@ mod tests {
         };
         assert!(store.counted_bytes() < 10_000);
         change(|batch, key| batch.put(Family::Keys, key, &[7; 60]));
-        assert!(store.counted_bytes() >= 640_000);
+        assert_eq!(store.counted_bytes(), EMPTY_BYTES + 550_000);
         store.flush().expect("flushed");
         let (counted, size) = (store.counted_bytes(), store.size_bytes());
         change(|batch, key| batch.delete(Family::Keys, key));
@@ -75,5 +170,25 @@ mod tests {
         store.flush().expect("flushed");
         store.compact(Family::Keys, &Span::default());
         assert!(store.counted_bytes() < counted / 10);
+    }
+
+    #[test]
+    fn logical_size_is_the_same_in_memory_in_files_and_after_a_restart() {
+        let options = Options::in_memory();
+        let store = Store::open(Path::new("/logical"), &options).expect("opens");
+        for round in 1..=3_u64 {
+            let mut batch = store.batch();
+            for row in 0..1000 {
+                let key = [&(round * 1000 + row).to_be_bytes()[..], &[1; 200]].concat();
+                batch.put(Family::Keys, &key, &[7; 29]);
+            }
+            store.write(batch).expect("written");
+            assert_eq!(store.counted_bytes(), EMPTY_BYTES + round * 24_000);
+            store.flush().expect("flushed");
+            assert_eq!(store.counted_bytes(), EMPTY_BYTES + round * 24_000);
+        }
+        drop(store);
+        let store = Store::open_to_read(Path::new("/logical"), &options).expect("opens");
+        assert_eq!(store.counted_bytes(), EMPTY_BYTES + 72_000);
     }
 }

@@ -116,7 +116,7 @@ impl Store {
     /// The bytes of a family in memtables and current files. Replaced files that a reader still uses do not count.
     pub fn family_bytes(&self, family: Family) -> u64 {
         // In this order, a memtable that is flushed meanwhile counts twice rather than not at all.
-        self.number(family, TABLES) + self.number(family, "rocksdb.live-sst-files-size")
+        self.number(family, TABLES) + self.number(family, FILES)
     }
 
     fn rows(&self, family: Family, bytes: u64, files: &[LiveFile]) -> Rows {
@@ -164,10 +164,12 @@ impl Store {
         Family::ALL.into_iter().map(|family| self.number(family, property)).sum()
     }
 
-    fn number(&self, family: Family, property: &str) -> u64 {
+    pub(crate) fn number(&self, family: Family, property: &str) -> u64 {
         self.database().property_int_value_cf(self.handle(family), property).ok().flatten().unwrap_or(0)
     }
 }
 
 /// The RocksDB property for the bytes of memtables that have not been written to files yet.
-const TABLES: &str = "rocksdb.cur-size-all-mem-tables";
+pub(crate) const TABLES: &str = "rocksdb.cur-size-all-mem-tables";
+/// The RocksDB property for the bytes of the current files.
+pub(crate) const FILES: &str = "rocksdb.live-sst-files-size";

@@ -28,6 +28,11 @@ pub trait Disk: Send + Sync {
     fn list(&self) -> io::Result<Vec<String>>;
     /// Makes all previous changes of names durable.
     fn sync_dir(&self) -> io::Result<()>;
+
+    /// The free space in bytes, if it is known.
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// An open file. It is shared: one thread writes while others read.
@@ -137,6 +142,12 @@ impl Disk for Folder {
 
     fn sync_dir(&self) -> io::Result<()> {
         fs::File::open(&self.path)?.sync_all()
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        // Some network file systems do not tell their size.
+        let disk = rustix::fs::statvfs(&self.path).ok().filter(|disk| disk.f_blocks > 0)?;
+        Some(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 }
 

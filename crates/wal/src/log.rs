@@ -5,6 +5,7 @@
 //! INVARIANT: after the first disk error, all calls are rejected.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
@@ -134,6 +135,7 @@ pub struct Wal {
     hard: HardState,
     seed: Seed,
     supply: Supply,
+    preallocated: Arc<AtomicU64>,
     observer: Arc<dyn Observer>,
     failed: bool,
 }
@@ -145,6 +147,8 @@ impl Wal {
         let next = found.segment.id.saturating_add(1);
         let segment_bytes = config.segment_bytes.clamp(4096, u64::from(u32::MAX / 2));
         let maker = Maker::new(disk, segment_bytes, next, &found.spares)?;
+        let preallocated = Arc::clone(&maker.preallocated);
+        preallocated.store(found.segment.bytes.saturating_sub(u64::from(found.tail)), Ordering::Relaxed);
         config.observer.synced_to(LogEnd::new(found.segment.id, found.tail));
         let wal = Self {
             index: Arc::new(Mutex::new(found.index)),
@@ -156,6 +160,7 @@ impl Wal {
             hard: found.recovered.hard_state,
             seed: found.seed,
             supply: Supply::new(maker, config.background)?,
+            preallocated,
             observer: Arc::clone(&config.observer),
             failed: false,
         };
@@ -193,7 +198,7 @@ impl Wal {
 
     /// A handle for reading, usable on any thread.
     pub fn reader(&self) -> WalReader {
-        WalReader::new(Arc::clone(&self.index), self.seed)
+        WalReader::new(Arc::clone(&self.index), self.seed, Arc::clone(&self.preallocated))
     }
 
     /// The last hard state that was appended.
@@ -231,6 +236,7 @@ impl Wal {
         self.observer.wrote(bytes.len() as u64);
         let written_at = self.tail;
         self.tail += bytes.len() as u32;
+        self.preallocated.fetch_sub(bytes.len() as u64, Ordering::Relaxed);
         self.chain = chain;
         // The start of a segment replaces all older segments, so it is always synced.
         let is_synced = durability == Durability::Synced || start.is_some();
@@ -275,10 +281,13 @@ impl Wal {
             last: self.index.lock().last(),
         };
         let mut segment = self.supply.take()?;
+        self.preallocated
+            .fetch_sub(self.current.bytes.saturating_sub(u64::from(self.tail)), Ordering::Relaxed);
         self.name = segment_name(segment.id);
         let needed = needed + START_BYTES as u64;
         if segment.bytes < needed {
             segment.file.zero_fill(segment.bytes, needed).on("fill", &self.name)?;
+            self.preallocated.fetch_add(needed - segment.bytes, Ordering::Relaxed);
             segment.bytes = needed;
         }
         self.index.lock().add_segment(segment.clone());

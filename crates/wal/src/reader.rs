@@ -6,6 +6,7 @@
 //! INVARIANT: a file that a reader has open is never recycled.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -72,11 +73,17 @@ pub enum ReadError {
 pub struct WalReader {
     index: Arc<Mutex<Index>>,
     seed: Seed,
+    preallocated: Arc<AtomicU64>,
 }
 
 impl WalReader {
-    pub(crate) fn new(index: Arc<Mutex<Index>>, seed: Seed) -> Self {
-        Self { index, seed }
+    pub(crate) fn new(index: Arc<Mutex<Index>>, seed: Seed, preallocated: Arc<AtomicU64>) -> Self {
+        Self { index, seed, preallocated }
+    }
+
+    /// The unused bytes in the current segment and in those that are ready. Appending them needs no free space.
+    pub fn preallocated_bytes(&self) -> u64 {
+        self.preallocated.load(Ordering::Relaxed)
     }
 
     /// The first entry that can be read.

@@ -10,6 +10,7 @@
 use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -51,6 +52,8 @@ pub(crate) struct Maker {
     segment_bytes: u64,
     next_id: u32,
     spares: VecDeque<(String, Arc<dyn File>)>,
+    /// See [`crate::WalReader::preallocated_bytes`]. The log subtracts what it uses.
+    pub(crate) preallocated: Arc<AtomicU64>,
 }
 
 impl Maker {
@@ -71,7 +74,16 @@ impl Maker {
                 disk.remove(name).on("remove", name)?;
             }
         }
-        Ok(Self { disk, segment_bytes, next_id, spares })
+        Ok(Self { disk, segment_bytes, next_id, spares, preallocated: Arc::default() })
+    }
+
+    /// Like [`Self::make`], but leaves the last free space of a disk to the database, for which a failed write is fatal.
+    fn make_in_advance(&mut self) -> Result<Segment, DiskError> {
+        if self.spares.is_empty() && self.disk.free_bytes().is_some_and(|free| free < 2 * self.segment_bytes)
+        {
+            return Err(ErrorKind::StorageFull.into()).on("create", SEGMENT_NEW);
+        }
+        self.make()
     }
 
     fn make(&mut self) -> Result<Segment, DiskError> {
@@ -91,6 +103,7 @@ impl Maker {
         self.disk.sync_dir().on("sync the directory of", &name)?;
         // 2^32 segments of 16 MiB are more than a disk can write in its lifetime. Ids are never reused.
         self.next_id = id.checked_add(1).ok_or_else(|| exhausted(&name))?;
+        self.preallocated.fetch_add(self.segment_bytes, Ordering::Relaxed);
         Ok(Segment { id, file, bytes: self.segment_bytes })
     }
 
@@ -241,7 +254,8 @@ fn work(mut maker: Maker, shared: &Shared) {
         };
         let done = match &retired {
             Some(segment) => maker.retire(segment).map(|()| None),
-            None => maker.make().map(Some),
+            None if was_wanted => maker.make().map(Some),
+            None => maker.make_in_advance().map(Some),
         };
         let mut segments = shared.segments.lock();
         match done {

@@ -255,6 +255,11 @@ impl<W: Send + 'static, R: Send + 'static> Driver<W, R> {
         self.stepper.bring(Input::DiskFull(full));
     }
 
+    /// See [`Replica::set_full_disk_allowance`].
+    pub fn set_full_disk_allowance(&self, bytes: usize) {
+        self.stepper.bring(Input::FullDiskAllowance(bytes));
+    }
+
     /// Returns the full status of the replica. Waits for the current step, so it must not be called from a sink.
     pub fn status(&self) -> ReplicaStatus {
         self.stepper.status()

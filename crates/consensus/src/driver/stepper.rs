@@ -46,6 +46,7 @@ pub(crate) enum Input<W, R> {
     ReachOut,
     Transfer(MemberId),
     DiskFull(bool),
+    FullDiskAllowance(usize),
     Persisted(u64),
     Failed(DriverError),
 }
@@ -478,6 +479,7 @@ impl<W: 'static, R: 'static> StepState<W, R> {
                 Input::ReachOut => self.replica.reach_out(),
                 Input::Transfer(member) => self.replica.transfer(member),
                 Input::DiskFull(full) => self.replica.set_disk_full(full),
+                Input::FullDiskAllowance(bytes) => self.replica.set_full_disk_allowance(bytes),
                 Input::Persisted(number) => self.replica.persisted(number),
                 Input::Failed(failure) => {
                     self.sink.failed(failure);

@@ -8,6 +8,8 @@ use raft::eraftpb::Entry;
 /// A member accepts no more entries while this many bytes of committed entries are not applied, so that its memory
 /// use is bounded even if the other members are faster.
 const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
+/// What an entry takes in the log beside its content, at most.
+const ENTRY_OVERHEAD_BYTES: usize = 128;
 
 /// Tracks committed entries that are not applied yet, and whether the disk is full.
 #[derive(Default)]
@@ -17,6 +19,8 @@ pub(crate) struct Backpressure {
     unapplied_bytes: usize,
     // Whether the disk is too full for more entries.
     disk_full: bool,
+    // Bytes of entries that are accepted although it is.
+    allowance: usize,
 }
 
 impl Backpressure {
@@ -39,6 +43,13 @@ impl Backpressure {
     /// Sets whether the disk is too full for more entries.
     pub(crate) fn set_disk_full(&mut self, full: bool) {
         self.disk_full = full;
+        self.allowance = 0;
+    }
+
+    /// Sets how many bytes of entries are accepted on a full disk. `bytes` does not account for entries that are not
+    /// written yet, so it raises the allowance only if the log `is_written`.
+    pub(crate) fn set_allowance(&mut self, bytes: usize, is_written: bool) {
+        self.allowance = if is_written { bytes } else { bytes.min(self.allowance) };
     }
 
     /// Whether all entries that were handed out have been applied.
@@ -46,9 +57,18 @@ impl Backpressure {
         self.unapplied.is_empty()
     }
 
-    /// Whether entries from the leader are currently rejected.
-    pub(crate) fn is_closed(&self) -> bool {
-        self.disk_full || self.is_behind()
+    /// Whether a message with these entries from the leader is accepted. On a full disk, they use up the allowance.
+    pub(crate) fn admit(&mut self, entries: &[Entry]) -> bool {
+        if self.is_behind() {
+            return false;
+        }
+        if self.disk_full {
+            let bytes =
+                entries.iter().map(|entry| entry.data.len() + entry.context.len() + ENTRY_OVERHEAD_BYTES);
+            let Some(left) = self.allowance.checked_sub(bytes.sum::<usize>().max(1)) else { return false };
+            self.allowance = left;
+        }
+        true
     }
 
     /// Whether too much is committed and not applied.

@@ -274,7 +274,7 @@ impl<W, R> Replica<W, R> {
             MessageType::MsgSnapshot | MessageType::MsgTimeoutNow if self.backpressure.is_disk_full() => {
                 return;
             }
-            MessageType::MsgAppend if self.backpressure.is_closed() => return,
+            MessageType::MsgAppend if !self.backpressure.admit(&message.entries) => return,
             MessageType::MsgSnapshot => return self.receive_snapshot(message),
             // Entries are always acknowledged, even if this repeats the last response.
             MessageType::MsgAppend if !message.entries.is_empty() => self.acknowledged = None,

@@ -70,6 +70,13 @@ impl<W, R> Replica<W, R> {
         self.backpressure.set_disk_full(full);
     }
 
+    /// Accepts this many more bytes of entries although the disk is full, because the log has space for them. A cluster
+    /// in which most disks are full can then still commit the deletes and compactions that free them.
+    pub fn set_full_disk_allowance(&mut self, bytes: usize) {
+        let log = &self.node.raft.raft_log;
+        self.backpressure.set_allowance(bytes, log.persisted >= log.last_index());
+    }
+
     /// Passes a fetched snapshot to raft, as if the current leader had sent it: a snapshot contains only committed
     /// entries, so any leader could have. Waits until all committed entries that were handed out have been applied.
     /// Otherwise, a later membership change from one of them would be applied to the members of the snapshot, which

@@ -71,6 +71,24 @@ fn nothing_is_taken_in_without_room_for_it() {
 }
 
 #[test]
+fn full_disk_accepts_entries_up_to_its_allowance() {
+    let (mut wal, hard_state) = open(&DoubleDisk::default());
+    let mut replica = follower(&wal, hard_state);
+    replica.set_disk_full(true);
+    replica.set_full_disk_allowance(1500);
+    append(&mut replica, 2, vec![0; 1000]);
+    // The first entry is not written, so this figure is out of date.
+    replica.set_full_disk_allowance(1500);
+    append(&mut replica, 3, vec![0; 1000]);
+    work(&mut replica, &mut wal);
+    assert_eq!(wal.last_index(), 2);
+    replica.set_full_disk_allowance(1500);
+    append(&mut replica, 3, vec![0; 1000]);
+    work(&mut replica, &mut wal);
+    assert_eq!(wal.last_index(), 3);
+}
+
+#[test]
 fn a_read_request_without_a_context_is_none() {
     let mut message = Message { from: LEADER.0, to: ME.0, ..Message::default() };
     message.set_msg_type(MessageType::MsgReadIndex);

@@ -1,0 +1,277 @@
+//! Imports a history from a file that has it in the order of the changes, while the store needs it in the order of keys.
+//!
+//! Only keys and the places of values are collected and sorted. Each value is then read from its place, and written once,
+//! into its final file. A history whose keys exceed the memory limit is imported in several runs, which RocksDB merges.
+//!
+//! INVARIANT: the rows are the same as those that [`crate::Intake`] writes.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use store::{Direction, Family, Span, Store, StoreError};
+use types::{LeaseId, Revision};
+
+use crate::row::{self, Event, Kind, Note, Position, Record};
+use crate::{OpenError, Version, history};
+
+/// The memory for the versions of one run, in bytes: enough for 800,000 of Kubernetes.
+const RUN_BYTES_MAX: usize = 128 << 20;
+/// A value up to this size is kept in memory, which costs less than reading it again.
+const INLINE_BYTES_MAX: usize = 128;
+
+/// Fills a buffer with the bytes at an offset in the imported file.
+type ReadAt<'a, E> = &'a dyn Fn(u64, &mut [u8]) -> Result<(), E>;
+
+/// A version that is not written yet.
+struct Pending {
+    position: Position,
+    kind: Kind,
+    create: u64,
+    version: u64,
+    lease: i64,
+    /// The start of the key in [`Import::bytes`].
+    key_start: usize,
+    key_bytes: usize,
+    value_bytes: usize,
+    /// The offset of the value in the file. Without one, it follows the key.
+    value_offset: Option<u64>,
+}
+
+/// Imports a history into an empty store. It is durable only after the store has been flushed.
+pub struct Import<'a, E> {
+    store: &'a Store,
+    read_at: ReadAt<'a, E>,
+    writes_changes: bool,
+    run_bytes_max: usize,
+    /// The number of runs that were written.
+    runs: usize,
+    pending: Vec<Pending>,
+    /// The keys and the small values of `pending`.
+    bytes: Vec<u8>,
+    /// The leases of the live keys in the first run.
+    leases: BTreeSet<LeaseId>,
+}
+
+impl<'a, E: From<OpenError> + From<StoreError>> Import<'a, E> {
+    /// Starts an import. `read_at` fills a buffer with the bytes at an offset in the file.
+    pub fn new(store: &'a Store, read_at: ReadAt<'a, E>) -> Self {
+        Self {
+            store,
+            read_at,
+            writes_changes: true,
+            run_bytes_max: RUN_BYTES_MAX,
+            runs: 0,
+            pending: Vec::new(),
+            bytes: Vec::new(),
+            leases: BTreeSet::new(),
+        }
+    }
+
+    /// Imports only the rows of the versions, and leaves all others to the caller. `fill` adds the versions.
+    pub fn versions_only(mut self, fill: impl FnOnce(&mut Self) -> Result<(), E>) -> Result<(), E> {
+        self.writes_changes = false;
+        fill(&mut self)?;
+        self.write_run()
+    }
+
+    /// Adds a version, which must be later than the previous one. `value_offset` is the place of its value in the file,
+    /// if it can be read from there.
+    pub fn add(&mut self, version: &Version<'_>, value_offset: Option<u64>) -> Result<(), E> {
+        if self.bytes.len() + self.pending.len() * size_of::<Pending>() >= self.run_bytes_max {
+            self.write_run()?;
+        }
+        let Record { kind, create, version: number, lease, value } = version.record();
+        let value_offset = value_offset.filter(|_| value.len() > INLINE_BYTES_MAX);
+        self.pending.push(Pending {
+            position: Position::new(version.main, version.sub),
+            kind,
+            create,
+            version: number,
+            lease,
+            key_start: self.bytes.len(),
+            key_bytes: version.key.len(),
+            value_bytes: value.len(),
+            value_offset,
+        });
+        self.bytes.extend_from_slice(version.key);
+        if value_offset.is_none() {
+            self.bytes.extend_from_slice(value);
+        }
+        Ok(())
+    }
+
+    /// Writes the remaining rows and the revisions of the keyspace. Returns the leases to which live keys are attached.
+    pub fn finish(mut self, revision: Revision, compacted: Option<Revision>) -> Result<BTreeSet<LeaseId>, E> {
+        self.write_run()?;
+        let mut batch = self.store.batch();
+        crate::transfer::stage_revisions(revision, compacted, &mut batch);
+        self.store.write(batch)?;
+        Ok(if self.runs > 1 { attached_leases(self.store)? } else { self.leases })
+    }
+
+    fn key(&self, pending: &Pending) -> &[u8] {
+        self.bytes.get(pending.key_start..pending.key_start + pending.key_bytes).unwrap_or_default()
+    }
+
+    fn write_run(&mut self) -> Result<(), E> {
+        let mut sorted: Vec<&Pending> = self.pending.iter().collect();
+        sorted.sort_unstable_by_key(|pending| (self.key(pending), Reverse(pending.position)));
+        if self.writes_changes {
+            self.write_changes(&sorted)?;
+        }
+        self.write_versions(&sorted)?;
+        if self.runs == 0 {
+            let keys = sorted.chunk_by(|one, other| self.key(one) == self.key(other));
+            let leases = keys.filter_map(|versions| versions.first()).map(|newest| LeaseId(newest.lease));
+            self.leases = leases.filter(|lease| lease.0 != 0).collect();
+        }
+        self.runs += 1;
+        self.pending.clear();
+        self.bytes.clear();
+        Ok(())
+    }
+
+    fn write_versions(&self, sorted: &[&Pending]) -> Result<(), E> {
+        let (mut row_key, mut record, mut buffer) = (Vec::new(), Vec::new(), Vec::new());
+        self.store.ingest(Family::Keys, |rows| {
+            for pending in sorted {
+                let Pending { position, kind, create, version, lease, value_bytes, .. } = **pending;
+                let value = if let Some(offset) = pending.value_offset {
+                    buffer.resize(value_bytes, 0);
+                    (self.read_at)(offset, &mut buffer)?;
+                    &buffer
+                } else {
+                    let start = pending.key_start + pending.key_bytes;
+                    self.bytes.get(start..start + value_bytes).unwrap_or_default()
+                };
+                row::row_key(self.key(pending), position, &mut row_key);
+                Record { kind, create, version, lease, value }.encode(&row_key, &mut record);
+                rows.put(&row_key, &record)?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Must be called while the store has only the versions of earlier runs.
+    fn write_changes(&self, sorted: &[&Pending]) -> Result<(), E> {
+        let mut changes = self.with_predecessors(sorted)?;
+        changes.sort_unstable_by_key(|(position, ..)| *position);
+        let mut record = Vec::new();
+        self.store.ingest(Family::Revisions, |rows| {
+            for (position, pending, replaced) in changes {
+                let row_key = position.to_row_key();
+                let event =
+                    Event { kind: pending.kind, replaced, note: Note::default(), key: self.key(pending) };
+                event.encode(&row_key, &mut record);
+                rows.put(&row_key, &record)?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Each version with its position before it, and that of the version that it replaced after it.
+    fn with_predecessors<'p>(
+        &self,
+        sorted: &[&'p Pending],
+    ) -> Result<Vec<(Position, &'p Pending, Position)>, OpenError> {
+        let mut earlier = self.store.scan(Family::Keys, &Span::default(), Direction::Forward);
+        let (mut changes, mut row_key) = (Vec::with_capacity(sorted.len()), Vec::new());
+        for (at, pending) in sorted.iter().enumerate() {
+            let key = self.key(pending);
+            let mut replaced = Position::default();
+            if let Some(older) = sorted.get(at + 1).filter(|older| self.key(older) == key) {
+                replaced = older.position;
+            } else if self.runs > 0 && pending.kind != Kind::Created {
+                row::row_key(key, pending.position, &mut row_key);
+                earlier.seek(&row_key);
+                earlier.finish()?;
+                let prefix = row::prefix_of(&row_key)?;
+                if let Some(found) = earlier.key().filter(|found| found.starts_with(prefix)) {
+                    replaced = row::position_of(found)?;
+                }
+            }
+            changes.push((pending.position, *pending, replaced));
+        }
+        Ok(changes)
+    }
+}
+
+/// Reads the lease of the newest version of every key.
+fn attached_leases(store: &Store) -> Result<BTreeSet<LeaseId>, OpenError> {
+    let moment = store.moment();
+    let mut cursor = moment.walk(Family::Keys, &Span::default());
+    let (mut leases, mut prefix) = (BTreeSet::new(), Vec::new());
+    while let Some((row_key, record)) = cursor.row() {
+        let lease = Record::decode(row_key, record)?.lease;
+        if lease != 0 {
+            leases.insert(LeaseId(lease));
+        }
+        row::prefix_of(row_key)?.clone_into(&mut prefix);
+        history::leave(&mut cursor, &prefix);
+    }
+    cursor.finish()?;
+    Ok(leases)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use store::Options;
+
+    use super::*;
+    use crate::{Held, Intake};
+
+    fn rows(store: &Store) -> Vec<(Family, Vec<u8>, Vec<u8>)> {
+        let mut rows = Vec::new();
+        for family in Family::ALL {
+            let mut cursor = store.scan(family, &Span::default(), Direction::Forward);
+            while let Some((key, value)) = cursor.row() {
+                rows.push((family, key.to_vec(), value.to_vec()));
+                cursor.step();
+            }
+        }
+        rows
+    }
+
+    #[test]
+    fn import_in_any_number_of_runs_writes_the_rows_of_intake() {
+        let file: Vec<u8> = (0..4000_u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
+        let keys: Vec<Vec<u8>> = (0..60_usize).map(|key| vec![[0, 1, 0xff][key % 3]; 1 + key / 3]).collect();
+        let mut state = 1_u64;
+        let mut random = |below: usize| {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            (state >> 33) as usize % below
+        };
+        let versions: Vec<(Version<'_>, Option<u64>)> = (0..600_u32)
+            .map(|change| {
+                let offset = random(3000);
+                let value = &file[offset..offset + random(400)];
+                let held =
+                    Held { create: 2, version: 1 + random(3) as u64, lease: random(200) as i64, value };
+                let (key, held) = (&keys[random(keys.len())], (random(5) > 0).then_some(held));
+                let version = Version { main: u64::from(2 + change / 3), sub: change % 3, key, held };
+                (version, (random(4) > 0).then_some(offset as u64))
+            })
+            .collect();
+        let (revision, compacted) = (Revision(300), Some(Revision(2)));
+
+        let expected = Store::open(Path::new("/intake"), &Options::in_memory()).expect("opens");
+        let (mut intake, mut leases) = (Intake::new(&expected), BTreeSet::new());
+        versions.iter().try_for_each(|(version, _)| intake.take(version)).expect("taken");
+        intake.link(revision, compacted, &mut |lease| leases.extend([lease])).expect("linked");
+
+        let read_at = |offset: u64, into: &mut [u8]| -> Result<(), OpenError> {
+            into.copy_from_slice(&file[offset as usize..][..into.len()]);
+            Ok(())
+        };
+        for run_bytes_max in [RUN_BYTES_MAX, 60_000, 3000] {
+            let store = Store::open(Path::new("/import"), &Options::in_memory()).expect("opens");
+            let mut import = Import { run_bytes_max, ..Import::new(&store, &read_at) };
+            versions.iter().try_for_each(|(version, offset)| import.add(version, *offset)).expect("added");
+            assert_eq!(import.runs > 0, run_bytes_max < RUN_BYTES_MAX);
+            assert_eq!(import.finish(revision, compacted).expect("finished"), leases);
+            assert!(rows(&store) == rows(&expected), "runs of {run_bytes_max} bytes");
+        }
+    }
+}
