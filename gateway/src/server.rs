@@ -30,7 +30,7 @@ use crate::conn::activity::{Activity, Verdict, Watched};
 use crate::conn::authority::Lenient;
 use crate::conn::listener::{Arrived, Listener};
 use crate::conn::startup;
-use crate::context::{Connection, Shared};
+use crate::context::{Attached, Connection, Shared};
 use crate::cors::Browsers;
 use crate::grpc;
 use crate::limits::Limits;
@@ -69,7 +69,6 @@ const ENCODING_MAX: usize = 2;
 #[allow(clippy::struct_excessive_bools, reason = "independent options")]
 pub struct Gateway {
     shared: Arc<Shared>,
-    registry: Registry,
     /// Created when the first listener is served, after it is known of which kind they are.
     connection_limit: Arc<OnceLock<ConnectionLimit>>,
     server: auto::Builder<TokioExecutor>,
@@ -92,11 +91,25 @@ impl Gateway {
         browsers: Browsers,
         lanes: &[Handle],
     ) -> Self {
+        let gateway = Self::starting(member.limits().request_bytes_max, registry, limits, browsers, lanes);
+        gateway.attach(member);
+        gateway
+    }
+
+    /// Like [`Self::new`], for a member that does not exist yet. Until [`Self::attach`], it only answers probes.
+    pub fn starting(
+        request_bytes_max: usize,
+        registry: &Registry,
+        limits: Limits,
+        browsers: Browsers,
+        lanes: &[Handle],
+    ) -> Self {
         const OVERHEAD_BYTES: usize = 512 * 1024;
-        let message_bytes_max = member.limits().request_bytes_max.saturating_add(OVERHEAD_BYTES);
+        let message_bytes_max = request_bytes_max.saturating_add(OVERHEAD_BYTES);
         let metrics = Metrics::register(registry, limits.times_by_method);
         let shared = Shared {
-            member,
+            member: Attached::default(),
+            registry: registry.clone(),
             limits,
             message_bytes_max,
             backlog: Backlog::new(limits.backlog_bytes_max, metrics.limits.backlog_bytes.clone()),
@@ -111,7 +124,6 @@ impl Gateway {
         };
         Self {
             shared: Arc::new(shared),
-            registry: registry.clone(),
             connection_limit: Arc::default(),
             server: server(&limits),
             lanes: lanes.into(),
@@ -122,6 +134,11 @@ impl Gateway {
             tracer: None,
             is_ready: None,
         }
+    }
+
+    /// Gives this gateway and its copies their member. Only the first one counts.
+    pub fn attach(&self, member: Arc<dyn Member>) {
+        self.shared.member.0.get_or_init(|| member);
     }
 
     /// Sends spans of requests to a trace collector.
@@ -213,14 +230,14 @@ impl Gateway {
 
     /// Accepts the next connection as soon as the limit allows another one.
     async fn accept(&self, listener: &Listener) -> (Arrived, Slot) {
-        let Shared { limits, metrics, .. } = &*self.shared;
+        let Shared { limits, metrics, registry, .. } = &*self.shared;
         let limit = self.connection_limit.get_or_init(|| {
             let (kind, connections_max) = if self.is_monitor {
                 ("metrics", limits.monitors_max())
             } else {
                 ("client", limits.connections_max)
             };
-            ConnectionLimit::new(&self.registry, kind, connections_max, metrics.limits.connections.clone())
+            ConnectionLimit::new(registry, kind, connections_max, metrics.limits.connections.clone())
         });
         let permit = limit.permit().await;
         loop {
@@ -488,6 +505,9 @@ fn dispatch<'a>(
     connection: &'a Connection,
     leave: &'a Shutdown,
 ) -> Boxed<'a, Response<Body>> {
+    if shared.member.0.get().is_none() {
+        return Box::pin(std::future::ready(router::probes::while_starting(shared, &request)));
+    }
     let is_grpc =
         request.version() == Version::HTTP_2 && grpc::speaks(request.headers()) && !connection.is_monitor;
     if request.headers().len() > HEADER_FIELDS_MAX {

@@ -7,6 +7,7 @@
 //! INVARIANT: entries are applied in order, each of them once. An entry that cannot be decoded stops the member.
 
 mod content;
+mod conversion;
 mod error;
 mod fingerprint;
 mod guard;
@@ -32,6 +33,7 @@ use v2auth::V2Auth;
 use v2store::V2Store;
 
 pub use content::{HASH_STEP_BYTES, content_hash};
+pub use conversion::ConversionMark;
 pub use error::{ApplyError, ForsakeError, OpenError, RefoundError};
 pub use fingerprint::{FINGERPRINTS_MAX, Fingerprint, Fingerprints};
 pub use guard::{may, may_txn};
@@ -422,6 +424,7 @@ impl<'w> CommandExecutor<'_, 'w> {
             Command::ExpireBridged { prefix, leases } => self.expire_bridged(prefix, &leases, batch)?,
             Command::SetMember(member) => {
                 let done = self.members.apply_self_description(&member, batch);
+                batch.delete(store::Family::Meta, &conversion::awaited_row(member.id));
                 done.map(|()| Effect::SetMember).map_err(Refused::Member)
             }
             Command::AddMember(member) => self.change_members(&Change::Add(member), batch),

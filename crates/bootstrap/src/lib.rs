@@ -201,6 +201,32 @@ pub fn own_urls(plan: &Plan) -> Vec<String> {
     listed.chain(&plan.peer_urls).map(ToString::to_string).collect()
 }
 
+/// The peer URLs of the other initial members, from the list or from SRV records. Empty if they cannot be found.
+pub async fn other_urls(plan: &Plan) -> Vec<String> {
+    let cluster = match &plan.source {
+        Source::List(list) => InitialCluster::parse(list).ok(),
+        Source::Srv { domain, suffix } => srv::look_up(plan, domain, suffix).await.ok(),
+        Source::Alone | Source::Discovery(_) => None,
+    };
+    let members = cluster.and_then(|cluster| cluster.members(&plan.token).ok()).unwrap_or_default();
+    members
+        .into_iter()
+        .filter(|member| member.name != plan.name)
+        .flat_map(|member| member.peer_urls)
+        .collect()
+}
+
+/// The id of the one of `members` that has a peer URL of this member.
+pub async fn own_id(plan: &Plan, members: &[MemberRecord]) -> Option<MemberId> {
+    let known: Vec<String> = members.iter().flat_map(|member| member.peer_urls.clone()).collect();
+    for url in own_urls(plan) {
+        if let Some(same) = names::equivalent(&url, &known).await {
+            return members.iter().find(|member| member.peer_urls.contains(same)).map(|member| member.id);
+        }
+    }
+    None
+}
+
 /// Fails if at least one member in the list answers, and none of those that do belongs to this cluster.
 pub fn check_neighbours(neighbours: &[Neighbour], own: ClusterId) -> Result<(), BootstrapError> {
     match neighbours.first() {

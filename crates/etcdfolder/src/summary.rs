@@ -10,6 +10,7 @@ use serde::Deserialize;
 use types::{ClusterId, Index, MemberId, MemberRecord, Term};
 
 use crate::messages::{ConfChange, Entry, Internal, V2Request};
+use crate::take::applied_index;
 use crate::version::Version;
 use crate::{EtcdFolder, TakeError, snapshot, tree};
 
@@ -27,7 +28,11 @@ pub struct Summary {
     pub committed: Index,
     /// Its last entry, committed or not.
     pub last: Position,
-    /// The members after that entry, ordered by id.
+    /// The last entry that its database or its snapshot has, as far as they tell.
+    pub applied: Position,
+    /// The first entry of each term after that of `applied`.
+    pub later_terms: Vec<Position>,
+    /// The members after the last entry, ordered by id.
     pub members: Vec<MemberRecord>,
     /// The members that were removed.
     pub removed: Vec<MemberId>,
@@ -56,15 +61,25 @@ pub(crate) struct Membership {
     version: Version,
 }
 
-/// Reads the newest snapshot and the log, but not the database.
+/// Reads the newest snapshot and the log. Of the database, it reads only its position.
 pub fn summarize(folder: &EtcdFolder) -> Result<Summary, TakeError> {
     let (found, log) = snapshot::with_log(folder)?;
     let mut membership = Membership::in_snapshot(&found.json)?;
     let mut last = Position { index: Index(found.index), term: Term(found.term) };
+    let (index, mut applied, mut later_terms) = (applied_index(folder, found.index)?, last, Vec::new());
     for at in 0..log.len() {
         let Some(entry) = log.entry(at)? else { break };
-        last = Position { index: Index(entry.index), term: Term(entry.term) };
+        let position = Position { index: Index(entry.index), term: Term(entry.term) };
+        if position.index <= index {
+            applied = position;
+        } else if position.term != last.term {
+            later_terms.push(position);
+        }
+        last = position;
         membership.apply(&entry).ok_or(TakeError::Entry(entry.index))?;
+    }
+    if last.index < index {
+        return Err(TakeError::Short { log: last.index.0, database: index.0 });
     }
     Ok(Summary {
         cluster: ClusterId(log.identity.cluster),
@@ -72,6 +87,8 @@ pub fn summarize(folder: &EtcdFolder) -> Result<Summary, TakeError> {
         term: Term(log.hard_state.term).max(last.term),
         committed: Index(log.hard_state.commit.max(found.index)),
         last,
+        applied,
+        later_terms,
         members: membership.members.into_values().collect(),
         removed: membership.removed.into_iter().collect(),
     })

@@ -321,6 +321,12 @@ impl Import {
     }
 }
 
+/// The index that the database has saved, or `snapshot` if that is later.
+pub(crate) fn applied_index(folder: &EtcdFolder, snapshot: u64) -> Result<Index, TakeError> {
+    let (path, file) = database_with(folder, snapshot)?;
+    Ok(etcdfile::index_in(&Database::open(&path, &file)?)?.max(Index(snapshot)))
+}
+
 /// Opens the database that includes the entry `snapshot`.
 fn database_with(folder: &EtcdFolder, snapshot: u64) -> Result<(PathBuf, File), TakeError> {
     let (path, file) = &folder.database;

@@ -10,6 +10,8 @@
 //!     wal/ db/ snap/  `wal` may be a link to another disk; for more databases, see `generation`
 //! ```
 //!
+//! If parts of it are linked or mounted, all this can lie further inside: see `nested`.
+//!
 //! Foreign data is never changed: a directory that another program has written is rejected first.
 //!
 //! INVARIANT: `format` is durable before anything is written to `wal`, `db` or `snap`.
@@ -18,6 +20,7 @@ mod control;
 mod generation;
 mod log_dir;
 mod look;
+mod nested;
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Write};
@@ -26,7 +29,9 @@ use std::path::{Path, PathBuf};
 
 pub use control::{Control, ControlFile};
 pub use generation::{Generation, Generations};
+pub use log_dir::is_same;
 pub use look::{Look, look};
+pub use nested::{NESTED, is_link_or_mount, link_nested, member_dir};
 
 /// The highest format version that this version writes. Data with a higher number is rejected.
 pub const FORMAT: u32 = types::LEVEL;
@@ -35,7 +40,9 @@ pub const FORMAT: u32 = types::LEVEL;
 pub const CONVERTED_ROW: &[u8] = b"convert/index";
 /// After a conversion, `--wal-dir` still has etcd's log, and ours is in this directory below it.
 pub const CONVERTED_LOG: &str = "kvorum";
-/// etcd's database in `snap`. After a conversion it is an empty directory, on which etcd fails.
+/// A conversion keeps etcd's files in a directory whose name starts like this.
+pub const ETCD_BACKUP: &str = "etcd-backup";
+/// etcd's database in `snap`. After a conversion it is a directory or a link to one, on which etcd fails.
 pub const ETCD_DATABASE: &str = "db";
 
 const FORMAT_FILE: &str = "format";
@@ -196,8 +203,10 @@ pub fn open(path: &Path) -> Result<Folder, FolderError> {
 /// is.
 pub fn open_with_log(path: &Path, log: Option<&Path>) -> Result<Folder, FolderError> {
     make_or_check(path)?;
-    let member = path.join("member");
-    refuse_foreign(path, &member)?;
+    refuse_foreign(path, &member_dir(path))?;
+    nested::prepare(path)?;
+    let (member, default_log) = (member_dir(path), nested::default_log(path));
+    let log = log.or(default_log.as_deref());
     make(&member)?;
     let lock = take_lock(path, &member)?;
     let fresh = read_mark(path, &member)?.is_none();
@@ -206,22 +215,30 @@ pub fn open_with_log(path: &Path, log: Option<&Path>) -> Result<Folder, FolderEr
     }
     let log_lock = log_dir::open(path, &member, log)?;
     make(&member.join("snap"))?;
-    sync(&member)?;
-    sync(path)?;
+    member.ancestors().take(2).try_for_each(sync)?;
     Ok(Folder { member, fresh, _locks: [lock, log_lock] })
 }
 
 /// Whether the data directory at `path` contains a log. Does not lock or change anything.
 pub fn has_log(path: &Path) -> bool {
     use wal::Disk as _;
-    wal::Folder::new(path.join("member").join("wal")).list().is_ok_and(|names| wal::is_begun(&names))
+    wal::Folder::new(member_dir(path).join("wal")).list().is_ok_and(|names| wal::is_begun(&names))
 }
 
-/// Whether a directory is empty, apart from `lost+found` and the file that keeps etcd out.
+/// Whether the data directory at `path`, or its `--wal-dir`, has data of etcd instead of ours.
+pub fn is_etcd(path: &Path, log: Option<&Path>) -> bool {
+    let member = member_dir(path);
+    !member.join(FORMAT_FILE).exists()
+        && (member.join("snap/db").is_file()
+            || has_etcd_log(&member.join("wal"))
+            || log.is_some_and(has_etcd_log))
+}
+
+/// Whether a directory is empty, apart from `lost+found`, the file that keeps etcd out, and etcd's files from a conversion.
 pub fn is_free(path: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(path)? {
         let name = entry?.file_name();
-        if name != NOT_DATA && name != ETCD_GUARD {
+        if name != NOT_DATA && name != ETCD_GUARD && !name.to_string_lossy().starts_with(ETCD_BACKUP) {
             return Ok(false);
         }
     }
@@ -286,7 +303,7 @@ pub(crate) fn make(path: &Path) -> Result<(), FolderError> {
 }
 
 /// Creates a directory and its missing parents durably. For that, the parent of each new directory is synced.
-fn make_durably(path: &Path) -> Result<(), FolderError> {
+pub fn make_durably(path: &Path) -> Result<(), FolderError> {
     let missing = path.ancestors().take_while(|folder| !folder.as_os_str().is_empty() && !folder.exists());
     let missing: Vec<&Path> = missing.collect();
     make(path)?;
@@ -297,7 +314,7 @@ fn make_durably(path: &Path) -> Result<(), FolderError> {
 }
 
 /// Without the format file, `member` may contain only files from a start that was interrupted before that file was
-/// written.
+/// written, and empty disks.
 fn refuse_foreign(path: &Path, member: &Path) -> Result<(), FolderError> {
     if member.join(FORMAT_FILE).exists() {
         return Ok(());
@@ -307,14 +324,17 @@ fn refuse_foreign(path: &Path, member: &Path) -> Result<(), FolderError> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(failed("read the directory", member)(error)),
     };
-    if member.join("snap/db").is_file() || has_etcd_log(&member.join("wal")) {
+    if is_etcd(path, None) {
         return Err(FolderError::Etcd { path: path.to_owned() });
     }
     for entry in entries {
         let name =
             entry.map_err(failed("read the directory", member))?.file_name().to_string_lossy().into_owned();
+        let is_empty_disk =
+            ["snap", "wal"].contains(&name.as_str()) && nested::is_unused(&member.join(&name));
+        let is_harmless = is_empty_disk || name == NOT_DATA || name == LOCK_FILE || name == draft_name();
         // Another process may be creating the data right now. It writes the format file before the subdirectories.
-        if name != LOCK_FILE && name != draft_name() && !member.join(FORMAT_FILE).exists() {
+        if !is_harmless && !member.join(FORMAT_FILE).exists() {
             return Err(FolderError::Foreign { path: path.to_owned(), entry: format!("member/{name}") });
         }
     }
@@ -382,7 +402,7 @@ fn write_mark(member: &Path, format: u32) -> Result<(), FolderError> {
 }
 
 /// Writes the file `name` atomically and durably, by way of `name.tmp`.
-pub(crate) fn replace(folder: &Path, name: &str, bytes: &[u8]) -> Result<(), FolderError> {
+pub fn replace(folder: &Path, name: &str, bytes: &[u8]) -> Result<(), FolderError> {
     let draft = folder.join(format!("{name}.tmp"));
     let write = || {
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&draft)?;
@@ -449,6 +469,7 @@ mod tests {
         check(&[], "fresh");
         check(&[("lost+found/x", "")], "fresh");
         check(&[("member/lock", "1\n"), ("member/format.tmp", "kv")], "fresh");
+        check(&[("member/lost+found/x", ""), ("member/wal/lost+found/x", "")], "fresh");
         check(&[("member/format", "kvorum 1\n"), ("member/wal/0.wal", "")], "old");
         check(&[("member/snap/db", "")], "the data directory DATA was written by etcd; ");
         check(

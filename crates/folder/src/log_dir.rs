@@ -9,9 +9,11 @@ use std::path::{Path, PathBuf};
 
 use crate::{CONVERTED_LOG, Control, FolderError, LOG_MARK, failed, is_free, make, make_durably};
 
-/// `wanted`, or the directory below it that a conversion has created.
-fn after_conversion(wanted: &Path) -> PathBuf {
-    let below = wanted.join(CONVERTED_LOG);
+/// `wanted`, or the directory below it that a conversion has created. The link `at` tells its name.
+fn after_conversion(at: &Path, wanted: &Path) -> PathBuf {
+    let target = fs::read_link(at).unwrap_or_default();
+    let name = target.file_name().filter(|name| name.to_string_lossy().starts_with(CONVERTED_LOG));
+    let below = wanted.join(name.unwrap_or(CONVERTED_LOG.as_ref()));
     if wal::identity_in(wanted).is_none() && wal::identity_in(&below).is_some() {
         below
     } else {
@@ -32,7 +34,7 @@ pub(crate) fn find(member: &Path, wanted: Option<&Path>) -> PathBuf {
         };
         is_ours && !is_own_folder && !is_same(&at, wanted)
     };
-    wanted.map(after_conversion).filter(has_moved).unwrap_or_else(|| at.clone())
+    wanted.map(|wanted| after_conversion(&at, wanted)).filter(has_moved).unwrap_or_else(|| at.clone())
 }
 
 /// Creates or links the directory of the log, and locks it.
@@ -48,7 +50,7 @@ pub(crate) fn open(path: &Path, member: &Path, wanted: Option<&Path>) -> Result<
     } else if at.is_symlink() && !at.exists() {
         return Err(FolderError::LogGone { path: fs::read_link(&at).unwrap_or(at) });
     } else if let Some(wanted) = wanted {
-        link(&at, &if has_log { after_conversion(wanted) } else { wanted.to_owned() }, has_log)?;
+        link(&at, &if has_log { after_conversion(&at, wanted) } else { wanted.to_owned() }, has_log)?;
     }
     make(&at)?;
     if has_log && is_free(&at).map_err(failed("read the directory", &at))? {
@@ -100,8 +102,8 @@ fn link(at: &Path, log: &Path, has_log: bool) -> Result<(), FolderError> {
     std::os::unix::fs::symlink(&wanted, at).map_err(failed("create the link", at))
 }
 
-/// Whether both paths lead to one directory, also through a bind mount.
-fn is_same(one: &Path, other: &Path) -> bool {
+/// Whether both paths lead to one file or directory, also through a bind mount.
+pub fn is_same(one: &Path, other: &Path) -> bool {
     let id = |path: &Path| fs::metadata(path).ok().map(|about| (about.dev(), about.ino()));
     id(one).is_some_and(|one| Some(one) == id(other))
 }

@@ -14,6 +14,7 @@ use crate::{
 #[derive(Debug)]
 pub struct Look {
     member: PathBuf,
+    default_log: Option<PathBuf>,
     _lock: Option<File>,
 }
 
@@ -26,7 +27,7 @@ pub fn look(path: &Path) -> Result<Look, FolderError> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Err(absent()),
         Err(error) => return Err(failed("read the data directory", path)(error)),
     }
-    let member = path.join("member");
+    let member = crate::member_dir(path);
     if !member.is_dir() {
         return Err(absent());
     }
@@ -35,7 +36,7 @@ pub fn look(path: &Path) -> Result<Look, FolderError> {
     if read_mark(path, &member)?.is_none() {
         return Err(absent());
     }
-    Ok(Look { member, _lock: lock })
+    Ok(Look { member, default_log: crate::nested::default_log(path), _lock: lock })
 }
 
 impl Look {
@@ -46,12 +47,12 @@ impl Look {
 
     /// The directory of the log.
     pub fn wal(&self) -> PathBuf {
-        self.member.join("wal")
+        self.find_log(None)
     }
 
     /// The directory of the log for a start with `wanted` as `--wal-dir`: that one, if the log was moved there.
     pub fn find_log(&self, wanted: Option<&Path>) -> PathBuf {
-        crate::log_dir::find(&self.member, wanted)
+        crate::log_dir::find(&self.member, wanted.or(self.default_log.as_deref()))
     }
 
     /// Whether a log was completely created here.

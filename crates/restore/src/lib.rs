@@ -22,7 +22,7 @@ mod plan;
 mod replay;
 mod source;
 
-pub use convert::{Conversion, ConvertError};
+pub use convert::{Conversion, ConvertError, Draft, Owner, Placement, repair_log_link, space_needed};
 pub use defragment::{Defragmented, defragment};
 pub use digest::{Digest, DigestError, digest};
 pub use founding::{Origin, RestoreError, Restored, restore, restore_folder};

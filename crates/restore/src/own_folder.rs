@@ -30,7 +30,7 @@ const ATTEMPTS_MAX: usize = 5;
 
 /// Whether `path` is a data directory of Kvorum.
 pub fn is_own(path: &Path) -> bool {
-    path.join("member/format").is_file()
+    folder::member_dir(path).join("format").is_file()
 }
 
 /// Checks that `path` is a data directory of Kvorum and not in use.
@@ -43,7 +43,7 @@ pub fn check_folder(path: &Path) -> Result<(), RestoreError> {
 /// it is stored elsewhere.
 pub fn member_of(path: &Path, log: Option<&Path>) -> Result<Option<MemberRecord>, RestoreError> {
     match folder::look(path) {
-        Err(FolderError::InUse { .. }) => retry(|| read_member(&path.join("member"), log)),
+        Err(FolderError::InUse { .. }) => retry(|| read_member(&folder::member_dir(path), log)),
         look => read_member(look?.member(), log),
     }
 }
@@ -83,7 +83,7 @@ pub(crate) fn take(
 fn take_running(path: &Path, log: Option<&Path>, received: &Path) -> Result<Origin, RestoreError> {
     let failed = |source| RestoreError::Disk { path: received.to_owned(), source };
     // A data directory with only the format and the log.
-    let (member, image) = (path.join("member"), received.with_extension("log"));
+    let (member, image) = (folder::member_dir(path), received.with_extension("log"));
     let image_log = image.join("member/wal");
     for (folder, inner) in [(received, received), (&image, &image_log)] {
         if folder.exists() {

@@ -147,8 +147,9 @@ impl Member {
 
     /// Whether the cluster knows this member's client URLs, and the initial corruption check, if any, has run.
     pub(crate) fn has_joined(&self) -> bool {
-        let known = self.core.state.load().members.get(self.id);
-        known.is_some_and(|member| !member.client_urls.is_empty())
+        let replicated = self.core.state.load();
+        replicated.members.get(self.id).is_some_and(|member| !member.client_urls.is_empty())
+            && !apply::ConversionMark::awaits(&replicated.store, self.id)
             && (!self.settings.compare_first || self.core.shared.was_compared())
     }
 

@@ -4,7 +4,7 @@
 //! | path | response |
 //! |---|---|
 //! | `/kvorum/fingerprint?index=N` | the fingerprint at index N, as a decimal number |
-//! | `/kvorum/conversion` | for anybody: the last entry of etcd in the data, if that was converted |
+//! | `/kvorum/conversion` | for anybody: whether the data was converted from etcd's, and who is awaited |
 //! | `POST /kvorum/leases` | the leader's response to the inquiry in the body |
 //! | `/kvorum/snapshot/ID` | the manifest of a snapshot |
 //! | `/kvorum/snapshot/ID/FILE?offset=N` | a file from offset N on, in frames |
@@ -80,7 +80,10 @@ pub(crate) async fn answer(shared: &Arc<Shared>, visit: &Visit, request: &reques
             with_cluster(shared, text(StatusCode::OK, JSON, members_json(shared.peer_api.members())))
         }
         CONVERSION_PATH => {
-            let json = serde_json::json!({ "converted": shared.peer_api.converted().map(|index| index.0) });
+            let (id, awaited) = shared.peer_api.conversion().unzip();
+            let awaited: Vec<u64> = awaited.into_iter().flatten().map(|member| member.0).collect();
+            let converted = shared.peer_api.converted().map(|index| index.0);
+            let json = serde_json::json!({ "converted": converted, "id": id, "awaited": awaited });
             with_cluster(shared, text(StatusCode::OK, JSON, json.to_string()))
         }
         "/raft" if request.method != Method::POST => not_allowed("POST"),

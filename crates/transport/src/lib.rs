@@ -107,6 +107,11 @@ pub trait PeerApi: Send + Sync + 'static {
         None
     }
 
+    /// The id of that conversion, and the members that have not started since.
+    fn conversion(&self) -> Option<(u64, Vec<MemberId>)> {
+        None
+    }
+
     /// Whether this id belongs to a removed member. Such ids are never reused.
     fn is_removed(&self, member: MemberId) -> bool;
 

@@ -3,6 +3,7 @@
 pub(crate) mod measured_call;
 
 use std::net::IpAddr;
+use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -49,9 +50,22 @@ impl Connection {
     }
 }
 
+/// The member, once it exists. Before that, no request gets past `server::dispatch`.
+#[derive(Default)]
+pub(crate) struct Attached(pub(crate) OnceLock<Arc<dyn Member>>);
+
+impl Deref for Attached {
+    type Target = Arc<dyn Member>;
+
+    fn deref(&self) -> &Arc<dyn Member> {
+        self.0.get().expect("requests are dispatched only after the member was attached")
+    }
+}
+
 /// The state that all connections share.
 pub(crate) struct Shared {
-    pub(crate) member: Arc<dyn Member>,
+    pub(crate) member: Attached,
+    pub(crate) registry: telemetry::Registry,
     pub(crate) limits: Limits,
     /// The maximum size of a request message in bytes: etcd's `--max-request-bytes` plus 512 KiB.
     pub(crate) message_bytes_max: usize,

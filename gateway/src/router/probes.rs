@@ -15,6 +15,8 @@ use crate::json::openapi;
 use crate::router::expvar;
 use crate::v2::form::Form;
 
+const HEALTHY: &str = r#"{"health":"true","reason":""}"#;
+
 /// Answers a request whose path belongs to no API.
 pub(crate) async fn answer(shared: &Shared, path: &str, request: &Request<()>) -> Response<Body> {
     let Some(endpoint) = Endpoint::find(path) else { return text::not_found() };
@@ -23,13 +25,37 @@ pub(crate) async fn answer(shared: &Shared, path: &str, request: &Request<()>) -
     }
     let query = Form::of_query(request.uri());
     match endpoint {
-        Endpoint::Metrics => metrics(shared.member.as_ref()),
+        Endpoint::Metrics => metrics(shared.member.metrics()),
         Endpoint::Version => version(),
         Endpoint::Variables => expvar::answer(shared.member.as_ref()),
         Endpoint::Health => health(shared, &query).await,
         Endpoint::Description(text) => description(text),
         Endpoint::Probe(probe) => probe.answer(shared, &query).await,
     }
+}
+
+/// Answers before the member exists. The process is alive, so no liveness probe fails: a restart would only begin a long
+/// conversion or replay again. Older manifests use `/health?serializable=true` for that.
+pub(crate) fn while_starting<B>(shared: &Shared, request: &Request<B>) -> Response<Body> {
+    match Endpoint::find(request.uri().path()) {
+        Some(Endpoint::Metrics) => metrics(shared.registry.render()),
+        Some(Endpoint::Probe(Probe { kind: "livez", .. })) => plain("ok\n"),
+        Some(Endpoint::Health) if is_serializable(&Form::of_query(request.uri())) => plain(HEALTHY),
+        Some(Endpoint::Health) => {
+            text::error(StatusCode::SERVICE_UNAVAILABLE, r#"{"health":"false","reason":"STARTING"}"#)
+        }
+        _ => text::error(StatusCode::SERVICE_UNAVAILABLE, "this member is starting"),
+    }
+}
+
+fn is_serializable(query: &Form) -> bool {
+    query.first("serializable").is_some_and(|value| value == "true")
+}
+
+fn plain(text: &'static str) -> Response<Body> {
+    let mut response = Response::new(Body::of(text));
+    response.headers_mut().insert(CONTENT_TYPE, TEXT);
+    response
 }
 
 #[derive(Clone, Copy)]
@@ -56,8 +82,8 @@ impl Endpoint {
     }
 }
 
-fn metrics(member: &dyn Member) -> Response<Body> {
-    let mut response = Response::new(Body::of(member.metrics()));
+fn metrics(text: String) -> Response<Body> {
+    let mut response = Response::new(Body::of(text));
     let text = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
     response.headers_mut().insert(CONTENT_TYPE, text);
     response
@@ -79,8 +105,8 @@ fn description(text: &Bytes) -> Response<Body> {
 
 /// `/health`: checks the alarms that the query does not exclude, then the member itself.
 async fn health(shared: &Shared, query: &Form) -> Response<Body> {
-    let serializable = query.first("serializable").is_some_and(|value| value == "true");
-    let consistency = if serializable { Consistency::Serializable } else { Consistency::Linearizable };
+    let consistency =
+        if is_serializable(query) { Consistency::Serializable } else { Consistency::Linearizable };
     let result = match alarm(shared.member.as_ref(), query).await {
         Some(reason) => Err(reason),
         None => shared.member.health(consistency).await,
@@ -88,9 +114,7 @@ async fn health(shared: &Shared, query: &Form) -> Response<Body> {
     match result {
         Ok(()) => {
             shared.metrics.health_success.increment(1);
-            let mut response = Response::new(Body::of(r#"{"health":"true","reason":""}"#));
-            response.headers_mut().insert(CONTENT_TYPE, TEXT);
-            response
+            plain(HEALTHY)
         }
         Err(reason) => {
             shared.metrics.health_failures.increment(1);

@@ -255,8 +255,11 @@ async fn live(config: &Config, options: &Options, manager: &Manager) -> Result<O
         "starting an etcd server"
     );
     manager.status("opening the data, or waiting for other members to bootstrap");
+    let is_conversion = folder::is_etcd(&config.data_dir, config.wal_dir.as_deref());
     let mut running = tokio::select! {
-        running = Running::launch_with(config, &options.discovery) => running?,
+        running = Running::launch_with(config, &options.discovery, options.has_console) => running?,
+        // etcd's units may have a time limit for the start, which a conversion would exceed again and again.
+        () = manager.extend_start(), if is_conversion => unreachable!("it never completes"),
         // Bootstrapping waits for the other initial members without a time limit.
         signal = asked(&mut signals) => return Ok(Some(signal)),
     };
@@ -267,9 +270,6 @@ async fn live(config: &Config, options: &Options, manager: &Manager) -> Result<O
     if !options.has_summary {
         present(config, &member);
     }
-    running.has_console = options.has_console;
-    running.serve_monitors();
-    running.accept_clients();
     manager.status("waiting for a leader, and catching up with the log");
     let ended = tokio::select! {
         () = member.ready() => None,

@@ -34,8 +34,15 @@ const CONNECTION_TIME_MAX: Duration = Duration::from_secs(5);
 /// The pause after a failed accept, which usually means too few file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Further responses by their path: the cluster, and JSON.
-pub(crate) type Pages = Arc<dyn Fn(&str) -> Option<(ClusterId, String)> + Send + Sync>;
+/// Further responses by their path.
+pub(crate) type Pages = Arc<dyn Fn(&str) -> Option<Page> + Send + Sync>;
+
+/// A successful response.
+pub(crate) struct Page {
+    pub(crate) cluster: ClusterId,
+    pub(crate) content_type: &'static str,
+    pub(crate) body: Bytes,
+}
 
 /// An accepted connection.
 pub(crate) enum Stream {
@@ -112,9 +119,9 @@ async fn connection(stream: Stream, tls: Option<Arc<Server>>, pages: Pages) -> O
 
 async fn speak(stream: impl AsyncRead + AsyncWrite + Unpin, pages: &Pages) {
     let page = |request: &Request<Incoming>| {
-        let (cluster, json) = pages(request.uri().path())?;
-        let response = Response::builder().header(CONTENT_TYPE, "application/json");
-        response.header("x-etcd-cluster-id", cluster.to_string()).body(Full::new(Bytes::from(json))).ok()
+        let Page { cluster, content_type, body } = pages(request.uri().path())?;
+        let response = Response::builder().header(CONTENT_TYPE, content_type);
+        response.header("x-etcd-cluster-id", cluster.to_string()).body(Full::new(body)).ok()
     };
     let service =
         service_fn(|request| ready(Ok::<_, Infallible>(page(&request).unwrap_or_else(|| answer(&request)))));

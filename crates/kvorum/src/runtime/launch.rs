@@ -3,21 +3,20 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use api::Consistency;
 use auth::tokens::Tokens;
 use bootstrap::{Beginning, BootstrapError, Neighbour, Plan, Source};
 use folder::{Folder, FolderError};
-use gateway::{Gateway, Listener};
+use gateway::Listener;
 use members::{MemberUrl, Scheme};
 use server::{Member, StartError};
 use stdx::{SystemClock, chain};
 use telemetry::{Registry, TraceError, Tracer};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinHandle;
 use tracing::warn;
 use types::MemberRecord;
 
@@ -25,10 +24,11 @@ use crate::config::discovery::Discovery;
 use crate::config::tls::SecurityError;
 use crate::config::{Config, InitialState};
 use crate::flags::feature_gates::Gates;
+use crate::runtime::clients::ClientPorts;
 use crate::runtime::data_check::check_before_start;
 use crate::runtime::listen::{ListenError, Listening, Port, file_of, listen_to_clients, ports};
 use crate::runtime::workers::Lanes;
-use crate::runtime::{bootstrap_peer, conversion, rlimit, v3_discovery};
+use crate::runtime::{bootstrap_peer, conversion, v3_discovery};
 
 /// The interval at which the remaining TTL of leases is recorded, as in etcd.
 const LEASE_CHECKPOINT_EVERY: Duration = Duration::from_mins(5);
@@ -41,8 +41,6 @@ const REPLAY_BYTES_MAX: u64 = 64 << 20;
 const INVENTORY_BYTES_MIN: u64 = 1 << 30;
 /// A member that lags by more than this many bytes of log gets a snapshot instead.
 const LOG_BYTES_KEPT: u64 = 64 << 20;
-/// Maximum number of threads for client connections. There is one per core.
-const LANES_MAX: usize = 8;
 /// The interval at which TLS files are checked for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -101,25 +99,11 @@ fn way_out(error: &StartError) -> &'static str {
 /// A running member with its listeners.
 pub struct Running {
     member: Arc<Member>,
-    registry: Registry,
-    clients: Vec<Port<Listener>>,
-    /// For each of `clients`, whether it also serves http.
-    also_plain: Vec<bool>,
-    /// Listeners for metrics and health only.
-    monitors: Vec<Port<Listener>>,
+    ports: ClientPorts,
     /// Unix socket files, which are removed at the end.
     files: Vec<PathBuf>,
     tracer: Option<Tracer>,
-    gateways: JoinSet<()>,
-    gateway_limits: gateway::Limits,
-    browsers: gateway::Browsers,
-    json_is_served: bool,
-    /// Whether the client ports serve the web console.
-    pub(crate) has_console: bool,
-    is_ready: watch::Sender<bool>,
-    stop: watch::Sender<bool>,
     chores: Vec<JoinHandle<()>>,
-    lanes: Lanes,
     _peer_lane: Lanes,
     /// Keeps the data directory locked until everything else is dropped.
     _folder: Folder,
@@ -127,66 +111,84 @@ pub struct Running {
 
 impl Running {
     /// Binds the ports, locks the data directory, bootstraps or joins a cluster if there is no data, and starts the
-    /// member. From now on, clients can connect, but they are not served yet.
+    /// member. From now on, clients can connect, but only probes are answered.
     pub async fn launch(config: &Config) -> Result<Self, LaunchError> {
-        Self::launch_with(config, &Discovery::default()).await
+        Self::launch_with(config, &Discovery::default(), false).await
     }
 
-    /// Like [`Self::launch`], with further ways to find the initial members.
-    pub(crate) async fn launch_with(config: &Config, discovery: &Discovery) -> Result<Self, LaunchError> {
+    /// Like [`Self::launch`], with further ways to find the initial members, and optionally the web console.
+    pub(crate) async fn launch_with(
+        config: &Config,
+        discovery: &Discovery,
+        has_console: bool,
+    ) -> Result<Self, LaunchError> {
         let tokens = Arc::new(crate::config::tokens::tokens(config)?);
         let registry = Registry::new();
         // Existing certificate files are read before anything is changed. Others are generated in the data directory.
         let are_made = config.client_security.makes_its_own() || config.peer_security.makes_its_own();
         let early = if are_made { None } else { Some(Keys::read(config, &registry)?) };
         // An etcd that still runs here also has the ports, which would be the less helpful error.
-        let conversion = conversion::find(config).await?;
+        let draft = conversion::find(config)?;
         // The ports are bound first, so that a second start with the same settings fails before it touches the data.
         let Sockets { peers, clients, also_plain, monitors } = Sockets::open(config).await?;
         use_local_address(config);
         let mut plan = plan(config);
-        bootstrap::align_own_urls(&mut plan).await;
-        let folder = if conversion.is_none() { Some(open_folder(config, &plan).await?) } else { None };
+        let mut folder = None;
+        if early.is_none() && draft.is_none() {
+            bootstrap::align_own_urls(&mut plan).await;
+            folder = Some(open_folder(config, &plan).await?);
+        }
         let keys = match early {
             Some(keys) => keys,
             None => Keys::read(config, &registry)?,
         };
+        let tracer = config.traces.as_ref().map(Tracer::start).transpose()?;
+        let mut client_ports = ClientPorts::new(config, has_console, &registry, tracer.clone())?;
+        let clients = ports(clients, keys.clients.as_ref()).into_iter().zip(also_plain);
+        client_ports.accept(clients, ports(monitors, keys.clients.as_ref()));
+        bootstrap::align_own_urls(&mut plan).await;
         plan.tls.clone_from(&keys.calling);
-        let (peers, clients) = (ports(peers, keys.peers.as_ref()), ports(clients, keys.clients.as_ref()));
-        let monitors = ports(monitors, keys.clients.as_ref());
-        if let Some(conversion) = conversion {
-            conversion::run(conversion, config, &peers, keys.calling.as_ref()).await?;
-        }
-        let folder = match folder {
-            Some(folder) => folder,
-            None => open_folder(config, &plan).await?,
-        };
-        let has_data = folder::has_log(&config.data_dir);
-        let beginning = if has_data {
-            // As in etcd, the bootstrap flags are used only at the first start.
-            bootstrap::guess(&plan)
-        } else {
-            tokio::select! {
-                beginning = begin(&mut plan, discovery) => beginning?,
-                () = bootstrap_peer::serve_with(&peers, Arc::new(|_| None)) => unreachable!("it never completes"),
-            }
-        };
+        let peers = ports(peers, keys.peers.as_ref());
         let peer_lane = Lanes::start(["peers".to_owned()])?;
         let [peer_runtime] = peer_lane.handles() else { unreachable!("one name, one thread") };
         tell_gates(&registry, &config.gates);
-        let mut settings = server_config(config, beginning, registry.clone(), peer_runtime.clone(), tokens);
-        settings.peer_tls.clone_from(&keys.calling);
-        let start = move || Member::start(&settings, &folder).map(|member| (member, folder));
-        let started = tokio::task::spawn_blocking(start);
-        let (member, folder) = if has_data {
+        let (is_conversion, (published, pages)) = (draft.is_some(), watch::channel(None));
+        let start = async {
+            if let Some(draft) = draft {
+                conversion::run(draft, config, &plan, &published).await?;
+            }
+            let folder = match folder {
+                Some(folder) => folder,
+                None => open_folder(config, &plan).await?,
+            };
+            let has_data = folder::has_log(&config.data_dir);
+            let beginning = if has_data {
+                // As in etcd, the bootstrap flags are used only at the first start.
+                bootstrap::guess(&plan)
+            } else {
+                tokio::select! {
+                    beginning = begin(&mut plan, discovery) => beginning?,
+                    () = bootstrap_peer::serve_with(&peers, Arc::new(|_| None)) => unreachable!("it never completes"),
+                }
+            };
+            let mut settings =
+                server_config(config, beginning, registry.clone(), peer_runtime.clone(), tokens);
+            settings.peer_tls.clone_from(&keys.calling);
+            let start = move || Member::start(&settings, &folder).map(|member| (member, folder));
+            let started = tokio::task::spawn_blocking(start);
             // The other members are asked while the data is opened. Nothing is sent to them before they have answered.
-            let (neighbours, started) = tokio::join!(bootstrap::neighbours(&plan), started);
-            let (member, folder) = started??;
+            let neighbours =
+                if has_data && !is_conversion { bootstrap::neighbours(&plan).await } else { Vec::new() };
+            let (member, folder) = started.await??;
             check_neighbours(neighbours, &plan, &member).await?;
-            (member, folder)
-        } else {
-            started.await??
+            Ok::<_, LaunchError>((member, folder, has_data))
         };
+        let (member, folder, has_data) = tokio::select! {
+            started = start => started?,
+            // Until the member answers itself, the others must see that it has the result.
+            () = bootstrap_peer::serve_with(&peers, conversion::pages(pages)), if is_conversion => unreachable!("it never completes"),
+        };
+        client_ports.attach(&member);
         for Port { listener, tls } in peers {
             match listener {
                 Listener::Tcp(listener) => member.serve_peers(listener.into_std()?, tls)?,
@@ -196,28 +198,13 @@ impl Running {
         if has_data {
             compare_flags(config, &plan, &member).await;
         }
-        let tracer = config.traces.as_ref().map(Tracer::start).transpose()?;
         let chores = vec![tokio::spawn(inspect(keys))];
-        let (stop, _) = watch::channel(false);
-        let lanes = thread::available_parallelism().map_or(2, usize::from).min(LANES_MAX);
-        let lanes = Lanes::start((0..lanes).map(|number| format!("lane-{number}")))?;
         Ok(Self {
             member,
-            registry,
-            clients,
-            also_plain,
-            monitors,
+            ports: client_ports,
             files: files(config),
             tracer,
-            gateways: JoinSet::new(),
-            gateway_limits: gateway_limits(config),
-            browsers: config.browsers.clone(),
-            json_is_served: config.json_is_served,
-            has_console: false,
-            is_ready: watch::Sender::new(false),
-            stop,
             chores,
-            lanes,
             _peer_lane: peer_lane,
             _folder: folder,
         })
@@ -228,52 +215,19 @@ impl Running {
         &self.member
     }
 
-    /// Starts serving metrics and health checks, also while there is no leader. Must be called only once.
-    pub fn serve_monitors(&mut self) {
-        // A gateway of its own, so that clients cannot use up the memory for responses.
-        let (gateway, ports) = (self.gateway().for_metrics(), std::mem::take(&mut self.monitors));
-        self.serve(&gateway, ports);
-    }
+    /// Does nothing: metrics and health checks are served from the launch on.
+    #[deprecated(since = "0.3.0", note = "`launch` serves them")]
+    pub fn serve_monitors(&mut self) {}
 
     /// Starts serving clients. Await [`Member::ready`] first.
     pub fn serve_clients(&mut self) {
-        self.is_ready.send_replace(true);
-        self.accept_clients();
-    }
-
-    /// Starts answering probes on the client ports. Everything else waits for [`Self::serve_clients`].
-    pub(crate) fn accept_clients(&mut self) {
-        if self.clients.is_empty() {
-            return;
-        }
-        let gateway = self.gateway().traced(self.tracer.clone()).held_until(self.is_ready.subscribe());
-        let gateway = if self.json_is_served { gateway } else { gateway.without_json() };
-        let gateway = if self.has_console { gateway.with_console() } else { gateway };
-        for (port, also_plain) in std::mem::take(&mut self.clients).into_iter().zip(self.also_plain.clone()) {
-            self.serve(&if also_plain { gateway.clone().also_plain() } else { gateway.clone() }, vec![port]);
-        }
-    }
-
-    fn gateway(&self) -> Gateway {
-        let member: Arc<dyn api::Member> = self.member.clone();
-        Gateway::new(member, &self.registry, self.gateway_limits, self.browsers.clone(), self.lanes.handles())
-    }
-
-    fn serve(&mut self, gateway: &Gateway, ports: Vec<Port<Listener>>) {
-        for Port { listener, tls } in ports {
-            let (gateway, mut stop) = (gateway.clone(), self.stop.subscribe());
-            self.gateways.spawn(async move {
-                // An error means that the sender is gone, which also means stop.
-                gateway.serve(listener, tls, async move { drop(stop.wait_for(|stop| *stop).await) }).await;
-            });
-        }
+        self.ports.open();
     }
 
     /// Finishes open requests, stops the member, and releases the data directory.
     pub async fn stop(mut self) {
         self.member.drain();
-        self.stop.send_replace(true);
-        while self.gateways.join_next().await.is_some() {}
+        self.ports.close().await;
         for chore in &self.chores {
             chore.abort();
         }
@@ -332,7 +286,17 @@ async fn begin(plan: &mut Plan, discovery: &Discovery) -> Result<Beginning, Boot
     }
     let mut logged = String::new();
     loop {
-        match bootstrap::begin_with_proxy(plan, discovery.proxy.as_deref()).await {
+        let begun = bootstrap::begin_with_proxy(plan, discovery.proxy.as_deref()).await;
+        if let Err(
+            BootstrapError::AlreadyBootstrapped(_)
+            | BootstrapError::ClusterRuns { .. }
+            | BootstrapError::Differs { .. },
+        ) = begun
+            && let Some(beginning) = conversion::join_empty(plan).await
+        {
+            return Ok(beginning);
+        }
+        match begun {
             Err(error @ BootstrapError::ClusterRuns { .. }) if error.to_string() == logged => {}
             Err(error @ BootstrapError::ClusterRuns { .. }) => {
                 logged = error.to_string();
@@ -380,14 +344,6 @@ fn files(config: &Config) -> Vec<PathBuf> {
         &config.listen_peer_urls,
     ];
     urls.into_iter().flatten().filter(|url| url.scheme().is_file()).map(file_of).collect()
-}
-
-/// The limits for clients, which also depend on the limit of open files.
-fn gateway_limits(config: &Config) -> gateway::Limits {
-    let (limits, descriptors) = (config.gateway_limits, rlimit::for_clients());
-    let monitors_max = gateway::Limits { connections_max: descriptors, ..limits }.monitors_max();
-    let connections_max = limits.connections_max.min(descriptors.saturating_sub(monitors_max).max(1));
-    gateway::Limits { connections_max, ..limits }
 }
 
 /// Reports the enabled features as a metric, as etcd does since 3.6.

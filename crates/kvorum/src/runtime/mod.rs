@@ -1,8 +1,8 @@
 //! A running member: its start, its listeners and threads, and the service manager.
 
 pub mod bootstrap_peer;
+pub(crate) mod clients;
 pub(crate) mod conversion;
-pub(crate) mod conversion_vote;
 pub(crate) mod data_check;
 pub(crate) mod failpoint;
 pub mod launch;

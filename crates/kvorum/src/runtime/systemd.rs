@@ -45,6 +45,15 @@ impl Manager {
         self.tell(&format!("STATUS={text}"));
     }
 
+    /// Keeps the time limit for the start from expiring. Never returns.
+    pub(crate) async fn extend_start(&self) {
+        const EXTENSION: Duration = Duration::from_secs(90);
+        loop {
+            self.tell(&format!("EXTEND_TIMEOUT_USEC={}", EXTENSION.as_micros()));
+            tokio::time::sleep(EXTENSION / 9).await;
+        }
+    }
+
     /// Reports that the member serves.
     pub fn ready(&self, text: &str) {
         self.tell(&format!("READY=1\nSTATUS={text}"));

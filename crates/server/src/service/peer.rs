@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::{Arc, OnceLock, Weak};
 
+use apply::ConversionMark;
 use bytes::Bytes;
 use transport::{Inquired, PeerApi};
 use types::{Index, MemberId, MemberRecord};
@@ -56,9 +57,12 @@ impl PeerApi for PeerApiHandler {
     }
 
     fn converted(&self) -> Option<Index> {
-        let replicated = self.state.load();
-        let row = replicated.store.get(store::Family::Meta, folder::CONVERTED_ROW).ok()??;
-        Some(Index(u64::from_be_bytes((*row).try_into().ok()?)))
+        Some(ConversionMark::load(&self.state.load().store).ok()??.index)
+    }
+
+    fn conversion(&self) -> Option<(u64, Vec<MemberId>)> {
+        let mark = ConversionMark::load(&self.state.load().store).ok()??;
+        Some((mark.id?, mark.awaited))
     }
 
     fn is_removed(&self, member: MemberId) -> bool {

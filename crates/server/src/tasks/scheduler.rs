@@ -108,7 +108,9 @@ impl Keeper<'_> {
     /// Publishes this member's name and client URLs through the leader. Returns whether the cluster knows them.
     fn publish(&mut self) -> bool {
         let is_told = |known: &MemberRecord| {
-            known.name == self.this_member.name && known.client_urls == self.this_member.client_urls
+            known.name == self.this_member.name
+                && known.client_urls == self.this_member.client_urls
+                && !apply::ConversionMark::awaits(&self.core.state.load().store, known.id)
         };
         // A member that was removed, or is not added yet, publishes nothing.
         let known = self.core.state.load().members.get(self.this_member.id);

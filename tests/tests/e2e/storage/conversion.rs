@@ -1,21 +1,28 @@
 //! A start on the data directories of real etcd members. `tls::conversion` does it under load.
 
+use std::collections::BTreeMap;
 use std::fs;
+use std::net::SocketAddr;
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
 use std::process::Command;
 
-use ::tests::cluster::Settings;
+use ::tests::cluster::{Member, Settings};
 use ::tests::disk::Disk;
 use ::tests::v2::V2;
-use ::tests::{Cluster, Program, Release};
-use anyhow::ensure;
+use ::tests::{Cluster, Program, Release, http1, until};
+use anyhow::{Context, ensure};
 
-use super::{LONG, checksums, refusal};
+use super::{LONG, checksums, copy, refusal};
 
 /// The newest etcd that the tests have.
-const NEWEST: Release = Release::ALL[Release::ALL.len() - 1];
+pub(super) const NEWEST: Release = Release::ALL[Release::ALL.len() - 1];
+
+/// A value that occurs nowhere else in a database.
+const MARKED: &str = "a value to be changed: ---";
 
 /// A running etcd cluster with a v3 key in two versions, and a v2 key.
-fn etcd(release: Release, size: usize, flags: &[&str]) -> anyhow::Result<Cluster> {
+pub(super) fn etcd(release: Release, size: usize, flags: &[&str]) -> anyhow::Result<Cluster> {
     let cluster = Cluster::start(&Settings::new(&Program::release(release)?, size).flags(flags))?;
     for value in ["old", "new"] {
         cluster.member(0).client()?.put("key", value)?;
@@ -25,7 +32,7 @@ fn etcd(release: Release, size: usize, flags: &[&str]) -> anyhow::Result<Cluster
 }
 
 /// Kills these members. Their next start is Kvorum's.
-fn swap(cluster: &mut Cluster, members: &[usize]) -> anyhow::Result<()> {
+pub(super) fn swap(cluster: &mut Cluster, members: &[usize]) -> anyhow::Result<()> {
     for number in members {
         cluster.member_mut(*number).kill()?;
         cluster.member_mut(*number).set_program(&Program::kvorum()?);
@@ -33,7 +40,49 @@ fn swap(cluster: &mut Cluster, members: &[usize]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn ensure_whole(cluster: &Cluster, number: usize) -> anyhow::Result<()> {
+/// Waits until the databases of three etcd members have everything. Returns the members by ascending id.
+pub(super) fn settle(cluster: &Cluster) -> anyhow::Result<[usize; 3]> {
+    cluster.member(0).client()?.put("marked", MARKED)?;
+    let mut members = Vec::new();
+    for number in 0..3 {
+        let member = cluster.member(number);
+        until(LONG, || marked_at(&fs::read(member.data_dir().join("member/snap/db")).ok()?))
+            .context("no commit")?;
+        members.push((member.client()?.status()?.header.context("a header")?.member_id, number));
+    }
+    members.sort_unstable();
+    Ok([0, 1, 2].map(|rank| members[rank].1))
+}
+
+fn marked_at(database: &[u8]) -> Option<usize> {
+    database.windows(MARKED.len()).position(|bytes| bytes == MARKED.as_bytes())
+}
+
+/// Changes the end of a value in the database of a stopped member to three other letters. bbolt does not notice that.
+pub(super) fn diverge(member: &Member, letters: &str) -> anyhow::Result<()> {
+    let path = member.data_dir().join("member/snap/db");
+    let mut database = fs::read(&path)?;
+    while let Some(at) = marked_at(&database) {
+        database[at..][MARKED.len() - 3..MARKED.len()].copy_from_slice(letters.as_bytes());
+    }
+    Ok(fs::write(path, database)?)
+}
+
+fn get(address: SocketAddr, path: &str) -> std::io::Result<http1::Reply> {
+    http1::exchange(address, &http1::request("GET", path, &[], None), LONG)
+}
+
+/// Waits until `member` has logged `words`, and its data directory is as it was.
+fn ensure_waiting(member: &Member, words: &str, files: &BTreeMap<PathBuf, u32>) -> anyhow::Result<()> {
+    member.wait_logged(&[words])?;
+    until(LONG, || (checksums(&member.data_dir()).ok()? == *files).then_some(()))
+        .context("files have changed")?;
+    let line = member.log().lines().find(|line| line.contains(words)).map(str::to_owned).unwrap_or_default();
+    ensure!(line.contains("--force-new-cluster") && !member.is_healthy(), "{line}");
+    Ok(())
+}
+
+pub(super) fn ensure_whole(cluster: &Cluster, number: usize) -> anyhow::Result<()> {
     ensure!(cluster.etcdctl(&[number], &["get", "key"])? == "key\nnew\n", "the key");
     ensure!(cluster.etcdctl(&[number], &["get", "key", "--rev=2"])? == "key\nold\n", "its history");
     let node = V2::new(&[cluster.member(number).address()], LONG).insist("GET", "/node", &[])?;
@@ -89,30 +138,222 @@ fn nothing_changes_while_etcd_runs_on_the_directory_or_on_a_peer() -> anyhow::Re
     let files = checksums(&data)?;
     let said = refusal(&mut cluster, &[])?.unwrap_or_default();
     ensure!(said.contains("still runs etcd, and a cluster cannot have both"), "{said}");
+    ensure!(said.contains("If this is a rolling update, stop it now"), "{said}");
+    ensure!(checksums(&data)? == files, "files have changed");
+    cluster.done()
+}
+
+/// Kills all three members. The last one is killed first, and lacks a write that the others have in their databases.
+fn swap_with_one_behind(cluster: &mut Cluster) -> anyhow::Result<()> {
+    swap(cluster, &[2])?;
+    cluster.wait_leader()?;
+    cluster.member(0).client()?.put("missed", MARKED)?;
+    for number in [0, 1] {
+        let path = cluster.member(number).data_dir().join("member/snap/db");
+        until(LONG, || marked_at(&fs::read(&path).ok()?)).context("no commit")?;
+    }
+    swap(cluster, &[0, 1])
+}
+
+#[test]
+fn members_without_a_common_point_wait_and_answer_probes() -> anyhow::Result<()> {
+    let mut cluster = etcd(NEWEST, 3, &[])?;
+    swap_with_one_behind(&mut cluster)?;
+    let files = checksums(&cluster.member(1).data_dir())?;
+    let monitor = SocketAddr::from(([127, 0, 0, 1], ::tests::free_port()?));
+    cluster.member_mut(1).setup.flags.push(format!("--listen-metrics-urls=http://{monitor}"));
+    cluster.spawn(1)?;
+    ensure_waiting(
+        cluster.member(1),
+        "waiting for a majority of the members to start on etcd's data",
+        &files,
+    )?;
+    for address in [monitor, cluster.member(1).address()] {
+        for (path, status) in [
+            ("/livez", 200),
+            ("/metrics", 200),
+            ("/health?serializable=true", 200),
+            ("/health", 503),
+            ("/readyz", 503),
+        ] {
+            let answer = get(address, path)?;
+            ensure!(answer.status == status, "{path}: {}", answer.status);
+        }
+    }
+    cluster.spawn(2)?;
+    ensure_waiting(cluster.member(1), "cannot compare etcd's data, because one is too far behind", &files)?;
+    cluster.spawn(0)?;
+    cluster.wait_ready()?;
+    for number in 0..3 {
+        ensure_whole(&cluster, number)?;
+        ensure!(cluster.member(number).client()?.get("missed")?.as_deref() == Some(MARKED));
+    }
+    cluster.member(1).wait_logged(&["delete them with `rm -r` when the cluster works"])?;
+    ensure!(!cluster.member(2).log().contains("delete"), "its data was not compared");
+
+    // It has served, and may have voted.
+    cluster.member_mut(2).kill()?;
+    cluster.member(2).wipe()?;
+    cluster.spawn(2)?;
+    cluster.member(2).wait_logged(&["has already been bootstrapped"])?;
+    cluster.done()
+}
+
+#[test]
+fn members_that_all_differ_wait_until_one_is_forced() -> anyhow::Result<()> {
+    let mut cluster = etcd(NEWEST, 3, &[])?;
+    settle(&cluster)?;
+    swap(&mut cluster, &[0, 1, 2])?;
+    diverge(cluster.member(1), "one")?;
+    diverge(cluster.member(2), "two")?;
+    let files = [0, 1, 2].map(|number| checksums(&cluster.member(number).data_dir()));
+    (0..3).try_for_each(|number| cluster.spawn(number))?;
+    for (number, files) in files.into_iter().enumerate() {
+        ensure_waiting(cluster.member(number), "etcd's data differs between the members", &files?)?;
+        ensure!(cluster.member(number).log().contains(": keys"), "the log does not say what differs");
+    }
+    cluster.member_mut(0).kill()?;
+    ensure!(refusal(&mut cluster, &["--force-new-cluster"])?.is_none());
+    ensure!(cluster.member(0).client()?.get("marked")?.as_deref() == Some(MARKED));
+    cluster.member(1).wait_logged(&["already runs on converted data"])?;
+    cluster.done()
+}
+
+#[test]
+fn majority_of_old_copies_does_not_outvote_committed_entries() -> anyhow::Result<()> {
+    let mut cluster = etcd(NEWEST, 3, &[])?;
+    cluster.wait_equal(&[0, 1, 2])?;
+    (0..3).try_for_each(|number| cluster.member_mut(number).kill())?;
+    let old = |cluster: &Cluster, number| cluster.member(number).folder().join("old");
+    [1, 2]
+        .into_iter()
+        .try_for_each(|number| copy(&cluster.member(number).data_dir(), &old(&cluster, number)))?;
+    cluster.start_all()?;
+    settle(&cluster)?;
+    swap(&mut cluster, &[0, 1, 2])?;
+    let files = checksums(&cluster.member(0).data_dir())?;
+    cluster.spawn(0)?;
+    cluster.member(0).wait_logged(&["found etcd's data directory"])?;
+    for number in [1, 2] {
+        cluster.member(number).wipe()?;
+        fs::rename(old(&cluster, number), cluster.member(number).data_dir())?;
+        cluster.spawn(number)?;
+    }
+    ensure_waiting(cluster.member(0), "has committed entries that the majority lacks", &files)?;
+    cluster.member(2).wait_logged(&["has committed entries that the majority lacks"])?;
+    cluster.done()
+}
+
+#[test]
+fn vote_of_version_0_2_holds_until_its_candidate_shows_etcds_data() -> anyhow::Result<()> {
+    let mut cluster = etcd(NEWEST, 3, &[])?;
+    settle(&cluster)?;
+    let candidate = cluster.member(2).client()?.status()?.header.context("a header")?.member_id;
+    swap(&mut cluster, &[0, 1, 2])?;
+    cluster.spawn(0)?;
+    let peer = ([127, 0, 0, 1], cluster.member(0).setup.peer_port).into();
+    let report = until(LONG, || {
+        serde_json::from_slice::<serde_json::Value>(&get(peer, "/kvorum/conversion").ok()?.body).ok()
+    });
+    let last = &report.context("no report")?["etcd"]["log"]["last"];
+    let vote = serde_json::json!({ "last": [last["term"], last["index"]], "vote": { "member": candidate, "attempt": 1 } });
+    fs::write(cluster.member(0).data_dir().join("conversion-vote"), vote.to_string())?;
+    cluster.spawn(1)?;
+    cluster.member(0).wait_logged(&["the member that was chosen to convert etcd's data does not answer"])?;
+    ensure!(!cluster.member(1).is_healthy());
+    cluster.start_all()?;
+    ensure_whole(&cluster, 0)?;
+    cluster.done()
+}
+
+#[test]
+fn second_swap_overwrites_nothing_of_the_first() -> anyhow::Result<()> {
+    for (is_linked, flags) in [(false, &[][..]), (false, &["--wal-dir=wal"]), (true, &[])] {
+        let mut cluster = etcd(NEWEST, 1, flags)?;
+        swap(&mut cluster, &[0])?;
+        let (folder, data) = (cluster.member(0).folder().to_owned(), cluster.member(0).data_dir());
+        copy(&data.join("member"), &folder.join("saved"))?;
+        if is_linked {
+            fs::rename(data.join("member"), folder.join("volume"))?;
+            symlink(folder.join("volume"), data.join("member"))?;
+        }
+        for round in 0..3 {
+            let mut before = checksums(&folder)?;
+            // These are the member's own log, and what the operator has put back.
+            before.retain(|name, _| {
+                name.components().any(|part| part.as_os_str().to_string_lossy().contains("kvorum"))
+                    || name.to_string_lossy().contains("etcd-backup")
+            });
+            cluster.restart(0)?;
+            ensure_whole(&cluster, 0)?;
+            ensure!(cluster.member(0).client()?.get("later")?.is_none(), "round {round} has older data");
+            cluster.member(0).client()?.put("later", "write")?;
+            cluster.member_mut(0).kill()?;
+            cluster.restart(0)?;
+            ensure!(cluster.member(0).client()?.get("later")?.is_some(), "round {round} has lost a write");
+            cluster.member_mut(0).kill()?;
+            let now = checksums(&folder)?;
+            ensure!(round == 0 || !before.is_empty());
+            let changed: Vec<_> = before.iter().filter(|(name, sum)| now.get(*name) != Some(sum)).collect();
+            ensure!(changed.is_empty(), "round {round} has changed {changed:?}");
+            if is_linked {
+                fs::remove_file(data.join("member/snap/db"))?;
+                copy(&folder.join("saved/snap/db"), &data.join("member/snap/db"))?;
+            } else {
+                fs::remove_dir_all(data.join("member"))?;
+                copy(&folder.join("saved"), &data.join("member"))?;
+            }
+        }
+        cluster.done()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn backup_of_a_swap_does_not_block_a_restore() -> anyhow::Result<()> {
+    let mut cluster = etcd(NEWEST, 1, &[])?;
+    swap(&mut cluster, &[0])?;
+    cluster.restart(0)?;
+    let (data, snapshot) = (cluster.member(0).data_dir(), cluster.folder().join("snapshot.db"));
+    cluster.etcdctl(&[0], &["snapshot", "save", &snapshot.display().to_string()])?;
+    cluster.member_mut(0).kill()?;
+    fs::remove_dir_all(data.join("member"))?;
+    let files = checksums(&data.join("etcd-backup"))?;
+    let mut restore = Command::new(Program::kvorum()?.path.with_file_name("kvorumctl"));
+    let output = restore.args(["snapshot", "restore"]).arg(snapshot).arg("--data-dir").arg(&data).output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    cluster.restart(0)?;
+    ensure_whole(&cluster, 0)?;
+    ensure!(checksums(&data.join("etcd-backup"))? == files, "the backup has changed");
+    cluster.done()
+}
+
+#[test]
+fn linked_database_file_is_refused_with_nothing_changed() -> anyhow::Result<()> {
+    let mut cluster = etcd(NEWEST, 1, &[])?;
+    swap(&mut cluster, &[0])?;
+    let (data, moved) = (cluster.member(0).data_dir(), cluster.folder().join("db"));
+    fs::rename(data.join("member/snap/db"), &moved)?;
+    symlink(&moved, data.join("member/snap/db"))?;
+    let files = checksums(&data)?;
+    let said = refusal(&mut cluster, &[])?.unwrap_or_default();
+    ensure!(said.contains("member/snap/db is a link or a mount point"), "{said}");
     ensure!(checksums(&data)? == files, "files have changed");
     cluster.done()
 }
 
 #[test]
-fn a_minority_waits_and_a_late_member_follows() -> anyhow::Result<()> {
-    let mut cluster = etcd(NEWEST, 3, &[])?;
-    // Only the other two have this write.
-    swap(&mut cluster, &[2])?;
-    cluster.wait_leader()?;
-    cluster.member(0).client()?.put("missed", "by one")?;
-    swap(&mut cluster, &[0, 1])?;
-    cluster.spawn(2)?;
-    cluster.member(2).wait_logged(&["waiting for a majority of the members to start on etcd's data"])?;
-    cluster.restart(1)?;
-    cluster.member(1).wait_logged(&["Going back to them discards every later write"])?;
-    cluster.member(1).client()?.put("later", "write")?;
+fn log_that_version_0_2_moved_into_the_backup_is_put_back() -> anyhow::Result<()> {
+    let mut cluster = etcd(NEWEST, 1, &["--wal-dir=data/member/wal"])?;
+    swap(&mut cluster, &[0])?;
     cluster.restart(0)?;
-    cluster.wait_ready()?;
-    for number in 0..3 {
-        ensure_whole(&cluster, number)?;
-        ensure!(cluster.member(number).client()?.get("missed")?.as_deref() == Some("by one"));
-    }
-    cluster.wait_equal(&[0, 1, 2])?;
+    cluster.member(0).client()?.put("later", "write")?;
+    cluster.member_mut(0).kill()?;
+    let data = cluster.member(0).data_dir();
+    fs::rename(data.join("member/wal"), data.join("etcd-backup/member/wal/kvorum"))?;
+    symlink(data.join("member/wal/kvorum"), data.join("member/wal"))?;
+    cluster.restart(0)?;
+    ensure!(cluster.member(0).client()?.get("later")?.is_some());
     cluster.done()
 }
 
@@ -160,7 +401,7 @@ fn conversion_without_room_changes_nothing_needs_root() -> anyhow::Result<()> {
     swap(&mut cluster, &[0])?;
     let disk = Disk::mount(&cluster.folder().join("disk"), 200 << 20)?;
     let data = disk.folder().join("data");
-    super::copy(&cluster.member(0).data_dir(), &data)?;
+    copy(&cluster.member(0).data_dir(), &data)?;
     disk.fill()?;
     let (files, flag) = (checksums(&data)?, format!("--data-dir={}", data.display()));
     let said = refusal(&mut cluster, &[&flag])?.unwrap_or_default();

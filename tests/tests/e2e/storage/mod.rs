@@ -2,6 +2,7 @@
 
 mod content;
 mod conversion;
+mod conversion_matrix;
 mod damage;
 mod directories;
 mod fixtures;

@@ -1,0 +1,91 @@
+//! Keeps the data on the disk that operators have linked or mounted at `member`, `member/snap` or `member/wal`.
+//!
+//! The whole data directory then lies inside `member/snap`, where etcd has its database, and the log inside `member/wal`:
+//!
+//! ```text
+//! DATA-DIR/member/
+//!   snap/db               a link to `kvorum`. etcd fails on it
+//!   snap/kvorum/member/   the usual content of `member`
+//!   wal/                  takes the place of `--wal-dir`, unless that is given
+//! ```
+//!
+//! INVARIANT: nothing outside `snap` and `wal` is needed, so a container may lose everything else.
+
+use std::fs;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::path::{Path, PathBuf};
+
+use crate::{ETCD_DATABASE, FORMAT_FILE, FolderError, NOT_DATA, failed, is_free, make, sync};
+
+/// The name of the inner data directory.
+pub const NESTED: &str = "kvorum";
+const DRAFT_LINK: &str = "link.tmp";
+
+/// The inner data directory, if `data_dir` has one.
+pub(crate) fn inner(data_dir: &Path) -> Option<PathBuf> {
+    let snap = data_dir.join("member/snap");
+    Some(snap.join(fs::read_link(snap.join(ETCD_DATABASE)).ok()?)).filter(|inner| inner.is_dir())
+}
+
+/// Where the log is wanted if there is an inner data directory, and no `--wal-dir`.
+pub(crate) fn default_log(data_dir: &Path) -> Option<PathBuf> {
+    inner(data_dir).map(|_| data_dir.join("member/wal"))
+}
+
+/// The directory with the format file, the databases and the log of the data directory `data_dir`.
+pub fn member_dir(data_dir: &Path) -> PathBuf {
+    inner(data_dir).as_deref().unwrap_or(data_dir).join("member")
+}
+
+/// Whether `path` is a link or a mount point, so that its content may be on another disk than its parent.
+pub fn is_link_or_mount(path: &Path) -> bool {
+    if path.is_symlink() {
+        return true;
+    }
+    let Ok(path) = path.canonicalize() else { return false };
+    let device = |path: &Path| path.metadata().ok().map(|about| about.dev());
+    // A bind mount can have the device of its parent.
+    let mut escaped = Vec::new();
+    for byte in path.as_os_str().as_bytes() {
+        match byte {
+            b' ' | b'\t' | b'\n' | b'\\' => escaped.extend(format!("\\{byte:03o}").bytes()),
+            _ => escaped.push(*byte),
+        }
+    }
+    let mounts = fs::read("/proc/self/mountinfo").unwrap_or_default();
+    let mut points = mounts.split(|byte| *byte == b'\n').map(|line| line.split(|byte| *byte == b' ').nth(4));
+    points.any(|point| point == Some(&escaped)) || path.parent().and_then(device) != device(&path)
+}
+
+/// Makes `name`, a directory in `snap`, the inner data directory, atomically and durably. This replaces `snap/db`.
+pub fn link_nested(snap: &Path, name: &Path) -> Result<(), FolderError> {
+    let draft = snap.join(DRAFT_LINK);
+    // It exists only after a crash.
+    drop(fs::remove_file(&draft));
+    let linked = symlink(name, &draft).and_then(|()| fs::rename(&draft, snap.join(ETCD_DATABASE)));
+    linked.map_err(failed("create the link", &draft))?;
+    sync(snap)
+}
+
+/// Whether `folder` is empty, apart from what an interrupted [`prepare`] leaves.
+pub(crate) fn is_unused(folder: &Path) -> bool {
+    let is_unused = |entry: fs::DirEntry| match entry.file_name().to_str() {
+        Some(NESTED) => is_free(&entry.path()).unwrap_or(false),
+        name => matches!(name, Some(NOT_DATA | DRAFT_LINK)),
+    };
+    fs::read_dir(folder).is_ok_and(|entries| entries.flatten().all(is_unused))
+}
+
+/// Gives a new member an inner data directory, if an empty disk is linked or mounted at `member/snap`.
+pub(crate) fn prepare(data_dir: &Path) -> Result<(), FolderError> {
+    let (member, snap) = (data_dir.join("member"), data_dir.join("member/snap"));
+    if member.join(FORMAT_FILE).exists() || !is_link_or_mount(&snap) {
+        return Ok(());
+    }
+    if is_unused(&snap) {
+        make(&snap.join(NESTED))?;
+        link_nested(&snap, Path::new(NESTED))?;
+    }
+    Ok(())
+}

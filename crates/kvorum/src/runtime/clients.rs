@@ -1,0 +1,109 @@
+//! Serves the ports for clients and for metrics. They answer probes from the start, while the member does not exist yet.
+//!
+//! INVARIANT: a client connection that is no probe waits until [`ClientPorts::open`].
+
+use std::sync::Arc;
+use std::thread;
+
+use gateway::{Gateway, Listener};
+use telemetry::{Registry, Tracer};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use crate::config::Config;
+use crate::runtime::listen::Port;
+use crate::runtime::rlimit;
+use crate::runtime::workers::Lanes;
+
+/// Maximum number of threads for client connections. There is one per core.
+const LANES_MAX: usize = 8;
+
+/// See the module documentation.
+pub(crate) struct ClientPorts {
+    /// The one for clients, and one for monitors, so that clients cannot use up their memory for responses.
+    gateways: [Gateway; 2],
+    listeners: JoinSet<()>,
+    is_open: watch::Sender<bool>,
+    stop: watch::Sender<bool>,
+    _lanes: Lanes,
+}
+
+impl ClientPorts {
+    /// Starts the threads.
+    pub(crate) fn new(
+        config: &Config,
+        has_console: bool,
+        registry: &Registry,
+        tracer: Option<Tracer>,
+    ) -> std::io::Result<Self> {
+        let lanes = thread::available_parallelism().map_or(2, usize::from).min(LANES_MAX);
+        let lanes = Lanes::start((0..lanes).map(|number| format!("lane-{number}")))?;
+        let (limits, is_open) = (limits(config), watch::Sender::new(false));
+        let gateway = || {
+            Gateway::starting(
+                config.limits.request_bytes_max,
+                registry,
+                limits,
+                config.browsers.clone(),
+                lanes.handles(),
+            )
+        };
+        let clients = gateway().traced(tracer).held_until(is_open.subscribe());
+        let clients = if config.json_is_served { clients } else { clients.without_json() };
+        let clients = if has_console { clients.with_console() } else { clients };
+        let gateways = [clients, gateway().for_metrics()];
+        Ok(Self {
+            gateways,
+            listeners: JoinSet::new(),
+            is_open,
+            stop: watch::Sender::new(false),
+            _lanes: lanes,
+        })
+    }
+
+    /// Accepts connections. With each client port comes whether it also serves http.
+    pub(crate) fn accept(
+        &mut self,
+        clients: impl Iterator<Item = (Port<Listener>, bool)>,
+        monitors: Vec<Port<Listener>>,
+    ) {
+        let [for_clients, for_monitors] = &self.gateways;
+        let clients = clients.map(|(port, also_plain)| {
+            (port, if also_plain { for_clients.clone().also_plain() } else { for_clients.clone() })
+        });
+        let monitors = monitors.into_iter().map(|port| (port, for_monitors.clone()));
+        for (Port { listener, tls }, gateway) in clients.chain(monitors) {
+            let mut stop = self.stop.subscribe();
+            self.listeners.spawn(async move {
+                // An error means that the sender is gone, which also means stop.
+                gateway.serve(listener, tls, async move { drop(stop.wait_for(|stop| *stop).await) }).await;
+            });
+        }
+    }
+
+    /// From now on, `member` answers the probes.
+    pub(crate) fn attach(&self, member: &Arc<server::Member>) {
+        for gateway in &self.gateways {
+            gateway.attach(member.clone());
+        }
+    }
+
+    /// Serves clients. Must come after [`Self::attach`].
+    pub(crate) fn open(&self) {
+        self.is_open.send_replace(true);
+    }
+
+    /// Closes the ports, and finishes open requests.
+    pub(crate) async fn close(&mut self) {
+        self.stop.send_replace(true);
+        while self.listeners.join_next().await.is_some() {}
+    }
+}
+
+/// The limits for clients, which also depend on the limit of open files.
+fn limits(config: &Config) -> gateway::Limits {
+    let (limits, descriptors) = (config.gateway_limits, rlimit::for_clients());
+    let monitors_max = gateway::Limits { connections_max: descriptors, ..limits }.monitors_max();
+    let connections_max = limits.connections_max.min(descriptors.saturating_sub(monitors_max).max(1));
+    gateway::Limits { connections_max, ..limits }
+}

@@ -1,0 +1,192 @@
+//! A start on etcd's data directory.
+//!
+//! Each member converts its own data up to a common entry, and they compare the results (`comparison`). The most recent
+//! of an agreeing majority converts the rest of its log, and the others fetch that database (`paxos`, `transfer`). When a
+//! majority has it, it replaces etcd's data. A member that comes later, or whose data is damaged, starts empty (`join`).
+
+mod claim;
+mod comparison;
+mod join;
+mod obstacle;
+mod participant;
+mod paxos;
+mod peers;
+mod transfer;
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use apply::ConversionMark;
+use bootstrap::{Beginning, Plan};
+use folder::FolderError;
+use restore::{Conversion, ConvertError, Draft};
+use stdx::chain;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tracing::{info, warn};
+
+pub(crate) use join::join_empty;
+pub(crate) use transfer::{Published, pages};
+
+use self::join::{Admission, admission};
+use self::participant::Participant;
+use self::peers::{POLL_INTERVAL, Peers};
+use crate::config::Config;
+
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Why a start on etcd's data ends.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error(transparent)]
+    Convert(#[from] ConvertError),
+    #[error(
+        "the member at {0} still runs etcd, and a cluster cannot have both. If this is a rolling update, stop it now, and \
+         start etcd on this member again. Then stop etcd on all machines, and only then start Kvorum on all of them"
+    )]
+    Etcd(String),
+    #[error(
+        "the cluster was converted at entry {converted}, but this member has committed entries up to {committed}: stop all \
+         members, decide which data counts, and restore that on all"
+    )]
+    Ahead { converted: u64, committed: u64 },
+    #[error(
+        "the member at {0} already runs on converted data, and this one has served there before, or is no member there. \
+         To restore this data, stop all members first. To join, add this member again, with empty directories"
+    )]
+    NotAwaited(String),
+    #[error("the file `ballots` of the interrupted conversion is damaged")]
+    Ballots(#[source] serde_json::Error),
+    #[error(transparent)]
+    Other(Box<dyn std::error::Error + Send + Sync>),
+}
+
+/// What is known about this member's etcd data at the end.
+enum OwnData {
+    /// The cluster serves the same.
+    Served,
+    Different(String),
+    Unconfirmed,
+}
+
+fn refusal(config: &Config, error: &Error) -> FolderError {
+    let source = io::Error::other(format!("{}; etcd's files are unchanged", chain(error)));
+    FolderError::Io { act: "convert etcd's data directory", path: config.data_dir.clone(), source }
+}
+
+/// Locks and checks the data directory, if it is etcd's. This reads no data, so it is quick.
+pub(crate) fn find(config: &Config) -> Result<Option<Draft>, FolderError> {
+    restore::repair_log_link(&config.data_dir)
+        .and_then(|()| Draft::find(&config.data_dir, config.wal_dir.as_deref()))
+        .map_err(|error| refusal(config, &error.into()))
+}
+
+/// Makes the data directory ours. Waits for the other members without a time limit. They must be able to read
+/// `published`, by [`pages`].
+pub(crate) async fn run(
+    draft: Draft,
+    config: &Config,
+    plan: &Plan,
+    published: &watch::Sender<Option<Published>>,
+) -> Result<(), FolderError> {
+    let draft = Arc::new(draft);
+    let kept: Vec<String> = draft.kept_files().iter().map(|path| path.display().to_string()).collect();
+    let kept = kept.join(" ");
+    match convert(&draft, config, plan, published).await.map_err(|error| refusal(config, &error))? {
+        OwnData::Served => warn!(
+            kept,
+            "etcd's files are kept unchanged; delete them with `rm -r` when the cluster works. Going back to them \
+             discards every later write: the way back without loss is `snapshot save`, and etcd's `snapshot restore`"
+        ),
+        OwnData::Different(differences) => warn!(
+            kept,
+            differences,
+            "this member's etcd data differed from that of the majority, which it gets instead. Its files are kept \
+             unchanged: keep them, since they may have data that no other member has"
+        ),
+        OwnData::Unconfirmed => warn!(
+            kept,
+            "this member's etcd data was not compared, and it gets that of the majority. Its files are kept unchanged. \
+             Going back to them discards every later write"
+        ),
+    }
+    Ok(())
+}
+
+async fn convert(
+    draft: &Arc<Draft>,
+    config: &Config,
+    plan: &Plan,
+    published: &watch::Sender<Option<Published>>,
+) -> Result<OwnData, Error> {
+    let mut urls = Vec::new();
+    let intact = async {
+        let conversion = work(draft, |draft| Ok(Conversion::read(Arc::clone(draft))?)).await?;
+        let summary = conversion.summary();
+        let others = summary.members.iter().filter(|other| other.id != summary.member);
+        urls.extend(others.flat_map(|other| other.peer_urls.clone()));
+        Participant::run(draft, conversion, (config, plan), published).await
+    };
+    let error = match intact.await {
+        Ok(own_data) => return Ok(own_data),
+        Err(error) => error,
+    };
+    // An accepted result must survive: it may be the chosen one.
+    if published.send_replace(None).is_some_and(|published| published.offer.is_none()) {
+        work(draft, |draft| Ok(draft.clear()?)).await?;
+    }
+    if !matches!(&error, Error::Convert(error) if error.is_damage()) || config.force_new_cluster {
+        return Err(error);
+    }
+    if urls.is_empty() {
+        urls = bootstrap::other_urls(plan).await;
+    }
+    if urls.is_empty() {
+        return Err(error);
+    }
+    let (peers, mut logged) = (Peers::ask(urls, plan.tls.as_ref()).await, None::<Instant>);
+    loop {
+        let answering = peers.answering().map_err(Error::Etcd)?;
+        if logged.is_none_or(|at| at.elapsed() > LOG_INTERVAL) {
+            logged = Some(Instant::now());
+            warn!(
+                error = chain(&error),
+                "this member's etcd data cannot be used; waiting for a majority of the others to convert theirs"
+            );
+        }
+        match admission(&answering, plan, None).await {
+            Admission::Awaited(beginning, mark) => {
+                return follow(draft, beginning, mark).await.map(|()| OwnData::Unconfirmed);
+            }
+            Admission::Refused(url) => return Err(Error::NotAwaited(url)),
+            Admission::NotYet => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// Replaces etcd's data by an empty member of the running cluster.
+async fn follow(draft: &Arc<Draft>, beginning: Beginning, mark: ConversionMark) -> Result<(), Error> {
+    info!("the other members have converted etcd's data; this one gets it from there");
+    work(draft, move |draft| {
+        draft.complete_empty((beginning.cluster, beginning.member), &beginning.members, Some(&mark))?;
+        Ok(draft.activate()?)
+    })
+    .await
+}
+
+/// Runs blocking work on the draft, and logs its progress.
+async fn work<T: Send + 'static>(
+    draft: &Arc<Draft>,
+    job: impl FnOnce(&Arc<Draft>) -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    let shared = Arc::clone(draft);
+    let mut task = spawn_blocking(move || job(&shared));
+    loop {
+        if let Ok(done) = tokio::time::timeout(LOG_INTERVAL, &mut task).await {
+            return done.map_err(|error| Error::Other(error.into()))?;
+        }
+        let (database, written) = draft.progress();
+        info!({ "etcd-database-bytes" } = database, { "written-bytes" } = written, "converting etcd's data");
+    }
+}

@@ -1,0 +1,140 @@
+//! The comparison and the choice together, with a number as the digest.
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::*;
+use crate::runtime::conversion::claim::{Ballots, Log};
+
+/// A member, and the digest that its data has at every point.
+#[derive(Clone, Debug)]
+struct Member {
+    claim: Claim<u8>,
+    data: u8,
+    /// The claims that it has read last.
+    seen: Vec<Claim<u8>>,
+    activated: Option<Accepted>,
+}
+
+/// A member of `size` voters, whose log has one term.
+fn member(id: u64, size: u64, data: u8, [applied, committed, last]: [u64; 3]) -> Member {
+    let point = |index| Point { term: 2, index };
+    let voters = (0..size).collect();
+    let log = Log {
+        applied: point(applied),
+        terms: Vec::new(),
+        committed: point(committed),
+        last: point(last),
+        voters,
+    };
+    let claim = Claim { member: id, log, digests: Vec::new(), ballots: Ballots::default() };
+    Member { claim, data, seen: Vec::new(), activated: None }
+}
+
+impl Member {
+    /// Takes a step. The id of a result says whose data it has. A fetch fails unless `can_fetch`.
+    fn step(&mut self, number: u64, can_fetch: bool) -> Step {
+        let next = step(&self.claim, &self.seen);
+        let Claim { digests, ballots, log, member } = &mut self.claim;
+        match next.clone() {
+            Step::Digest(point) => digests.push((point, self.data)),
+            Step::Promise(ballot) | Step::Propose(ballot) => ballots.promised = ballot,
+            Step::Convert => {
+                let id = number * 10 + *member;
+                ballots.accepted = Some(Accepted { ballot: ballots.promised, id, source: log.clone() });
+            }
+            Step::Accept(ballot) => ballots.accepted.as_mut().expect("a result").ballot = ballot,
+            Step::Fetch(_, accepted) => ballots.accepted = can_fetch.then_some(accepted),
+            Step::Activate => self.activated.clone_from(&ballots.accepted),
+            Step::Wait | Step::Blocked(_) => {}
+        }
+        next
+    }
+}
+
+/// Lets all members see each other and take steps. Returns whose data is chosen, or the obstacle.
+fn settle(members: &mut [Member]) -> Result<u64, Obstacle> {
+    let mut last = Step::Wait;
+    for number in 0..200 {
+        let at = number % members.len();
+        let others = members.iter().filter(|other| other.claim.member != members[at].claim.member);
+        members[at].seen = others.map(|other| other.claim.clone()).collect();
+        last = members[at].step(1_000 + number as u64, true);
+        if let Some(chosen) = &members[at].activated {
+            return Ok(chosen.id % 10);
+        }
+    }
+    let Step::Blocked(obstacle) = last else { panic!("no progress: {members:#?}") };
+    Err(obstacle)
+}
+
+#[test]
+fn most_recent_log_of_an_agreeing_majority_is_chosen() {
+    for (what, present, expect) in [
+        ("the longest log", &[(0, [5, 5, 7]), (0, [6, 6, 9]), (0, [4, 6, 8])][..], Ok(1)),
+        ("a diverged member", &[(0, [5, 5, 7]), (0, [5, 5, 6]), (1, [5, 5, 9])], Ok(0)),
+        ("one is far behind", &[(0, [1, 1, 2]), (0, [6, 6, 9]), (0, [6, 6, 8])], Ok(1)),
+        ("only a lower point agrees", &[(0, [1, 2, 3]), (0, [2, 6, 9]), (1, [6, 6, 9])], Ok(1)),
+        ("alone", &[(0, [5, 5, 5])], Err(Obstacle::NoMajority)),
+        ("two that differ", &[(0, [5, 5, 5]), (1, [5, 5, 5])], Err(Obstacle::Different)),
+        ("three that differ", &[(0, [5, 5, 5]), (1, [5, 5, 5]), (2, [5, 5, 5])], Err(Obstacle::Different)),
+        ("far apart", &[(0, [1, 1, 2]), (0, [6, 6, 9])], Err(Obstacle::NoCommonPoint)),
+        ("two old copies", &[(0, [2, 2, 2]), (0, [2, 2, 2]), (0, [6, 6, 9])], Err(Obstacle::Committed(2))),
+    ] {
+        let mut members: Vec<_> =
+            (0..).zip(present).map(|(id, (data, log))| member(id, 3, *data, *log)).collect();
+        assert_eq!(settle(&mut members), expect, "{what}");
+    }
+}
+
+#[test]
+fn entries_with_the_same_index_and_another_term_are_no_common_point() {
+    let mut members = [member(0, 3, 0, [3, 3, 9]), member(1, 3, 0, [6, 6, 6])];
+    members[1].claim.log.applied.term = 3;
+    members[1].claim.log.last.term = 3;
+    members[1].claim.log.committed.term = 3;
+    assert_eq!(settle(&mut members), Err(Obstacle::NoCommonPoint));
+    members[0].claim.log.terms = vec![Point { term: 3, index: 5 }];
+    members[0].claim.log.last.term = 3;
+    assert_eq!(settle(&mut members), Ok(0));
+}
+
+/// Members read outdated claims, miss others, restart, and fail to fetch. Then one is lost, and the network heals.
+#[test]
+fn one_result_is_chosen_whatever_fails_and_no_member_is_needed() {
+    let mut contested = 0;
+    for seed in 0..2_000 {
+        let mut random = StdRng::seed_from_u64(seed);
+        let size = random.random_range(3..=5);
+        let mut members: Vec<_> = (0..size)
+            .map(|id| member(id, size, 0, [random.random_range(1..=5), 5, random.random_range(5..9)]))
+            .collect();
+        let mut results = Vec::new();
+        for number in 0..random.random_range(0..600) {
+            let (at, other) = (random.random_range(0..members.len()), random.random_range(0..members.len()));
+            let claim = members[other].claim.clone();
+            let one = &mut members[at];
+            match random.random_range(0..20) {
+                _ if one.activated.is_some() => {}
+                0 => (one.claim.digests, one.seen) = (Vec::new(), Vec::new()),
+                kind @ 1..12 if other != at => {
+                    one.seen.retain(|seen| seen.member != claim.member);
+                    one.seen.extend((kind > 3).then_some(claim));
+                }
+                _ => {
+                    results
+                        .extend((one.step(number, random.random_bool(0.7)) == Step::Convert).then_some(at));
+                }
+            }
+        }
+        contested += usize::from(results.len() > 1);
+        let lost = members.swap_remove(random.random_range(0..members.len()));
+        // The others follow a member that runs.
+        if members.iter().all(|one| one.activated.is_none()) {
+            assert!(settle(&mut members).is_ok(), "seed {seed}: {members:#?}");
+        }
+        let chosen: Vec<_> = members.iter().chain([&lost]).filter_map(|one| one.activated.as_ref()).collect();
+        assert!(chosen.iter().all(|one| one.id == chosen[0].id), "seed {seed}: {chosen:#?}");
+    }
+    assert!(contested > 50, "only {contested} runs had several results");
+}

@@ -1,0 +1,105 @@
+//! Asks the other members, again and again, how far the conversion is with them. Each is asked by its own task, so one
+//! that hangs delays nobody.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use etcdfolder::Digest;
+use serde::{Deserialize, Serialize};
+use stdx::chain;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use transport::CONVERSION_PATH;
+use types::ClusterId;
+
+use super::claim::Claim;
+
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The response at [`CONVERSION_PATH`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Report {
+    /// From a member that still has etcd's data.
+    pub(super) etcd: Option<Claim<Digest>>,
+    /// From a running member: the fields of its [`apply::ConversionMark`].
+    pub(super) converted: Option<u64>,
+    pub(super) id: Option<u64>,
+    pub(super) awaited: Vec<u64>,
+}
+
+/// The last answer of a peer that runs Kvorum.
+#[derive(Clone, Debug)]
+pub(super) struct Peer {
+    pub(super) url: String,
+    pub(super) cluster: ClusterId,
+    pub(super) report: Report,
+}
+
+#[derive(Clone, Debug)]
+enum Answer {
+    NotYet,
+    Silent,
+    Etcd(String),
+    Kvorum(Box<Peer>),
+}
+
+/// See the module documentation. Dropping it ends the tasks.
+pub(super) struct Peers {
+    answers: watch::Receiver<Vec<Answer>>,
+    _tasks: JoinSet<()>,
+}
+
+impl Peers {
+    /// Starts asking, and waits until each URL was tried once.
+    pub(super) async fn ask(urls: Vec<String>, tls: Option<&Arc<tls::Client>>) -> Self {
+        let (sender, mut answers) = watch::channel(vec![Answer::NotYet; urls.len()]);
+        let mut tasks = JoinSet::new();
+        for (number, url) in urls.into_iter().enumerate() {
+            let (sender, tls) = (sender.clone(), tls.cloned());
+            tasks.spawn(async move {
+                loop {
+                    let answer = ask(&url, tls.as_deref()).await;
+                    sender.send_modify(|answers| answers[number] = answer);
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+            });
+        }
+        // The sender is still here, so this cannot fail.
+        drop(answers.wait_for(|answers| !answers.iter().any(|one| matches!(one, Answer::NotYet))).await);
+        Self { answers, _tasks: tasks }
+    }
+
+    /// Those that answered the last time. The error is the URL of one that runs etcd.
+    pub(super) fn answering(&self) -> Result<Vec<Peer>, String> {
+        let answers = self.answers.borrow();
+        let peers = answers.iter().filter_map(|answer| match answer {
+            Answer::NotYet | Answer::Silent => None,
+            Answer::Etcd(url) => Some(Err(url.clone())),
+            Answer::Kvorum(peer) => Some(Ok(Peer::clone(peer))),
+        });
+        peers.collect()
+    }
+}
+
+async fn ask(url: &str, tls: Option<&tls::Client>) -> Answer {
+    let get = |path| transport::ask(url, path, tls, PEER_TIMEOUT);
+    match get(CONVERSION_PATH).await {
+        Ok(answer)
+            if answer.status == 404 && get("/version").await.is_ok_and(|version| version.status == 200) =>
+        {
+            Answer::Etcd(url.to_owned())
+        }
+        Ok(answer) => match (answer.status, answer.cluster, serde_json::from_slice(&answer.body)) {
+            (200, Some(cluster), Ok(report)) => {
+                Answer::Kvorum(Box::new(Peer { url: url.to_owned(), cluster, report }))
+            }
+            _ => Answer::Silent,
+        },
+        Err(error) => {
+            tracing::debug!(url, error = chain(&error), "a member does not answer");
+            Answer::Silent
+        }
+    }
+}

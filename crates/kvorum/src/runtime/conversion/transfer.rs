@@ -1,0 +1,138 @@
+//! What a member with etcd's data serves at its peer port, and how another one fetches a result from there.
+//!
+//! | path below `/kvorum/conversion` | response |
+//! |---|---|
+//! | `/ID` | the manifest of the result with this id |
+//! | `/ID/FILE/OFFSET` | one chunk of a file |
+
+use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use etcdfolder::Digest;
+use hyper::body::Bytes;
+use snap::{CHUNK_BYTES, Manifest, ReceiveError, Receiver, SnapshotId};
+use stdx::chain;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use transport::CONVERSION_PATH;
+use types::{ClusterId, Index, Term};
+
+use super::claim::{Accepted, Claim};
+use super::peers::Report;
+use crate::runtime::bootstrap_peer::{Page, Pages};
+
+/// Each chunk has a connection of its own, so several are requested at once.
+const REQUESTS_MAX: usize = 4;
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A result that can be fetched.
+#[derive(Clone)]
+pub(super) struct Offer {
+    pub(super) id: u64,
+    pub(super) folder: PathBuf,
+    pub(super) manifest: Bytes,
+}
+
+/// All that the peer port tells.
+#[derive(Clone)]
+pub(crate) struct Published {
+    pub(super) cluster: ClusterId,
+    /// The response at `/members`.
+    pub(super) members: Bytes,
+    pub(super) claim: Claim<Digest>,
+    pub(super) offer: Option<Offer>,
+}
+
+/// Serves the latest value of `published`.
+pub(crate) fn pages(published: watch::Receiver<Option<Published>>) -> Pages {
+    Arc::new(move |path| {
+        let published = published.borrow();
+        let Published { cluster, members, claim, offer } = published.as_ref()?;
+        let json = |body| Some(Page { cluster: *cluster, content_type: "application/json", body });
+        if path == "/members" {
+            // A member that has lost its directory learns from this that it must not bootstrap again.
+            return json(members.clone());
+        }
+        let rest = path.strip_prefix(CONVERSION_PATH)?;
+        if rest.is_empty() {
+            return json(
+                serde_json::to_vec(&Report { etcd: Some(claim.clone()), ..Report::default() }).ok()?.into(),
+            );
+        }
+        let offer = offer.as_ref()?;
+        let body = match rest.strip_prefix(&format!("/{:016x}", offer.id))? {
+            "" => offer.manifest.clone(),
+            chunk => {
+                let (file, offset) = chunk.strip_prefix('/')?.split_once('/')?;
+                snap::read_piece(&offer.folder, file, offset.parse().ok()?, CHUNK_BYTES).ok()??
+            }
+        };
+        Some(Page { cluster: *cluster, content_type: "application/octet-stream", body })
+    })
+}
+
+pub(super) fn snapshot_id(accepted: &Accepted) -> SnapshotId {
+    SnapshotId { index: Index(accepted.source.last.index), term: Term(accepted.source.last.term) }
+}
+
+/// Why a result was not fetched.
+#[derive(Debug)]
+pub(super) enum FetchError {
+    /// The other member is gone, or no longer offers the result.
+    Peer(String),
+    Disk(ReceiveError),
+}
+
+/// A member that offers a result.
+pub(super) struct Source {
+    pub(super) url: String,
+    pub(super) cluster: ClusterId,
+    pub(super) tls: Option<Arc<tls::Client>>,
+    /// Runs the requests.
+    pub(super) runtime: Handle,
+}
+
+impl Source {
+    /// Fetches the files of `accepted` into `folder`, durably, and returns their manifest. Blocks.
+    pub(super) fn fetch(&self, accepted: &Accepted, folder: &Path) -> Result<Bytes, FetchError> {
+        let peer = |error: &dyn std::error::Error| FetchError::Peer(chain(error));
+        let base = format!("{CONVERSION_PATH}/{:016x}", accepted.id);
+        let encoded = self.get(base.clone())()?;
+        let manifest =
+            Manifest::decode(&encoded, self.cluster, snapshot_id(accepted)).map_err(|error| peer(&error))?;
+        let mut receiver = Receiver::open(folder, manifest.clone()).map_err(FetchError::Disk)?;
+        let chunks = manifest
+            .files()
+            .iter()
+            .flat_map(|file| (0..file.size()).step_by(CHUNK_BYTES).map(|offset| (file.name(), offset)));
+        let mut requests =
+            chunks.map(|(file, offset)| (file, offset, self.get(format!("{base}/{file}/{offset}"))));
+        let mut running: VecDeque<_> = requests.by_ref().take(REQUESTS_MAX).collect();
+        while let Some((file, offset, response)) = running.pop_front() {
+            match receiver.push(file, offset, &response()?) {
+                Ok(()) => running.extend(requests.next()),
+                Err(error @ ReceiveError::Disk { .. }) => return Err(FetchError::Disk(error)),
+                Err(error) => return Err(peer(&error)),
+            }
+            fail::fail_point!("amid-fetch");
+        }
+        receiver.finish().map_err(FetchError::Disk)?;
+        Ok(encoded)
+    }
+
+    /// Starts a request. The returned function waits for its body.
+    fn get(&self, path: String) -> impl FnOnce() -> Result<Bytes, FetchError> {
+        let (url, tls) = (self.url.clone(), self.tls.clone());
+        let task = self
+            .runtime
+            .spawn(async move { transport::ask(&url, &path, tls.as_deref(), CHUNK_TIMEOUT).await });
+        move || match self.runtime.block_on(task) {
+            Ok(Ok(answer)) if answer.status == 200 => Ok(answer.body),
+            Ok(Ok(answer)) => Err(FetchError::Peer(format!("status {}", answer.status))),
+            Ok(Err(error)) => Err(FetchError::Peer(chain(&error))),
+            Err(error) => Err(FetchError::Peer(error.to_string())),
+        }
+    }
+}

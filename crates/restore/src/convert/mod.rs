@@ -1,0 +1,234 @@
+//! Replaces etcd's data in a data directory by Kvorum's, with the same cluster and member ids.
+//!
+//! A [`Placement`] says where the result goes, a [`Draft`] is the folder in which it is built, and a [`Conversion`] fills
+//! that from etcd's files. Which member's result counts is not decided here.
+
+mod draft;
+mod placement;
+
+use std::error::Error;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use apply::{ConversionMark, Machine};
+use etcdfolder::{Digest, EtcdFolder, Import, Summary};
+use store::{Store, StoreError};
+use types::Index;
+
+pub use draft::{Draft, Owner, repair_log_link};
+pub use placement::{Placement, space_needed};
+
+use crate::RestoreError;
+use crate::founding::open;
+
+/// Why a directory was not converted. etcd's files are as they were.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ConvertError {
+    /// etcd, or another conversion, uses the directory.
+    #[error(
+        "another process still runs on it: stop etcd on all machines, and then start Kvorum on all of them"
+    )]
+    InUse,
+    /// The member was removed, or has not yet received the entry that added it.
+    #[error("its log does not list it as a member: empty the directory, and add the member again")]
+    NotAMember,
+    /// Not returned: a conversion takes another name for its backup.
+    #[error("{} has data from an earlier conversion: move or delete it", .0.display())]
+    BackupExists(PathBuf),
+    /// A disk is too small for both versions of the data.
+    #[error("it needs {} MiB, and {} MiB are free: free some space, or defragment etcd first", needed >> 20, free >> 20)]
+    NoSpace {
+        /// In bytes.
+        needed: u64,
+        /// In bytes.
+        free: u64,
+    },
+    /// The disk of the log is too small for a second log.
+    #[error("the disk of {} needs {} MiB for the new log: free some space", .0.display(), .1 >> 20)]
+    NoLogSpace(PathBuf, u64),
+    /// The file system cannot exchange two directories.
+    #[error(
+        "this file system cannot exchange two directories: use `kvorumctl snapshot restore --from-data-dir`"
+    )]
+    NoExchange(#[source] io::Error),
+    /// The file system, with this name, has no links either.
+    #[error(
+        "a conversion cannot work on the file system {0}: use `kvorumctl snapshot restore --from-data-dir`"
+    )]
+    FileSystem(String),
+    /// The file `db` itself is a link or a mount point.
+    #[error(
+        "{} is a link or a mount point, and our database is a directory, which cannot take the place of that file: link or \
+         mount the directory member/snap instead", .0.display()
+    )]
+    LinkedDatabase(PathBuf),
+    /// A link leads nowhere.
+    #[error("the link {} leads nowhere: mount its disk", .0.display())]
+    DanglingLink(PathBuf),
+    /// A file cannot be read, or a directory cannot be written.
+    #[error("this user cannot use {}: run Kvorum as etcd's user, with etcd's directories writable", .0.display())]
+    NoAccess(PathBuf, #[source] io::Error),
+    /// The data cannot be read or written.
+    #[error(transparent)]
+    Data(Box<RestoreError>),
+}
+
+impl ConvertError {
+    /// Whether etcd's files are damaged or incomplete, so that only the data of other members can help.
+    pub fn is_damage(&self) -> bool {
+        let Self::Data(error) = self else { return matches!(self, Self::NotAMember) };
+        let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
+        // Our own database has failed, or the operator can help.
+        let is_other = |cause: &(dyn Error + 'static)| {
+            let kind = cause.downcast_ref().map(io::Error::kind);
+            cause.is::<StoreError>()
+                || matches!(kind, Some(io::ErrorKind::PermissionDenied | io::ErrorKind::Other))
+        };
+        matches!(**error, RestoreError::Take(_) | RestoreError::EtcdFolder(_)) && !causes.any(is_other)
+    }
+}
+
+fn data(error: impl Into<RestoreError>) -> ConvertError {
+    ConvertError::Data(Box::new(error.into()))
+}
+
+/// An import that has not reached the end of the log, and its database.
+type Unfinished = (Import, Arc<Store>);
+
+/// The data of a stopped etcd, and its conversion into a [`Draft`].
+pub struct Conversion {
+    draft: Arc<Draft>,
+    etcd: EtcdFolder,
+    summary: Summary,
+    unfinished: Mutex<Option<Unfinished>>,
+}
+
+impl std::fmt::Debug for Conversion {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Conversion").field("draft", &self.draft).finish_non_exhaustive()
+    }
+}
+
+impl Conversion {
+    /// Reads a data directory, and checks that it can be converted. `None` if it is not etcd's. Changes nothing.
+    pub fn find(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Option<Self>, ConvertError> {
+        Draft::find(data_dir, wal_dir)?.map(|draft| Self::read(Arc::new(draft))).transpose()
+    }
+
+    /// Reads the log in the data directory of `draft`. Changes nothing.
+    pub fn read(draft: Arc<Draft>) -> Result<Self, ConvertError> {
+        let Placement { data_dir, etcd_log, .. } = &draft.placement;
+        let etcd = EtcdFolder::open(data_dir, Some(etcd_log)).map_err(|error| match error {
+            etcdfolder::FolderError::Used(_) => ConvertError::InUse,
+            error => data(error),
+        })?;
+        let summary = etcdfolder::summarize(&etcd).map_err(data)?;
+        if summary.members.iter().all(|member| member.id != summary.member) {
+            return Err(ConvertError::NotAMember);
+        }
+        Ok(Self { draft, etcd, summary, unfinished: Mutex::default() })
+    }
+
+    /// The member, its cluster and its log.
+    pub fn summary(&self) -> &Summary {
+        &self.summary
+    }
+
+    /// The member for which results are completed here.
+    pub fn owner(&self) -> Owner {
+        Owner { cluster: self.summary.cluster, member: self.summary.member, term: self.summary.term }
+    }
+
+    /// The directory that has etcd's database afterwards.
+    pub fn backup(&self) -> PathBuf {
+        self.draft.backup()
+    }
+
+    /// The size of etcd's database, and of what was written so far, in bytes.
+    pub fn progress(&self) -> (u64, u64) {
+        self.draft.progress()
+    }
+
+    /// The digest of the state after entry `index`, and that index. It is a later one if the database already has later
+    /// entries, which that of etcd 3.4 does not tell beforehand. This replaces a result in the draft.
+    pub fn digest_at(&self, index: Index) -> Result<(Index, Digest), ConvertError> {
+        let (mut import, store) = self.import_before(index)?;
+        import.advance(index).map_err(data)?;
+        fail::fail_point!("amid-comparison");
+        let digest = (import.position().index, import.digest().map_err(data)?);
+        *self.unfinished() = Some((import, store));
+        Ok(digest)
+    }
+
+    /// Converts the database and the whole log, committed or not, into a complete result with this id.
+    pub fn complete(&self, id: u64) -> Result<(), ConvertError> {
+        let (import, store) = self.import_before(self.summary.last.index)?;
+        let position = import.finish().map_err(data)?;
+        let mut machine = Machine::open(Arc::clone(&store)).map_err(data)?;
+        let mut batch = store.batch();
+        let awaited = self.summary.members.iter().map(|member| member.id).collect();
+        ConversionMark::new(position.index, Some(id), awaited).stage(&mut batch);
+        for id in &self.summary.removed {
+            machine.members().apply_removed(*id, &mut batch);
+        }
+        store.write(batch).map_err(data)?;
+        machine.bootstrap(position, &self.summary.members).map_err(data)?;
+        drop((machine, store));
+        self.draft.complete(self.owner(), position)
+    }
+
+    /// Discards what was converted.
+    pub fn discard(&self) -> Result<(), ConvertError> {
+        *self.unfinished() = None;
+        self.draft.clear()
+    }
+
+    /// Converts everything, and puts it in the place of etcd's data. Only one member of a cluster may do this.
+    pub fn convert(&self) -> Result<(), ConvertError> {
+        self.replace(|| self.complete(rand::random()))
+    }
+
+    /// Leaves a member that only knows its peers, and gets the data from one that has converted it.
+    pub fn follow(&self) -> Result<(), ConvertError> {
+        let Summary { cluster, member, members, .. } = &self.summary;
+        self.discard()?;
+        self.replace(|| self.draft.complete_empty((*cluster, *member), members, None))
+    }
+
+    fn replace(&self, complete: impl FnOnce() -> Result<(), ConvertError>) -> Result<(), ConvertError> {
+        // If this fails too, the next attempt removes the draft.
+        complete().inspect_err(|_| drop(self.discard()))?;
+        self.draft.activate()
+    }
+
+    /// The import so far, or a new one if that has passed `index`.
+    fn import_before(&self, index: Index) -> Result<Unfinished, ConvertError> {
+        let unfinished = self.unfinished().take();
+        if let Some(usable) = unfinished.filter(|(import, _)| import.position().index <= index) {
+            return Ok(usable);
+        }
+        let store = Arc::new(open(&self.draft.begin()?).map_err(data)?);
+        Ok((Import::begin(&self.etcd, &store).map_err(data)?, store))
+    }
+
+    fn unfinished(&self) -> MutexGuard<'_, Option<Unfinished>> {
+        self.unfinished.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn failed(path: &Path) -> impl Fn(io::Error) -> ConvertError {
+    move |source| data(RestoreError::Disk { path: path.to_owned(), source })
+}
+
+/// The size of a file, or of all files below a directory. What vanishes meanwhile does not count.
+fn bytes_in(path: &Path) -> u64 {
+    match path.symlink_metadata() {
+        Ok(found) if found.is_dir() => {
+            fs::read_dir(path).into_iter().flatten().flatten().map(|entry| bytes_in(&entry.path())).sum()
+        }
+        found => found.map_or(0, |found| found.len()),
+    }
+}
