@@ -65,7 +65,7 @@ pub fn take_etcd(file: &Reader<impl Seek>, store: &Store) -> Result<Taken, Intak
     let meta = read_meta(file)?;
     let read_at = |offset, into: &mut [u8]| Ok(file.read_at(offset, into)?);
     let mut import = Import::new(store, &read_at);
-    let last = read_keys(file, &mut |version, offset| import.add(version, offset))?;
+    let last = take_keys(file, &mut import)?;
     let revision = last.max(meta.compacted.unwrap_or_default()).max(Revision::FIRST);
     let named = import.finish(revision, meta.compacted)?;
     let index = Index(meta.index.0.max(1));
@@ -121,14 +121,7 @@ pub(crate) fn read_meta(file: &Reader<impl Seek>) -> Result<Meta, IntakeError> {
 /// Imports all versions of all keys. Returns the last revision.
 pub(crate) fn take_keys(
     file: &Reader<impl Seek>,
-    intake: &mut mvcc::Intake<'_>,
-) -> Result<Revision, IntakeError> {
-    read_keys(file, &mut |version, _| Ok(intake.take(version)?))
-}
-
-fn read_keys(
-    file: &Reader<impl Seek>,
-    add: &mut impl FnMut(&Version<'_>, Option<u64>) -> Result<(), IntakeError>,
+    import: &mut Import<'_, IntakeError>,
 ) -> Result<Revision, IntakeError> {
     let mut rows = file.bucket(buckets::KEY)?.ok_or(IntakeError::Missing("key"))?;
     let (mut last, mut previous) = (Revision::default(), None);
@@ -157,7 +150,8 @@ fn read_keys(
         let value_offset =
             rows.value_offset().zip(offset_in(&message, &pair.value)).map(|(row, value)| row + value);
         let held = Held { create, version, lease: pair.lease, value: &pair.value };
-        add(&Version { main, sub, key: &pair.key, held: (!is_removal).then_some(held) }, value_offset)?;
+        import
+            .add(&Version { main, sub, key: &pair.key, held: (!is_removal).then_some(held) }, value_offset)?;
         last = Revision(main);
     }
     Ok(last)

@@ -84,9 +84,8 @@ pub fn take_sealed(file: &Reader<impl Seek>, store: &Store) -> Result<(), Intake
         }
     }
     batches.finish()?;
-    let mut intake = mvcc::Intake::new(store);
-    take_keys(file, &mut intake)?;
-    intake.finish()?;
+    let read_at = |offset, into: &mut [u8]| Ok(file.read_at(offset, into)?);
+    mvcc::Import::new(store, &read_at).versions_only(|import| take_keys(file, import).map(drop))?;
     store.flush()?;
     Ok(())
 }

@@ -3,6 +3,9 @@
 //! RocksDB links its files into a separate directory. This takes no longer than flushing its memory, and blocks
 //! neither requests nor the state machine. The rows are then read twice: first to compute the length of the file,
 //! then to send it as fast as the client reads. Nothing else is written to disk.
+//!
+//! Without room for that flush, the rows are read from a snapshot of the live database, which writes nothing at all. This
+//! is not the rule, because a slow client would keep compacted history from leaving the quota.
 
 use std::io;
 use std::io::Write;
@@ -29,6 +32,7 @@ use crate::backup::owner::history_of;
 use crate::node::Node;
 use crate::state::replicated::ReplicatedState;
 use crate::state::space::WriteSpace;
+use crate::tasks::disk_monitor::spare_bytes;
 
 /// Snapshots that are sent at once; more are rejected. Each keeps its files from being deleted.
 pub(crate) const EXPORTS_MAX: usize = 4;
@@ -118,25 +122,24 @@ pub(crate) struct Copy {
     pub(crate) head: ArchiveHead,
     pub(crate) history: History,
     measured: Measured,
-    _files: ArchiveFiles,
+    _files: Option<ArchiveFiles>,
 }
 
-/// Links the database files into `folder`, which must not exist yet.
+/// Fixes the current state. If the disk has room, its files are linked into `folder`, which must not exist yet.
 pub(crate) fn make(
     replicated: &ReplicatedState,
     write_space: &WriteSpace,
     folder: PathBuf,
     (cluster, member, provisional): (ClusterId, MemberId, HistoryId),
 ) -> Result<Copy, String> {
-    // The copy includes a flush.
-    write_space.check_flush(&replicated.store)?;
-    let copied = replicated.store.checkpoint(&folder).map_err(|error| chain(&error));
-    // From here on, the folder is deleted whatever fails.
-    let files = ArchiveFiles::take(folder).map_err(|error| chain(&error));
-    copied?;
-    let files = files?;
-    let options = Options { memory_bytes: EXPORT_CACHE_BYTES, ..Options::default() };
-    let store = Store::open_to_read(files.folder(), &options).map_err(|error| chain(&error))?;
+    // The last check of the disk can be too old: a flush that fails stops the member.
+    let spare = folder.parent().and_then(|parent| spare_bytes(parent).ok()).unwrap_or(0);
+    let (store, files) = if write_space.is_disk_short() || spare < replicated.store.unflushed_bytes() {
+        (replicated.store.freeze(), None)
+    } else {
+        let (store, files) = checkpoint(&replicated.store, folder)?;
+        (store, Some(files))
+    };
     let position = Position::load(&store).map_err(|error| chain(&error))?.unwrap_or_default();
     let revision = mvcc::revision_in(&store).map_err(|error| chain(&error))?;
     let id = SnapshotId { index: position.index, term: position.term };
@@ -145,6 +148,18 @@ pub(crate) fn make(
     let (_, measured) = etcdfile::write_in_history(&store, &head, Some(history), Writer::measure())
         .map_err(|error| chain(&error))?;
     Ok(Copy { store, head, history, measured, _files: files })
+}
+
+/// Flushes the database, links its files into `folder`, and opens them.
+fn checkpoint(store: &Store, folder: PathBuf) -> Result<(Store, ArchiveFiles), String> {
+    let copied = store.checkpoint(&folder).map_err(|error| chain(&error));
+    // From here on, the folder is deleted whatever fails.
+    let files = ArchiveFiles::take(folder).map_err(|error| chain(&error));
+    copied?;
+    let files = files?;
+    let options = Options { memory_bytes: EXPORT_CACHE_BYTES, ..Options::default() };
+    let store = Store::open_to_read(files.folder(), &options).map_err(|error| chain(&error))?;
+    Ok((store, files))
 }
 
 impl Copy {

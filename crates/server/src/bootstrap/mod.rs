@@ -362,7 +362,7 @@ impl Member {
     }
 
     fn start_threads(&self, config: &Config, inherited: Inherited, log: WalReader) -> Result<(), StartError> {
-        self.start_backups(config, log)?;
+        self.start_backups(config, log.clone())?;
         let mut threads = self.threads.lock();
         let applier = Arc::clone(&self.applier);
         threads.push(self.start_thread("apply", move || applier.run())?);
@@ -385,7 +385,7 @@ impl Member {
             ),
             space_monitor: SpaceMonitor::new(
                 SpaceMonitorOptions { member: self.id, auto_disarm: config.auto_disarm },
-                Disks::new(self.disks()),
+                Disks::new(self.disks(), log),
                 config.quota_bytes,
             ),
         };

@@ -285,7 +285,7 @@ impl Applier {
             changes.extend(entry.change.map(|change| (tickets.len(), change)));
             tickets.push(entry.tickets);
         }
-        self.parts.write_space.wrote(machine.store().put_bytes());
+        self.parts.write_space.wrote(machine.store().logical_put_bytes());
         self.parts.operations.applied(&applied);
         let Applied { outcomes, changes: changed } = applied;
         self.tell_changes(&changes, &outcomes);

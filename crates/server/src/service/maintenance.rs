@@ -1,6 +1,7 @@
 //! Requests for defragmentations and snapshots.
 
 use api::{Fault, SnapshotStream};
+use types::MemberId;
 
 use crate::member::Member;
 
@@ -28,6 +29,17 @@ impl Member {
     pub(crate) async fn export(&self) -> Result<Box<dyn SnapshotStream>, Fault> {
         if self.core.shared.has_ended() {
             return Err(Fault::Stopped);
+        }
+        // With a full disk, this member may have stopped accepting entries long ago. Without a leader, there may be no
+        // better copy than its own.
+        let has_leader = || self.core.shared.leader() != MemberId(0);
+        if self.core.write_space.is_disk_short()
+            && has_leader()
+            && self.read_index().await.is_err()
+            && has_leader()
+        {
+            let reason = "kvorum: this member lacks recent writes, because its disk is full: save the snapshot from the leader";
+            return Err(Fault::Broken(reason.to_owned()));
         }
         let (folder, header) = (self.outgoing_snapshots.folder(), self.header_at(self.revision()));
         self.exports.start(&self.core, folder, header, self.metrics.backend_snapshot.clone()).await

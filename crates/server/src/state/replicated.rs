@@ -11,7 +11,7 @@ use lease::Leases;
 use members::Members;
 use mvcc::Mvcc;
 use quota::Alarms;
-use store::Store;
+use store::{Family, Store};
 use v2auth::V2Auth;
 use v2store::V2Store;
 
@@ -26,6 +26,8 @@ pub(crate) struct ReplicatedState {
     pub(crate) leases: Arc<Leases>,
     pub(crate) auth: Arc<Auth>,
     pub(crate) fingerprints: Arc<Fingerprints>,
+    /// If the data came from etcd, the size of the v2 nodes when it was opened. Otherwise 0.
+    pub(crate) inherited_v2_bytes: u64,
 }
 
 /// The current state.
@@ -33,7 +35,10 @@ pub(crate) struct CurrentState(ArcSwap<ReplicatedState>);
 
 impl ReplicatedState {
     pub(crate) fn of(machine: &Machine) -> Arc<Self> {
+        // If the row cannot be read, the next read of another one reports the damage.
+        let is_from_etcd = matches!(machine.store().get(Family::Meta, folder::CONVERTED_ROW), Ok(Some(_)));
         Arc::new(Self {
+            inherited_v2_bytes: if is_from_etcd { machine.v2().node_bytes() as u64 } else { 0 },
             store: Arc::clone(machine.store()),
             mvcc: Arc::clone(machine.mvcc()),
             v2: Arc::clone(machine.v2()),

@@ -1,6 +1,7 @@
 //! Whether there is space for writes, by this member's quota and on its disk. Requests only check one flag.
 //!
-//! v2 has a budget of its own, as large as the quota, so that its clients cannot stop v3.
+//! v2 has a budget of its own, as large as the quota, so that its clients cannot stop v3. etcd has no such limit, so in
+//! data that came from etcd, the budget is on top of what the member found.
 //!
 //! RocksDB reports the size of the database a few times per second. What was written since then is added, so that the
 //! quota is not exceeded by much between two measurements.
@@ -20,13 +21,17 @@ use crate::state::replicated::ReplicatedState;
 
 /// What a flush needs beyond the data itself, in bytes.
 const FLUSH_BYTES: u64 = 8 << 20;
+/// The same for a flush that frees space, which may use the last of it.
+const RECLAIM_FLUSH_BYTES: u64 = 256 << 10;
+/// v2 data from etcd raises the budget by at most this many bytes, however often the member is restarted.
+const INHERITED_V2_BYTES_MAX: u64 = 8 << 30;
 /// A disk is being filled if it has lost this many bytes of free space between two checks.
 const FILLING_BYTES_MIN: u64 = 1 << 20;
 
 /// The space that is left for writes.
 pub(crate) struct WriteSpace {
     quota_bytes: Option<u64>,
-    // Bytes put into the v3 keyspace since the database was opened, as of the last applied run.
+    // Logical bytes put into the v3 keyspace since the database was opened, as of the last applied run.
     written: AtomicU64,
     // The value of `written` at which the quota is reached.
     brim: AtomicU64,
@@ -98,7 +103,28 @@ impl WriteSpace {
 
     /// Fails if the data that is only in memory may not fit on the disk: a flush that fails would stop the member.
     pub(crate) fn check_flush(&self, store: &Store) -> Result<(), String> {
-        let needed = store.unflushed_bytes().saturating_add(FLUSH_BYTES);
+        self.check_free(store.unflushed_bytes().saturating_add(FLUSH_BYTES))
+    }
+
+    /// Like [`Self::check_flush`] with a closer estimate and almost no margin, for the flush before a defragmentation.
+    /// Until the next check of the disk, the space counts as used.
+    pub(crate) fn reserve_flush(&self, store: &Store) -> Result<(), String> {
+        let bytes = if self.check_flush(store).is_ok() {
+            store.unflushed_bytes()
+        } else {
+            store.flush_bytes_max().map_err(|error| stdx::chain(&error))?
+        };
+        self.check_free(bytes.saturating_add(RECLAIM_FLUSH_BYTES))?;
+        self.disk_room.store(self.disk_room().saturating_sub(bytes), Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// How many bytes a flush may write that can also wait.
+    pub(crate) fn flush_room(&self) -> u64 {
+        self.disk_free.load(Ordering::Relaxed).saturating_sub(FLUSH_BYTES)
+    }
+
+    fn check_free(&self, needed: u64) -> Result<(), String> {
         match self.disk_free() {
             Some(free) if free < needed => Err("the disk is almost full: free some space first".to_owned()),
             _ => Ok(()),
@@ -123,7 +149,7 @@ impl WriteSpace {
         self.over_quota.load(Ordering::Relaxed) && !self.is_disk_short()
     }
 
-    /// Records [`Store::put_bytes`].
+    /// Records [`Store::logical_put_bytes`].
     pub(crate) fn wrote(&self, bytes: u64) {
         self.written.store(bytes, Ordering::Relaxed);
         if bytes >= self.brim.load(Ordering::Relaxed) {
@@ -146,7 +172,8 @@ impl WriteSpace {
     /// Measures the size of the v2 keyspace.
     pub(crate) fn measure_v2(&self, replicated: &ReplicatedState) {
         let size = v2_bytes(replicated);
-        let is_full = self.quota_bytes.is_some_and(|quota| size >= quota);
+        let inherited = replicated.inherited_v2_bytes.min(INHERITED_V2_BYTES_MAX);
+        let is_full = self.quota_bytes.is_some_and(|quota| size >= quota.saturating_add(inherited));
         if !self.v2_full.swap(is_full, Ordering::Relaxed) && is_full {
             tracing::error!(
                 { "v2-size-bytes" } = size,
@@ -159,12 +186,12 @@ impl WriteSpace {
     /// Measures the size of the v3 keyspace.
     pub(crate) fn measure(&self, store: &Store) -> u64 {
         // Read before the size, so that concurrent writes are counted twice rather than not at all.
-        let written = store.put_bytes();
+        let written = store.logical_put_bytes();
         let size = store.counted_bytes();
         let brim =
             self.quota_bytes.map_or(u64::MAX, |quota| written.saturating_add(quota.saturating_sub(size)));
         self.brim.store(brim, Ordering::Relaxed);
-        self.over_quota.store(store.put_bytes() >= brim, Ordering::Relaxed);
+        self.over_quota.store(store.logical_put_bytes() >= brim, Ordering::Relaxed);
         size
     }
 }
@@ -217,7 +244,7 @@ mod tests {
             let mut batch = store.batch();
             batch.put(Family::Keys, &[row], &vec![row; 100 << 10]);
             store.write(batch).expect("written");
-            write_space.wrote(store.put_bytes());
+            write_space.wrote(store.logical_put_bytes());
         };
         let size = write_space.measure(&store);
         assert!(size < 100 << 10 && !write_space.is_full(), "{size}");

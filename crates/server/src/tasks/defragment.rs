@@ -80,7 +80,7 @@ impl Defragmenter {
 fn run(core: &Node) -> Result<(), String> {
     let is_over = || core.shared.is_stopping() || core.shared.has_ended();
     let store = Arc::clone(&core.state.load().store);
-    let (began, before) = (Instant::now(), store.size_bytes());
+    let (began, before) = (Instant::now(), store.counted_bytes());
     tracing::info!({ "current-db-size-bytes" } = before, "defragmenting");
     // As in etcd, history that was compacted earlier must be gone afterwards.
     let compacted = core.state.load().mvcc.compacted();
@@ -88,7 +88,7 @@ fn run(core: &Node) -> Result<(), String> {
         // Reason to sleep: the pause between two looks at another thread's progress.
         thread::sleep(POLL_INTERVAL);
     }
-    core.write_space.check_flush(&store)?;
+    core.write_space.reserve_flush(&store)?;
     let errors = store.background_errors();
     if let Err(error) = store.flush() {
         // A stopping member flushes by itself, and then cancels this.

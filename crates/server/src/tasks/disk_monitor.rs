@@ -1,15 +1,18 @@
 //! Watches the free space on the disks that this member writes to.
 //!
 //! A nearly full disk affects the cluster as little as possible. First, this member rejects its clients' writes, and
-//! omits what can wait. When almost nothing is left, it also accepts no entries from the leader, and transfers the
-//! leadership if it has it: the others continue, and it catches up when there is space again. It only stops if a
-//! write fails.
+//! omits what can wait. When almost nothing is left, it transfers the leadership if it has it, and accepts only
+//! the entries that fit into the preallocated log and into memory. So deletes and compactions are still committed if all
+//! disks are full. Otherwise the others continue, and it catches up when there is space again. It only stops if a write
+//! fails.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use store::Store;
 use types::MemberId;
+use wal::WalReader;
 
 use crate::node::Node;
 
@@ -17,8 +20,14 @@ use crate::node::Node;
 const RESERVE_BYTES_MAX: u64 = 64 << 20;
 /// and on a small disk, at most the size of the disk divided by this.
 const RESERVE_PART: u64 = 4;
-/// With less free space than the reserve divided by this, no entries are accepted either.
+/// With less free space than the reserve divided by this, the disk counts as full.
 const FULL_PART: u64 = 4;
+/// It also does when this many bytes are in memory that cannot be flushed. Then no entries are accepted at all.
+const UNFLUSHED_BYTES_MAX: u64 = 128 << 20;
+/// The entries that a full disk accepts between two checks, in bytes.
+const ALLOWANCE_BYTES_MAX: u64 = 4 << 20;
+/// Preallocated log that is kept for votes and for the entries of a leader, in bytes.
+const LOG_RESERVE_BYTES: u64 = 1 << 20;
 /// When a failed leadership transfer is tried again. During a transfer, no write is accepted.
 const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -74,29 +83,40 @@ struct Least<'a> {
 /// The free space on the disks of a member.
 pub(crate) struct Disks {
     folders: Vec<PathBuf>,
+    log: WalReader,
     level: Level,
     offered: Option<Instant>,
 }
 
 impl Disks {
     /// Watches the disks that contain these directories.
-    pub(crate) fn new(folders: Vec<PathBuf>) -> Self {
-        Self { folders, level: Level::Fine, offered: None }
+    pub(crate) fn new(folders: Vec<PathBuf>, log: WalReader) -> Self {
+        Self { folders, log, level: Level::Fine, offered: None }
     }
 
     /// Checks the disks, and reacts if necessary.
-    pub(crate) fn look(&mut self, core: &Node, member: MemberId) {
+    pub(crate) fn look(&mut self, core: &Node, store: &Store, member: MemberId) {
         let Some(least) = self.least() else { return };
-        let level = Level::of(least.free, least.reserve, self.level);
+        let is_memory_full = store.are_flushes_paused() && store.unflushed_bytes() >= UNFLUSHED_BYTES_MAX;
+        let level =
+            if is_memory_full { Level::Full } else { Level::of(least.free, least.reserve, self.level) };
         let room = match level {
             Level::Fine => least.free.saturating_sub(least.reserve),
             Level::Short => least.free.saturating_sub(least.reserve / FULL_PART),
             Level::Full => least.free / 2,
         };
         core.write_space.saw_disk(least.free, room, level > Level::Fine);
+        store.limit_flushes(core.write_space.flush_room());
+        store.limit_compactions(room);
         tell(&least, self.level, level);
         if (level == Level::Full) != (self.level == Level::Full) {
             core.driver.set_disk_full(level == Level::Full);
+        }
+        if level == Level::Full {
+            // Half, because a write that does not fit into the rest of a segment leaves that unused.
+            let fits = self.log.preallocated_bytes().saturating_sub(LOG_RESERVE_BYTES) / 2;
+            let allowance = if is_memory_full { 0 } else { fits.min(ALLOWANCE_BYTES_MAX) };
+            core.driver.set_full_disk_allowance(allowance as usize);
         }
         self.level = level;
         let may_offer = self.offered.is_none_or(|since| since.elapsed() > TRANSFER_RETRY_INTERVAL);
@@ -129,8 +149,8 @@ fn tell(least: &Least, before: Level, now: Level) {
     if before < Level::Full && now == Level::Full {
         tracing::error!(
             %folder, { "free-bytes" } = least.free,
-            "the disk is full: this member accepts no more entries, and the others continue without it; free some \
-             space, and it catches up"
+            "the disk is full: this member accepts only the entries that its log has room for, and then the others \
+             continue without it; free some space, and it catches up"
         );
     }
     if before > Level::Fine && now == Level::Fine {

@@ -42,6 +42,9 @@ const DEAD_BYTES_MIN: u64 = 1 << 20;
 /// The amount of kept log is known with an accuracy of one part in this many.
 pub(crate) const LOG_SIZE_MARKS: u64 = 16;
 
+/// While the disk is almost full, only one part in this many of the log is kept for members that lag.
+const LOG_KEPT_PART_SHORT: u64 = 4;
+
 /// An idle member flushes if this many bytes are only in memory: once the disk is full, there may be no room for that,
 /// and nothing can be freed without a flush.
 const IDLE_FLUSH_BYTES: u64 = 4 << 20;
@@ -163,8 +166,10 @@ impl Keeper<'_> {
             self.active = (applied, Instant::now());
         }
         let is_idle = self.active.1.elapsed() > IDLE;
+        // RocksDB's own flushes wait for room for full memtables. Smaller ones may still fit.
+        let is_early = is_idle || replicated.store.are_flushes_paused();
         let is_due = applied_bytes - self.flushed_bytes > self.space.replay_bytes_max
-            || is_idle && replicated.store.unflushed_bytes() >= IDLE_FLUSH_BYTES;
+            || is_early && replicated.store.unflushed_bytes() >= IDLE_FLUSH_BYTES;
         // A flush that fails for lack of space would stop the member. Meanwhile, the log contains everything.
         if is_due && self.core.write_space.check_flush(&replicated.store).is_ok() {
             fail::fail_point!("before-flush");
@@ -195,6 +200,9 @@ impl Keeper<'_> {
         if self.core.write_space.may_reclaim()
             && replicated.store.size_bytes() + (applied_bytes - self.flushed_bytes) >= DEAD_BYTES_MIN
             && !self.reclaimed.is_some_and(is_tried)
+            // The last free space is only spent on a flush that frees more.
+            && (self.core.write_space.check_flush(&replicated.store).is_ok()
+                || replicated.store.usage().dead() >= DEAD_BYTES_MIN)
         {
             self.reclaimed = Some((applied, Instant::now()));
             self.defragment();
@@ -213,10 +221,16 @@ impl Keeper<'_> {
             self.milestones.push_back((applied, applied_bytes));
         }
         // The first milestone is the last one before which no log is needed.
-        let is_spent = |next: &(Index, u64)| applied_bytes - next.1 >= self.space.log_bytes_kept;
+        let kept = self.log_bytes_kept();
+        let is_spent = |next: &(Index, u64)| applied_bytes - next.1 >= kept;
         while self.milestones.get(1).is_some_and(is_spent) {
             self.milestones.pop_front();
         }
+    }
+
+    fn log_bytes_kept(&self) -> u64 {
+        let part = if self.core.write_space.is_disk_short() { LOG_KEPT_PART_SHORT } else { 1 };
+        self.space.log_bytes_kept / part
     }
 
     /// The last log entry that other members do not need: those that lag continue from the log unless they are too
@@ -224,7 +238,7 @@ impl Keeper<'_> {
     fn end_for_others(&self, flushed: Index) -> Index {
         let applied_bytes = self.inherited_bytes + self.core.shared.applied_bytes();
         let kept = match self.milestones.front() {
-            Some((index, bytes)) if applied_bytes - bytes >= self.space.log_bytes_kept => *index,
+            Some((index, bytes)) if applied_bytes - bytes >= self.log_bytes_kept() => *index,
             _ => Index(0),
         };
         let offered = self.outgoing_snapshots.oldest().unwrap_or(flushed);
@@ -277,11 +291,9 @@ impl Keeper<'_> {
     /// Removed history takes up space until files are merged, which is not worthwhile for small amounts.
     fn give_room_back(&self, store: &Store) {
         let usage = store.usage();
-        let is_scarce = self
-            .core
-            .write_space
-            .quota_bytes()
-            .is_some_and(|quota| u128::from(usage.total) * 100 >= u128::from(quota) * SCARCE_PERCENT);
+        let is_scarce = self.core.write_space.quota_bytes().is_some_and(|quota| {
+            u128::from(store.counted_bytes()) * 100 >= u128::from(quota) * SCARCE_PERCENT
+        });
         let part = if is_scarce { DEAD_PART_SCARCE } else { DEAD_PART };
         if usage.dead() >= DEAD_BYTES_MIN && usage.dead() >= usage.total / part {
             self.defragment();

@@ -76,8 +76,7 @@ impl SpaceMonitor {
             return;
         }
         self.next = now + POLL_INTERVAL;
-        self.disks.look(core, self.told.member);
-        replicated.store.limit_compactions(core.write_space.disk_room());
+        self.disks.look(core, &replicated.store, self.told.member);
         core.write_space.measure_v2(replicated);
         let size = core.write_space.measure(&replicated.store);
         let Some(level) = &mut self.level else { return };
@@ -119,11 +118,10 @@ fn tell(mark: Mark, size: u64, quota: u64, replicated: &ReplicatedState) {
         tracing::warn!(error = chain(&error), "cannot find out what uses the space");
         Survey::default()
     });
-    let usage = replicated.store.usage();
+    let comes_back = size.saturating_sub(replicated.store.counted_bytes_in_use());
     let history = survey.history_percent();
     let (most, next) =
-        (largest(&survey), next_step(mark, history, usage.dead() > size / DEAD_PART, replicated));
-    let comes_back = usage.dead();
+        (largest(&survey), next_step(mark, history, comes_back > size / DEAD_PART, replicated));
     macro_rules! say {
         ($say:ident, $text:literal) => {
             tracing::$say!(

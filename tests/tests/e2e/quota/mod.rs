@@ -3,6 +3,8 @@
 //!
 //! `CLUSTER_OF=etcd` runs the steps with etcd, to check that they are correct.
 
+mod from_etcd;
+mod full_disk;
 mod reclaim;
 mod steps;
 

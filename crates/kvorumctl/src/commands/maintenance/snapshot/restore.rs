@@ -104,9 +104,10 @@ impl Restore {
                 };
                 let mut source = Source::open(&path, sight.clone()).map_err(|error| refused(&error))?;
                 log_step("restoring snapshot", &path, &plan);
+                // The file is read for its checksum, for its keys, and for its values.
                 let bytes = source.bytes();
                 let work = move || (restore(&mut source, archive.as_ref(), &plan), plan);
-                (path.display().to_string(), watched(bytes * 2, sight, work).await?)
+                (path.display().to_string(), watched(bytes * 3, sight, work).await?)
             }
             _ => return Err(Failure::arguments("snapshot restore requires exactly one argument")),
         };

@@ -1,0 +1,116 @@
+//! What an operator needs on a full disk: a snapshot, and a way to free the space.
+
+use std::process::Command;
+use std::time::Duration;
+
+use ::tests::cluster::Settings;
+use ::tests::disk::Disk;
+use ::tests::{Cluster, Program, until};
+use anyhow::{Context, ensure};
+use rand::distr::{Alphanumeric, SampleString as _};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+const LONG: Duration = Duration::from_mins(1);
+
+/// Members with a small disk each.
+fn on_small_disks(size: usize) -> anyhow::Result<(Cluster, Vec<Disk>)> {
+    let mut cluster = Cluster::prepare(&Settings::new(&Program::kvorum()?, size))?;
+    let mut disks = Vec::new();
+    for number in 0..size {
+        disks.push(Disk::mount(&cluster.member(number).folder().join("disk"), 500 << 20)?);
+        cluster.member_mut(number).setup.flags.push("--data-dir=disk/data".to_owned());
+    }
+    cluster.start_all()?;
+    Ok((cluster, disks))
+}
+
+/// Writes this many megabytes through the first member, and returns the last revision.
+fn write(cluster: &Cluster, megabytes: usize) -> anyhow::Result<i64> {
+    let (client, mut random) = (cluster.member(0).client()?, StdRng::seed_from_u64(1));
+    let value = Alphanumeric.sample_string(&mut random, 500_000);
+    (0..2 * megabytes).try_fold(0, |_, _| client.put(&format!("k/{}", random.random::<u32>()), &value))
+}
+
+#[test]
+fn snapshot_has_unflushed_writes_although_nothing_is_free_needs_root() -> anyhow::Result<()> {
+    let (mut cluster, disks) = on_small_disks(1)?;
+    let revision = write(&cluster, 3)?;
+    disks[0].fill()?;
+    let hash = cluster.member(0).client()?.hash_kv(revision)?.hash;
+    let (file, restored) =
+        (cluster.folder().join("snapshot.db"), cluster.member(0).folder().join("restored"));
+    cluster.etcdctl(&[0], &["snapshot", "save", &file.to_string_lossy()])?;
+    // A failed flush would make this write fail.
+    ensure!(cluster.etcdctl(&[0], &["del", "--prefix", "k/"])?.trim() == "6");
+
+    cluster.member_mut(0).kill()?;
+    let setup = &cluster.member(0).setup;
+    ::tests::etcdctl::kvorumctl(&[
+        "snapshot",
+        "restore",
+        &file.to_string_lossy(),
+        &format!("--data-dir={}", restored.display()),
+        &format!("--name={}", setup.name),
+        &format!("--initial-cluster={}={}", setup.name, setup.peer_url()),
+        &format!("--initial-advertise-peer-urls={}", setup.peer_url()),
+    ])?;
+    cluster.member_mut(0).setup.flags.push("--data-dir=restored".to_owned());
+    cluster.restart(0)?;
+    ensure!(cluster.member(0).client()?.hash_kv(revision)?.hash == hash, "the snapshot has other data");
+    drop(disks);
+    cluster.done()
+}
+
+#[test]
+fn member_that_fell_behind_gives_no_outdated_snapshot_needs_root() -> anyhow::Result<()> {
+    let (cluster, disks) = on_small_disks(3)?;
+    disks[2].fill()?;
+    cluster.member(2).wait_logged(&["the disk is full"])?;
+    cluster.wait_leader_of(&[0, 1])?;
+    // More than the preallocated log, and than RocksDB keeps in memory unless its flushes are paused.
+    write(&cluster, 60)?;
+    let file = cluster.folder().join("snapshot.db");
+    let saved = cluster.etcdctl(&[2], &["snapshot", "save", &file.to_string_lossy()]);
+    let refused = saved.err().context("the snapshot is saved")?.to_string();
+    ensure!(refused.contains("this member lacks recent writes"), "{refused}");
+    disks[2].make_room()?;
+    cluster.wait_equal(&[0, 1, 2])?;
+    drop(disks);
+    cluster.done()
+}
+
+#[test]
+fn three_full_disks_are_freed_by_deleting_and_compacting_needs_root() -> anyhow::Result<()> {
+    let (cluster, disks) = on_small_disks(3)?;
+    write(&cluster, 100)?;
+    cluster.wait_equal(&[0, 1, 2])?;
+    // Afterwards the databases have nothing left to rewrite, which would take the free space for a while.
+    cluster.etcdctl(&[0, 1, 2], &["--command-timeout=1m", "defrag"])?;
+    for (number, disk) in disks.iter().enumerate() {
+        let is_full = until(LONG, || {
+            let space = rustix::fs::statvfs(disk.folder()).ok()?;
+            let used = (space.f_blocks - space.f_bavail) * space.f_frsize;
+            let size = format!("remount,size={}", used + (10 << 20));
+            Command::new("mount").args(["-o", &size]).arg(disk.folder()).status().ok()?;
+            cluster.member(number).log().contains("the disk is full").then_some(())
+        });
+        is_full.context("the member does not notice")?;
+    }
+    // The leader tries to hand over meanwhile, and an attempt can time out.
+    let insist = |arguments: &[&str]| {
+        until(LONG, || cluster.etcdctl(&[0, 1, 2], arguments).ok())
+            .with_context(|| format!("{arguments:?} fails"))
+    };
+    insist(&["del", "--prefix", "k/"])?;
+    let (revision, _) = cluster.wait_equal(&[0, 1, 2])?;
+    cluster.etcdctl(&[0], &["--command-timeout=1m", "compact", "--physical", &revision.to_string()])?;
+    insist(&["--command-timeout=1m", "defrag"])?;
+    insist(&["alarm", "disarm"])?;
+    for number in 0..3 {
+        let client = cluster.member(number).client()?;
+        until(LONG, || client.put("a", "b").ok()).context("writes stay refused")?;
+    }
+    drop(disks);
+    cluster.done()
+}
