@@ -67,6 +67,9 @@ fn join_late(cluster: &mut Cluster, api: &mut Api) -> anyhow::Result<()> {
     })?;
     let late = cluster.add_process("existing")?;
     let learner = |url: String| json!({"peerURLs": [url], "isLearner": true});
+    // A follower forwards a promotion without the token.
+    api.log_in("root")?;
+    api.must("auth/disable", &json!({}))?;
     api.log_in("root")?;
     let added = api.must("cluster/member/add", &learner(cluster.member(late).setup.peer_url()))?;
     let second = api.v3("cluster/member/add", &learner(format!("http://127.0.0.1:{}", free_port()?)))?;
@@ -74,6 +77,7 @@ fn join_late(cluster: &mut Cluster, api: &mut Api) -> anyhow::Result<()> {
     cluster.spawn(late)?;
     let promote = json!({"ID": added["member"]["ID"]});
     until(LONG, || api.must("cluster/member/promote", &promote).ok()).context("it is not promoted")?;
+    api.must("auth/enable", &json!({}))?;
     cluster.member(late).wait_logged(&["applied snapshot"])
 }
 

@@ -23,12 +23,22 @@ pub(super) struct Workload {
     v2_index: i64,
     lease: i64,
     alarms: Vec<Value>,
+    /// Whether the transaction that is being built deletes a range without an end.
+    has_open_delete: bool,
 }
 
 impl Workload {
     pub(super) fn new(seed: u64, is_crash_safe: bool) -> Self {
         let random = StdRng::seed_from_u64(seed);
-        Self { random, is_crash_safe, revision: 1, v2_index: 1, lease: 0, alarms: Vec::new() }
+        Self {
+            random,
+            is_crash_safe,
+            revision: 1,
+            v2_index: 1,
+            lease: 0,
+            alarms: Vec::new(),
+            has_open_delete: false,
+        }
     }
 
     fn pick<T: Copy>(&mut self, items: &[T]) -> T {
@@ -63,6 +73,7 @@ impl Workload {
     fn v3(&mut self, api: &mut Api) -> anyhow::Result<()> {
         let user = self.pick(&["root", "root", "root", "root", "ana", "ana", "bob", "nobody"]);
         api.log_in(user)?;
+        self.has_open_delete = false;
         let (path, body) = match self.random.random_range(0..100) {
             0..22 => ("kv/put", self.put(true)),
             22..29 => ("kv/deleterange", self.delete()),
@@ -109,6 +120,8 @@ impl Workload {
             put["prev_kv"] = json!(self.one_in(4));
             match self.random.random_range(0..8) {
                 0..3 => put["lease"] = json!(self.lease()),
+                // etcd overlooks that such a delete overlaps a later put, and panics if that needs the deleted key.
+                _ if self.has_open_delete => {}
                 3 => put["ignore_lease"] = json!(true),
                 4 => (put["ignore_value"], put["value"]) = (json!(true), json!("")),
                 _ => {}
@@ -119,6 +132,7 @@ impl Workload {
 
     fn delete(&mut self) -> Value {
         let mut delete = self.range();
+        self.has_open_delete |= delete["range_end"] == base64("\0");
         delete["prev_kv"] = json!(self.one_in(4));
         delete
     }
