@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use apply::Position;
 use types::{Index, Term};
 
-use crate::{ETCD_DATABASE, FolderError, failed, make, replace, sync};
+use crate::{ETCD_BACKUP, ETCD_DATABASE, FolderError, NESTED, failed, make, replace, sync};
 
 const CURRENT_FILE: &str = "current";
 const DRAFT_FILE: &str = "current.tmp";
@@ -86,7 +86,9 @@ impl Generations {
         let is_full = is_full(&self.member);
         let is_kept =
             |name: &str, path: &Path| !is_full && name.strip_suffix(".recv").is_some() && path.is_dir();
-        remove_where(&self.snap(), |name, path| !is_kept(name, path) && name != ETCD_DATABASE)?;
+        let is_of_conversion =
+            |name: &str| name == ETCD_DATABASE || name.starts_with(ETCD_BACKUP) || name.starts_with(NESTED);
+        remove_where(&self.snap(), |name, path| !is_kept(name, path) && !is_of_conversion(name))?;
         make(&live.path)?;
         Ok(live)
     }
@@ -170,7 +172,7 @@ mod tests {
         let parent = tempfile::tempdir().expect("a temporary directory");
         let member = parent.path().to_owned();
         let generations = Generations::new(member.clone());
-        for name in ["db", "snap/7-3.recv", "snap/5-3.send", "wal"] {
+        for name in ["db", "snap/7-3.recv", "snap/5-3.send", "snap/etcd-backup", "snap/kvorum-2", "wal"] {
             fs::create_dir_all(member.join(name)).expect("created");
         }
         assert_eq!(
@@ -181,6 +183,7 @@ mod tests {
         let path = generations.adopt(&member.join("snap/7-3.recv"), Index(7)).expect("moved");
         assert_eq!(generations.clean().expect("cleaned").path, member.join("db"), "not live yet");
         assert!(!path.exists() && !member.join("snap/5-3.send").exists(), "a start removes leftovers");
+        assert!(member.join("snap/etcd-backup").exists() && member.join("snap/kvorum-2").exists());
 
         fs::create_dir_all(member.join("snap/7-3.recv")).expect("created");
         let path = generations.adopt(&member.join("snap/7-3.recv"), Index(7)).expect("moved");

@@ -482,8 +482,8 @@ mod tests {
         );
         check(&[("member/format", "kvorum 2\n"), ("member/wal/0.wal", "")], "old");
         check(
-            &[("member/format", "kvorum 3\n")],
-            "the data directory DATA was written by a newer Kvorum (format 3, ",
+            &[("member/format", "kvorum 4\n")],
+            "the data directory DATA was written by a newer Kvorum (format 4, ",
         );
         for damaged in ["", "kvorum", "kvorum one\n", "kvorum 0\n", "etcd 1\n", "kvorum 1\nand more\n"] {
             check(&[("member/format", damaged)], "the file DATA/member/format is damaged, ");

@@ -22,10 +22,11 @@ use crate::{ETCD_DATABASE, FORMAT_FILE, FolderError, NOT_DATA, failed, is_free, 
 pub const NESTED: &str = "kvorum";
 const DRAFT_LINK: &str = "link.tmp";
 
-/// The inner data directory, if `data_dir` has one.
-pub(crate) fn inner(data_dir: &Path) -> Option<PathBuf> {
-    let snap = data_dir.join("member/snap");
-    Some(snap.join(fs::read_link(snap.join(ETCD_DATABASE)).ok()?)).filter(|inner| inner.is_dir())
+/// The inner data directory, if `data_dir` has one. A member that was restored around it takes precedence.
+fn inner(data_dir: &Path) -> Option<PathBuf> {
+    let (member, snap) = (data_dir.join("member"), data_dir.join("member/snap"));
+    let inner = snap.join(fs::read_link(snap.join(ETCD_DATABASE)).ok()?);
+    (inner.is_dir() && !member.join(FORMAT_FILE).exists()).then_some(inner)
 }
 
 /// Where the log is wanted if there is an inner data directory, and no `--wal-dir`.

@@ -102,8 +102,11 @@ impl Draft {
         format!("{} {}\n", self.placement.database_bytes(), changed.unwrap_or_default().as_nanos())
     }
 
-    /// Discards the result, complete or not.
+    /// Discards the result, complete or not, unless it was activated.
     pub fn clear(&self) -> Result<(), ConvertError> {
+        if !folder::is_etcd(&self.placement.data_dir, Some(&self.placement.etcd_log)) {
+            return Ok(());
+        }
         let (complete, incomplete) = (self.folder.join(MEMBER), self.folder.join(INCOMPLETE));
         self.remove_incomplete()?;
         if complete.exists() {

@@ -146,6 +146,7 @@ fn start(
             let ended =
                 until(LONG, || armed.iter().copied().find(|one| !cluster.member_mut(*one).is_running()));
             let ended = ended.context("the failpoint is not reached")?;
+            cluster.member_mut(ended).wait_ended()?;
             ensure!(cluster.member(ended).log().contains("reached the failpoint"), "it has ended by itself");
             for number in armed {
                 cluster.member_mut(*number).setup.environment.clear();

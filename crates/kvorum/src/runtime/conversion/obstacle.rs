@@ -2,19 +2,13 @@
 
 use etcdfolder::Digest;
 use tracing::warn;
-use types::{ClusterId, MemberId};
+use types::MemberId;
 
 use super::claim::Claim;
 use super::comparison::{Obstacle, is_confirmed};
-use super::peers::Peer;
 
-/// `claims` includes `own`. `peers` are all that answer, of any cluster.
-pub(super) fn log(
-    obstacle: Obstacle,
-    own: &Claim<Digest>,
-    claims: &[&Claim<Digest>],
-    (peers, cluster): (&[Peer], ClusterId),
-) {
+/// `claims` includes `own`. `absent` describes the other members.
+pub(super) fn log(obstacle: Obstacle, own: &Claim<Digest>, claims: &[&Claim<Digest>], absent: Vec<String>) {
     let describe = |claim: &&Claim<Digest>| {
         let (member, log) = (MemberId(claim.member), &claim.log);
         format!(
@@ -22,16 +16,7 @@ pub(super) fn log(
             log.applied.index, log.last.index, log.committed.index
         )
     };
-    let without_data =
-        peers.iter().filter(|peer| peer.cluster != cluster || peer.report.etcd.is_none()).map(|peer| {
-            let what = if peer.cluster == cluster {
-                "runs without etcd's data"
-            } else {
-                "belongs to another cluster"
-            };
-            format!("{} {what}", peer.url)
-        });
-    let members = claims.iter().map(describe).chain(without_data).collect::<Vec<_>>().join("; ");
+    let members = claims.iter().map(describe).chain(absent).collect::<Vec<_>>().join("; ");
     let voters = own.log.voters.len();
     match obstacle {
         Obstacle::NoMajority => warn!(

@@ -103,9 +103,8 @@ impl<'a> Participant<'a> {
         let mut majority_since = None;
         let (mut logged, mut logged_step) = (Instant::now(), Step::Wait);
         loop {
-            let everyone = peers.answering().map_err(Error::Etcd)?;
-            let answering: Vec<Peer> =
-                everyone.iter().filter(|peer| peer.cluster == cluster).cloned().collect();
+            let mut answering = peers.answering().map_err(Error::Etcd)?;
+            answering.retain(|peer| peer.cluster == cluster);
             let mut others: Vec<_> = answering.iter().filter_map(|peer| peer.report.etcd.clone()).collect();
             others.retain(|other| other.member != self.claim.member);
             let claims: Vec<_> = others.iter().chain([&self.claim]).collect();
@@ -138,7 +137,7 @@ impl<'a> Participant<'a> {
                     (logged, logged_step) = (Instant::now(), next.clone());
                     match (next, voted_for) {
                         (Step::Blocked(why), _) => {
-                            obstacle::log(why, &self.claim, &claims, (&everyone, cluster));
+                            obstacle::log(why, &self.claim, &claims, peers.without_claim(cluster));
                             if self.offer.is_none() {
                                 self.work(Conversion::discard).await?;
                             }

@@ -40,7 +40,8 @@ pub(super) struct Peer {
 #[derive(Clone, Debug)]
 enum Answer {
     NotYet,
-    Silent,
+    /// The URL, and the reason.
+    Silent(String),
     Etcd(String),
     Kvorum(Box<Peer>),
 }
@@ -75,11 +76,27 @@ impl Peers {
     pub(super) fn answering(&self) -> Result<Vec<Peer>, String> {
         let answers = self.answers.borrow();
         let peers = answers.iter().filter_map(|answer| match answer {
-            Answer::NotYet | Answer::Silent => None,
+            Answer::NotYet | Answer::Silent(_) => None,
             Answer::Etcd(url) => Some(Err(url.clone())),
             Answer::Kvorum(peer) => Some(Ok(Peer::clone(peer))),
         });
         peers.collect()
+    }
+
+    /// For the log: each peer that has no claim for `cluster`, with the reason.
+    pub(super) fn without_claim(&self, cluster: ClusterId) -> Vec<String> {
+        let answers = self.answers.borrow();
+        let reasons = answers.iter().filter_map(|answer| match answer {
+            Answer::Silent(reason) => Some(reason.clone()),
+            Answer::Kvorum(peer) if peer.cluster != cluster => {
+                Some(format!("{} belongs to another cluster", peer.url))
+            }
+            Answer::Kvorum(peer) if peer.report.etcd.is_none() => {
+                Some(format!("{} runs without etcd's data", peer.url))
+            }
+            _ => None,
+        });
+        reasons.collect()
     }
 }
 
@@ -95,11 +112,8 @@ async fn ask(url: &str, tls: Option<&tls::Client>) -> Answer {
             (200, Some(cluster), Ok(report)) => {
                 Answer::Kvorum(Box::new(Peer { url: url.to_owned(), cluster, report }))
             }
-            _ => Answer::Silent,
+            _ => Answer::Silent(format!("{url} is starting, or its data cannot be used")),
         },
-        Err(error) => {
-            tracing::debug!(url, error = chain(&error), "a member does not answer");
-            Answer::Silent
-        }
+        Err(error) => Answer::Silent(format!("{url} does not answer: {}", chain(&error))),
     }
 }
