@@ -1,7 +1,7 @@
 //! The id of the cluster's history, as stored in the database: see [`History`].
 
 use store::{Batch, Family, Store, StoreError};
-use types::{HISTORY_ROW, History, HistoryId, Index};
+use types::{HISTORY_LEVEL, HISTORY_ROW, History, HistoryId, Index};
 
 use crate::Machine;
 
@@ -10,13 +10,14 @@ pub fn history(store: &Store) -> Result<Option<History>, StoreError> {
     Ok(store.get(Family::Meta, HISTORY_ROW)?.and_then(|row| History::decode(&row)))
 }
 
-/// The first id in the log counts: a leader may propose one while another is on its way.
+/// Raises the level, and records the id. The first one counts: a leader may propose one while another is on its way.
 pub(crate) fn name(
     store: &Store,
     id: HistoryId,
     index: Index,
     batch: &mut Batch<'_>,
 ) -> Result<(), StoreError> {
+    crate::level::raise(store, HISTORY_LEVEL, batch)?;
     if history(store)?.is_none() {
         batch.put(Family::Meta, HISTORY_ROW, &History::new(id, index, None).encode());
     }

@@ -268,13 +268,12 @@ impl Machine {
         let mut fingerprint = self.fingerprint;
         let mut fingerprints = Vec::new();
         let (mut rows_bytes, mut values_bytes) = (0, 0);
-        // A step that is no command ends the run, because the next one must find its rows in the database.
-        let (mut has_step, mut is_hash_due) = (false, false);
+        let mut is_hash_due = false;
         self.labels.clear();
         for entry in run {
             let is_full =
                 rows_bytes >= RUN_ROWS_BYTES_MAX || values_bytes + batch.bytes() >= RUN_BATCH_BYTES_MAX;
-            if end.is_some_and(|end| writer.revision() >= end) || is_full || has_step {
+            if end.is_some_and(|end| writer.revision() >= end) || is_full || is_hash_due {
                 break;
             }
             if entry.index.0 != position.index.0 + 1 {
@@ -301,8 +300,7 @@ impl Machine {
                     break;
                 }
                 let Step::Command(signed) = step else {
-                    has_step = true;
-                    is_hash_due |= !matches!(step, Step::NameHistory(_));
+                    is_hash_due = true;
                     self.labels.push(None);
                     done.push(executor.control(&step, &self.store, &mut batch)?);
                     continue;

@@ -122,7 +122,7 @@ pub enum Step {
     RaiseLevel(u32),
     /// Makes every member hash its stored content after this entry. Needs level 2.
     CheckHash,
-    /// Gives the history this id, unless it has one. Needs level 3.
+    /// Records that all members support level 3, and gives the history this id unless it has one.
     NameHistory(types::HistoryId),
 }
 

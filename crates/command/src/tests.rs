@@ -292,7 +292,7 @@ fn steps_of_level_2_keep_their_encoding_and_higher_levels_are_refused() {
     let steps = crate::decode_steps(entry.into()).expect("known");
     assert_eq!(steps, [crate::Step::RaiseLevel(2), crate::Step::CheckHash]);
     let id = types::HistoryId(7);
-    assert_eq!(crate::encode_history(id)[..], [13, 0x90, 1, 1, 0xc1, 1, 7, 0, 0, 0, 0, 0, 0, 0]);
+    assert_eq!(crate::encode_history(id)[..], [13, 0xc1, 1, 7, 0, 0, 0, 0, 0, 0, 0, 0x90, 1, 1]);
     assert_eq!(
         crate::decode_steps(crate::encode_history(id)).expect("known"),
         [crate::Step::NameHistory(id)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use apply::{Entry, Machine, Position};
 use bolt::Reader;
-use chronicle::{SnapshotFile, Walk, WalkError, log_files, snapshot_files};
+use chronicle::{LogFile, SnapshotFile, Walk, WalkError, log_files, snapshot_files};
 use snap::ArchiveHead;
 use types::{History, Revision};
 
@@ -96,12 +96,10 @@ impl Archive {
     fn walk(&self, head: &ArchiveHead, history: Option<History>) -> Result<Walk, WalkError> {
         let failed = |source| WalkError::Folder { path: self.folder.clone(), source };
         let id = history.map(|history| history.id);
-        let (logs, snapshots) =
-            (log_files(&self.folder).map_err(failed)?, snapshot_files(&self.folder).map_err(failed)?);
-        if !logs.is_empty()
-            && logs.iter().all(|file| file.history() != id)
-            && snapshots.iter().all(|file| file.history() != id)
-        {
+        let mut found: Vec<_> =
+            log_files(&self.folder).map_err(failed)?.iter().map(LogFile::history).collect();
+        found.extend(snapshot_files(&self.folder).map_err(failed)?.iter().map(SnapshotFile::history));
+        if !found.is_empty() && !found.contains(&id) {
             return Err(failed(io::Error::other(
                 "it has no files of the history that the snapshot is from: specify another snapshot, or leave it out",
             )));

@@ -7,6 +7,9 @@ use std::fmt;
 
 use crate::Index;
 
+/// From this level on, the history has an id. One entry raises the cluster to it and gives the id.
+pub const HISTORY_LEVEL: u32 = 3;
+
 /// The key of the database row with the [`History`]. A restored cluster does not inherit it.
 pub const HISTORY_ROW: &[u8] = b"apply/history";
 

@@ -21,7 +21,7 @@ mod watch;
 
 pub use auth::{Access, AuthChange, AuthDone, AuthRefusal, Author, Identity, Permission, ROOT};
 pub use event::{Event, EventKind};
-pub use history::{HISTORY_ROW, History, HistoryId};
+pub use history::{HISTORY_LEVEL, HISTORY_ROW, History, HistoryId};
 pub use id::{ClusterId, LeaseId, MemberId};
 pub use key::{Key, KeyRange, RangeEnd};
 pub use kv::{

@@ -30,6 +30,8 @@ use crate::tasks::disk_monitor::spare_bytes;
 const ROUND: Duration = Duration::from_millis(500);
 /// The pause after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a single member waits for its history's id, which takes moments, rather than write its first snapshot twice.
+const HISTORY_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Bytes between two syncs. Syncing everything at once would delay the syncs of the log.
 const SYNC_BYTES: usize = 8 << 20;
 /// Snapshots are deleted for a newer one that does not fit otherwise, but not the newest ones.
@@ -142,6 +144,10 @@ impl SnapshotWriter {
             return Ok(());
         }
         let owner = self.owner().map_err(|error| error.to_string())?;
+        let is_alone = self.core.state.load().members.list().len() == 1;
+        if owner.history.is_provisional() && is_alone && shared.age() < HISTORY_WAIT_MAX {
+            return Ok(());
+        }
         if last.history != Some(owner.history.id) {
             *last = LastSnapshot { saved_at: None, history: Some(owner.history.id) };
             self.remove_halves(owner);

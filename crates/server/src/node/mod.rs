@@ -73,8 +73,7 @@ impl Node {
         self.propose_now(command.encode_by(&Author::Member), kind, ticket);
     }
 
-    /// Like [`Self::propose_background`], for what is already encoded.
-    pub(crate) fn propose_now(&self, data: bytes::Bytes, kind: Kind, ticket: WriteTicket) {
+    fn propose_now(&self, data: bytes::Bytes, kind: Kind, ticket: WriteTicket) {
         match self.driver.queue_proposal(data, kind, ticket) {
             Ok(true) => self.driver.step(),
             Ok(false) => {}

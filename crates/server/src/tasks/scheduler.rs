@@ -1,6 +1,6 @@
-//! Work that depends on the time. On the leader: removing expired v2 nodes, raising the cluster's level, giving its history an
-//! id, comparing the members regularly, and compacting old history. On every member: publishing its name and URLs, comparing its
-//! data after the start, and stopping after it was removed.
+//! Work that depends on the time. On the leader: removing expired v2 nodes, raising the cluster's level, comparing the
+//! members regularly, and compacting old history. On every member: publishing its name and URLs, comparing its data after the start, and
+//! stopping after it was removed.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use stdx::Clock;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 use types::v2::{Timestamp, Write};
-use types::{HistoryId, LEVEL, MemberId, MemberRecord, Revision};
+use types::{LEVEL, MemberId, MemberRecord, Revision};
 
 use crate::node::Node;
 use crate::raft::job::BackgroundJob;
@@ -34,9 +34,6 @@ const ROUND_BEFORE: Duration = Duration::from_millis(10);
 const PROPOSE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a removed member keeps running, as in etcd: the others learn from it that its removal is committed.
 const REMOVAL_GRACE: Duration = Duration::from_secs(1);
-
-/// From this level on, the history has an id.
-const HISTORY_LEVEL: u32 = 3;
 
 /// The configuration of the timekeeper.
 pub(crate) struct Duties {
@@ -67,17 +64,15 @@ pub(crate) fn run(core: &Node, duties: &Duties, stop: &Mailbox<()>) {
         departed: None,
         compared: None,
         stepped: None,
-        naming: None,
     };
     let mut nothing = Vec::new();
     let mut next = Instant::now();
     while stop.take(&mut nothing, Some(next)) {
         let is_known = keeper.publish();
-        let mut due_in = keeper.expire().min(keeper.forget());
+        let due_in = keeper.expire().min(keeper.forget());
         keeper.leave();
         if is_known {
             keeper.upgrade_or_hash();
-            due_in = due_in.min(keeper.name_history());
             keeper.compare();
         }
         next = Instant::now() + due_in.min(if is_known { ROUND } else { ROUND_BEFORE });
@@ -101,7 +96,6 @@ struct Keeper<'a> {
     compared: Option<Instant>,
     // When a higher level or a hash check was last asked for.
     stepped: Option<Instant>,
-    naming: Option<Proposed>,
 }
 
 impl Keeper<'_> {
@@ -155,26 +149,6 @@ impl Keeper<'_> {
             core.propose_step(command::encode_hash_check());
             self.stepped = Some(Instant::now());
         }
-    }
-
-    /// On the leader, gives the history a random id if it has none. Returns when to check again.
-    fn name_history(&mut self) -> Duration {
-        let replicated = self.core.state.load();
-        if !self.core.shared.confirmed() || !matches!(apply::history(&replicated.store), Ok(None)) {
-            return Duration::MAX;
-        }
-        if replicated.level() < HISTORY_LEVEL {
-            // If the level is being raised, the id follows at once, so that few backups have a provisional one.
-            let is_raising = self.stepped.is_some_and(|at| at.elapsed() < ROUND);
-            return if is_raising { ROUND_BEFORE } else { Duration::MAX };
-        }
-        if !is_under_way(&mut self.naming) {
-            let (reply, outcome) = oneshot::channel();
-            let step = command::encode_history(HistoryId(rand::random()));
-            self.core.propose_now(step, Kind::Normal, WriteTicket::watched(reply));
-            self.naming = Some((Instant::now(), outcome));
-        }
-        Duration::MAX
     }
 
     /// Starts comparisons: of this member once there is a leader, and regularly of all while it is the leader.

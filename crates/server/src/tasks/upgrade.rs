@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use types::{FIRST_LEVEL, Index, LEVEL, MemberId};
+use types::{FIRST_LEVEL, HISTORY_LEVEL, HistoryId, Index, LEVEL, MemberId};
 
 use crate::config::VERSION;
 use crate::node::Node;
@@ -39,7 +39,11 @@ pub(crate) async fn negotiate(core: &Node, me: MemberId) {
             { "cluster-level" } = level,
             "all members support a higher level; raising the cluster's"
         );
-        core.propose_step(command::encode_level(level));
+        core.propose_step(if replicated.level() < HISTORY_LEVEL && level >= HISTORY_LEVEL {
+            command::encode_history(HistoryId(rand::random()))
+        } else {
+            command::encode_level(level)
+        });
     }
 }
 

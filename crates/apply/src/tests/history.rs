@@ -1,0 +1,48 @@
+//! Tests the id of a history, and what a restore makes of the old log's traces.
+
+use command::Checkpoint;
+use types::{History, HistoryId};
+
+use super::*;
+
+fn apply_encoded(machine: &mut Machine, steps: &[Bytes]) {
+    let entry = |(index, data): (u64, &Bytes)| Entry {
+        index: Index(index),
+        term: Term(2),
+        data: data.clone(),
+        awaited: vec![],
+    };
+    let entries: Vec<Entry> = (machine.position().index.0 + 1..).zip(steps).map(entry).collect();
+    machine.replay(&entries, None).expect("applied");
+}
+
+#[test]
+fn first_id_counts_even_in_one_run() {
+    let mut machine = founded("/history", &Options::in_memory());
+    apply_encoded(&mut machine, &[7, 8].map(|id| command::encode_history(HistoryId(id))));
+    assert_eq!(history(machine.store()).expect("read"), Some(History::new(HistoryId(7), Index(2), None)));
+    assert_eq!(cluster_level(machine.store()).expect("read"), 3);
+}
+
+#[test]
+fn restored_members_agree_whatever_the_indexes_and_checkpoints_of_their_leases() {
+    let (id, position) = (LeaseId(5), Position { index: Index(2), term: Term(9) });
+    let restored = |commands: &[Command]| {
+        let mut machine = founded("/rebase", &Options::in_memory());
+        apply(&mut machine, commands);
+        apply_encoded(&mut machine, &[command::encode_history(HistoryId(7))]);
+        let store = Arc::clone(machine.store());
+        machine.rebase(position).expect("written");
+        let mut machine = Machine::open(Arc::clone(&store)).expect("open");
+        assert_eq!((machine.position(), history(&store).expect("read")), (position, None));
+        let remaining = machine.leases().get(id).expect("kept").remaining;
+        apply_encoded(&mut machine, &[command::encode_level(3)]);
+        let content = content_hash(&store.moment(), &mut || true).expect("read");
+        (remaining, (restore_hash(&store).expect("read"), content, machine.fingerprints().newest()))
+    };
+    let grant = |ttl| Command::GrantLease { id, ttl };
+    let checkpoint = Command::CheckpointLeases(vec![Checkpoint { id, born: Index(3), remaining: 30 }]);
+    let (_, hashes) = restored(&[grant(60)]);
+    assert_eq!(restored(&[delete(), grant(60), checkpoint]), (30, hashes));
+    assert_ne!(restored(&[grant(61)]).1.0, hashes.0);
+}
