@@ -90,7 +90,7 @@ lint:
 	echo 'lint: format'
 	cargo fmt --all --check
 	echo 'lint: scripts'
-	shellcheck .ci/{kubernetes,package,prepare,released,rocksdb,run,test} tests/fixtures/write
+	shellcheck .ci/{kubernetes,package,prepare,released,rocksdb,run,test} tests/fixtures/{common.sh,write,write-conversions}
 	echo 'lint: console'
 	npm run --silent --prefix gateway/console lint
 	echo 'lint: clippy'

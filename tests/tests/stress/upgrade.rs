@@ -1,4 +1,4 @@
-//! A rolling upgrade from the last release, which `.ci/released` builds.
+//! A rolling upgrade from each release, which `.ci/released` builds.
 
 use std::fs;
 use std::process::Command;
@@ -16,37 +16,63 @@ const LONG: Duration = Duration::from_mins(1);
 /// Checked operations between two steps.
 const OPERATIONS: u64 = 2_000;
 
-fn released() -> anyhow::Result<Program> {
-    let built = Command::new(root().join(".ci/released")).output()?;
+fn released(commit: &str) -> anyhow::Result<Program> {
+    let built = Command::new(root().join(".ci/released")).arg(commit).output()?;
     ensure!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
     Ok(Program { path: String::from_utf8(built.stdout)?.trim().into(), flavor: Flavor::Kvorum })
 }
 
 #[test]
-fn rolling_upgrade_with_a_rollback_loses_nothing() -> anyhow::Result<()> {
-    let (old, new) = (released()?, Program::kvorum()?);
-    let settings = Settings::new(&old, 3).on_disk().flags(&["--bcrypt-cost=4", "--corrupt-check-time=1s"]);
+fn rolling_upgrade_from_0_1_with_a_rollback_loses_nothing() -> anyhow::Result<()> {
+    upgrade_from("1ba3b85", "kvorum 1\n")
+}
+
+#[test]
+fn rolling_upgrade_from_0_2_with_a_rollback_loses_nothing() -> anyhow::Result<()> {
+    upgrade_from("ac9e4cb", "kvorum 2\n")
+}
+
+fn upgrade_from(commit: &str, old_format: &str) -> anyhow::Result<()> {
+    let (old, new) = (released(commit)?, Program::kvorum()?);
+    let backups = tempfile::tempdir()?;
+    let archive = format!("--archive-dir={}", backups.path().join("archive").display());
+    let settings =
+        Settings::new(&old, 3).on_disk().flags(&["--bcrypt-cost=4", "--corrupt-check-time=1s", &archive]);
     let mut cluster = Cluster::start(&settings)?;
     let format = |cluster: &Cluster, number| {
         fs::read_to_string(cluster.member(number).data_dir().join("member/format"))
     };
+    let wait_for_format = |cluster: &Cluster, wanted: &str| {
+        let has_it = |number| format(cluster, number).is_ok_and(|format| format == wanted);
+        until(LONG, || (0..3).all(has_it).then_some(())).context("the level is not raised")
+    };
+    // Restores what the members have archived, whichever versions they run. It must reach a write from before.
+    let ensure_restorable = |cluster: &Cluster| {
+        let said = cluster.etcdctl(&[1], &["--user=root:secret", "put", "marker", "x", "-w", "json"])?;
+        let wanted = serde_json::from_str::<serde_json::Value>(&said)?["header"]["revision"].clone();
+        let target = format!("--data-dir={}", backups.path().join(wanted.to_string()).display());
+        let restore =
+            || kvorumctl(&["snapshot", "restore", &archive, &format!("--to-revision={wanted}"), &target]);
+        until(LONG, || restore().ok()).map_or_else(restore, Ok)
+    };
+    wait_for_format(&cluster, old_format)?;
     // The old version can answer from an old state after its start, so nobody reads at single members.
     let load = Load::start(&cluster, 1, false)?;
     for (number, program) in [(0, &new), (1, &new), (0, &old), (0, &new), (2, &new)] {
         load.wait_more(OPERATIONS)?;
-        ensure!(format(&cluster, 1)? == "kvorum 1\n", "the level was raised while an old member ran");
+        ensure!(format(&cluster, 1)? == old_format, "the level was raised while an old member ran");
+        ensure_restorable(&cluster)?;
         cluster.member_mut(number).terminate()?;
         cluster.member_mut(number).set_program(program);
         cluster.restart(number)?;
     }
-    let is_raised =
-        || (0..3).all(|number| format(&cluster, number).is_ok_and(|format| format == "kvorum 2\n"));
-    until(LONG, || is_raised().then_some(())).context("the level is not raised")?;
+    wait_for_format(&cluster, "kvorum 3\n")?;
     load.wait_more(OPERATIONS)?;
+    ensure_restorable(&cluster)?;
     let doctor =
         kvorumctl(&["--endpoints", &cluster.member(0).setup.client_url(), "--user=root:secret", "doctor"]);
     let doctor = doctor.unwrap_or_else(|warnings| warnings.to_string());
-    ensure!(doctor.contains("supports level 2; the cluster is at level 2"), "{doctor}");
+    ensure!(doctor.contains("supports level 3; the cluster is at level 3"), "{doctor}");
 
     // From now on the old version refuses the data.
     cluster.member_mut(2).terminate()?;

@@ -24,21 +24,21 @@ fn start(folder: &TempDir, flags: &[&str]) -> anyhow::Result<Cluster> {
 }
 
 /// The value of one of the member's metrics.
-fn metric(cluster: &Cluster, name: &str) -> Option<f64> {
+pub(super) fn metric(cluster: &Cluster, name: &str) -> Option<f64> {
     let request = http1::request("GET", "/metrics", &[], None);
     let text = http1::exchange(cluster.member(0).address(), &request, PATIENCE).ok()?.body_text();
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }
 
 /// Waits until everything that was applied is in the archive.
-fn wait_archived(cluster: &Cluster) -> anyhow::Result<()> {
+pub(super) fn wait_archived(cluster: &Cluster) -> anyhow::Result<()> {
     let applied = metric(cluster, "etcd_server_proposals_applied_total").context("applied")?;
     let archived = || metric(cluster, "kvorum_archive_index").filter(|archived| *archived >= applied);
     until(PATIENCE, archived).map(drop).context("the archive does not catch up")
 }
 
 /// The files with this extension, sorted by name.
-fn named(folder: &Path, end: &str) -> anyhow::Result<Vec<PathBuf>> {
+pub(super) fn named(folder: &Path, end: &str) -> anyhow::Result<Vec<PathBuf>> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(folder)? {
         paths.push(entry?.path());
@@ -131,7 +131,7 @@ pub(crate) fn restored(words: &[&str]) -> anyhow::Result<Cluster> {
 }
 
 /// Checks that a restore with these arguments fails for this reason, and leaves no files behind.
-fn ensure_refused(folder: &TempDir, words: &[&str], reason: &str) -> anyhow::Result<()> {
+pub(super) fn ensure_refused(folder: &TempDir, words: &[&str], reason: &str) -> anyhow::Result<()> {
     let target = folder.path().join("refused").to_string_lossy().into_owned();
     let refused = kvorumctl(&[&["snapshot", "restore"], words, &["--data-dir", &target]].concat());
     let refused = refused.err().with_context(|| format!("{words:?} is not refused"))?.to_string();

@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use crate::snapshots::state::{ROOT, ctl, grow, hash, ids, image, is_guarded, wait_equal};
 
 /// Runs `snapshot restore` for this member, like an operator.
-fn restore(cluster: &Cluster, number: usize, file: &Path, token: &str) -> anyhow::Result<()> {
+pub(super) fn restore(cluster: &Cluster, number: usize, file: &Path, token: &str) -> anyhow::Result<()> {
     let member = cluster.member(number);
     let (setup, folder) = (&member.setup, member.data_dir());
     ::tests::etcdctl::kvorumctl(&[

@@ -3,7 +3,9 @@
 
 mod by_itself;
 mod disaster;
+mod histories;
 mod refused;
 mod running;
+mod separate;
 mod state;
 mod verified;

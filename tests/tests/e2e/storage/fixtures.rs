@@ -1,34 +1,55 @@
 //! What released versions wrote still opens whole. `tests/fixtures/README.md` describes the files.
 
 use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
 use std::process::Command;
 
+use ::tests::cluster::Settings;
 use ::tests::etcdctl::kvorumctl;
 use ::tests::v2::V2;
-use ::tests::{Cluster, root};
-use anyhow::ensure;
+use ::tests::{Cluster, Program, root, until};
+use anyhow::{Context, ensure};
 
-use super::{LONG, refusal, single};
+use super::{LONG, checksums, refusal, single};
 
-/// A member that is not started yet, with the files of one format in its folder.
-fn with_files(format: u32) -> anyhow::Result<Cluster> {
-    let cluster = single()?;
-    let archive = root().join(format!("tests/fixtures/format-{format}.tar.gz"));
+/// The fixtures that have only the first kinds of data and directories.
+const SMALL: [&str; 2] = ["format-1", "format-2"];
+/// Those with all that `write` creates today.
+const FULL: [&str; 2] = ["format-2-ac9e4cb", "format-3"];
+/// Where the conversions have ended.
+const STEPS: [&str; 4] = ["converted", "amid-conversion", "before-exchange", "after-exchange"];
+
+/// Unpacks a fixture into `folder`. `options` are for tar.
+fn unpack(fixture: &str, folder: &Path, options: &[&str]) -> anyhow::Result<()> {
+    let archive = root().join(format!("tests/fixtures/{fixture}.tar.gz"));
     let mut tar = Command::new("tar");
     ensure!(
         tar.args(["--no-same-owner", "-xzf"])
             .arg(archive)
-            .current_dir(cluster.member(0).folder())
+            .args(options)
+            .current_dir(folder)
             .status()?
             .success()
     );
+    Ok(())
+}
+
+/// A member that is not started yet, with the files of a fixture in its folder.
+fn with_files(fixture: &str) -> anyhow::Result<Cluster> {
+    let cluster = single()?;
+    unpack(fixture, cluster.member(0).folder(), &[])?;
     Ok(cluster)
 }
 
 fn start_and_check(cluster: &mut Cluster, flags: &[&str], last: Option<&str>) -> anyhow::Result<()> {
     let refused = refusal(cluster, flags)?;
     ensure!(refused.is_none(), "{flags:?}: {refused:?}");
-    let ctl = |words: &[&str]| cluster.etcdctl(&[0], words);
+    check(cluster, 0, last).with_context(|| format!("{flags:?}"))
+}
+
+fn check(cluster: &Cluster, number: usize, last: Option<&str>) -> anyhow::Result<()> {
+    let ctl = |words: &[&str]| cluster.etcdctl(&[number], words);
     ensure!(
         ctl(&["get", "a", "--rev=3"])? == "a\n2\n" && ctl(&["get", "a", "--rev=2"]).is_err(),
         "the history"
@@ -36,10 +57,29 @@ fn start_and_check(cluster: &mut Cluster, flags: &[&str], last: Option<&str>) ->
     ensure!(ctl(&["get", "a"])? == "a\n3\n" && ctl(&["get", "deleted"])?.is_empty(), "the keys");
     ensure!(ctl(&["lease", "timetolive", "2a", "--keys"])?.contains("[leased]"), "the lease");
     ensure!(ctl(&["user", "get", "ana"])?.contains("reader"), "the user");
-    ensure!(cluster.member(0).client()?.get("last")?.as_deref() == last, "{flags:?}: the last write");
+    ensure!(cluster.member(number).client()?.get("last")?.as_deref() == last, "the last write");
     ensure!(
-        V2::new(&[cluster.member(0).address()], LONG).insist("GET", "/dir/node", &[])?.node("value") == "v2"
+        V2::new(&[cluster.member(number).address()], LONG).insist("GET", "/dir/node", &[])?.node("value")
+            == "v2"
     );
+    Ok(())
+}
+
+/// Checks the data that the [`SMALL`] fixtures lack.
+fn check_rest(cluster: &Cluster, number: usize) -> anyhow::Result<()> {
+    let (ctl, address) =
+        (|words: &[&str]| cluster.etcdctl(&[number], words), cluster.member(number).address());
+    assert_eq!(ctl(&["get", "--prefix", "txn/"])?, "txn/1\none\ntxn/2\ntwo\n");
+    ensure!(
+        ctl(&["get", "revoked"])?.is_empty() && !ctl(&["lease", "list"])?.contains("2b"),
+        "the revoked lease"
+    );
+    ensure!(ctl(&["role", "get", "reader"])?.contains("txn/"), "the permission");
+    let expiring = V2::new(&[address], LONG).insist("GET", "/expiring", &[])?;
+    ensure!(expiring.node("ttl").as_i64() > Some(0), "{expiring:?}");
+    let request = ::tests::http1::request("GET", "/v2/auth/users/bo", &[], None);
+    let user = ::tests::http1::exchange(address, &request, LONG)?.body_text();
+    ensure!(user.contains("/dir/*"), "the v2 user: {user}");
     Ok(())
 }
 
@@ -57,8 +97,8 @@ fn restore(cluster: &Cluster, source: &[&str], into: &str) -> anyhow::Result<()>
 
 #[test]
 fn files_of_every_format_open_whole() -> anyhow::Result<()> {
-    for format in [1, 2] {
-        let mut cluster = with_files(format)?;
+    for fixture in SMALL.into_iter().chain(FULL) {
+        let mut cluster = with_files(fixture)?;
         let folder = cluster.member(0).folder().to_owned();
         let path = |name: &str| folder.join(name).display().to_string();
         restore(&cluster, &[&path("snapshot.db")], "from-snapshot")?;
@@ -72,6 +112,9 @@ fn files_of_every_format_open_whole() -> anyhow::Result<()> {
             // The second start reads what this version has made of it.
             for _ in 0..2 {
                 start_and_check(&mut cluster, flags, last)?;
+                if FULL.contains(&fixture) {
+                    check_rest(&cluster, 0)?;
+                }
                 cluster.member_mut(0).terminate()?;
             }
         }
@@ -84,8 +127,152 @@ fn files_of_every_format_open_whole() -> anyhow::Result<()> {
 }
 
 #[test]
+fn restored_forced_bridged_and_guarded_directories_open_whole() -> anyhow::Result<()> {
+    for fixture in FULL {
+        let mut cluster = with_files(fixture)?;
+        let archive = cluster.member(0).folder().join("forced-archive");
+        restore(&cluster, &["--archive-dir", &archive.to_string_lossy()], "from-forced")?;
+        for (flags, last) in [
+            (&["--data-dir=restored"][..], Some("write")),
+            (&["--data-dir=restored-unused"], None),
+            (&["--data-dir=forced"], Some("write")),
+            (&["--data-dir=from-forced"], Some("write")),
+            (&["--data-dir=bridged", "--v2-bridge-prefix=/v2"], Some("write")),
+        ] {
+            start_and_check(&mut cluster, flags, last)?;
+            check_rest(&cluster, 0)?;
+            cluster.member_mut(0).terminate()?;
+        }
+        // With its alarm, it is never healthy.
+        cluster.member_mut(0).setup.flags = vec!["--data-dir=guarded".to_owned()];
+        cluster.spawn(0)?;
+        let as_root = |words: &[&str]| cluster.etcdctl(&[0], &[&["--user=root:secret"], words].concat());
+        let alarms = until(LONG, || as_root(&["alarm", "list"]).ok()).context("it does not serve")?;
+        assert_eq!(alarms.trim(), "memberID:7 alarm:NOSPACE");
+        assert_eq!(as_root(&["member", "list"])?.lines().count(), 1);
+        assert_eq!(as_root(&["get", "last"])?, "last\nwrite\n");
+        ensure!(cluster.etcdctl(&[0], &["get", "last"]).is_err(), "authentication is disabled");
+        cluster.done()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn automatic_snapshots_of_every_format_continue_with_their_archive() -> anyhow::Result<()> {
+    for fixture in FULL {
+        let mut cluster = with_files(fixture)?;
+        let folder = cluster.member(0).folder().to_owned();
+        let (snapshots, archive) = (folder.join("scheduled-snapshots"), folder.join("scheduled-archive"));
+        let names: Vec<_> = checksums(&snapshots)?.into_keys().collect();
+        ensure!(names.len() > 1, "{names:?}");
+        for name in names {
+            let (snapshot, into) = (snapshots.join(&name), format!("from-{}", name.display()));
+            restore(
+                &cluster,
+                &[&snapshot.to_string_lossy(), "--archive-dir", &archive.to_string_lossy()],
+                &into,
+            )?;
+            start_and_check(&mut cluster, &[&format!("--data-dir={into}")], Some("write"))?;
+            check_rest(&cluster, 0)?;
+            cluster.member_mut(0).terminate()?;
+        }
+        cluster.done()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn upgraded_member_keeps_the_backups_without_a_history() -> anyhow::Result<()> {
+    for fixture in ["format-1", "format-2-ac9e4cb"] {
+        let mut cluster = with_files(fixture)?;
+        let archive = cluster.member(0).folder().join("archive");
+        let old = checksums(&archive)?;
+        let flags =
+            ["--data-dir=killed", "--archive-dir=archive", "--snapshot-every=1s", "--snapshot-keep=1"];
+        start_and_check(&mut cluster, &flags, Some("write"))?;
+        let revision = cluster.member(0).client()?.put("last", "upgraded")? - 1;
+        let is_pruned = || cluster.member(0).log().matches("wrote an automatic snapshot").nth(3).map(drop);
+        until(LONG, is_pruned).context("no snapshots are written")?;
+        cluster.member(0).wait_logged(&["removed a file that is older"])?;
+        cluster.member(0).client()?.put("last", "archived")?;
+        cluster.member_mut(0).terminate()?;
+        let now = checksums(&archive)?;
+        ensure!(old.iter().all(|(name, sum)| now.get(name) == Some(sum)), "{old:?} became {now:?}");
+
+        let from = format!("--archive-dir={}", archive.display());
+        restore(&cluster, &[&from], "all")?;
+        restore(&cluster, &[&from, &format!("--to-revision={}", revision - 1)], "earlier")?;
+        for (flag, last) in [("--data-dir=all", Some("archived")), ("--data-dir=earlier", None)] {
+            ensure!(refusal(&mut cluster, &[flag])?.is_none());
+            assert_eq!(cluster.member(0).client()?.get("last")?.as_deref(), last);
+            assert_eq!(cluster.member(0).client()?.get("a")?.as_deref(), Some("3"));
+            cluster.member_mut(0).terminate()?;
+        }
+        cluster.done()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn single_members_finish_a_conversion_of_the_last_release() -> anyhow::Result<()> {
+    for (layout, flags) in [("plain", &[][..]), ("wal-dir", &["--wal-dir=wal"])] {
+        for step in STEPS {
+            let mut cluster = single()?;
+            let (folder, case) = (cluster.member(0).folder(), format!("{layout}-{step}"));
+            // The links to the log must lead to where it is now.
+            let relink = format!("--transform=s,^/srv/{case},{},RH", folder.display());
+            let unwrap = format!("--transform=s,^{case},.,S");
+            unpack("conversions-ac9e4cb", folder, &["--absolute-names", &relink, &unwrap, &case])?;
+            for _ in 0..2 {
+                start_and_check(&mut cluster, flags, Some("write")).context(case.clone())?;
+                check_rest(&cluster, 0)?;
+                cluster.member_mut(0).terminate()?;
+            }
+            cluster.done()?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn three_members_finish_a_conversion_of_the_last_release() -> anyhow::Result<()> {
+    for step in STEPS {
+        let mut cluster = Cluster::prepare(&Settings::new(&Program::kvorum()?, 3))?;
+        for number in 0..3 {
+            let folder = cluster.member(number).folder();
+            unpack(
+                "conversions-ac9e4cb",
+                folder,
+                &["--strip-components=1", &format!("three-{step}/m{number}")],
+            )?;
+            for other in cluster.others(number) {
+                let socket = format!("m{other}:2380");
+                symlink(cluster.member(other).folder().join(&socket), folder.join(&socket))?;
+            }
+            cluster.member_mut(number).setup.flags = vec![
+                format!("--name=m{number}"),
+                format!("--data-dir=m{number}"),
+                format!("--listen-peer-urls=unix://m{number}:2380"),
+                format!("--initial-advertise-peer-urls=unix://m{number}:2380"),
+                "--initial-cluster=m0=unix://m0:2380,m1=unix://m1:2380,m2=unix://m2:2380".to_owned(),
+            ];
+        }
+        for _ in 0..2 {
+            cluster.start_all().context(step)?;
+            for number in 0..3 {
+                check(&cluster, number, Some("write")).context(step)?;
+                check_rest(&cluster, number)?;
+            }
+            (0..3).try_for_each(|number| cluster.member_mut(number).kill())?;
+        }
+        cluster.done()?;
+    }
+    Ok(())
+}
+
+#[test]
 fn snapshot_of_a_newer_format_is_refused() -> anyhow::Result<()> {
-    let cluster = with_files(1)?;
+    let cluster = with_files("format-1")?;
     let path = cluster.member(0).folder().join("snapshot.db");
     let mut bytes = fs::read(&path)?;
     let head = bytes.windows(9).rposition(|row| row == b"h\0\0\0\0\0\0\0\x01").expect("the header row");

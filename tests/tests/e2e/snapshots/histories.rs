@@ -1,0 +1,203 @@
+//! Backups of several histories in one directory: none deletes, replaces or continues the files of another.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use ::tests::cluster::Settings;
+use ::tests::{Cluster, Program, until};
+use anyhow::{Context, ensure};
+use tempfile::TempDir;
+
+use super::by_itself::{ensure_refused, metric, named, restored, wait_archived};
+use super::disaster::restore;
+
+const LONG: Duration = Duration::from_mins(1);
+
+/// Members that are not started yet. They share one archive, and keep two snapshots each.
+fn prepare(archive: &TempDir, size: usize, every: &str) -> anyhow::Result<Cluster> {
+    let flags = [&archive_flag(archive), &format!("--snapshot-every={every}"), "--snapshot-keep=2"];
+    Cluster::prepare(&Settings::new(&Program::kvorum()?, size).flags(&flags))
+}
+
+fn archive_flag(archive: &TempDir) -> String {
+    format!("--archive-dir={}", archive.path().display())
+}
+
+/// Waits until the first member has written more snapshots than it keeps, and has archived everything.
+fn wait_pruned(cluster: &Cluster) -> anyhow::Result<()> {
+    let saved = || metric(cluster, "kvorum_snapshots_saved_total").unwrap_or_default();
+    let before = saved();
+    until(LONG, || (saved() >= before + 4.0).then_some(())).context("no snapshots are written")?;
+    wait_archived(cluster)
+}
+
+fn stop(cluster: &mut Cluster, members: &[usize]) -> anyhow::Result<()> {
+    members.iter().try_for_each(|number| cluster.member_mut(*number).terminate().map(drop))
+}
+
+fn contents(folder: &Path) -> anyhow::Result<BTreeMap<PathBuf, Vec<u8>>> {
+    named(folder, "")?.into_iter().map(|path| Ok((path.clone(), fs::read(path)?))).collect()
+}
+
+fn ensure_unchanged(files: &BTreeMap<PathBuf, Vec<u8>>) -> anyhow::Result<()> {
+    for (path, content) in files {
+        ensure!(fs::read(path).is_ok_and(|now| now == *content), "{} was deleted or changed", path.display());
+    }
+    Ok(())
+}
+
+/// The keys after a restore with these arguments.
+fn restored_keys(words: &[&str]) -> anyhow::Result<Vec<String>> {
+    let copy = restored(words)?;
+    let keys = copy.member(0).client()?.list("/")?.kvs;
+    copy.done()?;
+    Ok(keys.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect())
+}
+
+/// The last field of a file name.
+fn history_of(path: &Path) -> Option<&str> {
+    path.file_stem()?.to_str()?.rsplit('-').next()
+}
+
+/// Of three members, two never raise the level, so their ids stay provisional.
+#[test]
+fn members_that_start_again_empty_keep_the_old_backups() -> anyhow::Result<()> {
+    for (size, running) in [(1, &[0][..]), (3, &[0, 1])] {
+        let archive = tempfile::tempdir()?;
+        let mut cluster = prepare(&archive, size, "1s")?;
+        let mut live = |key: &str| {
+            running.iter().try_for_each(|number| cluster.member(*number).wipe())?;
+            running.iter().try_for_each(|number| cluster.spawn(*number))?;
+            running.iter().try_for_each(|number| cluster.member_mut(*number).wait_ready())?;
+            cluster.member(0).client()?.put(key, "1")?;
+            wait_pruned(&cluster)?;
+            // The second life gets further than the first.
+            for number in 0..key.len() * 2 {
+                cluster.member(0).client()?.put("counter", &number.to_string())?;
+            }
+            stop(&mut cluster, running)
+        };
+        live("/old")?;
+        let (old_files, old) = (contents(archive.path())?, named(archive.path(), ".db")?);
+        live("/after-the-loss")?;
+        ensure_unchanged(&old_files)?;
+        let mut new = named(archive.path(), ".db")?;
+        new.retain(|path| !old.contains(path));
+        ensure!(new.len() <= 3 * running.len(), "the new history does not delete its own: {new:?}");
+
+        let flag = archive_flag(&archive);
+        for (snapshots, key) in [(&old, "/old"), (&new, "/after-the-loss")] {
+            let snapshot = snapshots.last().context("a snapshot")?.to_string_lossy();
+            assert_eq!(restored_keys(&[&snapshot, &flag])?, [key]);
+        }
+        if size == 1 {
+            cluster.member(0).wait_logged(&["found snapshots of another history"])?;
+            ensure_refused(&archive, &[&flag], "several clusters or histories: specify one")?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn each_restore_of_one_snapshot_begins_another_history() -> anyhow::Result<()> {
+    let archive = tempfile::tempdir()?;
+    let mut cluster = prepare(&archive, 1, "1s")?;
+    cluster.start_all()?;
+    cluster.member(0).client()?.put("/saved", "1")?;
+    let (file, token) = (cluster.folder().join("saved.db"), cluster.member(0).setup.token.clone());
+    cluster.etcdctl(&[0], &["snapshot", "save", &file.to_string_lossy()])?;
+    cluster.member(0).client()?.put("/original", "1")?;
+    for key in ["/first", "/second"] {
+        stop(&mut cluster, &[0])?;
+        let files = contents(archive.path())?;
+        cluster.member(0).wipe()?;
+        restore(&cluster, 0, &file, &token)?;
+        cluster.restart(0)?;
+        cluster.member(0).client()?.put(key, "1")?;
+        wait_pruned(&cluster)?;
+        ensure_unchanged(&files)?;
+    }
+    stop(&mut cluster, &[0])?;
+    let flag = archive_flag(&archive);
+    assert_eq!(restored_keys(&[&file.to_string_lossy(), &flag])?, ["/original", "/saved"]);
+
+    // With the files of a single history, no snapshot needs to be named, and that of another one is refused.
+    let newest = named(archive.path(), ".db")?
+        .into_iter()
+        .max_by_key(|path| path.metadata().and_then(|file| file.modified()).ok());
+    let newest = newest.context("a snapshot")?;
+    for path in named(archive.path(), "")?.iter().filter(|path| history_of(path) != history_of(&newest)) {
+        fs::remove_file(path)?;
+    }
+    assert_eq!(restored_keys(&[&flag])?, ["/saved", "/second"]);
+    ensure_refused(
+        &archive,
+        &[&file.to_string_lossy(), &flag],
+        "no files of the history that the snapshot is from",
+    )
+}
+
+#[test]
+fn a_forced_copy_of_a_directory_keeps_the_backups_of_the_original() -> anyhow::Result<()> {
+    let archive = tempfile::tempdir()?;
+    let mut cluster = prepare(&archive, 1, "1s")?;
+    cluster.start_all()?;
+    cluster.member(0).client()?.put("/before", "1")?;
+    wait_pruned(&cluster)?;
+    stop(&mut cluster, &[0])?;
+    let (data, copy) = (cluster.member(0).data_dir(), cluster.folder().join("copy"));
+    ensure!(std::process::Command::new("cp").arg("-a").args([&data, &copy]).status()?.success());
+    cluster.restart(0)?;
+    cluster.member(0).client()?.put("/lost", "1")?;
+    stop(&mut cluster, &[0])?;
+    let files = contents(archive.path())?;
+
+    cluster.member(0).wipe()?;
+    fs::rename(copy, data)?;
+    cluster.member_mut(0).setup.flags.push("--force-new-cluster".to_owned());
+    cluster.restart(0)?;
+    cluster.member(0).client()?.put("/after", "1")?;
+    wait_pruned(&cluster)?;
+    stop(&mut cluster, &[0])?;
+    ensure_unchanged(&files)?;
+    assert_eq!(restored_keys(&[&archive_flag(&archive)])?, ["/after", "/before"]);
+    Ok(())
+}
+
+#[test]
+fn archive_continues_from_provisional_ids_to_the_shared_one() -> anyhow::Result<()> {
+    let archive = tempfile::tempdir()?;
+    let flag = archive_flag(&archive);
+    let mut cluster = prepare(&archive, 3, "1h")?;
+    let snapshots =
+        |count| until(LONG, || named(archive.path(), ".db").ok().filter(|all| all.len() >= count));
+    cluster.spawn(1)?;
+    cluster.restart(0)?;
+    let provisional = snapshots(2).context("no snapshots below level 3")?;
+    cluster.member(0).client()?.put("/provisional", "1")?;
+    wait_archived(&cluster)?;
+    assert_eq!(restored_keys(&[&flag])?, ["/provisional"]);
+
+    cluster.restart(2)?;
+    let is_shared = || {
+        let all = named(archive.path(), ".db").ok()?;
+        let ids: Vec<_> = all.iter().map(|path| history_of(path)).collect();
+        (ids.len() - ids.iter().collect::<BTreeSet<_>>().len() >= 2).then_some(())
+    };
+    until(LONG, is_shared).context("the members do not share an id")?;
+    cluster.member(0).client()?.put("/shared", "1")?;
+    cluster.wait_equal(&[0, 1, 2])?;
+    // The last entry is only in the files of the others.
+    stop(&mut cluster, &[0])?;
+    cluster.wait_leader_of(&[1, 2])?;
+    cluster.member(1).client()?.put("/without-the-first", "1")?;
+    stop(&mut cluster, &[1, 2])?;
+    let all = ["/provisional", "/shared", "/without-the-first"];
+    assert_eq!(restored_keys(&[&flag])?, all);
+    for snapshot in provisional {
+        assert_eq!(restored_keys(&[&snapshot.to_string_lossy(), &flag])?, all);
+    }
+    Ok(())
+}
