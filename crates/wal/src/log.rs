@@ -198,7 +198,8 @@ impl Wal {
 
     /// A handle for reading, usable on any thread.
     pub fn reader(&self) -> WalReader {
-        WalReader::new(Arc::clone(&self.index), self.seed, Arc::clone(&self.preallocated))
+        WalReader::new(Arc::clone(&self.index), self.seed)
+            .with_supply(Arc::clone(&self.preallocated), self.supply.shared())
     }
 
     /// The last hard state that was appended.

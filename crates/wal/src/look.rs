@@ -67,7 +67,7 @@ pub fn look_with_end(path: PathBuf) -> Result<Option<(Look, Option<LogEnd>)>, Op
     };
     let seed = Seed::new(&identity);
     let (index, found) = Scan::new(&disk, seed).survey(identity, &ids);
-    let reader = WalReader::new(Arc::new(Mutex::new(index)), seed, Arc::default());
+    let reader = WalReader::new(Arc::new(Mutex::new(index)), seed);
     let end = found.as_ref().ok().map(|(_, end)| *end);
     let found = found.map(|(recovered, _)| recovered);
     Ok(Some((Look { identity: Some(identity), segments, bytes, found, reader: Some(reader) }, end)))

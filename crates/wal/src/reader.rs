@@ -5,8 +5,8 @@
 //!
 //! INVARIANT: a file that a reader has open is never recycled.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use crate::disk::{DiskError, OnDisk};
 use crate::index::{Index, Place, Segment};
 use crate::record::{HEAD_BYTES, Payload, Record, Seed, claimed_total, parse};
-use crate::supply::segment_name;
+use crate::supply::{Shared, segment_name};
 
 /// The minimum and maximum read-ahead of one call.
 const AHEAD_BYTES: std::ops::RangeInclusive<u64> = 4096..=1 << 20;
@@ -74,11 +74,25 @@ pub struct WalReader {
     index: Arc<Mutex<Index>>,
     seed: Seed,
     preallocated: Arc<AtomicU64>,
+    supply: Weak<Shared>,
 }
 
 impl WalReader {
-    pub(crate) fn new(index: Arc<Mutex<Index>>, seed: Seed, preallocated: Arc<AtomicU64>) -> Self {
-        Self { index, seed, preallocated }
+    pub(crate) fn new(index: Arc<Mutex<Index>>, seed: Seed) -> Self {
+        Self { index, seed, preallocated: Arc::default(), supply: Weak::new() }
+    }
+
+    /// The same for a log that is being written.
+    pub(crate) fn with_supply(self, preallocated: Arc<AtomicU64>, supply: Weak<Shared>) -> Self {
+        Self { preallocated, supply, ..self }
+    }
+
+    /// If the disk is almost full, removes the old segments that are kept for reuse, and if necessary all prepared
+    /// segments but one. They are prepared again when there is room. No entry is affected.
+    pub fn release_unused(&self) {
+        if let Some(supply) = self.supply.upgrade() {
+            supply.release_unused();
+        }
     }
 
     /// The unused bytes in the current segment and in those that are ready. Appending them needs no free space.

@@ -9,8 +9,8 @@
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -79,8 +79,7 @@ impl Maker {
 
     /// Like [`Self::make`], but leaves the last free space of a disk to the database, for which a failed write is fatal.
     fn make_in_advance(&mut self) -> Result<Segment, DiskError> {
-        if self.spares.is_empty() && self.disk.free_bytes().is_some_and(|free| free < 2 * self.segment_bytes)
-        {
+        if self.spares.is_empty() && self.has_less_free_than(2) {
             return Err(ErrorKind::StorageFull.into()).on("create", SEGMENT_NEW);
         }
         self.make()
@@ -105,6 +104,31 @@ impl Maker {
         self.next_id = id.checked_add(1).ok_or_else(|| exhausted(&name))?;
         self.preallocated.fetch_add(self.segment_bytes, Ordering::Relaxed);
         Ok(Segment { id, file, bytes: self.segment_bytes })
+    }
+
+    /// Whether less than `segments` fit on the disk.
+    fn has_less_free_than(&self, segments: u64) -> bool {
+        self.disk.free_bytes().is_some_and(|free| free < segments * self.segment_bytes)
+    }
+
+    /// See [`crate::WalReader::release_unused`].
+    fn release_unused(&mut self, shared: &Shared) -> Result<(), DiskError> {
+        while self.has_less_free_than(SPARES as u64 + 1)
+            && let Some((name, _)) = self.spares.pop_front()
+        {
+            self.disk.remove(&name).on("remove", &name)?;
+        }
+        let is_full = self.has_less_free_than(1);
+        let mut segments = shared.segments.lock();
+        let has_two = segments.ready.len() > 1;
+        let Some(last) = segments.ready.pop_back_if(|_| is_full && has_two) else { return Ok(()) };
+        drop(segments);
+        self.preallocated.fetch_sub(last.bytes, Ordering::Relaxed);
+        // Nothing was ever written under this id, and the ids of segments have no gaps.
+        self.next_id = last.id;
+        let name = segment_name(last.id);
+        self.disk.remove(&name).on("remove", &name)?;
+        self.disk.sync_dir().on("sync the directory of", &name)
     }
 
     fn fill_new(&self) -> Result<Arc<dyn File>, DiskError> {
@@ -145,6 +169,14 @@ impl Supply {
         if background { MakerThread::start(maker).map(Self::Thread) } else { Ok(Self::Inline(maker)) }
     }
 
+    /// A handle for [`Shared::release_unused`]. Without a thread, nothing is prepared in advance.
+    pub(crate) fn shared(&self) -> Weak<Shared> {
+        match self {
+            Self::Inline(_) => Weak::new(),
+            Self::Thread(maker_thread) => Arc::downgrade(&maker_thread.shared),
+        }
+    }
+
     /// Returns the next segment, and waits if it is not ready.
     pub(crate) fn take(&mut self) -> Result<Segment, DiskError> {
         match self {
@@ -172,9 +204,19 @@ pub(crate) struct MakerThread {
 }
 
 #[derive(Default)]
-struct Shared {
+pub(crate) struct Shared {
     segments: Mutex<Segments>,
     changed: Condvar,
+}
+
+impl Shared {
+    /// Has the thread remove the files that the log can do without, and waits for that.
+    pub(crate) fn release_unused(&self) {
+        let mut segments = self.segments.lock();
+        segments.release_wanted = true;
+        self.changed.notify_all();
+        self.changed.wait_while(&mut segments, |segments| segments.release_wanted && !segments.stopped);
+    }
 }
 
 /// Bounded by [`READY`] and by the number of existing segments.
@@ -183,6 +225,8 @@ struct Segments {
     ready: VecDeque<Segment>,
     // The log is waiting for a segment.
     wanted: bool,
+    // Somebody is waiting for unused files to be removed.
+    release_wanted: bool,
     retired: VecDeque<Segment>,
     failed: Option<DiskError>,
     stopped: bool,
@@ -242,31 +286,43 @@ fn work(mut maker: Maker, shared: &Shared) {
     // Whatever the reason for the end, the log must not wait for a thread that no longer exists.
     let _stop = StopOnDrop(shared);
     loop {
-        let (retired, was_wanted) = {
+        let (retired, was_wanted, releases) = {
             let mut segments = shared.segments.lock();
-            while !segments.stopped && segments.retired.is_empty() && segments.ready.len() >= READY {
+            while !segments.stopped
+                && !segments.release_wanted
+                && segments.retired.is_empty()
+                && segments.ready.len() >= READY
+            {
                 shared.changed.wait(&mut segments);
             }
             if segments.stopped {
                 return;
             }
-            (segments.retired.pop_front(), segments.wanted)
+            let retired = segments.retired.pop_front();
+            let releases = retired.is_none() && segments.release_wanted;
+            (retired, segments.wanted, releases)
         };
         let done = match &retired {
             Some(segment) => maker.retire(segment).map(|()| None),
+            None if releases => maker.release_unused(shared).map(|()| None),
             None if was_wanted => maker.make().map(Some),
             None => maker.make_in_advance().map(Some),
         };
         let mut segments = shared.segments.lock();
+        // A failure answers the request as well.
+        if releases || retired.is_some() && done.is_err() {
+            segments.release_wanted = false;
+            shared.changed.notify_all();
+        }
         match done {
             Ok(made) => segments.ready.extend(made),
             // The disk was full, but no data is lost, and the log did not need the segment yet.
-            Err(error) if error.source.kind() == ErrorKind::StorageFull && !was_wanted => {
+            Err(error) if error.source.kind() == ErrorKind::StorageFull && !was_wanted && !releases => {
                 // Its file still exists. Removing a later one first would leave a gap.
                 if let Some(segment) = retired {
                     segments.retired.push_front(segment);
                 }
-                if !segments.wanted {
+                if !segments.wanted && !segments.release_wanted {
                     shared.changed.wait_for(&mut segments, MAKE_AGAIN);
                 }
             }

@@ -53,6 +53,7 @@ use crate::state::ticket::{ReadTicket, WriteTicket};
 use crate::storage::databases::Databases;
 use crate::storage::key_index_cache::InventoryWriter;
 use crate::storage::load;
+use crate::tasks::defragment::Defragmenter;
 use crate::tasks::disk_monitor::Disks;
 use crate::tasks::gc::{Inherited, Space, SweepLog, Tools};
 use crate::tasks::quota::{SpaceMonitor, SpaceMonitorOptions};
@@ -302,7 +303,8 @@ impl Member {
         let applier = created.expect("the driver creates its sink before it runs");
         let core = Self::core(config, &base, driver, applier.parts());
         peer_api.attach(&core);
-        let member = Arc::new(Self::assemble(config, base, DriverParts { core, watch_queue, applier }));
+        let member =
+            Arc::new(Self::assemble(config, base, DriverParts { core, watch_queue, applier }, log.clone()));
         member.start_threads(config, inherited, log)?;
         member.look_at_v2();
         Ok(member)
@@ -334,7 +336,7 @@ impl Member {
         })
     }
 
-    fn assemble(config: &Config, base: BaseParts, made: DriverParts) -> Self {
+    fn assemble(config: &Config, base: BaseParts, made: DriverParts, log: WalReader) -> Self {
         Self {
             core: made.core,
             watch_queue: made.watch_queue,
@@ -351,7 +353,7 @@ impl Member {
             databases: base.databases,
             exports: Exports::default(),
             lock_calls: LockCalls::default(),
-            defragmenter: Arc::default(),
+            defragmenter: Arc::new(Defragmenter::new(log)),
             passwords: Arc::new(Passwords::new(passwords::THREADS_MAX, passwords::QUEUE_MAX)),
             background_jobs: base.background_jobs,
             stop_signal: Arc::new(Mailbox::new()),

@@ -103,7 +103,7 @@ impl WriteSpace {
 
     /// Fails if the data that is only in memory may not fit on the disk: a flush that fails would stop the member.
     pub(crate) fn check_flush(&self, store: &Store) -> Result<(), String> {
-        self.check_free(store.unflushed_bytes().saturating_add(FLUSH_BYTES))
+        check_fits(store.unflushed_bytes(), self.flush_room())
     }
 
     /// Like [`Self::check_flush`] with a closer estimate and almost no margin, for the flush before a defragmentation.
@@ -114,21 +114,17 @@ impl WriteSpace {
         } else {
             store.flush_bytes_max().map_err(|error| stdx::chain(&error))?
         };
-        self.check_free(bytes.saturating_add(RECLAIM_FLUSH_BYTES))?;
+        check_fits(bytes.saturating_add(RECLAIM_FLUSH_BYTES), self.disk_free.load(Ordering::Relaxed))?;
         self.disk_room.store(self.disk_room().saturating_sub(bytes), Ordering::Relaxed);
         Ok(())
     }
 
-    /// How many bytes a flush may write that can also wait.
+    /// How many bytes a flush may write that can also wait. None while the last free space is still vanishing.
     pub(crate) fn flush_room(&self) -> u64 {
-        self.disk_free.load(Ordering::Relaxed).saturating_sub(FLUSH_BYTES)
-    }
-
-    fn check_free(&self, needed: u64) -> Result<(), String> {
-        match self.disk_free() {
-            Some(free) if free < needed => Err("the disk is almost full: free some space first".to_owned()),
-            _ => Ok(()),
+        if self.is_disk_short() && !self.may_reclaim() {
+            return 0;
         }
+        self.disk_free.load(Ordering::Relaxed).saturating_sub(FLUSH_BYTES)
     }
 
     /// Records the free space of the disk, and whether it is too little.
@@ -196,6 +192,10 @@ impl WriteSpace {
     }
 }
 
+fn check_fits(bytes: u64, room: u64) -> Result<(), String> {
+    if bytes < room { Ok(()) } else { Err("the disk is almost full: free some space first".to_owned()) }
+}
+
 /// The size that counts towards the budget of v2. Its files can be smaller than its nodes, by compression, and larger,
 /// by overwritten rows.
 pub(crate) fn v2_bytes(replicated: &ReplicatedState) -> u64 {
@@ -234,6 +234,8 @@ mod tests {
             write_space.may_reclaim()
         };
         assert_eq!([200, 200, 60, 13, 13, 40].map(may_reclaim), [false, false, false, false, true, true]);
+        assert!(write_space.flush_room() > 0);
+        assert!(!may_reclaim(30) && write_space.flush_room() == 0);
     }
 
     #[test]

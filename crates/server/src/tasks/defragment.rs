@@ -13,26 +13,29 @@ use stdx::chain;
 use store::{Family, Store, StoreError};
 use telemetry::Histogram;
 use tokio::sync::watch;
+use wal::WalReader;
 
 use crate::node::Node;
+use crate::tasks::quota;
 
 /// The polling interval while compacted history is being removed.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Removed rows of fewer bytes are not worth reclaiming, nor worth the last free space of a disk.
+pub(crate) const DEAD_BYTES_MIN: u64 = 1 << 20;
 
 /// Runs defragmentations, and knows whether one is running.
 pub(crate) struct Defragmenter {
     /// The result of the last run, or `None` during a run.
     result: watch::Sender<Option<Result<(), String>>>,
     thread: Mutex<Option<JoinHandle<()>>>,
-}
-
-impl Default for Defragmenter {
-    fn default() -> Self {
-        Self { result: watch::Sender::new(Some(Ok(()))), thread: Mutex::default() }
-    }
+    log: WalReader,
 }
 
 impl Defragmenter {
+    pub(crate) fn new(log: WalReader) -> Self {
+        Self { result: watch::Sender::new(Some(Ok(()))), thread: Mutex::default(), log }
+    }
+
     /// Whether a defragmentation is running.
     pub(crate) fn is_running(&self) -> bool {
         self.result.borrow().is_none()
@@ -47,7 +50,7 @@ impl Defragmenter {
         let (core, this) = (Arc::clone(core), Arc::clone(self));
         let begun = Builder::new().name("defragment".to_owned()).spawn(move || {
             let began = Instant::now();
-            let result = run(&core);
+            let result = run(&core, &this.log);
             if let Err(reason) = &result {
                 tracing::warn!(reason, "the defragmentation did not finish");
             }
@@ -77,7 +80,7 @@ impl Defragmenter {
     }
 }
 
-fn run(core: &Node) -> Result<(), String> {
+fn run(core: &Node, log: &WalReader) -> Result<(), String> {
     let is_over = || core.shared.is_stopping() || core.shared.has_ended();
     let store = Arc::clone(&core.state.load().store);
     let (began, before) = (Instant::now(), store.counted_bytes());
@@ -87,6 +90,11 @@ fn run(core: &Node) -> Result<(), String> {
     while core.shared.swept_up_to() < compacted && !is_over() {
         // Reason to sleep: the pause between two looks at another thread's progress.
         thread::sleep(POLL_INTERVAL);
+    }
+    if core.write_space.is_disk_short() && store.usage().dead() >= DEAD_BYTES_MIN {
+        log.release_unused();
+        // Reason to sleep: the next check of the disk finds the space. Without it, less is done.
+        thread::sleep(2 * quota::POLL_INTERVAL);
     }
     core.write_space.reserve_flush(&store)?;
     let errors = store.background_errors();

@@ -17,7 +17,7 @@ use crate::metrics::maintenance::WorkMetrics;
 use crate::node::Node;
 use crate::raft::snapshot_send::OutgoingSnapshots;
 use crate::storage::key_index_cache::InventoryWriter;
-use crate::tasks::defragment::Defragmenter;
+use crate::tasks::defragment::{DEAD_BYTES_MIN, Defragmenter};
 use crate::tasks::quota::SpaceMonitor;
 
 /// The interval between two rounds if there is no history to remove.
@@ -35,10 +35,8 @@ const SWEEP_STEPS_MAX: usize = 64;
 const DEAD_PART: u64 = 4;
 /// or one part in this many if the quota is nearly reached,
 const DEAD_PART_SCARCE: u64 = 20;
-/// which means from this percentage on,
+/// which means from this percentage on.
 const SCARCE_PERCENT: u128 = 80;
-/// and at least this many bytes. With less in the database and its log, an almost full disk causes none either.
-const DEAD_BYTES_MIN: u64 = 1 << 20;
 /// The amount of kept log is known with an accuracy of one part in this many.
 pub(crate) const LOG_SIZE_MARKS: u64 = 16;
 
@@ -165,6 +163,8 @@ impl Keeper<'_> {
         if self.active.0 != applied {
             self.active = (applied, Instant::now());
         }
+        // First, because whether a flush fits depends on it.
+        self.tools.space_monitor.round(self.core, &replicated);
         let is_idle = self.active.1.elapsed() > IDLE;
         // RocksDB's own flushes wait for room for full memtables. Smaller ones may still fit.
         let is_early = is_idle || replicated.store.are_flushes_paused();
@@ -194,7 +194,6 @@ impl Keeper<'_> {
                 self.core.shared.set_released(end);
             }
         }
-        self.tools.space_monitor.round(self.core, &replicated);
         let is_tried =
             |(index, at): (Index, Instant)| index == applied || at.elapsed() < DEFRAG_RETRY_INTERVAL;
         if self.core.write_space.may_reclaim()

@@ -81,6 +81,31 @@ fn member_that_fell_behind_gives_no_outdated_snapshot_needs_root() -> anyhow::Re
 }
 
 #[test]
+fn unused_log_segments_make_room_for_reclaiming_needs_root() -> anyhow::Result<()> {
+    let (mut cluster, disks) = on_small_disks(1)?;
+    write(&cluster, 10)?;
+    cluster.etcdctl(&[0], &["--command-timeout=1m", "defrag"])?;
+    let client = cluster.member(0).client()?;
+    disks[0].fill()?;
+    cluster.member(0).wait_logged(&["the disk is full"])?;
+    cluster.etcdctl(&[0], &["del", "--prefix", "k/"])?;
+    let revision = client.status()?.header.context("a header")?.revision;
+    cluster.etcdctl(&[0], &["compact", &revision.to_string()])?;
+    cluster.etcdctl(&[0], &["--command-timeout=1m", "defrag"])?;
+    ensure!(client.status()?.db_size < 1 << 20, "the keys still take space");
+
+    // The log goes on through the segment that was removed.
+    disks[0].make_room()?;
+    until(LONG, || client.put("a", "b").ok()).context("writes stay refused")?;
+    let revision = write(&cluster, 45)?;
+    cluster.member_mut(0).kill()?;
+    cluster.restart(0)?;
+    ensure!(cluster.wait_equal(&[0])?.0 == revision, "writes are lost");
+    drop(disks);
+    cluster.done()
+}
+
+#[test]
 fn three_full_disks_are_freed_by_deleting_and_compacting_needs_root() -> anyhow::Result<()> {
     let (cluster, disks) = on_small_disks(3)?;
     write(&cluster, 100)?;
