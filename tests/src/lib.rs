@@ -22,6 +22,7 @@ pub mod json;
 pub mod keep_alive;
 pub mod node;
 pub mod operator;
+pub mod rehearsal;
 pub mod text;
 pub mod v2;
 

@@ -1,10 +1,10 @@
 //! The hash of the key history in an etcd file, as computed by `endpoint hashkv` and `etcdutl hashkv`, over the encoded
 //! rows of the bucket.
 //!
-//! Before the compacted revision, only the newest version of each key is included, and no deletions. So the result does
-//! not depend on how much a member has already removed after the compaction.
+//! Up to the compacted revision, only the newest version of each key is included, and no deletions. So the result does
+//! not depend on how much a member has already removed after the compaction. etcd's own does, while it has no key at all.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use bolt::{Reader, Row, Seek};
 use prost::Message as _;
@@ -28,46 +28,74 @@ pub struct BucketHash {
     pub compacted: Option<Revision>,
 }
 
+/// The hash of the history, with what a comparison with a running etcd needs to know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HistoryHash {
+    /// As etcd computes it.
+    pub etcd: BucketHash,
+    /// The hash without the empty rows of `etcdutl snapshot restore --bump-revision`, which are not imported.
+    pub without_empty_rows: u32,
+    /// Whether etcd's hash can differ until it has finished a compaction.
+    pub depends_on_progress: bool,
+}
+
 /// Hashes the history up to `at`, or all of it.
 pub fn hash_etcd(file: &Reader<impl Seek>, at: Option<Revision>) -> Result<BucketHash, IntakeError> {
-    let compacted = read_meta(file)?.compacted;
+    Ok(hash_history(file, at, None)?.etcd)
+}
+
+/// Like [`hash_etcd`], as if the history had also been compacted at `compacted`.
+pub fn hash_history(
+    file: &Reader<impl Seek>,
+    at: Option<Revision>,
+    compacted: Option<Revision>,
+) -> Result<HistoryHash, IntakeError> {
+    let compacted = read_meta(file)?.compacted.max(compacted);
     let forgotten = compacted.map_or(-1, |compacted| i64::try_from(compacted.0).unwrap_or(i64::MAX));
     let end = at.map_or(i64::MAX, |at| i64::try_from(at.0).unwrap_or(i64::MAX));
-    let kept = if compacted.is_some() { newest(file, end)? } else { HashMap::new() };
+    let mut kept = if compacted.is_some() { live_versions(file, end)? } else { HashSet::new() };
+    let depends_on_progress = compacted.is_some() && kept.is_empty();
+    if depends_on_progress {
+        // Without a live key, etcd skips nothing: it hashes whatever the compaction has left.
+        kept = live_versions(file, forgotten)?;
+    }
     let mut hash = crc32c::crc32c(buckets::KEY);
+    let mut without_empty_rows = hash;
     let mut last = Revision::FIRST.max(compacted.unwrap_or_default());
     let mut rows = file.bucket(buckets::KEY)?.ok_or(IntakeError::Missing("key"))?;
     while let Some(Row { key: row, value, .. }) = rows.next_row()? {
         let (stamp, _) = revision::decode(row).ok_or_else(|| bad_row("key", row))?;
         last = last.max(Revision(stamp.main.unsigned_abs()));
-        let is_old = stamp.main <= forgotten && !kept.is_empty();
-        if stamp.main > end || (is_old && !is_kept(&kept, value, stamp)) {
+        if stamp.main > end || (stamp.main <= forgotten && !kept.contains(&(stamp.main, stamp.sub))) {
             continue;
         }
-        hash = crc32c::crc32c_append(crc32c::crc32c_append(hash, row), value);
-    }
-    Ok(BucketHash { hash, revision: at.unwrap_or(last), last, compacted })
-}
-
-/// The newest version of each key up to a revision, and whether it is a deletion.
-type Newest = HashMap<Vec<u8>, (Stamp, bool)>;
-
-fn newest(file: &Reader<impl Seek>, end: i64) -> Result<Newest, IntakeError> {
-    let mut newest = Newest::new();
-    let mut rows = file.bucket(buckets::KEY)?.ok_or(IntakeError::Missing("key"))?;
-    while let Some(Row { key: row, value, .. }) = rows.next_row()? {
-        let (stamp, is_removal) = revision::decode(row).ok_or_else(|| bad_row("key", row))?;
-        if stamp.main <= end {
-            let pair = mvccpb::KeyValue::decode(value).map_err(|_| bad_row("key", row))?;
-            // Rows are ordered by revision.
-            newest.insert(pair.key.to_vec(), (stamp, is_removal));
+        let append = |hash| crc32c::crc32c_append(crc32c::crc32c_append(hash, row), value);
+        hash = append(hash);
+        if !value.is_empty() {
+            without_empty_rows = append(without_empty_rows);
         }
     }
-    newest.retain(|_, (_, is_removal)| !*is_removal);
-    Ok(newest)
+    let etcd = BucketHash { hash, revision: at.unwrap_or(last), last, compacted };
+    Ok(HistoryHash { etcd, without_empty_rows, depends_on_progress })
 }
 
-fn is_kept(newest: &Newest, value: &[u8], stamp: Stamp) -> bool {
-    mvccpb::KeyValue::decode(value)
-        .is_ok_and(|pair| newest.get(&pair.key[..]).is_some_and(|(kept, _)| *kept == stamp))
+/// The main and sub revision of the version of each key that exists at the revision `end`.
+fn live_versions(file: &Reader<impl Seek>, end: i64) -> Result<HashSet<(i64, i64)>, IntakeError> {
+    let mut newest = HashMap::new();
+    let mut rows = file.bucket(buckets::KEY)?.ok_or(IntakeError::Missing("key"))?;
+    while let Some(Row { key: row, value, .. }) = rows.next_row()? {
+        let (Stamp { main, sub }, is_removal) = revision::decode(row).ok_or_else(|| bad_row("key", row))?;
+        // Rows are ordered by revision.
+        if main > end {
+            break;
+        }
+        let pair = mvccpb::KeyValue::decode(value).map_err(|_| bad_row("key", row))?;
+        if is_removal {
+            newest.remove(&pair.key[..]);
+        } else {
+            newest.insert(pair.key.to_vec(), (main, sub));
+        }
+    }
+    Ok(newest.into_values().collect())
 }

@@ -15,7 +15,7 @@ mod revision;
 mod sealed;
 
 pub use digest::{Digest, digest, storage_version};
-pub use hash::{BucketHash, hash_etcd};
+pub use hash::{BucketHash, HistoryHash, hash_etcd, hash_history};
 pub use intake::{IntakeError, Taken, cluster_version_in, index_in, take_etcd};
 pub use outgo::{OutgoError, write, write_in_history};
 pub use sealed::{head, history, take_sealed};

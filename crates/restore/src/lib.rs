@@ -19,6 +19,7 @@ mod hash;
 mod live_copy;
 mod own_folder;
 mod plan;
+mod rehearsal;
 mod replay;
 mod source;
 
@@ -29,5 +30,6 @@ pub use founding::{Origin, RestoreError, Restored, restore, restore_folder};
 pub use hash::{FileHash, HashError, hash_file};
 pub use own_folder::{check_folder, is_own, member_of};
 pub use plan::{Plan, PlanError};
+pub use rehearsal::{EtcdSnapshot, RehearsalError, Rehearsed};
 pub use replay::{Archive, ArchiveError, Goal, Replayed};
 pub use source::{Sight, Source, SourceError};

@@ -1,14 +1,17 @@
-//! A real kube-apiserver runs while its etcd is replaced by Kvorum. `.ci/kubernetes` installs it.
+//! A real kube-apiserver runs while three etcd members with TLS are rehearsed, and then swapped as the guide says.
+//! `.ci/kubernetes` installs it.
 
 use std::fs::{self, File};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use ::tests::cluster::Settings;
+use ::tests::etcdctl::kvorumctl;
 use ::tests::node::cache;
-use ::tests::{Cluster, Program, Release, free_port, root, until};
+use ::tests::rehearsal::{self, Trial};
+use ::tests::{Program, Release, free_port, root, until};
 use anyhow::{Context, ensure};
+use rustix::process::{Pid, Signal, kill_process};
 
 const PATIENCE: Duration = Duration::from_mins(3);
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -22,19 +25,61 @@ impl Drop for Running {
     }
 }
 
-fn start_api_server(cluster: &Cluster, port: u16) -> anyhow::Result<Running> {
+/// The flags of a member that kubeadm writes into its static pod. `ports` has those for clients, peers and metrics.
+fn kubeadm_flags(number: usize, ports: &[[u16; 3]]) -> Vec<String> {
+    let [client, peer, metrics] = ports[number];
+    let all =
+        ports.iter().enumerate().map(|(number, [_, peer, _])| format!("m{number}=https://127.0.0.1:{peer}"));
+    let flags = format!(
+        "--advertise-client-urls=https://127.0.0.1:{client} --cert-file=pki/server.pem --client-cert-auth=true \
+         --data-dir=m{number} --experimental-initial-corrupt-check=true \
+         --experimental-watch-progress-notify-interval=5s --initial-advertise-peer-urls=https://127.0.0.1:{peer} \
+         --initial-cluster={} --key-file=pki/server-key.pem --listen-client-urls=https://127.0.0.1:{client} \
+         --listen-metrics-urls=http://127.0.0.1:{metrics} --listen-peer-urls=https://127.0.0.1:{peer} --name=m{number} \
+         --peer-cert-file=pki/peer.pem --peer-client-cert-auth=true --peer-key-file=pki/peer-key.pem \
+         --peer-trusted-ca-file=pki/ca.pem --snapshot-count=10000 --trusted-ca-file=pki/ca.pem",
+        all.collect::<Vec<_>>().join(",")
+    );
+    flags.split(' ').map(str::to_owned).collect()
+}
+
+/// Starts all members, and waits until they are healthy.
+fn start_members(program: &Program, folder: &Path, ports: &[[u16; 3]]) -> anyhow::Result<Vec<Running>> {
+    let start = |number| {
+        let log = File::options().create(true).append(true).open(folder.join(format!("m{number}.log")))?;
+        let mut command = Command::new(&program.path);
+        Ok(Running(
+            command.args(kubeadm_flags(number, ports)).env_clear().current_dir(folder).stderr(log).spawn()?,
+        ))
+    };
+    let members = (0..ports.len()).map(start).collect::<anyhow::Result<_>>()?;
+    for [_, _, metrics] in ports {
+        let mut probe = Command::new("curl");
+        probe.args(["-fs", "-m", "10", "--noproxy", "*", &format!("http://127.0.0.1:{metrics}/health")]);
+        until(PATIENCE, || probe.output().ok().filter(|output| output.status.success()))
+            .context("a member is unhealthy")?;
+    }
+    Ok(members)
+}
+
+fn start_api_server(folder: &Path, ports: &[[u16; 3]], port: u16) -> anyhow::Result<Running> {
     ensure!(
         Command::new(root().join(".ci/kubernetes")).status()?.success(),
         "kube-apiserver is not installed"
     );
-    let folder = cluster.folder();
     fs::write(folder.join("tokens.csv"), "secret,admin,1,system:masters\n")?;
     let key =
         Command::new("openssl").args(["genrsa", "-out", "key.pem", "2048"]).current_dir(folder).status()?;
     ensure!(key.success(), "openssl fails");
-    let servers: Vec<String> = (0..3).map(|number| cluster.member(number).setup.client_url()).collect();
+    let servers: Vec<String> =
+        ports.iter().map(|[client, ..]| format!("https://127.0.0.1:{client}")).collect();
     let child = Command::new(cache()?.join("kubernetes/bin/kube-apiserver"))
         .args([format!("--etcd-servers={}", servers.join(",")), format!("--secure-port={port}")])
+        .args([
+            "--etcd-cafile=pki/ca.pem",
+            "--etcd-certfile=pki/client.pem",
+            "--etcd-keyfile=pki/client-key.pem",
+        ])
         .args([
             "--bind-address=127.0.0.1",
             "--advertise-address=192.0.2.1",
@@ -80,10 +125,16 @@ fn wait_seen(events: &Path, name: &str) -> anyhow::Result<()> {
 }
 
 #[test]
-fn api_server_and_its_watches_go_on_while_etcd_is_replaced() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&Program::release(Release::ALL[1])?, 3).pace(100, 1000))?;
-    let (port, events) = (free_port()?, cluster.folder().join("events"));
-    let mut api_server = start_api_server(&cluster, port)?;
+fn api_server_and_its_watches_go_on_while_etcd_is_rehearsed_and_replaced() -> anyhow::Result<()> {
+    // Data and logs are kept if the test fails.
+    let folder = &tempfile::Builder::new().prefix("kvorum-kubernetes-").tempdir()?.keep();
+    eprintln!("data and logs are in {}", folder.display());
+    kvorumctl(&["tls", "init", "--hosts", "127.0.0.1", "--dir", &folder.join("pki").display().to_string()])?;
+    let ports =
+        (0..3).map(|_| Ok([free_port()?, free_port()?, free_port()?])).collect::<anyhow::Result<Vec<_>>>()?;
+    let mut members = start_members(&Program::release(Release::ALL[1])?, folder, &ports)?;
+    let (port, events) = (free_port()?, folder.join("events"));
+    let mut api_server = start_api_server(folder, &ports, port)?;
     insist(port, "/readyz")?;
     create(port, "before")?;
     let stored = insist(port, &format!("{CONFIG_MAPS}/before"))?;
@@ -91,19 +142,33 @@ fn api_server_and_its_watches_go_on_while_etcd_is_replaced() -> anyhow::Result<(
         Running(curl(port, &format!("{CONFIG_MAPS}?watch=true")).stdout(File::create(&events)?).spawn()?);
     wait_seen(&events, "before")?;
 
-    for number in 0..3 {
-        cluster.member_mut(number).kill()?;
-        cluster.member_mut(number).set_program(&Program::kvorum()?);
+    for member in &members {
+        let mut command = rehearsal::command(Some(member.0.id()), &folder.join("scratch"))?;
+        let report =
+            rehearsal::expect(&mut command, 0, &["on m0, m1, m2", "like etcd's HashKV", "Verdict: READY"])?;
+        let trial = Trial::start(&report, &[])?;
+        ensure!(trial.read("")?.contains("/registry/configmaps/default/before"));
+        trial.delete()?;
     }
-    cluster.start_all()?;
+    create(port, "rehearsed")?;
+
+    members.iter().try_for_each(|member| kill_process(Pid::from_child(&member.0), Signal::TERM))?;
+    for member in &mut members {
+        until(PATIENCE, || member.0.try_wait().ok().flatten()).context("etcd does not stop")?;
+    }
+    let members = start_members(&Program::kvorum()?, folder, &ports)?;
+    (0..3).try_for_each(|number| fs::remove_dir_all(folder.join(format!("m{number}/etcd-backup"))))?;
 
     create(port, "after")?;
     wait_seen(&events, "after")?;
     ensure!(insist(port, &format!("{CONFIG_MAPS}/before"))? == stored, "an object has changed");
     let list = insist(port, CONFIG_MAPS)?;
-    ensure!(list.contains("\"before\"") && list.contains("\"after\""), "{list}");
+    ensure!(
+        ["before", "rehearsed", "after"].iter().all(|name| list.contains(&format!("\"{name}\""))),
+        "{list}"
+    );
     insist(port, "/readyz")?;
     ensure!(api_server.0.try_wait()?.is_none(), "kube-apiserver has exited");
-    drop((watch, api_server));
-    cluster.done()
+    drop((watch, api_server, members));
+    Ok(fs::remove_dir_all(folder)?)
 }

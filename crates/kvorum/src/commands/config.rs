@@ -54,24 +54,23 @@ pub fn run(words: &[String], environment: &[(String, String)]) -> Answer {
     if verb == "show" {
         return Answer { text: show(&settings, with_origin), complaint: String::new(), status: 0 };
     }
-    if let Err(refused) = crate::proxy::v2::Role::choose(&mut settings) {
-        return Answer::refused(1, refused);
+    match validate(&mut settings, environment) {
+        Ok(config) => Answer { text: praise(&config, &settings), complaint: String::new(), status: 0 },
+        Err(refused) => Answer::refused(1, refused),
     }
-    if let Err(refused) = traces::wanted(&settings, environment) {
-        return Answer::refused(1, refused);
-    }
-    let config = match Config::read(&settings) {
-        Ok(config) => config,
-        Err(refused) => return Answer::refused(1, refused),
-    };
-    if let Err(refused) = Discovery::read(&settings) {
-        return Answer::refused(1, refused);
-    }
-    if let Err(refused) = check_keys(&config) {
+}
+
+/// Checks the settings as a start does, and reads the TLS files.
+pub(super) fn validate(settings: &mut Settings, environment: &[(String, String)]) -> Result<Config, String> {
+    crate::proxy::v2::Role::choose(settings).map_err(|refused| refused.to_string())?;
+    traces::wanted(settings, environment).map_err(|refused| refused.to_string())?;
+    let config = Config::read(settings).map_err(|refused| refused.to_string())?;
+    Discovery::read(settings).map_err(|refused| refused.to_string())?;
+    check_keys(&config).map_err(|refused| {
         let cause = refused.source().map(|cause| format!(": {cause}")).unwrap_or_default();
-        return Answer::refused(1, format!("{refused}{cause}"));
-    }
-    Answer { text: praise(&config, &settings), complaint: String::new(), status: 0 }
+        format!("{refused}{cause}")
+    })?;
+    Ok(config)
 }
 
 /// All effective settings, in the format of a configuration file, optionally with the source of each value.
@@ -94,27 +93,27 @@ fn show(settings: &Settings, with_origin: bool) -> String {
     text
 }
 
+/// What is remarkable about the settings, and whether each is a warning.
+pub(super) fn notices(settings: &Settings) -> Vec<(bool, String)> {
+    let text = |notice: &Notice| match notice {
+        Notice::VariableUsed { .. } => None,
+        Notice::VariableUnknown { name } => {
+            Some((true, format!("the environment variable {name} is not a setting")))
+        }
+        Notice::Overruled { name, loser, winner } => {
+            Some((true, format!("--{name}: {winner} overrides {loser}")))
+        }
+        Notice::FlagIgnored { name, reason } => Some((true, format!("--{name} has no effect: {reason}"))),
+        Notice::FlagForgotten { name } => Some((true, format!("--{name} is no longer supported"))),
+        Notice::OlderName { name, newer } => Some((false, format!("--{name} is the old name of --{newer}"))),
+    };
+    settings.notices.iter().filter_map(text).collect()
+}
+
 fn praise(config: &Config, settings: &Settings) -> String {
     let mut text = String::new();
-    for notice in &settings.notices {
-        let _ = match notice {
-            Notice::VariableUsed { .. } => Ok(()),
-            Notice::VariableUnknown { name } => writeln!(
-                text,
-                "warning: the environment variable {name} is not a \
-                setting"
-            ),
-            Notice::Overruled { name, loser, winner } => {
-                writeln!(text, "warning: --{name}: {winner} overrides {loser}")
-            }
-            Notice::FlagIgnored { name, reason } => {
-                writeln!(text, "warning: --{name} has no effect: {reason}")
-            }
-            Notice::FlagForgotten { name } => writeln!(text, "warning: --{name} is no longer supported"),
-            Notice::OlderName { name, newer } => {
-                writeln!(text, "note: --{name} is the old name of --{newer}")
-            }
-        };
+    for (is_warning, notice) in notices(settings) {
+        let _ = writeln!(text, "{}: {notice}", if is_warning { "warning" } else { "note" });
     }
     let set = Flag::all().filter(|flag| *settings.origin(flag.name) != Origin::Default).count();
     let folder = config.data_dir.display();

@@ -5,6 +5,7 @@
 pub mod config;
 pub mod health;
 mod proxy;
+mod rehearse;
 pub(crate) mod reload;
 mod summary;
 pub mod verify;
@@ -90,6 +91,10 @@ pub fn run(mut world: World) -> ExitCode {
         }
         Some("verify") => {
             return give(&verify::run(&world.arguments[1..], &world.environment));
+        }
+        Some("rehearse") => {
+            world.arguments.remove(0);
+            return rehearse::run(world);
         }
         Some("demo") => {
             let complaint =

@@ -7,6 +7,33 @@ use crate::flags::{Effect, Flag, Section};
 /// The version of Kvorum.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
+/// The options of `kvorum rehearse`, each with its value and its help.
+pub(crate) const REHEARSE_OPTIONS: [(&str, &str, &str); 7] = [
+    (
+        "scratch-dir",
+        "DIR",
+        "Directory in which a private folder for the copy is created. Default: TMPDIR, or /var/tmp.",
+    ),
+    (
+        "endpoint",
+        "URL",
+        "Client URL of etcd. Default: from --listen-client-urls and --advertise-client-urls.",
+    ),
+    ("cacert", "FILE", "CA of etcd's certificates. Default: ETCDCTL_CACERT, or those in etcd's flags."),
+    (
+        "cert",
+        "FILE",
+        "Client certificate. Default: ETCDCTL_CERT, or the first one in etcd's flags that etcd accepts.",
+    ),
+    ("key", "FILE", "Its key. Default: ETCDCTL_KEY."),
+    (
+        "user",
+        "NAME[:PASSWORD]",
+        "A user with the role root, if authentication is enabled. Default: ETCDCTL_USER.",
+    ),
+    ("password", "PASSWORD", "Its password. Default: ETCDCTL_PASSWORD, which other users cannot see."),
+];
+
 /// The output of `--version`: four lines, of which tools read the first. If the program is called as `etcd`, the format
 /// is exactly etcd's.
 pub fn version(name: &str) -> String {
@@ -40,6 +67,8 @@ pub fn usage() -> String {
      kvorum config check [flags]\n    Check the configuration without starting a member.\n\n  \
      kvorum verify [--data-dir DIR] [--write-out text|json]\n    \
      Check the data of a stopped member and suggest repairs. Exit status 0: intact, 1: damaged, 2: not checked.\n\n  \
+     kvorum rehearse [--scratch-dir DIR] [flags of etcd]\n    \
+     Find out beside a running etcd whether it can be swapped, and how long that takes. --help lists its options.\n\n  \
      kvorum gateway start [flags]\n    Forward TCP connections to the members. --help lists its flags.\n\n  \
      kvorum grpc-proxy start [flags]\n    Forward v3 calls to the members, and share watches. --help lists its flags.\n\n  \
      kvorum man\n    Print the manual page. `kvorum completion` prints the completion script for bash.\n\n\
@@ -100,6 +129,10 @@ pub fn manual() -> String {
             let _ = writeln!(page, ".TP\n.B {head}\n{}", escaped(&text));
         }
     }
+    page.push_str(".SH OPTIONS OF REHEARSE\n");
+    for (name, value, help) in REHEARSE_OPTIONS {
+        let _ = writeln!(page, ".TP\n.B {}\n{}", escaped(&format!("--{name} {value}")), escaped(help));
+    }
     let files = "/etc/kvorum/kvorum.conf\nEnvironment variables of kvorum.service.";
     let _ = writeln!(page, ".SH FILES\n{}\n.SH SEE ALSO\nkvorumctl(1)", escaped(files));
     page
@@ -107,9 +140,10 @@ pub fn manual() -> String {
 
 /// The completion script for bash.
 pub fn completion() -> String {
-    let flags: Vec<String> = Flag::all().map(|flag| format!("--{}", flag.name)).collect();
+    let names = Flag::all().map(|flag| flag.name).chain(REHEARSE_OPTIONS.map(|(name, ..)| name));
+    let flags: Vec<String> = names.map(|name| format!("--{name}")).collect();
     format!(
-        "complete -o default -W 'demo version health config verify gateway grpc-proxy {} --version --help' kvorum\n",
+        "complete -o default -W 'demo version health config verify rehearse gateway grpc-proxy {} --version --help' kvorum\n",
         flags.join(" ")
     )
 }

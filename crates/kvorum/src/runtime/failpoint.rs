@@ -3,7 +3,13 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Reads `KVORUM_FAILPOINT=NAME:COUNT`: the process gets SIGKILL when it reaches that failpoint for the COUNTth time.
+/// With `KVORUM_FAULT=NAME`, that failpoint runs its own code instead.
 pub(crate) fn arm(environment: &[(String, String)]) {
+    if let Some((_, name)) =
+        environment.iter().find(|(name, _)| fail::has_failpoints() && name == "KVORUM_FAULT")
+    {
+        fail::cfg(name, "return").expect("a valid action");
+    }
     let setting = environment.iter().find(|(name, _)| fail::has_failpoints() && name == "KVORUM_FAILPOINT");
     let Some((name, count)) = setting.and_then(|(_, value)| value.split_once(':')) else { return };
     let (left, failpoint) = (AtomicU64::new(count.parse().unwrap_or(1)), name.to_owned());

@@ -6,6 +6,7 @@ mod conversion_matrix;
 mod damage;
 mod directories;
 mod fixtures;
+mod rehearsal;
 mod replay;
 
 use std::collections::BTreeMap;

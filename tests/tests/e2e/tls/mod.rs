@@ -16,6 +16,7 @@ mod peers;
 mod people;
 mod refusals;
 mod refused_bodies;
+mod rehearsal;
 mod serving;
 mod shop;
 mod starts;

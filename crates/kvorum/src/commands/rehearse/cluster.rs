@@ -1,0 +1,239 @@
+//! The running etcd: its members, their alarms, and whether Kvorum could reach their peer ports.
+
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use bootstrap::Source;
+use client::{Call, Client, Code, Fault};
+use members::MemberUrl;
+use proto::etcdserverpb::{self as pb, MemberListRequest, StatusRequest, StatusResponse};
+use stdx::chain;
+use telemetry::Registry;
+
+use super::Error;
+use super::connect::{Connection, connect, distinct, endpoints, own_endpoints};
+use super::options::Options;
+use super::report::{Outcome, Report, progress, size};
+use crate::config::{Config, yes};
+use crate::flags::settings::Settings;
+
+/// The timeout of a call that takes no work.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// The oldest version whose files can be converted.
+const VERSION_MIN: (u32, u32) = (3, 4);
+
+pub(super) struct Cluster {
+    /// To the member that gives the snapshot.
+    pub(super) source: Connection,
+    /// The user of a login with a password.
+    pub(super) user: Option<String>,
+    status: StatusResponse,
+    pub(super) members: Vec<Member>,
+}
+
+pub(super) struct Member {
+    pub(super) record: pb::Member,
+    /// A client and the first status, or why there are none.
+    pub(super) link: Result<(Client, StatusResponse), String>,
+}
+
+impl Member {
+    pub(super) fn name(&self) -> String {
+        if self.record.name.is_empty() { format!("{:x}", self.record.id) } else { self.record.name.clone() }
+    }
+}
+
+impl Cluster {
+    pub(super) async fn connect(options: &Options, settings: &Settings) -> Result<Self, Error> {
+        progress("connecting to etcd");
+        let source = connect(&own_endpoints(options, settings), options, settings).await;
+        let source = source.map_err(Error::Connect)?;
+        let status = call(&source.client, "Status", StatusRequest {}).await?;
+        let mut numbers = status.version.split('.').map(|number| number.parse::<u32>().ok());
+        if numbers.next().flatten().zip(numbers.next().flatten()).is_some_and(|found| found < VERSION_MIN) {
+            return Err(Error::TooOld(status.version));
+        }
+        let mut members = Vec::new();
+        for record in call(&source.client, "MemberList", MemberListRequest::default()).await?.members {
+            let link = if record.id == ids(&status).1 {
+                Ok((source.client.clone(), status.clone()))
+            } else if record.is_learner {
+                Err("it is a learner, which gives no hash".to_owned())
+            } else {
+                link(&record, ids(&status).0, options, settings).await
+            };
+            members.push(Member { record, link });
+        }
+        members.sort_by_key(Member::name);
+        let user = options.credentials.as_ref().map(|credentials| credentials.name.clone());
+        Ok(Self { source, user, status, members })
+    }
+
+    pub(super) fn database_bytes(&self) -> u64 {
+        self.status.db_size.unsigned_abs()
+    }
+
+    pub(super) fn is_source(&self, member: &Member) -> bool {
+        member.record.id == ids(&self.status).1
+    }
+
+    /// The number of members whose peer URL has the same host as that of the source, including it.
+    pub(super) fn members_here(&self) -> usize {
+        let host = |member: &Member| {
+            let url = MemberUrl::parse(member.record.peer_ur_ls.first()?).ok()?;
+            let is_loopback = url.host().parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
+            Some(if is_loopback || url.scheme().is_file() { "localhost" } else { url.host() }.to_owned())
+        };
+        let own = self.members.iter().find(|member| self.is_source(member)).and_then(host);
+        self.members.iter().filter(|member| host(member) == own).count()
+    }
+
+    /// Checks that the flags fit the cluster, and the alarms.
+    pub(super) fn check(&self, settings: &Settings, report: &mut Report) {
+        let names: Vec<String> = self.members.iter().map(Member::name).collect();
+        let text = format!(
+            "{} at {}, a database of {}; members: {}",
+            self.status.version,
+            self.source.endpoint,
+            size(self.database_bytes()),
+            names.join(", ")
+        );
+        report.add(Outcome::Passed, "etcd", &text);
+        let name = settings.value("name");
+        if !names.iter().any(|known| known == name) {
+            let text = format!("no member is named {name:?}: are these the flags that etcd runs with?");
+            report.add(Outcome::Warning, "flags", &text);
+        }
+        if names.len() > 1 && yes(settings, "force-new-cluster") {
+            report.add(
+                Outcome::Failed,
+                "flags",
+                "--force-new-cluster would make this member leave the others: remove it",
+            );
+        }
+        // A status names the alarms too. Asking for their list would write to etcd's log.
+        let statuses = self.members.iter().filter_map(|member| member.link.as_ref().ok());
+        let errors = distinct(statuses.flat_map(|(_, status)| &status.errors));
+        let (alarms, others): (Vec<_>, Vec<_>) =
+            errors.into_iter().partition(|error| error.contains("alarm:"));
+        for alarm in &alarms {
+            let text = format!("{}: remove its cause, and run `etcdctl alarm disarm`", self.named(alarm));
+            report.add(Outcome::Failed, "alarms", &text);
+        }
+        if alarms.is_empty() {
+            report.add(Outcome::Passed, "alarms", "none");
+        }
+        for error in others {
+            report.add(Outcome::Warning, "etcd", error);
+        }
+    }
+
+    /// Turns `memberID:7 alarm:NOSPACE` into `NOSPACE for NAME`.
+    fn named(&self, alarm: &str) -> String {
+        let field = |name| alarm.split_whitespace().find_map(|word| word.strip_prefix(name));
+        let id = field("memberID:").and_then(|id| id.parse::<u64>().ok());
+        match (field("alarm:"), self.members.iter().find(|member| Some(member.record.id) == id)) {
+            (Some(kind), Some(member)) => format!("{kind} for {}", member.name()),
+            _ => alarm.trim().to_owned(),
+        }
+    }
+
+    /// Asks the other running members for their version, on the peer port and with Kvorum's TLS. A certificate for
+    /// `--peer-auto-tls` is generated in `scratch`.
+    pub(super) async fn check_peers(&self, config: &Config, scratch: &Path, report: &mut Report) {
+        let others = self.members.iter().filter(|member| member.link.is_ok() && !self.is_source(member));
+        let others: Vec<&Member> = others.collect();
+        if others.is_empty() {
+            return;
+        }
+        let domain =
+            if let Source::Srv { domain, .. } = &config.initial { Some(domain.clone()) } else { None };
+        let tls =
+            match config.peer_security.client(&config.listen_peer_urls, scratch, domain, &Registry::new()) {
+                Ok(tls) => tls,
+                Err(error) => return report.add(Outcome::Failed, "peers", &error.to_string()),
+            };
+        let mut reached = Vec::new();
+        for member in others {
+            let mut failures = Vec::new();
+            for url in &member.record.peer_ur_ls {
+                match transport::ask(url, "/version", tls.as_deref(), CALL_TIMEOUT).await {
+                    Ok(answer) if answer.status == 200 => {}
+                    Ok(answer) => failures.push(format!("{url}: status {}", answer.status)),
+                    Err(error) => failures.push(format!("{url}: {}", chain(&error))),
+                }
+            }
+            if failures.len() < member.record.peer_ur_ls.len() {
+                reached.push(member.name());
+            } else {
+                let text =
+                    format!("Kvorum cannot reach {} from here: {}", member.name(), failures.join("; "));
+                report.add(Outcome::Failed, "peers", &text);
+            }
+        }
+        if !reached.is_empty() {
+            report.add(Outcome::Passed, "peers", &format!("Kvorum reaches {}", reached.join(", ")));
+        }
+    }
+}
+
+/// Connects to another member. A URL such as `localhost` may lead to the wrong one.
+async fn link(
+    record: &pb::Member,
+    cluster: u64,
+    options: &Options,
+    settings: &Settings,
+) -> Result<(Client, StatusResponse), String> {
+    let mut failures = Vec::new();
+    for endpoint in endpoints(record.client_ur_ls.iter().map(String::as_str)) {
+        let attempt = async {
+            let client = connect(std::slice::from_ref(&endpoint), options, settings).await?.client;
+            let status =
+                call(&client, "Status", StatusRequest {}).await.map_err(|error| error.to_string())?;
+            if ids(&status) != (cluster, record.id) {
+                return Err(format!("another member answers at {endpoint}"));
+            }
+            Ok((client, status))
+        };
+        match attempt.await {
+            Ok(link) => return Ok(link),
+            Err(reason) => failures.push(reason),
+        }
+    }
+    Err(if failures.is_empty() { "it has not started yet".to_owned() } else { failures.join("; ") })
+}
+
+/// The ids of the cluster and of the member.
+fn ids(status: &StatusResponse) -> (u64, u64) {
+    status.header.as_ref().map_or((0, 0), |header| (header.cluster_id, header.member_id))
+}
+
+pub(super) async fn call<C: Call>(
+    client: &Client,
+    name: &'static str,
+    request: C,
+) -> Result<C::Reply, Error> {
+    client.call(request, Some(CALL_TIMEOUT)).await.map_err(|fault| failure(name, &fault))
+}
+
+pub(super) fn failure(call: &'static str, fault: &Fault) -> Error {
+    let reason = fault.failures().first().map_or_else(|| fault.to_string(), |failure| failure.reason.clone());
+    // The codes of these errors differ between versions.
+    let is_denied = [
+        "user name is empty",
+        "permission denied",
+        "user name not found",
+        "user not found",
+        "authentication failed",
+    ];
+    if reason.contains("not supported for learner") {
+        Error::Learner
+    } else if fault.code() == Some(Code::Unauthenticated)
+        || is_denied.iter().any(|text| reason.contains(text))
+    {
+        Error::Denied(reason)
+    } else {
+        Error::Call { call, reason }
+    }
+}

@@ -1,0 +1,161 @@
+//! Finds a URL and certificates with which a member accepts a client. Without options, etcd's own are tried.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use client::{Client, Config, Endpoint, Tls, TlsFiles};
+use http_body_util::Empty;
+use hyper::body::Bytes;
+use stdx::chain;
+
+use super::options::Options;
+use crate::config::yes;
+use crate::flags::settings::Settings;
+use crate::flags::values::parse_urls;
+
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+const PING_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The prefixes of the flags with a certificate and a key, in the order in which they are tried.
+const PAIRS: [&str; 4] = ["client-", "", "peer-client-", "peer-"];
+
+/// A client of one member, and how it has connected.
+#[derive(Clone, Debug)]
+pub(super) struct Connection {
+    pub(super) client: Client,
+    pub(super) endpoint: Endpoint,
+    pub(super) tls: Option<TlsFiles>,
+}
+
+/// The endpoints of the member that `settings` describe, those on this machine first.
+pub(super) fn own_endpoints(options: &Options, settings: &Settings) -> Vec<Endpoint> {
+    if let Some(endpoint) = &options.endpoint {
+        return vec![endpoint.clone()];
+    }
+    // The default of the advertised URLs could be another etcd on this machine.
+    let advertised = Some("advertise-client-urls").filter(|flag| settings.is_given(flag));
+    let lists = ["listen-client-urls"].into_iter().chain(advertised).map(|flag| settings.value(flag));
+    endpoints(lists)
+}
+
+/// The endpoints in comma-separated lists of URLs. An address that stands for all is replaced by that of loopback.
+pub(super) fn endpoints<'a>(lists: impl IntoIterator<Item = &'a str>) -> Vec<Endpoint> {
+    let urls = lists.into_iter().filter_map(|list| parse_urls(list).ok()).flatten();
+    let texts = urls.map(|url| match url.host().parse::<IpAddr>() {
+        Ok(address) if address.is_unspecified() => {
+            url.as_str().replacen(url.host(), if address.is_ipv4() { "127.0.0.1" } else { "::1" }, 1)
+        }
+        _ => url.to_string(),
+    });
+    distinct(texts.filter_map(|text| Endpoint::parse(&text).ok()))
+}
+
+/// Connects to the first endpoint that works. Otherwise returns what is wrong with each.
+pub(super) async fn connect(
+    endpoints: &[Endpoint],
+    options: &Options,
+    settings: &Settings,
+) -> Result<Connection, String> {
+    let mut failures = Vec::new();
+    for endpoint in endpoints {
+        match connect_to(endpoint, options, settings).await {
+            Ok(connection) => return Ok(connection),
+            Err(reason) => failures.push(format!("{endpoint}: {reason}")),
+        }
+    }
+    Err(if failures.is_empty() { "it has no client URL".to_owned() } else { failures.join("; ") })
+}
+
+async fn connect_to(
+    endpoint: &Endpoint,
+    options: &Options,
+    settings: &Settings,
+) -> Result<Connection, String> {
+    let plain = Config {
+        endpoints: vec![endpoint.clone()],
+        dial_timeout: DIAL_TIMEOUT,
+        keepalive_timeout: PING_TIMEOUT,
+        credentials: options.credentials.clone(),
+        prefers_tls: options.cacert.is_some() || options.pair.is_some() || settings.is_given("cert-file"),
+        ..Config::default()
+    };
+    let mut candidates = vec![None];
+    if endpoint.is_secure(plain.prefers_tls) {
+        // So that a member that is down is not tried with every certificate.
+        client::open_socket(endpoint, &plain).await?;
+        candidates = certificates(options, settings).into_iter().map(Some).collect();
+    }
+    let mut failures = Vec::new();
+    for files in candidates {
+        let attempt = async {
+            let tls = files.as_ref().map(Tls::new).transpose().map_err(|error| chain(&error))?;
+            let config = Config { tls, ..plain.clone() };
+            client::open_http2::<Empty<Bytes>>(endpoint, &config, |_| ()).await.map(|_| config)
+        };
+        match Box::pin(attempt).await {
+            Ok(config) => {
+                return Ok(Connection {
+                    client: Client::new(config),
+                    endpoint: endpoint.clone(),
+                    tls: files,
+                });
+            }
+            Err(reason) => failures.push(reason),
+        }
+    }
+    Err(distinct(failures).join(", or "))
+}
+
+/// The combinations of a CA and a client certificate, the most likely first.
+fn certificates(options: &Options, settings: &Settings) -> Vec<TlsFiles> {
+    let path = |flag: &str| Some(settings.value(flag)).filter(|path| !path.is_empty()).map(PathBuf::from);
+    let pairs = if options.pair.is_some() {
+        vec![options.pair.clone()]
+    } else {
+        let pair = |prefix| path(&format!("{prefix}cert-file")).zip(path(&format!("{prefix}key-file")));
+        distinct(PAIRS.into_iter().filter_map(pair).map(Some).chain([None]))
+    };
+    // Nothing can verify what `--auto-tls` has generated.
+    let blindly = options.cacert.is_none() && yes(settings, "auto-tls") && path("cert-file").is_none();
+    let authorities = if options.cacert.is_some() || blindly {
+        vec![options.cacert.clone()]
+    } else {
+        // The file of the certificate may have its CA too. `None` stands for those of the system.
+        let files = ["trusted-ca-file", "peer-trusted-ca-file", "cert-file"].into_iter().filter_map(path);
+        distinct(files.map(Some).chain([None]))
+    };
+    let with_pairs = |cacert: Option<PathBuf>| {
+        pairs.iter().map(move |pair| TlsFiles {
+            cacert: cacert.clone(),
+            pair: pair.clone(),
+            blindly,
+            server_name: None,
+        })
+    };
+    authorities.into_iter().flat_map(with_pairs).collect()
+}
+
+/// Removes repetitions, and keeps the order.
+pub(super) fn distinct<T: PartialEq>(items: impl IntoIterator<Item = T>) -> Vec<T> {
+    let mut found = Vec::new();
+    for item in items {
+        if !found.contains(&item) {
+            found.push(item);
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_for_all_interfaces_become_loopback() {
+        let lists =
+            ["https://0.0.0.0:1", "http://[::]:2", "unix://a:3", "https://127.0.0.1:1", "https://10.0.0.0:4"];
+        let found: Vec<String> = endpoints(lists).iter().map(ToString::to_string).collect();
+        assert_eq!(found, ["https://127.0.0.1:1", "http://[::1]:2", "unix://a:3", "https://10.0.0.0:4"]);
+    }
+}

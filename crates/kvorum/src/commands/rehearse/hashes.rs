@@ -1,0 +1,209 @@
+//! Fetches a snapshot, and compares its hash with that of every voter at the snapshot's revision.
+//!
+//! etcd's hash depends on its compacted revision, so the snapshot is hashed as each member has compacted. If a member has
+//! compacted the snapshot's own revision meanwhile, everything starts again.
+//!
+//! INVARIANT: a member is said to differ only after it has applied every entry that the others had committed.
+//! INVARIANT: one member hashes at a time, because etcd delays its writes meanwhile.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use client::{Client, Code};
+use proto::etcdserverpb::{HashKvRequest, SnapshotRequest, StatusRequest, StatusResponse};
+use restore::EtcdSnapshot;
+use tokio::io::{AsyncWriteExt as _, BufWriter};
+use types::Revision;
+
+use super::Error;
+use super::cluster::{CALL_TIMEOUT, Cluster, call, failure};
+use super::report::{Outcome, Report, progress};
+use super::scratch::Scratch;
+
+/// A snapshot is fetched at least this often, if compactions make that necessary.
+const ATTEMPTS_MIN: usize = 3;
+/// A small one is fetched up to this often, within [`RETRY_TIME_MAX`].
+const ATTEMPTS_MAX: usize = 30;
+const RETRY_TIME_MAX: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a member may take to apply what is committed.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a member may take to read its whole database.
+const HASH_TIMEOUT: Duration = Duration::from_mins(10);
+/// The size of a write to the snapshot's file, in bytes.
+const WRITE_BYTES: usize = 1 << 20;
+
+enum Comparison {
+    /// With the member's hash.
+    Equal(u32),
+    Differs(String),
+    /// A compaction was in the way.
+    Compacted,
+    Unavailable(String),
+}
+
+/// What every intact member reaches: when it has applied `index`, its revision is at least `revision`.
+#[derive(Clone, Copy, Default)]
+struct Progress {
+    index: u64,
+    revision: i64,
+}
+
+/// Returns the snapshot, and the hash that its member has confirmed.
+pub(super) async fn compare(
+    cluster: &Cluster,
+    scratch: &Scratch,
+    report: &mut Report,
+) -> Result<(EtcdSnapshot, Option<u32>), Error> {
+    let (began, mut attempts) = (Instant::now(), 0);
+    let (snapshot, comparisons) = loop {
+        let (snapshot, comparisons) = attempt(cluster, scratch).await?;
+        attempts += 1;
+        let may_retry =
+            attempts < ATTEMPTS_MIN || (attempts < ATTEMPTS_MAX && began.elapsed() < RETRY_TIME_MAX);
+        let is_compacted = comparisons.iter().any(|found| matches!(found, Comparison::Compacted));
+        let differs = comparisons.iter().any(|found| matches!(found, Comparison::Differs(_)));
+        if !is_compacted || differs || !may_retry {
+            break (snapshot, comparisons);
+        }
+        progress("etcd has compacted meanwhile; starting again");
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+    let (mut equal, mut source_hash) = (Vec::new(), None);
+    for (member, comparison) in cluster.members.iter().zip(comparisons) {
+        let name = member.name();
+        let reason = match comparison {
+            Comparison::Equal(hash) => {
+                source_hash = source_hash.or(cluster.is_source(member).then_some(hash));
+                equal.push(name);
+                continue;
+            }
+            Comparison::Differs(how) => {
+                let text = format!(
+                    "{name} {how}. A swap keeps only what a majority agrees on: find out first which data is right"
+                );
+                report.add(Outcome::Failed, "members", &text);
+                continue;
+            }
+            Comparison::Compacted => "it has compacted the revision of each snapshot too soon".to_owned(),
+            Comparison::Unavailable(reason) => reason,
+        };
+        // The data of a learner does not count in a swap.
+        let outcome = if member.record.is_learner { Outcome::Warning } else { Outcome::Unchecked };
+        report.add(outcome, "members", &format!("{name} was not compared: {reason}"));
+    }
+    if !equal.is_empty() {
+        let revision = snapshot.hash().etcd.last.0;
+        let text = format!("HashKV at revision {revision} equals the snapshot's on {}", equal.join(", "));
+        report.add(Outcome::Passed, "members", &text);
+    }
+    Ok((Arc::into_inner(snapshot).expect("all work on it has ended"), source_hash))
+}
+
+/// Returns a new snapshot, and a comparison for each member.
+async fn attempt(
+    cluster: &Cluster,
+    scratch: &Scratch,
+) -> Result<(Arc<EtcdSnapshot>, Vec<Comparison>), Error> {
+    let (path, sight) = (scratch.path().join("snapshot.db"), scratch.sight());
+    scratch.watch("fetching a snapshot", fetch(&cluster.source.client, &path)).await?;
+    let snapshot =
+        Arc::new(scratch.work("hashing the snapshot", move || EtcdSnapshot::open(&path, sight)).await?);
+    let (mut goal, mut clients) = (Progress::default(), Vec::new());
+    for member in &cluster.members {
+        let answering = async {
+            let (client, _) = member.link.as_ref().map_err(String::clone)?;
+            let status = call(client, "Status", StatusRequest {}).await.map_err(|error| error.to_string())?;
+            // etcd reads the revision first, so the committed index covers it.
+            goal = Progress {
+                index: goal.index.max(status.raft_index),
+                revision: goal.revision.max(revision(&status)),
+            };
+            Ok::<_, String>(client)
+        };
+        clients.push(answering.await);
+    }
+    progress("comparing the members");
+    let mut comparisons = Vec::new();
+    for client in clients {
+        comparisons.push(match client {
+            Ok(client) => match compare_member(client, goal, &snapshot).await {
+                Err(error @ (Error::Call { .. } | Error::Denied(_))) => {
+                    Comparison::Unavailable(error.to_string())
+                }
+                comparison => comparison?,
+            },
+            Err(reason) => Comparison::Unavailable(reason),
+        });
+    }
+    Ok((snapshot, comparisons))
+}
+
+async fn fetch(client: &Client, path: &Path) -> Result<(), Error> {
+    let unwritable =
+        |error: std::io::Error| Error::Scratch { path: path.to_owned(), reason: error.to_string() };
+    let file = tokio::fs::File::create(path).await.map_err(unwritable)?;
+    let mut file = BufWriter::with_capacity(WRITE_BYTES, file);
+    let failed = |fault| failure("Snapshot", &fault);
+    let mut pieces = client.ask(SnapshotRequest {}, Some(CALL_TIMEOUT)).await.map_err(failed)?;
+    while let Some(piece) = pieces.next().await {
+        file.write_all(&piece.map_err(failed)?.blob).await.map_err(unwritable)?;
+    }
+    file.flush().await.map_err(unwritable)
+}
+
+async fn compare_member(
+    client: &Client,
+    goal: Progress,
+    snapshot: &Arc<EtcdSnapshot>,
+) -> Result<Comparison, Error> {
+    let began = Instant::now();
+    while call(client, "Status", StatusRequest {}).await?.raft_applied_index < goal.index {
+        if began.elapsed() > CATCH_UP_TIMEOUT {
+            return Ok(Comparison::Unavailable(format!(
+                "it lags behind, and has not applied entry {}",
+                goal.index
+            )));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    // A hash at an old revision would not show that later ones are missing.
+    let reached = revision(&call(client, "Status", StatusRequest {}).await?);
+    if reached < goal.revision {
+        return Ok(Comparison::Differs(format!(
+            "has the revision {reached} after log entry {}, and another member {}",
+            goal.index, goal.revision
+        )));
+    }
+    let own = snapshot.hash().etcd;
+    let at = own.last.to_wire();
+    // For its compacted revision, 3.4 has no hash, and 3.5 one from before the compaction. 0 is the current revision.
+    let is_current = own.compacted == Some(own.last);
+    let request = HashKvRequest { revision: if is_current { 0 } else { at } };
+    let reply = match client.call(request, Some(HASH_TIMEOUT)).await {
+        Ok(reply) => reply,
+        Err(fault) if fault.code() == Some(Code::OutOfRange) => return Ok(Comparison::Compacted),
+        Err(fault) => return Err(failure("HashKV", &fault)),
+    };
+    if is_current && reply.header.as_ref().is_none_or(|header| header.revision != at) {
+        return Ok(Comparison::Compacted);
+    }
+    let (snapshot, compacted) =
+        (Arc::clone(snapshot), u64::try_from(reply.compact_revision).ok().map(Revision));
+    let expected = tokio::task::spawn_blocking(move || snapshot.hash_after(compacted)).await??;
+    Ok(if reply.hash == expected.etcd.hash {
+        Comparison::Equal(reply.hash)
+    } else if expected.depends_on_progress {
+        Comparison::Compacted
+    } else {
+        Comparison::Differs(format!(
+            "has the hash {} at revision {at}, and the snapshot {}",
+            reply.hash, expected.etcd.hash
+        ))
+    })
+}
+
+fn revision(status: &StatusResponse) -> i64 {
+    status.header.as_ref().map_or(0, |header| header.revision)
+}

@@ -1,0 +1,115 @@
+//! The checks of this machine, with the code that a start uses: flags, files, placement, file system and space.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use restore::Placement;
+use stdx::chain;
+use telemetry::Registry;
+
+use super::report::{Outcome, Report, size};
+use crate::commands::config::{notices, validate};
+use crate::config::Config;
+use crate::flags::settings::Settings;
+
+/// The data directory, and the directory of the log if it is given.
+pub(super) fn directories(settings: &Settings) -> (PathBuf, Option<PathBuf>) {
+    let wal_dir = Some(settings.value("wal-dir")).filter(|path| !path.is_empty()).map(PathBuf::from);
+    (crate::flags::precedence::data_dir(settings), wal_dir)
+}
+
+/// Returns the configuration, if Kvorum would start with it.
+pub(super) fn check_flags(
+    settings: &mut Settings,
+    environment: &[(String, String)],
+    report: &mut Report,
+) -> Option<Config> {
+    let config =
+        validate(settings, environment).and_then(|config| check_other_files(&config).map(|()| config));
+    match &config {
+        Ok(_) => {
+            report.add(
+                Outcome::Passed,
+                "flags",
+                "Kvorum accepts them, and can read the files that they name",
+            );
+        }
+        Err(reason) => report.add(Outcome::Failed, "flags", &format!("Kvorum would not start: {reason}")),
+    }
+    for (_, notice) in notices(settings).into_iter().filter(|(is_warning, _)| *is_warning) {
+        report.add(Outcome::Warning, "flags", &notice);
+    }
+    config.ok()
+}
+
+/// Reads the keys of tokens, and the certificates of one side if the other generates its own.
+fn check_other_files(config: &Config) -> Result<(), String> {
+    let sides = [
+        (&config.client_security, &config.listen_client_urls),
+        (&config.peer_security, &config.listen_peer_urls),
+    ];
+    for (security, urls) in sides.into_iter().filter(|(security, _)| !security.makes_its_own()) {
+        security.server(urls, &config.data_dir, &Registry::new()).map_err(|error| error.to_string())?;
+    }
+    crate::config::tokens::tokens(config).map(drop).map_err(|error| error.to_string())
+}
+
+/// Returns the size of etcd's log in bytes, if its directories are on this machine.
+pub(super) fn check_directories(settings: &Settings, report: &mut Report) -> Option<u64> {
+    let (data_dir, wal_dir) = directories(settings);
+    let shown = std::path::absolute(&data_dir).unwrap_or_else(|_| data_dir.clone());
+    let database_bytes = match data_dir.join("member/snap/db").metadata() {
+        Ok(database) if database.is_file() => database.len(),
+        Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            let text = format!("cannot read {}: {error}; run this as the user of etcd", shown.display());
+            report.add(Outcome::Failed, "access", &text);
+            return None;
+        }
+        _ => {
+            let text = format!(
+                "etcd's data is not in {}, so file system and space are unchecked too: rehearse on etcd's machine, with \
+                 its flags and in its working directory",
+                shown.display()
+            );
+            report.add(Outcome::Unchecked, "placement", &text);
+            return None;
+        }
+    };
+    let log_dir = wal_dir.clone().unwrap_or_else(|| data_dir.join("member/wal"));
+    let log_bytes = log_bytes(&log_dir);
+    let mut add = |check, result: Result<String, restore::ConvertError>| match result {
+        Ok(text) => report.add(Outcome::Passed, check, &text),
+        Err(error) => report.add(Outcome::Failed, check, &chain(&error)),
+    };
+    match Placement::find(&data_dir, wal_dir.as_deref()) {
+        Ok(placement) => {
+            let real = |path: PathBuf| path.canonicalize().unwrap_or(path);
+            let (database, log) = (real(placement.database_dir()), real(placement.log_dir()));
+            add(
+                "placement",
+                Ok(format!("the database goes to {}, the log to {}", database.display(), log.display())),
+            );
+            add("file system", placement.file_system());
+            let user = rustix::process::geteuid().as_raw();
+            add("access", placement.check_access().map(|()| format!("user {user} may read and write there")));
+            let needed = size(restore::space_needed(database_bytes, log_bytes));
+            add(
+                "space",
+                placement.check_space().map(|()| format!("the swap needs {needed}, which are free")),
+            );
+        }
+        Err(error) => add("placement", Err(error)),
+    }
+    if log_bytes == 0 && log_dir.read_dir().err().is_none_or(|error| error.kind() == ErrorKind::NotFound) {
+        let text = format!("etcd's log is not in {}: give etcd's --wal-dir", log_dir.display());
+        report.add(Outcome::Failed, "placement", &text);
+    }
+    Some(log_bytes)
+}
+
+fn log_bytes(log_dir: &Path) -> u64 {
+    let files = fs::read_dir(log_dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let segments = files.filter(|path| path.extension().is_some_and(|extension| extension == "wal"));
+    segments.filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum()
+}

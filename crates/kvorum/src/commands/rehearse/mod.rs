@@ -1,0 +1,208 @@
+//! `kvorum rehearse`: finds out beside a running etcd whether it can be swapped, and how long its clients would wait.
+//!
+//! INVARIANT: etcd gets only `Status`, `MemberList`, `Snapshot`, `HashKV` and `/version`, none of which enters its log,
+//! and `Authenticate` if a user is given. Its directories are only listed.
+//! INVARIANT: nothing is written outside the scratch folder, and that is left only with a verified copy in it.
+
+mod cluster;
+mod connect;
+mod estimate;
+mod hashes;
+mod host;
+mod options;
+mod report;
+mod scratch;
+mod trial;
+
+use std::io;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use restore::{RehearsalError, Rehearsed};
+use stdx::chain;
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::cluster::Cluster;
+use self::options::Options;
+use self::report::{Outcome, Report, size};
+use self::scratch::Scratch;
+use self::trial::Trial;
+use crate::commands::{World, die_by, tell, write};
+use crate::flags::parse::{CommandLineError, Wish, parse};
+use crate::flags::settings::Settings;
+
+/// Why the rehearsal did not reach its end.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("cannot connect to etcd: {0}; use --endpoint, --cacert, --cert and --key")]
+    Connect(String),
+    #[error("etcd does not answer {call}: {reason}")]
+    Call { call: &'static str, reason: String },
+    #[error("etcd's user root is needed ({0}): use --user and --password, or root's --cert and --key")]
+    Denied(String),
+    #[error("the member is a learner, which gives no hash: add --endpoint with the client URL of a voter")]
+    Learner,
+    #[error("etcd {0} is too old: upgrade it to 3.4 or later first")]
+    TooOld(String),
+    #[error("cannot use {path} for the copy: {reason}; choose another --scratch-dir")]
+    Scratch { path: PathBuf, reason: String },
+    #[error("cannot find a free port for the copy")]
+    Port,
+    #[error(transparent)]
+    Data(#[from] RehearsalError),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+    #[error(transparent)]
+    Runtime(#[from] io::Error),
+}
+
+/// Runs the subcommand. `world` has the arguments after `rehearse`.
+pub(super) fn run(mut world: World) -> ExitCode {
+    let options = match Options::take(&mut world.arguments, &world.environment) {
+        Ok(options) => options,
+        Err(error) => {
+            write(&mut io::stderr(), &format!("kvorum: {error}\n{}", options::usage()));
+            return ExitCode::from(report::INCOMPLETE);
+        }
+    };
+    // etcd's whole command line can be pasted.
+    world.take_program();
+    let mut report = Report::default();
+    let settings = match parse(world.arguments.iter().cloned(), world.environment.iter().cloned()) {
+        Ok(Wish::Help | Wish::Version) => return tell(&options::usage()),
+        Ok(Wish::Run(mut settings)) => {
+            settings.read_file().map(|()| settings).map_err(|error| error.to_string())
+        }
+        Err(CommandLineError::Usage { text, advice: Some(advice) }) => Err(format!("{text}. {advice}")),
+        Err(error) => Err(error.to_string()),
+    };
+    let settings = match settings {
+        Ok(settings) => settings,
+        Err(reason) => {
+            report.add(Outcome::Failed, "flags", &format!("Kvorum would not start: {reason}"));
+            return report.finish(None);
+        }
+    };
+    crate::runtime::failpoint::arm(&world.environment);
+    crate::runtime::rlimit::ask_for_all();
+    let mut rehearsal = Rehearsal { options, settings, report, scratch: None };
+    let ending = rehearsal.run_until_signal(&world.environment);
+    let Rehearsal { mut report, scratch, .. } = rehearsal;
+    match (ending, scratch) {
+        (Ok(Ending::Verified(text)), Some(scratch)) => {
+            scratch.keep();
+            return report.finish(Some(&text));
+        }
+        (Ok(Ending::Signal(signal)), scratch) => {
+            drop(scratch);
+            write(&mut io::stderr(), "kvorum: the rehearsal was interrupted; nothing is left\n");
+            // As process 1 of a container, it returns from this call.
+            let _: ExitCode = die_by(signal);
+            return ExitCode::from(report::INCOMPLETE);
+        }
+        (Ok(_), _) => {}
+        (Err(Error::Data(error)), _) if !matches!(error, RehearsalError::NotEtcd) => {
+            report.add(Outcome::Failed, "conversion", &chain(&error));
+        }
+        (Err(error), _) => report.add(Outcome::Unchecked, "data", &chain(&error)),
+    }
+    report.finish(None)
+}
+
+enum Ending {
+    /// The copy is correct. With the estimate, and how to try the copy.
+    Verified(String),
+    /// The copy is wrong.
+    Failed,
+    Signal(i32),
+}
+
+struct Rehearsal {
+    options: Options,
+    settings: Settings,
+    report: Report,
+    scratch: Option<Scratch>,
+}
+
+impl Rehearsal {
+    /// When this returns, no thread writes to the scratch folder any more.
+    fn run_until_signal(&mut self, environment: &[(String, String)]) -> Result<Ending, Error> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let ending = runtime.block_on(async {
+            let listen = |kind: SignalKind| {
+                let mut signal = signal(kind)?;
+                Ok::<_, io::Error>(async move { signal.recv().await.map(|()| kind.as_raw_value()) })
+            };
+            let (interrupt, terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+            let hangup = listen(SignalKind::hangup())?;
+            tokio::select! {
+                ending = Box::pin(self.run(environment)) => ending,
+                Some(signal) = interrupt => Ok(Ending::Signal(signal)),
+                Some(signal) = terminate => Ok(Ending::Signal(signal)),
+                Some(signal) = hangup => Ok(Ending::Signal(signal)),
+            }
+        });
+        self.scratch.iter().for_each(|scratch| scratch.sight().stop());
+        // Waits for the blocking tasks.
+        drop(runtime);
+        ending
+    }
+
+    async fn run(&mut self, environment: &[(String, String)]) -> Result<Ending, Error> {
+        let Self { options, settings, report, scratch } = self;
+        let config = host::check_flags(settings, environment, report);
+        let log_bytes = host::check_directories(settings, report);
+        let cluster = Cluster::connect(options, settings).await?;
+        cluster.check(settings, report);
+        let scratch = &*scratch.insert(Scratch::create(options, settings, cluster.database_bytes())?);
+        if let Some(config) = config.filter(|_| log_bytes.is_some()) {
+            cluster.check_peers(&config, scratch.path(), report).await;
+        }
+        let (snapshot, source_hash) = hashes::compare(&cluster, scratch, report).await?;
+
+        let trial = Trial::new(scratch.path(), &cluster, settings)?;
+        let (expected, plan) = (snapshot.hash(), trial.plan());
+        let converted =
+            scratch.work("converting and verifying the copy", move || snapshot.convert(&plan)).await?;
+        let (found, revision) = (converted.hash.etcd, expected.etcd.last);
+        let wanted = (expected.without_empty_rows, revision, expected.etcd.compacted);
+        if (found.hash, found.last, found.compacted) != wanted || converted.revision != revision {
+            let text = format!(
+                "the converted data has the hash {} at revision {}, but etcd's has {} at revision {}. Do not swap: this \
+                 is a bug in Kvorum",
+                found.hash, converted.revision.0, wanted.0, revision.0
+            );
+            report.add(Outcome::Failed, "conversion", &text);
+            return Ok(Ending::Failed);
+        }
+        let reference = if source_hash == Some(found.hash) { "etcd's HashKV" } else { "the snapshot" };
+        let text = format!(
+            "{} keys; the converted history has the hash {} at revision {}, like {reference}",
+            converted.keys, found.hash, revision.0
+        );
+        report.add(Outcome::Passed, "conversion", &text);
+        check_quota(settings, &converted, report);
+        if scratch.is_in_memory() {
+            let text = "it is in memory, so the estimate leaves out the time of the disk";
+            report.add(Outcome::Warning, "scratch", text);
+        }
+        let pause = estimate::text(&converted, log_bytes, &cluster, settings);
+        Ok(Ending::Verified(format!("{pause}\n{}", trial.text(&cluster))))
+    }
+}
+
+fn check_quota(settings: &Settings, converted: &Rehearsed, report: &mut Report) {
+    const WARNING_PERCENT: u64 = 80;
+    let bytes = converted.counted_bytes;
+    let Some(quota) = crate::config::storage::quota(settings) else {
+        return report.add(Outcome::Passed, "quota", &format!("{}, without a limit", size(bytes)));
+    };
+    let percent = bytes.saturating_mul(100) / quota;
+    let advice = ": raise --quota-backend-bytes, or compact etcd";
+    let (outcome, advice) = match percent {
+        100.. => (Outcome::Failed, advice),
+        WARNING_PERCENT.. => (Outcome::Warning, advice),
+        _ => (Outcome::Passed, ""),
+    };
+    report.add(outcome, "quota", &format!("{} is {percent} % of {}{advice}", size(bytes), size(quota)));
+}

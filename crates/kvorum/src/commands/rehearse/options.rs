@@ -1,0 +1,127 @@
+//! The rehearsal's own options, which stand among etcd's flags.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::path::PathBuf;
+
+use client::{Credentials, Endpoint, EndpointError};
+
+use crate::flags::help::REHEARSE_OPTIONS;
+use crate::flags::{Flag, Kind};
+
+/// The options that etcdctl's variables can set. Not the endpoint: a shell may have that of another cluster.
+const FROM_VARIABLES: [&str; 5] = ["cacert", "cert", "key", "user", "password"];
+
+#[derive(Debug)]
+pub(super) struct Options {
+    /// The directory in which the scratch folder is created.
+    pub(super) scratch_dir: Option<PathBuf>,
+    pub(super) endpoint: Option<Endpoint>,
+    pub(super) cacert: Option<PathBuf>,
+    /// The client certificate and its key.
+    pub(super) pair: Option<(PathBuf, PathBuf)>,
+    pub(super) credentials: Option<Credentials>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum OptionsError {
+    #[error("flag needs an argument: --{0}")]
+    NoValue(&'static str),
+    #[error("--{0} and --{1} must be given together")]
+    Alone(&'static str, &'static str),
+    #[error(transparent)]
+    Endpoint(#[from] EndpointError),
+}
+
+pub(super) fn usage() -> String {
+    let mut text = "usage: kvorum rehearse [options] [etcd's flags]\n\n\
+        Converts a snapshot of a running etcd, verifies the result, checks this machine, and estimates the pause of a swap.\n\
+        Give it the flags, ETCD_ variables or --config-file of the etcd on this machine. etcd is only read.\n\
+        Exit status 0: ready, 1: not ready, 2: incomplete.\n\n"
+        .to_owned();
+    for (name, value, help) in REHEARSE_OPTIONS {
+        let _ = writeln!(text, "  --{name} {value}\n    {help}");
+    }
+    text
+}
+
+impl Options {
+    /// Removes the options from `arguments`.
+    pub(super) fn take(
+        arguments: &mut Vec<String>,
+        environment: &[(String, String)],
+    ) -> Result<Self, OptionsError> {
+        let mut given = BTreeMap::new();
+        let mut words = std::mem::take(arguments).into_iter();
+        while let Some(word) = words.next() {
+            let body = word.strip_prefix("--").or_else(|| word.strip_prefix('-')).unwrap_or_default();
+            let (name, attached) =
+                body.split_once('=').map_or((body, None), |(name, value)| (name, Some(value.to_owned())));
+            if let Some((name, ..)) = REHEARSE_OPTIONS.into_iter().find(|(known, ..)| *known == name) {
+                given.insert(name, attached.or_else(|| words.next()).ok_or(OptionsError::NoValue(name))?);
+            } else if word != "--" {
+                let has_value =
+                    attached.is_none() && Flag::named(name).is_some_and(|flag| flag.kind != Kind::Bool);
+                arguments.push(word);
+                arguments.extend(has_value.then(|| words.next()).flatten());
+            }
+        }
+        let variable = |name: &str| {
+            let name = format!("ETCDCTL_{}", name.to_ascii_uppercase());
+            environment.iter().find(|(known, _)| *known == name).map(|(_, value)| value.clone())
+        };
+        let value = |name: &str| {
+            let value = given
+                .get(name)
+                .cloned()
+                .or_else(|| variable(name).filter(|_| FROM_VARIABLES.contains(&name)));
+            value.filter(|value| !value.is_empty())
+        };
+        let pair = match (value("cert"), value("key")) {
+            (Some(cert), Some(key)) => Some((cert.into(), key.into())),
+            (None, None) => None,
+            _ => return Err(OptionsError::Alone("cert", "key")),
+        };
+        let alone = OptionsError::Alone("user", "password");
+        let credentials = match (value("user"), value("password")) {
+            (Some(name), Some(password)) => Some(Credentials { name, password }),
+            (Some(user), None) => {
+                let (name, password) = user.split_once(':').ok_or(alone)?;
+                Some(Credentials { name: name.to_owned(), password: password.to_owned() })
+            }
+            (None, Some(_)) => return Err(alone),
+            (None, None) => None,
+        };
+        Ok(Self {
+            scratch_dir: value("scratch-dir").map(PathBuf::from),
+            endpoint: value("endpoint").as_deref().map(Endpoint::parse).transpose()?,
+            cacert: value("cacert").map(PathBuf::from),
+            pair,
+            credentials,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_are_taken_and_etcds_flags_stay() {
+        let line = "--user root -- etcd --name --key --debug -endpoint=a:1 --scratch-dir /s --data-dir=d";
+        let mut words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        let environment = [("ETCDCTL_PASSWORD".to_owned(), "a:b".to_owned())];
+        let options = Options::take(&mut words, &environment).expect("valid");
+        assert_eq!(words.join(" "), "etcd --name --key --debug --data-dir=d");
+        assert_eq!(options.credentials, Some(Credentials { name: "root".into(), password: "a:b".into() }));
+        assert_eq!((options.scratch_dir, options.endpoint), (Some("/s".into()), Endpoint::parse("a:1").ok()));
+        for wrong in ["--cert=c", "--user=root", "--password=p", "--endpoint", "--endpoint=ftp://a"] {
+            assert!(Options::take(&mut vec![wrong.to_owned()], &[]).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn no_option_hides_a_flag() {
+        assert!(REHEARSE_OPTIONS.iter().all(|(name, ..)| Flag::named(name).is_none()));
+    }
+}

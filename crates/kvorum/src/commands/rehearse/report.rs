@@ -1,0 +1,83 @@
+//! Prints the result of each check when it is known, and the verdict at the end. Progress goes to stderr.
+
+use std::io;
+use std::process::ExitCode;
+
+use crate::commands::write;
+
+const NOT_READY: u8 = 1;
+pub(super) const INCOMPLETE: u8 = 2;
+
+/// What no rehearsal can check.
+const LIMITS: &str = "Not checked: v2 data and etcd's log, which are not in a snapshot; leases and users, which are \
+    converted but\nnot in etcd's hash; and the other machines: rehearse on each of them.\n";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Passed,
+    /// It does not affect the verdict.
+    Warning,
+    /// The check could not be made.
+    Unchecked,
+    Failed,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Report {
+    checks: Vec<(Outcome, &'static str)>,
+}
+
+impl Report {
+    pub(super) fn add(&mut self, outcome: Outcome, check: &'static str, text: &str) {
+        let word = match outcome {
+            Outcome::Passed => "ok",
+            Outcome::Warning => "warning",
+            Outcome::Unchecked => "UNCHECKED",
+            Outcome::Failed => "FAILED",
+        };
+        // Names and errors come from other machines, and must not control the terminal.
+        let text = text.replace(char::is_control, " ");
+        write(&mut io::stdout(), &format!("{word:<10}{check:<13}{text}\n"));
+        if !self.checks.contains(&(outcome, check)) {
+            self.checks.push((outcome, check));
+        }
+    }
+
+    /// Prints `details`, if the rehearsal has reached its end, and the verdict.
+    pub(super) fn finish(self, details: Option<&str>) -> ExitCode {
+        let list = |wanted| {
+            let checks = self.checks.iter().filter(|(outcome, _)| *outcome == wanted);
+            checks.map(|(_, check)| *check).collect::<Vec<_>>().join(", ")
+        };
+        let (failed, unchecked) = (list(Outcome::Failed), list(Outcome::Unchecked));
+        let (status, verdict) = match (failed.as_str(), unchecked.as_str()) {
+            ("", "") => (0, "READY. This member can be swapped.".to_owned()),
+            ("", _) => (
+                INCOMPLETE,
+                format!("INCOMPLETE. Nothing has failed, but these could not be checked: {unchecked}."),
+            ),
+            (_, "") => (NOT_READY, format!("NOT READY. These have failed: {failed}.")),
+            _ => (
+                NOT_READY,
+                format!("NOT READY. These have failed: {failed}. These could not be checked: {unchecked}."),
+            ),
+        };
+        let details = details.map(|details| format!("\n{details}\n{LIMITS}")).unwrap_or_default();
+        write(&mut io::stdout(), &format!("{details}\nVerdict: {verdict}\n"));
+        ExitCode::from(status)
+    }
+}
+
+pub(super) fn progress(text: &str) {
+    write(&mut io::stderr(), &format!("...       {text}\n"));
+}
+
+/// A size for people.
+pub(super) fn size(bytes: u64) -> String {
+    let (unit, shift) = match bytes.checked_ilog2() {
+        Some(30..) => ("GiB", 30),
+        Some(20..) => ("MiB", 20),
+        _ => ("KiB", 10),
+    };
+    format!("{:.1} {unit}", bytes as f64 / f64::from(1_u32 << shift))
+}

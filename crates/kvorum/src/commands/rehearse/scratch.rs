@@ -1,0 +1,147 @@
+//! The private folder for the snapshot and the copy, and the limit on the space that they take.
+//!
+//! Mounts and containers hide which directories share a disk, so every disk is treated as etcd's.
+//!
+//! INVARIANT: work begins only if it fits beside a reserve for etcd, and ends when that reserve is touched.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use restore::{RehearsalError, Sight};
+use tempfile::TempDir;
+
+use super::Error;
+use super::host::directories;
+use super::options::Options;
+use super::report::{progress, size};
+use crate::flags::settings::Settings;
+
+/// etcd may need this much for new log files, in bytes. It also keeps the size of its database, to grow or to receive one.
+const LOG_RESERVE_BYTES: u64 = 256 << 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// The types of tmpfs and ramfs in `statfs`.
+const IN_MEMORY: [u32; 2] = [0x0102_1994, 0x8584_58f6];
+
+/// The folder is removed when this is dropped.
+pub(super) struct Scratch {
+    folder: TempDir,
+    reserve_bytes: u64,
+    sight: Sight,
+}
+
+impl Scratch {
+    pub(super) fn create(options: &Options, settings: &Settings, database_bytes: u64) -> Result<Self, Error> {
+        let parent = options.scratch_dir.clone().unwrap_or_else(default_parent);
+        let refused = |reason: String| Error::Scratch { path: parent.clone(), reason };
+        let resolved = parent.canonicalize().map_err(|error| refused(error.to_string()))?;
+        let (data_dir, wal_dir) = directories(settings);
+        let parts = ["", "member", "member/snap", "member/wal"].map(|part| data_dir.join(part));
+        let mut etcds = parts.iter().chain(&wal_dir).filter_map(|path| path.canonicalize().ok());
+        if let Some(path) = etcds.find(|path| resolved.starts_with(path)) {
+            return Err(refused(format!("it is in etcd's directory {}", path.display())));
+        }
+        // The converted data, and beside it first the snapshot and then the export.
+        let needed = restore::space_needed(database_bytes, 0).saturating_add(database_bytes);
+        let reserve_bytes = database_bytes.saturating_add(LOG_RESERVE_BYTES);
+        let free = free_bytes(&resolved).map_err(|error| refused(error.to_string()))?;
+        if free < needed.saturating_add(reserve_bytes) {
+            let (needed, reserve, free) = (size(needed), size(reserve_bytes), size(free));
+            return Err(refused(format!(
+                "it needs {needed}, {reserve} must stay free for etcd, and {free} are free"
+            )));
+        }
+        let mut builder = tempfile::Builder::new();
+        builder.prefix("kvorum-rehearsal-").permissions(Permissions::from_mode(0o700));
+        let folder = builder.tempdir_in(&resolved).map_err(|error| refused(error.to_string()))?;
+        Ok(Self { folder, reserve_bytes, sight: Sight::default() })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        self.folder.path()
+    }
+
+    /// Cancels the work on files in the folder.
+    pub(super) fn sight(&self) -> Sight {
+        self.sight.clone()
+    }
+
+    pub(super) fn is_in_memory(&self) -> bool {
+        is_in_memory(self.path())
+    }
+
+    pub(super) fn keep(self) {
+        drop(self.folder.keep());
+    }
+
+    /// Runs a step and shows its progress, as long as the disk has room.
+    pub(super) async fn watch<T>(
+        &self,
+        what: &str,
+        step: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        progress(what);
+        let (began, mut shown) = (Instant::now(), Instant::now());
+        let mut step = std::pin::pin!(step);
+        let mut polls = tokio::time::interval(POLL_INTERVAL);
+        loop {
+            tokio::select! {
+                done = &mut step => return done,
+                _ = polls.tick() => {}
+            }
+            if free_bytes(self.path()).is_ok_and(|free| free < self.reserve_bytes) {
+                let reason = format!("less than {} are left for etcd", size(self.reserve_bytes));
+                return Err(Error::Scratch { path: self.path().to_owned(), reason });
+            }
+            if shown.elapsed() >= PROGRESS_INTERVAL {
+                shown = Instant::now();
+                let (seconds, bytes) = (began.elapsed().as_secs(), size(bytes_in(self.path())));
+                progress(&format!("{what}: {seconds} s, {bytes} in the scratch folder"));
+            }
+        }
+    }
+
+    /// Like [`Self::watch`], for a step that blocks.
+    pub(super) async fn work<T: Send + 'static>(
+        &self,
+        what: &str,
+        step: impl FnOnce() -> Result<T, RehearsalError> + Send + 'static,
+    ) -> Result<T, Error> {
+        self.watch(what, async { Ok(tokio::task::spawn_blocking(step).await??) }).await
+    }
+}
+
+/// `TMPDIR` if it is set. /tmp is in memory on many systems, and /var/tmp is not.
+fn default_parent() -> PathBuf {
+    let (usual, on_disk) = (std::env::temp_dir(), Path::new("/var/tmp"));
+    let is_writable = rustix::fs::access(on_disk, rustix::fs::Access::WRITE_OK).is_ok();
+    if usual == Path::new("/tmp") && is_writable { on_disk.to_owned() } else { usual }
+}
+
+fn is_in_memory(path: &Path) -> bool {
+    rustix::fs::statfs(path).is_ok_and(|disk| IN_MEMORY.contains(&(disk.f_type as u32)))
+}
+
+/// A file system in memory may be larger than the memory that is left.
+fn free_bytes(path: &Path) -> std::io::Result<u64> {
+    let disk = rustix::fs::statvfs(path)?;
+    // Some file systems do not tell their size.
+    let free = if disk.f_blocks == 0 { u64::MAX } else { disk.f_bavail.saturating_mul(disk.f_frsize) };
+    Ok(is_in_memory(path).then(available_memory).flatten().map_or(free, |memory| memory.min(free)))
+}
+
+fn available_memory() -> Option<u64> {
+    let text = fs::read_to_string("/proc/meminfo").ok()?;
+    let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
+    Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
+}
+
+/// The size of a file, or of all files below a directory.
+fn bytes_in(path: &Path) -> u64 {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| bytes_in(&entry.path())).sum(),
+        Err(_) => path.metadata().map_or(0, |file| file.len()),
+    }
+}

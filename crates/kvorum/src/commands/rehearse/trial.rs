@@ -1,0 +1,137 @@
+//! The copy as a new cluster of one member, and the commands to try it.
+//!
+//! INVARIANT: the copy has its own cluster id, knows no other member, and listens on loopback ports that no member uses.
+//! It reads no variable, so none can point it at etcd's directories.
+//! INVARIANT: a client needs the same certificates for the copy as for etcd.
+
+use std::net::{Ipv4Addr, TcpListener};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use restore::Plan;
+
+use super::Error;
+use super::cluster::Cluster;
+use crate::config::yes;
+use crate::flags::Flag;
+use crate::flags::settings::Settings;
+
+const NAME: &str = "rehearsal";
+/// Below the range for outgoing connections, and that of Kubernetes' node ports.
+const PORTS: Range<u16> = 24_000..30_000;
+const PORT_TRIES_MAX: usize = 100;
+
+/// The flags that the copy takes from etcd: limits, and for each side that has TLS its flags.
+const LIMIT_FLAGS: &str = "quota-backend-bytes max-request-bytes max-txn-ops";
+const CLIENT_FLAGS: &str = "cert-file key-file trusted-ca-file client-crl-file client-cert-auth auto-tls \
+    client-cert-allowed-cn client-cert-allowed-hostname";
+const PEER_FLAGS: &str = "peer-cert-file peer-key-file peer-trusted-ca-file peer-crl-file peer-client-cert-auth \
+    peer-auto-tls peer-cert-allowed-cn peer-cert-allowed-hostname";
+
+pub(super) struct Trial {
+    scratch: PathBuf,
+    client_url: String,
+    peer_url: String,
+    /// The flags that it takes from etcd.
+    inherited: Vec<String>,
+}
+
+impl Trial {
+    pub(super) fn new(scratch: &Path, cluster: &Cluster, settings: &Settings) -> Result<Self, Error> {
+        let records = || cluster.members.iter().map(|member| &member.record);
+        let urls = || records().flat_map(|record| record.client_ur_ls.iter().chain(&record.peer_ur_ls));
+        // A member that is down needs its ports again.
+        let is_free = |port: &u16| {
+            !urls().any(|url| url.ends_with(&format!(":{port}")))
+                && TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok()
+        };
+        let mut pairs =
+            (0..PORT_TRIES_MAX).map(|_| rand::random_range(PORTS) & !1).map(|port| [port, port + 1]);
+        let [client, peer] = pairs.find(|pair| pair.iter().all(is_free)).ok_or(Error::Port)?;
+        let mut names = vec![LIMIT_FLAGS];
+        let mut url = |prefix: &str, flags, port| {
+            let has_tls = !settings.value(&format!("{prefix}cert-file")).is_empty()
+                || yes(settings, &format!("{prefix}auto-tls"));
+            names.extend(has_tls.then_some(flags));
+            format!("{}://127.0.0.1:{port}", if has_tls { "https" } else { "http" })
+        };
+        let (client_url, peer_url) = (url("", CLIENT_FLAGS, client), url("peer-", PEER_FLAGS, peer));
+        let flags = names.into_iter().flat_map(str::split_whitespace).filter_map(Flag::named);
+        let inherited = flags.filter(|flag| settings.value(flag.name) != flag.default).map(|flag| {
+            let value = settings.value(flag.name);
+            let value =
+                if flag.name.ends_with("-file") { absolute(Path::new(value)) } else { value.to_owned() };
+            format!("--{}={value}", flag.name)
+        });
+        Ok(Self { scratch: scratch.to_owned(), client_url, peer_url, inherited: inherited.collect() })
+    }
+
+    pub(super) fn plan(&self) -> Plan {
+        let token = format!("{NAME}-{:x}", rand::random::<u64>());
+        Plan::new(
+            self.scratch.join("data"),
+            NAME,
+            &format!("{NAME}={}", self.peer_url),
+            &self.peer_url,
+            &token,
+        )
+        .expect("one member with a valid URL")
+    }
+
+    pub(super) fn text(&self, cluster: &Cluster) -> String {
+        let Self { scratch, client_url, peer_url, inherited } = self;
+        let program = std::env::current_exe().unwrap_or_else(|_| "kvorum".into());
+        let mut start = vec![
+            "env".to_owned(),
+            "-i".to_owned(),
+            program.display().to_string(),
+            format!("--name={NAME}"),
+            format!("--data-dir={}", scratch.join("data").display()),
+            format!("--listen-client-urls={client_url}"),
+            format!("--advertise-client-urls={client_url}"),
+            format!("--listen-peer-urls={peer_url}"),
+            format!("--initial-advertise-peer-urls={peer_url}"),
+        ];
+        start.extend(inherited.iter().cloned());
+        let client = program.with_file_name("kvorumctl").display().to_string();
+        let mut read = vec!["env".to_owned(), "-i".to_owned(), client, format!("--endpoints={client_url}")];
+        if client_url.starts_with("https") {
+            let files = cluster.source.tls.clone().unwrap_or_default();
+            // The certificate is only known to be valid for the host that was called.
+            read.push(match files.cacert.filter(|_| cluster.source.endpoint.host() == "127.0.0.1") {
+                Some(cacert) => format!("--cacert={}", absolute(&cacert)),
+                None => "--insecure-skip-tls-verify".to_owned(),
+            });
+            if let Some((cert, key)) = files.pair {
+                read.extend([format!("--cert={}", absolute(&cert)), format!("--key={}", absolute(&key))]);
+            }
+        }
+        read.extend(cluster.user.iter().map(|user| format!("--user={user}")));
+        read.extend(["get", "", "--prefix", "--keys-only"].map(str::to_owned));
+        let remove = ["rm".to_owned(), "-r".to_owned(), scratch.display().to_string()];
+        format!(
+            "To try the copy, as a new cluster of one member:\n  {}\nTo read from it:\n  {}\n\
+             It has all of etcd's secrets, and takes space. Delete it before the swap:\n  {}\n",
+            command(&start),
+            command(&read),
+            command(&remove)
+        )
+    }
+}
+
+fn absolute(path: &Path) -> String {
+    std::path::absolute(path).as_deref().unwrap_or(path).display().to_string()
+}
+
+/// A line for a POSIX shell.
+fn command(words: &[String]) -> String {
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_=/.:,+@".contains(letter);
+    let quoted = |word: &String| {
+        if !word.is_empty() && word.chars().all(is_plain) {
+            word.clone()
+        } else {
+            format!("'{}'", word.replace('\'', r"'\''"))
+        }
+    };
+    words.iter().map(quoted).collect::<Vec<_>>().join(" ")
+}

@@ -1,0 +1,186 @@
+//! Converts a snapshot of a running etcd, and exports the result to etcd's format again, so that the two can be compared.
+
+use std::fs::{self, File};
+use std::io::{self, BufWriter, Write};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use apply::Machine;
+use bolt::{Reader, Writer};
+use etcdfile::{HistoryHash, OutgoError};
+use folder::Generations;
+use snap::{ArchiveHead, SnapshotId};
+use store::Store;
+use types::Revision;
+
+use crate::founding::open;
+use crate::{Plan, RestoreError, Sight, Source};
+
+/// The size of a write to the export, in bytes.
+const WRITE_BYTES: usize = 1 << 20;
+
+/// Why a snapshot was not converted or compared.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RehearsalError {
+    /// The snapshot is Kvorum's.
+    #[error("the endpoint is Kvorum already, not etcd")]
+    NotEtcd,
+    /// The snapshot cannot be read or imported.
+    #[error(transparent)]
+    Data(Box<RestoreError>),
+    /// The converted database cannot be read.
+    #[error("cannot read the converted data")]
+    Read(#[from] mvcc::ReadError),
+    /// The converted database cannot be exported.
+    #[error("cannot export the converted data")]
+    Export(#[from] OutgoError),
+}
+
+fn data(error: impl Into<RestoreError>) -> RehearsalError {
+    RehearsalError::Data(Box::new(error.into()))
+}
+
+/// A snapshot of etcd with a correct checksum.
+#[derive(Debug)]
+pub struct EtcdSnapshot {
+    source: Source,
+    hash: HistoryHash,
+}
+
+/// What a trial conversion has found.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Rehearsed {
+    /// The hash of the converted data, exported to etcd's format.
+    pub hash: HistoryHash,
+    /// The revision that the converted data is served at.
+    pub revision: Revision,
+    /// The number of live keys.
+    pub keys: u64,
+    /// The size that counts towards the quota.
+    pub counted_bytes: u64,
+    /// The size of the database's files.
+    pub file_bytes: u64,
+    /// How long the import took.
+    pub import_time: Duration,
+    /// How long it takes to open the result.
+    pub open_time: Duration,
+    /// How long it takes to hash it, as members do to compare their data.
+    pub digest_time: Duration,
+}
+
+impl EtcdSnapshot {
+    /// Checks and hashes a file. `sight` cancels this, and all later work.
+    pub fn open(path: &Path, sight: Sight) -> Result<Self, RehearsalError> {
+        let mut source = Source::open(path, sight).map_err(data)?;
+        source.check_bolt(false).map_err(data)?;
+        if Reader::open(&source).and_then(|file| etcdfile::head(&file)).is_ok_and(|head| head.is_some()) {
+            return Err(RehearsalError::NotEtcd);
+        }
+        Ok(Self { hash: hash(&source, None)?, source })
+    }
+
+    /// The hash of the whole history.
+    pub fn hash(&self) -> HistoryHash {
+        self.hash
+    }
+
+    /// The same for a member that has compacted up to `compacted` since.
+    pub fn hash_after(&self, compacted: Option<Revision>) -> Result<HistoryHash, RehearsalError> {
+        if compacted <= self.hash.etcd.compacted { Ok(self.hash) } else { hash(&self.source, compacted) }
+    }
+
+    /// Creates the data directory of `plan`. To save space, the snapshot's file is then replaced by the export, which is
+    /// removed at the end.
+    pub fn convert(self, plan: &Plan) -> Result<Rehearsed, RehearsalError> {
+        let Self { mut source, .. } = self;
+        let (path, sight) = (source.path.clone(), source.sight.clone());
+        let failed = |source| data(RestoreError::Disk { path: path.clone(), source });
+        let began = Instant::now();
+        let plan = Plan { skip_hash_check: true, ..plan.clone() };
+        let position = crate::restore(&mut source, None, &plan).map_err(data)?.origin.position();
+        let restore_time = began.elapsed();
+        drop(source);
+        fs::remove_file(&path).map_err(failed)?;
+
+        let began = Instant::now();
+        let database = Generations::new(plan.data_dir.join("member")).live().map_err(data)?.path;
+        let store = Arc::new(open(&database).map_err(data)?);
+        let machine = Machine::open(Arc::clone(&store)).map_err(data)?;
+        let open_time = began.elapsed();
+        let (revision, keys) = (machine.mvcc().revision(), machine.mvcc().key_count());
+        drop(machine);
+        let began = Instant::now();
+        mvcc::hash_readable(&store.moment())?;
+        let digest_time = began.elapsed();
+        plant_fault(&store);
+
+        let id = SnapshotId { index: position.index, term: position.term };
+        let head = ArchiveHead { cluster: plan.cluster, member: plan.member, id, revision };
+        let (_, measured) = etcdfile::write(&store, &head, Writer::measure())?;
+        let file = Cancellable { file: File::create_new(&path).map_err(failed)?, sight: sight.clone() };
+        let writer = Writer::begin(BufWriter::with_capacity(WRITE_BYTES, file), measured);
+        let (mut file, _) = etcdfile::write(&store, &head, writer.map_err(OutgoError::from)?)?;
+        file.flush().map_err(failed)?;
+        let hash = hash(&Source::open(&path, sight).map_err(data)?, None)?;
+        fs::remove_file(&path).map_err(failed)?;
+        Ok(Rehearsed {
+            hash,
+            revision,
+            keys,
+            counted_bytes: store.counted_bytes(),
+            file_bytes: store.size_bytes(),
+            // A restore opens the database twice after the import.
+            import_time: restore_time.saturating_sub(open_time * 2),
+            open_time,
+            digest_time,
+        })
+    }
+}
+
+fn hash(source: &Source, compacted: Option<Revision>) -> Result<HistoryHash, RehearsalError> {
+    let file = Reader::open(source).map_err(|error| data(source.bad(error)))?;
+    etcdfile::hash_history(&file, None, compacted).map_err(|error| data(source.not_taken(error)))
+}
+
+/// For tests: gives the newest version in the converted database another value.
+#[allow(unused_variables, reason = "only programs that are built with the tests have failpoints")]
+fn plant_fault(store: &Store) {
+    fail::fail_point!("wrong-value-converted", |_| {
+        let mut newest = None;
+        let _ = mvcc::each_version(store, &mut |version| {
+            if let Some(held) = version.held {
+                let held = mvcc::Held {
+                    value: b"wrong",
+                    create: held.create,
+                    version: held.version,
+                    lease: held.lease,
+                };
+                newest = Some((version.main, version.sub, version.key.to_vec(), held));
+            }
+            std::ops::ControlFlow::<()>::Continue(())
+        });
+        if let Some((main, sub, key, held)) = newest {
+            let mut intake = mvcc::Intake::new(store);
+            let version = mvcc::Version { main, sub, key: &key, held: Some(held) };
+            intake.take(&version).and_then(|()| intake.finish()).expect("the test's disk works");
+        }
+    });
+}
+
+struct Cancellable {
+    file: File,
+    sight: Sight,
+}
+
+impl Write for Cancellable {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.sight.is_stopped() { Err(io::Error::other("stopped")) } else { self.file.write(bytes) }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
