@@ -99,42 +99,51 @@ fn entries_with_the_same_index_and_another_term_are_no_common_point() {
     assert_eq!(settle(&mut members), Ok(0));
 }
 
-/// Members read outdated claims, miss others, restart, and fail to fetch. Then one is lost, and the network heals.
+/// Members read outdated claims, are cut off, restart, and fail to fetch. Then one is lost, and the network heals.
 #[test]
 fn one_result_is_chosen_whatever_fails_and_no_member_is_needed() {
     let mut contested = 0;
-    for seed in 0..2_000 {
+    for seed in 0..1_000 {
         let mut random = StdRng::seed_from_u64(seed);
         let size = random.random_range(3..=5);
         let mut members: Vec<_> = (0..size)
             .map(|id| member(id, size, 0, [random.random_range(1..=5), 5, random.random_range(5..9)]))
             .collect();
-        let mut results = Vec::new();
-        for number in 0..random.random_range(0..600) {
-            let (at, other) = (random.random_range(0..members.len()), random.random_range(0..members.len()));
-            let claim = members[other].claim.clone();
+        let (mut results, mut isolated) = (0, None);
+        for number in 0..random.random_range(0..800) {
+            let at = random.random_range(0..members.len());
+            if random.random_ratio(1, 50) {
+                isolated = random.random_bool(0.7).then_some(at);
+            }
+            let claims: Vec<_> = members.iter().map(|other| other.claim.clone()).collect();
             let one = &mut members[at];
-            match random.random_range(0..20) {
+            match random.random_range(0..100) {
                 _ if one.activated.is_some() => {}
                 0 => (one.claim.digests, one.seen) = (Vec::new(), Vec::new()),
-                kind @ 1..12 if other != at => {
-                    one.seen.retain(|seen| seen.member != claim.member);
-                    one.seen.extend((kind > 3).then_some(claim));
+                1..50 => {
+                    let asked = claims.into_iter().enumerate();
+                    for (other, claim) in asked.filter(|(other, _)| *other != at && random.random_bool(0.7)) {
+                        one.seen.retain(|seen| seen.member != claim.member);
+                        one.seen.extend((isolated != Some(at) && isolated != Some(other)).then_some(claim));
+                    }
                 }
-                _ => {
-                    results
-                        .extend((one.step(number, random.random_bool(0.7)) == Step::Convert).then_some(at));
-                }
+                _ => match one.step(number, random.random_bool(0.7)) {
+                    Step::Convert => {
+                        (results, isolated) = (results + 1, Some(at).filter(|_| random.random()));
+                    }
+                    Step::Activate => isolated = Some(at),
+                    _ => {}
+                },
             }
         }
-        contested += usize::from(results.len() > 1);
+        contested += usize::from(results > 1);
         let lost = members.swap_remove(random.random_range(0..members.len()));
-        // The others follow a member that runs.
+        // The others would follow a member that runs.
         if members.iter().all(|one| one.activated.is_none()) {
             assert!(settle(&mut members).is_ok(), "seed {seed}: {members:#?}");
         }
         let chosen: Vec<_> = members.iter().chain([&lost]).filter_map(|one| one.activated.as_ref()).collect();
         assert!(chosen.iter().all(|one| one.id == chosen[0].id), "seed {seed}: {chosen:#?}");
     }
-    assert!(contested > 50, "only {contested} runs had several results");
+    assert!(contested > 100, "only {contested} runs had several results");
 }
