@@ -28,6 +28,7 @@ use crate::config::discovery::Discovery;
 use crate::config::{Config, traces};
 use crate::flags::help;
 use crate::flags::parse::{CommandLineError, Wish, parse};
+use crate::flags::precedence::overlooked_etcd;
 use crate::flags::settings::{Notice, Settings};
 use crate::proxy::flags::Command;
 use crate::proxy::v2::{self, Role};
@@ -150,6 +151,11 @@ fn give(answer: &Answer) -> ExitCode {
     ExitCode::from(answer.status)
 }
 
+/// A member would start empty beside the data that it should take over.
+#[derive(Debug, thiserror::Error)]
+#[error("there is data of etcd in {}, but the default data directory is another, empty one: choose with --data-dir", .0.display())]
+struct OverlookedEtcd(std::path::PathBuf);
+
 /// The settings that [`Config`] has no place for.
 struct Options {
     discovery: Discovery,
@@ -167,7 +173,12 @@ fn run_member(mut settings: Settings, world: World) -> ExitCode {
             return give_up("failed to verify flags", &error);
         }
     };
-    let read = || Ok::<_, Box<dyn Error>>((Config::read(&settings)?, Discovery::read(&settings)?));
+    let read = || {
+        if let Some(path) = overlooked_etcd(&settings) {
+            return Err(OverlookedEtcd(path).into());
+        }
+        Ok::<_, Box<dyn Error>>((Config::read(&settings)?, Discovery::read(&settings)?))
+    };
     let (config, discovery) = match read() {
         Ok(read) => read,
         Err(error) => {

@@ -7,7 +7,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::flags::settings::Settings;
+use crate::flags::settings::{Origin, Settings};
 use crate::flags::values::parse_bool;
 
 /// Whether a variable that sets the flag `name` must be ignored. `file` has the settings without variables, and `all`
@@ -69,6 +69,21 @@ pub(crate) fn data_dir(settings: &Settings) -> PathBuf {
         "" => format!("{}.etcd", settings.value("name")).into(),
         folder => folder.into(),
     }
+}
+
+/// etcd's data in one of its default places, if only the default of our package or image leads away from it, to a directory
+/// without data. `/var/lib/etcd` is the working directory of etcd's image.
+pub(crate) fn overlooked_etcd(settings: &Settings) -> Option<PathBuf> {
+    if !matches!(settings.origin("data-dir"), Origin::Package(_))
+        || data_dir(settings).join("member").exists()
+    {
+        return None;
+    }
+    let name = format!("{}.etcd", settings.value("name"));
+    ["", "/var/lib/etcd"]
+        .into_iter()
+        .map(|parent| PathBuf::from(parent).join(&name))
+        .find(|path| folder::is_etcd(path, None))
 }
 
 /// Whether the variables name other data that exists, and so stay in force.

@@ -329,6 +329,20 @@ fn backup_of_a_swap_does_not_block_a_restore() -> anyhow::Result<()> {
 }
 
 #[test]
+fn default_of_a_package_does_not_hide_etcds_default_directory() -> anyhow::Result<()> {
+    let folder = tempfile::tempdir()?;
+    fs::create_dir_all(folder.path().join("default.etcd/member/snap"))?;
+    fs::write(folder.path().join("default.etcd/member/snap/db"), "")?;
+    let mut kvorum = Command::new(Program::kvorum()?.path);
+    // Without the check, this address ends the start with another error.
+    kvorum.arg("--listen-peer-urls=unix:///dev/null/socket").env("KVORUM_DEFAULT_DATA_DIR", "ours");
+    let said = String::from_utf8(kvorum.current_dir(folder.path()).output()?.stderr)?;
+    ensure!(said.contains("there is data of etcd in default.etcd"), "{said}");
+    ensure!(!folder.path().join("ours").exists());
+    Ok(())
+}
+
+#[test]
 fn linked_database_file_is_refused_with_nothing_changed() -> anyhow::Result<()> {
     let mut cluster = etcd(NEWEST, 1, &[])?;
     swap(&mut cluster, &[0])?;
