@@ -29,8 +29,10 @@ impl Store {
             let is_paused =
                 !self.has_room_to_compact(family, room_bytes - u64::from(was_paused) * (room_bytes / 8));
             let option = [("disable_auto_compactions", if is_paused { "true" } else { "false" })];
-            // RocksDB also writes the option to a file. If that fails, the next call tries again.
-            if is_paused != was_paused && self.database().set_options_cf(self.handle(family), &option).is_ok()
+            // RocksDB applies the option, and then writes it to a file, which fails on a full disk. So a pause counts
+            // in any case, or it would never be ended.
+            if is_paused != was_paused
+                && (self.database().set_options_cf(self.handle(family), &option).is_ok() || is_paused)
             {
                 paused.store(is_paused, Ordering::Relaxed);
             }

@@ -91,12 +91,17 @@ impl WriteSpace {
         self.is_disk_short() && !self.disk_filling.load(Ordering::Relaxed)
     }
 
+    /// Whether the disk is almost full, and is losing the rest of its free space.
+    pub(crate) fn is_disk_filling(&self) -> bool {
+        self.is_disk_short() && self.disk_filling.load(Ordering::Relaxed)
+    }
+
     /// Free bytes on the disk, if known.
     pub(crate) fn disk_free(&self) -> Option<u64> {
         Some(self.disk_free.load(Ordering::Relaxed)).filter(|free| *free != u64::MAX)
     }
 
-    /// How many bytes maintenance may use for a while, without causing a write to be refused that is accepted now.
+    /// How many bytes maintenance may use for a while, without causing a client's write to be refused.
     pub(crate) fn disk_room(&self) -> u64 {
         self.disk_room.load(Ordering::Relaxed)
     }
@@ -121,7 +126,7 @@ impl WriteSpace {
 
     /// How many bytes a flush may write that can also wait. None while the last free space is still vanishing.
     pub(crate) fn flush_room(&self) -> u64 {
-        if self.is_disk_short() && !self.may_reclaim() {
+        if self.is_disk_filling() {
             return 0;
         }
         self.disk_free.load(Ordering::Relaxed).saturating_sub(FLUSH_BYTES)

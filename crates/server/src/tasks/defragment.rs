@@ -105,6 +105,10 @@ fn run(core: &Node, log: &WalReader) -> Result<(), String> {
         }
         return Err(chain(&error));
     }
+    if core.write_space.is_disk_short() {
+        // Reason to sleep: the next check of the disk finds what the flush really took, which is less than reserved.
+        thread::sleep(2 * quota::POLL_INTERVAL);
+    }
     let mut is_whole = true;
     for family in Family::ALL {
         is_whole &= compact(core, &store, family, is_over).map_err(|error| chain(&error))?;

@@ -102,12 +102,13 @@ impl Disks {
             if is_memory_full { Level::Full } else { Level::of(least.free, least.reserve, self.level) };
         let room = match level {
             Level::Fine => least.free.saturating_sub(least.reserve),
-            Level::Short => least.free.saturating_sub(least.reserve / FULL_PART),
+            Level::Short => least.free.saturating_sub(least.reserve / FULL_PART).max(least.free / 2),
             Level::Full => least.free / 2,
         };
         core.write_space.saw_disk(least.free, room, level > Level::Fine);
         store.limit_flushes(core.write_space.flush_room());
-        store.limit_compactions(room);
+        // Even a tiny compaction that fails makes the next flush fail.
+        store.limit_compactions(if core.write_space.is_disk_filling() { 0 } else { room });
         tell(&least, self.level, level);
         if (level == Level::Full) != (self.level == Level::Full) {
             core.driver.set_disk_full(level == Level::Full);
