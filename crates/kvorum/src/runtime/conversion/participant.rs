@@ -27,7 +27,8 @@ use super::transfer::{FetchError, Offer, Published, Source, snapshot_id};
 use super::{Error, LOG_INTERVAL, OwnData, follow, obstacle, work};
 use crate::config::Config;
 
-/// Once a majority is present, the others get this long to start, because one of them may know more.
+/// Once a majority is present, the others get this long to start, because one of them may know more. Once a majority has
+/// the result, they get this long to finish fetching it, instead of beginning again with a snapshot.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// The pause after a failed transfer.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -100,7 +101,9 @@ impl<'a> Participant<'a> {
 
     async fn choose(&mut self) -> Result<(), Error> {
         let (peers, cluster) = (self.ask_peers().await, self.conversion.summary().cluster);
-        let mut majority_since = None;
+        let (mut majority_since, mut chosen_since) = (None, None);
+        let is_recent =
+            |since: &mut Option<Instant>| since.get_or_insert_with(Instant::now).elapsed() < GRACE_PERIOD;
         let (mut logged, mut logged_step) = (Instant::now(), Step::Wait);
         loop {
             let mut answering = peers.answering().map_err(Error::Etcd)?;
@@ -116,13 +119,13 @@ impl<'a> Participant<'a> {
             let Log { voters, .. } = &self.claim.log;
             let is_complete = voters.iter().all(|voter| claims.iter().any(|claim| claim.member == *voter));
             let is_majority = self.claim.log.is_majority(claims.iter().map(|claim| claim.member));
-            let is_early = !is_complete
-                && is_majority
-                && majority_since.get_or_insert_with(Instant::now).elapsed() < GRACE_PERIOD;
+            let is_early = !is_complete && is_majority && is_recent(&mut majority_since);
+            let is_fetched = others.iter().all(|other| other.ballots.accepted == self.claim.ballots.accepted);
             let voted_for = self.earlier_vote(&others)?;
             let next = match step(&self.claim, &others) {
                 _ if voted_for.is_some() => Step::Wait,
                 Step::Propose(_) | Step::Blocked(_) if is_early => Step::Wait,
+                Step::Activate if !is_fetched && is_recent(&mut chosen_since) => Step::Wait,
                 next => next,
             };
             if answering.iter().any(|peer| peer.report.converted.is_some()) {

@@ -99,6 +99,18 @@ fn entries_with_the_same_index_and_another_term_are_no_common_point() {
     assert_eq!(settle(&mut members), Ok(0));
 }
 
+/// An absent member may have accepted another result with a ballot between the two, which can still be chosen.
+#[test]
+fn majority_with_one_result_but_different_ballots_has_not_chosen() {
+    let mut members = [0, 1].map(|id| member(id, 3, 0, [5, 5, 5]));
+    for (one, round) in members.iter_mut().zip([1, 3]) {
+        let ballot = Ballot { round, member: one.claim.member };
+        let accepted = Accepted { ballot, id: 7, source: one.claim.log.clone() };
+        one.claim.ballots = Ballots { promised: ballot, accepted: Some(accepted) };
+    }
+    assert_eq!(step(&members[1].claim, std::slice::from_ref(&members[0].claim)), Step::Wait);
+}
+
 /// Members read outdated claims, are cut off, restart, and fail to fetch. Then one is lost, and the network heals.
 #[test]
 fn one_result_is_chosen_whatever_fails_and_no_member_is_needed() {
