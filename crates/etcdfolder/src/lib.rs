@@ -23,5 +23,5 @@ mod version;
 
 pub use digest::Digest;
 pub use folder::{EtcdFolder, FolderError};
-pub use summary::{Summary, summarize};
+pub use summary::{Summary, log_end, summarize};
 pub use take::{Import, TakeError, take};

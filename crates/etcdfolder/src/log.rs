@@ -151,6 +151,29 @@ impl Log {
     }
 }
 
+/// The owner of the log in the file `path`, and the highest index in it. etcd may be writing to it.
+pub(crate) fn tail(path: &Path) -> Result<(Identity, u64), LogError> {
+    let failed = |source| LogError::Io { path: path.to_owned(), source };
+    let file = File::open(path).map_err(failed)?;
+    let bytes = file.metadata().map_err(failed)?.len();
+    let (mut identity, mut last) = (Identity::default(), 0);
+    let segment = Segment { path, source: BufReader::new(file), bytes, offset: 0, is_last: true };
+    let scanned = segment.scan(&mut 0, |_, record| {
+        match record.kind {
+            IDENTITY => identity = Identity::decode(record.data).unwrap_or_default(),
+            HARD_STATE => last = last.max(HardState::decode(record.data).unwrap_or_default().commit),
+            ENTRY => last = last.max(Entry::decode(record.data).unwrap_or_default().index),
+            _ => {}
+        }
+        None
+    });
+    match scanned {
+        // The last record may be half written.
+        Ok(()) | Err(LogError::Damaged { .. }) => Ok((identity, last)),
+        Err(error) => Err(error),
+    }
+}
+
 /// A file that is being scanned.
 struct Segment<'a> {
     path: &'a Path,

@@ -3,6 +3,8 @@
 //! All versions from 3.4 to 3.7 write the members into the v2 tree of their snapshots.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::path::Path;
 
 use apply::Position;
 use prost::Message;
@@ -92,6 +94,16 @@ pub fn summarize(folder: &EtcdFolder) -> Result<Summary, TakeError> {
         members: membership.members.into_values().collect(),
         removed: membership.removed.into_iter().collect(),
     })
+}
+
+/// The cluster and the member that own the log in `folder`, and how far it goes. Reads only its newest file, also beside a
+/// running etcd.
+pub fn log_end(folder: &Path) -> Result<(ClusterId, MemberId, Index), TakeError> {
+    let failed = |source| TakeError::Io { path: folder.to_owned(), source };
+    let files = std::fs::read_dir(folder).map_err(failed)?.flatten().map(|entry| entry.path());
+    let newest = files.filter(|path| path.extension().is_some_and(|end| end == "wal")).max();
+    let (identity, last) = crate::log::tail(&newest.ok_or_else(|| failed(ErrorKind::NotFound.into()))?)?;
+    Ok((ClusterId(identity.cluster), MemberId(identity.member), Index(last)))
 }
 
 impl Membership {

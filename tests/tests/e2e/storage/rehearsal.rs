@@ -16,7 +16,7 @@ use ::tests::{Cluster, Program, Release, etcdctl, free_port, operator, until};
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{LONG, checksums};
+use super::{LONG, checksums, copy};
 
 const NEWEST: Release = Release::ALL[Release::ALL.len() - 1];
 const READY: &str = "Verdict: READY";
@@ -96,6 +96,28 @@ fn rehearsal_only_reads_and_leaves_a_private_copy_that_starts_as_printed() -> an
         cluster.done()?;
     }
     Ok(())
+}
+
+#[test]
+fn directory_or_peer_url_that_the_running_member_does_not_use_is_named() -> anyhow::Result<()> {
+    let mut cluster = etcd(&settings(NEWEST, 3)?)?;
+    let old = cluster.folder().join("old");
+    cluster.member_mut(2).kill()?;
+    copy(&cluster.member(2).data_dir(), &old)?;
+    cluster.member_mut(2).setup.peer_port = free_port()?;
+    cluster.member_mut(2).setup.advertised_port = cluster.member(2).setup.peer_port;
+    cluster.restart(2)?;
+    cluster.member(2).client()?.put("later", "write")?;
+    expect(
+        &mut beside(&cluster, 2)?,
+        1,
+        &["it is that of m3", "the others must reach m3 at its stored peer URL"],
+    )?;
+    for (data_dir, reason) in [(old, "ends at entry"), (cluster.member(0).data_dir(), "belongs to member")] {
+        let mut command = beside(&cluster, 2)?;
+        expect(command.arg("--data-dir").arg(data_dir), 1, &["the running etcd does not use it", reason])?;
+    }
+    cluster.done()
 }
 
 #[test]

@@ -129,6 +129,44 @@ impl Cluster {
         }
     }
 
+    /// Checks that the log in `log_dir` is the one that a member of this cluster writes, and not an old copy. With
+    /// `is_source`, that must be the member that gives the snapshot.
+    pub(super) async fn check_log(&self, log_dir: &Path, is_source: bool, report: &mut Report) {
+        /// A member reports an entry as committed shortly before it has written it.
+        const ATTEMPTS: u32 = 10;
+        const PAUSE: Duration = Duration::from_millis(300);
+        let mut reason = String::new();
+        for _ in 0..ATTEMPTS {
+            let (cluster, id, last) = match etcdfolder::log_end(log_dir) {
+                Ok(end) => end,
+                Err(error) => return report.add(Outcome::Failed, "directory", &chain(&error)),
+            };
+            let is_owner =
+                |member: &&Member| member.record.id == id.0 && (!is_source || self.is_source(member));
+            let Some(member) =
+                self.members.iter().find(is_owner).filter(|_| cluster.0 == ids(&self.status).0)
+            else {
+                reason = format!("belongs to member {id} of cluster {cluster}");
+                break;
+            };
+            let committed = member.link.as_ref().map_or(0, |(_, status)| status.raft_index);
+            if last.0 >= committed {
+                return report.add(
+                    Outcome::Passed,
+                    "data directory",
+                    &format!("it is that of {}", member.name()),
+                );
+            }
+            reason = format!("ends at entry {}, and {} is at {committed}", last.0, member.name());
+            tokio::time::sleep(PAUSE).await;
+        }
+        let text = format!(
+            "the running etcd does not use it: the log in {} {reason}. Give the --data-dir and --wal-dir that etcd runs with",
+            log_dir.display()
+        );
+        report.add(Outcome::Failed, "directory", &text);
+    }
+
     /// Turns `memberID:7 alarm:NOSPACE` into `NOSPACE for NAME`.
     fn named(&self, alarm: &str) -> String {
         let field = |name| alarm.split_whitespace().find_map(|word| word.strip_prefix(name));
@@ -139,12 +177,11 @@ impl Cluster {
         }
     }
 
-    /// Asks the other running members for their version, on the peer port and with Kvorum's TLS. A certificate for
+    /// Asks the running members for their version, on the peer port and with Kvorum's TLS. A certificate for
     /// `--peer-auto-tls` is generated in `scratch`.
     pub(super) async fn check_peers(&self, config: &Config, scratch: &Path, report: &mut Report) {
-        let others = self.members.iter().filter(|member| member.link.is_ok() && !self.is_source(member));
-        let others: Vec<&Member> = others.collect();
-        if others.is_empty() {
+        let running: Vec<&Member> = self.members.iter().filter(|member| member.link.is_ok()).collect();
+        if running.len() < 2 {
             return;
         }
         let domain =
@@ -155,7 +192,7 @@ impl Cluster {
                 Err(error) => return report.add(Outcome::Failed, "peers", &error.to_string()),
             };
         let mut reached = Vec::new();
-        for member in others {
+        for member in running {
             let mut failures = Vec::new();
             for url in &member.record.peer_ur_ls {
                 match transport::ask(url, "/version", tls.as_deref(), CALL_TIMEOUT).await {
@@ -165,7 +202,18 @@ impl Cluster {
                 }
             }
             if failures.len() < member.record.peer_ur_ls.len() {
-                reached.push(member.name());
+                reached.extend((!self.is_source(member)).then(|| member.name()));
+            } else if self.is_source(member) {
+                // Behind NAT, a machine may be unable to reach its own address.
+                let is_advertised = |url: &MemberUrl| member.record.peer_ur_ls.contains(&url.to_string());
+                let has_moved = !config.advertise_peer_urls.iter().any(is_advertised);
+                let text = format!(
+                    "the others must reach {} at its stored peer URL, which fails from here: {}. If it has moved, run \
+                     `etcdctl member update`",
+                    member.name(),
+                    failures.join("; ")
+                );
+                report.add(if has_moved { Outcome::Failed } else { Outcome::Warning }, "peers", &text);
             } else {
                 let text =
                     format!("Kvorum cannot reach {} from here: {}", member.name(), failures.join("; "));

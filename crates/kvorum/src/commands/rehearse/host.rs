@@ -19,6 +19,11 @@ pub(super) fn directories(settings: &Settings) -> (PathBuf, Option<PathBuf>) {
     (crate::flags::precedence::data_dir(settings), wal_dir)
 }
 
+pub(super) fn log_dir(settings: &Settings) -> PathBuf {
+    let (data_dir, wal_dir) = directories(settings);
+    wal_dir.unwrap_or_else(|| data_dir.join("member/wal"))
+}
+
 /// Returns the configuration, if Kvorum would start with it.
 pub(super) fn check_flags(
     settings: &mut Settings,
@@ -76,7 +81,7 @@ pub(super) fn check_directories(settings: &Settings, report: &mut Report) -> Opt
             return None;
         }
     };
-    let log_dir = wal_dir.clone().unwrap_or_else(|| data_dir.join("member/wal"));
+    let log_dir = log_dir(settings);
     let log_bytes = log_bytes(&log_dir);
     let mut add = |check, result: Result<String, restore::ConvertError>| match result {
         Ok(text) => report.add(Outcome::Passed, check, &text),

@@ -1,7 +1,7 @@
 //! `kvorum rehearse`: finds out beside a running etcd whether it can be swapped, and how long its clients would wait.
 //!
 //! INVARIANT: etcd gets only `Status`, `MemberList`, `Snapshot`, `HashKV` and `/version`, none of which enters its log,
-//! and `Authenticate` if a user is given. Its directories are only listed.
+//! and `Authenticate` if a user is given. Of its files, only the newest of the log is read.
 //! INVARIANT: nothing is written outside the scratch folder, and that is left only with a verified copy in it.
 
 mod cluster;
@@ -154,6 +154,9 @@ impl Rehearsal {
         let log_bytes = host::check_directories(settings, report);
         let cluster = Cluster::connect(options, settings).await?;
         cluster.check(settings, report);
+        if log_bytes.is_some_and(|bytes| bytes > 0) {
+            cluster.check_log(&host::log_dir(settings), options.endpoint.is_none(), report).await;
+        }
         let scratch = &*scratch.insert(Scratch::create(options, settings, cluster.database_bytes())?);
         if let Some(config) = config.filter(|_| log_bytes.is_some()) {
             cluster.check_peers(&config, scratch.path(), report).await;
