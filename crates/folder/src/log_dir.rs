@@ -50,7 +50,9 @@ pub(crate) fn open(path: &Path, member: &Path, wanted: Option<&Path>) -> Result<
     } else if at.is_symlink() && !at.exists() {
         return Err(FolderError::LogGone { path: fs::read_link(&at).unwrap_or(at) });
     } else if let Some(wanted) = wanted {
-        link(&at, &if has_log { after_conversion(&at, wanted) } else { wanted.to_owned() }, has_log)?;
+        // A restore leaves a log, but not its mark.
+        let is_begun = has_log || wal::identity_in(&at).is_some();
+        link(&at, &if is_begun { after_conversion(&at, wanted) } else { wanted.to_owned() }, has_log)?;
     }
     make(&at)?;
     if has_log && is_free(&at).map_err(failed("read the directory", &at))? {

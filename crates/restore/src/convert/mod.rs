@@ -66,7 +66,7 @@ pub enum ConvertError {
     )]
     LinkedDatabase(PathBuf),
     /// A link leads nowhere.
-    #[error("the link {} leads nowhere: mount its disk", .0.display())]
+    #[error("the link {} leads nowhere: mount its disk, or put back what it led to", .0.display())]
     DanglingLink(PathBuf),
     /// A file cannot be read, or a directory cannot be written.
     #[error("this user cannot use {}: run Kvorum as etcd's user, with etcd's directories writable", .0.display())]

@@ -68,12 +68,12 @@ impl Placement {
     pub fn find(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, ConvertError> {
         let member = data_dir.join("member");
         let (snap, wal) = (member.join("snap"), member.join("wal"));
-        if is_link_or_mount(&snap.join(ETCD_DATABASE)) {
-            return Err(ConvertError::LinkedDatabase(snap.join(ETCD_DATABASE)));
-        }
-        let etcd_log = wal_dir.unwrap_or(&wal).to_owned();
-        if let Some(link) = [&snap, &etcd_log].into_iter().find(|path| path.is_symlink() && !path.exists()) {
+        let (database, etcd_log) = (snap.join(ETCD_DATABASE), wal_dir.unwrap_or(&wal).to_owned());
+        if let Some(link) = [&snap, &database, &etcd_log].into_iter().find(|path| path.is_symlink() && !path.exists()) {
             return Err(ConvertError::DanglingLink(link.clone()));
+        }
+        if is_link_or_mount(&database) {
+            return Err(ConvertError::LinkedDatabase(database));
         }
         let real = |path: &Path| path.canonicalize().ok();
         let is_default_log = real(&etcd_log) == real(&wal) && (wal_dir.is_none() || wal.exists());

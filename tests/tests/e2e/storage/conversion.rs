@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
-use std::os::unix::fs::symlink;
-use std::path::PathBuf;
+use std::os::unix::fs::{FileExt as _, symlink};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ::tests::cluster::{Member, Settings};
@@ -309,6 +309,17 @@ fn second_swap_overwrites_nothing_of_the_first() -> anyhow::Result<()> {
     Ok(())
 }
 
+fn restore(snapshot: &Path, directories: &[(&str, &Path)]) -> anyhow::Result<()> {
+    let mut command = Command::new(Program::kvorum()?.path.with_file_name("kvorumctl"));
+    command.args(["snapshot", "restore"]).arg(snapshot);
+    for (flag, path) in directories {
+        command.arg(flag).arg(path);
+    }
+    let output = command.output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
+}
+
 #[test]
 fn backup_of_a_swap_does_not_block_a_restore() -> anyhow::Result<()> {
     let mut cluster = etcd(NEWEST, 1, &[])?;
@@ -319,12 +330,49 @@ fn backup_of_a_swap_does_not_block_a_restore() -> anyhow::Result<()> {
     cluster.member_mut(0).kill()?;
     fs::remove_dir_all(data.join("member"))?;
     let files = checksums(&data.join("etcd-backup"))?;
-    let mut restore = Command::new(Program::kvorum()?.path.with_file_name("kvorumctl"));
-    let output = restore.args(["snapshot", "restore"]).arg(snapshot).arg("--data-dir").arg(&data).output()?;
-    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    restore(&snapshot, &[("--data-dir", &data)])?;
     cluster.restart(0)?;
     ensure_whole(&cluster, 0)?;
     ensure!(checksums(&data.join("etcd-backup"))? == files, "the backup has changed");
+    cluster.done()
+}
+
+#[test]
+fn snapshot_is_restored_into_linked_directories_as_the_guide_says() -> anyhow::Result<()> {
+    let mut cluster = etcd(NEWEST, 1, &[])?;
+    swap(&mut cluster, &[0])?;
+    let (member, volume) = (cluster.member(0).data_dir().join("member"), cluster.folder().join("volume"));
+    fs::rename(&member, &volume)?;
+    symlink(&volume, &member)?;
+    cluster.restart(0)?;
+    let snapshot = cluster.folder().join("snapshot.db");
+    cluster.etcdctl(&[0], &["snapshot", "save", &snapshot.display().to_string()])?;
+    cluster.member(0).client()?.put("later", "write")?;
+    cluster.member_mut(0).kill()?;
+    let [data, log] = ["snap/kvorum", "wal/kvorum"].map(|name| member.join(name));
+    [&data, &log].into_iter().try_for_each(fs::remove_dir_all)?;
+    let said = refusal(&mut cluster, &[])?.unwrap_or_default();
+    ensure!(said.contains("member/snap/db leads nowhere"), "{said}");
+    restore(&snapshot, &[("--data-dir", &data), ("--wal-dir", &log)])?;
+    cluster.restart(0)?;
+    ensure_whole(&cluster, 0)?;
+    ensure!(cluster.member(0).client()?.get("later")?.is_none());
+    cluster.done()
+}
+
+#[test]
+fn only_member_with_a_damaged_log_is_told_how_to_save_its_database() -> anyhow::Result<()> {
+    let mut cluster = etcd(NEWEST, 1, &[])?;
+    cluster.member_mut(0).terminate()?;
+    cluster.member_mut(0).set_program(&Program::kvorum()?);
+    let data = cluster.member(0).data_dir();
+    let log =
+        fs::File::options().write(true).open(data.join(format!("member/wal/{0:016x}-{0:016x}.wal", 0)))?;
+    log.write_all_at(b"damage", 200)?;
+    let files = checksums(&data)?;
+    let said = refusal(&mut cluster, &[])?.unwrap_or_default();
+    ensure!(said.contains("the log is damaged") && said.contains("--skip-hash-check"), "{said}");
+    ensure!(checksums(&data)? == files, "files have changed");
     cluster.done()
 }
 

@@ -56,6 +56,11 @@ enum Error {
          To restore this data, stop all members first. To join, add this member again, with empty directories"
     )]
     NotAwaited(String),
+    #[error(
+        "{}. Without other members, restore a backup. If only the log is damaged, `kvorumctl snapshot restore \
+         --skip-hash-check` takes member/snap/db, without the last writes and without v2 data", chain(.0)
+    )]
+    Unusable(ConvertError),
     #[error("the file `ballots` of the interrupted conversion is damaged")]
     Ballots(#[source] serde_json::Error),
     #[error(transparent)]
@@ -97,7 +102,7 @@ pub(crate) async fn run(
         OwnData::Served => warn!(
             kept,
             "etcd's files are kept unchanged; delete them with `rm -r` when the cluster works. Going back to them \
-             discards every later write: the way back without loss is `snapshot save`, and etcd's `snapshot restore`"
+             discards every later write: to keep those of v3, go back by `snapshot save` and etcd's `snapshot restore`, which takes no v2 data"
         ),
         OwnData::Different(differences) => warn!(
             kept,
@@ -136,14 +141,19 @@ async fn convert(
     if published.send_replace(None).is_some_and(|published| published.offer.is_none()) {
         work(draft, |draft| Ok(draft.clear()?)).await?;
     }
-    if !matches!(&error, Error::Convert(error) if error.is_damage()) || config.force_new_cluster {
-        return Err(error);
-    }
+    let error = match error {
+        Error::Convert(error) if error.is_damage() => error,
+        error => return Err(error),
+    };
     if urls.is_empty() {
         urls = bootstrap::other_urls(plan).await;
     }
-    if urls.is_empty() {
-        return Err(error);
+    if urls.is_empty() || config.force_new_cluster {
+        return Err(if matches!(error, ConvertError::NotAMember) {
+            error.into()
+        } else {
+            Error::Unusable(error)
+        });
     }
     let (peers, mut logged) = (Peers::ask(urls, plan.tls.as_ref()).await, None::<Instant>);
     loop {

@@ -28,7 +28,7 @@ pub(super) fn log(obstacle: Obstacle, own: &Claim<Digest>, claims: &[&Claim<Dige
             members,
             voters,
             "the members that have started cannot compare etcd's data, because one is too far behind; waiting for the \
-             others. If they are lost, start the member with the most entries with --force-new-cluster"
+             others. If there are none, start the member with the most entries with --force-new-cluster"
         ),
         Obstacle::Different => {
             let pairs = claims.iter().flat_map(|one| claims.iter().map(move |other| (one, other)));
