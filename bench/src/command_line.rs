@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
-use crate::compare::{ProxySettings, RoomSettings, SYSTEM_NAMES, Settings, Suite};
+use crate::compare::{ProxySettings, RoomSettings, SYSTEM_NAMES, Settings, Suite, SwapSettings};
 use crate::load::{CONNECTIONS, Plan, Until};
 use crate::stream::{SCENARIOS, Scenario, Target};
 use crate::workload::{Kind, Shape};
@@ -42,6 +42,8 @@ pub(crate) enum Verb {
     Room(RoomSettings),
     /// A comparison of gRPC proxies.
     Proxy(ProxySettings),
+    /// The pause of a swap from etcd.
+    Swap(SwapSettings),
 }
 
 /// Parses the command line. Help and errors exit the process.
@@ -57,6 +59,12 @@ pub(crate) fn parse() -> Result<Verb> {
             kvorum: matches.get_one::<String>("kvorum").map(PathBuf::from),
             rounds: matches.get_one::<u64>("rounds").copied().unwrap_or(1),
         })),
+        Some(("swap", matches)) => Ok(Verb::Swap(SwapSettings {
+            systems: list(matches, "systems"),
+            kvorum: matches.get_one::<String>("kvorum").map(PathBuf::from),
+            disk: matches.get_one::<String>("dir").map(PathBuf::from).unwrap_or_default(),
+            bytes: matches.get_one::<u64>("megabytes").copied().unwrap_or(1).saturating_mul(1_000_000),
+        })),
         _ => bail!("a command is required, see --help"),
     }
 }
@@ -70,6 +78,7 @@ fn command() -> Command {
         .subcommand(compare_command())
         .subcommand(room_command())
         .subcommand(proxy_command())
+        .subcommand(swap_command())
 }
 
 fn number(name: &'static str, default: &'static str, help: &'static str) -> Arg {
@@ -340,6 +349,18 @@ fn proxy_command() -> Command {
         .arg(systems())
         .arg(text("kvorum", "PATH", "The kvorum program [default: next to this program]"))
         .arg(number("rounds", "3", "Number of repetitions").value_parser(value_parser!(u64).range(1..=99)))
+}
+
+fn swap_command() -> Command {
+    Command::new("swap")
+        .about("Compares the pause of a swap from etcd with that of a restart of etcd, for three members")
+        .arg(systems())
+        .arg(text("kvorum", "PATH", "The kvorum program [default: next to this program]"))
+        .arg(text("dir", "FOLDER", "Folder for the data, on a real disk").default_value("/var/tmp"))
+        .arg(
+            number("megabytes", "2000", "Size of etcd's database")
+                .value_parser(value_parser!(u64).range(1..)),
+        )
 }
 
 fn room_command() -> Command {

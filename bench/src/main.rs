@@ -69,6 +69,7 @@ async fn act(verb: Verb) -> Result<ExitCode> {
         }
         Verb::Compare(settings) => compare::run(&settings).await,
         Verb::Proxy(settings) => compare::run_proxy(&settings).await,
+        Verb::Swap(settings) => compare::run_swap(&settings).await,
         Verb::Room(settings) => compare::run_room(&settings).await,
     }
 }

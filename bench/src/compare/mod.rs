@@ -16,6 +16,7 @@ mod server;
 mod slow;
 mod streams;
 mod suite;
+mod swap;
 mod systems;
 mod table;
 
@@ -32,6 +33,7 @@ use self::join::Join;
 use self::million::Million;
 pub(crate) use self::proxy::{ProxySettings, run as run_proxy};
 pub(crate) use self::room::{RoomSettings, run as run_room};
+pub(crate) use self::swap::{SwapSettings, run as run_swap};
 
 use self::points::{CLUSTER_GROUPS, GROUPS, Group, JOIN, MILLION, Place, Point};
 use self::slow::Slowed;

@@ -1,0 +1,83 @@
+//! Measures how long clients wait when three stopped etcd members start again: as etcd, and then as Kvorum.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+
+use super::cluster::Cluster;
+use super::systems::{self, System};
+use crate::call::{self, Caller};
+use crate::load::{self, Plan};
+use crate::workload::{Kind, Shape};
+use crate::{output, proc};
+
+const VALUE_BYTES: usize = 6000;
+/// What such a value takes in etcd's file, roughly.
+const STORED_BYTES: u64 = 6200;
+const FILLERS: usize = 64;
+
+/// The settings of the measurement.
+pub(crate) struct SwapSettings {
+    /// Kvorum, and the etcd that it replaces.
+    pub(crate) systems: Vec<String>,
+    /// The path of kvorum, if it is not next to this program.
+    pub(crate) kvorum: Option<PathBuf>,
+    /// A folder on the real disk.
+    pub(crate) disk: PathBuf,
+    /// The size of etcd's database, in bytes.
+    pub(crate) bytes: u64,
+}
+
+/// Measures both starts on the same data, and prints a table.
+pub(crate) async fn run(settings: &SwapSettings) -> Result<ExitCode> {
+    let [kvorum, etcd] = &systems::find(&settings.systems, settings.kvorum.as_deref())?[..] else {
+        bail!("--systems must name Kvorum, and then one etcd");
+    };
+    let folder = tempfile::Builder::new().prefix("kvorum-bench-").tempdir_in(&settings.disk);
+    let folder = folder.context("cannot create a data folder")?;
+    let mut cluster = Cluster::start(etcd, folder.path(), 3).await?;
+    let leader = cluster.servers()[cluster.leader().await?.at].authority();
+    let shape = Shape {
+        kind: Kind::FillEach,
+        keys: (settings.bytes / STORED_BYTES).max(1),
+        key_bytes: 9,
+        value_bytes: VALUE_BYTES,
+        clients: FILLERS,
+        seed: 1,
+        endpoints: vec![leader.clone()],
+    };
+    let fill = load::run(&Plan::whole(shape)).await?;
+    ensure!(fill.failures == 0, "the keys could not be written: {:?}", fill.failure_texts);
+    let expect = Caller::connect(&leader).await?.census().await?;
+    output::line(&format!(
+        "{} keys, {} MB in etcd\n",
+        expect.keys,
+        call::sizes(&leader).await?.total / 1_000_000
+    ));
+    output::line("| start as | until all three answer | CPU of all three |\n|---|---|---|");
+    for system in [etcd, kvorum] {
+        let (pause, cpu) = restart(&mut cluster, system).await?;
+        for server in cluster.servers() {
+            let found = Caller::connect(&server.authority()).await?.census().await?;
+            ensure!(found == expect, "{} has {found:?}, expected {expect:?}", system.name);
+        }
+        output::line(&format!(
+            "| {} | {:.1} s | {:.1} s |",
+            system.version,
+            pause.as_secs_f64(),
+            cpu.as_secs_f64()
+        ));
+    }
+    cluster.stop().await?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the time from the start of the processes until each has answered a linearizable read, and their CPU time.
+async fn restart(cluster: &mut Cluster, system: &System) -> Result<(Duration, Duration)> {
+    cluster.stop().await?;
+    let begin = Instant::now();
+    cluster.restart(system).await?;
+    Ok((begin.elapsed(), cluster.pids().into_iter().map(proc::cpu_time).sum::<Result<_>>()?))
+}
