@@ -69,7 +69,9 @@ impl Placement {
         let member = data_dir.join("member");
         let (snap, wal) = (member.join("snap"), member.join("wal"));
         let (database, etcd_log) = (snap.join(ETCD_DATABASE), wal_dir.unwrap_or(&wal).to_owned());
-        if let Some(link) = [&snap, &database, &etcd_log].into_iter().find(|path| path.is_symlink() && !path.exists()) {
+        if let Some(link) =
+            [&snap, &database, &etcd_log].into_iter().find(|path| path.is_symlink() && !path.exists())
+        {
             return Err(ConvertError::DanglingLink(link.clone()));
         }
         if is_link_or_mount(&database) {

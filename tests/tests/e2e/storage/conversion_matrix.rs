@@ -93,7 +93,8 @@ impl Placement {
                 Some(part) if part == name => {}
                 Some(_) => self.lose_the_rest(folder, &name)?,
                 None => {
-                    fs::remove_file(folder.join(&name)).or_else(|_| fs::remove_dir_all(folder.join(&name)))?;
+                    fs::remove_file(folder.join(&name))
+                        .or_else(|_| fs::remove_dir_all(folder.join(&name)))?;
                 }
             }
         }
