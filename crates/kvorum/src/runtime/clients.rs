@@ -93,6 +93,11 @@ impl ClientPorts {
         self.is_open.send_replace(true);
     }
 
+    /// Closes the ports at once. Dropping this value would close them only later.
+    pub(crate) async fn abort(&mut self) {
+        self.listeners.shutdown().await;
+    }
+
     /// Closes the ports, and finishes open requests.
     pub(crate) async fn close(&mut self) {
         self.stop.send_replace(true);

@@ -183,11 +183,16 @@ impl Running {
             check_neighbours(neighbours, &plan, &member).await?;
             Ok::<_, LaunchError>((member, folder, has_data))
         };
-        let (member, folder, has_data) = tokio::select! {
-            started = start => started?,
+        let started = tokio::select! {
+            started = start => started,
             // Until the member answers itself, the others must see that it has the result.
             () = bootstrap_peer::serve_with(&peers, conversion::pages(pages)), if is_conversion => unreachable!("it never completes"),
         };
+        if started.is_err() {
+            // A surplus member of a discovery binds the same ports again, as a proxy.
+            client_ports.abort().await;
+        }
+        let (member, folder, has_data) = started?;
         client_ports.attach(&member);
         for Port { listener, tls } in peers {
             match listener {
