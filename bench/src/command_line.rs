@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
-use crate::compare::{ProxySettings, RoomSettings, SYSTEM_NAMES, Settings, Suite, SwapSettings};
+use crate::compare::{ProxySettings, RoomSettings, SYSTEM_NAMES, Settings, Suite, SwapSettings, load_names};
 use crate::load::{CONNECTIONS, Plan, Until};
 use crate::stream::{SCENARIOS, Scenario, Target};
 use crate::workload::{Kind, Shape};
@@ -53,6 +53,7 @@ pub(crate) fn parse() -> Result<Verb> {
         Some(("load", matches)) => load(matches),
         Some(("stream", matches)) => stream(matches),
         Some(("compare", matches)) => compare(matches).map(Verb::Compare),
+        Some(("overload", matches)) => overload(matches).map(Verb::Compare),
         Some(("room", matches)) => room(matches).map(Verb::Room),
         Some(("proxy", matches)) => Ok(Verb::Proxy(ProxySettings {
             systems: list(matches, "systems"),
@@ -76,6 +77,7 @@ fn command() -> Command {
         .subcommand(load_command())
         .subcommand(stream_command())
         .subcommand(compare_command())
+        .subcommand(overload_command())
         .subcommand(room_command())
         .subcommand(proxy_command())
         .subcommand(swap_command())
@@ -327,6 +329,7 @@ fn compare(matches: &ArgMatches) -> Result<Settings> {
         suite,
         megabytes: matches.get_many("megabytes").map(|sizes| sizes.copied().collect()).unwrap_or_default(),
         rate: matches.get_one::<u64>("rate").copied().context("--rate has a default")?,
+        loads: Vec::new(),
         size: matches.get_one::<u64>("size").copied().context("--size has a default")?,
         systems: list(matches, "systems"),
         media,
@@ -340,6 +343,43 @@ fn compare(matches: &ArgMatches) -> Result<Settings> {
         million,
         scale: matches.get_one::<u64>("scale").copied().unwrap_or(1),
         results: PathBuf::from(word("results").unwrap_or_default()),
+    })
+}
+
+fn overload_command() -> Command {
+    Command::new("overload")
+        .about("Compares clusters under overload by noisy clients, and what a quiet client notices")
+        .arg(systems())
+        .arg(
+            text("only", "LOADS", "The loads to run [default: all]")
+                .value_delimiter(',')
+                .value_parser(PossibleValuesParser::new(load_names())),
+        )
+        .arg(seconds("duration", "How long the noisy clients start calls").default_value("8"))
+        .arg(number("rounds", "1", "Number of repetitions").value_parser(value_parser!(u64).range(1..=99)))
+        .arg(text("kvorum", "PATH", "The kvorum program [default: next to this program]"))
+        .arg(text("dir", "FOLDER", "Folder for the data, on a real disk").default_value("/var/tmp"))
+        .arg(text("results", "FOLDER", "Folder for the result files").default_value("bench/results"))
+        .arg(text("label", "NAME", "Name of the result files").default_value(Suite::Overload.name()))
+}
+
+fn overload(matches: &ArgMatches) -> Result<Settings> {
+    let word = |name: &str| matches.get_one::<String>(name).cloned();
+    let measured = matches.get_one::<f64>("duration").copied().context("--duration has a default")?;
+    ensure!((0.1..=600.0).contains(&measured), "--duration must be 0.1 to 600");
+    Ok(Settings {
+        profile: word("label").unwrap_or_default(),
+        suite: Some(Suite::Overload),
+        systems: list(matches, "systems"),
+        loads: matches.get_many("only").map(|names| names.cloned().collect()).unwrap_or_default(),
+        media: vec!["disk".to_owned()],
+        members: 1,
+        kvorum: word("kvorum").map(PathBuf::from),
+        disk: PathBuf::from(word("dir").unwrap_or_default()),
+        rounds: matches.get_one::<u64>("rounds").copied().unwrap_or(1),
+        measured: Duration::from_secs_f64(measured),
+        results: PathBuf::from(word("results").unwrap_or_default()),
+        ..Settings::default()
     })
 }
 

@@ -37,7 +37,7 @@ pub(crate) use self::swap::{SwapSettings, run as run_swap};
 
 use self::points::{CLUSTER_GROUPS, GROUPS, Group, JOIN, MILLION, Place, Point};
 use self::slow::Slowed;
-pub(crate) use self::suite::Suite;
+pub(crate) use self::suite::{Suite, load_names};
 pub(crate) use self::systems::SYSTEM_NAMES;
 use self::systems::System;
 use self::table::{Results, Sample};
@@ -50,6 +50,7 @@ const TMPFS: &str = "/dev/shm";
 const WARM_UP: Duration = Duration::from_secs(1);
 
 /// The settings of a comparison.
+#[derive(Default)]
 pub(crate) struct Settings {
     /// The name of the result files.
     pub(crate) profile: String,
@@ -77,6 +78,8 @@ pub(crate) struct Settings {
     pub(crate) megabytes: Vec<u64>,
     /// Requests per second in the Kubernetes suite.
     pub(crate) rate: u64,
+    /// Names of the loads of the overload suite; empty for all.
+    pub(crate) loads: Vec<String>,
     /// The smaller size of the growth suite.
     pub(crate) size: u64,
     /// Number of keys in the measurement with many keys.

@@ -28,6 +28,9 @@ pub(super) struct Flow {
     pub(super) round: u64,
     /// The measured figures.
     pub(super) figures: Vec<Figure>,
+    /// What figures cannot say, such as the text of an error.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) notes: Vec<String>,
 }
 
 fn wanted(settings: &Settings) -> impl Iterator<Item = (usize, &'static Entry)> {
@@ -59,6 +62,7 @@ pub(super) async fn measure(settings: &Settings, systems: &[System], results: &m
                         system: system.name.clone(),
                         round,
                         figures,
+                        notes: Vec::new(),
                     }),
                     Err(error) => note(results, medium, entry.name, system, &error),
                 }

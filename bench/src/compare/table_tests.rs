@@ -105,6 +105,7 @@ fn a_stranger_can_read_the_table() {
 
 fn flow(system: &str, events: f64, bytes: f64) -> Flow {
     Flow {
+        notes: Vec::new(),
         medium: "tmpfs".into(),
         scenario: "keepalive".into(),
         title: "many watches".into(),

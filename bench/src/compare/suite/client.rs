@@ -1,12 +1,13 @@
 //! A complete gRPC client, for suites that need TLS, large requests or decoded responses.
 //!
-//! It costs more CPU time than the load generator, so it is used only at fixed rates and for single operations. It never
+//! It costs more CPU time than the load generator, so it is used only at fixed rates and for large operations. It never
 //! retries, and accepts responses of any size.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
+use http_body_util::Full;
 use hyper_util::rt::TokioIo;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
@@ -24,7 +25,10 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_stream::StreamExt as _;
 use tonic::Streaming;
+use tonic::body::Body;
+use tonic::codegen::http;
 use tonic::transport::{Channel, Endpoint};
+use tower::ServiceExt as _;
 
 /// Flow-control windows that do not limit a transfer; Go's client grows its own to this size.
 const WINDOW_BYTES: u32 = 16 << 20;
@@ -69,6 +73,15 @@ impl Client {
 
     pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse> {
         Ok(self.kv().range(request).await?.into_inner())
+    }
+
+    /// Calls the method `path` with a `body` that is already encoded, and leaves the response unread.
+    pub(super) async fn call_encoded(&self, path: &str, body: Bytes) -> Result<http::Response<Body>> {
+        let request = http::Request::post(path)
+            .header("content-type", "application/grpc")
+            .header("te", "trailers")
+            .body(Body::new(Full::new(body)))?;
+        Ok(self.0.clone().oneshot(request).await?)
     }
 
     /// The current revision, from a linearizable read.

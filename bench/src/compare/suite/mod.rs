@@ -1,4 +1,4 @@
-//! Suites: fixed sets of measurements with a table of their own, for `compare --suite`.
+//! Suites: fixed sets of measurements with a table of their own, for `compare --suite` and `overload`.
 //!
 //! A suite records its figures as [`Flow`]s. If a system fails, the error is noted, and the others are still measured.
 
@@ -6,10 +6,12 @@ mod client;
 mod growth;
 mod headline;
 mod kubernetes;
+mod overload;
 
 use serde::{Deserialize, Serialize};
 use tokio::task::LocalSet;
 
+pub(crate) use self::overload::load_names;
 use super::Settings;
 use super::streams::{self, Flow};
 use super::systems::System;
@@ -25,10 +27,12 @@ pub(crate) enum Suite {
     Kubernetes,
     /// Large operations at two sizes.
     Growth,
+    /// Noisy clients beside a quiet one.
+    Overload,
 }
 
 impl Suite {
-    /// All suites.
+    /// The suites of `compare --suite`.
     pub(crate) const ALL: [Self; 3] = [Self::Headline, Self::Kubernetes, Self::Growth];
 
     /// Its name on the command line, and that of its result files.
@@ -37,6 +41,7 @@ impl Suite {
             Self::Headline => "headline",
             Self::Kubernetes => "kubernetes",
             Self::Growth => "growth",
+            Self::Overload => "overload",
         }
     }
 
@@ -46,6 +51,7 @@ impl Suite {
                 Self::Headline => headline::measure(settings, systems, results).await,
                 Self::Kubernetes => kubernetes::measure(settings, systems, results).await,
                 Self::Growth => growth::measure(settings, systems, results).await,
+                Self::Overload => overload::measure(settings, systems, results).await,
             }
         };
         LocalSet::new().run_until(Box::pin(work)).await;
@@ -56,6 +62,7 @@ impl Suite {
             Self::Headline => headline::render(results, out),
             Self::Kubernetes => streams::render(results, "Kubernetes-shaped load, three TLS members", out),
             Self::Growth => growth::render(results, out),
+            Self::Overload => overload::render(results, out),
         }
     }
 }
@@ -73,5 +80,6 @@ fn flow(settings: &Settings, system: &System, round: u64, title: &str, figures: 
         system: system.name.clone(),
         round,
         figures,
+        notes: Vec::new(),
     }
 }

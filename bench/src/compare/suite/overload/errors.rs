@@ -1,0 +1,20 @@
+//! Counts failed calls, and keeps the text of the first.
+
+use tonic::Status;
+
+/// The failures of one kind of client.
+#[derive(Default)]
+pub(super) struct Errors {
+    pub(super) count: u64,
+    pub(super) first: Option<String>,
+}
+
+impl Errors {
+    pub(super) fn record(&mut self, error: &anyhow::Error) {
+        self.count += 1;
+        self.first.get_or_insert_with(|| match error.downcast_ref::<Status>() {
+            Some(status) => format!("{} (code {})", status.message(), i32::from(status.code())),
+            None => format!("{error:#}"),
+        });
+    }
+}

@@ -1,0 +1,154 @@
+//! The overload suite: noisy clients ask for more than a cluster can serve at once, beside a quiet client.
+//!
+//! Each load runs on a new cluster. Failed calls, lost leases and elections are results here, not errors of the run.
+
+mod errors;
+mod loads;
+mod noisy;
+mod quiet;
+mod table;
+mod watcher;
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use tokio::time::{Instant, sleep};
+
+use self::errors::Errors;
+use self::loads::{LOADS, Load};
+use self::noisy::Noisy;
+use self::quiet::{Kind, Quiet};
+pub(super) use self::table::render;
+use self::watcher::Watcher;
+use super::client::Client;
+use super::{flow, medium};
+use crate::compare::cluster::Cluster;
+use crate::compare::points::{Place, order};
+use crate::compare::streams::Flow;
+use crate::compare::systems::System;
+use crate::compare::table::{Results, mib};
+use crate::compare::{Settings, note, server};
+use crate::proc::{self, Memory};
+use crate::stream::{Figure, Meter, Wanted};
+
+/// A fill of this size leaves background work, which must end before the measurement.
+const SETTLE_BYTES: usize = 100_000_000;
+/// How often anonymous memory is read: the kernel records no peak for it.
+const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The names of the loads, for the command line.
+pub(crate) fn load_names() -> [&'static str; LOADS.len()] {
+    LOADS.map(|load| load.name)
+}
+
+/// Measures every round of every selected load.
+pub(super) async fn measure(settings: &Settings, systems: &[System], results: &mut Results) {
+    let wanted =
+        |load: &&Load| settings.loads.is_empty() || settings.loads.iter().any(|name| name == load.name);
+    for round in 1..=settings.rounds {
+        for (at, load) in LOADS.iter().filter(wanted).enumerate() {
+            for turn in order(systems.len(), round as usize + at) {
+                let system = &systems[turn];
+                eprintln!("bench: round {round}, {}, {}", system.name, load.title);
+                match measure_load(settings, system, load).await {
+                    Ok((figures, notes)) => {
+                        results
+                            .flows
+                            .push(Flow { notes, ..flow(settings, system, round, load.title, figures) });
+                    }
+                    Err(error) => note(results, medium(settings), load.name, system, &error),
+                }
+            }
+        }
+    }
+}
+
+/// Returns the figures, and the first error of each kind of client.
+async fn measure_load(
+    settings: &Settings,
+    system: &System,
+    load: &'static Load,
+) -> Result<(Vec<Figure>, Vec<String>)> {
+    // Dropped last: the servers must have exited before their folder is deleted.
+    let folder = settings.folder(medium(settings))?;
+    let cluster = Cluster::start(system, folder.path(), load.members).await?;
+    let leader = cluster.leader().await?;
+    let endpoints = cluster.endpoints(Place::Spread, leader.at, None);
+    let client = Client::connect(&endpoints[0], None).await?;
+    load.fill(&client).await.context("the fill failed")?;
+    if load.data_bytes() >= SETTLE_BYTES {
+        server::settle(cluster.servers()).await?;
+    }
+    let noisy = Noisy::connect(load, &endpoints, load.shared.then_some(&client)).await?;
+    if noisy.is_unimplemented().await {
+        return Ok((Vec::new(), vec!["has no RangeStream".to_owned()]));
+    }
+
+    let epoch = Instant::now();
+    let watcher = if load.shared { Some(Watcher::start(&client, epoch).await?) } else { None };
+    cluster.pids().into_iter().try_for_each(proc::reset_peak)?;
+    let quiet = Quiet::start(&endpoints[0], load, epoch).await?;
+    let meter = Meter::start_for(cluster.pids())?;
+    let (counts, peak) = with_peak_memory(&cluster, noisy.run(settings.measured)).await?;
+    let used = meter.used()?;
+    let quiet = quiet.stop().await?;
+    let elections = cluster.leader().await?.term.saturating_sub(leader.term);
+
+    let less = |name: &str, value| Figure::new(name, value, Wanted::Less);
+    let more = |name: &str, value| Figure::new(name, value, Wanted::More);
+    let latency = quiet.all.latency();
+    let mut figures = vec![
+        more(table::SERVED, counts.served as f64),
+        less(table::FAILED, counts.errors.count as f64),
+        more(table::CALLS_PER_SECOND, counts.served as f64 / used.seconds),
+        more(table::MEGABYTES_PER_SECOND, counts.bytes as f64 / 1e6 / used.seconds),
+        less(table::QUIET_ERRORS, quiet.errors.count as f64),
+        less(table::LEASES_LOST, f64::from(quiet.lease_lost)),
+        less(table::QUIET_P50, latency.p50 / 1000.0),
+        less(table::QUIET_P99, latency.p99 / 1000.0),
+        less(table::QUIET_MAX, latency.max / 1000.0),
+        less(table::PEAK, mib(peak.peak_kib)),
+        less(table::PEAK_ANON, mib(peak.anon_kib)),
+        less(table::ELECTIONS, elections as f64),
+        less(table::SECONDS, used.seconds),
+    ];
+    for (kind, tally) in Kind::ALL.into_iter().zip(&quiet.by_kind) {
+        figures.push(less(&table::p99_of(kind), tally.latency().p99 / 1000.0));
+    }
+    figures.extend(used.figures());
+    let mut watch_errors = Errors::default();
+    if let Some(watcher) = watcher {
+        match watcher.stop().await {
+            Ok(delays) => figures.push(less(table::EVENT_P99, delays.p99 / 1000.0)),
+            Err(error) => watch_errors.record(&error),
+        }
+        figures.push(less(table::WATCHES_LOST, watch_errors.count as f64));
+    }
+    let errors = [("noisy clients", counts.errors), ("quiet client", quiet.errors), ("watch", watch_errors)];
+    let first =
+        |(who, errors): (&str, Errors)| Some(format!("first error of the {who}: `{}`", errors.first?));
+    Ok((figures, errors.into_iter().filter_map(first).collect()))
+}
+
+/// Runs `work`. Also returns the highest resident and anonymous memory of any one member.
+async fn with_peak_memory<T>(
+    cluster: &Cluster,
+    work: impl Future<Output = Result<T>>,
+) -> Result<(T, Memory)> {
+    let mut work = std::pin::pin!(work);
+    let mut peak = Memory::default();
+    loop {
+        let done = tokio::select! {
+            done = &mut work => Some(done?),
+            () = sleep(MEMORY_SAMPLE_INTERVAL) => None,
+        };
+        for server in cluster.servers() {
+            let memory = server.memory()?;
+            peak.peak_kib = peak.peak_kib.max(memory.peak_kib);
+            peak.anon_kib = peak.anon_kib.max(memory.anon_kib);
+        }
+        if let Some(done) = done {
+            return Ok((done, peak));
+        }
+    }
+}

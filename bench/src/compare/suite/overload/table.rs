@@ -1,0 +1,114 @@
+//! The tables of the overload suite: a row per load and system, and the first errors below.
+
+use std::fmt::Write as _;
+
+use super::quiet::Kind;
+use crate::compare::table::{Grid, Results, median, spread, times};
+use crate::stream::OTHERS;
+
+pub(super) const SERVED: &str = "served";
+pub(super) const FAILED: &str = "failed";
+pub(super) const CALLS_PER_SECOND: &str = "served/s";
+pub(super) const MEGABYTES_PER_SECOND: &str = "MB/s";
+pub(super) const QUIET_ERRORS: &str = "quiet errors";
+pub(super) const LEASES_LOST: &str = "leases lost";
+pub(super) const WATCHES_LOST: &str = "watches lost";
+pub(super) const QUIET_P50: &str = "quiet p50 ms";
+pub(super) const QUIET_P99: &str = "quiet p99 ms";
+pub(super) const QUIET_MAX: &str = "quiet max ms";
+pub(super) const EVENT_P99: &str = "event p99 ms";
+pub(super) const PEAK: &str = "peak MiB";
+pub(super) const PEAK_ANON: &str = "anon MiB";
+pub(super) const ELECTIONS: &str = "elections";
+pub(super) const SECONDS: &str = "seconds";
+
+/// Figures that are added up over the rounds, because a median would hide a failure.
+const COUNTS: [&str; 6] = [SERVED, FAILED, QUIET_ERRORS, LEASES_LOST, WATCHES_LOST, ELECTIONS];
+
+pub(super) fn p99_of(kind: Kind) -> String {
+    format!("{} p99 ms", kind.name())
+}
+
+pub(in crate::compare::suite) fn render(results: &Results, out: &mut String) {
+    let seconds = results.seconds;
+    let _ = writeln!(out, "## Overload for {seconds} s\n\nCounts are the sum of all rounds.\n");
+    let main = [
+        SERVED,
+        FAILED,
+        CALLS_PER_SECOND,
+        MEGABYTES_PER_SECOND,
+        QUIET_ERRORS,
+        LEASES_LOST,
+        WATCHES_LOST,
+        QUIET_P99,
+        PEAK,
+        PEAK_ANON,
+        ELECTIONS,
+    ];
+    grid(results, &main).render(out);
+    for flow in &results.flows {
+        for note in &flow.notes {
+            let _ = writeln!(out, "- {}, `{}`, round {}: {note}", flow.title, flow.system, flow.round);
+        }
+    }
+    out.push_str("\n### Latencies and CPU time\n\n");
+    let kinds = Kind::ALL.map(p99_of);
+    let mut details = vec![QUIET_P50, QUIET_MAX];
+    details.extend(kinds.iter().map(String::as_str));
+    details.extend([EVENT_P99, SECONDS, "server CPU s", "generator CPU s", OTHERS]);
+    grid(results, &details).render(out);
+}
+
+fn grid(results: &Results, figures: &[&str]) -> Grid {
+    let row = |load: &str, system: &str, cell: &dyn Fn(&str) -> String| {
+        [load.to_owned(), system.to_owned()]
+            .into_iter()
+            .chain(figures.iter().map(|name| cell(name)))
+            .collect()
+    };
+    let mut grid = Grid { head: row("load", "system", &str::to_owned), rows: Vec::new() };
+    for load in results.scenarios() {
+        let values = |system: &str, figure: &str| results.values(&load.scenario, system, figure);
+        for (system, _) in &results.systems {
+            let mut flows = results.flows.iter();
+            let Some(flow) = flows.find(|flow| flow.scenario == load.scenario && flow.system == *system)
+            else {
+                continue;
+            };
+            // A flow without figures says in its note why it has none.
+            let name = match flow.notes.first() {
+                Some(note) if flow.figures.is_empty() => format!("{system}: {note}"),
+                _ => system.clone(),
+            };
+            grid.rows.push(row(&load.title, &name, &|figure| cell(figure, &values(system, figure))));
+        }
+        let Some(((ours, _), others)) = results.systems.split_first() else { continue };
+        for (other, _) in others {
+            grid.rows.push(row("", &format!("{ours} / {other}"), &|figure| {
+                let (ours, other) = (values(ours, figure), values(other, figure));
+                let comparable = !COUNTS.contains(&figure) && !ours.is_empty() && !other.is_empty();
+                if comparable { times(median(&ours), median(&other)) } else { String::new() }
+            }));
+        }
+    }
+    grid
+}
+
+fn cell(figure: &str, rounds: &[f64]) -> String {
+    if COUNTS.contains(&figure) && !rounds.is_empty() {
+        return rounds.iter().sum::<f64>().to_string();
+    }
+    spread(rounds)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_in_one_round_is_shown() {
+        assert_eq!(cell(FAILED, &[0.0, 7.0, 0.0]), "7");
+        assert_eq!(cell(FAILED, &[]), "-");
+        assert_eq!(cell(PEAK, &[100.0, 700.0, 200.0]), "200 (100–700)");
+    }
+}

@@ -1,0 +1,54 @@
+//! A watch on the connection of the noisy clients, which must receive every put of the quiet client.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use proto::etcdserverpb::{DeleteRangeRequest, WatchCreateRequest};
+use proto::mvccpb::event::EventType;
+use tokio::task::{JoinHandle, spawn_local};
+use tokio::time::{Instant, timeout};
+
+use super::quiet::{PUT_KEY, due_of};
+use crate::compare::suite::client::{Client, Watch};
+use crate::load::{Latency, Tally};
+
+const END_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A running watch.
+pub(super) struct Watcher {
+    client: Client,
+    task: JoinHandle<Result<Latency>>,
+}
+
+impl Watcher {
+    /// Must be called before the quiet client starts with the same `epoch`.
+    pub(super) async fn start(client: &Client, epoch: Instant) -> Result<Self> {
+        let watch = client.watch(WatchCreateRequest { key: PUT_KEY.into(), ..WatchCreateRequest::default() });
+        Ok(Self { client: client.clone(), task: spawn_local(follow(watch.await?, epoch)) })
+    }
+
+    /// Deletes the key, and waits for that event. Returns the times from when a put was due until its event.
+    pub(super) async fn stop(self) -> Result<Latency> {
+        let delete = DeleteRangeRequest { key: PUT_KEY.into(), ..DeleteRangeRequest::default() };
+        self.client.kv().delete_range(delete).await?;
+        timeout(END_TIMEOUT, self.task).await.context("the last event did not arrive")??
+    }
+}
+
+async fn follow(mut watch: Watch, epoch: Instant) -> Result<Latency> {
+    let mut delays = Tally::new();
+    let mut version = 0;
+    loop {
+        for event in watch.events().await? {
+            if event.r#type() == EventType::Delete {
+                return Ok(delays.latency());
+            }
+            let pair = event.kv.context("an event has no key")?;
+            version += 1;
+            ensure!(pair.version == version, "version {} arrived instead of {version}", pair.version);
+            if let Some(due) = due_of(&pair.value, epoch) {
+                delays.success(due.elapsed(), 1, true);
+            }
+        }
+    }
+}
