@@ -25,6 +25,7 @@ const FILES: &[&str] = &[
     "health.proto",
     "reflection.proto",
     "reflection_old.proto",
+    "kvorumpb.proto",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

@@ -162,6 +162,11 @@ pub trait Member: Send + Sync + 'static {
     /// it even while authentication is disabled, because it may be enabled while they are open.
     fn for_caller(self: Arc<Self>, caller: Caller) -> Arc<dyn Member>;
 
+    /// Fails unless authentication is disabled, or the caller has the role root. For what the gateway answers itself.
+    async fn admit_root(&self) -> Result<(), Fault> {
+        if self.guards() { Err(Fault::PermissionDenied) } else { Ok(()) }
+    }
+
     /// Waits until this member must know the caller's token, which another member may have issued just now. Must be
     /// awaited before a stream starts.
     async fn greet(&self) {}

@@ -1,7 +1,7 @@
 //! All unary requests, with their method, their response type, and whether they may be repeated.
 
 use proto::etcdserverpb as pb;
-use proto::{v3electionpb, v3lockpb};
+use proto::{kvorumpb, v3electionpb, v3lockpb};
 
 /// A request with a single response.
 pub trait Call: prost::Message + Clone + 'static {
@@ -36,6 +36,16 @@ impl Call for pb::MemberListRequest {
 
     fn needs_leader(&self) -> bool {
         self.linearizable
+    }
+}
+
+impl Call for kvorumpb::UsageRequest {
+    type Reply = kvorumpb::UsageResponse;
+    const PATH: &'static str = "/kvorumpb.Admission/Usage";
+    const REPEATABLE: bool = true;
+
+    fn needs_leader(&self) -> bool {
+        false
     }
 }
 

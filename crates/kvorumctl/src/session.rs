@@ -25,6 +25,8 @@ pub(crate) struct Session {
     /// The global flags given on the command line.
     pub(crate) given: BTreeMap<String, String>,
     pub(crate) client: Client,
+    /// The user of `client`.
+    pub(crate) credentials: Option<Credentials>,
     pub(crate) output: Output,
 }
 
@@ -42,7 +44,8 @@ impl Session {
         if globals.debug {
             config.endpoints.iter().for_each(|endpoint| say(&format!("endpoint: {endpoint}")));
         }
-        Ok(Self { name, globals, environment, given, client: Client::new(config), output })
+        let credentials = config.credentials.clone();
+        Ok(Self { name, globals, environment, given, client: Client::new(config), credentials, output })
     }
 
     /// Sends a request to any endpoint.

@@ -1,4 +1,4 @@
-//! etcd's protobuf messages and services, generated from the .proto files in `proto/`.
+//! etcd's protobuf messages and services, and Kvorum's own, generated from the .proto files in `proto/`.
 //!
 //! There is no logic here: the gateway converts the messages to typed requests. Package names, field numbers and types
 //! are the public interface; changing one breaks every client.
@@ -22,7 +22,7 @@ pub struct Method {
 /// The methods of all services, in the order of the .proto files.
 pub const METHODS: &[Method] = include!(concat!(env!("OUT_DIR"), "/methods.rs"));
 
-pub use generated::{authpb, etcdserverpb, health, mvccpb, reflection, v3electionpb, v3lockpb};
+pub use generated::{authpb, etcdserverpb, health, kvorumpb, mvccpb, reflection, v3electionpb, v3lockpb};
 
 #[allow(
     missing_docs,
@@ -52,6 +52,10 @@ mod generated {
     pub mod v3electionpb {
         include!(concat!(env!("OUT_DIR"), "/v3electionpb.rs"));
     }
+    /// Kvorum's own service.
+    pub mod kvorumpb {
+        include!(concat!(env!("OUT_DIR"), "/kvorumpb.rs"));
+    }
     /// The standard gRPC health service.
     pub mod health {
         include!(concat!(env!("OUT_DIR"), "/grpc.health.v1.rs"));
@@ -76,7 +80,8 @@ mod tests {
     fn fields() -> Vec<String> {
         let set = FileDescriptorSet::decode(DESCRIPTORS).expect("valid descriptors");
         let mut lines = Vec::new();
-        for file in set.file.iter().filter(|file| !file.package().starts_with("grpc.")) {
+        let is_etcds = |package: &str| !package.starts_with("grpc.") && package != "kvorumpb";
+        for file in set.file.iter().filter(|file| is_etcds(file.package())) {
             for message in &file.message_type {
                 for field in &message.field {
                     let kind = Type::try_from(field.r#type.unwrap_or_default()).expect("a known type");

@@ -31,7 +31,7 @@ macro_rules! files {
 const FILES: &[(&str, &str)] = files!(
     "index.html" "icon.svg" "style.css" "api.js" "bytes.js" "chart.js" "curl.js" "diff.js" "dom.js" "format.js"
     "main.js" "monitor.js" "tree.js" "value.js" "views/access.js" "views/cluster.js" "views/history.js" "views/key.js"
-    "views/keys.js" "views/leases.js" "views/live.js" "views/maintenance.js" "views/v2.js"
+    "views/keys.js" "views/leases.js" "views/live.js" "views/load.js" "views/maintenance.js" "views/v2.js"
 );
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \

@@ -86,6 +86,11 @@ impl Namespace {
                 |this, request: &mut election::LeaderRequest| this.key(&mut request.name),
                 |this, response: &mut election::LeaderResponse| this.strip_all(&mut response.kv),
             ),
+            // The response would name keys outside the prefix, and the clients of other namespaces.
+            "Usage" => Err(RpcError::new(
+                Code::PermissionDenied,
+                "proxy: the usage of a member is not shown through a namespace",
+            )),
             _ => Ok((message, None)),
         }
     }

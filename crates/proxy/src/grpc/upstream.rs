@@ -37,7 +37,7 @@ const NOT_HERE: [&str; 2] = ["etcdserver: rpc not supported for learner", "etcds
 const IS_FORWARDED: &str = "grpcgateway-accept";
 
 /// Methods with one response that may be sent again. A lock or a campaign belongs to the lease in its request.
-const IDEMPOTENT: [&str; 20] = [
+const IDEMPOTENT: [&str; 21] = [
     "Range",
     "LeaseTimeToLive",
     "LeaseLeases",
@@ -58,6 +58,7 @@ const IDEMPOTENT: [&str; 20] = [
     "Leader",
     "Resign",
     "Check",
+    "Usage",
 ];
 
 pub(super) type Connection = tokio::sync::Mutex<Option<SendRequest<Body>>>;
@@ -124,7 +125,8 @@ impl Upstream {
         let candidates = self.members.candidates();
         // A member that is cut off from the others would let the call wait, although another one could answer. Only
         // if none has a leader is the call sent as it came.
-        let is_for_one_member = method.service == "etcdserverpb.Maintenance" || method.streams_out;
+        let is_for_one_member =
+            matches!(method.service, "etcdserverpb.Maintenance" | "kvorumpb.Admission") || method.streams_out;
         let seeks_leader = candidates.len() > 1 && !is_for_one_member && !headers.contains_key(HAS_LEADER);
         let mut attempts: Vec<_> =
             candidates.into_iter().rev().map(|member| (member, seeks_leader)).collect();

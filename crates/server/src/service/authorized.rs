@@ -70,6 +70,11 @@ impl api::Member for AuthenticatedMember {
         self.member.meet(&self.caller).await;
     }
 
+    async fn admit_root(&self) -> Result<(), Fault> {
+        self.greet().await;
+        self.root()
+    }
+
     async fn range(&self, query: RangeQuery, consistency: Consistency) -> Result<Reply<RangeReply>, Fault> {
         self.greet().await;
         self.member.range_for(&self.caller, query, consistency).await

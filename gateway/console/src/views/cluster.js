@@ -6,6 +6,7 @@ import { curlButton, v3Command } from "../curl.js";
 import { badge, box, card, fill, h, heading, link, muted, notice, stat, tableOf } from "../dom.js";
 import { counted, duration, rate, size } from "../format.js";
 import { gauge, monitor } from "../monitor.js";
+import { load } from "./load.js";
 
 /** @typedef {{ID: string, name?: string, clientURLs?: string[], isLearner?: boolean}} Member */
 /** What a member has told over the peer port. @typedef {{id: string, version?: string, applied?: number}} Report */
@@ -78,6 +79,7 @@ function memberTable({ status, members, reports }) {
 /** @param {import("../dom.js").Context} context */
 export async function cluster({ signal, reload }) {
   const [stats, members, charts] = [box("stats"), h("div"), box("charts")];
+  const causes = load(signal);
   const show = (/** @type {Facts} */ facts) => {
     // Replacing a link would take the keyboard's focus from it.
     if (!stats.contains(document.activeElement)) fill(stats, summary(facts));
@@ -97,7 +99,7 @@ export async function cluster({ signal, reload }) {
     plot();
     if (isBusy || !monitor.isConnected) return;
     isBusy = true;
-    await clusterFacts(signal).then(show, (error) => error.needsLogin && reload());
+    await Promise.all([clusterFacts(signal).then(show, (error) => error.needsLogin && reload()), causes.update()]);
     isBusy = false;
   };
   try {
@@ -111,7 +113,9 @@ export async function cluster({ signal, reload }) {
     return [heading("Cluster"), notice("warn", `Nobody can log in without a leader. This member reaches ${peers}.`)];
   }
   plot();
+  causes.update();
   monitor.events.addEventListener("update", update, { signal });
   const curl = curlButton(v3Command("maintenance/status", {}));
-  return [heading("Cluster", curl), stats, card("Members", members), h("h2", {}, "Load of this member"), charts];
+  const title = h("h2", {}, "Load of this member");
+  return [heading("Cluster", curl), stats, card("Members", members), title, charts, ...causes.cards];
 }

@@ -3,6 +3,7 @@
 pub(crate) mod check;
 pub(crate) mod doctor;
 pub(crate) mod endpoint;
+mod load;
 pub(crate) mod overview;
 mod reach;
 pub(crate) mod top;

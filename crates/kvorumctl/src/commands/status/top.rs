@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::command_line::duration;
+use crate::commands::status::load::{self, Load};
 use crate::commands::status::reach::{self, Absence, Place};
 use crate::commands::support::keyboard;
 use crate::commands::support::metrics::{self, Metrics, seconds};
@@ -41,6 +42,9 @@ const AGAIN: &str = "\x1b[H\x1b[J";
     after_help = "puts, reads, txns and v2 are requests per second. sync is the 99th percentile of fsyncs of the log. lag is the number \
                   of log entries that a member has not applied yet. rtt is the round trip from here to the member. A member is down if the others have no connection to it, \
                   and unreachable if only this program has none. q ends it.\n\n\
+                  Below the members are the queues in which requests wait, and the heaviest clients and prefixes of the last 30 to 60 s. \
+                  reading is the average number of threads that read for them, and waiting that of their requests in queues. \
+                  With authentication, only root can see clients and prefixes.\n\n\
                   Examples:\n  kvorumctl top\n  kvorumctl top --once -w json\n  kvorumctl top --hot --every 5s"
 )]
 pub(crate) struct Top {
@@ -64,6 +68,7 @@ struct Seen {
     status: Option<StatusResponse>,
     way: Duration,
     metrics: Option<Metrics>,
+    usage: Option<load::Answer>,
 }
 
 /// A row of the output.
@@ -94,6 +99,7 @@ struct Picture {
     leases: Option<usize>,
     alarms: Vec<String>,
     rows: Vec<Row>,
+    load: Load,
     hot: Option<Vec<(String, f64)>>,
 }
 
@@ -190,15 +196,17 @@ async fn look(session: &Session, places: &[Place]) -> Vec<Seen> {
     for (at, place) in places.iter().enumerate() {
         let (id, endpoint, patience) = (place.member.id, place.endpoint.clone(), session.patience());
         let (client, status) = (session.client.clone(), reach::status(session, &endpoint));
+        let usage = load::ask(session, &endpoint);
         asked.spawn(async move {
             let begun = Instant::now();
             let status =
                 status.await.ok().filter(|status| status.header.is_some_and(|header| header.member_id == id));
             let way = begun.elapsed();
-            let page =
-                if status.is_some() { metrics::fetch(&client, &endpoint, patience).await } else { None };
-            let metrics = page.map(|(metrics, _)| metrics);
-            (at, Seen { status, way, metrics })
+            if status.is_none() {
+                return (at, Seen::default());
+            }
+            let (page, usage) = tokio::join!(metrics::fetch(&client, &endpoint, patience), usage);
+            (at, Seen { status, way, metrics: page.map(|(metrics, _)| metrics), usage: Some(usage) })
         });
     }
     let mut seen = asked.join_all().await;
@@ -234,6 +242,16 @@ async fn picture(
         |alarm: &&str| statuses.clone().flat_map(|status| &status.errors).any(|error| error.contains(alarm));
     let alarms = ["NOSPACE", "CORRUPT"].into_iter().filter(is_raised).map(str::to_owned).collect();
     let keys = now.iter().filter_map(|seen| seen.metrics.as_ref()?.sum("etcd_debugging_mvcc_keys_total"));
+    let mut load = Load::default();
+    for ((place, before), seen) in places.iter().zip(before).zip(now) {
+        let name = place.name();
+        if let Some(all) = &seen.metrics {
+            load.add_queues(&name, all, &growth(before, all), within);
+        }
+        if let Some(usage) = &seen.usage {
+            load.add_usage(&name, usage);
+        }
+    }
     Picture {
         revision: statuses
             .filter_map(|status| status.header)
@@ -244,14 +262,19 @@ async fn picture(
         leases: leases.map(|answer| answer.leases.len()),
         alarms,
         rows: rows.collect(),
+        load,
         hot: None,
     }
+}
+
+fn growth(before: &Seen, now: &Metrics) -> Metrics {
+    before.metrics.as_ref().map(|before| now.since(before)).unwrap_or_default()
 }
 
 fn row(name: String, before: &Seen, now: &Seen, applied: u64, within: Duration) -> Option<Row> {
     let status = now.status.as_ref()?;
     let all = now.metrics.clone().unwrap_or_default();
-    let new = before.metrics.as_ref().map(|before| all.since(before)).unwrap_or_default();
+    let new = growth(before, &all);
     let rate = |names: &[&str]| {
         let sum: f64 = names.iter().filter_map(|name| new.sum(name)).sum();
         sum / within.as_secs_f64().max(0.001)
@@ -341,6 +364,7 @@ impl Shown for Picture {
         for (prefix, rate) in self.hot.iter().flatten() {
             let _ = writeln!(text, "{rate:>8.1} changes/s  {prefix}");
         }
+        self.load.write(&mut text);
         text.into_bytes()
     }
 
@@ -364,14 +388,16 @@ impl Shown for Picture {
             })
         };
         let hot = |(prefix, rate): &(String, f64)| json!({"prefix": prefix, "changesPerSecond": rate});
-        json!({
+        let mut top = json!({
             "revision": self.revision,
             "keys": self.keys,
             "leases": self.leases,
             "alarms": self.alarms,
             "members": self.rows.iter().map(row).collect::<Value>(),
             "hot": self.hot.as_ref().map(|all| all.iter().map(hot).collect::<Value>()),
-        })
+        });
+        self.load.add_json(&mut top);
+        top
     }
 
     fn fields(&self, _output: Output) -> Fields {
@@ -386,6 +412,7 @@ impl Shown for Picture {
             fields.value("Watchers", row.watchers);
             fields.value("LagEntries", row.lag);
         }
+        self.load.add_fields(&mut fields);
         fields
     }
 }
