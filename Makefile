@@ -134,6 +134,8 @@ torture:
 	  .ci/test --profile endless --test stress --no-capture three_members_survive_random_faults
 	TORTURE_OPERATIONS="$${TORTURE_OPERATIONS:-200000}" \
 	  .ci/test --profile endless --test stress --no-capture leases_and_locks_survive_half_failures
+	TORTURE_ROUNDS="$${TORTURE_ROUNDS:-20}" \
+	  .ci/test --profile endless --test stress --no-capture noisy_clients_cause_no_harm_at_length
 	TORTURE_STORAGE_OPERATIONS="$${TORTURE_STORAGE_OPERATIONS:-1000000}" \
 	  .ci/test --profile endless --test stress --no-capture stored_data_survives_every_failpoint
 

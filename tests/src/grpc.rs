@@ -246,7 +246,7 @@ impl Stream {
     }
 }
 
-fn frame(message: &[u8]) -> anyhow::Result<Bytes> {
+pub(crate) fn frame(message: &[u8]) -> anyhow::Result<Bytes> {
     let length = u32::try_from(message.len()).context("a message under 4 GiB")?;
     let mut framed = BytesMut::with_capacity(message.len().saturating_add(5));
     framed.put_u8(0);
@@ -255,7 +255,7 @@ fn frame(message: &[u8]) -> anyhow::Result<Bytes> {
     Ok(framed.freeze())
 }
 
-fn unframe(mut body: Bytes) -> anyhow::Result<Vec<Option<Bytes>>> {
+pub(crate) fn unframe(mut body: Bytes) -> anyhow::Result<Vec<Option<Bytes>>> {
     let mut messages = Vec::new();
     while !body.is_empty() {
         ensure!(body.len() >= 5, "a frame that ends early");

@@ -158,6 +158,11 @@ impl Lines {
         Ok(())
     }
 
+    /// Reads the whole response at once, instead of its lines.
+    pub fn into_reply(mut self) -> io::Result<Reply> {
+        read_reply(&mut self.reader, false)
+    }
+
     /// Waits for the first byte of the response, and reads nothing.
     pub fn is_answered_within(&self, time: Duration) -> io::Result<()> {
         let stream = self.reader.get_ref();

@@ -28,7 +28,7 @@ use super::history::{Act, History, Operation, Outcome};
 pub(crate) const CLIENTS: usize = 8;
 
 /// Number of keys that they share. A low number causes conflicts.
-const KEYS: usize = 12;
+pub(crate) const KEYS: usize = 12;
 
 /// Maximum number of additional keys in a transaction.
 const PARTS_MAX: usize = 4;

@@ -1,5 +1,5 @@
 //! Failures that cause no election: short pauses, slow syncs, slow lookups, a blocked log, and callers that leave.
-//! Holders of leases and locks run beside the clients whose history is checked.
+//! Holders of leases and locks run beside the quiet and the noisy clients, whose history is checked.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,12 +16,16 @@ use serde_json::json;
 
 use super::clients::Clients;
 use super::lock_holders::Contest;
+use super::noisy_clients::{Load, NoisyClients};
 use super::{ROUND_WITHIN, Torture, lease_holders, setting};
 
 /// Default number of checked operations.
 const OPERATIONS: u64 = 10_000;
 /// The election timeout, in milliseconds. It is long enough for every fault on a busy machine.
-const ELECTION_MS: u64 = 3000;
+pub(super) const ELECTION_MS: u64 = 3000;
+/// The noisy clients write 150 MiB at most.
+const NOISE: Load =
+    Load { burst: 6, bursts_max: 50, pause: Duration::from_secs(1), timeout: Duration::from_secs(10) };
 
 #[derive(Clone, Copy, Debug)]
 enum HalfFailure {
@@ -53,6 +57,19 @@ pub(super) struct Run {
 }
 
 impl Run {
+    pub(super) fn new(cluster: &Cluster, leader: usize) -> Self {
+        Self {
+            leader: cluster.member(leader).address(),
+            members: (0..cluster.len()).map(|number| cluster.member(number).address()).collect(),
+            is_over: AtomicBool::new(false),
+            fault_ms: AtomicU64::new(0),
+        }
+    }
+
+    pub(super) fn end(&self) {
+        self.is_over.store(true, Ordering::Relaxed);
+    }
+
     pub(super) fn goes_on(&self) -> bool {
         !self.is_over.load(Ordering::Relaxed)
     }
@@ -72,15 +89,10 @@ fn torture(seed: u64, operations: u64) -> anyhow::Result<()> {
     (0..3).for_each(|number| lag.load(&mut cluster.member_mut(number).setup));
     cluster.start_all()?;
     let leader = cluster.wait_leader()?;
-    let members: Vec<SocketAddr> = (0..3).map(|number| cluster.member(number).address()).collect();
+    let run = Run::new(&cluster, leader);
     let mut torture = Torture::of(cluster, seed);
-    let clients = Clients::start(&members, &torture.history, &torture.values, seed, false)?;
-    let run = Run {
-        leader: members[leader],
-        members,
-        is_over: AtomicBool::new(false),
-        fault_ms: AtomicU64::new(0),
-    };
+    let clients = Clients::start(&run.members, &torture.history, &torture.values, seed, false)?;
+    let noisy = NoisyClients::start(&run.members, &torture.history, &torture.values, seed, NOISE)?;
     let (run, contest) = (&run, &Contest::default());
     let (renewed, expired) = thread::scope(|scope| {
         let late = scope.spawn(|| lease_holders::renew(run, run.leader, Duration::from_millis(700)));
@@ -91,23 +103,22 @@ fn torture(seed: u64, operations: u64) -> anyhow::Result<()> {
             (0..4).map(|number| scope.spawn(move || contest.take_part(run, seed ^ number))).collect();
         let has_failed = || [&late, &forwarded, &dead].iter().any(|holder| holder.is_finished());
         let faulted = cause_faults(&mut torture, run, leader, operations, has_failed);
-        run.is_over.store(true, Ordering::Relaxed);
+        run.end();
         lockers.into_iter().try_for_each(|locker| locker.join().expect("no panic"))?;
         let [late, forwarded, dead] = [late, forwarded, dead].map(|holder| holder.join().expect("no panic"));
         let counts = (late? + forwarded?, dead?);
         faulted.map(|()| counts)
     })?;
+    torture.note(&noisy.finish()?)?;
     let (locked, departed) = contest.check(run)?;
     abandoned_write_stays_away(&mut torture.cluster)?;
     clients.finish()?;
     // Each call for the lock creates and deletes a key, and there is one write after the partition.
     torture.whole_and_equal(2 * usize::try_from(locked + departed)? + 1)?;
     ensure!(renewed > 0 && expired > 0 && locked > 0 && departed > 0, "a kind of client did nothing");
-    eprint!(
-        "{renewed} renewals, {expired} expiries, {locked} locks, {departed} callers left;{}",
-        torture.story
-    );
-    torture.cluster.done()
+    let story = torture.finish()?;
+    eprint!("{renewed} renewals, {expired} expiries, {locked} locks, {departed} callers left; {story}");
+    Ok(())
 }
 
 /// Causes each fault at least once, and goes on until enough operations were acknowledged.

@@ -65,6 +65,11 @@ impl History {
         if operation.outcome != Outcome::Unknown {
             self.acknowledged.fetch_add(1, Ordering::Relaxed);
         }
+        self.add_uncounted(operation);
+    }
+
+    /// Adds an operation that is checked, but does not count as progress of the run.
+    pub(crate) fn add_uncounted(&self, operation: Operation) {
         self.operations.lock().expect("nobody panics while holding it").push(operation);
     }
 

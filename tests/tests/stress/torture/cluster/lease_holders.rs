@@ -13,7 +13,7 @@ use serde_json::json;
 use super::half_failures::Run;
 
 const TTL_SECONDS: i64 = 5;
-const TTL: Duration = Duration::from_secs(TTL_SECONDS as u64);
+pub(super) const TTL: Duration = Duration::from_secs(TTL_SECONDS as u64);
 /// The leases of one stream, whose ends are spread over the TTL.
 const LEASES: u32 = 20;
 /// What a busy machine may add to the life of a lease.

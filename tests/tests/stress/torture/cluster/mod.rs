@@ -1,5 +1,6 @@
 //! Three processes under load, while members are killed, paused and disconnected. Every response is recorded and
-//! checked, and after each round all members must have the same data.
+//! checked, and after each round all members must have the same data. Noisy clients take part, and the members must
+//! have got all their memory back in the end.
 //!
 //! `TORTURE_ROUNDS` and `TORTURE_OPERATIONS` set the length of the run (`make torture`). `TORTURE_SEED` repeats the
 //! random choices of a run, but not its timing. `CLUSTER_OF=etcd` tests etcd.
@@ -16,6 +17,8 @@ mod half_failures;
 mod history;
 mod lease_holders;
 mod lock_holders;
+mod noisy_clients;
+mod overload;
 mod v2;
 mod watchers;
 
@@ -27,8 +30,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use ::tests::cluster::{Settings, program};
-use ::tests::{Cluster, until};
+use ::tests::cluster::{Settings, is_etcd, program};
+use ::tests::{Cluster, queues, until};
 use anyhow::{Context, ensure};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -37,6 +40,7 @@ use self::check::{check, check_beside};
 use self::clients::Clients;
 use self::faults::Fault;
 use self::history::History;
+use self::noisy_clients::{Counts, Load, NoisyClients};
 use self::watchers::Watchers;
 
 /// Default number of rounds, and of successful operations in all rounds.
@@ -45,6 +49,10 @@ const OPERATIONS: u64 = 6_000;
 
 /// Timeout for the operations of one round.
 const ROUND_WITHIN: Duration = Duration::from_mins(2);
+
+/// The noisy clients write 9 MiB in a round at most.
+const NOISE: Load =
+    Load { burst: 6, bursts_max: 3, pause: Duration::from_millis(700), timeout: Duration::from_secs(3) };
 
 /// State that is used in all rounds.
 struct Torture {
@@ -56,6 +64,9 @@ struct Torture {
     v2_acknowledged: BTreeMap<String, u64>,
     /// Watchers that run during all rounds. Some tests have none.
     watchers: Option<Watchers>,
+    /// The numbers of lists and writes of noisy clients that have succeeded.
+    noisy_lists: usize,
+    noisy_writes: usize,
     story: String,
 }
 
@@ -76,8 +87,7 @@ fn three_members_survive_random_faults() {
         if ran.is_err() {
             eprintln!("{}", torture.story);
         }
-        torture.watchers.map_or(Ok(()), Watchers::finish)?;
-        ran.and_then(|()| torture.cluster.done()).map(|()| torture.story)
+        ran.and_then(|()| torture.finish())
     });
     match result {
         Ok(story) => eprint!("{story}"),
@@ -133,6 +143,8 @@ impl Torture {
             v2_numbers: Arc::default(),
             v2_acknowledged: BTreeMap::new(),
             watchers: None,
+            noisy_lists: 0,
+            noisy_writes: 0,
             story: String::new(),
         }
     }
@@ -151,6 +163,7 @@ impl Torture {
             (0..self.cluster.len()).map(|number| self.cluster.member(number).address()).collect();
         let before = self.history.acknowledged();
         let clients = Clients::start(&members, &self.history, &self.values, self.chance.random(), false)?;
+        let noisy = NoisyClients::start(&members, &self.history, &self.values, self.chance.random(), NOISE)?;
         let v2_client = v2::Writer::start(members, &self.v2_numbers);
         self.answered(before + operations / 4)?;
         let faults: Vec<Fault> =
@@ -168,9 +181,33 @@ impl Torture {
             }
         }
         self.answered(before + operations)?;
+        self.note(&noisy.finish()?)?;
         clients.finish()?;
         self.v2_acknowledged.append(&mut v2_client.finish()?);
         self.whole_and_equal(0)
+    }
+
+    fn note(&mut self, counts: &Counts) -> anyhow::Result<()> {
+        let Counts { lists, writes, stalls, errors, .. } = counts;
+        (self.noisy_lists, self.noisy_writes) = (self.noisy_lists + lists, self.noisy_writes + writes);
+        let stalls: usize = stalls.iter().sum();
+        Ok(write!(self.story, "{lists} lists, {writes} large writes, {stalls} stalls, {errors} errors; ")?)
+    }
+
+    /// Stops the watchers, which are the last clients, and waits until all memory is returned. Returns the story.
+    fn finish(self) -> anyhow::Result<String> {
+        self.watchers.map_or(Ok(()), Watchers::finish)?;
+        ensure!(
+            self.noisy_lists > 0 && self.noisy_writes > 0,
+            "the noisy clients did nothing:\n{}",
+            self.story
+        );
+        if !is_etcd(&self.cluster.settings().program) {
+            (0..self.cluster.len())
+                .try_for_each(|number| queues::wait_idle(self.cluster.member(number).address()))?;
+        }
+        self.cluster.done()?;
+        Ok(self.story)
     }
 
     fn answered(&self, goal: u64) -> anyhow::Result<()> {

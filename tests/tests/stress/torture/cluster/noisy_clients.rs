@@ -1,0 +1,318 @@
+//! Noisy clients: listers, writers of large values, and clients that stall, and then read, cancel or leave.
+//!
+//! Their operations are part of the checked history. A write puts a name into `key-N`, which the watchers see, and the
+//! same name many times into `large/N`. A list of `large/` is a read of each of these keys at one revision.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use ::tests::http2::{Call, Connection};
+use anyhow::{Context as _, bail, ensure};
+use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use proto::etcdserverpb::request_op::Request as Op;
+use proto::etcdserverpb::response_op::Response as Reply;
+use proto::etcdserverpb::{
+    PutRequest, RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, TxnRequest, TxnResponse,
+};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use tokio::runtime::{Builder, Runtime};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::clients::{CLIENTS, KEYS};
+use super::history::{Act, History, Operation, Outcome};
+
+/// The numbers of the keys follow those of the other clients. A list has 6 MiB.
+const LARGE_KEYS: std::ops::Range<usize> = KEYS..KEYS + 12;
+const VALUE_BYTES: usize = 512 << 10;
+const NAME_BYTES: usize = 16;
+/// So many lists are more than one connection may hold.
+const STALLED_LISTS: usize = 20;
+
+/// How much the noisy clients do.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Load {
+    /// The number of large writes that are sent at once.
+    pub(super) burst: usize,
+    /// The maximum number of bursts, which limits the size of the database.
+    pub(super) bursts_max: usize,
+    /// The average pause of a client between two turns.
+    pub(super) pause: Duration,
+    /// Timeout for a response.
+    pub(super) timeout: Duration,
+}
+
+/// What the noisy clients have done.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Counts {
+    pub(super) lists: usize,
+    pub(super) writes: usize,
+    /// How often a client has stalled and then read, cancelled its calls, or closed its connection.
+    pub(super) stalls: [usize; 3],
+    pub(super) errors: usize,
+    pub(super) first_error: Option<String>,
+}
+
+/// The running clients.
+pub(super) struct NoisyClients {
+    shared: Arc<Shared>,
+    tasks: JoinSet<anyhow::Result<()>>,
+    /// With a thread of their own, they do not delay the other clients inside the test.
+    runtime: Runtime,
+}
+
+struct Shared {
+    members: Vec<SocketAddr>,
+    load: Load,
+    history: Arc<History>,
+    values: Arc<AtomicU64>,
+    counts: Mutex<Counts>,
+    stop: AtomicBool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    Lister,
+    Writer,
+    Staller,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Form {
+    Range,
+    Sorted,
+    Txn,
+    Stream,
+}
+
+/// A list that was sent.
+struct List {
+    call: Call,
+    form: Form,
+    began: Duration,
+}
+
+struct Client {
+    number: usize,
+    chance: StdRng,
+    shared: Arc<Shared>,
+}
+
+impl NoisyClients {
+    /// Starts all clients, each with an address of its own.
+    pub(super) fn start(
+        members: &[SocketAddr],
+        history: &Arc<History>,
+        values: &Arc<AtomicU64>,
+        seed: u64,
+        load: Load,
+    ) -> anyhow::Result<Self> {
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+        let shared = Arc::new(Shared {
+            members: members.to_vec(),
+            load,
+            history: Arc::clone(history),
+            values: Arc::clone(values),
+            counts: Mutex::default(),
+            stop: AtomicBool::new(false),
+        });
+        let mut tasks = JoinSet::new();
+        for (number, role) in (CLIENTS..).zip([Role::Lister, Role::Lister, Role::Writer, Role::Staller]) {
+            let chance = StdRng::seed_from_u64(seed.wrapping_add(number as u64));
+            tasks.spawn_on(
+                Client { number, chance, shared: Arc::clone(&shared) }.work(role),
+                runtime.handle(),
+            );
+        }
+        Ok(Self { shared, tasks, runtime })
+    }
+
+    pub(super) fn counts(&self) -> Counts {
+        self.shared.counts().clone()
+    }
+
+    /// Stops all clients after their current turn, and closes their connections. Fails if a list was damaged.
+    pub(super) fn finish(self) -> anyhow::Result<Counts> {
+        self.shared.stop.store(true, Ordering::Relaxed);
+        self.runtime.block_on(self.tasks.join_all()).into_iter().collect::<anyhow::Result<()>>()?;
+        Ok(self.shared.counts().clone())
+    }
+}
+
+impl Client {
+    async fn work(mut self, role: Role) -> anyhow::Result<()> {
+        let (shared, load) = (Arc::clone(&self.shared), self.shared.load);
+        let turns = if role == Role::Writer { load.bursts_max } else { usize::MAX };
+        let first = self.chance.random_range(0..shared.members.len());
+        for turn in (0..turns).take_while(|_| !shared.stop.load(Ordering::Relaxed)) {
+            let member = shared.members[(first + turn) % shared.members.len()];
+            if let Some(connection) = shared.attempt(Connection::open(self.number as u8, member)).await {
+                match role {
+                    Role::Lister => {
+                        let lists = self.start_lists(&connection, 3);
+                        self.read_all(lists).await?;
+                    }
+                    Role::Writer => self.write(&connection, turn).await,
+                    // The ending changes against the members, so that each member meets each ending.
+                    Role::Staller => self.stall(&connection, (turn + turn / 3) % 3).await?,
+                }
+            }
+            self.pause().await;
+        }
+        Ok(())
+    }
+
+    async fn pause(&mut self) {
+        // Reason to sleep: it sets the rate of the load, and the length of a stall.
+        tokio::time::sleep(self.shared.load.pause.mul_f64(self.chance.random_range(0.5..1.5))).await;
+    }
+
+    async fn stall(&mut self, connection: &Connection, ending: usize) -> anyhow::Result<()> {
+        let lists = self.start_lists(connection, STALLED_LISTS);
+        // These uploads never end, so they must not be executed: the check knows no write of this value.
+        let uploads = connection.start_incomplete("Txn", &write(LARGE_KEYS.start, "incomplete"), 4);
+        self.pause().await;
+        match ending {
+            0 => self.read_all(lists).await?,
+            1 => drop(lists),
+            _ => connection.close(),
+        }
+        drop(uploads);
+        self.shared.counts().stalls[ending] += 1;
+        Ok(())
+    }
+
+    fn start_lists(&mut self, connection: &Connection, count: usize) -> Vec<List> {
+        let range = RangeRequest { key: "large/".into(), range_end: "large0".into(), ..Default::default() };
+        let sorted = RangeRequest {
+            sort_order: SortOrder::Descend.into(),
+            sort_target: SortTarget::Mod.into(),
+            ..range.clone()
+        };
+        let txn = txn([Op::RequestRange(range.clone())]);
+        let start = |_| {
+            let form = [Form::Range, Form::Sorted, Form::Txn, Form::Stream][self.chance.random_range(0..4)];
+            let began = self.shared.history.now();
+            let call = match form {
+                Form::Range => connection.start("Range", &range),
+                Form::Sorted => connection.start("Range", &sorted),
+                Form::Txn => connection.start("Txn", &txn),
+                Form::Stream => connection.start("RangeStream", &range),
+            };
+            List { call, form, began }
+        };
+        (0..count).map(start).collect()
+    }
+
+    async fn read_all(&self, lists: Vec<List>) -> anyhow::Result<()> {
+        let read = |list: List| {
+            let (shared, client, form, began) =
+                (Arc::clone(&self.shared), self.number, list.form, list.began);
+            async move {
+                let Some(parts) = shared.attempt(list.read()).await else { return Ok(()) };
+                shared.record_list(client, began, &parts).with_context(|| format!("a list as {form:?}"))
+            }
+        };
+        lists.into_iter().map(read).collect::<JoinSet<_>>().join_all().await.into_iter().collect()
+    }
+
+    async fn write(&self, connection: &Connection, turn: usize) {
+        let burst = self.shared.load.burst;
+        let write = |key| {
+            let (shared, client) = (Arc::clone(&self.shared), self.number);
+            let name = format!("v{}", shared.values.fetch_add(1, Ordering::Relaxed));
+            let began = shared.history.now();
+            let call = connection.start("Txn", &write(key, &name));
+            async move {
+                let revision = shared.attempt(async {
+                    let header = call.read::<TxnResponse>().await?.pop().and_then(|reply| reply.header);
+                    Ok(header.context("no header")?.revision)
+                });
+                let outcome = revision.await.map_or(Outcome::Unknown, Outcome::Written);
+                shared.counts().writes += usize::from(outcome != Outcome::Unknown);
+                let (act, ended) = (Act::Put(name), shared.history.now());
+                shared.history.add_uncounted(Operation { client, key, act, outcome, began, ended });
+            }
+        };
+        LARGE_KEYS.cycle().skip(turn * burst).take(burst).map(write).collect::<JoinSet<_>>().join_all().await;
+    }
+}
+
+impl List {
+    /// The response, in parts if it is a stream.
+    async fn read(self) -> anyhow::Result<Vec<RangeResponse>> {
+        match self.form {
+            Form::Range | Form::Sorted => Ok(self.call.read().await?),
+            Form::Stream => {
+                let parts = self.call.read::<RangeStreamResponse>().await?;
+                Ok(parts.into_iter().filter_map(|part| part.range_response).collect())
+            }
+            Form::Txn => {
+                let mut reply = self.call.read::<TxnResponse>().await?.pop().context("no message")?;
+                match reply.responses.pop().and_then(|reply| reply.response) {
+                    Some(Reply::ResponseRange(range)) => {
+                        Ok(vec![RangeResponse { header: reply.header, ..range }])
+                    }
+                    _ => bail!("no range"),
+                }
+            }
+        }
+    }
+}
+
+impl Shared {
+    fn counts(&self) -> MutexGuard<'_, Counts> {
+        self.counts.lock().expect("nobody panics while holding it")
+    }
+
+    /// Counts an error, which is expected only under faults.
+    async fn attempt<T>(&self, request: impl Future<Output = anyhow::Result<T>>) -> Option<T> {
+        let result = timeout(self.load.timeout, request).await.context("no response").flatten();
+        let count = |error| {
+            let mut counts = self.counts();
+            counts.errors += 1;
+            counts.first_error.get_or_insert_with(|| format!("{error:#}"));
+        };
+        result.map_err(count).ok()
+    }
+
+    fn record_list(&self, client: usize, began: Duration, parts: &[RangeResponse]) -> anyhow::Result<()> {
+        let ended = self.history.now();
+        let revision = parts.iter().find_map(|part| part.header).context("no header")?.revision;
+        let mut found = BTreeMap::new();
+        for pair in parts.iter().flat_map(|part| &part.kvs) {
+            let key = String::from_utf8_lossy(&pair.key).into_owned();
+            let name = String::from_utf8_lossy(pair.value.get(..NAME_BYTES).unwrap_or_default());
+            ensure!(pair.value == large_value(name.trim()), "the value of {key} is damaged");
+            let earlier = found.insert(key, (name.trim().to_owned(), pair.mod_revision));
+            ensure!(earlier.is_none(), "a key is there twice");
+        }
+        for key in LARGE_KEYS {
+            let outcome = Outcome::Read(revision, found.remove(&format!("large/{key}")));
+            self.history.add_uncounted(Operation { client, key, act: Act::Get, outcome, began, ended });
+        }
+        ensure!(found.is_empty(), "nobody has written {found:?}");
+        self.counts().lists += 1;
+        Ok(())
+    }
+}
+
+fn large_value(name: &str) -> String {
+    format!("{name:NAME_BYTES$}").repeat(VALUE_BYTES / NAME_BYTES)
+}
+
+fn write(key: usize, name: &str) -> TxnRequest {
+    let put = |key: String, value: String| {
+        Op::RequestPut(PutRequest { key: key.into(), value: value.into(), ..Default::default() })
+    };
+    txn([put(format!("key-{key}"), name.to_owned()), put(format!("large/{key}"), large_value(name))])
+}
+
+fn txn(operations: impl IntoIterator<Item = Op>) -> TxnRequest {
+    let success = operations.into_iter().map(|operation| RequestOp { request: Some(operation) }).collect();
+    TxnRequest { success, ..Default::default() }
+}

@@ -1,0 +1,105 @@
+//! Noisy clients without faults: no request of theirs fails, no lease is lost, and no election takes place. Requests
+//! must really wait, and all memory is returned afterwards.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use ::tests::cluster::{Settings, program};
+use ::tests::{Cluster, json, queues, until};
+use anyhow::{Context as _, ensure};
+use rand::RngExt as _;
+use serde_json::json;
+
+use super::clients::Clients;
+use super::half_failures::{ELECTION_MS, Run};
+use super::lease_holders::{self, TTL};
+use super::noisy_clients::{Load, NoisyClients};
+use super::{ROUND_WITHIN, Torture, setting};
+
+/// A burst has 40 MiB, which is more than one connection may upload at once.
+const LOAD: Load =
+    Load { burst: 80, bursts_max: 3, pause: Duration::from_millis(400), timeout: Duration::from_mins(1) };
+/// The least number of operations of the quiet clients in a round.
+const OPERATIONS: u64 = 1_000;
+
+#[test]
+fn noisy_clients_cause_no_error_no_lost_lease_and_no_election() -> anyhow::Result<()> {
+    run(1)
+}
+
+#[test]
+fn noisy_clients_cause_no_harm_at_length() -> anyhow::Result<()> {
+    run(setting("TORTURE_ROUNDS").unwrap_or(6))
+}
+
+fn run(rounds: u64) -> anyhow::Result<()> {
+    let seed = setting("TORTURE_SEED").unwrap_or_else(rand::random);
+    torture(seed, rounds).with_context(|| format!("TORTURE_SEED={seed}"))
+}
+
+fn torture(seed: u64, rounds: u64) -> anyhow::Result<()> {
+    let mut cluster =
+        Cluster::start(&Settings::new(&program()?, 3).linked().on_disk().pace(100, ELECTION_MS))?;
+    let leader = cluster.wait_leader()?;
+    let term = cluster.member(leader).client()?.status()?.raft_term;
+    let mut torture = Torture::of(cluster, seed);
+    torture.watch()?;
+    for number in 1..=rounds {
+        round(&mut torture, leader).with_context(|| format!("round {number} of {rounds}"))?;
+        for member in 0..3 {
+            let now = torture.cluster.member(member).client()?.status()?.raft_term;
+            ensure!(
+                now == term,
+                "there was an election in round {number}: the term is {now}, and was {term}"
+            );
+        }
+    }
+    eprint!("{}", torture.finish()?);
+    Ok(())
+}
+
+fn round(torture: &mut Torture, leader: usize) -> anyhow::Result<()> {
+    let run = &Run::new(&torture.cluster, leader);
+    let waited = || -> anyhow::Result<Vec<f64>> {
+        run.members
+            .iter()
+            .map(|member| queues::metric(*member, "wait_seconds_count", "large-responses"))
+            .collect()
+    };
+    let (waited_before, goal) = (waited()?, torture.history.acknowledged() + OPERATIONS);
+    let (history, values, seed) = (&torture.history, &torture.values, torture.chance.random());
+    let clients = Clients::start(&run.members, history, values, seed, false)?;
+    let noisy = NoisyClients::start(&run.members, history, values, seed, LOAD)?;
+    let began = Instant::now();
+    let is_complete = || {
+        let counts = noisy.counts();
+        // In a shorter round, a lease would survive without its keep-alives.
+        began.elapsed() > TTL * 3 / 2
+            && history.acknowledged() >= goal
+            && counts.writes == LOAD.burst * LOAD.bursts_max
+            && !counts.stalls.contains(&0)
+            && waited().is_ok_and(|now| now.iter().zip(&waited_before).all(|(now, before)| now > before))
+    };
+    let (completed, renewed) = thread::scope(|scope| {
+        // Like etcd's client, the holders renew after a third of the TTL.
+        let hold = |member| scope.spawn(move || lease_holders::renew(run, member, TTL * 2 / 3));
+        let holders: Vec<_> = run.members.iter().copied().map(hold).collect();
+        let completed = until(ROUND_WITHIN, || (noisy.counts().errors > 0 || is_complete()).then_some(()));
+        run.end();
+        let renewed = holders.into_iter().map(|holder| holder.join().expect("no panic"));
+        (completed, renewed.collect::<anyhow::Result<Vec<_>>>())
+    });
+    let counts = noisy.finish()?;
+    clients.finish()?;
+    ensure!(counts.errors == 0, "requests have failed: {counts:?}");
+    completed.with_context(|| {
+        format!("incomplete: {counts:?}; waited: {:?}, before: {waited_before:?}", waited())
+    })?;
+    ensure!(!renewed?.contains(&0), "no lease was renewed in time at some member");
+    torture.note(&counts)?;
+    torture.whole_and_equal(0)?;
+    // The watchers have received everything, so the history can go.
+    let revision =
+        torture.cluster.member(leader).client()?.list("none")?.header.context("no header")?.revision;
+    json::call(run.leader, "kv/compaction", &json!({"revision": revision})).map(drop)
+}
