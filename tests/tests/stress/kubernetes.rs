@@ -1,15 +1,15 @@
-//! A real kube-apiserver runs while three etcd members with TLS are rehearsed, and then swapped as the guide says.
-//! `.ci/kubernetes` installs it.
+//! A real kube-apiserver runs while three etcd members with TLS are rehearsed, and then swapped as the guide says. It
+//! also gets many large lists from one member at the same time. `.ci/kubernetes` installs it.
 
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use ::tests::etcdctl::kvorumctl;
 use ::tests::node::cache;
 use ::tests::rehearsal::{self, Trial};
-use ::tests::{Program, Release, free_port, root, until};
+use ::tests::{Program, Release, free_port, json, root, until};
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -124,12 +124,62 @@ fn wait_seen(events: &Path, name: &str) -> anyhow::Result<()> {
     until(PATIENCE, seen).map(drop).with_context(|| format!("the watch misses {name}"))
 }
 
-#[test]
-fn api_server_and_its_watches_go_on_while_etcd_is_rehearsed_and_replaced() -> anyhow::Result<()> {
-    // Data and logs are kept if the test fails.
-    let folder = &tempfile::Builder::new().prefix("kvorum-kubernetes-").tempdir()?.keep();
+/// Creates a folder with certificates. It is kept if the test fails.
+fn prepare_folder() -> anyhow::Result<PathBuf> {
+    let folder = tempfile::Builder::new().prefix("kvorum-kubernetes-").tempdir()?.keep();
     eprintln!("data and logs are in {}", folder.display());
     kvorumctl(&["tls", "init", "--hosts", "127.0.0.1", "--dir", &folder.join("pki").display().to_string()])?;
+    Ok(folder)
+}
+
+/// Events are not in the API server's cache, so each list of them is one range of about 20 MB.
+#[test]
+fn thirty_concurrent_lists_of_fifteen_thousand_events_all_succeed() -> anyhow::Result<()> {
+    const EVENTS: &str = "/api/v1/namespaces/default/events";
+    const EVENT_COUNT: usize = 15_000;
+    const LISTS: usize = 30;
+    let folder = &prepare_folder()?;
+    let (ports, port) = ([[free_port()?, free_port()?, free_port()?]], free_port()?);
+    let members = start_members(&Program::kvorum()?, folder, &ports)?;
+    let api_server = start_api_server(folder, &ports, port)?;
+    insist(port, "/readyz")?;
+    insist(port, "/api/v1/namespaces/default")?;
+    let event = serde_json::json!({
+        "metadata": {"generateName": "event-"},
+        "involvedObject": {"kind": "Pod", "namespace": "default", "name": "pod"},
+        "reason": "Counted",
+        "message": "m".repeat(1000),
+    });
+    // curl makes one request for each number in the brackets.
+    let mut create = curl(port, &format!("{EVENTS}?fieldManager=test-[1-{EVENT_COUNT}]"));
+    create.args(["--parallel", "--parallel-max", "16", "--no-progress-meter", "-d", &event.to_string()]);
+    ensure!(create.stdout(Stdio::null()).status()?.success(), "the events cannot be created");
+
+    let list = |output: &Path| {
+        let mut command = curl(port, EVENTS);
+        command.args(["-m", "180", "-H", "Accept: application/vnd.kubernetes.protobuf", "-o"]).arg(output);
+        command.args(["-w", "%{http_code} %{size_download} %{exitcode}"]).stdout(Stdio::piped()).spawn()
+    };
+    let outcome = |list: Child| anyhow::Ok(String::from_utf8(list.wait_with_output()?.stdout)?);
+    let alone = outcome(list(&folder.join("list"))?)?;
+    let count = String::from_utf8_lossy(&fs::read(folder.join("list"))?).matches("Counted").count();
+    ensure!(count == EVENT_COUNT, "a single list has {count} events: {alone}");
+    let sent = || {
+        json::metric(([127, 0, 0, 1], ports[0][2]).into(), "etcd_network_client_grpc_sent_bytes_total", "")
+    };
+    let sent_before = sent()?;
+    let lists = (0..LISTS).map(|_| list(Path::new("/dev/null"))).collect::<Result<Vec<_>, _>>()?;
+    let mut failed = lists.into_iter().map(outcome).collect::<anyhow::Result<Vec<_>>>()?;
+    failed.retain(|outcome| *outcome != alone);
+    ensure!(failed.is_empty(), "{} lists differ from {alone:?} in status or size: {failed:?}", failed.len());
+    ensure!(sent()? - sent_before > (LISTS * EVENT_COUNT * 1000) as f64, "the lists came from a cache");
+    drop((api_server, members));
+    Ok(fs::remove_dir_all(folder)?)
+}
+
+#[test]
+fn api_server_and_its_watches_go_on_while_etcd_is_rehearsed_and_replaced() -> anyhow::Result<()> {
+    let folder = &prepare_folder()?;
     let ports =
         (0..3).map(|_| Ok([free_port()?, free_port()?, free_port()?])).collect::<anyhow::Result<Vec<_>>>()?;
     let mut members = start_members(&Program::release(Release::ALL[1])?, folder, &ports)?;
