@@ -13,6 +13,7 @@
 mod crowd;
 mod line;
 mod rows;
+mod scheduling;
 mod streams;
 mod target;
 

@@ -1,0 +1,99 @@
+//! No client and no connection holds all memory, and the operator sees who holds most.
+
+use ::tests::etcdctl::{found_users, kvorumctl};
+use ::tests::http2::Connection;
+use ::tests::{queues, until};
+use anyhow::{Context as _, ensure};
+use proto::etcdserverpb::AuthenticateRequest;
+use proto::etcdserverpb::auth_client::AuthClient;
+use serde_json::Value;
+
+use super::{LARGE, Server, TIMEOUT, list, read_lists, run, start};
+
+#[test]
+fn stalled_connection_does_not_delay_another_of_its_client() -> anyhow::Result<()> {
+    let server = Server::start()?;
+    let stalled = server.stall(&[&server.connect(2)?])?;
+    ensure!(used_share(&server)? <= 0.5);
+    is_served(&server, &server.connect(2)?)?;
+    read_lists(stalled)?;
+    server.done()
+}
+
+#[test]
+fn stalled_client_does_not_delay_another_and_is_logged() -> anyhow::Result<()> {
+    let server = Server::start()?;
+    let stalled = server.stall(&[&server.connect(2)?, &server.connect(2)?])?;
+    ensure!(used_share(&server)? <= 0.75);
+    is_served(&server, &server.connect(3)?)?;
+    ensure_logged(&server, "127.0.0.2")?;
+    ensure!(queues::metric(server.address, "oldest_seconds", LARGE)? > 0.0);
+    read_lists(stalled)?;
+    server.done()
+}
+
+#[test]
+fn two_users_on_one_address_are_two_clients() -> anyhow::Result<()> {
+    let server = with_users()?;
+    let (ana, root) = (token(&server, "ana", "word")?, token(&server, "root", "secret")?);
+    let connect = |token| server.connect(1)?.with_token(token);
+    let stalled = server.stall(&[&connect(&ana)?, &connect(&ana)?])?;
+    is_served(&server, &connect(&root)?)?;
+    ensure_logged(&server, "ana")?;
+    read_lists(stalled)?;
+    server.done()
+}
+
+#[test]
+fn one_user_on_several_addresses_is_one_client() -> anyhow::Result<()> {
+    let server = with_users()?;
+    // Each connection has a token of its own.
+    let connect = |host| server.connect(host)?.with_token(&token(&server, "ana", "word")?);
+    let mut stalled = server.stall(&[&connect(2)?, &connect(3)?])?;
+    ensure!(used_share(&server)? <= 0.75);
+    let waiting = queues::length(server.address, LARGE)?;
+    stalled.extend(start(&connect(4)?, "Range", &list(), 1));
+    queues::wait_length(server.address, LARGE, |length| length == waiting + 1)?;
+    read_lists(stalled)?;
+    server.done()
+}
+
+/// Reads a list while others go on waiting.
+fn is_served(server: &Server, connection: &Connection) -> anyhow::Result<()> {
+    read_lists(start(connection, "Range", &list(), 1))?;
+    server.ensure_waiting(LARGE)
+}
+
+fn used_share(server: &Server) -> anyhow::Result<f64> {
+    Ok(queues::metric(server.address, "used", LARGE)? / queues::metric(server.address, "capacity", LARGE)?)
+}
+
+/// Waits for the warning about the queue of lists. It must name the client, which no metric may do.
+fn ensure_logged(server: &Server, client: &str) -> anyhow::Result<()> {
+    let find = || {
+        let log = server.cluster.member(0).log();
+        let mut lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        lines.find(|line| line["msg"] == "requests wait for a limit" && line["queue"] == LARGE)
+    };
+    let line = until(TIMEOUT, find).context("the queue is not logged")?;
+    ensure!(line["level"] == "warn", "{line}");
+    ensure!(line["heaviest-client"].as_str().is_some_and(|name| name.contains(client)), "{line}");
+    let request = ::tests::http1::request("GET", "/metrics", &[], None);
+    let metrics = ::tests::http1::exchange(server.address, &request, TIMEOUT)?.body_text();
+    let is_label = metrics.contains(&format!("{client}\""));
+    ensure!(!is_label, "{client} is a label of a metric");
+    Ok(())
+}
+
+fn with_users() -> anyhow::Result<Server> {
+    let server = Server::start()?;
+    let endpoints = format!("--endpoints=http://{}", server.address);
+    found_users(|command| kvorumctl(&[&[endpoints.as_str()], command].concat()).map(drop))?;
+    Ok(server)
+}
+
+fn token(server: &Server, name: &str, password: &str) -> anyhow::Result<String> {
+    let mut client = AuthClient::new(server.connect(1)?);
+    let request = AuthenticateRequest { name: name.into(), password: password.into() };
+    run(async { Ok(client.authenticate(request).await?.into_inner().token) })
+}

@@ -1,0 +1,150 @@
+//! The rules of the scheduler, as the clients of a real member with default flags see them.
+//!
+//! Responses that nobody reads fill a queue, and the metrics tell when requests wait. Each test ends with all memory
+//! returned. Most also read their stalled responses in the end, which shows that none was ended to let others pass.
+
+mod fairness;
+mod small_requests;
+mod stalls;
+mod waiting;
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use ::tests::client::runtime;
+use ::tests::cluster::{Cluster, Settings};
+use ::tests::http2::{Call, Connection};
+use ::tests::{Client, Program, queues};
+use anyhow::{Context as _, ensure};
+use prost::Message;
+use proto::etcdserverpb::request_op::Request as Op;
+use proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest};
+use proto::mvccpb::KeyValue;
+use tokio::task::JoinSet;
+
+/// A list has 8 MB. That is more than the kernel buffers for a socket, and belongs to the queue [`LARGE`].
+const VALUES: usize = 8;
+const VALUE_BYTES: usize = 1_000_000;
+const LARGE: &str = "large-responses";
+/// So many lists are more than the capacity of their queue.
+const HERD: usize = 24;
+const TIMEOUT: Duration = Duration::from_mins(2);
+
+/// A member with large values, whose keys begin with `key-`.
+struct Server {
+    cluster: Cluster,
+    address: SocketAddr,
+}
+
+impl Server {
+    fn start() -> anyhow::Result<Self> {
+        let cluster = Cluster::start(&Settings::new(&Program::kvorum()?, 1).flags(&["--bcrypt-cost=4"]))?;
+        let server = Self { address: cluster.member(0).address(), cluster };
+        server.fill("key-")?;
+        Ok(server)
+    }
+
+    fn fill(&self, prefix: &str) -> anyhow::Result<()> {
+        let client = Client::patient(self.address, TIMEOUT)?;
+        (0..VALUES).try_for_each(|number| client.put(&format!("{prefix}{number}"), &value(number)).map(drop))
+    }
+
+    /// Connects from 127.0.0.`host`.
+    fn connect(&self, host: u8) -> anyhow::Result<Connection> {
+        run(Connection::open(host, self.address))
+    }
+
+    /// Sends a herd of lists on each connection, and returns when each list is either answered or waiting.
+    fn stall(&self, connections: &[&Connection]) -> anyhow::Result<Vec<Call>> {
+        let calls: Vec<Call> =
+            connections.iter().flat_map(|connection| start(connection, "Range", &list(), HERD)).collect();
+        self.wait_settled(LARGE, &calls)?;
+        Ok(calls)
+    }
+
+    /// Waits until some of these unary calls wait in `queue`, and all others are answered.
+    fn wait_settled(&self, queue: &str, calls: &[Call]) -> anyhow::Result<usize> {
+        let unanswered = || calls.iter().filter(|call| !call.is_answered()).count();
+        queues::wait_length(self.address, queue, |length| length > 0 && length == unanswered())
+            .with_context(|| format!("{} of {} calls are not answered", unanswered(), calls.len()))
+    }
+
+    fn ensure_waiting(&self, queue: &str) -> anyhow::Result<()> {
+        ensure!(queues::length(self.address, queue)? > 0, "nothing waits in {queue} any more");
+        Ok(())
+    }
+
+    fn done(self) -> anyhow::Result<()> {
+        queues::wait_idle(self.address)?;
+        self.cluster.done()
+    }
+}
+
+fn run<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    runtime().block_on(async { tokio::time::timeout(TIMEOUT, work).await.context("no response")? })
+}
+
+fn start(connection: &Connection, method: &str, request: &impl Message, count: usize) -> Vec<Call> {
+    let _runtime = runtime().enter();
+    (0..count).map(|_| connection.start(method, request)).collect()
+}
+
+/// Starts puts of 1 MiB that lack their last byte until their responses are read.
+fn start_uploads(connection: &Connection, count: usize) -> Vec<Call> {
+    let _runtime = runtime().enter();
+    connection.start_incomplete("Put", &put("upload", "u".repeat(1 << 20)), count)
+}
+
+/// Reads all responses at the same time. Returns what `check` says about the messages of each, or its error.
+fn read_each<M: Message + Default + 'static>(
+    calls: Vec<Call>,
+    check: fn(Vec<M>) -> anyhow::Result<()>,
+) -> anyhow::Result<Vec<Result<anyhow::Result<()>, tonic::Status>>> {
+    let read = move |call: Call| async move { call.read().await.map(check) };
+    run(async { Ok(calls.into_iter().map(read).collect::<JoinSet<_>>().join_all().await) })
+}
+
+/// Like [`read_each`], and all calls must succeed.
+fn read_all<M: Message + Default + 'static>(
+    calls: Vec<Call>,
+    check: fn(Vec<M>) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    read_each(calls, check)?.into_iter().try_for_each(|result| result?)
+}
+
+fn read_lists(calls: Vec<Call>) -> anyhow::Result<()> {
+    read_all(calls, is_list)
+}
+
+/// Fails unless the parts together have all values.
+fn is_list(parts: Vec<RangeResponse>) -> anyhow::Result<()> {
+    has_values(&parts.into_iter().flat_map(|part| part.kvs).collect::<Vec<_>>(), VALUES)
+}
+
+/// Fails unless these are the first `count` values.
+fn has_values(pairs: &[KeyValue], count: usize) -> anyhow::Result<()> {
+    ensure!(pairs.len() == count, "{} of {count} keys have arrived", pairs.len());
+    ensure!(pairs.iter().enumerate().all(|(number, pair)| pair.value == value(number)), "a value is damaged");
+    Ok(())
+}
+
+fn value(number: usize) -> String {
+    number.to_string().repeat(VALUE_BYTES)
+}
+
+fn list() -> RangeRequest {
+    RangeRequest { range_end: "key.".into(), ..get("key-") }
+}
+
+fn get(key: &'static str) -> RangeRequest {
+    RangeRequest { key: key.into(), ..Default::default() }
+}
+
+fn put(key: &'static str, value: String) -> PutRequest {
+    PutRequest { key: key.into(), value: value.into(), ..Default::default() }
+}
+
+fn txn(operations: impl IntoIterator<Item = Op>) -> TxnRequest {
+    let success = operations.into_iter().map(|operation| RequestOp { request: Some(operation) }).collect();
+    TxnRequest { success, ..Default::default() }
+}

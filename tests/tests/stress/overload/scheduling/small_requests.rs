@@ -1,0 +1,184 @@
+//! Small requests do not wait behind large ones, even on the same connection. Nor do the responses to writes.
+
+use ::tests::http2::Connection;
+use ::tests::queues;
+use anyhow::{Context as _, bail, ensure};
+use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use proto::etcdserverpb::kv_client::KvClient;
+use proto::etcdserverpb::lease_client::LeaseClient;
+use proto::etcdserverpb::request_op::Request as Op;
+use proto::etcdserverpb::response_op::Response as Reply;
+use proto::etcdserverpb::watch_client::WatchClient;
+use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::etcdserverpb::{
+    Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    PutRequest, PutResponse, RangeRequest, RangeResponse, TxnRequest, WatchCreateRequest, WatchRequest,
+    WatchResponse,
+};
+use proto::health::HealthCheckRequest;
+use proto::health::health_check_response::ServingStatus;
+use proto::health::health_client::HealthClient;
+use tokio::sync::mpsc;
+use tokio_stream::StreamExt as _;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Streaming;
+
+use super::waiting::{are_two_values, two_values};
+use super::{
+    LARGE, Server, VALUES, get, has_values, list, put, read_all, read_lists, run, start, start_uploads, txn,
+};
+
+const LEASE_SECONDS: i64 = 600;
+
+/// A client with a watch and a lease, as an API server has them on its one connection.
+pub(super) struct QuietClient {
+    connection: Connection,
+    events: Streaming<WatchResponse>,
+    lease: i64,
+    keep_alives: mpsc::Sender<LeaseKeepAliveRequest>,
+    renewals: Streaming<LeaseKeepAliveResponse>,
+}
+
+impl QuietClient {
+    pub(super) fn start(connection: &Connection) -> anyhow::Result<Self> {
+        run(async {
+            let create = WatchCreateRequest { key: "small".into(), ..Default::default() };
+            let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+            let requests = tokio_stream::once(create).chain(tokio_stream::pending());
+            let mut events = WatchClient::new(connection.clone()).watch(requests).await?.into_inner();
+            ensure!(events.message().await?.is_some_and(|response| response.created));
+            let mut leases = LeaseClient::new(connection.clone());
+            let lease =
+                leases.lease_grant(LeaseGrantRequest { ttl: LEASE_SECONDS, id: 0 }).await?.get_ref().id;
+            let (keep_alives, requests) = mpsc::channel(1);
+            keep_alives.send(LeaseKeepAliveRequest { id: lease }).await?;
+            let mut renewals = leases.lease_keep_alive(ReceiverStream::new(requests)).await?.into_inner();
+            renewals.message().await?.context("no renewal")?;
+            Ok(Self { connection: connection.clone(), events, lease, keep_alives, renewals })
+        })
+    }
+
+    /// Makes each kind of small request, with a short value and with one of 20 kB.
+    pub(super) fn is_served(&mut self) -> anyhow::Result<()> {
+        run(async {
+            let mut kv = KvClient::new(self.connection.clone());
+            for value in [10, 20_000].map(|bytes| "s".repeat(bytes)) {
+                let written = kv.put(put("small", value.clone())).await.context("put")?.into_inner();
+                let revision = written.header.context("no header")?.revision;
+                self.receive_event(&value).await?;
+                let read = kv.range(get("small")).await.context("range")?.into_inner();
+                ensure!(read.kvs.first().is_some_and(|pair| pair.value == value));
+                let read = kv.txn(txn([Op::RequestRange(get("small"))])).await.context("read-only txn")?;
+                ensure!(
+                    matches!(&read.get_ref().responses[0].response, Some(Reply::ResponseRange(range)) if range.count == 1)
+                );
+                ensure!(kv.txn(swap(revision, value.clone())).await.context("txn")?.get_ref().succeeded);
+                self.receive_event(&value).await?;
+            }
+            let keys = kv.range(RangeRequest { keys_only: true, ..list() }).await.context("list of keys")?;
+            ensure!(keys.get_ref().kvs.len() == VALUES);
+            self.keep_alives.send(LeaseKeepAliveRequest { id: self.lease }).await?;
+            let renewal = self.renewals.message().await.context("keep-alive")?;
+            ensure!(renewal.is_some_and(|renewal| renewal.ttl == LEASE_SECONDS));
+            let mut health = HealthClient::new(self.connection.clone());
+            let health = health.check(HealthCheckRequest::default()).await.context("health check")?;
+            ensure!(health.get_ref().status() == ServingStatus::Serving);
+            Ok(())
+        })
+    }
+
+    async fn receive_event(&mut self, value: &str) -> anyhow::Result<()> {
+        let mut response = self.events.message().await.context("watch")?.context("the watch has ended")?;
+        ensure!(response.events.pop().and_then(|event| event.kv).is_some_and(|pair| pair.value == value));
+        Ok(())
+    }
+}
+
+/// An update as Kubernetes writes it.
+fn swap(revision: i64, value: String) -> TxnRequest {
+    let unchanged = Compare {
+        key: "small".into(),
+        target: CompareTarget::Mod.into(),
+        target_union: Some(TargetUnion::ModRevision(revision)),
+        ..Default::default()
+    };
+    let failure = txn([Op::RequestRange(get("small"))]).success;
+    TxnRequest { compare: vec![unchanged], failure, ..txn([Op::RequestPut(put("small", value))]) }
+}
+
+/// Both the streams of `earlier` and new ones work, while `queue` has waiters.
+fn are_served(server: &Server, queue: &str, mut earlier: QuietClient) -> anyhow::Result<()> {
+    queues::wait_length(server.address, queue, |length| length > 0)?;
+    earlier.is_served()?;
+    QuietClient::start(&earlier.connection)?.is_served()?;
+    server.ensure_waiting(queue)
+}
+
+#[test]
+fn small_requests_pass_waiting_lists_of_their_connection() -> anyhow::Result<()> {
+    let server = Server::start()?;
+    let connection = server.connect(1)?;
+    let quiet = QuietClient::start(&connection)?;
+    let stalled = server.stall(&[&connection, &server.connect(2)?])?;
+    are_served(&server, LARGE, quiet)?;
+    read_lists(stalled)?;
+    server.done()
+}
+
+#[test]
+fn small_requests_pass_waiting_range_streams_of_their_connection() -> anyhow::Result<()> {
+    let server = Server::start()?;
+    let connection = server.connect(1)?;
+    let quiet = QuietClient::start(&connection)?;
+    let stalled = start(&connection, "RangeStream", &two_values(), 200);
+    are_served(&server, LARGE, quiet)?;
+    read_all(stalled, are_two_values)?;
+    server.done()
+}
+
+#[test]
+fn small_requests_pass_waiting_uploads_of_their_connection() -> anyhow::Result<()> {
+    const UPLOADS: usize = 300;
+    let server = Server::start()?;
+    let connection = server.connect(1)?;
+    let quiet = QuietClient::start(&connection)?;
+    let uploads = start_uploads(&connection, UPLOADS);
+    // A connection may upload 32 MiB at once.
+    queues::wait_length(server.address, "uploads", |length| length >= UPLOADS - 32)?;
+    are_served(&server, "uploads", quiet)?;
+    read_all(uploads, |_: Vec<PutResponse>| Ok(()))?;
+    let written = run(async { Ok(KvClient::new(connection).range(get("upload")).await?.into_inner()) })?;
+    ensure!(written.kvs.first().map(|pair| pair.version) == Some(UPLOADS as i64));
+    server.done()
+}
+
+#[test]
+fn writes_with_large_responses_are_answered_while_readers_are_paused() -> anyhow::Result<()> {
+    let server = Server::start()?;
+    let connections = [server.connect(2)?, server.connect(3)?];
+    let lists = server.stall(&connections.each_ref())?;
+    let gets: Vec<_> = connections.iter().flat_map(|one| start(one, "Range", &get("key-0"), 48)).collect();
+    server.wait_settled("medium-responses", &gets)?;
+
+    // The writer is another client, and then one of the readers.
+    for connection in [server.connect(4)?, connections[0].clone()] {
+        server.fill("old-")?;
+        let mut kv = KvClient::new(connection).max_decoding_message_size(usize::MAX);
+        run(async {
+            let request = PutRequest { prev_kv: true, ..put("old-0", super::value(0)) };
+            has_values(kv.put(request).await.context("put")?.into_inner().prev_kv.as_slice(), 1)?;
+            let request = txn([Op::RequestPut(put("small", String::new())), Op::RequestRange(list())]);
+            let mut reply = kv.txn(request).await.context("txn")?.into_inner();
+            let Some(Reply::ResponseRange(range)) = reply.responses.pop().and_then(|reply| reply.response)
+            else {
+                bail!("no range");
+            };
+            has_values(&range.kvs, VALUES)?;
+            let request = DeleteRangeRequest { key: "old-".into(), range_end: "old.".into(), prev_kv: true };
+            has_values(&kv.delete_range(request).await.context("delete")?.get_ref().prev_kvs, VALUES)
+        })?;
+    }
+    read_lists(lists)?;
+    read_all(gets, |replies: Vec<RangeResponse>| has_values(&replies.first().context("no message")?.kvs, 1))?;
+    server.done()
+}
