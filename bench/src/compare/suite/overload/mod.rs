@@ -23,7 +23,7 @@ use self::watcher::Watcher;
 use super::client::Client;
 use super::{flow, medium};
 use crate::compare::cluster::Cluster;
-use crate::compare::points::{Place, order};
+use crate::compare::points::order;
 use crate::compare::streams::Flow;
 use crate::compare::systems::System;
 use crate::compare::table::{Results, mib};
@@ -73,13 +73,14 @@ async fn measure_load(
     let folder = settings.folder(medium(settings))?;
     let cluster = Cluster::start(system, folder.path(), load.members).await?;
     let leader = cluster.leader().await?;
-    let endpoints = cluster.endpoints(Place::Spread, leader.at, None);
-    let client = Client::connect(&endpoints[0], None).await?;
+    // All clients use one member, so that they compete for its limits.
+    let authority = cluster.servers()[leader.at].authority();
+    let client = Client::connect(&authority, None).await?;
     load.fill(&client).await.context("the fill failed")?;
     if load.data_bytes() >= SETTLE_BYTES {
         server::settle(cluster.servers()).await?;
     }
-    let noisy = Noisy::connect(load, &endpoints, load.shared.then_some(&client)).await?;
+    let noisy = Noisy::connect(load, &authority, load.shared.then_some(&client)).await?;
     if noisy.is_unimplemented().await {
         return Ok((Vec::new(), vec!["has no RangeStream".to_owned()]));
     }
@@ -87,7 +88,7 @@ async fn measure_load(
     let epoch = Instant::now();
     let watcher = if load.shared { Some(Watcher::start(&client, epoch).await?) } else { None };
     cluster.pids().into_iter().try_for_each(proc::reset_peak)?;
-    let quiet = Quiet::start(&endpoints[0], load, epoch).await?;
+    let quiet = Quiet::start(&authority, load, epoch).await?;
     let meter = Meter::start_for(cluster.pids())?;
     let (counts, peak) = with_peak_memory(&cluster, noisy.run(settings.measured)).await?;
     let used = meter.used()?;

@@ -39,13 +39,13 @@ pub(super) struct Noisy {
 }
 
 impl Noisy {
-    /// Connects the clients of `load` to the `endpoints` in turn, unless they have a `shared` connection.
-    pub(super) async fn connect(load: &Load, endpoints: &[String], shared: Option<&Client>) -> Result<Self> {
+    /// Connects the clients of `load` to `authority`, unless they have a `shared` connection.
+    pub(super) async fn connect(load: &Load, authority: &str, shared: Option<&Client>) -> Result<Self> {
         let mut clients = Vec::new();
-        for (request, endpoint) in load.requests().zip(endpoints.iter().cycle()) {
+        for request in load.requests() {
             let client = match shared {
                 Some(client) => client.clone(),
-                None => Client::connect(endpoint, None).await?,
+                None => Client::connect(authority, None).await?,
             };
             clients.push((client, request));
         }

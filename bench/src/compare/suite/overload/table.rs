@@ -46,7 +46,7 @@ pub(in crate::compare::suite) fn render(results: &Results, out: &mut String) {
         ELECTIONS,
     ];
     grid(results, &main).render(out);
-    for flow in &results.flows {
+    for flow in results.flows.iter().filter(|flow| !flow.figures.is_empty()) {
         for note in &flow.notes {
             let _ = writeln!(out, "- {}, `{}`, round {}: {note}", flow.title, flow.system, flow.round);
         }
@@ -83,7 +83,8 @@ fn grid(results: &Results, figures: &[&str]) -> Grid {
             grid.rows.push(row(&load.title, &name, &|figure| cell(figure, &values(system, figure))));
         }
         let Some(((ours, _), others)) = results.systems.split_first() else { continue };
-        for (other, _) in others {
+        let measured = |system: &str| !values(system, SERVED).is_empty();
+        for (other, _) in others.iter().filter(|(other, _)| measured(ours) && measured(other)) {
             grid.rows.push(row("", &format!("{ours} / {other}"), &|figure| {
                 let (ours, other) = (values(ours, figure), values(other, figure));
                 let comparable = !COUNTS.contains(&figure) && !ours.is_empty() && !other.is_empty();
