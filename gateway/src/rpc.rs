@@ -104,6 +104,11 @@ calls! {
 }
 
 impl Rpc {
+    /// Whether a unary call waits for other clients.
+    pub(crate) fn is_blocking(self) -> bool {
+        matches!(self, Self::Lock | Self::Campaign)
+    }
+
     /// Whether there can be several responses.
     pub(crate) fn is_streaming(self) -> bool {
         matches!(self, Self::RangeStream | Self::Snapshot) || self.is_endless()

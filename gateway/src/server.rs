@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use admission::Scheduler;
 use api::{Code, Member};
 use bytes::BytesMut;
 use http::{Request, Response, StatusCode, Version};
@@ -20,7 +21,7 @@ use tls::{Server, Session};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
@@ -34,8 +35,6 @@ use crate::context::{Attached, Connection, Shared};
 use crate::cors::Browsers;
 use crate::grpc;
 use crate::limits::Limits;
-use crate::limits::backlog::Backlog;
-use crate::limits::budget::Budget;
 use crate::limits::call_limit::CallLimit;
 use crate::limits::connection_limit::{ConnectionLimit, Slot};
 use crate::metrics::Metrics;
@@ -61,8 +60,9 @@ fn who(address: IpAddr) -> IpAddr {
     }
 }
 
-/// The maximum number of large responses that are encoded at the same time.
-const ENCODING_MAX: usize = 2;
+/// The kernel takes no more of a connection's data while this much is unsent. Its buffer grows to megabytes, behind which
+/// a small response would wait, and in which the progress of a slow client would not show.
+const UNSENT_BYTES_MAX: u32 = 256 * 1024;
 
 /// The client protocols of one member. Can serve any number of listeners.
 #[derive(Clone)]
@@ -112,14 +112,10 @@ impl Gateway {
             registry: registry.clone(),
             limits,
             message_bytes_max,
-            backlog: Backlog::new(limits.backlog_bytes_max, metrics.limits.backlog_bytes.clone()),
+            scheduler: Scheduler::new(limits.scheduler_config(), registry),
             metrics,
             browsers,
-            arriving: Budget::new(limits.arriving_bytes_max, limits.arriving_patience),
-            leaving: Budget::new(limits.leaving_bytes_max, limits.leaving_patience),
             slow: SlowLog::default(),
-            encoding: Arc::new(Semaphore::new(ENCODING_MAX)),
-            unencoded: Budget::new(limits.leaving_bytes_max, limits.leaving_patience),
             call_limit: Arc::new(CallLimit::new(limits.calls_max)),
         };
         Self {
@@ -261,7 +257,11 @@ impl Gateway {
             plain.address = stream.peer_addr().ok().map(|address| who(address.ip()));
         }
         let opened = match stream {
-            Arrived::Tcp(stream) => stream.set_nodelay(true).and_then(|()| TcpStream::from_std(stream)),
+            Arrived::Tcp(stream) => {
+                // A system without this option only has longer queues.
+                let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+                stream.set_nodelay(true).and_then(|()| TcpStream::from_std(stream))
+            }
             Arrived::Unix(stream) => {
                 match UnixStream::from_std(stream) {
                     // Boxed, so that TCP connections do not need memory for it.
@@ -340,8 +340,8 @@ impl Gateway {
     {
         let Some(received) = self.admit(&mut stream, &leave).await else { return };
         let limits = self.shared.limits;
-        let activity =
-            Arc::new(Activity::new(Arc::clone(&self.shared.call_limit), self.shared.backlog.open()));
+        let account = self.shared.scheduler.open(connection.address);
+        let activity = Arc::new(Activity::new(Arc::clone(&self.shared.call_limit), account));
         connection.activity = Some(Arc::clone(&activity));
         let requests_leave = leave.clone();
         let io = TokioIo::new(Lenient::new(Watched::new(stream, received, Arc::clone(&activity), &limits)));
@@ -350,7 +350,8 @@ impl Gateway {
             let call = activity.begin(head_bytes(&request));
             let connection = connection.clone();
             let tracer = if connection.is_monitor { None } else { self.tracer.clone() };
-            async move {
+            let scheduled = admission::Request::new(Arc::clone(&activity.account));
+            Arc::clone(&scheduled).scope(async move {
                 let mut response = if call.is_too_many() {
                     shared.metrics.limits.calls.increment(1);
                     router::crowded(&request)
@@ -359,9 +360,10 @@ impl Gateway {
                 } else {
                     dispatch(&shared, request, &connection, &leave).await
                 };
+                response.body_mut().count(&shared, &scheduled);
                 response.body_mut().hold(call);
                 Ok::<_, Infallible>(response)
-            }
+            })
         });
         let mut serving = pin!(self.server.serve_connection_with_upgrades(io, service));
         let (mut leave, mut leaving) = (leave.wait(), false);
@@ -402,7 +404,8 @@ impl Gateway {
             return;
         }
         if let Some(session) = activity.take_session() {
-            let session = Box::pin(session.run(&self.shared, &connection, &requests_leave));
+            let session = session.run(&self.shared, &connection, &requests_leave);
+            let session = Box::pin(admission::Request::new(Arc::clone(&activity.account)).scope(session));
             tokio::select! {
                 () = session => {}
                 () = activity.account.closed() => self.shared.metrics.limits.gave_way.increment(1),
@@ -527,11 +530,8 @@ fn dispatch<'a>(
     } else {
         Box::pin(async move {
             let (request, mut upload) = Upload::of(request);
-            let mut response = router::answer(shared, request, &mut upload, connection, leave).await;
+            let response = router::answer(shared, request, &mut upload, connection, leave).await;
             upload.discard(&shared.limits).await;
-            if let Err(refusal) = response.body_mut().count(shared, connection) {
-                response = text::error(StatusCode::SERVICE_UNAVAILABLE, &refusal.text);
-            }
             response
         })
     }

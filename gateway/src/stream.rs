@@ -14,6 +14,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use admission::{Charge, Request};
 use api::{Code, Fault, Member};
 use bytes::{BufMut, Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue};
@@ -22,13 +23,15 @@ use parking_lot::Mutex;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 
+use crate::body::transfer::{Encoded, Transfer};
 use crate::body::{BodyStream, CutShort};
 use crate::codec::json_values::Values;
 use crate::codec::metadata::Metadata;
+use crate::codec::pieces::{self, Pieces};
 use crate::codec::{grpc_frame, grpc_messages, grpc_status, json_error, json_form};
 use crate::conn::activity;
 use crate::context::Shared;
-use crate::limits::backlog::{Charge, REUSED_BYTES_MAX};
+use crate::limits::REUSED_BYTES_MAX;
 use crate::rpc::Rpc;
 use crate::shutdown::{Shutdown, ShutdownSignal};
 use crate::status::RpcError;
@@ -100,6 +103,7 @@ pub(crate) struct Outlet {
     form: Form,
     /// The account for responses that the client has not received yet.
     charge: Charge,
+    request: Option<Arc<Request>>,
     gathered: BytesMut,
     pieces: VecDeque<Bytes>,
     /// Bytes in `pieces`.
@@ -122,6 +126,7 @@ impl Outlet {
             rpc,
             form,
             charge,
+            request: Request::current(),
             gathered,
             pieces,
             pieces_bytes: 0,
@@ -204,6 +209,25 @@ impl Outlet {
         Ok(())
     }
 
+    /// Sends a gRPC response through `transfer`, and waits until the connection has taken all of it.
+    pub(crate) async fn send<A: Message + 'static>(
+        &mut self,
+        transfer: &Transfer,
+        answer: A,
+    ) -> Result<(), RpcError> {
+        let (length, gzip) = (answer.encoded_len(), !self.takes_pieces());
+        match if gzip { Err(answer) } else { Pieces::grpc(answer, length) } {
+            Ok(pieces) => transfer.push(pieces, false),
+            Err(answer) => transfer.push(Encoded::new(pieces::framed(answer, gzip)), false),
+        }
+        self.note(length);
+        while let Some(piece) = transfer.next().map_err(|CutShort| RpcError::too_many())? {
+            self.pieces.push_back(piece);
+            self.flush().await;
+        }
+        Ok(())
+    }
+
     fn cut(&mut self) {
         if !self.gathered.is_empty() {
             self.pieces_bytes += self.gathered.len();
@@ -231,6 +255,7 @@ impl Outlet {
         }
         let (answers, bytes) = mem::take(&mut self.uncounted);
         self.shared.metrics.sent(self.shared.metrics.call(self.rpc), answers, bytes);
+        self.request.iter().for_each(|request| request.count_sent(bytes as usize));
         self.pieces_bytes = 0;
         self.flushes += 1;
         // The pending output is empty, or this would not be polled. Its memory is reused for later responses.

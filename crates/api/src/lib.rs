@@ -167,6 +167,11 @@ pub trait Member: Send + Sync + 'static {
         if self.guards() { Err(Fault::PermissionDenied) } else { Ok(()) }
     }
 
+    /// The user that these credentials prove, if authentication is enabled.
+    fn user_name(&self, _caller: &Caller) -> Option<String> {
+        None
+    }
+
     /// Waits until this member must know the caller's token, which another member may have issued just now. Must be
     /// awaited before a stream starts.
     async fn greet(&self) {}

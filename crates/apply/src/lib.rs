@@ -57,8 +57,10 @@ pub struct Entry {
     pub awaited: Vec<usize>,
 }
 
-/// The maximum size of the rows in the outcomes of an entry, in bytes. More are not sent: [`Outcome::lacks_rows`].
+/// The maximum size of the rows in the outcome of a command, in bytes. More are not sent: [`Outcome::lacks_rows`].
 pub const ROWS_BYTES_MAX: usize = 256 << 20;
+/// The same for all commands of an entry. A member admits less than this at once, unless its estimates were far too low.
+const ENTRY_ROWS_BYTES_MAX: usize = 2 * ROWS_BYTES_MAX;
 /// The rows of a command may have this size, even if others in the same entry have used up the limit.
 const ROWS_BYTES_MIN: usize = 16 << 10;
 /// A run ends with the entry whose outcomes bring their rows to this size, in bytes.
@@ -282,7 +284,7 @@ impl Machine {
             position = Position { index: entry.index, term: entry.term };
             let commands = decode_steps(entry.data.clone())
                 .map_err(|source| ApplyError::Entry { index: entry.index, source })?;
-            let mut rows_left = ROWS_BYTES_MAX;
+            let mut rows_left = ENTRY_ROWS_BYTES_MAX;
             let changes_before = writer.changes().len();
             let mut executor = CommandExecutor {
                 index: entry.index,
@@ -307,13 +309,13 @@ impl Machine {
                 };
                 self.labels.push(signed.command.label());
                 let is_awaited = entry.awaited.binary_search(&number).is_ok();
-                let room = if is_awaited { rows_left.max(ROWS_BYTES_MIN) } else { 0 };
+                let room = if is_awaited { rows_left.clamp(ROWS_BYTES_MIN, ROWS_BYTES_MAX) } else { 0 };
                 executor.writer.limit_rows(room);
                 let outcome = executor.apply(signed, &mut batch);
                 rows_left = rows_left.saturating_sub(room - executor.writer.rows_left());
                 done.push(outcome.map_err(|source| ApplyError::Mvcc { index: entry.index, source })?);
             }
-            rows_bytes += ROWS_BYTES_MAX - rows_left;
+            rows_bytes += ENTRY_ROWS_BYTES_MAX - rows_left;
             let changes = writer.changes().get(changes_before..).unwrap_or_default();
             values_bytes += changes.iter().map(|change| change.value().len()).sum::<usize>();
             fingerprint = fingerprint.after(entry, &done, changes);

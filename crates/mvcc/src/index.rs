@@ -83,6 +83,11 @@ impl Index {
         self.root.rank(key)
     }
 
+    /// The entry with this [rank](Self::rank).
+    pub(crate) fn select(&self, rank: u64) -> Option<(&[u8], Meta)> {
+        self.root.select(rank)
+    }
+
     /// The number of keys in `range`. The cost does not depend on the result.
     pub(crate) fn count(&self, range: &KeyRange) -> u64 {
         match &range.end {

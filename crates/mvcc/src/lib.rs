@@ -20,6 +20,7 @@
 mod cache;
 mod check;
 mod error;
+mod estimate;
 mod events;
 mod hash;
 mod history;
@@ -43,6 +44,7 @@ mod writer;
 
 pub use check::{Checked, check};
 pub use error::{Damage, OpenError, ReadError, Refusal, SweepError, WriteError};
+pub use estimate::Estimate;
 pub use events::{Change, Changes, Piece};
 pub use hash::{HashKv, hash_readable, hash_stored};
 pub use import::Import;

@@ -203,7 +203,8 @@ pub(crate) fn admits(query: &RangeQuery, meta: &Meta) -> bool {
     query.mod_bounds.admit(meta.modified.revision()) && query.create_bounds.admit(Revision(meta.create))
 }
 
-fn is_filtered(query: &RangeQuery) -> bool {
+/// Whether the query has bounds for revisions.
+pub(crate) fn is_filtered(query: &RangeQuery) -> bool {
     query.mod_bounds.is_bounded() || query.create_bounds.is_bounded()
 }
 

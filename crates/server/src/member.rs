@@ -19,8 +19,6 @@ use crate::node::Node;
 use crate::raft::applier::Applier;
 use crate::raft::job::BackgroundJob;
 use crate::raft::snapshot_send::OutgoingSnapshots;
-use crate::state::admission::Admission;
-use crate::state::large_reads::LargeReads;
 use crate::state::lock_calls::LockCalls;
 use crate::state::replicated::ReplicatedState;
 use crate::state::status::End;
@@ -41,9 +39,6 @@ const STARTUP_LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub struct Member {
     pub(crate) core: Arc<Node>,
     pub(crate) watch_queue: Arc<WatchQueue>,
-    pub(crate) admission: Arc<Admission>,
-    pub(crate) large_reads: LargeReads,
-    pub(crate) huge_reads: LargeReads,
     pub(crate) cluster: ClusterId,
     pub(crate) id: MemberId,
     pub(crate) settings: Settings,

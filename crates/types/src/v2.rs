@@ -289,6 +289,14 @@ pub struct Node {
     pub created_index: u64,
 }
 
+impl Node {
+    /// Its memory with that of all nodes below it, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        let own = size_of::<Self>() + self.key.len() + self.value.as_ref().map_or(0, Bytes::len);
+        own + self.nodes.iter().map(Self::memory_bytes).sum::<usize>()
+    }
+}
+
 /// The response to a v2 request, or an event for watches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {

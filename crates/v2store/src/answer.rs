@@ -8,11 +8,53 @@ use crate::node::{Content, Node, is_hidden};
 impl Keyspace {
     /// Reads a file or lists a directory.
     pub(crate) fn get(&self, get: &Get, now: Timestamp) -> Result<Event, Refusal> {
-        let node = self.require(&get.path)?;
+        Ok(self.event(get, self.require(&get.path)?, now))
+    }
+
+    /// See [`crate::V2Store::get_within`].
+    pub(crate) fn get_within(
+        &self,
+        get: &Get,
+        now: Timestamp,
+        bytes_max: usize,
+    ) -> Option<Result<Event, Refusal>> {
+        match self.require(&get.path) {
+            Ok(node) => listing_bytes(get.path.as_str().len(), node, get.recursive, bytes_max)
+                .map(|_| Ok(self.event(get, node, now))),
+            Err(refusal) => Some(Err(refusal)),
+        }
+    }
+
+    /// See [`crate::V2Store::response_bytes`].
+    pub(crate) fn response_bytes(&self, get: &Get, bytes_max: usize) -> Option<usize> {
+        let Ok(node) = self.require(&get.path) else { return Some(0) };
+        let key_bytes = get.path.as_str().len();
+        Some(node_bytes(key_bytes, node) + listing_bytes(key_bytes, node, get.recursive, bytes_max)?)
+    }
+
+    fn event(&self, get: &Get, node: &Node, now: Timestamp) -> Event {
         let mut told = describe(&get.path, node, now);
         told.nodes = list(&told.key, node, get.recursive, now);
-        Ok(Event { action: Action::Get, node: told, prev_node: None, index: self.index(), refresh: false })
+        Event { action: Action::Get, node: told, prev_node: None, index: self.index(), refresh: false }
     }
+}
+
+/// The memory of what [`list`] returns, unless it exceeds `bytes_max`.
+fn listing_bytes(key_bytes: usize, node: &Node, recursive: bool, bytes_max: usize) -> Option<usize> {
+    let mut left = bytes_max;
+    for (name, child) in node.children().into_iter().flatten().filter(|(name, _)| !is_hidden(name)) {
+        let key_bytes = key_bytes + 1 + name.len();
+        left = left.checked_sub(node_bytes(key_bytes, child))?;
+        if recursive {
+            left -= listing_bytes(key_bytes, child, recursive, left)?;
+        }
+    }
+    Some(bytes_max - left)
+}
+
+fn node_bytes(key_bytes: usize, node: &Node) -> usize {
+    let value_bytes = if let Content::File(value) = &node.content { value.len() } else { 0 };
+    size_of::<Told>() + key_bytes + value_bytes
 }
 
 /// A node without its children.

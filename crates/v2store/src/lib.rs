@@ -86,6 +86,16 @@ impl V2Store {
         self.keyspace.read().get(get, now)
     }
 
+    /// Like [`Self::get`]; `None` if a listing would need more than `bytes_max` of memory.
+    pub fn get_within(&self, get: &Get, now: Timestamp, bytes_max: usize) -> Option<Result<Event, Refusal>> {
+        self.keyspace.read().get_within(get, now, bytes_max)
+    }
+
+    /// The memory of the response to a read; `None` as soon as a listing exceeds `bytes_max`.
+    pub fn response_bytes(&self, get: &Get, bytes_max: usize) -> Option<usize> {
+        self.keyspace.read().response_bytes(get, bytes_max)
+    }
+
     /// The earliest expiration time of all nodes, if any node expires.
     pub fn next_expiry(&self) -> Option<Timestamp> {
         self.keyspace.read().next_expiry()

@@ -1,22 +1,23 @@
 //! Response bodies (complete ones, with trailers for gRPC, and streams).
 
+pub(crate) mod intake;
 pub(crate) mod offload;
 pub(crate) mod request;
 pub(crate) mod text;
+pub(crate) mod transfer;
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
-use api::Fault;
+use admission::{Queue, Request};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 
+use crate::body::transfer::{Encoded, Source, Transfer};
 use crate::conn::activity;
-use crate::context::{Connection, Shared};
-use crate::limits::backlog::holding;
-use crate::status::RpcError;
+use crate::context::Shared;
 
 /// The body of a response.
 #[derive(Debug)]
@@ -30,8 +31,21 @@ pub(crate) enum Body {
         /// The call, until the client has read the response.
         call: Option<activity::Call>,
     },
+    /// A complete body that needs memory from the scheduler.
+    Large(Box<Large>),
     /// The responses of a streaming call, or the events of a v2 watch.
     Streamed(Box<dyn BodyStream>),
+}
+
+/// See [`Body::Large`].
+#[derive(Debug)]
+pub(crate) struct Large {
+    transfer: Transfer,
+    /// The number of bytes that are left, if it is known and the protocol tells it.
+    length: Option<usize>,
+    ok_follows: bool,
+    request: Option<Arc<Request>>,
+    call: Option<activity::Call>,
 }
 
 /// A body whose data is produced while it is sent.
@@ -76,26 +90,30 @@ impl Body {
         Self::Whole { data: Some(framed), ok_follows: true, call: None }
     }
 
-    /// Counts a large body against the memory budget until it is sent, which depends on the client. If that takes too
-    /// long, and others need the memory, the connection is closed.
-    pub(crate) fn count(&mut self, shared: &Shared, connection: &Connection) -> Result<(), RpcError> {
-        if let Self::Whole { data: Some(data), .. } = self
-            && data.len() >= SMALL_BYTES_MAX
-        {
-            let mut share = shared.leaving.share();
-            share.resize(data.len()).map_err(|_| {
-                shared.metrics.limits.leaving_bytes.increment(1);
-                RpcError::from(Fault::Unsent)
-            })?;
-            if let Some(activity) = &connection.activity {
-                let expel = Waker::from(Arc::clone(&activity.account));
-                if share.poll_lost(&mut Context::from_waker(&expel)).is_ready() {
-                    expel.wake();
-                }
-            }
-            *data = holding(std::mem::take(data), share);
+    /// A body that is encoded while it is sent, with the memory that the current request has reserved. With `is_grpc`,
+    /// its status follows.
+    pub(crate) fn large(shared: &Shared, response: impl Source, is_grpc: bool) -> Self {
+        let request = Request::current();
+        // Without a reservation, as after most writes, it is backlog if it would have to wait.
+        if let Some(request) = &request {
+            request.try_reserve(response.memory_bytes());
         }
-        Ok(())
+        let transfer = Transfer::of_current(shared);
+        transfer.push(response, true);
+        Self::Large(Box::new(Large { transfer, length: None, ok_follows: is_grpc, request, call: None }))
+    }
+
+    /// Counts a complete body as the response of `request`, which must be the current one.
+    pub(crate) fn count(&mut self, shared: &Shared, request: &Request) {
+        let Self::Whole { data: Some(data), ok_follows, .. } = self else { return };
+        let (length, is_grpc) = (data.len(), *ok_follows);
+        if length <= Queue::UNQUEUED_RESPONSE_BYTES_MAX {
+            return request.count_sent(length);
+        }
+        *self = Self::large(shared, Encoded::new(std::mem::take(data)), is_grpc);
+        if let Self::Large(large) = self {
+            large.length = (!is_grpc).then_some(length);
+        }
     }
 
     /// The body of a stream.
@@ -107,6 +125,7 @@ impl Body {
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::Whole { data, .. } => data.as_ref().map_or(0, Bytes::len),
+            Self::Large(large) => large.length.unwrap_or(0),
             Self::Streamed(_) => 0,
         }
     }
@@ -115,12 +134,11 @@ impl Body {
     pub(crate) fn hold(&mut self, busy: activity::Call) {
         match self {
             Self::Whole { data, call, .. } if busy.lasts() => {
-                if let Some(small) = data.take_if(|data| data.len() < SMALL_BYTES_MAX) {
-                    *data = Some(busy.counted(small));
-                }
+                *data = data.take().map(|data| busy.counted(data));
                 *call = Some(busy);
             }
-            Self::Whole { .. } => {}
+            Self::Large(large) if busy.lasts() => large.call = Some(busy),
+            Self::Whole { .. } | Self::Large(_) => {}
             Self::Streamed(streamed) => streamed.hold(busy),
         }
     }
@@ -135,16 +153,12 @@ impl HttpBody for Body {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let (data, ok_follows) = match &mut *self {
-            Self::Whole { data, ok_follows, .. } => (data, ok_follows),
+            Self::Whole { data, ok_follows, .. } => (data.take(), ok_follows),
+            Self::Large(large) => (large.next()?, &mut large.ok_follows),
             Self::Streamed(streamed) => return streamed.poll_frame(cx),
         };
-        if let Some(rest) = data {
-            // The connection takes a piece as soon as it can send a single byte, and may copy it.
-            let piece = rest.split_to(rest.len().min(PIECE_BYTES_MAX));
-            if rest.is_empty() {
-                *data = None;
-            }
-            return Poll::Ready(Some(Ok(Frame::data(piece))));
+        if let Some(data) = data {
+            return Poll::Ready(Some(Ok(Frame::data(data))));
         }
         if std::mem::take(ok_follows) {
             let mut trailers = HeaderMap::with_capacity(1);
@@ -157,6 +171,7 @@ impl HttpBody for Body {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Whole { data, ok_follows, .. } => data.is_none() && !ok_follows,
+            Self::Large(large) => large.transfer.is_over() && !large.ok_follows,
             Self::Streamed(streamed) => streamed.is_over(),
         }
     }
@@ -164,14 +179,20 @@ impl HttpBody for Body {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Whole { ok_follows: false, .. } => SizeHint::with_exact(self.len() as u64),
+            Self::Large(large) => {
+                large.length.map_or_else(SizeHint::new, |length| SizeHint::with_exact(length as u64))
+            }
             // gRPC messages contain their length, so they need no header for it.
             Self::Whole { .. } | Self::Streamed(_) => SizeHint::new(),
         }
     }
 }
 
-/// The maximum size of the pieces in which a body is passed to the connection.
-const PIECE_BYTES_MAX: usize = 256 * 1024;
-
-/// Smaller responses are never refused. Over HTTP/2, where many of them can wait, they count as backlog.
-const SMALL_BYTES_MAX: usize = 16 * 1024;
+impl Large {
+    fn next(&mut self) -> Result<Option<Bytes>, CutShort> {
+        let Some(piece) = self.transfer.next()? else { return Ok(None) };
+        self.length = self.length.map(|length| length - piece.len());
+        self.request.iter().for_each(|request| request.count_sent(piece.len()));
+        Ok(Some(piece))
+    }
+}

@@ -1,10 +1,7 @@
 //! Reads request bodies within limits.
 
-use std::future::{Future, poll_fn};
-use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use http::header::EXPECT;
@@ -13,23 +10,10 @@ use http_body_util::BodyExt;
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use tokio::sync::mpsc;
 
+use crate::body::intake::{BodyError, Intake};
 use crate::conn::read_ahead::ReadAhead;
 use crate::context::{Connection, Shared};
 use crate::limits::Limits;
-use crate::limits::budget::{Budget, NoRoom, Share};
-
-/// Why a body could not be read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum BodyError {
-    /// The body exceeds the size limit.
-    TooLarge,
-    /// The body did not arrive in time.
-    TooSlow,
-    /// The memory budget for incomplete bodies is used up, or this body was too slow while others needed memory.
-    NoRoom(NoRoom),
-    /// The client disconnected, or the body is invalid.
-    Broken,
-}
 
 /// A request body that is arriving: that of an HTTP request, or the messages of a WebSocket.
 pub(crate) enum Arriving {
@@ -93,8 +77,7 @@ pub(crate) struct Upload {
     /// The client waits for `100 Continue` before it sends the body.
     is_held_back: bool,
     is_http2: bool,
-    /// The memory budget of a body that arrived in pieces; held until the request is answered, like its data.
-    share: Option<Share>,
+    pub(crate) intake: Intake,
 }
 
 impl Upload {
@@ -104,12 +87,17 @@ impl Upload {
         let is_http2 = head.version == Version::HTTP_2;
         let is_held_back = !is_http2 && head.headers.contains_key(EXPECT);
         let incoming = Some(Arriving::Http(incoming));
-        (Request::from_parts(head, ()), Self { incoming, is_held_back, is_http2, share: None })
+        (Request::from_parts(head, ()), Self { incoming, is_held_back, is_http2, intake: Intake::default() })
     }
 
     /// The messages of a WebSocket.
     pub(crate) fn of_messages(data: mpsc::Receiver<Bytes>) -> Self {
-        Self { incoming: Some(Arriving::Messages(data)), is_held_back: false, is_http2: false, share: None }
+        Self {
+            incoming: Some(Arriving::Messages(data)),
+            is_held_back: false,
+            is_http2: false,
+            intake: Intake::default(),
+        }
     }
 
     /// Returns the body as the requests of a stream; `None` if it was taken already.
@@ -133,23 +121,22 @@ impl Upload {
         self.incoming = Some(incoming);
     }
 
-    /// Reads the whole body.
-    pub(crate) async fn collect(&mut self, bytes_max: usize, shared: &Shared) -> Result<Bytes, BodyError> {
+    /// Reads the whole body. `identify` is called before it waits, and may tell the scheduler the user.
+    pub(crate) async fn collect(
+        &mut self,
+        bytes_max: usize,
+        shared: &Shared,
+        identify: impl Fn(),
+    ) -> Result<Bytes, BodyError> {
         let Some(mut incoming) = self.take() else { return Ok(Bytes::new()) };
-        let collecting = collect(&mut incoming, bytes_max, &shared.arriving, &mut self.share);
-        let collected =
-            within(shared.limits.body_time_max, collecting).await.unwrap_or(Err(BodyError::TooSlow));
-        let metrics = &shared.metrics.limits;
-        match collected {
-            Ok(_) | Err(BodyError::Broken) => {}
-            Err(BodyError::TooSlow) => metrics.slow_body.increment(1),
-            Err(BodyError::TooLarge) => metrics.large_body.increment(1),
-            Err(BodyError::NoRoom(why)) => drop(shared.no_room(why)),
-        }
+        let collected = collect(&mut incoming, bytes_max, shared, &mut self.intake, identify).await;
         if collected.is_err() {
-            self.share = None;
+            self.intake = Intake::default();
         }
-        if matches!(collected, Err(BodyError::TooLarge | BodyError::NoRoom(_))) {
+        if collected == Err(BodyError::TooLarge) {
+            shared.metrics.limits.large_body.increment(1);
+        }
+        if matches!(collected, Err(BodyError::TooLarge | BodyError::TooMany)) {
             self.give_back(incoming);
         }
         collected
@@ -177,56 +164,35 @@ async fn discard(mut body: Arriving, bytes_max: usize) {
     }
 }
 
-/// The output of `future`, or `None` after `time_max`. No timer is needed if the future is ready immediately.
-pub(crate) async fn within<T>(time_max: Duration, future: impl Future<Output = T>) -> Option<T> {
-    let mut future = pin!(future);
-    let at_once = poll_fn(|cx| match future.as_mut().poll(cx) {
-        Poll::Ready(value) => Poll::Ready(Some(value)),
-        Poll::Pending => Poll::Ready(None),
-    });
-    match at_once.await {
-        Some(value) => Some(value),
-        None => tokio::time::timeout(time_max, future).await.ok(),
-    }
-}
-
 async fn collect(
     body: &mut Arriving,
     bytes_max: usize,
-    budget: &Arc<Budget>,
-    share: &mut Option<Share>,
+    shared: &Shared,
+    intake: &mut Intake,
+    identify: impl Fn(),
 ) -> Result<Bytes, BodyError> {
+    let announced = body.size_hint().exact().map(|length| usize::try_from(length).unwrap_or(usize::MAX));
+    if announced.is_some_and(|length| length > bytes_max) {
+        return Err(BodyError::TooLarge);
+    }
     let (mut first, mut rest) = (Bytes::new(), BytesMut::new());
-    loop {
-        let frame = match share {
-            None => body.frame().await,
-            Some(share) => tokio::select! {
-                biased;
-                why = share.lost() => return Err(BodyError::NoRoom(why)),
-                frame = body.frame() => frame,
-            },
-        };
-        let Some(frame) = frame else { break };
-        let Ok(data) = frame.map_err(|_| BodyError::Broken)?.into_data() else { continue };
+    while let Some(data) = intake.next(shared, body).await? {
         if data.len() > bytes_max.saturating_sub(first.len() + rest.len()) {
             return Err(BodyError::TooLarge);
         }
         if first.is_empty() && rest.is_empty() {
             first = data;
         } else {
-            if rest.is_empty() {
-                // Usually the remaining length is known. Reserving it avoids copies; unused memory costs nothing.
-                let left = body.size_hint().exact().and_then(|left| usize::try_from(left).ok()).unwrap_or(0);
-                rest.reserve((first.len() + data.len()).saturating_add(left).min(bytes_max));
-            }
             rest.extend_from_slice(&std::mem::take(&mut first));
             rest.extend_from_slice(&data);
         }
-        if !body.is_end_stream() {
-            let share: &mut Share = share.get_or_insert_with(|| budget.share());
-            share.resize(first.len() + rest.len()).map_err(BodyError::NoRoom)?;
+        if intake.needs_permit() {
+            identify();
+            intake.reserve(shared, announced.unwrap_or(bytes_max)).await?;
+            rest.reserve(announced.unwrap_or(0).saturating_sub(rest.len()));
         }
     }
-    share.as_mut().map_or(Ok(()), Share::arrive).map_err(BodyError::NoRoom)?;
-    Ok(if rest.is_empty() { first } else { rest.freeze() })
+    let whole = if rest.is_empty() { first } else { rest.freeze() };
+    intake.finish(whole.len());
+    Ok(whole)
 }

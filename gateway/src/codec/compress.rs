@@ -38,16 +38,21 @@ pub(crate) fn gunzip(packed: &[u8], bytes_max: usize) -> io::Result<Option<Bytes
     }
 }
 
-/// Compresses a message.
-pub(crate) fn gzip(message: &[u8]) -> Vec<u8> {
-    let mut encoder = GzEncoder::new(Vec::with_capacity(message.len() / 2), Compression::fast());
-    let packed = encoder.write_all(message).and_then(|()| encoder.finish());
+/// Compresses the pieces of a message, and appends the result to `out`.
+pub(crate) fn gzip_into(out: Vec<u8>, pieces: impl IntoIterator<Item: AsRef<[u8]>>) -> Vec<u8> {
+    let mut encoder = GzEncoder::new(out, Compression::fast());
+    let written = pieces.into_iter().try_for_each(|piece| encoder.write_all(piece.as_ref()));
+    let packed = written.and_then(|()| encoder.finish());
     packed.expect("writing to memory cannot fail")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn gzip(message: &[u8]) -> Vec<u8> {
+        gzip_into(Vec::new(), [message])
+    }
 
     #[test]
     fn what_was_packed_comes_out_and_never_more_than_allowed() {

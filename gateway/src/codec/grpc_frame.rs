@@ -80,6 +80,11 @@ impl Reader {
     /// The next message; `None` if it is incomplete.
     #[expect(clippy::should_implement_trait, reason = "more messages can follow `None`")]
     pub fn next(&mut self) -> Result<Option<Bytes>, RpcError> {
+        self.next_framed()?.map(|framed| self.unpack(framed)).transpose()
+    }
+
+    /// Like [`Reader::next`], but the message has its prefix, and is not decompressed.
+    pub(crate) fn next_framed(&mut self) -> Result<Option<Bytes>, RpcError> {
         if !self.growing.is_empty() {
             if self.growing.len() < PREFIX_BYTES {
                 return Ok(None);
@@ -92,7 +97,7 @@ impl Reader {
             // The rest is copied, so that it does not keep the buffer of a large message alive.
             let mut whole = std::mem::take(&mut self.growing).freeze();
             self.have = Bytes::copy_from_slice(&whole.split_off(self.needed));
-            return self.unpack(whole).map(Some);
+            return Ok(Some(whole));
         }
         if self.have.len() < PREFIX_BYTES {
             return Ok(None);
@@ -101,8 +106,17 @@ impl Reader {
         if self.have.len() < self.needed {
             return Ok(None);
         }
-        let whole = self.have.split_to(self.needed);
-        self.unpack(whole).map(Some)
+        Ok(Some(self.have.split_to(self.needed)))
+    }
+
+    /// The memory that the incomplete message will need at most.
+    pub(crate) fn expected(&self) -> usize {
+        if self.encoding == Encoding::Gzip { self.needed + self.bytes_max } else { self.needed }
+    }
+
+    /// Allocates the buffer for all of the incomplete message, which saves copies.
+    pub(crate) fn reserve(&mut self) {
+        self.growing.reserve(self.needed.saturating_sub(self.growing.len()));
     }
 
     /// The size of an incomplete message.
@@ -134,7 +148,7 @@ impl Reader {
     }
 
     /// The content of a complete message with its prefix.
-    fn unpack(&self, mut message: Bytes) -> Result<Bytes, RpcError> {
+    pub(crate) fn unpack(&self, mut message: Bytes) -> Result<Bytes, RpcError> {
         let compressed = message.first() != Some(&0);
         message.advance(PREFIX_BYTES);
         if compressed { self.decompress(&message) } else { Ok(message) }
@@ -163,7 +177,7 @@ impl Reader {
 pub fn put(out: &mut BytesMut, message: &impl Message, gzip: bool) {
     let length = message.encoded_len();
     if gzip {
-        return put_compressed(out, &message.encode_to_vec());
+        return out.extend_from_slice(&compressed([message.encode_to_vec()]));
     }
     out.reserve(PREFIX_BYTES + length);
     put_prefix(out, length);
@@ -177,12 +191,12 @@ pub fn put_prefix(out: &mut BytesMut, length: usize) {
     out.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
 }
 
-/// Compresses an encoded message, and appends it with its prefix.
-pub(crate) fn put_compressed(out: &mut BytesMut, message: &[u8]) {
-    let compressed = compress::gzip(message);
-    out.put_u8(1);
-    out.put_u32(u32::try_from(compressed.len()).unwrap_or(u32::MAX));
-    out.extend_from_slice(&compressed);
+/// Compresses the pieces of an encoded message, and puts its prefix before them.
+pub(crate) fn compressed(pieces: impl IntoIterator<Item: AsRef<[u8]>>) -> Bytes {
+    let mut framed = compress::gzip_into(vec![1; PREFIX_BYTES], pieces);
+    let length = u32::try_from(framed.len() - PREFIX_BYTES).unwrap_or(u32::MAX);
+    framed[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
+    framed.into()
 }
 
 /// Decodes a message.

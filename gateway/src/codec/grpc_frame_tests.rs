@@ -10,7 +10,7 @@ fn framed(messages: &[Vec<u8>]) -> BytesMut {
     let mut out = BytesMut::new();
     for (at, message) in messages.iter().enumerate() {
         if at % 3 == 2 {
-            put_compressed(&mut out, message);
+            out.extend_from_slice(&compressed([message]));
         } else {
             put_prefix(&mut out, message.len());
             out.extend_from_slice(message);
@@ -111,7 +111,7 @@ fn what_is_wrong_is_told_in_the_words_of_grpc() {
         assert_eq!((messages.len(), refusal.code as u8, refusal.text.as_ref()), (0, code, text));
     }
     let mut large = BytesMut::new();
-    put_compressed(&mut large, &[0; 1001]);
+    large.extend_from_slice(&compressed([&[0; 1001]]));
     let (_, refusal, _) = read(&[large.freeze()], Encoding::Gzip);
     let text = "grpc: received message after decompression larger than max (1001 vs. 1000)";
     assert_eq!(refusal.expect("an error").text, text);

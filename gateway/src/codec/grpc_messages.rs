@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use admission::Charge;
 use api::Code;
 use prost::Message;
 
 use crate::codec::grpc_frame::{Encoding, Reader, decode};
 use crate::conn::read_ahead::ReadAhead;
 use crate::context::Shared;
-use crate::limits::backlog::Charge;
 use crate::rpc::Rpc;
 use crate::status::RpcError;
 

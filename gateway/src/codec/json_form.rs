@@ -8,6 +8,7 @@ use api::Code;
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor};
+use proto::mvccpb::KeyValue;
 
 use crate::codec::{json_base64, json_transcode};
 use crate::descriptors::POOL;
@@ -87,6 +88,16 @@ impl Form {
         json_transcode::put(out, self.response, &encoded)
             .ok_or_else(|| RpcError::new(Code::Internal, "the response cannot be converted to JSON"))
     }
+}
+
+/// Appends a pair.
+pub(crate) fn put_pair(out: &mut BytesMut, pair: &KeyValue) {
+    static LAYOUT: LazyLock<usize> = LazyLock::new(|| {
+        json_transcode::layout(
+            &POOL.get_message_by_name("mvccpb.KeyValue").expect("the messages are built in"),
+        )
+    });
+    json_transcode::put(out, *LAYOUT, &pair.encode_to_vec()).expect("a pair has the layout of its type");
 }
 
 fn wrong(error: &dyn std::fmt::Display) -> RpcError {

@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use admission::Charge;
 use api::Code;
 use bytes::{Buf as _, Bytes, BytesMut};
 use hyper::body::Body as _;
@@ -15,7 +16,7 @@ use prost_reflect::DynamicMessage;
 use crate::body::request::Arriving;
 use crate::codec::json_form::Form;
 use crate::context::Shared;
-use crate::limits::backlog::{Charge, REUSED_BYTES_MAX};
+use crate::limits::REUSED_BYTES_MAX;
 use crate::limits::txn_size;
 use crate::rpc::Rpc;
 use crate::status::RpcError;

@@ -10,3 +10,4 @@ pub(crate) mod json_form;
 pub(crate) mod json_transcode;
 pub(crate) mod json_values;
 pub(crate) mod metadata;
+pub(crate) mod pieces;

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use admission::{Account, Charge};
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -18,7 +19,6 @@ use tokio::time::{Instant, MissedTickBehavior, Sleep, interval, sleep};
 use crate::conn::target::RequestLine;
 use crate::conn::upgrade::Session;
 use crate::limits::Limits;
-use crate::limits::backlog::{Account, Charge};
 use crate::limits::call_limit::CallLimit;
 
 /// The start of every HTTP/2 connection.

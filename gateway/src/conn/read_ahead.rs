@@ -8,13 +8,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use admission::Charge;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
-
-use crate::limits::backlog::Charge;
 
 /// Frames are copied together into pieces of up to this size.
 const PIECE_BYTES_MAX: usize = 16 * 1024;

@@ -35,9 +35,11 @@ impl<'a> MeasuredCall<'a> {
 impl Drop for MeasuredCall<'_> {
     fn drop(&mut self) {
         let (metrics, took) = (self.shared.metrics.call(self.rpc), self.began.elapsed());
-        let waits_for_others = matches!(self.rpc, Rpc::Lock | Rpc::Campaign);
-        let left =
-            if took >= self.patience && !waits_for_others { Code::DeadlineExceeded } else { Code::Canceled };
+        let left = if took >= self.patience && !self.rpc.is_blocking() {
+            Code::DeadlineExceeded
+        } else {
+            Code::Canceled
+        };
         metrics.finish(self.code.unwrap_or(left as usize));
         metrics.took(took);
         self.shared.look(&metrics.method, took);

@@ -7,18 +7,15 @@ use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use admission::{Charge, Client, Request, Scheduler};
 use api::{Caller, Member};
-use tokio::sync::Semaphore;
 
 use crate::conn::activity::Activity;
 use crate::cors::Browsers;
 use crate::limits::Limits;
-use crate::limits::backlog::{Backlog, Charge};
-use crate::limits::budget::{Budget, NoRoom};
 use crate::limits::call_limit::CallLimit;
 use crate::metrics::Metrics;
 use crate::metrics::slow_log::SlowLog;
-use crate::status::RpcError;
 
 /// The properties of a connection.
 #[derive(Clone, Debug, Default)]
@@ -71,29 +68,18 @@ pub(crate) struct Shared {
     pub(crate) message_bytes_max: usize,
     pub(crate) metrics: Metrics,
     pub(crate) browsers: Browsers,
-    /// The memory budget for incomplete requests.
-    pub(crate) arriving: Arc<Budget>,
-    /// The memory budget for large responses.
-    pub(crate) leaving: Arc<Budget>,
-    pub(crate) backlog: Arc<Backlog>,
+    pub(crate) scheduler: Arc<Scheduler>,
     pub(crate) slow: SlowLog,
-    /// Limits the number of large responses that are encoded at the same time.
-    pub(crate) encoding: Arc<Semaphore>,
-    /// The memory budget for large responses until they are encoded.
-    pub(crate) unencoded: Arc<Budget>,
     /// Limits the number of calls in progress.
     pub(crate) call_limit: Arc<CallLimit>,
 }
 
 impl Shared {
-    /// Counts a request that is rejected because there is no memory for it.
-    pub(crate) fn no_room(&self, why: NoRoom) -> RpcError {
-        let limits = &self.metrics.limits;
-        match why {
-            NoRoom::Full => limits.arriving_bytes.increment(1),
-            NoRoom::GaveWay => limits.gave_way.increment(1),
+    /// Tells the scheduler the user of the current request, before the member has seen it.
+    pub(crate) fn identify(&self, caller: &Caller) {
+        if let (Some(name), Some(request)) = (self.member.user_name(caller), Request::current()) {
+            request.set_user(Client::User(name.into()));
         }
-        RpcError::too_many()
     }
 
     /// The member with the permissions of `caller`.

@@ -71,7 +71,9 @@ async fn stream(
         return failure(&refusal);
     }
     let gzip = encoding == Encoding::Gzip;
-    let member = shared.authenticated(metadata.caller(connection.peer_name.as_ref(), connection.address));
+    let caller = metadata.caller(connection.peer_name.as_ref(), connection.address);
+    shared.identify(&caller);
+    let member = shared.authenticated(caller);
     let body = ReadAhead::new(body, connection.charge());
     let inlet = Inlet::Grpc(Messages::new(Arc::clone(shared), rpc, body, encoding, connection.charge()));
     let outlet = Outlet::new(Arc::clone(shared), rpc, Form::Grpc { gzip }, connection.charge());

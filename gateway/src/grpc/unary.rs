@@ -4,32 +4,26 @@ use std::future::Future;
 use std::sync::{Arc, OnceLock};
 
 use api::{Code, Member};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http::Response;
-use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Incoming};
 use prost::Message;
 
-use crate::body::request::within;
+use crate::body::intake::{BodyError, Intake, STEP_BYTES};
+use crate::body::transfer::PIECE_BYTES;
 use crate::body::{Body, offload};
-use crate::codec::grpc_frame;
 use crate::codec::grpc_frame::{Encoding, PREFIX_BYTES, Reader, decode};
 use crate::codec::metadata::Metadata;
+use crate::codec::pieces::{self, Pieces};
 use crate::context::measured_call::MeasuredCall;
 use crate::context::{Connection, Shared};
 use crate::grpc::{failure, success};
-use crate::limits::budget::{NoRoom, Share};
 use crate::limits::txn_size;
 use crate::metrics::CallMetrics;
 use crate::rpc::Rpc;
 use crate::status::RpcError;
 
-/// Smaller messages that arrive in one piece are not counted, even if they were compressed.
-const SMALL_BYTES_MAX: usize = 64 * 1024;
-/// The same for messages whose stream has not ended yet.
-const UNENDED_BYTES_MAX: usize = 2 * 1024;
-
-/// Larger responses are encoded on another thread. Compression takes much longer than copying.
+/// Larger responses that are not sent in pieces are encoded on another thread. Compression takes much longer than copying.
 const LARGE_BYTES_MIN: usize = 4 * 1024 * 1024;
 const LARGE_GZIP_BYTES_MIN: usize = 256 * 1024;
 
@@ -62,36 +56,29 @@ impl<'a> Call<'a> {
         let started = MeasuredCall::start(self.shared, self.rpc, time_left);
         // Pinned here, or each future around it would have room for another copy.
         let answer = Metadata::in_time(time_left, std::pin::pin!(self.act(encoding, act))).await;
-        match answer {
-            Ok(answer) => {
-                let large_min = if gzip { LARGE_GZIP_BYTES_MIN } else { LARGE_BYTES_MIN };
-                let framing = offload::encoded(self.shared, answer.encoded_len(), large_min, move || {
-                    let mut framed = BytesMut::new();
-                    grpc_frame::put(&mut framed, &answer, gzip);
-                    framed
-                });
-                let framed = match framing.await {
-                    Ok(framed) => framed,
-                    Err(refusal) => {
-                        started.end(Some(refusal.code));
-                        return failure(&refusal);
-                    }
-                };
-                let bytes = framed.len() - PREFIX_BYTES;
-                let mut body = Body::message(framed.freeze());
-                if let Err(refusal) = body.count(self.shared, self.connection) {
-                    started.end(Some(refusal.code));
-                    return failure(&refusal);
+        let answer = match answer {
+            Ok(answer) => self.encode(answer, gzip).await,
+            Err(refusal) => Err(refusal),
+        };
+        started.end(answer.as_ref().err().map(|refusal| refusal.code));
+        answer.map_or_else(|refusal| failure(&refusal), |body| success(body, gzip))
+    }
+
+    async fn encode<A: Message + 'static>(&mut self, mut answer: A, gzip: bool) -> Result<Body, RpcError> {
+        let length = answer.encoded_len();
+        if length > PIECE_BYTES && !gzip {
+            answer = match Pieces::grpc(answer, length) {
+                Ok(pieces) => {
+                    self.shared.metrics.sent(self.metrics, 1, length as u64);
+                    return Ok(Body::large(self.shared, pieces, true));
                 }
-                self.shared.metrics.sent(self.metrics, 1, bytes as u64);
-                started.end(None);
-                success(body, gzip)
-            }
-            Err(refusal) => {
-                started.end(Some(refusal.code));
-                failure(&refusal)
-            }
+                Err(answer) => answer,
+            };
         }
+        let large_min = if gzip { LARGE_GZIP_BYTES_MIN } else { LARGE_BYTES_MIN };
+        let framed = offload::run(length, large_min, move || pieces::framed(answer, gzip)).await?;
+        self.shared.metrics.sent(self.metrics, 1, (framed.len() - PREFIX_BYTES) as u64);
+        Ok(Body::message(framed))
     }
 
     async fn act<Q, A, F>(
@@ -105,10 +92,11 @@ impl<'a> Call<'a> {
         F: Future<Output = Result<A, RpcError>>,
     {
         // Held until the call is answered.
-        let mut share = None;
-        let reading = read(&mut self.body, self.shared, encoding, &mut share);
-        let message = within(self.shared.limits.body_time_max, reading).await.unwrap_or(Err(Missed::Time));
-        let message = message.map_err(|missed| missed.refusal(self.shared))?;
+        let mut intake = Intake::default();
+        let message = self.read(encoding, &mut intake).await?;
+        if self.rpc.is_blocking() {
+            intake.release_permit();
+        }
         self.metadata.check(self.shared.member.as_ref())?;
         self.shared.metrics.received(self.metrics, message.len(), self.metadata.version());
         if self.rpc == Rpc::Txn {
@@ -119,90 +107,54 @@ impl<'a> Call<'a> {
         let caller = || self.metadata.caller(connection.peer_name.as_ref(), connection.address);
         act(self.shared.member_for(self.authenticated, caller), request).await
     }
-}
 
-/// Why there is no message.
-enum Missed {
-    /// It did not arrive in time.
-    Time,
-    /// There is no memory for it.
-    Room(NoRoom),
-    /// It is invalid.
-    Refused(RpcError),
-}
-
-impl Missed {
-    /// The error for the client. Also counts the exceeded limit.
-    fn refusal(self, shared: &Shared) -> RpcError {
-        match self {
-            Self::Time => {
-                shared.metrics.limits.slow_body.increment(1);
-                RpcError::out_of_time()
+    /// Reads the single message of a call, and the end of the stream.
+    async fn read(&mut self, encoding: Encoding, intake: &mut Intake) -> Result<Bytes, RpcError> {
+        let shared = self.shared;
+        let mut reader = Reader::new(shared.message_bytes_max, encoding);
+        let framed = loop {
+            let Some(piece) = intake.next(shared, &mut self.body).await.map_err(unread)? else {
+                let text = if reader.is_torn() { "unexpected EOF" } else { "EOF" };
+                return Err(RpcError::new(Code::Internal, text));
+            };
+            reader.push(piece);
+            if let Some(framed) = reader.next_framed()? {
+                break framed;
             }
-            Self::Room(why) => shared.no_room(why),
-            Self::Refused(refusal) => refusal,
-        }
-    }
-}
-
-impl From<RpcError> for Missed {
-    fn from(refusal: RpcError) -> Self {
-        Self::Refused(refusal)
-    }
-}
-
-/// Reads the single message of a call, and the end of the stream.
-async fn read(
-    body: &mut Incoming,
-    shared: &Shared,
-    encoding: Encoding,
-    share: &mut Option<Share>,
-) -> Result<Bytes, Missed> {
-    let (mut reader, mut bytes) = (Reader::new(shared.message_bytes_max, encoding), 0);
-    let message = loop {
-        let Some(piece) = next_unless_lost(body, share).await? else {
-            let text = if reader.is_torn() { "unexpected EOF" } else { "EOF" };
-            return Err(RpcError::new(Code::Internal, text).into());
+            if intake.needs_permit() {
+                self.reserve(intake, reader.expected()).await?;
+                reader.reserve();
+            }
         };
-        bytes += piece.len();
-        reader.push(piece);
-        if let Some(message) = reader.next()? {
-            break message;
-        }
-        let share: &mut Share = share.get_or_insert_with(|| shared.arriving.share());
-        share.resize(bytes).map_err(Missed::Room)?;
-    };
-    // A compressed message is larger than what was counted, and the client decides how long the end takes.
-    let uncounted_max = if body.is_end_stream() { bytes.max(SMALL_BYTES_MAX) } else { UNENDED_BYTES_MAX };
-    if message.len() > uncounted_max {
-        share.get_or_insert_with(|| shared.arriving.share()).resize(message.len()).map_err(Missed::Room)?;
-    }
-    if reader.is_torn() || (!body.is_end_stream() && next_unless_lost(body, share).await?.is_some()) {
-        return Err(RpcError::new(Code::Internal, "a unary call must have exactly one message").into());
-    }
-    share.as_mut().map_or(Ok(()), Share::arrive).map_err(Missed::Room)?;
-    Ok(message)
-}
-
-/// Like [`next`], but fails if others need the memory of `share` meanwhile.
-async fn next_unless_lost(body: &mut Incoming, share: &mut Option<Share>) -> Result<Option<Bytes>, Missed> {
-    let Some(share) = share else { return Ok(next(body).await?) };
-    tokio::select! {
-        biased;
-        why = share.lost() => Err(Missed::Room(why)),
-        piece = next(body) => Ok(piece?),
-    }
-}
-
-/// The next data that is not empty; `None` at the end.
-async fn next(body: &mut Incoming) -> Result<Option<Bytes>, RpcError> {
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|_| RpcError::canceled())?;
-        if let Ok(data) = frame.into_data()
-            && !data.is_empty()
+        let is_ended = self.body.is_end_stream();
+        if reader.is_torn()
+            || (!is_ended && intake.next(shared, &mut self.body).await.map_err(unread)?.is_some())
         {
-            return Ok(Some(data));
+            return Err(RpcError::new(Code::Internal, "a unary call must have exactly one message"));
         }
+        let mut message = reader.unpack(framed.clone())?;
+        if message.len() > framed.len().max(STEP_BYTES) && !intake.has_permit() {
+            // It waits in its compressed form.
+            let length = std::mem::take(&mut message).len();
+            self.reserve(intake, length).await?;
+            message = reader.unpack(framed)?;
+        }
+        intake.finish(message.len());
+        Ok(message)
     }
-    Ok(None)
+
+    async fn reserve(&mut self, intake: &mut Intake, bytes: usize) -> Result<(), RpcError> {
+        self.shared
+            .identify(&self.metadata.caller(self.connection.peer_name.as_ref(), self.connection.address));
+        // Boxed, so that small requests do not need memory for it.
+        Box::pin(intake.reserve(self.shared, bytes)).await.map_err(unread)
+    }
+}
+
+fn unread(error: BodyError) -> RpcError {
+    match error {
+        BodyError::TooSlow => RpcError::out_of_time(),
+        BodyError::TooLarge | BodyError::TooMany => RpcError::too_many(),
+        BodyError::Broken => RpcError::canceled(),
+    }
 }

@@ -17,12 +17,15 @@ use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, WWW_AUTHENT
 use http::{Method, Response};
 use prost::Message;
 
-use crate::body::request::{BodyError, Upload};
+use crate::body::intake::BodyError;
+use crate::body::request::Upload;
+use crate::body::transfer::PIECE_BYTES;
 use crate::body::{Body, offload};
 use crate::codec::json_error::{error_line, status};
 use crate::codec::json_form::{Form, Lines};
 use crate::codec::json_values::Values;
 use crate::codec::metadata::Metadata;
+use crate::codec::pieces::Pieces;
 use crate::context::measured_call::MeasuredCall;
 use crate::context::{Connection, Shared};
 use crate::limits::txn_size;
@@ -36,8 +39,8 @@ use crate::v3::unary::{Boxed, with_unary};
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
-/// Larger responses are encoded on another thread. The size is that of the protobuf message.
-const LARGE_BYTES_MIN: usize = 256 * 1024;
+/// Larger requests are parsed on another thread, and so are larger responses without pairs encoded.
+const LARGE_BYTES_MIN: usize = 128 * 1024;
 
 /// A header of the underlying gRPC response, which etcd forwards.
 const METADATA: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
@@ -68,8 +71,8 @@ pub(crate) async fn answer(request: Request<'_>) -> Response<Body> {
         return stream(rpc, request).await.unwrap_or_else(|refusal| failure(&refusal));
     }
     match call(rpc, request).await {
-        Ok(text) => {
-            let mut response = Response::new(Body::of(text));
+        Ok(body) => {
+            let mut response = Response::new(body);
             response.headers_mut().insert(CONTENT_TYPE, JSON);
             response.headers_mut().insert(METADATA, METADATA_VALUE);
             response
@@ -86,9 +89,17 @@ fn find(method: &Method, path: &str) -> Result<Rpc, RpcError> {
     Ok(found)
 }
 
-async fn call(rpc: Rpc, request: Request<'_>) -> Result<Bytes, RpcError> {
+async fn call(rpc: Rpc, request: Request<'_>) -> Result<Body, RpcError> {
     let shared = request.shared.as_ref();
-    let body = read(shared, request.upload).await?;
+    let identify = || {
+        if let Ok(metadata) = Metadata::of_json(request.headers) {
+            shared.identify(&metadata.caller(request.peer_name, request.connection.address));
+        }
+    };
+    let body = read(shared, request.upload, identify).await?;
+    if rpc.is_blocking() {
+        request.upload.intake.release_permit();
+    }
     let metadata = Metadata::of_json(request.headers)?;
     let authenticated = OnceLock::new();
     let call = Call {
@@ -115,10 +126,12 @@ async fn stream(rpc: Rpc, request: Request<'_>) -> Result<Response<Body>, RpcErr
         return Err(refusal);
     }
     let lines = Lines(Form::of(rpc));
+    let caller = metadata.caller(request.peer_name, request.connection.address);
+    shared.identify(&caller);
     let call = stream::Call {
         outlet: Outlet::new(Arc::clone(&shared), rpc, stream::Form::Json(lines), request.connection.charge()),
         inlet: Inlet::Json(values),
-        member: shared.authenticated(metadata.caller(request.peer_name, request.connection.address)),
+        member: shared.authenticated(caller),
         metadata,
         shared,
         rpc,
@@ -143,14 +156,14 @@ async fn stream(rpc: Rpc, request: Request<'_>) -> Result<Response<Body>, RpcErr
     Ok(response)
 }
 
-async fn read(shared: &Shared, upload: &mut Upload) -> Result<Bytes, RpcError> {
+async fn read(shared: &Shared, upload: &mut Upload, identify: impl Fn()) -> Result<Bytes, RpcError> {
     let bytes_max = body_bytes_max(shared);
-    upload.collect(bytes_max, shared).await.map_err(|error| match error {
+    upload.collect(bytes_max, shared, identify).await.map_err(|error| match error {
         BodyError::TooLarge => {
             RpcError::new(Code::ResourceExhausted, format!("http: body larger than max ({bytes_max})"))
         }
         BodyError::TooSlow => RpcError::out_of_time(),
-        BodyError::NoRoom(_) => RpcError::too_many(),
+        BodyError::TooMany => RpcError::too_many(),
         BodyError::Broken => RpcError::canceled(),
     })
 }
@@ -173,15 +186,19 @@ struct Call<'a> {
 impl<'a> Call<'a> {
     /// In etcd, this gateway is a gRPC client of the server. Calls are therefore counted as gRPC calls, and their
     /// messages have the same limit.
-    async fn run<Q, A, F>(self, act: fn(&'a Arc<dyn Member>, Q) -> F) -> Result<Bytes, RpcError>
+    async fn run<Q, A, F>(mut self, act: fn(&'a Arc<dyn Member>, Q) -> F) -> Result<Body, RpcError>
     where
-        Q: Message + Default,
+        Q: Message + Default + 'static,
         A: Message + 'static,
         F: Future<Output = Result<A, RpcError>>,
     {
         let form = Form::of(self.rpc);
-        txn_size::check_json(self.rpc, &self.body, self.shared.member.limits())?;
-        let request: Q = form.read(&self.body)?;
+        let (rpc, limits, body) = (self.rpc, self.shared.member.limits(), std::mem::take(&mut self.body));
+        let parsing = offload::run(body.len(), LARGE_BYTES_MIN, move || {
+            txn_size::check_json(rpc, &body, limits)?;
+            form.read(&body)
+        });
+        let request: Q = parsing.await??;
         let metrics = self.shared.metrics.call(self.rpc);
         let started = MeasuredCall::start(self.shared, self.rpc, self.metadata.time_left());
         let (bytes, bytes_max) = (request.encoded_len(), self.shared.message_bytes_max);
@@ -193,10 +210,16 @@ impl<'a> Call<'a> {
             Metadata::in_time(self.metadata.time_left(), acting).await
         };
         started.end(outcome.as_ref().err().map(|refusal| refusal.code));
-        let response = outcome?;
+        let mut response = outcome?;
         let bytes = response.encoded_len();
         self.shared.metrics.sent(metrics, 1, bytes as u64);
-        offload::encoded(self.shared, bytes, LARGE_BYTES_MIN, move || form.write(&response)).await?
+        if bytes > PIECE_BYTES {
+            response = match Pieces::json(response, form)? {
+                Ok(pieces) => return Ok(Body::large(self.shared, pieces, false)),
+                Err(response) => response,
+            };
+        }
+        offload::run(bytes, LARGE_BYTES_MIN, move || form.write(&response)).await?.map(Body::of)
     }
 
     async fn act<Q, A, F>(&self, act: fn(&'a Arc<dyn Member>, Q) -> F, request: Q) -> Result<A, RpcError>

@@ -133,7 +133,7 @@ async fn converse(
     inbound: &mut Inbound,
     outbound: &mut Outbound,
 ) -> io::Result<u16> {
-    let (shared, connection) = (request.shared, request.connection);
+    let shared = request.shared;
     let mut answering = pin!(json::answer(request));
     let mut response = loop {
         tokio::select! {
@@ -146,8 +146,8 @@ async fn converse(
             }
         }
     };
-    if let Err(refusal) = response.body_mut().count(shared, connection) {
-        response = json::failure(&refusal);
+    if let Some(request) = admission::Request::current() {
+        response.body_mut().count(shared, &request);
     }
     let mut body = response.into_body();
     loop {
@@ -159,8 +159,8 @@ async fn converse(
                 }
             }
             piece = body.frame() => {
-                let Some(Ok(piece)) = piece else { return Ok(DONE) };
-                if let Ok(data) = piece.into_data() {
+                let Some(piece) = piece else { return Ok(DONE) };
+                if let Ok(data) = piece.map_err(io::Error::other)?.into_data() {
                     outbound.send(data).await?;
                 }
             }

@@ -1,13 +1,14 @@
 //! The resource limits of connections and requests. The limits for single requests that operators can set
 //! (`--max-request-bytes`, `--max-txn-ops`) belong to the member.
 
-pub(crate) mod backlog;
-pub(crate) mod budget;
 pub(crate) mod call_limit;
 pub(crate) mod connection_limit;
 pub(crate) mod txn_size;
 
 use std::time::Duration;
+
+/// A stream reuses smaller buffers. Larger ones are released with their data, because idle buffers are not counted.
+pub(crate) const REUSED_BYTES_MAX: usize = 4 * 1024;
 
 /// The gateway's limits. The program uses [`Limits::default`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,25 +22,24 @@ pub struct Limits {
     /// Maximum size of a body outside of gRPC in bytes, unless the member allows larger requests. Above it, v2 answers
     /// 400 with code 210, and JSON answers 429 with code 8.
     pub body_bytes_max: usize,
-    /// Maximum time for a body, or the message of a gRPC call, to arrive. After that, the request is rejected.
+    /// Maximum time for the next 64 KiB of a body, or of the message of a gRPC call, to arrive. After that, the request is rejected.
     pub body_time_max: Duration,
     /// Maximum number of bytes to read of an unwanted body before its request is rejected. Reading it ensures that the
     /// client gets the response. Above it, the response is sent immediately.
     pub discard_bytes_max: usize,
     /// Maximum time for reading an unwanted body.
     pub discard_time_max: Duration,
-    /// Maximum size of all incomplete requests in bytes. Above it, the slowest one without progress for
-    /// [`Limits::arriving_patience`] is rejected with "too many requests", or else the new one.
+    /// Maximum size of all large request bodies in bytes. Above it, they wait.
     pub arriving_bytes_max: usize,
-    /// The time in which an incomplete request must receive another 64 KiB, if others need its memory.
+    /// The time in which an incomplete request must receive another 64 KiB, if others wait for its memory.
     pub arriving_patience: Duration,
     /// Maximum number of calls and streams in progress, not counting the first one of each connection. Above it: "too
     /// many requests".
     pub calls_max: usize,
-    /// Maximum size of all large responses that clients have not received yet. Above it, the connection whose response
-    /// has waited longest is closed, if that is more than [`Limits::leaving_patience`]. Otherwise: "too many requests".
+    /// Maximum size of the largest responses that clients have not received yet. Smaller ones have a half, a quarter and
+    /// an eighth of it. Above it, requests wait.
     pub leaving_bytes_max: usize,
-    /// The time that a client has to receive a large response, if others need its memory.
+    /// The time in which a client must receive another 64 KiB of a response, if others wait for its memory.
     pub leaving_patience: Duration,
     /// Maximum size of everything else that waits for clients: requests and responses of streams, small responses, and
     /// the heads of running calls. Above it, the connection that holds most is closed.
@@ -53,11 +53,11 @@ pub struct Limits {
     pub idle_time_max: Duration,
     /// Maximum number of concurrent streams on an HTTP/2 connection. The client waits before it opens more.
     pub streams_max: u32,
-    /// The number of bytes that a client can send in advance on one stream (HTTP/2).
+    /// The number of bytes that a client can send in advance on one stream (HTTP/2). An upload that waits holds that many.
     pub stream_window_bytes: u32,
-    /// The number of bytes that a client can send in advance on a connection (HTTP/2). The h2 crate closes a connection
-    /// if too many small frames wait to be read. That limit is proportional to this one: about 37,000 frames. A
-    /// legitimate client may create ten thousand watches at once.
+    /// The number of bytes that a client can send in advance on a connection (HTTP/2). Its waiting uploads may
+    /// use up at most three quarters, so that its other calls go on. The h2 crate closes a connection if too many small
+    /// frames wait to be read, and that limit is proportional to this one.
     pub connection_window_bytes: u32,
     /// Maximum number of streams that a client canceled before they were accepted. Legitimate clients may cancel a
     /// thousand calls at once. More are treated as an attack (CVE-2023-44487), and the connection is closed.
@@ -77,6 +77,17 @@ pub struct Limits {
 }
 
 impl Limits {
+    pub(crate) fn scheduler_config(&self) -> admission::Config {
+        let mut config = admission::Config::default();
+        config.upload_bytes = self.arriving_bytes_max;
+        // A connection gets half of this, and a waiter counts for at least what it leaves unread.
+        config.upload_queued_bytes = self.connection_window_bytes as usize / 2 * 3;
+        config.response_bytes = self.leaving_bytes_max;
+        config.backlog_bytes = self.backlog_bytes_max;
+        config.stall_timeout = self.leaving_patience;
+        config
+    }
+
     /// Maximum number of connections to the listeners for metrics, in addition to [`Self::connections_max`].
     pub fn monitors_max(&self) -> usize {
         (self.connections_max / 16).clamp(8, 256)
@@ -92,7 +103,7 @@ impl Default for Limits {
             body_bytes_max: 10 * 1024 * 1024,
             body_time_max: Duration::from_mins(1),
             arriving_bytes_max: 64 * 1024 * 1024,
-            arriving_patience: Duration::from_secs(2),
+            arriving_patience: Duration::from_secs(30),
             calls_max: 100_000,
             leaving_bytes_max: 256 * 1024 * 1024,
             leaving_patience: Duration::from_secs(30),
@@ -103,8 +114,8 @@ impl Default for Limits {
             half_closed_time_max: Duration::from_secs(1),
             idle_time_max: Duration::from_mins(5),
             streams_max: 100_000,
-            stream_window_bytes: 1024 * 1024,
-            connection_window_bytes: 16 * 1024 * 1024,
+            stream_window_bytes: 128 * 1024,
+            connection_window_bytes: 128 * 1024 * 1024,
             pending_resets_max: 20_000,
             broken_streams_max: 1_000_000,
             ping_after: Duration::from_hours(2),

@@ -76,7 +76,6 @@ pub(crate) struct LimitMetrics {
     pub(crate) gave_way: Counter,
     pub(crate) calls: Counter,
     pub(crate) leaving_bytes: Counter,
-    pub(crate) backlog_bytes: Counter,
     pub(crate) watches: Counter,
     pub(crate) http2: Counter,
 }
@@ -95,7 +94,6 @@ impl LimitMetrics {
             gave_way: counter("gave-way"),
             calls: counter("calls"),
             leaving_bytes: counter("leaving-bytes"),
-            backlog_bytes: counter("backlog-bytes"),
             watches: counter("watches"),
             http2: counter("http2"),
         }

@@ -25,7 +25,10 @@ pub(crate) async fn answer(shared: &Shared, path: &str, request: &Request<()>) -
     }
     let query = Form::of_query(request.uri());
     match endpoint {
-        Endpoint::Metrics => metrics(shared.member.metrics()),
+        Endpoint::Metrics => {
+            shared.scheduler.update_metrics();
+            metrics(shared.member.metrics())
+        }
         Endpoint::Version => version(),
         Endpoint::Variables => expvar::answer(shared.member.as_ref()),
         Endpoint::Health => health(shared, &query).await,

@@ -7,7 +7,8 @@ use serde_json::Value;
 use types::v2auth::Access;
 use types::{MemberId, MemberRecord, MemberUrl, parse_urls};
 
-use crate::body::request::{BodyError, Upload};
+use crate::body::intake::BodyError;
+use crate::body::request::Upload;
 use crate::body::text::TEXT;
 use crate::body::{Body, text};
 use crate::context::{Connection, Shared};
@@ -154,12 +155,12 @@ async fn read(shared: &Shared, headers: &HeaderMap, upload: &mut Upload) -> Resu
         return Err(Refused::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
     }
     let wrong = |message: String| Refused::new(StatusCode::BAD_REQUEST, message);
-    let body = upload.collect(JSON_BYTES_MAX, shared).await;
+    let body = upload.collect(JSON_BYTES_MAX, shared, || ()).await;
     let body = body.map_err(|error| {
         wrong(match error {
             BodyError::TooLarge => "http: request body too large".to_owned(),
             BodyError::TooSlow => "the body did not arrive in time".to_owned(),
-            BodyError::NoRoom(_) => Fault::TooManyRequests.text().to_owned(),
+            BodyError::TooMany => Fault::TooManyRequests.text().to_owned(),
             BodyError::Broken => "unexpected EOF".to_owned(),
         })
     })?;

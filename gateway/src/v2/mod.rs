@@ -19,7 +19,8 @@ use http::{Method, Request, Response, request};
 use types::v2::{Refusal, Watch};
 use types::v2auth::Access;
 
-use crate::body::request::{BodyError, Upload};
+use crate::body::intake::BodyError;
+use crate::body::request::Upload;
 use crate::body::{Body, text};
 use crate::context::measured_call::MeasuredV2Call;
 use crate::context::{Connection, Shared};
@@ -69,6 +70,9 @@ pub(crate) async fn answer(
         Ok(false) => return refuse(shared, Wrong::new(110, "Insufficient credentials")),
         Err(fault) => return refuse(shared, Wrong::new(300, fault.text())),
     }
+    if let Some(request) = admission::Request::current() {
+        request.set_prefix(admission::Prefix::of_v2(key));
+    }
     let reader =
         || Reader { shared: Arc::clone(shared), claim: Claim::new(&head.headers, connection, access()) };
     run(shared, method, operation, reader, leave).await
@@ -105,11 +109,11 @@ async fn read(shared: &Shared, head: &request::Parts, upload: &mut Upload) -> Re
 }
 
 async fn read_body(shared: &Shared, upload: &mut Upload) -> (Form, Option<String>) {
-    let cause = match upload.collect(shared.limits.body_bytes_max, shared).await {
+    let cause = match upload.collect(shared.limits.body_bytes_max, shared, || ()).await {
         Ok(body) => return Form::parse(&body),
         Err(BodyError::TooLarge) => "http: POST too large",
         Err(BodyError::TooSlow) => "the body did not arrive in time",
-        Err(BodyError::NoRoom(_)) => Fault::TooManyRequests.text(),
+        Err(BodyError::TooMany) => Fault::TooManyRequests.text(),
         Err(BodyError::Broken) => "unexpected EOF",
     };
     (Form::default(), Some(cause.to_owned()))

@@ -50,19 +50,14 @@ pub(crate) async fn reply(shared: &Shared, reply: V2Reply, quiet: bool) -> Resul
 
 /// Encodes a directory with its children. Escapes can make it six times as large as its data.
 async fn listing(shared: &Shared, event: Arc<Event>) -> Result<String, Fault> {
-    let (bytes, bytes_max) = (memory_bytes(&event.node), shared.limits.leaving_bytes_max);
-    let encoding = offload::encoded(shared, bytes, LARGE_BYTES_MIN, move || {
+    let (bytes, bytes_max) = (event.node.memory_bytes(), shared.limits.leaving_bytes_max);
+    let encoding = offload::run(bytes, LARGE_BYTES_MIN, move || {
         Some(text_up_to(&event, false, bytes_max)).filter(|text| text.len() <= bytes_max)
     });
-    encoding.await.map_err(|_| Fault::Unsent)?.ok_or_else(|| {
+    encoding.await.map_err(|_| Fault::TooManyRequests)?.ok_or_else(|| {
         shared.metrics.limits.leaving_bytes.increment(1);
         Fault::Unsent
     })
-}
-
-fn memory_bytes(node: &Node) -> usize {
-    let own = size_of::<Node>() + node.key.len() + node.value.as_ref().map_or(0, Bytes::len);
-    own + node.nodes.iter().map(memory_bytes).sum::<usize>()
 }
 
 /// The headers of all responses of the keyspace except errors.

@@ -132,7 +132,7 @@ async fn put(
     upload: &mut Upload,
 ) -> Result<Response<Body>, Refused> {
     let mut read = async || {
-        let body = upload.collect(JSON_BYTES_MAX, shared).await;
+        let body = upload.collect(JSON_BYTES_MAX, shared, || ()).await;
         body.map_err(|_| bad("Invalid JSON in request body."))
     };
     let (change, password, status) = match subject {

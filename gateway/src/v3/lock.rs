@@ -17,6 +17,7 @@ pub(crate) async fn lock(
     request: pb::LockRequest,
 ) -> Result<pb::LockResponse, RpcError> {
     voting(member)?;
+    set_blocking();
     let held = concurrency::lock(member, request.name, LeaseId(request.lease)).await?;
     Ok(pb::LockResponse { header: Some(convert::header(held.header)), key: held.key })
 }
@@ -36,6 +37,7 @@ pub(crate) async fn campaign(
 ) -> Result<election::CampaignResponse, RpcError> {
     voting(member)?;
     let lease = LeaseId(request.lease);
+    set_blocking();
     let elected = concurrency::campaign(member, request.name, lease, request.value).await?;
     let LeaderKey { name, key, rev, lease } = elected.leader;
     let leader = election::LeaderKey { name, key, rev: rev.to_wire(), lease: lease.0 };
@@ -73,12 +75,20 @@ pub(crate) async fn resign(
 pub(crate) async fn observe(mut call: Call) -> Result<(), RpcError> {
     call.admit().await?;
     let request: election::LeaderRequest = call.only_request().await?;
+    set_blocking();
     let mut observer = concurrency::observe(Arc::clone(&call.member), request.name);
     loop {
         let (header, kv) = observer.next().await?;
         let header = Some(convert::header(header));
         call.outlet.put(&election::LeaderResponse { header, kv: Some(convert::key_value(kv)) })?;
         call.outlet.flush().await;
+    }
+}
+
+/// Tells the scheduler that this call may wait for ever.
+fn set_blocking() {
+    if let Some(request) = admission::Request::current() {
+        request.set_blocking();
     }
 }
 

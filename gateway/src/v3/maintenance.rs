@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
 
+use crate::body::transfer::Transfer;
 use crate::status::RpcError;
 use crate::stream::Call;
 use crate::v3::{convert, unary};
@@ -16,10 +17,10 @@ pub(crate) async fn range_stream(mut call: Call) -> Result<(), RpcError> {
     let request: pb::RangeRequest = call.only_request().await?;
     let consistency = unary::consistency(request.serializable);
     let mut parts = call.member.range_stream(convert::range(request)?, consistency).await?;
+    let transfer = Transfer::of_current(&call.shared);
     while let Some(part) = parts.next().await? {
         let range = convert::range_reply(convert::header(part.header), part.body);
-        call.outlet.put(&pb::RangeStreamResponse { range_response: Some(range) })?;
-        call.outlet.flush().await;
+        call.outlet.send(&transfer, pb::RangeStreamResponse { range_response: Some(range) }).await?;
     }
     Ok(())
 }

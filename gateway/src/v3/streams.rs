@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use admission::Request;
 use api::{Code, Fault, WatchStream};
 use prost::Message;
 
@@ -46,12 +47,20 @@ fn future(call: Call) -> Running {
     match call.rpc {
         Rpc::Watch => Box::pin(watch::serve(call)),
         Rpc::LeaseKeepAlive => Box::pin(lease::keep_alive(call)),
-        Rpc::Observe => Box::pin(lock::observe(call)),
-        Rpc::RangeStream => Box::pin(maintenance::range_stream(call)),
-        Rpc::Snapshot => Box::pin(maintenance::snapshot(call)),
+        Rpc::Observe => scheduled(lock::observe(call)),
+        Rpc::RangeStream => scheduled(maintenance::range_stream(call)),
+        Rpc::Snapshot => scheduled(maintenance::snapshot(call)),
         Rpc::HealthWatch => Box::pin(health::watch(call)),
         Rpc::Reflection | Rpc::OldReflection => Box::pin(reflection::serve(call)),
         other => Box::pin(async move { Err(RpcError::unimplemented(other.names().1)) }),
+    }
+}
+
+/// Keeps a call that needs the scheduler within its request, after the head of its response has been sent.
+fn scheduled(call: impl Future<Output = Result<(), RpcError>> + Send + 'static) -> Running {
+    match Request::current() {
+        Some(request) => Box::pin(request.scope(call)),
+        None => Box::pin(call),
     }
 }
 

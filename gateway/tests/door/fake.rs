@@ -154,6 +154,8 @@ impl Member for Fake {
         }
         let mut found = pair(&query.range.start);
         if query.range.start == "large" {
+            let request = admission::Request::current().expect("the gateway runs every call in a request");
+            request.reserve(17 << 20).await.map_err(|_| Fault::TooManyRequests)?;
             // More than the kernel buffers for a client that does not read.
             found.value = vec![b'x'; 16 << 20].into();
         }

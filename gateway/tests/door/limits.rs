@@ -5,7 +5,6 @@ use std::time::Duration;
 use gateway::Limits;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::task::JoinSet;
 
 use crate::Door;
 
@@ -162,74 +161,6 @@ async fn slow_and_idle_connections_are_closed_and_busy_ones_are_not() {
 }
 
 #[tokio::test]
-async fn bodies_that_do_not_end_have_so_much_room_together() {
-    let limits = Limits {
-        arriving_bytes_max: 10_000,
-        discard_time_max: Duration::from_millis(50),
-        body_time_max: Duration::from_mins(5),
-        ..Limits::default()
-    };
-    let door = Door::open(limits).await;
-    let head = b"POST /v3/kv/put HTTP/1.1\r\nContent-Length: 20000\r\nConnection: close\r\n\r\n";
-    let begun = [&head[..], &[b' '; 8000]].concat();
-    let mut answers = JoinSet::new();
-    for _ in 0..3 {
-        let mut stream = door.connect().await;
-        stream.write_all(&begun).await.expect("sent");
-        answers.spawn(async move {
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer).await.expect("text");
-            answer
-        });
-    }
-    // There is only enough memory for one of the three, whichever came first. It stays open.
-    for _ in 0..2 {
-        let answer = answers.join_next().await.expect("three responses").expect("no panic");
-        assert!(answer.starts_with("HTTP/1.1 429 ") && answer.contains("too many requests"), "{answer}");
-    }
-    let metrics = door.registry.render();
-    assert!(metrics.contains("kvorum_gateway_limits_total{limit=\"arriving-bytes\"} 2"), "{metrics}");
-    answers.abort_all();
-    while answers.join_next().await.is_some() {}
-    door.close().await;
-}
-
-#[tokio::test]
-async fn who_trickles_gives_way_to_who_needs_room() {
-    let limits = Limits {
-        arriving_bytes_max: 10_000,
-        arriving_patience: Duration::ZERO,
-        discard_time_max: Duration::from_millis(50),
-        body_time_max: Duration::from_mins(5),
-        ..Limits::default()
-    };
-    let door = Door::open(limits).await;
-    let head = b"POST /v3/kv/put HTTP/1.1\r\nContent-Length: 9000\r\nConnection: close\r\n\r\n";
-    let mut slow = door.connect().await;
-    slow.write_all(&[&head[..], &[b' '; 8000]].concat()).await.expect("sent");
-    // When these are answered, the gateway has received the slow request.
-    for _ in 0..3 {
-        let mut health = door.connect().await;
-        health.write_all(HEALTH).await.expect("sent");
-        healthy(&mut health).await;
-    }
-    let mut quick = door.connect().await;
-    let request = br#"{"key":"YQ=="}"#;
-    quick.write_all(&[&head[..], &[b' '; 900]].concat()).await.expect("sent");
-    let mut answer = String::new();
-    slow.read_to_string(&mut answer).await.expect("text");
-    assert!(answer.starts_with("HTTP/1.1 429 ") && answer.contains("too many requests"), "{answer}");
-    let rest = [&request[..], &vec![b' '; 9000 - 900 - request.len()]].concat();
-    quick.write_all(&rest).await.expect("sent");
-    let mut answer = String::new();
-    quick.read_to_string(&mut answer).await.expect("text");
-    assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
-    let metrics = door.registry.render();
-    assert!(metrics.contains("kvorum_gateway_limits_total{limit=\"gave-way\"} 1"), "{metrics}");
-    door.close().await;
-}
-
-#[tokio::test]
 async fn at_shutdown_requests_in_flight_are_answered() {
     let door = Door::open(Limits::default()).await;
     let mut busy = door.connect().await;
@@ -268,56 +199,6 @@ async fn at_shutdown_requests_that_do_not_end_are_cut() {
     }
     door.close().await;
     closed(&mut stuck).await;
-}
-
-const LARGE: &[u8] =
-    b"POST /v3/kv/range HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 18\r\n\r\n\
-    {\"key\":\"bGFyZ2U=\"}";
-
-#[tokio::test]
-async fn who_does_not_take_its_answer_gives_way_to_who_needs_room() {
-    let limits =
-        Limits { leaving_bytes_max: 30 << 20, leaving_patience: Duration::ZERO, ..Limits::default() };
-    let door = Door::open(limits).await;
-    let mut slow = door.connect().await;
-    slow.write_all(LARGE).await.expect("sent");
-    let mut head = [0; 12];
-    slow.read_exact(&mut head).await.expect("an answer");
-    // There is no memory for a second response until the first connection is closed.
-    let others = async {
-        while !door.exchange(LARGE).await.starts_with("HTTP/1.1 200 ") {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(Duration::from_mins(1), others).await.expect("the first one gave way");
-    let metrics = door.registry.render();
-    assert!(metrics.contains("kvorum_gateway_limits_total{limit=\"gave-way\"} "), "{metrics}");
-    assert!(!metrics.contains("kvorum_gateway_limits_total{limit=\"gave-way\"} 0"), "{metrics}");
-    drop(slow);
-    door.close().await;
-}
-
-#[tokio::test]
-async fn an_answer_counts_until_the_client_has_it() {
-    let door = Door::open(Limits { leaving_bytes_max: 30 << 20, ..Limits::default() }).await;
-    let mut slow = door.connect().await;
-    slow.write_all(LARGE).await.expect("sent");
-    let mut head = [0; 12];
-    slow.read_exact(&mut head).await.expect("an answer");
-    assert_eq!(&head, b"HTTP/1.1 200");
-    let refused = door.exchange(LARGE).await;
-    assert!(refused.starts_with("HTTP/1.1 503 "), "{}", &refused[..refused.len().min(200)]);
-    let mut rest = Vec::new();
-    slow.read_to_end(&mut rest).await.expect("the whole response");
-    assert!(rest.len() > 16 << 20, "{} bytes", rest.len());
-    // The last part is released shortly after it was sent.
-    let again = async {
-        while !door.exchange(LARGE).await.starts_with("HTTP/1.1 200 ") {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(Duration::from_mins(1), again).await.expect("below the limit again");
-    door.close().await;
 }
 
 #[tokio::test]

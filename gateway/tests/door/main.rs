@@ -8,6 +8,7 @@ mod golden;
 mod grpc;
 mod json_streams;
 mod limits;
+mod queues;
 mod streams;
 mod websockets;
 

@@ -77,7 +77,11 @@ impl Running {
         let lanes = Lanes::start((0..count).map(|number| format!("lane-{number}")))?;
         // A client may need a second descriptor, for its connection to a member.
         let connections_max = limits.connections_max.min(rlimit::for_clients() / 2);
-        let server = Server::new(lanes.handles(), registry, gateway::Limits { connections_max, ..*limits });
+        // A member's windows are made for its queue of uploads, which a proxy does not have.
+        let (stream_window_bytes, connection_window_bytes) = (1 << 20, 16 << 20);
+        let limits =
+            gateway::Limits { connections_max, stream_window_bytes, connection_window_bytes, ..*limits };
+        let server = Server::new(lanes.handles(), registry, limits);
         Ok(Self { server, _lanes: lanes })
     }
 }

@@ -150,6 +150,19 @@ impl Node {
         }
     }
 
+    pub(super) fn select(&self, mut rank: u64) -> Option<(&[u8], Meta)> {
+        match self {
+            Self::Leaf(leaf) => (rank < leaf.len() as u64).then(|| leaf.entry(rank as usize)),
+            Self::Inner(inner) => {
+                for (child, count) in inner.children.iter().zip(&inner.counts) {
+                    let Some(later) = rank.checked_sub(*count) else { return child.select(rank) };
+                    rank = later;
+                }
+                None
+            }
+        }
+    }
+
     pub(super) fn ascend(
         &self,
         from: Option<&[u8]>,

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use admission::{Permit, Queue, Request};
 use api::{Fault, Header, Reply, SnapshotPiece, SnapshotStream};
 use apply::Position;
 use async_trait::async_trait;
@@ -25,7 +26,6 @@ use stdx::chain;
 use store::{Options, Store};
 use telemetry::Histogram;
 use tokio::sync::mpsc::{self, Receiver, Sender};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use types::{ClusterId, History, HistoryId, MemberId};
 
 use crate::backup::owner::history_of;
@@ -33,9 +33,6 @@ use crate::node::Node;
 use crate::state::replicated::ReplicatedState;
 use crate::state::space::WriteSpace;
 use crate::tasks::disk_monitor::spare_bytes;
-
-/// Snapshots that are sent at once; more are rejected. Each keeps its files from being deleted.
-pub(crate) const EXPORTS_MAX: usize = 4;
 
 /// The maximum size of a piece for the client, in bytes.
 const PIECE_BYTES_MAX: usize = 256 << 10;
@@ -45,16 +42,10 @@ const PIECES_MAX: usize = 4;
 /// Memory for reading a copy of the database, in bytes.
 const EXPORT_CACHE_BYTES: usize = 16 << 20;
 
-/// Permits for snapshots, and the number of the next one's directory.
+/// The number of the next snapshot's directory.
+#[derive(Default)]
 pub(crate) struct Exports {
-    turns: Arc<Semaphore>,
     next: AtomicU64,
-}
-
-impl Default for Exports {
-    fn default() -> Self {
-        Self { turns: Arc::new(Semaphore::new(EXPORTS_MAX)), next: AtomicU64::new(0) }
-    }
 }
 
 impl Exports {
@@ -66,21 +57,35 @@ impl Exports {
         header: Header,
         seconds: Histogram,
     ) -> Result<Box<dyn SnapshotStream>, Fault> {
-        let turn = Arc::clone(&self.turns).try_acquire_owned().map_err(|_| Fault::TooManyRequests)?;
+        let request = Request::current();
+        let permit = match &request {
+            Some(request) => {
+                Some(request.acquire(Queue::Snapshots, 1).await.map_err(|_| Fault::TooManyRequests)?)
+            }
+            None => None,
+        };
         let folder = folder.ok_or_else(|| broken("the database is in memory"))?;
         let folder = folder.join(format!("{}.operator", self.next.fetch_add(1, Ordering::Relaxed)));
         let began = Instant::now();
         let replicated = node.state.load_full();
         let core = Arc::clone(node);
         let making = tokio::task::spawn_blocking(move || {
-            make(
+            let copy = make(
                 &replicated,
                 &core.write_space,
                 folder,
                 (header.cluster, header.member, core.provisional_history),
-            )
+            );
+            // The permit belongs to this work, which goes on if the client leaves.
+            (copy, permit)
         });
-        let copy = making.await.map_err(|_| Fault::Stopped)?.map_err(|reason| broken(&reason))?;
+        let (copy, mut permit) = making.await.map_err(|_| Fault::Stopped)?;
+        let copy = copy.map_err(|reason| broken(&reason))?;
+        if let (Some(permit), Some(request)) = (&mut permit, request) {
+            // Nothing else reaches a stream that is not polled.
+            let connection = request.charge();
+            permit.on_stall(move || connection.close());
+        }
         let (head, bytes) = (copy.head, copy.measured.bytes());
         tracing::info!(
             { "snapshot-index" } = head.id.index.0,
@@ -98,7 +103,7 @@ impl Exports {
             pieces,
             began,
             seconds,
-            _turn: turn,
+            permit,
         }))
     }
 }
@@ -112,7 +117,7 @@ struct Export {
     remaining: u64,
     began: Instant,
     seconds: Histogram,
-    _turn: OwnedSemaphorePermit,
+    permit: Option<Permit>,
 }
 
 /// A copy of the database, and what is known about the resulting file. The copy is deleted when this is dropped.
@@ -247,6 +252,7 @@ impl Write for Pieces<'_> {
 #[async_trait]
 impl SnapshotStream for Export {
     async fn next(&mut self) -> Result<Option<Reply<SnapshotPiece>>, Fault> {
+        self.permit.iter().for_each(Permit::progress);
         if self.core.shared.has_ended() {
             return Err(Fault::Stopped);
         }

@@ -16,7 +16,6 @@ use folder::{Folder, FolderError};
 use parking_lot::Mutex;
 use stdx::{chain, panic_text};
 use store::{Store, StoreError};
-use tokio::sync::Semaphore;
 use transport::Transport;
 use types::{ClusterId, HistoryId, Index, MemberId, MemberRecord};
 use wal::{Wal, WalReader};
@@ -43,8 +42,6 @@ use crate::raft::messages::{RaftReceiver, RaftSender};
 use crate::raft::snapshot_recv::Fetcher;
 use crate::raft::snapshot_send::OutgoingSnapshots;
 use crate::service::peer::PeerApiHandler;
-use crate::state::admission::Admission;
-use crate::state::large_reads::{HUGE_READS_MAX, LARGE_READS_MAX};
 use crate::state::lock_calls::LockCalls;
 use crate::state::replicated::{CurrentState, ReplicatedState};
 use crate::state::space::WriteSpace;
@@ -332,6 +329,7 @@ impl Member {
             lease_forwarder: Arc::new(lease_forwarder),
             authenticator: Arc::clone(&parts.authenticator),
             content_hashes: Arc::clone(&parts.content_hashes),
+            in_flight: Arc::default(),
             provisional_history: base.provisional_history,
         })
     }
@@ -340,9 +338,6 @@ impl Member {
         Self {
             core: made.core,
             watch_queue: made.watch_queue,
-            admission: Arc::new(Admission::default()),
-            large_reads: Arc::new(Semaphore::new(LARGE_READS_MAX)),
-            huge_reads: Arc::new(Semaphore::new(HUGE_READS_MAX)),
             cluster: base.cluster,
             id: base.id,
             settings: config.settings(),

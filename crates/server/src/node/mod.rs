@@ -18,6 +18,7 @@ use crate::auth::authenticator::Authenticator;
 use crate::lease::forward::LeaseForwarder;
 use crate::lease::lessor::LeaderLeases;
 use crate::raft::content_hash::ContentHashes;
+use crate::state::in_flight::InFlight;
 use crate::state::replicated::CurrentState;
 use crate::state::space::WriteSpace;
 use crate::state::status::Shared;
@@ -38,6 +39,7 @@ pub(crate) struct Node {
     pub(crate) lease_forwarder: Arc<LeaseForwarder>,
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) content_hashes: Arc<ContentHashes>,
+    pub(crate) in_flight: Arc<InFlight>,
     /// The id that backups have until the cluster has given its history one.
     pub(crate) provisional_history: types::HistoryId,
 }

@@ -1,28 +1,30 @@
 //! Executes requests for the v3 keyspace on behalf of a caller.
 
-use std::sync::Arc;
 use std::time::Instant;
 
+use admission::Queue;
 use api::{AlarmAction, Caller, Compact, Consistency, Fault, KvHash, Reply};
 use apply::may_txn;
 use command::{Command, Effect};
 use consensus::Kind;
-use mvcc::{Mvcc, ReadError};
+use mvcc::ReadError;
 use types::{
     Alarm, DeleteRange, DeleteReply, Put, PutReply, RangeQuery, RangeReply, Revision, Txn, TxnReply,
 };
 
 use crate::auth::authenticator::{ROUNDS_MAX, refused};
 use crate::member::Member;
+use crate::service::admit::{key_of_txn, label, read_blocking};
 use crate::service::error::{done, odd};
-use crate::service::read::INLINE_BYTES_MAX;
+use crate::service::read_cost::{ReadCost, range_bytes, txn_bytes};
+use crate::state::replicated::ReplicatedState;
 
 /// A range with a limit returns fewer pairs than that, if they have more bytes than this. Kubernetes reads all objects of a
 /// kind in pages of 10,000, and could never load them if a page was refused.
 const PART_BYTES_MAX: usize = 128 << 20;
 
-fn read_large(
-    mvcc: &Mvcc,
+fn read_range(
+    ReplicatedState { mvcc, .. }: &ReplicatedState,
     query: &RangeQuery,
     bytes_max: usize,
 ) -> Result<(Revision, RangeReply), ReadError> {
@@ -51,17 +53,9 @@ impl Member {
         for _ in 0..ROUNDS_MAX {
             let authorization = self.core.authorize(caller)?;
             authorization.permissions.read(&query.range).map_err(refused)?;
-            let read_here = || self.core.state.load().mvcc.range_within(&query, INLINE_BYTES_MAX);
-            let found = match self.is_small(&query).then(read_here) {
-                None | Some(Err(ReadError::TooLarge)) => {
-                    let query = query.clone();
-                    self.read_keys_blocking(move |state, bytes_max| {
-                        read_large(&state.mvcc, &query, bytes_max)
-                    })
-                    .await?
-                }
-                Some(found) => found,
-            };
+            label(&authorization.author, Some(&query.range.start));
+            let cost = self.range_cost(&query);
+            let found = self.read_admitted(&query, cost, read_range, |(_, reply)| range_bytes(reply)).await?;
             if self.core.is_current(&authorization) {
                 let now = Instant::now();
                 durations.range(now - began, found.is_ok());
@@ -71,6 +65,15 @@ impl Member {
             }
         }
         Err(Fault::AuthOldRevision)
+    }
+
+    fn range_cost(&self, query: &RangeQuery) -> ReadCost {
+        if query.range.as_single().is_some() {
+            // An estimate would cost as much as the read.
+            return ReadCost::default();
+        }
+        let cost = ReadCost::of_range(&self.core.state.load().mvcc, query);
+        if query.limit > 0 { ReadCost { bytes: cost.bytes.min(PART_BYTES_MAX + 1), ..cost } } else { cost }
     }
 
     /// Writes a key.
@@ -107,14 +110,14 @@ impl Member {
             let consistency =
                 if serializable_reads { Consistency::Serializable } else { Consistency::Linearizable };
             self.linearize(consistency).await?;
-            let txn = Arc::new(txn);
             for _ in 0..ROUNDS_MAX {
                 let authorization = self.core.authorize(caller)?;
                 may_txn(&authorization.permissions, &self.core.state.load().leases, &txn).map_err(refused)?;
-                let reading = Arc::clone(&txn);
-                let found = self
-                    .read_keys_blocking(move |state, bytes_max| state.mvcc.read_txn(&reading, bytes_max))
-                    .await?;
+                label(&authorization.author, key_of_txn(&txn));
+                let cost = ReadCost::of_txn(&self.core.state.load().mvcc, &txn);
+                let read =
+                    |state: &ReplicatedState, txn: &Txn, bytes_max| state.mvcc.read_txn(txn, bytes_max);
+                let found = self.read_admitted(&txn, cost, read, |(_, reply)| txn_bytes(reply)).await?;
                 if self.core.is_current(&authorization) {
                     let (revision, reply) = found.map_err(|error| self.unreadable(error))?;
                     self.metrics.operations.read_txn(&reply);
@@ -149,8 +152,7 @@ impl Member {
     /// Hashes the whole keyspace.
     pub(crate) async fn whole_hash(&self) -> Result<Reply<u32>, Fault> {
         let began = Instant::now();
-        let hash = self
-            .read_blocking(|replicated| replicated.mvcc.hash())
+        let hash = read_blocking(&self.core, Queue::Scans, |replicated| replicated.mvcc.hash())
             .await?
             .map_err(|error| self.unreadable(error))?;
         self.metrics.work.hash.record(began.elapsed());
@@ -160,10 +162,10 @@ impl Member {
     /// Hashes the history up to a revision.
     pub(crate) async fn history_hash(&self, revision: Option<Revision>) -> Result<Reply<KvHash>, Fault> {
         let began = Instant::now();
-        let hash = self
-            .read_blocking(move |replicated| replicated.mvcc.hash_kv(revision))
-            .await?
-            .map_err(|error| self.unreadable(error))?;
+        let hash =
+            read_blocking(&self.core, Queue::Scans, move |replicated| replicated.mvcc.hash_kv(revision))
+                .await?
+                .map_err(|error| self.unreadable(error))?;
         self.metrics.work.hash_kv.record(began.elapsed());
         let body = KvHash { hash: hash.hash, compacted: hash.compacted, revision: hash.revision };
         Ok(self.reply(self.revision(), body))

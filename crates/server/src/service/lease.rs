@@ -13,6 +13,7 @@ use crate::lease::forward::FORWARDED_IDS_MAX;
 use crate::lease::lessor::{MISSING, Question, RETRY};
 use crate::member::Member;
 use crate::node::lease::answer;
+use crate::service::admit::{reserve, try_reserve};
 use crate::service::error::{done, odd};
 
 /// The pause before asking again if the leader had no answer yet.
@@ -44,6 +45,9 @@ impl Member {
     pub(crate) async fn list_leases(&self, caller: &Caller) -> Result<Reply<Vec<LeaseId>>, Fault> {
         self.core.admit_user(caller)?;
         self.linearize(Consistency::Linearizable).await?;
+        // The id, and its encoding.
+        let bytes = self.core.state.load().leases.len() * 3 * size_of::<LeaseId>();
+        reserve(bytes).await?;
         // The caller must be allowed to read every key that is attached to any lease.
         self.look_over(caller, |permissions, leases| leases.all_attached(|key| permissions.reads(key)))?;
         let mut ids = self.core.state.load().leases.ids();
@@ -90,7 +94,7 @@ impl Member {
         if let (Some(terms), Some(left)) = (terms, left.filter(|left| *left != MISSING)) {
             (status.ttl, status.granted_ttl) = (left, terms.ttl);
             if keys {
-                status.keys = self.core.state.load().leases.keys(id);
+                status.keys = self.attached_keys(id).await?;
             }
         }
         if keys {
@@ -101,6 +105,18 @@ impl Member {
             })?;
         }
         Ok(self.reply(self.revision(), status))
+    }
+
+    /// The keys of a lease, as soon as there is memory for them.
+    async fn attached_keys(&self, id: LeaseId) -> Result<Vec<bytes::Bytes>, Fault> {
+        let keys = self.core.state.load().leases.keys(id);
+        let bytes = keys.iter().map(|key| size_of_val(key) + key.len()).sum();
+        if try_reserve(bytes) {
+            return Ok(keys);
+        }
+        drop(keys);
+        reserve(bytes).await?;
+        Ok(self.core.state.load().leases.keys(id))
     }
 
     /// Checks the caller's permissions for keys of leases. Root has all permissions, so no key is checked.

@@ -34,6 +34,14 @@ impl api::Member for Member {
         Arc::new(AuthenticatedMember::new(self, caller))
     }
 
+    fn user_name(&self, caller: &Caller) -> Option<String> {
+        if let Ok(types::Author::User(identity)) = self.core.identify(caller) {
+            Some(identity.user)
+        } else {
+            None
+        }
+    }
+
     async fn auth(&self, request: AuthRequest) -> Result<Reply<AuthReply>, Fault> {
         self.auth_for(&NOBODY, request).await
     }
@@ -227,7 +235,7 @@ impl api::Member for Member {
             return self.bridged_get(get, consistency).await;
         }
         self.linearize(consistency).await?;
-        let result = self.core.state.load().v2.get(&get, self.now()).map(Arc::new);
+        let result = self.v2_read(&get).await?.map(Arc::new);
         self.core.shared.counts.read(result.is_ok());
         self.metrics.operations.v2_read(get.recursive, result.is_ok());
         Ok(self.v2_reply(result))

@@ -5,7 +5,6 @@ use types::MemberId;
 
 use crate::member::Member;
 use crate::metrics::Metrics;
-use crate::state::large_reads::{HUGE_READS_MAX, LARGE_READS_MAX};
 
 /// Reads all values, when the metrics are requested.
 pub(crate) fn show(registry: &Registry, member: &Member) {
@@ -20,7 +19,7 @@ pub(crate) fn show(registry: &Registry, member: &Member) {
         ("v2_tree", replicated.v2.memory_bytes() as u64),
         ("watches", member.watch_queue.bytes() as u64),
         ("log", member.core.driver.status().log_bytes as u64),
-        ("requests", member.admission.bytes() as u64),
+        ("requests", member.core.in_flight.write_bytes() as u64),
     ];
     for (part, bytes) in parts {
         let (name, help) = (
@@ -85,8 +84,7 @@ const POLLED: &[Polled] = &[
         member.core.state.load().auth.revision() as f64
     }),
     ("etcd_mvcc_db_open_read_transactions", "Large reads that are running.", |member| {
-        let free = member.large_reads.available_permits() + member.huge_reads.available_permits();
-        (LARGE_READS_MAX + HUGE_READS_MAX).saturating_sub(free) as f64
+        member.core.in_flight.reads() as f64
     }),
     (
         "etcd_debugging_mvcc_db_total_size_in_bytes",
@@ -129,7 +127,7 @@ const POLLED: &[Polled] = &[
         member.core.shared.applied().0 as f64
     }),
     ("etcd_server_proposals_pending", "The current number of pending proposals to commit.", |member| {
-        member.admission.writes() as f64
+        member.core.in_flight.writes() as f64
     }),
     ("etcd_server_quota_backend_bytes", "Current backend storage quota size in bytes.", |member| {
         // As in etcd, -1 means that there is none.

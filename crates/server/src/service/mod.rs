@@ -1,5 +1,6 @@
 //! The handlers of requests, from clients and from other members.
 
+pub(crate) mod admit;
 pub(crate) mod auth;
 pub(crate) mod authorized;
 pub(crate) mod cluster;
@@ -14,8 +15,10 @@ pub(crate) mod peer;
 pub(crate) mod propose;
 pub(crate) mod range_stream;
 pub(crate) mod read;
+pub(crate) mod read_cost;
 mod reports;
 pub(crate) mod stats;
+pub(crate) mod v2;
 pub(crate) mod v2_auth;
 pub(crate) mod v2_bridge;
 pub(crate) mod watch;

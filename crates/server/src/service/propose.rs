@@ -14,6 +14,7 @@ use types::{Alarm, AlarmKind, AuthRefusal, Author, MemberId};
 
 use crate::auth::authenticator::{self, ROUNDS_MAX};
 use crate::member::Member;
+use crate::service::admit::{key_of, label};
 use crate::service::error::refused;
 use crate::state::space::raise;
 use crate::state::ticket::WriteTicket;
@@ -57,6 +58,8 @@ impl Member {
         let timer = command.label().map(|label| self.metrics.work.durations.request(label));
         self.check_space(&command).await?;
         let mut author = self.authorize_write(caller, author, &command).await?;
+        label(&author, key_of(&command));
+        self.reserve_rows(&command).await?;
         let mut rounds = 1..ROUNDS_MAX;
         let outcome = loop {
             let outcome = self.propose(command.encode_by(&author), kind).await?;
@@ -118,9 +121,10 @@ impl Member {
         if self.core.shared.has_ended() {
             return Err(Fault::Stopped);
         }
-        let permit = self.admission.admit(data.len())?;
+        let mut pending = self.core.in_flight.write(data.len());
+        pending.permit = self.admit_write(&data).await?;
         let (reply, outcome) = oneshot::channel();
-        let ticket = WriteTicket::waited_for(reply, permit);
+        let ticket = WriteTicket::waited_for(reply, pending);
         if self.core.driver.queue_proposal(data, kind, ticket).map_err(refused)? {
             self.core.step_soon();
         }

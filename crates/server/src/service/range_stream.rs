@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use admission::{Queue, Request};
 use api::{Caller, Consistency, Fault, Header, RangeStream, Reply};
 use async_trait::async_trait;
 use mvcc::PageLimits;
@@ -13,11 +14,11 @@ use types::{KeyRange, KeyValue, RangeQuery, RangeReply, Revision, SortOrder, Sor
 use crate::auth::authenticator::refused;
 use crate::member::Member;
 use crate::node::Node;
-use crate::state::large_reads;
-use crate::state::large_reads::LargeReads;
+use crate::service::admit::{label, read_blocking, thread_queue, too_many};
+use crate::service::read_cost::ReadCost;
 
 /// A part ends with the pair that reaches this size, in bytes.
-const PART_BYTES_MAX: usize = 512 << 10;
+const PART_BYTES_MAX: usize = 256 << 10;
 
 /// The maximum number of pairs in a part.
 const PART_KEYS_MAX: usize = 16 << 10;
@@ -28,7 +29,6 @@ struct Parts {
     caller: Caller,
     /// The requested range. The caller must be allowed to read it as long as the stream lasts.
     range: KeyRange,
-    turns: LargeReads,
     header: Header,
     at: Revision,
     keys_only: bool,
@@ -58,10 +58,19 @@ impl Member {
             return Err(Fault::StreamFiltered);
         }
         self.linearize(consistency).await?;
-        self.core.authorize(caller)?.permissions.read(&query.range).map_err(refused)?;
+        let authorization = self.core.authorize(caller)?;
+        authorization.permissions.read(&query.range).map_err(refused)?;
+        label(&authorization.author, Some(&query.range.start));
+        let cost = ReadCost::of_range(&self.core.state.load().mvcc, &query);
+        reserve_part(cost).await?;
         self.metrics.operations.range();
         let (range, limit, target) = (query.range.clone(), query.limit, query.target);
         let count_first = query.count_only || limit > 0;
+        let queue = if count_first && query.at.is_some() {
+            thread_queue(ReadCost { bytes: 0, ..cost })
+        } else {
+            Queue::Reads
+        };
         let begin = move |replicated: &crate::state::replicated::ReplicatedState| {
             let (at, current) = replicated.mvcc.admit(query.at)?;
             let counting = RangeQuery { count_only: true, at: Some(at), ..query };
@@ -69,13 +78,12 @@ impl Member {
             Ok((at, current, count, query.keys_only, query.count_only))
         };
         let (at, current, count, keys_only, count_only) =
-            self.read_blocking(begin).await?.map_err(|error| self.unreadable(error))?;
+            read_blocking(&self.core, queue, begin).await?.map_err(|error| self.unreadable(error))?;
         let left = if count_only { Some(0) } else { (limit > 0).then_some(limit) };
         Ok(Box::new(Parts {
             core: Arc::clone(&self.core),
             caller: caller.clone(),
             range: range.clone(),
-            turns: Arc::clone(&self.large_reads),
             header: self.header_at(current),
             at,
             keys_only,
@@ -86,6 +94,19 @@ impl Member {
             count,
         }))
     }
+}
+
+/// Waits for the memory of one part, which the stream keeps until it ends. If it had to wait again for each part, a client
+/// that reads its streams one after the other could wait for memory that its later streams hold.
+async fn reserve_part(cost: ReadCost) -> Result<(), Fault> {
+    let Some(request) = Request::current() else { return Ok(()) };
+    let part_bytes = PART_BYTES_MAX * 3 / 2 + cost.pair_bytes;
+    let reserved = if cost.bytes <= part_bytes {
+        request.reserve(cost.bytes).await
+    } else {
+        request.reserve_in(Some(Queue::LargeResponses), part_bytes).await
+    };
+    reserved.map_err(too_many)
 }
 
 #[async_trait]
@@ -107,7 +128,7 @@ impl RangeStream for Parts {
                 bytes_max: PART_BYTES_MAX,
                 keys_only: keys_only && target != SortTarget::Value,
             };
-            large_reads::read_blocking(&self.turns, &self.core.state, move |replicated| {
+            read_blocking(&self.core, Queue::Reads, move |replicated| {
                 replicated
                     .mvcc
                     .page(&range, at, limits)

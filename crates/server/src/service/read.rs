@@ -1,4 +1,4 @@
-//! The read path: a linearizable read waits for a read index, without holding a lock, and a large one leaves its thread.
+//! The read path: a linearizable read waits for a read index, without holding a lock.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,23 +7,11 @@ use api::{Consistency, Fault, Header, Reply, V2Reply};
 use mvcc::ReadError;
 use tokio::time::timeout;
 use types::v2::Timestamp;
-use types::{MemberId, RangeQuery, Revision, v2};
+use types::{MemberId, Revision, v2};
 
 use crate::member::Member;
 use crate::service::error::refused;
-use crate::state::large_reads::read_blocking;
-use crate::state::replicated::ReplicatedState;
 use crate::state::ticket::Led;
-
-/// Reads of at most this many keys run on the caller's thread. Larger ones could block a network thread for
-/// milliseconds, and run on a thread of their own.
-const KEYS_INLINE_MAX: u64 = 512;
-
-/// The limit for the response of a read on the caller's thread, in bytes. A larger one is read again elsewhere.
-pub(crate) const INLINE_BYTES_MAX: usize = 1 << 20;
-
-/// The limit for their responses, in bytes. A larger one is read again as one of the huge reads.
-const LARGE_BYTES_MAX: usize = 8 << 20;
 
 /// Counts a read index as failed if it ends without a confirmation, unless its client left within two heartbeats.
 struct Unconfirmed<'a>(Option<(&'a Member, Instant)>);
@@ -120,40 +108,6 @@ impl Member {
         Reply { header: self.header_at(revision), body }
     }
 
-    /// Runs a read that may take long outside the network threads.
-    pub(crate) async fn read_blocking<T: Send + 'static>(
-        &self,
-        read: impl FnOnce(&ReplicatedState) -> T + Send + 'static,
-    ) -> Result<T, Fault> {
-        read_blocking(&self.large_reads, &self.core.state, read).await
-    }
-
-    /// Runs a read of v3 keys outside the network threads. The second argument of `read` limits the response in bytes.
-    pub(crate) async fn read_keys_blocking<T: Send + 'static>(
-        &self,
-        read: impl Fn(&ReplicatedState, usize) -> Result<T, ReadError> + Send + Sync + 'static,
-    ) -> Result<Result<T, ReadError>, Fault> {
-        let read = Arc::new(read);
-        let first = Arc::clone(&read);
-        match self.read_blocking(move |replicated| first(replicated, LARGE_BYTES_MAX)).await? {
-            Err(ReadError::TooLarge) => {
-                let bytes_max = self.settings.limits.response_bytes_max;
-                let second = move |replicated: &ReplicatedState| read(replicated, bytes_max);
-                read_blocking(&self.huge_reads, &self.core.state, second).await
-            }
-            found => Ok(found),
-        }
-    }
-
-    pub(crate) fn is_small(&self, query: &RangeQuery) -> bool {
-        // At an old revision, even a count may have to read the whole range.
-        let is_current = query.at.is_none();
-        query.range.as_single().is_some()
-            || is_current && query.count_only
-            || is_current && (1..=KEYS_INLINE_MAX).contains(&query.limit) && !reads_all(query)
-            || is_current && self.core.state.load().mvcc.count(&query.range) <= KEYS_INLINE_MAX
-    }
-
     pub(crate) fn v2_reply(&self, result: Result<Arc<v2::Event>, v2::Refusal>) -> V2Reply {
         let shared = &self.core.shared;
         V2Reply { result, raft_index: shared.commit(), raft_term: shared.term() }
@@ -167,12 +121,4 @@ impl Member {
 /// Whether a peer has been connected for this long without interruption.
 pub(crate) fn is_connected(peer: &transport::PeerHealth, span: Duration) -> bool {
     peer.connected_since.is_some_and(|since| since.elapsed() >= span)
-}
-
-// With a sort order or a filter, the limit is applied last, after all keys were read.
-fn reads_all(query: &RangeQuery) -> bool {
-    query.order != types::SortOrder::None
-        || query.target != types::SortTarget::Key
-        || query.mod_bounds.is_bounded()
-        || query.create_bounds.is_bounded()
 }

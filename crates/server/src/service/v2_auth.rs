@@ -12,6 +12,13 @@ use crate::auth::passwords::{Busy, COST, Login};
 use crate::member::Member;
 use crate::service::error::{done, odd};
 
+/// Tells the scheduler whose request this is.
+fn set_user(name: &str) {
+    if let Some(request) = admission::Request::current() {
+        request.set_user(admission::Client::V2User(name.into()));
+    }
+}
+
 #[async_trait]
 impl V2Auth for Member {
     fn is_enabled(&self) -> bool {
@@ -26,6 +33,7 @@ impl V2Auth for Member {
         Ok(match caller {
             V2Caller::Unreadable => false,
             V2Caller::Certificate(name) if users().v2_auth.user(&name).is_some() => {
+                set_user(&name);
                 users().v2_auth.permits_known(&name, &access)
             }
             V2Caller::Guest | V2Caller::Certificate(_) => users().v2_auth.permits_guest(&access),
@@ -36,6 +44,9 @@ impl V2Auth for Member {
                     return Ok(false);
                 };
                 let is_right = self.passwords.verify(&login, hash.clone()).await.map_err(busy)?;
+                if is_right {
+                    set_user(&login.name);
+                }
                 is_right && users().v2_auth.permits_user(&login.name, &hash, &access)
             }
         })

@@ -9,8 +9,13 @@ use types::v2::{Get, Timestamp, Write};
 
 use crate::member::Member;
 use crate::metrics::operations;
+use crate::service::admit::try_reserve;
 use crate::service::error::{done, odd};
 use crate::service::lease::some_id;
+use crate::service::read_cost::ReadCost;
+use crate::service::v2::result_bytes;
+use crate::state::replicated::ReplicatedState;
+use crate::watch::v2_bridge::Bridging;
 
 impl Member {
     /// Executes a v2 read on v3 keys.
@@ -24,16 +29,20 @@ impl Member {
             get_file(layout, &replicated.mvcc, &replicated.leases, &get.path, now)
         };
         let recursive = get.recursive;
-        let result = if let Some(event) = file.map_err(|error| self.unreadable(error))? {
+        let file = file.map_err(|error| self.unreadable(error))?;
+        let result = if let Some(event) = file.filter(|event| try_reserve(event.node.memory_bytes())) {
             Ok(event)
         } else {
-            // Reading a directory may take long.
-            let bridging = Arc::clone(&bridging);
-            let read = self.read_keys_blocking(move |replicated, bytes_max| {
+            // A directory has any size.
+            let cost = ReadCost { is_uncertain: true, ..ReadCost::default() };
+            let read = |state: &ReplicatedState,
+                        (bridging, get, now): &(Arc<Bridging>, Get, Timestamp),
+                        bytes_max| {
                 let layout = bridging.layout().expect("the layout does not change");
-                self::get(layout, &replicated.mvcc, &replicated.leases, &get, now, bytes_max)
-            });
-            read.await?.map_err(|error| self.unreadable(error))?
+                self::get(layout, &state.mvcc, &state.leases, get, *now, bytes_max)
+            };
+            let found = self.read_admitted(&(bridging, get, now), cost, read, result_bytes).await?;
+            found.map_err(|error| self.unreadable(error))?
         };
         self.core.shared.counts.read(result.is_ok());
         self.metrics.operations.v2_read(recursive, result.is_ok());

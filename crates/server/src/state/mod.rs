@@ -1,7 +1,6 @@
 //! State that the threads of a member share.
 
-pub(crate) mod admission;
-pub(crate) mod large_reads;
+pub(crate) mod in_flight;
 pub(crate) mod lock_calls;
 pub(crate) mod replicated;
 pub(crate) mod space;

@@ -6,29 +6,32 @@ use tokio::sync::oneshot;
 use types::{MemberId, Term};
 
 use crate::metrics::stages::RequestTimings;
-use crate::state::admission::Permit;
+use crate::state::in_flight::PendingWrite;
 
-/// The ticket of a write. It holds the permit until there is an outcome, even if the client is gone.
+/// The ticket of a write. It keeps its place in the scheduler until there is an outcome, even if the client is gone.
 pub(crate) struct WriteTicket {
     reply: Option<oneshot::Sender<Result<Outcome, ProposeError>>>,
-    permit: Option<Permit>,
+    pending: Option<PendingWrite>,
     timings: Option<Box<RequestTimings>>,
 }
 
 impl WriteTicket {
     /// For a client that waits.
-    pub(crate) fn waited_for(reply: oneshot::Sender<Result<Outcome, ProposeError>>, permit: Permit) -> Self {
-        Self { reply: Some(reply), permit: Some(permit), timings: RequestTimings::begin() }
+    pub(crate) fn waited_for(
+        reply: oneshot::Sender<Result<Outcome, ProposeError>>,
+        pending: PendingWrite,
+    ) -> Self {
+        Self { reply: Some(reply), pending: Some(pending), timings: RequestTimings::begin() }
     }
 
     /// For a command of the member's own whose outcome does not matter.
     pub(crate) fn silent() -> Self {
-        Self { reply: None, permit: None, timings: None }
+        Self { reply: None, pending: None, timings: None }
     }
 
     /// For a command of the member's own whose outcome matters.
     pub(crate) fn watched(reply: oneshot::Sender<Result<Outcome, ProposeError>>) -> Self {
-        Self { reply: Some(reply), permit: None, timings: None }
+        Self { reply: Some(reply), pending: None, timings: None }
     }
 
     /// Whether somebody still waits for the outcome.
@@ -38,7 +41,7 @@ impl WriteTicket {
 
     /// Whether it is a client's write, and the client has left or has got an error.
     pub(crate) fn is_abandoned(&self) -> bool {
-        self.permit.is_some() && !self.is_awaited()
+        self.pending.is_some() && !self.is_awaited()
     }
 
     /// The measured times, if this write is measured.
@@ -62,8 +65,8 @@ impl WriteTicket {
     }
 
     fn end(self, result: Result<Outcome, ProposeError>) {
-        // The permit comes first: a client that has its answer must not be rejected because of the same write.
-        drop(self.permit);
+        // This comes first: a client that has its answer must not wait for the same write.
+        drop(self.pending);
         if let Some(reply) = self.reply {
             // The client may be gone.
             let _ = reply.send(result);

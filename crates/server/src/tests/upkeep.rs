@@ -118,15 +118,20 @@ async fn a_start_takes_up_the_inventory_with_what_came_behind_it() {
 }
 
 #[tokio::test]
-async fn snapshots_at_once_are_few() {
+async fn a_snapshot_beyond_the_share_of_its_connection_waits() {
     let parent = tempfile::tempdir().expect("a folder for the test");
     let (member, _folder) = member_on(&parent).await;
-    let mut some = Vec::new();
-    for _ in 0..crate::backup::snapshot::EXPORTS_MAX {
-        some.push(member.snapshot().await.expect("begins"));
-    }
-    assert_eq!(member.snapshot().await.err(), Some(Fault::TooManyRequests));
-    drop(some);
+    let registry = telemetry::Registry::new();
+    let scheduler = admission::Scheduler::new(admission::Config::default(), &registry);
+    let connection = scheduler.open(None);
+    let begin = || admission::Request::new(connection.clone()).scope(member.snapshot());
+    let two = [begin().await.expect("begins"), begin().await.expect("begins")];
+    let mut third = Box::pin(begin());
+    tokio::time::timeout(std::time::Duration::ZERO, &mut third).await.err().expect("it waits");
+    scheduler.update_metrics();
+    assert!(registry.render().contains(r#"kvorum_queue_length{queue="snapshots"} 1"#));
+    drop(two);
+    third.await.expect("begins");
     let bytes = saved(&member).await;
     bolt::Reader::open(bytes).expect("right").names().expect("readable");
 }

@@ -1,5 +1,5 @@
-//! Limits the memory that waits for clients, and that cannot be refused any more: requests of streams, responses that
-//! are not received yet, and the heads of running calls.
+//! Limits the memory that waits for clients, and that exists before anybody could be asked: requests of streams, the
+//! heads of calls and the beginnings of their bodies, and responses without a reservation.
 //!
 //! Each connection has an [`Account`]. If all of them together exceed the limit, the connection that holds most is
 //! closed. Clients reconnect and resume their streams by themselves, and those that hold little are not affected.
@@ -10,11 +10,14 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
-use std::task::{Poll, Wake, Waker};
+use std::task::{Poll, Waker};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use telemetry::Counter;
+
+use crate::client::Client;
+use crate::scheduler::Scheduler;
 
 /// Accounts are booked in whole steps, so that ordinary traffic rarely takes the lock that all connections share.
 const STEP_BYTES: usize = 64 * 1024;
@@ -22,12 +25,11 @@ const STEP_BYTES: usize = 64 * 1024;
 /// What a piece of a response costs besides its data, mostly its place in the queue of an HTTP/2 connection.
 const PIECE_OVERHEAD_BYTES: usize = 384;
 
-/// A stream reuses smaller buffers. Larger ones are released with their data, because idle buffers are not counted.
-pub(crate) const REUSED_BYTES_MAX: usize = 4 * 1024;
-
 /// The accounts of all connections.
 pub(crate) struct Backlog {
     ledger: Mutex<Ledger>,
+    /// A copy of the ledger's steps that can be read without its lock.
+    steps: AtomicUsize,
     bytes_max: usize,
     next_number: AtomicU64,
     closed: Counter,
@@ -40,10 +42,12 @@ struct Ledger {
     accounts: BTreeMap<(usize, u64), Weak<Account>>,
 }
 
-/// The memory that one connection holds. Waking it closes the connection.
-pub(crate) struct Account {
-    backlog: Arc<Backlog>,
-    number: u64,
+/// One connection, and its backlog.
+pub struct Account {
+    pub(crate) scheduler: Arc<Scheduler>,
+    /// The client of its requests without a user.
+    pub(crate) address: Client,
+    pub(crate) number: u64,
     bytes: AtomicUsize,
     /// Its steps in the ledger; only used under the ledger's lock.
     booked: AtomicUsize,
@@ -54,27 +58,25 @@ pub(crate) struct Account {
 
 /// Bytes on an account, until this is dropped. The default belongs to no account, and counts nothing.
 #[derive(Debug, Default)]
-pub(crate) struct Charge {
+pub struct Charge {
     account: Option<Arc<Account>>,
     bytes: usize,
 }
 
 impl Backlog {
     /// Creates a backlog of at most `bytes_max`, which counts the connections that it closes in `closed`.
-    pub(crate) fn new(bytes_max: usize, closed: Counter) -> Arc<Self> {
-        Arc::new(Self { ledger: Mutex::default(), bytes_max, next_number: AtomicU64::default(), closed })
+    pub(crate) fn new(bytes_max: usize, closed: Counter) -> Self {
+        let (steps, next_number) = (AtomicUsize::default(), AtomicU64::default());
+        Self { ledger: Mutex::default(), steps, bytes_max, next_number, closed }
     }
 
-    /// The account of a new connection.
-    pub(crate) fn open(self: &Arc<Self>) -> Arc<Account> {
-        Arc::new(Account {
-            backlog: Arc::clone(self),
-            number: self.next_number.fetch_add(1, Ordering::Relaxed),
-            bytes: AtomicUsize::default(),
-            booked: AtomicUsize::default(),
-            is_closed: AtomicBool::default(),
-            waker: Mutex::default(),
-        })
+    /// What the open connections hold, in whole steps.
+    pub(crate) fn bytes(&self) -> usize {
+        self.steps.load(Ordering::Relaxed) * STEP_BYTES
+    }
+
+    pub(crate) fn bytes_max(&self) -> usize {
+        self.bytes_max
     }
 
     /// Records the current size of an account, and closes the largest ones until the others fit.
@@ -89,27 +91,45 @@ impl Backlog {
             ledger.accounts.insert((steps, account.number), Arc::downgrade(account));
             ledger.steps += steps;
         }
-        let mut tasks = Vec::new();
+        let mut closed = Vec::new();
         while ledger.steps > self.bytes_max / STEP_BYTES
             && let Some(((steps, _), largest)) = ledger.accounts.pop_last()
         {
             ledger.steps -= steps;
             self.closed.increment(1);
-            tasks.extend(largest.upgrade().and_then(|largest| largest.close()));
+            // Marked under the lock, so that it is not booked again.
+            closed.extend(
+                largest.upgrade().inspect(|largest| largest.is_closed.store(true, Ordering::Relaxed)),
+            );
         }
+        self.steps.store(ledger.steps, Ordering::Relaxed);
         drop(ledger);
-        tasks.into_iter().for_each(Waker::wake);
+        for account in closed {
+            account.close();
+        }
     }
 }
 
 impl Account {
+    pub(crate) fn new(scheduler: Arc<Scheduler>, address: Client) -> Arc<Self> {
+        Arc::new(Self {
+            number: scheduler.backlog.next_number.fetch_add(1, Ordering::Relaxed),
+            scheduler,
+            address,
+            bytes: AtomicUsize::default(),
+            booked: AtomicUsize::default(),
+            is_closed: AtomicBool::default(),
+            waker: Mutex::default(),
+        })
+    }
+
     /// An empty charge.
-    pub(crate) fn charge(self: &Arc<Self>) -> Charge {
+    pub fn charge(self: &Arc<Self>) -> Charge {
         Charge { account: Some(Arc::clone(self)), bytes: 0 }
     }
 
     /// Ready when the connection must be closed, because others need the memory that it holds. Only for one task.
-    pub(crate) async fn closed(&self) {
+    pub async fn closed(&self) {
         poll_fn(|cx| {
             let mut waker = self.waker.lock();
             if self.is_closed() {
@@ -127,16 +147,10 @@ impl Account {
         self.is_closed.load(Ordering::Relaxed)
     }
 
-    /// Returns the task that must be woken.
-    fn close(&self) -> Option<Waker> {
+    fn close(&self) {
         self.is_closed.store(true, Ordering::Relaxed);
-        self.waker.lock().take()
-    }
-}
-
-impl Wake for Account {
-    fn wake(self: Arc<Self>) {
-        self.close().into_iter().for_each(Waker::wake);
+        let task = self.waker.lock().take();
+        task.into_iter().for_each(Waker::wake);
     }
 }
 
@@ -151,31 +165,52 @@ impl Charge {
     ///
     /// A charge counts for at most half of the limit. Otherwise a watch could never get past a revision with more
     /// events than that, however often it was resumed.
-    pub(crate) fn set(&mut self, bytes: usize) {
+    pub fn set(&mut self, bytes: usize) {
         let Some(account) = self.account.as_ref().filter(|_| bytes != self.bytes) else { return };
-        let bytes = bytes.min(account.backlog.bytes_max / 2);
+        let bytes = bytes.min(account.scheduler.backlog.bytes_max / 2);
         let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
         let before = account.bytes.fetch_add(change, Ordering::Relaxed);
         if before / STEP_BYTES != before.wrapping_add(change) / STEP_BYTES {
-            account.backlog.book(account);
+            account.scheduler.backlog.book(account);
         }
     }
 
     /// A further charge on the same account.
-    pub(crate) fn another(&self, bytes: usize) -> Self {
+    #[must_use]
+    pub fn another(&self, bytes: usize) -> Self {
         let mut another = Self { account: self.account.clone(), bytes: 0 };
         another.set(bytes);
         another
     }
 
     /// Counts `piece` on the same account until its last reference is dropped.
-    pub(crate) fn counted(&self, piece: Bytes) -> Bytes {
-        let charge = self.another(piece.len() + PIECE_OVERHEAD_BYTES);
-        holding(piece, charge)
+    pub fn counted(&self, piece: Bytes) -> Bytes {
+        Bytes::from_owner(Counted { _charge: self.another(piece.len() + PIECE_OVERHEAD_BYTES), piece })
+    }
+
+    /// Whether the backlog of all connections has reached `1 / fraction` of its limit.
+    pub fn is_backlog_above(&self, fraction: usize) -> bool {
+        let backlog = self.account.as_ref().map(|account| &account.scheduler.backlog);
+        backlog.is_some_and(|backlog| backlog.bytes() > backlog.bytes_max / fraction)
+    }
+
+    /// Whether its connection holds half of the limit, so that it should refuse what it still can.
+    pub fn is_excessive(&self) -> bool {
+        let is_excessive = |account: &Arc<Account>| {
+            account.bytes.load(Ordering::Relaxed) > account.scheduler.backlog.bytes_max / 2
+        };
+        self.account.as_ref().is_some_and(is_excessive)
+    }
+
+    /// Closes its connection.
+    pub fn close(&self) {
+        if let Some(account) = &self.account {
+            account.close();
+        }
     }
 
     /// Whether the connection is about to be closed. Its memory is no longer limited then, so it must not take more.
-    pub(crate) fn is_closed(&self) -> bool {
+    pub fn is_closed(&self) -> bool {
         self.account.as_ref().is_some_and(|account| account.is_closed())
     }
 }
@@ -186,56 +221,52 @@ impl Drop for Charge {
     }
 }
 
-/// Keeps `guard` until the last reference to `bytes` is dropped. A connection takes a response long before the client has
-/// received it, and then holds it outside of this crate.
-pub(crate) fn holding(bytes: Bytes, guard: impl Send + 'static) -> Bytes {
-    struct Held<G> {
-        bytes: Bytes,
-        _guard: G,
-    }
+/// A connection takes a piece long before the client has received it, so the piece carries its charge.
+struct Counted {
+    piece: Bytes,
+    _charge: Charge,
+}
 
-    impl<G> AsRef<[u8]> for Held<G> {
-        fn as_ref(&self) -> &[u8] {
-            &self.bytes
-        }
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.piece
     }
-
-    Bytes::from_owner(Held { bytes, _guard: guard })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn backlog(steps_max: usize) -> Arc<Backlog> {
-        Backlog::new(steps_max * STEP_BYTES, telemetry::Registry::new().counter("closed", "", &[]))
+    fn scheduler(steps_max: usize) -> Arc<Scheduler> {
+        let config = crate::Config { backlog_bytes: steps_max * STEP_BYTES, ..crate::Config::default() };
+        Scheduler::new(config, &telemetry::Registry::new())
     }
 
     #[test]
     fn the_largest_is_closed_whoever_exceeds_the_limit() {
-        let backlog = backlog(10);
-        let mut charges = [3, 5, 2].map(|steps| backlog.open().charge().another(steps * STEP_BYTES));
+        let scheduler = scheduler(10);
+        let mut charges = [3, 5, 2].map(|steps| scheduler.open(None).charge().another(steps * STEP_BYTES));
         assert_eq!(charges.each_ref().map(Charge::is_closed), [false; 3]);
         charges[2].set(3 * STEP_BYTES);
         let late = charges[1].another(5 * STEP_BYTES);
         assert_eq!(charges.each_ref().map(Charge::is_closed), [false, true, false]);
         drop((charges, late));
-        let ledger = backlog.ledger.lock();
+        let ledger = scheduler.backlog.ledger.lock();
         assert_eq!((ledger.steps, ledger.accounts.len()), (0, 0));
     }
 
     #[test]
     fn a_piece_counts_until_its_last_part_is_gone() {
-        let backlog = backlog(10);
-        let part = backlog.open().charge().counted(vec![0; 2 * STEP_BYTES].into()).slice(..1);
-        assert_eq!(backlog.ledger.lock().steps, 2);
+        let scheduler = scheduler(10);
+        let part = scheduler.open(None).charge().counted(vec![0; 2 * STEP_BYTES].into()).slice(..1);
+        assert_eq!(scheduler.backlog.ledger.lock().steps, 2);
         drop(part);
-        assert_eq!(backlog.ledger.lock().steps, 0);
+        assert_eq!(scheduler.backlog.ledger.lock().steps, 0);
     }
 
     #[test]
     fn one_response_above_the_limit_gets_through_but_not_many() {
-        let first = backlog(10).open().charge().another(100 * STEP_BYTES);
+        let first = scheduler(10).open(None).charge().another(100 * STEP_BYTES);
         assert!(!first.is_closed());
         let _more = [first.another(100 * STEP_BYTES), first.another(100 * STEP_BYTES)];
         assert!(first.is_closed());

@@ -1,0 +1,245 @@
+//! The rule of every queue: who gets a part of a capacity, and who is next. There is no clock, lock or task here.
+//!
+//! Waiters are served in turn by client, within a client in turn by connection, and within a connection in their order.
+//! A client or connection that holds something gets more only while it leaves enough free for others (dynamic
+//! thresholds, as in the shared buffer of a switch). Otherwise its turn is skipped. If the next waiter lacks only free
+//! capacity, nobody overtakes it, so that large requests do not starve.
+//!
+//! The memory that requests hold while they wait is shared by the same rule. That limits the length of the queue.
+//!
+//! INVARIANT: the holders together have at most the capacity, unless there is only one.
+//! INVARIANT: if somebody waits, somebody holds.
+
+use std::collections::{BTreeMap, HashMap};
+
+use rustc_hash::FxHashMap;
+
+use crate::client::{Client, Flow};
+
+/// A client may hold this many times what stays free. Alone, it gets three quarters.
+const CLIENT_FACTOR: usize = 3;
+/// The same for a connection. Alone, it gets half.
+const CONNECTION_FACTOR: usize = 1;
+
+/// Holders and waiters of one capacity. `W` identifies a waiter to the caller.
+pub(crate) struct FairQueue<W> {
+    capacity: usize,
+    queued_max: usize,
+    total: Load,
+    clients: HashMap<Client, ClientQueue<W>>,
+    /// The clients with waiters, by the number of their next turn.
+    turns: BTreeMap<u64, Client>,
+    /// Numbers waiters and turns.
+    counter: u64,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Load {
+    /// The part of the capacity that is held.
+    used: usize,
+    /// The memory of the waiters, in bytes.
+    queued: usize,
+}
+
+struct ClientQueue<W> {
+    load: Load,
+    turn: u64,
+    connections: FxHashMap<u64, ConnectionQueue<W>>,
+    /// The connections with waiters, by the number of their next turn.
+    turns: BTreeMap<u64, u64>,
+}
+
+struct ConnectionQueue<W> {
+    load: Load,
+    turn: u64,
+    waiters: BTreeMap<u64, Waiter<W>>,
+}
+
+struct Waiter<W> {
+    amount: usize,
+    queued: usize,
+    handle: W,
+}
+
+/// What keeps a request from getting its amount.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Limit {
+    Connection,
+    Client,
+    Capacity,
+}
+
+/// Which limit `amount` more would exceed, if all together, its client and its connection hold `held`.
+fn exceeded(capacity: usize, held: [usize; 3], amount: usize) -> Option<Limit> {
+    let [total, client, connection] = held;
+    let free = capacity.saturating_sub(total.saturating_add(amount));
+    let is_over = |held: usize, factor| held > 0 && held.saturating_add(amount) > free.saturating_mul(factor);
+    if is_over(connection, CONNECTION_FACTOR) {
+        Some(Limit::Connection)
+    } else if is_over(client, CLIENT_FACTOR) {
+        Some(Limit::Client)
+    } else {
+        (total > 0 && total.saturating_add(amount) > capacity).then_some(Limit::Capacity)
+    }
+}
+
+impl<W> FairQueue<W> {
+    pub(crate) fn new(capacity: usize, queued_max: usize) -> Self {
+        let (clients, turns) = (HashMap::new(), BTreeMap::new());
+        Self { capacity, queued_max, total: Load::default(), clients, turns, counter: 0 }
+    }
+
+    pub(crate) fn capacity(&self) -> usize {
+        self.capacity
+    }
+
+    pub(crate) fn used(&self) -> usize {
+        self.total.used
+    }
+
+    /// The client that holds most.
+    pub(crate) fn heaviest(&self) -> Option<&Client> {
+        self.clients.iter().max_by_key(|(_, client)| client.load).map(|(name, _)| name)
+    }
+
+    /// Gives `amount` to the flow, if that needs no waiting and overtakes nobody.
+    pub(crate) fn try_take(&mut self, flow: &Flow, amount: usize) -> bool {
+        let is_overtaking = !self.turns.is_empty() && self.is_overtaking(flow);
+        let capacity = self.capacity;
+        self.update(flow, |loads, _| {
+            let fits = !is_overtaking
+                && exceeded(capacity, loads.each_ref().map(|load| load.used), amount).is_none();
+            if fits {
+                for load in loads {
+                    load.used += amount;
+                }
+            }
+            fits
+        })
+    }
+
+    /// Adds a waiter that holds `queued` bytes meanwhile, and returns its number. `None` if the queue is full for it.
+    pub(crate) fn push(&mut self, flow: &Flow, amount: usize, queued: usize, handle: W) -> Option<u64> {
+        self.counter += 1;
+        let (number, queued_max) = (self.counter, self.queued_max);
+        self.update(flow, |loads, waiters| {
+            if exceeded(queued_max, loads.each_ref().map(|load| load.queued), queued).is_some() {
+                return None;
+            }
+            for load in loads {
+                load.queued += queued;
+            }
+            waiters.insert(number, Waiter { amount, queued, handle });
+            Some(number)
+        })
+    }
+
+    /// Removes a waiter. Returns false if it has been served already.
+    pub(crate) fn cancel(&mut self, flow: &Flow, number: u64) -> bool {
+        self.update(flow, |loads, waiters| {
+            let waiter = waiters.remove(&number);
+            waiter.map(|waiter| loads.into_iter().for_each(|load| load.queued -= waiter.queued)).is_some()
+        })
+    }
+
+    /// Takes back what the flow was given, or a part of it.
+    pub(crate) fn release(&mut self, flow: &Flow, amount: usize) {
+        self.update(flow, |loads, _| loads.into_iter().for_each(|load| load.used -= amount));
+    }
+
+    /// Serves the next waiter, if it can be served. Must be called after each change, until it returns `None`.
+    pub(crate) fn pop(&mut self) -> Option<(u64, W)> {
+        let (flow, None) = self.next()? else { return None };
+        // Both lose their turn here, and get a new one at the end if they have more waiters.
+        let client = self.clients.get_mut(&flow.client)?;
+        self.turns.remove(&std::mem::take(&mut client.turn));
+        client.turns.remove(&std::mem::take(&mut client.connections.get_mut(&flow.connection)?.turn));
+        self.update(&flow, |loads, waiters| {
+            let (number, waiter) = waiters.pop_first()?;
+            for load in loads {
+                load.used += waiter.amount;
+                load.queued -= waiter.queued;
+            }
+            Some((number, waiter.handle))
+        })
+    }
+
+    /// The first flow that its shares allow to be served, and whether it still lacks free capacity.
+    fn next(&self) -> Option<(Flow, Option<Limit>)> {
+        self.turns.values().find_map(|name| {
+            let (connection, limit) = self.next_of(self.clients.get(name)?)?;
+            (limit != Some(Limit::Client)).then(|| (Flow { client: name.clone(), connection }, limit))
+        })
+    }
+
+    /// The first connection of a client that its own share allows to be served, and what else keeps it waiting.
+    fn next_of(&self, client: &ClientQueue<W>) -> Option<(u64, Option<Limit>)> {
+        client.turns.values().find_map(|number| {
+            let connection = client.connections.get(number)?;
+            let held = [self.total.used, client.load.used, connection.load.used];
+            let limit = exceeded(self.capacity, held, connection.waiters.first_key_value()?.1.amount);
+            (limit != Some(Limit::Connection)).then_some((*number, limit))
+        })
+    }
+
+    /// Whether somebody waits for what a new request of this flow would take.
+    fn is_overtaking(&self, flow: &Flow) -> bool {
+        let own = self.clients.get(&flow.client).is_some_and(|client| {
+            client.connections.get(&flow.connection).is_some_and(|connection| connection.turn != 0)
+                || self.next_of(client).is_some()
+        });
+        own || self.next().is_some()
+    }
+
+    /// Changes the loads and the waiters of a flow. Then gives a turn to who waits, and forgets who has nothing.
+    fn update<T>(
+        &mut self,
+        flow: &Flow,
+        change: impl FnOnce([&mut Load; 3], &mut BTreeMap<u64, Waiter<W>>) -> T,
+    ) -> T {
+        let client = self.clients.entry(flow.client.clone()).or_insert_with(|| ClientQueue {
+            load: Load::default(),
+            turn: 0,
+            connections: FxHashMap::default(),
+            turns: BTreeMap::new(),
+        });
+        let connection = client.connections.entry(flow.connection).or_insert_with(|| ConnectionQueue {
+            load: Load::default(),
+            turn: 0,
+            waiters: BTreeMap::new(),
+        });
+        let result =
+            change([&mut self.total, &mut client.load, &mut connection.load], &mut connection.waiters);
+        self.counter += 1;
+        let is_waiting = !connection.waiters.is_empty();
+        set_turn(
+            &mut client.turns,
+            &mut connection.turn,
+            is_waiting.then_some((self.counter, &flow.connection)),
+        );
+        if !is_waiting && connection.load.used == 0 {
+            client.connections.remove(&flow.connection);
+        }
+        let is_waiting = !client.turns.is_empty();
+        set_turn(&mut self.turns, &mut client.turn, is_waiting.then_some((self.counter, &flow.client)));
+        if client.connections.is_empty() {
+            self.clients.remove(&flow.client);
+        }
+        result
+    }
+}
+
+/// Gives the `wanted` turn to somebody who has none (0), or removes a turn that is not wanted any more.
+fn set_turn<K: Clone>(turns: &mut BTreeMap<u64, K>, turn: &mut u64, wanted: Option<(u64, &K)>) {
+    match wanted {
+        Some((number, key)) if *turn == 0 => {
+            *turn = number;
+            turns.insert(number, key.clone());
+        }
+        None if *turn != 0 => drop(turns.remove(&std::mem::take(turn))),
+        Some(_) | None => {}
+    }
+}
+
+#[cfg(test)]
+mod tests;

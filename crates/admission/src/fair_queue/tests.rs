@@ -1,0 +1,111 @@
+//! Shares, turns and the length of a queue.
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use super::*;
+
+fn flow(client: u8, connection: u64) -> Flow {
+    Flow { client: Client::Address([10, 0, 0, client].into()), connection }
+}
+
+fn take_all<W>(queue: &mut FairQueue<W>, flow: &Flow) -> usize {
+    (0..1000).take_while(|_| queue.try_take(flow, 1)).count()
+}
+
+#[test]
+fn a_connection_and_a_client_leave_a_part_for_the_next() {
+    let mut queue = FairQueue::<()>::new(256, 0);
+    assert_eq!(take_all(&mut queue, &flow(1, 0)), 128);
+    assert_eq!((1..100).map(|connection| take_all(&mut queue, &flow(1, connection))).sum::<usize>(), 64);
+    assert_eq!((0..100).map(|connection| take_all(&mut queue, &flow(2, connection))).sum::<usize>(), 48);
+    assert!(queue.try_take(&flow(3, 0), 16));
+    assert_eq!(queue.heaviest(), Some(&flow(1, 0).client));
+}
+
+#[test]
+fn waiters_are_served_in_turn_by_client_and_connection() {
+    let mut queue = FairQueue::new(1, 1000);
+    let mut holder = flow(9, 9);
+    assert!(queue.try_take(&holder, 1));
+    let arrivals = [(1, 1), (1, 1), (1, 1), (1, 2), (2, 3), (2, 3), (3, 4)];
+    for (position, (client, connection)) in arrivals.into_iter().enumerate() {
+        let flow = flow(client, connection);
+        queue.push(&flow, 1, 1, (position, flow.clone())).expect("the queue is short");
+    }
+    let order = arrivals.map(|_| {
+        assert!(queue.pop().is_none());
+        queue.release(&holder, 1);
+        let (_, (position, next)) = queue.pop().expect("the capacity is free");
+        holder = next;
+        position
+    });
+    assert_eq!(order, [0, 4, 6, 3, 5, 1, 2]);
+}
+
+#[test]
+fn a_request_above_the_capacity_is_served_alone_and_not_overtaken() {
+    let mut queue = FairQueue::new(100, 1000);
+    assert!(queue.try_take(&flow(1, 1), 10));
+    queue.push(&flow(2, 2), 500, 1, "large").expect("the queue is short");
+    assert!(queue.pop().is_none() && !queue.try_take(&flow(3, 3), 1));
+    queue.release(&flow(1, 1), 10);
+    assert_eq!(queue.pop().map(|(_, name)| name), Some("large"));
+}
+
+#[test]
+fn waiters_beyond_their_share_delay_nobody_else() {
+    let mut queue = FairQueue::new(100, 1000);
+    assert!(queue.try_take(&flow(1, 1), 50));
+    queue.push(&flow(1, 1), 25, 1, ()).expect("the queue is short");
+    assert!(queue.pop().is_none() && queue.try_take(&flow(1, 2), 25));
+    queue.push(&flow(1, 3), 25, 1, ()).expect("the queue is short");
+    assert!(queue.pop().is_none() && queue.try_take(&flow(2, 4), 25));
+}
+
+#[test]
+fn a_full_queue_refuses_only_who_has_filled_it() {
+    let mut queue = FairQueue::new(1, 100);
+    assert!(queue.try_take(&flow(1, 1), 1));
+    assert_eq!((0..200).filter_map(|_| queue.push(&flow(1, 1), 1, 1, ())).count(), 50);
+    assert!(queue.push(&flow(1, 2), 1, 1, ()).is_some() && queue.push(&flow(2, 3), 1, 1, ()).is_some());
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Default::default() })]
+
+    #[test]
+    fn every_waiter_is_served_within_the_capacity_and_nothing_is_left(
+        steps in prop::collection::vec((0..4_u8, 0..3_u8, 0..3_u64, 1..120_usize), 0..200),
+    ) {
+        let mut queue = FairQueue::new(100, usize::MAX);
+        let (mut holders, mut waiters) = (Vec::<(Flow, usize)>::new(), Vec::<(u64, Flow)>::new());
+        // Each of the last steps ends a holder.
+        let drain = std::iter::repeat_n((0, 0, 0, 0), steps.len());
+        for (action, client, connection, amount) in steps.into_iter().chain(drain) {
+            let flow = flow(client, connection);
+            match action {
+                0 if !holders.is_empty() => {
+                    let (flow, amount) = holders.remove(amount % holders.len());
+                    queue.release(&flow, amount);
+                }
+                1 if !waiters.is_empty() => {
+                    let (number, flow) = waiters.remove(amount % waiters.len());
+                    prop_assert!(queue.cancel(&flow, number));
+                }
+                0 | 1 => {}
+                _ if queue.try_take(&flow, amount) => holders.push((flow, amount)),
+                _ => waiters.extend(queue.push(&flow, amount, 1, (flow.clone(), amount)).map(|number| (number, flow))),
+            }
+            while let Some((number, holder)) = queue.pop() {
+                waiters.retain(|(waiter, _)| *waiter != number);
+                holders.push(holder);
+            }
+            prop_assert_eq!(queue.used(), holders.iter().map(|(_, amount)| amount).sum::<usize>());
+            prop_assert!(queue.used() <= 100 || holders.len() == 1);
+            prop_assert!(waiters.is_empty() || !holders.is_empty());
+        }
+        prop_assert!(waiters.is_empty() && queue.clients.is_empty() && queue.turns.is_empty());
+        prop_assert_eq!((queue.total.used, queue.total.queued), (0, 0));
+    }
+}

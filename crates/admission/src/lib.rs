@@ -1,0 +1,29 @@
+//! Admission control: decides when a request gets memory, a thread, or a place on its way through Raft.
+//!
+//! A member has one [`Scheduler`]. It has a [`Queue`] for each resource and size of request, so that a request waits only
+//! for others of its own size. All queues follow one rule, which `fair_queue` states. The gateway runs each call inside a
+//! [`Request`], through which it and the member ask for [`Permit`]s. Memory that exists already cannot wait: it is a
+//! [`Charge`] on the [`Account`] of its connection.
+//!
+//! Waiting cannot deadlock. A request takes its permits in the order upload, response, and then thread or write. It asks
+//! for all that it needs of a resource at once, and returns a permit before it asks for a larger one. So a holder waits
+//! only for later resources. The last ones come back by themselves: a read ends, and a write gets an outcome or times
+//! out. A holder that waits for its client is ended after [`Config::stall_timeout`] if others wait. And a queue in which
+//! nothing is held admits any request.
+//!
+//! INVARIANT: a request is refused only if its part of a queue is full, and then it has not been executed.
+
+mod backlog;
+mod client;
+mod fair_queue;
+mod pool;
+mod request;
+mod scheduler;
+mod usage;
+
+pub use backlog::{Account, Charge};
+pub use client::Client;
+pub use pool::{Permit, QueueFull};
+pub use request::Request;
+pub use scheduler::{Config, Queue, Scheduler};
+pub use usage::{Heaviest, Prefix, Usage};

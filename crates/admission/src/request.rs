@@ -1,0 +1,206 @@
+//! One call, as the scheduler sees it: its client, the memory reserved for its response, and what it has cost.
+//!
+//! It is a task-local value, so that it reaches the member through every protocol and through locks and elections.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::backlog::{Account, Charge};
+use crate::client::{Client, Flow};
+use crate::pool::{Permit, QueueFull};
+use crate::scheduler::{Queue, Scheduler};
+use crate::usage::{Prefix, Usage};
+
+/// The memory of a waiting request besides its message.
+const WAITER_BYTES: usize = 2 << 10;
+/// A stream records its usage whenever it has sent this much.
+const RECORD_BYTES: u64 = 64 << 10;
+
+tokio::task_local! {
+    static CURRENT: Arc<Request>;
+}
+
+/// A call in progress. Its usage is recorded when it is dropped.
+pub struct Request {
+    account: Arc<Account>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    user: Option<Client>,
+    prefix: Option<Prefix>,
+    response: Option<Permit>,
+    is_blocking: bool,
+    /// What is not recorded yet.
+    usage: Usage,
+}
+
+impl Request {
+    /// Begins a call on a connection.
+    pub fn new(account: Arc<Account>) -> Arc<Self> {
+        let state = State { usage: Usage { requests: 1, ..Usage::default() }, ..State::default() };
+        Arc::new(Self { account, state: Mutex::new(state) })
+    }
+
+    /// Runs `future` as a part of this call.
+    pub fn scope<F: Future>(self: Arc<Self>, future: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(self, future)
+    }
+
+    /// The call that is running; `None` for a member's own work, which never waits.
+    pub fn current() -> Option<Arc<Self>> {
+        CURRENT.try_with(Arc::clone).ok()
+    }
+
+    /// The scheduler of its member.
+    pub fn scheduler(&self) -> &Scheduler {
+        &self.account.scheduler
+    }
+
+    /// An empty charge on the account of its connection.
+    pub fn charge(&self) -> Charge {
+        self.account.charge()
+    }
+
+    /// Sets the user, whose credentials must have been verified.
+    pub fn set_user(&self, user: Client) {
+        self.state.lock().user = Some(user);
+    }
+
+    /// Sets the prefix that its usage counts for, unless it has one.
+    pub fn set_prefix(&self, prefix: Prefix) {
+        self.state.lock().prefix.get_or_insert(prefix);
+    }
+
+    /// Marks a call that waits for other clients, such as a lock. It reserves no memory, which it could keep for ever.
+    pub fn set_blocking(&self) {
+        self.state.lock().is_blocking = true;
+    }
+
+    /// Counts bytes of its body.
+    pub fn count_received(&self, bytes: usize) {
+        self.state.lock().usage.received_bytes += bytes as u64;
+    }
+
+    /// Counts bytes of its responses.
+    pub fn count_sent(&self, bytes: usize) {
+        let mut state = self.state.lock();
+        state.usage.sent_bytes += bytes as u64;
+        if state.usage.sent_bytes >= RECORD_BYTES {
+            state.record(&self.account);
+        }
+    }
+
+    /// Waits for `amount` of a queue's capacity.
+    pub async fn acquire(&self, queue: Queue, amount: usize) -> Result<Permit, QueueFull> {
+        // The message, and its decoded or encoded form.
+        self.acquire_holding(queue, amount, |received| 2 * received).await
+    }
+
+    /// Like [`Self::acquire`]. `held` gives the memory that the request holds while it waits, from the bytes received.
+    pub async fn acquire_holding(
+        &self,
+        queue: Queue,
+        amount: usize,
+        held: impl FnOnce(usize) -> usize,
+    ) -> Result<Permit, QueueFull> {
+        let pool = self.scheduler().pool(queue);
+        if let Some(permit) = pool.try_acquire(self.flow(), amount) {
+            return Ok(permit);
+        }
+        let queued = WAITER_BYTES + held(self.state.lock().usage.received_bytes as usize);
+        let _waiting = Waiting { request: self, since: Instant::now() };
+        // Boxed, so that requests which do not wait need no memory for it.
+        Box::pin(pool.acquire(self.flow(), amount, queued)).await
+    }
+
+    /// Runs `work` on a thread as soon as `queue` has one; `None` if it panicked, or the runtime is ending.
+    pub async fn run_blocking<T: Send + 'static>(
+        self: Arc<Self>,
+        queue: Queue,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<Option<T>, QueueFull> {
+        let thread = self.acquire(queue, 1).await?;
+        // The thread and the reserved memory belong to the work, which goes on if the caller leaves.
+        let running = tokio::task::spawn_blocking(move || {
+            let began = Instant::now();
+            let result = work();
+            self.state.lock().usage.read_time += began.elapsed();
+            drop(thread);
+            result
+        });
+        Ok(running.await.ok())
+    }
+
+    /// Waits for memory for a response of up to `bytes`, in place of what was reserved.
+    pub async fn reserve(&self, bytes: usize) -> Result<(), QueueFull> {
+        self.reserve_in(Queue::for_response(bytes), bytes).await
+    }
+
+    /// Like [`Self::reserve`], in another queue than that for its size.
+    pub async fn reserve_in(&self, queue: Option<Queue>, bytes: usize) -> Result<(), QueueFull> {
+        drop(self.take_reservation());
+        if let Some(queue) = queue.filter(|_| !self.state.lock().is_blocking) {
+            let permit = self.acquire(queue, bytes).await?;
+            self.state.lock().response = Some(permit);
+        }
+        Ok(())
+    }
+
+    /// Reserves memory for a response that has been built, unless there is a reservation. False if it would have to wait.
+    pub fn try_reserve(&self, bytes: usize) -> bool {
+        let Some(queue) = Queue::for_response(bytes) else { return true };
+        let flow = self.flow();
+        let mut state = self.state.lock();
+        if state.response.is_none() && !state.is_blocking {
+            state.response = self.scheduler().pool(queue).try_acquire(flow, bytes);
+        }
+        state.response.is_some() || state.is_blocking
+    }
+
+    /// The memory that is reserved for the response, for whoever sends it.
+    pub fn take_reservation(&self) -> Option<Permit> {
+        self.state.lock().response.take()
+    }
+
+    fn flow(&self) -> Flow {
+        let client = self.state.lock().user.as_ref().unwrap_or(&self.account.address).clone();
+        Flow { client, connection: self.account.number }
+    }
+}
+
+impl State {
+    fn record(&mut self, account: &Account) {
+        let client = self.user.as_ref().unwrap_or(&account.address);
+        account.scheduler.usage.record(client, self.prefix.as_ref(), std::mem::take(&mut self.usage));
+    }
+}
+
+impl std::fmt::Debug for Request {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Request").field("account", &self.account).finish_non_exhaustive()
+    }
+}
+
+impl Drop for Request {
+    fn drop(&mut self) {
+        self.state.get_mut().record(&self.account);
+    }
+}
+
+/// Counts a wait, also if it ends at a deadline.
+struct Waiting<'a> {
+    request: &'a Request,
+    since: Instant,
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        let waited: Duration = self.since.elapsed();
+        self.request.state.lock().usage.wait_time += waited;
+    }
+}

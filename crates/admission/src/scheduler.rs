@@ -1,0 +1,213 @@
+//! The queues of a member, their capacities, and their metrics.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use telemetry::{Buckets, Registry};
+
+use crate::backlog::{Account, Backlog};
+use crate::client::Client;
+use crate::fair_queue::FairQueue;
+use crate::pool::Pool;
+use crate::usage::{Heaviest, UsageTable};
+
+/// The memory that the waiters of one queue may hold.
+const QUEUED_BYTES_MAX: usize = 256 << 20;
+/// Larger writes are large.
+const SMALL_WRITE_BYTES_MAX: usize = 32 << 10;
+/// Raft's log has one order, so a write waits for all that were admitted before it. These are the bytes on their way.
+const SMALL_WRITES_BYTES: usize = 4 << 20;
+const LARGE_WRITES_BYTES: usize = 8 << 20;
+/// With fewer threads, a connection, its client and another client could not each have one more than the one before.
+const THREADS_MIN: usize = 4;
+/// Each snapshot keeps its files from being deleted.
+const SNAPSHOTS_MAX: usize = 4;
+
+/// What a request can wait for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Queue {
+    /// Bytes of large request bodies, until they are answered.
+    Uploads,
+    /// Bytes of responses, until the client has them. See [`Queue::for_response`].
+    SmallResponses,
+    /// Like [`Queue::SmallResponses`]. Any single key fits, and a page of Kubernetes.
+    MediumResponses,
+    /// Like [`Queue::SmallResponses`]. Also the current parts of range streams.
+    LargeResponses,
+    /// Like [`Queue::SmallResponses`], up to the maximum size.
+    HugeResponses,
+    /// Threads for work of some milliseconds.
+    Reads,
+    /// Threads for longer work.
+    Scans,
+    /// Bytes of writes, until they have an outcome. See [`Queue::for_write`].
+    SmallWrites,
+    /// Like [`Queue::SmallWrites`].
+    LargeWrites,
+    /// Snapshots that are being sent.
+    Snapshots,
+}
+
+impl Queue {
+    /// Smaller responses never wait. They are backlog.
+    pub const UNQUEUED_RESPONSE_BYTES_MAX: usize = 4 << 10;
+    /// The largest of [`Queue::SmallResponses`].
+    pub const SMALL_RESPONSE_BYTES_MAX: usize = 128 << 10;
+    /// The largest of [`Queue::MediumResponses`].
+    pub const MEDIUM_RESPONSE_BYTES_MAX: usize = 2 << 20;
+    const LARGE_RESPONSE_BYTES_MAX: usize = 32 << 20;
+
+    /// In the order of their numbers, with the value of the label `queue`.
+    const ALL: [(Self, &str); 10] = [
+        (Self::Uploads, "uploads"),
+        (Self::SmallResponses, "small-responses"),
+        (Self::MediumResponses, "medium-responses"),
+        (Self::LargeResponses, "large-responses"),
+        (Self::HugeResponses, "huge-responses"),
+        (Self::Reads, "reads"),
+        (Self::Scans, "scans"),
+        (Self::SmallWrites, "small-writes"),
+        (Self::LargeWrites, "large-writes"),
+        (Self::Snapshots, "snapshots"),
+    ];
+
+    /// The queue for a response of this size, if it needs one.
+    pub fn for_response(bytes: usize) -> Option<Self> {
+        let classes = [
+            (Self::LARGE_RESPONSE_BYTES_MAX, Self::HugeResponses),
+            (Self::MEDIUM_RESPONSE_BYTES_MAX, Self::LargeResponses),
+            (Self::SMALL_RESPONSE_BYTES_MAX, Self::MediumResponses),
+            (Self::UNQUEUED_RESPONSE_BYTES_MAX, Self::SmallResponses),
+        ];
+        classes.into_iter().find(|(above, _)| bytes > *above).map(|(_, queue)| queue)
+    }
+
+    /// The queue for a write of this size.
+    pub fn for_write(bytes: usize) -> Self {
+        if bytes <= SMALL_WRITE_BYTES_MAX { Self::SmallWrites } else { Self::LargeWrites }
+    }
+
+    /// The queue for a thread that handles this many bytes.
+    pub fn for_work(bytes: usize) -> Self {
+        if bytes <= Self::MEDIUM_RESPONSE_BYTES_MAX { Self::Reads } else { Self::Scans }
+    }
+}
+
+/// The limits of a scheduler.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Config {
+    /// The capacity of [`Queue::Uploads`].
+    pub upload_bytes: usize,
+    /// The memory that its waiters may hold. One connection gets at most half.
+    pub upload_queued_bytes: usize,
+    /// The capacity of [`Queue::HugeResponses`]. Each smaller size has half of the one above.
+    pub response_bytes: usize,
+    /// The limit for memory that cannot wait.
+    pub backlog_bytes: usize,
+    /// How long a client may receive nothing while others wait for what it holds.
+    pub stall_timeout: Duration,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            upload_bytes: 64 << 20,
+            upload_queued_bytes: QUEUED_BYTES_MAX,
+            response_bytes: 256 << 20,
+            backlog_bytes: 256 << 20,
+            stall_timeout: Duration::from_secs(30),
+        }
+    }
+}
+
+/// All queues of a member; see the crate's documentation.
+pub struct Scheduler {
+    pools: [Arc<Pool>; Queue::ALL.len()],
+    pub(crate) backlog: Backlog,
+    pub(crate) usage: UsageTable,
+    registry: Registry,
+}
+
+impl Scheduler {
+    /// Creates a scheduler with its metrics in `registry`.
+    pub fn new(config: Config, registry: &Registry) -> Arc<Self> {
+        let threads = std::thread::available_parallelism().map_or(0, usize::from).max(THREADS_MIN);
+        let refusals = |limit| {
+            let help =
+                "Requests rejected and connections closed because of a limit of the gateway, by limit.";
+            registry.counter("kvorum_gateway_limits_total", help, &[("limit", limit)])
+        };
+        let pools = Queue::ALL.map(|(queue, name)| {
+            let (capacity, limit) = match queue {
+                Queue::Uploads => (config.upload_bytes, "arriving-bytes"),
+                Queue::SmallResponses => (config.response_bytes / 8, "leaving-bytes"),
+                Queue::MediumResponses => (config.response_bytes / 4, "leaving-bytes"),
+                Queue::LargeResponses => (config.response_bytes / 2, "leaving-bytes"),
+                Queue::HugeResponses => (config.response_bytes, "leaving-bytes"),
+                Queue::Reads | Queue::Scans => (threads, "calls"),
+                Queue::SmallWrites => (SMALL_WRITES_BYTES, "calls"),
+                Queue::LargeWrites => (LARGE_WRITES_BYTES, "calls"),
+                Queue::Snapshots => (SNAPSHOTS_MAX, "calls"),
+            };
+            let queued_max =
+                if queue == Queue::Uploads { config.upload_queued_bytes } else { QUEUED_BYTES_MAX };
+            let help = "How long requests have waited in a queue, without those that did not have to wait.";
+            let buckets = Buckets::exponential(0.001, 4.0, 9);
+            let waits = registry.histogram("kvorum_queue_wait_seconds", help, &[("queue", name)], buckets);
+            Pool::new(
+                name,
+                FairQueue::new(capacity, queued_max),
+                config.stall_timeout,
+                waits,
+                refusals(limit),
+            )
+        });
+        let backlog = Backlog::new(config.backlog_bytes, refusals("backlog-bytes"));
+        Arc::new(Self { pools, backlog, usage: UsageTable::new(), registry: registry.clone() })
+    }
+
+    /// The account of a new connection from `address`; `None` is a Unix socket.
+    pub fn open(self: &Arc<Self>, address: Option<IpAddr>) -> Arc<Account> {
+        Account::new(Arc::clone(self), address.map_or(Client::Local, Client::Address))
+    }
+
+    /// The clients and key prefixes that have caused most work lately, at most `rows_max` of each.
+    pub fn heaviest(&self, rows_max: usize) -> Heaviest {
+        self.usage.heaviest(rows_max)
+    }
+
+    /// Sets the gauges. They are only kept current for a scrape.
+    pub fn update_metrics(&self) {
+        let set = |name, help, queue, value| self.registry.gauge(name, help, &[("queue", queue)]).set(value);
+        let fill = |queue, used: usize, capacity: usize| {
+            set("kvorum_queue_used", "What requests hold of a queue's capacity.", queue, used as f64);
+            let help = "The capacity of a queue: bytes, or for reads, scans and snapshots their number.";
+            set("kvorum_queue_capacity", help, queue, capacity as f64);
+        };
+        for ((_, name), pool) in Queue::ALL.iter().zip(&self.pools) {
+            let sample = pool.sample();
+            fill(name, sample.used, sample.capacity);
+            set("kvorum_queue_length", "Requests that wait in a queue.", name, sample.length as f64);
+            let help = "How long the oldest request in a queue has waited.";
+            set("kvorum_queue_oldest_seconds", help, name, sample.oldest.as_secs_f64());
+        }
+        fill("backlog", self.backlog.bytes(), self.backlog.bytes_max());
+    }
+
+    pub(crate) fn pool(&self, queue: Queue) -> &Arc<Pool> {
+        &self.pools[queue as usize]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_queue_stands_at_its_number() {
+        assert!(Queue::ALL.iter().enumerate().all(|(number, (queue, _))| *queue as usize == number));
+    }
+}

@@ -1,0 +1,182 @@
+//! What requests ask of the scheduler: memory before a response is built, a thread for a large read, a place for a write.
+//!
+//! Work outside of an [`admission::Request`] is the member's own, and does not wait.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use admission::{Client, Permit, Prefix, Queue, QueueFull, Request};
+use api::Fault;
+use command::Command;
+use mvcc::ReadError;
+use types::{Author, MemberId, Txn, TxnOp};
+
+use crate::member::Member;
+use crate::node::Node;
+use crate::service::read_cost::{ReadCost, Rows};
+use crate::state::replicated::ReplicatedState;
+
+/// Reads of at most this many keys and bytes run on the caller's thread. Larger ones would delay its other connections.
+const INLINE_KEYS_MAX: u64 = 512;
+pub(crate) const INLINE_BYTES_MAX: usize = 256 << 10;
+/// Reads of more keys are scans.
+const READ_KEYS_MAX: u64 = 4096;
+/// A read that has outgrown its memory starts again with this many times as much. So it wastes less than it costs.
+const GROWTH: usize = 4;
+/// A write counts for at least this many bytes, which limits their number.
+const WRITE_BYTES_MIN: usize = 1 << 10;
+/// While there are fewer writes, and the backlog is below this fraction of its limit, it has room for one pair of each.
+const UNRESERVED_WRITES_MAX: usize = 100;
+const UNRESERVED_BACKLOG_FRACTION: usize = 8;
+
+/// A read whose last argument limits its response, in bytes.
+pub(crate) type Read<Q, T> = fn(&ReplicatedState, &Q, usize) -> Result<T, ReadError>;
+
+pub(crate) fn too_many(_: QueueFull) -> Fault {
+    Fault::TooManyRequests
+}
+
+/// Tells the scheduler whose request this is, and about which key.
+pub(crate) fn label(author: &Author, key: Option<&[u8]>) {
+    let Some(request) = Request::current() else { return };
+    if let Author::User(identity) = author {
+        request.set_user(Client::User(identity.user.as_str().into()));
+    }
+    if let Some(key) = key {
+        request.set_prefix(Prefix::of(key));
+    }
+}
+
+/// The first key that a command is about.
+pub(crate) fn key_of(command: &Command) -> Option<&[u8]> {
+    match command {
+        Command::Put(put) => Some(put.key.as_bytes()),
+        Command::DeleteRange(delete) => Some(&delete.range.start),
+        Command::Txn(txn) => key_of_txn(txn),
+        _ => None,
+    }
+}
+
+/// The first key that a transaction is about.
+pub(crate) fn key_of_txn(txn: &Txn) -> Option<&[u8]> {
+    match txn.success.iter().chain(&txn.failure).next() {
+        Some(TxnOp::Range(query)) => Some(&query.range.start),
+        Some(TxnOp::Put(put)) => Some(put.key.as_bytes()),
+        Some(TxnOp::Delete(delete)) => Some(&delete.range.start),
+        Some(TxnOp::Txn(txn)) => key_of_txn(txn),
+        None => txn.compare.first().map(|compare| &*compare.range.start),
+    }
+}
+
+/// Waits for memory for a response of up to `bytes`.
+pub(crate) async fn reserve(bytes: usize) -> Result<(), Fault> {
+    match Request::current() {
+        Some(request) => request.reserve(bytes).await.map_err(too_many),
+        None => Ok(()),
+    }
+}
+
+/// Whether a response that has been built may be kept.
+pub(crate) fn try_reserve(bytes: usize) -> bool {
+    Queue::for_response(bytes).is_none()
+        || Request::current().is_none_or(|request| request.try_reserve(bytes))
+}
+
+/// The queue for a read that leaves the caller's thread.
+pub(crate) fn thread_queue(cost: ReadCost) -> Queue {
+    if cost.keys > READ_KEYS_MAX { Queue::Scans } else { Queue::for_work(cost.bytes) }
+}
+
+/// Runs a read outside the network threads, as soon as `queue` has a thread for it.
+pub(crate) async fn read_blocking<T: Send + 'static>(
+    node: &Node,
+    queue: Queue,
+    read: impl FnOnce(&ReplicatedState) -> T + Send + 'static,
+) -> Result<T, Fault> {
+    let (state, in_flight) = (Arc::clone(&node.state), Arc::clone(&node.in_flight));
+    let work = move || {
+        let _running = in_flight.read();
+        read(&state.load_full())
+    };
+    let result = match Request::current() {
+        Some(request) => request.run_blocking(queue, work).await.map_err(too_many)?,
+        None => tokio::task::spawn_blocking(work).await.ok(),
+    };
+    result.ok_or(Fault::Stopped)
+}
+
+impl Member {
+    /// Runs a read, and leaves the memory for its response reserved. `size` gives that of a result.
+    ///
+    /// A large response gets its memory before it is built. A small one is built first, because most need none, and is
+    /// dropped again if it has to wait. So is that of a scan, which would otherwise keep memory from small reads while it
+    /// waits for a thread.
+    pub(crate) async fn read_admitted<Q: Clone + Send + Sync + 'static, T: Send + 'static>(
+        &self,
+        query: &Q,
+        mut cost: ReadCost,
+        read: Read<Q, T>,
+        size: fn(&T) -> usize,
+    ) -> Result<Result<T, ReadError>, Fault> {
+        let response_max = self.settings.limits.response_bytes_max;
+        let is_scan = cost.keys > READ_KEYS_MAX;
+        let unreserved_max =
+            if is_scan { Queue::MEDIUM_RESPONSE_BYTES_MAX } else { Queue::SMALL_RESPONSE_BYTES_MAX };
+        let mut reserves = cost.bytes > unreserved_max;
+        loop {
+            let bytes_max =
+                if reserves { cost.bytes } else { unreserved_max.max(INLINE_BYTES_MAX) }.min(response_max);
+            // These are boxed, so that small reads need no memory for them.
+            if reserves {
+                Box::pin(reserve(bytes_max)).await?;
+            }
+            let found = if cost.keys <= INLINE_KEYS_MAX && bytes_max <= INLINE_BYTES_MAX && !cost.is_uncertain
+            {
+                read(&self.core.state.load(), query, bytes_max)
+            } else {
+                let query = query.clone();
+                let work = move |state: &ReplicatedState| read(state, &query, bytes_max);
+                Box::pin(read_blocking(&self.core, thread_queue(cost), work)).await?
+            };
+            cost.bytes = match found {
+                Err(ReadError::TooLarge) if bytes_max < response_max => bytes_max.saturating_mul(GROWTH),
+                Ok(found) if !reserves => match size(&found) {
+                    bytes if try_reserve(bytes) => return Ok(Ok(found)),
+                    bytes => bytes,
+                },
+                found => return Ok(found),
+            };
+            reserves = true;
+        }
+    }
+
+    /// Waits for memory for the rows that a write will return: once it is executed, its response cannot wait.
+    pub(crate) async fn reserve_rows(&self, command: &Command) -> Result<(), Fault> {
+        let rows = Rows::of_command(command);
+        let Some(request) = (!rows.is_empty()).then(Request::current).flatten() else { return Ok(()) };
+        // Kubernetes sends every update with a read for the case that it fails. An estimate would read that value too.
+        if rows.is_single()
+            && self.core.in_flight.writes() < UNRESERVED_WRITES_MAX
+            && !request.charge().is_backlog_above(UNRESERVED_BACKLOG_FRACTION)
+        {
+            return Ok(());
+        }
+        let bytes = ReadCost::of_all(&self.core.state.load().mvcc, &rows).bytes;
+        Box::pin(request.reserve(bytes.min(apply::ROWS_BYTES_MAX))).await.map_err(too_many)
+    }
+
+    /// Waits until a write may be proposed. Like a proposal, it times out while there is no leader.
+    pub(crate) async fn admit_write(&self, data: &[u8]) -> Result<Option<Permit>, Fault> {
+        let Some(request) = Request::current() else { return Ok(None) };
+        let bytes = command::weight(data).max(WRITE_BYTES_MIN);
+        let mut admitted = pin!(request.acquire(Queue::for_write(bytes), bytes));
+        loop {
+            match tokio::time::timeout(self.settings.request_timeout, &mut admitted).await {
+                Ok(permit) => return permit.map(Some).map_err(too_many),
+                Err(_) if self.core.shared.has_ended() => return Err(Fault::Stopped),
+                Err(_) if self.core.shared.leader() == MemberId(0) => return Err(self.timed_out()),
+                Err(_) => {}
+            }
+        }
+    }
+}

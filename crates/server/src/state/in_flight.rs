@@ -1,0 +1,61 @@
+//! Counts the writes and the large reads in progress.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// The counts of a member.
+#[derive(Default)]
+pub(crate) struct InFlight {
+    writes: AtomicUsize,
+    write_bytes: AtomicUsize,
+    reads: AtomicUsize,
+}
+
+/// A write, from its arrival to its outcome, also if its client no longer waits.
+pub(crate) struct PendingWrite {
+    in_flight: Arc<InFlight>,
+    bytes: usize,
+    /// Its place on the way through Raft, once it is admitted.
+    pub(crate) permit: Option<admission::Permit>,
+}
+
+/// A read on a thread of its own.
+pub(crate) struct RunningRead<'a>(&'a InFlight);
+
+impl InFlight {
+    pub(crate) fn write(self: &Arc<Self>, bytes: usize) -> PendingWrite {
+        self.writes.fetch_add(1, Ordering::Relaxed);
+        self.write_bytes.fetch_add(bytes, Ordering::Relaxed);
+        PendingWrite { in_flight: Arc::clone(self), bytes, permit: None }
+    }
+
+    pub(crate) fn read(&self) -> RunningRead<'_> {
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        RunningRead(self)
+    }
+
+    pub(crate) fn writes(&self) -> usize {
+        self.writes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn write_bytes(&self) -> usize {
+        self.write_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn reads(&self) -> usize {
+        self.reads.load(Ordering::Relaxed)
+    }
+}
+
+impl Drop for PendingWrite {
+    fn drop(&mut self) {
+        self.in_flight.writes.fetch_sub(1, Ordering::Relaxed);
+        self.in_flight.write_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+impl Drop for RunningRead<'_> {
+    fn drop(&mut self) {
+        self.0.reads.fetch_sub(1, Ordering::Relaxed);
+    }
+}
