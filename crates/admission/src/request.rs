@@ -3,8 +3,9 @@
 //! It is a task-local value, so that it reaches the member through every protocol and through locks and elections.
 
 use std::future::Future;
+use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 
@@ -59,6 +60,11 @@ impl Request {
     /// The scheduler of its member.
     pub fn scheduler(&self) -> &Scheduler {
         &self.account.scheduler
+    }
+
+    /// Where it comes from, as far as that tells clients apart; `None` for a Unix socket.
+    pub fn address(&self) -> Option<IpAddr> {
+        if let Client::Address(address) = self.account.address { Some(address) } else { None }
     }
 
     /// An empty charge on the account of its connection.
@@ -118,13 +124,12 @@ impl Request {
         Box::pin(pool.acquire(self.flow(), amount, queued)).await
     }
 
-    /// Runs `work` on a thread as soon as `queue` has one; `None` if it panicked, or the runtime is ending.
+    /// Runs `work` with the permit for a thread; `None` if it panicked, or the runtime is ending.
     pub async fn run_blocking<T: Send + 'static>(
         self: Arc<Self>,
-        queue: Queue,
+        thread: Permit,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<Option<T>, QueueFull> {
-        let thread = self.acquire(queue, 1).await?;
+    ) -> Option<T> {
         // The thread and the reserved memory belong to the work, which goes on if the caller leaves.
         let running = tokio::task::spawn_blocking(move || {
             let began = Instant::now();
@@ -133,7 +138,7 @@ impl Request {
             drop(thread);
             result
         });
-        Ok(running.await.ok())
+        running.await.ok()
     }
 
     /// Waits for memory for a response of up to `bytes`, in place of what was reserved.
@@ -200,7 +205,6 @@ struct Waiting<'a> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        let waited: Duration = self.since.elapsed();
-        self.request.state.lock().usage.wait_time += waited;
+        self.request.state.lock().usage.wait_time += self.since.elapsed();
     }
 }

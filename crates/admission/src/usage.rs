@@ -46,7 +46,7 @@ pub struct Usage {
 
 impl Usage {
     /// Roughly the processor time, in nanoseconds.
-    fn weight(&self) -> u128 {
+    pub fn weight(&self) -> u128 {
         const REQUEST_NS: u128 = 50_000;
         const RECEIVED_BYTE_NS: u128 = 8;
         const SENT_BYTE_NS: u128 = 2;

@@ -13,7 +13,11 @@ pub(crate) async fn run<T: Send + 'static>(
 ) -> Result<T, RpcError> {
     let Some(request) = (bytes >= large_min).then(Request::current).flatten() else { return Ok(work()) };
     // Boxed, so that small messages do not need memory for it.
-    let done = Box::pin(request.run_blocking(Queue::for_work(bytes), work)).await;
-    done.map_err(|_| RpcError::too_many())?
-        .ok_or_else(|| RpcError::new(Code::Internal, "the message could not be converted"))
+    Box::pin(async move {
+        // A full queue is no reason to fail: this may be the response to a write that was executed.
+        let Ok(thread) = request.acquire(Queue::for_work(bytes), 1).await else { return Ok(work()) };
+        let done = request.run_blocking(thread, work).await;
+        done.ok_or_else(|| RpcError::new(Code::Internal, "the message could not be converted"))
+    })
+    .await
 }

@@ -27,7 +27,7 @@ const X_RAFT_TERM: HeaderName = HeaderName::from_static("x-raft-term");
 const X_ETCD_CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 const X_ETCD_INDEX: HeaderName = HeaderName::from_static("x-etcd-index");
 
-/// A response of the keyspace. Fails if there is no memory for a listing.
+/// A response of the keyspace. Fails if a listing is above the maximum size.
 pub(crate) async fn reply(shared: &Shared, reply: V2Reply, quiet: bool) -> Result<Response<Body>, Fault> {
     let cluster = shared.member.header().cluster;
     let event = match reply.result {
@@ -54,7 +54,7 @@ async fn listing(shared: &Shared, event: Arc<Event>) -> Result<String, Fault> {
     let encoding = offload::run(bytes, LARGE_BYTES_MIN, move || {
         Some(text_up_to(&event, false, bytes_max)).filter(|text| text.len() <= bytes_max)
     });
-    encoding.await.map_err(|_| Fault::TooManyRequests)?.ok_or_else(|| {
+    encoding.await.map_err(|_| Fault::Unsent)?.ok_or_else(|| {
         shared.metrics.limits.leaving_bytes.increment(1);
         Fault::Unsent
     })

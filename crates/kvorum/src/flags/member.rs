@@ -106,7 +106,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "response-memory",
         Bytes,
         "256MiB",
-        "Memory for large responses that clients have not read yet, and as much for streams; at least 256MiB.",
+        "Memory for unread responses above 32MiB; as much again for smaller ones, and for streams; at least 256MiB.",
     ),
     ignored(Member, "backend-bbolt-freelist-type", Choice(&["array", "map", ""]), "map", BBOLT),
     older(

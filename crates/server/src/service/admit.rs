@@ -25,8 +25,8 @@ const READ_KEYS_MAX: u64 = 4096;
 const GROWTH: usize = 4;
 /// A write counts for at least this many bytes, which limits their number.
 const WRITE_BYTES_MIN: usize = 1 << 10;
-/// While there are fewer writes, and the backlog is below this fraction of its limit, it has room for one pair of each.
-const UNRESERVED_WRITES_MAX: usize = 100;
+/// While the backlog is below this fraction of its limit, it has room for this many bytes of responses to writes.
+const UNRESERVED_BYTES_MAX: usize = 160 << 20;
 const UNRESERVED_BACKLOG_FRACTION: usize = 8;
 
 /// A read whose last argument limits its response, in bytes.
@@ -99,7 +99,10 @@ pub(crate) async fn read_blocking<T: Send + 'static>(
         read(&state.load_full())
     };
     let result = match Request::current() {
-        Some(request) => request.run_blocking(queue, work).await.map_err(too_many)?,
+        Some(request) => {
+            let thread = request.acquire(queue, 1).await.map_err(too_many)?;
+            request.run_blocking(thread, work).await
+        }
         None => tokio::task::spawn_blocking(work).await.ok(),
     };
     result.ok_or(Fault::Stopped)
@@ -156,7 +159,8 @@ impl Member {
         let Some(request) = (!rows.is_empty()).then(Request::current).flatten() else { return Ok(()) };
         // Kubernetes sends every update with a read for the case that it fails. An estimate would read that value too.
         if rows.is_single()
-            && self.core.in_flight.writes() < UNRESERVED_WRITES_MAX
+            && self.core.in_flight.writes()
+                < UNRESERVED_BYTES_MAX / self.settings.limits.request_bytes_max.max(1)
             && !request.charge().is_backlog_above(UNRESERVED_BACKLOG_FRACTION)
         {
             return Ok(());

@@ -18,7 +18,7 @@ use crate::service::admit::{label, read_blocking, thread_queue, too_many};
 use crate::service::read_cost::ReadCost;
 
 /// A part ends with the pair that reaches this size, in bytes.
-const PART_BYTES_MAX: usize = 256 << 10;
+const PART_BYTES_MAX: usize = 512 << 10;
 
 /// The maximum number of pairs in a part.
 const PART_KEYS_MAX: usize = 16 << 10;

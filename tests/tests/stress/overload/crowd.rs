@@ -32,7 +32,6 @@ pub(crate) struct Scale {
 #[allow(dead_code, reason = "all of it is printed")]
 pub(crate) struct Told {
     pub(crate) large_done: usize,
-    pub(crate) large_refused: usize,
     /// Slow requests that were ended with a response.
     pub(crate) slow_ended: usize,
     pub(crate) behaved: usize,
@@ -95,11 +94,10 @@ async fn run(port: u16, tls: Arc<Client>, scale: Scale) -> anyhow::Result<(Told,
     for number in 0..scale.large {
         large.spawn(large_put(port, Arc::clone(&tls), number, Arc::clone(&together)));
     }
-    let (mut large_done, mut large_refused) = (0, 0);
+    let mut large_done = 0;
     while let Some(status) = large.join_next().await {
         match status?? {
             (200, _) => large_done += 1,
-            (429 | 500 | 503, body) if body.contains("too many requests") => large_refused += 1,
             (other, body) => anyhow::bail!("the response to a large request was {other}: {body}"),
         }
     }
@@ -116,7 +114,6 @@ async fn run(port: u16, tls: Arc<Client>, scale: Scale) -> anyhow::Result<(Told,
     let at = |part: usize| times.get(times.len() * part / 100).copied().unwrap_or_default();
     let told = Told {
         large_done,
-        large_refused,
         slow_ended,
         behaved: times.len(),
         behaved_failed,

@@ -49,10 +49,9 @@ fn a_member_bears_the_hostile_and_serves_who_behaves() -> anyhow::Result<()> {
     ensure!(memory < MEMORY_MAX, "{} MiB", memory >> 20);
     ensure!(target.election_count()? <= before, "there was an election");
     ensure!(told.behaved_failed == 0, "{} requests of the well-behaved client failed", told.behaved_failed);
-    ensure!(told.large_done > 0, "no large request was served");
     ensure!(
-        told.large_done + told.large_refused == scale.large,
-        "some of {} large requests got no response: {told:?}",
+        told.large_done == scale.large,
+        "of {} large requests, some were not served: {told:?}",
         scale.large
     );
     // Closed connections are counted in the metrics.

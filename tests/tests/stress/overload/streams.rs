@@ -57,12 +57,19 @@ fn echoes_that_nobody_reads_are_limited() -> anyhow::Result<()> {
 
 #[test]
 fn ranges_that_nobody_reads_are_limited() -> anyhow::Result<()> {
-    Attack::of("/etcdserverpb.KV/RangeStream", range("large")).is_borne()
+    Attack { queue: Some("medium-responses"), ..Attack::of("/etcdserverpb.KV/RangeStream", range("large")) }
+        .is_borne()
 }
 
 #[test]
 fn small_responses_that_nobody_reads_are_limited() -> anyhow::Result<()> {
-    Attack { calls: 500, ends: true, ..Attack::of("/etcdserverpb.KV/Range", range("small")) }.is_borne()
+    Attack {
+        calls: 500,
+        ends: true,
+        queue: Some("small-responses"),
+        ..Attack::of("/etcdserverpb.KV/Range", range("small"))
+    }
+    .is_borne()
 }
 
 #[test]
@@ -110,11 +117,13 @@ struct Attack {
     token_bytes: usize,
     /// Whether the requests are ended.
     ends: bool,
+    /// The queue in which most calls wait. Without one, most connections are closed.
+    queue: Option<&'static str>,
 }
 
 impl Attack {
     fn of(path: &'static str, body: Vec<u8>) -> Self {
-        Self { path, body, calls: 10, token_bytes: 1, ends: false }
+        Self { path, body, calls: 10, token_bytes: 1, ends: false, queue: None }
     }
 
     fn is_borne(&self) -> anyhow::Result<()> {
@@ -131,11 +140,22 @@ impl Attack {
 
         let calls = self.frames();
         let held = (0..100).map(|_| send(address, &calls)).collect::<anyhow::Result<Vec<_>>>()?;
-        let is_over = || closed(address).is_some_and(|count| count >= 50);
+        let is_over = || match self.queue {
+            Some(queue) => {
+                metric(address, &format!(r#"kvorum_queue_length{{queue="{queue}"}}"#))
+                    >= Some(90 * u64::from(self.calls))
+            }
+            None => closed(address) >= Some(50),
+        };
         let ended = until(PATIENCE, || (is_over() || memory_peak(pid).ok()? >= MEMORY_MAX).then_some(()));
         let memory = memory_peak(pid)?;
         eprintln!("{}: {} MiB, {:?} connections closed", self.path, memory >> 20, closed(address));
         ensure!(ended.is_some() && memory < MEMORY_MAX, "{} MiB", memory >> 20);
+
+        ensure!(
+            self.queue.is_none() || closed(address) == Some(0),
+            "a connection was closed, though its calls can wait"
+        );
 
         client.put("large", &large)?;
         http1::exchange(address, &http1::request("PUT", "/v2/keys/bystander", &[], Some(b"")), PATIENCE)?;
@@ -197,9 +217,12 @@ fn exchange(socket: &mut TcpStream, frames: &[u8]) -> std::io::Result<()> {
 
 /// The number of connections that were closed because of their backlog.
 fn closed(address: SocketAddr) -> Option<u64> {
+    metric(address, r#"kvorum_gateway_limits_total{limit="backlog-bytes"}"#)
+}
+
+fn metric(address: SocketAddr, name: &str) -> Option<u64> {
     let metrics = http1::exchange(address, &http1::request("GET", "/metrics", &[], None), PATIENCE).ok()?;
-    let name = r#"kvorum_gateway_limits_total{limit="backlog-bytes"} "#;
-    metrics.body_text().lines().find_map(|line| line.strip_prefix(name)?.parse().ok())
+    metrics.body_text().lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
 }
 
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
