@@ -168,7 +168,15 @@ groups:
         labels: {severity: warning}
         annotations:
           description: "{{ $labels.job }}: {{ $labels.instance }} rejects {{ $value | printf \"%.0f\" }} requests and connections per second because of its limits."
-          runbook: "docs/operations/limits.md."
+          runbook: "The label limit of kvorum_gateway_limits_total names the limit, and `kvorumctl top` the heaviest clients: docs/operations/limits.md."
+      - alert: kvorumRequestsWait
+        # The median, so that a single burst does not alert, and a queue that is empty now and then still does.
+        expr: quantile_over_time(0.5, kvorum_queue_oldest_seconds{job=~".*etcd.*"}[5m]) > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          description: "{{ $labels.job }}: requests wait for {{ $value | humanizeDuration }} in the queue {{ $labels.queue }} of {{ $labels.instance }}."
+          runbook: "`kvorumctl top` and the log name the heaviest client: docs/operations/monitoring.md, Who causes the load."
       - alert: kvorumConnectionsAtLimit
         expr: kvorum_connections{job=~".*etcd.*"} > 0.9 * kvorum_connections_max{job=~".*etcd.*"}
         for: 5m

@@ -158,7 +158,24 @@ tests:
           - exp_labels: {job: etcd, instance: a, severity: warning}
             exp_annotations:
               description: "etcd: a rejects 10 requests and connections per second because of its limits."
-              runbook: "docs/operations/limits.md."
+              runbook: "The label limit of kvorum_gateway_limits_total names the limit, and `kvorumctl top` the heaviest clients: docs/operations/limits.md."
+
+  - name: requests wait most of the time at a, in one burst at b, and briefly at c
+    interval: 30s
+    input_series:
+      - {series: 'kvorum_queue_oldest_seconds{job="etcd", instance="a", queue="scans"}', values: '4+0x5 0 4+0x5 0 4+0x5 0 4+0x5 0 4+0x5'}
+      - {series: 'kvorum_queue_oldest_seconds{job="etcd", instance="a", queue="reads"}', values: '0+0x40'}
+      - {series: 'kvorum_queue_oldest_seconds{job="etcd", instance="b", queue="scans"}', values: '0+0x11 30 60 90 0+0x25'}
+      - {series: 'kvorum_queue_oldest_seconds{job="etcd", instance="c", queue="scans"}', values: '0.5+0x40'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: kvorumRequestsWait}
+      - eval_time: 11m
+        alertname: kvorumRequestsWait
+        exp_alerts:
+          - exp_labels: {job: etcd, instance: a, queue: scans, severity: warning}
+            exp_annotations:
+              description: "etcd: requests wait for 4s in the queue scans of a."
+              runbook: "`kvorumctl top` and the log name the heaviest client: docs/operations/monitoring.md, Who causes the load."
 
   - name: a uses little of its database, b grows, c is nearly full, d has no quota
     interval: 1m

@@ -93,6 +93,7 @@ calls! {
     Leader = "v3electionpb.Election" "Leader" "/election/leader";
     Resign = "v3electionpb.Election" "Resign" "/election/resign";
     HealthCheck = "grpc.health.v1.Health" "Check";
+    Usage = "kvorumpb.Admission" "Usage" "/admission/usage";
     Watch = "etcdserverpb.Watch" "Watch" "/watch";
     LeaseKeepAlive = "etcdserverpb.Lease" "LeaseKeepAlive" "/lease/keepalive";
     RangeStream = "etcdserverpb.KV" "RangeStream";

@@ -13,6 +13,7 @@ await inBrowser(async ({ page, open, click, see, type }) => {
   await see("authentication failed");
   await logIn("ana", "word");
   await see("Fault tolerance");
+  await see("Only the role root can see them.");
   assert.deepEqual(await page.context().cookies(), []);
   await open("keys");
   await see("You may not read all keys");
@@ -31,4 +32,8 @@ await inBrowser(async ({ page, open, click, see, type }) => {
   await open("access?key=key-1");
   await page.locator("tr", { hasText: /ana\s*reader\s*yes\s*no/ }).waitFor();
   await page.locator("tr", { hasText: /root\s*root\s*yes\s*yes/ }).waitFor();
+  await open("key?key=secret");
+  await page.getByRole("heading", { name: "Key", exact: true }).waitFor();
+  await open("cluster");
+  await page.locator("tr", { hasText: /root\s*user/ }).waitFor();
 });

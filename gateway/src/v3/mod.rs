@@ -11,4 +11,5 @@ pub(crate) mod reflection;
 pub(crate) mod streams;
 pub(crate) mod txn_check;
 pub(crate) mod unary;
+pub(crate) mod usage;
 pub(crate) mod watch;

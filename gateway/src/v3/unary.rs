@@ -62,6 +62,7 @@ macro_rules! with_unary {
             $crate::rpc::Rpc::Leader => { let $act = $crate::v3::lock::leader; $run }
             $crate::rpc::Rpc::Resign => { let $act = $crate::v3::lock::resign; $run }
             $crate::rpc::Rpc::HealthCheck => { let $act = $crate::v3::health::check; $run }
+            $crate::rpc::Rpc::Usage => { let $act = $crate::v3::usage::usage; $run }
             $($other => $other_run,)*
         }
     };

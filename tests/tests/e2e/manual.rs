@@ -79,6 +79,7 @@ fn metrics_in_source() -> anyhow::Result<BTreeMap<String, String>> {
             "-rhozP",
             "--exclude-dir=tests",
             pattern,
+            "crates/admission",
             "crates/server",
             "crates/kvorum/src",
             "crates/tls",

@@ -46,6 +46,11 @@ fn live_events_and_states_through_failures_at_length() -> anyhow::Result<()> {
 }
 
 #[test]
+fn queues_and_heaviest_clients_at_length() -> anyhow::Result<()> {
+    run("load.js", &[])
+}
+
+#[test]
 fn nospace_is_resolved_at_length() -> anyhow::Result<()> {
     run("nospace.js", &["--quota-backend-bytes=4MiB"])
 }

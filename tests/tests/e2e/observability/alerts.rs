@@ -17,6 +17,7 @@ use rand::RngExt as _;
 use serde_json::json;
 
 use super::prometheus::{PATIENCE, Server};
+use super::usage::fill_uploads;
 
 const MEMBER_DOWN: &[&str] = &["etcdMembersDown warning"];
 const NO_MAJORITY: &[&str] = &[
@@ -38,6 +39,7 @@ const QUOTA: &[&str] = &[
     "kvorumAlarmRaised critical",
 ];
 const FULL_DISK: &[&str] = &["kvorumDiskNearlyFull warning", "kvorumDiskNearlyFull critical"];
+const OVERLOAD: &[&str] = &["kvorumRequestsWait warning"];
 const NEGLECT: &[&str] = &[
     "kvorumBackupsFail warning",
     "kvorumCertificateEndsSoon warning",
@@ -121,6 +123,7 @@ fn every_shipped_alert_has_a_scenario() -> anyhow::Result<()> {
         WRONG_CLOCK,
         QUOTA,
         FULL_DISK,
+        OVERLOAD,
         NEGLECT,
     ];
     let tested = scenarios.concat().into_iter().chain(UNREACHABLE.iter().copied());
@@ -190,6 +193,23 @@ fn alerts_fire_while_the_disk_fills_needs_root() -> anyhow::Result<()> {
     disk.fill()?;
     expect(&prometheus, FULL_DISK, || {})?;
     drop(disk);
+    cluster.done()
+}
+
+#[test]
+fn alerts_fire_while_requests_wait() -> anyhow::Result<()> {
+    let cluster = Cluster::start(&settings(1)?)?;
+    let prometheus = watch(&cluster)?;
+    let address = cluster.member(0).address();
+    let mut uploads = fill_uploads(address)?;
+    // The member ends uploads that stall for long.
+    expect(&prometheus, OVERLOAD, || {
+        if json::metric(address, "kvorum_queue_length", "uploads").is_ok_and(|waiting| waiting < 1.0) {
+            uploads.extend(fill_uploads(address).into_iter().flatten());
+        }
+    })?;
+    drop(uploads);
+    expect_silence(&prometheus, &cluster)?;
     cluster.done()
 }
 

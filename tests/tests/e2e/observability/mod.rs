@@ -6,3 +6,4 @@ mod probes;
 mod prometheus;
 mod sockets;
 mod traces;
+mod usage;

@@ -5,6 +5,7 @@ mod grpc;
 mod srv;
 mod tcp;
 mod tls;
+mod usage;
 mod v2;
 mod watches;
 

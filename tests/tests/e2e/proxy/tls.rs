@@ -126,6 +126,9 @@ fn the_grpc_proxy_has_tls_on_both_sides_and_lends_no_user() -> anyhow::Result<()
     failure(secured.curl(false, &[&format!("{url}/health")]))?;
     // The certificate of root works at the member, but neither from a client of the proxy nor from the proxy itself.
     secured.etcdctl(&secured.url, &["get", "key-a"])?;
+    let top = ["--endpoints", &secured.url, "--command-timeout=1m", "top", "--once"];
+    let text = etcdctl::kvorumctl(&[&top[..], &words(&secured.client_flags("root"))].concat())?;
+    ensure!(text.contains(r#"user "root""#), "{text}");
     for kind in ["pem", "key"] {
         let file = |name| secured.folder.path().join(format!("{name}.{kind}"));
         fs::copy(file("root"), file("nameless"))?;
@@ -133,6 +136,11 @@ fn the_grpc_proxy_has_tls_on_both_sides_and_lends_no_user() -> anyhow::Result<()
     for url in [url, format!("https://{}", unconnected.address)] {
         let error = failure(secured.etcdctl(&url, &["get", "key-a"]))?;
         ensure!(error.contains("user name is empty"), "{error}");
+        fs::write(secured.file("empty-message"), [0; 5])?;
+        let call = ["-i", "-H", "Content-Type: application/grpc", "--data-binary", "@empty-message"];
+        let usage =
+            secured.curl(true, &[&call[..], &[&format!("{url}/kvorumpb.Admission/Usage")]].concat())?;
+        ensure!(usage.contains("user name is empty"), "{usage}");
     }
     let listen = format!("--listen-addr=127.0.0.1:{}", free_port()?);
     let start = ["grpc-proxy", "start", &listen, "--endpoints", &secured.url];

@@ -43,6 +43,8 @@ fn listed_certificate_is_a_user_for_the_own_origin_only() -> anyhow::Result<()> 
         ("ana", OWN_PAGE, "kv/range", "a2V5LQ==", "\"header\""),
         ("ana", &own, "kv/range", "b3RoZXI=", "permission denied"),
         ("ana", &own, "cluster/reports", "", "\"applied\""),
+        ("ana", &own, "admission/usage", "", "permission denied"),
+        ("root", &own, "admission/usage", "", NOT_LISTED),
         ("ana", "Origin: https://app.example", "kv/range", "a2V5LQ==", "only for the console's own pages"),
         ("ana", "Sec-Fetch-Site: same-site", "kv/range", "a2V5LQ==", MISUSED),
         ("ana", "Accept: */*", "kv/range", "a2V5LQ==", "only for the console's own pages"),

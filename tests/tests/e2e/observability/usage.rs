@@ -1,0 +1,169 @@
+//! The heaviest clients and prefixes, and the queues: what `kvorumctl top` shows, and who may see it.
+
+use std::io::Write as _;
+use std::net::{SocketAddr, TcpStream};
+
+use ::tests::json::{self, base64};
+use ::tests::{Node, Program, etcdctl, free_port, http1, until};
+use anyhow::{Context as _, ensure};
+use serde_json::{Value, json};
+
+use crate::kvorumctl::PATIENCE;
+
+const USAGE: &str = "/v3/admission/usage";
+
+/// Announces more uploads than one client may have at a time, and sends only their beginning. Some wait in the queue
+/// `uploads` until the connections are dropped.
+pub(super) fn fill_uploads(address: SocketAddr) -> anyhow::Result<Vec<TcpStream>> {
+    let length = [("Content-Length".to_owned(), "1500000".to_owned())];
+    let request = http1::request("POST", "/v3/kv/put", &length, Some(&vec![b' '; 100_000]));
+    let upload = |_| {
+        let mut connection = TcpStream::connect(address)?;
+        connection.write_all(&request)?;
+        Ok(connection)
+    };
+    let uploads = (0..50).map(upload).collect::<anyhow::Result<_>>()?;
+    let waits = || (json::metric(address, "kvorum_queue_length", "uploads").ok()? > 0.0).then_some(());
+    until(PATIENCE, waits).context("no upload waits")?;
+    Ok(uploads)
+}
+
+fn top(node: &Node, flags: &[&str]) -> anyhow::Result<String> {
+    etcdctl::kvorumctl(
+        &[&["--endpoints", &node.url(), "--command-timeout=1m", "top", "--once"], flags].concat(),
+    )
+}
+
+/// The line below the titles that end with `title`.
+fn first_row<'a>(text: &'a str, title: &str) -> anyhow::Result<&'a str> {
+    let mut lines = text.lines().skip_while(|line| !line.ends_with(&format!("  {title}")));
+    lines.nth(1).with_context(|| format!("no {title} in:\n{text}"))
+}
+
+fn send(
+    node: &Node,
+    method: &str,
+    path: &str,
+    headers: &[(&str, &str)],
+    body: &str,
+) -> anyhow::Result<String> {
+    let headers: Vec<_> = headers.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+    let request = http1::request(method, path, &headers, Some(body.as_bytes()));
+    Ok(http1::exchange(node.address(), &request, PATIENCE)?.body_text())
+}
+
+fn token(node: &Node, name: &str, password: &str) -> anyhow::Result<String> {
+    let reply =
+        json::call(node.address(), "auth/authenticate", &json!({"name": name, "password": password}))?;
+    Ok(reply["token"].as_str().context("a token")?.to_owned())
+}
+
+#[test]
+fn top_names_the_heaviest_user_and_prefix_as_printable_text() -> anyhow::Result<()> {
+    const USER: &str = "zoe\x1b[2J\n\u{202e}";
+    let node = Node::start(&Program::kvorum()?, &["--bcrypt-cost=4"])?;
+    json::call(node.address(), "auth/user/add", &json!({"name": USER, "password": "word"}))?;
+    json::call(node.address(), "auth/user/grant", &json!({"user": USER, "role": "root"}))?;
+    etcdctl::found_users(|words| etcdctl::run(&node.url(), words).map(drop))?;
+    let token = token(&node, USER, "word")?;
+    // The key is "/a\xff\x1b/b/key".
+    let put = json!({"key": "L2H/Gy9iL2tleQ==", "value": base64(&"v".repeat(1_000_000))}).to_string();
+    for _ in 0..10 {
+        ensure!(send(&node, "POST", "/v3/kv/put", &[("Authorization", &token)], &put)?.contains("revision"));
+    }
+
+    let text = top(&node, &["--user=root:secret"])?;
+    ensure!(first_row(&text, "client")?.ends_with(r#"  user "zoe\x1b[2J\n\u{202e}""#), "{text}");
+    ensure!(first_row(&text, "prefix")?.ends_with(r#"  "/a\xff\x1b/b/""#), "{text}");
+    ensure!(text.chars().all(|char| char == '\n' || (' '..='~').contains(&char)), "{text:?}");
+    let all: Value = serde_json::from_str(&top(&node, &["--user=root:secret", "-w", "json"])?)?;
+    let (client, prefix) = (&all["clients"][0], &all["prefixes"][0]);
+    ensure!(client["name"] == USER && prefix["prefix"] == r#""/a\xff\x1b/b/""#, "{all}");
+    // 10 MB within at most a minute.
+    ensure!(client["receivedBytesPerSecond"].as_f64() > Some(150_000.0), "{all}");
+    ensure!(!send(&node, "GET", "/metrics", &[], "")?.contains("zoe"));
+    Ok(())
+}
+
+#[test]
+fn only_root_sees_the_usage_while_authentication_is_enabled() -> anyhow::Result<()> {
+    let monitor = SocketAddr::from(([127, 0, 0, 1], free_port()?));
+    let flags =
+        ["--bcrypt-cost=4", "--cors=https://app.example", &format!("--listen-metrics-urls=http://{monitor}")];
+    let node = Node::start(&Program::kvorum()?, &flags)?;
+    etcdctl::run(&node.url(), &["put", "secret/plans/1", "value"])?;
+    let text = top(&node, &[])?;
+    ensure!(first_row(&text, "client")?.ends_with("  127.0.0.1") && text.contains("secret/plans/"), "{text}");
+    let request = http1::request("POST", USAGE, &[], Some(b"{}"));
+    ensure!(http1::exchange(monitor, &request, PATIENCE)?.status == 404);
+    let foreign = send(&node, "POST", USAGE, &[("Origin", "https://wiki.example")], "{}")?;
+    ensure!(foreign.contains("not listed in --cors"), "{foreign}");
+
+    etcdctl::found_users(|words| etcdctl::run(&node.url(), words).map(drop))?;
+    let (ana, root) = (token(&node, "ana", "word")?, token(&node, "root", "secret")?);
+    for path in [USAGE, "/ui/api/v3/admission/usage"] {
+        for (token, expected) in [
+            (None, "user name is empty"),
+            (Some("forged.1"), "invalid auth token"),
+            (Some(&ana), "permission denied"),
+            (Some(&root), "\"clients\""),
+        ] {
+            let mut headers = vec![("Sec-Fetch-Site", "same-origin")];
+            headers.extend(token.map(|token| ("Authorization", token)));
+            let answer = send(&node, "POST", path, &headers, "{}")?;
+            ensure!(answer.contains(expected), "{path} {token:?}: {answer}");
+        }
+    }
+    let text = top(&node, &["--user=ana:word"])?;
+    ensure!(text.contains("leader") && text.contains("only root may see them"), "{text}");
+    ensure!(!text.contains("secret/") && !text.contains("127.0.0.1"), "{text}");
+    Ok(())
+}
+
+#[test]
+fn only_a_root_of_v2_sees_its_users_and_prefixes() -> anyhow::Result<()> {
+    let node = Node::start(&Program::kvorum()?, &["--enable-v2"])?;
+    for (name, password) in [("root", "secret"), ("bob", "word")] {
+        let user = json!({"user": name, "password": password}).to_string();
+        send(&node, "PUT", &format!("/v2/auth/users/{name}"), &[], &user)?;
+    }
+    send(&node, "PUT", "/v2/auth/enable", &[], "")?;
+    let root = format!("Basic {}", base64("root:secret"));
+    let set = send(&node, "PUT", "/v2/keys/old/plans/1", &[("Authorization", &root)], "value=1")?;
+    ensure!(set.contains("createdIndex"), "{set}");
+    etcdctl::run(&node.url(), &["put", "new/plans/1", "value"])?;
+
+    let text = top(&node, &["--user=root:secret"])?;
+    ensure!(text.contains(r#"v2 user "root""#) && text.contains(r#"v2 "/old/plans/""#), "{text}");
+    ensure!(!text.contains("must name a root of v2"), "{text}");
+    for flags in [&[][..], &["--user=bob:word"], &["--user=root:wrong"]] {
+        let text = top(&node, flags)?;
+        ensure!(text.contains("new/plans/") && text.contains("--user must name a root of v2"), "{text}");
+        ensure!(!text.contains("/old/") && !text.contains("v2 user \""), "{flags:?}: {text}");
+    }
+    Ok(())
+}
+
+#[test]
+fn top_shows_a_queue_while_requests_wait_in_it() -> anyhow::Result<()> {
+    let node = Node::start(&Program::kvorum()?, &[])?;
+    ensure!(!top(&node, &[])?.contains("queue"));
+    let _uploads = fill_uploads(node.address())?;
+    let text = top(&node, &[])?;
+    ensure!(first_row(&text, "queue")?.contains("  uploads of "), "{text}");
+    let all: Value = serde_json::from_str(&top(&node, &["-w", "json"])?)?;
+    for (field, least) in [("waiting", 1.0), ("oldestSeconds", 1.0), ("usedPercent", 50.0)] {
+        ensure!(all["queues"][0][field].as_f64() >= Some(least), "{field}: {all}");
+    }
+    Ok(())
+}
+
+#[test]
+fn top_says_that_etcd_counts_no_clients() -> anyhow::Result<()> {
+    let text = top(&Node::start(&Program::etcd()?, &[])?, &[])?;
+    ensure!(
+        text.contains("leader") && text.contains("etcd and Kvorum before 0.3.0 do not count them"),
+        "{text}"
+    );
+    Ok(())
+}

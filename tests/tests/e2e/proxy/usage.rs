@@ -1,0 +1,48 @@
+//! A member's heaviest clients and prefixes through the proxies, which add no permission.
+
+use ::tests::{Node, Program, etcdctl, grpc, http1, json};
+use anyhow::{Context as _, ensure};
+use serde_json::json;
+
+use crate::proxy::{Kind, PATIENCE, Proxy};
+
+/// The response or the error, as text in which the prefixes can be searched.
+fn usage(proxy: &Proxy, token: Option<&str>) -> anyhow::Result<String> {
+    let headers: Vec<_> = token.iter().map(|token| ("authorization".to_owned(), token.to_string())).collect();
+    if proxy.kind == Kind::V2 {
+        let request = http1::request("POST", "/v3/admission/usage", &headers, Some(b"{}"));
+        let text = http1::exchange(proxy.address, &request, PATIENCE)?.body_text();
+        return Ok(text.replace(&json::base64("secret/plans/"), "secret/plans/"));
+    }
+    Ok(format!("{:?}", grpc::call(proxy.address, "/kvorumpb.Admission/Usage", &headers, b"", PATIENCE)?)
+        .replace("%20", " "))
+}
+
+#[test]
+fn proxies_pass_the_usage_to_root_only_and_never_through_a_namespace() -> anyhow::Result<()> {
+    let node = Node::start(&Program::kvorum()?, &["--bcrypt-cost=4"])?;
+    let proxies = [Proxy::of(Kind::Grpc, &node, &[])?, Proxy::of(Kind::V2, &node, &[])?];
+    let confined = Proxy::of(Kind::Grpc, &node, &["--namespace=app/"])?;
+    let answer = usage(&confined, None)?;
+    ensure!(answer.contains("not shown through a namespace"), "{answer}");
+
+    etcdctl::found_users(|words| etcdctl::run(&node.url(), words).map(drop))?;
+    let token = |name: &str, password: &str| {
+        let reply =
+            json::call(node.address(), "auth/authenticate", &json!({"name": name, "password": password}))?;
+        anyhow::Ok(reply["token"].as_str().context("a token")?.to_owned())
+    };
+    let (ana, root) = (token("ana", "word")?, token("root", "secret")?);
+    etcdctl::run(&node.url(), &["--user=root:secret", "put", "secret/plans/1", "value"])?;
+    for proxy in &proxies {
+        for (token, expected) in
+            [(None, "user name is empty"), (Some(&*ana), "permission denied"), (Some(&root), "secret/plans/")]
+        {
+            let answer = usage(proxy, token)?;
+            ensure!(answer.contains(expected), "{:?} {token:?}: {answer}", proxy.kind);
+        }
+    }
+    let answer = usage(&confined, Some(&root))?;
+    ensure!(answer.contains("not shown through a namespace"), "{answer}");
+    Ok(())
+}
