@@ -72,7 +72,7 @@ impl Connection {
         drop(self.socket.shutdown(Shutdown::Both));
     }
 
-    /// Calls a method of the service `KV`. Calls are sent in the order in which they were started.
+    /// Calls a method of the service `KV`. On a runtime with one thread, calls are sent in the order of their starts.
     pub fn start(&self, method: &str, request: &impl Message) -> Call {
         Call { response: self.send(method, Body::new(Full::new(framed(request)))), rest: None }
     }

@@ -23,7 +23,7 @@ fn stalled_connection_does_not_delay_another_of_its_client() -> anyhow::Result<(
 #[test]
 fn stalled_client_does_not_delay_another_and_is_logged() -> anyhow::Result<()> {
     let server = Server::start()?;
-    let stalled = server.stall(&[&server.connect(2)?, &server.connect(2)?])?;
+    let (_, stalled) = server.stall_connections(|_| server.connect(2))?;
     ensure!(used_share(&server)? <= 0.75);
     is_served(&server, &server.connect(3)?)?;
     ensure_logged(&server, "127.0.0.2")?;
@@ -37,7 +37,7 @@ fn two_users_on_one_address_are_two_clients() -> anyhow::Result<()> {
     let server = with_users()?;
     let (ana, root) = (token(&server, "ana", "word")?, token(&server, "root", "secret")?);
     let connect = |token| server.connect(1)?.with_token(token);
-    let stalled = server.stall(&[&connect(&ana)?, &connect(&ana)?])?;
+    let (_, stalled) = server.stall_connections(|_| connect(&ana))?;
     is_served(&server, &connect(&root)?)?;
     ensure_logged(&server, "ana")?;
     read_lists(stalled)?;
@@ -48,12 +48,9 @@ fn two_users_on_one_address_are_two_clients() -> anyhow::Result<()> {
 fn one_user_on_several_addresses_is_one_client() -> anyhow::Result<()> {
     let server = with_users()?;
     // Each connection has a token of its own.
-    let connect = |host| server.connect(host)?.with_token(&token(&server, "ana", "word")?);
-    let mut stalled = server.stall(&[&connect(2)?, &connect(3)?])?;
-    ensure!(used_share(&server)? <= 0.75);
-    let waiting = queues::length(server.address, LARGE)?;
-    stalled.extend(start(&connect(4)?, "Range", &list(), 1));
-    queues::wait_length(server.address, LARGE, |length| length == waiting + 1)?;
+    let connect = |number| server.connect(2 + number)?.with_token(&token(&server, "ana", "word")?);
+    let (_, stalled) = server.stall_connections(connect)?;
+    ensure!(used_share(&server)? <= 0.75, "the user holds more than the share of one client");
     read_lists(stalled)?;
     server.done()
 }

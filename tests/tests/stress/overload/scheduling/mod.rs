@@ -62,6 +62,17 @@ impl Server {
         Ok(calls)
     }
 
+    /// Like [`Self::stall`], with a connection for each list. So only the shares of clients limit them.
+    fn stall_connections(
+        &self,
+        connect: impl Fn(u8) -> anyhow::Result<Connection>,
+    ) -> anyhow::Result<(Vec<Connection>, Vec<Call>)> {
+        let connections = (0..HERD as u8).map(connect).collect::<anyhow::Result<Vec<_>>>()?;
+        let calls: Vec<Call> = connections.iter().flat_map(|one| start(one, "Range", &list(), 1)).collect();
+        self.wait_settled(LARGE, &calls)?;
+        Ok((connections, calls))
+    }
+
     /// Waits until some of these unary calls wait in `queue`, and all others are answered.
     fn wait_settled(&self, queue: &str, calls: &[Call]) -> anyhow::Result<usize> {
         let unanswered = || calls.iter().filter(|call| !call.is_answered()).count();

@@ -1,4 +1,4 @@
-//! Small requests do not wait behind large ones, even on the same connection. Nor do the responses to writes.
+//! Small requests do not wait behind large ones, even on the same connection. No write fails for lack of memory.
 
 use ::tests::http2::Connection;
 use ::tests::queues;
@@ -11,9 +11,9 @@ use proto::etcdserverpb::response_op::Response as Reply;
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    PutRequest, PutResponse, RangeRequest, RangeResponse, TxnRequest, WatchCreateRequest, WatchRequest,
-    WatchResponse,
+    Compare, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, LeaseKeepAliveRequest,
+    LeaseKeepAliveResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, TxnRequest,
+    WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use proto::health::HealthCheckRequest;
 use proto::health::health_check_response::ServingStatus;
@@ -26,6 +26,7 @@ use tonic::Streaming;
 use super::waiting::{are_two_values, two_values};
 use super::{
     LARGE, Server, VALUES, get, has_values, list, put, read_all, read_lists, run, start, start_uploads, txn,
+    value,
 };
 
 const LEASE_SECONDS: i64 = 600;
@@ -160,25 +161,41 @@ fn writes_with_large_responses_are_answered_while_readers_are_paused() -> anyhow
     let gets: Vec<_> = connections.iter().flat_map(|one| start(one, "Range", &get("key-0"), 48)).collect();
     server.wait_settled("medium-responses", &gets)?;
 
-    // The writer is another client, and then one of the readers.
-    for connection in [server.connect(4)?, connections[0].clone()] {
-        server.fill("old-")?;
-        let mut kv = KvClient::new(connection).max_decoding_message_size(usize::MAX);
-        run(async {
-            let request = PutRequest { prev_kv: true, ..put("old-0", super::value(0)) };
-            has_values(kv.put(request).await.context("put")?.into_inner().prev_kv.as_slice(), 1)?;
-            let request = txn([Op::RequestPut(put("small", String::new())), Op::RequestRange(list())]);
-            let mut reply = kv.txn(request).await.context("txn")?.into_inner();
-            let Some(Reply::ResponseRange(range)) = reply.responses.pop().and_then(|reply| reply.response)
-            else {
-                bail!("no range");
-            };
-            has_values(&range.kvs, VALUES)?;
-            let request = DeleteRangeRequest { key: "old-".into(), range_end: "old.".into(), prev_kv: true };
-            has_values(&kv.delete_range(request).await.context("delete")?.get_ref().prev_kvs, VALUES)
-        })?;
-    }
+    server.fill("old-")?;
+    let mut kv = KvClient::new(server.connect(4)?).max_decoding_message_size(usize::MAX);
+    run(async {
+        let request = PutRequest { prev_kv: true, ..put("old-0", value(0)) };
+        has_values(kv.put(request).await.context("put")?.into_inner().prev_kv.as_slice(), 1)?;
+        let request = txn([Op::RequestPut(put("small", String::new())), Op::RequestRange(list())]);
+        let mut reply = kv.txn(request).await.context("txn")?.into_inner();
+        let Some(Reply::ResponseRange(range)) = reply.responses.pop().and_then(|reply| reply.response) else {
+            bail!("no range");
+        };
+        has_values(&range.kvs, VALUES)?;
+        has_values(&kv.delete_range(delete_old()).await.context("delete")?.get_ref().prev_kvs, VALUES)
+    })?;
     read_lists(lists)?;
     read_all(gets, |replies: Vec<RangeResponse>| has_values(&replies.first().context("no message")?.kvs, 1))?;
     server.done()
+}
+
+#[test]
+fn write_of_a_paused_reader_waits_for_its_response_memory_before_it_is_executed() -> anyhow::Result<()> {
+    let server = Server::start()?;
+    server.fill("old-")?;
+    let connection = server.connect(2)?;
+    let lists = server.stall(&[&connection])?;
+    let waiting = queues::length(server.address, LARGE)?;
+    let delete = start(&connection, "DeleteRange", &delete_old(), 1);
+    queues::wait_length(server.address, LARGE, |length| length == waiting + 1)?;
+    ensure!(server.cluster.member(0).client()?.get("old-0")?.is_some(), "the waiting write was executed");
+    read_lists(lists)?;
+    read_all(delete, |replies: Vec<DeleteRangeResponse>| {
+        has_values(&replies.first().context("no message")?.prev_kvs, VALUES)
+    })?;
+    server.done()
+}
+
+fn delete_old() -> DeleteRangeRequest {
+    DeleteRangeRequest { key: "old-".into(), range_end: "old.".into(), prev_kv: true }
 }

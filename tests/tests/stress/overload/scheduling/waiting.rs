@@ -4,6 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use ::tests::http1::{self, Lines};
+use ::tests::http2::Connection;
 use ::tests::json::{self, base64};
 use ::tests::queues;
 use anyhow::{Context as _, bail, ensure};
@@ -12,6 +13,9 @@ use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::response_op::Response as Reply;
 use proto::etcdserverpb::{RangeRequest, RangeStreamResponse, TxnResponse};
 use serde_json::{Value, json};
+use tokio::runtime::Builder;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 use tonic::Code;
 
 use super::{
@@ -24,10 +28,8 @@ const STREAMS: usize = 300;
 #[test]
 fn grpc_lists_wait_and_are_all_served() -> anyhow::Result<()> {
     let server = Server::start()?;
-    let connections = (0..HERD as u8).map(|number| server.connect(2 + number));
-    let connections = connections.collect::<anyhow::Result<Vec<_>>>()?;
-    let calls: Vec<_> = connections.iter().flat_map(|one| start(one, "Range", &list(), 1)).collect();
-    let waiting = server.wait_settled(LARGE, &calls)?;
+    let (_, calls) = server.stall_connections(|number| server.connect(2 + number))?;
+    let waiting = queues::length(server.address, LARGE)?;
     let metric = |name| queues::metric(server.address, name, LARGE);
     ensure!(metric("used")? <= metric("capacity")?);
     read_lists(calls)?;
@@ -98,8 +100,7 @@ pub(super) fn json_list(headers: &[(String, String)]) -> Vec<u8> {
 #[test]
 fn waiting_read_ends_at_its_deadline() -> anyhow::Result<()> {
     let server = Server::start()?;
-    let connections = [server.connect(1)?, server.connect(1)?];
-    let stalled = server.stall(&connections.each_ref())?;
+    let (connections, stalled) = server.stall_connections(|_| server.connect(1))?;
     let waiting = queues::length(server.address, LARGE)?;
 
     let mut request = tonic::Request::new(list());
@@ -119,8 +120,7 @@ fn waiting_read_ends_at_its_deadline() -> anyhow::Result<()> {
 #[test]
 fn waiting_read_ends_when_its_caller_leaves() -> anyhow::Result<()> {
     let server = Server::start()?;
-    let connections = [server.connect(1)?, server.connect(1)?];
-    let stalled = server.stall(&connections.each_ref())?;
+    let (connections, stalled) = server.stall_connections(|_| server.connect(1))?;
     let waiting = queues::length(server.address, LARGE)?;
     let wait_for = |more| queues::wait_length(server.address, LARGE, |length| length == waiting + more);
 
@@ -137,7 +137,7 @@ fn waiting_read_ends_when_its_caller_leaves() -> anyhow::Result<()> {
     wait_for(0).context("after a connection was closed")?;
 
     // The responses that were on their way are given up too.
-    connections.iter().for_each(::tests::http2::Connection::close);
+    connections.iter().for_each(Connection::close);
     server.done()?;
     drop((stalled, of_killed));
     Ok(())
@@ -155,11 +155,18 @@ fn range_streams_of_one_connection_all_end_with_their_data() -> anyhow::Result<(
 #[test]
 fn range_streams_of_one_connection_can_be_read_one_after_the_other() -> anyhow::Result<()> {
     let server = Server::start()?;
-    let calls = start(&server.connect(1)?, "RangeStream", &two_values(), STREAMS);
-    queues::wait_length(server.address, LARGE, |length| length > 0)?;
-    for (number, call) in calls.into_iter().enumerate() {
-        run(async { are_two_values(call.read().await?) }).with_context(|| format!("stream {number}"))?;
-    }
+    let address = server.address;
+    // With several threads, hyper would send the bodies of the requests in any order.
+    Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let connection = Connection::open(1, address).await?;
+        let calls: Vec<_> = (0..STREAMS).map(|_| connection.start("RangeStream", &two_values())).collect();
+        spawn_blocking(move || queues::wait_length(address, LARGE, |length| length > STREAMS / 2)).await??;
+        for (number, call) in calls.into_iter().enumerate() {
+            let parts = timeout(TIMEOUT, call.read()).await?.with_context(|| format!("stream {number}"))?;
+            are_two_values(parts)?;
+        }
+        anyhow::Ok(())
+    })?;
     let closed = json::metric(server.address, "kvorum_gateway_limits_total", "")?;
     ensure!(closed == 0.0, "a limit was reached {closed} times");
     server.done()
