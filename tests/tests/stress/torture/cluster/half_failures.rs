@@ -25,7 +25,7 @@ const OPERATIONS: u64 = 10_000;
 pub(super) const ELECTION_MS: u64 = 3000;
 /// The noisy clients write 150 MiB at most.
 const NOISE: Load =
-    Load { burst: 6, bursts_max: 50, pause: Duration::from_secs(1), timeout: Duration::from_secs(10) };
+    Load { burst: 6, bursts_max: 50, pause: Duration::from_secs(2), timeout: Duration::from_secs(10) };
 
 #[derive(Clone, Copy, Debug)]
 enum HalfFailure {

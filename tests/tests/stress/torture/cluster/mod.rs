@@ -188,10 +188,14 @@ impl Torture {
     }
 
     fn note(&mut self, counts: &Counts) -> anyhow::Result<()> {
-        let Counts { lists, writes, stalls, errors, .. } = counts;
+        let Counts { lists, writes, stalls, errors, first_error } = counts;
         (self.noisy_lists, self.noisy_writes) = (self.noisy_lists + lists, self.noisy_writes + writes);
+        let first = first_error.as_ref().map(|error| format!(" (first: {error})")).unwrap_or_default();
         let stalls: usize = stalls.iter().sum();
-        Ok(write!(self.story, "{lists} lists, {writes} large writes, {stalls} stalls, {errors} errors; ")?)
+        Ok(write!(
+            self.story,
+            "{lists} lists, {writes} large writes, {stalls} stalls, {errors} errors{first}; "
+        )?)
     }
 
     /// Stops the watchers, which are the last clients, and waits until all memory is returned. Returns the story.
