@@ -62,6 +62,7 @@ impl Hub {
         let first = batch.revision(first);
         // Watches with the same filters share their events.
         let mut shared: [Option<Result<Events, NoEvents>>; EventFilter::COUNT] = Default::default();
+        let sharers = index.members(group).len();
         for &slot in index.members(group) {
             let watcher = &mut watchers[slot as usize];
             let mut from = watcher.from;
@@ -88,7 +89,7 @@ impl Hub {
                     if stream.pending.is_empty() {
                         touched.push(watcher.stream);
                     }
-                    add(stream, slot, watcher, events, until);
+                    add(stream, slot, watcher, events, until, sharers);
                 }
                 Err(NoEvents::TooCostly) => costly.push((slot, from.max(first))),
                 Err(NoEvents::Filtered) => {}
@@ -103,7 +104,7 @@ impl Hub {
         for at in touched.drain(..) {
             let stream = &mut self.streams[at as usize];
             let mut pending = std::mem::take(&mut stream.pending);
-            if let Some(waker) = stream.outbox.offer(&mut pending, &self.limits) {
+            if let Some(waker) = stream.outbox.offer(&mut pending, &self.limits, &self.held) {
                 self.ringing.wake(waker, stream.outbox.bell());
             }
             for Pending { slot, reply, .. } in pending.drain(..) {
@@ -126,7 +127,15 @@ impl Hub {
 /// The capacity for pending replies that a stream keeps between deliveries.
 const KEPT_MAX: usize = 64;
 
-fn add(stream: &mut Stream, slot: u32, watcher: &Watcher, events: Events, until: Option<Revision>) {
+/// `sharers` is the number of watches that probably get the same events.
+fn add(
+    stream: &mut Stream,
+    slot: u32,
+    watcher: &Watcher,
+    events: Events,
+    until: Option<Revision>,
+    sharers: usize,
+) {
     let (events, bytes) = events;
     let last = events.last().map(|last| last.event.kv.mod_revision);
     let revision = until.or(last).unwrap_or_default();
@@ -136,9 +145,10 @@ fn add(stream: &mut Stream, slot: u32, watcher: &Watcher, events: Events, until:
         _ => false,
     };
     let mut before = stream.pending.iter().rev().take(EventFilter::COUNT);
+    let own_bytes = bytes / sharers;
     let bytes = if before.any(is_shared) { 0 } else { bytes };
     let body = Body::Events { events, fragment: watcher.fragments() };
-    stream.pending.push(Pending { slot, reply: Reply { id: watcher.id, revision, body }, bytes });
+    stream.pending.push(Pending { slot, reply: Reply { id: watcher.id, revision, body }, bytes, own_bytes });
 }
 
 /// Splits changes into parts of limited size, one per reply. All changes of a revision stay in one part.

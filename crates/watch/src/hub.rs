@@ -99,6 +99,7 @@ pub struct Hub {
     hasher: DefaultHashBuilder,
     /// Streams with pending replies.
     pub(crate) touched: Vec<u32>,
+    pub(crate) held: crate::outbox::Total,
     pub(crate) ringing: Ringing,
     /// Streams ordered by the time of their next progress notification.
     pub(crate) due: BTreeSet<(Instant, u32)>,
@@ -121,6 +122,7 @@ impl Hub {
             by_id: HashMap::new(),
             hasher: DefaultHashBuilder::default(),
             touched: Vec::new(),
+            held: Arc::default(),
             ringing: Ringing::default(),
             due: BTreeSet::new(),
             owed: BTreeSet::new(),

@@ -1,9 +1,11 @@
 //! The queue of replies for the reader of one stream.
 //!
-//! The hub adds replies and never waits; the reader takes all of them at once.
+//! The hub adds replies and never waits; the reader takes all of them at once. Each outbox has a limit. While all together
+//! hold much, it is lower, and includes what the reader has taken and not sent yet.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
@@ -14,6 +16,14 @@ use crate::Limits;
 
 /// The size of a reply without its events.
 const REPLY_BYTES: usize = size_of::<Reply>();
+
+/// While all streams together hold this many bytes of events, each gets more only below [`SHARE_BYTES`].
+const TOTAL_BYTES_MAX: usize = 64 << 20;
+/// A stream that holds less is not added to the total, which all threads share.
+const SHARE_BYTES: usize = 256 << 10;
+
+/// The bytes of events that all streams hold.
+pub(crate) type Total = Arc<AtomicUsize>;
 
 /// A reply on a stream.
 #[derive(Clone, Debug)]
@@ -65,7 +75,7 @@ pub enum End {
 /// The result of reading an outbox.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Taken {
-    /// Replies were taken.
+    /// Replies were taken. There may be none if the hub waits for free space.
     Replies {
         /// The hub waits for free space in the outbox, and [`crate::Hub::room`] must be called.
         room: bool,
@@ -80,6 +90,8 @@ pub(crate) struct Pending {
     pub(crate) reply: Reply,
     /// The size of its events.
     pub(crate) bytes: usize,
+    /// Its part of them, if other streams have the same events.
+    pub(crate) own_bytes: usize,
 }
 
 /// The outbox; see the module documentation.
@@ -98,9 +110,55 @@ struct State {
     bytes: usize,
     // The number of events in these replies.
     pending: usize,
+    held: Held,
     wants_room: bool,
     end: Option<End>,
     waker: Option<Waker>,
+}
+
+/// The memory that a stream holds: its part of the events in the outbox, and of those that the reader took last.
+#[derive(Default)]
+struct Held {
+    waiting: usize,
+    taken: usize,
+    /// What it has added to the total.
+    counted: Option<(Total, usize)>,
+}
+
+impl Held {
+    fn is_excessive(&self, total: &Total) -> bool {
+        self.waiting + self.taken >= SHARE_BYTES && total.load(Ordering::Relaxed) >= TOTAL_BYTES_MAX
+    }
+
+    fn add(&mut self, bytes: usize, total: &Total) {
+        self.waiting += bytes;
+        if self.waiting + self.taken >= SHARE_BYTES {
+            self.counted.get_or_insert_with(|| (Arc::clone(total), 0));
+            self.count();
+        }
+    }
+
+    /// The reader has sent what it took before, and takes what is waiting.
+    fn take(&mut self) {
+        self.taken = std::mem::take(&mut self.waiting);
+        self.count();
+    }
+
+    fn count(&mut self) {
+        let Some((total, counted)) = &mut self.counted else { return };
+        let bytes = Some(self.waiting + self.taken).filter(|bytes| *bytes >= SHARE_BYTES).unwrap_or(0);
+        total.fetch_add(bytes.wrapping_sub(std::mem::replace(counted, bytes)), Ordering::Relaxed);
+        if bytes == 0 {
+            self.counted = None;
+        }
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        (self.waiting, self.taken) = (0, 0);
+        self.count();
+    }
 }
 
 impl Outbox {
@@ -120,7 +178,8 @@ impl Outbox {
         if let Some(end) = state.end {
             return Poll::Ready(Taken::Ended(end));
         }
-        if state.replies.is_empty() {
+        state.held.take();
+        if state.replies.is_empty() && !state.wants_room {
             // An existing waker usually wakes the same task; `clone_from` is cheap then.
             match &mut state.waker {
                 Some(waker) => waker.clone_from(context.waker()),
@@ -155,20 +214,24 @@ impl Outbox {
     /// Adds replies with events while there is space. The rest stays in `pending` and must wait. The caller must wake
     /// the returned waker.
     #[must_use]
-    pub(crate) fn offer(&self, pending: &mut Vec<Pending>, limits: &Limits) -> Option<Waker> {
+    pub(crate) fn offer(&self, pending: &mut Vec<Pending>, limits: &Limits, total: &Total) -> Option<Waker> {
         let mut state = self.state.lock();
         if state.end.is_some() {
             pending.clear();
             return None;
         }
         let mut accepted = 0;
-        for Pending { reply, bytes, .. } in pending.iter() {
-            if state.events >= limits.replies_max || state.bytes >= limits.bytes_max {
+        for Pending { reply, bytes, own_bytes, .. } in pending.iter() {
+            if state.events >= limits.replies_max
+                || state.bytes >= limits.bytes_max
+                || state.held.is_excessive(total)
+            {
                 state.wants_room = true;
                 break;
             }
             state.events += 1;
             state.bytes += REPLY_BYTES + bytes;
+            state.held.add(*own_bytes, total);
             if let Body::Events { events, .. } = &reply.body {
                 state.pending += events.len();
             }
@@ -195,6 +258,7 @@ impl Outbox {
     fn close(mut state: parking_lot::MutexGuard<'_, State>, end: End) {
         state.end = Some(end);
         state.replies = VecDeque::new();
+        state.held = Held::default();
         (state.pending, state.bytes) = (0, 0);
         Self::wake(state);
     }
@@ -205,5 +269,43 @@ impl Outbox {
         if let Some(waker) = waker {
             waker.wake();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    /// Offers replies of `bytes` until one is refused, and returns how many fitted.
+    fn fill(outbox: &Outbox, bytes: usize, total: &Total) -> usize {
+        let reply = Reply { id: WatchId(1), revision: Revision(1), body: Body::Progress };
+        let mut pending =
+            (0..100).map(|_| Pending { slot: 0, reply: reply.clone(), bytes, own_bytes: bytes }).collect();
+        drop(outbox.offer(&mut pending, &Limits::default(), total));
+        100 - pending.len()
+    }
+
+    fn take(outbox: &Outbox) -> Poll<Taken> {
+        outbox.poll_take(&mut Context::from_waker(Waker::noop()), &mut VecDeque::new())
+    }
+
+    #[test]
+    fn stalled_streams_get_little_once_they_hold_much_together() {
+        let total = Total::default();
+        let stalled: Vec<Outbox> = (0..100).map(|_| Outbox::default()).collect();
+        let accepted: Vec<usize> = stalled.iter().map(|outbox| fill(outbox, MIB, &total)).collect();
+        assert_eq!(accepted, [[4; 16].as_slice(), &[1; 84]].concat());
+        assert_eq!(fill(&Outbox::default(), 1000, &total), 100, "small events go on");
+
+        // What a reader has taken counts until it comes back. Then the hub hears of the room, also without a reply.
+        assert_eq!(take(&stalled[99]), Poll::Ready(Taken::Replies { room: true }));
+        assert_eq!(fill(&stalled[99], MIB, &total), 0);
+        assert_eq!(take(&stalled[99]), Poll::Ready(Taken::Replies { room: true }));
+        assert_eq!(take(&stalled[99]), Poll::Pending);
+        assert_eq!(fill(&stalled[99], MIB, &total), 1);
+        drop(stalled);
+        assert_eq!(total.load(Ordering::Relaxed), 0);
     }
 }
