@@ -115,6 +115,7 @@ impl Gateway {
             scheduler: Scheduler::new(limits.scheduler_config(), registry),
             metrics,
             browsers,
+            monitored: OnceLock::new(),
             slow: SlowLog::default(),
             call_limit: Arc::new(CallLimit::new(limits.calls_max)),
         };
@@ -172,6 +173,13 @@ impl Gateway {
     pub fn for_metrics(&self) -> Self {
         // Its own slots: whoever checks this member must get an answer also if there are too many clients.
         Self { is_monitor: true, connection_limit: Arc::default(), ..self.clone() }
+    }
+
+    /// Lets `/metrics` show the queues of the gateway for `clients` instead of this one's.
+    #[must_use]
+    pub fn monitoring(self, clients: &Self) -> Self {
+        self.shared.monitored.get_or_init(|| Arc::clone(&clients.shared.scheduler));
+        self
     }
 
     /// Serves `listener` until `shutdown` is ready, then waits up to [`Limits::drain_time_max`] for requests in

@@ -36,6 +36,7 @@ struct State {
     prefix: Option<Prefix>,
     response: Option<Permit>,
     is_blocking: bool,
+    received_bytes: usize,
     /// What is not recorded yet.
     usage: Usage,
 }
@@ -89,7 +90,9 @@ impl Request {
 
     /// Counts bytes of its body.
     pub fn count_received(&self, bytes: usize) {
-        self.state.lock().usage.received_bytes += bytes as u64;
+        let mut state = self.state.lock();
+        state.received_bytes += bytes;
+        state.usage.received_bytes += bytes as u64;
     }
 
     /// Counts bytes of its responses.
@@ -118,7 +121,12 @@ impl Request {
         if let Some(permit) = pool.try_acquire(self.flow(), amount) {
             return Ok(permit);
         }
-        let queued = WAITER_BYTES + held(self.state.lock().usage.received_bytes as usize);
+        let queued = {
+            let mut state = self.state.lock();
+            // The operator wants to see it while it waits.
+            state.record(&self.account);
+            WAITER_BYTES + held(state.received_bytes)
+        };
         let _waiting = Waiting { request: self, since: Instant::now() };
         // Boxed, so that requests which do not wait need no memory for it.
         Box::pin(pool.acquire(self.flow(), amount, queued)).await

@@ -18,11 +18,11 @@ const QUEUED_BYTES_MAX: usize = 256 << 20;
 const SMALL_WRITE_BYTES_MAX: usize = 32 << 10;
 /// Raft's log has one order, so a write waits for all that were admitted before it. These are the bytes on their way.
 const SMALL_WRITES_BYTES: usize = 4 << 20;
-const LARGE_WRITES_BYTES: usize = 8 << 20;
+const LARGE_WRITES_BYTES: usize = 4 << 20;
 /// With fewer threads, a connection, its client and another client could not each have one more than the one before.
 const THREADS_MIN: usize = 4;
 /// Each snapshot keeps its files from being deleted.
-const SNAPSHOTS_MAX: usize = 4;
+const SNAPSHOTS_MAX: usize = 8;
 
 /// What a request can wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

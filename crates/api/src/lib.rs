@@ -167,10 +167,9 @@ pub trait Member: Send + Sync + 'static {
         if self.guards() { Err(Fault::PermissionDenied) } else { Ok(()) }
     }
 
-    /// The user that these credentials prove, if authentication is enabled.
-    fn user_name(&self, _caller: &Caller) -> Option<String> {
-        None
-    }
+    /// Lets the scheduler count the current request for the user that these credentials prove, if there is one. Every
+    /// operation does so by itself; this is for requests that wait before they reach the member.
+    fn identify(&self, _caller: &Caller) {}
 
     /// Waits until this member must know the caller's token, which another member may have issued just now. Must be
     /// awaited before a stream starts.

@@ -283,7 +283,7 @@ fn take_lists(response: &mut Response, lists: &mut Vec<Vec<KeyValue>>) {
             }
         }
         Response::ResponsePut(put) => {
-            lists.extend(put.prev_kv.as_mut().map(|pair| vec![replace(pair, placeholder)]))
+            lists.extend(put.prev_kv.as_mut().map(|pair| vec![replace(pair, placeholder)]));
         }
         Response::ResponseTxn(txn) => {
             txn.responses

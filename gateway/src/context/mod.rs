@@ -7,7 +7,7 @@ use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use admission::{Charge, Client, Request, Scheduler};
+use admission::{Charge, Scheduler};
 use api::{Caller, Member};
 
 use crate::conn::activity::Activity;
@@ -69,19 +69,14 @@ pub(crate) struct Shared {
     pub(crate) metrics: Metrics,
     pub(crate) browsers: Browsers,
     pub(crate) scheduler: Arc<Scheduler>,
+    /// The scheduler that the metrics show, if it is that of another gateway.
+    pub(crate) monitored: OnceLock<Arc<Scheduler>>,
     pub(crate) slow: SlowLog,
     /// Limits the number of calls in progress.
     pub(crate) call_limit: Arc<CallLimit>,
 }
 
 impl Shared {
-    /// Tells the scheduler the user of the current request, before the member has seen it.
-    pub(crate) fn identify(&self, caller: &Caller) {
-        if let (Some(name), Some(request)) = (self.member.user_name(caller), Request::current()) {
-            request.set_user(Client::User(name.into()));
-        }
-    }
-
     /// The member with the permissions of `caller`.
     pub(crate) fn authenticated(&self, caller: Caller) -> Arc<dyn Member> {
         Arc::clone(&self.member).for_caller(caller)

@@ -72,7 +72,7 @@ async fn stream(
     }
     let gzip = encoding == Encoding::Gzip;
     let caller = metadata.caller(connection.peer_name.as_ref(), connection.address);
-    shared.identify(&caller);
+    shared.member.identify(&caller);
     let member = shared.authenticated(caller);
     let body = ReadAhead::new(body, connection.charge());
     let inlet = Inlet::Grpc(Messages::new(Arc::clone(shared), rpc, body, encoding, connection.charge()));

@@ -145,6 +145,7 @@ impl<'a> Call<'a> {
 
     async fn reserve(&mut self, intake: &mut Intake, bytes: usize) -> Result<(), RpcError> {
         self.shared
+            .member
             .identify(&self.metadata.caller(self.connection.peer_name.as_ref(), self.connection.address));
         // Boxed, so that small requests do not need memory for it.
         Box::pin(intake.reserve(self.shared, bytes)).await.map_err(unread)

@@ -93,7 +93,7 @@ async fn call(rpc: Rpc, request: Request<'_>) -> Result<Body, RpcError> {
     let shared = request.shared.as_ref();
     let identify = || {
         if let Ok(metadata) = Metadata::of_json(request.headers) {
-            shared.identify(&metadata.caller(request.peer_name, request.connection.address));
+            shared.member.identify(&metadata.caller(request.peer_name, request.connection.address));
         }
     };
     let body = read(shared, request.upload, identify).await?;
@@ -127,7 +127,7 @@ async fn stream(rpc: Rpc, request: Request<'_>) -> Result<Response<Body>, RpcErr
     }
     let lines = Lines(Form::of(rpc));
     let caller = metadata.caller(request.peer_name, request.connection.address);
-    shared.identify(&caller);
+    shared.member.identify(&caller);
     let call = stream::Call {
         outlet: Outlet::new(Arc::clone(&shared), rpc, stream::Form::Json(lines), request.connection.charge()),
         inlet: Inlet::Json(values),

@@ -26,7 +26,7 @@ pub(crate) async fn answer(shared: &Shared, path: &str, request: &Request<()>) -
     let query = Form::of_query(request.uri());
     match endpoint {
         Endpoint::Metrics => {
-            shared.scheduler.update_metrics();
+            shared.monitored.get().unwrap_or(&shared.scheduler).update_metrics();
             metrics(shared.member.metrics())
         }
         Endpoint::Version => version(),

@@ -51,7 +51,8 @@ impl ClientPorts {
         let clients = gateway().traced(tracer).held_until(is_open.subscribe());
         let clients = if config.json_is_served { clients } else { clients.without_json() };
         let clients = if has_console { clients.with_console() } else { clients };
-        let gateways = [clients, gateway().for_metrics()];
+        let monitors = gateway().for_metrics().monitoring(&clients);
+        let gateways = [clients, monitors];
         Ok(Self {
             gateways,
             listeners: JoinSet::new(),

@@ -17,6 +17,10 @@ use tokio::sync::watch;
 /// Kubernetes would kill the process.
 const BLOCKING_MAX: Duration = Duration::from_secs(5);
 
+/// Blocking work gets a third of the processor time of the lanes, Raft and the log, if they compete. With much less, a
+/// large read would delay the writer whenever it is preempted with the index locked.
+const BLOCKING_NICENESS: i32 = 5;
+
 /// The threads. Dropping this value stops them and closes their connections.
 pub struct Lanes {
     handles: Vec<Handle>,
@@ -30,7 +34,11 @@ impl Lanes {
         let mut lanes = Self { handles: Vec::new(), stop: watch::channel(false).0, threads: Vec::new() };
         for name in names {
             // Poll tasks woken by other threads first: they deliver results that the connections' writers wait for.
-            let runtime = Builder::new_current_thread().enable_all().global_queue_interval(1).build()?;
+            let runtime = Builder::new_current_thread()
+                .enable_all()
+                .global_queue_interval(1)
+                .on_thread_start(lower_priority)
+                .build()?;
             let mut stop = lanes.stop.subscribe();
             lanes.handles.push(runtime.handle().clone());
             lanes.threads.push(thread::Builder::new().name(name).spawn(move || {
@@ -62,6 +70,13 @@ async fn tick() {
     const PERIOD: Duration = Duration::from_millis(500);
     loop {
         tokio::time::sleep(PERIOD).await;
+    }
+}
+
+/// Runs at the start of each thread for blocking work. On Linux, it only applies to that thread.
+fn lower_priority() {
+    if let Err(error) = rustix::process::nice(BLOCKING_NICENESS) {
+        tracing::debug!(%error, "the threads for large reads run at normal priority");
     }
 }
 

@@ -1,5 +1,6 @@
 //! Identifies callers, and checks their permissions against the current users and roles.
 
+use admission::{Client, Request};
 use api::{Caller, Fault};
 use auth::Permissions;
 use command::Command;
@@ -16,18 +17,22 @@ pub(crate) struct Authorization {
 }
 
 impl Node {
-    /// Identifies a caller, if authentication is enabled.
+    /// Identifies a caller, if authentication is enabled. The scheduler then counts the current request for that user.
     pub(crate) fn identify(&self, caller: &Caller) -> Result<Author, Fault> {
         let replicated = self.state.load();
         if !replicated.auth.is_enabled() {
             return Ok(Author::Nobody);
         }
         let revision = replicated.auth.revision();
-        match (&caller.token, &caller.peer_name) {
-            (Some(token), _) => self.authenticator.owner(&replicated.auth, token, revision).map(Author::User),
-            (None, Some(name)) => Ok(Author::User(Identity { user: name.to_string(), revision })),
-            (None, None) => Ok(Author::Nobody),
+        let identity = match (&caller.token, &caller.peer_name) {
+            (Some(token), _) => self.authenticator.owner(&replicated.auth, token, revision)?,
+            (None, Some(name)) => Identity { user: name.to_string(), revision },
+            (None, None) => return Ok(Author::Nobody),
+        };
+        if let Some(request) = Request::current() {
+            request.set_user(Client::User(identity.user.as_str().into()));
         }
+        Ok(Author::User(identity))
     }
 
     /// Returns the caller's current permissions for keys.

@@ -5,11 +5,11 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use admission::{Client, Permit, Prefix, Queue, QueueFull, Request};
+use admission::{Permit, Prefix, Queue, QueueFull, Request};
 use api::Fault;
 use command::Command;
 use mvcc::ReadError;
-use types::{Author, MemberId, Txn, TxnOp};
+use types::{MemberId, Txn, TxnOp};
 
 use crate::member::Member;
 use crate::node::Node;
@@ -36,13 +36,9 @@ pub(crate) fn too_many(_: QueueFull) -> Fault {
     Fault::TooManyRequests
 }
 
-/// Tells the scheduler whose request this is, and about which key.
-pub(crate) fn label(author: &Author, key: Option<&[u8]>) {
-    let Some(request) = Request::current() else { return };
-    if let Author::User(identity) = author {
-        request.set_user(Client::User(identity.user.as_str().into()));
-    }
-    if let Some(key) = key {
+/// Tells the scheduler which key the current request is about.
+pub(crate) fn set_prefix(key: Option<&[u8]>) {
+    if let (Some(key), Some(request)) = (key, Request::current()) {
         request.set_prefix(Prefix::of(key));
     }
 }

@@ -14,7 +14,7 @@ use types::{
 
 use crate::auth::authenticator::{ROUNDS_MAX, refused};
 use crate::member::Member;
-use crate::service::admit::{key_of_txn, label, read_blocking};
+use crate::service::admit::{key_of_txn, read_blocking, set_prefix};
 use crate::service::error::{done, odd};
 use crate::service::read_cost::{ReadCost, range_bytes, txn_bytes};
 use crate::state::replicated::ReplicatedState;
@@ -53,7 +53,7 @@ impl Member {
         for _ in 0..ROUNDS_MAX {
             let authorization = self.core.authorize(caller)?;
             authorization.permissions.read(&query.range).map_err(refused)?;
-            label(&authorization.author, Some(&query.range.start));
+            set_prefix(Some(&query.range.start));
             let cost = self.range_cost(&query);
             let found = self.read_admitted(&query, cost, read_range, |(_, reply)| range_bytes(reply)).await?;
             if self.core.is_current(&authorization) {
@@ -113,7 +113,7 @@ impl Member {
             for _ in 0..ROUNDS_MAX {
                 let authorization = self.core.authorize(caller)?;
                 may_txn(&authorization.permissions, &self.core.state.load().leases, &txn).map_err(refused)?;
-                label(&authorization.author, key_of_txn(&txn));
+                set_prefix(key_of_txn(&txn));
                 let cost = ReadCost::of_txn(&self.core.state.load().mvcc, &txn);
                 let read =
                     |state: &ReplicatedState, txn: &Txn, bytes_max| state.mvcc.read_txn(txn, bytes_max);

@@ -34,12 +34,9 @@ impl api::Member for Member {
         Arc::new(AuthenticatedMember::new(self, caller))
     }
 
-    fn user_name(&self, caller: &Caller) -> Option<String> {
-        if let Ok(types::Author::User(identity)) = self.core.identify(caller) {
-            Some(identity.user)
-        } else {
-            None
-        }
+    fn identify(&self, caller: &Caller) {
+        // Invalid credentials are reported when the request is executed.
+        let _ = self.core.identify(caller);
     }
 
     async fn auth(&self, request: AuthRequest) -> Result<Reply<AuthReply>, Fault> {

@@ -14,7 +14,7 @@ use types::{Alarm, AlarmKind, AuthRefusal, Author, MemberId};
 
 use crate::auth::authenticator::{self, ROUNDS_MAX};
 use crate::member::Member;
-use crate::service::admit::{key_of, label};
+use crate::service::admit::{key_of, set_prefix};
 use crate::service::error::refused;
 use crate::state::space::raise;
 use crate::state::ticket::WriteTicket;
@@ -58,7 +58,7 @@ impl Member {
         let timer = command.label().map(|label| self.metrics.work.durations.request(label));
         self.check_space(&command).await?;
         let mut author = self.authorize_write(caller, author, &command).await?;
-        label(&author, key_of(&command));
+        set_prefix(key_of(&command));
         self.reserve_rows(&command).await?;
         let mut rounds = 1..ROUNDS_MAX;
         let outcome = loop {

@@ -14,7 +14,7 @@ use types::{KeyRange, KeyValue, RangeQuery, RangeReply, Revision, SortOrder, Sor
 use crate::auth::authenticator::refused;
 use crate::member::Member;
 use crate::node::Node;
-use crate::service::admit::{label, read_blocking, thread_queue, too_many};
+use crate::service::admit::{read_blocking, set_prefix, thread_queue, too_many};
 use crate::service::read_cost::ReadCost;
 
 /// A part ends with the pair that reaches this size, in bytes.
@@ -57,12 +57,18 @@ impl Member {
         if query.mod_bounds.is_bounded() || query.create_bounds.is_bounded() {
             return Err(Fault::StreamFiltered);
         }
-        self.linearize(consistency).await?;
-        let authorization = self.core.authorize(caller)?;
-        authorization.permissions.read(&query.range).map_err(refused)?;
-        label(&authorization.author, Some(&query.range.start));
+        let may_read = || self.core.authorize(caller)?.permissions.read(&query.range).map_err(refused);
+        if may_read().is_err() {
+            // The local state may be old.
+            self.linearize(consistency).await?;
+            may_read()?;
+        }
+        set_prefix(Some(&query.range.start));
         let cost = ReadCost::of_range(&self.core.state.load().mvcc, &query);
+        // Before the read index, which may release streams in another order than that in which their client reads them.
         reserve_part(cost).await?;
+        self.linearize(consistency).await?;
+        may_read()?;
         self.metrics.operations.range();
         let (range, limit, target) = (query.range.clone(), query.limit, query.target);
         let count_first = query.count_only || limit > 0;

@@ -73,10 +73,10 @@ impl Rows {
         let mut rows = Self::default();
         match command {
             Command::Put(put) if put.prev_kv => {
-                rows.0.push(RangeQuery::of(KeyRange::single(put.key.clone())))
+                rows.0.push(RangeQuery::of(KeyRange::single(put.key.clone())));
             }
             Command::DeleteRange(delete) if delete.prev_kv => {
-                rows.0.push(RangeQuery::of(delete.range.clone()))
+                rows.0.push(RangeQuery::of(delete.range.clone()));
             }
             Command::Txn(txn) => rows.add(txn.success.iter().chain(&txn.failure)),
             _ => {}
@@ -95,7 +95,7 @@ impl Rows {
             match op {
                 TxnOp::Range(query) => self.0.push(query.clone()),
                 TxnOp::Put(put) if put.prev_kv => {
-                    self.0.push(RangeQuery::of(KeyRange::single(put.key.clone())))
+                    self.0.push(RangeQuery::of(KeyRange::single(put.key.clone())));
                 }
                 TxnOp::Delete(delete) if delete.prev_kv => self.0.push(RangeQuery::of(delete.range.clone())),
                 TxnOp::Txn(txn) => self.add(txn.success.iter().chain(&txn.failure)),

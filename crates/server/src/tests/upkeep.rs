@@ -125,13 +125,16 @@ async fn a_snapshot_beyond_the_share_of_its_connection_waits() {
     let scheduler = admission::Scheduler::new(admission::Config::default(), &registry);
     let connection = scheduler.open(None);
     let begin = || admission::Request::new(connection.clone()).scope(member.snapshot());
-    let two = [begin().await.expect("begins"), begin().await.expect("begins")];
-    let mut third = Box::pin(begin());
-    tokio::time::timeout(std::time::Duration::ZERO, &mut third).await.err().expect("it waits");
+    let mut share = Vec::new();
+    for _ in 0..4 {
+        share.push(begin().await.expect("begins"));
+    }
+    let mut next = Box::pin(begin());
+    tokio::time::timeout(std::time::Duration::ZERO, &mut next).await.err().expect("it waits");
     scheduler.update_metrics();
     assert!(registry.render().contains(r#"kvorum_queue_length{queue="snapshots"} 1"#));
-    drop(two);
-    third.await.expect("begins");
+    drop(share);
+    next.await.expect("begins");
     let bytes = saved(&member).await;
     bolt::Reader::open(bytes).expect("right").names().expect("readable");
 }

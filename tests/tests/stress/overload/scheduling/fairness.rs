@@ -33,6 +33,16 @@ fn stalled_client_does_not_delay_another_and_is_logged() -> anyhow::Result<()> {
 }
 
 #[test]
+fn listener_for_metrics_shows_the_queues_of_the_clients() -> anyhow::Result<()> {
+    let monitor = std::net::SocketAddr::from(([127, 0, 0, 1], ::tests::free_port()?));
+    let server = Server::with_flags(&[&format!("--listen-metrics-urls=http://{monitor}")])?;
+    let stalled = server.stall(&[&server.connect(2)?])?;
+    ensure!(queues::length(monitor, LARGE)? > 0);
+    read_lists(stalled)?;
+    server.done()
+}
+
+#[test]
 fn two_users_on_one_address_are_two_clients() -> anyhow::Result<()> {
     let server = with_users()?;
     let (ana, root) = (token(&server, "ana", "word")?, token(&server, "root", "secret")?);

@@ -38,7 +38,11 @@ struct Server {
 
 impl Server {
     fn start() -> anyhow::Result<Self> {
-        let cluster = Cluster::start(&Settings::new(&Program::kvorum()?, 1).flags(&["--bcrypt-cost=4"]))?;
+        Self::with_flags(&["--bcrypt-cost=4"])
+    }
+
+    fn with_flags(flags: &[&str]) -> anyhow::Result<Self> {
+        let cluster = Cluster::start(&Settings::new(&Program::kvorum()?, 1).flags(flags))?;
         let server = Self { address: cluster.member(0).address(), cluster };
         server.fill("key-")?;
         Ok(server)
