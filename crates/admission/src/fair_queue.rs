@@ -1,6 +1,6 @@
 //! The rule of every queue: who gets a part of a capacity, and who is next. There is no clock, lock or task here.
 //!
-//! Waiters are served in turn by client, within a client in turn by connection, and within a connection in their order.
+//! Waiters are served in [`Turns`] by client, within a client in turn by connection, and within a connection in their order.
 //! A client or connection that holds something gets more only while it leaves enough free for others (dynamic
 //! thresholds, as in the shared buffer of a switch). Otherwise its turn is skipped. If the next waiter lacks only free
 //! capacity, nobody overtakes it, so that large requests do not starve.
@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, HashMap};
 use rustc_hash::FxHashMap;
 
 use crate::client::{Client, Flow};
+use crate::turns::{Turn, Turns};
 
 /// A client may hold this many times what stays free. Alone, it gets three quarters.
 const CLIENT_FACTOR: usize = 3;
@@ -27,9 +28,9 @@ pub(crate) struct FairQueue<W> {
     queued_max: usize,
     total: Load,
     clients: HashMap<Client, ClientQueue<W>>,
-    /// The clients with waiters, by the number of their next turn.
-    turns: BTreeMap<u64, Client>,
-    /// Numbers waiters and turns.
+    /// The clients with waiters.
+    turns: Turns<Client>,
+    /// Numbers the waiters.
     counter: u64,
 }
 
@@ -43,15 +44,15 @@ struct Load {
 
 struct ClientQueue<W> {
     load: Load,
-    turn: u64,
+    turn: Option<Turn>,
     connections: FxHashMap<u64, ConnectionQueue<W>>,
-    /// The connections with waiters, by the number of their next turn.
-    turns: BTreeMap<u64, u64>,
+    /// The connections with waiters.
+    turns: Turns<u64>,
 }
 
 struct ConnectionQueue<W> {
     load: Load,
-    turn: u64,
+    turn: Option<Turn>,
     waiters: BTreeMap<u64, Waiter<W>>,
 }
 
@@ -85,7 +86,7 @@ fn exceeded(capacity: usize, held: [usize; 3], amount: usize) -> Option<Limit> {
 
 impl<W> FairQueue<W> {
     pub(crate) fn new(capacity: usize, queued_max: usize) -> Self {
-        let (clients, turns) = (HashMap::new(), BTreeMap::new());
+        let (clients, turns) = (HashMap::new(), Turns::new());
         Self { capacity, queued_max, total: Load::default(), clients, turns, counter: 0 }
     }
 
@@ -150,10 +151,10 @@ impl<W> FairQueue<W> {
     /// Serves the next waiter, if it can be served. Must be called after each change, until it returns `None`.
     pub(crate) fn pop(&mut self) -> Option<(u64, W)> {
         let (flow, None) = self.next()? else { return None };
-        // Both lose their turn here, and get a new one at the end if they have more waiters.
+        // Both lose their turn here, and get a new one if they have more waiters.
         let client = self.clients.get_mut(&flow.client)?;
-        self.turns.remove(&std::mem::take(&mut client.turn));
-        client.turns.remove(&std::mem::take(&mut client.connections.get_mut(&flow.connection)?.turn));
+        self.turns.serve(&mut client.turn);
+        client.turns.serve(&mut client.connections.get_mut(&flow.connection)?.turn);
         self.update(&flow, |loads, waiters| {
             let (number, waiter) = waiters.pop_first()?;
             for load in loads {
@@ -166,7 +167,7 @@ impl<W> FairQueue<W> {
 
     /// The first flow that its shares allow to be served, and whether it still lacks free capacity.
     fn next(&self) -> Option<(Flow, Option<Limit>)> {
-        self.turns.values().find_map(|name| {
+        self.turns.iter().find_map(|(name, _)| {
             let (connection, limit) = self.next_of(self.clients.get(name)?)?;
             (limit != Some(Limit::Client)).then(|| (Flow { client: name.clone(), connection }, limit))
         })
@@ -174,10 +175,10 @@ impl<W> FairQueue<W> {
 
     /// The first connection of a client that its own share allows to be served, and what else keeps it waiting.
     fn next_of(&self, client: &ClientQueue<W>) -> Option<(u64, Option<Limit>)> {
-        client.turns.values().find_map(|number| {
+        client.turns.iter().find_map(|(number, amount)| {
             let connection = client.connections.get(number)?;
             let held = [self.total.used, client.load.used, connection.load.used];
-            let limit = exceeded(self.capacity, held, connection.waiters.first_key_value()?.1.amount);
+            let limit = exceeded(self.capacity, held, *amount);
             (limit != Some(Limit::Connection)).then_some((*number, limit))
         })
     }
@@ -185,7 +186,7 @@ impl<W> FairQueue<W> {
     /// Whether somebody waits for what a new request of this flow would take.
     fn is_overtaking(&self, flow: &Flow) -> bool {
         let own = self.clients.get(&flow.client).is_some_and(|client| {
-            client.connections.get(&flow.connection).is_some_and(|connection| connection.turn != 0)
+            client.connections.get(&flow.connection).is_some_and(|connection| connection.turn.is_some())
                 || self.next_of(client).is_some()
         });
         own || self.next().is_some()
@@ -199,45 +200,27 @@ impl<W> FairQueue<W> {
     ) -> T {
         let client = self.clients.entry(flow.client.clone()).or_insert_with(|| ClientQueue {
             load: Load::default(),
-            turn: 0,
+            turn: None,
             connections: FxHashMap::default(),
-            turns: BTreeMap::new(),
+            turns: Turns::new(),
         });
         let connection = client.connections.entry(flow.connection).or_insert_with(|| ConnectionQueue {
             load: Load::default(),
-            turn: 0,
+            turn: None,
             waiters: BTreeMap::new(),
         });
         let result =
             change([&mut self.total, &mut client.load, &mut connection.load], &mut connection.waiters);
-        self.counter += 1;
-        let is_waiting = !connection.waiters.is_empty();
-        set_turn(
-            &mut client.turns,
-            &mut connection.turn,
-            is_waiting.then_some((self.counter, &flow.connection)),
-        );
-        if !is_waiting && connection.load.used == 0 {
+        let next = connection.waiters.first_key_value().map(|(_, waiter)| waiter.amount);
+        client.turns.set(&mut connection.turn, &flow.connection, next);
+        if next.is_none() && connection.load.used == 0 {
             client.connections.remove(&flow.connection);
         }
-        let is_waiting = !client.turns.is_empty();
-        set_turn(&mut self.turns, &mut client.turn, is_waiting.then_some((self.counter, &flow.client)));
+        self.turns.set(&mut client.turn, &flow.client, client.turns.iter().next().map(|(_, amount)| *amount));
         if client.connections.is_empty() {
             self.clients.remove(&flow.client);
         }
         result
-    }
-}
-
-/// Gives the `wanted` turn to somebody who has none (0), or removes a turn that is not wanted any more.
-fn set_turn<K: Clone>(turns: &mut BTreeMap<u64, K>, turn: &mut u64, wanted: Option<(u64, &K)>) {
-    match wanted {
-        Some((number, key)) if *turn == 0 => {
-            *turn = number;
-            turns.insert(number, key.clone());
-        }
-        None if *turn != 0 => drop(turns.remove(&std::mem::take(turn))),
-        Some(_) | None => {}
     }
 }
 

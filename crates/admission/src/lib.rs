@@ -19,6 +19,7 @@ mod fair_queue;
 mod pool;
 mod request;
 mod scheduler;
+mod turns;
 mod usage;
 
 pub use backlog::{Account, Charge};

@@ -5,7 +5,7 @@
 use std::future::Future;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
@@ -37,6 +37,7 @@ struct State {
     response: Option<Permit>,
     is_blocking: bool,
     received_bytes: usize,
+    waited: Duration,
     /// What is not recorded yet.
     usage: Usage,
 }
@@ -71,6 +72,16 @@ impl Request {
     /// An empty charge on the account of its connection.
     pub fn charge(&self) -> Charge {
         self.account.charge()
+    }
+
+    /// Its user if one is known, and otherwise its address.
+    pub fn client(&self) -> Client {
+        self.state.lock().user.as_ref().unwrap_or(&self.account.address).clone()
+    }
+
+    /// How long it has waited in queues.
+    pub fn waited(&self) -> Duration {
+        self.state.lock().waited
     }
 
     /// Sets the user, whose credentials must have been verified.
@@ -181,8 +192,7 @@ impl Request {
     }
 
     fn flow(&self) -> Flow {
-        let client = self.state.lock().user.as_ref().unwrap_or(&self.account.address).clone();
-        Flow { client, connection: self.account.number }
+        Flow { client: self.client(), connection: self.account.number }
     }
 }
 
@@ -213,6 +223,8 @@ struct Waiting<'a> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.request.state.lock().usage.wait_time += self.since.elapsed();
+        let (mut state, waited) = (self.request.state.lock(), self.since.elapsed());
+        state.waited += waited;
+        state.usage.wait_time += waited;
     }
 }

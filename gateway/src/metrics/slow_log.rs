@@ -38,8 +38,12 @@ impl SlowLog {
         let Stages { log_sync, apply, log_sync_p99 } = member.stages(took);
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let rest = took.saturating_sub(log_sync).saturating_sub(apply);
+        let request = admission::Request::current();
+        let queued = request.as_ref().map_or(Duration::ZERO, |request| request.waited());
         warn!(
             request = what,
+            client = request.map(|request| request.client().to_string()),
+            { "queued-ms" } = ms(queued),
             { "took-ms" } = ms(took),
             { "log-sync-ms" } = ms(log_sync),
             { "apply-ms" } = ms(apply),
@@ -53,7 +57,7 @@ impl SlowLog {
             ms(apply),
             ms(rest),
             ms(log_sync_p99),
-            hint(what, took, log_sync, apply)
+            hint(what, took, queued, log_sync, apply)
         );
     }
 
@@ -73,8 +77,10 @@ impl SlowLog {
 }
 
 /// What probably caused most of the delay, and what to do about it.
-fn hint(what: &str, took: Duration, log_sync: Duration, apply: Duration) -> &'static str {
-    if log_sync * 2 >= took {
+fn hint(what: &str, took: Duration, queued: Duration, log_sync: Duration, apply: Duration) -> &'static str {
+    if queued * 2 >= took {
+        "it waited for other large requests: `kvorumctl top` shows the queue and who uses it"
+    } else if log_sync * 2 >= took {
         "the disk with this member's log is slow: use a faster disk, or a separate one with --wal-dir"
     } else if apply * 2 >= took {
         "applying took long: check for large transactions and ranges, and for other load on this machine's CPUs"
@@ -103,9 +109,10 @@ mod tests {
     #[test]
     fn the_hint_is_about_what_took_most() {
         let ms = Duration::from_millis;
-        assert!(hint("Put", ms(412), ms(398), ms(3)).starts_with("the disk with this member's log"));
-        assert!(hint("Put", ms(412), ms(3), ms(398)).starts_with("applying took long"));
-        assert!(hint("Put", ms(412), ms(3), ms(4)).starts_with("neither"));
-        assert!(hint("Range", ms(412), ms(3), ms(4)).starts_with("it may have read many keys"));
+        assert!(hint("Put", ms(412), ms(0), ms(398), ms(3)).starts_with("the disk with this member's log"));
+        assert!(hint("Put", ms(412), ms(0), ms(3), ms(398)).starts_with("applying took long"));
+        assert!(hint("Put", ms(412), ms(0), ms(3), ms(4)).starts_with("neither"));
+        assert!(hint("Range", ms(412), ms(398), ms(3), ms(4)).starts_with("it waited for other"));
+        assert!(hint("Range", ms(412), ms(0), ms(3), ms(4)).starts_with("it may have read many keys"));
     }
 }

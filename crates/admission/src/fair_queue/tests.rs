@@ -44,7 +44,26 @@ fn waiters_are_served_in_turn_by_client_and_connection() {
 }
 
 #[test]
-fn a_request_above_the_capacity_is_served_alone_and_not_overtaken() {
+fn smaller_requests_pass_a_larger_one_until_they_add_up_to_it() {
+    for (client, connection) in [(2, 2), (1, 2)] {
+        let mut queue = FairQueue::new(1, 1000);
+        let mut holder = (flow(9, 9), 1);
+        assert!(queue.try_take(&holder.0, 1));
+        let arrivals = [(flow(1, 1), 35)].into_iter().chain(vec![(flow(client, connection), 10); 5]);
+        for (flow, amount) in arrivals {
+            queue.push(&flow, amount, 1, (flow.clone(), amount)).expect("the queue is short");
+        }
+        let order = [(); 6].map(|()| {
+            queue.release(&holder.0, holder.1);
+            (_, holder) = queue.pop().expect("the capacity is free");
+            holder.1
+        });
+        assert_eq!(order, [10, 10, 10, 35, 10, 10]);
+    }
+}
+
+#[test]
+fn a_request_above_the_capacity_is_served_alone() {
     let mut queue = FairQueue::new(100, 1000);
     assert!(queue.try_take(&flow(1, 1), 10));
     queue.push(&flow(2, 2), 500, 1, "large").expect("the queue is short");

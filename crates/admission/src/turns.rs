@@ -1,0 +1,65 @@
+//! Takes turns by size (self-clocked fair queueing): one request of 30 MB counts like ten of 3 MB.
+//!
+//! A clock advances by what is served. A new waiter is due when it has advanced by the size of its next request.
+//! So a smaller request passes larger ones of others, but only a limited number of times.
+
+use std::collections::BTreeMap;
+
+/// The order of those who wait.
+pub(crate) struct Turns<K> {
+    clock: u128,
+    /// Orders those who are due at the same time by their arrival.
+    arrivals: u64,
+    due: BTreeMap<(u128, u64), (K, usize)>,
+}
+
+/// A place in [`Turns`].
+#[derive(Clone, Copy)]
+pub(crate) struct Turn {
+    start: u128,
+    arrival: u64,
+    amount: usize,
+}
+
+impl Turn {
+    fn key(self) -> (u128, u64) {
+        (self.start + self.amount as u128, self.arrival)
+    }
+}
+
+impl<K: Clone> Turns<K> {
+    pub(crate) fn new() -> Self {
+        Self { clock: 0, arrivals: 0, due: BTreeMap::new() }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.due.is_empty()
+    }
+
+    /// Those who wait and the sizes of their next requests, in their order.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &(K, usize)> {
+        self.due.values()
+    }
+
+    /// Sets the size of the next request of `who`; `None` if there is none. The start of its turn stays.
+    pub(crate) fn set(&mut self, turn: &mut Option<Turn>, who: &K, amount: Option<usize>) {
+        if turn.map(|turn| turn.amount) == amount {
+            return;
+        }
+        let before = turn.take().inspect(|turn| drop(self.due.remove(&turn.key())));
+        let Some(amount) = amount else { return };
+        self.arrivals += 1;
+        let new =
+            Turn { amount, ..before.unwrap_or(Turn { start: self.clock, arrival: self.arrivals, amount }) };
+        self.due.insert(new.key(), (who.clone(), amount));
+        *turn = Some(new);
+    }
+
+    /// Ends a turn that was served.
+    pub(crate) fn serve(&mut self, turn: &mut Option<Turn>) {
+        if let Some(turn) = turn.take() {
+            self.due.remove(&turn.key());
+            self.clock = self.clock.max(turn.key().0);
+        }
+    }
+}
