@@ -188,12 +188,6 @@ impl Charge {
         Bytes::from_owner(Counted { _charge: self.another(piece.len() + PIECE_OVERHEAD_BYTES), piece })
     }
 
-    /// Whether the backlog of all connections has reached `1 / fraction` of its limit.
-    pub fn is_backlog_above(&self, fraction: usize) -> bool {
-        let backlog = self.account.as_ref().map(|account| &account.scheduler.backlog);
-        backlog.is_some_and(|backlog| backlog.bytes() > backlog.bytes_max / fraction)
-    }
-
     /// Whether its connection holds half of the limit, so that it should refuse what it still can.
     pub fn is_excessive(&self) -> bool {
         let is_excessive = |account: &Arc<Account>| {

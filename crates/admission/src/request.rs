@@ -59,6 +59,11 @@ impl Request {
         CURRENT.try_with(Arc::clone).ok()
     }
 
+    /// Like [`Self::current`], without a reference count, for what every request does.
+    pub fn with_current<T>(action: impl FnOnce(&Self) -> T) -> Option<T> {
+        CURRENT.try_with(|request| action(request)).ok()
+    }
+
     /// The scheduler of its member.
     pub fn scheduler(&self) -> &Scheduler {
         &self.account.scheduler
@@ -115,6 +120,11 @@ impl Request {
         }
     }
 
+    /// `amount` of a queue's capacity, if that needs no waiting.
+    pub fn try_acquire(&self, queue: Queue, amount: usize) -> Option<Permit> {
+        self.scheduler().pool(queue).try_acquire(self.flow(), amount)
+    }
+
     /// Waits for `amount` of a queue's capacity.
     pub async fn acquire(&self, queue: Queue, amount: usize) -> Result<Permit, QueueFull> {
         // The message, and its decoded or encoded form.
@@ -128,8 +138,7 @@ impl Request {
         amount: usize,
         held: impl FnOnce(usize) -> usize,
     ) -> Result<Permit, QueueFull> {
-        let pool = self.scheduler().pool(queue);
-        if let Some(permit) = pool.try_acquire(self.flow(), amount) {
+        if let Some(permit) = self.try_acquire(queue, amount) {
             return Ok(permit);
         }
         let queued = {
@@ -140,7 +149,7 @@ impl Request {
         };
         let _waiting = Waiting { request: self, since: Instant::now() };
         // Boxed, so that requests which do not wait need no memory for it.
-        Box::pin(pool.acquire(self.flow(), amount, queued)).await
+        Box::pin(self.scheduler().pool(queue).acquire(self.flow(), amount, queued)).await
     }
 
     /// Runs `work` with the permit for a thread; `None` if it panicked, or the runtime is ending.

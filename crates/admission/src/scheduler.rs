@@ -174,6 +174,11 @@ impl Scheduler {
         Account::new(Arc::clone(self), address.map_or(Client::Local, Client::Address))
     }
 
+    /// Whether the backlog of all connections has reached `1 / fraction` of its limit.
+    pub fn is_backlog_above(&self, fraction: usize) -> bool {
+        self.backlog.bytes() > self.backlog.bytes_max() / fraction
+    }
+
     /// The clients and key prefixes that have caused most work lately, at most `rows_max` of each.
     pub fn heaviest(&self, rows_max: usize) -> Heaviest {
         self.usage.heaviest(rows_max)

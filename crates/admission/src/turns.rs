@@ -1,9 +1,13 @@
-//! Takes turns by size (self-clocked fair queueing): one request of 30 MB counts like ten of 3 MB.
+//! Takes turns by size (weighted fair queueing).
 //!
-//! A clock advances by what is served. A new waiter is due when it has advanced by the size of its next request.
-//! So a smaller request passes larger ones of others, but only a limited number of times.
+//! A clock shows what each waiter would have got if everything served had been divided among all. A new waiter is due when
+//! it has advanced by the size of its next request. So a smaller request passes larger ones of others, however many wait,
+//! but only until the clock has reached theirs.
 
 use std::collections::BTreeMap;
+
+/// The clock counts in such fractions of a unit.
+const TICKS: u128 = 1 << 20;
 
 /// The order of those who wait.
 pub(crate) struct Turns<K> {
@@ -23,7 +27,7 @@ pub(crate) struct Turn {
 
 impl Turn {
     fn key(self) -> (u128, u64) {
-        (self.start + self.amount as u128, self.arrival)
+        (self.start + self.amount as u128 * TICKS, self.arrival)
     }
 }
 
@@ -58,8 +62,8 @@ impl<K: Clone> Turns<K> {
     /// Ends a turn that was served.
     pub(crate) fn serve(&mut self, turn: &mut Option<Turn>) {
         if let Some(turn) = turn.take() {
+            self.clock += turn.amount as u128 * TICKS / self.due.len() as u128;
             self.due.remove(&turn.key());
-            self.clock = self.clock.max(turn.key().0);
         }
     }
 }

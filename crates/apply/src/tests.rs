@@ -245,3 +245,17 @@ fn what_a_removed_member_still_says_is_not_heard() {
     // Its alarm was removed too.
     assert_eq!(machine.alarms().list(), [Alarm { member: MemberId(1), kind: AlarmKind::Corrupt }]);
 }
+
+#[test]
+fn only_its_own_size_costs_a_command_its_rows() {
+    let options = Options::in_memory();
+    let mut machine = founded("/rows", &options);
+    let Command::Put(small) = put(false) else { unreachable!("it is a put") };
+    apply(&mut machine, &[Command::Put(Put { value: vec![7; 100 << 10].into(), ..small })]);
+    let reading = |count| txn(vec![all_rows(); count]).encode();
+    // About 150, 150 and 290 MiB.
+    let data = [reading(1500), reading(1500), reading(3000)].concat().into();
+    let entry = Entry { index: Index(3), term: Term(2), data, awaited: vec![0, 1, 2] };
+    let outcomes = machine.apply(&[entry]).expect("well-formed").outcomes.concat();
+    assert_eq!(outcomes.iter().map(|outcome| outcome.lacks_rows).collect::<Vec<_>>(), [false, false, true]);
+}

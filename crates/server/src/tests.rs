@@ -1,5 +1,6 @@
 //! Tests a whole member through its API: real threads with a real data directory, or with disks that can fail.
 
+mod admit;
 mod auth;
 mod cluster;
 mod leases;

@@ -83,7 +83,7 @@ impl Intake {
     pub(crate) fn finish(&mut self, bytes: usize) {
         self.backlog = None;
         self.permit.iter_mut().for_each(|permit| permit.shrink_to(bytes));
-        Request::current().inspect(|request| request.count_received(bytes));
+        Request::with_current(|request| request.count_received(bytes));
     }
 
     /// Turns its memory into backlog, for a call that may wait for ever.

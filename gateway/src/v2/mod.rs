@@ -70,9 +70,7 @@ pub(crate) async fn answer(
         Ok(false) => return refuse(shared, Wrong::new(110, "Insufficient credentials")),
         Err(fault) => return refuse(shared, Wrong::new(300, fault.text())),
     }
-    if let Some(request) = admission::Request::current() {
-        request.set_prefix(admission::Prefix::of_v2(key));
-    }
+    admission::Request::with_current(|request| request.set_prefix(admission::Prefix::of_v2(key)));
     let reader =
         || Reader { shared: Arc::clone(shared), claim: Claim::new(&head.headers, connection, access()) };
     run(shared, method, operation, reader, leave).await

@@ -87,9 +87,7 @@ pub(crate) async fn observe(mut call: Call) -> Result<(), RpcError> {
 
 /// Tells the scheduler that this call may wait for ever.
 fn set_blocking() {
-    if let Some(request) = admission::Request::current() {
-        request.set_blocking();
-    }
+    admission::Request::with_current(admission::Request::set_blocking);
 }
 
 /// An invalid revision is treated like that of a deleted key.

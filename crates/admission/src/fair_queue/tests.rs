@@ -44,22 +44,34 @@ fn waiters_are_served_in_turn_by_client_and_connection() {
 }
 
 #[test]
-fn smaller_requests_pass_a_larger_one_until_they_add_up_to_it() {
+fn smaller_requests_pass_a_larger_one_a_limited_number_of_times() {
     for (client, connection) in [(2, 2), (1, 2)] {
         let mut queue = FairQueue::new(1, 1000);
         let mut holder = (flow(9, 9), 1);
         assert!(queue.try_take(&holder.0, 1));
-        let arrivals = [(flow(1, 1), 35)].into_iter().chain(vec![(flow(client, connection), 10); 5]);
+        let arrivals = [(flow(1, 1), 35)].into_iter().chain(vec![(flow(client, connection), 10); 7]);
         for (flow, amount) in arrivals {
             queue.push(&flow, amount, 1, (flow.clone(), amount)).expect("the queue is short");
         }
-        let order = [(); 6].map(|()| {
+        let order = [(); 8].map(|()| {
             queue.release(&holder.0, holder.1);
             (_, holder) = queue.pop().expect("the capacity is free");
             holder.1
         });
-        assert_eq!(order, [10, 10, 10, 35, 10, 10]);
+        assert_eq!(order, [10, 10, 10, 10, 10, 35, 10, 10]);
     }
+}
+
+#[test]
+fn a_smaller_request_passes_a_herd_whose_first_have_been_served() {
+    let mut queue = FairQueue::new(30, 1000);
+    for client in 0..20 {
+        queue.push(&flow(client, 0), 15, 1, "large").expect("the queue is short");
+    }
+    assert_eq!(std::iter::from_fn(|| queue.pop()).count(), 2);
+    queue.push(&flow(99, 0), 3, 1, "small").expect("the queue is short");
+    queue.release(&flow(0, 0), 3);
+    assert_eq!(queue.pop().map(|(_, name)| name), Some("small"));
 }
 
 #[test]

@@ -29,9 +29,7 @@ impl Node {
             (None, Some(name)) => Identity { user: name.to_string(), revision },
             (None, None) => return Ok(Author::Nobody),
         };
-        if let Some(request) = Request::current() {
-            request.set_user(Client::User(identity.user.as_str().into()));
-        }
+        Request::with_current(|request| request.set_user(Client::User(identity.user.as_str().into())));
         Ok(Author::User(identity))
     }
 

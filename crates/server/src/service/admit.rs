@@ -38,8 +38,8 @@ pub(crate) fn too_many(_: QueueFull) -> Fault {
 
 /// Tells the scheduler which key the current request is about.
 pub(crate) fn set_prefix(key: Option<&[u8]>) {
-    if let (Some(key), Some(request)) = (key, Request::current()) {
-        request.set_prefix(Prefix::of(key));
+    if let Some(key) = key {
+        Request::with_current(|request| request.set_prefix(Prefix::of(key)));
     }
 }
 
@@ -152,23 +152,31 @@ impl Member {
     /// Waits for memory for the rows that a write will return: once it is executed, its response cannot wait.
     pub(crate) async fn reserve_rows(&self, command: &Command) -> Result<(), Fault> {
         let rows = Rows::of_command(command);
-        let Some(request) = (!rows.is_empty()).then(Request::current).flatten() else { return Ok(()) };
         // Kubernetes sends every update with a read for the case that it fails. An estimate would read that value too.
-        if rows.is_single()
-            && self.core.in_flight.writes()
+        let has_room = |request: &Request| {
+            self.core.in_flight.writes()
                 < UNRESERVED_BYTES_MAX / self.settings.limits.request_bytes_max.max(1)
-            && !request.charge().is_backlog_above(UNRESERVED_BACKLOG_FRACTION)
-        {
+                && !request.scheduler().is_backlog_above(UNRESERVED_BACKLOG_FRACTION)
+        };
+        if rows.is_empty() || rows.is_single() && Request::with_current(has_room) != Some(false) {
             return Ok(());
         }
         let bytes = ReadCost::of_all(&self.core.state.load().mvcc, &rows).bytes;
-        Box::pin(request.reserve(bytes.min(apply::ROWS_BYTES_MAX))).await.map_err(too_many)
+        Box::pin(reserve(bytes.min(apply::ROWS_BYTES_MAX))).await
     }
 
     /// Waits until a write may be proposed. Like a proposal, it times out while there is no leader.
     pub(crate) async fn admit_write(&self, data: &[u8]) -> Result<Option<Permit>, Fault> {
-        let Some(request) = Request::current() else { return Ok(None) };
         let bytes = command::weight(data).max(WRITE_BYTES_MIN);
+        match Request::with_current(|request| request.try_acquire(Queue::for_write(bytes), bytes)) {
+            // Boxed, so that writes which do not wait need no memory for it.
+            Some(None) => Box::pin(self.wait_to_write(bytes)).await,
+            admitted => Ok(admitted.flatten()),
+        }
+    }
+
+    async fn wait_to_write(&self, bytes: usize) -> Result<Option<Permit>, Fault> {
+        let Some(request) = Request::current() else { return Ok(None) };
         let mut admitted = pin!(request.acquire(Queue::for_write(bytes), bytes));
         loop {
             match tokio::time::timeout(self.settings.request_timeout, &mut admitted).await {

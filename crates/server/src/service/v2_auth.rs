@@ -14,9 +14,7 @@ use crate::service::error::{done, odd};
 
 /// Tells the scheduler whose request this is.
 fn set_user(name: &str) {
-    if let Some(request) = admission::Request::current() {
-        request.set_user(admission::Client::V2User(name.into()));
-    }
+    admission::Request::with_current(|request| request.set_user(admission::Client::V2User(name.into())));
 }
 
 #[async_trait]
