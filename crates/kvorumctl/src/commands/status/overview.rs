@@ -24,7 +24,7 @@ struct Rows(Vec<[String; 7]>);
 
 impl Status {
     pub(crate) async fn run(session: &Session) -> Done {
-        let (members, places) = reach::locate(session, false).await?;
+        let (members, places) = reach::members(session).await?;
         let mut known = Vec::new();
         if places.iter().any(|place| place.status.is_err()) {
             for place in places.iter().filter(|place| place.status.is_ok()) {

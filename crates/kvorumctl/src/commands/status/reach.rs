@@ -2,6 +2,7 @@
 //!
 //! INVARIANT: a member counts as down only on the word of a member that answers. Its client URLs may just not be reachable
 //! from here.
+//! INVARIANT: a proxy is not taken for a member.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use client::{Config, Endpoint, Fault};
 use proto::etcdserverpb::{Member, MemberListRequest, StatusRequest, StatusResponse};
 use tokio::task::JoinSet;
 
-use crate::commands::support::metrics::Metrics;
+use crate::commands::support::metrics::{self, Metrics};
 use crate::failure::Failure;
 use crate::session::Session;
 
@@ -20,6 +21,14 @@ pub(super) struct Place {
     pub(super) endpoint: Endpoint,
     /// Its status, or why there is none.
     pub(super) status: Result<StatusResponse, String>,
+}
+
+/// What the given endpoints lead to.
+pub(super) enum Located {
+    /// All members, and the places of those that have started.
+    Members(Vec<Member>, Vec<Place>),
+    /// Only a gRPC proxy, whose member list names proxies. The status is that of any member behind it.
+    Proxy(Endpoint, Box<StatusResponse>),
 }
 
 /// What the members that answer know about one that does not.
@@ -111,22 +120,62 @@ async fn ask_all(session: &Session, endpoints: Vec<Endpoint>) -> Answers {
     answers.into_iter().map(|(_, endpoint, status)| (endpoint, status)).collect()
 }
 
-/// All members, and the places of those that have started. With `given_only`, other endpoints than the given ones are not
-/// tried. Fails if none of the given ones answers.
-pub(super) async fn locate(
-    session: &Session,
-    given_only: bool,
-) -> Result<(Vec<Member>, Vec<Place>), Failure> {
+/// What to do about [`Located::Proxy`].
+pub(super) const PROXY_HINT: &str = "add the client URL of a member to --endpoints";
+
+pub(super) fn proxy_text(endpoint: &Endpoint) -> String {
+    format!("{endpoint} is a gRPC proxy, which does not name the members")
+}
+
+/// Like [`locate`], for commands that show nothing but members.
+pub(super) async fn members(session: &Session) -> Result<(Vec<Member>, Vec<Place>), Failure> {
+    match locate(session, false).await? {
+        Located::Members(members, places) => Ok((members, places)),
+        Located::Proxy(endpoint, _) => Err(Failure {
+            details: vec![format!("hint: {PROXY_HINT}")],
+            ..Failure::error(proxy_text(&endpoint))
+        }),
+    }
+}
+
+/// Whether these can be the metrics of `member`. Through a proxy, they may be another one's.
+pub(super) fn are_of(metrics: &Metrics, member: u64) -> bool {
+    let ids = metrics.labelled("etcd_server_id");
+    ids.is_empty() || ids.iter().any(|(labels, _)| labels.contains(&format!("\"{member:x}\"")))
+}
+
+/// Whether others than `member` can answer at `endpoint`: it is a gRPC proxy, or its connections go to members in turn.
+async fn is_proxy(session: &Session, endpoint: &Endpoint, member: u64) -> bool {
+    let page = session.client.only(endpoint).page("/proxy/health", None, session.patience()).await;
+    if page.is_ok_and(|page| page.body.starts_with(b"{\"health\"")) {
+        return true;
+    }
+    for _ in 0..2 {
+        let fetched = metrics::fetch(&session.client, endpoint, session.patience()).await;
+        if fetched.is_some_and(|(metrics, _)| !are_of(&metrics, member)) {
+            return true;
+        }
+    }
+    false
+}
+
+/// With `given_only`, other endpoints than the given ones are not tried. Fails if none of the given ones answers.
+pub(super) async fn locate(session: &Session, given_only: bool) -> Result<Located, Failure> {
     let mut answers = ask_all(session, session.client.endpoints().cloned().collect()).await;
-    let Some((first, _)) = answers.iter().find(|(_, status)| status.is_ok()) else {
-        return Err(nobody(answers));
-    };
-    // The list that a member has needs no leader.
-    let list = session
-        .client
-        .only(first)
-        .call(MemberListRequest { linearizable: false }, session.patience())
-        .await?;
+    let (mut list, mut proxy) = (None, None);
+    for (endpoint, status) in &answers {
+        let Ok(status) = status else { continue };
+        // The list that a member has needs no leader.
+        let request = MemberListRequest { linearizable: false };
+        let listed = session.client.only(endpoint).call(request, session.patience()).await?;
+        // Proxies have no ID.
+        if listed.members.iter().any(|member| member.id != 0) {
+            list = Some(listed);
+            break;
+        }
+        proxy.get_or_insert_with(|| Located::Proxy(endpoint.clone(), Box::new(status.clone())));
+    }
+    let Some(list) = list else { return proxy.ok_or_else(|| nobody(answers)) };
     let urls = |member: &Member| {
         member.client_ur_ls.iter().filter_map(|url| Endpoint::parse(url).ok()).collect::<Vec<_>>()
     };
@@ -136,11 +185,23 @@ pub(super) async fn locate(
     let found = |member: &Member, answers: &Answers| {
         answers.iter().position(|(_, status)| status.as_ref().is_ok_and(|status| is_from(member, status)))
     };
+    // A proxy is the place of a member only if that has no other.
+    let mut proxied = Answers::new();
+    for (endpoint, status) in std::mem::take(&mut answers) {
+        let is_advertised = list.members.iter().flat_map(urls).any(|url| is_same(&url, &endpoint));
+        let header = status.as_ref().ok().and_then(|status| status.header);
+        let is_proxied = match header.filter(|_| !is_advertised && list.members.len() > 1) {
+            Some(header) => is_proxy(session, &endpoint, header.member_id).await,
+            None => false,
+        };
+        if is_proxied { &mut proxied } else { &mut answers }.push((endpoint, status));
+    }
     if !given_only {
         let missing = list.members.iter().filter(|member| found(member, &answers).is_none()).flat_map(urls);
         let new = missing.filter(|url| answers.iter().all(|(known, _)| known != url)).collect();
         answers.extend(ask_all(session, new).await);
     }
+    answers.extend(proxied);
     let place = |member: &Member| {
         let advertised =
             || answers.iter().position(|(endpoint, _)| urls(member).iter().any(|url| is_same(url, endpoint)));
@@ -154,7 +215,7 @@ pub(super) async fn locate(
     };
     let mut places: Vec<Place> = list.members.iter().filter_map(place).collect();
     places.sort_by_key(Place::name);
-    Ok((list.members, places))
+    Ok(Located::Members(list.members, places))
 }
 
 /// A given endpoint may lack the scheme.

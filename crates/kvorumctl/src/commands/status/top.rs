@@ -118,7 +118,7 @@ impl Top {
     }
 
     async fn look_on(&self, session: &Session) -> Done {
-        let (_, places) = reach::locate(session, false).await?;
+        let (_, places) = reach::members(session).await?;
         let mut before = look(session, &places).await;
         let mut since = Instant::now();
         let mut watch = self.hot.then(|| {
@@ -206,7 +206,8 @@ async fn look(session: &Session, places: &[Place]) -> Vec<Seen> {
                 return (at, Seen::default());
             }
             let (page, usage) = tokio::join!(metrics::fetch(&client, &endpoint, patience), usage);
-            (at, Seen { status, way, metrics: page.map(|(metrics, _)| metrics), usage: Some(usage) })
+            let metrics = page.map(|(metrics, _)| metrics).filter(|metrics| reach::are_of(metrics, id));
+            (at, Seen { status, way, metrics, usage: Some(usage) })
         });
     }
     let mut seen = asked.join_all().await;

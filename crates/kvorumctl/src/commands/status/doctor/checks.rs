@@ -49,9 +49,12 @@ struct Findings<'a> {
 pub(super) fn judge(facts: &Facts, session: &Session) -> Vec<Finding> {
     let mut findings = Findings { facts, all: Vec::new() };
     findings.members();
-    findings.versions();
-    findings.levels();
-    findings.leaders();
+    // Through a gRPC proxy, there are no members to compare.
+    if !facts.members.is_empty() {
+        findings.versions();
+        findings.levels();
+        findings.leaders();
+    }
     findings.alarms();
     findings.clocks();
     findings.files();

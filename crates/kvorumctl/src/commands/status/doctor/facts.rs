@@ -117,13 +117,16 @@ impl Facts {
 async fn ask(client: Client, place: Place, secure: bool, patience: Option<Duration>) -> Told {
     let (id, name) = (place.member.id, place.name());
     let mut told = Told { id, name, place: place.endpoint.to_string(), secure, ..Told::default() };
-    if let Err(reason) = place.status {
-        return Told { silent: Some(reason), ..told };
+    match place.status {
+        Ok(status) => told.status = Some(status),
+        Err(reason) => return Told { silent: Some(reason), ..told },
     }
     let mut ways = Vec::new();
     for _ in 0..ASKS {
         let begun = Instant::now();
         match client.call(StatusRequest {}, patience).await {
+            // Through a proxy, another member may answer.
+            Ok(status) if status.header.is_some_and(|header| header.member_id != id) => {}
             Ok(status) => told.status = Some(status),
             Err(fault) => {
                 told.silent = Some(reach::reason(&fault));
@@ -143,7 +146,8 @@ async fn ask(client: Client, place: Place, secure: bool, patience: Option<Durati
         Err(fault) => told.read_failed = Some(fault.to_string()),
     }
     let (asked, clock) = (Instant::now(), SystemTime::now());
-    if let Some((metrics, page)) = metrics::fetch(&client, &place.endpoint, patience).await {
+    let fetched = metrics::fetch(&client, &place.endpoint, patience).await;
+    if let Some((metrics, page)) = fetched.filter(|(metrics, _)| reach::are_of(metrics, id)) {
         let date = page.headers.get("date").and_then(|date| date.to_str().ok()).and_then(moment);
         let ours = clock + asked.elapsed() / 2;
         let ours = ours.duration_since(SystemTime::UNIX_EPOCH).map_or(0.0, |since| since.as_secs_f64());

@@ -8,9 +8,10 @@ mod facts;
 use std::fmt::Write as _;
 
 use clap::Args;
+use proto::etcdserverpb::Member;
 use serde_json::{Value, json};
 
-use crate::commands::status::reach;
+use crate::commands::status::reach::{self, Located, Place};
 use crate::failure::{Done, Failure, exit};
 use crate::output::{Fields, Output, Shown, Table, counted, wrapped};
 use crate::session::Session;
@@ -62,7 +63,20 @@ struct Diagnosis {
 impl Doctor {
     pub(crate) async fn run(self, session: &Session) -> Done {
         let (facts, mut findings) = match reach::locate(session, self.given_only).await {
-            Ok((members, places)) => (Facts::gather(session, members, places).await, Vec::new()),
+            Ok(Located::Members(members, places)) => {
+                (Facts::gather(session, members, places).await, Vec::new())
+            }
+            Ok(Located::Proxy(endpoint, status)) => {
+                let finding = Finding {
+                    level: Level::Warning,
+                    area: "members",
+                    member: String::new(),
+                    text: format!("{}: only what it forwards was checked", reach::proxy_text(&endpoint)),
+                    hint: Some(reach::PROXY_HINT.to_owned()),
+                };
+                let place = Place { member: Member::default(), endpoint, status: Ok(*status) };
+                (Facts::gather(session, Vec::new(), vec![place]).await, vec![finding])
+            }
             Err(failure) => (Facts::local(session), vec![Finding::of(failure)]),
         };
         findings.extend(checks::judge(&facts, session));
