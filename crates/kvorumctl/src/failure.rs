@@ -160,7 +160,7 @@ fn hint(fault: &Fault, text: &str) -> Option<&'static str> {
         ),
         (
             "trying to send message larger than max",
-            "use smaller values, or raise --max-request-bytes, here and on every member",
+            "use smaller values, or raise --max-request-bytes, here and on every member, and --max-send-bytes on a proxy",
         ),
         ("user name is empty", "authentication is on: use --user NAME[:PASSWORD]"),
         ("permission denied", "`user get NAME --detail` shows what the user may do"),

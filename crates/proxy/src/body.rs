@@ -27,8 +27,9 @@ const BODY_TIME_MAX: Duration = Duration::from_mins(1);
 /// Why the body of a request was not read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReadError {
+    /// With the limit, and the first bytes of the body.
     #[error("proxy: the request is larger than {0} bytes")]
-    TooLarge(usize),
+    TooLarge(usize, [u8; wire::PREFIX_BYTES]),
     #[error("proxy: too many requests")]
     TooMany,
     #[error("proxy: the request did not arrive completely")]
@@ -57,7 +58,11 @@ impl Budget {
             while let Some(frame) = body.frame().await {
                 let Ok(piece) = frame.map_err(|_| ReadError::Incomplete)?.into_data() else { continue };
                 if bytes.len() + piece.len() > bytes_max {
-                    return Err(ReadError::TooLarge(bytes_max));
+                    let mut start = bytes.iter().chain(&piece).copied();
+                    return Err(ReadError::TooLarge(
+                        bytes_max,
+                        std::array::from_fn(|_| start.next().unwrap_or(0)),
+                    ));
                 }
                 permit.merge(take(piece.len())?);
                 bytes.extend_from_slice(&piece);

@@ -1,6 +1,7 @@
 //! The endpoints of the TCP and gRPC proxies: given ones, or those in the SRV records of a domain.
 //!
-//! INVARIANT: no endpoint is the proxy's own address. It would forward to itself until it has no descriptors left.
+//! A proxy does not start with its own address as an endpoint. Its probes find the loops that appear later, or that an address
+//! does not show.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -57,6 +58,16 @@ impl Endpoints {
     }
 
     pub(crate) async fn find(&self) -> Result<Vec<Target>, EndpointsError> {
+        let targets = self.look_up().await?;
+        for Target { endpoint, .. } in &targets {
+            if self.is_own(endpoint).await {
+                return Err(EndpointsError::Loop(endpoint.to_string(), self.own));
+            }
+        }
+        Ok(targets)
+    }
+
+    async fn look_up(&self) -> Result<Vec<Target>, EndpointsError> {
         let mut targets = Vec::new();
         if let Some((domain, suffix)) = &self.srv {
             for record in client::srv_records("etcd-client", domain, suffix).await? {
@@ -72,11 +83,6 @@ impl Endpoints {
         if targets.is_empty() {
             targets.extend(self.given.iter().cloned().map(Target::from));
         }
-        for Target { endpoint, .. } in &targets {
-            if self.is_own(endpoint).await {
-                return Err(EndpointsError::Loop(endpoint.to_string(), self.own));
-            }
-        }
         if targets.is_empty() { Err(EndpointsError::Empty) } else { Ok(targets) }
     }
 
@@ -90,7 +96,8 @@ impl Endpoints {
                 continue;
             }
             waited = Duration::ZERO;
-            match self.find().await {
+            // A record for the proxy itself must not hide the others.
+            match self.look_up().await {
                 Ok(targets) => members.set(targets),
                 Err(error) => warn!(%error, "failed to update the endpoints; keeping the known ones"),
             }

@@ -6,6 +6,7 @@
 
 // Each group uses only those above it.
 mod body;
+mod loops;
 mod members;
 mod targets;
 

@@ -1,11 +1,37 @@
-//! The members behind a proxy, and the order in which they are tried.
+//! The members behind a proxy, their health, and the order in which they are tried.
+//!
+//! INVARIANT: only a probe makes a member healthy. No caller has to find out that a member is back, or still gone.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use client::Endpoint;
 use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tracing::{info, warn};
+
+/// The pause between two probes of a member.
+const PROBE_INTERVAL: Duration = Duration::from_millis(400);
+/// A probe that takes longer has failed. Together with the interval, a lost member is noticed within two seconds.
+pub(crate) const PROBE_TIME_MAX: Duration = Duration::from_millis(1200);
+
+/// What is known of a member, from the best to the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Health {
+    Healthy,
+    /// Its first probe has not ended.
+    Unknown,
+    /// It answers, but reaches no leader.
+    NoLeader,
+    /// It refuses connections, or does not answer.
+    Unreachable,
+    /// It is the proxy itself, and is never tried.
+    Loop,
+}
+
+/// The result of a probe. The error has the reason.
+pub(crate) type Probed = Result<(), (Health, String)>;
 
 /// An endpoint with the priority and the weight of its SRV record, which are 0 otherwise.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +51,15 @@ impl From<Endpoint> for Target {
 pub(crate) struct Member<C> {
     target: Target,
     pub(crate) connections: C,
-    failure: Mutex<Option<(Instant, String)>>,
+    state: Mutex<State>,
+    /// Announces every change of health.
+    changes: watch::Sender<()>,
+}
+
+struct State {
+    health: Health,
+    /// The time and the reason of the last failure.
+    failure: Option<(Instant, String)>,
 }
 
 impl<C> Member<C> {
@@ -33,39 +67,66 @@ impl<C> Member<C> {
         &self.target.endpoint
     }
 
-    /// Records a failure. Returns its description for the caller.
+    pub(crate) fn health(&self) -> Health {
+        self.state.lock().health
+    }
+
+    /// Records a failed connection. Returns its description for the caller.
     pub(crate) fn fail(&self, reason: &str) -> String {
-        if self.failure.lock().replace((Instant::now(), reason.to_owned())).is_none() {
+        self.fail_as(Health::Unreachable, reason)
+    }
+
+    /// Like [`Self::fail`], for any kind of failure.
+    pub(crate) fn fail_as(&self, health: Health, reason: &str) -> String {
+        let state = State { health, failure: Some((Instant::now(), reason.to_owned())) };
+        let before = std::mem::replace(&mut *self.state.lock(), state).health;
+        if before != health {
             warn!(endpoint = %self.endpoint(), error = reason, "marked endpoint unavailable");
+            self.changes.send_replace(());
         }
         format!("{}: {reason}", self.endpoint())
     }
 
-    pub(crate) fn succeed(&self) {
-        if self.failure.lock().take().is_some() {
+    fn succeed(&self) {
+        let before = std::mem::replace(&mut self.state.lock().health, Health::Healthy);
+        if before > Health::Unknown {
             info!(endpoint = %self.endpoint(), "marked endpoint available");
+        }
+        if before != Health::Healthy {
+            self.changes.send_replace(());
         }
     }
 
     /// The reason of the last failure, if that was after `since`.
     pub(crate) fn failure_after(&self, since: Instant) -> Option<String> {
-        self.failure.lock().as_ref().filter(|(at, _)| *at > since).map(|(_, reason)| reason.clone())
+        self.state.lock().failure.as_ref().filter(|(at, _)| *at > since).map(|(_, reason)| reason.clone())
     }
 
-    fn has_failed_within(&self, time: Duration) -> bool {
-        self.failure.lock().as_ref().is_some_and(|(at, _)| at.elapsed() < time)
+    /// Its health, and whether it has failed within `time`.
+    fn rank(&self, time: Duration) -> (Health, bool) {
+        let state = self.state.lock();
+        (state.health, state.failure.as_ref().is_some_and(|(at, _)| at.elapsed() < time))
     }
 }
 
 pub(crate) struct Members<C> {
     list: Mutex<Vec<Arc<Member<C>>>>,
-    /// How long a member that has failed is tried last.
+    /// The member that [`Self::sticky`] stays with.
+    current: Mutex<Option<Arc<Member<C>>>>,
+    /// How long a member that is back is tried after the other healthy ones.
     failure_wait: Duration,
+    /// Announces every change of the list or of a member's health.
+    changes: watch::Sender<()>,
 }
 
 impl<C: Default> Members<C> {
     pub(crate) fn new(failure_wait: Duration) -> Self {
-        Self { list: Mutex::default(), failure_wait }
+        Self {
+            list: Mutex::default(),
+            current: Mutex::default(),
+            failure_wait,
+            changes: watch::Sender::new(()),
+        }
     }
 
     /// Replaces the list. Members that stay keep their connections.
@@ -80,25 +141,34 @@ impl<C: Default> Members<C> {
         info!(endpoints = endpoints.join(","), "endpoints found");
         let member = |target: Target| match list.iter().find(|known| known.target == target) {
             Some(known) => Arc::clone(known),
-            None => Arc::new(Member { target, connections: C::default(), failure: Mutex::default() }),
+            None => Arc::new(Member {
+                target,
+                connections: C::default(),
+                state: Mutex::new(State { health: Health::Unknown, failure: None }),
+                changes: self.changes.clone(),
+            }),
         };
-        let members = targets.into_iter().map(member).collect();
+        let mut members: Vec<_> = targets.into_iter().map(member).collect();
+        // Proxies with the same endpoints should not all stay with the same member.
+        let first = rand::random_range(0..members.len().max(1));
+        members.rotate_left(first);
         *list = members;
+        self.changes.send_replace(());
     }
 
     pub(crate) fn targets(&self) -> Vec<Target> {
         self.list.lock().iter().map(|member| member.target.clone()).collect()
     }
 
-    /// The endpoints without a recent failure.
+    /// The endpoints that are not known to have failed.
     pub(crate) fn available(&self) -> Vec<String> {
         let list = self.list.lock();
-        let available = list.iter().filter(|member| !member.has_failed_within(self.failure_wait));
+        let available = list.iter().filter(|member| member.health() <= Health::Unknown);
         available.map(|member| member.endpoint().to_string()).collect()
     }
 
-    /// All members in the order in which to try them: those without a recent failure first, then by priority, then in
-    /// turn or by weight (RFC 2782).
+    /// The members in the order in which to try them: by health, those without a recent failure first, then by priority,
+    /// then in turn or by weight (RFC 2782).
     pub(crate) fn candidates(&self) -> Vec<Arc<Member<C>>> {
         let mut members = {
             let mut list = self.list.lock();
@@ -106,6 +176,7 @@ impl<C: Default> Members<C> {
             list.rotate_left(step);
             list.clone()
         };
+        members.retain(|member| member.health() != Health::Loop);
         members.sort_by_cached_key(|member| {
             let Target { priority, weight, .. } = member.target;
             // The smallest of exponentially distributed numbers belongs to each in proportion to its rate. The bits of
@@ -114,9 +185,91 @@ impl<C: Default> Members<C> {
                 0 => u64::MAX,
                 weight => ((1.0 - rand::random::<f64>()).ln().abs() / f64::from(weight)).to_bits(),
             };
-            (member.has_failed_within(self.failure_wait), priority, lot)
+            (member.rank(self.failure_wait), priority, lot)
         });
         members
+    }
+
+    /// Like [`Self::candidates`], but the first stays the same until another is healthier. A member has applied what it has
+    /// acknowledged, so its callers read their own writes.
+    pub(crate) fn sticky(&self) -> Vec<Arc<Member<C>>> {
+        let mut members = self.list.lock().clone();
+        members.retain(|member| member.health() != Health::Loop);
+        members.sort_by_cached_key(|member| (member.rank(self.failure_wait), member.target.priority));
+        let mut current = self.current.lock();
+        // A member whose first probe is only slower than another's has not failed.
+        let grade = |member: &Member<C>| member.health().max(Health::Unknown);
+        let position = current
+            .as_ref()
+            .and_then(|current| members.iter().position(|member| Arc::ptr_eq(member, current)));
+        match position.filter(|position| grade(&members[*position]) <= grade(&members[0])) {
+            Some(position) => members[..=position].rotate_right(1),
+            None => *current = members.first().cloned(),
+        }
+        members
+    }
+
+    /// Returns when `member` has failed or is no member any more, and another one is healthy.
+    pub(crate) async fn left(&self, member: &Member<C>) {
+        let is_left = || {
+            let list = self.list.lock();
+            let works = member.health() <= Health::Unknown
+                && list.iter().any(|known| std::ptr::eq(&raw const **known, member));
+            !works && list.iter().any(|other| other.health() == Health::Healthy)
+        };
+        let mut changes = self.changes.subscribe();
+        // The sender lives as long as `self`.
+        while !is_left() && changes.changed().await.is_ok() {}
+    }
+}
+
+impl<C: Default + Send + Sync + 'static> Members<C> {
+    /// Probes each member again and again, for ever. A probe that does not end within [`PROBE_TIME_MAX`] marks its member
+    /// unreachable, but goes on: a slow handshake must be able to finish.
+    pub(crate) async fn monitor<F>(&self, probe: impl Fn(Arc<Member<C>>) -> F + Clone + Send + 'static)
+    where
+        F: Future<Output = Probed> + Send + 'static,
+    {
+        let (mut changes, mut tasks) = (self.changes.subscribe(), JoinSet::new());
+        let mut probed: Vec<(Arc<Member<C>>, tokio::task::AbortHandle)> = Vec::new();
+        loop {
+            let list = self.list.lock().clone();
+            for (_, task) in
+                probed.extract_if(.., |(member, _)| !list.iter().any(|known| Arc::ptr_eq(known, member)))
+            {
+                task.abort();
+            }
+            while tasks.try_join_next().is_some() {}
+            for member in list {
+                if !probed.iter().any(|(known, _)| Arc::ptr_eq(known, &member)) {
+                    probed.push((Arc::clone(&member), tasks.spawn(probe_for_ever(member, probe.clone()))));
+                }
+            }
+            if changes.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+async fn probe_for_ever<C, F: Future<Output = Probed>>(
+    member: Arc<Member<C>>,
+    probe: impl Fn(Arc<Member<C>>) -> F,
+) {
+    /// Then a probe is given up, so that the next one can try a new connection.
+    const LATE_TIME_MAX: Duration = Duration::from_secs(5);
+    loop {
+        let mut probing = std::pin::pin!(probe(Arc::clone(&member)));
+        match tokio::time::timeout(PROBE_TIME_MAX, &mut probing).await {
+            Ok(Ok(())) => member.succeed(),
+            Ok(Err((health, reason))) => drop(member.fail_as(health, &reason)),
+            Err(_) => {
+                member.fail(&format!("no answer within {PROBE_TIME_MAX:?}"));
+                // Its result is too old to count.
+                drop(tokio::time::timeout(LATE_TIME_MAX, probing).await);
+            }
+        }
+        tokio::time::sleep(PROBE_INTERVAL).await;
     }
 }
 
@@ -144,15 +297,48 @@ mod tests {
         members.candidates().iter().map(|member| member.endpoint().as_str()).collect()
     }
 
-    #[test]
-    fn members_take_turns_and_a_failed_one_is_last() {
+    fn member(members: &Members<()>, name: &str) -> Arc<Member<()>> {
+        Arc::clone(
+            members.list.lock().iter().find(|member| member.endpoint().as_str() == name).expect("known"),
+        )
+    }
+
+    fn healthy() -> Members<()> {
         let members = members(&[("a", 0, 0), ("b", 0, 0), ("c", 0, 0)]);
-        assert_eq!([order(&members), order(&members), order(&members)], ["bca", "cab", "abc"]);
-        let failed = members.candidates().remove(0);
-        failed.fail("refused");
-        assert_eq!([order(&members), order(&members)], ["cab", "acb"]);
-        failed.succeed();
-        assert_eq!(order(&members), "bca");
+        members.candidates().iter().for_each(|member| member.succeed());
+        members
+    }
+
+    #[test]
+    fn healthy_members_take_turns_and_failed_ones_follow_by_health() {
+        let members = healthy();
+        let mut orders = [(); 3].map(|()| order(&members));
+        orders.sort();
+        assert_eq!(orders, ["abc", "bca", "cab"]);
+        member(&members, "a").fail("refused");
+        member(&members, "b").fail_as(Health::NoLeader, "cut off");
+        assert_eq!([order(&members), order(&members)], ["cba", "cba"]);
+        member(&members, "a").succeed();
+        member(&members, "b").fail_as(Health::Loop, "it is the proxy");
+        assert_eq!([order(&members), order(&members)], ["ca", "ca"]);
+    }
+
+    #[test]
+    fn the_sticky_member_changes_only_for_a_healthier_one() {
+        let members = healthy();
+        let first = || members.sticky()[0].endpoint().to_string();
+        let before = first();
+        for other in members.candidates() {
+            other.fail_as(Health::NoLeader, "an election");
+        }
+        assert_eq!(first(), before);
+        members.candidates().iter().for_each(|member| member.succeed());
+        assert_eq!(first(), before);
+        member(&members, &before).fail("refused");
+        let after = first();
+        assert_ne!(after, before);
+        member(&members, &before).succeed();
+        assert_eq!(first(), after);
     }
 
     #[test]

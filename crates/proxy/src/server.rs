@@ -181,8 +181,17 @@ impl Server {
         H: Fn(String) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Response<Body>> + Send + 'static,
     {
+        self.serve_monitor_requests(port, move |request| handler(request.uri().path().to_owned()));
+    }
+
+    /// Like [`Self::serve_monitors`], with the whole request.
+    pub(crate) fn serve_monitor_requests<H, F>(&self, port: Port, handler: H)
+    where
+        H: Fn(Request<Incoming>) -> F + Clone + Send + Sync + 'static,
+        F: Future<Output = Response<Body>> + Send + 'static,
+    {
         let slots = Arc::new(Semaphore::new(self.0.limits.monitors_max()));
-        self.serve_within(port, slots, move |request, _| handler(request.uri().path().to_owned()));
+        self.serve_within(port, slots, move |request, _| handler(request));
     }
 
     /// Answers each request with an error for `time`, and then closes the connection.

@@ -2,9 +2,13 @@
 //! forwarded with the caller's own metadata, and decoded only for a namespace.
 
 mod directory;
+mod keep_alive;
 mod measure;
 mod namespace;
+mod pool;
+mod probe;
 mod relay;
+mod response_body;
 mod upstream;
 mod watch;
 
@@ -28,6 +32,7 @@ use crate::grpc::namespace::Namespace;
 use crate::grpc::relay::Relay;
 use crate::grpc::upstream::Upstream;
 use crate::grpc::watch::Hub;
+use crate::loops::LOOP;
 use crate::server::{Port, Server};
 
 /// Time limit for a member's answer to `/health` or `/metrics`.
@@ -89,6 +94,15 @@ impl GrpcProxy {
     ) -> Result<(), EndpointsError> {
         let upstream = Arc::new(Upstream::new(&self, server.limits()));
         upstream.members.set(self.endpoints.find().await?);
+        let monitored = Arc::clone(&upstream);
+        tokio::spawn(async move {
+            let upstream = Arc::clone(&monitored);
+            let probe = move |member| {
+                let upstream = Arc::clone(&upstream);
+                async move { probe::probe(&upstream, &member).await }
+            };
+            monitored.members.monitor(probe).await;
+        });
         let followed = Arc::clone(&upstream);
         tokio::spawn(async move {
             match self.sync_interval {
@@ -120,6 +134,9 @@ impl GrpcProxy {
 impl Handler {
     async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
         let path = request.uri().path();
+        if self.upstream.via.is_in(request.headers()) {
+            return body::unavailable(request.headers(), LOOP.to_owned());
+        }
         if !body::is_grpc(request.headers()) {
             let path = path.to_owned();
             return self.page(path).await;
@@ -145,19 +162,35 @@ impl Handler {
             let reader = Reader::new(request_bytes_max, encoding);
             return Ok(body::grpc(body::boxed(watch::Stream::new(&self.hub, &headers, requests, reader))));
         }
+        if method.name == "LeaseKeepAlive" {
+            remove_encoding(&mut headers);
+            let reader = Reader::new(request_bytes_max, encoding);
+            return Ok(keep_alive::forward(Arc::clone(&self.upstream), method, headers, requests, reader));
+        }
         if method.streams_in {
             let reply = self.upstream.stream(method, &headers, body::boxed(requests)).await?;
             return Ok(Relay::unchanged(reply));
         }
         let kept = self.budget.read(requests, request_bytes_max.saturating_add(PREFIX_BYTES)).await;
+        // Clients know these errors by their texts.
         let kept = kept.map_err(|error| match error {
             ReadError::Incomplete => RpcError::new(Code::Canceled, error.to_string()),
-            _ => RpcError::new(Code::ResourceExhausted, error.to_string()),
+            ReadError::TooMany => RpcError::new(Code::ResourceExhausted, api::Fault::TooManyRequests.text()),
+            ReadError::TooLarge(_, beginning) => {
+                let [_, length @ ..] = beginning;
+                too_large(u32::from_be_bytes(length) as usize, request_bytes_max)
+            }
         })?;
         let mut reader = Reader::new(request_bytes_max, encoding);
         reader.push(kept.bytes.clone());
-        let mut message =
-            reader.next()?.ok_or_else(|| RpcError::new(Code::Internal, "grpc: no request message"))?;
+        let mut message = reader
+            .next()
+            .map_err(|error| match error.code {
+                // It has grown by its decompression.
+                Code::ResourceExhausted => too_large(request_bytes_max.saturating_add(1), request_bytes_max),
+                _ => error,
+            })?
+            .ok_or_else(|| RpcError::new(Code::Internal, "grpc: no request message"))?;
         if let Some(directory) = self.directory.as_ref().filter(|_| method.name == "MemberList") {
             return Ok(relay::single(&directory.members().await));
         }
@@ -165,10 +198,7 @@ impl Handler {
         if let Some(namespace) = &self.namespace {
             (message, rewrite) = namespace.enter(method, message)?;
         }
-        // The message is not compressed any more, and the response must be readable.
-        for name in ["grpc-encoding", "grpc-accept-encoding", "content-length"] {
-            headers.remove(name);
-        }
+        remove_encoding(&mut headers);
         let reply = self.upstream.call(method, &headers, &message).await?;
         Ok(Relay::checked(reply, reply_bytes_max, rewrite))
     }
@@ -205,6 +235,21 @@ impl Handler {
             _ => Ok(()),
         }
     }
+}
+
+/// The requests are not compressed any more, and the responses must be readable.
+fn remove_encoding(headers: &mut HeaderMap) {
+    for name in ["grpc-encoding", "grpc-accept-encoding", "content-length"] {
+        headers.remove(name);
+    }
+}
+
+/// The error of etcd's proxy, which is grpc-go's. After it, kube-apiserver stores an object without its managed fields.
+fn too_large(bytes: usize, bytes_max: usize) -> RpcError {
+    RpcError::new(
+        Code::ResourceExhausted,
+        format!("trying to send message larger than max ({bytes} vs. {bytes_max})"),
+    )
 }
 
 /// The status in the headers or trailers that end a call: `None` if there is none, and an error unless it is OK.

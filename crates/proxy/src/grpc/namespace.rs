@@ -42,7 +42,14 @@ impl Namespace {
                 },
                 |this, response: &mut pb::DeleteRangeResponse| this.strip_all(&mut response.prev_kvs),
             ),
-            "Txn" => self.convert(message, Self::txn, Self::strip_txn),
+            "Txn" => self.convert(
+                message,
+                |this, txn| {
+                    this.txn(txn);
+                    Ok(())
+                },
+                Self::strip_txn,
+            ),
             "LeaseTimeToLive" => self.convert(
                 message,
                 |_, _: &mut pb::LeaseTimeToLiveRequest| Ok(()),
@@ -95,14 +102,21 @@ impl Namespace {
         }
     }
 
-    /// Adds the prefix to a range. An end of `\0` means all keys from the first one on.
+    /// Like [`Self::prefix_range`], but refuses an empty key.
     pub(super) fn range(&self, key: &mut Bytes, end: &mut Bytes) -> Result<(), RpcError> {
+        require(key)?;
+        self.prefix_range(key, end);
+        Ok(())
+    }
+
+    /// Adds the prefix to a range. An end of `\0` means all keys from the first one on.
+    pub(super) fn prefix_range(&self, key: &mut Bytes, end: &mut Bytes) {
         match &end[..] {
             [] => {}
             [0] => *end = client::prefix_end(&self.0),
-            _ => self.key(end)?,
+            _ => self.prefix(end),
         }
-        self.key(key)
+        self.prefix(key);
     }
 
     pub(super) fn strip_all<'a>(&self, pairs: impl IntoIterator<Item = &'a mut mvccpb::KeyValue>) {
@@ -127,35 +141,38 @@ impl Namespace {
     }
 
     fn key(&self, key: &mut Bytes) -> Result<(), RpcError> {
-        if key.is_empty() {
-            return Err(RpcError::new(Code::InvalidArgument, "etcdserver: key is not provided"));
-        }
-        *key = [&self.0[..], key].concat().into();
+        require(key)?;
+        self.prefix(key);
         Ok(())
     }
 
     fn leader(&self, leader: Option<&mut election::LeaderKey>) -> Result<(), RpcError> {
         let Some(leader) = leader else { return Ok(()) };
-        leader.name = [&self.0[..], &leader.name].concat().into();
+        self.prefix(&mut leader.name);
         self.key(&mut leader.key)
     }
 
-    /// The decoder limits the depth.
-    fn txn(&self, txn: &mut pb::TxnRequest) -> Result<(), RpcError> {
+    /// As in etcd, an empty key stands for the prefix itself here. The decoder limits the depth.
+    fn txn(&self, txn: &mut pb::TxnRequest) {
         use pb::request_op::Request;
-        txn.compare
-            .iter_mut()
-            .try_for_each(|compare| self.range(&mut compare.key, &mut compare.range_end))?;
+        for compare in &mut txn.compare {
+            self.prefix_range(&mut compare.key, &mut compare.range_end);
+        }
         let requests = txn.success.iter_mut().chain(&mut txn.failure).filter_map(|op| op.request.as_mut());
         for request in requests {
             match request {
-                Request::RequestRange(range) => self.range(&mut range.key, &mut range.range_end)?,
-                Request::RequestPut(put) => self.key(&mut put.key)?,
-                Request::RequestDeleteRange(delete) => self.range(&mut delete.key, &mut delete.range_end)?,
-                Request::RequestTxn(txn) => self.txn(txn)?,
+                Request::RequestRange(range) => self.prefix_range(&mut range.key, &mut range.range_end),
+                Request::RequestPut(put) => self.prefix(&mut put.key),
+                Request::RequestDeleteRange(delete) => {
+                    self.prefix_range(&mut delete.key, &mut delete.range_end);
+                }
+                Request::RequestTxn(txn) => self.txn(txn),
             }
         }
-        Ok(())
+    }
+
+    fn prefix(&self, key: &mut Bytes) {
+        *key = [&self.0[..], key].concat().into();
     }
 
     fn strip(&self, key: &mut Bytes) {
@@ -179,4 +196,8 @@ impl Namespace {
             }
         }
     }
+}
+
+fn require(key: &[u8]) -> Result<(), RpcError> {
+    if key.is_empty() { Err(api::Fault::EmptyKey.into()) } else { Ok(()) }
 }

@@ -10,10 +10,10 @@ use bytes::{Bytes, BytesMut};
 use gateway::wire::{self, Encoding, Reader, RpcError};
 use http::{HeaderMap, HeaderValue, Response};
 use http_body_util::StreamBody;
-use hyper::body::{Body as _, Frame, Incoming};
+use hyper::body::{Body as _, Frame};
 
 use crate::body::{self, Body};
-use crate::grpc::upstream::{Reply, lost};
+use crate::grpc::upstream::{Reply, ResponseBody, lost};
 
 /// Converts a message, and returns it with its prefix.
 pub(super) type Rewrite = Box<dyn Fn(Bytes) -> Result<Bytes, RpcError> + Send>;
@@ -21,7 +21,7 @@ pub(super) type Rewrite = Box<dyn Fn(Bytes) -> Result<Bytes, RpcError> + Send>;
 pub(super) struct Relay {
     first: Option<Frame<Bytes>>,
     /// `None` after the end.
-    rest: Option<Incoming>,
+    rest: Option<ResponseBody>,
     /// Without it, the pieces are passed as they come.
     reader: Option<Reader>,
     rewrite: Option<Rewrite>,
@@ -54,14 +54,8 @@ impl Relay {
         loop {
             let Some(rest) = &mut self.rest else { return Poll::Ready(Ok(None)) };
             if let Some(message) = self.reader.as_mut().map(Reader::next).transpose()?.flatten() {
-                let framed = if let Some(rewrite) = &self.rewrite {
-                    rewrite(message)?
-                } else {
-                    let mut framed = BytesMut::new();
-                    wire::put_prefix(&mut framed, message.len());
-                    framed.extend_from_slice(&message);
-                    framed.freeze()
-                };
+                let framed =
+                    if let Some(rewrite) = &self.rewrite { rewrite(message)? } else { with_prefix(&message) };
                 return Poll::Ready(Ok(Some(Frame::data(framed))));
             }
             let frame = match self.first.take() {
@@ -103,6 +97,14 @@ impl hyper::body::Body for Relay {
 pub(super) fn framed(message: &impl prost::Message) -> Bytes {
     let mut framed = BytesMut::new();
     wire::put(&mut framed, message, false);
+    framed.freeze()
+}
+
+/// An encoded message with its prefix.
+pub(super) fn with_prefix(message: &[u8]) -> Bytes {
+    let mut framed = BytesMut::with_capacity(wire::PREFIX_BYTES + message.len());
+    wire::put_prefix(&mut framed, message.len());
+    framed.extend_from_slice(message);
     framed.freeze()
 }
 

@@ -1,27 +1,33 @@
-//! Sends a call to the first member that takes it. There is one HTTP/2 connection to each member.
+//! Sends a call to the first member that takes it.
 //!
 //! INVARIANT: a call goes to another member only if it was not sent, was refused unexecuted, or is idempotent.
 //! INVARIANT: the proxy's certificate is never the user of a call.
 
+use std::error::Error;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::Code;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use client::Call;
 use gateway::Limits;
 use gateway::wire::{self, Encoding, Reader, RpcError};
 use http::header::{CONTENT_TYPE, TE};
 use http::{HeaderMap, HeaderValue, Request, Response, Uri};
 use http_body_util::BodyExt as _;
-use hyper::body::{Frame, Incoming};
+use hyper::body::Frame;
 use hyper::client::conn::http2::SendRequest;
 use proto::Method;
 
 use crate::body::{self, Body};
+use crate::grpc::pool::{Pool, Slot};
+use crate::grpc::relay::with_prefix;
+pub(super) use crate::grpc::response_body::ResponseBody;
 use crate::grpc::{GrpcProxy, status_in};
-use crate::members::{self, Member, Members};
+use crate::loops::{LOOP, Via};
+use crate::members::{self, Health, Member, Members};
 
-/// How long a member that has failed is tried last.
+/// How long a member that is back is tried after the other healthy ones.
 const FAILURE_WAIT: Duration = Duration::from_secs(5);
 /// What a member may send ahead for one call, and for all. The second is much larger, so that callers that do not read
 /// stop only their own calls.
@@ -32,12 +38,17 @@ const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 pub(super) const HAS_LEADER: &str = "hasleader";
 pub(super) const NO_LEADER: &str = "etcdserver: no leader";
 /// Refusals after which nothing was executed, and which another member may not give.
-const NOT_HERE: [&str; 2] = ["etcdserver: rpc not supported for learner", "etcdserver: not leader"];
+const NOT_HERE: [&str; 3] = ["etcdserver: rpc not supported for learner", "etcdserver: not leader", LOOP];
+/// How often a request is sent to one member, if its connections end before they have processed it.
+const SENDS_MAX: usize = 4;
 /// With this header, a member does not take the common name of the certificate for the user.
 const IS_FORWARDED: &str = "grpcgateway-accept";
 
-/// Methods with one response that may be sent again. A lock or a campaign belongs to the lease in its request.
-const IDEMPOTENT: [&str; 21] = [
+/// Methods with one response that may be sent again while the first attempt is still running, or has yet to begin.
+///
+/// A first `Lock` or `Campaign` that fails deletes the key that the second one holds, and a late `Unlock` that of the next
+/// `Lock` with the same lease. `Resign` names the revision of its key.
+const IDEMPOTENT: [&str; 18] = [
     "Range",
     "LeaseTimeToLive",
     "LeaseLeases",
@@ -52,20 +63,22 @@ const IDEMPOTENT: [&str; 21] = [
     "UserList",
     "RoleGet",
     "RoleList",
-    "Lock",
-    "Unlock",
-    "Campaign",
     "Leader",
     "Resign",
     "Check",
     "Usage",
 ];
 
-pub(super) type Connection = tokio::sync::Mutex<Option<SendRequest<Body>>>;
+/// The services whose calls stay with one member, so that a serializable read finds what its caller has written.
+const STICKY: [&str; 4] =
+    ["etcdserverpb.KV", "etcdserverpb.Lease", "etcdserverpb.Auth", "etcdserverpb.Cluster"];
+
+pub(super) type Connection = Pool;
 
 pub(super) struct Upstream {
     pub(super) members: Members<Connection>,
     pub(super) config: client::Config,
+    pub(super) via: Via,
     has_certificate: bool,
     pings_when_idle: bool,
     limits: Limits,
@@ -73,22 +86,49 @@ pub(super) struct Upstream {
 
 /// A member's response, of which the first frame may have been read.
 pub(super) struct Reply {
-    pub(super) response: Response<Incoming>,
+    pub(super) response: Response<ResponseBody>,
     pub(super) first: Option<Frame<Bytes>>,
 }
 
 impl Reply {
     /// The error, if the response consists of one.
-    fn refusal(&self) -> Option<RpcError> {
-        let trailers = self.first.as_ref().and_then(Frame::trailers_ref);
-        status_in(trailers.unwrap_or(self.response.headers()))?.err()
+    pub(super) fn refusal(&self) -> Option<RpcError> {
+        status_in(self.last_headers())?.err()
+    }
+
+    fn last_headers(&self) -> &HeaderMap {
+        self.first.as_ref().and_then(Frame::trailers_ref).unwrap_or(self.response.headers())
     }
 }
 
 /// Why a member gave no response.
 pub(super) struct SendError {
     pub(super) reason: String,
-    is_sent: bool,
+    fate: Fate,
+}
+
+/// What has become of a request without a response.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    /// There was no connection.
+    Unsent,
+    /// Its connection has ended, and has certainly not passed it on. A new one may work.
+    Unprocessed,
+    /// It may have been executed.
+    Unknown,
+}
+
+/// Whether another member may answer a call that can be repeated, after this error.
+pub(super) fn is_for_another_member(error: &RpcError) -> bool {
+    error.code == Code::Unavailable || NOT_HERE.contains(&&*error.text)
+}
+
+/// Whether the server has said that it ignores a request: by GOAWAY with an earlier stream, or by refusing the stream.
+fn is_unprocessed(error: &hyper::Error) -> bool {
+    let h2 = error.source().and_then(|cause| cause.downcast_ref::<h2::Error>());
+    h2.is_some_and(|h2| {
+        h2.is_remote() && (h2.is_go_away() || h2.reason() == Some(h2::Reason::REFUSED_STREAM))
+    })
 }
 
 pub(super) fn method_at(path: &str) -> Option<&'static Method> {
@@ -105,6 +145,7 @@ impl Upstream {
         Self {
             members: Members::new(FAILURE_WAIT),
             config: settings.client.clone(),
+            via: Via::new(),
             has_certificate: settings.has_certificate,
             pings_when_idle: settings.pings_when_idle,
             limits: *limits,
@@ -118,15 +159,13 @@ impl Upstream {
         headers: &HeaderMap,
         message: &[u8],
     ) -> Result<Reply, RpcError> {
-        let mut framed = BytesMut::with_capacity(wire::PREFIX_BYTES + message.len());
-        wire::put_prefix(&mut framed, message.len());
-        framed.extend_from_slice(message);
-        let framed = framed.freeze();
-        let candidates = self.members.candidates();
+        let framed = with_prefix(message);
+        let candidates =
+            if STICKY.contains(&method.service) { self.members.sticky() } else { self.members.candidates() };
         // A member that is cut off from the others would let the call wait, although another one could answer. Only
         // if none has a leader is the call sent as it came.
-        let is_for_one_member =
-            matches!(method.service, "etcdserverpb.Maintenance" | "kvorumpb.Admission") || method.streams_out;
+        let is_for_one_member = matches!(method.service, "etcdserverpb.Maintenance" | "kvorumpb.Admission")
+            || method.streams_out && method.name != "Observe";
         let seeks_leader = candidates.len() > 1 && !is_for_one_member && !headers.contains_key(HAS_LEADER);
         let mut attempts: Vec<_> =
             candidates.into_iter().rev().map(|member| (member, seeks_leader)).collect();
@@ -137,11 +176,19 @@ impl Upstream {
             if adds_header {
                 headers.insert(HAS_LEADER, HeaderValue::from_static("true"));
             }
-            let reply = match self.exchange(&member, method, headers, framed.clone()).await {
+            self.mark_forwarded(&mut headers);
+            let exchanged = tokio::select! {
+                biased;
+                exchanged = self.exchange(&member, method, headers, framed.clone()) => exchanged,
+                () = self.members.left(&member), if is_idempotent && !attempts.is_empty() => {
+                    Err(SendError { reason: "it is not healthy".to_owned(), fate: Fate::Unknown })
+                }
+            };
+            let reply = match exchanged {
                 Ok(reply) => reply,
-                Err(SendError { reason, is_sent }) => {
-                    let failure = member.fail(&reason);
-                    if is_sent && !is_idempotent {
+                Err(SendError { reason, fate }) => {
+                    let failure = format!("{}: {reason}", member.endpoint());
+                    if fate == Fate::Unknown && !is_idempotent {
                         let text = format!(
                             "proxy: no response from {failure}; the request may have been executed, and was not repeated"
                         );
@@ -153,7 +200,7 @@ impl Upstream {
             };
             match reply.refusal() {
                 Some(refusal) if refusal.text == NO_LEADER => {
-                    member.fail(NO_LEADER);
+                    member.fail_as(Health::NoLeader, NO_LEADER);
                     if adds_header {
                         attempts.insert(0, (member, false));
                         continue;
@@ -161,10 +208,7 @@ impl Upstream {
                 }
                 Some(refusal) if NOT_HERE.contains(&&*refusal.text) => {}
                 Some(refusal) if is_idempotent && refusal.code == Code::Unavailable => {}
-                _ => {
-                    member.succeed();
-                    return Ok(reply);
-                }
+                _ => return Ok(reply),
             }
             refused = Some(reply);
         }
@@ -180,13 +224,13 @@ impl Upstream {
     ) -> Result<Reply, RpcError> {
         let mut failures = Vec::new();
         for member in self.members.candidates() {
-            if let Err(reason) = self.sender(&member).await {
-                failures.push(member.fail(&reason));
+            if let Err(reason) = self.connection(&member).await {
+                failures.push(format!("{}: {reason}", member.endpoint()));
                 continue;
             }
             return match self.send(&member, method, headers.clone(), requests).await {
                 Ok(response) => Ok(Reply { response, first: None }),
-                Err(error) => Err(lost(&member.fail(&error.reason))),
+                Err(error) => Err(lost(&error.reason)),
             };
         }
         Err(unreachable(&failures))
@@ -214,35 +258,65 @@ impl Upstream {
     }
 
     /// Sends a request, and waits until it is known whether the member refuses it.
-    async fn exchange(
+    pub(super) async fn exchange(
         &self,
-        member: &Member<Connection>,
+        member: &Arc<Member<Connection>>,
         method: &Method,
         headers: HeaderMap,
         framed: Bytes,
     ) -> Result<Reply, SendError> {
-        let mut response = self.send(member, method, headers, body::full(framed)).await?;
+        let mut sends = 1..SENDS_MAX;
+        let mut response = loop {
+            match self.request(member, method, headers.clone(), body::full(framed.clone())).await {
+                Err(error) if error.fate == Fate::Unprocessed && sends.next().is_some() => {}
+                sent => break sent?,
+            }
+        };
         let first = if method.streams_out { None } else { response.body_mut().frame().await };
-        let first =
-            first.transpose().map_err(|error| SendError { reason: stdx::chain(&error), is_sent: true })?;
+        let first = first
+            .transpose()
+            .map_err(|error| SendError { reason: stdx::chain(&error), fate: Fate::Unknown })?;
         Ok(Reply { response, first })
     }
 
+    /// Begins a caller's stream at one member.
     pub(super) async fn send(
         &self,
-        member: &Member<Connection>,
+        member: &Arc<Member<Connection>>,
         method: &Method,
         mut headers: HeaderMap,
         requests: Body,
-    ) -> Result<Response<Incoming>, SendError> {
-        let unsent = |reason| SendError { reason, is_sent: false };
-        let mut sender = self.sender(member).await.map_err(unsent)?;
-        headers.insert(TE, HeaderValue::from_static("trailers"));
-        headers.entry(CONTENT_TYPE).or_insert(body::GRPC);
+    ) -> Result<Response<ResponseBody>, SendError> {
+        self.mark_forwarded(&mut headers);
+        self.request(member, method, headers, requests).await
+    }
+
+    fn mark_forwarded(&self, headers: &mut HeaderMap) {
         if self.has_certificate {
             // The certificate was checked for a common name at the start, but its file can be replaced.
             headers.insert(IS_FORWARDED, HeaderValue::from_static("*/*"));
         }
+    }
+
+    async fn request(
+        &self,
+        member: &Arc<Member<Connection>>,
+        method: &Method,
+        mut headers: HeaderMap,
+        requests: Body,
+    ) -> Result<Response<ResponseBody>, SendError> {
+        let unsent = |reason| SendError { reason, fate: Fate::Unsent };
+        let (mut sender, slot) = if let Some(open) = member.connections.take() {
+            open
+        } else {
+            tokio::select! {
+                opened = Box::pin(self.connection(member)) => opened.map_err(unsent)?,
+                () = self.members.left(member) => return Err(unsent("it is not healthy".to_owned())),
+            }
+        };
+        headers.insert(TE, HeaderValue::from_static("trailers"));
+        headers.entry(CONTENT_TYPE).or_insert(body::GRPC);
+        self.via.add_to(&mut headers);
         let endpoint = member.endpoint();
         let uri =
             format!("http://{}/{}/{}", endpoint.authority(), method.service, method.name).parse::<Uri>();
@@ -250,17 +324,35 @@ impl Upstream {
         *request.method_mut() = http::Method::POST;
         *request.uri_mut() = uri.map_err(|error| unsent(error.to_string()))?;
         *request.headers_mut() = headers;
-        sender.try_send_request(request).await.map_err(|mut error| SendError {
-            is_sent: error.take_message().is_none(),
-            reason: stdx::chain(&error.into_error()),
-        })
+        match sender.try_send_request(request).await {
+            Ok(response) if response.status().is_success() => {
+                Ok(response.map(|body| ResponseBody::new(body, Arc::clone(member), slot)))
+            }
+            // The answer of a load balancer.
+            Ok(response) => {
+                Err(SendError { reason: format!("status {}", response.status()), fate: Fate::Unknown })
+            }
+            Err(mut error) => {
+                let is_returned = error.take_message().is_some();
+                let error = error.into_error();
+                let fate =
+                    if is_returned || is_unprocessed(&error) { Fate::Unprocessed } else { Fate::Unknown };
+                // The next call opens a new connection, and so finds out whether the member is gone.
+                member.connections.retire(&slot);
+                Err(SendError { reason: stdx::chain(&error), fate })
+            }
+        }
     }
 
-    async fn sender(&self, member: &Member<Connection>) -> Result<SendRequest<Body>, String> {
+    /// A place on a connection, which is opened if there is none.
+    pub(super) async fn connection(
+        &self,
+        member: &Member<Connection>,
+    ) -> Result<(SendRequest<Body>, Slot), String> {
         let since = Instant::now();
-        let mut connection = member.connections.lock().await;
-        if let Some(sender) = connection.as_ref().filter(|sender| !sender.is_closed()) {
-            return Ok(sender.clone());
+        let _dialing = member.connections.dialing.lock().await;
+        if let Some(open) = member.connections.take() {
+            return Ok(open);
         }
         // Those who have waited for an attempt share its failure. Otherwise, each would wait for the timeout in turn.
         if let Some(reason) = member.failure_after(since) {
@@ -277,7 +369,7 @@ impl Upstream {
                 .keep_alive_while_idle(self.pings_when_idle);
         });
         let opened = opened.await.inspect_err(|reason| drop(member.fail(reason)))?;
-        Ok(connection.insert(opened).clone())
+        Ok((opened.clone(), member.connections.add(opened)))
     }
 }
 
@@ -295,6 +387,13 @@ pub(super) struct Messages {
 impl Messages {
     pub(super) fn new(reply: Reply, bytes_max: usize) -> Self {
         Self { reply, reader: Reader::new(bytes_max, Encoding::Identity) }
+    }
+
+    /// The member's own status, after [`Self::next`] has failed.
+    pub(super) fn status(&self) -> Option<HeaderMap> {
+        let all = self.reply.last_headers().iter().filter(|(name, _)| name.as_str().starts_with("grpc-"));
+        let status: HeaderMap = all.map(|(name, value)| (name.clone(), value.clone())).collect();
+        status.contains_key(wire::STATUS).then_some(status)
     }
 
     /// The next message. The end of the response is an error. If this is canceled, nothing is lost.

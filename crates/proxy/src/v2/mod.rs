@@ -4,6 +4,8 @@
 
 mod cluster;
 mod deadlines;
+mod probe;
+mod reply;
 mod upstream;
 mod wait;
 
@@ -13,15 +15,18 @@ use std::time::{Duration, Instant};
 
 use gateway::{Browsers, wire};
 use http::header::{self, HeaderName};
+use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use telemetry::{Buckets, Registry};
 
 use crate::body::{self, Body, Budget, ReadError};
+use crate::members::Health;
 use crate::server::{Port, Server};
 use crate::v2::cluster::Cluster;
 pub use crate::v2::cluster::{ClusterFile, ClusterFileError};
-use crate::v2::upstream::{ForwardError, Outgoing, Upstream};
+use crate::v2::reply::ReplyBody;
+use crate::v2::upstream::{ForwardError, Outgoing, Reply, Upstream};
 use crate::v2::wait::Wait;
 
 /// Headers that concern a single connection, besides those that `Connection` names.
@@ -44,7 +49,7 @@ const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 pub struct V2Proxy {
     /// Whether only `GET` is forwarded.
     pub is_readonly: bool,
-    /// How long a member that has failed is tried last.
+    /// How long a member that has failed, and is back, is tried after the others.
     pub failure_wait: Duration,
     /// The interval at which the member list is read.
     pub refresh_interval: Duration,
@@ -94,6 +99,15 @@ impl V2Proxy {
     /// Serves `ports`, and metrics and health on `monitors`, until the server stops.
     pub async fn start(self, server: &Server, ports: Vec<Port>, monitors: Vec<Port>) {
         let upstream = Arc::new(Upstream::new(&self));
+        let probed = Arc::clone(&upstream);
+        tokio::spawn(async move {
+            let upstream = Arc::clone(&probed);
+            let probe = move |member| {
+                let upstream = Arc::clone(&upstream);
+                async move { probe::probe(&upstream, &member).await }
+            };
+            probed.members.monitor(probe).await;
+        });
         let mut cluster = Cluster::new(self.peer_urls, self.peer_tls, self.file, Arc::clone(&upstream));
         cluster.refresh().await;
         tokio::spawn(cluster.follow(self.refresh_interval));
@@ -111,13 +125,16 @@ impl V2Proxy {
         }
         for port in monitors {
             let (port, handler) = (port.with_browsers(&handler.browsers), Arc::clone(&handler));
-            server.serve_monitors(port, move |path| Arc::clone(&handler).answer_monitor(path));
+            server.serve_monitor_requests(port, move |request| Arc::clone(&handler).answer_monitor(request));
         }
     }
 }
 
 impl Handler {
     async fn answer(self: Arc<Self>, request: Request<Incoming>, address: Option<IpAddr>) -> Response<Body> {
+        if let Some(refusal) = self.upstream.refuse_loop(request.headers()) {
+            return refusal;
+        }
         let origin = self.browsers.origin(&request);
         let empty = |status| body::page(status, "text/plain; charset=utf-8", "");
         let mut response = match (request.method(), request.uri().path()) {
@@ -149,15 +166,30 @@ impl Handler {
         response
     }
 
-    async fn answer_monitor(self: Arc<Self>, path: String) -> Response<Body> {
-        match path.as_str() {
+    async fn answer_monitor(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
+        if let Some(refusal) = self.upstream.refuse_loop(request.headers()) {
+            return refusal;
+        }
+        match request.uri().path() {
             "/metrics" => body::own_metrics(&self.registry),
-            "/health" => match self.upstream.send(&Outgoing::get("/health")).await {
-                Ok(response) => response.map(body::boxed),
-                Err(error) => body::health(Err(error.to_string())),
-            },
+            "/health" => {
+                let mut outgoing = Outgoing::get("/health");
+                let earlier = request.headers().get_all(header::VIA).iter();
+                outgoing.headers.extend(earlier.map(|entry| (header::VIA, entry.clone())));
+                match self.upstream.send(&outgoing).await {
+                    Ok(reply) => self.relay(reply),
+                    Err(error) => body::health(Err(error.to_string())),
+                }
+            }
             _ => body::not_found(),
         }
+    }
+
+    /// A response that cannot continue at another member, such as a v3 watch in JSON, breaks when its member is lost.
+    fn relay(&self, Reply { response, member }: Reply) -> Response<Body> {
+        let upstream = Arc::clone(&self.upstream);
+        let lost = async move { upstream.lost(&member, Health::NoLeader).await };
+        response.map(|body| body::boxed(ReplyBody::new(body, lost)))
     }
 
     async fn forward(&self, request: Request<Incoming>, address: Option<IpAddr>) -> Response<Body> {
@@ -169,9 +201,16 @@ impl Handler {
         self.registry.counter("etcd_proxy_requests_total", "Requests by method.", &[method]).increment(1);
         let kept = match self.budget.read(body, self.body_bytes_max).await {
             Ok(kept) => kept,
+            // Clients know a member's answer.
+            Err(ReadError::TooLarge(..)) if head.uri.path().starts_with("/v2/keys") => {
+                let error = serde_json::json!({
+                    "errorCode": 210, "message": "Invalid POST form", "cause": "http: POST too large", "index": 0,
+                });
+                return body::json(StatusCode::BAD_REQUEST, &error);
+            }
             Err(error) => {
                 let status = match error {
-                    ReadError::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
+                    ReadError::TooLarge(..) => StatusCode::PAYLOAD_TOO_LARGE,
                     ReadError::TooMany => StatusCode::SERVICE_UNAVAILABLE,
                     ReadError::Incomplete => StatusCode::BAD_REQUEST,
                 };
@@ -180,13 +219,13 @@ impl Handler {
         };
         let outgoing = Outgoing {
             method: head.method,
-            target: head.uri.path_and_query().map_or("/", |target| target.as_str()).to_owned(),
+            target: head.uri.path_and_query().cloned().unwrap_or(PathAndQuery::from_static("/")),
             headers: forwarded(head.headers, address),
             body: kept.bytes.clone(),
         };
         match self.upstream.send(&outgoing).await {
-            Ok(mut response) => {
-                let (status, help) = (response.status(), "Requests that a member has answered.");
+            Ok(mut reply) => {
+                let (status, help) = (reply.response.status(), "Requests that a member has answered.");
                 let labels = [method, ("code", status.as_str())];
                 self.registry.counter("etcd_proxy_handled_total", help, &labels).increment(1);
                 let (help, buckets) =
@@ -194,11 +233,12 @@ impl Handler {
                 let time =
                     self.registry.histogram("etcd_proxy_handling_duration_seconds", help, &[method], buckets);
                 time.record(started.elapsed());
-                remove_hop_headers(response.headers_mut());
-                match Wait::of(outgoing, &response) {
-                    Some(wait) => response.map(|first| wait.relay(Arc::clone(&self.upstream), first)),
-                    None => response.map(body::boxed),
-                }
+                remove_hop_headers(reply.response.headers_mut());
+                let Some(wait) = Wait::of(outgoing, &reply.response) else { return self.relay(reply) };
+                let headers = std::mem::take(reply.response.headers_mut());
+                let mut response = Response::new(wait.relay(Arc::clone(&self.upstream), reply));
+                *response.headers_mut() = headers;
+                response
             }
             Err(error) => {
                 let (status, label) = match error {

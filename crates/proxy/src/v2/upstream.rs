@@ -1,22 +1,26 @@
-//! Sends an HTTP/1 request to the first member that answers, over connections that are kept for later requests.
+//! Sends an HTTP/1 request to the member that the proxy stays with, over connections that are kept for later requests.
 //!
 //! INVARIANT: only `GET` and `HEAD` go to another member after they may have been received.
+//! INVARIANT: a request marks its member only if it cannot connect, or comes back. Otherwise a client could move all others.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::HOST;
-use http::{HeaderMap, Method, Request, Response};
+use http::uri::PathAndQuery;
+use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
-use crate::members::{Member, Members};
+use crate::body::{self, Body};
+use crate::loops::{LOOP, Via};
+use crate::members::{Health, Member, Members};
 use crate::v2::V2Proxy;
 use crate::v2::deadlines::Deadlines;
 
@@ -24,21 +28,29 @@ use crate::v2::deadlines::Deadlines;
 const IDLE_CONNECTIONS_MAX: usize = 128;
 /// An older unused connection is not used again. If the member closed it at that moment, a write would fail.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
+/// How long a member that was left may still answer what cannot be repeated.
+const GRACE_TIME: Duration = Duration::from_secs(1);
+/// Maximum number of times that a request leaves a member, and may return to it.
+const MOVES_MAX: usize = 3;
 
-type Idle = Mutex<Vec<(SendRequest<Full<Bytes>>, Instant)>>;
+pub(super) type Idle = Mutex<Vec<(SendRequest<Full<Bytes>>, Instant)>>;
 
 /// A request that can be sent several times.
 pub(super) struct Outgoing {
     pub(super) method: Method,
-    /// The path with the query.
-    pub(super) target: String,
+    pub(super) target: PathAndQuery,
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
 }
 
 impl Outgoing {
-    pub(super) fn get(target: &str) -> Self {
-        Self { method: Method::GET, target: target.to_owned(), headers: HeaderMap::new(), body: Bytes::new() }
+    pub(super) fn get(target: &'static str) -> Self {
+        let target = PathAndQuery::from_static(target);
+        Self { method: Method::GET, target, headers: HeaderMap::new(), body: Bytes::new() }
+    }
+
+    fn is_repeatable(&self) -> bool {
+        matches!(self.method, Method::GET | Method::HEAD)
     }
 }
 
@@ -53,10 +65,27 @@ pub(super) enum ForwardError {
     Unanswered(String),
 }
 
+/// Why one member has not answered.
+pub(super) enum AttemptError {
+    /// The request has not reached a member, and the endpoint has this health.
+    Unsent(Health, String),
+    /// It may have been received.
+    Unanswered(String),
+    /// A write was not sent, or a read was not answered, when another member was healthier.
+    Left(String),
+}
+
+/// A response, and who sends it.
+pub(super) struct Reply {
+    pub(super) response: Response<Incoming>,
+    pub(super) member: Arc<Member<Idle>>,
+}
+
 pub(super) struct Upstream {
     pub(super) members: Members<Idle>,
     /// A member has failed, so the member list may have changed.
     pub(super) failed: Notify,
+    via: Via,
     config: client::Config,
     read_timeout: Duration,
     write_timeout: Duration,
@@ -68,73 +97,151 @@ impl Upstream {
         Self {
             members: Members::new(settings.failure_wait),
             failed: Notify::new(),
+            via: Via::new(),
             config: client::Config { dial_timeout: settings.dial_timeout, tls, ..client::Config::default() },
             read_timeout: settings.read_timeout,
             write_timeout: settings.write_timeout,
         }
     }
 
-    pub(super) async fn send(&self, outgoing: &Outgoing) -> Result<Response<Incoming>, ForwardError> {
-        let is_repeatable = matches!(outgoing.method, Method::GET | Method::HEAD);
-        let mut failures = Vec::new();
-        for member in self.members.candidates() {
-            let (reason, is_sent) = match self.send_to(&member, outgoing).await {
-                // It may be cut off from the others, so that later requests should try them first.
-                Ok(response) if matches!(response.status().as_u16(), 500 | 503) => {
-                    member.fail(&format!("status {}", response.status()));
-                    return Ok(response);
+    /// The response to a request with these headers, if this proxy has sent it.
+    pub(super) fn refuse_loop(&self, headers: &HeaderMap) -> Option<Response<Body>> {
+        self.via.is_in(headers).then(|| {
+            let mut response = body::http_error(StatusCode::LOOP_DETECTED, LOOP);
+            // Other proxies in the loop only pass it on.
+            self.via.add_to(response.headers_mut());
+            response
+        })
+    }
+
+    pub(super) async fn send(&self, outgoing: &Outgoing) -> Result<Reply, ForwardError> {
+        let (mut failed, mut failures, mut moves) = (Vec::new(), Vec::new(), 0);
+        while let Some(member) = self
+            .members
+            .sticky()
+            .into_iter()
+            .find(|member| !failed.iter().any(|one| Arc::ptr_eq(one, member)))
+        {
+            let described = |reason| format!("{}: {reason}", member.endpoint());
+            failures.push(match self.attempt(&member, outgoing, true).await {
+                Ok(response) => return Ok(Reply { response, member }),
+                Err(AttemptError::Unsent(health, reason)) => {
+                    self.failed.notify_one();
+                    member.fail_as(health, &reason)
                 }
-                Ok(response) => {
-                    member.succeed();
-                    return Ok(response);
+                Err(AttemptError::Unanswered(reason)) if !outgoing.is_repeatable() => {
+                    return Err(ForwardError::Unanswered(described(reason)));
                 }
-                Err(failure) => failure,
-            };
-            self.failed.notify_one();
-            let failure = member.fail(&reason);
-            if is_sent && !is_repeatable {
-                return Err(ForwardError::Unanswered(failure));
-            }
-            failures.push(failure);
+                Err(AttemptError::Left(_)) if moves < MOVES_MAX => {
+                    moves += 1;
+                    continue;
+                }
+                Err(AttemptError::Unanswered(reason) | AttemptError::Left(reason)) => described(reason),
+            });
+            failed.push(member);
+        }
+        // Only loops are not tried.
+        if failures.is_empty() {
+            failures
+                .extend(self.members.targets().iter().map(|target| format!("{}: {LOOP}", target.endpoint)));
         }
         Err(if failures.is_empty() { ForwardError::NoMembers } else { ForwardError::Unreachable(failures) })
     }
 
-    /// The error is the reason, and whether the request may have been received.
-    async fn send_to(
+    /// Returns when `member` was left, and has the health `limit` or a worse one after [`GRACE_TIME`].
+    pub(super) async fn lost(&self, member: &Member<Idle>, limit: Health) {
+        loop {
+            self.members.left(member).await;
+            sleep(GRACE_TIME).await;
+            if member.health() >= limit {
+                return;
+            }
+        }
+    }
+
+    /// Sends a request to this member, whatever its health is.
+    pub(super) async fn send_to(
         &self,
         member: &Arc<Member<Idle>>,
         outgoing: &Outgoing,
-    ) -> Result<Response<Incoming>, (String, bool)> {
-        let mut request = Request::new(Full::new(outgoing.body.clone()));
-        *request.method_mut() = outgoing.method.clone();
-        *request.uri_mut() = outgoing.target.parse().map_err(|error| (stdx::chain(&error), false))?;
-        request.headers_mut().clone_from(&outgoing.headers);
-        if let Ok(host) = member.endpoint().authority().parse() {
-            request.headers_mut().entry(HOST).or_insert(host);
-        }
+    ) -> Result<Response<Incoming>, AttemptError> {
+        self.attempt(member, outgoing, false).await
+    }
+
+    async fn attempt(
+        &self,
+        member: &Arc<Member<Idle>>,
+        outgoing: &Outgoing,
+        may_leave: bool,
+    ) -> Result<Response<Incoming>, AttemptError> {
+        let leave = async |is_final: bool| {
+            if !may_leave {
+                std::future::pending::<()>().await;
+            }
+            if is_final {
+                // Without a leader, the member ends the request itself.
+                self.lost(member, Health::Unreachable).await;
+                return AttemptError::Unanswered("it does not answer".to_owned());
+            }
+            self.members.left(member).await;
+            AttemptError::Left("it is not healthy".to_owned())
+        };
+        let mut may_reuse = true;
         loop {
-            let idle = {
-                let mut idle = member.connections.lock();
-                idle.retain(|(sender, since)| sender.is_ready() && since.elapsed() < IDLE_TIME_MAX);
-                idle.pop()
-            };
+            let idle = may_reuse.then(|| take_idle(member)).flatten();
             let is_new = idle.is_none();
-            let mut sender = match idle {
-                Some((sender, _)) => sender,
-                None => self.connect(member).await.map_err(|reason| (reason, false))?,
+            let mut sender = if let Some(sender) = idle {
+                sender
+            } else {
+                tokio::select! {
+                    biased;
+                    opened = self.connect(member) => {
+                        opened.map_err(|reason| AttemptError::Unsent(Health::Unreachable, reason))?
+                    }
+                    error = leave(false) => return Err(error),
+                }
             };
-            match sender.try_send_request(request).await {
+            let request = self.request(member, outgoing);
+            let sent = tokio::select! {
+                biased;
+                sent = sender.try_send_request(request) => sent,
+                error = leave(!outgoing.is_repeatable()) => return Err(error),
+            };
+            let mut error = match sent {
+                Ok(response)
+                    if response.status() == StatusCode::LOOP_DETECTED
+                        && self.via.is_in(response.headers()) =>
+                {
+                    return Err(AttemptError::Unsent(Health::Loop, LOOP.to_owned()));
+                }
                 Ok(response) => {
                     tokio::spawn(keep(Arc::clone(member), sender));
                     return Ok(response);
                 }
-                Err(mut error) => match error.take_message() {
-                    Some(unsent) if !is_new => request = unsent,
-                    unsent => return Err((stdx::chain(&error.into_error()), unsent.is_none())),
-                },
+                Err(error) => error,
+            };
+            let (is_sent, reason) = (error.take_message().is_none(), stdx::chain(&error.into_error()));
+            if is_sent && (is_new || !outgoing.is_repeatable()) {
+                return Err(AttemptError::Unanswered(reason));
             }
+            if is_new {
+                return Err(AttemptError::Unsent(Health::Unreachable, reason));
+            }
+            // Only this connection may have failed, and another member may lack the client's last write.
+            may_reuse = false;
         }
+    }
+
+    fn request(&self, member: &Member<Idle>, outgoing: &Outgoing) -> Request<Full<Bytes>> {
+        let mut request = Request::new(Full::new(outgoing.body.clone()));
+        *request.method_mut() = outgoing.method.clone();
+        *request.uri_mut() = outgoing.target.clone().into();
+        request.headers_mut().clone_from(&outgoing.headers);
+        self.via.add_to(request.headers_mut());
+        if let Ok(host) = member.endpoint().authority().parse() {
+            request.headers_mut().entry(HOST).or_insert(host);
+        }
+        request
     }
 
     async fn connect(&self, member: &Member<Idle>) -> Result<SendRequest<Full<Bytes>>, String> {
@@ -145,6 +252,12 @@ impl Upstream {
         tokio::spawn(async move { drop(connection.await) });
         Ok(sender)
     }
+}
+
+fn take_idle(member: &Member<Idle>) -> Option<SendRequest<Full<Bytes>>> {
+    let mut idle = member.connections.lock();
+    idle.retain(|(sender, since)| sender.is_ready() && since.elapsed() < IDLE_TIME_MAX);
+    idle.pop().map(|(sender, _)| sender)
 }
 
 /// Keeps a connection for another request, once its response is complete.

@@ -1,4 +1,4 @@
-//! Passes the events of a wait to the client. If its member is lost, the wait continues at another one.
+//! Passes the events of a wait to the client. If its member is lost or cut off, the wait continues at another one.
 //!
 //! INVARIANT: only complete events are passed, and a wait continues at the index after the last one.
 
@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::body::{self, Body, BoxError};
-use crate::v2::upstream::{Outgoing, Upstream};
+use crate::v2::upstream::{Outgoing, Reply, Upstream};
 
 /// Maximum number of events that wait for the client. Later ones stay with the member.
 const QUEUED_EVENTS_MAX: usize = 1;
@@ -38,7 +38,7 @@ pub(super) struct Wait {
 impl Wait {
     /// The wait that `response` has begun, if it has.
     pub(super) fn of(request: Outgoing, response: &Response<Incoming>) -> Option<Self> {
-        let (path, query) = request.target.split_once('?')?;
+        let (path, query) = (request.target.path(), request.target.query()?);
         let value = |name: &str| query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
         let is_set = |name| matches!(value(name), Some("1" | "t" | "T" | "true" | "TRUE" | "True"));
         let is_wait = request.method == Method::GET && path.starts_with("/v2/keys") && is_set("wait");
@@ -58,7 +58,7 @@ impl Wait {
 
     /// The body for the client. If the wait cannot continue, the transfer breaks, and the client's next request gets the
     /// reason.
-    pub(super) fn relay(mut self, upstream: Arc<Upstream>, first: Incoming) -> Body {
+    pub(super) fn relay(mut self, upstream: Arc<Upstream>, first: Reply) -> Body {
         let (events, receiver) = mpsc::channel(QUEUED_EVENTS_MAX);
         tokio::spawn(async move {
             tokio::select! {
@@ -71,15 +71,15 @@ impl Wait {
         body::boxed(StreamBody::new(ReceiverStream::new(receiver)))
     }
 
-    async fn run(
-        &mut self,
-        upstream: &Upstream,
-        mut body: Incoming,
-        events: &Events,
-    ) -> Result<(), BoxError> {
+    async fn run(&mut self, upstream: &Upstream, mut reply: Reply, events: &Events) -> Result<(), BoxError> {
         loop {
-            let mut buffer = BytesMut::new();
-            while let Some(Ok(frame)) = body.frame().await {
+            let (mut buffer, mut body) = (BytesMut::new(), reply.response.into_body());
+            let mut left = Box::pin(upstream.members.left(&reply.member));
+            while let Some(Ok(frame)) = tokio::select! {
+                biased;
+                frame = body.frame() => frame,
+                () = &mut left => None,
+            } {
                 let piece = frame.into_data().unwrap_or_default();
                 for part in piece.split_inclusive(|byte| *byte == b'\n') {
                     buffer.extend_from_slice(part);
@@ -103,18 +103,19 @@ impl Wait {
                     }
                 }
             }
-            body = self.resume(upstream).await?;
+            drop((left, body));
+            reply = self.resume(upstream).await?;
         }
     }
 
-    async fn resume(&mut self, upstream: &Upstream) -> Result<Incoming, BoxError> {
-        self.request.target = format!("{}&waitIndex={}", self.target, self.next);
+    async fn resume(&mut self, upstream: &Upstream) -> Result<Reply, BoxError> {
+        self.request.target = format!("{}&waitIndex={}", self.target, self.next).parse()?;
         let deadline = Instant::now() + RESUME_TIME_MAX;
         while Instant::now() < deadline {
             sleep(RESUME_PAUSE).await;
             match upstream.send(&self.request).await {
-                Ok(response) if response.status() == StatusCode::OK => return Ok(response.into_body()),
-                Ok(response) if response.status().is_client_error() => break,
+                Ok(reply) if reply.response.status() == StatusCode::OK => return Ok(reply),
+                Ok(reply) if reply.response.status().is_client_error() => break,
                 _ => {}
             }
         }

@@ -29,6 +29,8 @@ pub(super) enum Entry {
     Progress(ResponseHeader),
     /// The answer to the progress requests up to this ticket.
     Mark(u64, ResponseHeader),
+    /// The stream to the member has failed. The next one may have an earlier revision, or another history.
+    Interruption,
 }
 
 impl Entry {

@@ -1,6 +1,6 @@
 //! The log of one watch at a member, and its readers.
 //!
-//! INVARIANT: the log has every event from revision `floor` up to `next`.
+//! INVARIANT: a reader gets only entries that came after it. Older ones may be of a history that a restore has replaced.
 //! INVARIANT: an entry leaves the log only after at least one reader has read it.
 
 use std::collections::VecDeque;
@@ -14,14 +14,17 @@ use proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use slab::Slab;
 use stdx::{Bell, Ringing};
 use telemetry::{Counter, Gauge, Registry};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{mpsc, oneshot};
 
 use crate::grpc::watch::entry::Entry;
+use crate::grpc::watch::hub::Key;
 
 /// Maximum size of a log that is kept for its slower readers.
 const LOG_BYTES_MAX: usize = 16 << 20;
 /// A feed is paused while its fastest reader is this far behind.
 const UNREAD_BYTES_MAX: u64 = 1 << 20;
+/// A feed that has read more of the past than this is behind, until it reaches the present.
+const HISTORY_BYTES_MAX: usize = 1 << 20;
 /// Above this size of all logs, each keeps only its last entry.
 const ALL_LOGS_BYTES_MAX: usize = 256 << 20;
 
@@ -103,12 +106,21 @@ pub(super) enum Read {
     End(End),
 }
 
-pub(super) struct Feed {
-    state: Mutex<State>,
-    /// The source has something to do.
-    pub(super) changed: Notify,
+pub(super) type FeedId = u64;
+
+/// What a feed tells its source.
+pub(super) enum Change {
+    Added(Arc<Feed>),
+    /// There is something to do. It is told again only after [`Feed::take_demand`].
+    Demand(FeedId),
     /// The last reader has left.
-    pub(super) abandoned: Notify,
+    Abandoned(FeedId),
+}
+
+pub(super) struct Feed {
+    pub(super) id: FeedId,
+    pub(super) key: Arc<Key>,
+    state: Mutex<State>,
     /// Older feeds of the same watch, to which readers move when they can.
     pub(super) elders: Vec<Weak<Feed>>,
     totals: Arc<Totals>,
@@ -124,9 +136,11 @@ struct State {
     /// The size of all entries so far, and of those that the fastest reader has read.
     written: u64,
     read: u64,
-    /// Both are 0 while the start of a watch from now on is not known.
-    floor: i64,
+    /// The revision of the next event, at the lowest; 0 while the start of a watch from now on is not known.
     next: i64,
+    /// The member's revision when it created the watch, and the size of the events up to it while they are arriving.
+    created_at: i64,
+    history_bytes: usize,
     /// Of the last response; `None` before the watch is created.
     header: Option<ResponseHeader>,
     readers: Slab<Reader>,
@@ -134,10 +148,14 @@ struct State {
     behind: usize,
     /// Creations that wait for a member's answer, oldest first.
     checks: Vec<oneshot::Sender<Verdict>>,
-    /// The ticket of the last progress request.
+    /// The tickets of the last progress request, and of the last mark.
     progress: u64,
+    marked: u64,
+    source: Option<mpsc::Sender<Change>>,
+    has_told_demand: bool,
+    /// The source waits until a reader has read.
+    is_awaited: bool,
     is_lost: bool,
-    is_abandoned: bool,
     end: Option<End>,
 }
 
@@ -153,8 +171,8 @@ struct Reader {
 pub(super) struct Demand {
     pub(super) next: i64,
     pub(super) checks: usize,
-    pub(super) progress: u64,
-    pub(super) is_paused: bool,
+    /// The ticket of a mark that a reader waits for.
+    pub(super) progress: Option<u64>,
 }
 
 impl State {
@@ -167,11 +185,46 @@ impl State {
         unread > UNREAD_BYTES_MAX || unread > 0 && totals.is_full()
     }
 
+    /// The first reader joins before the feed has a source.
+    fn is_abandoned(&self) -> bool {
+        self.readers.is_empty() && self.source.is_some()
+    }
+
+    fn has_long_history(&self) -> bool {
+        self.history_bytes > HISTORY_BYTES_MAX
+    }
+
+    fn tell(&self, change: Change) {
+        // The queue has room for all changes, and a source ends only after it has let go of its feeds.
+        if let Some(source) = &self.source {
+            drop(source.try_send(change));
+        }
+    }
+
+    fn tell_demand(&mut self, feed: FeedId) {
+        if !std::mem::replace(&mut self.has_told_demand, true) {
+            self.tell(Change::Demand(feed));
+        }
+    }
+
+    fn append(&mut self, entry: Entry, totals: &Totals, ringing: &mut Ringing) {
+        self.bytes += entry.bytes();
+        self.written += entry.bytes() as u64;
+        totals.bytes.fetch_add(entry.bytes(), Ordering::Relaxed);
+        self.log.push_back((Arc::new(entry), self.written));
+        self.behind = self.readers.len();
+        let lowest = self.notify_all(ringing);
+        while let Some(&(_, written)) = self.log.front() {
+            let is_too_large = self.bytes > LOG_BYTES_MAX || totals.is_full();
+            if self.first >= lowest && !(is_too_large && written <= self.read) {
+                break;
+            }
+            self.pop(totals);
+        }
+    }
+
     fn pop(&mut self, totals: &Totals) {
         let Some((entry, written)) = self.log.pop_front() else { return };
-        if let Entry::Events(batch) = &*entry {
-            self.floor = batch.last_revision() + 1;
-        }
         (self.first, self.read) = (self.first + 1, self.read.max(written));
         self.bytes -= entry.bytes();
         totals.bytes.fetch_sub(entry.bytes(), Ordering::Relaxed);
@@ -199,20 +252,16 @@ impl State {
 }
 
 impl Feed {
-    /// A feed from revision `start` on, or from now on if that is 0, with its first reader.
-    pub(super) fn open(
+    /// A feed from revision `start` on, or from now on if that is 0.
+    pub(super) fn new(
+        id: FeedId,
+        key: Arc<Key>,
         start: i64,
         elders: Vec<Weak<Self>>,
         totals: &Arc<Totals>,
-        inbox: &Arc<Inbox>,
-        watch: usize,
-    ) -> Subscription {
-        let mut state = State { floor: start, next: start, ..State::default() };
-        let key =
-            state.readers.insert(Reader { inbox: Arc::clone(inbox), watch, cursor: 0, is_notified: true });
-        let (changed, abandoned) = (Notify::new(), Notify::new());
-        let feed = Self { state: Mutex::new(state), changed, abandoned, elders, totals: Arc::clone(totals) };
-        Subscription { feed: Arc::new(feed), key, joined_at: start }
+    ) -> Arc<Self> {
+        let state = Mutex::new(State { next: start, ..State::default() });
+        Arc::new(Self { id, key, state, elders, totals: Arc::clone(totals) })
     }
 
     /// Adds a reader, if this feed can serve it from revision `from` on, or from now on if that is 0. The reader has to
@@ -224,77 +273,106 @@ impl Feed {
         watch: usize,
     ) -> Option<Subscription> {
         let mut state = self.state.lock();
-        let fits = match from {
-            // Not if it starts in the future.
-            0 => state.floor == 0 || state.header.is_some_and(|header| state.floor <= header.revision + 1),
-            from => state.floor != 0 && state.floor <= from,
-        };
-        if !fits || state.is_abandoned || state.end.is_some() || state.is_paused(&self.totals) {
+        let fits = from == 0 || state.next != 0 && state.next <= from;
+        let is_behind = state.is_paused(&self.totals) || state.has_long_history();
+        if !fits || is_behind || state.is_abandoned() || state.end.is_some() {
             return None;
         }
-        let cursor = if from == 0 { state.end_of_log() } else { state.first };
-        if cursor < state.end_of_log() {
-            state.behind += 1;
+        if !state.readers.is_empty() {
+            self.totals.shared_watches.increment(1);
         }
+        let cursor = state.end_of_log();
         let key = state.readers.insert(Reader { inbox: Arc::clone(inbox), watch, cursor, is_notified: true });
-        self.totals.shared_watches.increment(1);
-        Some(Subscription { feed: Arc::clone(self), key, joined_at: state.next })
+        Some(Subscription { feed: Arc::clone(self), key })
     }
 
-    pub(super) fn demand(&self) -> Demand {
-        let state = self.state.lock();
-        // The answer to a check comes behind the events.
-        let is_paused = state.is_paused(&self.totals) && state.checks.is_empty();
-        Demand { next: state.next, checks: state.checks.len(), progress: state.progress, is_paused }
-    }
-
-    /// A member has created the watch.
-    pub(super) fn created(&self, header: ResponseHeader) {
+    /// Hands this feed to a source.
+    pub(super) fn attach(self: &Arc<Self>, source: &mpsc::Sender<Change>) {
         let mut state = self.state.lock();
-        if state.next == 0 {
-            (state.floor, state.next) = (header.revision + 1, header.revision + 1);
+        state.source = Some(source.clone());
+        state.tell(Change::Added(Arc::clone(self)));
+    }
+
+    pub(super) fn take_demand(&self) -> Demand {
+        let mut state = self.state.lock();
+        state.has_told_demand = false;
+        let progress = (state.progress > state.marked).then_some(state.progress);
+        Demand { next: state.next, checks: state.checks.len(), progress }
+    }
+
+    /// Whether its source may stop reading. It is then told when a reader has read.
+    pub(super) fn can_wait(&self) -> bool {
+        let mut state = self.state.lock();
+        // The answer to a check comes behind the events.
+        state.is_awaited = state.is_paused(&self.totals) && state.checks.is_empty();
+        state.is_awaited
+    }
+
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.state.lock().is_abandoned()
+    }
+
+    /// A member has created the watch, from `start` on, or from now on if that is 0. Returns `false` if that leaves a gap.
+    pub(super) fn accept_creation(&self, start: i64, header: ResponseHeader) -> bool {
+        let mut state = self.state.lock();
+        if start == 0 {
+            if state.next != 0 && state.next <= header.revision {
+                return false;
+            }
+            // This goes back if the feed was to start in the future, if the member lags, or after a restore.
+            (state.next, state.history_bytes) = (header.revision + 1, 0);
         }
-        (state.header, state.is_lost) = (Some(header), false);
+        (state.header, state.created_at, state.is_lost) = (Some(header), header.revision, false);
+        true
     }
 
     /// Answers the oldest `count` checks.
     pub(super) fn answer(&self, count: usize, verdict: &Verdict) {
         let mut state = self.state.lock();
+        let mut verdict = verdict.clone();
+        // A watch from now on starts after this revision. etcd sends an event before it shows its revision.
+        if let Ok(WatchResponse { header: Some(header), canceled: false, .. }) = &mut verdict {
+            header.revision = header.revision.max(state.next.saturating_sub(1));
+        }
         let count = count.min(state.checks.len());
         // A client may have left.
         state.checks.drain(..count).for_each(|check| drop(check.send(verdict.clone())));
     }
 
-    pub(super) fn push(&self, entry: Entry, header: ResponseHeader) {
+    /// Returns whether the feed is behind: it was paused already, or reads a long history.
+    pub(super) fn push(&self, entry: Entry, header: ResponseHeader) -> bool {
         // Declared first, so that the last tasks are woken after the lock is released.
         let mut ringing = Ringing::default();
         let mut state = self.state.lock();
+        let was_paused = state.is_paused(&self.totals);
         match &entry {
             Entry::Events(batch) => {
                 state.next = state.next.max(batch.last_revision() + 1);
+                let is_past = batch.last_revision() < state.created_at;
+                state.history_bytes = if is_past { state.history_bytes + entry.bytes() } else { 0 };
                 self.totals
                     .shared_events
                     .increment((batch.count() * state.readers.len().saturating_sub(1)) as u64);
             }
-            Entry::Progress(header) => state.next = state.next.max(header.revision + 1),
-            // etcd before 3.4.25 and 3.5.8 answers a request before it has sent the events.
-            Entry::Mark(..) => {}
+            Entry::Progress(header) => {
+                (state.next, state.history_bytes) = (state.next.max(header.revision + 1), 0);
+            }
+            // etcd before 3.4.25 and 3.5.8 answers a request before it has sent the events. So only the readers that have
+            // asked rely on a mark, and only after an interruption.
+            Entry::Mark(ticket, _) => state.marked = state.marked.max(*ticket),
+            Entry::Interruption => {}
         }
         state.header = Some(header);
-        state.bytes += entry.bytes();
-        state.written += entry.bytes() as u64;
-        self.totals.bytes.fetch_add(entry.bytes(), Ordering::Relaxed);
-        let written = state.written;
-        state.log.push_back((Arc::new(entry), written));
-        state.behind = state.readers.len();
-        let lowest = state.notify_all(&mut ringing);
-        while let Some(&(_, written)) = state.log.front() {
-            let is_too_large = state.bytes > LOG_BYTES_MAX || self.totals.is_full();
-            if state.first >= lowest && !(is_too_large && written <= state.read) {
-                break;
-            }
-            state.pop(&self.totals);
-        }
+        state.append(entry, &self.totals, &mut ringing);
+        was_paused || state.has_long_history()
+    }
+
+    /// The stream to the member has failed. Checks that are not answered are dropped, and their watches join again.
+    pub(super) fn interrupt(&self) {
+        let mut ringing = Ringing::default();
+        let mut state = self.state.lock();
+        state.append(Entry::Interruption, &self.totals, &mut ringing);
+        state.checks.clear();
     }
 
     /// No member with a leader has been reachable for some time.
@@ -324,8 +402,6 @@ impl Drop for Feed {
 pub(super) struct Subscription {
     pub(super) feed: Arc<Feed>,
     key: usize,
-    /// The feed's next revision when the reader came.
-    pub(super) joined_at: i64,
 }
 
 impl Subscription {
@@ -335,7 +411,7 @@ impl Subscription {
         let mut state = self.feed.state.lock();
         if state.end.is_none() {
             state.checks.push(sender);
-            self.feed.changed.notify_one();
+            state.tell_demand(self.feed.id);
         }
         receiver
     }
@@ -344,7 +420,7 @@ impl Subscription {
     pub(super) fn request_progress(&self) -> u64 {
         let mut state = self.feed.state.lock();
         state.progress += 1;
-        self.feed.changed.notify_one();
+        state.tell_demand(self.feed.id);
         state.progress
     }
 
@@ -354,13 +430,13 @@ impl Subscription {
 
     /// The next entry for a reader that needs revision `next`.
     pub(super) fn read(&self, next: i64) -> Read {
-        let Feed { state, totals, changed, .. } = &*self.feed;
+        let Feed { state, totals, id, .. } = &*self.feed;
         let state = &mut *state.lock();
         let cursor = state.readers[self.key].cursor;
-        if cursor < state.first && next < state.floor {
+        // It has fallen out of the log, or would wait for a history that only others need.
+        if cursor < state.first || state.has_long_history() && next > state.next {
             return Read::Elsewhere;
         }
-        let cursor = cursor.max(state.first);
         let Some((entry, written)) = state.log.get((cursor - state.first) as usize).cloned() else {
             state.readers[self.key].is_notified = false;
             return match &state.end {
@@ -372,7 +448,6 @@ impl Subscription {
                 Some(end) => Read::End(end.clone()),
             };
         };
-        let was_paused = state.is_paused(totals);
         state.read = state.read.max(written);
         let is_last = cursor + 1 == state.end_of_log();
         let has_more = !is_last || state.end.is_some() || state.is_lost;
@@ -381,8 +456,8 @@ impl Subscription {
         if is_last {
             state.catch_up(totals);
         }
-        if was_paused {
-            changed.notify_one();
+        if std::mem::take(&mut state.is_awaited) {
+            state.tell_demand(*id);
         }
         Read::Entry(entry, has_more)
     }
@@ -393,11 +468,10 @@ impl Drop for Subscription {
         let mut state = self.feed.state.lock();
         if state.readers.remove(self.key).cursor < state.end_of_log() {
             state.catch_up(&self.feed.totals);
-            self.feed.changed.notify_one();
+            state.tell_demand(self.feed.id);
         }
         if state.readers.is_empty() {
-            state.is_abandoned = true;
-            self.feed.abandoned.notify_one();
+            state.tell(Change::Abandoned(self.feed.id));
         } else {
             self.feed.totals.shared_watches.decrement(1);
         }

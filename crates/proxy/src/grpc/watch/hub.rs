@@ -1,24 +1,27 @@
-//! Finds a feed for a watch, or opens one.
+//! Finds a feed for a watch and a source for a feed, or opens them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use api::Code;
 use bytes::Bytes;
-use gateway::wire::RpcError;
 use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
 use proto::etcdserverpb::WatchCreateRequest;
 use telemetry::Gauge;
+use tokio::sync::mpsc;
 
 use crate::grpc::namespace::Namespace;
 use crate::grpc::upstream::Upstream;
-use crate::grpc::watch::feed::{Feed, Inbox, Subscription, Totals};
+use crate::grpc::watch::feed::{Change, Feed, FeedId, Inbox, Subscription, Totals};
 use crate::grpc::watch::source::Source;
 use crate::server::Server;
 
-/// Maximum number of feeds. Each is a stream at a member, which allows twice as many.
-const FEEDS_MAX: usize = 50_000;
+/// Maximum number of feeds. A member allows 500,000 watches on a stream.
+pub(super) const FEEDS_MAX: usize = 400_000;
+/// Maximum size of a range on a shared stream. A member ends a stream after a request that is too large for it.
+const SHARED_RANGE_BYTES_MAX: usize = 64 << 10;
+/// Why [`Hub::subscribe`] fails.
+pub(super) const TOO_MANY_FEEDS: &str = "proxy: too many different watches";
 /// Maximum number of older feeds that the readers of a feed try to move to.
 const ELDERS_MAX: usize = 4;
 
@@ -42,11 +45,27 @@ pub(super) struct Key {
     has_negative_start: bool,
 }
 
+impl Key {
+    /// The kind of source for a feed that is not behind.
+    pub(super) fn sharing(&self) -> Sharing {
+        let bytes = self.range_start.len() + self.range_end.len() + self.filters.len() * size_of::<i64>();
+        if bytes <= SHARED_RANGE_BYTES_MAX { Sharing::Shared } else { Sharing::Dedicated }
+    }
+}
+
+/// Whether a source serves all feeds with its credentials, or one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sharing {
+    Shared,
+    Dedicated,
+}
+
 pub(in crate::grpc) struct Hub {
     pub(super) upstream: Arc<Upstream>,
     pub(super) namespace: Option<Namespace>,
     pub(super) watches_max: usize,
     feeds: Mutex<Feeds>,
+    shared_sources: Mutex<HashMap<Credentials, mpsc::Sender<Change>>>,
     totals: Arc<Totals>,
     gauge: Gauge,
 }
@@ -56,6 +75,7 @@ struct Feeds {
     /// Oldest first.
     by_key: HashMap<Arc<Key>, Vec<Arc<Feed>>>,
     count: usize,
+    last_id: FeedId,
 }
 
 impl Hub {
@@ -70,6 +90,7 @@ impl Hub {
             namespace,
             watches_max: server.limits().watches_max,
             feeds: Mutex::default(),
+            shared_sources: Mutex::default(),
             totals: Arc::new(Totals::new(registry)),
             gauge: registry.gauge(
                 "kvorum_proxy_upstream_watches",
@@ -79,67 +100,77 @@ impl Hub {
         }
     }
 
-    pub(super) fn key(
-        &self,
-        credentials: &Credentials,
-        create: &WatchCreateRequest,
-    ) -> Result<Arc<Key>, RpcError> {
-        // An empty key stands for the first possible key. Copies do not keep the buffer of the request in memory.
-        let mut key = Bytes::copy_from_slice(if create.key.is_empty() { b"\0" } else { &create.key });
+    pub(super) fn key(&self, credentials: &Credentials, create: &WatchCreateRequest) -> Arc<Key> {
+        // Copies do not keep the buffer of the request in memory.
+        let mut key = Bytes::copy_from_slice(&create.key);
         let mut range_end = Bytes::copy_from_slice(&create.range_end);
         if let Some(namespace) = &self.namespace {
-            namespace.range(&mut key, &mut range_end)?;
+            // As in etcd, an empty key stands for the prefix itself.
+            namespace.prefix_range(&mut key, &mut range_end);
         }
         let mut filters = create.filters.clone();
         filters.sort_unstable();
         filters.dedup();
         let (prev_kv, has_negative_start) = (create.prev_kv, create.start_revision < 0);
         let credentials = Arc::clone(credentials);
-        Ok(Arc::new(Key { credentials, range_start: key, range_end, filters, prev_kv, has_negative_start }))
+        Arc::new(Key { credentials, range_start: key, range_end, filters, prev_kv, has_negative_start })
     }
 
-    /// A reader from revision `from` on, or from now on if that is 0.
+    /// A reader from revision `from` on, or from now on if that is 0. `None` if there are too many feeds.
     pub(super) fn subscribe(
         self: &Arc<Self>,
         key: &Arc<Key>,
         from: i64,
         inbox: &Arc<Inbox>,
         watch: usize,
-    ) -> Result<Subscription, RpcError> {
+    ) -> Option<Subscription> {
         let mut feeds = self.feeds.lock();
         let known = feeds.by_key.get(key).map(Vec::as_slice).unwrap_or_default();
-        if let Some(subscription) = known.iter().find_map(|feed| feed.join(from, inbox, watch)) {
-            return Ok(subscription);
-        }
-        if feeds.count >= FEEDS_MAX {
-            return Err(RpcError::new(Code::ResourceExhausted, "proxy: too many different watches"));
+        let joined = known.iter().find_map(|feed| feed.join(from, inbox, watch));
+        if joined.is_some() || feeds.count >= FEEDS_MAX {
+            return joined;
         }
         let elders = known.iter().take(ELDERS_MAX).map(Arc::downgrade).collect();
-        let subscription = Feed::open(from, elders, &self.totals, inbox, watch);
-        let (hub, key, feed) = (Arc::clone(self), Arc::clone(key), Arc::clone(&subscription.feed));
-        feeds.by_key.entry(Arc::clone(&key)).or_default().push(Arc::clone(&feed));
+        feeds.last_id += 1;
+        let feed = Feed::new(feeds.last_id, Arc::clone(key), from, elders, &self.totals);
+        let subscription = feed.join(from, inbox, watch).expect("a new feed starts where its reader does");
+        feeds.by_key.entry(Arc::clone(key)).or_default().push(Arc::clone(&feed));
         feeds.count += 1;
         self.gauge.increment(1);
-        tokio::spawn(async move {
-            let source =
-                Source { upstream: &hub.upstream, namespace: hub.namespace.as_ref(), key: &key, feed: &feed };
-            tokio::select! {
-                end = source.run() => feed.finish(end),
-                () = feed.abandoned.notified() => {}
-            }
-            hub.remove(&key, &feed);
-        });
-        Ok(subscription)
+        drop(feeds);
+        self.assign(&feed, key.sharing());
+        Some(subscription)
     }
 
-    fn remove(&self, key: &Arc<Key>, feed: &Arc<Feed>) {
+    /// Gives a feed without a source one.
+    pub(super) fn assign(self: &Arc<Self>, feed: &Arc<Feed>, sharing: Sharing) {
+        let credentials = &feed.key.credentials;
+        if sharing == Sharing::Dedicated {
+            Source::spawn(self, credentials, sharing, feed);
+            return;
+        }
+        let mut sources = self.shared_sources.lock();
+        if let Some(source) = sources.get(credentials) {
+            feed.attach(source);
+        } else {
+            sources.insert(Arc::clone(credentials), Source::spawn(self, credentials, sharing, feed));
+        }
+    }
+
+    /// Forgets a shared source without feeds, unless one may be on its way to it.
+    pub(super) fn retire(&self, credentials: &Credentials, changes: &mpsc::Receiver<Change>) -> bool {
+        let mut sources = self.shared_sources.lock();
+        changes.is_empty() && sources.remove(credentials).is_some()
+    }
+
+    pub(super) fn remove(&self, feed: &Feed) {
         let mut feeds = self.feeds.lock();
         feeds.count -= 1;
         self.gauge.decrement(1);
-        let Some(known) = feeds.by_key.get_mut(key) else { return };
-        known.retain(|other| !Arc::ptr_eq(other, feed));
+        let Some(known) = feeds.by_key.get_mut(&feed.key) else { return };
+        known.retain(|other| other.id != feed.id);
         if known.is_empty() {
-            feeds.by_key.remove(key);
+            feeds.by_key.remove(&feed.key);
         }
     }
 }

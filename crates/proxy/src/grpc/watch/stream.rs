@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 use crate::grpc::upstream::{HAS_LEADER, NO_LEADER};
 use crate::grpc::watch::entry::{Entry, Output};
 use crate::grpc::watch::feed::{End, Inbox, Read, Subscription, Verdict};
-use crate::grpc::watch::hub::{self, Credentials, Hub, Key};
+use crate::grpc::watch::hub::{self, Credentials, Hub, TOO_MANY_FEEDS};
 
 /// Maximum number of requests that wait for their turn. Then no more are read.
 const PENDING_MAX: usize = 256;
@@ -57,13 +57,12 @@ pub(in crate::grpc) struct Stream {
 enum Pending {
     /// The place of the watch, the id that the client wants, and the member's answer.
     Create(usize, i64, oneshot::Receiver<Verdict>),
-    TooMany,
+    Refuse(&'static str),
     Cancel(i64),
     Progress,
 }
 
 struct Watch {
-    key: Arc<Key>,
     subscription: Subscription,
     /// `None` until its creation is answered.
     id: Option<i64>,
@@ -75,6 +74,19 @@ struct Watch {
     ticket: Option<u64>,
     progress_notify: bool,
     fragment: bool,
+}
+
+impl Watch {
+    /// After the error, clients open their stream again, and only the watches that find no room are refused.
+    fn subscribe_again(
+        &self,
+        hub: &Arc<Hub>,
+        inbox: &Arc<Inbox>,
+        place: usize,
+    ) -> Result<Subscription, RpcError> {
+        let subscription = hub.subscribe(&self.subscription.feed.key, self.next, inbox, place);
+        subscription.ok_or_else(|| RpcError::new(Code::Unavailable, TOO_MANY_FEEDS))
+    }
 }
 
 /// A progress request that is not answered.
@@ -135,9 +147,9 @@ impl Stream {
             if let Some(message) = self.reader.next()? {
                 let pending = match wire::decode::<WatchRequest>(message)?.request_union {
                     Some(RequestUnion::CreateRequest(_)) if self.watches.len() >= self.hub.watches_max => {
-                        Pending::TooMany
+                        Pending::Refuse("kvorum: too many watches on this stream")
                     }
-                    Some(RequestUnion::CreateRequest(create)) => self.create(&create)?,
+                    Some(RequestUnion::CreateRequest(create)) => self.create(&create),
                     Some(RequestUnion::CancelRequest(cancel)) => Pending::Cancel(cancel.watch_id),
                     Some(RequestUnion::ProgressRequest(_)) => Pending::Progress,
                     None => continue,
@@ -156,13 +168,14 @@ impl Stream {
         Ok(())
     }
 
-    fn create(&mut self, create: &WatchCreateRequest) -> Result<Pending, RpcError> {
-        let (key, place) = (self.hub.key(&self.credentials, create)?, self.watches.vacant_key());
-        let subscription = self.hub.subscribe(&key, create.start_revision, &self.inbox, place)?;
+    fn create(&mut self, create: &WatchCreateRequest) -> Pending {
+        let (key, place) = (self.hub.key(&self.credentials, create), self.watches.vacant_key());
+        let Some(subscription) = self.hub.subscribe(&key, create.start_revision, &self.inbox, place) else {
+            return Pending::Refuse(TOO_MANY_FEEDS);
+        };
         let verdict = subscription.check();
         let WatchCreateRequest { start_revision: next, progress_notify, fragment, watch_id, .. } = *create;
         self.watches.insert(Watch {
-            key,
             subscription,
             id: None,
             next,
@@ -171,7 +184,7 @@ impl Stream {
             progress_notify,
             fragment,
         });
-        Ok(Pending::Create(place, watch_id, verdict))
+        Pending::Create(place, watch_id, verdict)
     }
 
     fn answer_requests(&mut self, cx: &mut Context<'_>) -> Result<(), RpcError> {
@@ -187,17 +200,16 @@ impl Stream {
                             return Err(RpcError::new(Code::Unavailable, NO_LEADER));
                         }
                         Poll::Ready(Ok(Err(error))) => return Err(error),
-                        // The feed has ended meanwhile.
+                        // The feed has ended meanwhile, or has lost its member.
                         Poll::Ready(Err(_)) => {
                             let watch = &mut self.watches[place];
-                            watch.subscription =
-                                self.hub.subscribe(&watch.key, watch.next, &self.inbox, place)?;
+                            watch.subscription = watch.subscribe_again(&self.hub, &self.inbox, place)?;
                             *verdict = watch.subscription.check();
                             continue;
                         }
                     }
                 }
-                Pending::TooMany => self.refuse("kvorum: too many watches on this stream".to_owned()),
+                Pending::Refuse(reason) => self.refuse(reason.to_owned()),
                 Pending::Cancel(id) => {
                     if let Some(&place) = self.by_id.get(&id) {
                         let header = self.watches[place].subscription.header();
@@ -235,9 +247,7 @@ impl Stream {
         }
         let watch = &mut self.watches[place];
         if watch.next == 0 {
-            // The member may be behind the one that the feed had before.
-            watch.next = watch.subscription.joined_at.max(self.header.revision + 1);
-            self.header.revision = watch.next - 1;
+            watch.next = self.header.revision + 1;
         }
         watch.id = Some(id);
         self.by_id.insert(id, place);
@@ -293,6 +303,10 @@ impl Stream {
                         self.header = header;
                         self.progress.iter_mut().for_each(|progress| progress.may_be_complete = true);
                     }
+                    // As a client of the member would, it continues after the last revision that was confirmed to it.
+                    Entry::Interruption if watch.synced > 0 => {
+                        watch.next = watch.next.max(std::mem::take(&mut watch.synced) + 1);
+                    }
                     _ => {}
                 }
                 if has_more {
@@ -306,7 +320,7 @@ impl Stream {
                 return Err(RpcError::new(Code::Unavailable, NO_LEADER));
             }
             Read::Idle { .. } => None,
-            Read::Elsewhere => Some(self.hub.subscribe(&watch.key, watch.next, &self.inbox, place)?),
+            Read::Elsewhere => Some(watch.subscribe_again(&self.hub, &self.inbox, place)?),
             Read::End(End::Failed(error)) => return Err(error),
             Read::End(End::Canceled(response)) => {
                 self.cancel(place, response);

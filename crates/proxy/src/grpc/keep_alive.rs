@@ -1,0 +1,172 @@
+//! Forwards a stream of keep-alives to one member after the other, without its client noticing.
+//!
+//! A member answers them in their order, and a second renewal does no harm. So the next member gets those that are open.
+//!
+//! INVARIANT: each request gets one response, in their order, unless the stream ends with an error.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use api::Code;
+use bytes::Bytes;
+use gateway::wire::{self, Reader, RpcError};
+use http::{HeaderMap, HeaderValue, Response};
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::body::{Frame, Incoming};
+use parking_lot::Mutex;
+use proto::Method;
+use proto::etcdserverpb::LeaseKeepAliveRequest;
+use tokio::sync::{Notify, mpsc};
+use tokio_stream::wrappers::ReceiverStream;
+
+use crate::body::{self, Body};
+use crate::grpc::pool::Pool;
+use crate::grpc::relay::{framed, with_prefix};
+use crate::grpc::upstream::{self, Messages, Reply, Upstream};
+use crate::members::Member;
+
+/// With this many requests open, no more are read.
+const OPEN_MAX: usize = 4096;
+/// Responses that the client has not taken.
+const RESPONSES_MAX: usize = 64;
+
+type Frames = mpsc::Sender<Result<Frame<Bytes>, Infallible>>;
+
+struct Call {
+    upstream: Arc<Upstream>,
+    method: &'static Method,
+    headers: HeaderMap,
+    responses: Frames,
+    /// The leases of the requests without a response.
+    open: Mutex<VecDeque<i64>>,
+    answered: Notify,
+}
+
+struct Requests {
+    body: Incoming,
+    reader: Reader,
+}
+
+/// Why the stream at one member has ended.
+enum Stop {
+    /// The call ends with these trailers.
+    End(HeaderMap),
+    /// Another member may work. If none does, the call ends with this error.
+    Failed(RpcError),
+    /// Another member is healthy.
+    Left,
+}
+
+pub(super) fn forward(
+    upstream: Arc<Upstream>,
+    method: &'static Method,
+    headers: HeaderMap,
+    body: Incoming,
+    reader: Reader,
+) -> Response<Body> {
+    let (responses, receiver) = mpsc::channel(RESPONSES_MAX);
+    let call = Call { upstream, method, headers, responses, open: Mutex::default(), answered: Notify::new() };
+    tokio::spawn(async move {
+        tokio::select! {
+            trailers = call.run(Requests { body, reader }) => drop(call.responses.send(Ok(Frame::trailers(trailers))).await),
+            () = call.responses.closed() => {}
+        }
+    });
+    body::grpc(body::boxed(StreamBody::new(ReceiverStream::new(receiver))))
+}
+
+impl Call {
+    /// Returns the trailers.
+    async fn run(&self, mut requests: Requests) -> HeaderMap {
+        'again: loop {
+            let (mut failures, mut refusal) = (Vec::new(), None);
+            for member in self.upstream.members.candidates() {
+                let mut has_worked = false;
+                let (sender, receiver) = mpsc::channel(OPEN_MAX);
+                let stop = tokio::select! {
+                    biased;
+                    trailers = self.pass_requests(&mut requests, sender) => Stop::End(trailers),
+                    stop = self.pass_responses(&member, receiver, &mut has_worked) => stop,
+                    () = self.upstream.members.left(&member) => Stop::Left,
+                };
+                match stop {
+                    Stop::End(trailers) => return trailers,
+                    Stop::Left | Stop::Failed(_) if has_worked => continue 'again,
+                    Stop::Left => failures.push(format!("{}: it is not healthy", member.endpoint())),
+                    Stop::Failed(error) if error.text == upstream::NO_LEADER => refusal = Some(error),
+                    Stop::Failed(error) => failures.push(format!("{}: {}", member.endpoint(), error.text)),
+                }
+            }
+            return wire::status(&refusal.unwrap_or_else(|| upstream::unreachable(&failures)));
+        }
+    }
+
+    /// Sends the open requests, and then the new ones. Returns the trailers when the client has ended the call.
+    async fn pass_requests(&self, requests: &mut Requests, member: Frames) -> HeaderMap {
+        // The channel has room for all that are open. If it is closed, the responses tell why.
+        let send = |id: i64| drop(member.try_send(Ok(Frame::data(framed(&LeaseKeepAliveRequest { id })))));
+        self.open.lock().iter().copied().for_each(send);
+        loop {
+            self.wait_until_open_below(OPEN_MAX).await;
+            match requests.next().await {
+                Ok(Some(id)) => {
+                    self.open.lock().push_back(id);
+                    send(id);
+                }
+                Ok(None) => {
+                    self.wait_until_open_below(1).await;
+                    return HeaderMap::from_iter([(wire::STATUS, HeaderValue::from(0))]);
+                }
+                Err(error) => return wire::status(&error),
+            }
+        }
+    }
+
+    async fn wait_until_open_below(&self, count: usize) {
+        while self.open.lock().len() >= count {
+            self.answered.notified().await;
+        }
+    }
+
+    async fn pass_responses(
+        &self,
+        member: &Arc<Member<Pool>>,
+        requests: mpsc::Receiver<Result<Frame<Bytes>, Infallible>>,
+        has_worked: &mut bool,
+    ) -> Stop {
+        let requests = body::boxed(StreamBody::new(ReceiverStream::new(requests)));
+        let response = match self.upstream.send(member, self.method, self.headers.clone(), requests).await {
+            Ok(response) => response,
+            Err(error) => return Stop::Failed(RpcError::new(Code::Unavailable, error.reason)),
+        };
+        let mut messages =
+            Messages::new(Reply { response, first: None }, self.upstream.config.reply_bytes_max);
+        loop {
+            // First, so that a response is not lost if this is canceled.
+            let Ok(place) = self.responses.reserve().await else { return Stop::End(HeaderMap::new()) };
+            match messages.next().await {
+                Ok(message) => place.send(Ok(Frame::data(with_prefix(&message)))),
+                Err(error) if upstream::is_for_another_member(&error) => return Stop::Failed(error),
+                Err(error) => return Stop::End(messages.status().unwrap_or_else(|| wire::status(&error))),
+            }
+            *has_worked = true;
+            self.open.lock().pop_front();
+            self.answered.notify_one();
+        }
+    }
+}
+
+impl Requests {
+    /// The lease of the next request; `None` after the last. If this is canceled, nothing is lost.
+    async fn next(&mut self) -> Result<Option<i64>, RpcError> {
+        loop {
+            if let Some(message) = self.reader.next()? {
+                return wire::decode(message).map(|request: LeaseKeepAliveRequest| Some(request.id));
+            }
+            let Some(frame) = self.body.frame().await else { return Ok(None) };
+            let frame = frame.map_err(|_| RpcError::new(Code::Canceled, "context canceled"))?;
+            self.reader.push(frame.into_data().unwrap_or_default());
+        }
+    }
+}

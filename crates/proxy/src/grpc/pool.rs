@@ -1,0 +1,71 @@
+//! The HTTP/2 connections to one member. Another one is opened when all are full.
+//!
+//! A call beyond a server's limit of streams would wait until another ends, which keep-alives and locks may never do.
+
+use std::sync::Arc;
+
+use hyper::client::conn::http2::SendRequest;
+use parking_lot::Mutex;
+
+use crate::body::Body;
+
+/// The calls on one connection: the least that RFC 9113 recommends to allow. nginx allows 128.
+const STREAMS_MAX: usize = 100;
+
+#[derive(Default)]
+pub(super) struct Pool {
+    connections: Mutex<Vec<Connection>>,
+    /// Held while a connection is opened.
+    pub(super) dialing: tokio::sync::Mutex<()>,
+}
+
+struct Connection {
+    sender: SendRequest<Body>,
+    /// Each call has a copy.
+    calls: Slot,
+    is_used: bool,
+}
+
+/// The place of a call on a connection.
+#[derive(Clone, Default)]
+pub(super) struct Slot(Arc<()>);
+
+impl Connection {
+    fn calls(&self) -> usize {
+        Arc::strong_count(&self.calls.0) - 1
+    }
+}
+
+impl Pool {
+    /// A place on the first connection that has one.
+    pub(super) fn take(&self) -> Option<(SendRequest<Body>, Slot)> {
+        let mut connections = self.connections.lock();
+        let free =
+            connections.iter_mut().find(|open| open.calls() < STREAMS_MAX && !open.sender.is_closed())?;
+        free.is_used = true;
+        Some((free.sender.clone(), free.calls.clone()))
+    }
+
+    /// Adds a connection, and returns a place on it.
+    pub(super) fn add(&self, sender: SendRequest<Body>) -> Slot {
+        let calls = Slot::default();
+        self.connections.lock().push(Connection { sender, calls: calls.clone(), is_used: true });
+        calls
+    }
+
+    /// Gives the connection of `slot` no further calls. It closes after its last one.
+    pub(super) fn retire(&self, slot: &Slot) {
+        self.connections.lock().retain(|open| !Arc::ptr_eq(&open.calls.0, &slot.0));
+    }
+
+    /// Like [`Self::retire`], for all connections.
+    pub(super) fn retire_all(&self) {
+        self.connections.lock().clear();
+    }
+
+    /// Closes the connections that have had no call since the last time.
+    pub(super) fn close_unused(&self) {
+        let is_needed = |open: &mut Connection| std::mem::take(&mut open.is_used) || open.calls() > 0;
+        self.connections.lock().retain_mut(|open| is_needed(open) && !open.sender.is_closed());
+    }
+}

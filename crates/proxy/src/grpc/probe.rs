@@ -1,0 +1,76 @@
+//! Finds out whether a member works, by a linearizable read.
+//!
+//! A member that was just cut off still names a leader, but cannot answer that. A serializable read tells it from one that
+//! hangs. A refusal of the anonymous caller comes after the read index, so it counts as an answer.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use api::Code;
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue};
+use proto::etcdserverpb::RangeRequest;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::grpc::pool::Pool;
+use crate::grpc::relay::framed;
+use crate::grpc::upstream::{self, HAS_LEADER, Upstream};
+use crate::loops::LOOP;
+use crate::members::{Health, Member, PROBE_TIME_MAX, Probed};
+
+pub(super) async fn probe(upstream: &Upstream, member: &Arc<Member<Pool>>) -> Probed {
+    member.connections.close_unused();
+    // In time to tell why it has failed.
+    let end = Instant::now() + PROBE_TIME_MAX * 9 / 10;
+    upstream.connection(member).await.map_err(|reason| (Health::Unreachable, reason))?;
+    let end = end.max(Instant::now() + PROBE_TIME_MAX / 2);
+    let mut linearizable = pin!(read(upstream, member, false));
+    if let Ok(probed) = timeout(PROBE_TIME_MAX / 4, &mut linearizable).await {
+        return probed;
+    }
+    let mut is_reachable = false;
+    let serializable = async {
+        is_reachable = !matches!(read(upstream, member, true).await, Err((Health::Unreachable, _)));
+        std::future::pending().await
+    };
+    let either = async {
+        tokio::select! {
+            probed = linearizable => probed,
+            never = serializable => never,
+        }
+    };
+    if let Ok(probed) = timeout_at(end, either).await {
+        return probed;
+    }
+    if is_reachable {
+        return Err((Health::NoLeader, "it does not answer linearizable reads".to_owned()));
+    }
+    // If its machine comes back, TCP would take long to notice on these.
+    member.connections.retire_all();
+    Err((Health::Unreachable, "it does not answer".to_owned()))
+}
+
+async fn read(upstream: &Upstream, member: &Arc<Member<Pool>>, serializable: bool) -> Probed {
+    let method = upstream::method_at("/etcdserverpb.KV/Range").expect("it is in the .proto files");
+    let request =
+        RangeRequest { key: Bytes::from_static(b"a"), count_only: true, serializable, ..Default::default() };
+    let mut headers = HeaderMap::new();
+    if !serializable {
+        headers.insert(HAS_LEADER, HeaderValue::from_static("true"));
+    }
+    // Nobody sees the response, so it does not matter whom the member takes the proxy for.
+    let reply = upstream.exchange(member, method, headers, framed(&request)).await;
+    match reply.map_err(|error| (Health::Unreachable, error.reason))?.refusal() {
+        None => Ok(()),
+        Some(error) if error.text == LOOP => Err((Health::Loop, LOOP.to_owned())),
+        Some(error)
+            if matches!(
+                error.code,
+                Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated
+            ) =>
+        {
+            Ok(())
+        }
+        Some(error) => Err((Health::NoLeader, error.text.into_owned())),
+    }
+}

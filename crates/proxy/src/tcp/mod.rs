@@ -1,0 +1,201 @@
+//! etcd's "gateway": forwards each TCP connection to one member, without reading it. TLS ends at the member.
+
+mod probe;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::Transport;
+use telemetry::Counter;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, copy_buf, split};
+use tokio::time::timeout;
+
+use crate::body;
+use crate::discovery::{Endpoints, EndpointsError};
+use crate::loops;
+use crate::members::{self, Health, Member, Members, PROBE_TIME_MAX};
+use crate::server::{Accepted, Port, Server};
+use crate::tcp::probe::{Connections, Prober};
+
+/// The buffer of a connection in each direction.
+const BUFFER_BYTES: usize = 16 * 1024;
+/// How long a connection without a member is answered with errors. Then the client has to connect again.
+const REFUSAL_TIME: Duration = Duration::from_secs(1);
+/// The first byte of a TLS handshake.
+const TLS_HANDSHAKE: u8 = 0x16;
+/// A fatal TLS alert, `internal_error`.
+const TLS_ALERT: [u8; 7] = [0x15, 3, 3, 0, 2, 2, 80];
+
+/// The settings of the TCP proxy.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct TcpProxy {
+    endpoints: Endpoints,
+    retry_delay: Duration,
+}
+
+struct Forwarder {
+    members: Members<Connections>,
+    prober: Prober,
+    server: Server,
+    forwarded: Counter,
+    refused: Counter,
+}
+
+impl TcpProxy {
+    /// A member that has failed, and is back, is tried after the others for `retry_delay`.
+    pub fn new(endpoints: Endpoints, retry_delay: Duration) -> Self {
+        Self { endpoints, retry_delay }
+    }
+
+    /// Serves `port`, and metrics and health on `monitor`, until the server stops.
+    pub async fn start(
+        self,
+        server: &Server,
+        port: Port,
+        monitor: Option<Port>,
+    ) -> Result<(), EndpointsError> {
+        let counter = |result| {
+            let help = "Connections that were forwarded, or refused because no member was reachable.";
+            server.registry().counter("kvorum_proxy_tcp_connections_total", help, &[("result", result)])
+        };
+        let forwarder = Arc::new(Forwarder {
+            members: Members::new(self.retry_delay),
+            prober: Prober::new(),
+            server: server.clone(),
+            forwarded: counter("forwarded"),
+            refused: counter("refused"),
+        });
+        forwarder.members.set(self.endpoints.find().await?);
+        if let Some(monitor) = monitor {
+            let forwarder = Arc::clone(&forwarder);
+            server.serve_monitors(monitor, move |path| {
+                let forwarder = Arc::clone(&forwarder);
+                async move {
+                    match path.as_str() {
+                        "/metrics" => body::own_metrics(forwarder.server.registry()),
+                        "/health" => body::health(forwarder.health().await),
+                        _ => body::not_found(),
+                    }
+                }
+            });
+        }
+        let followed = Arc::clone(&forwarder);
+        tokio::spawn(async move { self.endpoints.follow(&followed.members).await });
+        let probed = Arc::clone(&forwarder);
+        tokio::spawn(async move {
+            let forwarder = Arc::clone(&probed);
+            let probe = move |member: Arc<Member<Connections>>| {
+                let forwarder = Arc::clone(&forwarder);
+                async move { forwarder.prober.probe(&member).await }
+            };
+            probed.members.monitor(probe).await;
+        });
+        server.accept(port, move |accepted| {
+            let forwarder = Arc::clone(&forwarder);
+            // If one side fails, both are closed, which is all that a client can be told.
+            async move { drop(forwarder.forward(accepted).await) }
+        });
+        Ok(())
+    }
+}
+
+impl Forwarder {
+    async fn health(&self) -> Result<(), String> {
+        let mut failures = Vec::new();
+        for member in self.members.candidates() {
+            let checked = timeout(PROBE_TIME_MAX, probe::check_port(member.endpoint())).await;
+            match checked.unwrap_or_else(|late| Err(late.into())) {
+                Ok(()) => return Ok(()),
+                Err(error) => failures.push(format!("{}: connect: {error}", member.endpoint())),
+            }
+        }
+        Err(Self::unreachable(failures))
+    }
+
+    fn unreachable(mut failures: Vec<String>) -> String {
+        // Only loops are not tried.
+        if failures.is_empty() {
+            failures.push(loops::LOOP.to_owned());
+        }
+        members::unreachable(&failures)
+    }
+
+    async fn connect(&self) -> Result<(Arc<Member<Connections>>, Box<dyn Transport>), String> {
+        let (mut failures, mut untried) = (Vec::new(), self.members.candidates());
+        while !untried.is_empty() {
+            let member = untried.remove(0);
+            let opening = async {
+                let admitted = member.connections.admit().await;
+                admitted.map_err(|reason| format!("{}: {reason}", member.endpoint()))?;
+                let opened = client::open_socket(member.endpoint(), &client::Config::default()).await;
+                opened.map_err(|reason| member.fail(&reason))
+            };
+            let opened = tokio::select! {
+                biased;
+                opened = opening => opened,
+                () = self.members.left(&member) => Err(format!("{}: it is not healthy", member.endpoint())),
+            };
+            match opened {
+                Ok(stream) => return Ok((member, stream)),
+                Err(failure) => failures.push(failure),
+            }
+            untried.retain(|member| member.health() != Health::Loop);
+            untried.sort_by_cached_key(|member| member.health());
+        }
+        Err(Self::unreachable(failures))
+    }
+
+    async fn forward(&self, accepted: Accepted) -> io::Result<()> {
+        let (from_client, mut to_client) = split(accepted.register()?.0);
+        let mut from_client = BufReader::with_capacity(BUFFER_BYTES, from_client);
+        // Clients speak first in TLS and in HTTP.
+        let start = timeout(self.server.limits().idle_time_max, from_client.fill_buf()).await??;
+        let Some(&first) = start.first() else { return Ok(()) };
+        if let Some(response) = self.prober.response_to(start) {
+            return to_client.write_all(response.as_bytes()).await;
+        }
+        let (member, stream) = match self.connect().await {
+            Ok(connected) => connected,
+            Err(text) => {
+                self.refused.increment(1);
+                if first == TLS_HANDSHAKE {
+                    return to_client.write_all(&TLS_ALERT).await;
+                }
+                self.server.refuse(tokio::io::join(from_client, to_client), text, REFUSAL_TIME).await;
+                return Ok(());
+            }
+        };
+        self.forwarded.increment(1);
+        let (from_member, mut to_member) = split(stream);
+        let requests = async {
+            copy_buf(&mut from_client, &mut to_member).await?;
+            to_member.shutdown().await
+        };
+        let responses = async {
+            let mut from_member = BufReader::with_capacity(BUFFER_BYTES, from_member);
+            if !from_member.fill_buf().await?.is_empty() {
+                member.connections.record_answer();
+            }
+            copy_buf(&mut from_member, &mut to_client).await?;
+            to_client.shutdown().await
+        };
+        tokio::select! {
+            biased;
+            copied = async { tokio::try_join!(requests, responses) } => copied.map(drop),
+            () = self.lost(&member) => Ok(()),
+        }
+    }
+
+    /// Returns when the connections to `member` hang, and their clients would get a healthy one.
+    async fn lost(&self, member: &Member<Connections>) {
+        let mut are_lost = member.connections.are_lost.subscribe();
+        while are_lost.wait_for(|are_lost| *are_lost).await.is_ok() {
+            self.members.left(member).await;
+            if *are_lost.borrow() {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Finds out whether a member works, by its `/health`. That needs no user, and an answer of the leader.
+//!
+//! A member that was just cut off does not answer it in time. `/version` tells such a member from one that hangs.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::StatusCode;
+use http_body_util::{BodyExt as _, Limited};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+use crate::members::{Health, Member, PROBE_TIME_MAX, Probed};
+use crate::v2::upstream::{AttemptError, Idle, Outgoing, Upstream};
+
+/// A full cluster still serves reads and deletions.
+const HEALTH: &str = "/health?exclude=NOSPACE";
+/// Most answers arrive within this time, and need no second request.
+const ANSWER_TIME: Duration = Duration::from_millis(300);
+/// Maximum size of a response.
+const RESPONSE_BYTES_MAX: usize = 64 * 1024;
+
+pub(super) async fn probe(upstream: &Upstream, member: &Arc<Member<Idle>>) -> Probed {
+    let has_worked = member.health() <= Health::Unknown;
+    let report_failure = || {
+        if has_worked {
+            upstream.failed.notify_one();
+        }
+    };
+    let late = async {
+        // In time to tell why it has failed.
+        let end = Instant::now() + PROBE_TIME_MAX * 9 / 10;
+        sleep(ANSWER_TIME).await;
+        if let Ok(Ok(_)) = timeout_at(end, get(upstream, member, "/version")).await {
+            sleep_until(end).await;
+            return Err((Health::NoLeader, "it answers, but its health check does not end".to_owned()));
+        }
+        sleep_until(end).await;
+        // If its machine comes back, a write on one of these would fail.
+        member.connections.lock().clear();
+        report_failure();
+        // The caller notices the delay. A slow handshake must be able to finish.
+        pending().await
+    };
+    let health = async {
+        let (status, text) = get(upstream, member, HEALTH).await?;
+        let health = match status {
+            StatusCode::OK => return Ok(()),
+            // From a load balancer.
+            StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => Health::Unreachable,
+            _ => Health::NoLeader,
+        };
+        let reason = serde_json::from_slice::<serde_json::Value>(&text).unwrap_or_default();
+        let reason = reason["reason"].as_str().map(|reason| format!(": {reason}")).unwrap_or_default();
+        Err((health, format!("/health has the status {}{reason}", status.as_u16())))
+    };
+    let probed = tokio::select! {
+        probed = health => probed,
+        probed = late => probed,
+    };
+    probed.inspect_err(|_| report_failure())
+}
+
+async fn get(
+    upstream: &Upstream,
+    member: &Arc<Member<Idle>>,
+    target: &'static str,
+) -> Result<(StatusCode, bytes::Bytes), (Health, String)> {
+    let response = upstream.send_to(member, &Outgoing::get(target)).await.map_err(|error| match error {
+        AttemptError::Unsent(health, reason) => (health, reason),
+        AttemptError::Unanswered(reason) | AttemptError::Left(reason) => (Health::Unreachable, reason),
+    })?;
+    let status = response.status();
+    // Only a connection whose response was read to its end can be used again.
+    let text = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
+    Ok((status, text.map(http_body_util::Collected::to_bytes).unwrap_or_default()))
+}
