@@ -136,6 +136,7 @@ torture:
 	  .ci/test --profile endless --test stress --no-capture leases_and_locks_survive_half_failures
 	TORTURE_ROUNDS="$${TORTURE_ROUNDS:-20}" \
 	  .ci/test --profile endless --test stress --no-capture noisy_clients_cause_no_harm_at_length
+	.ci/test --profile endless --test stress --no-capture clients_survive_faults_at_length
 	TORTURE_STORAGE_OPERATIONS="$${TORTURE_STORAGE_OPERATIONS:-1000000}" \
 	  .ci/test --profile endless --test stress --no-capture stored_data_survives_every_failpoint
 

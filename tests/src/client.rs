@@ -12,12 +12,15 @@ use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{
-    DeleteRangeRequest, HashKvRequest, HashKvResponse, LeaseGrantRequest, MemberListRequest,
-    MoveLeaderRequest, PutRequest, RangeRequest, RangeResponse, StatusRequest, StatusResponse,
+    CompactionRequest, DeleteRangeRequest, HashKvRequest, HashKvResponse, LeaseGrantRequest,
+    LeaseRevokeRequest, LeaseTimeToLiveRequest, MemberListRequest, MoveLeaderRequest, PutRequest,
+    RangeRequest, RangeResponse, StatusRequest, StatusResponse,
 };
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 use tonic::transport::{Channel, Endpoint};
+
+use crate::Transport;
 
 /// Timeout for a response.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -41,7 +44,7 @@ pub fn channel(address: SocketAddr, patience: Duration) -> anyhow::Result<Channe
 /// A client of one member.
 #[derive(Clone, Debug)]
 pub struct Client {
-    channel: Channel,
+    channel: Transport,
 }
 
 impl Client {
@@ -52,7 +55,12 @@ impl Client {
 
     /// The same with another timeout.
     pub fn patient(address: SocketAddr, patience: Duration) -> anyhow::Result<Self> {
-        Ok(Self { channel: channel(address, patience)? })
+        Transport::grpc(address, patience).map(Self::over)
+    }
+
+    /// A client that uses this connection.
+    pub fn over(channel: Transport) -> Self {
+        Self { channel }
     }
 
     /// Writes a key; returns the revision.
@@ -71,6 +79,28 @@ impl Client {
         let request = LeaseGrantRequest { ttl: seconds, id: 0 };
         let call = async { LeaseClient::new(self.channel.clone()).lease_grant(request).await };
         Ok(RUNTIME.block_on(call)?.into_inner().id)
+    }
+
+    /// Revokes a lease.
+    pub fn revoke(&self, id: i64) -> anyhow::Result<()> {
+        RUNTIME.block_on(LeaseClient::new(self.channel.clone()).lease_revoke(LeaseRevokeRequest { id }))?;
+        Ok(())
+    }
+
+    /// The remaining seconds of a lease, or -1 if it does not exist.
+    pub fn time_to_live(&self, id: i64) -> anyhow::Result<i64> {
+        let request = LeaseTimeToLiveRequest { id, keys: false };
+        Ok(RUNTIME
+            .block_on(LeaseClient::new(self.channel.clone()).lease_time_to_live(request))?
+            .into_inner()
+            .ttl)
+    }
+
+    /// Compacts the history before a revision.
+    pub fn compact(&self, revision: i64) -> anyhow::Result<()> {
+        let request = CompactionRequest { revision, physical: false };
+        RUNTIME.block_on(KvClient::new(self.channel.clone()).compact(request))?;
+        Ok(())
     }
 
     /// Writes a key attached to a lease.

@@ -45,9 +45,8 @@ pub fn method(name: &str) -> Option<MethodDescriptor> {
 
 /// Finds a method by its HTTP path.
 pub fn method_at(path: &str) -> Option<MethodDescriptor> {
-    POOL.services()
-        .flat_map(|service| service.methods().collect::<Vec<_>>())
-        .find(|known| path_of(known) == path)
+    let (service, method) = path.strip_prefix('/')?.split_once('/')?;
+    POOL.get_service_by_name(service)?.methods().find(|known| known.name() == method)
 }
 
 /// The HTTP path of a method.

@@ -39,7 +39,12 @@ pub fn call_within(
 
 /// The sum of the series of a metric whose labels contain `label`. Fails if there is none.
 pub fn metric(address: SocketAddr, name: &str, label: &str) -> anyhow::Result<f64> {
-    let text = http1::exchange(address, &http1::request("GET", "/metrics", &[], None), PATIENCE)?.body_text();
+    metric_at(address, "/metrics", name, label)
+}
+
+/// Like [`metric`], on another page.
+pub(crate) fn metric_at(address: SocketAddr, path: &str, name: &str, label: &str) -> anyhow::Result<f64> {
+    let text = http1::exchange(address, &http1::request("GET", path, &[], None), PATIENCE)?.body_text();
     let series = text.lines().filter_map(|line| line.rsplit_once(' '));
     let series =
         series.filter(|(series, _)| series.split('{').next() == Some(name) && series.contains(label));

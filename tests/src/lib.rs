@@ -8,6 +8,7 @@
 mod markdown;
 mod port;
 mod process;
+mod transport;
 mod wait;
 
 pub mod allowed;
@@ -33,6 +34,7 @@ pub use cluster::Cluster;
 pub use markdown::{Table, table_after};
 pub use node::{Node, Program, Release};
 pub use port::free_port;
+pub use transport::Transport;
 pub use wait::until;
 
 use std::path::PathBuf;

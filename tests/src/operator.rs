@@ -1,6 +1,7 @@
 //! What an operator does with etcdctl and a unit file, as described in docs/operations.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -46,6 +47,23 @@ pub fn replace(cluster: &mut Cluster, number: usize) -> anyhow::Result<()> {
     let setup = &mut cluster.member_mut(number).setup;
     (setup.initial_cluster, setup.state) = (initial_cluster, "existing");
     cluster.spawn(number)
+}
+
+/// Runs `snapshot restore` for this member.
+pub fn restore(cluster: &Cluster, number: usize, file: &Path, token: &str) -> anyhow::Result<()> {
+    let member = cluster.member(number);
+    let (setup, folder) = (&member.setup, member.data_dir());
+    crate::etcdctl::kvorumctl(&[
+        "snapshot",
+        "restore",
+        &file.to_string_lossy(),
+        &format!("--name={}", setup.name),
+        &format!("--initial-cluster={}", setup.initial_cluster),
+        &format!("--initial-cluster-token={token}"),
+        &format!("--initial-advertise-peer-urls={}", setup.peer_url()),
+        &format!("--data-dir={}", folder.display()),
+    ])?;
+    Ok(())
 }
 
 /// The id of the member with this name, according to one of `at`.

@@ -2,14 +2,17 @@
 //! to the member's real port, unless the link is slow, silent or cut in that direction.
 //!
 //! The proxy finds the calling member by asking the kernel which process owns the other end of the connection. So it
-//! works with every program and protocol. Connections from other processes are always forwarded.
+//! works with every program and protocol. Connections from other processes are forwarded unless the
+//! member's packets are dropped.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context;
+use socket2::{SockFilter, SockRef};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -20,6 +23,12 @@ use super::sockets;
 
 /// Size of the buffer per direction, in addition to the kernel's buffers.
 const CHUNK_BYTES: usize = 64 << 10;
+
+/// Stands for every process that is not a member.
+const OUTSIDE: usize = usize::MAX;
+
+/// A socket filter that accepts no packet: `ret #0`.
+const DROP_ALL: [SockFilter; 1] = [SockFilter::new(0x06, 0, 0, 0)];
 
 /// The state of a link from one member to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,6 +48,8 @@ pub enum Link {
 #[derive(Debug)]
 pub struct Links {
     shared: Arc<Shared>,
+    /// The ports that lead to each member.
+    listeners: Mutex<Vec<(usize, Arc<TcpListener>)>>,
     runtime: Runtime,
 }
 
@@ -48,6 +59,8 @@ struct Shared {
     lines: Mutex<BTreeMap<(usize, usize), watch::Sender<Link>>>,
     /// Process id by member.
     processes: Mutex<BTreeMap<usize, u32>>,
+    /// The bytes that other processes have sent to members.
+    outside_bytes: AtomicU64,
 }
 
 impl Links {
@@ -59,20 +72,38 @@ impl Links {
             .enable_all()
             .build()
             .context("a runtime for the links")?;
-        Ok(Self { shared: Arc::default(), runtime })
+        Ok(Self { shared: Arc::default(), listeners: Mutex::default(), runtime })
     }
 
     /// Creates the link to `member`, which listens on `port`. Returns the port to advertise.
     pub(crate) fn open(&self, member: usize, port: u16) -> anyhow::Result<u16> {
+        self.listen(member, port, Shared::owner)
+    }
+
+    /// The same for the client port, which no member calls.
+    pub(crate) fn open_for_clients(&self, member: usize, port: u16) -> anyhow::Result<u16> {
+        self.listen(member, port, |_, _, _| None)
+    }
+
+    fn listen(
+        &self,
+        member: usize,
+        port: u16,
+        owner: fn(&Shared, u16, u16) -> Option<usize>,
+    ) -> anyhow::Result<u16> {
         let listener = self
             .runtime
             .block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
             .context("a port for a link")?;
         let advertised = listener.local_addr().context("its address")?.port();
-        let shared = Arc::clone(&self.shared);
+        let (shared, listener) = (Arc::clone(&self.shared), Arc::new(listener));
+        self.listeners.lock().expect("nobody panics while holding it").push((member, Arc::clone(&listener)));
         self.runtime.spawn(async move {
             while let Ok((stream, caller)) = listener.accept().await {
-                tokio::spawn(carry(Arc::clone(&shared), stream, caller, member, port));
+                // A connection can inherit the filter of its listener. Without one, this fails.
+                drop(SockRef::from(&stream).detach_filter());
+                let sender = owner(&shared, caller.port(), advertised).unwrap_or(OUTSIDE);
+                tokio::spawn(carry(Arc::clone(&shared), stream, sender, member, port));
             }
         });
         Ok(advertised)
@@ -103,8 +134,30 @@ impl Links {
         }
     }
 
+    /// Makes a member unreachable for everybody who uses a link, as if its machine was off: the kernel drops the packets
+    /// of new connections, and open ones are silent.
+    pub fn drop_packets(&self, member: usize) -> anyhow::Result<()> {
+        self.set_both(member, OUTSIDE, Link::Silent);
+        for (number, listener) in self.listeners.lock().expect("nobody panics while holding it").iter() {
+            self.set_both(member, *number, Link::Silent);
+            if *number == member {
+                SockRef::from(&**listener).attach_filter(&DROP_ALL).context("attach a socket filter")?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The number of bytes that processes other than members have sent through the links.
+    pub fn outside_bytes(&self) -> u64 {
+        self.shared.outside_bytes.load(Ordering::Relaxed)
+    }
+
     /// Opens all links.
     pub fn heal(&self) {
+        for (_, listener) in self.listeners.lock().expect("nobody panics while holding it").iter() {
+            // It fails if there is no filter.
+            drop(SockRef::from(&**listener).detach_filter());
+        }
         for line in self.shared.lines.lock().expect("nobody panics while holding it").values() {
             line.send_replace(Link::Open);
         }
@@ -129,10 +182,7 @@ impl Shared {
     }
 }
 
-async fn carry(shared: Arc<Shared>, stream: TcpStream, caller: SocketAddr, member: usize, port: u16) {
-    // For callers that are not members, this creates a link that no test changes.
-    let Ok(own) = stream.local_addr() else { return };
-    let sender = shared.owner(caller.port(), own.port()).unwrap_or(usize::MAX);
+async fn carry(shared: Arc<Shared>, stream: TcpStream, sender: usize, member: usize, port: u16) {
     let there = shared.watch(sender, member);
     let back = shared.watch(member, sender);
     if *there.borrow() == Link::Cut || *back.borrow() == Link::Cut {
@@ -144,13 +194,18 @@ async fn carry(shared: Arc<Shared>, stream: TcpStream, caller: SocketAddr, membe
     let (from_caller, to_caller) = stream.into_split();
     let (from_member, to_member) = onward.into_split();
     tokio::select! {
-        () = pump(from_caller, to_member, there) => {}
-        () = pump(from_member, to_caller, back) => {}
+        () = pump(from_caller, to_member, there, (sender == OUTSIDE).then_some(&shared.outside_bytes)) => {}
+        () = pump(from_member, to_caller, back, None) => {}
     }
 }
 
 /// Forwards bytes in one direction until either end closes or the link is cut.
-async fn pump(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut line: watch::Receiver<Link>) {
+async fn pump(
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
+    mut line: watch::Receiver<Link>,
+    count: Option<&AtomicU64>,
+) {
     let mut chunk = vec![0; CHUNK_BYTES];
     let mut news = line.clone();
     loop {
@@ -161,6 +216,9 @@ async fn pump(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut line: watch::
         let Some(bytes) = read.ok().and_then(|length| chunk.get(..length)) else { return };
         if bytes.is_empty() || !passes(&mut line).await || to.write_all(bytes).await.is_err() {
             return;
+        }
+        if let Some(count) = count {
+            count.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         }
     }
 }

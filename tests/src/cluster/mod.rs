@@ -7,6 +7,7 @@
 mod lag;
 pub mod links;
 mod member;
+mod proxy;
 mod sockets;
 mod writer;
 
@@ -19,6 +20,7 @@ use tempfile::TempDir;
 pub use lag::{Injected, Lag};
 pub use links::{Link, Links};
 pub use member::{Member, Setup};
+pub use proxy::{Proxy, ProxyKind};
 pub use writer::{Report, Writer};
 
 use crate::etcdctl;

@@ -1,15 +1,17 @@
 //! A real kube-apiserver runs while three etcd members with TLS are rehearsed, and then swapped as the guide says. It
-//! also gets many large lists from one member at the same time. `.ci/kubernetes` installs it.
+//! also gets many large lists from one member at the same time, and works through the gRPC proxy while the leader is
+//! switched off. `.ci/kubernetes` installs it.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use ::tests::cluster::{Proxy, ProxyKind, Settings};
 use ::tests::etcdctl::kvorumctl;
 use ::tests::node::cache;
 use ::tests::rehearsal::{self, Trial};
-use ::tests::{Program, Release, free_port, json, root, until};
+use ::tests::{Cluster, Program, Release, free_port, json, root, until};
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -63,6 +65,14 @@ fn start_members(program: &Program, folder: &Path, ports: &[[u16; 3]]) -> anyhow
 }
 
 fn start_api_server(folder: &Path, ports: &[[u16; 3]], port: u16) -> anyhow::Result<Running> {
+    let servers: Vec<String> =
+        ports.iter().map(|[client, ..]| format!("https://127.0.0.1:{client}")).collect();
+    let tls =
+        ["--etcd-cafile=pki/ca.pem", "--etcd-certfile=pki/client.pem", "--etcd-keyfile=pki/client-key.pem"];
+    start_api_server_of(folder, &servers.join(","), &tls, port)
+}
+
+fn start_api_server_of(folder: &Path, servers: &str, flags: &[&str], port: u16) -> anyhow::Result<Running> {
     ensure!(
         Command::new(root().join(".ci/kubernetes")).status()?.success(),
         "kube-apiserver is not installed"
@@ -71,15 +81,9 @@ fn start_api_server(folder: &Path, ports: &[[u16; 3]], port: u16) -> anyhow::Res
     let key =
         Command::new("openssl").args(["genrsa", "-out", "key.pem", "2048"]).current_dir(folder).status()?;
     ensure!(key.success(), "openssl fails");
-    let servers: Vec<String> =
-        ports.iter().map(|[client, ..]| format!("https://127.0.0.1:{client}")).collect();
     let child = Command::new(cache()?.join("kubernetes/bin/kube-apiserver"))
-        .args([format!("--etcd-servers={}", servers.join(",")), format!("--secure-port={port}")])
-        .args([
-            "--etcd-cafile=pki/ca.pem",
-            "--etcd-certfile=pki/client.pem",
-            "--etcd-keyfile=pki/client-key.pem",
-        ])
+        .args([format!("--etcd-servers={servers}"), format!("--secure-port={port}")])
+        .args(flags)
         .args([
             "--bind-address=127.0.0.1",
             "--advertise-address=192.0.2.1",
@@ -221,4 +225,55 @@ fn api_server_and_its_watches_go_on_while_etcd_is_rehearsed_and_replaced() -> an
     ensure!(api_server.0.try_wait()?.is_none(), "kube-apiserver has exited");
     drop((watch, api_server, members));
     Ok(fs::remove_dir_all(folder)?)
+}
+
+/// Each member is the leader once, so that the proxy also loses the one that has its watches.
+#[test]
+fn api_server_works_through_the_grpc_proxy_while_the_leader_is_switched_off() -> anyhow::Result<()> {
+    let mut cluster = Cluster::prepare(&Settings::new(&Program::kvorum()?, 3).linked())?;
+    let proxy = Proxy::start_with(&mut cluster, ProxyKind::Grpc)?;
+    let (port, events) = (free_port()?, cluster.folder().join("events"));
+    let mut api_server =
+        start_api_server_of(cluster.folder(), &format!("http://{}", proxy.address), &[], port)?;
+    insist(port, "/readyz")?;
+    create(port, "before")?;
+    let watch =
+        Running(curl(port, &format!("{CONFIG_MAPS}?watch=true")).stdout(File::create(&events)?).spawn()?);
+    wait_seen(&events, "before")?;
+
+    for number in 0..3 {
+        let id = cluster.member(number).client()?.id()?;
+        let is_leader = || {
+            let leader = cluster.leader()?;
+            (leader == number || cluster.member(leader).client().ok()?.move_leader(id).is_ok()).then_some(())
+        };
+        until(PATIENCE, is_leader).context("the leadership does not move")?;
+        cluster.links().drop_packets(number)?;
+        cluster.member(number).pause()?;
+        cluster.wait_leader_of(&cluster.others(number))?;
+        let name = format!("without-{number}");
+        create(port, &name)?;
+        wait_seen(&events, &name)?;
+        // No request is repeated here. A list from the cache needs a progress notification from the proxy.
+        for count in 0..10 {
+            let name = format!("{name}-{count}");
+            let body = format!(r#"{{"metadata": {{"name": "{name}"}}}}"#);
+            ensure!(
+                curl(port, CONFIG_MAPS).args(["-m", "30", "-d", &body]).output()?.status.success(),
+                "{name} fails"
+            );
+            let list = curl(port, CONFIG_MAPS).args(["-m", "30"]).output()?;
+            ensure!(String::from_utf8_lossy(&list.stdout).contains(&name), "a list misses {name}: {list:?}");
+            wait_seen(&events, &name)?;
+        }
+        insist(port, "/readyz")?;
+        cluster.member_mut(number).kill()?;
+        cluster.links().heal();
+        cluster.restart(number)?;
+    }
+    let seen = fs::read_to_string(&events)?;
+    ensure!(seen.lines().count() == 1 + 3 * 11, "events are missing or repeated: {seen}");
+    ensure!(api_server.0.try_wait()?.is_none(), "kube-apiserver has exited");
+    drop((watch, api_server, proxy));
+    cluster.done()
 }

@@ -3,27 +3,11 @@
 use std::path::Path;
 
 use ::tests::cluster::Settings;
+pub(super) use ::tests::operator::restore;
 use ::tests::{Cluster, Program};
 use anyhow::{Context, ensure};
 
 use crate::snapshots::state::{ROOT, ctl, grow, hash, ids, image, is_guarded, wait_equal};
-
-/// Runs `snapshot restore` for this member, like an operator.
-pub(super) fn restore(cluster: &Cluster, number: usize, file: &Path, token: &str) -> anyhow::Result<()> {
-    let member = cluster.member(number);
-    let (setup, folder) = (&member.setup, member.data_dir());
-    ::tests::etcdctl::kvorumctl(&[
-        "snapshot",
-        "restore",
-        &file.to_string_lossy(),
-        &format!("--name={}", setup.name),
-        &format!("--initial-cluster={}", setup.initial_cluster),
-        &format!("--initial-cluster-token={token}"),
-        &format!("--initial-advertise-peer-urls={}", setup.peer_url()),
-        &format!("--data-dir={}", folder.display()),
-    ])?;
-    Ok(())
-}
 
 #[test]
 fn a_snapshot_brings_everything_back() -> anyhow::Result<()> {

@@ -1,12 +1,11 @@
 //! Clients. Each sends one request at a time to a member, records the response, and switches to the next member after
 //! an error. Many writes also write other keys in the same transaction.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use ::tests::client;
+use ::tests::{Transport, client};
 use anyhow::Context;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::kv_client::KvClient;
@@ -19,10 +18,10 @@ use proto::etcdserverpb::{
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinHandle;
-use tonic::transport::Channel;
 
 use super::events::{part, parts};
 use super::history::{Act, History, Operation, Outcome};
+use super::route::Route;
 
 /// Number of clients.
 pub(crate) const CLIENTS: usize = 8;
@@ -42,14 +41,14 @@ const PAUSE: Duration = Duration::from_millis(25);
 /// The running clients.
 pub(crate) struct Clients {
     stop: Arc<AtomicBool>,
-    tasks: Vec<JoinHandle<()>>,
+    tasks: Vec<JoinHandle<anyhow::Result<()>>>,
 }
 
 impl Clients {
     /// Starts all clients with random choices that depend on `seed`. Reads are linearizable. To test the check
     /// itself, they can be serializable, but recorded as linearizable.
-    pub(crate) fn start(
-        members: &[SocketAddr],
+    pub(super) fn start(
+        route: &Route,
         history: &Arc<History>,
         values: &Arc<AtomicU64>,
         seed: u64,
@@ -58,11 +57,10 @@ impl Clients {
         let stop = Arc::new(AtomicBool::new(false));
         let mut tasks = Vec::new();
         for number in 0..CLIENTS {
-            let members =
-                members.iter().map(|address| Ok(KvClient::new(client::channel(*address, PATIENCE)?)));
             let client = One {
                 number,
-                members: members.collect::<anyhow::Result<_>>()?,
+                route: route.clone(),
+                connection: KvClient::new(route.connect(number, PATIENCE)?),
                 at: number,
                 chance: StdRng::seed_from_u64(seed.wrapping_add(number as u64)),
                 known: vec![0; KEYS],
@@ -79,7 +77,7 @@ impl Clients {
     pub(crate) fn finish(self) -> anyhow::Result<()> {
         self.stop.store(true, Ordering::Relaxed);
         for task in self.tasks {
-            client::runtime().block_on(task).context("a client panicked")?;
+            client::runtime().block_on(task).context("a client panicked")??;
         }
         Ok(())
     }
@@ -87,7 +85,8 @@ impl Clients {
 
 struct One {
     number: usize,
-    members: Vec<KvClient<Channel>>,
+    route: Route,
+    connection: KvClient<Transport>,
     /// The current member, modulo the number of members.
     at: usize,
     chance: StdRng,
@@ -100,7 +99,7 @@ struct One {
 }
 
 impl One {
-    async fn work(mut self, stop: Arc<AtomicBool>) {
+    async fn work(mut self, stop: Arc<AtomicBool>) -> anyhow::Result<()> {
         while !stop.load(Ordering::Relaxed) {
             let key = self.chance.random_range(0..KEYS);
             let act = self.choose(key);
@@ -112,13 +111,15 @@ impl One {
             self.learn(key, &act, &outcome);
             self.history.add(Operation { client: self.number, key, act, outcome, began, ended });
             if failed {
-                self.at += 1;
                 // Reason to sleep: after an error, the client waits a moment before it tries another member.
                 tokio::time::sleep(PAUSE).await;
-            } else if self.chance.random_range(0..200) == 0 {
+            }
+            if failed || self.chance.random_range(0..200) == 0 {
                 self.at += 1;
+                self.connection = KvClient::new(self.route.connect(self.at, PATIENCE)?);
             }
         }
+        Ok(())
     }
 
     fn choose(&mut self, key: usize) -> Act {
@@ -154,8 +155,7 @@ impl One {
 
     /// `None` if the outcome is unknown.
     async fn ask(&mut self, key: usize, act: &Act) -> Option<Outcome> {
-        let at = self.at.checked_rem(self.members.len())?;
-        let client = self.members.get_mut(at)?;
+        let client = &mut self.connection;
         let name = format!("key-{key}");
         match act {
             Act::Put(value) if parts(value) == 0 => {

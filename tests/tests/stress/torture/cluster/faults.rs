@@ -46,7 +46,7 @@ pub(crate) enum Fault {
 }
 
 /// All faults.
-const ALL: [Fault; 16] = [
+pub(super) const ALL: [Fault; 16] = [
     Fault::Kill,
     Fault::KillLeader,
     Fault::KillTwice,

@@ -1,33 +1,38 @@
 //! Failures that cause no election: short pauses, slow syncs, slow lookups, a blocked log, and callers that leave.
-//! Holders of leases and locks run beside the quiet and the noisy clients, whose history is checked.
+//! Holders of leases and locks run beside the quiet and the noisy clients, whose history is checked. The clients
+//! reach the members directly, or through a proxy.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ::tests::cluster::{Injected, Lag, Link, Settings, program};
+use ::tests::cluster::{Injected, Lag, Link, Proxy, ProxyKind, Settings, program};
 use ::tests::json::{self, base64};
-use ::tests::{Cluster, until};
+use ::tests::{Cluster, http1, until};
 use anyhow::{Context as _, ensure};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use serde_json::json;
 
 use super::clients::Clients;
+use super::lease_holders::{self, EARLY};
 use super::lock_holders::Contest;
-use super::noisy_clients::{Load, NoisyClients};
-use super::{ROUND_WITHIN, Torture, lease_holders, setting};
+use super::noisy_clients::Load;
+use super::route::Route;
+use super::{ROUND_WITHIN, Torture, setting};
 
 /// Default number of checked operations.
 const OPERATIONS: u64 = 10_000;
 /// The election timeout, in milliseconds. It is long enough for every fault on a busy machine.
 pub(super) const ELECTION_MS: u64 = 3000;
+/// Each fault must have had an effect after so many attempts.
+const CYCLES_MAX: usize = 5;
 /// The noisy clients write 150 MiB at most.
 const NOISE: Load =
     Load { burst: 6, bursts_max: 50, pause: Duration::from_secs(2), timeout: Duration::from_secs(10) };
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum HalfFailure {
     PausedFollowers,
     PausedLeader,
@@ -49,18 +54,23 @@ const ALL: [HalfFailure; 6] = [
 
 /// What the holders share with the test.
 pub(super) struct Run {
-    pub(super) leader: SocketAddr,
+    pub(super) route: Route,
+    pub(super) leader: usize,
     pub(super) members: Vec<SocketAddr>,
+    /// The number of holders that have got their leases.
+    pub(super) holders: AtomicUsize,
     is_over: AtomicBool,
     /// The total length of the faults that have begun.
     pub(super) fault_ms: AtomicU64,
 }
 
 impl Run {
-    pub(super) fn new(cluster: &Cluster, leader: usize) -> Self {
+    pub(super) fn new(torture: &Torture, leader: usize) -> Self {
         Self {
-            leader: cluster.member(leader).address(),
-            members: (0..cluster.len()).map(|number| cluster.member(number).address()).collect(),
+            route: torture.route.clone(),
+            leader,
+            members: Route::new(&torture.cluster, None).addresses,
+            holders: AtomicUsize::new(0),
             is_over: AtomicBool::new(false),
             fault_ms: AtomicU64::new(0),
         }
@@ -78,26 +88,28 @@ impl Run {
 #[test]
 fn leases_and_locks_survive_half_failures_needs_cc() -> anyhow::Result<()> {
     let seed = setting("TORTURE_SEED").unwrap_or_else(rand::random);
-    torture(seed, setting("TORTURE_OPERATIONS").unwrap_or(OPERATIONS))
+    torture(seed, setting("TORTURE_OPERATIONS").unwrap_or(OPERATIONS), None)
         .with_context(|| format!("TORTURE_SEED={seed}"))
 }
 
-fn torture(seed: u64, operations: u64) -> anyhow::Result<()> {
+pub(super) fn torture(seed: u64, operations: u64, proxy: Option<ProxyKind>) -> anyhow::Result<()> {
     let mut cluster =
         Cluster::prepare(&Settings::new(&program()?, 3).linked().named().on_disk().pace(100, ELECTION_MS))?;
     let lag = Lag::build(cluster.folder())?;
     (0..3).for_each(|number| lag.load(&mut cluster.member_mut(number).setup));
+    let proxy = proxy.map(|kind| Proxy::start_with(&mut cluster, kind)).transpose()?;
     cluster.start_all()?;
     let leader = cluster.wait_leader()?;
-    let run = Run::new(&cluster, leader);
-    let mut torture = Torture::of(cluster, seed);
-    let clients = Clients::start(&run.members, &torture.history, &torture.values, seed, false)?;
-    let noisy = NoisyClients::start(&run.members, &torture.history, &torture.values, seed, NOISE)?;
-    let (run, contest) = (&run, &Contest::default());
+    let mut torture = Torture::of(cluster, proxy, seed);
+    torture.watch()?;
+    let (run, contest) = (&Run::new(&torture, leader), &Contest::default());
+    let clients = Clients::start(&run.route, &torture.history, &torture.values, seed, false)?;
+    let noisy = torture.start_noise(NOISE)?;
+    // A proxy may choose a follower, whose pause would use up a short margin.
+    let margin = if run.route.proxy.is_some() { EARLY } else { Duration::from_millis(700) };
     let (renewed, expired) = thread::scope(|scope| {
-        let late = scope.spawn(|| lease_holders::renew(run, run.leader, Duration::from_millis(700)));
-        let forwarded =
-            scope.spawn(|| lease_holders::renew(run, run.members[(leader + 1) % 3], Duration::from_secs(4)));
+        let late = scope.spawn(|| lease_holders::renew(run, leader, margin));
+        let forwarded = scope.spawn(|| lease_holders::renew(run, leader + 1, EARLY));
         let dead = scope.spawn(|| lease_holders::abandon(run));
         let lockers: Vec<_> =
             (0..4).map(|number| scope.spawn(move || contest.take_part(run, seed ^ number))).collect();
@@ -109,9 +121,13 @@ fn torture(seed: u64, operations: u64) -> anyhow::Result<()> {
         let counts = (late? + forwarded?, dead?);
         faulted.map(|()| counts)
     })?;
-    torture.note(&noisy.finish()?)?;
+    noisy.map_or(Ok(()), |noisy| torture.note(&noisy.finish()?))?;
+    if run.route.proxy.is_some() {
+        contest.check_departure(run)?;
+    } else {
+        abandoned_write_stays_away(&mut torture.cluster)?;
+    }
     let (locked, departed) = contest.check(run)?;
-    abandoned_write_stays_away(&mut torture.cluster)?;
     clients.finish()?;
     // Each call for the lock creates and deletes a key, and there is one write after the partition.
     torture.whole_and_equal(2 * usize::try_from(locked + departed)? + 1)?;
@@ -121,7 +137,7 @@ fn torture(seed: u64, operations: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Causes each fault at least once, and goes on until enough operations were acknowledged.
+/// Causes each fault until it has shown an effect, and goes on until enough operations were acknowledged.
 fn cause_faults(
     torture: &mut Torture,
     run: &Run,
@@ -129,21 +145,51 @@ fn cause_faults(
     operations: u64,
     has_failed: impl Fn() -> bool,
 ) -> anyhow::Result<()> {
+    let mut ineffective = ALL.to_vec();
     for (turn, fault) in ALL.iter().cycle().enumerate() {
-        if has_failed() || turn >= ALL.len() && torture.history.acknowledged() >= operations {
+        if has_failed() || ineffective.is_empty() && torture.history.acknowledged() >= operations {
             break;
         }
+        ensure!(ineffective.is_empty() || turn < CYCLES_MAX * ALL.len(), "no effect: {ineffective:?}");
+        let effect_before = fault.effect(run)?;
         fault.happen(&torture.cluster, run, leader, &mut torture.chance)?;
         let (before, began) = (torture.history.acknowledged(), Instant::now());
         let has_recovered =
             || torture.history.acknowledged() > before + 100 && began.elapsed().as_millis() > 800;
         until(ROUND_WITHIN, || has_recovered().then_some(()))
             .with_context(|| format!("stuck after {fault:?}"))?;
+        if fault.effect(run)?.zip(effect_before).is_none_or(|(after, before)| after > before) {
+            ineffective.retain(|other| other != fault);
+        }
     }
     Ok(())
 }
 
 impl HalfFailure {
+    /// A count that the fault raises: of slow syncs, or of lost connections. A pause needs none, as no process can ignore it.
+    fn effect(self, run: &Run) -> anyhow::Result<Option<f64>> {
+        let leader = run.members[run.leader];
+        Ok(match self {
+            Self::SlowSyncs | Self::SlowLeaderSyncs => {
+                let request = http1::request("GET", "/metrics", &[], None);
+                let page = http1::exchange(leader, &request, ROUND_WITHIN)?.body_text();
+                let within = |seconds| {
+                    let series = format!("etcd_disk_wal_fsync_duration_seconds_bucket{{le=\"{seconds}\"}} ");
+                    let count = page.lines().find_map(|line| line.strip_prefix(&series)?.parse::<f64>().ok());
+                    count.with_context(|| format!("there is no {series}"))
+                };
+                Some(within("+Inf")? - within("0.512")?)
+            }
+            Self::SlowLookupsAndBlockedLogs => {
+                let lost = |member: &SocketAddr| {
+                    json::metric(*member, "etcd_network_disconnected_peers_total", "").ok()
+                };
+                Some(run.members.iter().filter_map(lost).sum())
+            }
+            _ => None,
+        })
+    }
+
     fn happen(self, cluster: &Cluster, run: &Run, leader: usize, chance: &mut StdRng) -> anyhow::Result<()> {
         let (followers, length) = (cluster.others(leader), chance.random_range(700..ELECTION_MS / 2));
         let victims = match self {
@@ -191,7 +237,7 @@ fn abandoned_write_stays_away(cluster: &mut Cluster) -> anyhow::Result<()> {
     // The member has a moment to notice that the second client has left too.
     ensure!(json::call_within(address, "kv/range", &json!({"key": base64("abandoned")}), patience).is_err());
     cluster.links().heal();
-    until(ROUND_WITHIN, || client.put("later", "").ok()).context("no write after the partition")?;
+    until(ROUND_WITHIN, || client.put("key-later", "").ok()).context("no write after the partition")?;
     let found = client.list("abandoned/")?.kvs;
     ensure!(found.is_empty(), "abandoned writes came back: {found:?}");
     Ok(())

@@ -78,6 +78,11 @@ impl History {
         self.acknowledged.load(Ordering::Relaxed)
     }
 
+    /// Forgets all but the first operations, as a restore does. They still count as progress.
+    pub(crate) fn truncate(&self, length: usize) {
+        self.operations.lock().expect("nobody panics while holding it").truncate(length);
+    }
+
     /// A copy of all operations.
     pub(crate) fn operations(&self) -> Vec<Operation> {
         self.operations.lock().expect("nobody panics while holding it").clone()

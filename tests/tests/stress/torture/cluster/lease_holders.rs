@@ -1,40 +1,51 @@
 //! Holders of leases: a live one keeps its lease, and a dead one loses it.
 
-use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use ::tests::cluster::ProxyKind;
 use ::tests::keep_alive::KeepAlives;
-use ::tests::{Client, json, until};
+use ::tests::{Client, until};
 use anyhow::{Context as _, ensure};
-use serde_json::json;
 
 use super::half_failures::Run;
 
 const TTL_SECONDS: i64 = 5;
 pub(super) const TTL: Duration = Duration::from_secs(TTL_SECONDS as u64);
+/// A margin that leaves time for a follower that is paused, or for a proxy to leave a member.
+pub(super) const EARLY: Duration = Duration::from_secs(4);
 /// The leases of one stream, whose ends are spread over the TTL.
 const LEASES: u32 = 20;
+/// Behind a proxy, each renewal may take a connection.
+const LEASES_BEHIND_PROXY: u32 = 2;
 /// What a busy machine may add to the life of a lease.
 const SLACK: Duration = Duration::from_secs(3);
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Renews each lease `margin` before its end, without waiting for answers. Returns the number of renewals.
-pub(super) fn renew(run: &Run, member: SocketAddr, margin: Duration) -> anyhow::Result<u64> {
-    let (client, stream) = (Client::patient(member, PATIENCE)?, KeepAlives::open(member)?);
+pub(super) fn renew(run: &Run, member: usize, margin: Duration) -> anyhow::Result<u64> {
+    let (client, address) = (run.route.client(member, PATIENCE)?, run.route.address(member));
+    let stream = match run.route.proxy {
+        None => KeepAlives::open(address)?,
+        Some(ProxyKind::Grpc) => KeepAlives::reopening(address)?,
+        // The gateway cannot move a stream, and the v2 proxy carries none.
+        Some(ProxyKind::Gateway | ProxyKind::V2) => KeepAlives::json(address),
+    };
+    let count = if run.route.proxy.is_some() { LEASES_BEHIND_PROXY } else { LEASES };
     // The lease, when it was last asked for, and whether that has always been in time.
     let mut leases = Vec::new();
-    for _ in 0..LEASES {
-        leases.push((Instant::now(), client.lease(TTL_SECONDS)?, true));
+    for _ in 0..count {
+        leases.push((Instant::now(), grant(run, &client)?, true));
         stream.send(leases[leases.len() - 1].1)?;
         stream.answer()?;
     }
+    run.holders.fetch_add(1, Ordering::Relaxed);
     let (mut sent, mut next) = (Vec::new(), Instant::now());
     for turn in (0..leases.len()).cycle().take_while(|_| run.goes_on()) {
         // Reason to sleep: a renewal matters most shortly before the end.
         thread::sleep(next.saturating_duration_since(Instant::now()));
-        next += TTL.saturating_sub(margin) / LEASES;
+        next += TTL.saturating_sub(margin) / count;
         let (asked, id, is_in_time) = &mut leases[turn];
         let before = std::mem::replace(asked, Instant::now());
         stream.send(*id)?;
@@ -55,14 +66,14 @@ pub(super) fn renew(run: &Run, member: SocketAddr, margin: Duration) -> anyhow::
 
 /// Takes one lease after the other, and lets it end. Returns their number.
 pub(super) fn abandon(run: &Run) -> anyhow::Result<u64> {
-    let (client, mut ended) = (Client::patient(run.leader, PATIENCE)?, 0);
+    let (client, mut ended) = (run.route.client(run.leader, PATIENCE)?, 0);
     while run.goes_on() {
         let (asked, term) = (Instant::now(), client.status()?.raft_term);
-        let (faults_before_ms, id) = (run.fault_ms.load(Ordering::Relaxed), client.lease(TTL_SECONDS)?);
+        let (faults_before_ms, id) = (run.fault_ms.load(Ordering::Relaxed), grant(run, &client)?);
         let (granted, mut seen) = (Instant::now(), Instant::now());
         let is_gone = || {
             let began = Instant::now();
-            let is_gone = json::call(run.leader, "lease/timetolive", &json!({"ID": id})).ok()?["TTL"] == "-1";
+            let is_gone = client.time_to_live(id).ok()? == -1;
             seen = if is_gone { seen } else { began };
             is_gone.then_some(())
         };
@@ -74,4 +85,12 @@ pub(super) fn abandon(run: &Run) -> anyhow::Result<u64> {
         ended += 1;
     }
     Ok(ended)
+}
+
+/// A proxy may give up a call at a member that does not answer its probes.
+fn grant(run: &Run, client: &Client) -> anyhow::Result<i64> {
+    match run.route.proxy {
+        None => client.lease(TTL_SECONDS),
+        Some(_) => until(PATIENCE, || client.lease(TTL_SECONDS).ok()).context("no lease is granted"),
+    }
 }

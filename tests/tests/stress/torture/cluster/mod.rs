@@ -18,19 +18,22 @@ mod history;
 mod lease_holders;
 mod lock_holders;
 mod noisy_clients;
+mod outages;
 mod overload;
+mod proxies;
+mod route;
 mod v2;
+mod v2_waiter;
 mod watchers;
 
 use std::collections::BTreeMap;
 use std::env;
 use std::fmt::Write as _;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use ::tests::cluster::{Settings, is_etcd, program};
+use ::tests::cluster::{Proxy, ProxyKind, Settings, is_etcd, program};
 use ::tests::{Cluster, queues, until};
 use anyhow::{Context, ensure};
 use rand::rngs::StdRng;
@@ -41,6 +44,7 @@ use self::clients::Clients;
 use self::faults::Fault;
 use self::history::History;
 use self::noisy_clients::{Counts, Load, NoisyClients};
+use self::route::Route;
 use self::watchers::Watchers;
 
 /// Default number of rounds, and of successful operations in all rounds.
@@ -54,9 +58,15 @@ const ROUND_WITHIN: Duration = Duration::from_mins(2);
 const NOISE: Load =
     Load { burst: 6, bursts_max: 3, pause: Duration::from_millis(700), timeout: Duration::from_secs(3) };
 
+/// Behind a proxy, a list has 1 MiB, because each byte is copied three times as often.
+const NOISE_BEHIND_PROXY: Load =
+    Load { burst: 2, bursts_max: 1, pause: Duration::from_secs(1), timeout: Duration::from_secs(5) };
+
 /// State that is used in all rounds.
 struct Torture {
+    proxy: Option<Proxy>,
     cluster: Cluster,
+    route: Route,
     chance: StdRng,
     history: Arc<History>,
     values: Arc<AtomicU64>,
@@ -109,11 +119,10 @@ fn the_check_sees_reads_that_ask_no_majority() {
 
 fn serializable_reads_are_caught() -> anyhow::Result<bool> {
     let mut torture = Torture::begin(1)?;
-    let members: Vec<SocketAddr> = (0..3).map(|number| torture.cluster.member(number).address()).collect();
     let mut caught = false;
     for parting in 0..PARTINGS_MAX {
         let seed = torture.chance.random();
-        let clients = Clients::start(&members, &torture.history, &torture.values, seed, true)?;
+        let clients = Clients::start(&torture.route, &torture.history, &torture.values, seed, true)?;
         torture.answered(torture.history.acknowledged() + 100)?;
         Fault::Part.happen(&mut torture.cluster, &mut torture.chance)?;
         torture.cluster.wait_ready()?;
@@ -131,11 +140,13 @@ fn serializable_reads_are_caught() -> anyhow::Result<bool> {
 impl Torture {
     fn begin(seed: u64) -> anyhow::Result<Self> {
         let cluster = Cluster::start(&Settings::new(&program()?, 3).linked().on_disk().pace(50, 500))?;
-        Ok(Self::of(cluster, seed))
+        Ok(Self::of(cluster, None, seed))
     }
 
-    fn of(cluster: Cluster, seed: u64) -> Self {
+    fn of(cluster: Cluster, proxy: Option<Proxy>, seed: u64) -> Self {
         Self {
+            route: Route::new(&cluster, proxy.as_ref()),
+            proxy,
             cluster,
             chance: StdRng::seed_from_u64(seed),
             history: Arc::new(History::new()),
@@ -151,21 +162,51 @@ impl Torture {
 
     /// Starts the watchers, before anything is written.
     fn watch(&mut self) -> anyhow::Result<()> {
-        let members: Vec<SocketAddr> =
-            (0..self.cluster.len()).map(|number| self.cluster.member(number).address()).collect();
-        self.watchers = Some(Watchers::start(&members)?);
+        self.watchers = Some(Watchers::start(&self.route)?);
         Ok(())
+    }
+
+    fn watchers(&self) -> anyhow::Result<&Watchers> {
+        self.watchers.as_ref().context("no watchers")
+    }
+
+    /// Starts the noisy clients, if the route carries them. `load` applies without a proxy.
+    fn start_noise(&mut self, load: Load) -> anyhow::Result<Option<NoisyClients>> {
+        let (seed, load) =
+            (self.chance.random(), if self.proxy.is_some() { NOISE_BEHIND_PROXY } else { load });
+        let start = || NoisyClients::start(&self.route.addresses, &self.history, &self.values, seed, load);
+        self.route.carries_grpc().then(start).transpose()
     }
 
     /// Causes faults under load until this many more operations have succeeded. Then checks that all data is equal.
     fn round(&mut self, operations: u64) -> anyhow::Result<()> {
-        let members: Vec<SocketAddr> =
-            (0..self.cluster.len()).map(|number| self.cluster.member(number).address()).collect();
+        self.under_load(operations, Self::cause_random_faults)?;
+        self.whole_and_equal(0)
+    }
+
+    /// Runs all clients that the route carries during `faults`, and until this many more operations have succeeded.
+    fn under_load(
+        &mut self,
+        operations: u64,
+        faults: impl FnOnce(&mut Self) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         let before = self.history.acknowledged();
-        let clients = Clients::start(&members, &self.history, &self.values, self.chance.random(), false)?;
-        let noisy = NoisyClients::start(&members, &self.history, &self.values, self.chance.random(), NOISE)?;
-        let v2_client = v2::Writer::start(members, &self.v2_numbers);
+        let clients = Clients::start(&self.route, &self.history, &self.values, self.chance.random(), false)?;
+        let noisy = self.start_noise(NOISE)?;
+        let v2_client = self
+            .route
+            .carries_http1()
+            .then(|| v2::Writer::start(self.route.addresses.clone(), &self.v2_numbers));
         self.answered(before + operations / 4)?;
+        faults(self)?;
+        self.answered(before + operations)?;
+        noisy.map_or(Ok(()), |noisy| self.note(&noisy.finish()?))?;
+        clients.finish()?;
+        self.v2_acknowledged.extend(v2_client.map(v2::Writer::finish).transpose()?.unwrap_or_default());
+        Ok(())
+    }
+
+    fn cause_random_faults(&mut self) -> anyhow::Result<()> {
         let faults: Vec<Fault> =
             (0..self.chance.random_range(1..4)).map(|_| Fault::any(&mut self.chance)).collect();
         write!(self.story, "  {faults:?}: ")?;
@@ -180,11 +221,7 @@ impl Torture {
                 self.start_what_ended()?;
             }
         }
-        self.answered(before + operations)?;
-        self.note(&noisy.finish()?)?;
-        clients.finish()?;
-        self.v2_acknowledged.append(&mut v2_client.finish()?);
-        self.whole_and_equal(0)
+        Ok(())
     }
 
     fn note(&mut self, counts: &Counts) -> anyhow::Result<()> {
@@ -200,9 +237,10 @@ impl Torture {
 
     /// Stops the watchers, which are the last clients, and waits until all memory is returned. Returns the story.
     fn finish(self) -> anyhow::Result<String> {
+        self.check_forwarded()?;
         self.watchers.map_or(Ok(()), Watchers::finish)?;
         ensure!(
-            self.noisy_lists > 0 && self.noisy_writes > 0,
+            self.noisy_lists > 0 && self.noisy_writes > 0 || !self.route.carries_grpc(),
             "the noisy clients did nothing:\n{}",
             self.story
         );
@@ -210,18 +248,40 @@ impl Torture {
             (0..self.cluster.len())
                 .try_for_each(|number| queues::wait_idle(self.cluster.member(number).address()))?;
         }
+        drop(self.proxy);
         self.cluster.done()?;
         Ok(self.story)
     }
 
+    /// Fails if there is a proxy, and operations have gone around it. Only the proxy sends to the members' links.
+    fn check_forwarded(&self) -> anyhow::Result<()> {
+        /// Each request has at least two frame headers, the prefix of a message, and a key.
+        const REQUEST_BYTES_MIN: u64 = 30;
+        let Some(proxy) = &self.proxy else { return Ok(()) };
+        let (operations, forwarded) = (self.history.acknowledged(), proxy.forwarded()?);
+        let expected = if proxy.kind == ProxyKind::Gateway { clients::CLIENTS as u64 } else { operations };
+        let bytes = self.cluster.links().outside_bytes();
+        ensure!(
+            forwarded >= expected && bytes >= operations * REQUEST_BYTES_MIN,
+            "for {operations} operations, the proxy counts {forwarded}, and has sent {bytes} bytes"
+        );
+        Ok(())
+    }
+
+    /// Waits until this many operations have succeeded in all. Fails if a thousand take too long.
     fn answered(&self, goal: u64) -> anyhow::Result<()> {
-        let reached = until(ROUND_WITHIN, || (self.history.acknowledged() >= goal).then_some(()));
-        reached.with_context(|| {
-            format!(
-                "{} operations succeeded within {ROUND_WITHIN:?}, not {goal}",
-                self.history.acknowledged()
-            )
-        })
+        while self.history.acknowledged() < goal {
+            let next = goal.min(self.history.acknowledged() + 1000);
+            until(ROUND_WITHIN, || (self.history.acknowledged() >= next).then_some(())).with_context(
+                || {
+                    format!(
+                        "{} operations succeeded within {ROUND_WITHIN:?}, not {next}",
+                        self.history.acknowledged()
+                    )
+                },
+            )?;
+        }
+        Ok(())
     }
 
     fn start_what_ended(&mut self) -> anyhow::Result<()> {

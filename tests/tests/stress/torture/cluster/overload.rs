@@ -42,7 +42,7 @@ fn torture(seed: u64, rounds: u64) -> anyhow::Result<()> {
         Cluster::start(&Settings::new(&program()?, 3).linked().on_disk().pace(100, ELECTION_MS))?;
     let leader = cluster.wait_leader()?;
     let term = cluster.member(leader).client()?.status()?.raft_term;
-    let mut torture = Torture::of(cluster, seed);
+    let mut torture = Torture::of(cluster, None, seed);
     torture.watch()?;
     for number in 1..=rounds {
         round(&mut torture, leader).with_context(|| format!("round {number} of {rounds}"))?;
@@ -59,7 +59,7 @@ fn torture(seed: u64, rounds: u64) -> anyhow::Result<()> {
 }
 
 fn round(torture: &mut Torture, leader: usize) -> anyhow::Result<()> {
-    let run = &Run::new(&torture.cluster, leader);
+    let run = &Run::new(torture, leader);
     let waited = || -> anyhow::Result<Vec<f64>> {
         run.members
             .iter()
@@ -68,7 +68,7 @@ fn round(torture: &mut Torture, leader: usize) -> anyhow::Result<()> {
     };
     let (waited_before, goal) = (waited()?, torture.history.acknowledged() + OPERATIONS);
     let (history, values, seed) = (&torture.history, &torture.values, torture.chance.random());
-    let clients = Clients::start(&run.members, history, values, seed, false)?;
+    let clients = Clients::start(&run.route, history, values, seed, false)?;
     let noisy = NoisyClients::start(&run.members, history, values, seed, LOAD)?;
     let began = Instant::now();
     let is_complete = || {
@@ -83,7 +83,7 @@ fn round(torture: &mut Torture, leader: usize) -> anyhow::Result<()> {
     let (completed, renewed) = thread::scope(|scope| {
         // Like etcd's client, the holders renew after a third of the TTL.
         let hold = |member| scope.spawn(move || lease_holders::renew(run, member, TTL * 2 / 3));
-        let holders: Vec<_> = run.members.iter().copied().map(hold).collect();
+        let holders: Vec<_> = (0..run.members.len()).map(hold).collect();
         let completed = until(ROUND_WITHIN, || (noisy.counts().errors > 0 || is_complete()).then_some(()));
         run.end();
         let renewed = holders.into_iter().map(|holder| holder.join().expect("no panic"));
@@ -101,5 +101,5 @@ fn round(torture: &mut Torture, leader: usize) -> anyhow::Result<()> {
     // The watchers have received everything, so the history can go.
     let revision =
         torture.cluster.member(leader).client()?.list("none")?.header.context("no header")?.revision;
-    json::call(run.leader, "kv/compaction", &json!({"revision": revision})).map(drop)
+    json::call(run.members[leader], "kv/compaction", &json!({"revision": revision})).map(drop)
 }

@@ -1,11 +1,12 @@
 //! Watchers during faults. Each watches the clients' keys at one member. When its stream ends, it continues at the
-//! next member after the last revision that it has received, like etcd's client.
+//! next member after the last revision that it has received, like etcd's client. Half of them begin without
+//! a start revision.
 
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use ::tests::cluster::ProxyKind;
 use ::tests::{client, until};
 use anyhow::{Context, ensure};
 use proto::etcdserverpb::watch_client::WatchClient;
@@ -15,13 +16,13 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
-use tonic::transport::Channel;
 
 use super::events::{self, Seen};
 use super::history::Operation;
+use super::route::Route;
 
-/// Number of watchers.
-const WATCHERS: usize = 6;
+/// Number of watchers of each member, and behind a proxy.
+const WATCHERS: usize = 2;
 
 /// Timeout for the creation of a watch.
 const PATIENCE: Duration = Duration::from_millis(1500);
@@ -29,7 +30,8 @@ const PATIENCE: Duration = Duration::from_millis(1500);
 /// How often a watcher without events checks whether it should stop, and the pause before it reconnects.
 const PACE: Duration = Duration::from_millis(200);
 
-/// After this many checks without events, a watcher switches to another member, as its own may be isolated.
+/// After this many checks without events, a watcher switches to another member, as its own may be isolated. Behind
+/// the gRPC proxy it never does, because the proxy has to move the watch.
 const SILENT_MAX: usize = 15;
 
 /// Timeout for all events to arrive once all members are healthy.
@@ -47,33 +49,56 @@ struct Log {
     events: Mutex<Vec<Seen>>,
     /// All events up to this revision were received.
     revision: AtomicI64,
+    /// Whether the next watch asks for the events after `revision`, and not for those from now on.
+    has_start: AtomicBool,
     wrong: Mutex<Option<String>>,
     resumed: AtomicI64,
 }
 
 impl Watchers {
-    /// Starts all watchers from the first revision.
-    pub(crate) fn start(members: &[SocketAddr]) -> anyhow::Result<Self> {
+    /// Starts all watchers of an empty store.
+    pub(super) fn start(route: &Route) -> anyhow::Result<Self> {
+        Self::start_after(route, &[])
+    }
+
+    /// Starts other watchers for a store that was restored to `revision`.
+    pub(super) fn start_again(&self, route: &Route, revision: i64) -> anyhow::Result<Self> {
+        let mut events = self.all[0].0.events.lock().expect("no watcher panics").clone();
+        events.retain(|event| event.at <= revision);
+        Self::start_after(route, &events)
+    }
+
+    /// Nobody may write until this returns. `earlier` has all events so far.
+    fn start_after(route: &Route, earlier: &[Seen]) -> anyhow::Result<Self> {
         let stop = Arc::new(AtomicBool::new(false));
         let mut all = Vec::new();
-        for number in 0..WATCHERS {
-            let log = Arc::new(Log { revision: AtomicI64::new(1), ..Log::default() });
-            let channels = members.iter().map(|address| client::channel(*address, PATIENCE));
-            let one = One {
-                channels: channels.collect::<anyhow::Result<_>>()?,
-                at: number,
-                log: Arc::clone(&log),
-                stop: Arc::clone(&stop),
-            };
-            all.push((log, client::runtime().spawn(one.work())));
+        // The gRPC proxy gets more, which share their watches.
+        let factor = if route.proxy == Some(ProxyKind::Grpc) { 2 } else { route.addresses.len() };
+        for number in 0..WATCHERS * factor {
+            let has_start = number % 2 == 0;
+            let events = if has_start { Vec::new() } else { earlier.to_vec() };
+            let log = Arc::new(Log {
+                revision: events.last().map_or(1, |event| event.at).into(),
+                events: events.into(),
+                has_start: has_start.into(),
+                ..Log::default()
+            });
+            let one =
+                One { route: route.clone(), at: number, log: Arc::clone(&log), stop: Arc::clone(&stop) };
+            all.push((Arc::clone(&log), client::runtime().spawn(one.work())));
+            until(CAUGHT_UP_WITHIN, || log.has_start.load(Ordering::Relaxed).then_some(()))
+                .context("a watch is not created")?;
         }
         Ok(Self { stop, all })
     }
 
-    /// Waits until all watchers have received everything up to `revision`, and checks the events. Returns how many
-    /// times watchers had to reconnect.
-    pub(crate) fn check(&self, revision: i64, operations: &[Operation]) -> anyhow::Result<i64> {
-        let mut resumed = 0;
+    /// The revision that all watchers have reached.
+    pub(super) fn revision(&self) -> i64 {
+        self.all.iter().map(|(log, _)| log.revision.load(Ordering::Relaxed)).min().unwrap_or_default()
+    }
+
+    /// Waits until all watchers have received everything up to `revision`.
+    pub(super) fn wait_for(&self, revision: i64) -> anyhow::Result<()> {
         for (number, (log, _)) in self.all.iter().enumerate() {
             let caught_up = until(CAUGHT_UP_WITHIN, || {
                 let wrong = log.wrong.lock().expect("no watcher panics").is_some();
@@ -84,6 +109,16 @@ impl Watchers {
             }
             let seen = log.revision.load(Ordering::Relaxed);
             ensure!(caught_up.is_some(), "watcher {number} is stuck at {seen}; the store is at {revision}");
+        }
+        Ok(())
+    }
+
+    /// Waits until all watchers have received everything up to `revision`, and checks the events. Returns how many
+    /// times watchers had to reconnect.
+    pub(crate) fn check(&self, revision: i64, operations: &[Operation]) -> anyhow::Result<i64> {
+        self.wait_for(revision)?;
+        let mut resumed = 0;
+        for (number, (log, _)) in self.all.iter().enumerate() {
             let events = log.events.lock().expect("no watcher panics").clone();
             events::check(&events, revision, operations).with_context(|| format!("watcher {number}"))?;
             resumed += log.resumed.load(Ordering::Relaxed);
@@ -102,7 +137,7 @@ impl Watchers {
 }
 
 struct One {
-    channels: Vec<Channel>,
+    route: Route,
     /// The current member, modulo the number of members.
     at: usize,
     log: Arc<Log>,
@@ -122,23 +157,12 @@ impl One {
     }
 
     async fn follow(&mut self) -> anyhow::Result<()> {
-        let at = self.at.checked_rem(self.channels.len()).context("some member")?;
-        let channel = self.channels.get(at).context("a member")?.clone();
-        let (requests, receiver) = mpsc::channel(1);
-        let create = WatchCreateRequest {
-            key: "key-".into(),
-            range_end: "key.".into(),
-            start_revision: self.log.revision.load(Ordering::Relaxed) + 1,
-            prev_kv: true,
-            fragment: self.at.is_multiple_of(2),
-            ..WatchCreateRequest::default()
-        };
-        requests.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).await?;
-        let mut client = WatchClient::new(channel);
-        let open = tokio::time::timeout(PATIENCE, client.watch(ReceiverStream::new(receiver)));
-        let mut stream = open.await.context("no answer")??.into_inner();
+        let has_start = self.log.has_start.load(Ordering::Relaxed);
+        let start_revision = if has_start { self.log.revision.load(Ordering::Relaxed) + 1 } else { 0 };
+        let (_requests, mut stream) = open(&self.route, self.at, start_revision).await?;
         let (mut silent, mut pending) = (0, Vec::new());
-        while silent < SILENT_MAX && !self.stop.load(Ordering::Relaxed) {
+        let stays = self.route.proxy == Some(ProxyKind::Grpc);
+        while (stays || silent < SILENT_MAX) && !self.stop.load(Ordering::Relaxed) {
             match tokio::time::timeout(PACE, next(&mut stream)).await {
                 Ok(message) => {
                     self.take(&mut pending, message?)?;
@@ -152,8 +176,17 @@ impl One {
 
     /// Processes a message. A fragmented one is processed when its last part has arrived.
     fn take(&self, pending: &mut Vec<Seen>, message: WatchResponse) -> anyhow::Result<()> {
+        if message.compact_revision != 0 {
+            self.log.fail(format!("it is canceled by a compaction at {}", message.compact_revision));
+        }
         ensure!(!message.canceled, "canceled: {}", message.cancel_reason);
         let header = message.header.context("a message without a header")?.revision;
+        if message.created && !self.log.has_start.load(Ordering::Relaxed) {
+            if header != self.log.revision.load(Ordering::Relaxed) {
+                self.log.fail(format!("it is created at revision {header}, not at {:?}", self.log.revision));
+            }
+            self.log.has_start.store(true, Ordering::Relaxed);
+        }
         for event in message.events {
             pending.push(Seen::of(event)?);
         }
@@ -165,8 +198,7 @@ impl One {
         for of_revision in pending.chunk_by(|one, other| one.at == other.at) {
             let Some(first) = of_revision.first() else { continue };
             if first.at <= last || first.at > header {
-                let wrong = format!("{first:?} came after revision {last}, under a header of {header}");
-                self.log.wrong.lock().expect("no watcher panics").get_or_insert(wrong);
+                self.log.fail(format!("{first:?} came after revision {last}, under a header of {header}"));
             }
             last = first.at;
         }
@@ -174,6 +206,45 @@ impl One {
         self.log.revision.store(last, Ordering::Relaxed);
         Ok(())
     }
+}
+
+impl Log {
+    fn fail(&self, reason: String) {
+        self.wrong.lock().expect("no watcher panics").get_or_insert(reason);
+    }
+}
+
+/// The compact revision in the first response to a watch from the beginning, after that of its creation.
+pub(super) fn compact_revision(route: &Route) -> anyhow::Result<i64> {
+    client::runtime().block_on(async {
+        let (_requests, mut stream) = open(route, 0, 2).await?;
+        loop {
+            let message = tokio::time::timeout(PATIENCE, next(&mut stream)).await??;
+            if message.canceled || !message.created {
+                return Ok(message.compact_revision);
+            }
+        }
+    })
+}
+
+async fn open(
+    route: &Route,
+    at: usize,
+    start_revision: i64,
+) -> anyhow::Result<(mpsc::Sender<WatchRequest>, Streaming<WatchResponse>)> {
+    let (requests, receiver) = mpsc::channel(1);
+    let create = WatchCreateRequest {
+        key: "key-".into(),
+        range_end: "key.".into(),
+        start_revision,
+        prev_kv: true,
+        fragment: at.is_multiple_of(2),
+        ..WatchCreateRequest::default()
+    };
+    requests.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).await?;
+    let mut client = WatchClient::new(route.connect(at, PATIENCE)?);
+    let open = tokio::time::timeout(PATIENCE, client.watch(ReceiverStream::new(receiver)));
+    Ok((requests, open.await.context("no answer")??.into_inner()))
 }
 
 async fn next(stream: &mut Streaming<WatchResponse>) -> anyhow::Result<WatchResponse> {

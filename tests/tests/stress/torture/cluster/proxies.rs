@@ -1,0 +1,183 @@
+//! The torture through each proxy, which runs all the time. Beside the random faults, there are outages that only a
+//! proxy's probes reveal, compactions, and a restore, which starts a new history.
+
+use std::fmt::Write as _;
+use std::path::Path;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use ::tests::cluster::{Proxy, ProxyKind, Settings};
+use ::tests::etcdctl::kvorumctl;
+use ::tests::{Cluster, Program, operator, until};
+use anyhow::{Context as _, ensure};
+use rand::RngExt as _;
+use rand::seq::SliceRandom as _;
+
+use super::faults::{self, Fault};
+use super::half_failures::{self, Run};
+use super::lease_holders::TTL;
+use super::lock_holders::Contest;
+use super::outages::{self, Outage};
+use super::v2_waiter::Waiter;
+use super::{ROUND_WITHIN, Torture, setting, watchers};
+
+/// The least number of checked operations of a short run, and the default for a long one.
+const OPERATIONS_SHORT: u64 = 1_000;
+const OPERATIONS_LONG: u64 = 100_000;
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+macro_rules! tests {
+    ($name:ident, $kind:expr) => {
+        mod $name {
+            use super::*;
+
+            #[test]
+            fn clients_survive_faults() -> anyhow::Result<()> {
+                with_seed(|seed| torture(seed, $kind, OPERATIONS_SHORT, false))
+            }
+
+            #[test]
+            fn leases_and_locks_survive_half_failures_needs_cc() -> anyhow::Result<()> {
+                with_seed(|seed| half_failures::torture(seed, OPERATIONS_SHORT, Some($kind)))
+            }
+
+            #[test]
+            fn clients_survive_faults_at_length() -> anyhow::Result<()> {
+                let operations = setting("TORTURE_OPERATIONS").unwrap_or(OPERATIONS_LONG);
+                with_seed(|seed| torture(seed, $kind, operations, true))
+            }
+        }
+    };
+}
+
+tests!(gateway, ProxyKind::Gateway);
+tests!(grpc_proxy, ProxyKind::Grpc);
+tests!(v2_proxy, ProxyKind::V2);
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Fault(Fault),
+    /// With its least length.
+    Outage(Outage, Duration),
+    Compaction,
+}
+
+fn with_seed(test: impl FnOnce(u64) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let seed = setting("TORTURE_SEED").unwrap_or_else(rand::random);
+    test(seed).with_context(|| format!("TORTURE_SEED={seed}"))
+}
+
+fn torture(seed: u64, kind: ProxyKind, operations: u64, is_long: bool) -> anyhow::Result<()> {
+    let began = Instant::now();
+    let mut cluster = Cluster::prepare(&Settings::new(&Program::kvorum()?, 3).linked())?;
+    let proxy = Proxy::start_with(&mut cluster, kind)?;
+    let mut torture = Torture::of(cluster, Some(proxy), seed);
+    torture.watch()?;
+    rounds(&mut torture, operations, is_long).inspect_err(|_| eprintln!("{}", torture.story))?;
+    let acknowledged = torture.history.acknowledged();
+    eprintln!("{}{acknowledged} operations through {kind:?} in {:.0?}", torture.finish()?, began.elapsed());
+    Ok(())
+}
+
+fn rounds(torture: &mut Torture, operations: u64, is_long: bool) -> anyhow::Result<()> {
+    let contest = &Contest::default();
+    // A lease can only be lost in an outage that is longer than its TTL. A short run has one of these.
+    let long = TTL + Duration::from_secs(1);
+    let length = if is_long { long } else { Duration::ZERO };
+    let outages = [
+        Step::Compaction,
+        Step::Outage(Outage::Dropped, length),
+        Step::Outage(Outage::Frozen, length),
+        Step::Outage(Outage::CutOff, long),
+    ];
+    let mut faults = if is_long { faults::ALL.to_vec() } else { vec![Fault::KillLeader] };
+    faults.shuffle(&mut torture.chance);
+    let mut faults: Vec<Step> = faults.into_iter().map(Step::Fault).collect();
+    faults.insert(torture.chance.random_range(0..=faults.len()), Step::Compaction);
+
+    round(torture, contest, OPERATIONS_SHORT / 5, &[])?;
+    let file = torture.cluster.folder().join("snapshot.db");
+    let endpoint = torture.cluster.member(0).setup.client_url();
+    kvorumctl(&["--endpoints", &endpoint, "snapshot", "save", &file.to_string_lossy()])?;
+    let (length, v2_acknowledged) = (torture.history.operations().len(), torture.v2_acknowledged.clone());
+    round(torture, contest, operations / 2, &outages)?;
+
+    let revision = restore(&mut torture.cluster, &file)?;
+    torture.history.truncate(length);
+    torture.v2_acknowledged = v2_acknowledged;
+    // The old watchers still wait for revisions of the lost history. New ones must not wait with them.
+    let new = torture.watchers()?.start_again(&torture.route, revision)?;
+    let old = torture.watchers.replace(new).context("no watchers")?;
+    ensure!(old.revision() > revision, "the restore has lost no revision");
+    writeln!(torture.story, "  restored revision {revision} at {}", old.revision())?;
+    round(torture, contest, operations / 2, &faults)?;
+    let (locked, departed) = contest.counts();
+    ensure!(locked > 0 && departed > 0, "{locked} clients got the lock, and {departed} have left");
+    writeln!(torture.story, "  {locked} locks, {departed} callers left")?;
+    old.finish()
+}
+
+/// Takes the steps under load, goes on until this many operations have succeeded, and checks everything.
+fn round(torture: &mut Torture, contest: &Contest, operations: u64, steps: &[Step]) -> anyhow::Result<()> {
+    let leader = torture.cluster.wait_leader()?;
+    let run = &Run::new(torture, leader);
+    let v2_index = torture.v2_acknowledged.values().copied().max().unwrap_or_default();
+    let waiter = run.route.carries_http1().then(|| Waiter::after(v2_index));
+    let (waiter, seed) = (waiter.as_ref(), torture.chance.random::<u64>());
+    write!(torture.story, "  {steps:?}: ")?;
+    thread::scope(|scope| {
+        let lockers = (0..3).map(|number| scope.spawn(move || contest.take_part(run, seed ^ number)));
+        let clients: Vec<_> =
+            lockers.chain(waiter.map(|waiter| scope.spawn(|| waiter.follow(run)))).collect();
+        let take_steps = |torture: &mut Torture| {
+            steps.iter().try_for_each(|step| step.take(torture, waiter).with_context(|| format!("{step:?}")))
+        };
+        let loaded = torture.under_load(operations, take_steps);
+        let loaded =
+            loaded.and_then(|()| waiter.map_or(Ok(()), |waiter| waiter.check(&torture.v2_acknowledged)));
+        run.end();
+        clients.into_iter().try_for_each(|client| client.join().expect("no panic")).and(loaded)
+    })?;
+    let (locked, departed) = contest.check(run)?;
+    torture.whole_and_equal(2 * usize::try_from(locked + departed)?)
+}
+
+impl Step {
+    fn take(self, torture: &mut Torture, waiter: Option<&Waiter>) -> anyhow::Result<()> {
+        match self {
+            Self::Fault(fault) => {
+                fault.happen(&mut torture.cluster, &mut torture.chance)?;
+                torture.start_what_ended()?;
+                torture.cluster.wait_ready()?;
+            }
+            Self::Outage(outage, length) => outage.happen(torture, waiter, length)?,
+            Self::Compaction => compact(torture)?,
+        }
+        torture.answered(torture.history.acknowledged() + 100)
+    }
+}
+
+/// Compacts what all watchers have received. So none of them may be canceled, but a new one from the beginning must be.
+fn compact(torture: &Torture) -> anyhow::Result<()> {
+    let client = torture.route.client(0, TIMEOUT)?;
+    let revision = outages::revision(&client)?;
+    torture.watchers()?.wait_for(revision)?;
+    // An attempt that has failed may have been executed.
+    let compact =
+        || client.compact(revision).map_or_else(|error| error.to_string().contains("compacted"), |()| true);
+    until(ROUND_WITHIN, || compact().then_some(())).context("the compaction fails")?;
+    until(ROUND_WITHIN, || watchers::compact_revision(&torture.route).ok().filter(|found| *found == revision))
+        .map(drop)
+        .with_context(|| format!("a watch from the beginning is not told of the compaction at {revision}"))
+}
+
+/// Replaces the data of all members. Returns the revision of the snapshot.
+fn restore(cluster: &mut Cluster, file: &Path) -> anyhow::Result<i64> {
+    (0..3).try_for_each(|number| cluster.member_mut(number).kill())?;
+    for number in 0..3 {
+        cluster.member(number).wipe()?;
+        operator::restore(cluster, number, file, "restored")?;
+    }
+    cluster.start_all()?;
+    Ok(cluster.wait_equal(&[0, 1, 2])?.0)
+}
