@@ -1,8 +1,8 @@
 //! Shared watches of the gRPC proxy.
 
 use ::tests::client::{channel, runtime};
-use ::tests::cluster::{Settings, Writer};
-use ::tests::{Client, Cluster, Node, Program, etcdctl};
+use ::tests::cluster::{Link, Settings, Writer};
+use ::tests::{Client, Cluster, Node, Program, Release, etcdctl};
 use anyhow::{Context, ensure};
 use proto::etcdserverpb::auth_client::AuthClient;
 use proto::etcdserverpb::kv_client::KvClient;
@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use crate::proxy::{Kind, PATIENCE, Proxy, failure, http, node, wait_metric};
+use crate::proxy::{Kind, PATIENCE, Proxy, failure, http, node, peer_url, wait_metric};
 
 /// A watch stream on a connection of its own. It does not reconnect, so that it shows what the proxy does.
 struct Stream {
@@ -53,6 +53,14 @@ impl Stream {
         Ok(response)
     }
 
+    /// Requests progress. Returns the revision of the answer, which has to be the next response.
+    fn progress(&mut self) -> anyhow::Result<i64> {
+        self.send(RequestUnion::ProgressRequest(WatchProgressRequest {}))?;
+        let response = self.receive()?;
+        ensure!(response.watch_id == -1 && !response.created, "{response:?}");
+        Ok(response.header.context("a header")?.revision)
+    }
+
     /// The revisions of the next events, up to `last`.
     fn revisions(&mut self, last: i64) -> anyhow::Result<Vec<i64>> {
         let mut seen = Vec::new();
@@ -68,6 +76,33 @@ impl Stream {
 /// A watch of all keys that start with `key-`.
 fn prefix(start_revision: i64) -> WatchCreateRequest {
     WatchCreateRequest { key: "key-".into(), range_end: "key.".into(), start_revision, ..Default::default() }
+}
+
+fn single(key: &str, start_revision: i64) -> WatchCreateRequest {
+    WatchCreateRequest { key: key.to_owned().into(), start_revision, ..Default::default() }
+}
+
+/// A new stream with one watch.
+fn watching(proxy: &Proxy, create: WatchCreateRequest) -> anyhow::Result<Stream> {
+    let mut stream = Stream::open(proxy, &[])?;
+    let response = stream.create(create)?;
+    ensure!(!response.canceled, "{response:?}");
+    Ok(stream)
+}
+
+/// Kvorum and etcd 3.5.
+fn programs() -> anyhow::Result<[Program; 2]> {
+    Ok([Program::kvorum()?, Program::release(Release::Pypi)?])
+}
+
+fn compact(node: &Node, revision: i64) -> anyhow::Result<()> {
+    let request = CompactionRequest { revision, physical: true };
+    runtime().block_on(KvClient::new(channel(node.address(), PATIENCE)?).compact(request))?;
+    Ok(())
+}
+
+fn wait_member_streams(node: &Node, count: usize) -> anyhow::Result<()> {
+    wait_metric(node.address(), "/metrics", &format!("etcd_debugging_mvcc_watch_stream_total {count}"))
 }
 
 /// Two streams with one token.
@@ -224,13 +259,7 @@ fn each_watch_starts_where_it_asks_and_ends_alone() -> anyhow::Result<()> {
             .cancel_reason
             .contains("range is empty")
     );
-    let revision = client.put("unwatched", "")?;
-    now.send(RequestUnion::ProgressRequest(WatchProgressRequest {}))?;
-    let progress = now.receive()?;
-    ensure!(
-        progress.watch_id == -1 && progress.header.context("a header")?.revision == revision,
-        "{progress:?}"
-    );
+    ensure!(client.put("unwatched", "")? == now.progress()?);
     now.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 }))?;
     let end = now.receive()?;
     ensure!(end.canceled && end.watch_id == 0, "{end:?}");
@@ -252,6 +281,7 @@ fn a_shared_watch_does_not_lend_its_permissions() -> anyhow::Result<()> {
         ensure!(!stream.create(prefix(0))?.canceled);
     }
     wait_upstream(&proxy, 2)?;
+    wait_member_streams(&node, 2)?;
     let [mut bob, _] = open("bob", "none")?;
     ensure!(bob.create(prefix(0))?.cancel_reason.contains("permission denied"));
     ensure!(Stream::open(&proxy, &[])?.create(prefix(0))?.cancel_reason.contains("user name is empty"));
@@ -304,5 +334,189 @@ fn in_an_outage_watches_wait_unless_they_are_new_or_require_a_leader() -> anyhow
     node.restart()?;
     let revision = Client::new(node.address())?.put("key-a", "")?;
     ensure!(patient.revisions(revision)? == [revision]);
+    Ok(())
+}
+
+#[test]
+fn after_a_restore_new_watches_get_their_events_and_old_ones_wait_for_their_revision() -> anyhow::Result<()> {
+    let mut node = node()?;
+    let (proxy, client) = (Proxy::of(Kind::Grpc, &node, &[])?, Client::new(node.address())?);
+    let folder = tempfile::tempdir()?;
+    let backup = folder.path().join("backup").display().to_string();
+    etcdctl::kvorumctl(&["--endpoints", &node.url(), "snapshot", "save", &backup])?;
+    let [mut old, mut confirmed] = [watching(&proxy, prefix(0))?, watching(&proxy, prefix(0))?];
+    for key in ["other", "other", "key-a", "other", "other"] {
+        client.put(key, "")?;
+    }
+    ensure!(old.revisions(4)? == [4] && confirmed.revisions(4)? == [4] && confirmed.progress()? == 6);
+
+    node.kill()?;
+    std::fs::remove_dir_all(node.data_dir())?;
+    let flags = [
+        format!("--data-dir={}", node.data_dir().display()),
+        format!("--initial-cluster=default={}", peer_url(&node)),
+        format!("--initial-advertise-peer-urls={}", peer_url(&node)),
+    ];
+    etcdctl::kvorumctl(&["snapshot", "restore", &backup, &flags[0], &flags[1], &flags[2]])?;
+    node.restart()?;
+    wait_member_streams(&node, 1)?;
+    let (mut new, client) = (watching(&proxy, prefix(0))?, Client::new(node.address())?);
+    ensure!(new.progress()? == 1);
+    ensure!(client.put("key-b", "")? == 2 && new.revisions(2)? == [2]);
+    let mut listed = watching(&proxy, prefix(2))?;
+    for _ in 3..=8 {
+        client.put("key-b", "")?;
+    }
+    for (stream, from) in [(&mut new, 3), (&mut listed, 2), (&mut old, 5), (&mut confirmed, 7)] {
+        let seen = stream.revisions(8)?;
+        ensure!(seen.iter().copied().eq(from..=8), "from {from}: {seen:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_watch_continues_after_the_revision_that_progress_has_confirmed() -> anyhow::Result<()> {
+    for program in programs()? {
+        let mut node = Node::start(&program, &[])?;
+        let (proxy, client) = (Proxy::of(Kind::Grpc, &node, &[])?, Client::new(node.address())?);
+        let mut stream = watching(&proxy, prefix(0))?;
+        for _ in 2..=6 {
+            client.put("other", "")?;
+        }
+        ensure!(stream.progress()? == 6);
+        compact(&node, 6)?;
+        node.kill()?;
+        node.restart()?;
+        let revision = Client::new(node.address())?.put("key-a", "")?;
+        ensure!(stream.revisions(revision)? == [revision]);
+    }
+    Ok(())
+}
+
+#[test]
+fn distinct_watches_share_one_stream_and_do_not_disturb_each_other() -> anyhow::Result<()> {
+    const COUNT: i64 = 600;
+    for program in programs()? {
+        let mut node = Node::start(&program, &[])?;
+        let (proxy, client) = (Proxy::of(Kind::Grpc, &node, &[])?, Client::new(node.address())?);
+        for _ in 2..=4 {
+            client.put("past", "")?;
+        }
+        compact(&node, 3)?;
+        let mut many = Stream::open(&proxy, &[])?;
+        (0..COUNT).try_for_each(|id| many.send(RequestUnion::CreateRequest(single(&id.to_string(), 5))))?;
+        for id in 0..COUNT {
+            let response = many.receive()?;
+            ensure!(response.created && !response.canceled && response.watch_id == id, "{response:?}");
+        }
+        let mut future = watching(&proxy, single("7", 1000))?;
+        let _other_future = watching(&proxy, single("future", 1000))?;
+        let mut failing = watching(&proxy, single("past", 2))?;
+        ensure!(failing.receive()?.compact_revision == 3);
+        let refusal = failing.create(WatchCreateRequest { range_end: "a".into(), ..single("b", 0) })?;
+        ensure!(refusal.cancel_reason.contains("range is empty"), "{refusal:?}");
+        wait_member_streams(&node, 1)?;
+
+        // The answer comes behind the history, and only to the stream that has asked.
+        let mut past = watching(&proxy, single("past", 3))?;
+        past.send(RequestUnion::ProgressRequest(WatchProgressRequest {}))?;
+        ensure!(past.receive()?.events.len() == 2 && past.receive()?.watch_id == -1);
+        ensure!(many.progress()? == 4);
+        for id in [7, COUNT - 1] {
+            if id != 7 {
+                node.kill()?;
+                node.restart()?;
+            }
+            let revision = Client::new(node.address())?.put(&id.to_string(), "")?;
+            let response = many.receive()?;
+            ensure!(response.watch_id == id && response.events.len() == 1, "{response:?}");
+            ensure!(past.progress()? == revision);
+        }
+        future.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 }))?;
+        ensure!(future.receive()?.canceled);
+        drop(many);
+        wait_metric(node.address(), "/metrics", "etcd_debugging_mvcc_watcher_total 2")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_paused_watch_and_a_long_history_leave_the_shared_stream() -> anyhow::Result<()> {
+    for program in programs()? {
+        let node = Node::start(&program, &[])?;
+        let (proxy, client) = (Proxy::of(Kind::Grpc, &node, &[])?, Client::new(node.address())?);
+        let [mut paused, mut other] = [watching(&proxy, prefix(0))?, watching(&proxy, single("other", 0))?];
+        let (value, mut large) = ("x".repeat(1 << 20), Vec::new());
+        for _ in 0..15 {
+            large.push(client.put("key-large", &value)?);
+            let revision = client.put("other", "")?;
+            ensure!(other.revisions(revision)? == [revision] && other.progress()? == revision);
+        }
+        wait_metric(node.address(), "/metrics", "etcd_debugging_mvcc_watcher_total 1")?;
+        let last = large[large.len() - 1];
+        let mut history = watching(&proxy, single("key-large", 1))?;
+        ensure!(history.revisions(last)? == large);
+        wait_member_streams(&node, 2)?;
+        ensure!(paused.revisions(last)? == large);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_message_that_is_too_large_ends_only_its_own_stream() -> anyhow::Result<()> {
+    let node = Node::start(&Program::kvorum()?, &["--max-request-bytes=100000"])?;
+    let proxy = Proxy::of(Kind::Grpc, &node, &["--max-recv-bytes=10000"])?;
+    let client = Client::new(node.address())?;
+    let [mut large, mut other] = [watching(&proxy, prefix(0))?, watching(&proxy, single("other", 0))?];
+    let error = failure(Stream::open(&proxy, &[])?.create(single(&"k".repeat(1 << 20), 0)))?;
+    ensure!(error.contains("message larger than max"), "{error}");
+    client.put("key-large", &"x".repeat(20_000))?;
+    let error = failure(large.receive())?;
+    ensure!(error.contains("received message larger than max"), "{error}");
+    let revision = client.put("other", "")?;
+    ensure!(other.revisions(revision)? == [revision]);
+    Ok(())
+}
+
+#[test]
+fn a_watch_leaves_a_member_that_is_cut_off_or_frozen() -> anyhow::Result<()> {
+    let cluster = Cluster::start(&Settings::new(&Program::kvorum()?, 3).linked())?;
+    let urls: Vec<String> = (0..3).map(|number| cluster.member(number).setup.client_url()).collect();
+    let proxy = Proxy::start(Kind::Grpc, &urls, &["--dial-keepalive-time=1h"])?;
+    let mut stream = watching(&proxy, prefix(0))?;
+    for is_frozen in [false, true] {
+        let serves = |number: &usize| {
+            let page = http(cluster.member(*number).address(), "GET", "/metrics");
+            page.is_ok_and(|page| page.body_text().contains("\netcd_debugging_mvcc_watcher_total 1\n"))
+        };
+        let lost = ::tests::until(PATIENCE, || (0..3).find(serves)).context("no member has the watch")?;
+        let others = cluster.others(lost);
+        if is_frozen {
+            cluster.member(lost).pause()?;
+        } else {
+            cluster.links().part(&[lost], &others, Link::Cut);
+        }
+        let leader = cluster.wait_leader_of(&others)?;
+        let revision = cluster.member(leader).client()?.put("key-a", "")?;
+        ensure!(stream.revisions(revision)? == [revision]);
+        cluster.links().heal();
+        cluster.member(lost).resume()?;
+        wait_metric(cluster.member(lost).address(), "/metrics", "etcd_debugging_mvcc_watcher_total 0")?;
+        cluster.wait_equal(&[0, 1, 2])?;
+    }
+    cluster.done()
+}
+
+#[test]
+fn under_a_namespace_an_empty_key_stands_for_the_prefix() -> anyhow::Result<()> {
+    let node = node()?;
+    let (proxy, client) =
+        (Proxy::of(Kind::Grpc, &node, &["--namespace=app/"])?, Client::new(node.address())?);
+    let mut one = watching(&proxy, single("", 0))?;
+    let mut all = watching(&proxy, WatchCreateRequest { range_end: "\0".into(), ..single("", 0) })?;
+    for key in ["app0", "app/\0", "app/a", "app/"] {
+        client.put(key, "")?;
+    }
+    ensure!(one.revisions(5)? == [5] && all.revisions(5)? == [3, 4, 5]);
     Ok(())
 }
