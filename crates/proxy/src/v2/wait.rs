@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::body::{self, Body, BoxError};
+use crate::members::Health;
 use crate::v2::upstream::{Outgoing, Reply, Upstream};
 
 /// Maximum number of events that wait for the client. Later ones stay with the member.
@@ -74,12 +75,24 @@ impl Wait {
     async fn run(&mut self, upstream: &Upstream, mut reply: Reply, events: &Events) -> Result<(), BoxError> {
         loop {
             let (mut buffer, mut body) = (BytesMut::new(), reply.response.into_body());
-            let mut left = Box::pin(upstream.members.left(&reply.member));
-            while let Some(Ok(frame)) = tokio::select! {
-                biased;
-                frame = body.frame() => frame,
-                () = &mut left => None,
-            } {
+            let (mut left, mut moved) = (Box::pin(upstream.members.left(&reply.member)), None);
+            let (mut lost, mut must_stay) = (Box::pin(upstream.lost(&reply.member, Health::NoLeader)), false);
+            loop {
+                let frame = tokio::select! {
+                    biased;
+                    frame = body.frame() => frame,
+                    () = &mut left, if !must_stay => {
+                        moved = self.resume(upstream).await.ok();
+                        if moved.is_some() {
+                            break;
+                        }
+                        // The others have forgotten the index of an old wait. It should still outlast an election.
+                        must_stay = true;
+                        continue;
+                    }
+                    () = &mut lost, if must_stay => None,
+                };
+                let Some(Ok(frame)) = frame else { break };
                 let piece = frame.into_data().unwrap_or_default();
                 for part in piece.split_inclusive(|byte| *byte == b'\n') {
                     buffer.extend_from_slice(part);
@@ -103,8 +116,11 @@ impl Wait {
                     }
                 }
             }
-            drop((left, body));
-            reply = self.resume(upstream).await?;
+            drop((left, lost, body));
+            reply = match moved {
+                Some(moved) => moved,
+                None => self.resume(upstream).await?,
+            };
         }
     }
 

@@ -1,11 +1,14 @@
-//! The gateway: its own address as an endpoint, and its metrics.
+//! The gateway: its probes, endpoints that lead back to it, and its metrics.
 
-use std::net::SocketAddr;
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+use std::{io, thread};
 
-use ::tests::{Program, free_port};
-use anyhow::ensure;
+use ::tests::cluster::Settings;
+use ::tests::{Cluster, Program, free_port, until};
+use anyhow::{Context, ensure};
 
-use crate::proxy::{Kind, Proxy, http, node, wait_metric};
+use crate::proxy::{Kind, PATIENCE, Proxy, http, node, wait_metric};
 
 #[test]
 fn cve_2020_15114_a_proxy_refuses_to_be_its_own_endpoint() -> anyhow::Result<()> {
@@ -29,4 +32,97 @@ fn the_gateway_has_a_port_for_metrics_and_health() -> anyhow::Result<()> {
     node.kill()?;
     ensure!(http(monitor, "GET", "/health")?.status == 503);
     Ok(())
+}
+
+#[test]
+fn gateways_that_lead_to_each_other_refuse_at_once_and_use_a_member_if_there_is_one() -> anyhow::Result<()> {
+    let (mut node, other) = (node()?, format!("127.0.0.1:{}", free_port()?));
+    let first = Proxy::start(Kind::Gateway, &[other.clone(), node.url()], &[])?;
+    let _second = Proxy::start(Kind::Gateway, &[first.url()], &[&format!("--listen-addr={other}")])?;
+    first.process.wait_for("leads back to this proxy")?;
+    for _ in 0..4 {
+        ensure!(first.http("GET", "/version")?.status == 200);
+    }
+    node.kill()?;
+    ensure!(first.http("GET", "/version")?.status == 503);
+    Ok(())
+}
+
+#[test]
+fn a_loop_that_appears_later_gets_few_connections() -> anyhow::Result<()> {
+    // A load balancer, which leads to the member at first.
+    let (node, listener) = (node()?, TcpListener::bind("127.0.0.1:0")?);
+    let (url, target) = (listener.local_addr()?.to_string(), Arc::new(Mutex::new((node.address(), 0))));
+    let shared = Arc::clone(&target);
+    thread::spawn(move || -> io::Result<()> {
+        for client in listener.incoming().flatten() {
+            let mut target = shared.lock().expect("no panic");
+            target.1 += 1;
+            let server = TcpStream::connect(target.0)?;
+            for (mut from, mut to) in [(client.try_clone()?, server.try_clone()?), (server, client)] {
+                thread::spawn(move || {
+                    io::copy(&mut from, &mut to).and_then(|_| to.shutdown(Shutdown::Write))
+                });
+            }
+        }
+        Ok(())
+    });
+    let proxy = Proxy::start(Kind::Gateway, &[url], &[])?;
+    ensure!(proxy.http("GET", "/version")?.status == 200);
+    *target.lock().expect("no panic") = (proxy.address, 0);
+    ensure!(proxy.http("PUT", "/v2/keys/k?value=1")?.status == 503);
+    let connections = target.lock().expect("no panic").1;
+    ensure!(connections < 40, "{connections} connections");
+    proxy.process.wait_for("leads back to this proxy")?;
+    target.lock().expect("no panic").0 = node.address();
+    until(PATIENCE, || proxy.put("k", "v").ok()).context("it does not recover")
+}
+
+#[test]
+fn probes_of_a_healthy_member_do_not_reach_its_process() -> anyhow::Result<()> {
+    let (member, closed) = (TcpListener::bind("127.0.0.1:0")?, format!("127.0.0.1:{}", free_port()?));
+    let proxy = Proxy::start(Kind::Gateway, &[member.local_addr()?.to_string(), closed.clone()], &[])?;
+    // The first probe, which a member with TLS ends like this.
+    drop(member.accept()?);
+    member.set_nonblocking(true)?;
+    // Each change of the other endpoint shows another round of probes.
+    let wait_for = |text: &str, count| {
+        let is_about_it = |line: &&str| line.contains(text) && line.contains(&closed);
+        until(PATIENCE, || {
+            (proxy.process.output().lines().filter(is_about_it).count() >= count).then_some(())
+        })
+        .with_context(|| proxy.process.output())
+    };
+    for round in 1..=4 {
+        wait_for("marked endpoint unavailable", round)?;
+        let other = TcpListener::bind(&closed)?;
+        drop(other.accept()?);
+        wait_for("marked endpoint available", round)?;
+    }
+    // On a busy machine, the kernel can complete a handshake.
+    let accepted = std::iter::from_fn(|| member.accept().ok()).count();
+    ensure!(accepted <= 2, "{accepted} probes were accepted");
+    Ok(())
+}
+
+#[test]
+fn the_gateway_leaves_a_frozen_member_that_a_client_has_found() -> anyhow::Result<()> {
+    let cluster = Cluster::start(&Settings::new(&Program::kvorum()?, 3))?;
+    let urls: Vec<String> = (0..3).map(|number| cluster.member(number).setup.client_url()).collect();
+    let proxy = Proxy::start(Kind::Gateway, &urls, &[])?;
+    cluster.member(0).pause()?;
+    // The connection to that member is closed, instead of running into the timeout.
+    let hangs = |error: anyhow::Error| {
+        let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
+        matches!(kind, Some(io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut))
+    };
+    for _ in 0..3 {
+        ensure!(!proxy.http("GET", "/version").is_err_and(hangs));
+    }
+    proxy.process.wait_for("marked endpoint unavailable")?;
+    for _ in 0..6 {
+        ensure!(proxy.http("GET", "/version")?.status == 200);
+    }
+    cluster.member(0).resume()?;
+    cluster.done()
 }

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use crate::proxy::{Background, Kind, Proxy, failure, node};
 
 /// Creates a CA, and certificates for 127.0.0.1: `member`, `root`, and `nameless` without a common name.
-const CERTIFICATES: &str = r#"
+pub(super) const CERTIFICATES: &str = r#"
 new() { openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 "$@"; }
 new -subj /CN=ca -keyout ca.key -out ca.pem
 for pair in member:/CN=member root:/CN=root nameless:/O=proxy; do
@@ -101,7 +101,7 @@ impl Secured {
     }
 }
 
-fn run_script(folder: &TempDir, script: &str) -> anyhow::Result<()> {
+pub(super) fn run_script(folder: &TempDir, script: &str) -> anyhow::Result<()> {
     let output = Command::new("sh").args(["-ec", script]).current_dir(folder).output()?;
     ensure!(output.status.success(), "{output:?}");
     Ok(())

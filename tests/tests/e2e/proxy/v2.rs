@@ -1,10 +1,11 @@
-//! The v2 proxy: read-only mode, waits, its data directory, and discovery.
+//! The v2 proxy: read-only mode, its choice of a member, waits, loops, its data directory, and discovery.
 
-use std::net::TcpListener;
+use std::io::ErrorKind;
+use std::net::{SocketAddr, TcpListener};
 use std::process::Command;
 
-use ::tests::cluster::Settings;
-use ::tests::{Cluster, Node, Program, free_port, http1, until};
+use ::tests::cluster::{Link, Settings};
+use ::tests::{Cluster, Node, Program, Release, free_port, http1, until};
 use anyhow::{Context, ensure};
 
 use crate::proxy::{Background, Kind, PATIENCE, Proxy, http, node, wait_metric};
@@ -133,4 +134,181 @@ fn the_read_timeout_ends_a_request_that_its_member_does_not_answer() -> anyhow::
         read.body_text()
     );
     Ok(())
+}
+
+/// The number of the member that the proxy at `address` stays with.
+pub(super) fn member_in_use(cluster: &Cluster, address: SocketAddr) -> anyhow::Result<usize> {
+    let text = http(address, "GET", "/v2/stats/self")?.body_text();
+    let is_named =
+        |number: &usize| text.contains(&format!(r#""name":"{}""#, cluster.member(*number).setup.name));
+    (0..cluster.len()).find(is_named).context(text)
+}
+
+fn three_behind_a_proxy(program: &Program) -> anyhow::Result<(Cluster, Proxy)> {
+    let mut cluster = Cluster::start(&Settings::new(program, 3).linked().flags(&["--enable-v2"]))?;
+    cluster.wait_leader()?;
+    let proxy = Proxy::start(Kind::V2, &[cluster.member(0).setup.peer_url()], &[])?;
+    Ok((cluster, proxy))
+}
+
+#[test]
+fn clients_read_their_writes_and_their_errors_do_not_change_the_member() -> anyhow::Result<()> {
+    let (cluster, proxy) = three_behind_a_proxy(&Program::kvorum()?)?;
+    let failures = || proxy.process.output().matches("marked endpoint unavailable").count();
+    let mut compared = 0;
+    for number in 0..20 {
+        let (before, used) = (failures(), member_in_use(&cluster, proxy.address)?);
+        let key = format!("/v2/keys/k{number}");
+        let statuses = [
+            proxy.http("PUT", &format!("{key}?value=1"))?.status,
+            proxy.http("PUT", &format!("{key}?ttl=x"))?.status,
+            proxy.http("POST", "/v3/lease/revoke")?.status,
+            proxy.http("GET", &key)?.status,
+        ];
+        let after = member_in_use(&cluster, proxy.address)?;
+        // On a busy machine, a probe can fail.
+        if failures() == before {
+            ensure!(statuses == [201, 400, 404, 200] && after == used, "{statuses:?}");
+            compared += 1;
+        }
+    }
+    ensure!(compared >= 10, "{}", proxy.process.output());
+    cluster.done()
+}
+
+#[test]
+fn a_response_with_500_does_not_mark_the_member() -> anyhow::Result<()> {
+    let node = Node::start(&Program::etcd()?, &["--enable-v2"])?;
+    let proxy = Proxy::of(Kind::V2, &node, &[])?;
+    // The lease does not exist.
+    let request = http1::request("POST", "/v3/lock/lock", &[], Some(br#"{"name":"aw==","lease":"7"}"#));
+    let reply = http1::exchange(proxy.address, &request, PATIENCE)?;
+    ensure!(reply.status == 500, "{} {}", reply.status, reply.body_text());
+    ensure!(!proxy.process.output().contains("status 500"), "{}", proxy.process.output());
+    Ok(())
+}
+
+fn waits_and_requests_leave_a_member_that_fails(program: &Program) -> anyhow::Result<()> {
+    let (mut cluster, proxy) = three_behind_a_proxy(program)?;
+    let request = http1::request("GET", "/v2/keys/k?wait=true&stream=true", &[], None);
+    let mut stream = http1::Lines::open(proxy.address, &request, PATIENCE)?;
+    stream.head()?;
+    for (value, reason) in [("cut-off", "health"), ("frozen", "no answer within")] {
+        let (used, logged) = (member_in_use(&cluster, proxy.address)?, proxy.process.output().len());
+        let (member, others) = (cluster.member(used), cluster.others(used));
+        if value == "frozen" {
+            member.pause()?;
+            // It gets an error instead of hanging, unless a probe was faster.
+            let write = proxy.http("POST", "/v2/keys/once?value=1")?;
+            ensure!(write.status == 201 || write.status >= 500, "{}", write.body_text());
+        } else {
+            cluster.links().part(&[used], &others, Link::Silent);
+        }
+        let is_about_it = |line: &str| line.contains(&member.setup.client_url()) && line.contains(reason);
+        until(PATIENCE, || proxy.process.output()[logged..].lines().any(is_about_it).then_some(()))
+            .with_context(|| proxy.process.output())?;
+        let leader = cluster.member(cluster.wait_leader_of(&others)?).address();
+        ensure!(http(leader, "PUT", &format!("/v2/keys/k?value={value}"))?.status < 300);
+        let event = stream.receive()?.context("an event")?;
+        ensure!(event.contains(&format!(r#""node":{{"key":"/k","value":"{value}""#)), "{event}");
+        ensure!(proxy.http("GET", "/v2/keys/k?quorum=true")?.body_text().contains(value));
+        ensure!(member_in_use(&cluster, proxy.address)? != used);
+        member.resume()?;
+        cluster.links().heal();
+        cluster.wait_ready()?;
+    }
+    let once = proxy.http("GET", "/v2/keys/once?quorum=true")?.body_text();
+    ensure!(once.matches(r#""value""#).count() <= 1, "{once}");
+    cluster.done()
+}
+
+#[test]
+fn waits_and_requests_leave_a_member_that_is_cut_off_or_frozen() -> anyhow::Result<()> {
+    waits_and_requests_leave_a_member_that_fails(&Program::kvorum()?)
+}
+
+#[test]
+fn waits_and_requests_leave_an_etcd_that_is_cut_off_or_frozen() -> anyhow::Result<()> {
+    waits_and_requests_leave_a_member_that_fails(&Program::etcd()?)
+}
+
+#[test]
+fn a_member_with_authentication_and_a_full_database_is_healthy() -> anyhow::Result<()> {
+    for program in [Program::kvorum()?, Program::etcd()?, Program::release(Release::Pypi)?] {
+        let mut node = Node::start(&program, &["--enable-v2"])?;
+        let send = |method, target, body: &str| {
+            let headers = [("Content-Type".to_owned(), "application/json".to_owned())];
+            let request = http1::request(method, target, &headers, Some(body.as_bytes()));
+            let reply = http1::exchange(node.address(), &request, PATIENCE)?;
+            ensure!(reply.status < 300, "{target}: {}", reply.body_text());
+            Ok(())
+        };
+        send("PUT", "/v2/auth/users/root", r#"{"user":"root","password":"secret"}"#)?;
+        send("PUT", "/v2/auth/roles/guest", r#"{"role":"guest"}"#)?;
+        send("PUT", "/v2/auth/enable", "")?;
+        send("POST", "/v3/maintenance/alarm", r#"{"action":"ACTIVATE","memberID":"1","alarm":"NOSPACE"}"#)?;
+        ensure!(http(node.address(), "GET", "/health")?.status == 503);
+        let proxy = Proxy::of(Kind::V2, &node, &[])?;
+        node.kill()?;
+        proxy.process.wait_for("marked endpoint unavailable")?;
+        node.spawn()?;
+        proxy.process.wait_for("marked endpoint available")?;
+        ensure!(proxy.http("GET", "/v2/keys/k")?.status == 401);
+    }
+    Ok(())
+}
+
+#[test]
+fn an_endpoint_that_leads_back_to_the_v2_proxy_is_not_used() -> anyhow::Result<()> {
+    let [own, monitor, balancer] =
+        [free_port()?, free_port()?, free_port()?].map(|port| format!("127.0.0.1:{port}"));
+    let _balancer =
+        Proxy::start(Kind::Gateway, std::slice::from_ref(&own), &[&format!("--listen-addr={balancer}")])?;
+    let by_name = own.replace("127.0.0.1", "localhost");
+    let loops = format!("--advertise-client-urls=http://{by_name},http://{monitor},http://{balancer}");
+    let node = Node::start(&Program::kvorum()?, &[&loops])?;
+    let flags =
+        [format!("--listen-client-urls=http://{own}"), format!("--listen-metrics-urls=http://{monitor}")];
+    let proxy = Proxy::of(Kind::V2, &node, &[&flags[0], &flags[1], "--proxy-refresh-interval=100"])?;
+    let refused = until(PATIENCE, || {
+        let reply = http(own.parse().ok()?, "PUT", "/v2/keys/k?value=1").ok()?;
+        (reply.body_text().matches("leads back to this proxy").count() == 3).then_some(reply.status)
+    });
+    ensure!(refused == Some(502), "{}", proxy.process.output());
+    ensure!(http(monitor.parse()?, "GET", "/health")?.status == 503);
+    Ok(())
+}
+
+#[test]
+fn a_write_that_is_too_large_gets_the_error_of_a_member() -> anyhow::Result<()> {
+    let node = node()?;
+    let proxy = Proxy::of(Kind::V2, &node, &[])?;
+    let headers = [("Content-Type".to_owned(), "application/x-www-form-urlencoded".to_owned())];
+    let request = http1::request("PUT", "/v2/keys/k", &headers, Some(&vec![b'v'; (10 << 20) + 1]));
+    let answer = |address| {
+        let reply = http1::exchange(address, &request, PATIENCE)?;
+        anyhow::Ok((reply.status, serde_json::from_slice::<serde_json::Value>(&reply.body)?))
+    };
+    let (direct, through) = (answer(node.address())?, answer(proxy.address)?);
+    ensure!(direct == through && direct.0 == 400, "{direct:?} {through:?}");
+    Ok(())
+}
+
+#[test]
+fn a_wait_that_is_too_old_to_move_breaks_when_its_member_is_lost() -> anyhow::Result<()> {
+    let (cluster, proxy) = three_behind_a_proxy(&Program::kvorum()?)?;
+    let request = http1::request("GET", "/v2/keys/k?wait=true", &[], None);
+    let mut wait = http1::Lines::open(proxy.address, &request, PATIENCE)?;
+    wait.head()?;
+    // Members remember 1,000 events.
+    let mut connection = http1::Connection::new(cluster.member(0).address(), PATIENCE);
+    for _ in 0..1100 {
+        connection.ask(&http1::request("PUT", "/v2/keys/other?value=1", &[], None))?;
+    }
+    let used = cluster.member(member_in_use(&cluster, proxy.address)?);
+    used.pause()?;
+    let error = wait.receive().err().context("an empty response would hide that events may be missing")?;
+    ensure!(!matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut), "it hangs");
+    used.resume()?;
+    cluster.done()
 }
