@@ -133,10 +133,11 @@ torture:
 	TORTURE_ROUNDS="$${TORTURE_ROUNDS:-40}" TORTURE_OPERATIONS="$${TORTURE_OPERATIONS:-60000}" \
 	  .ci/test --profile endless --test stress --no-capture three_members_survive_random_faults
 	TORTURE_OPERATIONS="$${TORTURE_OPERATIONS:-200000}" \
-	  .ci/test --profile endless --test stress --no-capture leases_and_locks_survive_half_failures
+	  .ci/test --profile endless --test stress --no-capture half_failures::leases_and_locks_survive
 	TORTURE_ROUNDS="$${TORTURE_ROUNDS:-20}" \
 	  .ci/test --profile endless --test stress --no-capture noisy_clients_cause_no_harm_at_length
-	.ci/test --profile endless --test stress --no-capture clients_survive_faults_at_length
+	TORTURE_OPERATIONS="$${TORTURE_OPERATIONS:-100000}" \
+	  .ci/test --profile endless --test stress --no-capture torture::cluster::proxies::
 	TORTURE_STORAGE_OPERATIONS="$${TORTURE_STORAGE_OPERATIONS:-1000000}" \
 	  .ci/test --profile endless --test stress --no-capture stored_data_survives_every_failpoint
 

@@ -38,7 +38,8 @@ macro_rules! tests {
 
             #[test]
             fn leases_and_locks_survive_half_failures_needs_cc() -> anyhow::Result<()> {
-                with_seed(|seed| half_failures::torture(seed, OPERATIONS_SHORT, Some($kind)))
+                let operations = setting("TORTURE_OPERATIONS").unwrap_or(OPERATIONS_SHORT);
+                with_seed(|seed| half_failures::torture(seed, operations, Some($kind)))
             }
 
             #[test]
