@@ -177,6 +177,10 @@ impl<C: Default> Members<C> {
             list.clone()
         };
         members.retain(|member| member.health() != Health::Loop);
+        // The gateway cannot see that a member is cut off from its peers. So it never relies on one, while it has more.
+        let steady =
+            members.iter().filter(|member| member.rank(self.failure_wait) == (Health::Healthy, false));
+        let failure_wait = if steady.count() > 1 { self.failure_wait } else { Duration::ZERO };
         members.sort_by_cached_key(|member| {
             let Target { priority, weight, .. } = member.target;
             // The smallest of exponentially distributed numbers belongs to each in proportion to its rate. The bits of
@@ -185,7 +189,7 @@ impl<C: Default> Members<C> {
                 0 => u64::MAX,
                 weight => ((1.0 - rand::random::<f64>()).ln().abs() / f64::from(weight)).to_bits(),
             };
-            (member.rank(self.failure_wait), priority, lot)
+            (member.rank(failure_wait), priority, lot)
         });
         members
     }
@@ -320,7 +324,10 @@ mod tests {
         assert_eq!([order(&members), order(&members)], ["cba", "cba"]);
         member(&members, "a").succeed();
         member(&members, "b").fail_as(Health::Loop, "it is the proxy");
-        assert_eq!([order(&members), order(&members)], ["ca", "ca"]);
+        let mut orders = [(); 3].map(|()| order(&members)).to_vec();
+        orders.sort();
+        orders.dedup();
+        assert_eq!(orders, ["ac", "ca"], "one member without a failure does not get everything");
     }
 
     #[test]

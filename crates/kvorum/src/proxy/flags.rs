@@ -38,7 +38,12 @@ const COMMON: &[Flag] = &[
 
 const GATEWAY: &[Flag] = &[
     flag("trusted-ca-file", Text, "", "CA that must have signed the certificates of discovered endpoints."),
-    flag("retry-delay", Kind::Duration, "1m", "How long an endpoint that has failed is tried last."),
+    flag(
+        "retry-delay",
+        Kind::Duration,
+        "1m",
+        "How long an endpoint that is back is tried last, if two others work.",
+    ),
 ];
 
 const GRPC_PROXY: &[Flag] = &[
