@@ -1,19 +1,21 @@
-//! Compares gRPC proxies with 10,000 watchers of one prefix. The member behind each is the first system.
+//! Compares gRPC proxies with calls, and with 10,000 watchers of one prefix. The member behind each is the first system.
 
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use tokio::time::{sleep, timeout};
 
 use super::server::Server;
 use super::systems::{self, System};
 use super::table::spread;
 use crate::call::Caller;
+use crate::load::{self, Plan, Until};
 use crate::output;
-use crate::stream::{Figure, Target, shared};
+use crate::stream::{Figure, Target, Wanted, shared};
+use crate::workload::{Kind, Shape};
 
 const READY_MAX: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -26,6 +28,12 @@ pub(crate) struct ProxySettings {
     pub(crate) kvorum: Option<PathBuf>,
     /// The number of repetitions.
     pub(crate) rounds: u64,
+}
+
+#[derive(Clone, Copy)]
+enum Load {
+    Calls,
+    Watches { own_streams: bool },
 }
 
 /// A proxy's process, which is killed when this is dropped.
@@ -43,16 +51,20 @@ pub(crate) async fn run(settings: &ProxySettings) -> Result<ExitCode> {
     let systems = systems::find(&settings.systems, settings.kvorum.as_deref())?;
     let versions: Vec<&str> = systems.iter().map(|system| system.version.as_str()).collect();
     output::line(&format!(
-        "| streams | figure | {} |\n|{}",
+        "| load | figure | {} |\n|{}",
         versions.join(" | "),
         "---|".repeat(systems.len() + 2)
     ));
-    for (own_streams, streams) in [(false, "100"), (true, "10,000")] {
+    for (load, name) in [
+        (Load::Calls, "64 clients"),
+        (Load::Watches { own_streams: false }, "100 streams"),
+        (Load::Watches { own_streams: true }, "10,000 streams"),
+    ] {
         let mut runs: Vec<Vec<Vec<Figure>>> = vec![Vec::new(); systems.len()];
         for round in 0..settings.rounds as usize {
             for turn in 0..systems.len() {
                 let at = (round + turn) % systems.len();
-                let figures = measure(&systems[at], &systems[0], own_streams).await;
+                let figures = measure(&systems[at], &systems[0], load).await;
                 runs[at].push(figures.with_context(|| format!("the proxy of {}", systems[at].name))?);
             }
         }
@@ -62,13 +74,13 @@ pub(crate) async fn run(settings: &ProxySettings) -> Result<ExitCode> {
                 spread(&values)
             };
             let cells: Vec<String> = runs.iter().map(cell).collect();
-            output::line(&format!("| {streams} | {} | {} |", figure.name, cells.join(" | ")));
+            output::line(&format!("| {name} | {} | {} |", figure.name, cells.join(" | ")));
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-async fn measure(proxy: &System, member: &System, own_streams: bool) -> Result<Vec<Figure>> {
+async fn measure(proxy: &System, member: &System, load: Load) -> Result<Vec<Figure>> {
     let folder = tempfile::tempdir_in(super::TMPFS)?;
     let member = Server::start(member, folder.path()).await?;
     let authority = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
@@ -84,5 +96,25 @@ async fn measure(proxy: &System, member: &System, own_streams: bool) -> Result<V
         }
     };
     timeout(READY_MAX, ready).await.context("it does not start")?;
-    shared::measure(&Target { authority, pid: process.0.id() }, &member.authority(), own_streams).await
+    let target = Target { authority, pid: process.0.id() };
+    match load {
+        Load::Calls => measure_calls(&target).await,
+        Load::Watches { own_streams } => shared::measure(&target, &member.authority(), own_streams).await,
+    }
+}
+
+async fn measure_calls(proxy: &Target) -> Result<Vec<Figure>> {
+    let mut figures = Vec::new();
+    for kind in [Kind::Put, Kind::Get] {
+        let endpoints = vec![proxy.authority.clone()];
+        let shape =
+            Shape { kind, keys: 10_000, key_bytes: 8, value_bytes: 256, clients: 64, seed: 0, endpoints };
+        load::prepare(&shape, false).await?;
+        let until = Until::Elapsed { warm_up: Duration::from_millis(500), measured: Duration::from_secs(2) };
+        let report = load::run(&Plan { until, server_pids: vec![proxy.pid], ..Plan::whole(shape) }).await?;
+        ensure!(report.failures == 0, "calls have failed: {:?}", report.failure_texts);
+        let cpu_us = report.server_cpu_us.context("the proxy's CPU time is not known")?;
+        figures.push(Figure::new(&format!("proxy CPU per {}, µs", kind.name()), cpu_us, Wanted::Less));
+    }
+    Ok(figures)
 }
