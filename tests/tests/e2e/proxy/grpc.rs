@@ -35,7 +35,12 @@ fn etcdctl_uses_leases_locks_and_snapshots() -> anyhow::Result<()> {
         "the revision after put, lock and unlock"
     );
 
-    ensure!(failure(proxy.put("k", &"x".repeat(1000)))?.contains("larger than"));
+    // kube-apiserver looks for this code and text.
+    let error = failure(proxy.put("k", &"x".repeat(1000)))?;
+    ensure!(
+        error.contains("ResourceExhausted desc = trying to send message larger than max (1006 vs. 1000)"),
+        "{error}"
+    );
     Client::new(node.address())?.put("large", &"x".repeat(100_000))?;
     ensure!(failure(proxy.etcdctl(&["get", "large"]))?.contains("larger than max"));
     let labels = r#"grpc_code="OK",grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary""#;
@@ -86,6 +91,29 @@ fn a_namespace_hides_its_prefix_and_all_other_keys() -> anyhow::Result<()> {
         Ok(())
     })?;
     ensure!(direct.list("app/")?.count == 0);
+    Ok(())
+}
+
+#[test]
+fn an_empty_key_in_a_transaction_stands_for_the_namespace() -> anyhow::Result<()> {
+    use proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op};
+    let node = node()?;
+    let (proxy, direct) =
+        (Proxy::of(Kind::Grpc, &node, &["--namespace=app/"])?, Client::new(node.address())?);
+    ["app", "app/a", "app0"].iter().try_for_each(|key| direct.put(key, "v").map(drop))?;
+    let success = [
+        request_op::Request::RequestPut(PutRequest { value: "own".into(), ..Default::default() }),
+        request_op::Request::RequestRange(RangeRequest { range_end: "\0".into(), ..Default::default() }),
+    ];
+    let success = success.map(|request| RequestOp { request: Some(request) }).into();
+    let txn = TxnRequest { compare: vec![Compare::default()], success, failure: Vec::new() };
+    let mut kv = proto::etcdserverpb::kv_client::KvClient::new(channel(proxy.address, PATIENCE)?);
+    let listed = runtime().block_on(kv.txn(txn))?.into_inner().responses.pop().and_then(|op| op.response);
+    let Some(proto::etcdserverpb::response_op::Response::ResponseRange(range)) = listed else {
+        anyhow::bail!("{listed:?}")
+    };
+    ensure!(range.kvs.iter().map(|kv| &kv.key).eq(["", "a"]), "{range:?}");
+    ensure!(direct.get("app/")?.as_deref() == Some("own"));
     Ok(())
 }
 

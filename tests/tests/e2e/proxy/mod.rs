@@ -1,8 +1,11 @@
 //! The three proxies as processes, in front of real members. docs/operations/proxies.md describes them.
 
+mod doctor;
 mod failures;
 mod grpc;
+mod members;
 mod srv;
+mod switched_off;
 mod tcp;
 mod tls;
 mod usage;
