@@ -8,6 +8,7 @@ use anyhow::Context as _;
 use proto::etcdserverpb::LeaseKeepAliveRequest;
 use proto::etcdserverpb::lease_client::LeaseClient;
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -22,6 +23,9 @@ const QUEUE_MAX: usize = 1 << 16;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// How long a keep-alive in JSON first waits for its answer. The time doubles, so that attempts do not overload the machine.
 const JSON_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// So many repetitions are sent at once, so that a gateway does not pass all of them to a lost member.
+const JSON_REPETITIONS: usize = 3;
 
 /// The stream. Dropping it ends the call.
 #[derive(Debug)]
@@ -115,16 +119,21 @@ impl KeepAlives {
 }
 
 async fn renew_in_json(address: SocketAddr, request: LeaseKeepAliveRequest) -> (i64, i64) {
-    let mut timeout = JSON_TIMEOUT;
+    let (mut timeout, mut count) = (JSON_TIMEOUT, 1);
     loop {
-        let mut client = LeaseClient::new(Transport::json(address, timeout));
-        let call = async {
-            client.lease_keep_alive(tokio_stream::once(request)).await?.into_inner().message().await
+        let attempt = |_| {
+            let mut client = LeaseClient::new(Transport::json(address, timeout));
+            tokio::time::timeout(timeout, async move {
+                client.lease_keep_alive(tokio_stream::once(request)).await?.into_inner().message().await
+            })
         };
-        if let Ok(Ok(Some(response))) = tokio::time::timeout(timeout, call).await {
-            return (response.id, response.ttl);
+        let mut attempts: JoinSet<_> = (0..count).map(attempt).collect();
+        while let Some(ended) = attempts.join_next().await {
+            if let Ok(Ok(Ok(Some(response)))) = ended {
+                return (response.id, response.ttl);
+            }
         }
-        timeout = PATIENCE.min(2 * timeout);
+        (timeout, count) = (PATIENCE.min(2 * timeout), JSON_REPETITIONS);
         // Reason to sleep: a server that fails is not called too often.
         tokio::time::sleep(RETRY_PAUSE).await;
     }

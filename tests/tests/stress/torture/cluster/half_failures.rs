@@ -122,13 +122,14 @@ pub(super) fn torture(seed: u64, operations: u64, proxy: Option<ProxyKind>) -> a
         faulted.map(|()| counts)
     })?;
     noisy.map_or(Ok(()), |noisy| torture.note(&noisy.finish()?))?;
+    // A write that is forwarded into the partition below would keep its memory for longer than `finish` waits.
+    clients.finish()?;
     if run.route.proxy.is_some() {
         contest.check_departure(run)?;
     } else {
         abandoned_write_stays_away(&mut torture.cluster)?;
     }
     let (locked, departed) = contest.check(run)?;
-    clients.finish()?;
     // Each call for the lock creates and deletes a key, and there is one write after the partition.
     torture.whole_and_equal(2 * usize::try_from(locked + departed)? + 1)?;
     ensure!(renewed > 0 && expired > 0 && locked > 0 && departed > 0, "a kind of client did nothing");
