@@ -41,7 +41,7 @@ pub(crate) enum Body {
 #[derive(Debug)]
 pub(crate) struct Large {
     transfer: Transfer,
-    /// The number of bytes that are left, if it is known and the protocol tells it.
+    /// The number of bytes that are left, unless it is gRPC.
     length: Option<usize>,
     ok_follows: bool,
     request: Option<Arc<Request>>,
@@ -90,9 +90,9 @@ impl Body {
         Self::Whole { data: Some(framed), ok_follows: true, call: None }
     }
 
-    /// A body that is encoded while it is sent, with the memory that the current request has reserved. With `is_grpc`,
-    /// its status follows.
-    pub(crate) fn large(shared: &Shared, response: impl Source, is_grpc: bool) -> Self {
+    /// A body that is encoded while it is sent, with the memory that the current request has reserved. It has a `length`,
+    /// unless it is a gRPC message, which a status follows.
+    pub(crate) fn large(shared: &Shared, response: impl Source, length: Option<usize>) -> Self {
         let request = Request::current();
         // Without a reservation, as after most writes, it is backlog if it would have to wait.
         if let Some(request) = &request {
@@ -100,7 +100,7 @@ impl Body {
         }
         let transfer = Transfer::of_current(shared);
         transfer.push(response, true);
-        Self::Large(Box::new(Large { transfer, length: None, ok_follows: is_grpc, request, call: None }))
+        Self::Large(Box::new(Large { transfer, length, ok_follows: length.is_none(), request, call: None }))
     }
 
     /// Counts a complete body as the response of `request`, which must be the current one.
@@ -110,10 +110,7 @@ impl Body {
         if length <= Queue::UNQUEUED_RESPONSE_BYTES_MAX {
             return request.count_sent(length);
         }
-        *self = Self::large(shared, Encoded::new(std::mem::take(data)), is_grpc);
-        if let Self::Large(large) = self {
-            large.length = (!is_grpc).then_some(length);
-        }
+        *self = Self::large(shared, Encoded::new(std::mem::take(data)), (!is_grpc).then_some(length));
     }
 
     /// The body of a stream.

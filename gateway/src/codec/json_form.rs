@@ -100,6 +100,28 @@ pub(crate) fn put_pair(out: &mut BytesMut, pair: &KeyValue) {
     json_transcode::put(out, *LAYOUT, &pair.encode_to_vec()).expect("a pair has the layout of its type");
 }
 
+/// The length of what [`put_pair`] appends.
+pub(crate) fn pair_length(pair: &KeyValue) -> usize {
+    let base64 = |bytes: &Bytes| bytes.len().div_ceil(3) * 4;
+    let decimal = |number: i64| {
+        number.unsigned_abs().checked_ilog10().map_or(0, |log| log as usize + 1) + usize::from(number < 0)
+    };
+    let fields = [
+        ("key", base64(&pair.key)),
+        ("create_revision", decimal(pair.create_revision)),
+        ("mod_revision", decimal(pair.mod_revision)),
+        ("version", decimal(pair.version)),
+        ("value", base64(&pair.value)),
+        ("lease", decimal(pair.lease)),
+    ];
+    // Empty fields are left out. A comma or the closing brace follows each of the others.
+    let written = fields
+        .iter()
+        .filter(|(_, length)| *length > 0)
+        .map(|(name, length)| name.len() + length + r#""":"","#.len());
+    "{".len() + written.sum::<usize>().max("}".len())
+}
+
 fn wrong(error: &dyn std::fmt::Display) -> RpcError {
     RpcError::new(Code::InvalidArgument, error.to_string())
 }

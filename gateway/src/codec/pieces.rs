@@ -94,6 +94,17 @@ impl Pieces {
         Ok(Ok(pieces))
     }
 
+    /// The length of all pieces of a new JSON response.
+    pub(crate) fn json_length(&self) -> usize {
+        let length = |segment: &Segment| match segment {
+            Segment::Encoded(encoded, _) => encoded.len(),
+            Segment::Pairs(pairs, _, count) => {
+                pairs.as_slice().iter().map(json_form::pair_length).sum::<usize>() + count - 1
+            }
+        };
+        self.segments.iter().map(length).sum()
+    }
+
     fn push(&mut self, encoded: Bytes) {
         if !encoded.is_empty() {
             self.memory_bytes += encoded.len();
@@ -367,7 +378,9 @@ mod tests {
         check_grpc(message);
         let pieces =
             Pieces::json(message.clone(), Form::of(rpc)).expect("it is valid").expect("it has pairs");
-        assert!(joined(pieces) == Form::of(rpc).write(message).expect("it is valid"));
+        let whole = Form::of(rpc).write(message).expect("it is valid");
+        assert_eq!(pieces.json_length(), whole.len());
+        assert!(joined(pieces) == whole);
     }
 
     proptest! {

@@ -70,7 +70,7 @@ impl<'a> Call<'a> {
             answer = match Pieces::grpc(answer, length) {
                 Ok(pieces) => {
                     self.shared.metrics.sent(self.metrics, 1, length as u64);
-                    return Ok(Body::large(self.shared, pieces, true));
+                    return Ok(Body::large(self.shared, pieces, None));
                 }
                 Err(answer) => answer,
             };

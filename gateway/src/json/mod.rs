@@ -215,7 +215,10 @@ impl<'a> Call<'a> {
         self.shared.metrics.sent(metrics, 1, bytes as u64);
         if bytes > PIECE_BYTES {
             response = match Pieces::json(response, form)? {
-                Ok(pieces) => return Ok(Body::large(self.shared, pieces, false)),
+                Ok(pieces) => {
+                    let length = pieces.json_length();
+                    return Ok(Body::large(self.shared, pieces, Some(length)));
+                }
                 Err(response) => response,
             };
         }

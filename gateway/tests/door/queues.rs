@@ -15,7 +15,7 @@ const PUT: &[u8] = br#"{"key":"YQ=="}"#;
 const LARGE: &[u8] =
     b"POST /v3/kv/range HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 18\r\n\r\n\
     {\"key\":\"bGFyZ2U=\"}";
-const LAST_CHUNK: &str = "\r\n0\r\n\r\n";
+const END: &str = r#""count":"12"}"#;
 
 /// Waits until a series has this value.
 async fn metric(door: &Door, series: &str, value: usize) {
@@ -126,9 +126,9 @@ async fn a_stalled_response_is_cut_short_when_another_waits() {
         Limits { leaving_bytes_max: 30 << 20, leaving_patience: Duration::ZERO, ..Limits::default() };
     let door = Door::open(limits).await;
     let mut stalled = stalled_reader(&door).await;
-    assert!(door.exchange(LARGE).await.ends_with(LAST_CHUNK));
+    assert!(door.exchange(LARGE).await.ends_with(END));
     let cut = answer(&mut stalled).await;
-    assert!(cut.len() < 16 << 20 && !cut.ends_with(LAST_CHUNK), "{} bytes", cut.len());
+    assert!(cut.len() < 16 << 20 && !cut.ends_with(END), "{} bytes", cut.len());
     metric(&door, r#"kvorum_gateway_limits_total{limit="gave-way"}"#, 1).await;
     door.close().await;
 }
@@ -144,7 +144,7 @@ async fn a_response_holds_its_memory_until_the_client_has_it() {
     metric(&door, r#"kvorum_queue_length{queue="large-responses"}"#, 1).await;
     for stream in [&mut stalled, &mut waiting] {
         let answer = answer(stream).await;
-        assert!(answer.len() > 16 << 20 && answer.ends_with(LAST_CHUNK), "{} bytes", answer.len());
+        assert!(answer.len() > 16 << 20 && answer.ends_with(END), "{} bytes", answer.len());
     }
     metric(&door, r#"kvorum_queue_used{queue="large-responses"}"#, 0).await;
     door.close().await;
