@@ -16,6 +16,9 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(400);
 /// A probe that takes longer has failed. Together with the interval, a lost member is noticed within two seconds.
 pub(crate) const PROBE_TIME_MAX: Duration = Duration::from_millis(1200);
 
+/// After an election, the probes of the members succeed one after the other. None is left for being that much later.
+const ELECTION_GRACE: Duration = Duration::from_secs(1);
+
 /// What is known of a member, from the best to the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Health {
@@ -222,8 +225,17 @@ impl<C: Default> Members<C> {
             !works && list.iter().any(|other| other.health() == Health::Healthy)
         };
         let mut changes = self.changes.subscribe();
-        // The sender lives as long as `self`.
-        while !is_left() && changes.changed().await.is_ok() {}
+        loop {
+            // The sender lives as long as `self`.
+            while !is_left() && changes.changed().await.is_ok() {}
+            if member.health() != Health::NoLeader {
+                return;
+            }
+            tokio::time::sleep(ELECTION_GRACE).await;
+            if is_left() {
+                return;
+            }
+        }
     }
 }
 

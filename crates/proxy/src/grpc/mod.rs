@@ -33,6 +33,7 @@ use crate::grpc::relay::Relay;
 use crate::grpc::upstream::Upstream;
 use crate::grpc::watch::Hub;
 use crate::loops::LOOP;
+use crate::members::Health;
 use crate::server::{Port, Server};
 
 /// Time limit for a member's answer to `/health` or `/metrics`.
@@ -209,10 +210,12 @@ impl Handler {
             "/proxy/metrics" => body::own_metrics(&self.registry),
             // As in etcd, these are the metrics of a member.
             "/metrics" => {
-                let mut endpoints = self.upstream.members.targets();
+                let mut members = self.upstream.members.candidates();
+                // Until its first probe, an endpoint may be this proxy.
+                members.retain(|member| member.health() != Health::Unknown);
                 // Always the same member, as long as it answers.
-                endpoints.sort_by_key(|target| target.endpoint.to_string());
-                let endpoints = endpoints.into_iter().map(|target| target.endpoint).collect();
+                members.sort_by_key(|member| member.endpoint().to_string());
+                let endpoints = members.iter().map(|member| member.endpoint().clone()).collect();
                 let (config, reply_bytes_max) = (self.upstream.config.clone(), PAGE_BYTES_MAX);
                 let client = client::Client::new(client::Config { endpoints, reply_bytes_max, ..config });
                 match client.page("/metrics", None, Some(PAGE_TIME_MAX)).await {

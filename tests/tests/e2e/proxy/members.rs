@@ -12,13 +12,18 @@ use ::tests::{Client, Cluster, Node, Program, until};
 use anyhow::{Context, ensure};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
-use proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, RangeRequest};
+use proto::etcdserverpb::watch_client::WatchClient;
+use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::etcdserverpb::{
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, RangeRequest, WatchCreateRequest, WatchRequest,
+};
 use proto::v3electionpb::CampaignRequest;
 use proto::v3electionpb::election_client::ElectionClient;
 use proto::v3lockpb::lock_client::LockClient;
 use proto::v3lockpb::{LockRequest, UnlockRequest};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
+use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Streaming};
@@ -161,6 +166,41 @@ fn keep_alives_leave_a_member_that_is_cut_off_frozen_or_killed() -> anyhow::Resu
     let KeepAlive { requests, mut responses } = stream;
     drop(requests);
     ensure!(runtime().block_on(responses.message())?.is_none(), "there are more responses than requests");
+    cluster.done()
+}
+
+#[test]
+fn an_idle_watch_outlasts_a_lost_quorum_after_a_compaction() -> anyhow::Result<()> {
+    let (mut cluster, proxy) = three_behind_a_proxy()?;
+    let channel = channel(proxy.address, PATIENCE)?;
+    let watch = |requires_leader: bool| {
+        let create =
+            RequestUnion::CreateRequest(WatchCreateRequest { key: "idle".into(), ..Default::default() });
+        let mut request = tonic::Request::new(
+            tokio_stream::once(WatchRequest { request_union: Some(create) }).chain(tokio_stream::pending()),
+        );
+        if requires_leader {
+            request.metadata_mut().insert("hasleader", "true".parse()?);
+        }
+        let mut responses =
+            runtime().block_on(WatchClient::new(channel.clone()).watch(request))?.into_inner();
+        let created = runtime().block_on(responses.message())?.and_then(|response| response.header);
+        anyhow::Ok((responses, created.context("a header")?.member_id))
+    };
+    let ((mut patient, id), (mut strict, _)) = (watch(false)?, watch(true)?);
+    let at = number_of(&cluster, id)?;
+    let direct = Client::patient(cluster.member(at).address(), PATIENCE)?;
+    let revision = (0..3).try_fold(0, |_, _| direct.put("other", "v"))?;
+    cluster.etcdctl(&[at], &["compact", &revision.to_string()])?;
+
+    cluster.others(at).into_iter().try_for_each(|other| cluster.member_mut(other).kill())?;
+    let ended = runtime().block_on(async { timeout(PATIENCE, strict.message()).await })?;
+    ensure!(ended.is_err_and(|error| error.code() == Code::Unavailable));
+    cluster.others(at).into_iter().try_for_each(|other| cluster.spawn(other))?;
+    until(PATIENCE, || direct.put("idle", "news").ok()).context("the quorum is not back")?;
+    let response =
+        runtime().block_on(async { timeout(PATIENCE, patient.message()).await })??.context("a response")?;
+    ensure!(!response.canceled && !response.events.is_empty(), "{response:?}");
     cluster.done()
 }
 

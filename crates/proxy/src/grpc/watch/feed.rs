@@ -375,10 +375,10 @@ impl Feed {
         state.checks.clear();
     }
 
-    /// No member with a leader has been reachable for some time.
-    pub(super) fn lose(&self) {
+    /// Sets whether no member with a leader has been reachable for some time.
+    pub(super) fn set_lost(&self, is_lost: bool) {
         let mut state = self.state.lock();
-        if !std::mem::replace(&mut state.is_lost, true) {
+        if !std::mem::replace(&mut state.is_lost, is_lost) && is_lost {
             state.notify_all(&mut Ringing::default());
         }
     }

@@ -17,7 +17,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::body;
@@ -36,6 +36,8 @@ const FRAMES_MAX: usize = 16;
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
 /// Without a member for this long, creations fail, and so do streams that require a leader. Longer than an election.
 const OUTAGE_TIME_MAX: Duration = Duration::from_secs(3);
+/// How often a stream looks whether its member has been without a leader for that long.
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause before the members are tried again. It doubles each time, from the minimum to the maximum.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(25);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -116,7 +118,7 @@ impl Source {
                 let verdict = Err(upstream::unreachable(&failures));
                 for feed in self.feeds.values() {
                     feed.answer(usize::MAX, &verdict);
-                    feed.lose();
+                    feed.set_lost(true);
                 }
             }
             sleep(pause).await;
@@ -137,14 +139,19 @@ impl Source {
         let credentials = self.credentials.iter();
         let mut headers: HeaderMap =
             credentials.map(|(name, value)| (HeaderName::from_static(name), value.clone())).collect();
-        // A member that is cut off from the others has no more events, and ends the stream.
-        headers.insert(HAS_LEADER, HeaderValue::from_static("true"));
+        // Behind a single endpoint, probes may reach other members, so this one has to say if it is cut off. Otherwise
+        // the stream outlasts a lost quorum: its token may have expired, and its revision may be compacted.
+        if self.hub.upstream.members.targets().len() == 1 {
+            headers.insert(HAS_LEADER, HeaderValue::from_static("true"));
+        }
         let method = upstream::method_at("/etcdserverpb.Watch/Watch").expect("it is in the .proto files");
         let response =
             timeout(ANSWER_TIME_MAX, Box::pin(self.hub.upstream.send(member, method, headers, body))).await;
         let response = response.map_err(|_| silent())?.map_err(|error| Stop::Failed(error.reason))?;
         let mut messages = Messages::new(Reply { response, first: None }, RESPONSE_BYTES_MAX);
-        let mut active = Instant::now();
+        let (mut active, mut healthy, mut is_lost) = (Instant::now(), Instant::now(), false);
+        let mut checks = interval(HEALTH_CHECK_INTERVAL);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while self.has_feeds() {
             let (now, is_paused) = (Instant::now(), self.is_paused());
             if !is_paused && !self.session.awaits_creation() {
@@ -158,6 +165,15 @@ impl Source {
             let has_deadline = is_paused || self.session.awaits_creation() || self.session.awaits_progress();
             tokio::select! {
                 biased;
+                _ = checks.tick() => {
+                    if member.health() <= Health::Unknown {
+                        healthy = Instant::now();
+                    }
+                    let was_lost = std::mem::replace(&mut is_lost, healthy.elapsed() >= OUTAGE_TIME_MAX);
+                    if is_lost || was_lost {
+                        self.feeds.values().for_each(|feed| feed.set_lost(is_lost));
+                    }
+                }
                 message = messages.next(), if !is_paused => {
                     let notice = message.and_then(|message| self.session.receive(message, &self.hub));
                     if let Some((feed, notice)) = notice.map_err(|error| self.stop(member, error))? {
