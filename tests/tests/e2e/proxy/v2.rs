@@ -138,7 +138,10 @@ fn the_read_timeout_ends_a_request_that_its_member_does_not_answer() -> anyhow::
 
 /// The number of the member that the proxy at `address` stays with.
 pub(super) fn member_in_use(cluster: &Cluster, address: SocketAddr) -> anyhow::Result<usize> {
-    let text = http(address, "GET", "/v2/stats/self")?.body_text();
+    // etcd's answer is empty while one of its rates is infinite.
+    let stats =
+        || Some(http(address, "GET", "/v2/stats/self").ok()?.body_text()).filter(|text| !text.is_empty());
+    let text = until(PATIENCE, stats).context("no statistics")?;
     let is_named =
         |number: &usize| text.contains(&format!(r#""name":"{}""#, cluster.member(*number).setup.name));
     (0..cluster.len()).find(is_named).context(text)
