@@ -218,11 +218,16 @@ impl<C: Default> Members<C> {
 
     /// Returns when `member` has failed or is no member any more, and another one is healthy.
     pub(crate) async fn left(&self, member: &Member<C>) {
+        self.left_for(member, |_| true).await;
+    }
+
+    /// Like [`Self::left`], for a request that tries each member once. One at which it has failed is no reason to leave.
+    pub(crate) async fn left_for(&self, member: &Member<C>, is_untried: impl Fn(&Arc<Member<C>>) -> bool) {
         let is_left = || {
             let list = self.list.lock();
             let works = member.health() <= Health::Unknown
                 && list.iter().any(|known| std::ptr::eq(&raw const **known, member));
-            !works && list.iter().any(|other| other.health() == Health::Healthy)
+            !works && list.iter().any(|other| other.health() == Health::Healthy && is_untried(other))
         };
         let mut changes = self.changes.subscribe();
         loop {
@@ -358,6 +363,19 @@ mod tests {
         assert_ne!(after, before);
         member(&members, &before).succeed();
         assert_eq!(first(), after);
+    }
+
+    #[test]
+    fn request_does_not_leave_its_last_member_for_one_that_it_has_tried() {
+        let members = healthy();
+        let (failed, untried) = (member(&members, "a"), member(&members, "b"));
+        failed.fail("refused");
+        let leaves = |is_untried: &dyn Fn(&Arc<Member<()>>) -> bool| {
+            let left = std::pin::pin!(members.left_for(&failed, is_untried));
+            left.poll(&mut std::task::Context::from_waker(std::task::Waker::noop())).is_ready()
+        };
+        assert!(leaves(&|other| Arc::ptr_eq(other, &untried)));
+        assert!(!leaves(&|_| false));
     }
 
     #[test]

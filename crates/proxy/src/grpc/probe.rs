@@ -59,7 +59,7 @@ async fn read(upstream: &Upstream, member: &Arc<Member<Pool>>, serializable: boo
         headers.insert(HAS_LEADER, HeaderValue::from_static("true"));
     }
     // Nobody sees the response, so it does not matter whom the member takes the proxy for.
-    let reply = upstream.exchange(member, method, headers, framed(&request)).await;
+    let reply = upstream.exchange(member, method, headers, framed(&request), |_| false).await;
     match reply.map_err(|error| (Health::Unreachable, error.reason))?.refusal() {
         None => Ok(()),
         Some(error) if error.text == LOOP => Err((Health::Loop, LOOP.to_owned())),

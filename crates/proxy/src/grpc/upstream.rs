@@ -73,10 +73,8 @@ const IDEMPOTENT: [&str; 18] = [
 const STICKY: [&str; 4] =
     ["etcdserverpb.KV", "etcdserverpb.Lease", "etcdserverpb.Auth", "etcdserverpb.Cluster"];
 
-pub(super) type Connection = Pool;
-
 pub(super) struct Upstream {
-    pub(super) members: Members<Connection>,
+    pub(super) members: Members<Pool>,
     pub(super) config: client::Config,
     pub(super) via: Via,
     has_certificate: bool,
@@ -177,10 +175,11 @@ impl Upstream {
                 headers.insert(HAS_LEADER, HeaderValue::from_static("true"));
             }
             self.mark_forwarded(&mut headers);
+            let is_untried = |other: &_| attempts.iter().any(|(untried, _)| Arc::ptr_eq(untried, other));
             let exchanged = tokio::select! {
                 biased;
-                exchanged = self.exchange(&member, method, headers, framed.clone()) => exchanged,
-                () = self.members.left(&member), if is_idempotent && !attempts.is_empty() => {
+                exchanged = self.exchange(&member, method, headers, framed.clone(), is_untried) => exchanged,
+                () = self.members.left_for(&member, is_untried), if is_idempotent && !attempts.is_empty() => {
                     Err(SendError { reason: "it is not healthy".to_owned(), fate: Fate::Unknown })
                 }
             };
@@ -257,17 +256,20 @@ impl Upstream {
         wire::decode(tokio::time::timeout(time_max, asking).await.unwrap_or_else(late)?)
     }
 
-    /// Sends a request, and waits until it is known whether the member refuses it.
+    /// Sends a request, and waits until it is known whether the member refuses it. While it connects, it leaves for a healthy
+    /// member that `is_untried`.
     pub(super) async fn exchange(
         &self,
-        member: &Arc<Member<Connection>>,
+        member: &Arc<Member<Pool>>,
         method: &Method,
         headers: HeaderMap,
         framed: Bytes,
+        is_untried: impl Fn(&Arc<Member<Pool>>) -> bool,
     ) -> Result<Reply, SendError> {
         let mut sends = 1..SENDS_MAX;
         let mut response = loop {
-            match self.request(member, method, headers.clone(), body::full(framed.clone())).await {
+            match self.request(member, method, headers.clone(), body::full(framed.clone()), &is_untried).await
+            {
                 Err(error) if error.fate == Fate::Unprocessed && sends.next().is_some() => {}
                 sent => break sent?,
             }
@@ -282,13 +284,13 @@ impl Upstream {
     /// Begins a caller's stream at one member.
     pub(super) async fn send(
         &self,
-        member: &Arc<Member<Connection>>,
+        member: &Arc<Member<Pool>>,
         method: &Method,
         mut headers: HeaderMap,
         requests: Body,
     ) -> Result<Response<ResponseBody>, SendError> {
         self.mark_forwarded(&mut headers);
-        self.request(member, method, headers, requests).await
+        self.request(member, method, headers, requests, |_| false).await
     }
 
     fn mark_forwarded(&self, headers: &mut HeaderMap) {
@@ -300,10 +302,11 @@ impl Upstream {
 
     async fn request(
         &self,
-        member: &Arc<Member<Connection>>,
+        member: &Arc<Member<Pool>>,
         method: &Method,
         mut headers: HeaderMap,
         requests: Body,
+        is_untried: impl Fn(&Arc<Member<Pool>>) -> bool,
     ) -> Result<Response<ResponseBody>, SendError> {
         let unsent = |reason| SendError { reason, fate: Fate::Unsent };
         let (mut sender, slot) = if let Some(open) = member.connections.take() {
@@ -311,7 +314,7 @@ impl Upstream {
         } else {
             tokio::select! {
                 opened = Box::pin(self.connection(member)) => opened.map_err(unsent)?,
-                () = self.members.left(member) => return Err(unsent("it is not healthy".to_owned())),
+                () = self.members.left_for(member, is_untried) => return Err(unsent("it is not healthy".to_owned())),
             }
         };
         headers.insert(TE, HeaderValue::from_static("trailers"));
@@ -347,7 +350,7 @@ impl Upstream {
     /// A place on a connection, which is opened if there is none.
     pub(super) async fn connection(
         &self,
-        member: &Member<Connection>,
+        member: &Member<Pool>,
     ) -> Result<(SendRequest<Body>, Slot), String> {
         let since = Instant::now();
         let _dialing = member.connections.dialing.lock().await;

@@ -132,10 +132,12 @@ impl Forwarder {
                 let opened = client::open_socket(member.endpoint(), &client::Config::default()).await;
                 opened.map_err(|reason| member.fail(&reason))
             };
+            let left =
+                self.members.left_for(&member, |other| untried.iter().any(|one| Arc::ptr_eq(one, other)));
             let opened = tokio::select! {
                 biased;
                 opened = opening => opened,
-                () = self.members.left(&member) => Err(format!("{}: it is not healthy", member.endpoint())),
+                () = left => Err(format!("{}: it is not healthy", member.endpoint())),
             };
             match opened {
                 Ok(stream) => return Ok((member, stream)),

@@ -123,7 +123,7 @@ impl Upstream {
             .find(|member| !failed.iter().any(|one| Arc::ptr_eq(one, member)))
         {
             let described = |reason| format!("{}: {reason}", member.endpoint());
-            failures.push(match self.attempt(&member, outgoing, true).await {
+            failures.push(match self.attempt(&member, outgoing, Some(&failed)).await {
                 Ok(response) => return Ok(Reply { response, member }),
                 Err(AttemptError::Unsent(health, reason)) => {
                     self.failed.notify_one();
@@ -165,25 +165,24 @@ impl Upstream {
         member: &Arc<Member<Idle>>,
         outgoing: &Outgoing,
     ) -> Result<Response<Incoming>, AttemptError> {
-        self.attempt(member, outgoing, false).await
+        self.attempt(member, outgoing, None).await
     }
 
+    /// With `failed`, it leaves `member` for a healthy one that is not among them.
     async fn attempt(
         &self,
         member: &Arc<Member<Idle>>,
         outgoing: &Outgoing,
-        may_leave: bool,
+        failed: Option<&[Arc<Member<Idle>>]>,
     ) -> Result<Response<Incoming>, AttemptError> {
         let leave = async |is_final: bool| {
-            if !may_leave {
-                std::future::pending::<()>().await;
-            }
+            let Some(failed) = failed else { return std::future::pending().await };
             if is_final {
                 // Without a leader, the member ends the request itself.
                 self.lost(member, Health::Unreachable).await;
                 return AttemptError::Unanswered("it does not answer".to_owned());
             }
-            self.members.left(member).await;
+            self.members.left_for(member, |other| !failed.iter().any(|one| Arc::ptr_eq(one, other))).await;
             AttemptError::Left("it is not healthy".to_owned())
         };
         let mut may_reuse = true;

@@ -21,7 +21,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::body;
-use crate::grpc::upstream::{self, Connection, HAS_LEADER, Messages, NO_LEADER, Reply};
+use crate::grpc::pool::Pool;
+use crate::grpc::upstream::{self, HAS_LEADER, Messages, NO_LEADER, Reply};
 use crate::grpc::watch::feed::{Change, End, Feed, FeedId};
 use crate::grpc::watch::hub::{Credentials, FEEDS_MAX, Hub, Sharing};
 use crate::grpc::watch::progress::REPEAT_INTERVAL;
@@ -126,7 +127,7 @@ impl Source {
         }
     }
 
-    async fn follow(&mut self, member: &Arc<Member<Connection>>) -> Result<Infallible, Stop> {
+    async fn follow(&mut self, member: &Arc<Member<Pool>>) -> Result<Infallible, Stop> {
         let silent = || Stop::Failed(format!("no answer within {ANSWER_TIME_MAX:?}"));
         self.session = Session::default();
         for feed in self.feeds.values() {
@@ -282,7 +283,7 @@ impl Source {
     }
 
     /// Decides whether an error concerns the feeds or the member.
-    fn stop(&self, member: &Member<Connection>, error: RpcError) -> Stop {
+    fn stop(&self, member: &Member<Pool>, error: RpcError) -> Stop {
         if error.text == NO_LEADER {
             member.fail_as(Health::NoLeader, NO_LEADER);
         }
