@@ -510,6 +510,22 @@ fn span_name<B>(request: &Request<B>) -> String {
     format!("{} /{}", request.method(), parts.join("/"))
 }
 
+/// Sends `response` after the body of `request`, unless that may be a stream without an end. See [`Upload`].
+fn refuse(
+    shared: &Shared,
+    request: Request<Incoming>,
+    response: Response<Body>,
+) -> Boxed<'_, Response<Body>> {
+    let has_length = hyper::body::Body::size_hint(request.body()).exact().is_some();
+    let upload = has_length.then(|| Upload::of(request).1);
+    Box::pin(async move {
+        if let Some(upload) = upload {
+            upload.discard(&shared.limits).await;
+        }
+        response
+    })
+}
+
 fn dispatch<'a>(
     shared: &'a Arc<Shared>,
     request: Request<Incoming>,
@@ -517,22 +533,24 @@ fn dispatch<'a>(
     leave: &'a Shutdown,
 ) -> Boxed<'a, Response<Body>> {
     if shared.member.0.get().is_none() {
-        return Box::pin(std::future::ready(router::probes::while_starting(shared, &request)));
+        let response = router::probes::while_starting(shared, &request);
+        return refuse(shared, request, response);
     }
     let is_grpc =
         request.version() == Version::HTTP_2 && grpc::speaks(request.headers()) && !connection.is_monitor;
     if request.headers().len() > HEADER_FIELDS_MAX {
         const TEXT: &str = "kvorum: too many header fields";
-        return Box::pin(std::future::ready(if is_grpc {
+        let response = if is_grpc {
             grpc::failure(&RpcError::new(Code::ResourceExhausted, TEXT))
         } else {
             text::error(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, TEXT)
-        }));
+        };
+        return refuse(shared, request, response);
     }
     if is_grpc {
         if connection.has_certificate && shared.browsers.misuses_certificate(&request) {
             let refusal = RpcError::new(Code::PermissionDenied, Browsers::CERTIFICATE_MISUSED);
-            return Box::pin(std::future::ready(grpc::failure(&refusal)));
+            return refuse(shared, request, grpc::failure(&refusal));
         }
         grpc::answer(shared, request, connection, leave)
     } else {

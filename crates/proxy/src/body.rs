@@ -10,9 +10,10 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full};
-use hyper::body::Incoming;
 use telemetry::Registry;
 use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::request_body::RequestBody;
 
 pub(crate) type BoxError = Box<dyn Error + Send + Sync>;
 pub(crate) type Body = UnsyncBoxBody<Bytes, BoxError>;
@@ -51,7 +52,7 @@ impl Budget {
         Self(Semaphore::new(KEPT_BYTES_MAX))
     }
 
-    pub(crate) async fn read(&self, mut body: Incoming, bytes_max: usize) -> Result<Kept<'_>, ReadError> {
+    pub(crate) async fn read(&self, mut body: RequestBody, bytes_max: usize) -> Result<Kept<'_>, ReadError> {
         let take = |bytes: usize| self.0.try_acquire_many(bytes as u32).map_err(|_| ReadError::TooMany);
         let reading = async {
             let (mut bytes, mut permit) = (BytesMut::new(), take(0)?);

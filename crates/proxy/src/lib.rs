@@ -11,6 +11,7 @@ mod members;
 mod targets;
 
 mod discovery;
+mod request_body;
 mod server;
 
 mod grpc;

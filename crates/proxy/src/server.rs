@@ -1,7 +1,7 @@
 //! The clients' side of every proxy: accepts connections, performs TLS handshakes, serves HTTP, and stops gracefully.
 
 use std::convert::Infallible;
-use std::future::{pending, ready};
+use std::future::pending;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::pin;
@@ -28,6 +28,7 @@ use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
 use crate::body::{self, Body, ReadError};
+use crate::request_body::{self, RequestBody};
 use crate::targets::Targets;
 
 /// The pause after a failed accept (usually because there are too few file descriptors).
@@ -168,7 +169,7 @@ impl Server {
     /// Answers the requests of clients with `handler`, which also gets the client's address.
     pub(crate) fn serve<H, F>(&self, port: Port, handler: H)
     where
-        H: Fn(Request<Incoming>, Option<IpAddr>) -> F + Clone + Send + Sync + 'static,
+        H: Fn(Request<RequestBody>, Option<IpAddr>) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Response<Body>> + Send + 'static,
     {
         self.serve_within(port, Arc::clone(&self.0.slots), handler);
@@ -187,7 +188,7 @@ impl Server {
     /// Like [`Self::serve_monitors`], with the whole request.
     pub(crate) fn serve_monitor_requests<H, F>(&self, port: Port, handler: H)
     where
-        H: Fn(Request<Incoming>) -> F + Clone + Send + Sync + 'static,
+        H: Fn(Request<RequestBody>) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Response<Body>> + Send + 'static,
     {
         let slots = Arc::new(Semaphore::new(self.0.limits.monitors_max()));
@@ -196,8 +197,14 @@ impl Server {
 
     /// Answers each request with an error for `time`, and then closes the connection.
     pub(crate) async fn refuse(&self, stream: impl Transport + 'static, text: String, time: Duration) {
+        let limits = self.0.limits;
         let service = service_fn(move |request: Request<Incoming>| {
-            ready(Ok::<_, Infallible>(body::unavailable(request.headers(), text.clone())))
+            let response = body::unavailable(request.headers(), text.clone());
+            let (_, unread) = request_body::split(request);
+            async move {
+                unread.discard(&limits).await;
+                Ok::<_, Infallible>(response)
+            }
         });
         let mut http = self.0.http.clone();
         http.http1().keep_alive(false);
@@ -244,7 +251,7 @@ impl Server {
 
     fn serve_within<H, F>(&self, Port { listener, tls, browsers }: Port, slots: Arc<Semaphore>, handler: H)
     where
-        H: Fn(Request<Incoming>, Option<IpAddr>) -> F + Clone + Send + Sync + 'static,
+        H: Fn(Request<RequestBody>, Option<IpAddr>) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Response<Body>> + Send + 'static,
     {
         let shared = Arc::clone(&self.0);
@@ -279,16 +286,18 @@ impl Shared {
         browsers: Option<Arc<Browsers>>,
         handler: H,
     ) where
-        H: Fn(Request<Incoming>, Option<IpAddr>) -> F + Send + Sync + 'static,
+        H: Fn(Request<RequestBody>, Option<IpAddr>) -> F + Send + Sync + 'static,
         F: Future<Output = Response<Body>> + Send + 'static,
     {
         let is_used = Arc::new(AtomicBool::new(false));
         let (used, calls, unanswered) =
             (Arc::clone(&is_used), Arc::clone(&self.calls), self.unanswered.clone());
+        let limits = Arc::new(self.limits);
         let is_answered = Arc::new(AtomicBool::new(false));
         let answered = Arc::clone(&is_answered);
         let service = service_fn(move |request: Request<Incoming>| {
             used.store(true, Ordering::Relaxed);
+            let (request, unread) = request_body::split(request);
             let answered = (request.version() != Version::HTTP_2).then(|| Arc::clone(&answered));
             let call = match Arc::clone(&calls).try_acquire_owned() {
                 _ if browsers.as_ref().is_some_and(|browsers| browsers.misuses_certificate(&request)) => {
@@ -298,7 +307,7 @@ impl Shared {
                 Ok(permit) => Ok((Box::pin(handler(request, address)), permit)),
                 Err(_) => Err(body::unavailable(request.headers(), ReadError::TooMany.to_string())),
             };
-            let token = unanswered.token();
+            let (token, limits) = (unanswered.token(), Arc::clone(&limits));
             async move {
                 let response = match call {
                     Ok((answering, permit)) => answering.await.map(|body| {
@@ -309,6 +318,7 @@ impl Shared {
                     }),
                     Err(refusal) => refusal,
                 };
+                unread.discard(&limits).await;
                 if let Some(answered) = answered {
                     answered.store(true, Ordering::Relaxed);
                 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use gateway::wire::{self, Reader, RpcError};
 use http::{HeaderMap, HeaderValue, Response};
 use http_body_util::{BodyExt as _, StreamBody};
-use hyper::body::{Frame, Incoming};
+use hyper::body::Frame;
 use parking_lot::Mutex;
 use proto::Method;
 use proto::etcdserverpb::LeaseKeepAliveRequest;
@@ -25,6 +25,7 @@ use crate::grpc::pool::Pool;
 use crate::grpc::relay::{framed, with_prefix};
 use crate::grpc::upstream::{self, Messages, Reply, Upstream};
 use crate::members::Member;
+use crate::request_body::RequestBody;
 
 /// With this many requests open, no more are read.
 const OPEN_MAX: usize = 4096;
@@ -44,7 +45,7 @@ struct Call {
 }
 
 struct Requests {
-    body: Incoming,
+    body: RequestBody,
     reader: Reader,
 }
 
@@ -62,7 +63,7 @@ pub(super) fn forward(
     upstream: Arc<Upstream>,
     method: &'static Method,
     headers: HeaderMap,
-    body: Incoming,
+    body: RequestBody,
     reader: Reader,
 ) -> Response<Body> {
     let (responses, receiver) = mpsc::channel(RESPONSES_MAX);

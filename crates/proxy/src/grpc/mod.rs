@@ -19,7 +19,6 @@ use api::Code;
 use bytes::Bytes;
 use gateway::wire::{self, Encoding, PREFIX_BYTES, Reader, RpcError};
 use http::{HeaderMap, Request, Response, StatusCode};
-use hyper::body::Incoming;
 use proto::{Method, etcdserverpb as pb};
 use telemetry::Registry;
 
@@ -34,6 +33,7 @@ use crate::grpc::upstream::Upstream;
 use crate::grpc::watch::Hub;
 use crate::loops::LOOP;
 use crate::members::Health;
+use crate::request_body::RequestBody;
 use crate::server::{Port, Server};
 
 /// Time limit for a member's answer to `/health` or `/metrics`.
@@ -133,7 +133,7 @@ impl GrpcProxy {
 }
 
 impl Handler {
-    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
+    async fn answer(self: Arc<Self>, request: Request<RequestBody>) -> Response<Body> {
         let path = request.uri().path();
         if self.upstream.via.is_in(request.headers()) {
             return body::unavailable(request.headers(), LOOP.to_owned());
@@ -153,7 +153,7 @@ impl Handler {
     async fn call(
         &self,
         method: &'static Method,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
     ) -> Result<Response<Body>, RpcError> {
         let (head, requests) = request.into_parts();
         let mut headers = head.headers;

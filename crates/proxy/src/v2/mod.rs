@@ -17,11 +17,11 @@ use gateway::{Browsers, wire};
 use http::header::{self, HeaderName};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
-use hyper::body::Incoming;
 use telemetry::{Buckets, Registry};
 
 use crate::body::{self, Body, Budget, ReadError};
 use crate::members::Health;
+use crate::request_body::RequestBody;
 use crate::server::{Port, Server};
 use crate::v2::cluster::Cluster;
 pub use crate::v2::cluster::{ClusterFile, ClusterFileError};
@@ -131,7 +131,11 @@ impl V2Proxy {
 }
 
 impl Handler {
-    async fn answer(self: Arc<Self>, request: Request<Incoming>, address: Option<IpAddr>) -> Response<Body> {
+    async fn answer(
+        self: Arc<Self>,
+        request: Request<RequestBody>,
+        address: Option<IpAddr>,
+    ) -> Response<Body> {
         if let Some(refusal) = self.upstream.refuse_loop(request.headers()) {
             return refusal;
         }
@@ -166,7 +170,7 @@ impl Handler {
         response
     }
 
-    async fn answer_monitor(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
+    async fn answer_monitor(self: Arc<Self>, request: Request<RequestBody>) -> Response<Body> {
         if let Some(refusal) = self.upstream.refuse_loop(request.headers()) {
             return refusal;
         }
@@ -192,7 +196,7 @@ impl Handler {
         response.map(|body| body::boxed(ReplyBody::new(body, lost)))
     }
 
-    async fn forward(&self, request: Request<Incoming>, address: Option<IpAddr>) -> Response<Body> {
+    async fn forward(&self, request: Request<RequestBody>, address: Option<IpAddr>) -> Response<Body> {
         let (started, (mut head, body)) = (Instant::now(), request.into_parts());
         self.browsers.remove_named_origin(&mut head.headers);
         // Clients choose the method, so others are not labels.

@@ -249,6 +249,31 @@ fn cve_2018_16886_the_v2_proxy_does_not_forward_the_console() -> anyhow::Result<
 }
 
 #[test]
+fn early_refusal_reaches_a_client_that_is_still_uploading() -> anyhow::Result<()> {
+    let (secured, _member) = Secured::start()?;
+    // Larger than the window of a stream, so the upload cannot end unless it is read.
+    std::fs::write(secured.folder.path().join("large"), vec![b'x'; 8 << 20])?;
+    let flags = [secured.client_flags("nameless"), secured.server_flags("", "nameless")].concat();
+    let grpc = Proxy::start(Kind::Grpc, std::slice::from_ref(&secured.url), &words(&flags))?;
+    let flags = [secured.server_flags("peer-", "member"), vec!["--proxy=readonly".to_owned()]].concat();
+    let v2 = Proxy::start(Kind::V2, std::slice::from_ref(&secured.peer_url), &words(&flags))?;
+    let call = ["-H", "Content-Type: application/grpc"];
+    let foreign_call = [&call[..], &["-H", "Origin: https://wiki.example"]].concat();
+    let cases: [(&[&str], String, &str); 4] = [
+        (&foreign_call, format!("{}/etcdserverpb.KV/Range", secured.url), "unless --cors"),
+        (&foreign_call, format!("https://{}/etcdserverpb.KV/Range", grpc.address), "unless --cors"),
+        (&call, format!("https://{}/etcdserverpb.KV/Other", grpc.address), "unknown method"),
+        (&["--http1.1", "-H", "Expect:"], format!("http://{}/v2/keys/k", v2.address), "read-only"),
+    ];
+    for (arguments, url, expected) in cases {
+        let upload = ["-i", "--data-binary", "@large", "--write-out", "uploaded %{size_upload}", &url];
+        let answer = secured.curl(true, &[arguments, &upload].concat())?;
+        ensure!(answer.contains(expected) && answer.ends_with("uploaded 8388608"), "{url}: {answer}");
+    }
+    Ok(())
+}
+
+#[test]
 fn other_origins_cannot_use_a_client_certificate_at_proxies() -> anyhow::Result<()> {
     const MISUSED: &str = "unless --cors names that origin";
     let (secured, _member) = Secured::start()?;

@@ -13,7 +13,7 @@ use api::Code;
 use bytes::Bytes;
 use gateway::wire::{self, Reader, RpcError};
 use http::HeaderMap;
-use hyper::body::{Body, Frame, Incoming};
+use hyper::body::{Body, Frame};
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
 use slab::Slab;
@@ -23,6 +23,7 @@ use crate::grpc::upstream::{HAS_LEADER, NO_LEADER};
 use crate::grpc::watch::entry::{Entry, Output};
 use crate::grpc::watch::feed::{End, Inbox, Read, Subscription, Verdict};
 use crate::grpc::watch::hub::{self, Credentials, Hub, TOO_MANY_FEEDS};
+use crate::request_body::RequestBody;
 
 /// Maximum number of requests that wait for their turn. Then no more are read.
 const PENDING_MAX: usize = 256;
@@ -36,7 +37,7 @@ pub(in crate::grpc) struct Stream {
     credentials: Credentials,
     requires_leader: bool,
     /// `None` after the last request. The client still gets events.
-    requests: Option<Incoming>,
+    requests: Option<RequestBody>,
     reader: Reader,
     pending: VecDeque<Pending>,
     watches: Slab<Watch>,
@@ -102,7 +103,7 @@ impl Stream {
     pub(in crate::grpc) fn new(
         hub: &Arc<Hub>,
         headers: &HeaderMap,
-        requests: Incoming,
+        requests: RequestBody,
         reader: Reader,
     ) -> Self {
         Self {
