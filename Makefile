@@ -7,7 +7,7 @@
 #   SEEDS              number of seeds for `make sim`
 #   TARGET, SECONDS    decoder to test with `make fuzz`, and duration
 #   ROCKSDB_LIB_DIR    a folder with a compiled RocksDB, to use instead of compiling it
-#   FLAGS              additional flags for `make run`, for cargo-nextest in `make test` and `make test-full`, or for
+#   FLAGS              additional flags for `make run`, for cargo-nextest in the test targets, or for
 #                      `bench compare` in `make bench`
 
 SHELL := bash
@@ -15,7 +15,7 @@ SHELL := bash
 .ONESHELL:
 .SILENT:
 .DEFAULT_GOAL := help
-.PHONY: help build run cluster demo test test-full lint fuzz bench torture failover sim sim-faults dist deb
+.PHONY: help build run cluster demo test-unit test test-full lint doc fuzz bench torture failover sim sim-faults dist deb
 
 KVORUM_DATA ?= ./kvorum-data
 FLAGS ?=
@@ -28,9 +28,11 @@ help:
 	echo 'make run         build, and start one member on 127.0.0.1:2379 (peers: 2380) with its data in $(KVORUM_DATA)'
 	echo 'make demo        build, and start three temporary members with sample data and the console'
 	echo 'make cluster     build, and start three members on 127.0.0.1, ports 2379, 22379 and 32379; Ctrl-C stops them'
+	echo 'make test-unit   run the tests of the crates; works on any Linux, and needs no other program'
 	echo 'make test        run the tests that every merge must pass; installs real etcd to compare answers with'
 	echo 'make test-full   run the long tests too: overload, Docker, Kubernetes, planted faults, many kills'
 	echo 'make lint        check formatting, lints and, if cargo-deny is installed, licences and advisories'
+	echo 'make doc         build the documentation of the crates; a warning is an error'
 	echo 'make dist        build a tarball with the programs, manual pages and completions'
 	echo 'make deb         build a Debian package with systemd unit, manual pages and completions; needs cargo-deb'
 	echo
@@ -71,6 +73,10 @@ dist:
 deb:
 	.ci/package deb
 
+test-unit:
+	settings="$$(.ci/prepare unit)"; eval "$$settings"
+	cargo nextest run --locked --workspace --exclude tests --exclude bench --exclude fuzz --exclude sim $(FLAGS)
+
 test:
 	.ci/test $(FLAGS)
 
@@ -101,6 +107,10 @@ lint:
 	else
 	  echo 'lint: licences and advisories were NOT checked: cargo-deny is not installed (cargo install cargo-deny)'
 	fi
+
+doc:
+	settings="$$(.ci/prepare build)"; eval "$$settings"
+	RUSTDOCFLAGS='-D warnings' cargo doc --locked --workspace --no-deps --keep-going
 
 # The build is instrumented for libFuzzer (branches taken, values compared), which works with the stable compiler.
 # Naming the target platform keeps the instrumentation out of build scripts. New inputs go to a separate folder. A

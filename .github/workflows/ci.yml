@@ -1,0 +1,48 @@
+# The merge gate, and the checks that it leaves out. The work is done by the scripts in .ci and by the Makefile.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ci-${{ github.ref }}
+  cancel-in-progress: true
+
+env:
+  KVORUM_CACHE: /var/cache/kvorum
+
+jobs:
+  gate:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      # The tests compare with programs of Debian 12.
+      image: rust:1.95-bookworm
+      # They mount file systems, and create network namespaces.
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/cache@v4
+        with:
+          path: |
+            /var/cache/kvorum/rocksdb-*
+            /var/cache/kvorum/nextest-*
+          key: gate-${{ hashFiles('Cargo.lock', '.ci/prepare', '.ci/rocksdb') }}
+          restore-keys: gate-
+      - run: rustup component add clippy rustfmt
+      - run: .ci/run
+      - run: make doc
+
+  dependencies:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    container: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v4
+      - run: cargo install --locked cargo-deny
+      - run: cargo deny check

@@ -1,0 +1,78 @@
+# Builds the tarball, the Debian package and the image of a tag, and attaches them to a draft release.
+name: Release
+
+on:
+  push:
+    tags: ["v[0-9]*"]
+
+permissions:
+  contents: read
+
+jobs:
+  packages:
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    # Debian 12 has the oldest glibc that the packages support.
+    container: rust:1.95-bookworm
+    env:
+      KVORUM_GIT_SHA: ${{ github.sha }}
+    steps:
+      - uses: actions/checkout@v4
+      - name: Check that the tag names the version
+        run: grep --fixed-strings --line-regexp "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - run: cargo install --locked cargo-deb
+      - name: Build the packages
+        shell: bash
+        run: |
+          mkdir release
+          for format in tar deb; do
+            package="$(.ci/package "$format")"
+            cp "$package" release/
+          done
+      - uses: actions/upload-artifact@v4
+        with:
+          name: packages-${{ matrix.runner }}
+          path: release
+          if-no-files-found: error
+
+  image:
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - name: Build the image
+        shell: bash
+        run: |
+          version="${GITHUB_REF_NAME#v}"
+          docker build --file docker/Dockerfile --build-arg KVORUM_GIT_SHA="$GITHUB_SHA" --tag "kvorum:$version" .
+          docker run --rm "kvorum:$version" --version
+          mkdir release
+          docker save "kvorum:$version" | gzip > "release/kvorum-$version-image-$(uname -m).tar.gz"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: image-${{ matrix.runner }}
+          path: release
+          if-no-files-found: error
+
+  draft:
+    needs: [packages, image]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+      GH_REPO: ${{ github.repository }}
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          merge-multiple: true
+      - run: |
+          sha256sum kvorum* > SHA256SUMS
+          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See docs/CHANGELOG.md." kvorum* SHA256SUMS
