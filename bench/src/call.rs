@@ -9,9 +9,9 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::wire::http2::Http2;
-use crate::wire::{Broken, Wire as _, grpc, protobuf as pb};
+use crate::wire::{UnaryCodec as _, WireError, grpc, protobuf as pb};
 
-const ANSWER_MAX: Duration = Duration::from_mins(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_mins(1);
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 const COMPACT: &str = "/etcdserverpb.KV/Compact";
@@ -20,13 +20,13 @@ const MEMBER_ADD: &str = "/etcdserverpb.Cluster/MemberAdd";
 const MEMBER_PROMOTE: &str = "/etcdserverpb.Cluster/MemberPromote";
 
 /// A connection that calls one method.
-pub(crate) struct Caller {
+pub(crate) struct UnaryClient {
     socket: TcpStream,
-    wire: Http2,
+    codec: Http2,
     input: BytesMut,
 }
 
-impl Caller {
+impl UnaryClient {
     /// Connects to `authority`, a `host:port`, for range requests.
     pub(crate) async fn connect(authority: &str) -> Result<Self> {
         Self::connect_for(authority, RANGE).await
@@ -36,27 +36,27 @@ impl Caller {
     pub(crate) async fn connect_for(authority: &str, method: &'static str) -> Result<Self> {
         let socket = TcpStream::connect(authority).await?;
         socket.set_nodelay(true)?;
-        let wire = Http2::new(authority, method, 1, usize::MAX);
-        Ok(Self { socket, wire, input: BytesMut::new() })
+        let codec = Http2::new(authority, method, 1, usize::MAX);
+        Ok(Self { socket, codec, input: BytesMut::new() })
     }
 
     /// Sends this token with each request.
     pub(crate) fn with_token(mut self, token: Option<&str>) -> Self {
-        self.wire = self.wire.with_token(token);
+        self.codec = self.codec.with_token(token);
         self
     }
 
     /// Sends a request of the connection's method; returns the response message.
     pub(crate) async fn call(&mut self, request: &[u8]) -> Result<Vec<u8>> {
-        timeout(ANSWER_MAX, self.exchange(request)).await.context("no answer in a minute")?
+        timeout(RESPONSE_TIMEOUT, self.exchange(request)).await.context("no answer in a minute")?
     }
 
     async fn exchange(&mut self, request: &[u8]) -> Result<Vec<u8>> {
-        let broken = |Broken(text)| anyhow!(text);
-        self.wire.start(0, request).map_err(broken)?;
+        let broken = |WireError(text)| anyhow!(text);
+        self.codec.start(0, request).map_err(broken)?;
         let mut finished = Vec::new();
         loop {
-            let output = self.wire.output();
+            let output = self.codec.output();
             while output.has_remaining() {
                 self.socket.write_buf(output).await?;
             }
@@ -64,14 +64,14 @@ impl Caller {
             if self.socket.read_buf(&mut self.input).await? == 0 {
                 bail!("closed by the server");
             }
-            self.wire.receive(&mut self.input, &mut finished).map_err(broken)?;
+            self.codec.receive(&mut self.input, &mut finished).map_err(broken)?;
             match finished.pop() {
                 None => {}
                 Some(call) => {
                     if let Some(text) = call.failure {
                         bail!(text);
                     }
-                    let message = grpc::unframe(self.wire.body(0)).context("not one gRPC message")?;
+                    let message = grpc::unframe(self.codec.body(0)).context("not one gRPC message")?;
                     return Ok(message.to_vec());
                 }
             }
@@ -79,7 +79,7 @@ impl Caller {
     }
 
     /// The number of keys from `k` to `l`, and the revision: a serializable read.
-    pub(crate) async fn census(&mut self) -> Result<Census> {
+    pub(crate) async fn count_keys(&mut self) -> Result<Census> {
         let mut request = Vec::new();
         pb::put_bytes(&mut request, 1, b"k");
         pb::put_bytes(&mut request, 2, b"l");
@@ -91,7 +91,7 @@ impl Caller {
     }
 
     /// Whether a linearizable read finds `key`. With an empty `key`, it only checks that the server responds.
-    pub(crate) async fn finds(&mut self, key: &[u8]) -> Result<bool> {
+    pub(crate) async fn has_key(&mut self, key: &[u8]) -> Result<bool> {
         let mut request = Vec::new();
         pb::put_bytes(&mut request, 1, if key.is_empty() { b"probe" } else { key });
         let answer = self.call(&request).await?;
@@ -130,7 +130,7 @@ pub(crate) struct Sizes {
 
 /// Reads the size of the database of the member at `authority`.
 pub(crate) async fn sizes(authority: &str) -> Result<Sizes> {
-    let answer = Caller::connect_for(authority, STATUS).await?.call(b"").await?;
+    let answer = UnaryClient::connect_for(authority, STATUS).await?.call(b"").await?;
     Ok(Sizes { total: pb::number(&answer, 3), in_use: pb::number(&answer, 9) })
 }
 
@@ -139,17 +139,17 @@ pub(crate) async fn compact(authority: &str, revision: u64) -> Result<()> {
     let mut request = Vec::new();
     pb::put_number(&mut request, 1, revision);
     pb::put_number(&mut request, 2, 1);
-    Caller::connect_for(authority, COMPACT).await?.call(&request).await.map(drop)
+    UnaryClient::connect_for(authority, COMPACT).await?.call(&request).await.map(drop)
 }
 
 /// Defragments a member's database, and waits until it is done.
 pub(crate) async fn defragment(authority: &str) -> Result<()> {
-    Caller::connect_for(authority, DEFRAGMENT).await?.call(b"").await.map(drop)
+    UnaryClient::connect_for(authority, DEFRAGMENT).await?.call(b"").await.map(drop)
 }
 
 /// Reads the status of the member at `authority`.
 pub(crate) async fn status(authority: &str) -> Result<Status> {
-    let answer = Caller::connect_for(authority, STATUS).await?.call(b"").await?;
+    let answer = UnaryClient::connect_for(authority, STATUS).await?.call(b"").await?;
     let member = pb::messages(&answer, 1).next().map_or(0, |header| pb::number(header, 2));
     Ok(Status { member, leader: pb::number(&answer, 4), term: pb::number(&answer, 6) })
 }
@@ -159,7 +159,7 @@ pub(crate) async fn add_learner(authority: &str, peer_url: &str) -> Result<u64> 
     let mut request = Vec::new();
     pb::put_bytes(&mut request, 1, peer_url.as_bytes());
     pb::put_number(&mut request, 2, 1);
-    let answer = Caller::connect_for(authority, MEMBER_ADD).await?.call(&request).await?;
+    let answer = UnaryClient::connect_for(authority, MEMBER_ADD).await?.call(&request).await?;
     let id = pb::messages(&answer, 2).next().map_or(0, |member| pb::number(member, 1));
     ensure!(id != 0, "the response contains no member id");
     Ok(id)
@@ -169,5 +169,5 @@ pub(crate) async fn add_learner(authority: &str, peer_url: &str) -> Result<u64> 
 pub(crate) async fn promote(authority: &str, id: u64) -> Result<()> {
     let mut request = Vec::new();
     pb::put_number(&mut request, 1, id);
-    Caller::connect_for(authority, MEMBER_PROMOTE).await?.call(&request).await.map(drop)
+    UnaryClient::connect_for(authority, MEMBER_PROMOTE).await?.call(&request).await.map(drop)
 }

@@ -8,16 +8,16 @@ use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
 use crate::compare::{ProxySettings, RoomSettings, SYSTEM_NAMES, Settings, Suite, SwapSettings, load_names};
-use crate::load::{CONNECTIONS, Plan, Until};
+use crate::load::{CONNECTIONS, EndCondition, LoadPlan};
 use crate::stream::{SCENARIOS, Scenario, Target};
-use crate::workload::{Kind, Shape};
+use crate::workload::{LoadKind, WorkloadSpec};
 
 /// A command with its settings.
-pub(crate) enum Verb {
+pub(crate) enum BenchCommand {
     /// A run of the load generator.
     Load {
         /// The settings of the run.
-        plan: Plan,
+        plan: LoadPlan,
         /// Whether the keys that the workload reads are written first.
         prepare: bool,
         /// The file for the result; standard output if `None`.
@@ -30,7 +30,7 @@ pub(crate) enum Verb {
         /// The server.
         target: Target,
         /// All counts are divided by this.
-        scale: u64,
+        scale_arg: u64,
         /// Whether the data that the scenario needs is written first.
         prepare: bool,
         /// The file for the result; standard output if `None`.
@@ -47,21 +47,21 @@ pub(crate) enum Verb {
 }
 
 /// Parses the command line. Help and errors exit the process.
-pub(crate) fn parse() -> Result<Verb> {
+pub(crate) fn parse() -> Result<BenchCommand> {
     let matches = command().get_matches();
     match matches.subcommand() {
-        Some(("load", matches)) => load(matches),
-        Some(("stream", matches)) => stream(matches),
-        Some(("compare", matches)) => compare(matches).map(Verb::Compare),
-        Some(("overload", matches)) => overload(matches).map(Verb::Compare),
-        Some(("room", matches)) => room(matches).map(Verb::Room),
-        Some(("proxy", matches)) => Ok(Verb::Proxy(ProxySettings {
-            systems: list(matches, "systems"),
+        Some(("load", matches)) => parse_load(matches),
+        Some(("stream", matches)) => parse_stream(matches),
+        Some(("compare", matches)) => parse_compare(matches).map(BenchCommand::Compare),
+        Some(("overload", matches)) => parse_overload(matches).map(BenchCommand::Compare),
+        Some(("room", matches)) => room(matches).map(BenchCommand::Room),
+        Some(("proxy", matches)) => Ok(BenchCommand::Proxy(ProxySettings {
+            systems: comma_list(matches, "systems"),
             kvorum: matches.get_one::<String>("kvorum").map(PathBuf::from),
             rounds: matches.get_one::<u64>("rounds").copied().unwrap_or(1),
         })),
-        Some(("swap", matches)) => Ok(Verb::Swap(SwapSettings {
-            systems: list(matches, "systems"),
+        Some(("swap", matches)) => Ok(BenchCommand::Swap(SwapSettings {
+            systems: comma_list(matches, "systems"),
             kvorum: matches.get_one::<String>("kvorum").map(PathBuf::from),
             disk: matches.get_one::<String>("dir").map(PathBuf::from).unwrap_or_default(),
             bytes: matches.get_one::<u64>("megabytes").copied().unwrap_or(1).saturating_mul(1_000_000),
@@ -83,7 +83,7 @@ fn command() -> Command {
         .subcommand(swap_command())
 }
 
-fn number(name: &'static str, default: &'static str, help: &'static str) -> Arg {
+fn number_arg(name: &'static str, default: &'static str, help: &'static str) -> Arg {
     Arg::new(name)
         .long(name)
         .value_name("N")
@@ -92,28 +92,32 @@ fn number(name: &'static str, default: &'static str, help: &'static str) -> Arg 
         .help(help)
 }
 
-fn seconds(name: &'static str, help: &'static str) -> Arg {
+fn seconds_arg(name: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).value_name("SECONDS").value_parser(value_parser!(f64)).help(help)
 }
 
-fn flag(name: &'static str, help: &'static str) -> Arg {
+fn flag_arg(name: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
 }
 
-fn text(name: &'static str, value: &'static str, help: &'static str) -> Arg {
+fn text_arg(name: &'static str, value: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).value_name(value).help(help)
 }
 
 fn load_command() -> Command {
-    let workloads = PossibleValuesParser::new(Kind::ALL.map(|(name, _)| name));
+    let workloads = PossibleValuesParser::new(LoadKind::ALL.map(|(name, _)| name));
     Command::new("load")
         .about("Creates load on a server; the result is JSON")
         .arg(Arg::new("workload").required(true).value_parser(workloads))
         .arg(
-            text("endpoint", "HOST:PORT", "The servers' client addresses, used by the connections in turn")
-                .default_value("127.0.0.1:2379"),
+            text_arg(
+                "endpoint",
+                "HOST:PORT",
+                "The servers' client addresses, used by the connections in turn",
+            )
+            .default_value("127.0.0.1:2379"),
         )
-        .arg(number("clients", "64", "Concurrent callers"))
+        .arg(number_arg("clients", "64", "Concurrent callers"))
         .arg(
             Arg::new("conns")
                 .long("conns")
@@ -124,8 +128,8 @@ fn load_command() -> Command {
         .arg(Arg::new("rate").long("rate").value_name("PER_SECOND").value_parser(value_parser!(f64)).help(
             "Open loop: calls start at this rate, and latency is measured from the time when a call is due",
         ))
-        .arg(seconds("duration", "Measured time [default: 10]").conflicts_with("total"))
-        .arg(seconds("warm-up", "Load before the measurement").default_value("1"))
+        .arg(seconds_arg("duration", "Measured time [default: 10]").conflicts_with("total"))
+        .arg(seconds_arg("warm-up", "Load before the measurement").default_value("1"))
         .arg(
             Arg::new("total")
                 .long("total")
@@ -133,10 +137,10 @@ fn load_command() -> Command {
                 .value_parser(value_parser!(u64))
                 .help("Stop after this number of calls, without warm-up"),
         )
-        .arg(number("keys", "10000", "Number of keys; range and fill use all of them"))
-        .arg(number("key-size", "8", "Size of a key in bytes"))
-        .arg(number("value-size", "256", "Size of a value in bytes"))
-        .arg(number("seed", "1", "Seed of the random numbers"))
+        .arg(number_arg("keys", "10000", "Number of keys; range and fill use all of them"))
+        .arg(number_arg("key-size", "8", "Size of a key in bytes"))
+        .arg(number_arg("value-size", "256", "Size of a value in bytes"))
+        .arg(number_arg("seed", "1", "Seed of the random numbers"))
         .arg(
             Arg::new("server-pid")
                 .long("server-pid")
@@ -145,9 +149,9 @@ fn load_command() -> Command {
                 .value_parser(value_parser!(u32))
                 .help("Measure the CPU time of these processes"),
         )
-        .arg(flag("no-prepare", "Do not write the keys that the workload reads"))
-        .arg(flag("quiet", "Do not print progress"))
-        .arg(text("out", "FILE", "Write the result to this file instead of standard output"))
+        .arg(flag_arg("no-prepare", "Do not write the keys that the workload reads"))
+        .arg(flag_arg("quiet", "Do not print progress"))
+        .arg(text_arg("out", "FILE", "Write the result to this file instead of standard output"))
 }
 
 fn stream_command() -> Command {
@@ -155,7 +159,7 @@ fn stream_command() -> Command {
     Command::new("stream")
         .about("Runs a scenario with watches, leases or a large response on a new server; the result is JSON")
         .arg(Arg::new("scenario").required(true).value_parser(names))
-        .arg(text("endpoint", "HOST:PORT", "The server's client address").default_value("127.0.0.1:2379"))
+        .arg(text_arg("endpoint", "HOST:PORT", "The server's client address").default_value("127.0.0.1:2379"))
         .arg(
             Arg::new("server-pid")
                 .long("server-pid")
@@ -164,13 +168,13 @@ fn stream_command() -> Command {
                 .value_parser(value_parser!(u32))
                 .help("The server's process id, to measure CPU time and memory"),
         )
-        .arg(scale())
-        .arg(flag("no-prepare", "Do not write the data that the scenario needs"))
-        .arg(text("out", "FILE", "Write the result to this file instead of standard output"))
+        .arg(scale_arg())
+        .arg(flag_arg("no-prepare", "Do not write the data that the scenario needs"))
+        .arg(text_arg("out", "FILE", "Write the result to this file instead of standard output"))
 }
 
-fn scale() -> Arg {
-    number(
+fn scale_arg() -> Arg {
+    number_arg(
         "scale",
         "1",
         "Divide the counts of streaming scenarios and the headline suite's large database, for a quick look",
@@ -178,38 +182,44 @@ fn scale() -> Arg {
     .value_parser(value_parser!(u64).range(1..=1000))
 }
 
-fn stream(matches: &ArgMatches) -> Result<Verb> {
+fn parse_stream(matches: &ArgMatches) -> Result<BenchCommand> {
     let word = |name: &str| matches.get_one::<String>(name).cloned();
     let scenario = word("scenario").and_then(|name| Scenario::named(&name)).context("an unknown scenario")?;
     let target = Target {
         authority: word("endpoint").unwrap_or_default(),
         pid: matches.get_one::<u32>("server-pid").copied().context("--server-pid is required")?,
     };
-    let scale = matches.get_one::<u64>("scale").copied().unwrap_or(1);
-    Ok(Verb::Stream { scenario, target, scale, prepare: !matches.get_flag("no-prepare"), out: word("out") })
+    let scale_arg = matches.get_one::<u64>("scale").copied().unwrap_or(1);
+    Ok(BenchCommand::Stream {
+        scenario,
+        target,
+        scale_arg,
+        prepare: !matches.get_flag("no-prepare"),
+        out: word("out"),
+    })
 }
 
-fn list(matches: &ArgMatches, name: &str) -> Vec<String> {
+fn comma_list(matches: &ArgMatches, name: &str) -> Vec<String> {
     let names = matches.get_one::<String>(name).map_or("", String::as_str);
     names.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }
 
-fn load(matches: &ArgMatches) -> Result<Verb> {
+fn parse_load(matches: &ArgMatches) -> Result<BenchCommand> {
     let number = |name: &str| matches.get_one::<u64>(name).copied();
     let count = |name: &str| number(name).and_then(|value| usize::try_from(value).ok()).unwrap_or(0);
     let real = |name: &str| matches.get_one::<f64>(name).copied();
     let word = |name: &str| matches.get_one::<String>(name).cloned();
-    let kind = word("workload").and_then(|name| Kind::named(&name)).context("an unknown workload")?;
-    let shape = Shape {
+    let kind = word("workload").and_then(|name| LoadKind::from_name(&name)).context("an unknown workload")?;
+    let workload = WorkloadSpec {
         kind,
         keys: number("keys").unwrap_or(0),
         key_bytes: count("key-size"),
         value_bytes: count("value-size"),
         clients: count("clients"),
         seed: number("seed").unwrap_or(1),
-        endpoints: list(matches, "endpoint"),
+        endpoints: comma_list(matches, "endpoint"),
     };
-    check(&shape)?;
+    check_workload(&workload)?;
     let rate = real("rate");
     ensure!(
         rate.is_none_or(|rate| rate > 0.0 && rate <= 10e6),
@@ -219,64 +229,64 @@ fn load(matches: &ArgMatches) -> Result<Verb> {
         Duration::try_from_secs_f64(real(name).unwrap_or(default)).with_context(|| format!("a bad --{name}"))
     };
     let until = match number("total") {
-        Some(calls) => Until::Calls(calls),
+        Some(calls) => EndCondition::Calls(calls),
         None if kind.is_fill() => {
             ensure!(
                 real("duration").is_none(),
                 "a fill ends when all keys are written, so --duration has no effect"
             );
-            Until::Calls(u64::MAX)
+            EndCondition::Calls(u64::MAX)
         }
-        None => Until::Elapsed { warm_up: span("warm-up", 1.0)?, measured: span("duration", 10.0)? },
+        None => EndCondition::Elapsed { warm_up: span("warm-up", 1.0)?, measured: span("duration", 10.0)? },
     };
-    let plan = Plan {
+    let plan = LoadPlan {
         connections: number("conns").map_or(CONNECTIONS, |conns| conns as usize),
-        shape,
+        workload,
         rate,
         until,
-        live: !matches.get_flag("quiet"),
+        show_progress: !matches.get_flag("quiet"),
         token: None,
         server_pids: matches.get_many("server-pid").map(|pids| pids.copied().collect()).unwrap_or_default(),
     };
-    Ok(Verb::Load { plan, prepare: !matches.get_flag("no-prepare"), out: word("out") })
+    Ok(BenchCommand::Load { plan, prepare: !matches.get_flag("no-prepare"), out: word("out") })
 }
 
-fn check(shape: &Shape) -> Result<()> {
+fn check_workload(shape: &WorkloadSpec) -> Result<()> {
     ensure!((2..=4096).contains(&shape.key_bytes), "--key-size must be 2 to 4096: a letter and digits");
     let digits = u32::try_from(shape.key_bytes - 1).unwrap_or(19).min(19);
     ensure!((1..=10u64.pow(digits)).contains(&shape.keys), "--key-size is too small for this number of keys");
     ensure!(shape.value_bytes <= 48 << 10, "--value-size must be at most 48 KiB");
     ensure!((1..=20_000).contains(&shape.clients), "--clients must be 1 to 20000");
     ensure!(
-        shape.kind != Kind::Fill || shape.fits_fill(),
+        shape.kind != LoadKind::Fill || shape.fits_fill(),
         "a fill writes 128 keys per request, which must be smaller than 64 KiB: use smaller values"
     );
     Ok(())
 }
 
-fn systems() -> Arg {
-    text("systems", "NAMES", SYSTEM_NAMES).default_value("kvorum,etcd")
+fn systems_arg() -> Arg {
+    text_arg("systems", "NAMES", SYSTEM_NAMES).default_value("kvorum,etcd")
 }
 
 fn compare_command() -> Command {
     Command::new("compare")
         .about("Compares etcd and Kvorum, as single servers or clusters, with the same load")
-        .arg(flag("quick", "Two seconds per measurement, one round"))
+        .arg(flag_arg("quick", "Two seconds per measurement, one round"))
         .arg(
-            text("suite", "NAME", "Measure a suite instead of groups")
+            text_arg("suite", "NAME", "Measure a suite instead of groups")
                 .value_parser(PossibleValuesParser::new(Suite::ALL.map(Suite::name)))
                 .conflicts_with_all(["only", "cluster", "at", "million"]),
         )
-        .arg(systems())
-        .arg(text("media", "NAMES", "Any of tmpfs, disk [default: both, disk for a suite]"))
-        .arg(text("only", "GROUPS", "Any of put, read, txn, json, v2, million, watch, lag, lease, expiry, idle, bulk, v2-wait, v2-expiry, auth; for clusters: put, read, slow, join [default: all]"))
+        .arg(systems_arg())
+        .arg(text_arg("media", "NAMES", "Any of tmpfs, disk [default: both, disk for a suite]"))
+        .arg(text_arg("only", "GROUPS", "Any of put, read, txn, json, v2, million, watch, lag, lease, expiry, idle, bulk, v2-wait, v2-expiry, auth; for clusters: put, read, slow, join [default: all]"))
         .arg(
-            number("cluster", "1", "Members per cluster; 1 compares single servers")
+            number_arg("cluster", "1", "Members per cluster; 1 compares single servers")
                 .value_parser(value_parser!(u64).range(1..=7)),
         )
-        .arg(text("at", "PLACES", "Where the clients of a cluster connect: all to the leader, or spread over the members [default: leader,spread]"))
-        .arg(text("kvorum", "PATH", "The kvorum program [default: next to this program]"))
-        .arg(text("dir", "FOLDER", "A folder on the real disk").default_value("/var/tmp"))
+        .arg(text_arg("at", "PLACES", "Where the clients of a cluster connect: all to the leader, or spread over the members [default: leader,spread]"))
+        .arg(text_arg("kvorum", "PATH", "The kvorum program [default: next to this program]"))
+        .arg(text_arg("dir", "FOLDER", "A folder on the real disk").default_value("/var/tmp"))
         .arg(
             Arg::new("rounds")
                 .long("rounds")
@@ -284,27 +294,27 @@ fn compare_command() -> Command {
                 .value_parser(value_parser!(u64).range(1..=99))
                 .help("Number of repetitions; the table shows medians [default: 3, quick 1]"),
         )
-        .arg(seconds("duration", "Duration of each measurement [default: 5; quick and headline 2, kubernetes 12]"))
+        .arg(seconds_arg("duration", "Duration of each measurement [default: 5; quick and headline 2, kubernetes 12]"))
         .arg(
-            number("megabytes", "200,2000", "Data sizes of the kubernetes suite, in MB")
+            number_arg("megabytes", "200,2000", "Data sizes of the kubernetes suite, in MB")
                 .value_delimiter(',')
                 .value_parser(value_parser!(u64).range(1..=50_000)),
         )
         .arg(
-            number("rate", "300", "Requests per second in the kubernetes suite")
+            number_arg("rate", "300", "Requests per second in the kubernetes suite")
                 .value_parser(value_parser!(u64).range(10..=100_000)),
         )
         .arg(
-            number("size", "2000", "The growth suite measures this number of keys, and ten times as many")
+            number_arg("size", "2000", "The growth suite measures this number of keys, and ten times as many")
                 .value_parser(value_parser!(u64).range(100..=20_000)),
         )
-        .arg(number("million", "1000000", "Number of keys in the measurement with many keys"))
-        .arg(scale())
-        .arg(text("results", "FOLDER", "Folder for the result files").default_value("bench/results"))
-        .arg(text("label", "NAME", "Name of the result files [default: the suite, or full, quick, clusterN-full …]"))
+        .arg(number_arg("million", "1000000", "Number of keys in the measurement with many keys"))
+        .arg(scale_arg())
+        .arg(text_arg("results", "FOLDER", "Folder for the result files").default_value("bench/results"))
+        .arg(text_arg("label", "NAME", "Name of the result files [default: the suite, or full, quick, clusterN-full …]"))
 }
 
-fn compare(matches: &ArgMatches) -> Result<Settings> {
+fn parse_compare(matches: &ArgMatches) -> Result<Settings> {
     let word = |name: &str| matches.get_one::<String>(name).cloned();
     let quick = matches.get_flag("quick");
     let suite = Suite::ALL.into_iter().find(|suite| word("suite").as_deref() == Some(suite.name()));
@@ -315,7 +325,7 @@ fn compare(matches: &ArgMatches) -> Result<Settings> {
     };
     let measured = matches.get_one::<f64>("duration").copied().unwrap_or(seconds);
     let media = match (matches.contains_id("media"), suite) {
-        (true, _) => list(matches, "media"),
+        (true, _) => comma_list(matches, "media"),
         (false, Some(_)) => vec!["disk".to_owned()],
         (false, None) => vec!["tmpfs".to_owned(), "disk".to_owned()],
     };
@@ -331,15 +341,15 @@ fn compare(matches: &ArgMatches) -> Result<Settings> {
         rate: matches.get_one::<u64>("rate").copied().context("--rate has a default")?,
         loads: Vec::new(),
         size: matches.get_one::<u64>("size").copied().context("--size has a default")?,
-        systems: list(matches, "systems"),
+        systems: comma_list(matches, "systems"),
         media,
-        groups: list(matches, "only"),
+        groups: comma_list(matches, "only"),
         members,
-        places: list(matches, "at"),
+        routings: comma_list(matches, "at"),
         kvorum: word("kvorum").map(PathBuf::from),
         disk: PathBuf::from(word("dir").unwrap_or_default()),
         rounds: matches.get_one::<u64>("rounds").copied().unwrap_or(if quick { 1 } else { 3 }),
-        measured: Duration::try_from_secs_f64(measured).context("a bad --duration")?,
+        duration: Duration::try_from_secs_f64(measured).context("a bad --duration")?,
         million,
         scale: matches.get_one::<u64>("scale").copied().unwrap_or(1),
         results: PathBuf::from(word("results").unwrap_or_default()),
@@ -349,35 +359,37 @@ fn compare(matches: &ArgMatches) -> Result<Settings> {
 fn overload_command() -> Command {
     Command::new("overload")
         .about("Compares clusters under overload by noisy clients, and what a quiet client notices")
-        .arg(systems())
+        .arg(systems_arg())
         .arg(
-            text("only", "LOADS", "The loads to run [default: all]")
+            text_arg("only", "LOADS", "The loads to run [default: all]")
                 .value_delimiter(',')
                 .value_parser(PossibleValuesParser::new(load_names())),
         )
-        .arg(seconds("duration", "How long the noisy clients start calls").default_value("8"))
-        .arg(number("rounds", "1", "Number of repetitions").value_parser(value_parser!(u64).range(1..=99)))
-        .arg(text("kvorum", "PATH", "The kvorum program [default: next to this program]"))
-        .arg(text("dir", "FOLDER", "Folder for the data, on a real disk").default_value("/var/tmp"))
-        .arg(text("results", "FOLDER", "Folder for the result files").default_value("bench/results"))
-        .arg(text("label", "NAME", "Name of the result files").default_value(Suite::Overload.name()))
+        .arg(seconds_arg("duration", "How long the noisy clients start calls").default_value("8"))
+        .arg(
+            number_arg("rounds", "1", "Number of repetitions").value_parser(value_parser!(u64).range(1..=99)),
+        )
+        .arg(text_arg("kvorum", "PATH", "The kvorum program [default: next to this program]"))
+        .arg(text_arg("dir", "FOLDER", "Folder for the data, on a real disk").default_value("/var/tmp"))
+        .arg(text_arg("results", "FOLDER", "Folder for the result files").default_value("bench/results"))
+        .arg(text_arg("label", "NAME", "Name of the result files").default_value(Suite::Overload.name()))
 }
 
-fn overload(matches: &ArgMatches) -> Result<Settings> {
+fn parse_overload(matches: &ArgMatches) -> Result<Settings> {
     let word = |name: &str| matches.get_one::<String>(name).cloned();
     let measured = matches.get_one::<f64>("duration").copied().context("--duration has a default")?;
     ensure!((0.1..=600.0).contains(&measured), "--duration must be 0.1 to 600");
     Ok(Settings {
         profile: word("label").unwrap_or_default(),
         suite: Some(Suite::Overload),
-        systems: list(matches, "systems"),
+        systems: comma_list(matches, "systems"),
         loads: matches.get_many("only").map(|names| names.cloned().collect()).unwrap_or_default(),
         media: vec!["disk".to_owned()],
         members: 1,
         kvorum: word("kvorum").map(PathBuf::from),
         disk: PathBuf::from(word("dir").unwrap_or_default()),
         rounds: matches.get_one::<u64>("rounds").copied().unwrap_or(1),
-        measured: Duration::from_secs_f64(measured),
+        duration: Duration::from_secs_f64(measured),
         results: PathBuf::from(word("results").unwrap_or_default()),
         ..Settings::default()
     })
@@ -386,19 +398,21 @@ fn overload(matches: &ArgMatches) -> Result<Settings> {
 fn proxy_command() -> Command {
     Command::new("proxy")
         .about("Compares gRPC proxies with 10,000 watchers of one prefix")
-        .arg(systems())
-        .arg(text("kvorum", "PATH", "The kvorum program [default: next to this program]"))
-        .arg(number("rounds", "3", "Number of repetitions").value_parser(value_parser!(u64).range(1..=99)))
+        .arg(systems_arg())
+        .arg(text_arg("kvorum", "PATH", "The kvorum program [default: next to this program]"))
+        .arg(
+            number_arg("rounds", "3", "Number of repetitions").value_parser(value_parser!(u64).range(1..=99)),
+        )
 }
 
 fn swap_command() -> Command {
     Command::new("swap")
         .about("Compares the pause of a swap from etcd with that of a restart of etcd, for three members")
-        .arg(systems())
-        .arg(text("kvorum", "PATH", "The kvorum program [default: next to this program]"))
-        .arg(text("dir", "FOLDER", "Folder for the data, on a real disk").default_value("/var/tmp"))
+        .arg(systems_arg())
+        .arg(text_arg("kvorum", "PATH", "The kvorum program [default: next to this program]"))
+        .arg(text_arg("dir", "FOLDER", "Folder for the data, on a real disk").default_value("/var/tmp"))
         .arg(
-            number("megabytes", "2000", "Size of etcd's database")
+            number_arg("megabytes", "2000", "Size of etcd's database")
                 .value_parser(value_parser!(u64).range(1..)),
         )
 }
@@ -406,8 +420,8 @@ fn swap_command() -> Command {
 fn room_command() -> Command {
     Command::new("room")
         .about("Compares a large and a small database; measures compaction and defragmentation under load")
-        .arg(systems())
-        .arg(text("only", "GROUPS", "Any of big, compaction [default: both]"))
+        .arg(systems_arg())
+        .arg(text_arg("only", "GROUPS", "Any of big, compaction [default: both]"))
         .arg(
             Arg::new("medium")
                 .long("medium")
@@ -415,18 +429,22 @@ fn room_command() -> Command {
                 .default_value("disk")
                 .help("Where the data is stored"),
         )
-        .arg(text("dir", "FOLDER", "A folder on the real disk").default_value("/var/tmp"))
-        .arg(text("kvorum", "PATH", "The kvorum program [default: next to this program]"))
-        .arg(number("megabytes", "300", "Size of the values in the large database, in MB"))
-        .arg(number("history-megabytes", "180", "Size of the compacted history in MB; a ninth of it is live"))
+        .arg(text_arg("dir", "FOLDER", "A folder on the real disk").default_value("/var/tmp"))
+        .arg(text_arg("kvorum", "PATH", "The kvorum program [default: next to this program]"))
+        .arg(number_arg("megabytes", "300", "Size of the values in the large database, in MB"))
+        .arg(number_arg(
+            "history-megabytes",
+            "180",
+            "Size of the compacted history in MB; a ninth of it is live",
+        ))
         .arg(
-            number("value-size", "4096", "Size of a value in bytes")
+            number_arg("value-size", "4096", "Size of a value in bytes")
                 .value_parser(value_parser!(u64).range(1..=49_152)),
         )
-        .arg(number("rate", "500", "Puts per second during the compaction"))
-        .arg(seconds("duration", "Duration of each measurement [default: 10]"))
-        .arg(text("results", "FOLDER", "Folder for the result files").default_value("bench/results"))
-        .arg(text("label", "NAME", "Name of the result files").default_value("room"))
+        .arg(number_arg("rate", "500", "Puts per second during the compaction"))
+        .arg(seconds_arg("duration", "Duration of each measurement [default: 10]"))
+        .arg(text_arg("results", "FOLDER", "Folder for the result files").default_value("bench/results"))
+        .arg(text_arg("label", "NAME", "Name of the result files").default_value("room"))
 }
 
 fn room(matches: &ArgMatches) -> Result<RoomSettings> {
@@ -435,8 +453,8 @@ fn room(matches: &ArgMatches) -> Result<RoomSettings> {
     let measured = matches.get_one::<f64>("duration").copied().unwrap_or(10.0);
     let megabytes = |name: &str| number(name).saturating_mul(1_000_000);
     Ok(RoomSettings {
-        systems: list(matches, "systems"),
-        groups: list(matches, "only"),
+        systems: comma_list(matches, "systems"),
+        groups: comma_list(matches, "only"),
         medium: word("medium").unwrap_or_default(),
         disk: PathBuf::from(word("dir").unwrap_or_default()),
         kvorum: word("kvorum").map(PathBuf::from),
@@ -455,21 +473,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_of_flags_is_consistent() {
+    fn command_definition_is_consistent() {
         command().debug_assert();
     }
 
     #[test]
-    fn a_fill_ends_by_itself_unless_told_otherwise() {
+    fn end_condition_follows_workload_and_total() {
         let until = |args: &[&str]| {
             let matches = load_command().try_get_matches_from(args).expect("good flags");
-            match load(&matches).expect("a good plan") {
-                Verb::Load { plan, .. } => plan.until,
+            match parse_load(&matches).expect("a good plan") {
+                BenchCommand::Load { plan, .. } => plan.until,
                 _ => unreachable!("the verb was load"),
             }
         };
-        assert!(matches!(until(&["load", "fill"]), Until::Calls(u64::MAX)));
-        assert!(matches!(until(&["load", "put", "--total", "5"]), Until::Calls(5)));
-        assert!(matches!(until(&["load", "put"]), Until::Elapsed { .. }));
+        assert!(matches!(until(&["load", "fill"]), EndCondition::Calls(u64::MAX)));
+        assert!(matches!(until(&["load", "put", "--total", "5"]), EndCondition::Calls(5)));
+        assert!(matches!(until(&["load", "put"]), EndCondition::Elapsed { .. }));
     }
 }

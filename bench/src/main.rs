@@ -18,7 +18,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result};
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::command_line::Verb;
+use self::command_line::BenchCommand;
 
 fn main() -> ExitCode {
     match command_line::parse().and_then(start) {
@@ -30,7 +30,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn start(verb: Verb) -> Result<ExitCode> {
+fn start(verb: BenchCommand) -> Result<ExitCode> {
     // A single thread, because a second one would use the core that the server needs.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -38,18 +38,18 @@ fn start(verb: Verb) -> Result<ExitCode> {
         let mut terminate = signal(SignalKind::terminate()).context("cannot listen for signals")?;
         // Dropping the future stops all servers that it started, and deletes their folders.
         tokio::select! {
-            done = act(verb) => done,
+            done = dispatch(verb) => done,
             _ = interrupt.recv() => anyhow::bail!("interrupted"),
             _ = terminate.recv() => anyhow::bail!("terminated"),
         }
     })
 }
 
-async fn act(verb: Verb) -> Result<ExitCode> {
+async fn dispatch(verb: BenchCommand) -> Result<ExitCode> {
     match verb {
-        Verb::Load { plan, prepare, out } => {
+        BenchCommand::Load { plan, prepare, out } => {
             if prepare {
-                load::prepare(&plan.shape, false).await?;
+                load::prepare(&plan.workload, false).await?;
             }
             let report = load::run(&plan).await?;
             publish(&serde_json::to_string_pretty(&report)?, out.as_deref())?;
@@ -59,18 +59,18 @@ async fn act(verb: Verb) -> Result<ExitCode> {
             }
             Ok(ExitCode::SUCCESS)
         }
-        Verb::Stream { scenario, target, scale, prepare, out } => {
+        BenchCommand::Stream { scenario, target, scale_arg, prepare, out } => {
             if prepare {
-                scenario.prepare(&target, scale).await?;
+                scenario.prepare(&target, scale_arg).await?;
             }
-            let figures = scenario.measure(&target, scale).await?;
+            let figures = scenario.measure(&target, scale_arg).await?;
             publish(&serde_json::to_string_pretty(&figures)?, out.as_deref())?;
             Ok(ExitCode::SUCCESS)
         }
-        Verb::Compare(settings) => compare::run(&settings).await,
-        Verb::Proxy(settings) => compare::run_proxy(&settings).await,
-        Verb::Swap(settings) => compare::run_swap(&settings).await,
-        Verb::Room(settings) => compare::run_room(&settings).await,
+        BenchCommand::Compare(settings) => compare::run(&settings).await,
+        BenchCommand::Proxy(settings) => compare::run_proxy(&settings).await,
+        BenchCommand::Swap(settings) => compare::run_swap(&settings).await,
+        BenchCommand::Room(settings) => compare::run_room(&settings).await,
     }
 }
 

@@ -47,7 +47,7 @@ pub(crate) struct CpuClock {
     /// The run time of each living thread, by its id.
     threads: HashMap<u32, Duration>,
     /// See [`cpu_time`].
-    ticked: Duration,
+    tick_time: Duration,
 }
 
 impl CpuClock {
@@ -64,7 +64,7 @@ impl CpuClock {
             })
             .collect();
         anyhow::ensure!(!threads.is_empty(), "this kernel has no /proc/PID/task/TID/schedstat");
-        Ok(Self { threads, ticked: cpu_time(pid)? })
+        Ok(Self { threads, tick_time: cpu_time(pid)? })
     }
 
     /// The CPU time since `earlier`. Threads that have ended meanwhile are only part of the ticks, which therefore
@@ -72,7 +72,7 @@ impl CpuClock {
     pub(crate) fn since(&self, earlier: &Self) -> Duration {
         let before = |id| earlier.threads.get(id).copied().unwrap_or_default();
         let living: Duration = self.threads.iter().map(|(id, time)| time.saturating_sub(before(id))).sum();
-        living.max(self.ticked.saturating_sub(earlier.ticked).saturating_sub(ticks(2)))
+        living.max(self.tick_time.saturating_sub(earlier.tick_time).saturating_sub(ticks(2)))
     }
 }
 
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_with_an_ugly_name() {
+    fn stat_parses_process_name_with_parentheses() {
         let text = "4242 (a) b (c)) S 1 4242 4242 0 -1 4194560 1 2 3 4 150 50 9 9 20 0 8 0 100 1 2";
         assert_eq!(parse_stat(text), Some(Duration::from_secs(2)));
         assert_eq!(parse_stat("4242 (x) S 1"), None);
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_of_a_process() {
+    fn memory_is_parsed_from_proc_status() {
         let text = "Name:\tetcd\nVmHWM:\t  3000 kB\nVmRSS:\t  2000 kB\nRssAnon:\t 500 kB\nRssFile:\t 1400 kB\n\
                     RssShmem:\t 100 kB\nThreads:\t9\n";
         let expect = Memory { rss_kib: 2000, peak_kib: 3000, anon_kib: 500, file_kib: 1500 };
@@ -161,7 +161,7 @@ mod tests {
         let ms = Duration::from_millis;
         let clock = |threads: &[(u32, u64)], ticked| CpuClock {
             threads: threads.iter().map(|&(id, time)| (id, ms(time))).collect(),
-            ticked: ms(ticked),
+            tick_time: ms(ticked),
         };
         let before = clock(&[(1, 100), (2, 500)], 600);
         assert_eq!(clock(&[(1, 101), (3, 2)], 610).since(&before), ms(3));
@@ -169,14 +169,14 @@ mod tests {
     }
 
     #[test]
-    fn the_machine() {
+    fn busy_time_excludes_idle_and_iowait() {
         let text = "cpu  100 0 50 9999 777 5 45 3 0 0\ncpu0 1 2 3\n";
         assert_eq!(parse_busy(text), Some(Duration::from_secs(2)));
         assert_eq!(parse_busy("intr 1 2"), None);
     }
 
     #[test]
-    fn this_process_is_there() {
+    fn own_cpu_time_and_memory_are_readable() {
         let pid = std::process::id();
         assert!(cpu_time(pid).is_ok());
         assert!(memory(pid).expect("it is running").rss_kib > 0);

@@ -14,7 +14,7 @@ use crate::wire::{grpc, protobuf as pb};
 
 /// etcd's default limit of operations per transaction.
 pub(crate) const TXN_OPS: u64 = 128;
-/// Number of keys in the response to a [`Kind::Page`] or [`Kind::JsonPage`].
+/// Number of keys in the response to a [`LoadKind::Page`] or [`LoadKind::JsonPage`].
 const PAGE_KEYS: u64 = 500;
 /// Values start at random positions in a pool of this size, which is much larger than a block of any store.
 const POOL_BYTES: usize = 4 << 20;
@@ -27,7 +27,7 @@ pub(crate) fn stamp_ns() -> u64 {
 
 /// The kinds of workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum LoadKind {
     /// Puts a random key over gRPC.
     Put,
     /// The same with the time of the request at the beginning of the value: see [`stamp_ns`].
@@ -68,7 +68,7 @@ pub(crate) enum Kind {
     V2Fill,
 }
 
-impl Kind {
+impl LoadKind {
     /// All workloads with their names on the command line.
     pub(crate) const ALL: [(&'static str, Self); 19] = [
         ("put", Self::Put),
@@ -93,7 +93,7 @@ impl Kind {
     ];
 
     /// The workload with this name.
-    pub(crate) fn named(name: &str) -> Option<Self> {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         Self::ALL.iter().find(|(known, _)| *known == name).map(|(_, kind)| *kind)
     }
 
@@ -127,7 +127,7 @@ impl Kind {
     }
 
     /// The workload that must write its data first.
-    pub(crate) fn needs(self) -> Option<Self> {
+    pub(crate) fn prerequisite(self) -> Option<Self> {
         match self {
             Self::Get
             | Self::GetSerializable
@@ -143,9 +143,9 @@ impl Kind {
 
 /// The settings of a workload.
 #[derive(Clone, Debug)]
-pub(crate) struct Shape {
+pub(crate) struct WorkloadSpec {
     /// The kind of workload.
-    pub(crate) kind: Kind,
+    pub(crate) kind: LoadKind,
     /// Number of keys.
     pub(crate) keys: u64,
     /// Size of each key in bytes: one letter and digits.
@@ -160,8 +160,8 @@ pub(crate) struct Shape {
     pub(crate) endpoints: Vec<String>,
 }
 
-impl Shape {
-    /// Whether a transaction of a [`Kind::Fill`] fits into the 64 KiB that the generator can send at once.
+impl WorkloadSpec {
+    /// Whether a transaction of a [`LoadKind::Fill`] fits into the 64 KiB that the generator can send at once.
     pub(crate) fn fits_fill(&self) -> bool {
         (self.value_bytes + self.key_bytes + 32) * (TXN_OPS as usize) < 64 << 10
     }
@@ -172,9 +172,9 @@ impl Shape {
 }
 
 /// SplitMix64: fast, and good enough to choose keys.
-pub(crate) struct Random(pub(crate) u64);
+pub(crate) struct Rng(pub(crate) u64);
 
-impl Random {
+impl Rng {
     /// A number from zero to `end`, exclusive.
     pub(crate) fn below(&mut self, end: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -187,21 +187,21 @@ impl Random {
 
 /// The state of a client between its calls.
 #[derive(Clone, Default)]
-struct Client {
+struct ClientState {
     /// Number of operations in the current call.
     operations: u64,
     /// The expected version of its own key, or its v2 index.
     version: u64,
     /// Whether that version comes from a response.
-    knows: bool,
+    knows_version: bool,
 }
 
 /// A running workload.
 pub(crate) struct Workload {
-    shape: Shape,
-    random: Random,
+    shape: WorkloadSpec,
+    random: Rng,
     pool: Vec<u8>,
-    clients: Vec<Client>,
+    clients: Vec<ClientState>,
     next_key: u64,
     key: Vec<u8>,
     text: String,
@@ -210,15 +210,15 @@ pub(crate) struct Workload {
 
 impl Workload {
     /// Creates the pool of values, which takes some milliseconds.
-    pub(crate) fn new(shape: Shape) -> Self {
-        let mut random = Random(shape.seed);
+    pub(crate) fn new(shape: WorkloadSpec) -> Self {
+        let mut random = Rng(shape.seed);
         let alphabet = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
         let pool = (0..POOL_BYTES + shape.value_bytes * 2).map(|_| {
             let at = random.below(if shape.kind.method().is_some() { 256 } else { 64 });
             if shape.kind.method().is_some() { at as u8 } else { alphabet[at as usize] }
         });
         let pool = pool.collect();
-        let clients = vec![Client::default(); shape.clients];
+        let clients = vec![ClientState::default(); shape.clients];
         Self {
             shape,
             random,
@@ -238,80 +238,80 @@ impl Workload {
         out.clear();
         let mut operations = 1;
         match self.shape.kind {
-            Kind::Put => {
+            LoadKind::Put => {
                 let at = self.random.below(self.shape.keys);
-                self.put(at, out);
+                self.encode_put(at, out);
             }
-            Kind::StampedPut => {
+            LoadKind::StampedPut => {
                 let at = self.random.below(self.shape.keys);
-                self.put(at, out);
+                self.encode_put(at, out);
                 // The value is the last field, so its position is calculated from the end.
                 let value = out.len() - self.shape.value_bytes;
                 if let Some(head) = out[value..].first_chunk_mut() {
                     *head = stamp_ns().to_be_bytes();
                 }
             }
-            Kind::Get | Kind::GetSerializable => {
+            LoadKind::Get | LoadKind::GetSerializable => {
                 let at = self.random.below(self.shape.keys);
                 self.set_key(b'k', at);
                 pb::put_bytes(out, 1, &self.key);
-                if self.shape.kind == Kind::GetSerializable {
+                if self.shape.kind == LoadKind::GetSerializable {
                     pb::put_number(out, 7, 1);
                 }
             }
-            Kind::Range => {
+            LoadKind::Range => {
                 pb::put_bytes(out, 1, b"k");
                 pb::put_bytes(out, 2, b"l");
                 pb::put_number(out, 3, self.shape.keys);
             }
-            Kind::Page => {
-                let (first, end) = self.page();
+            LoadKind::Page => {
+                let (first, end) = self.random_page();
                 pb::put_bytes(out, 1, &first);
                 pb::put_bytes(out, 2, &end);
             }
-            Kind::JsonPage => {
-                let (first, end) = self.page();
+            LoadKind::JsonPage => {
+                let (first, end) = self.random_page();
                 let (first, end) = (BASE64.encode(first), BASE64.encode(end));
                 let head = format!("POST /v3/kv/range HTTP/1.1\r\nHost: {}\r\n", self.host());
                 out.extend_from_slice(head.as_bytes());
                 let body = format!(r#"{{"key":"{first}","range_end":"{end}"}}"#);
                 push_body(out, "application/json", body.as_bytes());
             }
-            Kind::V2List => {
+            LoadKind::V2List => {
                 let head =
                     format!("GET /v2/keys/bench?recursive=true HTTP/1.1\r\nHost: {}\r\n\r\n", self.host());
                 out.extend_from_slice(head.as_bytes());
             }
-            Kind::Cas => self.cas(client, out),
-            Kind::Fill => {
+            LoadKind::Cas => self.encode_cas(client, out),
+            LoadKind::Fill => {
                 operations = TXN_OPS.min(self.shape.keys - self.next_key);
                 for _ in 0..operations {
                     let mut put = std::mem::take(&mut self.part);
                     put.clear();
-                    self.put(self.next_key, &mut put);
+                    self.encode_put(self.next_key, &mut put);
                     put_operation(out, 2, 2, &put);
                     self.part = put;
                     self.next_key += 1;
                 }
             }
-            Kind::FillEach => {
+            LoadKind::FillEach => {
                 operations = (self.shape.keys - self.next_key).min(1);
-                self.put(self.next_key, out);
+                self.encode_put(self.next_key, out);
                 self.next_key += operations;
             }
-            Kind::JsonPut | Kind::JsonRange => {
+            LoadKind::JsonPut | LoadKind::JsonRange => {
                 let at = self.random.below(self.shape.keys);
-                self.json(at, out);
+                self.encode_json(at, out);
             }
-            Kind::V2Put | Kind::V2PutTtl | Kind::V2Get => {
+            LoadKind::V2Put | LoadKind::V2PutTtl | LoadKind::V2Get => {
                 let at = self.random.below(self.shape.keys);
-                self.v2(at, out);
+                self.encode_v2(at, out);
             }
-            Kind::V2Cas => self.v2_cas(client, out),
-            Kind::V2Post => self.v2_form("POST /v2/keys/bench-queue", out),
-            Kind::V2Fill => {
+            LoadKind::V2Cas => self.encode_v2_cas(client, out),
+            LoadKind::V2Post => self.encode_v2_form("POST /v2/keys/bench-queue", out),
+            LoadKind::V2Fill => {
                 operations = (self.shape.keys - self.next_key).min(1);
-                self.v2(self.next_key, out);
+                self.encode_v2(self.next_key, out);
                 self.next_key += operations;
             }
         }
@@ -322,7 +322,7 @@ impl Workload {
     /// Checks a successful response to the last request of `client`.
     ///
     /// Returns the number of operations, or an error.
-    pub(crate) fn judge(
+    pub(crate) fn check_response(
         &mut self,
         client: usize,
         body: &[u8],
@@ -330,23 +330,23 @@ impl Workload {
     ) -> Result<u64, &'static str> {
         let pair = self.shape.key_bytes + self.shape.value_bytes;
         let expected = match self.shape.kind {
-            Kind::Get | Kind::GetSerializable | Kind::JsonRange | Kind::V2Get => pair,
-            Kind::Range | Kind::V2List => pair * self.shape.keys as usize,
-            Kind::Page | Kind::JsonPage => pair * self.shape.page_keys() as usize,
+            LoadKind::Get | LoadKind::GetSerializable | LoadKind::JsonRange | LoadKind::V2Get => pair,
+            LoadKind::Range | LoadKind::V2List => pair * self.shape.keys as usize,
+            LoadKind::Page | LoadKind::JsonPage => pair * self.shape.page_keys() as usize,
             _ => 0,
         };
         if body_bytes < expected {
             return Err("the response is too short for the requested keys");
         }
         let state = &mut self.clients[client];
-        if self.shape.kind == Kind::V2Cas {
+        if self.shape.kind == LoadKind::V2Cas {
             // The node comes before the previous node.
             state.version = number_after(body, b"\"modifiedIndex\":").ok_or("the response has no index")?;
             return Ok(state.operations);
         }
-        if matches!(self.shape.kind, Kind::Cas | Kind::Fill) {
+        if matches!(self.shape.kind, LoadKind::Cas | LoadKind::Fill) {
             let message = grpc::unframe(body).ok_or("the response is not one gRPC message")?;
-            let knew = std::mem::replace(&mut state.knows, true);
+            let knew = std::mem::replace(&mut state.knows_version, true);
             if pb::number(message, 2) != u64::from(true) {
                 state.version = read_version(message);
                 // The key may exist from an earlier run, so the first call only reads its version.
@@ -368,7 +368,7 @@ impl Workload {
     }
 
     /// The first key and the end of a random page.
-    fn page(&mut self) -> (Vec<u8>, Vec<u8>) {
+    fn random_page(&mut self) -> (Vec<u8>, Vec<u8>) {
         let count = self.shape.page_keys();
         let at = self.random.below(self.shape.keys - count + 1);
         self.set_key(b'k', at);
@@ -382,18 +382,18 @@ impl Workload {
         self.shape.endpoints.first().map_or("localhost", String::as_str)
     }
 
-    fn value(&mut self) -> &[u8] {
+    fn random_value(&mut self) -> &[u8] {
         let at = self.random.below(POOL_BYTES as u64) as usize;
         &self.pool[at..at + self.shape.value_bytes]
     }
 
-    fn put(&mut self, number: u64, out: &mut Vec<u8>) {
+    fn encode_put(&mut self, number: u64, out: &mut Vec<u8>) {
         self.set_key(b'k', number);
         pb::put_bytes(out, 1, &self.key);
-        pb::put_bytes(out, 2, self.value());
+        pb::put_bytes(out, 2, self.random_value());
     }
 
-    fn cas(&mut self, client: usize, out: &mut Vec<u8>) {
+    fn encode_cas(&mut self, client: usize, out: &mut Vec<u8>) {
         let version = self.clients[client].version;
         self.set_key(b'c', client as u64);
         let mut part = std::mem::take(&mut self.part);
@@ -405,18 +405,18 @@ impl Workload {
         part.clear();
         pb::put_bytes(&mut part, 1, &self.key);
         let get = part.clone();
-        pb::put_bytes(&mut part, 2, self.value());
+        pb::put_bytes(&mut part, 2, self.random_value());
         put_operation(out, 2, 2, &part);
         put_operation(out, 3, 1, &get);
         self.part = part;
     }
 
-    fn json(&mut self, number: u64, out: &mut Vec<u8>) {
+    fn encode_json(&mut self, number: u64, out: &mut Vec<u8>) {
         self.set_key(b'k', number);
         self.text.clear();
         self.text.push_str("{\"key\":\"");
         BASE64.encode_string(&self.key, &mut self.text);
-        let path = if self.shape.kind == Kind::JsonPut {
+        let path = if self.shape.kind == LoadKind::JsonPut {
             self.text.push_str("\",\"value\":\"");
             let at = self.random.below(POOL_BYTES as u64) as usize;
             let letters = &self.pool[at..at + self.shape.value_bytes / 3 * 4];
@@ -437,29 +437,29 @@ impl Workload {
         push_body(out, "application/json", self.text.as_bytes());
     }
 
-    fn v2(&mut self, number: u64, out: &mut Vec<u8>) {
+    fn encode_v2(&mut self, number: u64, out: &mut Vec<u8>) {
         self.set_key(b'k', number);
         let key = String::from_utf8_lossy(&self.key);
-        if self.shape.kind == Kind::V2Get {
+        if self.shape.kind == LoadKind::V2Get {
             let head = format!("GET /v2/keys/bench/{key} HTTP/1.1\r\nHost: {}\r\n\r\n", self.host());
             out.extend_from_slice(head.as_bytes());
         } else {
-            let query = if self.shape.kind == Kind::V2PutTtl { "?ttl=600&prevExist=true" } else { "" };
+            let query = if self.shape.kind == LoadKind::V2PutTtl { "?ttl=600&prevExist=true" } else { "" };
             let line = format!("PUT /v2/keys/bench/{key}{query}");
-            self.v2_form(&line, out);
+            self.encode_v2_form(&line, out);
         }
     }
 
-    fn v2_cas(&mut self, client: usize, out: &mut Vec<u8>) {
+    fn encode_v2_cas(&mut self, client: usize, out: &mut Vec<u8>) {
         let line = match self.clients[client].version {
             0 => format!("PUT /v2/keys/bench-cas/{client}"),
             index => format!("PUT /v2/keys/bench-cas/{client}?prevIndex={index}"),
         };
-        self.v2_form(&line, out);
+        self.encode_v2_form(&line, out);
     }
 
     /// A request with the value in a form.
-    fn v2_form(&mut self, line: &str, out: &mut Vec<u8>) {
+    fn encode_v2_form(&mut self, line: &str, out: &mut Vec<u8>) {
         out.extend_from_slice(line.as_bytes());
         out.extend_from_slice(b" HTTP/1.1\r\nHost: ");
         out.extend_from_slice(self.host().as_bytes());
@@ -467,7 +467,7 @@ impl Workload {
         let mut form = std::mem::take(&mut self.part);
         form.clear();
         form.extend_from_slice(b"value=");
-        form.extend_from_slice(self.value());
+        form.extend_from_slice(self.random_value());
         push_body(out, "application/x-www-form-urlencoded", &form);
         self.part = form;
     }
@@ -510,13 +510,21 @@ mod tests {
     use super::*;
     use crate::wire::protobuf::{messages, number};
 
-    fn workload(kind: Kind, keys: u64) -> Workload {
+    fn workload(kind: LoadKind, keys: u64) -> Workload {
         let endpoints = vec!["127.0.0.1:1".to_owned()];
-        Workload::new(Shape { kind, keys, key_bytes: 8, value_bytes: 256, clients: 2, seed: 1, endpoints })
+        Workload::new(WorkloadSpec {
+            kind,
+            keys,
+            key_bytes: 8,
+            value_bytes: 256,
+            clients: 2,
+            seed: 1,
+            endpoints,
+        })
     }
 
     /// The response to a transaction. If it did not succeed, it has read its key with this `version`.
-    fn answer(succeeded: bool, version: u64) -> Vec<u8> {
+    fn txn_response(succeeded: bool, version: u64) -> Vec<u8> {
         let wrap = |field, inner: &[u8]| {
             let mut out = Vec::new();
             pb::put_bytes(&mut out, field, inner);
@@ -536,8 +544,8 @@ mod tests {
     }
 
     #[test]
-    fn a_fill_writes_every_key_once_and_ends() {
-        let mut fill = workload(Kind::Fill, 300);
+    fn fill_writes_every_key_once_and_ends() {
+        let mut fill = workload(LoadKind::Fill, 300);
         let (mut out, mut keys, mut sizes) = (Vec::new(), Vec::new(), Vec::new());
         loop {
             let operations = fill.request(0, &mut out);
@@ -559,8 +567,8 @@ mod tests {
     }
 
     #[test]
-    fn a_page_spans_500_existing_keys() {
-        let (mut page, mut out) = (workload(Kind::Page, 501), Vec::new());
+    fn page_spans_500_existing_keys() {
+        let (mut page, mut out) = (workload(LoadKind::Page, 501), Vec::new());
         let mut bounds = std::collections::BTreeSet::new();
         for _ in 0..50 {
             page.request(0, &mut out);
@@ -568,12 +576,12 @@ mod tests {
                 .insert([1, 2].map(|field| messages(&out, field).next().expect("a bound").to_vec()).concat());
         }
         assert_eq!(Vec::from_iter(bounds), [b"k0000000k0000499\0", b"k0000001k0000500\0"]);
-        assert!(page.judge(0, b"", 499 * 264).is_err());
+        assert!(page.check_response(0, b"", 499 * 264).is_err());
     }
 
     #[test]
-    fn compare_and_swap_asks_once_and_then_follows_the_version() {
-        let mut cas = workload(Kind::Cas, 1);
+    fn cas_reads_version_once_then_tracks_it() {
+        let mut cas = workload(LoadKind::Cas, 1);
         let compared = |cas: &mut Workload| {
             let mut out = Vec::new();
             cas.request(1, &mut out);
@@ -582,17 +590,20 @@ mod tests {
             number(&compare, 4)
         };
         assert_eq!(compared(&mut cas), 0);
-        assert_eq!(cas.judge(1, &answer(false, 7), 0), Ok(0), "left over from an earlier run");
+        assert_eq!(cas.check_response(1, &txn_response(false, 7), 0), Ok(0), "left over from an earlier run");
         assert_eq!(compared(&mut cas), 7);
-        assert_eq!(cas.judge(1, &answer(true, 0), 0), Ok(1));
+        assert_eq!(cas.check_response(1, &txn_response(true, 0), 0), Ok(1));
         assert_eq!(compared(&mut cas), 8);
-        assert!(cas.judge(1, &answer(false, 10), 0).is_err(), "a concurrent write is not detected");
+        assert!(
+            cas.check_response(1, &txn_response(false, 10), 0).is_err(),
+            "a concurrent write is not detected"
+        );
         assert_eq!(compared(&mut cas), 10);
     }
 
     #[test]
-    fn a_conditional_put_of_v2_follows_the_index() {
-        let mut cas = workload(Kind::V2Cas, 1);
+    fn v2_cas_tracks_modified_index() {
+        let mut cas = workload(LoadKind::V2Cas, 1);
         let line = |cas: &mut Workload| {
             let mut out = Vec::new();
             cas.request(1, &mut out);
@@ -600,23 +611,23 @@ mod tests {
         };
         assert_eq!(line(&mut cas), "PUT /v2/keys/bench-cas/1 HTTP/1.1");
         let body = br#"{"node":{"modifiedIndex":17,"createdIndex":4},"prevNode":{"modifiedIndex":9}}"#;
-        assert_eq!(cas.judge(1, body, body.len()), Ok(1));
+        assert_eq!(cas.check_response(1, body, body.len()), Ok(1));
         assert_eq!(line(&mut cas), "PUT /v2/keys/bench-cas/1?prevIndex=17 HTTP/1.1");
-        assert!(cas.judge(1, b"{}", 2).is_err());
+        assert!(cas.check_response(1, b"{}", 2).is_err());
     }
 
     #[test]
-    fn an_answer_without_the_key_is_not_a_good_answer() {
-        let mut get = workload(Kind::Get, 10);
+    fn get_response_without_key_is_an_error() {
+        let mut get = workload(LoadKind::Get, 10);
         get.request(0, &mut Vec::new());
-        assert!(get.judge(0, b"", 40).is_err());
-        assert_eq!(get.judge(0, b"", 264), Ok(1));
+        assert!(get.check_response(0, b"", 40).is_err());
+        assert_eq!(get.check_response(0, b"", 264), Ok(1));
     }
 
     #[test]
-    fn json_bodies_are_whole_and_values_decode_to_their_size() {
+    fn json_put_has_correct_length_and_value_size() {
         let mut out = Vec::new();
-        workload(Kind::JsonPut, 10).request(0, &mut out);
+        workload(LoadKind::JsonPut, 10).request(0, &mut out);
         let text = String::from_utf8(out).expect("text");
         let (head, body) = text.split_once("\r\n\r\n").expect("a head");
         assert!(head.contains(&format!("Content-Length: {}", body.len())));

@@ -36,7 +36,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile(FILES, ["proto"])?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
-    fs::write(out.join("methods.rs"), methods(&descriptors)?)?;
+    fs::write(out.join("methods.rs"), method_table_source(&descriptors)?)?;
     // Bytes fields share the receive buffer instead of copying from it.
     tonic_prost_build::configure().bytes(".").compile_fds(descriptors)?;
     Ok(())
@@ -44,7 +44,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 /// The methods of all services as Rust source, so that code that only needs their names does not have to decode
 /// descriptors.
-fn methods(descriptors: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
+fn method_table_source(descriptors: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
     let mut list = "&[\n".to_owned();
     for file in &descriptors.file {
         for service in &file.service {

@@ -20,22 +20,22 @@ const ALLOWED_METHODS: HeaderValue = HeaderValue::from_static("POST, GET, OPTION
 
 /// The allowed host names and origins, and the certificates that are users in the console.
 #[derive(Clone, Debug, Default)]
-pub struct Browsers {
-    hosts: Names,
-    origins: Names,
+pub struct CorsConfig {
+    hosts: AllowList,
+    origins: AllowList,
     /// The origins that are listed by name, also beside `*`.
     named_origins: BTreeSet<String>,
     certificate_users: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, Default)]
-enum Names {
+enum AllowList {
     #[default]
     All,
-    These(BTreeSet<String>),
+    Only(BTreeSet<String>),
 }
 
-impl Browsers {
+impl CorsConfig {
     /// The text of the response to a request that [`Self::misuses_certificate`].
     pub const CERTIFICATE_MISUSED: &str = "kvorum: a page of another origin may not use a client certificate, unless \
                                            --cors names that origin; * does not count";
@@ -43,9 +43,9 @@ impl Browsers {
     /// An empty list, or one that contains `*`, allows everything.
     pub fn new(hosts: Vec<String>, origins: Vec<String>) -> Self {
         Self {
-            hosts: Names::of(hosts),
+            hosts: AllowList::new(hosts),
             named_origins: origins.iter().filter(|origin| *origin != "*").cloned().collect(),
-            origins: Names::of(origins),
+            origins: AllowList::new(origins),
             certificate_users: BTreeSet::new(),
         }
     }
@@ -77,33 +77,33 @@ impl Browsers {
             (Some(site), None) => site != "none",
             (None, None) => false,
         };
-        is_other_page && !self.names_origin(headers)
+        is_other_page && !self.lists_origin(headers)
     }
 
     /// For a proxy: removes what tells the page of a request, if its origin is listed by name. A member then does not
     /// refuse it for the proxy's certificate.
     pub fn remove_named_origin(&self, headers: &mut HeaderMap) {
-        if self.names_origin(headers) {
+        if self.lists_origin(headers) {
             headers.remove(ORIGIN);
             headers.remove(FETCH_SITE);
         }
     }
 
-    fn names_origin(&self, headers: &HeaderMap) -> bool {
+    fn lists_origin(&self, headers: &HeaderMap) -> bool {
         let origin = headers.get(ORIGIN).and_then(|origin| origin.to_str().ok());
         origin.is_some_and(|origin| self.named_origins.contains(origin))
     }
 
     /// The error text if the request uses a host name that is not allowed.
-    pub(crate) fn misdirected<B>(&self, request: &Request<B>) -> Option<String> {
-        let Names::These(hosts) = &self.hosts else { return None };
+    pub(crate) fn check_host<B>(&self, request: &Request<B>) -> Option<String> {
+        let AllowList::Only(hosts) = &self.hosts else { return None };
         let host = without_port(host(request));
-        (!hosts.contains(host)).then(|| unknown(host))
+        (!hosts.contains(host)).then(|| unknown_host_text(host))
     }
 
     /// Whether a web page sent the request whose origin is neither allowed nor this member itself (CVE-2018-1098).
-    pub(crate) fn is_foreign<B>(&self, request: &Request<B>) -> bool {
-        let (Names::These(origins), Some(origin)) = (&self.origins, request.headers().get(ORIGIN)) else {
+    pub(crate) fn is_forbidden_origin<B>(&self, request: &Request<B>) -> bool {
+        let (AllowList::Only(origins), Some(origin)) = (&self.origins, request.headers().get(ORIGIN)) else {
             return false;
         };
         let Ok(origin) = origin.to_str() else { return true };
@@ -111,10 +111,10 @@ impl Browsers {
     }
 
     /// Adds the headers that allow a web page to read the response, if its origin is allowed.
-    pub fn allow(&self, origin: Option<&HeaderValue>, headers: &mut HeaderMap) {
+    pub fn add_headers(&self, origin: Option<&HeaderValue>, headers: &mut HeaderMap) {
         let origin = match &self.origins {
-            Names::All => HeaderValue::from_static("*"),
-            Names::These(origins) => {
+            AllowList::All => HeaderValue::from_static("*"),
+            AllowList::Only(origins) => {
                 let is_known =
                     |origin: &&HeaderValue| origin.to_str().is_ok_and(|text| origins.contains(text));
                 let Some(origin) = origin.filter(is_known) else { return };
@@ -129,16 +129,16 @@ impl Browsers {
     /// The origin of the web page, if origins are restricted.
     pub fn origin<B>(&self, request: &Request<B>) -> Option<HeaderValue> {
         match self.origins {
-            Names::All => None,
-            Names::These(_) => request.headers().get(ORIGIN).cloned(),
+            AllowList::All => None,
+            AllowList::Only(_) => request.headers().get(ORIGIN).cloned(),
         }
     }
 }
 
-impl Names {
-    fn of(list: Vec<String>) -> Self {
+impl AllowList {
+    fn new(list: Vec<String>) -> Self {
         let is_all = list.is_empty() || list.iter().any(|name| name == "*");
-        if is_all { Self::All } else { Self::These(list.into_iter().collect()) }
+        if is_all { Self::All } else { Self::Only(list.into_iter().collect()) }
     }
 }
 
@@ -173,7 +173,7 @@ fn without_port(host: &str) -> &str {
 }
 
 /// etcd's text.
-fn unknown(host: &str) -> String {
+fn unknown_host_text(host: &str) -> String {
     format!(
         "\netcd received your request, but the Host header was unrecognized.\n\n\
          To fix this, choose one of the following options:\n\
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn only_own_pages_and_named_origins_may_use_a_certificate() {
-        let browsers = Browsers::new(Vec::new(), vec!["*".to_owned(), "https://app".to_owned()]);
+        let browsers = CorsConfig::new(Vec::new(), vec!["*".to_owned(), "https://app".to_owned()]);
         for (site, origin, is_refused) in [
             (None, None, false),
             (None, Some(""), false),
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_is_no_part_of_a_name() {
+    fn host_is_stripped_of_port_like_go() {
         for (host, name) in
             [("a", "a"), ("a:1", "a"), ("[::1]:22", "::1"), ("[::1]", "[::1]"), ("::1", "::1"), ("", "")]
         {

@@ -43,16 +43,16 @@ mod server;
 
 pub use conn::listener::Listener;
 pub use context::Connection;
-pub use cors::Browsers;
+pub use cors::CorsConfig;
 pub use limits::Limits;
 pub use server::Gateway;
 
 /// gRPC's framing and statuses, the repair of requests, and the console's paths, for the proxies.
 pub mod wire {
-    pub use crate::codec::grpc_frame::{Encoding, PREFIX_BYTES, Reader, decode, put, put_prefix};
-    pub use crate::codec::grpc_status::{STATUS, status};
-    pub use crate::conn::authority::Lenient;
-    pub use crate::conn::target::RequestLine;
+    pub use crate::codec::grpc_frame::{Encoding, PREFIX_BYTES, Reader, decode, put_message, put_prefix};
+    pub use crate::codec::grpc_status::{STATUS, status_headers};
+    pub use crate::conn::authority::AuthorityFixer;
+    pub use crate::conn::request_target::RequestLine;
     pub use crate::router::is_console_path;
     pub use crate::status::RpcError;
 }

@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_call_is_found_by_its_names_and_stands_at_its_number() {
+    fn rpc_lookup_by_path_and_index_is_consistent() {
         for (number, rpc) in Rpc::ALL.iter().copied().enumerate() {
             let (service, method) = rpc.names();
             assert_eq!(Rpc::at_path(&format!("/{service}/{method}")), Some(rpc));

@@ -25,35 +25,35 @@ use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
-use crate::body::request::Upload;
+use crate::body::request::RequestBody;
 use crate::body::{Body, text};
-use crate::conn::activity::{Activity, Verdict, Watched};
-use crate::conn::authority::Lenient;
-use crate::conn::listener::{Arrived, Listener};
+use crate::conn::activity::{Activity, CloseReason, MonitoredSocket};
+use crate::conn::authority::AuthorityFixer;
+use crate::conn::listener::{AcceptedSocket, Listener};
 use crate::conn::startup;
-use crate::context::{Attached, Connection, Shared};
-use crate::cors::Browsers;
+use crate::context::{Connection, GatewayState, MemberCell};
+use crate::cors::CorsConfig;
 use crate::grpc;
 use crate::limits::Limits;
 use crate::limits::call_limit::CallLimit;
-use crate::limits::connection_limit::{ConnectionLimit, Slot};
+use crate::limits::connection_limit::{ConnectionLimit, ConnectionSlot};
 use crate::metrics::Metrics;
 use crate::metrics::slow_log::SlowLog;
 use crate::router;
 use crate::rpc::Rpc;
 use crate::shutdown::Shutdown;
 use crate::status::RpcError;
-use crate::v3::unary::Boxed;
+use crate::v3::unary::BoxFuture;
 
 /// The pause after a failed accept (usually because there are too few file descriptors).
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The maximum number of header fields of a request. hyper has the same limit for HTTP/1. Compressed fields need a
 /// hundred times more memory than they have bytes.
 const HEADER_FIELDS_MAX: usize = 100;
 
 /// The part of an address that tells clients apart. An IPv6 client usually has a whole /64 network.
-fn who(address: IpAddr) -> IpAddr {
+fn client_network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64))),
         address @ IpAddr::V4(_) => address,
@@ -68,15 +68,15 @@ const UNSENT_BYTES_MAX: u32 = 256 * 1024;
 #[derive(Clone)]
 #[allow(clippy::struct_excessive_bools, reason = "independent options")]
 pub struct Gateway {
-    shared: Arc<Shared>,
+    shared: Arc<GatewayState>,
     /// Created when the first listener is served, after it is known of which kind they are.
     connection_limit: Arc<OnceLock<ConnectionLimit>>,
     server: auto::Builder<TokioExecutor>,
-    lanes: Arc<[Handle]>,
+    workers: Arc<[Handle]>,
     is_monitor: bool,
-    is_json_shut: bool,
+    is_json_disabled: bool,
     has_console: bool,
-    takes_plain: bool,
+    accepts_plaintext: bool,
     tracer: Option<Tracer>,
     is_ready: Option<watch::Receiver<bool>>,
 }
@@ -88,46 +88,47 @@ impl Gateway {
         member: Arc<dyn Member>,
         registry: &Registry,
         limits: Limits,
-        browsers: Browsers,
+        browsers: CorsConfig,
         lanes: &[Handle],
     ) -> Self {
-        let gateway = Self::starting(member.limits().request_bytes_max, registry, limits, browsers, lanes);
+        let gateway =
+            Self::without_member(member.limits().request_bytes_max, registry, limits, browsers, lanes);
         gateway.attach(member);
         gateway
     }
 
     /// Like [`Self::new`], for a member that does not exist yet. Until [`Self::attach`], it only answers probes.
-    pub fn starting(
+    pub fn without_member(
         request_bytes_max: usize,
         registry: &Registry,
         limits: Limits,
-        browsers: Browsers,
+        cors: CorsConfig,
         lanes: &[Handle],
     ) -> Self {
         const OVERHEAD_BYTES: usize = 512 * 1024;
         let message_bytes_max = request_bytes_max.saturating_add(OVERHEAD_BYTES);
         let metrics = Metrics::register(registry, limits.times_by_method);
-        let shared = Shared {
-            member: Attached::default(),
+        let shared = GatewayState {
+            member: MemberCell::default(),
             registry: registry.clone(),
             limits,
             message_bytes_max,
             scheduler: Scheduler::new(limits.scheduler_config(), registry),
             metrics,
-            browsers,
+            cors,
             monitored: OnceLock::new(),
-            slow: SlowLog::default(),
+            slow_log: SlowLog::default(),
             call_limit: Arc::new(CallLimit::new(limits.calls_max)),
         };
         Self {
             shared: Arc::new(shared),
             connection_limit: Arc::default(),
             server: server(&limits),
-            lanes: lanes.into(),
+            workers: lanes.into(),
             is_monitor: false,
-            is_json_shut: false,
+            is_json_disabled: false,
             has_console: false,
-            takes_plain: false,
+            accepts_plaintext: false,
             tracer: None,
             is_ready: None,
         }
@@ -140,14 +141,14 @@ impl Gateway {
 
     /// Sends spans of requests to a trace collector.
     #[must_use]
-    pub fn traced(self, tracer: Option<Tracer>) -> Self {
+    pub fn with_tracer(self, tracer: Option<Tracer>) -> Self {
         Self { tracer, ..self }
     }
 
     /// Disables the JSON form of v3, like etcd's `--enable-grpc-gateway=false`.
     #[must_use]
     pub fn without_json(self) -> Self {
-        Self { is_json_shut: true, ..self }
+        Self { is_json_disabled: true, ..self }
     }
 
     /// Serves the web console at `/ui/`.
@@ -158,13 +159,13 @@ impl Gateway {
 
     /// Also serves connections without TLS on a TCP listener that has it.
     #[must_use]
-    pub fn also_plain(self) -> Self {
-        Self { takes_plain: true, ..self }
+    pub fn with_plaintext(self) -> Self {
+        Self { accepts_plaintext: true, ..self }
     }
 
     /// Answers only `/metrics` and health checks over HTTP/1 until `is_ready` is true. Other connections wait.
     #[must_use]
-    pub fn held_until(self, is_ready: watch::Receiver<bool>) -> Self {
+    pub fn with_readiness_gate(self, is_ready: watch::Receiver<bool>) -> Self {
         Self { is_ready: Some(is_ready), ..self }
     }
 
@@ -177,7 +178,7 @@ impl Gateway {
 
     /// Lets `/metrics` show the queues of the gateway for `clients` instead of this one's.
     #[must_use]
-    pub fn monitoring(self, clients: &Self) -> Self {
+    pub fn with_metrics_of(self, clients: &Self) -> Self {
         self.shared.monitored.get_or_init(|| Arc::clone(&clients.shared.scheduler));
         self
     }
@@ -194,14 +195,14 @@ impl Gateway {
         let mut shutdown = pin!(shutdown);
         let (leave, cut) = (Shutdown::default(), Shutdown::default());
         let tasks = TaskTracker::new();
-        let mut lanes = self.lanes.iter().cycle();
+        let mut lanes = self.workers.iter().cycle();
         loop {
             let (stream, slot) = tokio::select! {
                 () = &mut shutdown => break,
                 accepted = self.accept(&listener) => accepted,
             };
-            let connection = self.clone().connection(stream, tls.clone(), slot, leave.clone());
-            let mut cut = cut.wait();
+            let connection = self.clone().serve_socket(stream, tls.clone(), slot, leave.clone());
+            let mut cut = cut.signal();
             let task = async move {
                 tokio::select! {
                     biased;
@@ -225,7 +226,7 @@ impl Gateway {
     }
 
     /// Serves a single connection until it ends. Works without a listener.
-    pub async fn converse<S>(&self, stream: S, connection: Connection)
+    pub async fn serve_stream<S>(&self, stream: S, connection: Connection)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -233,8 +234,8 @@ impl Gateway {
     }
 
     /// Accepts the next connection as soon as the limit allows another one.
-    async fn accept(&self, listener: &Listener) -> (Arrived, Slot) {
-        let Shared { limits, metrics, registry, .. } = &*self.shared;
+    async fn accept(&self, listener: &Listener) -> (AcceptedSocket, ConnectionSlot) {
+        let GatewayState { limits, metrics, registry, .. } = &*self.shared;
         let limit = self.connection_limit.get_or_init(|| {
             let (kind, connections_max) = if self.is_monitor {
                 ("metrics", limits.monitors_max())
@@ -243,34 +244,40 @@ impl Gateway {
             };
             ConnectionLimit::new(registry, kind, connections_max, metrics.limits.connections.clone())
         });
-        let permit = limit.permit().await;
+        let permit = limit.acquire().await;
         loop {
             match listener.accept().await {
                 // The runtime that serves the connection registers it again.
-                Ok(Ok(stream)) => return (stream, limit.occupy(permit)),
+                Ok(Ok(stream)) => return (stream, limit.count_open(permit)),
                 Ok(Err(error)) => debug!(%error, "the connection was closed immediately"),
                 Err(error) => {
                     warn!(%error, "cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
     }
 
-    async fn connection(self, stream: Arrived, tls: Option<Arc<Server>>, slot: Slot, leave: Shutdown) {
-        let (is_monitor, is_json_shut) = (self.is_monitor, self.is_json_shut);
+    async fn serve_socket(
+        self,
+        stream: AcceptedSocket,
+        tls: Option<Arc<Server>>,
+        slot: ConnectionSlot,
+        leave: Shutdown,
+    ) {
+        let (is_monitor, is_json_shut) = (self.is_monitor, self.is_json_disabled);
         let mut plain =
             Connection { is_monitor, is_json_shut, has_console: self.has_console, ..Connection::default() };
-        if let Arrived::Tcp(stream) = &stream {
-            plain.address = stream.peer_addr().ok().map(|address| who(address.ip()));
+        if let AcceptedSocket::Tcp(stream) = &stream {
+            plain.address = stream.peer_addr().ok().map(|address| client_network(address.ip()));
         }
         let opened = match stream {
-            Arrived::Tcp(stream) => {
+            AcceptedSocket::Tcp(stream) => {
                 // A system without this option only has longer queues.
                 let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
                 stream.set_nodelay(true).and_then(|()| TcpStream::from_std(stream))
             }
-            Arrived::Unix(stream) => {
+            AcceptedSocket::Unix(stream) => {
                 match UnixStream::from_std(stream) {
                     // Boxed, so that TCP connections do not need memory for it.
                     Ok(stream) => Box::pin(self.serve_unix(stream, tls, plain, leave)).await,
@@ -283,7 +290,7 @@ impl Gateway {
             Ok(stream) => stream,
             Err(error) => return debug!(%error, "the connection was closed immediately"),
         };
-        let is_plain = self.takes_plain && Box::pin(begins_plain(&stream, &leave)).await;
+        let is_plain = self.accepts_plaintext && Box::pin(starts_without_tls(&stream, &leave)).await;
         match tls.filter(|_| !is_plain) {
             None => self.serve_connection(stream, plain, leave).await,
             // Boxed, so that connections without TLS do not need memory for it.
@@ -330,7 +337,11 @@ impl Gateway {
     }
 
     /// Waits until a connection may be served, and returns what was read from it meanwhile.
-    async fn admit(&mut self, stream: &mut (impl AsyncRead + Unpin), leave: &Shutdown) -> Option<BytesMut> {
+    async fn wait_until_ready(
+        &mut self,
+        stream: &mut (impl AsyncRead + Unpin),
+        leave: &Shutdown,
+    ) -> Option<BytesMut> {
         let Some(is_ready) = self.is_ready.take().filter(|is_ready| !*is_ready.borrow()) else {
             return Some(BytesMut::new());
         };
@@ -346,41 +357,46 @@ impl Gateway {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let Some(received) = self.admit(&mut stream, &leave).await else { return };
+        let Some(received) = self.wait_until_ready(&mut stream, &leave).await else { return };
         let limits = self.shared.limits;
-        let account = self.shared.scheduler.open(connection.address);
+        let account = self.shared.scheduler.open_account(connection.address);
         let activity = Arc::new(Activity::new(Arc::clone(&self.shared.call_limit), account));
         connection.activity = Some(Arc::clone(&activity));
         let requests_leave = leave.clone();
-        let io = TokioIo::new(Lenient::new(Watched::new(stream, received, Arc::clone(&activity), &limits)));
+        let io = TokioIo::new(AuthorityFixer::new(MonitoredSocket::new(
+            stream,
+            received,
+            Arc::clone(&activity),
+            &limits,
+        )));
         let service = service_fn(|request: Request<Incoming>| {
             let (shared, leave) = (Arc::clone(&self.shared), requests_leave.clone());
-            let call = activity.begin(head_bytes(&request));
+            let call = activity.begin_call(head_bytes(&request));
             let connection = connection.clone();
             let tracer = if connection.is_monitor { None } else { self.tracer.clone() };
             let scheduled = admission::Request::new(Arc::clone(&activity.account));
             Arc::clone(&scheduled).scope(async move {
-                let mut response = if call.is_too_many() {
+                let mut response = if call.is_over_limit() {
                     shared.metrics.limits.calls.increment(1);
-                    router::crowded(&request)
+                    router::too_many_requests(&request)
                 } else if let Some(tracer) = &tracer {
                     Box::pin(traced(tracer, &shared, request, &connection, &leave)).await
                 } else {
                     dispatch(&shared, request, &connection, &leave).await
                 };
-                response.body_mut().count(&shared, &scheduled);
-                response.body_mut().hold(call);
+                response.body_mut().count_sent(&shared, &scheduled);
+                response.body_mut().hold_call(call);
                 Ok::<_, Infallible>(response)
             })
         });
         let mut serving = pin!(self.server.serve_connection_with_upgrades(io, service));
-        let (mut leave, mut leaving) = (leave.wait(), false);
+        let (mut leave, mut leaving) = (leave.signal(), false);
         loop {
             tokio::select! {
                 biased;
                 ended = &mut serving => {
                     if let Err(error) = ended {
-                        if is_excess(error.as_ref()) {
+                        if is_http2_abuse(error.as_ref()) {
                             self.shared.metrics.limits.http2.increment(1);
                         }
                         debug!(%error, "a connection ended early");
@@ -389,18 +405,18 @@ impl Gateway {
                     }
                     break;
                 }
-                verdict = activity.watch(&limits) => match verdict {
-                    Verdict::Slow => {
+                verdict = activity.wait_for_timeout(&limits) => match verdict {
+                    CloseReason::SlowHead => {
                         self.shared.metrics.limits.slow_head.increment(1);
                         debug!("closing a connection whose request head did not arrive in time");
                     }
-                    Verdict::Idle => {
+                    CloseReason::Idle => {
                         self.shared.metrics.limits.idle.increment(1);
                         debug!("closing an idle connection");
                     }
                 },
                 () = activity.account.closed() => {
-                    self.shared.metrics.limits.gave_way.increment(1);
+                    self.shared.metrics.limits.evicted.increment(1);
                     debug!("closing a connection that does not receive its responses, because others need the memory");
                 }
                 () = leave.begun(), if !leaving => {
@@ -411,19 +427,19 @@ impl Gateway {
             }
             return;
         }
-        if let Some(session) = activity.take_session() {
+        if let Some(session) = activity.take_upgrade() {
             let session = session.run(&self.shared, &connection, &requests_leave);
             let session = Box::pin(admission::Request::new(Arc::clone(&activity.account)).scope(session));
             tokio::select! {
                 () = session => {}
-                () = activity.account.closed() => self.shared.metrics.limits.gave_way.increment(1),
+                () = activity.account.closed() => self.shared.metrics.limits.evicted.increment(1),
             }
         }
     }
 }
 
 /// Whether a client does not begin with a TLS handshake. A silent one counts as plain, and is closed for that.
-async fn begins_plain(stream: &TcpStream, leave: &Shutdown) -> bool {
+async fn starts_without_tls(stream: &TcpStream, leave: &Shutdown) -> bool {
     const HANDSHAKE_RECORD: u8 = 0x16;
     const SILENCE_MAX: Duration = Duration::from_secs(10);
     let mut first = [0];
@@ -443,7 +459,7 @@ fn head_bytes<B>(request: &Request<B>) -> usize {
 }
 
 /// Whether a connection was closed because its client exceeded a limit against HTTP/2 abuse.
-fn is_excess(error: &(dyn Error + 'static)) -> bool {
+fn is_http2_abuse(error: &(dyn Error + 'static)) -> bool {
     let mut cause = Some(error);
     while let Some(error) = cause {
         if let Some(error) = error.downcast_ref::<h2::Error>() {
@@ -463,7 +479,7 @@ fn server(limits: &Limits) -> auto::Builder<TokioExecutor> {
         .timer(TokioTimer::new())
         // `Activity` has separate timeouts for request heads and idle connections; hyper has only one for both.
         .header_read_timeout(None)
-        // `Watched` notices clients that have left.
+        // `MonitoredSocket` notices clients that have left.
         .half_close(true)
         .max_buf_size(BUFFER_BYTES_MIN.max(limits.header_bytes_max as usize))
         .title_case_headers(true);
@@ -484,7 +500,7 @@ fn server(limits: &Limits) -> auto::Builder<TokioExecutor> {
 /// Answers a request within a tracing span, if it is sampled.
 async fn traced(
     tracer: &Tracer,
-    shared: &Arc<Shared>,
+    shared: &Arc<GatewayState>,
     request: Request<Incoming>,
     connection: &Connection,
     leave: &Shutdown,
@@ -501,7 +517,7 @@ async fn traced(
 /// The gRPC method, or the HTTP method with the part of the path that contains no keys.
 fn span_name<B>(request: &Request<B>) -> String {
     let path = request.uri().path().trim_start_matches('/');
-    if grpc::speaks(request.headers()) {
+    if grpc::is_grpc_request(request.headers()) {
         // The naming convention of OpenTelemetry.
         return Rpc::at_path(request.uri().path()).map_or_else(|| "unknown".to_owned(), |_| path.to_owned());
     }
@@ -510,14 +526,14 @@ fn span_name<B>(request: &Request<B>) -> String {
     format!("{} /{}", request.method(), parts.join("/"))
 }
 
-/// Sends `response` after the body of `request`, unless that may be a stream without an end. See [`Upload`].
-fn refuse(
-    shared: &Shared,
+/// Sends `response` after the body of `request`, unless that may be a stream without an end. See [`RequestBody`].
+fn respond_after_body(
+    shared: &GatewayState,
     request: Request<Incoming>,
     response: Response<Body>,
-) -> Boxed<'_, Response<Body>> {
+) -> BoxFuture<'_, Response<Body>> {
     let has_length = hyper::body::Body::size_hint(request.body()).exact().is_some();
-    let upload = has_length.then(|| Upload::of(request).1);
+    let upload = has_length.then(|| RequestBody::split(request).1);
     Box::pin(async move {
         if let Some(upload) = upload {
             upload.discard(&shared.limits).await;
@@ -527,36 +543,37 @@ fn refuse(
 }
 
 fn dispatch<'a>(
-    shared: &'a Arc<Shared>,
+    shared: &'a Arc<GatewayState>,
     request: Request<Incoming>,
     connection: &'a Connection,
     leave: &'a Shutdown,
-) -> Boxed<'a, Response<Body>> {
+) -> BoxFuture<'a, Response<Body>> {
     if shared.member.0.get().is_none() {
-        let response = router::probes::while_starting(shared, &request);
-        return refuse(shared, request, response);
+        let response = router::probes::handle_while_starting(shared, &request);
+        return respond_after_body(shared, request, response);
     }
-    let is_grpc =
-        request.version() == Version::HTTP_2 && grpc::speaks(request.headers()) && !connection.is_monitor;
+    let is_grpc = request.version() == Version::HTTP_2
+        && grpc::is_grpc_request(request.headers())
+        && !connection.is_monitor;
     if request.headers().len() > HEADER_FIELDS_MAX {
         const TEXT: &str = "kvorum: too many header fields";
         let response = if is_grpc {
-            grpc::failure(&RpcError::new(Code::ResourceExhausted, TEXT))
+            grpc::error_response(&RpcError::new(Code::ResourceExhausted, TEXT))
         } else {
             text::error(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, TEXT)
         };
-        return refuse(shared, request, response);
+        return respond_after_body(shared, request, response);
     }
     if is_grpc {
-        if connection.has_certificate && shared.browsers.misuses_certificate(&request) {
-            let refusal = RpcError::new(Code::PermissionDenied, Browsers::CERTIFICATE_MISUSED);
-            return refuse(shared, request, grpc::failure(&refusal));
+        if connection.has_certificate && shared.cors.misuses_certificate(&request) {
+            let refusal = RpcError::new(Code::PermissionDenied, CorsConfig::CERTIFICATE_MISUSED);
+            return respond_after_body(shared, request, grpc::error_response(&refusal));
         }
-        grpc::answer(shared, request, connection, leave)
+        grpc::handle(shared, request, connection, leave)
     } else {
         Box::pin(async move {
-            let (request, mut upload) = Upload::of(request);
-            let response = router::answer(shared, request, &mut upload, connection, leave).await;
+            let (request, mut upload) = RequestBody::split(request);
+            let response = router::handle(shared, request, &mut upload, connection, leave).await;
             upload.discard(&shared.limits).await;
             response
         })

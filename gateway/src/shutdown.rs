@@ -30,19 +30,19 @@ impl Shutdown {
     }
 
     /// A cheap way to wait for tasks that are polled often, and mostly for other reasons.
-    pub(crate) fn wait(&self) -> ShutdownSignal {
+    pub(crate) fn signal(&self) -> ShutdownSignal {
         let begins = Box::pin(self.token.clone().cancelled_owned());
-        ShutdownSignal { begins, begun: Arc::clone(&self.begun), known: None }
+        ShutdownSignal { begins, begun: Arc::clone(&self.begun), waker: None }
     }
 }
 
-/// See [`Shutdown::wait`].
+/// See [`Shutdown::signal`].
 #[derive(Debug)]
 pub(crate) struct ShutdownSignal {
     begins: Pin<Box<WaitForCancellationFutureOwned>>,
     begun: Arc<AtomicBool>,
     /// The waker that is called when the shutdown begins.
-    known: Option<Waker>,
+    waker: Option<Waker>,
 }
 
 impl ShutdownSignal {
@@ -56,10 +56,10 @@ impl ShutdownSignal {
         if self.begun.load(Ordering::Acquire) {
             return Poll::Ready(());
         }
-        if self.known.as_ref().is_some_and(|known| known.will_wake(cx.waker())) {
+        if self.waker.as_ref().is_some_and(|known| known.will_wake(cx.waker())) {
             return Poll::Pending;
         }
-        self.known = Some(cx.waker().clone());
+        self.waker = Some(cx.waker().clone());
         self.begins.as_mut().poll(cx)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use api::{Code, Fault};
+use api::{ApiError, Code};
 
 /// The code and text of an error, as sent over gRPC and JSON.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,12 +32,12 @@ impl RpcError {
     }
 
     /// A limit for all clients together is reached.
-    pub(crate) fn too_many() -> Self {
-        Self::new(Code::ResourceExhausted, Fault::TooManyRequests.text())
+    pub(crate) fn too_many_requests() -> Self {
+        Self::new(Code::ResourceExhausted, ApiError::TooManyRequests.text())
     }
 
     /// The caller's timeout has expired, or a message did not arrive in time.
-    pub(crate) fn out_of_time() -> Self {
+    pub(crate) fn deadline_exceeded() -> Self {
         Self::new(Code::DeadlineExceeded, "context deadline exceeded")
     }
 
@@ -47,8 +47,8 @@ impl RpcError {
     }
 }
 
-impl From<Fault> for RpcError {
-    fn from(fault: Fault) -> Self {
+impl From<ApiError> for RpcError {
+    fn from(fault: ApiError) -> Self {
         let code = fault.code();
         let text = fault.text().to_owned();
         Self::new(code, text)

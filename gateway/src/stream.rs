@@ -1,10 +1,10 @@
 //! Streaming calls, for both gRPC and JSON.
 //!
-//! A call is a single future that reads requests from an [`Inlet`] and writes responses to an [`Outlet`]. It is not a
+//! A call is a single future that reads requests from an [`RequestReader`] and writes responses to an [`ResponseWriter`]. It is not a
 //! separate task: the body of the HTTP response owns the call, and polls it when the connection can take more data. A
 //! client that does not read thus only blocks its own call, and a client that disconnects ends it.
 //!
-//! INVARIANT: at most the data of one [`Outlet::flush`] is buffered between a call and its connection.
+//! INVARIANT: at most the data of one [`ResponseWriter::flush`] is buffered between a call and its connection.
 //! INVARIANT: responses are sent in the order in which they were written, followed by the end of the call.
 
 use std::collections::VecDeque;
@@ -14,8 +14,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use admission::{Charge, Request};
-use api::{Code, Fault, Member};
+use admission::{MemoryCharge, Request};
+use api::{ApiError, Code, Member};
 use bytes::{BufMut, Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue};
 use hyper::body::Frame;
@@ -23,50 +23,50 @@ use parking_lot::Mutex;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 
-use crate::body::transfer::{Encoded, Transfer};
-use crate::body::{BodyStream, CutShort};
-use crate::codec::json_values::Values;
+use crate::body::transfer::{EncodedChunks, ResponseTransfer};
+use crate::body::{BodyStream, TruncatedError};
+use crate::codec::chunked::{self, ChunkedResponse};
+use crate::codec::json_messages::JsonReader;
 use crate::codec::metadata::Metadata;
-use crate::codec::pieces::{self, Pieces};
-use crate::codec::{grpc_frame, grpc_messages, grpc_status, json_error, json_form};
+use crate::codec::{grpc_frame, grpc_messages, grpc_status, json_codec, json_error};
 use crate::conn::activity;
-use crate::context::Shared;
+use crate::context::GatewayState;
 use crate::limits::REUSED_BYTES_MAX;
 use crate::rpc::Rpc;
 use crate::shutdown::{Shutdown, ShutdownSignal};
 use crate::status::RpcError;
 
 /// Up to this many bytes of responses are collected before they are sent, if there are more of them.
-pub(crate) const GATHER_BYTES_MAX: usize = 16 * 1024;
+pub(crate) const BATCH_BYTES_MAX: usize = 16 * 1024;
 
 /// Pieces of at least this many bytes are sent without copying them. Smaller ones are copied together.
-const SHARE_BYTES_MIN: usize = 4 * 1024;
+const ZERO_COPY_BYTES_MIN: usize = 4 * 1024;
 
 /// A running call. It reads requests and writes responses until it is done or fails.
-pub(crate) type Running = Pin<Box<dyn Future<Output = Result<(), RpcError>> + Send>>;
+pub(crate) type CallFuture = Pin<Box<dyn Future<Output = Result<(), RpcError>> + Send>>;
 
 /// The parts of a streaming call.
-pub(crate) struct Call {
-    pub(crate) shared: Arc<Shared>,
+pub(crate) struct StreamCall {
+    pub(crate) shared: Arc<GatewayState>,
     /// The member with the permissions of the caller.
     pub(crate) member: Arc<dyn Member>,
     pub(crate) rpc: Rpc,
     pub(crate) metadata: Metadata,
     /// Requests.
-    pub(crate) inlet: Inlet,
+    pub(crate) requests: RequestReader,
     /// Responses.
-    pub(crate) outlet: Outlet,
+    pub(crate) responses: ResponseWriter,
 }
 
 /// The source of a call's requests.
-pub(crate) enum Inlet {
+pub(crate) enum RequestReader {
     /// Framed messages.
-    Grpc(grpc_messages::Messages),
+    Grpc(grpc_messages::MessageReader),
     /// A sequence of JSON objects.
-    Json(Values),
+    Json(JsonReader),
 }
 
-impl Inlet {
+impl RequestReader {
     /// The next request; `None` if the client sends no more. Cancel safe: no request is lost if the future is dropped.
     pub(crate) async fn next<Q: Message + Default>(&mut self) -> Result<Option<Q>, RpcError> {
         poll_fn(|cx| self.poll_next(cx)).await
@@ -86,28 +86,28 @@ impl Inlet {
 
 /// The format of responses.
 #[derive(Clone, Debug)]
-pub(crate) enum Form {
+pub(crate) enum ResponseFormat {
     /// Framed messages, optionally compressed.
     Grpc {
         /// Whether each is compressed.
         gzip: bool,
     },
     /// A line of JSON for each response.
-    Json(json_form::Lines),
+    Json(json_codec::LineEncoder),
 }
 
-/// The destination of a call's responses. They are collected until [`Outlet::flush`].
-pub(crate) struct Outlet {
-    shared: Arc<Shared>,
+/// The destination of a call's responses. They are collected until [`ResponseWriter::flush`].
+pub(crate) struct ResponseWriter {
+    shared: Arc<GatewayState>,
     rpc: Rpc,
-    form: Form,
+    format: ResponseFormat,
     /// The account for responses that the client has not received yet.
-    charge: Charge,
+    charge: MemoryCharge,
     request: Option<Arc<Request>>,
-    gathered: BytesMut,
-    pieces: VecDeque<Bytes>,
+    buffer: BytesMut,
+    chunks: VecDeque<Bytes>,
     /// Bytes in `pieces`.
-    pieces_bytes: usize,
+    chunks_bytes: usize,
     /// The number and size of responses that are not counted yet, because all connections share the counters.
     uncounted: (u64, u64),
     flushes: u64,
@@ -117,129 +117,136 @@ pub(crate) struct Outlet {
 /// The data on its way from a call to its connection.
 type PendingOutput = Arc<Mutex<VecDeque<Bytes>>>;
 
-impl Outlet {
-    pub(crate) fn new(shared: Arc<Shared>, rpc: Rpc, form: Form, charge: Charge) -> Self {
+impl ResponseWriter {
+    pub(crate) fn new(
+        shared: Arc<GatewayState>,
+        rpc: Rpc,
+        format: ResponseFormat,
+        charge: MemoryCharge,
+    ) -> Self {
         let pending_output = PendingOutput::default();
-        let (gathered, pieces) = (BytesMut::new(), VecDeque::new());
+        let (buffer, chunks) = (BytesMut::new(), VecDeque::new());
         Self {
             shared,
             rpc,
-            form,
+            format,
             charge,
             request: Request::current(),
-            gathered,
-            pieces,
-            pieces_bytes: 0,
+            buffer,
+            chunks,
+            chunks_bytes: 0,
             uncounted: (0, 0),
             flushes: 0,
             pending_output,
         }
     }
 
-    fn note(&mut self, bytes: usize) {
+    fn count_response(&mut self, bytes: usize) {
         self.uncounted.0 += 1;
         self.uncounted.1 += bytes as u64;
     }
 
     /// Writes a response.
-    pub(crate) fn put(&mut self, answer: &impl Message) -> Result<(), RpcError> {
-        let bytes = match &self.form {
-            Form::Grpc { gzip } => {
-                let before = self.gathered.len();
-                grpc_frame::put(&mut self.gathered, answer, *gzip);
-                self.gathered.len() - before - grpc_frame::PREFIX_BYTES
+    pub(crate) fn write(&mut self, answer: &impl Message) -> Result<(), RpcError> {
+        let bytes = match &self.format {
+            ResponseFormat::Grpc { gzip } => {
+                let before = self.buffer.len();
+                grpc_frame::put_message(&mut self.buffer, answer, *gzip);
+                self.buffer.len() - before - grpc_frame::PREFIX_BYTES
             }
-            Form::Json(lines) => {
-                lines.put(&mut self.gathered, answer)?;
+            ResponseFormat::Json(lines) => {
+                lines.put_line(&mut self.buffer, answer)?;
                 // As in etcd, each line is an HTTP chunk of its own: some clients expect one response per chunk.
-                self.cut();
+                self.finish_chunk();
                 answer.encoded_len()
             }
         };
-        self.note(bytes);
+        self.count_response(bytes);
         Ok(())
     }
 
     /// Whether responses can be written in pieces that are already encoded.
-    pub(crate) fn takes_pieces(&self) -> bool {
-        matches!(self.form, Form::Grpc { gzip: false })
+    pub(crate) fn accepts_chunks(&self) -> bool {
+        matches!(self.format, ResponseFormat::Grpc { gzip: false })
     }
 
-    /// Starts a response of `length` encoded bytes, whose pieces are written with [`Outlet::piece`].
-    pub(crate) fn begin(&mut self, length: usize) {
-        debug_assert!(self.takes_pieces());
-        grpc_frame::put_prefix(&mut self.gathered, length);
-        self.note(length);
+    /// Starts a response of `length` encoded bytes, whose pieces are written with [`ResponseWriter::write_chunk`].
+    pub(crate) fn begin_message(&mut self, length: usize) {
+        debug_assert!(self.accepts_chunks());
+        grpc_frame::put_prefix(&mut self.buffer, length);
+        self.count_response(length);
     }
 
     /// The buffer for small pieces of a response.
     pub(crate) fn buffer(&mut self) -> &mut BytesMut {
-        &mut self.gathered
+        &mut self.buffer
     }
 
     /// Writes a piece of a response. Large ones are not copied, nor counted as backlog: many streams share them.
-    pub(crate) fn piece(&mut self, piece: &Bytes) {
-        if piece.len() < SHARE_BYTES_MIN {
-            return self.gathered.put_slice(piece);
+    pub(crate) fn write_chunk(&mut self, piece: &Bytes) {
+        if piece.len() < ZERO_COPY_BYTES_MIN {
+            return self.buffer.put_slice(piece);
         }
-        self.cut();
-        self.pieces_bytes += piece.len();
-        self.pieces.push_back(piece.clone());
+        self.finish_chunk();
+        self.chunks_bytes += piece.len();
+        self.chunks.push_back(piece.clone());
     }
 
     /// Writes a response whose largest field is given separately: `bytes`, with the number `field`. If possible, it is
     /// not copied; otherwise `whole` inserts it into the response.
-    pub(crate) fn put_with<A: Message>(
+    pub(crate) fn write_with_field<A: Message>(
         &mut self,
         mut answer: A,
         field: u32,
         bytes: Bytes,
         whole: impl FnOnce(&mut A, Bytes),
     ) -> Result<(), RpcError> {
-        if !self.takes_pieces() {
+        if !self.accepts_chunks() {
             whole(&mut answer, bytes);
-            return self.put(&answer);
+            return self.write(&answer);
         }
         let of_field = key_len(field) + encoded_len_varint(bytes.len() as u64) + bytes.len();
-        self.begin(answer.encoded_len() + of_field);
-        answer.encode_raw(&mut self.gathered);
-        encode_key(field, WireType::LengthDelimited, &mut self.gathered);
-        encode_varint(bytes.len() as u64, &mut self.gathered);
-        self.piece(&bytes);
+        self.begin_message(answer.encoded_len() + of_field);
+        answer.encode_raw(&mut self.buffer);
+        encode_key(field, WireType::LengthDelimited, &mut self.buffer);
+        encode_varint(bytes.len() as u64, &mut self.buffer);
+        self.write_chunk(&bytes);
         Ok(())
     }
 
     /// Sends a gRPC response through `transfer`, and waits until the connection has taken all of it.
-    pub(crate) async fn send<A: Message + 'static>(
+    pub(crate) async fn send_chunked<A: Message + 'static>(
         &mut self,
-        transfer: &Transfer,
+        transfer: &ResponseTransfer,
         answer: A,
     ) -> Result<(), RpcError> {
-        let (length, gzip) = (answer.encoded_len(), !self.takes_pieces());
-        match if gzip { Err(answer) } else { Pieces::grpc(answer, length) } {
+        let (length, gzip) = (answer.encoded_len(), !self.accepts_chunks());
+        match if gzip { Err(answer) } else { ChunkedResponse::from_grpc(answer, length) } {
             Ok(pieces) => transfer.push(pieces, false),
-            Err(answer) => transfer.push(Encoded::new(pieces::framed(answer, gzip)), false),
+            Err(answer) => transfer.push(EncodedChunks::new(chunked::encode_frame(answer, gzip)), false),
         }
-        self.note(length);
-        while let Some(piece) = transfer.next().map_err(|CutShort| RpcError::too_many())? {
-            self.pieces.push_back(piece);
+        self.count_response(length);
+        while let Some(piece) =
+            transfer.next_chunk().map_err(|TruncatedError| RpcError::too_many_requests())?
+        {
+            self.chunks.push_back(piece);
             self.flush().await;
         }
         Ok(())
     }
 
-    fn cut(&mut self) {
-        if !self.gathered.is_empty() {
-            self.pieces_bytes += self.gathered.len();
-            let is_reused = self.gathered.len() < REUSED_BYTES_MAX;
-            let piece = if is_reused { self.gathered.split() } else { mem::take(&mut self.gathered) };
-            self.pieces.push_back(self.charge.counted(piece.freeze()));
+    fn finish_chunk(&mut self) {
+        if !self.buffer.is_empty() {
+            self.chunks_bytes += self.buffer.len();
+            let is_reused = self.buffer.len() < REUSED_BYTES_MAX;
+            let piece = if is_reused { self.buffer.split() } else { mem::take(&mut self.buffer) };
+            self.chunks.push_back(self.charge.track_chunk(piece.freeze()));
         }
     }
 
     /// Whether enough data is collected to send it, even if there is more.
     pub(crate) fn is_full(&self) -> bool {
-        self.gathered.len() + self.pieces_bytes >= GATHER_BYTES_MAX
+        self.buffer.len() + self.chunks_bytes >= BATCH_BYTES_MAX
     }
 
     /// How often data was sent so far.
@@ -249,17 +256,17 @@ impl Outlet {
 
     /// Sends the collected data, and waits until the connection has taken it.
     pub(crate) async fn flush(&mut self) {
-        self.cut();
-        if self.pieces.is_empty() {
+        self.finish_chunk();
+        if self.chunks.is_empty() {
             return;
         }
         let (answers, bytes) = mem::take(&mut self.uncounted);
-        self.shared.metrics.sent(self.shared.metrics.call(self.rpc), answers, bytes);
+        self.shared.metrics.count_sent(self.shared.metrics.call(self.rpc), answers, bytes);
         self.request.iter().for_each(|request| request.count_sent(bytes as usize));
-        self.pieces_bytes = 0;
+        self.chunks_bytes = 0;
         self.flushes += 1;
         // The pending output is empty, or this would not be polled. Its memory is reused for later responses.
-        mem::swap(&mut *self.pending_output.lock(), &mut self.pieces);
+        mem::swap(&mut *self.pending_output.lock(), &mut self.chunks);
         // The task that polls this call checks that output after each poll, and polls again when it is empty.
         let mut left = false;
         poll_fn(|_| if mem::replace(&mut left, true) { Poll::Ready(()) } else { Poll::Pending }).await;
@@ -267,22 +274,22 @@ impl Outlet {
 }
 
 /// The body of a streaming call's response: the call itself, and its data that is not sent yet.
-pub(crate) struct Streamed {
-    running: Option<Running>,
+pub(crate) struct StreamBody {
+    future: Option<CallFuture>,
     pending_output: PendingOutput,
     /// Tells whether the connection is about to be closed.
-    charge: Charge,
+    charge: MemoryCharge,
     json: bool,
     outcome: Option<Result<(), RpcError>>,
     /// Some data has been sent.
     begun: bool,
-    leave: Option<ShutdownSignal>,
-    tally: Tally,
+    shutdown: Option<ShutdownSignal>,
+    counter: CallCounter,
     /// Marks the request as in progress while it exists.
-    busy: Option<activity::Call>,
+    guard: Option<activity::CallGuard>,
 }
 
-impl std::fmt::Debug for Streamed {
+impl std::fmt::Debug for StreamBody {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Streamed").field("outcome", &self.outcome).finish_non_exhaustive()
     }
@@ -290,59 +297,73 @@ impl std::fmt::Debug for Streamed {
 
 /// When the head of a response is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Head {
+pub(crate) enum SendHead {
     /// As soon as the call has started.
-    AtOnce,
+    Immediately,
     /// With the first response, so that the head can report an error that occurs before it.
     WithFirst,
 }
 
-impl Streamed {
+impl StreamBody {
     /// Creates a call from its parts with `begin`. At shutdown, endless calls are ended; others can finish.
-    pub(crate) fn new(call: Call, leave: &Shutdown, begin: impl FnOnce(Call) -> Running) -> Self {
-        let tally = Tally::start(&call.shared, call.rpc);
-        let pending_output = Arc::clone(&call.outlet.pending_output);
-        let charge = call.outlet.charge.another(0);
-        let json = matches!(call.outlet.form, Form::Json(_));
+    pub(crate) fn new(
+        call: StreamCall,
+        shutdown: &Shutdown,
+        begin: impl FnOnce(StreamCall) -> CallFuture,
+    ) -> Self {
+        let counter = CallCounter::start(&call.shared, call.rpc);
+        let pending_output = Arc::clone(&call.responses.pending_output);
+        let charge = call.responses.charge.sibling(0);
+        let json = matches!(call.responses.format, ResponseFormat::Json(_));
         let time_left = call.metadata.time_left();
-        let leave = call.rpc.is_endless().then(|| leave.wait());
-        let running = begin(call);
-        let running: Running = match time_left {
-            None => running,
-            Some(_) => Box::pin(Metadata::in_time(time_left, running)),
+        let shutdown = call.rpc.is_endless().then(|| shutdown.signal());
+        let future = begin(call);
+        let future: CallFuture = match time_left {
+            None => future,
+            Some(_) => Box::pin(Metadata::with_timeout(time_left, future)),
         };
-        let running = Some(running);
-        Self { running, pending_output, charge, json, outcome: None, begun: false, leave, tally, busy: None }
+        let future = Some(future);
+        Self {
+            future,
+            pending_output,
+            charge,
+            json,
+            outcome: None,
+            begun: false,
+            shutdown,
+            counter,
+            guard: None,
+        }
     }
 
     /// Runs the call until the head of its response can be sent. Fails if the call failed before its first response, so
     /// that the head can report the error.
-    pub(crate) async fn start(&mut self, head: Head) -> Result<(), RpcError> {
+    pub(crate) async fn start(&mut self, head: SendHead) -> Result<(), RpcError> {
         poll_fn(|cx| match self.poll_work(cx) {
-            Poll::Pending if head == Head::AtOnce => Poll::Ready(()),
+            Poll::Pending if head == SendHead::Immediately => Poll::Ready(()),
             poll => poll,
         })
         .await;
         if self.pending_output.lock().is_empty()
             && let Some(Err(refusal)) = &self.outcome
         {
-            self.tally.code = refusal.code as usize;
+            self.counter.code = refusal.code as usize;
             return Err(refusal.clone());
         }
         Ok(())
     }
 
     /// Whether there are responses to send.
-    pub(crate) fn has_answers(&self) -> bool {
+    pub(crate) fn has_output(&self) -> bool {
         !self.pending_output.lock().is_empty()
     }
 
     /// Ready when there is data to send, or the call has ended.
     fn poll_work(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.has_answers() {
+        if self.has_output() {
             return Poll::Ready(());
         }
-        let Some(running) = &mut self.running else { return Poll::Ready(()) };
+        let Some(running) = &mut self.future else { return Poll::Ready(()) };
         if self.charge.is_closed() {
             // The end of the connection drops this call. Until then, thousands of them could each build a response.
             return Poll::Pending;
@@ -351,58 +372,58 @@ impl Streamed {
             self.end(outcome);
             return Poll::Ready(());
         }
-        if self.has_answers() {
+        if self.has_output() {
             return Poll::Ready(());
         }
-        if self.leave.as_mut().is_some_and(|leave| leave.poll(cx).is_ready()) {
-            self.end(Err(Fault::Stopped.into()));
+        if self.shutdown.as_mut().is_some_and(|leave| leave.poll(cx).is_ready()) {
+            self.end(Err(ApiError::Stopped.into()));
             return Poll::Ready(());
         }
         Poll::Pending
     }
 
     fn end(&mut self, outcome: Result<(), RpcError>) {
-        self.running = None;
-        self.leave = None;
+        self.future = None;
+        self.shutdown = None;
         self.outcome = Some(outcome);
     }
 
     /// The frame that reports how the call ended.
-    fn last(&mut self, outcome: &Result<(), RpcError>) -> Option<Frame<Bytes>> {
-        self.tally.code = outcome.as_ref().err().map_or(0, |refusal| refusal.code as usize);
+    fn final_frame(&mut self, outcome: &Result<(), RpcError>) -> Option<Frame<Bytes>> {
+        self.counter.code = outcome.as_ref().err().map_or(0, |refusal| refusal.code as usize);
         if self.json {
             let refusal = outcome.as_ref().err()?;
             return Some(Frame::data(json_error::error_line(refusal)));
         }
         Some(Frame::trailers(match outcome {
             Ok(()) => HeaderMap::from_iter([(grpc_status::STATUS, HeaderValue::from_static("0"))]),
-            Err(refusal) => grpc_status::status(refusal),
+            Err(refusal) => grpc_status::status_headers(refusal),
         }))
     }
 }
 
 /// Counts a call when it ends. A call that is dropped counts as canceled.
-struct Tally {
-    shared: Arc<Shared>,
+struct CallCounter {
+    shared: Arc<GatewayState>,
     rpc: Rpc,
     code: usize,
 }
 
-impl Tally {
-    fn start(shared: &Arc<Shared>, rpc: Rpc) -> Self {
-        shared.metrics.call(rpc).begin();
+impl CallCounter {
+    fn start(shared: &Arc<GatewayState>, rpc: Rpc) -> Self {
+        shared.metrics.call(rpc).count_started();
         Self { shared: Arc::clone(shared), rpc, code: Code::Canceled as usize }
     }
 }
 
-impl Drop for Tally {
+impl Drop for CallCounter {
     fn drop(&mut self) {
-        self.shared.metrics.call(self.rpc).finish(self.code);
+        self.shared.metrics.call(self.rpc).count_handled(self.code);
     }
 }
 
-impl BodyStream for Streamed {
-    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, CutShort>>> {
+impl BodyStream for StreamBody {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, TruncatedError>>> {
         if self.poll_work(cx).is_pending() {
             return Poll::Pending;
         }
@@ -411,14 +432,14 @@ impl BodyStream for Streamed {
             self.begun = true;
             return Poll::Ready(Some(Ok(Frame::data(piece))));
         }
-        Poll::Ready(self.outcome.take().and_then(|outcome| self.last(&outcome)).map(Ok))
+        Poll::Ready(self.outcome.take().and_then(|outcome| self.final_frame(&outcome)).map(Ok))
     }
 
-    fn is_over(&self) -> bool {
-        self.running.is_none() && self.outcome.is_none() && self.pending_output.lock().is_empty()
+    fn is_done(&self) -> bool {
+        self.future.is_none() && self.outcome.is_none() && self.pending_output.lock().is_empty()
     }
 
-    fn hold(&mut self, busy: activity::Call) {
-        self.busy = Some(busy);
+    fn hold_call(&mut self, busy: activity::CallGuard) {
+        self.guard = Some(busy);
     }
 }

@@ -12,7 +12,7 @@ use crate::text;
 
 /// A row of the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Allowed {
+pub struct AllowedDifference {
     /// Its name in reports.
     pub id: String,
     request: String,
@@ -34,7 +34,7 @@ pub struct Difference<'a> {
     pub ours: &'a str,
 }
 
-impl Allowed {
+impl AllowedDifference {
     fn covers(&self, difference: Difference<'_>) -> bool {
         text::pattern_matches(&self.part, difference.part)
             && text::pattern_matches(&self.request, difference.request)
@@ -43,22 +43,23 @@ impl Allowed {
 }
 
 /// Reads the rows of the table below `heading` (including the `##`) in tests/compat/DIFFERENCES.md.
-pub fn rows(heading: &str) -> anyhow::Result<Vec<Allowed>> {
+pub fn load(heading: &str) -> anyhow::Result<Vec<AllowedDifference>> {
     let document = crate::root().join("tests/compat/DIFFERENCES.md");
     let document = fs::read_to_string(&document).with_context(|| format!("read {}", document.display()))?;
-    read(&document, heading)
+    parse(&document, heading)
 }
 
 /// Returns the ids of rows that covered no difference. `used` counts how often each row was used.
-pub fn unused<'a>(rows: &'a [Allowed], used: &BTreeMap<usize, usize>) -> Vec<&'a str> {
+pub fn unused<'a>(rows: &'a [AllowedDifference], used: &BTreeMap<usize, usize>) -> Vec<&'a str> {
     let seen_nowhere = rows.iter().enumerate().filter(|(at, _)| !used.contains_key(at));
     seen_nowhere.map(|(_, row)| row.id.as_str()).collect()
 }
 
-fn read(document: &str, heading: &str) -> anyhow::Result<Vec<Allowed>> {
+fn parse(document: &str, heading: &str) -> anyhow::Result<Vec<AllowedDifference>> {
     let Table { rows } =
         table_after(document, heading).with_context(|| format!("no table below `{heading}`"))?;
-    let rows: Vec<Allowed> = rows.iter().map(|row| allowed(row)).collect::<anyhow::Result<_>>()?;
+    let rows: Vec<AllowedDifference> =
+        rows.iter().map(|row| parse_row(row)).collect::<anyhow::Result<_>>()?;
     for (at, row) in (1..).zip(&rows) {
         ensure!(rows.iter().skip(at).all(|other| other.id != row.id), "{} is there twice", row.id);
     }
@@ -66,11 +67,11 @@ fn read(document: &str, heading: &str) -> anyhow::Result<Vec<Allowed>> {
 }
 
 /// The first row that covers a difference.
-pub fn find(rows: &[Allowed], difference: Difference<'_>) -> Option<usize> {
+pub fn find(rows: &[AllowedDifference], difference: Difference<'_>) -> Option<usize> {
     rows.iter().position(|row| row.covers(difference))
 }
 
-fn allowed(row: &[String]) -> anyhow::Result<Allowed> {
+fn parse_row(row: &[String]) -> anyhow::Result<AllowedDifference> {
     let [id, request, part, etcd, ours, reason] = row else {
         bail!("a row has six cells: id, request, part, etcd, Kvorum, reason; this one does not: {row:?}")
     };
@@ -81,7 +82,7 @@ fn allowed(row: &[String]) -> anyhow::Result<Allowed> {
         // A line feed is written as `\n` in a cell.
         Ok(inner.with_context(|| format!("`{cell}` of {id} is not in back-ticks"))?.replace("\\n", "\n"))
     };
-    Ok(Allowed {
+    Ok(AllowedDifference {
         id: id.clone(),
         request: code(request)?,
         part: code(part)?,
@@ -95,18 +96,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_a_row_names_is_allowed() {
+    fn difference_is_allowed_only_if_a_row_matches() {
         let document = "## Allowed differences\n\n| id | request | part | etcd | Kvorum | reason |\n|---|---|---|---|---|---|\n\
             | a | `*: POST /v3/*` | `status` | `412` | `400` | newer |\n";
-        let rows = read(document, "## Allowed differences").expect("well-formed");
+        let rows = parse(document, "## Allowed differences").expect("well-formed");
         let difference = |request, part, etcd, ours| Difference { request, part, etcd, ours };
         assert_eq!(find(&rows, difference("s: POST /v3/kv/put", "status", "412", "400")), Some(0));
         assert_eq!(find(&rows, difference("s: POST /v3/kv/put", "status", "412", "500")), None);
         assert_eq!(find(&rows, difference("s: POST /v3/kv/put", "body", "412", "400")), None);
         assert_eq!(find(&rows, difference("s: GET /v2/keys", "status", "412", "400")), None);
         let heading = "## Allowed differences";
-        assert!(read("# nothing", heading).is_err());
-        assert!(read(&document.replace(" newer ", " "), heading).is_err(), "a reason is needed");
-        assert!(read(&document.replace("`412` | `400`", "`*` | `*`"), heading).is_err(), "a value is needed");
+        assert!(parse("# nothing", heading).is_err());
+        assert!(parse(&document.replace(" newer ", " "), heading).is_err(), "a reason is needed");
+        assert!(
+            parse(&document.replace("`412` | `400`", "`*` | `*`"), heading).is_err(),
+            "a value is needed"
+        );
     }
 }

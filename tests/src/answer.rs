@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 /// The names are `status`, `body`, `header NAME` and `trailer NAME`, with NAME in lower case. The values of a
 /// repeated header are joined with `, `.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Answer {
+pub struct ComparableResponse {
     parts: BTreeMap<String, String>,
 }
 
@@ -29,7 +29,7 @@ const JSON_NUMBERS: [(&str, &str); 8] = [
     ("\"ID\":\"", "<member>"),
 ];
 
-impl Answer {
+impl ComparableResponse {
     /// Adds a part. Values of repeated headers are joined.
     pub fn add(&mut self, part: &str, value: &str) {
         self.parts
@@ -52,7 +52,7 @@ impl Answer {
     }
 
     /// Replaces every occurrence of a text in one part.
-    pub fn blank(&mut self, part: &str, text: &str, blank: &str) {
+    pub fn mask(&mut self, part: &str, text: &str, blank: &str) {
         if let Some(value) = self.parts.get_mut(part).filter(|_| !text.is_empty()) {
             *value = value.replace(text, blank);
         }
@@ -69,10 +69,10 @@ impl Answer {
     pub fn normalise(&mut self, ports: (u16, u16)) {
         for (part, value) in &mut self.parts {
             match part.as_str() {
-                "header date" => blank_if(value, !value.is_empty(), "<date>"),
-                "header x-raft-index" => blank_if(value, is_number(value), "<index>"),
-                "header x-raft-term" => blank_if(value, is_number(value), "<term>"),
-                "header x-etcd-cluster-id" => blank_if(value, is_hex(value), "<cluster>"),
+                "header date" => mask_if(value, !value.is_empty(), "<date>"),
+                "header x-raft-index" => mask_if(value, is_number(value), "<index>"),
+                "header x-raft-term" => mask_if(value, is_number(value), "<term>"),
+                "header x-etcd-cluster-id" => mask_if(value, is_hex(value), "<cluster>"),
                 "body" => *value = normalise_body(value, ports),
                 _ => {}
             }
@@ -89,14 +89,17 @@ impl Answer {
 }
 
 /// The differences between two normalised responses: part, left value, right value.
-pub fn differences<'a>(left: &'a Answer, right: &'a Answer) -> Vec<(&'a str, &'a str, &'a str)> {
+pub fn differences<'a>(
+    left: &'a ComparableResponse,
+    right: &'a ComparableResponse,
+) -> Vec<(&'a str, &'a str, &'a str)> {
     let mut names: Vec<&str> = left.parts().chain(right.parts()).map(|(name, _)| name).collect();
     names.sort_unstable();
     names.dedup();
     names
         .into_iter()
         .map(|name| (name, left.part(name), right.part(name)))
-        .filter(|(name, left, right)| left != right && !(*name == "body" && same_lifetimes(left, right)))
+        .filter(|(name, left, right)| left != right && !(*name == "body" && same_ttls(left, right)))
         .collect()
 }
 
@@ -105,11 +108,11 @@ fn normalise_body(body: &str, (client, peer): (u16, u16)) -> String {
         .replace(&format!("127.0.0.1:{client}"), "127.0.0.1:<client port>")
         .replace(&format!("127.0.0.1:{peer}"), "127.0.0.1:<peer port>");
     for (prefix, blank) in JSON_NUMBERS {
-        body = blank_after(&body, prefix, |char| char.is_ascii_digit(), "\"", blank);
+        body = mask_after(&body, prefix, |char| char.is_ascii_digit(), "\"", blank);
     }
-    body = blank_after(&body, "\"id\":\"", |char| char.is_ascii_hexdigit(), "\"", "<member>");
+    body = mask_after(&body, "\"id\":\"", |char| char.is_ascii_hexdigit(), "\"", "<member>");
     body = sort_members(body);
-    blank_after(
+    mask_after(
         &body,
         "\"expiration\":\"",
         |char| char.is_ascii_digit() || "-:.TZ".contains(char),
@@ -130,7 +133,7 @@ fn sort_members(body: String) -> String {
 }
 
 /// Replaces each run of `allowed` characters between `prefix` and `end`.
-fn blank_after(text: &str, prefix: &str, allowed: impl Fn(char) -> bool, end: &str, blank: &str) -> String {
+fn mask_after(text: &str, prefix: &str, allowed: impl Fn(char) -> bool, end: &str, blank: &str) -> String {
     let mut blanked = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find(prefix) {
@@ -147,7 +150,7 @@ fn blank_after(text: &str, prefix: &str, allowed: impl Fn(char) -> bool, end: &s
 
 /// Whether remaining lifetimes differ by at most one second, because the servers are asked one after the other.
 /// Everything else must be equal.
-fn same_lifetimes(left: &str, right: &str) -> bool {
+fn same_ttls(left: &str, right: &str) -> bool {
     const FIELD: &str = "\"ttl\":";
     // v3 writes the field in capitals and the number in quotes.
     let plain = |text: &str| text.replace("\"TTL\":\"", FIELD);
@@ -178,7 +181,7 @@ fn leading_number(text: &str) -> (Option<u64>, &str) {
     (number.parse().ok(), rest)
 }
 
-fn blank_if(value: &mut String, condition: bool, blank: &str) {
+fn mask_if(value: &mut String, condition: bool, blank: &str) {
     if condition {
         blank.clone_into(value);
     }
@@ -198,36 +201,36 @@ fn is_hex(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn normal(part: &str, value: &str) -> String {
-        let mut answer = Answer::default();
+    fn normalised(part: &str, value: &str) -> String {
+        let mut answer = ComparableResponse::default();
         answer.add(part, value);
         answer.normalise((23790, 23800));
         answer.part(part).to_owned()
     }
 
     #[test]
-    fn only_what_must_differ_is_blanked() {
+    fn only_server_specific_values_are_masked() {
         assert_eq!(
-            normal(
+            normalised(
                 "body",
                 r#"{"header":{"cluster_id":"12","member_id":"3","revision":"4","raft_term":"2"}}"#
             ),
             r#"{"header":{"cluster_id":"<cluster>","member_id":"<member>","revision":"4","raft_term":"<term>"}}"#
         );
-        assert_eq!(normal("body", r#"{"cluster_id":"x"}"#), r#"{"cluster_id":"x"}"#);
-        assert_eq!(normal("body", "http://127.0.0.1:23790"), "http://127.0.0.1:<client port>");
+        assert_eq!(normalised("body", r#"{"cluster_id":"x"}"#), r#"{"cluster_id":"x"}"#);
+        assert_eq!(normalised("body", "http://127.0.0.1:23790"), "http://127.0.0.1:<client port>");
         assert_eq!(
-            normal("body", r#"{"members":[{"id":"b1","name":"z"},{"id":"c2","name":"a"}]}"#),
+            normalised("body", r#"{"members":[{"id":"b1","name":"z"},{"id":"c2","name":"a"}]}"#),
             r#"{"members":[{"id":"<member>","name":"a"},{"id":"<member>","name":"z"}]}"#
         );
-        assert_eq!(normal("header x-etcd-index", "4"), "4");
-        assert_eq!(normal("header x-raft-index", "4"), "<index>");
-        assert_eq!(normal("header x-etcd-cluster-id", "0a"), "0a");
+        assert_eq!(normalised("header x-etcd-index", "4"), "4");
+        assert_eq!(normalised("header x-raft-index", "4"), "<index>");
+        assert_eq!(normalised("header x-etcd-cluster-id", "0a"), "0a");
     }
 
     #[test]
-    fn a_wrong_length_stays_and_a_right_one_is_blanked() {
-        let mut answer = Answer::default();
+    fn content_length_is_masked_only_if_correct() {
+        let mut answer = ComparableResponse::default();
         for (part, value) in [("body", "abc"), ("body length", "3"), ("header content-length", "3")] {
             answer.add(part, value);
         }
@@ -239,11 +242,11 @@ mod tests {
     }
 
     #[test]
-    fn seconds_left_may_differ_by_one() {
-        assert!(same_lifetimes(r#"{"ttl":30,"a":1}"#, r#"{"ttl":29,"a":1}"#));
-        assert!(!same_lifetimes(r#"{"ttl":30}"#, r#"{"ttl":28}"#));
-        assert!(!same_lifetimes(r#"{"ttl":30,"a":1}"#, r#"{"ttl":29,"a":2}"#));
-        assert!(!same_lifetimes(r#"{"ttl":30}"#, "{}"));
-        assert!(same_lifetimes(r#"{"TTL":"30","a":1}"#, r#"{"TTL":"29","a":1}"#));
+    fn remaining_ttls_may_differ_by_one_second() {
+        assert!(same_ttls(r#"{"ttl":30,"a":1}"#, r#"{"ttl":29,"a":1}"#));
+        assert!(!same_ttls(r#"{"ttl":30}"#, r#"{"ttl":28}"#));
+        assert!(!same_ttls(r#"{"ttl":30,"a":1}"#, r#"{"ttl":29,"a":2}"#));
+        assert!(!same_ttls(r#"{"ttl":30}"#, "{}"));
+        assert!(same_ttls(r#"{"TTL":"30","a":1}"#, r#"{"TTL":"29","a":1}"#));
     }
 }

@@ -23,7 +23,7 @@ use tonic::transport::{Channel, Endpoint};
 use crate::Transport;
 
 /// Timeout for a response.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
     Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("threads can be started")
@@ -50,16 +50,16 @@ pub struct Client {
 impl Client {
     /// A client of the member at `address`.
     pub fn new(address: SocketAddr) -> anyhow::Result<Self> {
-        Self::patient(address, PATIENCE)
+        Self::with_timeout(address, TIMEOUT)
     }
 
     /// The same with another timeout.
-    pub fn patient(address: SocketAddr, patience: Duration) -> anyhow::Result<Self> {
-        Transport::grpc(address, patience).map(Self::over)
+    pub fn with_timeout(address: SocketAddr, patience: Duration) -> anyhow::Result<Self> {
+        Transport::grpc(address, patience).map(Self::from_transport)
     }
 
     /// A client that uses this connection.
-    pub fn over(channel: Transport) -> Self {
+    pub fn from_transport(channel: Transport) -> Self {
         Self { channel }
     }
 
@@ -75,7 +75,7 @@ impl Client {
     }
 
     /// Grants a lease with a TTL in seconds; returns its id.
-    pub fn lease(&self, seconds: i64) -> anyhow::Result<i64> {
+    pub fn grant(&self, seconds: i64) -> anyhow::Result<i64> {
         let request = LeaseGrantRequest { ttl: seconds, id: 0 };
         let call = async { LeaseClient::new(self.channel.clone()).lease_grant(request).await };
         Ok(RUNTIME.block_on(call)?.into_inner().id)
@@ -111,7 +111,7 @@ impl Client {
     }
 
     /// Sends a linearizable read without waiting for the response.
-    pub fn get_later(&self, key: &str) -> JoinHandle<anyhow::Result<Option<String>>> {
+    pub fn spawn_get(&self, key: &str) -> JoinHandle<anyhow::Result<Option<String>>> {
         let mut client = KvClient::new(self.channel.clone());
         let request = RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() };
         RUNTIME.spawn(async move { Ok(first_value(&client.range(request).await?.into_inner())) })
@@ -130,7 +130,7 @@ impl Client {
     }
 
     /// Serializable read: the value that this member has.
-    pub fn get_here(&self, key: &str) -> anyhow::Result<Option<String>> {
+    pub fn get_local(&self, key: &str) -> anyhow::Result<Option<String>> {
         self.read(key, true)
     }
 

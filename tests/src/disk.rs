@@ -10,7 +10,7 @@ use anyhow::{Context, ensure};
 
 /// A mounted file system.
 pub struct Disk {
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl Disk {
@@ -22,17 +22,17 @@ impl Disk {
         mount.args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(folder);
         let output = mount.output().context("run mount")?;
         ensure!(output.status.success(), "this test needs root: {}", String::from_utf8_lossy(&output.stderr));
-        Ok(Self { folder: folder.to_owned() })
+        Ok(Self { dir: folder.to_owned() })
     }
 
     /// The folder where it is mounted.
-    pub fn folder(&self) -> &Path {
-        &self.folder
+    pub fn dir(&self) -> &Path {
+        &self.dir
     }
 
     /// Fills the disk completely.
     pub fn fill(&self) -> anyhow::Result<()> {
-        let mut ballast = fs::File::create(self.ballast())?;
+        let mut ballast = fs::File::create(self.filler_path())?;
         for chunk in [1 << 20, 4096, 1] {
             let bytes = vec![1; chunk];
             while ballast.write_all(&bytes).is_ok() {}
@@ -41,12 +41,12 @@ impl Disk {
     }
 
     /// Frees the space again.
-    pub fn make_room(&self) -> anyhow::Result<()> {
-        Ok(fs::remove_file(self.ballast())?)
+    pub fn free_space(&self) -> anyhow::Result<()> {
+        Ok(fs::remove_file(self.filler_path())?)
     }
 
-    fn ballast(&self) -> PathBuf {
-        self.folder.join("ballast")
+    fn filler_path(&self) -> PathBuf {
+        self.dir.join("ballast")
     }
 }
 
@@ -54,8 +54,8 @@ impl Drop for Disk {
     fn drop(&mut self) {
         let mut umount = Command::new("umount");
         // If the test failed, the process may still use it: a lazy unmount removes it when the process exits.
-        if !umount.arg("-l").arg(&self.folder).status().is_ok_and(|status| status.success()) {
-            eprintln!("{} could not be unmounted", self.folder.display());
+        if !umount.arg("-l").arg(&self.dir).status().is_ok_and(|status| status.success()) {
+            eprintln!("{} could not be unmounted", self.dir.display());
         }
     }
 }

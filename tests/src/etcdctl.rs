@@ -23,7 +23,7 @@ pub fn run(endpoints: &str, arguments: &[&str]) -> anyhow::Result<String> {
 }
 
 /// The path of kvorumctl, which cargo builds next to the tests.
-pub fn own() -> anyhow::Result<PathBuf> {
+pub fn kvorumctl_path() -> anyhow::Result<PathBuf> {
     if let Some(path) = env::var_os("KVORUMCTL_BINARY") {
         return Ok(PathBuf::from(path));
     }
@@ -34,7 +34,7 @@ pub fn own() -> anyhow::Result<PathBuf> {
 
 /// Creates a user `root` with the password `secret`, and a user `ana` with the password `word`, who may read keys
 /// that start with `key-`. Then enables authentication. `ctl` runs an etcdctl command.
-pub fn found_users(ctl: impl Fn(&[&str]) -> anyhow::Result<()>) -> anyhow::Result<()> {
+pub fn create_users(ctl: impl Fn(&[&str]) -> anyhow::Result<()>) -> anyhow::Result<()> {
     let commands = [
         &["user", "add", "root:secret"][..],
         &["user", "add", "ana:word"],
@@ -49,7 +49,7 @@ pub fn found_users(ctl: impl Fn(&[&str]) -> anyhow::Result<()>) -> anyhow::Resul
 
 /// Runs kvorumctl with an empty environment; returns its output, or an error if it fails.
 pub fn kvorumctl(arguments: &[&str]) -> anyhow::Result<String> {
-    let output = Command::new(own()?)
+    let output = Command::new(kvorumctl_path()?)
         .env_clear()
         .args(arguments)
         .output()

@@ -44,13 +44,13 @@ pub fn method(name: &str) -> Option<MethodDescriptor> {
 }
 
 /// Finds a method by its HTTP path.
-pub fn method_at(path: &str) -> Option<MethodDescriptor> {
+pub fn method_by_path(path: &str) -> Option<MethodDescriptor> {
     let (service, method) = path.strip_prefix('/')?.split_once('/')?;
     POOL.get_service_by_name(service)?.methods().find(|known| known.name() == method)
 }
 
 /// The HTTP path of a method.
-pub fn path_of(method: &MethodDescriptor) -> String {
+pub fn method_path(method: &MethodDescriptor) -> String {
     format!("/{}/{}", method.parent_service().full_name(), method.name())
 }
 
@@ -132,11 +132,11 @@ impl Connection {
         let response = self.sender.send_request(request).await.context("send the request")?;
         let mut reply = Reply {
             http_status: response.status().as_u16(),
-            headers: fields(response.headers()),
+            headers: header_pairs(response.headers()),
             ..Reply::default()
         };
         let body = response.into_body().collect().await.context("read the answer")?;
-        reply.trailers = body.trailers().map(fields).unwrap_or_default();
+        reply.trailers = body.trailers().map(header_pairs).unwrap_or_default();
         reply.messages = unframe(body.to_bytes())?;
         Ok(reply)
     }
@@ -154,12 +154,12 @@ pub struct Stream {
 }
 
 /// The request body for hyper, with the messages sent over a stream.
-struct Outgoing(mpsc::Receiver<Bytes>);
+struct RequestBody(mpsc::Receiver<Bytes>);
 
 /// Maximum number of messages waiting to be sent. When the queue is full, the sender waits.
 const OUTGOING_MAX: usize = 64;
 
-impl hyper::body::Body for Outgoing {
+impl hyper::body::Body for RequestBody {
     type Data = Bytes;
     type Error = std::convert::Infallible;
 
@@ -189,7 +189,7 @@ impl Stream {
         for (name, value) in metadata {
             request = request.header(name, value);
         }
-        let request = request.body(Outgoing(receiver)).context("build the request")?;
+        let request = request.body(RequestBody(receiver)).context("build the request")?;
         let response =
             tokio::spawn(async move { client.send_request(request).await.context("send the request") });
         Ok(Self {
@@ -217,11 +217,11 @@ impl Stream {
         if let Some(response) = self.response.take() {
             let response = response.await.context("the call's own task")??;
             self.reply.http_status = response.status().as_u16();
-            self.reply.headers = fields(response.headers());
+            self.reply.headers = header_pairs(response.headers());
             self.body = Some(response.into_body());
         }
         loop {
-            if let Some(message) = self.whole_message() {
+            if let Some(message) = self.take_message() {
                 return Ok(Some(message));
             }
             let body = self.body.as_mut().context("an answer")?;
@@ -231,14 +231,14 @@ impl Stream {
                     Ok(data) => self.pending.extend_from_slice(&data),
                     Err(frame) => {
                         let trailers = frame.into_trailers().ok().context("neither data nor trailers")?;
-                        self.reply.trailers = fields(&trailers);
+                        self.reply.trailers = header_pairs(&trailers);
                     }
                 },
             }
         }
     }
 
-    fn whole_message(&mut self) -> Option<Bytes> {
+    fn take_message(&mut self) -> Option<Bytes> {
         let length = self.pending.get(1..5)?.try_into().ok().map(u32::from_be_bytes)? as usize;
         let end = length.checked_add(5)?;
         (self.pending.len() >= end).then(|| self.pending.split_to(end).freeze().slice(5..))
@@ -268,7 +268,7 @@ pub(crate) fn unframe(mut body: Bytes) -> anyhow::Result<Vec<Option<Bytes>>> {
     Ok(messages)
 }
 
-fn fields(headers: &HeaderMap) -> Vec<(String, String)> {
+fn header_pairs(headers: &HeaderMap) -> Vec<(String, String)> {
     let text = |value: &http::HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
     headers.iter().map(|(name, value)| (name.to_string(), text(value))).collect()
 }
@@ -278,9 +278,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_written_and_shown_as_json() {
+    fn messages_round_trip_through_json() {
         let method = method("KV/Put").expect("it exists");
-        assert_eq!(path_of(&method), "/etcdserverpb.KV/Put");
+        assert_eq!(method_path(&method), "/etcdserverpb.KV/Put");
         let bytes = encode(method.input(), r#"{"key": "Zm9v", "prevKv": true}"#).expect("well-formed");
         assert_eq!(bytes, b"\x0a\x03foo\x20\x01");
         assert_eq!(decode(method.input(), &bytes).expect("valid"), r#"{"key":"Zm9v","prev_kv":true}"#);

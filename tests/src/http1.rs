@@ -35,7 +35,7 @@ pub struct Reply {
 impl Reply {
     /// The first header with this name, ignoring case.
     pub fn header(&self, name: &str) -> Option<&str> {
-        find(&self.headers, name)
+        find_header(&self.headers, name)
     }
 
     /// The body as text. Invalid UTF-8 is shown as the replacement character.
@@ -53,14 +53,14 @@ pub fn request(method: &str, target: &str, headers: &[(String, String)], body: O
             head.push_str(part);
         }
     };
-    if find(headers, "host").is_none() {
+    if find_header(headers, "host").is_none() {
         add("Host", "127.0.0.1");
     }
     if let Some(body) = body {
-        if find(headers, "content-type").is_none() {
+        if find_header(headers, "content-type").is_none() {
             add("Content-Type", "application/x-www-form-urlencoded");
         }
-        if find(headers, "content-length").is_none() {
+        if find_header(headers, "content-length").is_none() {
             add("Content-Length", &body.len().to_string());
         }
     }
@@ -89,21 +89,21 @@ pub fn exchange(address: SocketAddr, bytes: &[u8], patience: Duration) -> io::Re
 #[derive(Debug)]
 pub struct Connection {
     address: SocketAddr,
-    patience: Duration,
+    timeout: Duration,
     reader: Option<BufReader<TcpStream>>,
 }
 
 impl Connection {
     /// Connects on the first request, and again after the connection was closed.
-    pub fn new(address: SocketAddr, patience: Duration) -> Self {
-        Self { address, patience, reader: None }
+    pub fn new(address: SocketAddr, timeout: Duration) -> Self {
+        Self { address, timeout, reader: None }
     }
 
     /// Sends `bytes` and reads one response.
-    pub fn ask(&mut self, bytes: &[u8]) -> io::Result<Reply> {
+    pub fn request(&mut self, bytes: &[u8]) -> io::Result<Reply> {
         let mut reader = match self.reader.take() {
             Some(reader) => reader,
-            None => BufReader::new(connect(self.address, self.patience)?),
+            None => BufReader::new(connect(self.address, self.timeout)?),
         };
         reader.get_mut().write_all(bytes)?;
         let reply = read_reply(&mut reader, bytes.starts_with(b"HEAD "))?;
@@ -124,7 +124,7 @@ fn connect(address: SocketAddr, patience: Duration) -> io::Result<TcpStream> {
 
 /// A streaming response: the lines of a chunked body, as they arrive.
 #[derive(Debug)]
-pub struct Lines {
+pub struct LineStream {
     reader: BufReader<TcpStream>,
     pending: Vec<u8>,
     ended: bool,
@@ -132,7 +132,7 @@ pub struct Lines {
     pub reply: Option<Reply>,
 }
 
-impl Lines {
+impl LineStream {
     /// Sends `bytes` on a new connection without reading anything.
     pub fn open(address: SocketAddr, bytes: &[u8], patience: Duration) -> io::Result<Self> {
         let mut stream = TcpStream::connect_timeout(&address, patience)?;
@@ -143,11 +143,11 @@ impl Lines {
     }
 
     /// Waits for status and headers.
-    pub fn head(&mut self) -> io::Result<()> {
+    pub fn read_head(&mut self) -> io::Result<()> {
         if self.reply.is_none() {
-            let mut reply = Reply { status_line: line(&mut self.reader)?, ..Reply::default() };
-            reply.status = status_of(&reply.status_line)?;
-            reply.headers = fields(&mut self.reader)?;
+            let mut reply = Reply { status_line: read_line(&mut self.reader)?, ..Reply::default() };
+            reply.status = parse_status(&reply.status_line)?;
+            reply.headers = read_headers(&mut self.reader)?;
             if let Framing::Length(length) = framing(&reply, false)? {
                 let reader: &mut BufReader<TcpStream> = &mut self.reader;
                 reader.take(length).read_to_end(&mut self.pending)?;
@@ -164,7 +164,7 @@ impl Lines {
     }
 
     /// Waits for the first byte of the response, and reads nothing.
-    pub fn is_answered_within(&self, time: Duration) -> io::Result<()> {
+    pub fn wait_first_byte(&self, time: Duration) -> io::Result<()> {
         let stream = self.reader.get_ref();
         let patience = stream.read_timeout()?;
         stream.set_read_timeout(Some(time))?;
@@ -190,7 +190,7 @@ impl Lines {
 
     /// Receives the next line; `None` after the last one. The end of the body also ends a line.
     pub fn receive(&mut self) -> io::Result<Option<String>> {
-        self.head()?;
+        self.read_head()?;
         loop {
             if let Some(at) = self.pending.iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = self.pending.drain(..=at).collect();
@@ -200,14 +200,14 @@ impl Lines {
                 let rest = String::from_utf8_lossy(&std::mem::take(&mut self.pending)).into_owned();
                 return Ok((!rest.is_empty()).then_some(rest));
             }
-            self.ended = !chunk(&mut self.reader, &mut self.pending)?;
+            self.ended = !read_chunk(&mut self.reader, &mut self.pending)?;
         }
     }
 }
 
 /// Reads one chunk into `body`; `false` if it was the last one.
-fn chunk(reader: &mut impl BufRead, body: &mut Vec<u8>) -> io::Result<bool> {
-    let size = line(reader)?;
+fn read_chunk(reader: &mut impl BufRead, body: &mut Vec<u8>) -> io::Result<bool> {
+    let size = read_line(reader)?;
     let size = size.split(';').next().unwrap_or_default();
     let size = u64::from_str_radix(size, 16).map_err(|_| invalid("an invalid chunk size"))?;
     if size == 0 {
@@ -217,7 +217,7 @@ fn chunk(reader: &mut impl BufRead, body: &mut Vec<u8>) -> io::Result<bool> {
         return Err(invalid("a chunk that is too large"));
     }
     let read = reader.by_ref().take(size).read_to_end(body)?;
-    if read as u64 != size || !line(reader)?.is_empty() {
+    if read as u64 != size || !read_line(reader)?.is_empty() {
         return Err(invalid("a chunk that ends early"));
     }
     Ok(true)
@@ -226,9 +226,9 @@ fn chunk(reader: &mut impl BufRead, body: &mut Vec<u8>) -> io::Result<bool> {
 pub(crate) fn read_reply(reader: &mut impl BufRead, head_only: bool) -> io::Result<Reply> {
     let mut reply = Reply::default();
     loop {
-        reply.status_line = line(reader)?;
-        reply.status = status_of(&reply.status_line)?;
-        reply.headers = fields(reader)?;
+        reply.status_line = read_line(reader)?;
+        reply.status = parse_status(&reply.status_line)?;
+        reply.headers = read_headers(reader)?;
         // An interim response ("100 Continue") precedes the real one.
         if reply.status >= 200 {
             break;
@@ -244,7 +244,7 @@ pub(crate) fn read_reply(reader: &mut impl BufRead, head_only: bool) -> io::Resu
             }
             reply.body = body;
         }
-        Framing::Chunked => (reply.body, reply.trailers) = chunks(reader)?,
+        Framing::Chunked => (reply.body, reply.trailers) = read_chunks(reader)?,
         Framing::UntilClosed => {
             reader.take(BODY_BYTES_MAX).read_to_end(&mut reply.body)?;
         }
@@ -268,18 +268,18 @@ fn framing(reply: &Reply, head_only: bool) -> io::Result<Framing> {
     }
 }
 
-type Fields = Vec<(String, String)>;
+type Headers = Vec<(String, String)>;
 
-fn chunks(reader: &mut impl BufRead) -> io::Result<(Vec<u8>, Fields)> {
+fn read_chunks(reader: &mut impl BufRead) -> io::Result<(Vec<u8>, Headers)> {
     let mut body = Vec::new();
-    while chunk(reader, &mut body)? {}
-    Ok((body, fields(reader)?))
+    while read_chunk(reader, &mut body)? {}
+    Ok((body, read_headers(reader)?))
 }
 
-fn fields(reader: &mut impl BufRead) -> io::Result<Fields> {
+fn read_headers(reader: &mut impl BufRead) -> io::Result<Headers> {
     let mut fields = Vec::new();
     loop {
-        let line = line(reader)?;
+        let line = read_line(reader)?;
         if line.is_empty() {
             return Ok(fields);
         }
@@ -288,7 +288,7 @@ fn fields(reader: &mut impl BufRead) -> io::Result<Fields> {
     }
 }
 
-fn line(reader: &mut impl BufRead) -> io::Result<String> {
+fn read_line(reader: &mut impl BufRead) -> io::Result<String> {
     let mut bytes = Vec::new();
     if reader.read_until(b'\n', &mut bytes)? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
@@ -297,12 +297,12 @@ fn line(reader: &mut impl BufRead) -> io::Result<String> {
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-fn status_of(line: &str) -> io::Result<u16> {
+fn parse_status(line: &str) -> io::Result<u16> {
     let code = line.split(' ').nth(1).and_then(|code| code.parse().ok());
     code.ok_or_else(|| invalid("a first line without a status"))
 }
 
-fn find<'a>(fields: &'a [(String, String)], name: &str) -> Option<&'a str> {
+fn find_header<'a>(fields: &'a [(String, String)], name: &str) -> Option<&'a str> {
     fields.iter().find(|(field, _)| field.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
 }
 
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn every_framing_is_read() {
+    fn body_is_read_with_every_framing() {
         let reply = read("HTTP/1.1 200 OK\r\nX-A: b\r\nContent-Length: 2\r\n\r\nhi").expect("well-formed");
         assert_eq!((reply.status, reply.body_text().as_str(), reply.header("x-a")), (200, "hi", Some("b")));
         let reply = read(
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_body_is_not_taken_for_a_whole_one() {
+    fn truncated_body_is_an_error() {
         assert!(read("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nhi").is_err());
         assert!(read("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nhi\r\n").is_err());
         assert!(read("").is_err());

@@ -134,9 +134,10 @@ impl Call {
             // If the member has ended the call, the response says so.
             drop(sender.try_send(last));
         }
-        let (head, mut body) = (&mut self.response).await.map_err(broken)?.map_err(broken)?.into_parts();
+        let (head, mut body) =
+            (&mut self.response).await.map_err(unknown_status)?.map_err(unknown_status)?.into_parts();
         let (mut status, mut bytes) = (Status::from_header_map(&head.headers), BytesMut::new());
-        while let Some(frame) = body.frame().await.transpose().map_err(broken)? {
+        while let Some(frame) = body.frame().await.transpose().map_err(unknown_status)? {
             bytes.extend_from_slice(frame.data_ref().map_or(&[], |data| &data[..]));
             status = frame.trailers_ref().and_then(Status::from_header_map).or(status);
             if !pause.is_zero() {
@@ -144,13 +145,14 @@ impl Call {
                 tokio::time::sleep(pause).await;
             }
         }
-        let status = status.ok_or_else(|| broken("the response has no status"))?;
+        let status = status.ok_or_else(|| unknown_status("the response has no status"))?;
         if status.code() != Code::Ok {
             return Err(status);
         }
-        let decode =
-            |message: Option<Bytes>| M::decode(message.ok_or_else(|| broken("compressed"))?).map_err(broken);
-        unframe(bytes.freeze()).map_err(broken)?.into_iter().map(decode).collect()
+        let decode = |message: Option<Bytes>| {
+            M::decode(message.ok_or_else(|| unknown_status("compressed"))?).map_err(unknown_status)
+        };
+        unframe(bytes.freeze()).map_err(unknown_status)?.into_iter().map(decode).collect()
     }
 }
 
@@ -164,6 +166,6 @@ fn framed(message: &impl Message) -> Bytes {
     frame(&message.encode_to_vec()).expect("a request below 4 GiB")
 }
 
-fn broken(error: impl std::fmt::Debug) -> Status {
+fn unknown_status(error: impl std::fmt::Debug) -> Status {
     Status::unknown(format!("{error:?}"))
 }

@@ -7,8 +7,8 @@ use anyhow::{Context as _, ensure};
 use base64::Engine as _;
 use serde_json::Value;
 
-use crate::http1::{self, Lines};
-use crate::wait::PATIENCE;
+use crate::http1::{self, LineStream};
+use crate::wait::TIMEOUT;
 
 /// A key or a value as the JSON form has it.
 pub fn base64(text: &str) -> String {
@@ -16,13 +16,13 @@ pub fn base64(text: &str) -> String {
 }
 
 /// Sends a request to `/v3/<path>` without waiting. Dropping the result is how a client gives up.
-pub fn send(address: SocketAddr, path: &str, body: &Value) -> anyhow::Result<Lines> {
-    Ok(Lines::open(address, &request(path, body), PATIENCE)?)
+pub fn send(address: SocketAddr, path: &str, body: &Value) -> anyhow::Result<LineStream> {
+    Ok(LineStream::open(address, &request(path, body), TIMEOUT)?)
 }
 
 /// Calls `/v3/<path>`, and fails unless it succeeds.
 pub fn call(address: SocketAddr, path: &str, body: &Value) -> anyhow::Result<Value> {
-    call_within(address, path, body, PATIENCE)
+    call_within(address, path, body, TIMEOUT)
 }
 
 /// Like [`call`], and gives up after `patience`.
@@ -44,7 +44,7 @@ pub fn metric(address: SocketAddr, name: &str, label: &str) -> anyhow::Result<f6
 
 /// Like [`metric`], on another page.
 pub(crate) fn metric_at(address: SocketAddr, path: &str, name: &str, label: &str) -> anyhow::Result<f64> {
-    let text = http1::exchange(address, &http1::request("GET", path, &[], None), PATIENCE)?.body_text();
+    let text = http1::exchange(address, &http1::request("GET", path, &[], None), TIMEOUT)?.body_text();
     let series = text.lines().filter_map(|line| line.rsplit_once(' '));
     let series =
         series.filter(|(series, _)| series.split('{').next() == Some(name) && series.contains(label));

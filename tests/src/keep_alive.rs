@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::Transport;
 use crate::client::{channel, runtime};
-use crate::wait::PATIENCE;
+use crate::wait::TIMEOUT;
 
 /// The maximum number of requests that are not sent, and of answers that are not taken.
 const QUEUE_MAX: usize = 1 << 16;
@@ -51,7 +51,7 @@ impl KeepAlives {
     }
 
     /// Like etcd's client, this one opens another stream when one ends, but stays with one that is silent.
-    pub fn reopening(address: SocketAddr) -> anyhow::Result<Self> {
+    pub fn open_reconnecting(address: SocketAddr) -> anyhow::Result<Self> {
         let channel = channel(address, Duration::from_hours(1))?;
         let ((requests, mut requested), (answer, answers)) =
             (mpsc::channel(QUEUE_MAX), std::sync::mpsc::sync_channel(QUEUE_MAX));
@@ -92,7 +92,7 @@ impl KeepAlives {
     }
 
     /// Sends each keep-alive in JSON on a connection of its own, and repeats it until it is answered.
-    pub fn json(address: SocketAddr) -> Self {
+    pub fn open_json(address: SocketAddr) -> Self {
         let ((requests, mut requested), (answer, answers)) =
             (mpsc::channel(QUEUE_MAX), std::sync::mpsc::sync_channel(QUEUE_MAX));
         let (started, mut calls) = mpsc::channel(QUEUE_MAX);
@@ -113,8 +113,8 @@ impl KeepAlives {
     }
 
     /// The lease and the TTL of the next answer.
-    pub fn answer(&self) -> anyhow::Result<(i64, i64)> {
-        self.answers.recv_timeout(PATIENCE).context("no answer to a keep-alive")
+    pub fn receive(&self) -> anyhow::Result<(i64, i64)> {
+        self.answers.recv_timeout(TIMEOUT).context("no answer to a keep-alive")
     }
 }
 
@@ -133,7 +133,7 @@ async fn renew_in_json(address: SocketAddr, request: LeaseKeepAliveRequest) -> (
                 return (response.id, response.ttl);
             }
         }
-        (timeout, count) = (PATIENCE.min(2 * timeout), JSON_REPETITIONS);
+        (timeout, count) = (TIMEOUT.min(2 * timeout), JSON_REPETITIONS);
         // Reason to sleep: a server that fails is not called too often.
         tokio::time::sleep(RETRY_PAUSE).await;
     }

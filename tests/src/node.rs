@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::port;
 use crate::process::Process;
-use crate::wait::{PATIENCE, until};
+use crate::wait::{TIMEOUT, until};
 
 /// Maximum number of starts, each with new ports, if another process takes a port first.
 const STARTS_MAX: usize = 3;
@@ -29,28 +29,28 @@ pub enum Flavor {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Release {
     /// 3.4.23, from Debian 12.
-    Debian,
+    V3_4,
     /// 3.5.16, from Debian 13.
-    Pypi,
+    V3_5,
 }
 
 impl Release {
     /// Both versions.
-    pub const ALL: [Self; 2] = [Self::Debian, Self::Pypi];
+    pub const ALL: [Self; 2] = [Self::V3_4, Self::V3_5];
 
     /// The version number.
     pub fn version(self) -> &'static str {
         match self {
-            Self::Debian => "3.4.23",
-            Self::Pypi => "3.5.16",
+            Self::V3_4 => "3.4.23",
+            Self::V3_5 => "3.5.16",
         }
     }
 
     /// The path of one of its programs: `etcd`, `etcdctl`, and since 3.5 `etcdutl`.
     pub fn program(self, name: &str) -> anyhow::Result<PathBuf> {
         let path = match self {
-            Self::Debian => Path::new("/usr/bin").join(name),
-            Self::Pypi => cache()?.join("etcd-3.5.16/usr/bin").join(name),
+            Self::V3_4 => Path::new("/usr/bin").join(name),
+            Self::V3_5 => cache_dir()?.join("etcd-3.5.16/usr/bin").join(name),
         };
         ensure!(path.is_file(), "there is no {}; run `make test`, which installs it", path.display());
         Ok(path)
@@ -93,8 +93,8 @@ impl Program {
     /// This version of etcd.
     pub fn release(release: Release) -> anyhow::Result<Self> {
         match release {
-            Release::Debian => Self::etcd(),
-            Release::Pypi => Ok(Self { path: release.program("etcd")?, flavor: Flavor::Etcd }),
+            Release::V3_4 => Self::etcd(),
+            Release::V3_5 => Ok(Self { path: release.program("etcd")?, flavor: Flavor::Etcd }),
         }
     }
 
@@ -107,7 +107,7 @@ impl Program {
             .stderr(Stdio::piped())
             .spawn()
             .with_context(|| format!("start {}", self.path.display()))?;
-        let ended = until(PATIENCE, || child.try_wait().ok().flatten());
+        let ended = until(TIMEOUT, || child.try_wait().ok().flatten());
         if ended.is_none() {
             child.kill().context("kill the process")?;
         }
@@ -122,7 +122,7 @@ impl Program {
 }
 
 /// The cache folder that all checkouts share, as in the Makefile.
-pub fn cache() -> anyhow::Result<PathBuf> {
+pub fn cache_dir() -> anyhow::Result<PathBuf> {
     let named = env::var_os("KVORUM_CACHE").map(PathBuf::from);
     let usual = || env::home_dir().map(|home| home.join(".cache/kvorum"));
     named.or_else(usual).context("neither KVORUM_CACHE nor a home folder is known")
@@ -222,7 +222,7 @@ impl Node {
     /// Sends SIGTERM, waits until the process exits, and returns its status.
     pub fn terminate(&mut self) -> anyhow::Result<ExitStatus> {
         self.process.signal(Signal::TERM)?;
-        self.process.wait_ended()
+        self.process.wait_exit()
     }
 
     /// Whether the process is running.

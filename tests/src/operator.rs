@@ -11,25 +11,25 @@ use crate::http1;
 use crate::wait::until;
 
 /// How long to retry: changes are rejected until the other members have been connected for some time.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Adds a member: runs `member add` at one of `at`, then starts the member with the settings that etcdctl printed.
 /// Returns its number.
-pub fn add(cluster: &mut Cluster, at: &[usize]) -> anyhow::Result<usize> {
-    let number = announce(cluster, at, &[])?;
+pub fn add_member(cluster: &mut Cluster, at: &[usize]) -> anyhow::Result<usize> {
+    let number = register_member(cluster, at, &[])?;
     cluster.restart(number)?;
     Ok(number)
 }
 
 /// Runs `member add`, and applies the settings that etcdctl printed. Does not start the member.
-pub fn announce(cluster: &mut Cluster, at: &[usize], more: &[&str]) -> anyhow::Result<usize> {
+pub fn register_member(cluster: &mut Cluster, at: &[usize], more: &[&str]) -> anyhow::Result<usize> {
     let number = cluster.add_process("existing")?;
     let setup = cluster.member(number).setup.clone();
     let peer_urls = format!("--peer-urls={}", setup.peer_url());
     let mut arguments = vec!["member", "add", &setup.name, &peer_urls];
     arguments.extend(more);
-    let said = when_healthy(cluster, at, &arguments)?;
-    cluster.member_mut(number).setup.initial_cluster = said_initial_cluster(&said)?;
+    let said = etcdctl_with_retry(cluster, at, &arguments)?;
+    cluster.member_mut(number).setup.initial_cluster = parse_initial_cluster(&said)?;
     Ok(number)
 }
 
@@ -38,12 +38,12 @@ pub fn announce(cluster: &mut Cluster, at: &[usize], more: &[&str]) -> anyhow::R
 pub fn replace(cluster: &mut Cluster, number: usize) -> anyhow::Result<()> {
     let others = cluster.others(number);
     let name = cluster.member(number).setup.name.clone();
-    let id = id_of(cluster, &others, &name)?;
+    let id = member_id(cluster, &others, &name)?;
     remove(cluster, &others, id)?;
     cluster.member(number).wipe()?;
     let peer_urls = format!("--peer-urls={}", cluster.member(number).setup.peer_url());
-    let said = when_healthy(cluster, &others, &["member", "add", &name, &peer_urls])?;
-    let initial_cluster = said_initial_cluster(&said)?;
+    let said = etcdctl_with_retry(cluster, &others, &["member", "add", &name, &peer_urls])?;
+    let initial_cluster = parse_initial_cluster(&said)?;
     let setup = &mut cluster.member_mut(number).setup;
     (setup.initial_cluster, setup.state) = (initial_cluster, "existing");
     cluster.spawn(number)
@@ -67,8 +67,8 @@ pub fn restore(cluster: &Cluster, number: usize, file: &Path, token: &str) -> an
 }
 
 /// The id of the member with this name, according to one of `at`.
-pub fn id_of(cluster: &Cluster, at: &[usize], name: &str) -> anyhow::Result<u64> {
-    let list = when_healthy(cluster, at, &["member", "list"])?;
+pub fn member_id(cluster: &Cluster, at: &[usize], name: &str) -> anyhow::Result<u64> {
+    let list = etcdctl_with_retry(cluster, at, &["member", "list"])?;
     let line = list.lines().find(|line| line.split(", ").nth(2) == Some(name));
     let line = line.with_context(|| format!("no {name} in the list:\n{list}"))?;
     let id = line.split(',').next().unwrap_or_default();
@@ -78,15 +78,15 @@ pub fn id_of(cluster: &Cluster, at: &[usize], name: &str) -> anyhow::Result<u64>
 
 /// Removes a member, through one of `at`.
 pub fn remove(cluster: &Cluster, at: &[usize], id: u64) -> anyhow::Result<String> {
-    when_healthy(cluster, at, &["member", "remove", &format!("{id:x}")])
+    etcdctl_with_retry(cluster, at, &["member", "remove", &format!("{id:x}")])
 }
 
 /// Raises an alarm, reads the metrics, and disarms it. The alarm's metric appears only after metrics were read while
 /// it was active.
-pub fn show_an_alarm(address: SocketAddr) -> anyhow::Result<()> {
+pub fn expose_alarm_metric(address: SocketAddr) -> anyhow::Result<()> {
     let ask = |method, path, body: Option<&str>| {
         let request = http1::request(method, path, &[], body.map(str::as_bytes));
-        let reply = http1::exchange(address, &request, PATIENCE)?;
+        let reply = http1::exchange(address, &request, TIMEOUT)?;
         ensure!(reply.status == 200, "{path}: {}", reply.body_text());
         Ok(())
     };
@@ -100,8 +100,8 @@ pub fn show_an_alarm(address: SocketAddr) -> anyhow::Result<()> {
 }
 
 /// Runs etcdctl, and repeats it while it fails for a temporary reason.
-pub fn when_healthy(cluster: &Cluster, at: &[usize], arguments: &[&str]) -> anyhow::Result<String> {
-    const PASSES: [&str; 6] = [
+pub fn etcdctl_with_retry(cluster: &Cluster, at: &[usize], arguments: &[&str]) -> anyhow::Result<String> {
+    const TRANSIENT: [&str; 6] = [
         "unhealthy cluster",
         "not enough started members",
         "in sync with leader",
@@ -110,8 +110,8 @@ pub fn when_healthy(cluster: &Cluster, at: &[usize], arguments: &[&str]) -> anyh
         "no leader",
     ];
     let mut last = None;
-    let said = until(PATIENCE, || match cluster.etcdctl(at, arguments) {
-        Err(error) if PASSES.iter().any(|text| error.to_string().contains(text)) => {
+    let said = until(TIMEOUT, || match cluster.etcdctl(at, arguments) {
+        Err(error) if TRANSIENT.iter().any(|text| error.to_string().contains(text)) => {
             last = Some(error);
             None
         }
@@ -120,7 +120,7 @@ pub fn when_healthy(cluster: &Cluster, at: &[usize], arguments: &[&str]) -> anyh
     said.or_else(|| last.map(Err)).context("etcdctl was never run")?
 }
 
-fn said_initial_cluster(said: &str) -> anyhow::Result<String> {
+fn parse_initial_cluster(said: &str) -> anyhow::Result<String> {
     let line = said.lines().find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
     let line = line.with_context(|| format!("member add prints no ETCD_INITIAL_CLUSTER: {said}"))?;
     Ok(line.trim_matches('"').to_owned())

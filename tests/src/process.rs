@@ -14,21 +14,21 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::http1;
 use crate::node::{Flavor, Program};
-use crate::wait::{PATIENCE, until};
+use crate::wait::{TIMEOUT, until};
 
 /// A server process; see the module documentation.
 #[derive(Debug)]
 pub(crate) struct Process {
     name: String,
     program: Program,
-    folder: PathBuf,
+    dir: PathBuf,
     child: Option<Child>,
 }
 
 impl Process {
     /// Creates a process without starting it. All its files are in `folder`. `name` is used in messages.
-    pub(crate) fn new(name: &str, program: Program, folder: PathBuf) -> Self {
-        Self { name: name.to_owned(), program, folder, child: None }
+    pub(crate) fn new(name: &str, program: Program, dir: PathBuf) -> Self {
+        Self { name: name.to_owned(), program, dir, child: None }
     }
 
     /// Its program.
@@ -42,8 +42,8 @@ impl Process {
     }
 
     /// The folder of its log and data.
-    pub(crate) fn folder(&self) -> &Path {
-        &self.folder
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
     }
 
     /// The process id, if it is running.
@@ -72,7 +72,7 @@ impl Process {
             .args(more)
             .env_remove("ETCD_BINARY")
             .envs(environment.iter().map(|(name, value)| (name, value)))
-            .current_dir(&self.folder)
+            .current_dir(&self.dir)
             .stdin(Stdio::null())
             .stdout(log.try_clone().context("share the log")?)
             .stderr(log)
@@ -85,25 +85,25 @@ impl Process {
     /// Waits until it reports that it is healthy (it has a leader and can read) and knows the cluster version.
     pub(crate) fn wait_ready(&mut self, address: SocketAddr) -> anyhow::Result<()> {
         let mut ended = None;
-        let ready = until(PATIENCE, || {
+        let ready = until(TIMEOUT, || {
             ended = self.child.as_mut().and_then(|child| child.try_wait().ok().flatten());
-            (ended.is_some() || serves(address)).then_some(())
+            (ended.is_some() || is_healthy(address)).then_some(())
         });
         let name = &self.name;
         if let Some(status) = ended {
             self.child = None;
             bail!("{name} exited during its start with {status}; its log:\n{}", self.log_tail());
         }
-        ensure!(ready.is_some(), "{name} is not ready after {PATIENCE:?}; its log:\n{}", self.log_tail());
+        ensure!(ready.is_some(), "{name} is not ready after {TIMEOUT:?}; its log:\n{}", self.log_tail());
         Ok(())
     }
 
     /// Waits until it exits; returns its status.
-    pub(crate) fn wait_ended(&mut self) -> anyhow::Result<ExitStatus> {
+    pub(crate) fn wait_exit(&mut self) -> anyhow::Result<ExitStatus> {
         let child = self.child.as_mut().context("it is not running")?;
-        let status = until(PATIENCE, || child.try_wait().ok().flatten());
+        let status = until(TIMEOUT, || child.try_wait().ok().flatten());
         let status = status.with_context(|| {
-            format!("{} is still running after {PATIENCE:?}; its log:\n{}", self.name, self.log_tail())
+            format!("{} is still running after {TIMEOUT:?}; its log:\n{}", self.name, self.log_tail())
         })?;
         self.child = None;
         Ok(status)
@@ -144,7 +144,7 @@ impl Process {
     }
 
     fn log_path(&self) -> PathBuf {
-        self.folder.join("log")
+        self.dir.join("log")
     }
 }
 
@@ -157,7 +157,7 @@ impl Drop for Process {
 }
 
 /// Whether the server at this address reports that it is healthy, and knows the cluster version.
-pub(crate) fn serves(address: SocketAddr) -> bool {
+pub(crate) fn is_healthy(address: SocketAddr) -> bool {
     let get = |target: &str| -> io::Result<http1::Reply> {
         http1::exchange(address, &http1::request("GET", target, &[], None), Duration::from_secs(2))
     };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 
-use crate::wait::{PATIENCE, until};
+use crate::wait::{TIMEOUT, until};
 use crate::{http1, json};
 
 /// The values of the label `queue`.
@@ -39,7 +39,7 @@ pub fn wait_length(
     queue: &str,
     is_reached: impl Fn(usize) -> bool,
 ) -> anyhow::Result<usize> {
-    until(PATIENCE, || length(member, queue).ok().filter(|length| is_reached(*length)))
+    until(TIMEOUT, || length(member, queue).ok().filter(|length| is_reached(*length)))
         .with_context(|| format!("the length of {queue} stays at {:?}", length(member, queue)))
 }
 
@@ -55,7 +55,7 @@ pub fn wait_idle(member: SocketAddr) -> anyhow::Result<()> {
 }
 
 fn busy_series(member: SocketAddr) -> anyhow::Result<BTreeMap<String, String>> {
-    let text = http1::exchange(member, &http1::request("GET", "/metrics", &[], None), PATIENCE)?.body_text();
+    let text = http1::exchange(member, &http1::request("GET", "/metrics", &[], None), TIMEOUT)?.body_text();
     let name = |metric: &str, queue: &str| format!("kvorum_queue_{metric}{{queue=\"{queue}\"}}");
     let expected = ALL.iter().flat_map(|queue| [name("used", queue), name("length", queue)]);
     let mut series: BTreeMap<String, String> =

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, ensure};
 
 use crate::node::Program;
-use crate::wait::{PATIENCE, until};
+use crate::wait::{TIMEOUT, until};
 
 /// The command, with the command line and the working directory of the process `etcd`.
 pub fn command(etcd: Option<u32>, scratch: &Path) -> anyhow::Result<Command> {
@@ -45,12 +45,12 @@ pub fn expect(command: &mut Command, status: i32, expected: &[&str]) -> anyhow::
 
 /// The copy, started by the command in a report. It is killed when this is dropped.
 #[derive(Debug)]
-pub struct Trial {
+pub struct TrialServer {
     child: Child,
     report: String,
 }
 
-impl Trial {
+impl TrialServer {
     /// Starts the copy in a shell with these variables.
     pub fn start(report: &str, variables: &[(&str, &str)]) -> anyhow::Result<Self> {
         let mut shell = shell(&format!("exec {}", line_after(report, "To try the copy")?));
@@ -67,7 +67,7 @@ impl Trial {
     /// Repeats the report's command that reads from the copy, with `more` at its end, until it succeeds.
     pub fn read(&self, more: &str) -> anyhow::Result<String> {
         let line = format!("{} {more}", line_after(&self.report, "To read from it")?);
-        let output = until(PATIENCE, || shell(&line).output().ok().filter(|output| output.status.success()));
+        let output = until(TIMEOUT, || shell(&line).output().ok().filter(|output| output.status.success()));
         Ok(String::from_utf8(output.with_context(|| format!("`{line}` fails:\n{}", self.report))?.stdout)?)
     }
 
@@ -80,7 +80,7 @@ impl Trial {
     }
 }
 
-impl Drop for Trial {
+impl Drop for TrialServer {
     fn drop(&mut self) {
         drop((self.child.kill(), self.child.wait()));
     }

@@ -57,7 +57,7 @@ pub fn expand(text: &str) -> anyhow::Result<String> {
 }
 
 /// Replaces each `${NAME}` by its value, which can differ between servers. Other notations are left for [`expand`].
-pub fn insert(text: &str, values: &BTreeMap<impl AsRef<str>, String>) -> String {
+pub fn substitute(text: &str, values: &BTreeMap<impl AsRef<str>, String>) -> String {
     let mut text = text.to_owned();
     for (name, value) in values {
         text = text.replace(&format!("${{{}}}", name.as_ref()), value);
@@ -95,13 +95,13 @@ fn closing_quote(text: &str) -> Option<usize> {
 }
 
 /// Separates the two texts of a pair; it occurs in no response.
-const BORDER: char = '\u{1}';
+const SEPARATOR: char = '\u{1}';
 
 /// Whether both texts match their patterns. `*` matches anything. `<A>` (one capital letter) also matches anything,
 /// but the same text wherever the letter is used, in both patterns.
 pub fn pair_matches(patterns: (&str, &str), texts: (&str, &str)) -> bool {
-    let pattern = format!("{}{BORDER}{}", patterns.0, patterns.1);
-    let text = format!("{}{BORDER}{}", texts.0, texts.1);
+    let pattern = format!("{}{SEPARATOR}{}", patterns.0, patterns.1);
+    let text = format!("{}{SEPARATOR}{}", texts.0, texts.1);
     matches(&pattern, &text, &BTreeMap::new())
 }
 
@@ -142,7 +142,7 @@ fn matches<'a>(pattern: &'a str, text: &'a str, bound: &BTreeMap<char, &'a str>)
 
 /// All positions where `text` can be split, up to the border of a pair.
 fn splits(text: &str) -> impl Iterator<Item = (&str, &str)> {
-    let end = text.find(BORDER).unwrap_or(text.len());
+    let end = text.find(SEPARATOR).unwrap_or(text.len());
     text.char_indices()
         .map(|(at, _)| at)
         .chain([text.len()])
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn notations() {
+    fn escapes_repeats_and_base64_are_expanded() {
         assert_eq!(unescape(r"a\x00\n\\").expect("well-formed"), b"a\0\n\\");
         assert!(unescape(r"\q").is_err() && unescape(r"\x0").is_err() && unescape("\\").is_err());
         assert_eq!(expand("a${repeat:xy:3}b").expect("well-formed"), "axyxyxyb");
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns() {
+    fn wildcards_and_variables_match() {
         assert!(
             pattern_matches("POST /v3/*", "POST /v3/kv/put") && !pattern_matches("POST /v3/*", "PUT /v3/")
         );

@@ -35,11 +35,11 @@ pub struct Transport(Protocol);
 #[derive(Clone, Debug)]
 enum Protocol {
     Grpc(Channel),
-    Json(Box<Json>),
+    JsonClient(Box<JsonClient>),
 }
 
 #[derive(Clone, Debug)]
-struct Json {
+struct JsonClient {
     client: Client<HttpConnector, Full<Bytes>>,
     address: SocketAddr,
     timeout: Duration,
@@ -56,7 +56,7 @@ impl Transport {
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
         let client = Client::builder(TokioExecutor::new()).build(connector);
-        Self(Protocol::Json(Box::new(Json { client, address, timeout })))
+        Self(Protocol::JsonClient(Box::new(JsonClient { client, address, timeout })))
     }
 }
 
@@ -68,7 +68,7 @@ impl Service<Request<Body>> for Transport {
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), StdError>> {
         match &mut self.0 {
             Protocol::Grpc(channel) => channel.poll_ready(context).map_err(Into::into),
-            Protocol::Json(_) => Poll::Ready(Ok(())),
+            Protocol::JsonClient(_) => Poll::Ready(Ok(())),
         }
     }
 
@@ -78,7 +78,7 @@ impl Service<Request<Body>> for Transport {
                 let response = channel.call(request);
                 Box::pin(async { Ok(response.await?) })
             }
-            Protocol::Json(json) => {
+            Protocol::JsonClient(json) => {
                 let json = json.clone();
                 Box::pin(async move { Ok(tokio::time::timeout(json.timeout, json.call(request)).await??) })
             }
@@ -86,9 +86,9 @@ impl Service<Request<Body>> for Transport {
     }
 }
 
-impl Json {
+impl JsonClient {
     async fn call(&self, request: Request<Body>) -> anyhow::Result<Response<Body>> {
-        let method = grpc::method_at(request.uri().path()).context("an unknown method")?;
+        let method = grpc::method_by_path(request.uri().path()).context("an unknown method")?;
         let frame = request.into_body().frame().await.context("no message")??;
         let message = frame.data_ref().and_then(|data| data.get(PREFIX_BYTES..)).context("no message")?;
         let body = Full::from(grpc::decode(method.input(), message)?);

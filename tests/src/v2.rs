@@ -12,7 +12,7 @@ use crate::http1::{self, Connection, Reply};
 
 /// A response of the keyspace.
 #[derive(Clone, Debug)]
-pub struct Told {
+pub struct V2Response {
     /// The HTTP status.
     pub status: u16,
     /// `X-Etcd-Index`.
@@ -23,55 +23,60 @@ pub struct Told {
 
 /// A client of the v2 keyspace; see the module documentation.
 #[derive(Debug)]
-pub struct V2 {
+pub struct V2Client {
     addresses: Vec<SocketAddr>,
-    at: usize,
-    patience: Duration,
+    current: usize,
+    timeout: Duration,
     connection: Option<Connection>,
 }
 
-impl V2 {
+impl V2Client {
     /// A client of these members, at least one. It starts with the first.
-    pub fn new(addresses: &[SocketAddr], patience: Duration) -> Self {
-        Self { addresses: addresses.to_vec(), at: 0, patience, connection: None }
+    pub fn new(addresses: &[SocketAddr], timeout: Duration) -> Self {
+        Self { addresses: addresses.to_vec(), current: 0, timeout, connection: None }
     }
 
     /// Starts with another member.
     #[must_use]
-    pub fn from(mut self, at: usize) -> Self {
-        self.at = at;
+    pub fn starting_at(mut self, at: usize) -> Self {
+        self.current = at;
         self
     }
 
     /// Switches to the next member.
-    pub fn turn(&mut self) {
+    pub fn next_member(&mut self) {
         self.connection = None;
-        self.at = self.at.wrapping_add(1);
+        self.current = self.current.wrapping_add(1);
     }
 
     /// Sends one request. `path` is relative to `/v2/keys` and may have a query. Without a response, it switches to
     /// the next member.
-    pub fn ask(&mut self, method: &str, path: &str, form: &[(&str, &str)]) -> anyhow::Result<Told> {
+    pub fn request(&mut self, method: &str, path: &str, form: &[(&str, &str)]) -> anyhow::Result<V2Response> {
         let body = form.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join("&");
         let body = (method == "PUT" || method == "POST").then_some(body.as_bytes());
         let request = http1::request(method, &format!("/v2/keys{path}"), &[], body);
         let reply = self.exchange(&request);
         if reply.is_err() {
-            self.turn();
+            self.next_member();
         }
-        told(&reply.with_context(|| format!("{method} {path}"))?)
+        parse_response(&reply.with_context(|| format!("{method} {path}"))?)
     }
 
-    /// Repeats [`V2::ask`] until the response is not an error about a missing leader. Only for requests that may be
+    /// Repeats [`V2Client::request`] until the response is not an error about a missing leader. Only for requests that may be
     /// sent twice.
-    pub fn insist(&mut self, method: &str, path: &str, form: &[(&str, &str)]) -> anyhow::Result<Told> {
+    pub fn request_with_retry(
+        &mut self,
+        method: &str,
+        path: &str,
+        form: &[(&str, &str)],
+    ) -> anyhow::Result<V2Response> {
         const TRIES_MAX: usize = 200;
         let mut last = None;
         for _ in 0..TRIES_MAX {
-            match self.ask(method, path, form) {
+            match self.request(method, path, form) {
                 Ok(told) if told.status < 500 => return Ok(told),
                 Ok(told) => {
-                    self.turn();
+                    self.next_member();
                     last = Some(anyhow::anyhow!("{told:?}"));
                 }
                 Err(error) => last = Some(error),
@@ -87,19 +92,19 @@ impl V2 {
             Some(connection) => connection,
             None => self.connect()?,
         };
-        let reply = connection.ask(request)?;
+        let reply = connection.request(request)?;
         self.connection = Some(connection);
         Ok(reply)
     }
 
     fn connect(&self) -> anyhow::Result<Connection> {
-        let at = self.at.checked_rem(self.addresses.len()).context("an address")?;
+        let at = self.current.checked_rem(self.addresses.len()).context("an address")?;
         let address = self.addresses.get(at).context("an address")?;
-        Ok(Connection::new(*address, self.patience))
+        Ok(Connection::new(*address, self.timeout))
     }
 }
 
-impl Told {
+impl V2Response {
     /// A field of the event's node.
     pub fn node(&self, field: &str) -> &Value {
         &self.body["node"][field]
@@ -113,12 +118,12 @@ impl Told {
     }
 
     /// The modified index of the event's node.
-    pub fn modified(&self) -> u64 {
+    pub fn modified_index(&self) -> u64 {
         number(self.node("modifiedIndex"))
     }
 
     /// The error code; 0 if there is no error.
-    pub fn code(&self) -> u64 {
+    pub fn error_code(&self) -> u64 {
         number(&self.body["errorCode"])
     }
 }
@@ -127,11 +132,11 @@ fn number(value: &Value) -> u64 {
     value.as_u64().unwrap_or_default()
 }
 
-fn told(reply: &Reply) -> anyhow::Result<Told> {
+fn parse_response(reply: &Reply) -> anyhow::Result<V2Response> {
     let index = reply.header("x-etcd-index").and_then(|index| index.parse().ok()).unwrap_or_default();
     let body = match reply.body.as_slice() {
         [] => Value::Null,
         body => serde_json::from_slice(body).context("an answer in JSON")?,
     };
-    Ok(Told { status: reply.status, index, body })
+    Ok(V2Response { status: reply.status, index, body })
 }

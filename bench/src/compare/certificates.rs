@@ -11,7 +11,7 @@ use tokio_rustls::TlsConnector;
 
 /// The files for servers, and the matching settings for clients.
 pub(super) struct Certificates {
-    folder: PathBuf,
+    dir: PathBuf,
     /// Connects with the client certificate, for HTTP/2.
     pub(super) connector: TlsConnector,
 }
@@ -44,12 +44,12 @@ impl Certificates {
                 .with_root_certificates(roots)
                 .with_client_auth_cert(vec![certificate.der().clone()], key.into())?;
         config.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Self { folder: folder.to_owned(), connector: Arc::new(config).into() })
+        Ok(Self { dir: folder.to_owned(), connector: Arc::new(config).into() })
     }
 
     /// The flags with which a member requires certificates from clients and peers.
     pub(super) fn server_flags(&self) -> Vec<String> {
-        let folder = self.folder.display();
+        let folder = self.dir.display();
         let flags = |prefix| {
             [
                 format!("{prefix}cert-file={folder}/cert.pem"),

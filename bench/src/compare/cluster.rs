@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use tokio::time::sleep;
 
+use super::cases::Routing;
 use super::certificates::Certificates;
-use super::points::Place;
-use super::server::{Founding, Seat, Server};
+use super::server::{InitialCluster, MemberConfig, Server};
 use super::systems::System;
 use crate::call::{self, Status};
 use crate::proc::Memory;
 
-const AGREE_MAX: Duration = Duration::from_secs(30);
-const LOOK: Duration = Duration::from_millis(20);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A running cluster.
 pub(super) struct Cluster {
@@ -25,7 +25,7 @@ pub(super) struct Cluster {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Leader {
     /// Its index among the servers.
-    pub(super) at: usize,
+    pub(super) index: usize,
     /// Its term.
     pub(super) term: u64,
 }
@@ -47,19 +47,21 @@ impl Cluster {
         certificates: Option<&Certificates>,
     ) -> Result<Self> {
         let seats = (1..=count)
-            .map(|number| Seat::take(&format!("m{number}"), &folder.join(format!("m{number}")), certificates))
-            .collect::<Result<Vec<Seat>>>()?;
-        let founding = Founding::new(&seats);
+            .map(|number| {
+                MemberConfig::new(&format!("m{number}"), &folder.join(format!("m{number}")), certificates)
+            })
+            .collect::<Result<Vec<MemberConfig>>>()?;
+        let founding = InitialCluster::new(&seats);
         let servers =
             seats.iter().map(|seat| Server::launch(system, seat, &founding)).collect::<Result<_>>()?;
         let mut cluster = Self { servers };
-        cluster.ready(system).await?;
+        cluster.wait_ready(system).await?;
         Ok(cluster)
     }
 
-    async fn ready(&mut self, system: &System) -> Result<()> {
+    async fn wait_ready(&mut self, system: &System) -> Result<()> {
         for server in &mut self.servers {
-            server.ready(system).await?;
+            server.wait_ready(system).await?;
         }
         Ok(())
     }
@@ -67,10 +69,10 @@ impl Cluster {
     /// Stops all members with SIGTERM, and waits until they have exited.
     pub(super) async fn stop(&mut self) -> Result<()> {
         for server in &self.servers {
-            server.ask_to_end()?;
+            server.terminate()?;
         }
         for server in &mut self.servers {
-            server.ended().await?;
+            server.wait_for_exit().await?;
         }
         Ok(())
     }
@@ -80,7 +82,7 @@ impl Cluster {
         for server in &mut self.servers {
             server.relaunch(system)?;
         }
-        self.ready(system).await
+        self.wait_ready(system).await
     }
 
     /// The leader, once all members agree on it. A single server is its own leader.
@@ -91,22 +93,22 @@ impl Cluster {
             for server in &self.servers {
                 said.push(call::status(&server.authority()).await?);
             }
-            if let Some(leader) = agreed(&said) {
+            if let Some(leader) = agreed_leader(&said) {
                 return Ok(leader);
             }
-            if begin.elapsed() > AGREE_MAX {
-                bail!("the members do not agree on a leader after {} s: {said:?}", AGREE_MAX.as_secs());
+            if begin.elapsed() > LEADER_TIMEOUT {
+                bail!("the members do not agree on a leader after {} s: {said:?}", LEADER_TIMEOUT.as_secs());
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// The addresses for clients. Spread clients start with a follower, so that a single client uses a follower.
-    pub(super) fn endpoints(&self, place: Place, leader: usize, without: Option<usize>) -> Vec<String> {
+    pub(super) fn endpoints(&self, place: Routing, leader: usize, without: Option<usize>) -> Vec<String> {
         let count = self.servers.len();
         let chosen = match place {
-            Place::Leader => leader..leader + 1,
-            Place::Spread => leader + 1..leader + 1 + count,
+            Routing::Leader => leader..leader + 1,
+            Routing::Spread => leader + 1..leader + 1 + count,
         };
         let places = chosen.map(|at| at % count).filter(|&at| Some(at) != without);
         places.map(|at| self.servers[at].authority()).collect()
@@ -129,11 +131,11 @@ impl Cluster {
 }
 
 /// The leader, if all members report the same one in the same term.
-fn agreed(said: &[Status]) -> Option<Leader> {
+fn agreed_leader(said: &[Status]) -> Option<Leader> {
     let first = said.first()?;
     let same = said.iter().all(|status| (status.leader, status.term) == (first.leader, first.term));
-    let at = said.iter().position(|status| status.member == first.leader)?;
-    same.then_some(Leader { at, term: first.term })
+    let index = said.iter().position(|status| status.member == first.leader)?;
+    same.then_some(Leader { index, term: first.term })
 }
 
 #[cfg(test)]
@@ -141,12 +143,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_is_one_that_all_name_in_one_term() {
+    fn leader_needs_agreement_of_all_members_in_one_term() {
         let status = |member, leader, term| Status { member, leader, term };
         let all = [status(7, 8, 2), status(8, 8, 2), status(9, 8, 2)];
-        assert_eq!(agreed(&all), Some(Leader { at: 1, term: 2 }));
-        assert_eq!(agreed(&[all[0], all[1], status(9, 8, 3)]), None);
-        assert_eq!(agreed(&[status(7, 0, 2)]), None);
-        assert_eq!(agreed(&[]), None);
+        assert_eq!(agreed_leader(&all), Some(Leader { index: 1, term: 2 }));
+        assert_eq!(agreed_leader(&[all[0], all[1], status(9, 8, 3)]), None);
+        assert_eq!(agreed_leader(&[status(7, 0, 2)]), None);
+        assert_eq!(agreed_leader(&[]), None);
     }
 }

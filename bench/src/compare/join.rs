@@ -11,27 +11,27 @@ use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
+use super::cases::Routing;
 use super::cluster::Cluster;
-use super::filling::Filling;
-use super::points::Place;
-use super::server::{Seat, Server};
+use super::prefill::Prefill;
+use super::server::{MemberConfig, Server};
 use super::systems::System;
-use crate::call::{self, Caller, Census};
+use crate::call::{self, Census, UnaryClient};
 use crate::load::Report;
 use crate::proc::{self, Memory};
-use crate::workload::Kind;
+use crate::workload::LoadKind;
 
 /// A cluster rejects new members in its first five seconds (etcd's strict reconfiguration check).
-const ACCEPT_MAX: Duration = Duration::from_mins(1);
-const CATCH_UP_MAX: Duration = Duration::from_mins(10);
+const RECONFIG_TIMEOUT: Duration = Duration::from_mins(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(10);
 /// Time for background work after the keys were written.
-const SETTLE: Duration = Duration::from_secs(3);
-const LOOK: Duration = Duration::from_millis(5);
+const SETTLE_TIME: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const CLIENTS: usize = 256;
 
 /// The results of adding a member.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Join {
+pub(super) struct JoinResult {
     /// tmpfs or disk.
     pub(super) medium: String,
     /// The name of the server program.
@@ -65,31 +65,31 @@ pub(super) async fn measure(
     folder: &Path,
     (members, keys): (usize, u64),
     live: bool,
-) -> Result<Join> {
+) -> Result<JoinResult> {
     let mut cluster = Cluster::start(system, folder, members).await?;
     let fill = fill(&cluster, keys, live).await?;
-    sleep(SETTLE).await;
-    let leader = &cluster.servers()[cluster.leader().await?.at];
+    sleep(SETTLE_TIME).await;
+    let leader = &cluster.servers()[cluster.leader().await?.index];
     let authority = leader.authority();
-    let expect = Caller::connect(&authority).await?.census().await?;
+    let expect = UnaryClient::connect(&authority).await?.count_keys().await?;
     ensure!(expect.keys == keys, "the leader has {} keys, not {keys}", expect.keys);
     let leader_disk_bytes = leader.disk_bytes()?;
 
-    let seat = Seat::take("newcomer", &folder.join("newcomer"), None)?;
-    let id = accepted(ACCEPT_MAX, async || call::add_learner(&authority, &seat.peer_url()).await).await;
+    let seat = MemberConfig::new("newcomer", &folder.join("newcomer"), None)?;
+    let id = retry(RECONFIG_TIMEOUT, async || call::add_learner(&authority, &seat.peer_url()).await).await;
     let id = id.context("the new member was rejected")?;
     let before = cpu_time(&cluster)?;
     let begin = Instant::now();
-    let mut newcomer = Server::launch(system, &seat, &leader.founding().joined_by(&seat))?;
-    catch_up(&mut newcomer, expect).await?;
+    let mut newcomer = Server::launch(system, &seat, &leader.initial_cluster().with_member(&seat))?;
+    wait_for_catch_up(&mut newcomer, expect).await?;
     let caught_up = begin.elapsed();
     let others_cpu = cpu_time(&cluster)?.saturating_sub(before);
     let newcomer_cpu = proc::cpu_time(newcomer.pid())?;
-    accepted(ACCEPT_MAX, async || call::promote(&authority, id).await).await.context("promotion fails")?;
+    retry(RECONFIG_TIMEOUT, async || call::promote(&authority, id).await).await.context("promotion fails")?;
     let voter = begin.elapsed();
     // Wait until a linearizable read at the new member finds the last key.
-    newcomer.wait(format!("k{:07}", keys - 1).as_bytes()).await?;
-    let join = Join {
+    newcomer.wait_for_key(format!("k{:07}", keys - 1).as_bytes()).await?;
+    let join = JoinResult {
         medium: medium.to_owned(),
         system: system.name.clone(),
         keys,
@@ -109,42 +109,42 @@ pub(super) async fn measure(
 }
 
 async fn fill(cluster: &Cluster, keys: u64, live: bool) -> Result<Report> {
-    let endpoints = cluster.endpoints(Place::Leader, cluster.leader().await?.at, None);
+    let endpoints = cluster.endpoints(Routing::Leader, cluster.leader().await?.index, None);
     let server_pids = cluster.pids();
-    Filling { kind: Kind::FillEach, keys, clients: CLIENTS, endpoints, server_pids, live }.run().await
+    Prefill { kind: LoadKind::FillEach, keys, clients: CLIENTS, endpoints, server_pids, live }.run().await
 }
 
 /// Repeats a request that is rejected until the cluster is ready for it.
-async fn accepted<T>(wait_max: Duration, ask: impl AsyncFn() -> Result<T>) -> Result<T> {
+async fn retry<T>(wait_max: Duration, ask: impl AsyncFn() -> Result<T>) -> Result<T> {
     let begin = Instant::now();
     loop {
         match ask().await {
             Err(error) if begin.elapsed() > wait_max => return Err(error),
-            Err(_) => sleep(LOOK).await,
+            Err(_) => sleep(POLL_INTERVAL).await,
             good => return good,
         }
     }
 }
 
-async fn catch_up(newcomer: &mut Server, expect: Census) -> Result<()> {
+async fn wait_for_catch_up(newcomer: &mut Server, expect: Census) -> Result<()> {
     let begin = Instant::now();
     let mut caller = None;
     let mut last = None;
     loop {
         if caller.is_none() {
-            caller = Caller::connect(&newcomer.authority()).await.ok();
+            caller = UnaryClient::connect(&newcomer.authority()).await.ok();
         }
         if let Some(connected) = &mut caller {
-            match connected.census().await {
+            match connected.count_keys().await {
                 Ok(census) if census == expect => return Ok(()),
                 Ok(census) => last = Some(census),
                 // The new member may reject connections while it starts or installs a snapshot.
                 Err(_) => caller = None,
             }
         }
-        newcomer.is_alive()?;
-        ensure!(begin.elapsed() < CATCH_UP_MAX, "it has {last:?}, expected {expect:?}");
-        sleep(LOOK).await;
+        newcomer.check_alive()?;
+        ensure!(begin.elapsed() < CATCH_UP_TIMEOUT, "it has {last:?}, expected {expect:?}");
+        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// The machine of a measurement.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Machine {
+pub(super) struct MachineInfo {
     /// CPU cores available to this program.
     pub(super) cores: usize,
     /// The name of the processor.
@@ -22,14 +22,14 @@ pub(super) struct Machine {
 }
 
 /// Reads the properties of this machine. `disk` is the folder on the real disk.
-pub(super) fn look(disk: &Path) -> Machine {
+pub(super) fn detect(disk: &Path) -> MachineInfo {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let field = |text: &str, name: &str| {
         let line = text.lines().find(|line| line.starts_with(name))?;
         line.split_once(':').map(|(_, value)| value.trim().to_owned())
     };
     let memory = field(&read("/proc/meminfo"), "MemTotal").unwrap_or_default();
-    Machine {
+    MachineInfo {
         cores: std::thread::available_parallelism().map_or(0, usize::from),
         processor: field(&read("/proc/cpuinfo"), "model name").unwrap_or_else(|| "unknown".into()),
         memory_mib: memory.split(' ').next().and_then(|kib| kib.parse::<u64>().ok()).unwrap_or(0) / 1024,
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_system_of_a_device() {
+    fn file_system_is_found_by_device_number() {
         let mounts = "22 27 0:21 / /proc rw - proc proc rw\n27 1 254:0 / / rw,discard - ext4 /dev/vda rw\n";
         assert_eq!(file_system(mounts, "254:0").as_deref(), Some("ext4"));
         assert_eq!(file_system(mounts, "1:1"), None);

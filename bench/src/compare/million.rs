@@ -8,25 +8,25 @@ use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use super::filling::Filling;
+use super::prefill::Prefill;
 use super::server::Server;
 use super::systems::System;
-use crate::call::Caller;
+use crate::call::UnaryClient;
 use crate::load::Report;
 use crate::proc::Memory;
 use crate::wire::protobuf as pb;
-use crate::workload::Kind;
+use crate::workload::LoadKind;
 
 const PAGE_KEYS: u64 = 500;
 /// Number of pages at the start, in the middle and at the end whose median is shown.
 const PAGES_SHOWN: usize = 20;
 /// Time for background work after the keys were written, before memory is measured.
-const SETTLE: Duration = Duration::from_secs(3);
+const SETTLE_TIME: Duration = Duration::from_secs(3);
 const CLIENTS: usize = 8;
 
 /// Times for reading all keys in pages.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Walk {
+pub(super) struct PagingTimes {
     /// Number of pages.
     pub(super) pages: usize,
     /// Median of the first pages in milliseconds.
@@ -43,7 +43,7 @@ pub(super) struct Walk {
 
 /// The results for one server with many keys.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Million {
+pub(super) struct MillionResult {
     /// tmpfs or disk.
     pub(super) medium: String,
     /// The name of the server program.
@@ -63,7 +63,7 @@ pub(super) struct Million {
     /// The same restart time after SIGKILL.
     pub(super) crash_seconds: f64,
     /// Reading all keys in pages after that restart.
-    pub(super) walk: Walk,
+    pub(super) walk: PagingTimes,
     /// Memory after reading all pages.
     pub(super) memory_walked: Memory,
 }
@@ -75,10 +75,10 @@ pub(super) async fn measure(
     folder: &Path,
     keys: u64,
     live: bool,
-) -> Result<Million> {
+) -> Result<MillionResult> {
     let mut server = Server::start(system, folder).await?;
     let fill = fill(&server, keys, live).await?;
-    sleep(SETTLE).await;
+    sleep(SETTLE_TIME).await;
     let memory = server.memory()?;
     let disk_bytes = server.disk_bytes()?;
     let last = format!("k{:07}", keys - 1).into_bytes();
@@ -94,7 +94,7 @@ pub(super) async fn measure(
     let walk = walk(&server.authority(), keys).await?;
     let memory_walked = server.memory()?;
     server.stop().await?;
-    Ok(Million {
+    Ok(MillionResult {
         medium: medium.to_owned(),
         system: system.name.clone(),
         keys,
@@ -111,12 +111,12 @@ pub(super) async fn measure(
 
 async fn fill(server: &Server, keys: u64, live: bool) -> Result<Report> {
     let (endpoints, server_pids) = (vec![server.authority()], vec![server.pid()]);
-    Filling { kind: Kind::Fill, keys, clients: CLIENTS, endpoints, server_pids, live }.run().await
+    Prefill { kind: LoadKind::Fill, keys, clients: CLIENTS, endpoints, server_pids, live }.run().await
 }
 
 /// Reads all keys like Kubernetes: page by page, at the revision of the first page.
-async fn walk(authority: &str, keys: u64) -> Result<Walk> {
-    let mut caller = Caller::connect(authority).await?;
+async fn walk(authority: &str, keys: u64) -> Result<PagingTimes> {
+    let mut caller = UnaryClient::connect(authority).await?;
     let (mut from, mut revision, mut seen) = (b"k".to_vec(), 0, 0);
     let mut pages_ms = Vec::new();
     let begin = Instant::now();
@@ -142,14 +142,14 @@ async fn walk(authority: &str, keys: u64) -> Result<Walk> {
         ensure!(count == left.min(PAGE_KEYS), "a page holds {count} keys");
         seen += count;
         if seen == keys {
-            return Ok(Walk::of(&pages_ms, begin.elapsed()));
+            return Ok(PagingTimes::new(&pages_ms, begin.elapsed()));
         }
         from = [last, b"\0"].concat();
     }
 }
 
-impl Walk {
-    fn of(pages_ms: &[f64], whole: Duration) -> Self {
+impl PagingTimes {
+    fn new(pages_ms: &[f64], whole: Duration) -> Self {
         let shown = PAGES_SHOWN.min(pages_ms.len());
         let middle = (pages_ms.len() - shown) / 2;
         Self {
@@ -168,10 +168,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_walk_is_summed_up_by_its_ends_and_its_middle() {
+    fn paging_times_are_medians_of_first_middle_and_last_pages() {
         let pages: Vec<f64> = (0..100).map(f64::from).collect();
-        let walk = Walk::of(&pages, Duration::from_secs(1));
+        let walk = PagingTimes::new(&pages, Duration::from_secs(1));
         assert_eq!((walk.first_ms, walk.middle_ms, walk.last_ms, walk.max_ms), (9.5, 49.5, 89.5, 99.0));
-        assert_eq!(Walk::of(&[3.0], Duration::ZERO).pages, 1);
+        assert_eq!(PagingTimes::new(&[3.0], Duration::ZERO).pages, 1);
     }
 }

@@ -3,13 +3,13 @@
 //! Only one server or cluster runs at a time, with an empty data folder for each group of measurements. The order
 //! changes with every round and group, so that a machine that becomes slower does not always affect the same server.
 
+mod cases;
 mod certificates;
 mod cluster;
-mod filling;
 mod join;
 mod machine;
 mod million;
-mod points;
+mod prefill;
 mod proxy;
 mod room;
 mod server;
@@ -29,22 +29,22 @@ use anyhow::{Context as _, Result, bail, ensure};
 use tempfile::TempDir;
 
 use self::cluster::Cluster;
-use self::join::Join;
-use self::million::Million;
+use self::join::JoinResult;
+use self::million::MillionResult;
 pub(crate) use self::proxy::{ProxySettings, run as run_proxy};
 pub(crate) use self::room::{RoomSettings, run as run_room};
 pub(crate) use self::swap::{SwapSettings, run as run_swap};
 
-use self::points::{CLUSTER_GROUPS, GROUPS, Group, JOIN, MILLION, Place, Point};
+use self::cases::{CLUSTER_GROUPS, GROUPS, Group, JOIN, LoadCase, MILLION, Routing};
 use self::slow::Slowed;
 pub(crate) use self::suite::{Suite, load_names};
 pub(crate) use self::systems::SYSTEM_NAMES;
 use self::systems::System;
 use self::table::{Results, Sample};
-use crate::load::{self, CONNECTIONS, Plan, Report, Until};
+use crate::load::{self, CONNECTIONS, EndCondition, LoadPlan, Report};
 use crate::output;
 use crate::stream;
-use crate::workload::Shape;
+use crate::workload::WorkloadSpec;
 
 const TMPFS: &str = "/dev/shm";
 const WARM_UP: Duration = Duration::from_secs(1);
@@ -65,7 +65,7 @@ pub(crate) struct Settings {
     /// Members per cluster; one for single servers.
     pub(crate) members: usize,
     /// Where the clients of a cluster connect: leader, spread; empty for both.
-    pub(crate) places: Vec<String>,
+    pub(crate) routings: Vec<String>,
     /// The path of kvorum, if it is not next to this program.
     pub(crate) kvorum: Option<PathBuf>,
     /// A folder on the real disk.
@@ -73,7 +73,7 @@ pub(crate) struct Settings {
     /// Number of repetitions of each measurement.
     pub(crate) rounds: u64,
     /// Duration of each measurement.
-    pub(crate) measured: Duration,
+    pub(crate) duration: Duration,
     /// The data sizes of the Kubernetes suite in MB.
     pub(crate) megabytes: Vec<u64>,
     /// Requests per second in the Kubernetes suite.
@@ -91,7 +91,7 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    fn wants(&self, group: &str) -> bool {
+    fn is_selected(&self, group: &str) -> bool {
         self.groups.is_empty() || self.groups.iter().any(|name| name == group)
     }
 
@@ -101,16 +101,16 @@ impl Settings {
     }
 
     /// The selected measurements of `group`.
-    fn points(&self, group: &Group) -> impl Iterator<Item = &'static Point> {
+    fn cases(&self, group: &Group) -> impl Iterator<Item = &'static LoadCase> {
         let wants = |place| {
             let name = match place {
                 None => return true,
-                Some(Place::Leader) => "leader",
-                Some(Place::Spread) => "spread",
+                Some(Routing::Leader) => "leader",
+                Some(Routing::Spread) => "spread",
             };
-            self.places.is_empty() || self.places.iter().any(|wanted| wanted == name)
+            self.routings.is_empty() || self.routings.iter().any(|wanted| wanted == name)
         };
-        group.points.iter().filter(move |point| wants(point.place))
+        group.cases.iter().filter(move |point| wants(point.routing))
     }
 
     fn check(&self) -> Result<()> {
@@ -121,7 +121,7 @@ impl Settings {
                 groups.iter().map(|group| group.name).chain([many]).chain(streams).collect();
             ensure!(names.contains(&name.as_str()), "unknown group {name}: use one of {}", names.join(", "));
         }
-        for name in &self.places {
+        for name in &self.routings {
             ensure!(name == "leader" || name == "spread", "unknown place {name}: use leader or spread");
         }
         ensure!(!self.media.is_empty(), "--media is empty");
@@ -132,7 +132,7 @@ impl Settings {
         Ok(())
     }
 
-    fn folder(&self, medium: &str) -> Result<TempDir> {
+    fn temp_dir(&self, medium: &str) -> Result<TempDir> {
         let parent = if medium == "tmpfs" { Path::new(TMPFS) } else { &self.disk };
         tempfile::Builder::new()
             .prefix("kvorum-bench-")
@@ -141,16 +141,16 @@ impl Settings {
     }
 
     /// An estimate in seconds, which is printed at the start.
-    fn estimate(&self) -> u64 {
+    fn estimate_seconds(&self) -> u64 {
         let (groups, many) = self.groups();
-        let wanted = groups.iter().filter(|group| self.wants(group.name));
-        let point = (self.measured + WARM_UP).as_secs_f64() + 0.5;
+        let wanted = groups.iter().filter(|group| self.is_selected(group.name));
+        let point = (self.duration + WARM_UP).as_secs_f64() + 0.5;
         // Starting, filling and restarting a server takes some seconds per group.
-        let round: f64 = wanted.map(|group| 5.0 + self.points(group).count() as f64 * point).sum();
-        let million = if self.wants(many) { 20.0 + self.million as f64 / 25_000.0 } else { 0.0 };
+        let round: f64 = wanted.map(|group| 5.0 + self.cases(group).count() as f64 * point).sum();
+        let million = if self.is_selected(many) { 20.0 + self.million as f64 / 25_000.0 } else { 0.0 };
         let each = round * self.rounds as f64 + million;
         let all = each * self.systems.len() as f64 * self.media.len() as f64;
-        all as u64 + streams::estimate(self)
+        all as u64 + streams::estimate_seconds(self)
     }
 }
 
@@ -162,11 +162,11 @@ pub(crate) async fn run(settings: &Settings) -> Result<ExitCode> {
         date: time::OffsetDateTime::now_utc().date().to_string(),
         profile: settings.profile.clone(),
         suite: settings.suite,
-        machine: machine::look(&settings.disk),
+        machine: machine::detect(&settings.disk),
         systems: systems.iter().map(|system| (system.name.clone(), system.version.clone())).collect(),
         members: settings.members,
         rounds: settings.rounds,
-        seconds: settings.measured.as_secs_f64(),
+        seconds: settings.duration.as_secs_f64(),
         samples: Vec::new(),
         million: Vec::new(),
         joins: Vec::new(),
@@ -177,12 +177,12 @@ pub(crate) async fn run(settings: &Settings) -> Result<ExitCode> {
         suite.measure(settings, &systems, &mut results).await;
         return publish(settings, &results);
     }
-    let minutes = settings.estimate().div_ceil(60);
+    let minutes = settings.estimate_seconds().div_ceil(60);
     eprintln!("bench: comparing {}: about {minutes} minutes", settings.systems.join(", "));
     for medium in &settings.media {
-        measure_points(settings, &systems, medium, &mut results).await;
+        measure_groups(settings, &systems, medium, &mut results).await;
         let (_, many) = settings.groups();
-        if settings.wants(many) {
+        if settings.is_selected(many) {
             measure_million(settings, &systems, medium, &mut results).await;
         }
     }
@@ -193,15 +193,16 @@ pub(crate) async fn run(settings: &Settings) -> Result<ExitCode> {
 }
 
 /// Measures every round of every group. If a server fails in one group, it is still measured in the others.
-async fn measure_points(settings: &Settings, systems: &[System], medium: &str, results: &mut Results) {
+async fn measure_groups(settings: &Settings, systems: &[System], medium: &str, results: &mut Results) {
     for round in 1..=settings.rounds {
-        let wanted = settings.groups().0.iter().enumerate().filter(|(_, group)| settings.wants(group.name));
+        let wanted =
+            settings.groups().0.iter().enumerate().filter(|(_, group)| settings.is_selected(group.name));
         for (at, group) in wanted {
-            for turn in points::order(systems.len(), round as usize + at) {
+            for turn in cases::system_order(systems.len(), round as usize + at) {
                 let system = &systems[turn];
-                match measure(settings, system, medium, round, group).await {
+                match measure_group(settings, system, medium, round, group).await {
                     Ok(samples) => results.samples.extend(samples),
-                    Err(error) => note(results, medium, group.name, system, &error),
+                    Err(error) => record_failure(results, medium, group.name, system, &error),
                 }
             }
         }
@@ -217,30 +218,30 @@ async fn measure_million(settings: &Settings, systems: &[System], medium: &str, 
             measure_join(settings, system, medium).await.map(|found| results.joins.push(found))
         };
         if let Err(error) = done {
-            note(results, medium, settings.groups().1, system, &error);
+            record_failure(results, medium, settings.groups().1, system, &error);
         }
     }
 }
 
-async fn measure_keys(settings: &Settings, system: &System, medium: &str) -> Result<Million> {
-    let folder = settings.folder(medium)?;
+async fn measure_keys(settings: &Settings, system: &System, medium: &str) -> Result<MillionResult> {
+    let folder = settings.temp_dir(medium)?;
     let live = std::io::stderr().is_terminal();
     million::measure(system, medium, folder.path(), settings.million, live).await
 }
 
-async fn measure_join(settings: &Settings, system: &System, medium: &str) -> Result<Join> {
-    let folder = settings.folder(medium)?;
+async fn measure_join(settings: &Settings, system: &System, medium: &str) -> Result<JoinResult> {
+    let folder = settings.temp_dir(medium)?;
     let live = std::io::stderr().is_terminal();
     join::measure(system, medium, folder.path(), (settings.members, settings.million), live).await
 }
 
-fn note(results: &mut Results, medium: &str, group: &str, system: &System, error: &anyhow::Error) {
+fn record_failure(results: &mut Results, medium: &str, group: &str, system: &System, error: &anyhow::Error) {
     let text = format!("{}, {group} on {medium}: {error:#}", system.name);
     eprintln!("bench: FAILED: {text}");
     results.broken.push(text);
 }
 
-async fn measure(
+async fn measure_group(
     settings: &Settings,
     system: &System,
     medium: &str,
@@ -248,20 +249,21 @@ async fn measure(
     group: &Group,
 ) -> Result<Vec<Sample>> {
     // Dropped last: the servers must have exited before their folder is deleted.
-    let folder = settings.folder(medium)?;
+    let folder = settings.temp_dir(medium)?;
     let mut cluster = Cluster::start(system, folder.path(), settings.members).await?;
-    if let Some(reader) = group.points.iter().find(|point| point.kind.needs().is_some()) {
-        let leader = cluster.leader().await?.at;
-        load::prepare(&shape(reader, round, cluster.endpoints(Place::Leader, leader, None)), false).await?;
+    if let Some(reader) = group.cases.iter().find(|point| point.kind.prerequisite().is_some()) {
+        let leader = cluster.leader().await?.index;
+        load::prepare(&workload_spec(reader, round, cluster.endpoints(Routing::Leader, leader, None)), false)
+            .await?;
         // After a burst of writes, etcd 3.4 copies a buffer of that size for every read until it is restarted.
         // Without a restart, this effect of our preparation would be measured instead of the reads.
         cluster.stop().await?;
         cluster.restart(system).await?;
     }
     let mut samples = Vec::new();
-    for point in settings.points(group) {
+    for point in settings.cases(group) {
         eprintln!("bench: {medium}, round {round}, {}, {}", system.name, point.label());
-        let (report, elections) = measure_point(settings, &cluster, point, round, WARM_UP).await?;
+        let (report, elections) = measure_case(settings, &cluster, point, round, WARM_UP).await?;
         if report.failures > 0 {
             eprintln!("bench: {} calls FAILED: {:?}", report.failures, report.failure_texts);
         }
@@ -279,8 +281,8 @@ async fn measure(
     Ok(samples)
 }
 
-fn shape(point: &Point, seed: u64, endpoints: Vec<String>) -> Shape {
-    Shape {
+fn workload_spec(point: &LoadCase, seed: u64, endpoints: Vec<String>) -> WorkloadSpec {
+    WorkloadSpec {
         kind: point.kind,
         keys: point.keys,
         key_bytes: 8,
@@ -292,23 +294,23 @@ fn shape(point: &Point, seed: u64, endpoints: Vec<String>) -> Shape {
 }
 
 /// Runs one measurement. Returns its result, and the number of terms that passed meanwhile.
-async fn measure_point(
+async fn measure_case(
     settings: &Settings,
     cluster: &Cluster,
-    point: &Point,
+    point: &LoadCase,
     round: u64,
     warm_up: Duration,
 ) -> Result<(Report, u64)> {
     let leader = cluster.leader().await?;
-    let slow = point.slow.then_some((leader.at + 1) % cluster.servers().len());
-    let endpoints = cluster.endpoints(point.place.unwrap_or(Place::Leader), leader.at, slow);
+    let slow = point.slow.then_some((leader.index + 1) % cluster.servers().len());
+    let endpoints = cluster.endpoints(point.routing.unwrap_or(Routing::Leader), leader.index, slow);
     let slowed = slow.map(|at| Slowed::start(cluster.servers()[at].pid_handle()?)).transpose()?;
-    let plan = Plan {
+    let plan = LoadPlan {
         connections: CONNECTIONS.next_multiple_of(endpoints.len()),
-        shape: shape(point, round, endpoints),
+        workload: workload_spec(point, round, endpoints),
         rate: None,
-        until: Until::Elapsed { warm_up, measured: settings.measured },
-        live: std::io::stderr().is_terminal(),
+        until: EndCondition::Elapsed { warm_up, measured: settings.duration },
+        show_progress: std::io::stderr().is_terminal(),
         token: None,
         server_pids: cluster.pids(),
     };

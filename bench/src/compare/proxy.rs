@@ -10,14 +10,14 @@ use tokio::time::{sleep, timeout};
 
 use super::server::Server;
 use super::systems::{self, System};
-use super::table::spread;
-use crate::call::Caller;
-use crate::load::{self, Plan, Until};
+use super::table::format_spread;
+use crate::call::UnaryClient;
+use crate::load::{self, EndCondition, LoadPlan};
 use crate::output;
-use crate::stream::{Figure, Target, Wanted, shared};
-use crate::workload::{Kind, Shape};
+use crate::stream::{Figure, Goal, Target, proxy_watch};
+use crate::workload::{LoadKind, WorkloadSpec};
 
-const READY_MAX: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The settings of the comparison.
@@ -31,15 +31,15 @@ pub(crate) struct ProxySettings {
 }
 
 #[derive(Clone, Copy)]
-enum Load {
+enum ProxyLoad {
     Calls,
     Watches { own_streams: bool },
 }
 
 /// A proxy's process, which is killed when this is dropped.
-struct Process(std::process::Child);
+struct ProxyProcess(std::process::Child);
 
-impl Drop for Process {
+impl Drop for ProxyProcess {
     fn drop(&mut self) {
         // It may have exited already.
         drop(self.0.kill().and_then(|()| self.0.wait()));
@@ -56,9 +56,9 @@ pub(crate) async fn run(settings: &ProxySettings) -> Result<ExitCode> {
         "---|".repeat(systems.len() + 2)
     ));
     for (load, name) in [
-        (Load::Calls, "64 clients"),
-        (Load::Watches { own_streams: false }, "100 streams"),
-        (Load::Watches { own_streams: true }, "10,000 streams"),
+        (ProxyLoad::Calls, "64 clients"),
+        (ProxyLoad::Watches { own_streams: false }, "100 streams"),
+        (ProxyLoad::Watches { own_streams: true }, "10,000 streams"),
     ] {
         let mut runs: Vec<Vec<Vec<Figure>>> = vec![Vec::new(); systems.len()];
         for round in 0..settings.rounds as usize {
@@ -71,7 +71,7 @@ pub(crate) async fn run(settings: &ProxySettings) -> Result<ExitCode> {
         for (row, figure) in runs[0][0].iter().enumerate() {
             let cell = |rounds: &Vec<Vec<Figure>>| {
                 let values: Vec<f64> = rounds.iter().map(|figures| figures[row].value).collect();
-                spread(&values)
+                format_spread(&values)
             };
             let cells: Vec<String> = runs.iter().map(cell).collect();
             output::line(&format!("| {name} | {} | {} |", figure.name, cells.join(" | ")));
@@ -80,41 +80,52 @@ pub(crate) async fn run(settings: &ProxySettings) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn measure(proxy: &System, member: &System, load: Load) -> Result<Vec<Figure>> {
+async fn measure(proxy: &System, member: &System, load: ProxyLoad) -> Result<Vec<Figure>> {
     let folder = tempfile::tempdir_in(super::TMPFS)?;
     let member = Server::start(member, folder.path()).await?;
     let authority = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
     let mut command = std::process::Command::new(&proxy.program);
     command.args(["grpc-proxy", "start", "--endpoints", &member.authority()]);
     command.args(["--listen-addr", &authority, "--advertise-client-url", &authority]);
-    let process = Process(
+    let process = ProxyProcess(
         command.env_clear().stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?,
     );
     let ready = async {
-        while async { Caller::connect(&authority).await?.finds(b"a").await }.await.is_err() {
+        while async { UnaryClient::connect(&authority).await?.has_key(b"a").await }.await.is_err() {
             sleep(POLL_INTERVAL).await;
         }
     };
-    timeout(READY_MAX, ready).await.context("it does not start")?;
+    timeout(READY_TIMEOUT, ready).await.context("it does not start")?;
     let target = Target { authority, pid: process.0.id() };
     match load {
-        Load::Calls => measure_calls(&target).await,
-        Load::Watches { own_streams } => shared::measure(&target, &member.authority(), own_streams).await,
+        ProxyLoad::Calls => measure_calls(&target).await,
+        ProxyLoad::Watches { own_streams } => {
+            proxy_watch::measure(&target, &member.authority(), own_streams).await
+        }
     }
 }
 
 async fn measure_calls(proxy: &Target) -> Result<Vec<Figure>> {
     let mut figures = Vec::new();
-    for kind in [Kind::Put, Kind::Get] {
+    for kind in [LoadKind::Put, LoadKind::Get] {
         let endpoints = vec![proxy.authority.clone()];
-        let shape =
-            Shape { kind, keys: 10_000, key_bytes: 8, value_bytes: 256, clients: 64, seed: 0, endpoints };
+        let shape = WorkloadSpec {
+            kind,
+            keys: 10_000,
+            key_bytes: 8,
+            value_bytes: 256,
+            clients: 64,
+            seed: 0,
+            endpoints,
+        };
         load::prepare(&shape, false).await?;
-        let until = Until::Elapsed { warm_up: Duration::from_millis(500), measured: Duration::from_secs(2) };
-        let report = load::run(&Plan { until, server_pids: vec![proxy.pid], ..Plan::whole(shape) }).await?;
+        let until =
+            EndCondition::Elapsed { warm_up: Duration::from_millis(500), measured: Duration::from_secs(2) };
+        let report =
+            load::run(&LoadPlan { until, server_pids: vec![proxy.pid], ..LoadPlan::new(shape) }).await?;
         ensure!(report.failures == 0, "calls have failed: {:?}", report.failure_texts);
         let cpu_us = report.server_cpu_us.context("the proxy's CPU time is not known")?;
-        figures.push(Figure::new(&format!("proxy CPU per {}, µs", kind.name()), cpu_us, Wanted::Less));
+        figures.push(Figure::new(&format!("proxy CPU per {}, µs", kind.name()), cpu_us, Goal::Less));
     }
     Ok(figures)
 }

@@ -12,14 +12,14 @@ use anyhow::{Context as _, Result, ensure};
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::machine::{self, Machine};
+use super::machine::{self, MachineInfo};
 use super::server::Server;
 use super::systems::{self, System};
 use super::{TMPFS, WARM_UP, write_results};
-use crate::call::{self, Caller};
-use crate::load::{self, CONNECTIONS, Latency, Plan, Until};
+use crate::call::{self, UnaryClient};
+use crate::load::{self, CONNECTIONS, EndCondition, Latency, LoadPlan};
 use crate::proc::Memory;
-use crate::workload::{Kind, Shape};
+use crate::workload::{LoadKind, WorkloadSpec};
 
 /// Number of clients that write the initial data.
 const FILLERS: usize = 64;
@@ -91,7 +91,7 @@ struct Compacted {
 struct Found {
     date: String,
     medium: String,
-    machine: Machine,
+    machine: MachineInfo,
     value_bytes: usize,
     rate: f64,
     systems: Vec<String>,
@@ -105,7 +105,7 @@ pub(crate) async fn run(settings: &RoomSettings) -> Result<ExitCode> {
     let mut found = Found {
         date: time::OffsetDateTime::now_utc().date().to_string(),
         medium: settings.medium.clone(),
-        machine: machine::look(&settings.disk),
+        machine: machine::detect(&settings.disk),
         value_bytes: settings.value_bytes,
         rate: settings.rate,
         systems: systems.iter().map(|system| format!("{}: {}", system.name, system.version)).collect(),
@@ -143,8 +143,15 @@ impl RoomSettings {
         (bytes / self.value_bytes as u64).max(1)
     }
 
-    fn plan(&self, server: &Server, kind: Kind, keys: u64, clients: usize, until: Until) -> Plan {
-        let shape = Shape {
+    fn plan(
+        &self,
+        server: &Server,
+        kind: LoadKind,
+        keys: u64,
+        clients: usize,
+        until: EndCondition,
+    ) -> LoadPlan {
+        let workload = WorkloadSpec {
             kind,
             keys,
             key_bytes: 9,
@@ -154,15 +161,23 @@ impl RoomSettings {
             endpoints: vec![server.authority()],
         };
         let server_pids = vec![server.pid()];
-        Plan { shape, connections: CONNECTIONS, rate: None, until, live: false, token: None, server_pids }
+        LoadPlan {
+            workload,
+            connections: CONNECTIONS,
+            rate: None,
+            until,
+            show_progress: false,
+            token: None,
+            server_pids,
+        }
     }
 
-    fn measured(&self) -> Until {
-        Until::Elapsed { warm_up: WARM_UP, measured: self.measured }
+    fn measured(&self) -> EndCondition {
+        EndCondition::Elapsed { warm_up: WARM_UP, measured: self.measured }
     }
 }
 
-async fn go(plan: &Plan) -> Result<load::Report> {
+async fn go(plan: &LoadPlan) -> Result<load::Report> {
     let report = load::run(plan).await?;
     ensure!(report.failures == 0, "calls failed: {:?}", report.failure_texts);
     Ok(report)
@@ -172,14 +187,15 @@ async fn big(settings: &RoomSettings, system: &System, bytes: u64) -> Result<Siz
     let folder = settings.folder()?;
     let mut server = Server::start(system, folder.path()).await?;
     let keys = settings.keys(bytes);
-    let fill = go(&settings.plan(&server, Kind::FillEach, keys, FILLERS, Until::Calls(u64::MAX))).await?;
-    server.settle().await?;
+    let fill =
+        go(&settings.plan(&server, LoadKind::FillEach, keys, FILLERS, EndCondition::Calls(u64::MAX))).await?;
+    server.wait_until_idle().await?;
     server.stop().await?;
     let last = format!("k{:08}", keys - 1).into_bytes();
     let restart = server.restart(system, &last).await?;
-    server.settle().await?;
-    let get = go(&settings.plan(&server, Kind::Get, keys, CLIENTS, settings.measured())).await?;
-    let put = go(&settings.plan(&server, Kind::Put, keys, CLIENTS, settings.measured())).await?;
+    server.wait_until_idle().await?;
+    let get = go(&settings.plan(&server, LoadKind::Get, keys, CLIENTS, settings.measured())).await?;
+    let put = go(&settings.plan(&server, LoadKind::Put, keys, CLIENTS, settings.measured())).await?;
     let (memory, disk_bytes) = (server.memory()?, server.disk_bytes()?);
     server.stop().await?;
     Ok(Sized {
@@ -200,18 +216,21 @@ async fn compaction(settings: &RoomSettings, system: &System) -> Result<Compacte
     let mut server = Server::start(system, folder.path()).await?;
     // A tenth of the written data is live.
     let live = settings.keys(settings.history_bytes / 9);
-    go(&settings.plan(&server, Kind::FillEach, live, FILLERS, Until::Calls(u64::MAX))).await?;
+    go(&settings.plan(&server, LoadKind::FillEach, live, FILLERS, EndCondition::Calls(u64::MAX))).await?;
     let history = settings.keys(settings.history_bytes);
-    go(&settings.plan(&server, Kind::Put, live, FILLERS, Until::Calls(history))).await?;
-    server.settle().await?;
+    go(&settings.plan(&server, LoadKind::Put, live, FILLERS, EndCondition::Calls(history))).await?;
+    server.wait_until_idle().await?;
     let rate = Some(settings.rate);
-    let quiet = Plan { rate, ..settings.plan(&server, Kind::Put, live, CLIENTS, settings.measured()) };
+    let quiet =
+        LoadPlan { rate, ..settings.plan(&server, LoadKind::Put, live, CLIENTS, settings.measured()) };
     let before = go(&quiet).await?;
     let size_before = call::sizes(&server.authority()).await?.total;
 
     let end = Arc::new(AtomicBool::new(false));
-    let loaded =
-        Plan { rate, ..settings.plan(&server, Kind::Put, live, CLIENTS, Until::Told(Arc::clone(&end))) };
+    let loaded = LoadPlan {
+        rate,
+        ..settings.plan(&server, LoadKind::Put, live, CLIENTS, EndCondition::Stopped(Arc::clone(&end)))
+    };
     let authority = server.authority();
     let forgetting = async {
         let done = forget(&authority).await;
@@ -239,7 +258,7 @@ async fn compaction(settings: &RoomSettings, system: &System) -> Result<Compacte
 /// Compacts all history and defragments. Returns the duration of both, and the database size in between.
 async fn forget(authority: &str) -> Result<(Duration, Duration, u64)> {
     sleep(MARGIN).await;
-    let revision = Caller::connect(authority).await?.census().await?.revision;
+    let revision = UnaryClient::connect(authority).await?.count_keys().await?.revision;
     let began = Instant::now();
     call::compact(authority, revision).await?;
     let compact = began.elapsed();

@@ -15,25 +15,25 @@ use tokio::time::sleep;
 
 use super::certificates::Certificates;
 use super::systems::System;
-use crate::call::Caller;
+use crate::call::UnaryClient;
 use crate::proc::{self, Memory};
 
-const READY_MAX: Duration = Duration::from_mins(3);
-const STOP_MAX: Duration = Duration::from_mins(1);
+const READY_TIMEOUT: Duration = Duration::from_mins(3);
+const STOP_TIMEOUT: Duration = Duration::from_mins(1);
 /// Background work after a load must have ended within this time.
-const SETTLE_MAX: Duration = Duration::from_mins(5);
-/// A server is idle if it used at most `IDLE_CPU` in each of `IDLE_SPELLS` consecutive intervals of `IDLE_SPELL`.
-const IDLE_SPELL: Duration = Duration::from_secs(1);
-const IDLE_SPELLS: u32 = 3;
+const IDLE_TIMEOUT: Duration = Duration::from_mins(5);
+/// A server is idle if it used at most `IDLE_CPU` in each of `IDLE_INTERVALS` consecutive intervals of `IDLE_INTERVAL`.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_INTERVALS: u32 = 3;
 const IDLE_CPU: Duration = Duration::from_millis(50);
 /// How often a starting or stopping server is checked.
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The settings of one member.
 #[derive(Clone, Debug)]
-pub(super) struct Seat {
+pub(super) struct MemberConfig {
     name: String,
-    folder: PathBuf,
+    dir: PathBuf,
     client_port: u16,
     peer_port: u16,
     /// With TLS: the port for TLS clients, and the flags for the certificates. `client_port` then serves only the checks
@@ -41,16 +41,16 @@ pub(super) struct Seat {
     tls: Option<(u16, Vec<String>)>,
 }
 
-impl Seat {
+impl MemberConfig {
     /// Creates the settings with free ports, and with data and log in `folder`.
-    pub(super) fn take(name: &str, folder: &Path, certificates: Option<&Certificates>) -> Result<Self> {
+    pub(super) fn new(name: &str, folder: &Path, certificates: Option<&Certificates>) -> Result<Self> {
         std::fs::create_dir_all(folder)?;
         let bind = || TcpListener::bind("127.0.0.1:0");
         let (client, peer, secure) = (bind()?, bind()?, bind()?);
         let tls_port = secure.local_addr()?.port();
         Ok(Self {
             name: name.to_owned(),
-            folder: folder.to_owned(),
+            dir: folder.to_owned(),
             client_port: client.local_addr()?.port(),
             peer_port: peer.local_addr()?.port(),
             tls: certificates.map(|certificates| (tls_port, certificates.server_flags())),
@@ -66,21 +66,21 @@ impl Seat {
 
 /// The settings of the cluster that a member starts in.
 #[derive(Clone, Debug)]
-pub(super) struct Founding {
+pub(super) struct InitialCluster {
     members: String,
     state: &'static str,
 }
 
-impl Founding {
+impl InitialCluster {
     /// A new cluster with the members `seats`.
-    pub(super) fn new(seats: &[Seat]) -> Self {
+    pub(super) fn new(seats: &[MemberConfig]) -> Self {
         let members: Vec<String> =
             seats.iter().map(|seat| format!("{}={}", seat.name, seat.peer_url())).collect();
         Self { members: members.join(","), state: "new" }
     }
 
     /// The existing cluster with `newcomer`, which was already added to it.
-    pub(super) fn joined_by(&self, newcomer: &Seat) -> Self {
+    pub(super) fn with_member(&self, newcomer: &MemberConfig) -> Self {
         let members = format!("{},{}={}", self.members, newcomer.name, newcomer.peer_url());
         Self { members, state: "existing" }
     }
@@ -89,34 +89,34 @@ impl Founding {
 /// A running server.
 pub(super) struct Server {
     child: Child,
-    seat: Seat,
-    founding: Founding,
+    config: MemberConfig,
+    initial_cluster: InitialCluster,
 }
 
 impl Server {
     /// Starts `system` as a single server on free ports, with its data and log in `folder`, and waits until it is
     /// ready.
     pub(super) async fn start(system: &System, folder: &Path) -> Result<Self> {
-        let seat = Seat::take("bench", folder, None)?;
-        let mut server = Self::launch(system, &seat, &Founding::new(std::slice::from_ref(&seat)))?;
-        server.ready(system).await?;
+        let seat = MemberConfig::new("bench", folder, None)?;
+        let mut server = Self::launch(system, &seat, &InitialCluster::new(std::slice::from_ref(&seat)))?;
+        server.wait_ready(system).await?;
         Ok(server)
     }
 
     /// Starts the process of one member without waiting.
-    pub(super) fn launch(system: &System, seat: &Seat, founding: &Founding) -> Result<Self> {
+    pub(super) fn launch(system: &System, seat: &MemberConfig, founding: &InitialCluster) -> Result<Self> {
         let child = spawn(system, seat, founding)?;
-        Ok(Self { child, seat: seat.clone(), founding: founding.clone() })
+        Ok(Self { child, config: seat.clone(), initial_cluster: founding.clone() })
     }
 
     /// Waits until a linearizable read succeeds.
-    pub(super) async fn ready(&mut self, system: &System) -> Result<()> {
-        self.wait(b"").await.with_context(|| format!("{} did not start", system.name))
+    pub(super) async fn wait_ready(&mut self, system: &System) -> Result<()> {
+        self.wait_for_key(b"").await.with_context(|| format!("{} did not start", system.name))
     }
 
     /// Restarts the process after `stop` or `kill` without waiting.
     pub(super) fn relaunch(&mut self, system: &System) -> Result<()> {
-        self.child = spawn(system, &self.seat, &self.founding)?;
+        self.child = spawn(system, &self.config, &self.initial_cluster)?;
         Ok(())
     }
 
@@ -125,35 +125,37 @@ impl Server {
     pub(super) async fn restart(&mut self, system: &System, key: &[u8]) -> Result<Duration> {
         let begin = Instant::now();
         self.relaunch(system)?;
-        self.wait(key).await.with_context(|| format!("{} did not start again", system.name))?;
+        self.wait_for_key(key).await.with_context(|| format!("{} did not start again", system.name))?;
         Ok(begin.elapsed())
     }
 
     /// Waits until a linearizable read finds `key`.
-    pub(super) async fn wait(&mut self, key: &[u8]) -> Result<()> {
+    pub(super) async fn wait_for_key(&mut self, key: &[u8]) -> Result<()> {
         let authority = self.authority();
         let begin = Instant::now();
         loop {
-            let found = async { Caller::connect(&authority).await?.finds(key).await }.await;
+            let found = async { UnaryClient::connect(&authority).await?.has_key(key).await }.await;
             if matches!(found, Ok(true)) {
                 return Ok(());
             }
-            self.is_alive()?;
-            if begin.elapsed() > READY_MAX {
+            self.check_alive()?;
+            if begin.elapsed() > READY_TIMEOUT {
                 let reason = found.err().unwrap_or_else(|| anyhow!("the key does not exist"));
-                return Err(reason.context(format!("no successful response in {} s", READY_MAX.as_secs())));
+                return Err(
+                    reason.context(format!("no successful response in {} s", READY_TIMEOUT.as_secs()))
+                );
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Waits until the background work of earlier requests has ended; see [`settle`].
-    pub(super) async fn settle(&self) -> Result<()> {
-        settle(std::slice::from_ref(self)).await
+    /// Waits until the background work of earlier requests has ended; see [`wait_until_idle`].
+    pub(super) async fn wait_until_idle(&self) -> Result<()> {
+        wait_until_idle(std::slice::from_ref(self)).await
     }
 
     /// An error with the end of its log if the process has exited.
-    pub(super) fn is_alive(&mut self) -> Result<()> {
+    pub(super) fn check_alive(&mut self) -> Result<()> {
         match self.child.try_wait()? {
             None => Ok(()),
             Some(status) => bail!("it exited with {status}; its log ends with:\n{}", self.log_tail()),
@@ -162,24 +164,24 @@ impl Server {
 
     /// Stops it with SIGTERM, and waits until it has exited.
     pub(super) async fn stop(&mut self) -> Result<()> {
-        self.ask_to_end()?;
-        self.ended().await
+        self.terminate()?;
+        self.wait_for_exit().await
     }
 
     /// Sends SIGTERM.
-    pub(super) fn ask_to_end(&self) -> Result<()> {
+    pub(super) fn terminate(&self) -> Result<()> {
         kill_process(self.pid_handle()?, Signal::TERM).context("cannot send SIGTERM")
     }
 
     /// Waits until it has exited after SIGTERM.
-    pub(super) async fn ended(&mut self) -> Result<()> {
+    pub(super) async fn wait_for_exit(&mut self) -> Result<()> {
         let begin = Instant::now();
         while self.child.try_wait()?.is_none() {
-            if begin.elapsed() > STOP_MAX {
+            if begin.elapsed() > STOP_TIMEOUT {
                 self.kill()?;
-                bail!("the server did not exit within {} s after SIGTERM", STOP_MAX.as_secs());
+                bail!("the server did not exit within {} s after SIGTERM", STOP_TIMEOUT.as_secs());
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -193,12 +195,12 @@ impl Server {
 
     /// The address for clients.
     pub(super) fn authority(&self) -> String {
-        format!("127.0.0.1:{}", self.seat.client_port)
+        format!("127.0.0.1:{}", self.config.client_port)
     }
 
     /// The address for TLS clients, if it has one.
     pub(super) fn tls_authority(&self) -> Option<String> {
-        self.seat.tls.as_ref().map(|(port, _)| format!("127.0.0.1:{port}"))
+        self.config.tls.as_ref().map(|(port, _)| format!("127.0.0.1:{port}"))
     }
 
     /// Its process id.
@@ -213,12 +215,12 @@ impl Server {
 
     /// The disk usage of its data, as reported by `du`.
     pub(super) fn disk_bytes(&self) -> Result<u64> {
-        used_bytes(&self.seat.folder.join("data"))
+        used_bytes(&self.config.dir.join("data"))
     }
 
     /// The cluster settings of this member.
-    pub(super) fn founding(&self) -> &Founding {
-        &self.founding
+    pub(super) fn initial_cluster(&self) -> &InitialCluster {
+        &self.initial_cluster
     }
 
     /// Its process id for sending signals.
@@ -227,7 +229,7 @@ impl Server {
     }
 
     fn log_tail(&self) -> String {
-        let text = std::fs::read(self.seat.folder.join("log")).unwrap_or_default();
+        let text = std::fs::read(self.config.dir.join("log")).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
         let lines: Vec<&str> = text.lines().collect();
         lines[lines.len().saturating_sub(10)..].join("\n")
@@ -242,15 +244,19 @@ impl Drop for Server {
 }
 
 /// Waits until the background work of earlier requests has ended in all `servers`, such as the compaction of files.
-pub(super) async fn settle(servers: &[Server]) -> Result<()> {
+pub(super) async fn wait_until_idle(servers: &[Server]) -> Result<()> {
     let cpu_time = || servers.iter().map(|server| proc::cpu_time(server.pid())).sum::<Result<Duration>>();
     let idle_cpu = IDLE_CPU * servers.len() as u32;
     let begin = Instant::now();
     let mut idle_spells = 0;
     let mut used = cpu_time()?;
-    while idle_spells < IDLE_SPELLS {
-        ensure!(begin.elapsed() < SETTLE_MAX, "still busy after {} s without requests", SETTLE_MAX.as_secs());
-        sleep(IDLE_SPELL).await;
+    while idle_spells < IDLE_INTERVALS {
+        ensure!(
+            begin.elapsed() < IDLE_TIMEOUT,
+            "still busy after {} s without requests",
+            IDLE_TIMEOUT.as_secs()
+        );
+        sleep(IDLE_INTERVAL).await;
         let now = cpu_time()?;
         idle_spells = if now.saturating_sub(used) <= idle_cpu { idle_spells + 1 } else { 0 };
         used = now;
@@ -258,8 +264,8 @@ pub(super) async fn settle(servers: &[Server]) -> Result<()> {
     Ok(())
 }
 
-fn spawn(system: &System, seat: &Seat, founding: &Founding) -> Result<Child> {
-    let log = File::options().create(true).append(true).open(seat.folder.join("log"))?;
+fn spawn(system: &System, seat: &MemberConfig, founding: &InitialCluster) -> Result<Child> {
+    let log = File::options().create(true).append(true).open(seat.dir.join("log"))?;
     let plain = format!("http://127.0.0.1:{}", seat.client_port);
     let (client, tls_flags) = match &seat.tls {
         Some((port, flags)) => (format!("https://127.0.0.1:{port},{plain}"), flags.as_slice()),
@@ -268,7 +274,7 @@ fn spawn(system: &System, seat: &Seat, founding: &Founding) -> Result<Child> {
     let peer = seat.peer_url();
     Command::new(&system.program)
         .args(["--name", &seat.name, "--data-dir"])
-        .arg(seat.folder.join("data"))
+        .arg(seat.dir.join("data"))
         .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
         .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
         .args(["--initial-cluster", &founding.members, "--initial-cluster-state", founding.state])

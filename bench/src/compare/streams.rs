@@ -9,13 +9,13 @@ use serde::{Deserialize, Serialize};
 
 use super::server::Server;
 use super::systems::System;
-use super::table::{Grid, Results, median, spread, times};
-use super::{Settings, note, points};
+use super::table::{Results, TextTable, format_ratio, format_spread, median};
+use super::{Settings, cases, record_failure};
 use crate::stream::{Entry, Figure, SCENARIOS, Target};
 
 /// The result of one scenario on one server.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Flow {
+pub(super) struct ScenarioRun {
     /// tmpfs or disk.
     pub(super) medium: String,
     /// The name of the scenario.
@@ -33,16 +33,16 @@ pub(super) struct Flow {
     pub(super) notes: Vec<String>,
 }
 
-fn wanted(settings: &Settings) -> impl Iterator<Item = (usize, &'static Entry)> {
-    SCENARIOS.iter().enumerate().filter(|(_, entry)| settings.wants(entry.group))
+fn selected_scenarios(settings: &Settings) -> impl Iterator<Item = (usize, &'static Entry)> {
+    SCENARIOS.iter().enumerate().filter(|(_, entry)| settings.is_selected(entry.group))
 }
 
 /// An estimate in seconds.
-pub(super) fn estimate(settings: &Settings) -> u64 {
+pub(super) fn estimate_seconds(settings: &Settings) -> u64 {
     if settings.members > 1 {
         return 0;
     }
-    let round: u64 = wanted(settings).map(|(_, entry)| entry.scenario.seconds() + 2).sum();
+    let round: u64 = selected_scenarios(settings).map(|(_, entry)| entry.scenario.seconds() + 2).sum();
     round * settings.rounds * settings.systems.len() as u64
 }
 
@@ -50,12 +50,12 @@ pub(super) fn estimate(settings: &Settings) -> u64 {
 pub(super) async fn measure(settings: &Settings, systems: &[System], results: &mut Results) {
     let Some(medium) = settings.media.first() else { return };
     for round in 1..=settings.rounds {
-        for (at, entry) in wanted(settings) {
-            for turn in points::order(systems.len(), round as usize + at) {
+        for (at, entry) in selected_scenarios(settings) {
+            for turn in cases::system_order(systems.len(), round as usize + at) {
                 let system = &systems[turn];
                 eprintln!("bench: {medium}, round {round}, {}, {}", system.name, entry.name);
                 match run(settings, system, medium, entry).await {
-                    Ok(figures) => results.flows.push(Flow {
+                    Ok(figures) => results.flows.push(ScenarioRun {
                         medium: medium.clone(),
                         scenario: entry.name.to_owned(),
                         title: entry.scenario.title(settings.scale),
@@ -64,7 +64,7 @@ pub(super) async fn measure(settings: &Settings, systems: &[System], results: &m
                         figures,
                         notes: Vec::new(),
                     }),
-                    Err(error) => note(results, medium, entry.name, system, &error),
+                    Err(error) => record_failure(results, medium, entry.name, system, &error),
                 }
             }
         }
@@ -73,7 +73,7 @@ pub(super) async fn measure(settings: &Settings, systems: &[System], results: &m
 
 async fn run(settings: &Settings, system: &System, medium: &str, entry: &Entry) -> Result<Vec<Figure>> {
     // Dropped last: the server must have exited before its folder is deleted.
-    let folder = settings.folder(medium)?;
+    let folder = settings.temp_dir(medium)?;
     let mut server = Server::start(system, folder.path()).await?;
     let target = |server: &Server| Target { authority: server.authority(), pid: server.pid() };
     entry.scenario.prepare(&target(&server), settings.scale).await?;
@@ -83,7 +83,7 @@ async fn run(settings: &Settings, system: &System, medium: &str, entry: &Entry) 
     }
     let figures = entry.scenario.measure(&target(&server), settings.scale).await;
     // If the server has exited, its log explains the error better than the broken connection.
-    server.is_alive()?;
+    server.check_alive()?;
     if figures.is_ok() {
         server.stop().await?;
     }
@@ -106,25 +106,25 @@ pub(super) fn render(results: &Results, heading: &str, out: &mut String) {
         head.extend(others.iter().map(|name| format!("{ours} / {name}")));
     }
     head.extend(["wanted".to_owned(), "reached".to_owned()]);
-    let mut grid = Grid { head, rows: Vec::new() };
+    let mut grid = TextTable { head, rows: Vec::new() };
     for flow in results.scenarios() {
-        rows(results, flow, &systems, &mut grid);
+        add_rows(results, flow, &systems, &mut grid);
     }
     grid.render(out);
 }
 
-fn rows(results: &Results, first: &Flow, systems: &[&str], grid: &mut Grid) {
+fn add_rows(results: &Results, first: &ScenarioRun, systems: &[&str], grid: &mut TextTable) {
     for (at, figure) in first.figures.iter().enumerate() {
         let rounds: Vec<Vec<f64>> =
             systems.iter().map(|system| results.values(&first.scenario, system, &figure.name)).collect();
         let values: Vec<Option<f64>> =
             rounds.iter().map(|values| (!values.is_empty()).then(|| median(values))).collect();
         let mut row = vec![if at == 0 { first.title.clone() } else { String::new() }, figure.name.clone()];
-        row.extend(rounds.iter().map(|values| spread(values)));
+        row.extend(rounds.iter().map(|values| format_spread(values)));
         let ours = values.first().copied().flatten();
         let others = values.get(1..).unwrap_or_default();
         row.extend(others.iter().map(|other| match (ours, other) {
-            (Some(ours), Some(other)) => times(ours, *other),
+            (Some(ours), Some(other)) => format_ratio(ours, *other),
             _ => "-".to_owned(),
         }));
         let against = others.first().copied().flatten();

@@ -8,15 +8,15 @@ use anyhow::{Context as _, Result, bail, ensure};
 
 use super::cluster::Cluster;
 use super::systems::{self, System};
-use crate::call::{self, Caller};
-use crate::load::{self, Plan};
-use crate::workload::{Kind, Shape};
+use crate::call::{self, UnaryClient};
+use crate::load::{self, LoadPlan};
+use crate::workload::{LoadKind, WorkloadSpec};
 use crate::{output, proc};
 
 const VALUE_BYTES: usize = 6000;
 /// What such a value takes in etcd's file, roughly.
 const STORED_BYTES: u64 = 6200;
-const FILLERS: usize = 64;
+const FILL_CLIENTS: usize = 64;
 
 /// The settings of the measurement.
 pub(crate) struct SwapSettings {
@@ -38,19 +38,19 @@ pub(crate) async fn run(settings: &SwapSettings) -> Result<ExitCode> {
     let folder = tempfile::Builder::new().prefix("kvorum-bench-").tempdir_in(&settings.disk);
     let folder = folder.context("cannot create a data folder")?;
     let mut cluster = Cluster::start(etcd, folder.path(), 3).await?;
-    let leader = cluster.servers()[cluster.leader().await?.at].authority();
-    let shape = Shape {
-        kind: Kind::FillEach,
+    let leader = cluster.servers()[cluster.leader().await?.index].authority();
+    let shape = WorkloadSpec {
+        kind: LoadKind::FillEach,
         keys: (settings.bytes / STORED_BYTES).max(1),
         key_bytes: 9,
         value_bytes: VALUE_BYTES,
-        clients: FILLERS,
+        clients: FILL_CLIENTS,
         seed: 1,
         endpoints: vec![leader.clone()],
     };
-    let fill = load::run(&Plan::whole(shape)).await?;
+    let fill = load::run(&LoadPlan::new(shape)).await?;
     ensure!(fill.failures == 0, "the keys could not be written: {:?}", fill.failure_texts);
-    let expect = Caller::connect(&leader).await?.census().await?;
+    let expect = UnaryClient::connect(&leader).await?.count_keys().await?;
     output::line(&format!(
         "{} keys, {} MB in etcd\n",
         expect.keys,
@@ -60,7 +60,7 @@ pub(crate) async fn run(settings: &SwapSettings) -> Result<ExitCode> {
     for system in [etcd, kvorum] {
         let (pause, cpu) = restart(&mut cluster, system).await?;
         for server in cluster.servers() {
-            let found = Caller::connect(&server.authority()).await?.census().await?;
+            let found = UnaryClient::connect(&server.authority()).await?.count_keys().await?;
             ensure!(found == expect, "{} has {found:?}, expected {expect:?}", system.name);
         }
         output::line(&format!(

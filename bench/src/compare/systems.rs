@@ -39,7 +39,7 @@ struct Version {
 }
 
 impl Version {
-    fn of(program: &Path) -> Result<Self> {
+    fn query(program: &Path) -> Result<Self> {
         let output = Command::new(program).arg("--version").env_clear().stdin(Stdio::null()).output();
         let output = output.with_context(|| format!("cannot start {}", program.display()))?;
         Self::parse(&String::from_utf8_lossy(&output.stdout))
@@ -96,7 +96,7 @@ fn find_one(entry: &str, kvorum: Option<&Path>) -> Result<System> {
         (_, "etcd35") => (entry, etcd_of_series(5)?),
         _ => bail!("unknown system {entry}: use {SYSTEM_NAMES}"),
     };
-    let found = Version::of(&program)?;
+    let found = Version::query(&program)?;
     let flavour = if found.flavour == Flavour::Kvorum { "Kvorum" } else { "etcd" };
     let version = format!("{flavour} {}", found.text);
     Ok(System { name: name.to_owned(), version, program, flags: found.flags() })
@@ -115,7 +115,7 @@ fn kvorum_program(given: Option<&Path>) -> Result<PathBuf> {
 }
 
 /// The folder for downloaded programs.
-fn cache() -> Result<PathBuf> {
+fn cache_dir() -> Result<PathBuf> {
     let given = std::env::var_os("KVORUM_CACHE").map(PathBuf::from);
     let folder = match given {
         Some(folder) => folder,
@@ -138,7 +138,7 @@ fn newest_etcd(series: &[u64]) -> Option<PathBuf> {
     let programs = unpacked.chain(std::env::split_paths(&path)).map(|folder| folder.join("etcd"));
     let versions = programs.filter_map(|program| {
         // Kvorum can be installed under the name etcd.
-        let version = Version::of(&program).ok().filter(|version| version.flavour == Flavour::Etcd)?;
+        let version = Version::query(&program).ok().filter(|version| version.flavour == Flavour::Etcd)?;
         Some((version.numbers(), program))
     });
     versions.filter(|(numbers, _)| numbers.starts_with(series)).max().map(|(_, program)| program)
@@ -147,7 +147,7 @@ fn newest_etcd(series: &[u64]) -> Option<PathBuf> {
 fn etcd_of_series(minor: u64) -> Result<PathBuf> {
     let program = newest_etcd(&[3, minor]).map_or_else(download_etcd, Ok)?;
     ensure!(
-        Version::of(&program)?.numbers().starts_with(&[3, minor]),
+        Version::query(&program)?.numbers().starts_with(&[3, minor]),
         "etcd 3.{minor} was not found: give its path, as in --systems kvorum,etcd=PATH"
     );
     Ok(program)
@@ -156,7 +156,7 @@ fn etcd_of_series(minor: u64) -> Result<PathBuf> {
 /// The etcd of this machine's Debian release. The package is only unpacked: installing it needs root, and would start a
 /// service on the usual ports.
 fn download_etcd() -> Result<PathBuf> {
-    let folder = cache()?.join("etcd-server");
+    let folder = cache_dir()?.join("etcd-server");
     let program = folder.join("usr/bin/etcd");
     if !program.is_file() {
         std::fs::create_dir_all(&folder)?;
@@ -165,13 +165,13 @@ fn download_etcd() -> Result<PathBuf> {
             run("apt-get", &["update"], &folder)?;
             download()?;
         }
-        let package = file_with(&folder, ".deb").context("apt-get has not downloaded a package")?;
+        let package = find_by_suffix(&folder, ".deb").context("apt-get has not downloaded a package")?;
         run("dpkg-deb", &["-x", &package, "."], &folder)?;
     }
     Ok(program)
 }
 
-fn file_with(folder: &Path, ending: &str) -> Option<String> {
+fn find_by_suffix(folder: &Path, ending: &str) -> Option<String> {
     let names =
         std::fs::read_dir(folder).ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
     names.filter(|name| name.ends_with(ending)).max()

@@ -5,10 +5,10 @@ use std::fmt::Write as _;
 use serde::{Deserialize, Serialize};
 
 use super::Suite;
-use super::join::Join;
-use super::machine::Machine;
-use super::million::Million;
-use super::streams::{self, Flow};
+use super::join::JoinResult;
+use super::machine::MachineInfo;
+use super::million::MillionResult;
+use super::streams::{self, ScenarioRun};
 use crate::load::Report;
 use crate::proc::Memory;
 
@@ -41,7 +41,7 @@ pub(super) struct Results {
     /// The suite; `None` for groups of measurements.
     pub(super) suite: Option<Suite>,
     /// The machine.
-    pub(super) machine: Machine,
+    pub(super) machine: MachineInfo,
     /// Names and versions of the servers, in the order of the command line.
     pub(super) systems: Vec<(String, String)>,
     /// Members per cluster; one for single servers.
@@ -53,11 +53,11 @@ pub(super) struct Results {
     /// All measurements of all rounds.
     pub(super) samples: Vec<Sample>,
     /// Results with many keys, measured once.
-    pub(super) million: Vec<Million>,
+    pub(super) million: Vec<MillionResult>,
     /// Results of a member joining a cluster with many keys, measured once.
-    pub(super) joins: Vec<Join>,
+    pub(super) joins: Vec<JoinResult>,
     /// The results of all streaming scenarios.
-    pub(super) flows: Vec<Flow>,
+    pub(super) flows: Vec<ScenarioRun>,
     /// Groups in which a server failed, with the error.
     pub(super) broken: Vec<String>,
 }
@@ -74,13 +74,18 @@ pub(super) fn median(values: &[f64]) -> f64 {
 }
 
 /// The median, followed by the lowest and the highest value if there are several.
-pub(super) fn spread(values: &[f64]) -> String {
+pub(super) fn format_spread(values: &[f64]) -> String {
     let lowest = values.iter().copied().fold(f64::INFINITY, f64::min);
     let highest = values.iter().copied().fold(f64::NEG_INFINITY, f64::max);
     match values {
         [] => "-".to_owned(),
-        [only] => short(*only),
-        _ => format!("{} ({}–{})", short(median(values)), short(lowest), short(highest)),
+        [only] => format_number(*only),
+        _ => format!(
+            "{} ({}–{})",
+            format_number(median(values)),
+            format_number(lowest),
+            format_number(highest)
+        ),
     }
 }
 
@@ -106,7 +111,7 @@ struct Row {
 }
 
 impl Row {
-    fn of(samples: &[&Sample]) -> Self {
+    fn from_samples(samples: &[&Sample]) -> Self {
         let over = |value: fn(&Sample) -> f64| {
             median(&samples.iter().map(|sample| value(sample)).collect::<Vec<f64>>())
         };
@@ -132,14 +137,14 @@ pub(super) fn mib(kib: u64) -> f64 {
 }
 
 /// A table that is aligned for reading as plain text and as Markdown.
-pub(super) struct Grid {
+pub(super) struct TextTable {
     /// The names of the columns.
     pub(super) head: Vec<String>,
     /// The cells of each row.
     pub(super) rows: Vec<Vec<String>>,
 }
 
-impl Grid {
+impl TextTable {
     /// Appends it to `out`.
     pub(super) fn render(&self, out: &mut String) {
         let width = |column: usize| {
@@ -176,7 +181,7 @@ impl Results {
     /// The whole report as Markdown.
     pub(super) fn markdown(&self) -> String {
         let mut out = String::new();
-        let Machine { cores, processor, memory_mib, kernel, disk } = &self.machine;
+        let MachineInfo { cores, processor, memory_mib, kernel, disk } = &self.machine;
         let _ = writeln!(
             out,
             "# Comparison: {}\n\nMeasured on {}. {cores} cores ({processor}), {memory_mib} MiB, Linux {kernel}; disk: \
@@ -189,7 +194,7 @@ impl Results {
         }
         out.push('\n');
         for medium in ["tmpfs", "disk"] {
-            self.points(medium, &mut out);
+            self.render_cases(medium, &mut out);
             self.million(medium, &mut out);
             self.joins(medium, &mut out);
         }
@@ -212,8 +217,8 @@ impl Results {
     }
 
     /// The first flow of each scenario, in the order in which they were measured.
-    pub(super) fn scenarios(&self) -> Vec<&Flow> {
-        let mut firsts: Vec<&Flow> = Vec::new();
+    pub(super) fn scenarios(&self) -> Vec<&ScenarioRun> {
+        let mut firsts: Vec<&ScenarioRun> = Vec::new();
         for flow in &self.flows {
             if firsts.iter().all(|first| first.scenario != flow.scenario) {
                 firsts.push(flow);
@@ -233,10 +238,10 @@ impl Results {
         let same =
             |sample: &&Sample| sample.medium == medium && sample.point == point && sample.system == system;
         let samples: Vec<&Sample> = self.samples.iter().filter(same).collect();
-        (!samples.is_empty()).then(|| Row::of(&samples))
+        (!samples.is_empty()).then(|| Row::from_samples(&samples))
     }
 
-    fn points(&self, medium: &str, out: &mut String) {
+    fn render_cases(&self, medium: &str, out: &mut String) {
         let mut labels: Vec<&str> = Vec::new();
         for sample in self.samples.iter().filter(|sample| sample.medium == medium) {
             if !labels.contains(&sample.point.as_str()) {
@@ -263,7 +268,7 @@ impl Results {
             "others",
             "errors",
         ];
-        let mut grid = Grid { head: names(&head), rows: Vec::new() };
+        let mut grid = TextTable { head: to_strings(&head), rows: Vec::new() };
         for label in labels {
             let found: Vec<(&str, Row)> = self
                 .systems
@@ -281,7 +286,7 @@ impl Results {
     }
 
     fn joins(&self, medium: &str, out: &mut String) {
-        let found: Vec<&Join> = self.joins.iter().filter(|join| join.medium == medium).collect();
+        let found: Vec<&JoinResult> = self.joins.iter().filter(|join| join.medium == medium).collect();
         let Some(first) = found.first() else { return };
         let _ =
             writeln!(out, "### A member joins with {} keys of 256-byte values, on {medium}\n", first.keys);
@@ -305,13 +310,13 @@ impl Results {
         let row = |what: &str, system: &str, numbers: Vec<String>| {
             [vec![what.to_owned(), system.to_owned()], numbers].concat()
         };
-        let mut grid = Grid { head: names(&head), rows: Vec::new() };
+        let mut grid = TextTable { head: to_strings(&head), rows: Vec::new() };
         for (name, numbers) in &ordered {
-            grid.rows.push(row("join", name, numbers.map(short).to_vec()));
+            grid.rows.push(row("join", name, numbers.map(format_number).to_vec()));
         }
         if let Some(((ours, our_numbers), others)) = ordered.split_first() {
             for (other, numbers) in others {
-                let ratios = our_numbers.iter().zip(numbers).map(|(&ours, &other)| times(ours, other));
+                let ratios = our_numbers.iter().zip(numbers).map(|(&ours, &other)| format_ratio(ours, other));
                 grid.rows.push(row("", &format!("{ours} / {other}"), ratios.collect()));
             }
         }
@@ -319,11 +324,12 @@ impl Results {
     }
 
     fn million(&self, medium: &str, out: &mut String) {
-        let found: Vec<&Million> = self.million.iter().filter(|million| million.medium == medium).collect();
+        let found: Vec<&MillionResult> =
+            self.million.iter().filter(|million| million.medium == medium).collect();
         let Some(first) = found.first() else { return };
         let _ = writeln!(out, "### {} keys of 8 bytes with 256-byte values, on {medium}\n", first.keys);
-        let mut grid = Grid {
-            head: names(&[
+        let mut grid = TextTable {
+            head: to_strings(&[
                 "what",
                 "system",
                 "fill keys/s",
@@ -343,21 +349,21 @@ impl Results {
             ]),
             rows: Vec::new(),
         };
-        let ordered: Vec<&Million> = self
+        let ordered: Vec<&MillionResult> = self
             .systems
             .iter()
             .filter_map(|(name, _)| found.iter().copied().find(|million| million.system == *name))
             .collect();
         for million in &ordered {
             let mut row = vec!["keys".to_owned(), million.system.clone()];
-            row.extend(million_numbers(million).map(short));
+            row.extend(million_numbers(million).map(format_number));
             grid.rows.push(row);
         }
         if let Some((ours, others)) = ordered.split_first() {
             for other in others {
                 let mut row = vec![String::new(), format!("{} / {}", ours.system, other.system)];
                 let pairs = million_numbers(ours).into_iter().zip(million_numbers(other));
-                row.extend(pairs.map(|(ours, other)| times(ours, other)));
+                row.extend(pairs.map(|(ours, other)| format_ratio(ours, other)));
                 grid.rows.push(row);
             }
         }
@@ -365,7 +371,7 @@ impl Results {
     }
 }
 
-fn join_numbers(join: &Join) -> [f64; 10] {
+fn join_numbers(join: &JoinResult) -> [f64; 10] {
     let mib_of = |bytes: u64| bytes as f64 / f64::from(1 << 20);
     [
         join.fill.throughput,
@@ -385,15 +391,15 @@ fn cells(label: &str, name: &str, row: &Row) -> Vec<String> {
     vec![
         label.to_owned(),
         name.to_owned(),
-        short(row.throughput),
+        format_number(row.throughput),
         format!("{:.2}", row.p50_us / 1000.0),
         format!("{:.2}", row.p99_us / 1000.0),
         format!("{:.2}", row.p999_us / 1000.0),
-        short(row.cpu_us),
-        short(row.rss_mib),
-        short(row.anon_mib),
-        short(row.peak_mib),
-        short(row.client_us),
+        format_number(row.cpu_us),
+        format_number(row.rss_mib),
+        format_number(row.anon_mib),
+        format_number(row.peak_mib),
+        format_number(row.client_us),
         format!("{:.0}%", row.foreign * 100.0),
         row.failures.to_string(),
     ]
@@ -403,22 +409,22 @@ fn ratios(name: &str, ours: &Row, other: &Row) -> Vec<String> {
     vec![
         String::new(),
         name.to_owned(),
-        times(ours.throughput, other.throughput),
-        times(ours.p50_us, other.p50_us),
-        times(ours.p99_us, other.p99_us),
-        times(ours.p999_us, other.p999_us),
-        times(ours.cpu_us, other.cpu_us),
-        times(ours.rss_mib, other.rss_mib),
-        times(ours.anon_mib, other.anon_mib),
-        times(ours.peak_mib, other.peak_mib),
+        format_ratio(ours.throughput, other.throughput),
+        format_ratio(ours.p50_us, other.p50_us),
+        format_ratio(ours.p99_us, other.p99_us),
+        format_ratio(ours.p999_us, other.p999_us),
+        format_ratio(ours.cpu_us, other.cpu_us),
+        format_ratio(ours.rss_mib, other.rss_mib),
+        format_ratio(ours.anon_mib, other.anon_mib),
+        format_ratio(ours.peak_mib, other.peak_mib),
         String::new(),
         String::new(),
         String::new(),
     ]
 }
 
-fn million_numbers(million: &Million) -> [f64; 14] {
-    let Million { fill, memory, memory_restarted, walk, .. } = million;
+fn million_numbers(million: &MillionResult) -> [f64; 14] {
+    let MillionResult { fill, memory, memory_restarted, walk, .. } = million;
     [
         fill.throughput,
         fill.server_cpu_us.unwrap_or(0.0),
@@ -438,12 +444,12 @@ fn million_numbers(million: &Million) -> [f64; 14] {
 }
 
 /// The names of a table's columns.
-pub(super) fn names(head: &[&str]) -> Vec<String> {
+pub(super) fn to_strings(head: &[&str]) -> Vec<String> {
     head.iter().map(|&name| name.to_owned()).collect()
 }
 
 /// Three significant digits, without an exponent.
-pub(super) fn short(value: f64) -> String {
+pub(super) fn format_number(value: f64) -> String {
     match value.abs() {
         100.0.. => format!("{value:.0}"),
         10.0.. => format!("{value:.1}"),
@@ -452,7 +458,7 @@ pub(super) fn short(value: f64) -> String {
 }
 
 /// A ratio as text.
-pub(super) fn times(ours: f64, other: f64) -> String {
+pub(super) fn format_ratio(ours: f64, other: f64) -> String {
     ratio(ours, other).map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}x"))
 }
 

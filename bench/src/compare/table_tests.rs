@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::super::streams::Flow;
+use super::super::streams::ScenarioRun;
 use super::*;
 use crate::load::Latency;
-use crate::stream::{Figure, Wanted};
+use crate::stream::{Figure, Goal};
 
 fn sample(system: &str, round: u64, throughput: f64, cpu: f64) -> Sample {
     let report = Report {
@@ -38,7 +38,7 @@ fn sample(system: &str, round: u64, throughput: f64, cpu: f64) -> Sample {
 
 fn results(samples: Vec<Sample>) -> Results {
     let machine =
-        Machine { cores: 2, processor: "p".into(), memory_mib: 1, kernel: "k".into(), disk: "d".into() };
+        MachineInfo { cores: 2, processor: "p".into(), memory_mib: 1, kernel: "k".into(), disk: "d".into() };
     Results {
         date: "2026-01-01".into(),
         profile: "quick".into(),
@@ -56,42 +56,42 @@ fn results(samples: Vec<Sample>) -> Results {
     }
 }
 
-fn close(found: f64, expect: f64) {
+fn assert_close(found: f64, expect: f64) {
     assert!((found - expect).abs() < 1e-9, "{found} is not {expect}");
 }
 
 #[test]
-fn medians() {
-    close(median(&[]), 0.0);
-    close(median(&[3.0, 1.0, 2.0]), 2.0);
-    close(median(&[4.0, 1.0, 2.0, 3.0]), 2.5);
+fn median_handles_empty_odd_and_even_counts() {
+    assert_close(median(&[]), 0.0);
+    assert_close(median(&[3.0, 1.0, 2.0]), 2.0);
+    assert_close(median(&[4.0, 1.0, 2.0, 3.0]), 2.5);
 }
 
 #[test]
 fn spread_shows_median_lowest_and_highest() {
-    assert_eq!(spread(&[120.0, 9.5, 49.0]), "49.0 (9.50–120)");
-    assert_eq!(spread(&[49.0]), "49.0");
-    assert_eq!(spread(&[]), "-");
+    assert_eq!(format_spread(&[120.0, 9.5, 49.0]), "49.0 (9.50–120)");
+    assert_eq!(format_spread(&[49.0]), "49.0");
+    assert_eq!(format_spread(&[]), "-");
 }
 
 #[test]
-fn ratios_are_ours_over_theirs_and_never_of_nothing() {
+fn ratio_is_undefined_for_zero_or_nan() {
     assert_eq!(ratio(30.0, 10.0), Some(3.0));
     assert_eq!(ratio(30.0, 0.0), None);
     assert_eq!(ratio(f64::NAN, 1.0), None);
-    assert_eq!(times(1.0, 4.0), "0.25x");
-    assert_eq!(times(1.0, 0.0), "-");
+    assert_eq!(format_ratio(1.0, 4.0), "0.25x");
+    assert_eq!(format_ratio(1.0, 0.0), "-");
 }
 
 #[test]
-fn a_row_takes_the_median_of_each_column_and_all_failures() {
+fn row_has_column_medians_and_sum_of_failures() {
     let samples = [sample("a", 1, 10.0, 9.0), sample("a", 2, 30.0, 7.0), sample("a", 3, 20.0, 8.0)];
-    let row = Row::of(&samples.iter().collect::<Vec<_>>());
+    let row = Row::from_samples(&samples.iter().collect::<Vec<_>>());
     assert_eq!((row.throughput, row.cpu_us, row.rss_mib, row.failures), (20.0, 8.0, 2.0, 6));
 }
 
 #[test]
-fn a_stranger_can_read_the_table() {
+fn report_has_aligned_rows_and_ratios() {
     let text =
         results(vec![sample("etcd34", 0, 10_000.0, 50.0), sample("kvorum", 0, 30_000.0, 12.5)]).markdown();
     let rows: Vec<&str> = text.lines().filter(|line| line.starts_with('|')).skip(2).collect();
@@ -103,8 +103,8 @@ fn a_stranger_can_read_the_table() {
     assert_eq!(rows, expect);
 }
 
-fn flow(system: &str, events: f64, bytes: f64) -> Flow {
-    Flow {
+fn scenario_run(system: &str, events: f64, bytes: f64) -> ScenarioRun {
+    ScenarioRun {
         notes: Vec::new(),
         medium: "tmpfs".into(),
         scenario: "keepalive".into(),
@@ -112,17 +112,17 @@ fn flow(system: &str, events: f64, bytes: f64) -> Flow {
         system: system.into(),
         round: 1,
         figures: vec![
-            Figure::new("events per CPU s", events, Wanted::Times(3.0)),
-            Figure::new("bytes", bytes, Wanted::AtMost(200.0)),
-            Figure::new("seconds", 1.0, Wanted::Less),
+            Figure::new("events per CPU s", events, Goal::Times(3.0)),
+            Figure::new("bytes", bytes, Goal::AtMost(200.0)),
+            Figure::new("seconds", 1.0, Goal::Less),
         ],
     }
 }
 
 #[test]
-fn what_was_wished_of_streams_stands_beside_what_was_found() {
+fn scenario_table_shows_goals_beside_results() {
     let mut results = results(Vec::new());
-    results.flows = vec![flow("etcd34", 100.0, 300.0), flow("kvorum", 250.0, 150.0)];
+    results.flows = vec![scenario_run("etcd34", 100.0, 300.0), scenario_run("kvorum", 250.0, 150.0)];
     let text = results.markdown();
     let rows: Vec<&str> = text.lines().filter(|line| line.starts_with('|')).skip(2).collect();
     let expect = [
@@ -138,6 +138,6 @@ fn what_was_wished_of_streams_stands_beside_what_was_found() {
 }
 
 #[test]
-fn nothing_measured_is_no_table() {
+fn empty_results_render_no_table() {
     assert!(!results(Vec::new()).markdown().contains('|'));
 }

@@ -4,9 +4,9 @@
 //! client: a response is checked and the next request is written in the same step, and a single write sends the
 //! requests of all clients that are ready.
 
-mod lane;
-mod pace;
-mod tally;
+mod connection;
+mod schedule;
+mod stats;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -22,18 +22,18 @@ use tokio::net::TcpStream;
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-use self::lane::Lane;
-use self::pace::Schedule;
-pub(crate) use self::tally::{Latency, Tally};
+use self::connection::Connection;
+use self::schedule::Schedule;
+pub(crate) use self::stats::{CallStats, Latency};
 use crate::proc;
 use crate::wire::http1::Http1;
 use crate::wire::http2::Http2;
-use crate::workload::{Kind, Shape, Workload};
+use crate::workload::{LoadKind, Workload, WorkloadSpec};
 
 /// Timeout for running calls at the end of a run.
-const DRAIN_MAX: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a run checks whether it was told to stop.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Default number of connections; fewer if there are fewer clients.
 pub(crate) const CONNECTIONS: usize = 8;
 /// How much of each response is kept for checks.
@@ -41,7 +41,7 @@ const BODY_KEPT_BYTES_MAX: usize = 16 << 10;
 
 /// The end condition of a run.
 #[derive(Clone, Debug)]
-pub(crate) enum Until {
+pub(crate) enum EndCondition {
     /// After this time, not including the warm-up.
     Elapsed {
         /// Duration of the warm-up, which is not counted.
@@ -52,37 +52,37 @@ pub(crate) enum Until {
     /// After this number of calls, without warm-up. A fill ends by itself.
     Calls(u64),
     /// When the flag is set, without warm-up.
-    Told(Arc<AtomicBool>),
+    Stopped(Arc<AtomicBool>),
 }
 
 /// One run of the generator.
 #[derive(Clone, Debug)]
-pub(crate) struct Plan {
+pub(crate) struct LoadPlan {
     /// The workload.
-    pub(crate) shape: Shape,
+    pub(crate) workload: WorkloadSpec,
     /// Number of shared connections. With HTTP/1.1, each client has its own.
     pub(crate) connections: usize,
     /// Calls per second of an open loop; `None` for a closed loop.
     pub(crate) rate: Option<f64>,
     /// The end condition.
-    pub(crate) until: Until,
+    pub(crate) until: EndCondition,
     /// Whether progress is printed to stderr every second.
-    pub(crate) live: bool,
+    pub(crate) show_progress: bool,
     /// The processes of the servers, whose total CPU time is measured.
     pub(crate) server_pids: Vec<u32>,
     /// The authentication token for gRPC.
     pub(crate) token: Option<String>,
 }
 
-impl Plan {
+impl LoadPlan {
     /// Executes every call of the workload once, as fast as possible.
-    pub(crate) fn whole(shape: Shape) -> Self {
+    pub(crate) fn new(workload: WorkloadSpec) -> Self {
         Self {
-            shape,
+            workload,
             connections: CONNECTIONS,
             rate: None,
-            until: Until::Calls(u64::MAX),
-            live: false,
+            until: EndCondition::Calls(u64::MAX),
+            show_progress: false,
             token: None,
             server_pids: Vec::new(),
         }
@@ -124,9 +124,9 @@ pub(crate) struct Report {
 }
 
 /// State shared by all connections of a run.
-struct Run {
+struct RunState {
     workload: RefCell<Workload>,
-    tally: RefCell<Tally>,
+    tally: RefCell<CallStats>,
     /// Whether the measurement is running, that is, after the warm-up and before the end.
     measuring: Cell<bool>,
     /// Closed loop: no more calls are started. Open loop: only calls that were due before `end`.
@@ -141,14 +141,14 @@ struct Run {
 }
 
 /// CPU times at a moment.
-struct Usage {
+struct CpuUsage {
     at: Instant,
     client: Duration,
     server: Option<Duration>,
     machine: Duration,
 }
 
-impl Usage {
+impl CpuUsage {
     fn now(server_pids: &[u32]) -> Result<Self> {
         let server = server_pids.iter().map(|&pid| proc::cpu_time(pid)).sum::<Result<Duration>>()?;
         Ok(Self {
@@ -163,14 +163,14 @@ impl Usage {
 /// Runs `plan` on this thread.
 ///
 /// An unreachable server is an error. Failed calls are counted in the report.
-pub(crate) async fn run(plan: &Plan) -> Result<Report> {
+pub(crate) async fn run(plan: &LoadPlan) -> Result<Report> {
     let limit = match plan.until {
-        Until::Calls(calls) => calls,
-        Until::Elapsed { .. } | Until::Told(_) => u64::MAX,
+        EndCondition::Calls(calls) => calls,
+        EndCondition::Elapsed { .. } | EndCondition::Stopped(_) => u64::MAX,
     };
-    let run = Rc::new(Run {
-        workload: RefCell::new(Workload::new(plan.shape.clone())),
-        tally: RefCell::new(Tally::new()),
+    let run = Rc::new(RunState {
+        workload: RefCell::new(Workload::new(plan.workload.clone())),
+        tally: RefCell::new(CallStats::new()),
         measuring: Cell::new(false),
         stopped: Cell::new(false),
         begin: Cell::new(None),
@@ -178,60 +178,60 @@ pub(crate) async fn run(plan: &Plan) -> Result<Report> {
         remaining: Cell::new(limit),
         in_flight: Cell::new(0),
     });
-    LocalSet::new().run_until(observe(plan, &run)).await
+    LocalSet::new().run_until(drive_run(plan, &run)).await
 }
 
-async fn observe(plan: &Plan, run: &Rc<Run>) -> Result<Report> {
+async fn drive_run(plan: &LoadPlan, run: &Rc<RunState>) -> Result<Report> {
     let mut lanes = JoinSet::new();
-    let connections = start_lanes(plan, run, &mut lanes).await?;
+    let connections = start_connections(plan, run, &mut lanes).await?;
     let mut live = JoinSet::new();
-    if plan.live {
-        live.spawn_local(live_line(plan.shape.kind, Rc::clone(run)));
+    if plan.show_progress {
+        live.spawn_local(print_progress(plan.workload.kind, Rc::clone(run)));
     }
-    if let Until::Elapsed { warm_up, .. } = plan.until {
+    if let EndCondition::Elapsed { warm_up, .. } = plan.until {
         sleep(warm_up).await;
     }
-    let before = Usage::now(&plan.server_pids)?;
+    let before = CpuUsage::now(&plan.server_pids)?;
     run.begin.set(Some(before.at));
     run.measuring.set(true);
     let after = match &plan.until {
-        Until::Elapsed { measured, .. } => {
+        EndCondition::Elapsed { measured, .. } => {
             sleep(*measured).await;
             finish(plan, run)?
         }
-        Until::Calls(_) => {
+        EndCondition::Calls(_) => {
             join(run, &mut lanes).await;
             finish(plan, run)?
         }
-        Until::Told(told) => {
+        EndCondition::Stopped(told) => {
             while !told.load(Ordering::Relaxed) {
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
             finish(plan, run)?
         }
     };
-    if timeout(DRAIN_MAX, join(run, &mut lanes)).await.is_err() {
+    if timeout(DRAIN_TIMEOUT, join(run, &mut lanes)).await.is_err() {
         lanes.shutdown().await;
-        let text = format!("no response {} s after the end of the run", DRAIN_MAX.as_secs());
-        run.tally.borrow_mut().failure(&text, run.in_flight.get());
+        let text = format!("no response {} s after the end of the run", DRAIN_TIMEOUT.as_secs());
+        run.tally.borrow_mut().add_failure(&text, run.in_flight.get());
     }
-    if plan.live && std::io::stderr().is_terminal() {
+    if plan.show_progress && std::io::stderr().is_terminal() {
         // Keep the last progress line.
         eprintln!();
     }
     Ok(report(plan, run, connections, &before, &after))
 }
 
-fn finish(plan: &Plan, run: &Run) -> Result<Usage> {
-    let after = Usage::now(&plan.server_pids)?;
+fn finish(plan: &LoadPlan, run: &RunState) -> Result<CpuUsage> {
+    let after = CpuUsage::now(&plan.server_pids)?;
     run.end.set(Some(after.at));
     run.measuring.set(false);
     run.stopped.set(true);
     Ok(after)
 }
 
-async fn start_lanes(plan: &Plan, run: &Rc<Run>, lanes: &mut JoinSet<()>) -> Result<usize> {
-    let Shape { clients, ref endpoints, kind, .. } = plan.shape;
+async fn start_connections(plan: &LoadPlan, run: &Rc<RunState>, lanes: &mut JoinSet<()>) -> Result<usize> {
+    let WorkloadSpec { clients, ref endpoints, kind, .. } = plan.workload;
     ensure!(!endpoints.is_empty(), "no server is given");
     let connections = if kind.method().is_some() { plan.connections.clamp(1, clients) } else { clients };
     let mut sockets = Vec::with_capacity(connections);
@@ -254,25 +254,25 @@ async fn start_lanes(plan: &Plan, run: &Rc<Run>, lanes: &mut JoinSet<()>) -> Res
         if let Some(method) = kind.method() {
             let wire = Http2::new(authority, method, slots, BODY_KEPT_BYTES_MAX);
             let wire = wire.with_token(plan.token.as_deref());
-            lanes.spawn_local(Lane::new(shared, wire, first_client, slots, schedule)?.go(socket));
+            lanes.spawn_local(Connection::new(shared, wire, first_client, slots, schedule)?.drive(socket));
         } else {
             let wire = Http1::new(BODY_KEPT_BYTES_MAX);
-            lanes.spawn_local(Lane::new(shared, wire, first_client, slots, schedule)?.go(socket));
+            lanes.spawn_local(Connection::new(shared, wire, first_client, slots, schedule)?.drive(socket));
         }
         first_client += slots;
     }
     Ok(connections)
 }
 
-async fn join(run: &Run, lanes: &mut JoinSet<()>) {
+async fn join(run: &RunState, lanes: &mut JoinSet<()>) {
     while let Some(ended) = lanes.join_next().await {
         if let Err(error) = ended {
-            run.tally.borrow_mut().failure(&format!("a connection's task ended: {error}"), 1);
+            run.tally.borrow_mut().add_failure(&format!("a connection's task ended: {error}"), 1);
         }
     }
 }
 
-async fn live_line(kind: Kind, run: Rc<Run>) {
+async fn print_progress(kind: LoadKind, run: Rc<RunState>) {
     let mut seconds = interval(Duration::from_secs(1));
     seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     seconds.tick().await;
@@ -297,7 +297,13 @@ async fn live_line(kind: Kind, run: Rc<Run>) {
     }
 }
 
-fn report(plan: &Plan, run: &Run, connections: usize, before: &Usage, after: &Usage) -> Report {
+fn report(
+    plan: &LoadPlan,
+    run: &RunState,
+    connections: usize,
+    before: &CpuUsage,
+    after: &CpuUsage,
+) -> Report {
     let tally = run.tally.borrow();
     let (failures, failure_texts) = tally.failures();
     let operations = tally.operations();
@@ -312,8 +318,8 @@ fn report(plan: &Plan, run: &Run, connections: usize, before: &Usage, after: &Us
         others.as_secs_f64() / elapsed.as_secs_f64().max(1e-9) / cores as f64
     });
     Report {
-        workload: plan.shape.kind.name().to_owned(),
-        clients: plan.shape.clients,
+        workload: plan.workload.kind.name().to_owned(),
+        clients: plan.workload.clients,
         connections,
         rate: plan.rate,
         seconds: elapsed.as_secs_f64(),
@@ -330,12 +336,21 @@ fn report(plan: &Plan, run: &Run, connections: usize, before: &Usage, after: &Us
 }
 
 /// Writes the keys that the workload `shape` reads, if any.
-pub(crate) async fn prepare(shape: &Shape, live: bool) -> Result<()> {
-    let Some(kind) = shape.kind.needs() else { return Ok(()) };
-    let kind = if kind == Kind::Fill && !shape.fits_fill() { Kind::FillEach } else { kind };
-    let shape = Shape { kind, clients: if kind == Kind::Fill { 8 } else { 64 }, ..shape.clone() };
-    let until = Until::Calls(u64::MAX);
-    let plan = Plan { shape, connections: 4, rate: None, until, live, token: None, server_pids: Vec::new() };
+pub(crate) async fn prepare(workload: &WorkloadSpec, show_progress: bool) -> Result<()> {
+    let Some(kind) = workload.kind.prerequisite() else { return Ok(()) };
+    let kind = if kind == LoadKind::Fill && !workload.fits_fill() { LoadKind::FillEach } else { kind };
+    let workload =
+        WorkloadSpec { kind, clients: if kind == LoadKind::Fill { 8 } else { 64 }, ..workload.clone() };
+    let until = EndCondition::Calls(u64::MAX);
+    let plan = LoadPlan {
+        workload,
+        connections: 4,
+        rate: None,
+        until,
+        show_progress,
+        token: None,
+        server_pids: Vec::new(),
+    };
     let report = run(&plan).await?;
     if report.failures > 0 {
         bail!("the keys for the workload could not be written: {:?}", report.failure_texts);

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;
 
-const GOOD: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
-const BAD: &str = "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 9\r\n\r\nno leader";
+const OK_RESPONSE: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
+const ERROR_RESPONSE: &str = "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 9\r\n\r\nno leader";
 
 /// Responds to the requests of each connection with `answers`, then closes it.
 fn serve<A>(answers: impl Fn() -> A + Send + 'static) -> String
@@ -20,13 +20,13 @@ where
     std::thread::spawn(move || {
         for socket in listener.incoming().flatten() {
             let answers = answers();
-            std::thread::spawn(move || answer(&socket, answers));
+            std::thread::spawn(move || respond(&socket, answers));
         }
     });
     authority
 }
 
-fn answer(mut socket: &TcpStream, answers: impl Iterator<Item = &'static str>) -> Option<()> {
+fn respond(mut socket: &TcpStream, answers: impl Iterator<Item = &'static str>) -> Option<()> {
     let mut input = BufReader::new(socket);
     for answer in answers {
         let (mut body, mut line) = (0, String::new());
@@ -45,28 +45,43 @@ fn answer(mut socket: &TcpStream, answers: impl Iterator<Item = &'static str>) -
     Some(())
 }
 
-fn plan(authority: String, until: Until, rate: Option<f64>) -> Plan {
+fn plan(authority: String, until: EndCondition, rate: Option<f64>) -> LoadPlan {
     let endpoints = vec![authority];
-    let shape =
-        Shape { kind: Kind::V2Put, keys: 100, key_bytes: 8, value_bytes: 16, clients: 4, seed: 1, endpoints };
-    Plan { shape, connections: 8, rate, until, live: false, token: None, server_pids: Vec::new() }
+    let workload = WorkloadSpec {
+        kind: LoadKind::V2Put,
+        keys: 100,
+        key_bytes: 8,
+        value_bytes: 16,
+        clients: 4,
+        seed: 1,
+        endpoints,
+    };
+    LoadPlan {
+        workload,
+        connections: 8,
+        rate,
+        until,
+        show_progress: false,
+        token: None,
+        server_pids: Vec::new(),
+    }
 }
 
-fn run_blocking(plan: &Plan) -> Report {
+fn run_blocking(plan: &LoadPlan) -> Report {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(run(plan)).expect("the server is there")
 }
 
 #[test]
-fn exactly_so_many_calls_are_made_and_counted() {
-    let authority = serve(|| std::iter::repeat(GOOD));
-    let report = run_blocking(&plan(authority, Until::Calls(1000), None));
+fn call_limit_is_met_exactly() {
+    let authority = serve(|| std::iter::repeat(OK_RESPONSE));
+    let report = run_blocking(&plan(authority, EndCondition::Calls(1000), None));
     assert_eq!((report.operations, report.calls, report.failures), (1000, 1000, 0));
     assert!(report.latency_us.p50 > 0.0 && report.latency_us.max >= report.latency_us.p99);
 }
 
 #[test]
-fn connections_take_several_servers_in_turn() {
+fn connections_are_spread_over_servers() {
     let counts: [Arc<AtomicU64>; 2] = [(); 2].map(|()| Arc::default());
     let endpoints = counts.each_ref().map(|count| {
         let count = Arc::clone(count);
@@ -74,12 +89,12 @@ fn connections_take_several_servers_in_turn() {
             let count = Arc::clone(&count);
             std::iter::repeat_with(move || {
                 count.fetch_add(1, Ordering::Relaxed);
-                GOOD
+                OK_RESPONSE
             })
         })
     });
-    let mut plan = plan(String::new(), Until::Calls(1000), None);
-    plan.shape.endpoints = endpoints.to_vec();
+    let mut plan = plan(String::new(), EndCondition::Calls(1000), None);
+    plan.workload.endpoints = endpoints.to_vec();
     let report = run_blocking(&plan);
     assert_eq!((report.operations, report.failures), (1000, 0));
     let counts = counts.map(|count| count.load(Ordering::Relaxed));
@@ -88,23 +103,23 @@ fn connections_take_several_servers_in_turn() {
 
 #[test]
 fn refused_calls_are_counted_with_their_reason() {
-    let authority = serve(|| [GOOD, BAD].into_iter().cycle());
-    let report = run_blocking(&plan(authority, Until::Calls(1000), None));
+    let authority = serve(|| [OK_RESPONSE, ERROR_RESPONSE].into_iter().cycle());
+    let report = run_blocking(&plan(authority, EndCondition::Calls(1000), None));
     assert_eq!(report.operations + report.failures, 1000);
     assert_eq!(report.failure_texts.keys().collect::<Vec<_>>(), ["HTTP 503: no leader"]);
 }
 
 #[test]
-fn a_server_that_goes_away_ends_the_run_and_is_told() {
-    let authority = serve(|| std::iter::repeat_n(GOOD, 10));
-    let report = run_blocking(&plan(authority, Until::Calls(1000), None));
+fn closed_connections_end_the_run_with_failures() {
+    let authority = serve(|| std::iter::repeat_n(OK_RESPONSE, 10));
+    let report = run_blocking(&plan(authority, EndCondition::Calls(1000), None));
     assert_eq!((report.operations, report.failures), (40, 4));
 }
 
 #[test]
-fn an_open_loop_keeps_its_rate_and_counts_every_call_it_owed() {
-    let authority = serve(|| std::iter::repeat(GOOD));
-    let until = Until::Elapsed { warm_up: Duration::ZERO, measured: Duration::from_millis(200) };
+fn open_loop_keeps_rate_and_counts_every_due_call() {
+    let authority = serve(|| std::iter::repeat(OK_RESPONSE));
+    let until = EndCondition::Elapsed { warm_up: Duration::ZERO, measured: Duration::from_millis(200) };
     let report = run_blocking(&plan(authority, until, Some(2000.0)));
     assert_eq!(report.failures, 0);
     let expect = report.seconds * 2000.0;

@@ -9,12 +9,12 @@ use anyhow::{Context as _, Result, ensure};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-use super::meter::{BESIDE, Meter, Puts};
-use super::{Figure, Target, Wanted};
-use crate::call::Caller;
-use crate::load::{self, CONNECTIONS, Plan, Report, Until};
+use super::meter::{BESIDE, BackgroundPuts, CpuMeter};
+use super::{Figure, Goal, Target};
+use crate::call::UnaryClient;
+use crate::load::{self, CONNECTIONS, EndCondition, LoadPlan, Report};
 use crate::wire::protobuf as pb;
-use crate::workload::{Kind, Shape};
+use crate::workload::{LoadKind, WorkloadSpec};
 
 const USER_ADD: &str = "/etcdserverpb.Auth/UserAdd";
 const USER_GRANT_ROLE: &str = "/etcdserverpb.Auth/UserGrantRole";
@@ -64,11 +64,11 @@ pub(super) async fn measure_put(target: &Target) -> Result<Vec<Figure>> {
         proved_rate += proved.throughput / turns;
     }
     Ok(vec![
-        Figure::new("server CPU us of a put with a token", proved_us, Wanted::Less),
-        Figure::new("server CPU us of a put without authentication", open_us, Wanted::Less),
-        Figure::new("with / without", proved_us / open_us.max(1e-9), Wanted::AtMost(1.1)),
-        Figure::new("puts/s with a token", proved_rate, Wanted::More),
-        Figure::new("puts/s without authentication", open_rate, Wanted::More),
+        Figure::new("server CPU us of a put with a token", proved_us, Goal::Less),
+        Figure::new("server CPU us of a put without authentication", open_us, Goal::Less),
+        Figure::new("with / without", proved_us / open_us.max(1e-9), Goal::AtMost(1.1)),
+        Figure::new("puts/s with a token", proved_rate, Goal::More),
+        Figure::new("puts/s without authentication", open_rate, Goal::More),
     ])
 }
 
@@ -77,7 +77,7 @@ pub(super) async fn measure_storm(target: &Target) -> Result<Vec<Figure>> {
     call(target, None, ENABLE, |_| {}).await?;
     let token = authenticate(target, USER).await?;
     let puts = async |time| {
-        let puts = Puts::start_as(target, &BESIDE, Some(&token));
+        let puts = BackgroundPuts::start_as(target, &BESIDE, Some(&token));
         sleep(time).await;
         Ok::<f64, anyhow::Error>(puts.stop().await?.latency_us.p99 / 1000.0)
     };
@@ -88,13 +88,13 @@ pub(super) async fn measure_storm(target: &Target) -> Result<Vec<Figure>> {
         let done = Rc::new(Cell::new(0_u64));
         let mut storm = JoinSet::new();
         for number in 0..STRANGERS {
-            let caller = Caller::connect_for(&target.authority, AUTHENTICATE).await?;
+            let caller = UnaryClient::connect_for(&target.authority, AUTHENTICATE).await?;
             storm.spawn_local(strike(caller, number, Rc::clone(&done)));
         }
         sleep(WARM_UP).await;
-        let (before, meter) = (done.get(), Meter::start(target)?);
+        let (before, meter) = (done.get(), CpuMeter::start(target)?);
         rough_ms.push(puts(STORM_TURN).await?);
-        turns.push((meter.used()?, done.get() - before));
+        turns.push((meter.usage()?, done.get() - before));
         while let Some(ended) = storm.try_join_next() {
             ended?.context("an authentication failed")?;
         }
@@ -103,10 +103,10 @@ pub(super) async fn measure_storm(target: &Target) -> Result<Vec<Figure>> {
     let (calm, rough) = (middle(calm_ms), middle(rough_ms));
     let rates = turns.iter().map(|(used, count)| *count as f64 / used.seconds.max(1e-9)).collect();
     let mut figures = vec![
-        Figure::new("put p99 ms between", calm, Wanted::Less),
-        Figure::new("put p99 ms meanwhile", rough, Wanted::Less),
-        Figure::new("put p99 meanwhile / between", rough / calm.max(1e-9), Wanted::AtMost(1.2)),
-        Figure::new("authentications/s", middle(rates), Wanted::More),
+        Figure::new("put p99 ms between", calm, Goal::Less),
+        Figure::new("put p99 ms meanwhile", rough, Goal::Less),
+        Figure::new("put p99 meanwhile / between", rough / calm.max(1e-9), Goal::AtMost(1.2)),
+        Figure::new("authentications/s", middle(rates), Goal::More),
     ];
     figures.extend(turns.pop().context("a turn")?.0.figures());
     Ok(figures)
@@ -119,7 +119,7 @@ fn middle(mut values: Vec<f64>) -> f64 {
 }
 
 /// Repeats logins on one connection at a fixed interval. If a response is late, the missed logins are skipped.
-async fn strike(mut caller: Caller, number: u32, done: Rc<Cell<u64>>) -> Result<()> {
+async fn strike(mut caller: UnaryClient, number: u32, done: Rc<Cell<u64>>) -> Result<()> {
     let period = Duration::from_secs(1) * STRANGERS / STORM;
     sleep(period * number / STRANGERS).await;
     let mut ticks = interval(period);
@@ -179,13 +179,13 @@ async fn call(
 ) -> Result<Vec<u8>> {
     let mut message = Vec::new();
     request(&mut message);
-    let mut caller = Caller::connect_for(&target.authority, method).await?.with_token(token);
+    let mut caller = UnaryClient::connect_for(&target.authority, method).await?.with_token(token);
     caller.call(&message).await.with_context(|| method)
 }
 
 async fn puts(target: &Target, token: Option<String>) -> Result<Report> {
-    let shape = Shape {
-        kind: Kind::Put,
+    let workload = WorkloadSpec {
+        kind: LoadKind::Put,
         keys: 10_000,
         key_bytes: 12,
         value_bytes: 256,
@@ -193,9 +193,17 @@ async fn puts(target: &Target, token: Option<String>) -> Result<Report> {
         seed: 1,
         endpoints: vec![target.authority.clone()],
     };
-    let until = Until::Elapsed { warm_up: WARM_UP, measured: TURN };
+    let until = EndCondition::Elapsed { warm_up: WARM_UP, measured: TURN };
     let server_pids = vec![target.pid];
-    let plan = Plan { shape, connections: CONNECTIONS, rate: None, until, live: false, token, server_pids };
+    let plan = LoadPlan {
+        workload,
+        connections: CONNECTIONS,
+        rate: None,
+        until,
+        show_progress: false,
+        token,
+        server_pids,
+    };
     let report = load::run(&plan).await?;
     ensure!(report.failures == 0, "puts failed: {:?}", report.failure_texts);
     Ok(report)

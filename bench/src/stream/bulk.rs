@@ -11,13 +11,13 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-use super::meter::Meter;
-use super::{Figure, Target, Wanted};
-use crate::load::{self, Plan};
+use super::meter::CpuMeter;
+use super::{Figure, Goal, Target};
+use crate::load::{self, LoadPlan};
 use crate::proc;
 use crate::wire::http2::Http2;
-use crate::wire::{Broken, Wire as _, protobuf as pb};
-use crate::workload::{Kind, Shape};
+use crate::wire::{UnaryCodec as _, WireError, protobuf as pb};
+use crate::workload::{LoadKind, WorkloadSpec};
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
@@ -35,8 +35,8 @@ pub(super) fn title(scale: u64) -> String {
 }
 
 pub(super) async fn prepare(target: &Target, scale: u64) -> Result<()> {
-    let shape = Shape {
-        kind: Kind::FillEach,
+    let shape = WorkloadSpec {
+        kind: LoadKind::FillEach,
         keys: KEYS / scale,
         key_bytes: 8,
         value_bytes: VALUE_BYTES,
@@ -44,7 +44,7 @@ pub(super) async fn prepare(target: &Target, scale: u64) -> Result<()> {
         seed: 1,
         endpoints: vec![target.authority.clone()],
     };
-    let report = load::run(&Plan::whole(shape)).await?;
+    let report = load::run(&LoadPlan::new(shape)).await?;
     ensure!(report.failures == 0, "the keys could not be written: {:?}", report.failure_texts);
     Ok(())
 }
@@ -56,10 +56,10 @@ pub(super) async fn measure(target: &Target, scale: u64) -> Result<Vec<Figure>> 
     let method = if is_streamed { RANGE_STREAM } else { RANGE };
     proc::reset_peak(target.pid)?;
     let before = proc::memory(target.pid)?;
-    let meter = Meter::start(target)?;
+    let meter = CpuMeter::start(target)?;
     let answer = timeout(ANSWER_MAX, Answer::ask(target, method, b"k", b"l")).await;
     let answer = answer.context("no response in a minute")??;
-    let used = meter.used()?;
+    let used = meter.usage()?;
     let after = proc::memory(target.pid)?;
     let least = (KEYS / scale) as usize * (VALUE_BYTES + 8);
     ensure!(answer.bytes >= least, "the response has {} bytes, expected at least {least}", answer.bytes);
@@ -68,15 +68,15 @@ pub(super) async fn measure(target: &Target, scale: u64) -> Result<Vec<Figure>> 
         Figure::new(
             "peak memory growth MiB",
             mib(after.peak_kib.saturating_sub(before.rss_kib)),
-            Wanted::AtMost(64.0),
+            Goal::AtMost(64.0),
         ),
         Figure::new(
             "of them anonymous",
             mib(answer.anon_kib.max(after.anon_kib).saturating_sub(before.anon_kib)),
-            Wanted::Less,
+            Goal::Less,
         ),
-        Figure::new("seconds", answer.seconds, Wanted::Less),
-        Figure::new("RangeStream (1) or Range (0)", f64::from(u8::from(is_streamed)), Wanted::More),
+        Figure::new("seconds", answer.seconds, Goal::Less),
+        Figure::new("RangeStream (1) or Range (0)", f64::from(u8::from(is_streamed)), Goal::More),
     ];
     figures.extend(used.figures());
     Ok(figures)
@@ -92,7 +92,7 @@ struct Answer {
 
 impl Answer {
     async fn ask(target: &Target, method: &str, from: &[u8], to: &[u8]) -> Result<Self> {
-        let broken = |Broken(text)| anyhow!(text);
+        let broken = |WireError(text)| anyhow!(text);
         let mut socket = TcpStream::connect(&target.authority).await?;
         socket.set_nodelay(true)?;
         let mut wire = Http2::new(&target.authority, method, 1, 0);

@@ -10,12 +10,12 @@ use anyhow::{Result, bail, ensure};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
 
+use super::connection::Progress;
 use super::keepalive::{GRANT, grant};
-use super::link::Progress;
-use super::meter::{BESIDE, Meter, Puts};
+use super::meter::{BESIDE, BackgroundPuts, CpuMeter};
 use super::watch::{self, Asked, WatchLayout, key};
-use super::{Figure, Target, Wanted, many};
-use crate::call::Caller;
+use super::{Figure, Goal, Target, many};
+use crate::call::UnaryClient;
 use crate::wire::protobuf as pb;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
@@ -54,20 +54,20 @@ pub(super) async fn measure(target: &Target, keys: bool, scale: u64) -> Result<V
     let moment = quiet_at + QUIET_LEAD;
     grant_all(target, 0..count, keys, |now| moment.saturating_duration_since(now).as_secs().max(1)).await?;
     if keys {
-        let layout = WatchLayout { links: 1, streams: 1, watches: 1 };
+        let layout = WatchLayout { connections: 1, streams: 1, watches: 1 };
         let asked = Asked { keys: 0, start_revision: 0 };
         watch::create(&target.authority, layout, asked, &progress, &mut tasks).await?;
     }
     ensure!(Instant::now() < quiet_at, "granting the leases took too long to measure their expiry");
     ensure!(remaining(target).await? == PILOTS + count, "some leases are missing");
     sleep_until(quiet_at.into()).await;
-    let quiet = Puts::start(target, &BESIDE);
+    let quiet = BackgroundPuts::start(target, &BESIDE);
     sleep(QUIET).await;
     let quiet = quiet.stop().await?;
 
     sleep_until((quiet_at + QUIET_LEAD.saturating_sub(LAST_SECOND)).into()).await;
-    let meter = Meter::start(target)?;
-    let beside = Puts::start(target, &BESIDE);
+    let meter = CpuMeter::start(target)?;
+    let beside = BackgroundPuts::start(target, &BESIDE);
     let over = Cell::new(false);
     let (gone, rough) = tokio::join!(
         async {
@@ -83,18 +83,18 @@ pub(super) async fn measure(target: &Target, keys: bool, scale: u64) -> Result<V
         }
     );
     let (gone, rough) = (gone?, rough?);
-    let used = meter.used()?;
+    let used = meter.usage()?;
     let (calm, rough_ms) = (quiet.latency_us.p99 / 1000.0, rough.latency_us.p99 / 1000.0);
     let mut figures = vec![
         Figure::new(
             "gone after the TTL s",
             gone.saturating_duration_since(moment).as_secs_f64(),
-            Wanted::AtMost(5.0),
+            Goal::AtMost(5.0),
         ),
-        Figure::new("put p99 ms before", calm, Wanted::Less),
-        Figure::new("put p99 ms meanwhile", rough_ms, Wanted::Less),
-        Figure::new("put p99 meanwhile / before", rough_ms / calm.max(1e-9), Wanted::AtMost(2.0)),
-        Figure::new("put slowest ms meanwhile", rough.latency_us.max / 1000.0, Wanted::Less),
+        Figure::new("put p99 ms before", calm, Goal::Less),
+        Figure::new("put p99 ms meanwhile", rough_ms, Goal::Less),
+        Figure::new("put p99 meanwhile / before", rough_ms / calm.max(1e-9), Goal::AtMost(2.0)),
+        Figure::new("put slowest ms meanwhile", rough.latency_us.max / 1000.0, Goal::Less),
     ];
     figures.extend(used.figures());
     Ok(figures)
@@ -134,7 +134,7 @@ async fn grant_all(
 /// Returns when the last lease or its key was gone.
 async fn wait_gone(target: &Target, count: u64, keys: bool, progress: &Progress) -> Result<Instant> {
     if keys {
-        progress.wait_heard(count, GONE_MAX).await?;
+        progress.wait_for_events(count, GONE_MAX).await?;
         return Ok(progress.last.get());
     }
     let begin = Instant::now();
@@ -151,6 +151,6 @@ async fn wait_gone(target: &Target, count: u64, keys: bool, progress: &Progress)
 }
 
 async fn remaining(target: &Target) -> Result<u64> {
-    let answer = Caller::connect_for(&target.authority, LEASES).await?.call(b"").await?;
+    let answer = UnaryClient::connect_for(&target.authority, LEASES).await?.call(b"").await?;
     Ok(pb::messages(&answer, 2).count() as u64)
 }

@@ -6,20 +6,20 @@ use anyhow::Result;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::link::Progress;
-use super::meter::{Meter, Pace, Puts};
+use super::connection::Progress;
+use super::meter::{BackgroundPuts, CpuMeter, PutRate};
 use super::watch::{self, Asked, WatchLayout};
-use super::{Figure, Target, Wanted};
-use crate::call::Caller;
+use super::{Figure, Goal, Target};
+use crate::call::UnaryClient;
 use crate::load::Report;
 
 const WARM_UP: Duration = Duration::from_secs(1);
-const MEASURED: Duration = Duration::from_secs(4);
+const DURATION: Duration = Duration::from_secs(4);
 /// Timeout for delayed events after the last put.
-const DRAIN_MAX: Duration = Duration::from_mins(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_mins(1);
 const WATCHES: u64 = 1000;
 /// Number of clients, each with one connection.
-const LINKS: u64 = 10;
+const CONNECTIONS: u64 = 10;
 
 /// The name of the figure for the server's efficiency.
 pub(crate) const EVENTS_PER_CPU_SECOND: &str = "events per server CPU s";
@@ -44,7 +44,7 @@ impl Fanout {
     /// One key per watch.
     pub(crate) const OWN_KEYS: Self = Self { own_keys: true, own_streams: false, puts_per_second: 8000 };
     /// The same with fewer puts, so that most of the cost is waking up for each one.
-    pub(super) const OWN_KEYS_CALM: Self = Self { puts_per_second: 2000, ..Self::OWN_KEYS };
+    pub(super) const OWN_KEYS_LOW_RATE: Self = Self { puts_per_second: 2000, ..Self::OWN_KEYS };
 
     /// The same with one stream per watch.
     pub(super) const fn on_own_streams(self) -> Self {
@@ -54,21 +54,21 @@ impl Fanout {
     /// A description of the scenario.
     pub(super) fn title(self, scale: u64) -> String {
         let watches = self.layout(scale).count();
-        let streams = if self.own_streams { watches } else { LINKS };
+        let streams = if self.own_streams { watches } else { CONNECTIONS };
         let keys = if self.own_keys { watches } else { 1 };
         let plural = if keys == 1 { "" } else { "s" };
         format!(
-            "{keys} key{plural} to {watches} watches on {streams} streams, {LINKS} connections, {} puts/s",
+            "{keys} key{plural} to {watches} watches on {streams} streams, {CONNECTIONS} connections, {} puts/s",
             self.puts_per_second
         )
     }
 
     fn layout(self, scale: u64) -> WatchLayout {
-        let each = (WATCHES / LINKS / scale).max(1);
+        let each = (WATCHES / CONNECTIONS / scale).max(1);
         if self.own_streams {
-            WatchLayout { links: LINKS, streams: each, watches: 1 }
+            WatchLayout { connections: CONNECTIONS, streams: each, watches: 1 }
         } else {
-            WatchLayout { links: LINKS, streams: 1, watches: each }
+            WatchLayout { connections: CONNECTIONS, streams: 1, watches: each }
         }
     }
 
@@ -80,24 +80,24 @@ impl Fanout {
         let (progress, mut tasks) = (Progress::new(), JoinSet::new());
         let asked = Asked { keys, start_revision: 0 };
         watch::create(&target.authority, layout, asked, &progress, &mut tasks).await?;
-        let pace = Pace { per_second: self.puts_per_second as f64, keys, key_bytes: 8 };
-        stretch(target, &pace, WARM_UP, fan, &progress).await?;
+        let pace = PutRate { per_second: self.puts_per_second as f64, keys, key_bytes: 8 };
+        put_and_drain(target, &pace, WARM_UP, fan, &progress).await?;
 
-        progress.timing.set(true);
-        let before = (progress.heard.get(), progress.messages.get());
-        let meter = Meter::start(target)?;
-        let puts = stretch(target, &pace, MEASURED, fan, &progress).await?;
-        let used = meter.used()?;
-        let events = progress.heard.get() - before.0;
+        progress.records_delays.set(true);
+        let before = (progress.events.get(), progress.messages.get());
+        let meter = CpuMeter::start(target)?;
+        let puts = put_and_drain(target, &pace, DURATION, fan, &progress).await?;
+        let used = meter.usage()?;
+        let events = progress.events.get() - before.0;
         let messages = progress.messages.get() - before.1;
         let delay = progress.delay_ns.borrow();
         let mut figures = vec![
-            Figure::new(EVENTS_PER_CPU_SECOND, used.per_server_second(events), Wanted::Times(3.0)),
-            Figure::new(EVENTS_PER_SECOND, events as f64 / used.seconds, Wanted::More),
-            Figure::new("events per message", events as f64 / messages.max(1) as f64, Wanted::More),
-            Figure::new("put to event p50 ms", delay.value_at_quantile(0.5) as f64 / 1e6, Wanted::Less),
-            Figure::new(EVENT_P99, delay.value_at_quantile(0.99) as f64 / 1e6, Wanted::Less),
-            Figure::new("put p99 ms", puts.latency_us.p99 / 1000.0, Wanted::Less),
+            Figure::new(EVENTS_PER_CPU_SECOND, used.per_server_second(events), Goal::Times(3.0)),
+            Figure::new(EVENTS_PER_SECOND, events as f64 / used.seconds, Goal::More),
+            Figure::new("events per message", events as f64 / messages.max(1) as f64, Goal::More),
+            Figure::new("put to event p50 ms", delay.value_at_quantile(0.5) as f64 / 1e6, Goal::Less),
+            Figure::new(EVENT_P99, delay.value_at_quantile(0.99) as f64 / 1e6, Goal::Less),
+            Figure::new("put p99 ms", puts.latency_us.p99 / 1000.0, Goal::Less),
         ];
         figures.extend(used.figures());
         Ok(figures)
@@ -105,19 +105,19 @@ impl Fanout {
 }
 
 /// Sends puts for the time `span`, then waits until `fan` watches have received each of them.
-async fn stretch(
+async fn put_and_drain(
     target: &Target,
-    pace: &Pace,
+    pace: &PutRate,
     span: Duration,
     fan: u64,
     progress: &Progress,
 ) -> Result<Report> {
-    let mut caller = Caller::connect(&target.authority).await?;
-    let (heard, before) = (progress.heard.get(), caller.census().await?.revision);
-    let puts = Puts::start(target, pace);
+    let mut caller = UnaryClient::connect(&target.authority).await?;
+    let (heard, before) = (progress.events.get(), caller.count_keys().await?.revision);
+    let puts = BackgroundPuts::start(target, pace);
     sleep(span).await;
     let report = puts.stop().await?;
-    let written = caller.census().await?.revision - before;
-    progress.wait_heard(heard + written * fan, DRAIN_MAX).await?;
+    let written = caller.count_keys().await?.revision - before;
+    progress.wait_for_events(heard + written * fan, DRAIN_TIMEOUT).await?;
     Ok(report)
 }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The target for a figure.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Wanted {
+pub(crate) enum Goal {
     /// No target; lower is better.
     Less,
     /// No target; higher is better.
@@ -25,27 +25,27 @@ pub(crate) struct Figure {
     /// The measured value.
     pub(crate) value: f64,
     /// The target.
-    pub(crate) wanted: Wanted,
+    pub(crate) wanted: Goal,
 }
 
 impl Figure {
     /// Creates a figure.
-    pub(crate) fn new(name: &str, value: f64, wanted: Wanted) -> Self {
+    pub(crate) fn new(name: &str, value: f64, wanted: Goal) -> Self {
         Self { name: name.to_owned(), value, wanted }
     }
 
     /// Whether our `value` reaches the target, compared with the other system's value. `None` if there is no target.
-    pub(crate) fn is_reached(value: f64, wanted: Wanted, other: Option<f64>) -> Option<bool> {
+    pub(crate) fn is_reached(value: f64, wanted: Goal, other: Option<f64>) -> Option<bool> {
         match wanted {
-            Wanted::Less | Wanted::More => None,
-            Wanted::Times(times) => Some(value >= times * other?),
-            Wanted::Part(part) => Some(value * part <= other?),
-            Wanted::AtMost(limit) => Some(value <= limit),
+            Goal::Less | Goal::More => None,
+            Goal::Times(times) => Some(value >= times * other?),
+            Goal::Part(part) => Some(value * part <= other?),
+            Goal::AtMost(limit) => Some(value <= limit),
         }
     }
 }
 
-impl Wanted {
+impl Goal {
     /// A short text for the target.
     pub(crate) fn text(self) -> String {
         match self {
@@ -62,15 +62,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wish_is_kept_at_its_very_border() {
+    fn goal_is_reached_at_its_exact_limit() {
         let cases = [
-            (30.0, Wanted::Times(3.0), Some(10.0), Some(true)),
-            (29.9, Wanted::Times(3.0), Some(10.0), Some(false)),
-            (2.0, Wanted::Part(5.0), Some(10.0), Some(true)),
-            (2.1, Wanted::Part(5.0), Some(10.0), Some(false)),
-            (200.0, Wanted::AtMost(200.0), None, Some(true)),
-            (1.0, Wanted::Times(3.0), None, None),
-            (1.0, Wanted::Less, Some(2.0), None),
+            (30.0, Goal::Times(3.0), Some(10.0), Some(true)),
+            (29.9, Goal::Times(3.0), Some(10.0), Some(false)),
+            (2.0, Goal::Part(5.0), Some(10.0), Some(true)),
+            (2.1, Goal::Part(5.0), Some(10.0), Some(false)),
+            (200.0, Goal::AtMost(200.0), None, Some(true)),
+            (1.0, Goal::Times(3.0), None, None),
+            (1.0, Goal::Less, Some(2.0), None),
         ];
         for (value, wanted, other, expect) in cases {
             assert_eq!(Figure::is_reached(value, wanted, other), expect, "{value} {wanted:?}");

@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::wire::http1::Http1;
-use crate::wire::{Broken, Wire as _};
+use crate::wire::{UnaryCodec as _, WireError};
 
 const READ_BYTES: usize = 16 << 10;
 /// How much of a response body is kept.
@@ -16,13 +16,13 @@ const BODY_BYTES_MAX: usize = 4096;
 pub(crate) struct HttpConnection {
     socket: TcpStream,
     host: String,
-    wire: Http1,
+    codec: Http1,
     input: BytesMut,
     request: Vec<u8>,
 }
 
 /// A response.
-pub(crate) struct Answer<'a> {
+pub(crate) struct HttpResponse<'a> {
     /// `None` if the request succeeded, otherwise the error.
     pub(crate) failure: Option<String>,
     /// The beginning of the body.
@@ -36,13 +36,18 @@ impl HttpConnection {
     pub(crate) async fn connect(authority: &str) -> Result<Self> {
         let socket = TcpStream::connect(authority).await?;
         socket.set_nodelay(true)?;
-        let wire = Http1::new(BODY_BYTES_MAX);
+        let codec = Http1::new(BODY_BYTES_MAX);
         let (input, request) = (BytesMut::new(), Vec::new());
-        Ok(Self { socket, host: authority.to_owned(), wire, input, request })
+        Ok(Self { socket, host: authority.to_owned(), codec, input, request })
     }
 
     /// Sends a request, and waits for the whole response.
-    pub(crate) async fn ask(&mut self, method: &str, target: &str, form: Option<&str>) -> Result<Answer<'_>> {
+    pub(crate) async fn send(
+        &mut self,
+        method: &str,
+        target: &str,
+        form: Option<&str>,
+    ) -> Result<HttpResponse<'_>> {
         use std::io::Write as _;
         self.request.clear();
         write!(self.request, "{method} {target} HTTP/1.1\r\nHost: {}\r\n", self.host)?;
@@ -52,10 +57,10 @@ impl HttpConnection {
         } else {
             self.request.extend_from_slice(b"\r\n");
         }
-        let broken = |Broken(text)| anyhow!(text);
-        self.wire.start(0, &self.request).map_err(broken)?;
-        while self.wire.output().has_remaining() {
-            self.socket.write_buf(self.wire.output()).await?;
+        let broken = |WireError(text)| anyhow!(text);
+        self.codec.start(0, &self.request).map_err(broken)?;
+        while self.codec.output().has_remaining() {
+            self.socket.write_buf(self.codec.output()).await?;
         }
         let mut finished = Vec::new();
         loop {
@@ -63,11 +68,11 @@ impl HttpConnection {
             if self.socket.read_buf(&mut self.input).await? == 0 {
                 bail!("closed by the server");
             }
-            self.wire.receive(&mut self.input, &mut finished).map_err(broken)?;
+            self.codec.receive(&mut self.input, &mut finished).map_err(broken)?;
             if let Some(call) = finished.pop() {
-                return Ok(Answer {
+                return Ok(HttpResponse {
                     failure: call.failure,
-                    body: self.wire.body(0),
+                    body: self.codec.body(0),
                     body_bytes: call.body_bytes,
                 });
             }
@@ -75,8 +80,13 @@ impl HttpConnection {
     }
 
     /// Sends a request; returns an error if it failed.
-    pub(crate) async fn insist(&mut self, method: &str, target: &str, form: Option<&str>) -> Result<&[u8]> {
-        let answer = self.ask(method, target, form).await?;
+    pub(crate) async fn send_checked(
+        &mut self,
+        method: &str,
+        target: &str,
+        form: Option<&str>,
+    ) -> Result<&[u8]> {
+        let answer = self.send(method, target, form).await?;
         match answer.failure {
             None => Ok(answer.body),
             Some(text) => bail!(text),

@@ -6,10 +6,10 @@ use anyhow::Result;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::link::Progress;
-use super::meter::Meter;
+use super::connection::Progress;
+use super::meter::CpuMeter;
 use super::watch::{self, Asked, WatchLayout};
-use super::{Figure, Target, Wanted};
+use super::{Figure, Goal, Target};
 use crate::proc;
 
 /// Time for background work before the server's memory is measured.
@@ -34,9 +34,9 @@ impl Idle {
 
     fn layout(self, scale: u64) -> WatchLayout {
         if self.streams == 1 {
-            WatchLayout { links: LINKS, streams: 1, watches: (self.watches / scale).max(1) }
+            WatchLayout { connections: LINKS, streams: 1, watches: (self.watches / scale).max(1) }
         } else {
-            WatchLayout { links: LINKS, streams: (self.streams / scale).max(1), watches: self.watches }
+            WatchLayout { connections: LINKS, streams: (self.streams / scale).max(1), watches: self.watches }
         }
     }
 
@@ -51,16 +51,16 @@ impl Idle {
         let layout = self.layout(scale);
         sleep(SETTLE).await;
         let before = proc::memory(target.pid)?;
-        let meter = Meter::start(target)?;
+        let meter = CpuMeter::start(target)?;
         let (progress, mut tasks) = (Progress::new(), JoinSet::new());
         let asked = Asked { keys: layout.count(), start_revision: 0 };
         watch::create(&target.authority, layout, asked, &progress, &mut tasks).await?;
-        let used = meter.used()?;
+        let used = meter.usage()?;
         sleep(SETTLE).await;
         let after = proc::memory(target.pid)?;
         progress.check()?;
         let each = |kib: u64| kib as f64 * 1024.0 / layout.count() as f64;
-        let wanted = self.bytes_max.map_or(Wanted::Less, |bytes| Wanted::AtMost(bytes as f64));
+        let wanted = self.bytes_max.map_or(Goal::Less, |bytes| Goal::AtMost(bytes as f64));
         let mut figures = vec![
             Figure::new(
                 "RSS bytes per watch or stream",
@@ -70,9 +70,9 @@ impl Idle {
             Figure::new(
                 "of them anonymous",
                 each(after.anon_kib.saturating_sub(before.anon_kib)),
-                Wanted::Less,
+                Goal::Less,
             ),
-            Figure::new("created/s", layout.count() as f64 / used.seconds, Wanted::More),
+            Figure::new("created/s", layout.count() as f64 / used.seconds, Goal::More),
         ];
         figures.extend(used.figures());
         Ok(figures)

@@ -9,11 +9,11 @@ use anyhow::Result;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::link::{Link, MessageHandler, Progress};
-use super::meter::Meter;
-use super::{Figure, Target, Wanted, many};
-use crate::wire::duplex::{Duplex, StreamNumber};
-use crate::wire::{Broken, protobuf as pb};
+use super::connection::{MessageHandler, Progress, StreamConnection};
+use super::meter::CpuMeter;
+use super::{Figure, Goal, Target, many};
+use crate::wire::duplex::{StreamCodec, StreamNumber};
+use crate::wire::{WireError, protobuf as pb};
 
 pub(super) const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
@@ -58,17 +58,17 @@ struct Keeper {
 }
 
 impl MessageHandler for Keeper {
-    fn hear(&mut self, _stream: StreamNumber, message: &[u8]) -> Result<(), Broken> {
+    fn on_message(&mut self, _stream: StreamNumber, message: &[u8]) -> Result<(), WireError> {
         let (id, ttl) = (pb::number(message, 2), pb::number(message, 3));
         if !self.leases.contains(&id) || ttl != TTL_S {
-            return Err(Broken(format!("lease {id} was answered with a TTL of {ttl} s")));
+            return Err(WireError(format!("lease {id} was answered with a TTL of {ttl} s")));
         }
         self.in_flight -= 1;
-        self.progress.hear(1);
+        self.progress.add_events(1);
         Ok(())
     }
 
-    fn speak(&mut self, wire: &mut Duplex) {
+    fn send_requests(&mut self, wire: &mut StreamCodec) {
         while self.in_flight < self.in_flight_max && !self.stopped.get() {
             self.request.clear();
             pb::put_number(&mut self.request, 1, self.next);
@@ -85,8 +85,8 @@ pub(super) async fn measure(target: &Target, in_flight_max: u64, scale: u64) -> 
     many::call(&target.authority, GRANT, each * STREAMS, |at, out| grant(at + 1, TTL_S, out)).await?;
     let stopped = Rc::new(Cell::new(false));
     for at in 0..STREAMS {
-        let mut link = Link::connect(&target.authority, 1).await?;
-        let stream = link.wire.open(KEEP_ALIVE);
+        let mut link = StreamConnection::connect(&target.authority, 1).await?;
+        let stream = link.codec.open(KEEP_ALIVE);
         let leases = at * each + 1..(at + 1) * each + 1;
         let keeper = Keeper {
             progress: Rc::clone(&progress),
@@ -101,11 +101,11 @@ pub(super) async fn measure(target: &Target, in_flight_max: u64, scale: u64) -> 
         link.spawn(keeper, &progress, &mut tasks);
     }
     sleep(WARM_UP).await;
-    let before = progress.heard.get();
-    let meter = Meter::start(target)?;
+    let before = progress.events.get();
+    let meter = CpuMeter::start(target)?;
     sleep(MEASURED).await;
-    let used = meter.used()?;
-    let answers = progress.heard.get() - before;
+    let used = meter.usage()?;
+    let answers = progress.events.get() - before;
     progress.check()?;
     stopped.set(true);
     // Every keep-alive must get exactly one response: after those in flight, nothing may arrive.
@@ -113,8 +113,8 @@ pub(super) async fn measure(target: &Target, in_flight_max: u64, scale: u64) -> 
     let calm = |progress: &Progress| progress.last.get().max(begin).elapsed() > Duration::from_millis(200);
     progress.wait("the last responses", DRAIN_MAX, calm).await?;
     let mut figures = vec![
-        Figure::new("keepalives per server CPU s", used.per_server_second(answers), Wanted::Times(4.0)),
-        Figure::new("keepalives/s", answers as f64 / used.seconds, Wanted::More),
+        Figure::new("keepalives per server CPU s", used.per_server_second(answers), Goal::Times(4.0)),
+        Figure::new("keepalives/s", answers as f64 / used.seconds, Goal::More),
     ];
     figures.extend(used.figures());
     Ok(figures)

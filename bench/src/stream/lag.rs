@@ -7,12 +7,12 @@ use anyhow::{Result, ensure};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::link::Progress;
-use super::meter::{BESIDE, Meter, Puts};
+use super::connection::Progress;
+use super::meter::{BESIDE, BackgroundPuts, CpuMeter};
 use super::watch::{self, Asked, WatchLayout};
-use super::{Figure, Target, Wanted};
-use crate::load::{self, Plan};
-use crate::workload::{Kind, Shape};
+use super::{Figure, Goal, Target};
+use crate::load::{self, LoadPlan};
+use crate::workload::{LoadKind, WorkloadSpec};
 
 const WATCHES: u64 = 10_000;
 const LINKS: u64 = 10;
@@ -37,8 +37,8 @@ pub(super) fn title(scale: u64) -> String {
 
 pub(super) async fn prepare(target: &Target, scale: u64) -> Result<()> {
     for pass in 1..=PASSES {
-        let shape = Shape {
-            kind: Kind::Fill,
+        let shape = WorkloadSpec {
+            kind: LoadKind::Fill,
             keys: watches(scale),
             key_bytes: 8,
             value_bytes: 256,
@@ -46,37 +46,37 @@ pub(super) async fn prepare(target: &Target, scale: u64) -> Result<()> {
             seed: pass,
             endpoints: vec![target.authority.clone()],
         };
-        let report = load::run(&Plan::whole(shape)).await?;
+        let report = load::run(&LoadPlan::new(shape)).await?;
         ensure!(report.failures == 0, "the history could not be written: {:?}", report.failure_texts);
     }
     Ok(())
 }
 
 pub(super) async fn measure(target: &Target, scale: u64) -> Result<Vec<Figure>> {
-    let quiet = Puts::start(target, &BESIDE);
+    let quiet = BackgroundPuts::start(target, &BESIDE);
     sleep(QUIET).await;
     let quiet = quiet.stop().await?;
 
     let (progress, mut tasks) = (Progress::new(), JoinSet::new());
-    let layout = WatchLayout { links: LINKS, streams: 1, watches: watches(scale) / LINKS };
+    let layout = WatchLayout { connections: LINKS, streams: 1, watches: watches(scale) / LINKS };
     // Revision 1 is that of an empty store.
     let asked = Asked { keys: watches(scale), start_revision: 2 };
     let events = watches(scale) * PASSES;
-    let beside = Puts::start(target, &BESIDE);
-    let meter = Meter::start(target)?;
+    let beside = BackgroundPuts::start(target, &BESIDE);
+    let meter = CpuMeter::start(target)?;
     let begin = Instant::now();
     watch::ask(&target.authority, layout, asked, &progress, &mut tasks).await?;
-    progress.wait_heard(events, CATCH_UP_MAX).await?;
+    progress.wait_for_events(events, CATCH_UP_MAX).await?;
     let seconds = (progress.last.get() - begin).as_secs_f64();
-    let used = meter.used()?;
+    let used = meter.usage()?;
     let beside = beside.stop().await?;
     let (calm, rough) = (quiet.latency_us.p99 / 1000.0, beside.latency_us.p99 / 1000.0);
     let mut figures = vec![
-        Figure::new("caught up after s", seconds, Wanted::Part(5.0)),
-        Figure::new("events per server CPU s", used.per_server_second(events), Wanted::More),
-        Figure::new("put p99 ms before", calm, Wanted::Less),
-        Figure::new("put p99 ms meanwhile", rough, Wanted::Less),
-        Figure::new("put slowest ms meanwhile", beside.latency_us.max / 1000.0, Wanted::Less),
+        Figure::new("caught up after s", seconds, Goal::Part(5.0)),
+        Figure::new("events per server CPU s", used.per_server_second(events), Goal::More),
+        Figure::new("put p99 ms before", calm, Goal::Less),
+        Figure::new("put p99 ms meanwhile", rough, Goal::Less),
+        Figure::new("put slowest ms meanwhile", beside.latency_us.max / 1000.0, Goal::Less),
     ];
     figures.extend(used.figures());
     Ok(figures)

@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::wire::http2::Http2;
-use crate::wire::{Broken, Wire as _};
+use crate::wire::{UnaryCodec as _, WireError};
 
 const IN_FLIGHT: usize = 512;
 const READ_BYTES: usize = 64 << 10;
@@ -33,7 +33,7 @@ async fn work(
     count: u64,
     mut request: impl FnMut(u64, &mut Vec<u8>),
 ) -> Result<()> {
-    let broken = |Broken(text)| anyhow!(text);
+    let broken = |WireError(text)| anyhow!(text);
     let mut socket = TcpStream::connect(authority).await?;
     socket.set_nodelay(true)?;
     let mut wire = Http2::new(authority, method, IN_FLIGHT, 0);

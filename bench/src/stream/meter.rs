@@ -7,16 +7,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use tokio::sync::oneshot;
 
-use super::{Figure, Target, Wanted};
-use crate::load::{self, Plan, Report, Until};
+use super::{Figure, Goal, Target};
+use crate::load::{self, EndCondition, LoadPlan, Report};
 use crate::proc;
-use crate::workload::{Kind, Shape};
+use crate::workload::{LoadKind, WorkloadSpec};
 
 /// The name of the figure for the CPU time of processes outside the measurement.
-pub(crate) const OTHERS: &str = "others, % of the machine";
+pub(crate) const OTHER_CPU: &str = "others, % of the machine";
 
 /// CPU times at a moment.
-pub(crate) struct Meter {
+pub(crate) struct CpuMeter {
     at: Instant,
     server: Duration,
     client: Duration,
@@ -25,7 +25,7 @@ pub(crate) struct Meter {
 }
 
 /// The CPU time used since then.
-pub(crate) struct Used {
+pub(crate) struct CpuUsage {
     /// Elapsed time in seconds.
     pub(crate) seconds: f64,
     /// CPU seconds of the server.
@@ -36,7 +36,7 @@ pub(crate) struct Used {
     pub(super) others: f64,
 }
 
-impl Meter {
+impl CpuMeter {
     /// Starts the measurement.
     pub(super) fn start(target: &Target) -> Result<Self> {
         Self::start_for(vec![target.pid])
@@ -54,14 +54,14 @@ impl Meter {
     }
 
     /// The CPU time used since the start.
-    pub(crate) fn used(&self) -> Result<Used> {
+    pub(crate) fn usage(&self) -> Result<CpuUsage> {
         let seconds = self.at.elapsed().as_secs_f64();
         let server = cpu_time(&self.pids)?.saturating_sub(self.server);
         let client = proc::cpu_time(std::process::id())?.saturating_sub(self.client);
         let machine = proc::machine_busy()?.saturating_sub(self.machine);
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let others = machine.saturating_sub(server).saturating_sub(client).as_secs_f64();
-        Ok(Used {
+        Ok(CpuUsage {
             seconds,
             server_s: server.as_secs_f64(),
             client_s: client.as_secs_f64(),
@@ -74,13 +74,13 @@ fn cpu_time(pids: &[u32]) -> Result<Duration> {
     pids.iter().map(|&pid| proc::cpu_time(pid)).sum()
 }
 
-impl Used {
+impl CpuUsage {
     /// The figures that every scenario shows.
     pub(crate) fn figures(&self) -> [Figure; 3] {
         [
-            Figure::new("server CPU s", self.server_s, Wanted::Less),
-            Figure::new("generator CPU s", self.client_s, Wanted::Less),
-            Figure::new(OTHERS, self.others * 100.0, Wanted::Less),
+            Figure::new("server CPU s", self.server_s, Goal::Less),
+            Figure::new("generator CPU s", self.client_s, Goal::Less),
+            Figure::new(OTHER_CPU, self.others * 100.0, Goal::Less),
         ]
     }
 
@@ -91,13 +91,13 @@ impl Used {
 }
 
 /// A load of puts from a separate thread, so that the work of this thread does not affect their latency.
-pub(super) struct Puts {
-    told: Arc<AtomicBool>,
+pub(super) struct BackgroundPuts {
+    stopped: Arc<AtomicBool>,
     report: oneshot::Receiver<Result<Report>>,
 }
 
 /// The settings of the load.
-pub(super) struct Pace {
+pub(super) struct PutRate {
     /// Puts per second, regardless of the server's speed.
     pub(super) per_second: f64,
     /// Number of keys.
@@ -107,19 +107,19 @@ pub(super) struct Pace {
 }
 
 /// A load on keys that no scenario watches or fills.
-pub(super) const BESIDE: Pace = Pace { per_second: 1000.0, keys: 10_000, key_bytes: 12 };
+pub(super) const BESIDE: PutRate = PutRate { per_second: 1000.0, keys: 10_000, key_bytes: 12 };
 
-impl Puts {
+impl BackgroundPuts {
     /// Starts an open loop that runs until `stop`.
-    pub(super) fn start(target: &Target, pace: &Pace) -> Self {
+    pub(super) fn start(target: &Target, pace: &PutRate) -> Self {
         Self::start_as(target, pace, None)
     }
 
     /// The same with an authentication token.
-    pub(super) fn start_as(target: &Target, pace: &Pace, token: Option<&str>) -> Self {
-        let told = Arc::new(AtomicBool::new(false));
-        let shape = Shape {
-            kind: Kind::StampedPut,
+    pub(super) fn start_as(target: &Target, pace: &PutRate, token: Option<&str>) -> Self {
+        let stopped = Arc::new(AtomicBool::new(false));
+        let workload = WorkloadSpec {
+            kind: LoadKind::StampedPut,
             keys: pace.keys,
             key_bytes: pace.key_bytes,
             value_bytes: 256,
@@ -127,12 +127,12 @@ impl Puts {
             seed: 1,
             endpoints: vec![target.authority.clone()],
         };
-        let plan = Plan {
-            shape,
+        let plan = LoadPlan {
+            workload,
             connections: 4,
             rate: Some(pace.per_second),
-            until: Until::Told(Arc::clone(&told)),
-            live: false,
+            until: EndCondition::Stopped(Arc::clone(&stopped)),
+            show_progress: false,
             token: token.map(str::to_owned),
             server_pids: Vec::new(),
         };
@@ -143,20 +143,20 @@ impl Puts {
             // If the scenario has failed, the result is not needed.
             let _ = done.send(result);
         });
-        Self { told, report }
+        Self { stopped, report }
     }
 
     /// Stops the load, and waits for the last responses.
     pub(super) async fn stop(mut self) -> Result<Report> {
-        self.told.store(true, Ordering::Relaxed);
+        self.stopped.store(true, Ordering::Relaxed);
         let report = (&mut self.report).await.context("the concurrent load ended without a report")??;
         ensure!(report.failures == 0, "concurrent puts failed: {:?}", report.failure_texts);
         Ok(report)
     }
 }
 
-impl Drop for Puts {
+impl Drop for BackgroundPuts {
     fn drop(&mut self) {
-        self.told.store(true, Ordering::Relaxed);
+        self.stopped.store(true, Ordering::Relaxed);
     }
 }

@@ -8,6 +8,7 @@
 
 mod auth;
 mod bulk;
+mod connection;
 mod expiry;
 mod fanout;
 mod figure;
@@ -15,10 +16,9 @@ mod http;
 mod idle;
 mod keepalive;
 mod lag;
-mod link;
 mod many;
 mod meter;
-pub(crate) mod shared;
+pub(crate) mod proxy_watch;
 mod v2_expiry;
 mod v2_wait;
 mod watch;
@@ -27,10 +27,10 @@ use anyhow::Result;
 use tokio::task::LocalSet;
 
 pub(crate) use self::fanout::{EVENT_P99, EVENTS_PER_CPU_SECOND, EVENTS_PER_SECOND, Fanout};
-pub(crate) use self::figure::{Figure, Wanted};
+pub(crate) use self::figure::{Figure, Goal};
 pub(crate) use self::http::HttpConnection;
 use self::idle::Idle;
-pub(crate) use self::meter::{Meter, OTHERS};
+pub(crate) use self::meter::{CpuMeter, OTHER_CPU};
 
 /// The server under load.
 #[derive(Clone, Debug)]
@@ -91,7 +91,7 @@ pub(crate) const SCENARIOS: [Entry; 17] = [
     entry("watch-one", "watch", Scenario::Fanout(Fanout::ONE_KEY)),
     entry("watch-one-streams", "watch", Scenario::Fanout(Fanout::ONE_KEY.on_own_streams())),
     entry("watch-each", "watch", Scenario::Fanout(Fanout::OWN_KEYS)),
-    entry("watch-each-calm", "watch", Scenario::Fanout(Fanout::OWN_KEYS_CALM)),
+    entry("watch-each-calm", "watch", Scenario::Fanout(Fanout::OWN_KEYS_LOW_RATE)),
     entry("watch-each-streams", "watch", Scenario::Fanout(Fanout::OWN_KEYS.on_own_streams())),
     entry("watch-lag", "lag", Scenario::Lag),
     entry("keepalive", "lease", Scenario::Keepalive { in_flight: keepalive::TOGETHER }),

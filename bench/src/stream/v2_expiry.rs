@@ -9,8 +9,8 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
 
 use super::http::HttpConnection;
-use super::meter::Meter;
-use super::{Figure, Target, Wanted};
+use super::meter::CpuMeter;
+use super::{Figure, Goal, Target};
 use crate::proc;
 use crate::workload::number_after;
 
@@ -41,33 +41,33 @@ pub(super) async fn measure(target: &Target, scale: u64) -> Result<Vec<Figure>> 
     let each_s = begin.elapsed().as_secs_f64() / PILOTS as f64;
     let writing = Duration::from_secs_f64((each_s * count as f64 * SLACK).clamp(1.0, WRITE_S_MAX));
     let before = proc::memory(target.pid)?;
-    let meter = Meter::start(target)?;
+    let meter = CpuMeter::start(target)?;
     let watched = Instant::now() + writing + LEAD.saturating_sub(LAST_SECOND);
     let moment = watched + LAST_SECOND;
     let ttl = move |now| Some(moment.saturating_duration_since(now).as_secs().max(1));
     write_all(target, "crowd", count, ttl).await?;
-    let written = meter.used()?;
+    let written = meter.usage()?;
     ensure!(Instant::now() < watched, "writing the keys took too long to measure their expiry");
     let mut connection = HttpConnection::connect(&target.authority).await?;
     let end = index(&mut connection).await? + count;
     let after = proc::memory(target.pid)?;
     sleep_until(watched.into()).await;
-    let meter = Meter::start(target)?;
+    let meter = CpuMeter::start(target)?;
     let gone = wait_gone(&mut connection, end).await?;
-    let used = meter.used()?;
+    let used = meter.usage()?;
     let each = |kib: u64| kib as f64 * 1024.0 / count as f64;
     let late = gone.saturating_duration_since(moment).as_secs_f64();
     let mut figures = vec![
-        Figure::new("gone after the TTL s", late, Wanted::AtMost(0.5)),
-        Figure::new("written/s", count as f64 / written.seconds, Wanted::Times(2.0)),
-        Figure::new("server CPU us for each write", written.server_s * 1e6 / count as f64, Wanted::Part(2.0)),
+        Figure::new("gone after the TTL s", late, Goal::AtMost(0.5)),
+        Figure::new("written/s", count as f64 / written.seconds, Goal::Times(2.0)),
+        Figure::new("server CPU us for each write", written.server_s * 1e6 / count as f64, Goal::Part(2.0)),
         Figure::new(
             "RSS bytes for each key",
             each(after.rss_kib - before.rss_kib.min(after.rss_kib)),
-            Wanted::Part(1.0),
+            Goal::Part(1.0),
         ),
-        Figure::new("RSS MiB with them", after.rss_kib as f64 / 1024.0, Wanted::Part(1.0)),
-        Figure::new("server CPU us for each expiry", used.server_s * 1e6 / count as f64, Wanted::Part(2.0)),
+        Figure::new("RSS MiB with them", after.rss_kib as f64 / 1024.0, Goal::Part(1.0)),
+        Figure::new("server CPU us for each expiry", used.server_s * 1e6 / count as f64, Goal::Part(2.0)),
     ];
     figures.extend(used.figures());
     Ok(figures)
@@ -97,7 +97,7 @@ async fn write_all(
                     Some(ttl) => format!("value={number:032}&ttl={ttl}"),
                     None => format!("value={number:032}"),
                 };
-                connection.insist("PUT", &path, Some(&form)).await?;
+                connection.send_checked("PUT", &path, Some(&form)).await?;
             }
         });
     }
@@ -124,6 +124,6 @@ async fn wait_gone(connection: &mut HttpConnection, end: u64) -> Result<Instant>
 
 /// The current index of the keyspace, which is part of an error response. Each expired key increases it.
 async fn index(connection: &mut HttpConnection) -> Result<u64> {
-    let answer = connection.ask("GET", "/v2/keys/none", None).await?;
+    let answer = connection.send("GET", "/v2/keys/none", None).await?;
     number_after(answer.body, b"\"index\":").context("a response without an index")
 }

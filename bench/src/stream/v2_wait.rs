@@ -10,8 +10,8 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
 
 use super::http::HttpConnection;
-use super::meter::Meter;
-use super::{Figure, Target, Wanted};
+use super::meter::CpuMeter;
+use super::{Figure, Goal, Target};
 use crate::workload::{number_after, stamp_ns};
 
 const WAITERS: u64 = 1000;
@@ -50,7 +50,7 @@ pub(super) async fn measure(target: &Target, scale: u64) -> Result<Vec<Figure>> 
         trouble: RefCell::new(None),
     });
     let mut writer = HttpConnection::connect(&target.authority).await?;
-    let first = index_of(writer.insist("PUT", PATH, Some("value=0")).await?)?;
+    let first = index_of(writer.send_checked("PUT", PATH, Some("value=0")).await?)?;
     let mut tasks = JoinSet::new();
     for _ in 0..waiters(scale) {
         let connection = HttpConnection::connect(&target.authority).await?;
@@ -62,12 +62,12 @@ pub(super) async fn measure(target: &Target, scale: u64) -> Result<Vec<Figure>> 
         });
     }
     sleep(SETTLE).await;
-    let meter = Meter::start(target)?;
+    let meter = CpuMeter::start(target)?;
     let begin = Instant::now();
     for number in 0..PUTS {
         sleep_until((begin + Duration::from_secs(number) / PUTS_PER_SECOND as u32).into()).await;
         let form = format!("value={}", stamp_ns());
-        ensure!(index_of(writer.insist("PUT", PATH, Some(&form)).await?)? == first + number + 1);
+        ensure!(index_of(writer.send_checked("PUT", PATH, Some(&form)).await?)? == first + number + 1);
     }
     let wanted = PUTS * waiters(scale);
     let put = Instant::now();
@@ -80,14 +80,14 @@ pub(super) async fn measure(target: &Target, scale: u64) -> Result<Vec<Figure>> 
         }
         sleep(LOOK).await;
     }
-    let used = meter.used()?;
+    let used = meter.usage()?;
     ensure!(heard.events.get() == wanted, "{} events, expected {wanted}", heard.events.get());
     let delay = |quantile| heard.delay_ns.borrow().value_at_quantile(quantile) as f64 / 1e6;
     let mut figures = vec![
-        Figure::new("events per server CPU s", used.per_server_second(wanted), Wanted::Times(2.0)),
-        Figure::new("put to event p50 ms", delay(0.5), Wanted::Less),
-        Figure::new("put to event p99 ms", delay(0.99), Wanted::Less),
-        Figure::new("RSS MiB", crate::proc::memory(target.pid)?.rss_kib as f64 / 1024.0, Wanted::Part(1.0)),
+        Figure::new("events per server CPU s", used.per_server_second(wanted), Goal::Times(2.0)),
+        Figure::new("put to event p50 ms", delay(0.5), Goal::Less),
+        Figure::new("put to event p99 ms", delay(0.99), Goal::Less),
+        Figure::new("RSS MiB", crate::proc::memory(target.pid)?.rss_kib as f64 / 1024.0, Goal::Part(1.0)),
     ];
     figures.extend(used.figures());
     Ok(figures)
@@ -98,7 +98,7 @@ async fn wait(mut connection: HttpConnection, first: u64, heard: &Heard) -> Resu
     let mut next = first + 1;
     loop {
         let target = format!("{PATH}?wait=true&waitIndex={next}");
-        let body = connection.insist("GET", &target, None).await?;
+        let body = connection.send_checked("GET", &target, None).await?;
         let now = stamp_ns();
         ensure!(index_of(body)? == next, "event {next} is missing");
         let stamp = number_after(body, b"\"value\":\"").context("an event without a timestamp")?;

@@ -6,16 +6,16 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use tokio::task::JoinSet;
 
-use super::link::{Link, MessageHandler, Progress};
-use crate::wire::duplex::{Duplex, StreamNumber};
-use crate::wire::{Broken, protobuf as pb};
+use super::connection::{MessageHandler, Progress, StreamConnection};
+use crate::wire::duplex::{StreamCodec, StreamNumber};
+use crate::wire::{WireError, protobuf as pb};
 use crate::workload::stamp_ns;
 
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// Timeout for the creation of all watches.
-const CREATE_MAX: Duration = Duration::from_mins(2);
+const CREATE_TIMEOUT: Duration = Duration::from_mins(2);
 /// Maximum number of requested watches per stream that are not created yet. clientv3 requests one after the other.
-const ASKED_MAX: usize = 1000;
+const PENDING_CREATES_MAX: usize = 1000;
 /// The type of a delete event.
 const DELETE: u64 = 1;
 
@@ -23,7 +23,7 @@ const DELETE: u64 = 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct WatchLayout {
     /// Number of connections.
-    pub(super) links: u64,
+    pub(super) connections: u64,
     /// Streams per connection.
     pub(super) streams: u64,
     /// Watches per stream.
@@ -33,7 +33,7 @@ pub(super) struct WatchLayout {
 impl WatchLayout {
     /// The total number of watches.
     pub(super) fn count(self) -> u64 {
-        self.links * self.streams * self.watches
+        self.connections * self.streams * self.watches
     }
 }
 
@@ -60,7 +60,7 @@ struct WatchReceiver {
     streams: Vec<Vec<Watch>>,
     start_revision: u64,
     /// The number of requested and of created watches per stream.
-    asked: Vec<usize>,
+    requested: Vec<usize>,
     created: Vec<usize>,
 }
 
@@ -79,7 +79,7 @@ pub(super) async fn create(
 ) -> Result<()> {
     ask(authority, layout, asked, progress, tasks).await?;
     let count = layout.count();
-    progress.wait("creating watches", CREATE_MAX, |progress| progress.created.get() >= count).await
+    progress.wait("creating watches", CREATE_TIMEOUT, |progress| progress.created.get() >= count).await
 }
 
 /// Connects and requests all watches without waiting.
@@ -91,11 +91,12 @@ pub(super) async fn ask(
     tasks: &mut JoinSet<()>,
 ) -> Result<()> {
     let mut number = 0;
-    for _ in 0..layout.links {
-        let mut link = Link::connect(authority, layout.streams as usize).await.context("a connection")?;
+    for _ in 0..layout.connections {
+        let mut link =
+            StreamConnection::connect(authority, layout.streams as usize).await.context("a connection")?;
         let mut streams = Vec::new();
         for _ in 0..layout.streams {
-            link.wire.open(WATCH);
+            link.codec.open(WATCH);
             streams.push((number..number + layout.watches).map(|number| Watch::new(asked, number)).collect());
             number += layout.watches;
         }
@@ -130,7 +131,7 @@ impl Watch {
     }
 
     /// Checks that an event matches the watch and is in order: each one only once, and never after a later one.
-    fn accept(&mut self, key: &[u8], revision: u64) -> Result<(), Broken> {
+    fn accept(&mut self, key: &[u8], revision: u64) -> Result<(), WireError> {
         let fits = if self.is_range { key.starts_with(b"l") } else { key == self.key };
         // Events of one revision are ordered by key or operation, with each key only once.
         let fresh = revision > self.last_revision
@@ -142,7 +143,7 @@ impl Watch {
                 self.last_revision,
                 self.key.escape_ascii()
             );
-            return Err(Broken(text));
+            return Err(WireError(text));
         }
         self.last_revision = revision;
         if self.is_range {
@@ -156,14 +157,20 @@ impl Watch {
 impl WatchReceiver {
     fn new(progress: &Rc<Progress>, streams: Vec<Vec<Watch>>, start_revision: u64) -> Self {
         let none = vec![0; streams.len()];
-        Self { progress: Rc::clone(progress), streams, start_revision, asked: none.clone(), created: none }
+        Self {
+            progress: Rc::clone(progress),
+            streams,
+            start_revision,
+            requested: none.clone(),
+            created: none,
+        }
     }
 }
 
 impl MessageHandler for WatchReceiver {
-    fn hear(&mut self, stream: StreamNumber, message: &[u8]) -> Result<(), Broken> {
+    fn on_message(&mut self, stream: StreamNumber, message: &[u8]) -> Result<(), WireError> {
         let (mut id, mut created, mut canceled, mut events) = (0, false, false, 0);
-        let watches = self.streams.get_mut(stream).ok_or_else(|| Broken("an unknown stream".into()))?;
+        let watches = self.streams.get_mut(stream).ok_or_else(|| WireError("an unknown stream".into()))?;
         for (field, value) in pb::Fields::new(message) {
             match (field, value) {
                 (2, pb::Value::Number(number)) => id = number as usize,
@@ -172,8 +179,8 @@ impl MessageHandler for WatchReceiver {
                 // Fields are in order, so the id is already known.
                 (11, pb::Value::Bytes(event)) => {
                     let watch =
-                        watches.get_mut(id).ok_or_else(|| Broken(format!("an unknown watch {id}")))?;
-                    self.progress.event(watch, event)?;
+                        watches.get_mut(id).ok_or_else(|| WireError(format!("an unknown watch {id}")))?;
+                    self.progress.record_event(watch, event)?;
                     events += 1;
                 }
                 _ => {}
@@ -181,22 +188,22 @@ impl MessageHandler for WatchReceiver {
         }
         if canceled {
             let reason = pb::messages(message, 6).next().unwrap_or_default();
-            return Err(Broken(format!("watch {id} was canceled: {}", reason.escape_ascii())));
+            return Err(WireError(format!("watch {id} was canceled: {}", reason.escape_ascii())));
         }
         if created {
             self.created[stream] += 1;
             self.progress.created.set(self.progress.created.get() + 1);
         }
         if events > 0 {
-            self.progress.hear(events);
+            self.progress.add_events(events);
         }
         Ok(())
     }
 
-    fn speak(&mut self, wire: &mut Duplex) {
-        let counts = self.asked.iter_mut().zip(&self.created);
+    fn send_requests(&mut self, wire: &mut StreamCodec) {
+        let counts = self.requested.iter_mut().zip(&self.created);
         for (stream, (watches, (asked, created))) in self.streams.iter().zip(counts).enumerate() {
-            while *asked < watches.len() && *asked - created < ASKED_MAX {
+            while *asked < watches.len() && *asked - created < PENDING_CREATES_MAX {
                 wire.send(stream, &watches[*asked].request(self.start_revision));
                 *asked += 1;
             }
@@ -205,7 +212,7 @@ impl MessageHandler for WatchReceiver {
 }
 
 impl Progress {
-    fn event(&self, watch: &mut Watch, event: &[u8]) -> Result<(), Broken> {
+    fn record_event(&self, watch: &mut Watch, event: &[u8]) -> Result<(), WireError> {
         let (mut kind, mut pair) = (0, &[][..]);
         for (field, value) in pb::Fields::new(event) {
             match (field, value) {
@@ -224,7 +231,7 @@ impl Progress {
             }
         }
         watch.accept(key, revision)?;
-        if self.timing.get()
+        if self.records_delays.get()
             && kind != DELETE
             && let Some(stamp) = value.first_chunk()
         {
@@ -250,15 +257,16 @@ mod tests {
     }
 
     #[test]
-    fn lost_order_doubles_and_strangers_are_noticed() {
+    fn duplicate_reordered_and_foreign_events_are_refused() {
         let asked = Asked { keys: 2, start_revision: 0 };
         let check = |messages: &[(&[u8], u64)]| {
             let progress = Progress::new();
             let streams = vec![vec![Watch::new(asked, 0), Watch::new(asked, 1)]];
             let mut receiver = WatchReceiver::new(&progress, streams, 0);
-            let heard =
-                messages.iter().try_for_each(|(key, revision)| receiver.hear(0, &event(key, *revision)));
-            heard.map(|()| progress.heard.get()).map_err(|Broken(text)| text)
+            let heard = messages
+                .iter()
+                .try_for_each(|(key, revision)| receiver.on_message(0, &event(key, *revision)));
+            heard.map(|()| progress.events.get()).map_err(|WireError(text)| text)
         };
         assert_eq!(check(&[(b"k0000001", 5), (b"k0000001", 7)]), Ok(2));
         assert!(check(&[(b"k0000001", 5), (b"k0000001", 5)]).is_err(), "doubled");

@@ -14,9 +14,10 @@ use bytes::{Buf as _, BufMut as _, BytesMut};
 use super::frame::{
     ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, FRAME_BYTES_MAX, Frame, GOAWAY, HEADERS,
     INITIAL_WINDOW_SIZE, MAX_CONCURRENT_STREAMS, MAX_FRAME_SIZE, PING, PUSH_PROMISE, RST_STREAM, SETTINGS,
-    WINDOW_BYTES_INITIAL, WINDOW_BYTES_MAX, WINDOW_UPDATE, be32, broken, frame_head, hello, window_update,
+    WINDOW_BYTES_INITIAL, WINDOW_BYTES_MAX, WINDOW_UPDATE, be32, protocol_error, window_update,
+    write_frame_head, write_preface,
 };
-use super::{Broken, grpc, hpack};
+use super::{WireError, grpc, hpack};
 
 /// Maximum size of a received message. The servers' watch responses are much smaller.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
@@ -28,7 +29,7 @@ pub(crate) type StreamNumber = usize;
 
 /// Something received from the server.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Heard<'a> {
+pub(crate) enum StreamEvent<'a> {
     /// A message on a stream.
     Message(StreamNumber, &'a [u8]),
     /// The stream has ended; `None` if without an error.
@@ -41,13 +42,13 @@ struct Stream {
     /// Frame payload that waits for the flow-control window.
     unsent: BytesMut,
     /// The beginning of a message that has not arrived completely.
-    inbox: BytesMut,
+    partial: BytesMut,
     received_unreported: u32,
     ended: bool,
 }
 
 /// One HTTP/2 connection with gRPC streams.
-pub(crate) struct Duplex {
+pub(crate) struct StreamCodec {
     authority: String,
     output: BytesMut,
     streams: Vec<Stream>,
@@ -60,11 +61,11 @@ pub(crate) struct Duplex {
     received_unreported: u32,
 }
 
-impl Duplex {
+impl StreamCodec {
     /// Creates a connection to `authority` without streams.
     pub(crate) fn new(authority: &str) -> Self {
         let mut output = BytesMut::with_capacity(64 << 10);
-        hello(&mut output);
+        write_preface(&mut output);
         Self {
             authority: authority.to_owned(),
             output,
@@ -86,8 +87,8 @@ impl Duplex {
     /// Opens a stream for the method `path`, for example `/etcdserverpb.Watch/Watch`.
     pub(crate) fn open(&mut self, path: &str) -> StreamNumber {
         let number = self.streams.len();
-        let block = block(&self.authority, path);
-        frame_head(&mut self.output, block.len(), HEADERS, END_HEADERS, id_of(number));
+        let block = header_block(&self.authority, path);
+        write_frame_head(&mut self.output, block.len(), HEADERS, END_HEADERS, stream_id(number));
         self.output.put_slice(&block);
         let send_window = i64::from(self.peer_stream_window);
         self.streams.push(Stream { send_window, ..Stream::default() });
@@ -114,12 +115,12 @@ impl Duplex {
     pub(crate) fn receive(
         &mut self,
         input: &mut BytesMut,
-        listen: &mut impl FnMut(Heard<'_>) -> Result<(), Broken>,
-    ) -> Result<(), Broken> {
+        listen: &mut impl FnMut(StreamEvent<'_>) -> Result<(), WireError>,
+    ) -> Result<(), WireError> {
         let mut at = 0;
-        while let Some(frame) = Frame::cut(input.get(at..).unwrap_or_default())? {
+        while let Some(frame) = Frame::parse(input.get(at..).unwrap_or_default())? {
             self.handle(&frame, listen)?;
-            at += frame.bytes();
+            at += frame.encoded_len();
         }
         input.advance(at);
         Ok(())
@@ -136,7 +137,7 @@ impl Duplex {
                 if len == 0 {
                     break;
                 }
-                frame_head(&mut self.output, len, DATA, 0, id_of(number));
+                write_frame_head(&mut self.output, len, DATA, 0, stream_id(number));
                 self.output.put_slice(&stream.unsent[..len]);
                 stream.unsent.advance(len);
                 stream.send_window -= len as i64;
@@ -151,14 +152,18 @@ impl Duplex {
     fn handle(
         &mut self,
         frame: &Frame<'_>,
-        listen: &mut impl FnMut(Heard<'_>) -> Result<(), Broken>,
-    ) -> Result<(), Broken> {
+        listen: &mut impl FnMut(StreamEvent<'_>) -> Result<(), WireError>,
+    ) -> Result<(), WireError> {
         match frame.kind {
             DATA => self.on_data(frame, listen)?,
-            HEADERS if frame.flags & END_HEADERS == 0 => return Err(broken("a header block in parts")),
+            HEADERS if frame.flags & END_HEADERS == 0 => {
+                return Err(protocol_error("a header block in parts"));
+            }
             HEADERS if frame.flags & END_STREAM != 0 => {
-                let block = frame.strip().ok_or_else(|| broken("bad padding of a HEADERS frame"))?;
-                let found = hpack::trailers(block).ok_or_else(|| broken("a header block cannot be read"))?;
+                let block =
+                    frame.unpadded().ok_or_else(|| protocol_error("bad padding of a HEADERS frame"))?;
+                let found = hpack::decode_trailers(block)
+                    .ok_or_else(|| protocol_error("a header block cannot be read"))?;
                 let failure = match found.status.as_deref() {
                     Some("0") => None,
                     Some(status) => {
@@ -169,7 +174,7 @@ impl Duplex {
                 };
                 self.end(frame.stream, failure, listen)?;
             }
-            CONTINUATION => return Err(broken("an unexpected CONTINUATION frame")),
+            CONTINUATION => return Err(protocol_error("an unexpected CONTINUATION frame")),
             RST_STREAM => {
                 let code = be32(frame.payload);
                 let text = format!("stream reset by the server, code {code}");
@@ -177,13 +182,13 @@ impl Duplex {
             }
             SETTINGS if frame.flags & ACK == 0 => self.on_settings(frame),
             PING if frame.flags & ACK == 0 => {
-                frame_head(&mut self.output, frame.payload.len(), PING, ACK, 0);
+                write_frame_head(&mut self.output, frame.payload.len(), PING, ACK, 0);
                 self.output.put_slice(frame.payload);
             }
-            GOAWAY => return Err(frame.farewell()),
+            GOAWAY => return Err(frame.goaway_error()),
             WINDOW_UPDATE => {
                 let more = i64::from(be32(frame.payload) & WINDOW_BYTES_MAX);
-                match number_of(frame.stream) {
+                match stream_number(frame.stream) {
                     None => self.send_window += more,
                     Some(number) => {
                         if let Some(stream) = self.streams.get_mut(number) {
@@ -193,7 +198,7 @@ impl Duplex {
                 }
                 self.flush();
             }
-            PUSH_PROMISE => return Err(broken("the server sent a PUSH_PROMISE frame")),
+            PUSH_PROMISE => return Err(protocol_error("the server sent a PUSH_PROMISE frame")),
             _ => {}
         }
         Ok(())
@@ -216,36 +221,38 @@ impl Duplex {
             }
         }
         self.peer_streams_max = Some(streams_max);
-        frame_head(&mut self.output, 0, SETTINGS, ACK, 0);
+        write_frame_head(&mut self.output, 0, SETTINGS, ACK, 0);
         self.flush();
     }
 
     fn on_data(
         &mut self,
         frame: &Frame<'_>,
-        listen: &mut impl FnMut(Heard<'_>) -> Result<(), Broken>,
-    ) -> Result<(), Broken> {
+        listen: &mut impl FnMut(StreamEvent<'_>) -> Result<(), WireError>,
+    ) -> Result<(), WireError> {
         let bytes = frame.payload.len() as u32;
         self.received_unreported += bytes;
         if self.received_unreported > REPORT_BYTES {
             window_update(&mut self.output, 0, self.received_unreported);
             self.received_unreported = 0;
         }
-        let data = frame.strip().ok_or_else(|| broken("bad padding of a DATA frame"))?;
-        let number = number_of(frame.stream).ok_or_else(|| broken("data without a stream"))?;
-        let stream = self.streams.get_mut(number).ok_or_else(|| broken("data on an unknown stream"))?;
+        let data = frame.unpadded().ok_or_else(|| protocol_error("bad padding of a DATA frame"))?;
+        let number = stream_number(frame.stream).ok_or_else(|| protocol_error("data without a stream"))?;
+        let stream =
+            self.streams.get_mut(number).ok_or_else(|| protocol_error("data on an unknown stream"))?;
         stream.received_unreported += bytes;
         if stream.received_unreported > REPORT_BYTES {
             window_update(&mut self.output, frame.stream, stream.received_unreported);
             stream.received_unreported = 0;
         }
-        if stream.inbox.is_empty() {
-            let used = messages(data, |message| listen(Heard::Message(number, message)))?;
-            stream.inbox.put_slice(&data[used..]);
+        if stream.partial.is_empty() {
+            let used = for_each_message(data, |message| listen(StreamEvent::Message(number, message)))?;
+            stream.partial.put_slice(&data[used..]);
         } else {
-            stream.inbox.put_slice(data);
-            let used = messages(&stream.inbox, |message| listen(Heard::Message(number, message)))?;
-            stream.inbox.advance(used);
+            stream.partial.put_slice(data);
+            let used =
+                for_each_message(&stream.partial, |message| listen(StreamEvent::Message(number, message)))?;
+            stream.partial.advance(used);
         }
         if frame.flags & END_STREAM != 0 {
             self.end(frame.stream, Some("the stream has no gRPC trailers".into()), listen)?;
@@ -257,38 +264,41 @@ impl Duplex {
         &mut self,
         id: u32,
         failure: Option<String>,
-        listen: &mut impl FnMut(Heard<'_>) -> Result<(), Broken>,
-    ) -> Result<(), Broken> {
-        let Some(number) = number_of(id) else { return Ok(()) };
+        listen: &mut impl FnMut(StreamEvent<'_>) -> Result<(), WireError>,
+    ) -> Result<(), WireError> {
+        let Some(number) = stream_number(id) else { return Ok(()) };
         match self.streams.get_mut(number) {
             Some(stream) if !stream.ended => {
                 stream.ended = true;
                 stream.unsent.clear();
-                listen(Heard::Ended(number, failure))
+                listen(StreamEvent::Ended(number, failure))
             }
             _ => Ok(()),
         }
     }
 }
 
-fn id_of(number: StreamNumber) -> u32 {
+fn stream_id(number: StreamNumber) -> u32 {
     number as u32 * 2 + 1
 }
 
-fn number_of(id: u32) -> Option<StreamNumber> {
+fn stream_number(id: u32) -> Option<StreamNumber> {
     Some(id.checked_sub(1)? as usize / 2)
 }
 
 /// Passes on each complete message at the beginning of `bytes`. Returns the number of bytes processed.
-fn messages(bytes: &[u8], mut each: impl FnMut(&[u8]) -> Result<(), Broken>) -> Result<usize, Broken> {
+fn for_each_message(
+    bytes: &[u8],
+    mut each: impl FnMut(&[u8]) -> Result<(), WireError>,
+) -> Result<usize, WireError> {
     let mut at = 0;
     while let Some((&[flag, a, b, c, d], rest)) = bytes[at..].split_first_chunk::<{ grpc::PREFIX_BYTES }>() {
         let len = be32(&[a, b, c, d]) as usize;
         if flag != 0 {
-            return Err(broken("a compressed message"));
+            return Err(protocol_error("a compressed message"));
         }
         if len > MESSAGE_BYTES_MAX {
-            return Err(Broken(format!("a message of {len} bytes")));
+            return Err(WireError(format!("a message of {len} bytes")));
         }
         let Some(message) = rest.get(..len) else { break };
         each(message)?;
@@ -298,7 +308,7 @@ fn messages(bytes: &[u8], mut each: impl FnMut(&[u8]) -> Result<(), Broken>) -> 
 }
 
 /// The request headers, encoded without adding entries to the server's table.
-fn block(authority: &str, path: &str) -> Vec<u8> {
+fn header_block(authority: &str, path: &str) -> Vec<u8> {
     let mut block = vec![0x83, 0x86];
     let mut field = |name: &[u8], value: &str| {
         block.extend_from_slice(name);
@@ -321,7 +331,7 @@ mod tests {
 
     fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> BytesMut {
         let mut out = BytesMut::new();
-        frame_head(&mut out, payload.len(), kind, flags, stream);
+        write_frame_head(&mut out, payload.len(), kind, flags, stream);
         out.put_slice(payload);
         out
     }
@@ -330,8 +340,8 @@ mod tests {
         [&grpc::prefix(message.len() as u32)[..], message].concat()
     }
 
-    fn connection(streams: usize) -> Duplex {
-        let mut duplex = Duplex::new("127.0.0.1:2379");
+    fn connection(streams: usize) -> StreamCodec {
+        let mut duplex = StreamCodec::new("127.0.0.1:2379");
         for _ in 0..streams {
             duplex.open("/etcdserverpb.Watch/Watch");
         }
@@ -339,12 +349,16 @@ mod tests {
         duplex
     }
 
-    fn hear(duplex: &mut Duplex, input: &mut BytesMut) -> Result<Vec<String>, Broken> {
+    fn receive_all(duplex: &mut StreamCodec, input: &mut BytesMut) -> Result<Vec<String>, WireError> {
         let mut heard = Vec::new();
         duplex.receive(input, &mut |what| {
             heard.push(match what {
-                Heard::Message(number, message) => format!("{number}: {}", String::from_utf8_lossy(message)),
-                Heard::Ended(number, failure) => format!("{number} ends: {}", failure.unwrap_or_default()),
+                StreamEvent::Message(number, message) => {
+                    format!("{number}: {}", String::from_utf8_lossy(message))
+                }
+                StreamEvent::Ended(number, failure) => {
+                    format!("{number} ends: {}", failure.unwrap_or_default())
+                }
             });
             Ok(())
         })?;
@@ -352,37 +366,37 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_found_however_the_bytes_arrive() {
+    fn messages_are_decoded_across_any_frame_split() {
         let body = [framed(b"one"), framed(b""), framed(b"three")].concat();
         for cut in 0..body.len() {
             let mut input = frame(HEADERS, END_HEADERS, 3, &[0x88]);
             input.extend_from_slice(&frame(DATA, 0, 3, &body[..cut]));
             input.extend_from_slice(&frame(DATA, 0, 3, &body[cut..]));
-            let heard = hear(&mut connection(2), &mut input).expect("well formed");
+            let heard = receive_all(&mut connection(2), &mut input).expect("well formed");
             assert_eq!(heard, ["1: one", "1: ", "1: three"]);
             assert!(input.is_empty());
         }
     }
 
     #[test]
-    fn the_end_of_a_stream_is_told_once_with_its_reason() {
+    fn stream_end_is_reported_once_with_reason() {
         let mut duplex = connection(2);
         let mut input = frame(RST_STREAM, 0, 3, &7u32.to_be_bytes());
         input.extend_from_slice(&frame(RST_STREAM, 0, 3, &7u32.to_be_bytes()));
         let trailers = b"\x00\x0bgrpc-status\x0214\x00\x0cgrpc-message\x0bno%20leader";
         input.extend_from_slice(&frame(HEADERS, END_HEADERS | END_STREAM, 1, trailers));
-        let heard = hear(&mut duplex, &mut input).expect("well formed");
+        let heard = receive_all(&mut duplex, &mut input).expect("well formed");
         assert_eq!(heard, ["1 ends: stream reset by the server, code 7", "0 ends: UNAVAILABLE: no leader"]);
     }
 
     #[test]
     fn messages_wait_for_both_windows_and_keep_their_order() {
         let mut duplex = connection(2);
-        let sent = |duplex: &mut Duplex| {
+        let sent = |duplex: &mut StreamCodec| {
             let mut bytes = 0;
-            while let Some(frame) = Frame::cut(&duplex.output).expect("well formed") {
+            while let Some(frame) = Frame::parse(&duplex.output).expect("well formed") {
                 bytes += if frame.kind == DATA { frame.payload.len() } else { 0 };
-                let whole = frame.bytes();
+                let whole = frame.encoded_len();
                 duplex.output.advance(whole);
             }
             bytes
@@ -391,21 +405,21 @@ mod tests {
         duplex.send(1, &vec![7; 60_000]);
         assert_eq!(sent(&mut duplex), 65_535);
         let mut input = frame(WINDOW_UPDATE, 0, 0, &60_000u32.to_be_bytes());
-        hear(&mut duplex, &mut input).expect("well formed");
+        receive_all(&mut duplex, &mut input).expect("well formed");
         assert_eq!(sent(&mut duplex), 120_010 - 65_535);
         duplex.send(1, &vec![7; 20_000]);
         assert_eq!(sent(&mut duplex), 5525, "the connection's window is what is left of it");
         let mut input = frame(WINDOW_UPDATE, 0, 0, &60_000u32.to_be_bytes());
-        hear(&mut duplex, &mut input).expect("well formed");
+        receive_all(&mut duplex, &mut input).expect("well formed");
         assert_eq!(sent(&mut duplex), 5, "the stream's window is used up");
         let mut input = frame(SETTINGS, 0, 0, &[0, 4, 0, 1, 0x86, 0xa0]);
-        hear(&mut duplex, &mut input).expect("well formed");
+        receive_all(&mut duplex, &mut input).expect("well formed");
         assert_eq!(sent(&mut duplex), 20_005 - 5530);
         assert_eq!(duplex.streams_max(), Some(usize::MAX));
     }
 
     #[test]
-    fn what_the_client_cannot_do_ends_the_connection() {
+    fn unsupported_frames_end_the_connection() {
         let cases: [(&str, BytesMut); 4] = [
             ("goaway", frame(GOAWAY, 0, 0, &[0; 8])),
             ("an unknown stream", frame(DATA, 0, 5, b"")),
@@ -413,7 +427,7 @@ mod tests {
             ("compressed", frame(DATA, 0, 1, b"\x01\0\0\0\0")),
         ];
         for (name, mut input) in cases {
-            assert!(hear(&mut connection(1), &mut input).is_err(), "{name}");
+            assert!(receive_all(&mut connection(1), &mut input).is_err(), "{name}");
         }
     }
 }

@@ -4,7 +4,7 @@ use std::hash::Hasher;
 
 use bytes::{BufMut as _, BytesMut};
 
-use super::Broken;
+use super::WireError;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub(super) const FRAME_HEAD_BYTES: usize = 9;
@@ -66,24 +66,24 @@ pub(super) struct Frame<'a> {
 
 impl<'a> Frame<'a> {
     /// Parses the frame at the beginning of `input`; `None` if it is incomplete.
-    pub(super) fn cut(input: &'a [u8]) -> Result<Option<Self>, Broken> {
+    pub(super) fn parse(input: &'a [u8]) -> Result<Option<Self>, WireError> {
         let Some((head, rest)) = input.split_first_chunk() else { return Ok(None) };
         let [a, b, c, kind, flags, stream @ ..]: &[u8; FRAME_HEAD_BYTES] = head;
         let len = be32(&[0, *a, *b, *c]) as usize;
         if len > FRAME_BYTES_MAX {
-            return Err(broken("a frame is larger than allowed: is this an HTTP/2 server?"));
+            return Err(protocol_error("a frame is larger than allowed: is this an HTTP/2 server?"));
         }
         let Some(payload) = rest.get(..len) else { return Ok(None) };
         Ok(Some(Self { kind: *kind, flags: *flags, stream: be32(stream) & WINDOW_BYTES_MAX, payload }))
     }
 
     /// Its size including the header.
-    pub(super) fn bytes(&self) -> usize {
+    pub(super) fn encoded_len(&self) -> usize {
         FRAME_HEAD_BYTES + self.payload.len()
     }
 
     /// The payload without padding and priority.
-    pub(super) fn strip(&self) -> Option<&'a [u8]> {
+    pub(super) fn unpadded(&self) -> Option<&'a [u8]> {
         let mut payload = self.payload;
         if self.flags & PADDED != 0 {
             let (&padding, rest) = payload.split_first()?;
@@ -103,17 +103,17 @@ impl<'a> Frame<'a> {
     }
 
     /// The error for a GOAWAY frame.
-    pub(super) fn farewell(&self) -> Broken {
+    pub(super) fn goaway_error(&self) -> WireError {
         let code = self.payload.get(4..).map_or(0, be32);
-        Broken(format!("the server ends the connection, GOAWAY code {code}"))
+        WireError(format!("the server ends the connection, GOAWAY code {code}"))
     }
 }
 
 /// The first data that a client sends: no header table, no pushes, and windows so large that the server never waits.
-pub(super) fn hello(output: &mut BytesMut) {
+pub(super) fn write_preface(output: &mut BytesMut) {
     output.put_slice(PREFACE);
     let settings = [(HEADER_TABLE_SIZE, 0), (ENABLE_PUSH, 0), (INITIAL_WINDOW_SIZE, WINDOW_BYTES_MAX)];
-    frame_head(output, 6 * settings.len(), SETTINGS, 0, 0);
+    write_frame_head(output, 6 * settings.len(), SETTINGS, 0, 0);
     for (id, value) in settings {
         output.put_u16(id);
         output.put_u32(value);
@@ -123,12 +123,12 @@ pub(super) fn hello(output: &mut BytesMut) {
 
 /// Extends the window of `stream` by `bytes`; stream zero is the whole connection.
 pub(super) fn window_update(output: &mut BytesMut, stream: u32, bytes: u32) {
-    frame_head(output, 4, WINDOW_UPDATE, 0, stream);
+    write_frame_head(output, 4, WINDOW_UPDATE, 0, stream);
     output.put_u32(bytes);
 }
 
-pub(super) fn broken(text: &str) -> Broken {
-    Broken(text.into())
+pub(super) fn protocol_error(text: &str) -> WireError {
+    WireError(text.into())
 }
 
 /// The first four bytes as a number; zero when there are fewer.
@@ -136,7 +136,7 @@ pub(super) fn be32(bytes: &[u8]) -> u32 {
     bytes.first_chunk().map_or(0, |four| u32::from_be_bytes(*four))
 }
 
-pub(super) fn frame_head(out: &mut BytesMut, len: usize, kind: u8, flags: u8, stream: u32) {
+pub(super) fn write_frame_head(out: &mut BytesMut, len: usize, kind: u8, flags: u8, stream: u32) {
     out.put_uint(len as u64, 3);
     out.put_u8(kind);
     out.put_u8(flags);

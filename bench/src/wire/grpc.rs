@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn exactly_one_message_is_taken() {
+    fn unframe_accepts_exactly_one_message() {
         let mut body = prefix(3).to_vec();
         assert_eq!(unframe(&body), None, "a prefix without a message is accepted");
         body.extend_from_slice(b"abc");

@@ -15,13 +15,13 @@ pub(super) struct Trailers {
 /// Decodes a complete header block, and returns the two relevant fields.
 ///
 /// `None` if it is malformed, or refers to a dynamic table, which a correct server cannot do here.
-pub(super) fn trailers(block: &[u8]) -> Option<Trailers> {
+pub(super) fn decode_trailers(block: &[u8]) -> Option<Trailers> {
     let mut found = Trailers::default();
     let mut rest = block;
     while let Some(&first) = rest.first() {
         let name_bits = match first {
             0x80.. => {
-                let at = integer(&mut rest, 7)?;
+                let at = decode_integer(&mut rest, 7)?;
                 // Entries 1 to 61 are the static table, which contains no gRPC fields.
                 if at == 0 || at > 61 {
                     return None;
@@ -30,17 +30,17 @@ pub(super) fn trailers(block: &[u8]) -> Option<Trailers> {
             }
             0x40..0x80 => 6,
             0x20..0x40 => {
-                integer(&mut rest, 5)?;
+                decode_integer(&mut rest, 5)?;
                 continue;
             }
             _ => 4,
         };
-        let name = match integer(&mut rest, name_bits)? {
-            0 => Some(string(&mut rest)?),
+        let name = match decode_integer(&mut rest, name_bits)? {
+            0 => Some(decode_string(&mut rest)?),
             1..=61 => None,
             _ => return None,
         };
-        let value = string(&mut rest)?;
+        let value = decode_string(&mut rest)?;
         match name.as_deref() {
             Some(b"grpc-status") => found.status = Some(String::from_utf8_lossy(&value).into_owned()),
             Some(b"grpc-message") => found.message = Some(String::from_utf8_lossy(&value).into_owned()),
@@ -50,7 +50,7 @@ pub(super) fn trailers(block: &[u8]) -> Option<Trailers> {
     Some(found)
 }
 
-fn integer(rest: &mut &[u8], prefix_bits: u32) -> Option<usize> {
+fn decode_integer(rest: &mut &[u8], prefix_bits: u32) -> Option<usize> {
     let mask = (1usize << prefix_bits) - 1;
     let (&first, mut tail) = rest.split_first()?;
     let mut value = usize::from(first) & mask;
@@ -70,12 +70,12 @@ fn integer(rest: &mut &[u8], prefix_bits: u32) -> Option<usize> {
     Some(value)
 }
 
-fn string(rest: &mut &[u8]) -> Option<Vec<u8>> {
+fn decode_string(rest: &mut &[u8]) -> Option<Vec<u8>> {
     let huffman = rest.first()? & 0x80 != 0;
-    let len = integer(rest, 7)?;
+    let len = decode_integer(rest, 7)?;
     let (bytes, tail) = rest.split_at_checked(len)?;
     *rest = tail;
-    if huffman { unhuffman(bytes) } else { Some(bytes.to_vec()) }
+    if huffman { decode_huffman(bytes) } else { Some(bytes.to_vec()) }
 }
 
 /// Code lengths in bits by symbol (RFC 7541, appendix B). The code is canonical, so it follows from the lengths.
@@ -92,7 +92,7 @@ const HUFFMAN_BITS: [u8; 256] = [
 ];
 
 /// Decodes bit by bit. It runs only once per distinct block, so it is simple instead of fast.
-fn unhuffman(bytes: &[u8]) -> Option<Vec<u8>> {
+fn decode_huffman(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut symbols: Vec<(u8, u8)> = HUFFMAN_BITS.iter().copied().zip(0..=u8::MAX).collect();
     symbols.sort_unstable();
     let mut out = Vec::new();
@@ -135,29 +135,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_examples_of_the_rfc() {
+    fn huffman_decodes_rfc_examples() {
         let www = [0xf1, 0xe3, 0xc2, 0xe5, 0xf2, 0x3a, 0x6b, 0xa0, 0xab, 0x90, 0xf4, 0xff];
-        assert_eq!(unhuffman(&www).as_deref(), Some(&b"www.example.com"[..]));
-        assert_eq!(unhuffman(&[0xa8, 0xeb, 0x10, 0x64, 0x9c, 0xbf]).as_deref(), Some(&b"no-cache"[..]));
-        assert_eq!(unhuffman(&[0x64, 0x02]).as_deref(), Some(&b"302"[..]));
+        assert_eq!(decode_huffman(&www).as_deref(), Some(&b"www.example.com"[..]));
+        assert_eq!(decode_huffman(&[0xa8, 0xeb, 0x10, 0x64, 0x9c, 0xbf]).as_deref(), Some(&b"no-cache"[..]));
+        assert_eq!(decode_huffman(&[0x64, 0x02]).as_deref(), Some(&b"302"[..]));
     }
 
     #[test]
-    fn trailers_plain_and_huffman_coded() {
+    fn plain_and_huffman_trailers_are_decoded() {
         let mut plain = vec![0x20, 0x00, 11];
         plain.extend_from_slice(b"grpc-status\x0214\x00\x0cgrpc-message\x04oops");
         let expect = Trailers { status: Some("14".into()), message: Some("oops".into()) };
-        assert_eq!(trailers(&plain), Some(expect));
+        assert_eq!(decode_trailers(&plain), Some(expect));
 
         let coded = [0x40, 0x88, 0x9a, 0xca, 0xc8, 0xb2, 0x12, 0x34, 0xda, 0x8f, 0x01, 0x30];
-        assert_eq!(trailers(&coded).and_then(|found| found.status).as_deref(), Some("0"));
+        assert_eq!(decode_trailers(&coded).and_then(|found| found.status).as_deref(), Some("0"));
     }
 
     #[test]
-    fn what_cannot_be_read_is_refused() {
-        assert_eq!(trailers(&[0xbe]), None, "a dynamic entry");
-        assert_eq!(trailers(&[0x00, 0x05, b'a']), None, "a cut name");
-        assert_eq!(trailers(&[0x7f, 0xff, 0xff, 0xff, 0xff, 0xff]), None, "a number without end");
-        assert_eq!(unhuffman(&[0xff, 0xff]), None, "too much padding");
+    fn malformed_header_blocks_are_refused() {
+        assert_eq!(decode_trailers(&[0xbe]), None, "a dynamic entry");
+        assert_eq!(decode_trailers(&[0x00, 0x05, b'a']), None, "a cut name");
+        assert_eq!(decode_trailers(&[0x7f, 0xff, 0xff, 0xff, 0xff, 0xff]), None, "a number without end");
+        assert_eq!(decode_huffman(&[0xff, 0xff]), None, "too much padding");
     }
 }

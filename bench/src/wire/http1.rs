@@ -5,12 +5,12 @@
 
 use bytes::{Buf as _, BytesMut};
 
-use super::{Broken, Finished, Slot, Wire};
+use super::{CallResult, ClientIndex, UnaryCodec, WireError};
 
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Expect {
+enum ParseState {
     Head,
     /// The remaining bytes of the body.
     Body(usize),
@@ -24,7 +24,7 @@ enum Expect {
 /// One HTTP/1.1 connection.
 pub(crate) struct Http1 {
     output: BytesMut,
-    expect: Expect,
+    state: ParseState,
     status: u16,
     body: Vec<u8>,
     body_bytes: usize,
@@ -36,7 +36,7 @@ impl Http1 {
     pub(crate) fn new(body_kept_max: usize) -> Self {
         Self {
             output: BytesMut::with_capacity(8 << 10),
-            expect: Expect::Head,
+            state: ParseState::Head,
             status: 0,
             body: Vec::new(),
             body_bytes: 0,
@@ -44,32 +44,36 @@ impl Http1 {
         }
     }
 
-    fn on_head(&mut self, head: &[u8]) -> Result<(), Broken> {
-        let head = str::from_utf8(head).map_err(|_| broken("a response head is not text"))?;
+    fn on_head(&mut self, head: &[u8]) -> Result<(), WireError> {
+        let head = str::from_utf8(head).map_err(|_| protocol_error("a response head is not text"))?;
         let mut lines = head.split("\r\n");
         let status =
             lines.next().and_then(|line| line.strip_prefix("HTTP/1.1 ")).and_then(|line| line.get(..3));
-        self.status =
-            status.and_then(|code| code.parse().ok()).ok_or_else(|| broken("not an HTTP/1.1 response"))?;
+        self.status = status
+            .and_then(|code| code.parse().ok())
+            .ok_or_else(|| protocol_error("not an HTTP/1.1 response"))?;
         let mut body = None;
         for (name, value) in lines.filter_map(|line| line.split_once(':')) {
             let value = value.trim();
             if name.eq_ignore_ascii_case("content-length") {
-                let len = value.parse().map_err(|_| broken("an invalid Content-Length"))?;
-                body = Some(Expect::Body(len));
+                let len = value.parse().map_err(|_| protocol_error("an invalid Content-Length"))?;
+                body = Some(ParseState::Body(len));
             } else if name.eq_ignore_ascii_case("transfer-encoding") && value.eq_ignore_ascii_case("chunked")
             {
-                body = Some(Expect::ChunkSize);
+                body = Some(ParseState::ChunkSize);
             } else if name.eq_ignore_ascii_case("connection") && value.eq_ignore_ascii_case("close") {
-                return Err(Broken(format!("the server closes the connection after status {}", self.status)));
+                return Err(WireError(format!(
+                    "the server closes the connection after status {}",
+                    self.status
+                )));
             }
         }
-        let empty = (self.status == 204).then_some(Expect::Body(0));
-        self.expect = body.or(empty).ok_or_else(|| broken("a response without a length"))?;
+        let empty = (self.status == 204).then_some(ParseState::Body(0));
+        self.state = body.or(empty).ok_or_else(|| protocol_error("a response without a length"))?;
         Ok(())
     }
 
-    fn keep(&mut self, input: &mut BytesMut, want: usize) -> usize {
+    fn read_body(&mut self, input: &mut BytesMut, want: usize) -> usize {
         let taken = want.min(input.len());
         let room = self.body_kept_max.saturating_sub(self.body.len());
         self.body.extend(input.iter().take(taken.min(room)));
@@ -79,53 +83,53 @@ impl Http1 {
     }
 
     /// Processes the next part of the input; `Ok(false)` if more bytes are needed.
-    fn step(&mut self, input: &mut BytesMut, finished: &mut Vec<Finished>) -> Result<bool, Broken> {
-        match self.expect {
-            Expect::Head => {
+    fn step(&mut self, input: &mut BytesMut, finished: &mut Vec<CallResult>) -> Result<bool, WireError> {
+        match self.state {
+            ParseState::Head => {
                 let Some(len) = find(input, b"\r\n\r\n") else {
                     if input.len() > HEAD_BYTES_MAX {
-                        return Err(broken("the response headers are too long"));
+                        return Err(protocol_error("the response headers are too long"));
                     }
                     return Ok(false);
                 };
                 let head = input.split_to(len + 4);
                 self.on_head(&head)?;
-                if self.expect == Expect::Body(0) {
+                if self.state == ParseState::Body(0) {
                     self.finish(finished);
                 }
             }
-            Expect::Body(want) => match self.keep(input, want) {
+            ParseState::Body(want) => match self.read_body(input, want) {
                 0 => self.finish(finished),
                 left => {
-                    self.expect = Expect::Body(left);
+                    self.state = ParseState::Body(left);
                     return Ok(false);
                 }
             },
-            Expect::ChunkSize => {
-                let Some(line) = line(input) else { return Ok(false) };
+            ParseState::ChunkSize => {
+                let Some(line) = take_line(input) else { return Ok(false) };
                 let digits = str::from_utf8(&line).unwrap_or_default().split(';').next().unwrap_or_default();
-                self.expect = match usize::from_str_radix(digits.trim(), 16) {
-                    Ok(0) => Expect::Trailers,
-                    Ok(len) => Expect::Chunk(len),
-                    Err(_) => return Err(broken("an invalid chunk size")),
+                self.state = match usize::from_str_radix(digits.trim(), 16) {
+                    Ok(0) => ParseState::Trailers,
+                    Ok(len) => ParseState::Chunk(len),
+                    Err(_) => return Err(protocol_error("an invalid chunk size")),
                 };
             }
-            Expect::Chunk(want) => match self.keep(input, want) {
-                0 => self.expect = Expect::ChunkEnd,
+            ParseState::Chunk(want) => match self.read_body(input, want) {
+                0 => self.state = ParseState::ChunkEnd,
                 left => {
-                    self.expect = Expect::Chunk(left);
+                    self.state = ParseState::Chunk(left);
                     return Ok(false);
                 }
             },
-            Expect::ChunkEnd => {
-                let Some(line) = line(input) else { return Ok(false) };
+            ParseState::ChunkEnd => {
+                let Some(line) = take_line(input) else { return Ok(false) };
                 if !line.is_empty() {
-                    return Err(broken("a chunk is longer than its size"));
+                    return Err(protocol_error("a chunk is longer than its size"));
                 }
-                self.expect = Expect::ChunkSize;
+                self.state = ParseState::ChunkSize;
             }
-            Expect::Trailers => {
-                let Some(line) = line(input) else { return Ok(false) };
+            ParseState::Trailers => {
+                let Some(line) = take_line(input) else { return Ok(false) };
                 if line.is_empty() {
                     self.finish(finished);
                 }
@@ -134,30 +138,30 @@ impl Http1 {
         Ok(true)
     }
 
-    fn finish(&mut self, finished: &mut Vec<Finished>) {
+    fn finish(&mut self, finished: &mut Vec<CallResult>) {
         let failure = (!(200..300).contains(&self.status)).then(|| {
             let body = String::from_utf8_lossy(&self.body);
             format!("HTTP {}: {}", self.status, body.chars().take(120).collect::<String>().trim())
         });
-        finished.push(Finished { slot: 0, failure, body_bytes: self.body_bytes });
-        self.expect = Expect::Head;
+        finished.push(CallResult { slot: 0, failure, body_bytes: self.body_bytes });
+        self.state = ParseState::Head;
     }
 }
 
-impl Wire for Http1 {
-    fn start(&mut self, _slot: Slot, message: &[u8]) -> Result<(), Broken> {
+impl UnaryCodec for Http1 {
+    fn start(&mut self, _slot: ClientIndex, message: &[u8]) -> Result<(), WireError> {
         self.body.clear();
         self.body_bytes = 0;
         self.output.extend_from_slice(message);
         Ok(())
     }
 
-    fn receive(&mut self, input: &mut BytesMut, finished: &mut Vec<Finished>) -> Result<(), Broken> {
+    fn receive(&mut self, input: &mut BytesMut, finished: &mut Vec<CallResult>) -> Result<(), WireError> {
         while !input.is_empty() && self.step(input, finished)? {}
         Ok(())
     }
 
-    fn body(&self, _slot: Slot) -> &[u8] {
+    fn body(&self, _slot: ClientIndex) -> &[u8] {
         &self.body
     }
 
@@ -166,8 +170,8 @@ impl Wire for Http1 {
     }
 }
 
-fn broken(text: &str) -> Broken {
-    Broken(text.into())
+fn protocol_error(text: &str) -> WireError {
+    WireError(text.into())
 }
 
 fn find(haystack: &[u8], needle: &[u8]) -> Option<usize> {
@@ -175,7 +179,7 @@ fn find(haystack: &[u8], needle: &[u8]) -> Option<usize> {
 }
 
 /// Removes one line from the input, and returns it without its end.
-fn line(input: &mut BytesMut) -> Option<BytesMut> {
+fn take_line(input: &mut BytesMut) -> Option<BytesMut> {
     let len = find(input, b"\r\n")?;
     let line = input.split_to(len);
     input.advance(2);
@@ -186,7 +190,7 @@ fn line(input: &mut BytesMut) -> Option<BytesMut> {
 mod tests {
     use super::*;
 
-    fn check(text: &str, body: &str, failure: Option<&str>) {
+    fn assert_parses(text: &str, body: &str, failure: Option<&str>) {
         for cut in 0..text.len() {
             let mut http1 = Http1::new(1024);
             http1.start(0, b"GET / HTTP/1.1\r\n\r\n").expect("always");
@@ -203,20 +207,24 @@ mod tests {
     }
 
     #[test]
-    fn answers_end_where_they_say() {
-        check("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc", "abc", None);
-        check("HTTP/1.1 201 Created\r\ncontent-length: 0\r\n\r\n", "", None);
-        check("HTTP/1.1 204 No Content\r\n\r\n", "", None);
-        check(
+    fn responses_are_delimited_by_length_or_chunks() {
+        assert_parses("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc", "abc", None);
+        assert_parses("HTTP/1.1 201 Created\r\ncontent-length: 0\r\n\r\n", "", None);
+        assert_parses("HTTP/1.1 204 No Content\r\n\r\n", "", None);
+        assert_parses(
             "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n2;x=1\r\nde\r\n0\r\n\r\n",
             "abcde",
             None,
         );
-        check("HTTP/1.1 404 Not Found\r\nContent-Length: 4\r\n\r\nnone", "none", Some("HTTP 404: none"));
+        assert_parses(
+            "HTTP/1.1 404 Not Found\r\nContent-Length: 4\r\n\r\nnone",
+            "none",
+            Some("HTTP 404: none"),
+        );
     }
 
     #[test]
-    fn what_has_no_end_is_refused() {
+    fn responses_without_valid_framing_are_refused() {
         for text in [
             "HTTP/1.1 200 OK\r\n\r\n",
             "HTTP/1.0 200 OK\r\nContent-Length: 0\r\n\r\n",

@@ -15,10 +15,10 @@ use bytes::{Buf as _, BufMut as _, BytesMut};
 use super::frame::{
     ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, FRAME_BYTES_MAX, Frame, GOAWAY, HEADER_TABLE_SIZE,
     HEADERS, INITIAL_WINDOW_SIZE, MAX_CONCURRENT_STREAMS, MAX_FRAME_SIZE, PING, PUSH_PROMISE, RST_STREAM,
-    SETTINGS, StreamHasher, WINDOW_BYTES_INITIAL, WINDOW_BYTES_MAX, WINDOW_UPDATE, be32, broken, frame_head,
-    hello, window_update,
+    SETTINGS, StreamHasher, WINDOW_BYTES_INITIAL, WINDOW_BYTES_MAX, WINDOW_UPDATE, be32, protocol_error,
+    window_update, write_frame_head, write_preface,
 };
-use super::{Broken, Finished, Slot, Wire, grpc, hpack};
+use super::{CallResult, ClientIndex, UnaryCodec, WireError, grpc, hpack};
 
 /// The request headers after the first call. The first header block added five fields to the server's table, which
 /// are now entries 66 to 62.
@@ -54,11 +54,11 @@ pub(crate) struct Http2 {
     first_block: Vec<u8>,
     later_block: &'static [u8],
     next_stream: u32,
-    streams: HashMap<u32, Slot, BuildHasherDefault<StreamHasher>>,
+    streams: HashMap<u32, ClientIndex, BuildHasherDefault<StreamHasher>>,
     calls: Vec<Call>,
     body_kept_max: usize,
     /// Requests that wait for the connection's window, at most one per slot.
-    parked: VecDeque<(Slot, Vec<u8>)>,
+    parked: VecDeque<(ClientIndex, Vec<u8>)>,
     send_window: i64,
     peer_stream_window: u32,
     peer_frame_max: usize,
@@ -66,7 +66,7 @@ pub(crate) struct Http2 {
     /// An incomplete header block: its stream, whether the stream ends with it, and its bytes so far.
     partial: Option<(u32, bool, Vec<u8>)>,
     /// The bytes of trailers that were decoded before and mean success.
-    known_good: Vec<u8>,
+    ok_trailers: Vec<u8>,
 }
 
 impl Http2 {
@@ -74,7 +74,7 @@ impl Http2 {
     /// `/etcdserverpb.KV/Put`. It keeps `body_kept_max` bytes of each response.
     pub(crate) fn new(authority: &str, path: &str, slots: usize, body_kept_max: usize) -> Self {
         let mut output = BytesMut::with_capacity(64 << 10);
-        hello(&mut output);
+        write_preface(&mut output);
         Self {
             output,
             first_block: first_block(authority, path),
@@ -89,7 +89,7 @@ impl Http2 {
             peer_frame_max: FRAME_BYTES_MAX,
             received_unreported: 0,
             partial: None,
-            known_good: Vec::new(),
+            ok_trailers: Vec::new(),
         }
     }
 
@@ -104,12 +104,12 @@ impl Http2 {
         self
     }
 
-    fn send(&mut self, slot: Slot, message: &[u8]) {
+    fn send(&mut self, slot: ClientIndex, message: &[u8]) {
         let stream = self.next_stream;
         self.next_stream += 2;
         self.streams.insert(stream, slot);
         let block = if stream == 1 { &self.first_block[..] } else { self.later_block };
-        frame_head(&mut self.output, block.len(), HEADERS, END_HEADERS, stream);
+        write_frame_head(&mut self.output, block.len(), HEADERS, END_HEADERS, stream);
         self.output.put_slice(block);
 
         let total = grpc::PREFIX_BYTES + message.len();
@@ -117,13 +117,13 @@ impl Http2 {
         let room = self.peer_frame_max - grpc::PREFIX_BYTES;
         let (head, mut rest) = message.split_at(message.len().min(room));
         let flags = if rest.is_empty() { END_STREAM } else { 0 };
-        frame_head(&mut self.output, grpc::PREFIX_BYTES + head.len(), DATA, flags, stream);
+        write_frame_head(&mut self.output, grpc::PREFIX_BYTES + head.len(), DATA, flags, stream);
         self.output.put_slice(&grpc::prefix(message.len() as u32));
         self.output.put_slice(head);
         while !rest.is_empty() {
             let (part, later) = rest.split_at(rest.len().min(self.peer_frame_max));
             let flags = if later.is_empty() { END_STREAM } else { 0 };
-            frame_head(&mut self.output, part.len(), DATA, flags, stream);
+            write_frame_head(&mut self.output, part.len(), DATA, flags, stream);
             self.output.put_slice(part);
             rest = later;
         }
@@ -140,14 +140,15 @@ impl Http2 {
         }
     }
 
-    fn handle(&mut self, frame: &Frame<'_>, finished: &mut Vec<Finished>) -> Result<(), Broken> {
+    fn handle(&mut self, frame: &Frame<'_>, finished: &mut Vec<CallResult>) -> Result<(), WireError> {
         if self.partial.is_some() && frame.kind != CONTINUATION {
-            return Err(broken("a header block was interrupted"));
+            return Err(protocol_error("a header block was interrupted"));
         }
         match frame.kind {
             DATA => self.on_data(frame, finished)?,
             HEADERS => {
-                let block = frame.strip().ok_or_else(|| broken("bad padding of a HEADERS frame"))?;
+                let block =
+                    frame.unpadded().ok_or_else(|| protocol_error("bad padding of a HEADERS frame"))?;
                 let end = frame.flags & END_STREAM != 0;
                 if frame.flags & END_HEADERS == 0 {
                     self.partial = Some((frame.stream, end, block.to_vec()));
@@ -157,7 +158,7 @@ impl Http2 {
             }
             CONTINUATION => {
                 let Some((stream, end, mut block)) = self.partial.take() else {
-                    return Err(broken("an unexpected CONTINUATION frame"));
+                    return Err(protocol_error("an unexpected CONTINUATION frame"));
                 };
                 block.extend_from_slice(frame.payload);
                 if frame.flags & END_HEADERS == 0 {
@@ -172,27 +173,27 @@ impl Http2 {
             }
             SETTINGS if frame.flags & ACK == 0 => self.on_settings(frame)?,
             PING if frame.flags & ACK == 0 => {
-                frame_head(&mut self.output, frame.payload.len(), PING, ACK, 0);
+                write_frame_head(&mut self.output, frame.payload.len(), PING, ACK, 0);
                 self.output.put_slice(frame.payload);
             }
-            GOAWAY => return Err(frame.farewell()),
+            GOAWAY => return Err(frame.goaway_error()),
             WINDOW_UPDATE if frame.stream == 0 => {
                 self.send_window += i64::from(be32(frame.payload) & WINDOW_BYTES_MAX);
                 self.send_parked();
             }
-            PUSH_PROMISE => return Err(broken("the server sent a PUSH_PROMISE frame")),
+            PUSH_PROMISE => return Err(protocol_error("the server sent a PUSH_PROMISE frame")),
             _ => {}
         }
         Ok(())
     }
 
-    fn on_data(&mut self, frame: &Frame<'_>, finished: &mut Vec<Finished>) -> Result<(), Broken> {
+    fn on_data(&mut self, frame: &Frame<'_>, finished: &mut Vec<CallResult>) -> Result<(), WireError> {
         self.received_unreported += frame.payload.len() as u32;
         if self.received_unreported > WINDOW_BYTES_MAX / 4 {
             window_update(&mut self.output, 0, self.received_unreported);
             self.received_unreported = 0;
         }
-        let data = frame.strip().ok_or_else(|| broken("bad padding of a DATA frame"))?;
+        let data = frame.unpadded().ok_or_else(|| protocol_error("bad padding of a DATA frame"))?;
         if let Some(call) = self.streams.get(&frame.stream).and_then(|&slot| self.calls.get_mut(slot)) {
             call.body_bytes += data.len();
             let room = self.body_kept_max.saturating_sub(call.body.len());
@@ -204,12 +205,18 @@ impl Http2 {
         Ok(())
     }
 
-    fn on_trailers(&mut self, stream: u32, block: &[u8], finished: &mut Vec<Finished>) -> Result<(), Broken> {
-        if block == self.known_good && !block.is_empty() {
+    fn on_trailers(
+        &mut self,
+        stream: u32,
+        block: &[u8],
+        finished: &mut Vec<CallResult>,
+    ) -> Result<(), WireError> {
+        if block == self.ok_trailers && !block.is_empty() {
             self.finish(stream, None, finished);
             return Ok(());
         }
-        let found = hpack::trailers(block).ok_or_else(|| broken("a header block cannot be read"))?;
+        let found =
+            hpack::decode_trailers(block).ok_or_else(|| protocol_error("a header block cannot be read"))?;
         let failure = match found.status {
             Some(status) if status == "0" => None,
             Some(status) => {
@@ -219,49 +226,49 @@ impl Http2 {
             None => Some("the response has no gRPC status".into()),
         };
         if failure.is_none() {
-            self.known_good = block.to_vec();
+            self.ok_trailers = block.to_vec();
         }
         self.finish(stream, failure, finished);
         Ok(())
     }
 
-    fn on_settings(&mut self, frame: &Frame<'_>) -> Result<(), Broken> {
+    fn on_settings(&mut self, frame: &Frame<'_>) -> Result<(), WireError> {
         for (id, value) in frame.settings() {
             match id {
                 HEADER_TABLE_SIZE if (value as usize) < 4096 => {
-                    return Err(broken("the server's header table is too small for this client"));
+                    return Err(protocol_error("the server's header table is too small for this client"));
                 }
                 MAX_CONCURRENT_STREAMS if (value as usize) < self.calls.len() => {
                     let text = format!("the server allows {value} calls per connection; raise --conns");
-                    return Err(Broken(text));
+                    return Err(WireError(text));
                 }
                 INITIAL_WINDOW_SIZE => self.peer_stream_window = value,
                 MAX_FRAME_SIZE => self.peer_frame_max = (value as usize).max(FRAME_BYTES_MAX),
                 _ => {}
             }
         }
-        frame_head(&mut self.output, 0, SETTINGS, ACK, 0);
+        write_frame_head(&mut self.output, 0, SETTINGS, ACK, 0);
         Ok(())
     }
 
-    fn finish(&mut self, stream: u32, failure: Option<String>, finished: &mut Vec<Finished>) {
+    fn finish(&mut self, stream: u32, failure: Option<String>, finished: &mut Vec<CallResult>) {
         if let Some(slot) = self.streams.remove(&stream) {
             let body_bytes = self.calls.get(slot).map_or(0, |call| call.body_bytes);
-            finished.push(Finished { slot, failure, body_bytes });
+            finished.push(CallResult { slot, failure, body_bytes });
         }
     }
 }
 
-impl Wire for Http2 {
-    fn start(&mut self, slot: Slot, message: &[u8]) -> Result<(), Broken> {
+impl UnaryCodec for Http2 {
+    fn start(&mut self, slot: ClientIndex, message: &[u8]) -> Result<(), WireError> {
         let bytes = grpc::PREFIX_BYTES + message.len();
         if bytes > self.peer_stream_window as usize {
-            return Err(Broken(format!(
+            return Err(WireError(format!(
                 "a request of {bytes} bytes is larger than the server's stream window"
             )));
         }
         if self.next_stream > WINDOW_BYTES_MAX - 2 {
-            return Err(broken("this connection has used up its stream ids"));
+            return Err(protocol_error("this connection has used up its stream ids"));
         }
         if let Some(call) = self.calls.get_mut(slot) {
             call.body.clear();
@@ -275,17 +282,17 @@ impl Wire for Http2 {
         Ok(())
     }
 
-    fn receive(&mut self, input: &mut BytesMut, finished: &mut Vec<Finished>) -> Result<(), Broken> {
+    fn receive(&mut self, input: &mut BytesMut, finished: &mut Vec<CallResult>) -> Result<(), WireError> {
         let mut at = 0;
-        while let Some(frame) = Frame::cut(input.get(at..).unwrap_or_default())? {
+        while let Some(frame) = Frame::parse(input.get(at..).unwrap_or_default())? {
             self.handle(&frame, finished)?;
-            at += frame.bytes();
+            at += frame.encoded_len();
         }
         input.advance(at);
         Ok(())
     }
 
-    fn body(&self, slot: Slot) -> &[u8] {
+    fn body(&self, slot: ClientIndex) -> &[u8] {
         self.calls.get(slot).map_or(&[], |call| &call.body)
     }
 
@@ -333,7 +340,7 @@ mod tests {
 
     fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> BytesMut {
         let mut out = BytesMut::new();
-        frame_head(&mut out, payload.len(), kind, flags, stream);
+        write_frame_head(&mut out, payload.len(), kind, flags, stream);
         out.put_slice(payload);
         out
     }
@@ -355,7 +362,7 @@ mod tests {
         http2
     }
 
-    fn answer(body: &[u8], stream: u32) -> BytesMut {
+    fn response_frames(body: &[u8], stream: u32) -> BytesMut {
         let mut input = frame(HEADERS, END_HEADERS, stream, &[0x88]);
         let mut data = grpc::prefix(body.len() as u32).to_vec();
         data.extend_from_slice(body);
@@ -365,8 +372,8 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_found_however_the_bytes_arrive() {
-        let whole = answer(b"abc", 1);
+    fn response_is_decoded_across_any_split() {
+        let whole = response_frames(b"abc", 1);
         for cut in 0..whole.len() {
             let mut http2 = connection(1);
             http2.start(0, b"request").expect("it fits");
@@ -375,14 +382,14 @@ mod tests {
             assert!(finished.is_empty());
             input.extend_from_slice(&whole[cut..]);
             http2.receive(&mut input, &mut finished).expect("well formed");
-            assert_eq!(finished, [Finished { slot: 0, failure: None, body_bytes: 8 }]);
+            assert_eq!(finished, [CallResult { slot: 0, failure: None, body_bytes: 8 }]);
             assert_eq!(grpc::unframe(http2.body(0)), Some(&b"abc"[..]));
             assert!(input.is_empty());
         }
     }
 
     #[test]
-    fn a_status_other_than_zero_is_a_failure_with_its_message() {
+    fn nonzero_status_fails_with_its_message() {
         let mut http2 = connection(1);
         http2.start(0, b"").expect("it fits");
         let trailers = b"\x00\x0bgrpc-status\x0214\x00\x0cgrpc-message\x0bno%20leader";
@@ -393,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_without_trailers_or_a_reset_is_a_failure() {
+    fn missing_trailers_or_reset_fail_the_call() {
         let mut http2 = connection(2);
         http2.start(0, b"").expect("it fits");
         http2.start(1, b"").expect("it fits");
@@ -436,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_client_cannot_do_ends_the_connection() {
+    fn unsupported_frames_end_the_connection() {
         let cases: [(&str, BytesMut); 4] = [
             ("goaway", frame(GOAWAY, 0, 0, &[0; 8])),
             ("too few streams", frame(SETTINGS, 0, 0, &[0, 3, 0, 0, 0, 1])),

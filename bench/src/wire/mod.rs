@@ -16,33 +16,33 @@ pub(crate) mod protobuf;
 use bytes::BytesMut;
 
 /// One of the concurrent clients on a connection, counted from zero.
-pub(crate) type Slot = usize;
+pub(crate) type ClientIndex = usize;
 
 /// A finished call.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Finished {
+pub(crate) struct CallResult {
     /// The client that made the call.
-    pub(crate) slot: Slot,
+    pub(crate) slot: ClientIndex,
     /// `None` if the call succeeded, otherwise a readable error.
     pub(crate) failure: Option<String>,
-    /// Size of the response body in bytes. [`Wire::body`] may contain only its beginning.
+    /// Size of the response body in bytes. [`UnaryCodec::body`] may contain only its beginning.
     pub(crate) body_bytes: usize,
 }
 
 /// Why a connection cannot be used any more.
 #[derive(Debug)]
-pub(crate) struct Broken(pub(crate) String);
+pub(crate) struct WireError(pub(crate) String);
 
 /// A client connection without its socket.
-pub(crate) trait Wire {
+pub(crate) trait UnaryCodec {
     /// Starts a request of `slot`, which must be idle.
-    fn start(&mut self, slot: Slot, message: &[u8]) -> Result<(), Broken>;
+    fn start(&mut self, slot: ClientIndex, message: &[u8]) -> Result<(), WireError>;
 
     /// Processes received data, and appends the finished calls.
-    fn receive(&mut self, input: &mut BytesMut, finished: &mut Vec<Finished>) -> Result<(), Broken>;
+    fn receive(&mut self, input: &mut BytesMut, finished: &mut Vec<CallResult>) -> Result<(), WireError>;
 
     /// The beginning of the last response to `slot`, as far as it was kept.
-    fn body(&self, slot: Slot) -> &[u8];
+    fn body(&self, slot: ClientIndex) -> &[u8];
 
     /// The data to send. The caller removes what it has written.
     fn output(&mut self) -> &mut BytesMut;

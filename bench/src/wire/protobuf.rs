@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_back() {
+    fn protobuf_fields_round_trip() {
         let mut out = Vec::new();
         put_bytes(&mut out, 1, b"key");
         put_number(&mut out, 3, 300);
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_message_ends_early_instead_of_panicking() {
+    fn truncated_message_ends_without_panic() {
         let mut out = Vec::new();
         put_number(&mut out, 1, 7);
         put_bytes(&mut out, 2, b"0123456789");

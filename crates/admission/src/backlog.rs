@@ -1,7 +1,7 @@
 //! Limits the memory that waits for clients, and that exists before anybody could be asked: requests of streams, the
 //! heads of calls and the beginnings of their bodies, and responses without a reservation.
 //!
-//! Each connection has an [`Account`]. If all of them together exceed the limit, the connection that holds most is
+//! Each connection has an [`MemoryAccount`]. If all of them together exceed the limit, the connection that holds most is
 //! closed. Clients reconnect and resume their streams by themselves, and those that hold little are not affected.
 //!
 //! INVARIANT: open connections hold at most the limit together, plus less than [`STEP_BYTES`] each.
@@ -23,7 +23,7 @@ use crate::scheduler::Scheduler;
 const STEP_BYTES: usize = 64 * 1024;
 
 /// What a piece of a response costs besides its data, mostly its place in the queue of an HTTP/2 connection.
-const PIECE_OVERHEAD_BYTES: usize = 384;
+const CHUNK_OVERHEAD_BYTES: usize = 384;
 
 /// The accounts of all connections.
 pub(crate) struct Backlog {
@@ -39,11 +39,11 @@ pub(crate) struct Backlog {
 struct Ledger {
     steps: usize,
     /// The open accounts with at least one step, by their steps and their number.
-    accounts: BTreeMap<(usize, u64), Weak<Account>>,
+    accounts: BTreeMap<(usize, u64), Weak<MemoryAccount>>,
 }
 
 /// One connection, and its backlog.
-pub struct Account {
+pub struct MemoryAccount {
     pub(crate) scheduler: Arc<Scheduler>,
     /// The client of its requests without a user.
     pub(crate) address: Client,
@@ -58,8 +58,8 @@ pub struct Account {
 
 /// Bytes on an account, until this is dropped. The default belongs to no account, and counts nothing.
 #[derive(Debug, Default)]
-pub struct Charge {
-    account: Option<Arc<Account>>,
+pub struct MemoryCharge {
+    account: Option<Arc<MemoryAccount>>,
     bytes: usize,
 }
 
@@ -80,7 +80,7 @@ impl Backlog {
     }
 
     /// Records the current size of an account, and closes the largest ones until the others fit.
-    fn book(&self, account: &Arc<Account>) {
+    fn update_account(&self, account: &Arc<MemoryAccount>) {
         let mut ledger = self.ledger.lock();
         let steps = account.bytes.load(Ordering::Relaxed) / STEP_BYTES;
         let before = account.booked.swap(steps, Ordering::Relaxed);
@@ -110,7 +110,7 @@ impl Backlog {
     }
 }
 
-impl Account {
+impl MemoryAccount {
     pub(crate) fn new(scheduler: Arc<Scheduler>, address: Client) -> Arc<Self> {
         Arc::new(Self {
             number: scheduler.backlog.next_number.fetch_add(1, Ordering::Relaxed),
@@ -124,8 +124,8 @@ impl Account {
     }
 
     /// An empty charge.
-    pub fn charge(self: &Arc<Self>) -> Charge {
-        Charge { account: Some(Arc::clone(self)), bytes: 0 }
+    pub fn new_charge(self: &Arc<Self>) -> MemoryCharge {
+        MemoryCharge { account: Some(Arc::clone(self)), bytes: 0 }
     }
 
     /// Ready when the connection must be closed, because others need the memory that it holds. Only for one task.
@@ -154,50 +154,50 @@ impl Account {
     }
 }
 
-impl std::fmt::Debug for Account {
+impl std::fmt::Debug for MemoryAccount {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Account").field("bytes", &self.bytes).finish_non_exhaustive()
     }
 }
 
-impl Charge {
+impl MemoryCharge {
     /// Sets the size. This may close its own connection, or others.
     ///
     /// A charge counts for at most half of the limit. Otherwise a watch could never get past a revision with more
     /// events than that, however often it was resumed.
-    pub fn set(&mut self, bytes: usize) {
+    pub fn resize(&mut self, bytes: usize) {
         let Some(account) = self.account.as_ref().filter(|_| bytes != self.bytes) else { return };
         let bytes = bytes.min(account.scheduler.backlog.bytes_max / 2);
         let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
         let before = account.bytes.fetch_add(change, Ordering::Relaxed);
         if before / STEP_BYTES != before.wrapping_add(change) / STEP_BYTES {
-            account.scheduler.backlog.book(account);
+            account.scheduler.backlog.update_account(account);
         }
     }
 
     /// A further charge on the same account.
     #[must_use]
-    pub fn another(&self, bytes: usize) -> Self {
+    pub fn sibling(&self, bytes: usize) -> Self {
         let mut another = Self { account: self.account.clone(), bytes: 0 };
-        another.set(bytes);
+        another.resize(bytes);
         another
     }
 
     /// Counts `piece` on the same account until its last reference is dropped.
-    pub fn counted(&self, piece: Bytes) -> Bytes {
-        Bytes::from_owner(Counted { _charge: self.another(piece.len() + PIECE_OVERHEAD_BYTES), piece })
+    pub fn track_chunk(&self, chunk: Bytes) -> Bytes {
+        Bytes::from_owner(ChargedChunk { _charge: self.sibling(chunk.len() + CHUNK_OVERHEAD_BYTES), chunk })
     }
 
     /// Whether its connection holds half of the limit, so that it should refuse what it still can.
     pub fn is_excessive(&self) -> bool {
-        let is_excessive = |account: &Arc<Account>| {
+        let is_excessive = |account: &Arc<MemoryAccount>| {
             account.bytes.load(Ordering::Relaxed) > account.scheduler.backlog.bytes_max / 2
         };
         self.account.as_ref().is_some_and(is_excessive)
     }
 
     /// Closes its connection.
-    pub fn close(&self) {
+    pub fn close_connection(&self) {
         if let Some(account) = &self.account {
             account.close();
         }
@@ -209,21 +209,21 @@ impl Charge {
     }
 }
 
-impl Drop for Charge {
+impl Drop for MemoryCharge {
     fn drop(&mut self) {
-        self.set(0);
+        self.resize(0);
     }
 }
 
 /// A connection takes a piece long before the client has received it, so the piece carries its charge.
-struct Counted {
-    piece: Bytes,
-    _charge: Charge,
+struct ChargedChunk {
+    chunk: Bytes,
+    _charge: MemoryCharge,
 }
 
-impl AsRef<[u8]> for Counted {
+impl AsRef<[u8]> for ChargedChunk {
     fn as_ref(&self) -> &[u8] {
-        &self.piece
+        &self.chunk
     }
 }
 
@@ -237,32 +237,34 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_is_closed_whoever_exceeds_the_limit() {
+    fn exceeding_limit_closes_largest_account() {
         let scheduler = scheduler(10);
-        let mut charges = [3, 5, 2].map(|steps| scheduler.open(None).charge().another(steps * STEP_BYTES));
-        assert_eq!(charges.each_ref().map(Charge::is_closed), [false; 3]);
-        charges[2].set(3 * STEP_BYTES);
-        let late = charges[1].another(5 * STEP_BYTES);
-        assert_eq!(charges.each_ref().map(Charge::is_closed), [false, true, false]);
+        let mut charges =
+            [3, 5, 2].map(|steps| scheduler.open_account(None).new_charge().sibling(steps * STEP_BYTES));
+        assert_eq!(charges.each_ref().map(MemoryCharge::is_closed), [false; 3]);
+        charges[2].resize(3 * STEP_BYTES);
+        let late = charges[1].sibling(5 * STEP_BYTES);
+        assert_eq!(charges.each_ref().map(MemoryCharge::is_closed), [false, true, false]);
         drop((charges, late));
         let ledger = scheduler.backlog.ledger.lock();
         assert_eq!((ledger.steps, ledger.accounts.len()), (0, 0));
     }
 
     #[test]
-    fn a_piece_counts_until_its_last_part_is_gone() {
+    fn chunk_is_charged_until_last_slice_drops() {
         let scheduler = scheduler(10);
-        let part = scheduler.open(None).charge().counted(vec![0; 2 * STEP_BYTES].into()).slice(..1);
+        let part =
+            scheduler.open_account(None).new_charge().track_chunk(vec![0; 2 * STEP_BYTES].into()).slice(..1);
         assert_eq!(scheduler.backlog.ledger.lock().steps, 2);
         drop(part);
         assert_eq!(scheduler.backlog.ledger.lock().steps, 0);
     }
 
     #[test]
-    fn one_response_above_the_limit_gets_through_but_not_many() {
-        let first = scheduler(10).open(None).charge().another(100 * STEP_BYTES);
+    fn account_survives_one_oversized_response_but_not_three() {
+        let first = scheduler(10).open_account(None).new_charge().sibling(100 * STEP_BYTES);
         assert!(!first.is_closed());
-        let _more = [first.another(100 * STEP_BYTES), first.another(100 * STEP_BYTES)];
+        let _more = [first.sibling(100 * STEP_BYTES), first.sibling(100 * STEP_BYTES)];
         assert!(first.is_closed());
     }
 }

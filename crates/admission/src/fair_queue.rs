@@ -1,6 +1,6 @@
 //! The rule of every queue: who gets a part of a capacity, and who is next. There is no clock, lock or task here.
 //!
-//! Waiters are served in [`Turns`] by client, within a client in turn by connection, and within a connection in their order.
+//! Waiters are served in [`WfqSchedule`] by client, within a client in turn by connection, and within a connection in their order.
 //! A client or connection that holds something gets more only while it leaves enough free for others (dynamic
 //! thresholds, as in the shared buffer of a switch). Otherwise its turn is skipped. If the next waiter lacks only free
 //! capacity, nobody overtakes it, so that large requests do not starve.
@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, HashMap};
 use rustc_hash::FxHashMap;
 
 use crate::client::{Client, Flow};
-use crate::turns::{Turn, Turns};
+use crate::wfq::{WfqSchedule, WfqSlot};
 
 /// A client may hold this many times what stays free. Alone, it gets three quarters.
 const CLIENT_FACTOR: usize = 3;
@@ -29,7 +29,7 @@ pub(crate) struct FairQueue<W> {
     total: Load,
     clients: HashMap<Client, ClientQueue<W>>,
     /// The clients with waiters.
-    turns: Turns<Client>,
+    turns: WfqSchedule<Client>,
     /// Numbers the waiters.
     counter: u64,
 }
@@ -44,15 +44,15 @@ struct Load {
 
 struct ClientQueue<W> {
     load: Load,
-    turn: Option<Turn>,
+    turn: Option<WfqSlot>,
     connections: FxHashMap<u64, ConnectionQueue<W>>,
     /// The connections with waiters.
-    turns: Turns<u64>,
+    turns: WfqSchedule<u64>,
 }
 
 struct ConnectionQueue<W> {
     load: Load,
-    turn: Option<Turn>,
+    turn: Option<WfqSlot>,
     waiters: BTreeMap<u64, Waiter<W>>,
 }
 
@@ -64,29 +64,29 @@ struct Waiter<W> {
 
 /// What keeps a request from getting its amount.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Limit {
+enum ExceededLimit {
     Connection,
     Client,
     Capacity,
 }
 
 /// Which limit `amount` more would exceed, if all together, its client and its connection hold `held`.
-fn exceeded(capacity: usize, held: [usize; 3], amount: usize) -> Option<Limit> {
+fn exceeded_limit(capacity: usize, held: [usize; 3], amount: usize) -> Option<ExceededLimit> {
     let [total, client, connection] = held;
     let free = capacity.saturating_sub(total.saturating_add(amount));
     let is_over = |held: usize, factor| held > 0 && held.saturating_add(amount) > free.saturating_mul(factor);
     if is_over(connection, CONNECTION_FACTOR) {
-        Some(Limit::Connection)
+        Some(ExceededLimit::Connection)
     } else if is_over(client, CLIENT_FACTOR) {
-        Some(Limit::Client)
+        Some(ExceededLimit::Client)
     } else {
-        (total > 0 && total.saturating_add(amount) > capacity).then_some(Limit::Capacity)
+        (total > 0 && total.saturating_add(amount) > capacity).then_some(ExceededLimit::Capacity)
     }
 }
 
 impl<W> FairQueue<W> {
     pub(crate) fn new(capacity: usize, queued_max: usize) -> Self {
-        let (clients, turns) = (HashMap::new(), Turns::new());
+        let (clients, turns) = (HashMap::new(), WfqSchedule::new());
         Self { capacity, queued_max, total: Load::default(), clients, turns, counter: 0 }
     }
 
@@ -99,7 +99,7 @@ impl<W> FairQueue<W> {
     }
 
     /// The client that holds most.
-    pub(crate) fn heaviest(&self) -> Option<&Client> {
+    pub(crate) fn heaviest_client(&self) -> Option<&Client> {
         self.clients.iter().max_by_key(|(_, client)| client.load).map(|(name, _)| name)
     }
 
@@ -107,9 +107,9 @@ impl<W> FairQueue<W> {
     pub(crate) fn try_take(&mut self, flow: &Flow, amount: usize) -> bool {
         let is_overtaking = !self.turns.is_empty() && self.is_overtaking(flow);
         let capacity = self.capacity;
-        self.update(flow, |loads, _| {
+        self.update_flow(flow, |loads, _| {
             let fits = !is_overtaking
-                && exceeded(capacity, loads.each_ref().map(|load| load.used), amount).is_none();
+                && exceeded_limit(capacity, loads.each_ref().map(|load| load.used), amount).is_none();
             if fits {
                 for load in loads {
                     load.used += amount;
@@ -123,8 +123,8 @@ impl<W> FairQueue<W> {
     pub(crate) fn push(&mut self, flow: &Flow, amount: usize, queued: usize, handle: W) -> Option<u64> {
         self.counter += 1;
         let (number, queued_max) = (self.counter, self.queued_max);
-        self.update(flow, |loads, waiters| {
-            if exceeded(queued_max, loads.each_ref().map(|load| load.queued), queued).is_some() {
+        self.update_flow(flow, |loads, waiters| {
+            if exceeded_limit(queued_max, loads.each_ref().map(|load| load.queued), queued).is_some() {
                 return None;
             }
             for load in loads {
@@ -137,7 +137,7 @@ impl<W> FairQueue<W> {
 
     /// Removes a waiter. Returns false if it has been served already.
     pub(crate) fn cancel(&mut self, flow: &Flow, number: u64) -> bool {
-        self.update(flow, |loads, waiters| {
+        self.update_flow(flow, |loads, waiters| {
             let waiter = waiters.remove(&number);
             waiter.map(|waiter| loads.into_iter().for_each(|load| load.queued -= waiter.queued)).is_some()
         })
@@ -145,17 +145,17 @@ impl<W> FairQueue<W> {
 
     /// Takes back what the flow was given, or a part of it.
     pub(crate) fn release(&mut self, flow: &Flow, amount: usize) {
-        self.update(flow, |loads, _| loads.into_iter().for_each(|load| load.used -= amount));
+        self.update_flow(flow, |loads, _| loads.into_iter().for_each(|load| load.used -= amount));
     }
 
     /// Serves the next waiter, if it can be served. Must be called after each change, until it returns `None`.
     pub(crate) fn pop(&mut self) -> Option<(u64, W)> {
-        let (flow, None) = self.next()? else { return None };
+        let (flow, None) = self.next_flow()? else { return None };
         // Both lose their turn here, and get a new one if they have more waiters.
         let client = self.clients.get_mut(&flow.client)?;
-        self.turns.serve(&mut client.turn);
-        client.turns.serve(&mut client.connections.get_mut(&flow.connection)?.turn);
-        self.update(&flow, |loads, waiters| {
+        self.turns.mark_served(&mut client.turn);
+        client.turns.mark_served(&mut client.connections.get_mut(&flow.connection)?.turn);
+        self.update_flow(&flow, |loads, waiters| {
             let (number, waiter) = waiters.pop_first()?;
             for load in loads {
                 load.used += waiter.amount;
@@ -166,20 +166,20 @@ impl<W> FairQueue<W> {
     }
 
     /// The first flow that its shares allow to be served, and whether it still lacks free capacity.
-    fn next(&self) -> Option<(Flow, Option<Limit>)> {
+    fn next_flow(&self) -> Option<(Flow, Option<ExceededLimit>)> {
         self.turns.iter().find_map(|(name, _)| {
-            let (connection, limit) = self.next_of(self.clients.get(name)?)?;
-            (limit != Some(Limit::Client)).then(|| (Flow { client: name.clone(), connection }, limit))
+            let (connection, limit) = self.next_connection(self.clients.get(name)?)?;
+            (limit != Some(ExceededLimit::Client)).then(|| (Flow { client: name.clone(), connection }, limit))
         })
     }
 
     /// The first connection of a client that its own share allows to be served, and what else keeps it waiting.
-    fn next_of(&self, client: &ClientQueue<W>) -> Option<(u64, Option<Limit>)> {
+    fn next_connection(&self, client: &ClientQueue<W>) -> Option<(u64, Option<ExceededLimit>)> {
         client.turns.iter().find_map(|(number, amount)| {
             let connection = client.connections.get(number)?;
             let held = [self.total.used, client.load.used, connection.load.used];
-            let limit = exceeded(self.capacity, held, *amount);
-            (limit != Some(Limit::Connection)).then_some((*number, limit))
+            let limit = exceeded_limit(self.capacity, held, *amount);
+            (limit != Some(ExceededLimit::Connection)).then_some((*number, limit))
         })
     }
 
@@ -187,13 +187,13 @@ impl<W> FairQueue<W> {
     fn is_overtaking(&self, flow: &Flow) -> bool {
         let own = self.clients.get(&flow.client).is_some_and(|client| {
             client.connections.get(&flow.connection).is_some_and(|connection| connection.turn.is_some())
-                || self.next_of(client).is_some()
+                || self.next_connection(client).is_some()
         });
-        own || self.next().is_some()
+        own || self.next_flow().is_some()
     }
 
     /// Changes the loads and the waiters of a flow. Then gives a turn to who waits, and forgets who has nothing.
-    fn update<T>(
+    fn update_flow<T>(
         &mut self,
         flow: &Flow,
         change: impl FnOnce([&mut Load; 3], &mut BTreeMap<u64, Waiter<W>>) -> T,
@@ -202,7 +202,7 @@ impl<W> FairQueue<W> {
             load: Load::default(),
             turn: None,
             connections: FxHashMap::default(),
-            turns: Turns::new(),
+            turns: WfqSchedule::new(),
         });
         let connection = client.connections.entry(flow.connection).or_insert_with(|| ConnectionQueue {
             load: Load::default(),
@@ -212,11 +212,15 @@ impl<W> FairQueue<W> {
         let result =
             change([&mut self.total, &mut client.load, &mut connection.load], &mut connection.waiters);
         let next = connection.waiters.first_key_value().map(|(_, waiter)| waiter.amount);
-        client.turns.set(&mut connection.turn, &flow.connection, next);
+        client.turns.set_next_amount(&mut connection.turn, &flow.connection, next);
         if next.is_none() && connection.load.used == 0 {
             client.connections.remove(&flow.connection);
         }
-        self.turns.set(&mut client.turn, &flow.client, client.turns.iter().next().map(|(_, amount)| *amount));
+        self.turns.set_next_amount(
+            &mut client.turn,
+            &flow.client,
+            client.turns.iter().next().map(|(_, amount)| *amount),
+        );
         if client.connections.is_empty() {
             self.clients.remove(&flow.client);
         }

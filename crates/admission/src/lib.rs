@@ -3,7 +3,7 @@
 //! A member has one [`Scheduler`]. It has a [`Queue`] for each resource and size of request, so that a request waits only
 //! for others of its own size. All queues follow one rule, which `fair_queue` states. The gateway runs each call inside a
 //! [`Request`], through which it and the member ask for [`Permit`]s. Memory that exists already cannot wait: it is a
-//! [`Charge`] on the [`Account`] of its connection.
+//! [`MemoryCharge`] on the [`MemoryAccount`] of its connection.
 //!
 //! Waiting cannot deadlock. A request takes its permits in the order upload, response, and then thread or write. It asks
 //! for all that it needs of a resource at once, and returns a permit before it asks for a larger one. So a holder waits
@@ -19,12 +19,12 @@ mod fair_queue;
 mod pool;
 mod request;
 mod scheduler;
-mod turns;
 mod usage;
+mod wfq;
 
-pub use backlog::{Account, Charge};
+pub use backlog::{MemoryAccount, MemoryCharge};
 pub use client::Client;
 pub use pool::{Permit, QueueFull};
 pub use request::Request;
 pub use scheduler::{Config, Queue, Scheduler};
-pub use usage::{Heaviest, Prefix, Usage};
+pub use usage::{KeyPrefix, TopUsage, Usage};

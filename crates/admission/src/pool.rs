@@ -28,16 +28,16 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 #[non_exhaustive]
 pub struct QueueFull;
 
-pub(crate) struct Pool {
+pub(crate) struct PermitPool {
     name: &'static str,
     stall_timeout: Duration,
     waits: Histogram,
     refusals: Counter,
-    state: Mutex<State>,
-    transfers: Mutex<Slab<Arc<Progress>>>,
+    state: Mutex<PoolState>,
+    transfers: Mutex<Slab<Arc<TransferProgress>>>,
 }
 
-struct State {
+struct PoolState {
     queue: FairQueue<oneshot::Sender<()>>,
     /// Since when each waiter waits, by its number.
     waiters: BTreeMap<u64, Instant>,
@@ -48,7 +48,7 @@ struct State {
 }
 
 /// The state of a queue, for metrics.
-pub(crate) struct Sample {
+pub(crate) struct QueueStats {
     pub(crate) capacity: usize,
     pub(crate) used: usize,
     pub(crate) length: usize,
@@ -56,23 +56,23 @@ pub(crate) struct Sample {
 }
 
 /// A holder that waits for its client.
-struct Progress {
+struct TransferProgress {
     last: Mutex<Instant>,
     on_stall: Box<dyn Fn() + Send + Sync>,
 }
 
 /// A part of a queue's capacity, until this is dropped.
 pub struct Permit {
-    pool: Arc<Pool>,
+    pool: Arc<PermitPool>,
     flow: Flow,
     amount: usize,
     /// Its number while it may still be waiting.
     waiter: Option<u64>,
-    /// Its key in [`Pool::transfers`].
-    progress: Option<(usize, Arc<Progress>)>,
+    /// Its key in [`PermitPool::transfers`].
+    record_progress: Option<(usize, Arc<TransferProgress>)>,
 }
 
-impl State {
+impl PoolState {
     fn serve_waiters(&mut self) {
         while let Some((number, granted)) = self.queue.pop() {
             self.waiters.remove(&number);
@@ -81,9 +81,9 @@ impl State {
         }
     }
 
-    fn sample(&self) -> Sample {
+    fn stats(&self) -> QueueStats {
         let oldest = self.waiters.first_key_value().map_or(Duration::ZERO, |(_, since)| since.elapsed());
-        Sample {
+        QueueStats {
             capacity: self.queue.capacity(),
             used: self.queue.used(),
             length: self.waiters.len(),
@@ -92,7 +92,7 @@ impl State {
     }
 }
 
-impl Pool {
+impl PermitPool {
     pub(crate) fn new(
         name: &'static str,
         queue: FairQueue<oneshot::Sender<()>>,
@@ -100,7 +100,8 @@ impl Pool {
         waits: Histogram,
         refusals: Counter,
     ) -> Arc<Self> {
-        let state = State { queue, waiters: BTreeMap::new(), is_monitored: false, refused: 0, logged: None };
+        let state =
+            PoolState { queue, waiters: BTreeMap::new(), is_monitored: false, refused: 0, logged: None };
         Arc::new(Self {
             name,
             stall_timeout,
@@ -111,14 +112,14 @@ impl Pool {
         })
     }
 
-    pub(crate) fn sample(&self) -> Sample {
-        self.state.lock().sample()
+    pub(crate) fn stats(&self) -> QueueStats {
+        self.state.lock().stats()
     }
 
     /// A permit, if that needs no waiting.
     pub(crate) fn try_acquire(self: &Arc<Self>, flow: Flow, amount: usize) -> Option<Permit> {
         let is_taken = self.state.lock().queue.try_take(&flow, amount);
-        is_taken.then(|| Permit { pool: Arc::clone(self), flow, amount, waiter: None, progress: None })
+        is_taken.then(|| Permit { pool: Arc::clone(self), flow, amount, waiter: None, record_progress: None })
     }
 
     /// Waits for a permit, while the request holds `queued` bytes. Dropping the future leaves the queue.
@@ -131,7 +132,7 @@ impl Pool {
         let (granted, grant) = oneshot::channel();
         let waiter = self.enqueue(&flow, amount, queued, granted)?;
         let mut permit =
-            Permit { pool: Arc::clone(self), flow, amount, waiter: Some(waiter), progress: None };
+            Permit { pool: Arc::clone(self), flow, amount, waiter: Some(waiter), record_progress: None };
         let since = Instant::now();
         grant.await.expect("a waiter is removed without a grant only by its own permit");
         permit.waiter = None;
@@ -165,7 +166,7 @@ impl Pool {
             tokio::time::sleep((self.stall_timeout / 2).clamp(MONITOR_INTERVAL_MIN, MONITOR_INTERVAL)).await;
             {
                 let mut state = self.state.lock();
-                self.log(&mut state);
+                self.log_long_waits(&mut state);
                 if state.waiters.is_empty() {
                     state.is_monitored = false;
                     return;
@@ -194,8 +195,8 @@ impl Pool {
         }
     }
 
-    fn log(&self, state: &mut State) {
-        let Sample { capacity, length, oldest, .. } = state.sample();
+    fn log_long_waits(&self, state: &mut PoolState) {
+        let QueueStats { capacity, length, oldest, .. } = state.stats();
         let is_due = state.logged.is_none_or(|logged| logged.elapsed() >= LOG_INTERVAL);
         if !is_due || (oldest < LOGGED_WAIT_MIN && state.refused == 0) {
             return;
@@ -208,7 +209,7 @@ impl Pool {
             waiting = length,
             { "waited-ms" } = u64::try_from(oldest.as_millis()).unwrap_or(u64::MAX),
             refused,
-            { "heaviest-client" } = state.queue.heaviest().map(ToString::to_string),
+            { "heaviest-client" } = state.queue.heaviest_client().map(ToString::to_string),
             "requests wait for a limit"
         );
     }
@@ -231,21 +232,22 @@ impl Permit {
     }
 
     /// Whether requests wait in its queue.
-    pub fn is_awaited(&self) -> bool {
+    pub fn has_waiters(&self) -> bool {
         !self.pool.state.lock().waiters.is_empty()
     }
 
-    /// From now on, the holder depends on its client. While others wait and [`Permit::progress`] has not been called for
+    /// From now on, the holder depends on its client. While others wait and [`Permit::record_progress`] has not been called for
     /// the stall timeout, `on_stall` is called again and again. It must see to it that this is dropped.
     pub fn on_stall(&mut self, on_stall: impl Fn() + Send + Sync + 'static) {
-        debug_assert!(self.progress.is_none(), "a permit belongs to one transfer");
-        let progress = Arc::new(Progress { last: Mutex::new(Instant::now()), on_stall: Box::new(on_stall) });
-        self.progress = Some((self.pool.transfers.lock().insert(Arc::clone(&progress)), progress));
+        debug_assert!(self.record_progress.is_none(), "a permit belongs to one transfer");
+        let progress =
+            Arc::new(TransferProgress { last: Mutex::new(Instant::now()), on_stall: Box::new(on_stall) });
+        self.record_progress = Some((self.pool.transfers.lock().insert(Arc::clone(&progress)), progress));
     }
 
     /// Notes that the client has received something.
-    pub fn progress(&self) {
-        if let Some((_, progress)) = &self.progress {
+    pub fn record_progress(&self) {
+        if let Some((_, progress)) = &self.record_progress {
             *progress.last.lock() = Instant::now();
         }
     }
@@ -262,7 +264,7 @@ impl std::fmt::Debug for Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        if let Some((key, _)) = &self.progress {
+        if let Some((key, _)) = &self.record_progress {
             self.pool.transfers.lock().remove(*key);
         }
         let mut state = self.pool.state.lock();
@@ -290,28 +292,28 @@ mod tests {
     const STALL_TIMEOUT: Duration = Duration::from_secs(30);
     const FLOW: Flow = Flow { client: Client::Local, connection: 1 };
 
-    fn pool() -> Arc<Pool> {
-        Pool::new("test", FairQueue::new(1, 10), STALL_TIMEOUT, Histogram::noop(), Counter::noop())
+    fn pool() -> Arc<PermitPool> {
+        PermitPool::new("test", FairQueue::new(1, 10), STALL_TIMEOUT, Histogram::noop(), Counter::noop())
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_waiter_that_leaves_before_or_after_its_grant_holds_nothing() {
+    async fn cancelled_waiter_releases_its_capacity() {
         let pool = pool();
         let holder = pool.try_acquire(FLOW, 1).expect("it is free");
         timeout(STALL_TIMEOUT, pool.acquire(FLOW, 1, 1)).await.expect_err("it is held");
-        assert_eq!((pool.sample().used, pool.sample().length), (1, 0));
+        assert_eq!((pool.stats().used, pool.stats().length), (1, 0));
         {
             let mut waiter = pin!(pool.acquire(FLOW, 1, 1));
             timeout(STALL_TIMEOUT, &mut waiter).await.expect_err("it is held");
-            assert_eq!(pool.sample().oldest, STALL_TIMEOUT);
+            assert_eq!(pool.stats().oldest, STALL_TIMEOUT);
             drop(holder);
-            assert_eq!((pool.sample().used, pool.sample().length), (1, 0));
+            assert_eq!((pool.stats().used, pool.stats().length), (1, 0));
         }
-        assert_eq!(pool.sample().used, 0);
+        assert_eq!(pool.stats().used, 0);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_transfer_is_ended_only_without_progress_and_when_others_wait() {
+    async fn stalled_transfer_is_ended_only_if_others_wait() {
         let pool = pool();
         let holder = Arc::new(Mutex::new(pool.try_acquire(FLOW, 1)));
         let ended = Arc::clone(&holder);
@@ -320,7 +322,7 @@ mod tests {
         sleep(10 * STALL_TIMEOUT).await;
         let mut waiter = pin!(pool.acquire(FLOW, 1, 1));
         for _ in 0..5 {
-            holder.lock().as_ref().expect("it was not ended").progress();
+            holder.lock().as_ref().expect("it was not ended").record_progress();
             timeout(STALL_TIMEOUT * 2 / 3, &mut waiter).await.expect_err("it is held");
         }
         timeout(STALL_TIMEOUT / 2, waiter).await.expect("the holder was ended").expect("the queue is short");

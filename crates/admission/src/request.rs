@@ -9,16 +9,16 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::backlog::{Account, Charge};
+use crate::backlog::{MemoryAccount, MemoryCharge};
 use crate::client::{Client, Flow};
 use crate::pool::{Permit, QueueFull};
 use crate::scheduler::{Queue, Scheduler};
-use crate::usage::{Prefix, Usage};
+use crate::usage::{KeyPrefix, Usage};
 
 /// The memory of a waiting request besides its message.
 const WAITER_BYTES: usize = 2 << 10;
 /// A stream records its usage whenever it has sent this much.
-const RECORD_BYTES: u64 = 64 << 10;
+const USAGE_FLUSH_BYTES: u64 = 64 << 10;
 
 tokio::task_local! {
     static CURRENT: Arc<Request>;
@@ -26,14 +26,14 @@ tokio::task_local! {
 
 /// A call in progress. Its usage is recorded when it is dropped.
 pub struct Request {
-    account: Arc<Account>,
-    state: Mutex<State>,
+    account: Arc<MemoryAccount>,
+    state: Mutex<RequestState>,
 }
 
 #[derive(Default)]
-struct State {
+struct RequestState {
     user: Option<Client>,
-    prefix: Option<Prefix>,
+    prefix: Option<KeyPrefix>,
     response: Option<Permit>,
     is_blocking: bool,
     received_bytes: usize,
@@ -44,8 +44,9 @@ struct State {
 
 impl Request {
     /// Begins a call on a connection.
-    pub fn new(account: Arc<Account>) -> Arc<Self> {
-        let state = State { usage: Usage { requests: 1, ..Usage::default() }, ..State::default() };
+    pub fn new(account: Arc<MemoryAccount>) -> Arc<Self> {
+        let state =
+            RequestState { usage: Usage { requests: 1, ..Usage::default() }, ..RequestState::default() };
         Arc::new(Self { account, state: Mutex::new(state) })
     }
 
@@ -75,8 +76,8 @@ impl Request {
     }
 
     /// An empty charge on the account of its connection.
-    pub fn charge(&self) -> Charge {
-        self.account.charge()
+    pub fn new_charge(&self) -> MemoryCharge {
+        self.account.new_charge()
     }
 
     /// Its user if one is known, and otherwise its address.
@@ -85,7 +86,7 @@ impl Request {
     }
 
     /// How long it has waited in queues.
-    pub fn waited(&self) -> Duration {
+    pub fn wait_time(&self) -> Duration {
         self.state.lock().waited
     }
 
@@ -95,7 +96,7 @@ impl Request {
     }
 
     /// Sets the prefix that its usage counts for, unless it has one.
-    pub fn set_prefix(&self, prefix: Prefix) {
+    pub fn set_prefix(&self, prefix: KeyPrefix) {
         self.state.lock().prefix.get_or_insert(prefix);
     }
 
@@ -115,8 +116,8 @@ impl Request {
     pub fn count_sent(&self, bytes: usize) {
         let mut state = self.state.lock();
         state.usage.sent_bytes += bytes as u64;
-        if state.usage.sent_bytes >= RECORD_BYTES {
-            state.record(&self.account);
+        if state.usage.sent_bytes >= USAGE_FLUSH_BYTES {
+            state.record_usage(&self.account);
         }
     }
 
@@ -144,10 +145,10 @@ impl Request {
         let queued = {
             let mut state = self.state.lock();
             // The operator wants to see it while it waits.
-            state.record(&self.account);
+            state.record_usage(&self.account);
             WAITER_BYTES + held(state.received_bytes)
         };
-        let _waiting = Waiting { request: self, since: Instant::now() };
+        let _waiting = WaitTimer { request: self, since: Instant::now() };
         // Boxed, so that requests which do not wait need no memory for it.
         Box::pin(self.scheduler().pool(queue).acquire(self.flow(), amount, queued)).await
     }
@@ -205,8 +206,8 @@ impl Request {
     }
 }
 
-impl State {
-    fn record(&mut self, account: &Account) {
+impl RequestState {
+    fn record_usage(&mut self, account: &MemoryAccount) {
         let client = self.user.as_ref().unwrap_or(&account.address);
         account.scheduler.usage.record(client, self.prefix.as_ref(), std::mem::take(&mut self.usage));
     }
@@ -220,17 +221,17 @@ impl std::fmt::Debug for Request {
 
 impl Drop for Request {
     fn drop(&mut self) {
-        self.state.get_mut().record(&self.account);
+        self.state.get_mut().record_usage(&self.account);
     }
 }
 
 /// Counts a wait, also if it ends at a deadline.
-struct Waiting<'a> {
+struct WaitTimer<'a> {
     request: &'a Request,
     since: Instant,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaitTimer<'_> {
     fn drop(&mut self) {
         let (mut state, waited) = (self.request.state.lock(), self.since.elapsed());
         state.waited += waited;

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use telemetry::{Buckets, Registry};
 
-use crate::backlog::{Account, Backlog};
+use crate::backlog::{Backlog, MemoryAccount};
 use crate::client::Client;
 use crate::fair_queue::FairQueue;
-use crate::pool::Pool;
-use crate::usage::{Heaviest, UsageTable};
+use crate::pool::PermitPool;
+use crate::usage::{TopUsage, UsageTable};
 
 /// The memory that the waiters of one queue may hold.
 const QUEUED_BYTES_MAX: usize = 256 << 20;
@@ -125,7 +125,7 @@ impl Default for Config {
 
 /// All queues of a member; see the crate's documentation.
 pub struct Scheduler {
-    pools: [Arc<Pool>; Queue::ALL.len()],
+    pools: [Arc<PermitPool>; Queue::ALL.len()],
     pub(crate) backlog: Backlog,
     pub(crate) usage: UsageTable,
     registry: Registry,
@@ -157,7 +157,7 @@ impl Scheduler {
             let help = "How long requests have waited in a queue, without those that did not have to wait.";
             let buckets = Buckets::exponential(0.001, 4.0, 9);
             let waits = registry.histogram("kvorum_queue_wait_seconds", help, &[("queue", name)], buckets);
-            Pool::new(
+            PermitPool::new(
                 name,
                 FairQueue::new(capacity, queued_max),
                 config.stall_timeout,
@@ -170,8 +170,8 @@ impl Scheduler {
     }
 
     /// The account of a new connection from `address`; `None` is a Unix socket.
-    pub fn open(self: &Arc<Self>, address: Option<IpAddr>) -> Arc<Account> {
-        Account::new(Arc::clone(self), address.map_or(Client::Local, Client::Address))
+    pub fn open_account(self: &Arc<Self>, address: Option<IpAddr>) -> Arc<MemoryAccount> {
+        MemoryAccount::new(Arc::clone(self), address.map_or(Client::Local, Client::Address))
     }
 
     /// Whether the backlog of all connections has reached `1 / fraction` of its limit.
@@ -180,8 +180,8 @@ impl Scheduler {
     }
 
     /// The clients and key prefixes that have caused most work lately, at most `rows_max` of each.
-    pub fn heaviest(&self, rows_max: usize) -> Heaviest {
-        self.usage.heaviest(rows_max)
+    pub fn top_usage(&self, rows_max: usize) -> TopUsage {
+        self.usage.top(rows_max)
     }
 
     /// Sets the gauges. They are only kept current for a scrape.
@@ -193,7 +193,7 @@ impl Scheduler {
             set("kvorum_queue_capacity", help, queue, capacity as f64);
         };
         for ((_, name), pool) in Queue::ALL.iter().zip(&self.pools) {
-            let sample = pool.sample();
+            let sample = pool.stats();
             fill(name, sample.used, sample.capacity);
             set("kvorum_queue_length", "Requests that wait in a queue.", name, sample.length as f64);
             let help = "How long the oldest request in a queue has waited.";
@@ -202,7 +202,7 @@ impl Scheduler {
         fill("backlog", self.backlog.bytes(), self.backlog.bytes_max());
     }
 
-    pub(crate) fn pool(&self, queue: Queue) -> &Arc<Pool> {
+    pub(crate) fn pool(&self, queue: Queue) -> &Arc<PermitPool> {
         &self.pools[queue as usize]
     }
 }
@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_queue_stands_at_its_number() {
+    fn queue_table_is_in_discriminant_order() {
         assert!(Queue::ALL.iter().enumerate().all(|(number, (queue, _))| *queue as usize == number));
     }
 }

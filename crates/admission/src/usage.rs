@@ -68,15 +68,15 @@ impl Usage {
 /// The first two directories of a key, such as `/registry/pods/`, or the key itself if it is in none. At most 64 bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
-pub struct Prefix {
+pub struct KeyPrefix {
     bytes: [u8; PREFIX_BYTES_MAX],
     length: u8,
     is_v2: bool,
 }
 
-impl Prefix {
+impl KeyPrefix {
     /// The prefix of a v3 key.
-    pub fn of(key: &[u8]) -> Self {
+    pub fn from_key(key: &[u8]) -> Self {
         let key = &key[..key.len().min(PREFIX_BYTES_MAX)];
         let slashes = key.iter().enumerate().skip(1).filter(|(_, byte)| **byte == b'/');
         let length = slashes.take(2).last().map_or(key.len(), |(at, _)| at + 1);
@@ -86,8 +86,8 @@ impl Prefix {
     }
 
     /// The prefix of a v2 path.
-    pub fn of_v2(path: &str) -> Self {
-        Self { is_v2: true, ..Self::of(path.as_bytes()) }
+    pub fn from_v2_path(path: &str) -> Self {
+        Self { is_v2: true, ..Self::from_key(path.as_bytes()) }
     }
 
     /// Its bytes.
@@ -104,26 +104,26 @@ impl Prefix {
 /// Usage by client and by prefix, heaviest first.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub struct Heaviest {
+pub struct TopUsage {
     /// The time that the figures cover, up to now.
     pub period: Duration,
     /// By client.
     pub clients: Vec<(Client, Usage)>,
     /// By prefix.
-    pub prefixes: Vec<(Prefix, Usage)>,
+    pub prefixes: Vec<(KeyPrefix, Usage)>,
 }
 
 pub(crate) struct UsageTable {
     began: Instant,
     /// Each has the periods with even and with odd numbers.
-    stripes: [Mutex<[Period; 2]>; STRIPES],
+    stripes: [Mutex<[PeriodUsage; 2]>; STRIPES],
 }
 
 #[derive(Default)]
-struct Period {
+struct PeriodUsage {
     number: u64,
     clients: FxHashMap<Client, Usage>,
-    prefixes: FxHashMap<Prefix, Usage>,
+    prefixes: FxHashMap<KeyPrefix, Usage>,
 }
 
 impl UsageTable {
@@ -131,21 +131,21 @@ impl UsageTable {
         Self { began: Instant::now(), stripes: Default::default() }
     }
 
-    pub(crate) fn record(&self, client: &Client, prefix: Option<&Prefix>, usage: Usage) {
+    pub(crate) fn record(&self, client: &Client, prefix: Option<&KeyPrefix>, usage: Usage) {
         self.record_at(self.began.elapsed(), client, prefix, usage);
     }
 
-    pub(crate) fn heaviest(&self, rows_max: usize) -> Heaviest {
-        self.heaviest_at(self.began.elapsed(), rows_max)
+    pub(crate) fn top(&self, rows_max: usize) -> TopUsage {
+        self.top_at(self.began.elapsed(), rows_max)
     }
 
-    fn record_at(&self, now: Duration, client: &Client, prefix: Option<&Prefix>, usage: Usage) {
+    fn record_at(&self, now: Duration, client: &Client, prefix: Option<&KeyPrefix>, usage: Usage) {
         let number = now.as_secs() / PERIOD.as_secs();
         // A thread that is exiting may not have a stripe any more.
         let mut periods = self.stripes[STRIPE.try_with(|stripe| *stripe).unwrap_or_default()].lock();
         let period = &mut periods[(number % 2) as usize];
         if period.number != number {
-            *period = Period { number, ..Period::default() };
+            *period = PeriodUsage { number, ..PeriodUsage::default() };
         }
         add(&mut period.clients, client, usage);
         if let Some(prefix) = prefix {
@@ -153,7 +153,7 @@ impl UsageTable {
         }
     }
 
-    fn heaviest_at(&self, now: Duration, rows_max: usize) -> Heaviest {
+    fn top_at(&self, now: Duration, rows_max: usize) -> TopUsage {
         let first = (now.as_secs() / PERIOD.as_secs()).saturating_sub(1);
         let (mut clients, mut prefixes) = (Vec::new(), Vec::new());
         for stripe in &self.stripes {
@@ -163,7 +163,11 @@ impl UsageTable {
             }
         }
         let period = now.saturating_sub(Duration::from_secs(first * PERIOD.as_secs()));
-        Heaviest { period, clients: ranked(clients, rows_max), prefixes: ranked(prefixes, rows_max) }
+        TopUsage {
+            period,
+            clients: rank_by_weight(clients, rows_max),
+            prefixes: rank_by_weight(prefixes, rows_max),
+        }
     }
 }
 
@@ -180,7 +184,7 @@ fn add<K: Clone + Eq + Hash>(table: &mut FxHashMap<K, Usage>, key: &K, usage: Us
 }
 
 /// Adds up the entries with the same key, and returns the heaviest.
-fn ranked<K: Eq + Hash>(entries: Vec<(K, Usage)>, rows_max: usize) -> Vec<(K, Usage)> {
+fn rank_by_weight<K: Eq + Hash>(entries: Vec<(K, Usage)>, rows_max: usize) -> Vec<(K, Usage)> {
     let mut sums = std::collections::HashMap::<K, Usage>::new();
     for (key, usage) in entries {
         sums.entry(key).or_default().add(usage);
@@ -204,7 +208,7 @@ mod tests {
     };
 
     #[test]
-    fn a_prefix_has_at_most_two_directories() {
+    fn prefix_has_at_most_two_directories() {
         let long = "k".repeat(100);
         for (key, prefix) in [
             ("/registry/pods/default/a", "/registry/pods/"),
@@ -214,15 +218,15 @@ mod tests {
             ("", ""),
             (&long, &long[..PREFIX_BYTES_MAX]),
         ] {
-            assert_eq!(Prefix::of(key.as_bytes()).as_bytes(), prefix.as_bytes());
+            assert_eq!(KeyPrefix::from_key(key.as_bytes()).as_bytes(), prefix.as_bytes());
         }
     }
 
     #[test]
-    fn a_heavy_prefix_stays_among_any_number_of_light_ones() {
-        let (table, heavy) = (UsageTable::new(), Prefix::of(b"heavy/"));
+    fn heavy_prefix_is_not_evicted_by_light_ones() {
+        let (table, heavy) = (UsageTable::new(), KeyPrefix::from_key(b"heavy/"));
         for number in 0..10_000_u32 {
-            let light = Prefix::of(number.to_string().as_bytes());
+            let light = KeyPrefix::from_key(number.to_string().as_bytes());
             table.record_at(
                 Duration::ZERO,
                 &Client::Local,
@@ -230,20 +234,20 @@ mod tests {
                 ONE,
             );
         }
-        let Heaviest { clients, prefixes, .. } = table.heaviest_at(Duration::ZERO, usize::MAX);
+        let TopUsage { clients, prefixes, .. } = table.top_at(Duration::ZERO, usize::MAX);
         assert_eq!(prefixes[0], (heavy, Usage { requests: 1000, ..ONE }));
         assert!(prefixes.len() <= ENTRIES_MAX);
         assert_eq!(clients, [(Client::Local, Usage { requests: 10_000, ..ONE })]);
     }
 
     #[test]
-    fn usage_is_forgotten_after_two_periods() {
+    fn usage_expires_after_two_periods() {
         let table = UsageTable::new();
-        let requests = |now| table.heaviest_at(now, 1).clients.first().map(|(_, usage)| usage.requests);
+        let requests = |now| table.top_at(now, 1).clients.first().map(|(_, usage)| usage.requests);
         for number in 0..3 {
             table.record_at(PERIOD * number, &Client::Local, None, ONE);
         }
         assert_eq!([2, 3, 4].map(|number| requests(PERIOD * number)), [Some(2), Some(1), None]);
-        assert_eq!(table.heaviest_at(PERIOD * 5 / 2, 1).period, PERIOD * 3 / 2);
+        assert_eq!(table.top_at(PERIOD * 5 / 2, 1).period, PERIOD * 3 / 2);
     }
 }

@@ -5,7 +5,7 @@ use types::LeaseId;
 
 /// A lease that was granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Grant {
+pub struct GrantedLease {
     /// The id, chosen by the client or by the member.
     pub id: LeaseId,
     /// The TTL. It may be longer than requested, because there is a minimum that depends on the election timeout.

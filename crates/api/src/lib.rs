@@ -3,25 +3,25 @@
 //! The gateway depends on this crate only, so its tests can use a fake member.
 
 mod auth;
-mod fault;
+mod error;
 mod lease;
-pub mod level;
+mod maintenance;
 mod stats;
-mod upkeep;
 mod v2;
 mod v2auth;
+pub mod version;
 mod watch;
 
 pub use auth::{AuthReply, AuthRequest, Caller};
-pub use fault::{Code, Fault};
-pub use lease::{Grant, LeaseStatus};
+pub use error::{ApiError, Code};
+pub use lease::{GrantedLease, LeaseStatus};
+pub use maintenance::{Downgrade, RangeStream, SnapshotChunk, SnapshotStream};
 pub use stats::{
-    AppendRates, Feed, KeyspaceStats, Latency, PeerStats, Progress, RaftStats, Report, Stages, Stand, Stats,
-    Tally,
+    AppendRates, KeyspaceStats, Latency, MemberReport, OpCounts, PeerStats, Progress, ProgressState,
+    RaftRole, RaftStats, StageLatencies, Stats,
 };
 pub use types::{Secret, SharedEvent, WatchId, WatchSpec};
-pub use upkeep::{Downgrade, RangeStream, SnapshotPiece, SnapshotStream};
-pub use v2::{V2Events, V2News, V2Reply, V2Ttl, V2Watching};
+pub use v2::{V2Events, V2Reply, V2SharedEvent, V2Ttl, V2Watcher};
 pub use v2auth::{V2Auth, V2Caller};
 pub use watch::{WatchBody, WatchReply, WatchStream};
 
@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use types::v2::{Get, Refusal, Watch, Write};
+use types::v2::{Get, V2Error, Watch, Write};
 use types::{
     Alarm, AlarmKind, ClusterId, DeleteRange, DeleteReply, Index, LeaseId, Limits, MemberId, MemberRecord,
     MemberUrl, Put, PutReply, RangeQuery, RangeReply, Revision, Term, Txn, TxnReply,
@@ -112,7 +112,7 @@ pub struct Status {
 
 /// The result of adding a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Added {
+pub struct AddedMember {
     /// The new member. Its name and client URLs are empty until it starts.
     pub member: MemberRecord,
     /// All members, sorted by id.
@@ -135,7 +135,7 @@ pub enum AlarmAction {
 /// Direct calls are unauthenticated: while authentication is enabled, protected operations are rejected. See
 /// [`Member::for_caller`].
 ///
-/// Errors are [`Fault`]s, which have etcd's texts and codes.
+/// Errors are [`ApiError`]s, which have etcd's texts and codes.
 #[async_trait]
 pub trait Member: Send + Sync + 'static {
     /// The current cluster id, member id, revision and term.
@@ -154,7 +154,7 @@ pub trait Member: Send + Sync + 'static {
     fn has_leader(&self) -> bool;
 
     /// Whether authentication is currently enabled.
-    fn guards(&self) -> bool {
+    fn auth_enabled(&self) -> bool {
         false
     }
 
@@ -163,17 +163,17 @@ pub trait Member: Send + Sync + 'static {
     fn for_caller(self: Arc<Self>, caller: Caller) -> Arc<dyn Member>;
 
     /// Fails unless authentication is disabled, or the caller has the role root. For what the gateway answers itself.
-    async fn admit_root(&self) -> Result<(), Fault> {
-        if self.guards() { Err(Fault::PermissionDenied) } else { Ok(()) }
+    async fn require_root(&self) -> Result<(), ApiError> {
+        if self.auth_enabled() { Err(ApiError::PermissionDenied) } else { Ok(()) }
     }
 
     /// Lets the scheduler count the current request for the user that these credentials prove, if there is one. Every
     /// operation does so by itself; this is for requests that wait before they reach the member.
-    fn identify(&self, _caller: &Caller) {}
+    fn identify_caller(&self, _caller: &Caller) {}
 
     /// Waits until this member must know the caller's token, which another member may have issued just now. Must be
     /// awaited before a stream starts.
-    async fn greet(&self) {}
+    async fn wait_for_token(&self) {}
 
     /// Waits until this member has begun to stop. Calls that may wait for ever end then.
     async fn draining(&self) {
@@ -189,114 +189,119 @@ pub trait Member: Send + Sync + 'static {
     }
 
     /// Executes a request about users and roles.
-    async fn auth(&self, request: AuthRequest) -> Result<Reply<AuthReply>, Fault> {
+    async fn auth(&self, request: AuthRequest) -> Result<Reply<AuthReply>, ApiError> {
         let _ = request;
-        Err(Fault::Unserved)
+        Err(ApiError::Unserved)
     }
 
     /// Executes [`AuthRequest::UserAdd`] or [`AuthRequest::UserChangePassword`] with a bcrypt hash that the client has
     /// computed, instead of the request's password.
-    async fn auth_with_hash(&self, request: AuthRequest, hash: String) -> Result<Reply<AuthReply>, Fault> {
+    async fn auth_with_hash(&self, request: AuthRequest, hash: String) -> Result<Reply<AuthReply>, ApiError> {
         let _ = (request, hash);
-        Err(Fault::Unserved)
+        Err(ApiError::Unserved)
     }
 
     /// Reads a range.
-    async fn range(&self, query: RangeQuery, consistency: Consistency) -> Result<Reply<RangeReply>, Fault>;
+    async fn range(&self, query: RangeQuery, consistency: Consistency)
+    -> Result<Reply<RangeReply>, ApiError>;
 
     /// Writes a key.
-    async fn put(&self, put: Put) -> Result<Reply<PutReply>, Fault>;
+    async fn put(&self, put: Put) -> Result<Reply<PutReply>, ApiError>;
 
     /// Deletes a range.
-    async fn delete_range(&self, delete: DeleteRange) -> Result<Reply<DeleteReply>, Fault>;
+    async fn delete_range(&self, delete: DeleteRange) -> Result<Reply<DeleteReply>, ApiError>;
 
     /// Executes a transaction. `serializable_reads`: all ranges in it were requested as serializable reads.
-    async fn txn(&self, txn: Txn, serializable_reads: bool) -> Result<Reply<TxnReply>, Fault>;
+    async fn txn(&self, txn: Txn, serializable_reads: bool) -> Result<Reply<TxnReply>, ApiError>;
 
     /// Compacts the history.
-    async fn compact(&self, compact: Compact) -> Result<Reply<()>, Fault>;
+    async fn compact(&self, compact: Compact) -> Result<Reply<()>, ApiError>;
 
     /// The hash of all data of this member.
-    async fn hash(&self) -> Result<Reply<u32>, Fault>;
+    async fn hash(&self) -> Result<Reply<u32>, ApiError>;
 
     /// The hash of the history up to a revision; `None` is the current one. As in etcd, a negative one is a future one.
-    async fn hash_kv(&self, revision: Option<Revision>) -> Result<Reply<KvHash>, Fault>;
+    async fn hash_kv(&self, revision: Option<Revision>) -> Result<Reply<KvHash>, ApiError>;
 
     /// The member's status. It does not contact other members.
-    async fn status(&self) -> Result<Reply<Status>, Fault>;
+    async fn status(&self) -> Result<Reply<Status>, ApiError>;
 
     /// Lists the members of the cluster.
-    async fn members(&self, consistency: Consistency) -> Result<Reply<Vec<MemberRecord>>, Fault>;
+    async fn members(&self, consistency: Consistency) -> Result<Reply<Vec<MemberRecord>>, ApiError>;
 
     /// Adds a member. There is at least one URL, and they are sorted by their text. This member chooses the id.
-    async fn member_add(&self, peer_urls: Vec<MemberUrl>, learner: bool) -> Result<Reply<Added>, Fault>;
+    async fn member_add(
+        &self,
+        peer_urls: Vec<MemberUrl>,
+        learner: bool,
+    ) -> Result<Reply<AddedMember>, ApiError>;
 
     /// Removes a member permanently. Returns all remaining members.
-    async fn member_remove(&self, id: MemberId) -> Result<Reply<Vec<MemberRecord>>, Fault>;
+    async fn member_remove(&self, id: MemberId) -> Result<Reply<Vec<MemberRecord>>, ApiError>;
 
     /// Replaces the peer URLs of a member with at least one URL. Returns all members after the change.
     async fn member_update(
         &self,
         id: MemberId,
         peer_urls: Vec<MemberUrl>,
-    ) -> Result<Reply<Vec<MemberRecord>>, Fault>;
+    ) -> Result<Reply<Vec<MemberRecord>>, ApiError>;
 
     /// Makes a learner a voting member once it has nearly all of the log. Returns all members after the change.
-    async fn member_promote(&self, id: MemberId) -> Result<Reply<Vec<MemberRecord>>, Fault>;
+    async fn member_promote(&self, id: MemberId) -> Result<Reply<Vec<MemberRecord>>, ApiError>;
 
     /// Transfers the leadership to another voting member and waits until it leads. Only the leader can do this.
-    async fn move_leader(&self, target: MemberId) -> Result<(), Fault>;
+    async fn move_leader(&self, target: MemberId) -> Result<(), ApiError>;
 
     /// Lists, raises or disarms alarms. Returns the requested alarms, the raised alarm, or the disarmed alarm if it was
     /// active. Linearizable.
-    async fn alarm(&self, action: AlarmAction) -> Result<Reply<Vec<Alarm>>, Fault>;
+    async fn alarm(&self, action: AlarmAction) -> Result<Reply<Vec<Alarm>>, ApiError>;
 
-    /// Opens a watch stream. With `requires_leader`, the stream ends with [`Fault::NoLeader`] when this member has had
+    /// Opens a watch stream. With `requires_leader`, the stream ends with [`ApiError::NoLeader`] when this member has had
     /// no leader for some time.
-    fn watch(&self, requires_leader: bool) -> Result<Box<dyn WatchStream>, Fault>;
+    fn watch(&self, requires_leader: bool) -> Result<Box<dyn WatchStream>, ApiError>;
 
     /// Grants a lease. With id 0, the member chooses the id.
-    async fn lease_grant(&self, id: LeaseId, ttl: i64) -> Result<Reply<Grant>, Fault>;
+    async fn lease_grant(&self, id: LeaseId, ttl: i64) -> Result<Reply<GrantedLease>, ApiError>;
 
     /// Revokes a lease and deletes its keys, all at one revision.
-    async fn lease_revoke(&self, id: LeaseId) -> Result<Reply<()>, Fault>;
+    async fn lease_revoke(&self, id: LeaseId) -> Result<Reply<()>, ApiError>;
 
     /// Renews leases. Returns the TTL of each one, or 0 if it does not exist. The request goes to the leader.
-    async fn lease_keep_alive(&self, ids: Vec<LeaseId>) -> Result<Reply<Vec<i64>>, Fault>;
+    async fn lease_keep_alive(&self, ids: Vec<LeaseId>) -> Result<Reply<Vec<i64>>, ApiError>;
 
     /// The state of a lease according to the leader. A missing lease is not an error.
-    async fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Result<Reply<LeaseStatus>, Fault>;
+    async fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Result<Reply<LeaseStatus>, ApiError>;
 
     /// All leases, sorted by id. Linearizable.
-    async fn leases(&self) -> Result<Reply<Vec<LeaseId>>, Fault>;
+    async fn leases(&self) -> Result<Reply<Vec<LeaseId>>, ApiError>;
 
     /// Reads a range in parts, all at one revision, without holding all of it in memory.
     async fn range_stream(
         &self,
         query: RangeQuery,
         consistency: Consistency,
-    ) -> Result<Box<dyn RangeStream>, Fault>;
+    ) -> Result<Box<dyn RangeStream>, ApiError>;
 
     /// A snapshot of all data of this member, for backups.
-    async fn snapshot(&self) -> Result<Box<dyn SnapshotStream>, Fault>;
+    async fn snapshot(&self) -> Result<Box<dyn SnapshotStream>, ApiError>;
 
     /// Starts a defragmentation, which returns free space to the file system in the background.
-    async fn defragment(&self) -> Result<(), Fault>;
+    async fn defragment(&self) -> Result<(), ApiError>;
 
     /// Validates, starts or cancels a downgrade. Returns the cluster version.
-    async fn downgrade(&self, action: Downgrade) -> Result<Reply<String>, Fault>;
+    async fn downgrade(&self, action: Downgrade) -> Result<Reply<String>, ApiError>;
 
     /// Reads the v2 keyspace; `Linearizable` is v2's `quorum=true`.
-    async fn v2_get(&self, get: Get, consistency: Consistency) -> Result<V2Reply, Fault>;
+    async fn v2_get(&self, get: Get, consistency: Consistency) -> Result<V2Reply, ApiError>;
 
     /// Writes to the v2 keyspace. The expiry in `write` is replaced by `ttl`, based on the member's clock.
-    async fn v2_write(&self, write: Write, ttl: V2Ttl) -> Result<V2Reply, Fault>;
+    async fn v2_write(&self, write: Write, ttl: V2Ttl) -> Result<V2Reply, ApiError>;
 
     /// Waits for changes in the v2 keyspace, as applied by this member. The inner error is v2's own: the requested
     /// history is no longer available.
-    async fn v2_watch(&self, watch: Watch) -> Result<Result<V2Watching, Refusal>, Fault> {
+    async fn v2_watch(&self, watch: Watch) -> Result<Result<V2Watcher, V2Error>, ApiError> {
         let _ = watch;
-        Err(Fault::Unserved)
+        Err(ApiError::Unserved)
     }
 
     /// The users and roles of v2; `None` if there are none, so that every request is allowed.
@@ -320,7 +325,7 @@ pub trait Member: Send + Sync + 'static {
     }
 
     /// The reports of this member and of those that it reaches now. Checks no permission.
-    async fn reports(&self) -> Vec<Report> {
+    async fn reports(&self) -> Vec<MemberReport> {
         Vec::new()
     }
 
@@ -329,9 +334,9 @@ pub trait Member: Send + Sync + 'static {
     async fn health(&self, consistency: Consistency) -> Result<(), String>;
 
     /// The longest durations during the last `span` of the work that can delay requests; zeros if they are unknown.
-    fn stages(&self, span: Duration) -> Stages {
+    fn stages(&self, span: Duration) -> StageLatencies {
         let _ = span;
-        Stages::default()
+        StageLatencies::default()
     }
 
     /// The metrics in the Prometheus text format.

@@ -7,7 +7,7 @@ use types::{Index, MemberId, Term};
 
 /// The Raft role of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stand {
+pub enum RaftRole {
     /// A follower.
     Follower,
     /// A candidate, which requests votes.
@@ -24,7 +24,7 @@ pub struct Stats {
     /// This member's id.
     pub id: MemberId,
     /// Its Raft role.
-    pub stand: Stand,
+    pub stand: RaftRole,
     /// When it started.
     pub started: Timestamp,
     /// The current time of its clock.
@@ -99,19 +99,19 @@ impl Latency {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceStats {
     /// Reads at this member.
-    pub gets: Tally,
+    pub gets: OpCounts,
     /// Writes that create or replace a node.
-    pub sets: Tally,
+    pub sets: OpCounts,
     /// Deletions.
-    pub deletes: Tally,
+    pub deletes: OpCounts,
     /// Writes to existing nodes.
-    pub updates: Tally,
+    pub updates: OpCounts,
     /// Writes that create a node.
-    pub creates: Tally,
+    pub creates: OpCounts,
     /// Conditional writes.
-    pub compare_and_swaps: Tally,
+    pub compare_and_swaps: OpCounts,
     /// Conditional deletions.
-    pub compare_and_deletes: Tally,
+    pub compare_and_deletes: OpCounts,
     /// Expired nodes.
     pub expired: u64,
     /// Active watches.
@@ -120,7 +120,7 @@ pub struct KeyspaceStats {
 
 /// Operations of one kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct OpCounts {
     /// Completed.
     pub done: u64,
     /// Rejected.
@@ -141,7 +141,7 @@ pub struct RaftStats {
     /// The leader, as far as this member knows; zero if there is none.
     pub leader: MemberId,
     /// Its role.
-    pub stand: Stand,
+    pub stand: RaftRole,
     /// The last index applied.
     pub applied: Index,
     /// The replication progress of all members, sorted by id. Empty unless this member is the leader.
@@ -160,12 +160,12 @@ pub struct Progress {
     /// The next index to send.
     pub next: Index,
     /// How entries are sent to it.
-    pub feed: Feed,
+    pub feed: ProgressState,
 }
 
 /// How entries are sent to a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Feed {
+pub enum ProgressState {
     /// One message at a time, until the end of its log is known.
     Probe,
     /// Continuously.
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_latency_is_what_all_of_its_numbers_say() {
+    fn latency_tracks_mean_deviation_and_extremes() {
         let mut latency = Latency::default();
         for ms in [2.0, 4.0, 4.0, 4.0, 5.0, 5.0, 7.0, 9.0] {
             latency.add(ms);
@@ -198,7 +198,7 @@ mod tests {
 
 /// The longest durations of the work that can delay requests, within some time span.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Stages {
+pub struct StageLatencies {
     /// Syncing the log to disk.
     pub log_sync: Duration,
     /// The 99th percentile of the last 100 log syncs.
@@ -210,7 +210,7 @@ pub struct Stages {
 /// What a member tells about itself. One of version 0.1 tells nothing but that it runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Report {
+pub struct MemberReport {
     /// The member.
     pub id: MemberId,
     /// Its version of Kvorum.
@@ -219,7 +219,7 @@ pub struct Report {
     pub applied: Option<Index>,
 }
 
-impl Report {
+impl MemberReport {
     /// See the fields.
     pub fn new(id: MemberId, version: Option<String>, applied: Option<Index>) -> Self {
         Self { id, version, applied }

@@ -10,7 +10,7 @@ use types::{Index, Term, v2};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct V2Reply {
     /// The event or the error.
-    pub result: Result<Arc<v2::Event>, v2::Refusal>,
+    pub result: Result<Arc<v2::Event>, v2::V2Error>,
     /// `X-Raft-Index`: the last committed index.
     pub raft_index: Index,
     /// `X-Raft-Term`.
@@ -29,7 +29,7 @@ pub enum V2Ttl {
 
 /// An event for any number of watches. Its encoded form is created only once.
 #[derive(Debug)]
-pub struct V2News {
+pub struct V2SharedEvent {
     /// The event.
     pub event: Arc<v2::Event>,
     /// The encoded event, stored here by the first watch that needs it.
@@ -37,7 +37,7 @@ pub struct V2News {
 }
 
 /// A started watch, with the values for its headers.
-pub struct V2Watching {
+pub struct V2Watcher {
     /// `X-Etcd-Index`: the index of the keyspace when the watch started. No later event is missed.
     pub index: u64,
     /// `X-Raft-Index`: the last committed index.
@@ -52,5 +52,5 @@ pub struct V2Watching {
 #[async_trait]
 pub trait V2Events: Send {
     /// The next event; `None` when the watch has ended. Cancel safe: no event is lost if the future is dropped.
-    async fn next(&mut self) -> Option<Arc<V2News>>;
+    async fn next(&mut self) -> Option<Arc<V2SharedEvent>>;
 }

@@ -4,9 +4,9 @@ use std::net::IpAddr;
 
 use async_trait::async_trait;
 use types::Secret;
-use types::v2auth::{Access, Change, Changed, Refusal, Role, User};
+use types::v2auth::{Access, Change, ChangeResult, Role, User, V2AuthError};
 
-use crate::Fault;
+use crate::ApiError;
 
 /// The credentials of a v2 request.
 #[derive(Clone, Debug)]
@@ -36,7 +36,7 @@ pub trait V2Auth: Send + Sync {
 
     /// Whether `caller` is allowed to do `access`. A password check takes a while the first time, and fails if too many
     /// checks are in progress.
-    async fn permits(&self, caller: V2Caller, access: Access) -> Result<bool, Fault>;
+    async fn permits(&self, caller: V2Caller, access: Access) -> Result<bool, ApiError>;
 
     /// All visible users.
     fn users(&self) -> Vec<User>;
@@ -55,5 +55,5 @@ pub trait V2Auth: Send + Sync {
         &self,
         change: Change,
         password: Option<Secret>,
-    ) -> Result<Result<Changed, Refusal>, Fault>;
+    ) -> Result<Result<ChangeResult, V2AuthError>, ApiError>;
 }

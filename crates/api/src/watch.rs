@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 
 use types::{Revision, SharedEvent, WatchId, WatchSpec};
 
-use crate::{Fault, Header};
+use crate::{ApiError, Header};
 
 /// One response of a watch stream.
 #[derive(Clone, Debug)]
@@ -59,18 +59,18 @@ pub trait WatchStream: Send {
     fn progress(&mut self);
 
     /// The next response. An error ends the stream.
-    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<WatchReply, Fault>>;
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<WatchReply, ApiError>>;
 
     /// Another response that was received together with the last one from [`WatchStream::poll_next`]. This is cheaper
     /// than polling again. Must be called directly after that, without awaiting anything in between.
-    fn at_hand(&mut self) -> Option<WatchReply> {
+    fn next_buffered(&mut self) -> Option<WatchReply> {
         None
     }
 }
 
 impl dyn WatchStream + '_ {
     /// Waits for the next response. Cancel safe: no response is lost if the future is dropped.
-    pub async fn next(&mut self) -> Result<WatchReply, Fault> {
+    pub async fn next(&mut self) -> Result<WatchReply, ApiError> {
         poll_fn(|context| self.poll_next(context)).await
     }
 }

@@ -45,7 +45,7 @@ impl ConversionMark {
     }
 
     /// Whether `member` has yet to publish itself. A row that cannot be read counts as absent.
-    pub fn awaits(store: &Store, member: MemberId) -> bool {
+    pub fn is_awaited(store: &Store, member: MemberId) -> bool {
         store.get(Family::Meta, &awaited_row(member)).is_ok_and(|row| row.is_some())
     }
 

@@ -71,7 +71,7 @@ pub enum ApplyError {
 
 /// A member could not be made the only one of its cluster.
 #[derive(Debug, thiserror::Error)]
-pub enum ForsakeError {
+pub enum ForceNewClusterError {
     /// It is not in the member list.
     #[error("{0} is not a member of the cluster, so it cannot continue alone")]
     NotAMember(MemberId),
@@ -82,7 +82,7 @@ pub enum ForsakeError {
 
 /// The state could not be given to a new cluster.
 #[derive(Debug, thiserror::Error)]
-pub enum RefoundError {
+pub enum RestoreClusterError {
     /// The state is empty.
     #[error("nothing was ever applied to this state")]
     Empty,

@@ -11,13 +11,13 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use command::{Bridged, Effect, Outcome, Refused};
+use command::{Bridged, CommandError, Effect, Outcome};
 use mvcc::Change;
 use parking_lot::Mutex;
-use types::v2auth::{Changed, Refusal};
+use types::v2auth::{ChangeResult, V2AuthError};
 use types::{
-    Alarm, AuthDone, AuthRefusal, Index, LeaseId, MemberId, MemberRecord, MemberRefusal, OpReply, TxnReply,
-    v2,
+    Alarm, AuthOpError, AuthOutcome, Index, LeaseId, MemberId, MemberRecord, MembershipError, OpReply,
+    TxnReply, v2,
 };
 
 use crate::Entry;
@@ -31,7 +31,7 @@ pub struct Fingerprint(pub u64);
 
 impl Fingerprint {
     /// The initial value of a new cluster, from the ids of its founders.
-    pub(crate) fn of_founders(founders: &[MemberRecord]) -> Self {
+    pub(crate) fn from_members(founders: &[MemberRecord]) -> Self {
         let mut ids: Vec<MemberId> = founders.iter().map(|founder| founder.id).collect();
         ids.sort_unstable();
         let mut digest = Digest(0);
@@ -43,16 +43,16 @@ impl Fingerprint {
 
     /// The value after the data was given to a new cluster with these founders, skipping `leap` revisions.
     #[must_use]
-    pub(crate) fn refounded(self, founders: &[MemberRecord], leap: Option<u64>) -> Self {
+    pub(crate) fn after_restore(self, founders: &[MemberRecord], leap: Option<u64>) -> Self {
         let mut digest = Digest(self.0);
-        digest.number(Self::of_founders(founders).0);
+        digest.number(Self::from_members(founders).0);
         digest.number(leap.unwrap_or(0));
         Self(digest.0)
     }
 
     /// The value after one more entry with these outcomes and changes of v3 keys.
     #[must_use]
-    pub(crate) fn after(self, entry: &Entry, outcomes: &[Outcome], changes: &[Change]) -> Self {
+    pub(crate) fn after_entry(self, entry: &Entry, outcomes: &[Outcome], changes: &[Change]) -> Self {
         let mut digest = Digest(self.0);
         digest.number(entry.index.0);
         digest.number(entry.term.0);
@@ -91,7 +91,7 @@ impl Fingerprints {
     }
 
     /// Deletes all fingerprints, and starts at `index`.
-    pub(crate) fn begin(&self, index: Index, fingerprint: Fingerprint) {
+    pub(crate) fn reset(&self, index: Index, fingerprint: Fingerprint) {
         *self.ring.lock() = (index, VecDeque::from([fingerprint]));
     }
 
@@ -127,7 +127,7 @@ impl Digest {
         self.number(outcome.revision.0);
         match &outcome.result {
             Ok(effect) => self.effect(effect),
-            Err(refused) => self.number(0x100 + refusal(*refused)),
+            Err(refused) => self.number(0x100 + error_code(*refused)),
         }
     }
 
@@ -152,7 +152,7 @@ impl Digest {
                 self.bytes(prefix);
                 match result {
                     Ok(event) => self.event(event),
-                    Err(refusal) => self.refusal(refusal),
+                    Err(refusal) => self.v2_error(refusal),
                 }
                 if let Some(granted) = granted {
                     self.lease(granted.id, granted.born, granted.ttl);
@@ -215,7 +215,7 @@ impl Digest {
         }
     }
 
-    fn v2(&mut self, result: &Result<Vec<Arc<v2::Event>>, v2::Refusal>) {
+    fn v2(&mut self, result: &Result<Vec<Arc<v2::Event>>, v2::V2Error>) {
         match result {
             Ok(events) => {
                 self.number(events.len() as u64);
@@ -223,19 +223,19 @@ impl Digest {
                     self.event(event);
                 }
             }
-            Err(refusal) => self.refusal(refusal),
+            Err(refusal) => self.v2_error(refusal),
         }
     }
 
-    fn auth(&mut self, done: &AuthDone) {
+    fn auth(&mut self, done: &AuthOutcome) {
         match done {
-            AuthDone::Changed => self.number(1),
-            AuthDone::Ended { user } => {
+            AuthOutcome::Changed => self.number(1),
+            AuthOutcome::Ended { user } => {
                 self.number(2);
                 self.bytes(user.as_bytes());
             }
-            AuthDone::Disabled => self.number(3),
-            AuthDone::Token { user, token, .. } => {
+            AuthOutcome::Disabled => self.number(3),
+            AuthOutcome::Token { user, token, .. } => {
                 self.number(4);
                 self.bytes(user.as_bytes());
                 self.bytes(token.as_bytes());
@@ -243,20 +243,20 @@ impl Digest {
         }
     }
 
-    fn v2_auth(&mut self, result: &Result<Changed, Refusal>) {
+    fn v2_auth(&mut self, result: &Result<ChangeResult, V2AuthError>) {
         match result {
-            Ok(Changed::User { user, created }) => {
+            Ok(ChangeResult::User { user, created }) => {
                 self.number(1 + u64::from(*created));
                 self.bytes(user.name.as_bytes());
                 user.roles.iter().flatten().for_each(|role| self.bytes(role.as_bytes()));
             }
-            Ok(Changed::Role(role)) => {
+            Ok(ChangeResult::Role(role)) => {
                 self.number(3);
                 self.bytes(role.name.as_bytes());
                 let patterns = role.rights.read.iter().chain(&role.rights.write).flatten();
                 patterns.for_each(|pattern| self.bytes(pattern.as_bytes()));
             }
-            Ok(Changed::Done) => self.number(4),
+            Ok(ChangeResult::Done) => self.number(4),
             Err(refusal) => {
                 self.number(0x100);
                 self.bytes(refusal.to_string().as_bytes());
@@ -271,7 +271,7 @@ impl Digest {
         event.prev_node.iter().for_each(|node| self.node(node));
     }
 
-    fn refusal(&mut self, refusal: &v2::Refusal) {
+    fn v2_error(&mut self, refusal: &v2::V2Error) {
         self.number(0x100 + u64::from(refusal.code));
         self.number(refusal.index);
     }
@@ -305,42 +305,42 @@ impl Digest {
     }
 }
 
-fn refusal(refused: Refused) -> u64 {
+fn error_code(refused: CommandError) -> u64 {
     match refused {
-        Refused::KeyNotFound => 1,
-        Refused::LeaseNotFound => 2,
-        Refused::Compacted => 3,
-        Refused::FutureRevision => 4,
-        Refused::NoSpace => 5,
-        Refused::LeaseExists => 6,
-        Refused::LeaseTtlTooLarge => 7,
-        Refused::TooManyLeases => 8,
-        Refused::Member(why) => match why {
-            MemberRefusal::Exists => 16,
-            MemberRefusal::Removed => 17,
-            MemberRefusal::UrlExists => 18,
-            MemberRefusal::NotFound => 19,
-            MemberRefusal::NotLearner => 20,
-            MemberRefusal::TooManyLearners => 21,
-            MemberRefusal::LastVoter => 22,
+        CommandError::KeyNotFound => 1,
+        CommandError::LeaseNotFound => 2,
+        CommandError::Compacted => 3,
+        CommandError::FutureRevision => 4,
+        CommandError::NoSpace => 5,
+        CommandError::LeaseExists => 6,
+        CommandError::LeaseTtlTooLarge => 7,
+        CommandError::TooManyLeases => 8,
+        CommandError::Member(why) => match why {
+            MembershipError::Exists => 16,
+            MembershipError::Removed => 17,
+            MembershipError::UrlExists => 18,
+            MembershipError::NotFound => 19,
+            MembershipError::NotLearner => 20,
+            MembershipError::TooManyLearners => 21,
+            MembershipError::LastVoter => 22,
         },
-        Refused::Auth(why) => match why {
-            AuthRefusal::RootUserMissing => 32,
-            AuthRefusal::RootRoleMissing => 33,
-            AuthRefusal::UserExists => 34,
-            AuthRefusal::UserEmpty => 35,
-            AuthRefusal::UserNotFound => 36,
-            AuthRefusal::RoleExists => 37,
-            AuthRefusal::RoleNotFound => 38,
-            AuthRefusal::RoleEmpty => 39,
-            AuthRefusal::RoleNotGranted => 40,
-            AuthRefusal::PermissionNotGranted => 41,
-            AuthRefusal::InvalidManagement => 42,
-            AuthRefusal::NotEnabled => 43,
-            AuthRefusal::Failed => 44,
-            AuthRefusal::OldRevision => 45,
-            AuthRefusal::Denied => 46,
-            AuthRefusal::TooMany => 47,
+        CommandError::Auth(why) => match why {
+            AuthOpError::RootUserMissing => 32,
+            AuthOpError::RootRoleMissing => 33,
+            AuthOpError::UserExists => 34,
+            AuthOpError::UserEmpty => 35,
+            AuthOpError::UserNotFound => 36,
+            AuthOpError::RoleExists => 37,
+            AuthOpError::RoleNotFound => 38,
+            AuthOpError::RoleEmpty => 39,
+            AuthOpError::RoleNotGranted => 40,
+            AuthOpError::PermissionNotGranted => 41,
+            AuthOpError::InvalidManagement => 42,
+            AuthOpError::NotEnabled => 43,
+            AuthOpError::Failed => 44,
+            AuthOpError::OldRevision => 45,
+            AuthOpError::Denied => 46,
+            AuthOpError::TooMany => 47,
         },
     }
 }
@@ -361,24 +361,24 @@ mod tests {
     }
 
     #[test]
-    fn whatever_differs_shows_now_and_for_ever() {
+    fn fingerprint_divergence_persists() {
         let start = Fingerprint(7);
-        let good = start.after(&entry(9, 2, b"data"), &[put(4)], &[]);
-        let refused = Outcome { result: Err(Refused::Compacted), ..put(4) };
+        let good = start.after_entry(&entry(9, 2, b"data"), &[put(4)], &[]);
+        let refused = Outcome { result: Err(CommandError::Compacted), ..put(4) };
         let others = [
-            Fingerprint(8).after(&entry(9, 2, b"data"), &[put(4)], &[]),
-            start.after(&entry(10, 2, b"data"), &[put(4)], &[]),
-            start.after(&entry(9, 3, b"data"), &[put(4)], &[]),
-            start.after(&entry(9, 2, b"dat\0"), &[put(4)], &[]),
-            start.after(&entry(9, 2, b"data"), &[put(5)], &[]),
-            start.after(&entry(9, 2, b"data"), &[], &[]),
-            start.after(&entry(9, 2, b"data"), &[refused], &[]),
+            Fingerprint(8).after_entry(&entry(9, 2, b"data"), &[put(4)], &[]),
+            start.after_entry(&entry(10, 2, b"data"), &[put(4)], &[]),
+            start.after_entry(&entry(9, 3, b"data"), &[put(4)], &[]),
+            start.after_entry(&entry(9, 2, b"dat\0"), &[put(4)], &[]),
+            start.after_entry(&entry(9, 2, b"data"), &[put(5)], &[]),
+            start.after_entry(&entry(9, 2, b"data"), &[], &[]),
+            start.after_entry(&entry(9, 2, b"data"), &[refused], &[]),
         ];
         for other in others {
             assert_ne!(good, other);
             let mut chains = (good, other);
             for index in 10..1000 {
-                let next = |chain: Fingerprint| chain.after(&entry(index, 2, b""), &[put(index)], &[]);
+                let next = |chain: Fingerprint| chain.after_entry(&entry(index, 2, b""), &[put(index)], &[]);
                 chains = (next(chains.0), next(chains.1));
                 assert_ne!(chains.0, chains.1, "equal again at {index}");
             }
@@ -387,7 +387,7 @@ mod tests {
 
     /// It is stored in files, and compared between versions.
     #[test]
-    fn the_chain_does_not_change() {
+    fn fingerprints_match_golden_values() {
         let founder = |id| MemberRecord {
             id: MemberId(id),
             name: String::new(),
@@ -395,9 +395,9 @@ mod tests {
             client_urls: vec![],
             learner: false,
         };
-        let start = Fingerprint::of_founders(&[founder(3), founder(1)]);
-        assert_eq!(start, Fingerprint::of_founders(&[founder(1), founder(3)]));
-        let next = start.after(&entry(2, 2, b"abc"), &[put(2)], &[]);
+        let start = Fingerprint::from_members(&[founder(3), founder(1)]);
+        assert_eq!(start, Fingerprint::from_members(&[founder(1), founder(3)]));
+        let next = start.after_entry(&entry(2, 2, b"abc"), &[put(2)], &[]);
         assert_eq!((start.0, next.0), (GOLDEN_START, GOLDEN_NEXT));
     }
 
@@ -405,10 +405,10 @@ mod tests {
     const GOLDEN_NEXT: u64 = 0x819e_cd00_067e_bd1b;
 
     #[test]
-    fn the_ring_keeps_the_newest() {
+    fn ring_keeps_the_newest_fingerprints() {
         let fingerprints = Fingerprints::default();
         assert_eq!((fingerprints.newest(), fingerprints.at(Index(0))), (None, None));
-        fingerprints.begin(Index(10), Fingerprint(10));
+        fingerprints.reset(Index(10), Fingerprint(10));
         let more: Vec<Fingerprint> = (11..=20).map(Fingerprint).collect();
         fingerprints.extend(Index(20), &more);
         let at = |index| fingerprints.at(Index(index)).map(|fingerprint| fingerprint.0);
@@ -417,7 +417,7 @@ mod tests {
         fingerprints.extend(Index(20 + FINGERPRINTS_MAX as u64), &many);
         let at = |index| fingerprints.at(Index(index)).map(|fingerprint| fingerprint.0);
         assert_eq!([at(20), at(21)], [None, Some(21)]);
-        fingerprints.begin(Index(99), Fingerprint(1));
+        fingerprints.reset(Index(99), Fingerprint(1));
         assert_eq!(fingerprints.newest(), Some((Index(99), Fingerprint(1))));
         assert_eq!(fingerprints.at(Index(98)), None);
     }

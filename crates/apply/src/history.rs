@@ -3,7 +3,7 @@
 use store::{Batch, Family, Store, StoreError};
 use types::{HISTORY_LEVEL, HISTORY_ROW, History, HistoryId, Index};
 
-use crate::Machine;
+use crate::StateMachine;
 
 /// The history, once the cluster has given it an id.
 pub fn history(store: &Store) -> Result<Option<History>, StoreError> {
@@ -11,7 +11,7 @@ pub fn history(store: &Store) -> Result<Option<History>, StoreError> {
 }
 
 /// Raises the level, and records the id. The first one counts: a leader may propose one while another is on its way.
-pub(crate) fn name(
+pub(crate) fn set_id(
     store: &Store,
     id: HistoryId,
     index: Index,
@@ -24,7 +24,7 @@ pub(crate) fn name(
     Ok(())
 }
 
-impl Machine {
+impl StateMachine {
     /// Begins a new history after the last applied entry. This bypasses the log, so it is only for a member that is about
     /// to [become the only one](Self::forsake_others), which also makes it durable.
     pub fn fork_history(&mut self, id: HistoryId, parent: HistoryId) -> Result<(), StoreError> {

@@ -6,11 +6,11 @@
 //! INVARIANT: the effects of an entry and its index are written to the database together.
 //! INVARIANT: entries are applied in order, each of them once. An entry that cannot be decoded stops the member.
 
-mod content;
+mod authorize;
+mod content_hash;
 mod conversion;
 mod error;
 mod fingerprint;
-mod guard;
 mod history;
 mod level;
 mod position;
@@ -19,10 +19,13 @@ mod rebase;
 use std::sync::Arc;
 
 use auth::Auth;
-use bridge::{Layout, WriteContext, Written};
+use bridge::{Layout, WriteContext, WriteOutcome};
 use bytes::Bytes;
-use command::{Bridged, Command, Effect, Granted, Outcome, Refused, Revocation, Signed, Step, decode_steps};
-use lease::{Leases, Terms};
+use command::{
+    AuthoredCommand, Bridged, Command, CommandError, Effect, EntryItem, Granted, Outcome, Revocation,
+    decode_items,
+};
+use lease::{LeaseInfo, Leases};
 use members::{Change, Members};
 use mvcc::{Changes, LeaseMove, Mvcc, Writer};
 use quota::Alarms;
@@ -32,14 +35,14 @@ use types::{Alarm, AlarmKind, Index, LeaseId, MemberId, MemberRecord, Revision, 
 use v2auth::V2Auth;
 use v2store::V2Store;
 
-pub use content::{HASH_STEP_BYTES, content_hash};
+pub use authorize::{authorize, authorize_txn};
+pub use content_hash::{HASH_STEP_BYTES, content_hash};
 pub use conversion::ConversionMark;
-pub use error::{ApplyError, ForsakeError, OpenError, RefoundError};
+pub use error::{ApplyError, ForceNewClusterError, OpenError, RestoreClusterError};
 pub use fingerprint::{FINGERPRINTS_MAX, Fingerprint, Fingerprints};
-pub use guard::{may, may_txn};
 pub use history::history;
 pub use level::cluster_level;
-pub use mvcc::{IndexPart, Inventory, ReadPart};
+pub use mvcc::{IndexPart, KeyInventory, LoadedIndexPart};
 pub use position::{Position, PositionError};
 pub use rebase::restore_hash;
 
@@ -71,7 +74,7 @@ const RUN_BATCH_BYTES_MAX: usize = 16 << 20;
 
 /// The result of applying a run of entries.
 #[derive(Default)]
-pub struct Applied {
+pub struct AppliedBatch {
     /// The outcomes of the commands, entry by entry.
     pub outcomes: Vec<Vec<Outcome>>,
     /// The changes of the v3 keyspace. Readers can see them already.
@@ -79,7 +82,7 @@ pub struct Applied {
 }
 
 /// The whole replicated state. Any thread can read it at any time; a single caller applies entries.
-pub struct Machine {
+pub struct StateMachine {
     store: Arc<Store>,
     mvcc: Arc<Mvcc>,
     v2: Arc<V2Store>,
@@ -95,23 +98,23 @@ pub struct Machine {
     labels: Vec<Option<&'static str>>,
 }
 
-impl Machine {
+impl StateMachine {
     /// Opens the state as of the last flushed batch.
     pub fn open(store: Arc<Store>) -> Result<Self, OpenError> {
-        Self::open_by(store, None, 1, |parts| parts.into_iter().map(IndexPart::read).collect())
+        Self::open_with(store, None, 1, |parts| parts.into_iter().map(IndexPart::read).collect())
     }
 
     /// Like [`Self::open`], with the index of keys from an inventory, or in up to `parts_max` parts, which `read` can
-    /// read with as many threads: see [`Mvcc::open_by`].
-    pub fn open_by(
+    /// read with as many threads: see [`Mvcc::open_with`].
+    pub fn open_with(
         store: Arc<Store>,
-        inventory: Option<Inventory>,
+        inventory: Option<KeyInventory>,
         parts_max: usize,
-        read: impl FnOnce(Vec<IndexPart<'_>>) -> Vec<Result<ReadPart, mvcc::OpenError>>,
+        read: impl FnOnce(Vec<IndexPart<'_>>) -> Vec<Result<LoadedIndexPart, mvcc::OpenError>>,
     ) -> Result<Self, OpenError> {
         let (position, fingerprint) = Position::load_with_fingerprint(&store)?.unwrap_or_default();
         let fingerprints = Arc::new(Fingerprints::default());
-        fingerprints.begin(position.index, fingerprint);
+        fingerprints.reset(position.index, fingerprint);
         let (mvcc, leases) = open_keyspace(&store, inventory, parts_max, read)?;
         Ok(Self {
             position,
@@ -134,47 +137,53 @@ impl Machine {
     pub fn bootstrap(&mut self, position: Position, founders: &[MemberRecord]) -> Result<(), StoreError> {
         let mut batch = self.store.batch();
         for member in founders {
-            self.members.apply_founder(member.clone(), &mut batch);
+            self.members.add_initial(member.clone(), &mut batch);
         }
-        let fingerprint = Fingerprint::of_founders(founders);
+        let fingerprint = Fingerprint::from_members(founders);
         position.stage(fingerprint, &mut batch);
         self.store.write(batch)?;
         self.position = position;
         self.fingerprint = fingerprint;
-        self.fingerprints.begin(position.index, fingerprint);
+        self.fingerprints.reset(position.index, fingerprint);
         self.store.flush()
     }
 
-    /// Durably makes a member the only one: all others count as removed. See [`Members::apply_solitude`].
-    pub fn forsake_others(&mut self, member: MemberId) -> Result<(), ForsakeError> {
+    /// Durably makes a member the only one: all others count as removed. See [`Members::remove_all_except`].
+    pub fn force_new_cluster(&mut self, member: MemberId) -> Result<(), ForceNewClusterError> {
         let mut batch = self.store.batch();
-        self.members.apply_solitude(member, &mut batch).map_err(|_| ForsakeError::NotAMember(member))?;
+        self.members
+            .remove_all_except(member, &mut batch)
+            .map_err(|_| ForceNewClusterError::NotAMember(member))?;
         self.store.write(batch)?;
         self.store.flush()?;
         Ok(())
     }
 
     /// Durably gives the state to a new cluster, which has the founders as members, and no removed members. The v3
-    /// keyspace can skip `leap` revisions, see [`Writer::leap`]. It starts at the first level. Everything else stays the
+    /// keyspace can skip `leap` revisions, see [`Writer::bump_revision`]. It starts at the first level. Everything else stays the
     /// same, including alarms and the position, after which the log continues.
-    pub fn refound(&mut self, founders: &[MemberRecord], leap: Option<u64>) -> Result<(), RefoundError> {
+    pub fn restore_cluster(
+        &mut self,
+        founders: &[MemberRecord],
+        leap: Option<u64>,
+    ) -> Result<(), RestoreClusterError> {
         if self.position == Position::default() {
-            return Err(RefoundError::Empty);
+            return Err(RestoreClusterError::Empty);
         }
         let mut writer = self.mvcc.begin();
         if let Some(leap) = leap {
             let revision = writer.revision();
-            writer.leap(leap).map_err(|_| RefoundError::Leap { revision, leap })?;
+            writer.bump_revision(leap).map_err(|_| RestoreClusterError::Leap { revision, leap })?;
         }
         let mut batch = self.store.batch();
         writer.stage(&mut batch);
-        self.members.apply_refounding(founders, &mut batch);
+        self.members.replace_all(founders, &mut batch);
         batch.delete(store::Family::Meta, types::LEVEL_ROW);
-        self.fingerprint = self.fingerprint.refounded(founders, leap);
+        self.fingerprint = self.fingerprint.after_restore(founders, leap);
         self.position.stage(self.fingerprint, &mut batch);
         self.store.write(batch)?;
         writer.publish();
-        self.fingerprints.begin(self.position.index, self.fingerprint);
+        self.fingerprints.reset(self.position.index, self.fingerprint);
         self.store.flush()?;
         Ok(())
     }
@@ -242,7 +251,10 @@ impl Machine {
 
     /// Applies a run of entries as one batch. If the outcomes or the changes become too large, only the first entries are
     /// applied: those that have outcomes.
-    pub fn apply<'e>(&mut self, run: impl IntoIterator<Item = &'e Entry>) -> Result<Applied, ApplyError> {
+    pub fn apply<'e>(
+        &mut self,
+        run: impl IntoIterator<Item = &'e Entry>,
+    ) -> Result<AppliedBatch, ApplyError> {
         self.apply_until(run, None)
     }
 
@@ -262,7 +274,7 @@ impl Machine {
         &mut self,
         run: impl IntoIterator<Item = &'e Entry>,
         end: Option<Revision>,
-    ) -> Result<Applied, ApplyError> {
+    ) -> Result<AppliedBatch, ApplyError> {
         let mut batch = self.store.batch();
         let mut writer = self.mvcc.begin();
         let mut position = self.position;
@@ -282,7 +294,7 @@ impl Machine {
                 return Err(ApplyError::Gap { applied: position.index, got: entry.index });
             }
             position = Position { index: entry.index, term: entry.term };
-            let commands = decode_steps(entry.data.clone())
+            let commands = decode_items(entry.data.clone())
                 .map_err(|source| ApplyError::Entry { index: entry.index, source })?;
             let mut rows_left = ENTRY_ROWS_BYTES_MAX;
             let changes_before = writer.changes().len();
@@ -301,10 +313,10 @@ impl Machine {
                 if end.is_some_and(|end| executor.writer.revision() >= end) {
                     break;
                 }
-                let Step::Command(signed) = step else {
+                let EntryItem::Command(signed) = step else {
                     is_hash_due = true;
                     self.labels.push(None);
-                    done.push(executor.control(&step, &self.store, &mut batch)?);
+                    done.push(executor.apply_control(&step, &self.store, &mut batch)?);
                     continue;
                 };
                 self.labels.push(signed.command.label());
@@ -318,7 +330,7 @@ impl Machine {
             rows_bytes += ENTRY_ROWS_BYTES_MAX - rows_left;
             let changes = writer.changes().get(changes_before..).unwrap_or_default();
             values_bytes += changes.iter().map(|change| change.value().len()).sum::<usize>();
-            fingerprint = fingerprint.after(entry, &done, changes);
+            fingerprint = fingerprint.after_entry(entry, &done, changes);
             fingerprints.push(fingerprint);
             outcomes.push(done);
         }
@@ -327,25 +339,25 @@ impl Machine {
         position.stage(fingerprint, &mut batch);
         self.store.write(batch)?;
         let changes = writer.publish();
-        self.leases.forget_ended();
+        self.leases.clear_ended();
         (self.position, self.fingerprint, self.is_hash_due) = (position, fingerprint, is_hash_due);
         self.fingerprints.extend(position.index, &fingerprints);
-        Ok(Applied { outcomes, changes })
+        Ok(AppliedBatch { outcomes, changes })
     }
 }
 
 /// Opens the keyspace, and the leases with their attached keys.
 fn open_keyspace(
     store: &Arc<Store>,
-    inventory: Option<Inventory>,
+    inventory: Option<KeyInventory>,
     parts_max: usize,
-    read: impl FnOnce(Vec<IndexPart<'_>>) -> Vec<Result<ReadPart, mvcc::OpenError>>,
+    read: impl FnOnce(Vec<IndexPart<'_>>) -> Vec<Result<LoadedIndexPart, mvcc::OpenError>>,
 ) -> Result<(Mvcc, Leases), OpenError> {
     let leases = Leases::open(store).map_err(OpenError::Leases)?;
     let mut adopted = Ok(());
-    let mvcc = Mvcc::open_by(Arc::clone(store), inventory, parts_max, read, &mut |lease, key| {
+    let mvcc = Mvcc::open_with(Arc::clone(store), inventory, parts_max, read, &mut |lease, key| {
         if adopted.is_ok() {
-            adopted = leases.adopt(lease, key);
+            adopted = leases.attach_on_open(lease, key);
         }
     });
     adopted.map_err(OpenError::Leases)?;
@@ -364,25 +376,32 @@ struct CommandExecutor<'a, 'w> {
 }
 
 impl<'w> CommandExecutor<'_, 'w> {
-    fn apply(&mut self, signed: Signed, batch: &mut Batch<'_>) -> Result<Outcome, mvcc::WriteError> {
-        let Signed { author, command } = signed;
-        let result = match guard::may(self.auth, self.leases, &author, &command) {
-            _ if grows(&command) && self.alarms.is_raised(AlarmKind::NoSpace) => Err(Refused::NoSpace),
-            Err(why) => Err(Refused::Auth(why)),
-            Ok(()) => self.carry_out(command, batch)?,
+    fn apply(&mut self, signed: AuthoredCommand, batch: &mut Batch<'_>) -> Result<Outcome, mvcc::WriteError> {
+        let AuthoredCommand { author, command } = signed;
+        let result = match authorize::authorize(self.auth, self.leases, &author, &command) {
+            _ if needs_space(&command) && self.alarms.is_raised(AlarmKind::NoSpace) => {
+                Err(CommandError::NoSpace)
+            }
+            Err(why) => Err(CommandError::Auth(why)),
+            Ok(()) => self.execute(command, batch)?,
         };
         for LeaseMove { key, source, target } in self.writer.take_moves() {
             self.leases.apply_move(&key, source, target);
         }
-        Ok(Outcome { revision: self.revision(), result, lacks_rows: self.writer.take_lack() })
+        Ok(Outcome { revision: self.revision(), result, lacks_rows: self.writer.take_lacks_rows() })
     }
 
     /// Executes a step that is no command.
-    fn control(&self, step: &Step, store: &Store, batch: &mut Batch<'_>) -> Result<Outcome, ApplyError> {
+    fn apply_control(
+        &self,
+        step: &EntryItem,
+        store: &Store,
+        batch: &mut Batch<'_>,
+    ) -> Result<Outcome, ApplyError> {
         match step {
-            Step::RaiseLevel(level) => level::raise(store, *level, batch)?,
-            Step::CheckHash => {}
-            Step::NameHistory(id) => history::name(store, *id, self.index, batch)?,
+            EntryItem::RaiseLevel(level) => level::raise(store, *level, batch)?,
+            EntryItem::CheckHash => {}
+            EntryItem::NameHistory(id) => history::set_id(store, *id, self.index, batch)?,
             _ => {
                 return Err(ApplyError::Entry {
                     index: self.index,
@@ -394,38 +413,40 @@ impl<'w> CommandExecutor<'_, 'w> {
         Ok(Outcome { revision: self.revision(), result: Ok(Effect::SetMember), lacks_rows: false })
     }
 
-    fn carry_out(
+    fn execute(
         &mut self,
         command: Command,
         batch: &mut Batch<'_>,
-    ) -> Result<Result<Effect, Refused>, mvcc::WriteError> {
+    ) -> Result<Result<Effect, CommandError>, mvcc::WriteError> {
         Ok(match command {
             Command::Put(put) if put.lease.is_some() && !self.leases.contains(put.lease) => {
-                Err(Refused::LeaseNotFound)
+                Err(CommandError::LeaseNotFound)
             }
-            Command::Put(put) => refusal(self.writer.put(&put))?.map(Effect::Put),
+            Command::Put(put) => split_fatal(self.writer.put(&put))?.map(Effect::Put),
             Command::DeleteRange(delete) => {
-                refusal(self.writer.delete_range(&delete))?.map(Effect::DeleteRange)
+                split_fatal(self.writer.delete_range(&delete))?.map(Effect::DeleteRange)
             }
             Command::Txn(txn) => {
                 let exists = |lease| self.leases.contains(lease);
-                refusal(self.writer.txn_with_leases(&txn, &exists))?.map(Effect::Txn)
+                split_fatal(self.writer.txn_with_leases(&txn, &exists))?.map(Effect::Txn)
             }
-            Command::Compact(revision) => refusal(self.writer.compact(revision))?.map(|()| Effect::Compact),
+            Command::Compact(revision) => {
+                split_fatal(self.writer.compact(revision))?.map(|()| Effect::Compact)
+            }
             Command::V2 { write, now } => Ok(Effect::V2(self.write_v2(&write, now, batch))),
             Command::V2Auth(change) => {
                 let verdict = self.v2_auth.apply(&change, batch);
-                self.v2.pass(verdict.indexes);
+                self.v2.skip_indexes(verdict.indexes);
                 Ok(Effect::V2Auth(verdict.result))
             }
             Command::BridgedV2 { prefix, write, now, lease } => {
-                self.bridge(prefix, &write, now, lease, batch)?
+                self.write_bridged(prefix, &write, now, lease, batch)?
             }
             Command::ExpireBridged { prefix, leases } => self.expire_bridged(prefix, &leases, batch)?,
             Command::SetMember(member) => {
-                let done = self.members.apply_self_description(&member, batch);
+                let done = self.members.apply_attributes(&member, batch);
                 batch.delete(store::Family::Meta, &conversion::awaited_row(member.id));
-                done.map(|()| Effect::SetMember).map_err(Refused::Member)
+                done.map(|()| Effect::SetMember).map_err(CommandError::Member)
             }
             Command::AddMember(member) => self.change_members(&Change::Add(member), batch),
             Command::PromoteMember(id) => self.change_members(&Change::Promote(id), batch),
@@ -435,7 +456,7 @@ impl<'w> CommandExecutor<'_, 'w> {
             Command::RemoveMember(id) => {
                 let done = self.change_members(&Change::Remove(id), batch);
                 if done.is_ok() {
-                    self.alarms.apply_departure(id, batch);
+                    self.alarms.disarm_member(id, batch);
                 }
                 done
             }
@@ -452,47 +473,47 @@ impl<'w> CommandExecutor<'_, 'w> {
                 Ok(Effect::Checkpointed(leases))
             }
             Command::Auth(change) => {
-                self.auth.apply(change, self.index, batch).map(Effect::Auth).map_err(Refused::Auth)
+                self.auth.apply(change, self.index, batch).map(Effect::Auth).map_err(CommandError::Auth)
             }
         })
     }
 
-    fn grant(&self, id: LeaseId, ttl: i64, batch: &mut Batch<'_>) -> Result<Effect, Refused> {
+    fn grant(&self, id: LeaseId, ttl: i64, batch: &mut Batch<'_>) -> Result<Effect, CommandError> {
         let born = self.index;
         self.leases
-            .apply_grant(id, Terms { ttl, remaining: 0, born, deadline: None }, batch)
-            .map_err(lease_refusal)?;
+            .apply_grant(id, LeaseInfo { ttl, remaining: 0, born, deadline: None }, batch)
+            .map_err(lease_error)?;
         Ok(Effect::Granted { id, ttl, born })
     }
 
-    fn revoke(&mut self, leases: &[Revocation], batch: &mut Batch<'_>) -> Result<Effect, Refused> {
+    fn revoke(&mut self, leases: &[Revocation], batch: &mut Batch<'_>) -> Result<Effect, CommandError> {
         let mut revoked = Vec::new();
         for lease in leases {
             let Ok((born, keys)) = self.leases.apply_revoke(lease.id, lease.born, batch) else { continue };
             self.writer.delete_keys(keys);
             revoked.push((lease.id, born));
         }
-        if revoked.is_empty() { Err(Refused::LeaseNotFound) } else { Ok(Effect::Revoked(revoked)) }
+        if revoked.is_empty() { Err(CommandError::LeaseNotFound) } else { Ok(Effect::Revoked(revoked)) }
     }
 
-    fn bridge(
+    fn write_bridged(
         &mut self,
         prefix: Bytes,
         write: &v2::Write,
         now: v2::Timestamp,
         lease: LeaseId,
         batch: &mut Batch<'_>,
-    ) -> Result<Result<Effect, Refused>, mvcc::WriteError> {
+    ) -> Result<Result<Effect, CommandError>, mvcc::WriteError> {
         let layout = Layout::new(prefix);
         let mut context = self.context(&layout, batch);
-        let Written { result, granted, ended } = match bridge::apply(&mut context, write, now, lease) {
+        let WriteOutcome { result, granted, ended } = match bridge::apply(&mut context, write, now, lease) {
             Ok(written) => written,
-            Err(bridge::ApplyError::Lease(why)) => return Ok(Err(lease_refusal(why))),
+            Err(bridge::ApplyError::Lease(why)) => return Ok(Err(lease_error(why))),
             Err(bridge::ApplyError::Keyspace(error)) => return Err(error),
         };
         let born = self.index;
         let granted =
-            granted.map(|bridge::Granted { id, ttl, deadline }| Granted { id, ttl, born, deadline });
+            granted.map(|bridge::GrantedLease { id, ttl, deadline }| Granted { id, ttl, born, deadline });
         let (prefix, result) = (layout.prefix().clone(), result.map(Arc::new));
         Ok(Ok(Effect::Bridged(Bridged { prefix, result, granted, ended })))
     }
@@ -502,14 +523,14 @@ impl<'w> CommandExecutor<'_, 'w> {
         prefix: Bytes,
         leases: &[Revocation],
         batch: &mut Batch<'_>,
-    ) -> Result<Result<Effect, Refused>, mvcc::WriteError> {
+    ) -> Result<Result<Effect, CommandError>, mvcc::WriteError> {
         let layout = Layout::new(prefix);
         let mut context = self.context(&layout, batch);
         let mut revoked = Vec::new();
         for lease in leases {
             revoked.append(&mut bridge::expire(&mut context, lease.id, lease.born)?);
         }
-        Ok(if revoked.is_empty() { Err(Refused::LeaseNotFound) } else { Ok(Effect::Revoked(revoked)) })
+        Ok(if revoked.is_empty() { Err(CommandError::LeaseNotFound) } else { Ok(Effect::Revoked(revoked)) })
     }
 
     fn context<'r, 'b, 's>(
@@ -525,12 +546,12 @@ impl<'w> CommandExecutor<'_, 'w> {
         write: &v2::Write,
         now: v2::Timestamp,
         batch: &mut Batch<'_>,
-    ) -> Result<Vec<Arc<v2::Event>>, v2::Refusal> {
+    ) -> Result<Vec<Arc<v2::Event>>, v2::V2Error> {
         self.v2.apply(write, now, batch)
     }
 
-    fn change_members(&self, change: &Change, batch: &mut Batch<'_>) -> Result<Effect, Refused> {
-        self.members.apply_change(change, batch).map_err(Refused::Member)?;
+    fn change_members(&self, change: &Change, batch: &mut Batch<'_>) -> Result<Effect, CommandError> {
+        self.members.apply_change(change, batch).map_err(CommandError::Member)?;
         Ok(Effect::Members(self.members.list()))
     }
 
@@ -540,10 +561,10 @@ impl<'w> CommandExecutor<'_, 'w> {
 }
 
 /// Whether a command needs space: writes that may add a v3 version, and new leases. Deletes and compactions do not.
-pub fn grows(command: &Command) -> bool {
+pub fn needs_space(command: &Command) -> bool {
     match command {
         Command::Put(_) | Command::GrantLease { .. } => true,
-        Command::Txn(txn) => may_put(txn),
+        Command::Txn(txn) => contains_put(txn),
         Command::BridgedV2 { write, .. } => {
             !matches!(write, v2::Write::Delete { .. } | v2::Write::CompareAndDelete { .. })
         }
@@ -552,32 +573,32 @@ pub fn grows(command: &Command) -> bool {
 }
 
 // Checks both branches, because a refusal must not depend on what is stored. The depth of transactions is limited.
-fn may_put(txn: &Txn) -> bool {
+fn contains_put(txn: &Txn) -> bool {
     txn.success.iter().chain(&txn.failure).any(|op| match op {
         TxnOp::Put(_) => true,
-        TxnOp::Txn(inner) => may_put(inner),
+        TxnOp::Txn(inner) => contains_put(inner),
         TxnOp::Range(_) | TxnOp::Delete(_) => false,
     })
 }
 
-fn lease_refusal(why: lease::Refusal) -> Refused {
+fn lease_error(why: lease::LeaseError) -> CommandError {
     match why {
-        lease::Refusal::NotFound => Refused::LeaseNotFound,
-        lease::Refusal::Exists => Refused::LeaseExists,
-        lease::Refusal::TtlTooLarge => Refused::LeaseTtlTooLarge,
-        lease::Refusal::TooMany => Refused::TooManyLeases,
+        lease::LeaseError::NotFound => CommandError::LeaseNotFound,
+        lease::LeaseError::Exists => CommandError::LeaseExists,
+        lease::LeaseError::TtlTooLarge => CommandError::LeaseTtlTooLarge,
+        lease::LeaseError::TooMany => CommandError::TooManyLeases,
     }
 }
 
 // A refusal is an outcome. Any other error stops the member.
-fn refusal<T>(result: Result<T, mvcc::WriteError>) -> Result<Result<T, Refused>, mvcc::WriteError> {
+fn split_fatal<T>(result: Result<T, mvcc::WriteError>) -> Result<Result<T, CommandError>, mvcc::WriteError> {
     match result {
         Ok(done) => Ok(Ok(done)),
         Err(mvcc::WriteError::Refused(why)) => Ok(Err(match why {
-            mvcc::Refusal::KeyNotFound => Refused::KeyNotFound,
-            mvcc::Refusal::LeaseNotFound => Refused::LeaseNotFound,
-            mvcc::Refusal::Compacted => Refused::Compacted,
-            mvcc::Refusal::FutureRevision => Refused::FutureRevision,
+            mvcc::RequestError::KeyNotFound => CommandError::KeyNotFound,
+            mvcc::RequestError::LeaseNotFound => CommandError::LeaseNotFound,
+            mvcc::RequestError::Compacted => CommandError::Compacted,
+            mvcc::RequestError::FutureRevision => CommandError::FutureRevision,
         })),
         Err(fatal) => Err(fatal),
     }

@@ -86,7 +86,7 @@ mod tests {
     const POSITION: Position = Position { index: Index(7), term: Term(3) };
 
     #[test]
-    fn any_flipped_bit_is_seen() {
+    fn row_checksum_detects_any_flipped_bit() {
         let row = encode(POSITION, Fingerprint(9));
         assert_eq!(decode(&row).expect("whole"), (POSITION, Fingerprint(9)));
         for bit in 0..row.len() * 8 {
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_without_a_fingerprint_still_opens() {
+    fn row_without_fingerprint_still_decodes() {
         let mut row = [0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0];
         let sum = crc32c::crc32c(&row[..16]);
         row[16..].copy_from_slice(&sum.to_be_bytes());

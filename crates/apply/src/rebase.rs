@@ -9,8 +9,8 @@
 use mvcc::ReadError;
 use store::{Direction, Family, Span, Store, StoreError};
 
-use crate::content::{LeaseTime, hash_rows};
-use crate::{Fingerprint, Machine, Position};
+use crate::content_hash::{LeaseTtlHashing, hash_rows};
+use crate::{Fingerprint, Position, StateMachine};
 
 const ROW: &[u8] = b"apply/restored";
 
@@ -20,8 +20,8 @@ pub fn restore_hash(store: &Store) -> Result<u64, StoreError> {
     Ok(row.and_then(|row| Some(u64::from_be_bytes(*row.first_chunk()?))).unwrap_or(0))
 }
 
-impl Machine {
-    /// Durably moves the state to `position`, and removes all that refers to the old log. Follows [`Self::refound`].
+impl StateMachine {
+    /// Durably moves the state to `position`, and removes all that refers to the old log. Follows [`Self::restore_cluster`].
     pub fn rebase(self, position: Position) -> Result<(), ReadError> {
         let mut batch = self.store.batch();
         let own_rows = Span { lower: Some(b"apply/".to_vec()), upper: Some(b"apply0".to_vec()) };
@@ -34,12 +34,12 @@ impl Machine {
         self.leases.apply_rebase(position.index, &mut batch);
         self.store.write(batch)?;
 
-        let content = hash_rows(&self.store.moment(), LeaseTime::Ignored, &mut || true)?;
+        let content = hash_rows(&self.store.snapshot(), LeaseTtlHashing::Ignored, &mut || true)?;
         // It is never cancelled. The high bit keeps it apart from a cluster that was not restored.
         let hash = 1 << 32 | u64::from(content.unwrap_or_default());
         let mut batch = self.store.batch();
         batch.put(Family::Meta, ROW, &hash.to_be_bytes());
-        position.stage(Fingerprint(hash).refounded(&self.members.list(), None), &mut batch);
+        position.stage(Fingerprint(hash).after_restore(&self.members.list(), None), &mut batch);
         self.store.write(batch)?;
         Ok(self.store.flush()?)
     }

@@ -7,13 +7,13 @@ mod leases;
 use std::path::Path;
 
 use store::{Options, Store};
-use types::{DeleteRange, Key, KeyRange, MemberId, MemberRefusal, Put, RangeQuery};
+use types::{DeleteRange, Key, KeyRange, MemberId, MembershipError, Put, RangeQuery};
 
 use super::*;
 
-fn open(path: &str, options: &Options) -> Machine {
+fn open(path: &str, options: &Options) -> StateMachine {
     let store = Store::open(Path::new(path), options).expect("open");
-    Machine::open(Arc::new(store)).expect("open")
+    StateMachine::open(Arc::new(store)).expect("open")
 }
 
 fn member(id: u64, name: &str) -> MemberRecord {
@@ -21,7 +21,7 @@ fn member(id: u64, name: &str) -> MemberRecord {
     MemberRecord { id: MemberId(id), name: name.into(), peer_urls, client_urls: vec![], learner: false }
 }
 
-fn founded(path: &str, options: &Options) -> Machine {
+fn bootstrapped(path: &str, options: &Options) -> StateMachine {
     let mut machine = open(path, options);
     let beginning = Position { index: Index(1), term: Term(1) };
     machine.bootstrap(beginning, &[member(1, "a"), member(2, "b")]).expect("bootstrap");
@@ -57,14 +57,14 @@ fn entries(after: u64, commands: &[Command]) -> Vec<Entry> {
 }
 
 /// Applies each command as a separate entry, all in one run.
-fn apply(machine: &mut Machine, commands: &[Command]) -> Vec<Result<Effect, Refused>> {
+fn apply(machine: &mut StateMachine, commands: &[Command]) -> Vec<Result<Effect, CommandError>> {
     let entries = entries(machine.position().index.0, commands);
     let outcomes = machine.apply(&entries).expect("well-formed").outcomes;
     outcomes.into_iter().flatten().map(|outcome| outcome.result).collect()
 }
 
 #[test]
-fn however_entries_come_in_runs_the_fingerprint_is_the_same_and_survives() {
+fn fingerprint_is_independent_of_batching_and_survives_restart() {
     let (options, other) = (Options::in_memory(), Options::in_memory());
     let commands = [
         put(true),
@@ -78,7 +78,7 @@ fn however_entries_come_in_runs_the_fingerprint_is_the_same_and_survives() {
         put(true),
         put(true),
     ];
-    let (mut at_once, mut one_by_one) = (founded("/at-once", &options), founded("/one", &other));
+    let (mut at_once, mut one_by_one) = (bootstrapped("/at-once", &options), bootstrapped("/one", &other));
     apply(&mut at_once, &commands);
     for entry in entries(1, &commands) {
         one_by_one.apply([&entry]).expect("well-formed");
@@ -99,9 +99,9 @@ fn however_entries_come_in_runs_the_fingerprint_is_the_same_and_survives() {
 }
 
 #[test]
-fn one_lost_write_shows_when_it_is_looked_at_and_for_ever() {
+fn lost_write_changes_fingerprint_once_its_key_is_written() {
     let (options, other) = (Options::in_memory(), Options::in_memory());
-    let (mut good, mut bad) = (founded("/good", &options), founded("/bad", &other));
+    let (mut good, mut bad) = (bootstrapped("/good", &options), bootstrapped("/bad", &other));
     apply(&mut good, &[put(false)]);
     apply(&mut bad, &[put(false)]);
     assert_eq!(good.fingerprints().newest(), bad.fingerprints().newest());
@@ -127,14 +127,14 @@ fn txn(ops: Vec<TxnOp>) -> Command {
 }
 
 fn all_rows() -> TxnOp {
-    TxnOp::Range(RangeQuery::of(KeyRange::all()))
+    TxnOp::Range(RangeQuery::new(KeyRange::all()))
 }
 
 /// Only the member that a client has asked needs the rows of the response.
 #[test]
-fn rows_are_read_for_somebody_who_waits_and_the_fingerprint_is_the_same() {
+fn only_awaited_commands_read_rows_and_fingerprints_agree() {
     let (options, other) = (Options::in_memory(), Options::in_memory());
-    let (mut asked, mut follower) = (founded("/asked", &options), founded("/follower", &other));
+    let (mut asked, mut follower) = (bootstrapped("/asked", &options), bootstrapped("/follower", &other));
     let Command::Put(a_put) = put(true) else { unreachable!("it is a put") };
     let delete = DeleteRange { range: KeyRange::all(), prev_kv: true };
     let nested = TxnOp::Txn(Txn { success: vec![all_rows()], ..Txn::default() });
@@ -167,9 +167,9 @@ fn rows_are_read_for_somebody_who_waits_and_the_fingerprint_is_the_same() {
 
 /// Requests of a few bytes can write large stored values again.
 #[test]
-fn a_run_with_large_changes_ends_early() {
+fn batch_with_large_changes_ends_early() {
     let options = Options::in_memory();
-    let mut machine = founded("/copies", &options);
+    let mut machine = bootstrapped("/copies", &options);
     let Command::Put(a_put) = put(false) else { unreachable!("it is a put") };
     let value = vec![0; RUN_BATCH_BYTES_MAX / 4].into();
     apply(&mut machine, &[Command::Put(Put { value, ..a_put.clone() })]);
@@ -181,9 +181,9 @@ fn a_run_with_large_changes_ends_early() {
 }
 
 #[test]
-fn a_run_with_large_responses_ends_early() {
+fn batch_with_large_responses_ends_early() {
     let options = Options::in_memory();
-    let mut machine = founded("/large", &options);
+    let mut machine = bootstrapped("/large", &options);
     let Command::Put(a_put) = put(false) else { unreachable!("it is a put") };
     let large = Put { key: key("large"), value: vec![0; RUN_ROWS_BYTES_MAX / 2].into(), ..a_put.clone() };
     apply(&mut machine, &[Command::Put(large)]);
@@ -199,15 +199,15 @@ fn a_run_with_large_responses_ends_early() {
 }
 
 #[test]
-fn while_there_is_no_room_nothing_grows() {
+fn nospace_alarm_refuses_puts_but_not_deletes() {
     let options = Options::in_memory();
-    let mut machine = founded("/no-room", &options);
+    let mut machine = bootstrapped("/no-room", &options);
     let branch = |op: TxnOp| Command::Txn(Txn { failure: vec![op], ..Txn::default() });
     let Command::Put(a_put) = put(false) else { unreachable!("it is a put") };
     let nested = TxnOp::Txn(Txn { success: vec![TxnOp::Put(a_put.clone())], ..Txn::default() });
     apply(&mut machine, &[alarm(true, 7, AlarmKind::NoSpace)]);
     for command in [put(false), branch(TxnOp::Put(a_put)), branch(nested)] {
-        assert_eq!(apply(&mut machine, &[command]), [Err(Refused::NoSpace)]);
+        assert_eq!(apply(&mut machine, &[command]), [Err(CommandError::NoSpace)]);
     }
     let delete_in_txn =
         branch(TxnOp::Delete(DeleteRange { range: KeyRange::single(key("k")), prev_kv: false }));
@@ -219,10 +219,10 @@ fn while_there_is_no_room_nothing_grows() {
 }
 
 #[test]
-fn what_a_removed_member_still_says_is_not_heard() {
+fn removed_member_cannot_publish_or_rejoin() {
     let options = Options::in_memory();
-    let mut machine = founded("/removed", &options);
-    let removed = Err(Refused::Member(MemberRefusal::Removed));
+    let mut machine = bootstrapped("/removed", &options);
+    let removed = Err(CommandError::Member(MembershipError::Removed));
     let said = MemberRecord { client_urls: vec!["http://b:2379".into()], ..member(2, "b") };
     let done = apply(
         &mut machine,
@@ -240,16 +240,16 @@ fn what_a_removed_member_still_says_is_not_heard() {
     assert_eq!(done[0], Ok(Effect::SetMember));
     assert_eq!(done[3], Ok(Effect::Members(vec![member(1, "a")])));
     assert_eq!((&done[4], &done[5]), (&removed, &removed));
-    assert_eq!(done[7], Err(Refused::Member(MemberRefusal::LastVoter)));
+    assert_eq!(done[7], Err(CommandError::Member(MembershipError::LastVoter)));
     assert_eq!(machine.members().list()[0].peer_urls, ["http://new:2380"]);
     // Its alarm was removed too.
     assert_eq!(machine.alarms().list(), [Alarm { member: MemberId(1), kind: AlarmKind::Corrupt }]);
 }
 
 #[test]
-fn only_its_own_size_costs_a_command_its_rows() {
+fn only_oversized_response_in_an_entry_lacks_rows() {
     let options = Options::in_memory();
-    let mut machine = founded("/rows", &options);
+    let mut machine = bootstrapped("/rows", &options);
     let Command::Put(small) = put(false) else { unreachable!("it is a put") };
     apply(&mut machine, &[Command::Put(Put { value: vec![7; 100 << 10].into(), ..small })]);
     let reading = |count| txn(vec![all_rows(); count]).encode();

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{Access, AuthRefusal, Key, KeyRange, Permission, ROOT, RangeEnd};
+use types::{Access, AuthOpError, Key, KeyRange, Permission, ROOT, RangeEnd};
 
 use crate::{NAMES_MAX, Ranges, Rights};
 
@@ -43,43 +43,43 @@ impl Accounts {
         self.revision + 1
     }
 
-    pub(crate) fn may_enable(&self) -> Result<(), AuthRefusal> {
+    pub(crate) fn may_enable(&self) -> Result<(), AuthOpError> {
         match self.users.get(ROOT) {
-            None => Err(AuthRefusal::RootUserMissing),
-            Some(root) if !root.is_root() => Err(AuthRefusal::RootRoleMissing),
+            None => Err(AuthOpError::RootUserMissing),
+            Some(root) if !root.is_root() => Err(AuthOpError::RootRoleMissing),
             Some(_) => Ok(()),
         }
     }
 
-    pub(crate) fn user(&self, name: &str) -> Result<&User, AuthRefusal> {
-        self.users.get(name).ok_or(AuthRefusal::UserNotFound)
+    pub(crate) fn user(&self, name: &str) -> Result<&User, AuthOpError> {
+        self.users.get(name).ok_or(AuthOpError::UserNotFound)
     }
 
-    pub(crate) fn add_user(&mut self, name: &str, hash: Option<String>) -> Result<(), AuthRefusal> {
+    pub(crate) fn add_user(&mut self, name: &str, hash: Option<String>) -> Result<(), AuthOpError> {
         if name.is_empty() {
-            return Err(AuthRefusal::UserEmpty);
+            return Err(AuthOpError::UserEmpty);
         }
         if self.users.contains_key(name) {
-            return Err(AuthRefusal::UserExists);
+            return Err(AuthOpError::UserExists);
         }
         if self.users.len() >= NAMES_MAX {
-            return Err(AuthRefusal::TooMany);
+            return Err(AuthOpError::TooMany);
         }
         let since = self.next_revision();
         self.users.insert(name.to_owned(), User { hash, roles: BTreeSet::new(), since });
         Ok(())
     }
 
-    pub(crate) fn delete_user(&mut self, name: &str) -> Result<(), AuthRefusal> {
+    pub(crate) fn delete_user(&mut self, name: &str) -> Result<(), AuthOpError> {
         if self.enabled && name == ROOT {
-            return Err(AuthRefusal::InvalidManagement);
+            return Err(AuthOpError::InvalidManagement);
         }
-        self.users.remove(name).map(drop).ok_or(AuthRefusal::UserNotFound)
+        self.users.remove(name).map(drop).ok_or(AuthOpError::UserNotFound)
     }
 
-    pub(crate) fn set_password(&mut self, name: &str, hash: String) -> Result<(), AuthRefusal> {
+    pub(crate) fn set_password(&mut self, name: &str, hash: String) -> Result<(), AuthOpError> {
         let since = self.next_revision();
-        let user = self.users.get_mut(name).ok_or(AuthRefusal::UserNotFound)?;
+        let user = self.users.get_mut(name).ok_or(AuthOpError::UserNotFound)?;
         user.since = since;
         if user.hash.is_some() {
             user.hash = Some(hash);
@@ -88,59 +88,59 @@ impl Accounts {
     }
 
     /// Returns whether this changed anything. The role root can be granted without existing.
-    pub(crate) fn grant_role(&mut self, user: &str, role: &str) -> Result<bool, AuthRefusal> {
-        let user = self.users.get_mut(user).ok_or(AuthRefusal::UserNotFound)?;
+    pub(crate) fn grant_role(&mut self, user: &str, role: &str) -> Result<bool, AuthOpError> {
+        let user = self.users.get_mut(user).ok_or(AuthOpError::UserNotFound)?;
         if role != ROOT && !self.roles.contains_key(role) {
-            return Err(AuthRefusal::RoleNotFound);
+            return Err(AuthOpError::RoleNotFound);
         }
         Ok(user.roles.insert(role.to_owned()))
     }
 
-    pub(crate) fn revoke_role(&mut self, user: &str, role: &str) -> Result<(), AuthRefusal> {
+    pub(crate) fn revoke_role(&mut self, user: &str, role: &str) -> Result<(), AuthOpError> {
         if self.enabled && user == ROOT && role == ROOT {
-            return Err(AuthRefusal::InvalidManagement);
+            return Err(AuthOpError::InvalidManagement);
         }
-        let user = self.users.get_mut(user).ok_or(AuthRefusal::UserNotFound)?;
-        if user.roles.remove(role) { Ok(()) } else { Err(AuthRefusal::RoleNotGranted) }
+        let user = self.users.get_mut(user).ok_or(AuthOpError::UserNotFound)?;
+        if user.roles.remove(role) { Ok(()) } else { Err(AuthOpError::RoleNotGranted) }
     }
 
-    pub(crate) fn add_role(&mut self, name: &str) -> Result<(), AuthRefusal> {
+    pub(crate) fn add_role(&mut self, name: &str) -> Result<(), AuthOpError> {
         if name.is_empty() {
-            return Err(AuthRefusal::RoleEmpty);
+            return Err(AuthOpError::RoleEmpty);
         }
         if self.roles.contains_key(name) {
-            return Err(AuthRefusal::RoleExists);
+            return Err(AuthOpError::RoleExists);
         }
         if self.roles.len() >= NAMES_MAX {
-            return Err(AuthRefusal::TooMany);
+            return Err(AuthOpError::TooMany);
         }
         self.roles.insert(name.to_owned(), Role::default());
         Ok(())
     }
 
     /// Returns the users who had the role.
-    pub(crate) fn delete_role(&mut self, name: &str) -> Result<Vec<String>, AuthRefusal> {
+    pub(crate) fn delete_role(&mut self, name: &str) -> Result<Vec<String>, AuthOpError> {
         if self.enabled && name == ROOT {
-            return Err(AuthRefusal::InvalidManagement);
+            return Err(AuthOpError::InvalidManagement);
         }
-        self.roles.remove(name).ok_or(AuthRefusal::RoleNotFound)?;
+        self.roles.remove(name).ok_or(AuthOpError::RoleNotFound)?;
         let had = self.users.iter_mut().filter_map(|(user, of)| of.roles.remove(name).then(|| user.clone()));
         Ok(had.collect())
     }
 
-    pub(crate) fn grant_permission(&mut self, role: &str, new: Permission) -> Result<(), AuthRefusal> {
+    pub(crate) fn grant_permission(&mut self, role: &str, new: Permission) -> Result<(), AuthOpError> {
         // The checks are in the same order as in the latest etcd.
-        if !is_range(&new) {
-            return Err(AuthRefusal::InvalidManagement);
+        if !is_valid_range(&new) {
+            return Err(AuthOpError::InvalidManagement);
         }
-        let role = self.roles.get_mut(role).ok_or(AuthRefusal::RoleNotFound)?;
+        let role = self.roles.get_mut(role).ok_or(AuthOpError::RoleNotFound)?;
         let is_same = |old: &&mut Permission| old.key == new.key && old.range_end == new.range_end;
         if let Some(old) = role.permissions.iter_mut().find(is_same) {
             old.access = new.access;
             return Ok(());
         }
         if role.permissions.len() >= NAMES_MAX {
-            return Err(AuthRefusal::TooMany);
+            return Err(AuthOpError::TooMany);
         }
         let at = role.permissions.partition_point(|old| old.key <= new.key);
         role.permissions.insert(at, new);
@@ -152,11 +152,11 @@ impl Accounts {
         role: &str,
         key: &[u8],
         range_end: &[u8],
-    ) -> Result<(), AuthRefusal> {
-        let role = self.roles.get_mut(role).ok_or(AuthRefusal::RoleNotFound)?;
+    ) -> Result<(), AuthOpError> {
+        let role = self.roles.get_mut(role).ok_or(AuthOpError::RoleNotFound)?;
         let before = role.permissions.len();
         role.permissions.retain(|old| old.key != key || old.range_end != range_end);
-        if role.permissions.len() == before { Err(AuthRefusal::PermissionNotGranted) } else { Ok(()) }
+        if role.permissions.len() == before { Err(AuthOpError::PermissionNotGranted) } else { Ok(()) }
     }
 
     /// The combined rights of all roles of a user.
@@ -166,7 +166,7 @@ impl Accounts {
         let ranges = |without: Access| -> Ranges {
             let allowed = permissions().filter(|permission| permission.access != without);
             let allowed: Vec<KeyRange> = allowed.filter_map(range).collect();
-            Ranges::of(allowed.iter())
+            Ranges::new(allowed.iter())
         };
         let (read, write) = (ranges(Access::Write), ranges(Access::Read));
         Rights { is_root: user.is_root(), since: user.since, read, write }
@@ -178,7 +178,7 @@ fn range(permission: &Permission) -> Option<KeyRange> {
 }
 
 /// Whether the permission's range contains a key.
-fn is_range(permission: &Permission) -> bool {
+fn is_valid_range(permission: &Permission) -> bool {
     range(permission).is_some_and(|range| match &range.end {
         RangeEnd::Before(end) => range.start < *end,
         RangeEnd::Single | RangeEnd::Unbounded => true,

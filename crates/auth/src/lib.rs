@@ -10,17 +10,17 @@
 mod state;
 
 mod accounts;
+mod export_import;
 mod ranges;
 mod rights;
 mod row;
-mod transfer;
 
 pub mod tokens;
 
+pub use export_import::{RoleRecord, UserRecord, stage_role, stage_state, stage_user};
 pub use ranges::Ranges;
 pub use rights::{Permissions, Rights};
 pub use state::{Auth, OpenError};
-pub use transfer::{RoleRecord, UserRecord, stage_role, stage_state, stage_user};
 
 /// The maximum number of users, and of roles. It affects how entries are applied, so it must never change.
 pub const NAMES_MAX: usize = 65_536;

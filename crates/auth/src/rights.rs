@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use types::{AuthRefusal, KeyRange};
+use types::{AuthOpError, KeyRange};
 
 use crate::Ranges;
 
@@ -30,13 +30,13 @@ pub enum Permissions {
 
 impl Permissions {
     /// Whether `range` may be read.
-    pub fn read(&self, range: &KeyRange) -> Result<(), AuthRefusal> {
-        self.may(range, |rights| &rights.read)
+    pub fn read(&self, range: &KeyRange) -> Result<(), AuthOpError> {
+        self.check_range(range, |rights| &rights.read)
     }
 
     /// Whether `range` may be written.
-    pub fn write(&self, range: &KeyRange) -> Result<(), AuthRefusal> {
-        self.may(range, |rights| &rights.write)
+    pub fn write(&self, range: &KeyRange) -> Result<(), AuthOpError> {
+        self.check_range(range, |rights| &rights.write)
     }
 
     /// Whether a key may be read.
@@ -49,11 +49,11 @@ impl Permissions {
         matches!(self, Self::All) || matches!(self, Self::Some(rights) if rights.write.contains(key))
     }
 
-    fn may(&self, range: &KeyRange, which: impl Fn(&Rights) -> &Ranges) -> Result<(), AuthRefusal> {
+    fn check_range(&self, range: &KeyRange, which: impl Fn(&Rights) -> &Ranges) -> Result<(), AuthOpError> {
         match self {
             Self::All => Ok(()),
             Self::Some(rights) if which(rights).cover(range) => Ok(()),
-            Self::Some(_) => Err(AuthRefusal::Denied),
+            Self::Some(_) => Err(AuthOpError::Denied),
         }
     }
 }

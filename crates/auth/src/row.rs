@@ -18,7 +18,7 @@ pub(crate) fn key(prefix: &[u8], name: &str) -> Vec<u8> {
 }
 
 /// The user or role name in the key of a row.
-pub(crate) fn name(prefix: &[u8], key: &[u8]) -> Option<String> {
+pub(crate) fn decode_name(prefix: &[u8], key: &[u8]) -> Option<String> {
     String::from_utf8(key.strip_prefix(prefix)?.to_vec()).ok()
 }
 
@@ -30,17 +30,17 @@ pub(crate) fn encode_state(enabled: bool, revision: u64) -> Vec<u8> {
 
 pub(crate) fn decode_state(row: &[u8]) -> Option<(bool, u64)> {
     let mut body = open(STATE, row)?;
-    let enabled = flag(&mut body)?;
+    let enabled = take_flag(&mut body)?;
     let revision = body.try_get_u64().ok()?;
     body.is_empty().then_some((enabled, revision))
 }
 
 pub(crate) fn encode_user(key: &[u8], user: &User) -> Vec<u8> {
     let mut row = vec![u8::from(user.hash.is_some())];
-    put(&mut row, user.hash.as_deref().unwrap_or_default().as_bytes());
+    put_bytes(&mut row, user.hash.as_deref().unwrap_or_default().as_bytes());
     row.put_u32(user.roles.len() as u32);
     for role in &user.roles {
-        put(&mut row, role.as_bytes());
+        put_bytes(&mut row, role.as_bytes());
     }
     row.put_u64(user.since);
     seal(key, row)
@@ -48,10 +48,10 @@ pub(crate) fn encode_user(key: &[u8], user: &User) -> Vec<u8> {
 
 pub(crate) fn decode_user(key: &[u8], row: &[u8]) -> Option<User> {
     let mut body = open(key, row)?;
-    let has_password = flag(&mut body)?;
-    let hash = text(&mut body)?;
+    let has_password = take_flag(&mut body)?;
+    let hash = take_text(&mut body)?;
     let count = body.try_get_u32().ok()?;
-    let roles = (0..count).map(|_| text(&mut body)).collect::<Option<_>>()?;
+    let roles = (0..count).map(|_| take_text(&mut body)).collect::<Option<_>>()?;
     // Rows in the older format end here.
     let since = if body.is_empty() { 0 } else { body.try_get_u64().ok()? };
     body.is_empty().then_some(User { hash: has_password.then_some(hash), roles, since })
@@ -66,8 +66,8 @@ pub(crate) fn encode_role(key: &[u8], role: &Role) -> Vec<u8> {
             Access::Write => 1,
             Access::ReadWrite => 2,
         });
-        put(&mut row, key);
-        put(&mut row, range_end);
+        put_bytes(&mut row, key);
+        put_bytes(&mut row, range_end);
     }
     seal(key, row)
 }
@@ -82,29 +82,29 @@ pub(crate) fn decode_role(key: &[u8], row: &[u8]) -> Option<Role> {
             2 => Access::ReadWrite,
             _ => return None,
         };
-        Some(Permission { access, key: bytes(body)?, range_end: bytes(body)? })
+        Some(Permission { access, key: take_bytes(body)?, range_end: take_bytes(body)? })
     };
     let permissions = (0..count).map(|_| permission(&mut body)).collect::<Option<_>>()?;
     body.is_empty().then_some(Role { permissions })
 }
 
-fn put(row: &mut Vec<u8>, bytes: &[u8]) {
+fn put_bytes(row: &mut Vec<u8>, bytes: &[u8]) {
     row.put_u32(bytes.len() as u32);
     row.put_slice(bytes);
 }
 
-fn bytes(body: &mut &[u8]) -> Option<Bytes> {
+fn take_bytes(body: &mut &[u8]) -> Option<Bytes> {
     let length = body.try_get_u32().ok()? as usize;
     let (bytes, rest) = body.split_at_checked(length)?;
     *body = rest;
     Some(Bytes::copy_from_slice(bytes))
 }
 
-fn text(body: &mut &[u8]) -> Option<String> {
-    String::from_utf8(bytes(body)?.to_vec()).ok()
+fn take_text(body: &mut &[u8]) -> Option<String> {
+    String::from_utf8(take_bytes(body)?.to_vec()).ok()
 }
 
-fn flag(body: &mut &[u8]) -> Option<bool> {
+fn take_flag(body: &mut &[u8]) -> Option<bool> {
     match body.try_get_u8().ok()? {
         0 => Some(false),
         1 => Some(true),

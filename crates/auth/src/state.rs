@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{RwLock, RwLockReadGuard};
 use store::{Batch, Direction, Family, Span, Store, StoreError};
-use types::{AuthChange, AuthDone, AuthRefusal, Author, Identity, Index, Permission};
+use types::{AuthChange, AuthOpError, AuthOutcome, Author, Identity, Index, Permission};
 
 use crate::accounts::{Accounts, Role};
 use crate::rights::{Permissions, Rights};
@@ -51,14 +51,14 @@ impl Auth {
             (accounts.enabled, accounts.revision) =
                 row::decode_state(&state).ok_or_else(|| damaged(row::STATE))?;
         }
-        read(store, row::USERS, row::USERS_END, |key, row| {
-            let user = row::name(row::USERS, key).zip(row::decode_user(key, row));
+        scan_rows(store, row::USERS, row::USERS_END, |key, row| {
+            let user = row::decode_name(row::USERS, key).zip(row::decode_user(key, row));
             let (name, user) = user.ok_or_else(|| damaged(key))?;
             accounts.users.insert(name, user);
             Ok(())
         })?;
-        read(store, row::ROLES, row::ROLES_END, |key, row| {
-            let role = row::name(row::ROLES, key).zip(row::decode_role(key, row));
+        scan_rows(store, row::ROLES, row::ROLES_END, |key, row| {
+            let role = row::decode_name(row::ROLES, key).zip(row::decode_role(key, row));
             let (name, role) = role.ok_or_else(|| damaged(key))?;
             accounts.roles.insert(name, role);
             Ok(())
@@ -82,50 +82,50 @@ impl Auth {
     }
 
     /// Changes whenever an earlier [`Permissions`] may have become invalid; `None` while authentication is disabled.
-    pub fn stamp(&self) -> Option<u64> {
+    pub fn enabled_revision(&self) -> Option<u64> {
         self.is_enabled().then(|| self.revision())
     }
 
     /// The permissions of `author` for keys.
-    pub fn admit(&self, author: &Author) -> Result<Permissions, AuthRefusal> {
+    pub fn authorize(&self, author: &Author) -> Result<Permissions, AuthOpError> {
         if !self.is_enabled() {
             return Ok(Permissions::All);
         }
         let identity = match author {
             Author::Member => return Ok(Permissions::All),
-            Author::Nobody => return Err(AuthRefusal::UserEmpty),
+            Author::Nobody => return Err(AuthOpError::UserEmpty),
             Author::User(identity) => identity,
         };
         if identity.user.is_empty() {
-            return Err(AuthRefusal::UserEmpty);
+            return Err(AuthOpError::UserEmpty);
         }
         if identity.revision < self.revision() {
-            return Err(AuthRefusal::OldRevision);
+            return Err(AuthOpError::OldRevision);
         }
-        let rights = self.rights(&identity.user).ok_or(AuthRefusal::Denied)?;
+        let rights = self.rights(&identity.user).ok_or(AuthOpError::Denied)?;
         Ok(if rights.is_root { Permissions::All } else { Permissions::Some(rights) })
     }
 
     /// Whether `author` can do what requires root.
-    pub fn admit_root(&self, author: &Author) -> Result<(), AuthRefusal> {
+    pub fn require_root(&self, author: &Author) -> Result<(), AuthOpError> {
         if !self.is_enabled() {
             return Ok(());
         }
         match author {
             Author::Member => Ok(()),
             Author::User(identity) if !identity.user.is_empty() => {
-                let rights = self.rights(&identity.user).ok_or(AuthRefusal::UserNotFound)?;
+                let rights = self.rights(&identity.user).ok_or(AuthOpError::UserNotFound)?;
                 if identity.revision < rights.since {
-                    return Err(AuthRefusal::OldRevision);
+                    return Err(AuthOpError::OldRevision);
                 }
-                if rights.is_root { Ok(()) } else { Err(AuthRefusal::Denied) }
+                if rights.is_root { Ok(()) } else { Err(AuthOpError::Denied) }
             }
-            Author::User(_) | Author::Nobody => Err(AuthRefusal::UserEmpty),
+            Author::User(_) | Author::Nobody => Err(AuthOpError::UserEmpty),
         }
     }
 
     /// Whether `author` can do what every user can.
-    pub fn admit_user(&self, author: &Author) -> Result<(), AuthRefusal> {
+    pub fn require_user(&self, author: &Author) -> Result<(), AuthOpError> {
         if !self.is_enabled() {
             return Ok(());
         }
@@ -135,14 +135,14 @@ impl Auth {
             Author::User(identity) if !identity.user.is_empty() => {
                 let rights = self.rights(&identity.user);
                 let is_old = rights.is_some_and(|rights| identity.revision < rights.since);
-                if is_old { Err(AuthRefusal::OldRevision) } else { Ok(()) }
+                if is_old { Err(AuthOpError::OldRevision) } else { Ok(()) }
             }
-            Author::User(_) | Author::Nobody => Err(AuthRefusal::UserEmpty),
+            Author::User(_) | Author::Nobody => Err(AuthOpError::UserEmpty),
         }
     }
 
     /// Whether an authentication is still valid. It is not if the user has been deleted since, or has a new password.
-    pub fn still_proves(&self, identity: &Identity) -> bool {
+    pub fn is_still_valid(&self, identity: &Identity) -> bool {
         match self.rights(&identity.user) {
             Some(rights) => identity.revision >= rights.since,
             None => identity.revision >= self.revision(),
@@ -162,7 +162,7 @@ impl Auth {
     }
 
     /// The roles of a user, sorted.
-    pub fn roles_of(&self, user: &str) -> Result<Vec<String>, AuthRefusal> {
+    pub fn roles_of(&self, user: &str) -> Result<Vec<String>, AuthOpError> {
         Ok(self.accounts.read().user(user)?.roles.iter().cloned().collect())
     }
 
@@ -182,19 +182,19 @@ impl Auth {
     }
 
     /// The granted permissions of a role. Root has all permissions even without grants.
-    pub fn permissions(&self, role: &str) -> Result<Vec<Permission>, AuthRefusal> {
+    pub fn permissions(&self, role: &str) -> Result<Vec<Permission>, AuthOpError> {
         let accounts = self.accounts.read();
-        let of: &Role = accounts.roles.get(role).ok_or(AuthRefusal::RoleNotFound)?;
+        let of: &Role = accounts.roles.get(role).ok_or(AuthOpError::RoleNotFound)?;
         Ok(of.permissions.clone())
     }
 
     /// The password hash of a user and the current revision. The hash is `None` if the user has no password.
-    pub fn hash_of(&self, user: &str) -> Result<(Option<Arc<str>>, u64), AuthRefusal> {
+    pub fn hash_of(&self, user: &str) -> Result<(Option<Arc<str>>, u64), AuthOpError> {
         let accounts = self.accounts.read();
         if !accounts.enabled {
-            return Err(AuthRefusal::NotEnabled);
+            return Err(AuthOpError::NotEnabled);
         }
-        let user = accounts.users.get(user).ok_or(AuthRefusal::Failed)?;
+        let user = accounts.users.get(user).ok_or(AuthOpError::Failed)?;
         Ok((user.hash.as_deref().map(Arc::from), accounts.revision))
     }
 
@@ -208,9 +208,9 @@ impl Auth {
         change: AuthChange,
         index: Index,
         batch: &mut Batch<'_>,
-    ) -> Result<AuthDone, AuthRefusal> {
+    ) -> Result<AuthOutcome, AuthOpError> {
         let mut accounts = self.accounts.write();
-        let done = Self::change(&mut accounts, change, index, batch)?;
+        let done = Self::apply_change(&mut accounts, change, index, batch)?;
         self.rights.write().clear();
         // Store the revision first: a reader that sees the new `enabled` must also see the revision that belongs to it.
         self.revision.store(accounts.revision, Ordering::Release);
@@ -218,23 +218,28 @@ impl Auth {
         Ok(done)
     }
 
-    fn change(
+    fn apply_change(
         accounts: &mut Accounts,
         change: AuthChange,
         index: Index,
         batch: &mut Batch<'_>,
-    ) -> Result<AuthDone, AuthRefusal> {
-        let mut done = AuthDone::Changed;
+    ) -> Result<AuthOutcome, AuthOpError> {
+        let mut done = AuthOutcome::Changed;
         match change {
             AuthChange::Enable => return enable(accounts, batch),
             AuthChange::Authenticate { user, token, revision, issued_s } => {
                 check_login(accounts, &user, revision)?;
-                return Ok(AuthDone::Token { user, revision, token: format!("{token}.{index}"), issued_s });
+                return Ok(AuthOutcome::Token {
+                    user,
+                    revision,
+                    token: format!("{token}.{index}"),
+                    issued_s,
+                });
             }
-            AuthChange::Disable if !accounts.enabled => return Ok(AuthDone::Changed),
+            AuthChange::Disable if !accounts.enabled => return Ok(AuthOutcome::Changed),
             AuthChange::Disable => {
                 accounts.enabled = false;
-                done = AuthDone::Disabled;
+                done = AuthOutcome::Disabled;
             }
             AuthChange::AddUser { name, hash } => {
                 accounts.add_user(&name, hash)?;
@@ -243,16 +248,16 @@ impl Auth {
             AuthChange::DeleteUser { name } => {
                 accounts.delete_user(&name)?;
                 stage_user(accounts, &name, batch);
-                done = AuthDone::Ended { user: name };
+                done = AuthOutcome::Ended { user: name };
             }
             AuthChange::SetPassword { name, hash } => {
                 accounts.set_password(&name, hash)?;
                 stage_user(accounts, &name, batch);
-                done = AuthDone::Ended { user: name };
+                done = AuthOutcome::Ended { user: name };
             }
             AuthChange::GrantRole { user, role } => {
                 if !accounts.grant_role(&user, &role)? {
-                    return Ok(AuthDone::Changed);
+                    return Ok(AuthOutcome::Changed);
                 }
                 stage_user(accounts, &user, batch);
             }
@@ -286,25 +291,25 @@ impl Auth {
 }
 
 /// Enabling authentication changes no permissions, so it does not increase the revision.
-fn enable(accounts: &mut Accounts, batch: &mut Batch<'_>) -> Result<AuthDone, AuthRefusal> {
+fn enable(accounts: &mut Accounts, batch: &mut Batch<'_>) -> Result<AuthOutcome, AuthOpError> {
     if !accounts.enabled {
         accounts.may_enable()?;
         accounts.enabled = true;
         stage_state(accounts, batch);
     }
-    Ok(AuthDone::Changed)
+    Ok(AuthOutcome::Changed)
 }
 
-fn check_login(accounts: &Accounts, user: &str, revision: u64) -> Result<(), AuthRefusal> {
+fn check_login(accounts: &Accounts, user: &str, revision: u64) -> Result<(), AuthOpError> {
     if !accounts.enabled {
-        return Err(AuthRefusal::NotEnabled);
+        return Err(AuthOpError::NotEnabled);
     }
     if accounts.users.get(user).is_none_or(|user| user.hash.is_none()) {
-        return Err(AuthRefusal::Failed);
+        return Err(AuthOpError::Failed);
     }
     // The password was compared with the hash at that revision.
     if revision != accounts.revision {
-        return Err(AuthRefusal::OldRevision);
+        return Err(AuthOpError::OldRevision);
     }
     Ok(())
 }
@@ -329,7 +334,7 @@ fn stage_role(accounts: &Accounts, name: &str, batch: &mut Batch<'_>) {
     }
 }
 
-fn read(
+fn scan_rows(
     store: &Store,
     from: &[u8],
     to: &[u8],

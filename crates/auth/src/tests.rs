@@ -31,7 +31,7 @@ fn pem(label: &str, der: &[u8]) -> Vec<u8> {
 }
 
 /// A private key and its public key in the format of their files.
-fn pair(method: Method) -> (Vec<u8>, Option<Vec<u8>>) {
+fn key_pair(method: Method) -> (Vec<u8>, Option<Vec<u8>>) {
     let curve = |curve: &'static EcdsaSigningAlgorithm| {
         let pkcs8 = EcdsaKeyPair::generate_pkcs8(curve, &SystemRandom::new()).expect("a key");
         let pair = EcdsaKeyPair::from_pkcs8(curve, pkcs8.as_ref()).expect("it was just made");
@@ -69,16 +69,16 @@ const METHODS: [&str; 13] = [
     "HS512", "EdDSA",
 ];
 
-fn with_head(token: &str, head: &str) -> String {
+fn with_header(token: &str, head: &str) -> String {
     let (_, rest) = token.split_once('.').expect("three parts");
     format!("{}.{rest}", URL_SAFE_NO_PAD.encode(head))
 }
 
 #[test]
-fn tokens_of_every_method_prove_who_somebody_is_and_nothing_else_does() {
+fn jwt_of_every_method_verifies_and_forgeries_fail() {
     for name in METHODS {
         let method = Method::named(name).expect("a known method");
-        let (private, public) = pair(method);
+        let (private, public) = key_pair(method);
         let signer = Signer::new(method, TTL, public.as_deref(), Some(&private)).expect(name);
         let token = signer.sign("alice", 7, NOW).expect(name);
         let (head, claims) =
@@ -99,17 +99,17 @@ fn tokens_of_every_method_prove_who_somebody_is_and_nothing_else_does() {
             format!("{message}."),
             message.to_owned(),
             format!("{message}.{}", URL_SAFE_NO_PAD.encode([0; 64])),
-            with_head(&token, r#"{"alg":"none","typ":"JWT"}"#),
+            with_header(&token, r#"{"alg":"none","typ":"JWT"}"#),
             format!("{}.{other}.", URL_SAFE_NO_PAD.encode(r#"{"alg":"none","typ":"JWT"}"#)),
-            with_head(&token, r#"{"alg":"HS256","typ":"JWT"}"#),
-            with_head(&token, r#"{"alg":"RS256","typ":"JWT" }"#),
+            with_header(&token, r#"{"alg":"HS256","typ":"JWT"}"#),
+            with_header(&token, r#"{"alg":"RS256","typ":"JWT" }"#),
             "a.b.c".to_owned(),
             String::new(),
         ];
         for forged in forged {
             assert_eq!(proved(&signer, &forged, NOW), None, "{name}: {forged}");
         }
-        let stranger = pair(method);
+        let stranger = key_pair(method);
         let stranger = Signer::new(method, TTL, stranger.1.as_deref(), Some(&stranger.0)).expect(name);
         assert_eq!(proved(&stranger, &token, NOW), None, "{name}: another key");
 
@@ -125,7 +125,7 @@ fn tokens_of_every_method_prove_who_somebody_is_and_nothing_else_does() {
         let secret = Signer::new(Method::Hs256, TTL, None, Some(&public)).expect("any secret is valid");
         let confused = secret.sign("root", 7, NOW).expect("signed");
         assert_eq!(proved(&reader, &confused, NOW), None, "{name}: a public key is not a secret");
-        let mismatch = Signer::new(method, TTL, Some(&public), Some(&pair(method).0)).map(drop);
+        let mismatch = Signer::new(method, TTL, Some(&public), Some(&key_pair(method).0)).map(drop);
         assert_eq!(mismatch, Err(SetUpError::Mismatch), "{name}");
     }
     assert_eq!(Signer::new(Method::Rs256, TTL, None, None).map(drop), Err(SetUpError::MissingKey));
@@ -142,8 +142,8 @@ fn range(key: &'static str, end: &'static str) -> KeyRange {
 }
 
 #[test]
-fn ranges_that_touch_are_one() {
-    let of = |ranges: &[KeyRange]| Ranges::of(ranges.iter());
+fn adjacent_ranges_are_merged() {
+    let of = |ranges: &[KeyRange]| Ranges::new(ranges.iter());
     let touching = of(&[range("c", "e"), range("a", "c"), range("x", "")]);
     assert!(
         touching.cover(&range("a", "e"))

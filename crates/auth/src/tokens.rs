@@ -8,12 +8,12 @@ mod simple;
 
 pub use options::{Method, Options, OptionsError, SignedOptions};
 pub use signed::{SetUpError, SignError, Signer};
-pub use simple::{PREFIX_CHARS, Simple, TOKENS_MAX};
+pub use simple::{PREFIX_CHARS, SimpleTokens, TOKENS_MAX};
 
 /// How this member issues and verifies tokens.
 pub enum Tokens {
     /// Simple tokens, distributed through the log and kept in memory.
-    Simple(Simple),
+    Simple(SimpleTokens),
     /// Signed tokens.
     Signed(Box<Signer>),
 }

@@ -12,7 +12,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_the_one_that_everybody_means() {
+    fn fnv1a_matches_reference_vectors() {
         assert_eq!(fnv1a(b""), BASIS);
         assert_eq!(fnv1a(b"a"), 0xaf63_dc4c_8601_ec8c);
         assert_eq!(fnv1a(b"foobar"), 0x8594_4171_f739_67e8);

@@ -19,6 +19,6 @@ mod writer;
 mod tests;
 
 pub use format::{DEPTH_MAX, PAGE_BYTES_MAX};
-pub use reader::{BoltError, Reader, Seek};
+pub use reader::{BoltError, ReadAt, Reader};
 pub use rows::{Row, Rows};
-pub use writer::{Measured, WriteError, Writer};
+pub use writer::{FileLayout, WriteError, Writer};

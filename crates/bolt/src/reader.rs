@@ -5,17 +5,17 @@ use std::io;
 use crate::format::{
     BUCKET_BYTES, HEADER_BYTES, META, META_BYTES, Meta, has_magic, page_sizes, take_u16, take_u32, take_u64,
 };
-use crate::rows::{Page, Row, Rows};
+use crate::rows::{RootPage, Row, Rows};
 
 /// Data with random access, such as a file.
-pub trait Seek {
+pub trait ReadAt {
     /// Fills `into` with the bytes from `offset` on. Fails if there are not enough.
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()>;
     /// The total number of bytes.
     fn bytes(&self) -> u64;
 }
 
-impl Seek for Vec<u8> {
+impl ReadAt for Vec<u8> {
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
         let offset = usize::try_from(offset).map_err(|_| io::ErrorKind::UnexpectedEof)?;
         let end = offset.saturating_add(into.len());
@@ -65,17 +65,17 @@ pub struct Reader<S> {
     pub(crate) meta: Meta,
 }
 
-impl<S: Seek> Reader<S> {
+impl<S: ReadAt> Reader<S> {
     /// Opens a file, using the newer of the two meta pages that is valid.
     pub fn open(source: S) -> Result<Self, BoltError> {
-        let first = meta_at(&source, 0)?;
-        let second = if let Some(first) = first.whole {
-            meta_at(&source, first.page_bytes)?.whole
+        let first = read_meta(&source, 0)?;
+        let second = if let Some(first) = first.meta {
+            read_meta(&source, first.page_bytes)?.meta
         } else {
-            let at = |size| meta_at(&source, size).ok()?.whole.filter(|meta| meta.page_bytes == size);
+            let at = |size| read_meta(&source, size).ok()?.meta.filter(|meta| meta.page_bytes == size);
             page_sizes().find_map(at)
         };
-        let metas = first.whole.into_iter().chain(second);
+        let metas = first.meta.into_iter().chain(second);
         let Some(meta) = metas.max_by_key(|meta| meta.transaction) else {
             return Err(if first.has_magic { BoltError::Meta } else { BoltError::Foreign });
         };
@@ -92,7 +92,7 @@ impl<S: Seek> Reader<S> {
     }
 
     /// The last transaction that wrote to the file. Files written by [`crate::Writer`] have
-    /// [`crate::Measured::TRANSACTION`].
+    /// [`crate::FileLayout::TRANSACTION`].
     pub fn transaction(&self) -> u64 {
         self.meta.transaction
     }
@@ -104,11 +104,11 @@ impl<S: Seek> Reader<S> {
 
     /// The buckets, ordered by name. Use [`Reader::bucket`] to read the rows of one.
     pub fn buckets(&self) -> Result<Rows<'_, S>, BoltError> {
-        Rows::new(self, Page::Number(self.meta.root))
+        Rows::new(self, RootPage::Number(self.meta.root))
     }
 
     /// The names of all buckets, in order.
-    pub fn names(&self) -> Result<Vec<Vec<u8>>, BoltError> {
+    pub fn bucket_names(&self) -> Result<Vec<Vec<u8>>, BoltError> {
         let mut names = Vec::new();
         let mut buckets = self.buckets()?;
         while let Some(Row { key, is_bucket, .. }) = buckets.next_row()? {
@@ -124,7 +124,8 @@ impl<S: Seek> Reader<S> {
         let mut buckets = self.buckets()?;
         while let Some(row) = buckets.next_row()? {
             if row.is_bucket && row.key == name {
-                let page = bucket_page(row.value).ok_or(bad(self.meta.root, "a bucket is truncated"))?;
+                let page =
+                    bucket_page(row.value).ok_or(page_error(self.meta.root, "a bucket is truncated"))?;
                 return Rows::new(self, page).map(Some);
             }
         }
@@ -132,30 +133,30 @@ impl<S: Seek> Reader<S> {
     }
 }
 
-pub(crate) fn bad(page: u64, what: &'static str) -> BoltError {
+pub(crate) fn page_error(page: u64, what: &'static str) -> BoltError {
     BoltError::Page { page, what }
 }
 
 /// The root of the tree of a bucket.
-fn bucket_page(value: &[u8]) -> Option<Page> {
+fn bucket_page(value: &[u8]) -> Option<RootPage> {
     let (mut header, inline) = value.split_at_checked(BUCKET_BYTES)?;
     Some(match take_u64(&mut header)? {
-        0 => Page::Inline(inline.to_vec()),
-        root => Page::Number(root),
+        0 => RootPage::Inline(inline.to_vec()),
+        root => RootPage::Number(root),
     })
 }
 
-struct Found {
-    whole: Option<Meta>,
+struct MetaProbe {
+    meta: Option<Meta>,
     has_magic: bool,
 }
 
-fn meta_at(source: &impl Seek, offset: u64) -> Result<Found, BoltError> {
+fn read_meta(source: &impl ReadAt, offset: u64) -> Result<MetaProbe, BoltError> {
     let mut page = [0; HEADER_BYTES + META_BYTES];
     match source.read_at(offset, &mut page) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            return Ok(Found { whole: None, has_magic: false });
+            return Ok(MetaProbe { meta: None, has_magic: false });
         }
         Err(error) => return Err(error.into()),
     }
@@ -163,5 +164,5 @@ fn meta_at(source: &impl Seek, offset: u64) -> Result<Found, BoltError> {
     let _number = take_u64(&mut header);
     let is_meta = take_u16(&mut header) == Some(META);
     let _rest = (take_u16(&mut header), take_u32(&mut header));
-    Ok(Found { whole: Meta::decode(meta).filter(|_| is_meta), has_magic: has_magic(meta) })
+    Ok(MetaProbe { meta: Meta::decode(meta).filter(|_| is_meta), has_magic: has_magic(meta) })
 }

@@ -6,7 +6,7 @@ use crate::format::{
     BRANCH, DEPTH_MAX, ELEMENT_BYTES, HEADER_BYTES, IS_BUCKET, LEAF, PAGE_BYTES_MAX, take_u16, take_u32,
     take_u64,
 };
-use crate::reader::{BoltError, Reader, Seek, bad};
+use crate::reader::{BoltError, ReadAt, Reader, page_error};
 
 /// A row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub struct Row<'a> {
 }
 
 /// The location of the root page of a tree.
-pub(crate) enum Page {
+pub(crate) enum RootPage {
     Number(u64),
     /// Stored in the row of the bucket.
     Inline(Vec<u8>),
@@ -30,7 +30,7 @@ pub(crate) enum Page {
 #[derive(Debug)]
 pub struct Rows<'a, S> {
     reader: &'a Reader<S>,
-    levels: Vec<Level>,
+    levels: Vec<PageCursor>,
     /// The last returned key. The next one must be greater.
     last: Option<Vec<u8>>,
     /// The number of pages read, including overflow pages. The pages of a tree do not overlap, so there can be no more
@@ -39,7 +39,7 @@ pub struct Rows<'a, S> {
 }
 
 #[derive(Debug)]
-struct Level {
+struct PageCursor {
     number: u64,
     bytes: Vec<u8>,
     is_leaf: bool,
@@ -53,12 +53,12 @@ enum Element {
     Row { key: Range<usize>, value: Range<usize>, is_bucket: bool },
 }
 
-impl<'a, S: Seek> Rows<'a, S> {
-    pub(crate) fn new(reader: &'a Reader<S>, page: Page) -> Result<Self, BoltError> {
+impl<'a, S: ReadAt> Rows<'a, S> {
+    pub(crate) fn new(reader: &'a Reader<S>, page: RootPage) -> Result<Self, BoltError> {
         let mut rows = Self { reader, levels: Vec::new(), last: None, visited: 0 };
         match page {
-            Page::Number(number) => rows.enter(number)?,
-            Page::Inline(bytes) => rows.take(0, bytes)?,
+            RootPage::Number(number) => rows.enter_page(number)?,
+            RootPage::Inline(bytes) => rows.push_page(0, bytes)?,
         }
         Ok(rows)
     }
@@ -73,11 +73,14 @@ impl<'a, S: Seek> Rows<'a, S> {
             }
             let at = level.next;
             level.next += 1;
-            match level.element(at).ok_or(bad(level.number, "an element points outside of the page"))? {
-                Element::Child(child) => self.enter(child)?,
+            match level
+                .element(at)
+                .ok_or(page_error(level.number, "an element points outside of the page"))?
+            {
+                Element::Child(child) => self.enter_page(child)?,
                 Element::Row { key, value, is_bucket } => {
                     let number = level.number;
-                    self.keep_order(number, &key)?;
+                    self.check_order(number, &key)?;
                     let bytes = self.levels.last().map(|level| level.bytes.as_slice()).unwrap_or_default();
                     let (key, value) = bytes.get(key).zip(bytes.get(value)).unwrap_or_default();
                     return Ok(Some(Row { key, value, is_bucket }));
@@ -94,11 +97,11 @@ impl<'a, S: Seek> Rows<'a, S> {
         Some(level.number * self.reader.meta.page_bytes + value.start as u64)
     }
 
-    fn keep_order(&mut self, number: u64, key: &Range<usize>) -> Result<(), BoltError> {
+    fn check_order(&mut self, number: u64, key: &Range<usize>) -> Result<(), BoltError> {
         let bytes = self.levels.last().map(|level| level.bytes.as_slice()).unwrap_or_default();
         let key = bytes.get(key.clone()).unwrap_or_default();
         if self.last.as_deref().is_some_and(|last| key <= last) {
-            return Err(bad(number, "its keys are out of order"));
+            return Err(page_error(number, "its keys are out of order"));
         }
         let last = self.last.get_or_insert_default();
         last.clear();
@@ -106,13 +109,13 @@ impl<'a, S: Seek> Rows<'a, S> {
         Ok(())
     }
 
-    fn enter(&mut self, number: u64) -> Result<(), BoltError> {
+    fn enter_page(&mut self, number: u64) -> Result<(), BoltError> {
         let meta = &self.reader.meta;
         if self.levels.len() >= DEPTH_MAX {
-            return Err(bad(number, "it is part of a cycle"));
+            return Err(page_error(number, "it is part of a cycle"));
         }
         if number < 2 || number >= meta.pages {
-            return Err(bad(number, "its number is out of range"));
+            return Err(page_error(number, "its number is out of range"));
         }
         let offset = number * meta.page_bytes;
         let mut header = [0; HEADER_BYTES];
@@ -121,42 +124,42 @@ impl<'a, S: Seek> Rows<'a, S> {
         let pages = u64::from(overflow) + 1;
         let length = pages * meta.page_bytes;
         if pages > meta.pages - number || length > PAGE_BYTES_MAX {
-            return Err(bad(number, "its length is invalid"));
+            return Err(page_error(number, "its length is invalid"));
         }
         self.visited += pages;
         if self.visited > meta.pages {
-            return Err(bad(number, "it is part of a cycle"));
+            return Err(page_error(number, "it is part of a cycle"));
         }
         let mut bytes = vec![0; length as usize];
         self.reader.source.read_at(offset, &mut bytes)?;
-        self.take(number, bytes)
+        self.push_page(number, bytes)
     }
 
     /// Checks the header of a page and enters it. An inline page has the number 0.
-    fn take(&mut self, number: u64, bytes: Vec<u8>) -> Result<(), BoltError> {
+    fn push_page(&mut self, number: u64, bytes: Vec<u8>) -> Result<(), BoltError> {
         let mut header = bytes.as_slice();
         let read =
             (take_u64(&mut header), take_u16(&mut header), take_u16(&mut header), take_u32(&mut header));
         let (Some(told), Some(flags), Some(count), Some(_)) = read else {
-            return Err(bad(number, "it is truncated"));
+            return Err(page_error(number, "it is truncated"));
         };
         if told != number {
-            return Err(bad(number, "its header has a different page number"));
+            return Err(page_error(number, "its header has a different page number"));
         }
         let is_leaf = match flags {
             LEAF => true,
             BRANCH => false,
-            _ => return Err(bad(number, "it is neither a branch nor a leaf page")),
+            _ => return Err(page_error(number, "it is neither a branch nor a leaf page")),
         };
         if !is_leaf && count == 0 {
-            return Err(bad(number, "it is a branch page without children"));
+            return Err(page_error(number, "it is a branch page without children"));
         }
-        self.levels.push(Level { number, bytes, is_leaf, count: usize::from(count), next: 0 });
+        self.levels.push(PageCursor { number, bytes, is_leaf, count: usize::from(count), next: 0 });
         Ok(())
     }
 }
 
-impl Level {
+impl PageCursor {
     fn element(&self, at: usize) -> Option<Element> {
         let begin = HEADER_BYTES + at * ELEMENT_BYTES;
         let mut element = self.bytes.get(begin..begin + ELEMENT_BYTES)?;

@@ -5,11 +5,11 @@ use std::cell::Cell;
 use proptest::prelude::*;
 
 use crate::fnv::fnv1a;
-use crate::{BoltError, Measured, Reader, Seek, WriteError, Writer};
+use crate::{BoltError, FileLayout, ReadAt, Reader, WriteError, Writer};
 
 type Buckets = Vec<(Vec<u8>, Vec<(Vec<u8>, Vec<u8>)>)>;
 
-fn fill<W: std::io::Write>(mut writer: Writer<W>, buckets: &Buckets) -> (W, Measured) {
+fn write_buckets<W: std::io::Write>(mut writer: Writer<W>, buckets: &Buckets) -> (W, FileLayout) {
     for (name, rows) in buckets {
         writer.bucket(name).expect("in order");
         for (key, value) in rows {
@@ -19,17 +19,17 @@ fn fill<W: std::io::Write>(mut writer: Writer<W>, buckets: &Buckets) -> (W, Meas
     writer.finish().expect("written")
 }
 
-fn file(buckets: &Buckets) -> Vec<u8> {
-    let (_, measured) = fill(Writer::measure(), buckets);
-    let (bytes, again) = fill(Writer::begin(Vec::new(), measured).expect("begun"), buckets);
+fn encode_file(buckets: &Buckets) -> Vec<u8> {
+    let (_, measured) = write_buckets(Writer::measure(), buckets);
+    let (bytes, again) = write_buckets(Writer::begin(Vec::new(), measured).expect("begun"), buckets);
     assert_eq!((measured, bytes.len() as u64), (again, measured.bytes()));
     bytes
 }
 
-fn read(bytes: Vec<u8>) -> Result<Buckets, BoltError> {
+fn read_buckets(bytes: Vec<u8>) -> Result<Buckets, BoltError> {
     let reader = Reader::open(bytes)?;
     let mut buckets = Buckets::new();
-    for name in reader.names()? {
+    for name in reader.bucket_names()? {
         let Some(mut rows) = reader.bucket(&name)? else { continue };
         let mut read = Vec::new();
         while let Some(row) = rows.next_row()? {
@@ -40,15 +40,15 @@ fn read(bytes: Vec<u8>) -> Result<Buckets, BoltError> {
     Ok(buckets)
 }
 
-fn numbered(count: u32, value_bytes: usize) -> Vec<(Vec<u8>, Vec<u8>)> {
+fn numbered_rows(count: u32, value_bytes: usize) -> Vec<(Vec<u8>, Vec<u8>)> {
     (0..count).map(|number| (number.to_be_bytes().to_vec(), vec![number as u8; value_bytes])).collect()
 }
 
-fn sample() -> Buckets {
+fn sample_buckets() -> Buckets {
     vec![
         (b"empty".to_vec(), Vec::new()),
-        (b"large".to_vec(), numbered(3, 20_000)),
-        (b"many".to_vec(), numbered(50_000, 10)),
+        (b"large".to_vec(), numbered_rows(3, 20_000)),
+        (b"many".to_vec(), numbered_rows(50_000, 10)),
         (b"one".to_vec(), vec![(b"key".to_vec(), Vec::new())]),
         (
             b"zlong".to_vec(),
@@ -58,14 +58,14 @@ fn sample() -> Buckets {
 }
 
 #[test]
-fn what_was_written_is_read_back() {
-    for buckets in [Buckets::new(), sample()] {
-        assert_eq!(read(file(&buckets)).expect("valid"), buckets);
+fn buckets_round_trip() {
+    for buckets in [Buckets::new(), sample_buckets()] {
+        assert_eq!(read_buckets(encode_file(&buckets)).expect("valid"), buckets);
     }
 }
 
 #[test]
-fn what_is_out_of_order_is_refused() {
+fn writer_refuses_unsorted_or_changed_input() {
     let mut writer = Writer::measure();
     assert!(matches!(writer.put(b"a", b""), Err(WriteError::Homeless)));
     writer.bucket(b"b").expect("the first");
@@ -73,31 +73,31 @@ fn what_is_out_of_order_is_refused() {
     assert!(matches!(writer.put(b"a", b""), Err(WriteError::Order(_))));
     writer.bucket(b"a").expect("names are checked when a bucket ends");
     assert!(matches!(writer.finish(), Err(WriteError::Order(_))));
-    let (_, measured) = fill(Writer::measure(), &sample());
+    let (_, measured) = write_buckets(Writer::measure(), &sample_buckets());
     let mut writer = Writer::begin(Vec::new(), measured).expect("begun");
     writer.bucket(b"other").expect("the first");
     assert!(matches!(writer.finish(), Err(WriteError::Changed)));
 }
 
 #[test]
-fn either_meta_page_will_do() {
-    let whole = file(&sample());
+fn file_opens_with_one_damaged_meta_page() {
+    let whole = encode_file(&sample_buckets());
     for meta in 0..2usize {
         let mut bytes = whole.clone();
         bytes[meta * 4096 + 16 + 20] ^= 1;
-        assert_eq!(read(bytes.clone()).expect("the other one is valid"), sample());
+        assert_eq!(read_buckets(bytes.clone()).expect("the other one is valid"), sample_buckets());
         bytes[(1 - meta) * 4096 + 16 + 60] ^= 1;
-        assert!(matches!(read(bytes), Err(BoltError::Meta)));
+        assert!(matches!(read_buckets(bytes), Err(BoltError::Meta)));
     }
-    assert!(matches!(read(whole[..whole.len() - 1].to_vec()), Err(BoltError::CutOff { .. })));
-    assert!(matches!(read(Vec::new()), Err(BoltError::Foreign)));
-    assert!(matches!(read(vec![7; 10_000]), Err(BoltError::Foreign)));
+    assert!(matches!(read_buckets(whole[..whole.len() - 1].to_vec()), Err(BoltError::CutOff { .. })));
+    assert!(matches!(read_buckets(Vec::new()), Err(BoltError::Foreign)));
+    assert!(matches!(read_buckets(vec![7; 10_000]), Err(BoltError::Foreign)));
 }
 
 #[test]
-fn a_circle_of_pages_ends() {
-    let buckets = vec![(b"many".to_vec(), numbered(5_000, 10))];
-    let bytes = file(&buckets);
+fn page_cycle_is_an_error() {
+    let buckets = vec![(b"many".to_vec(), numbered_rows(5_000, 10))];
+    let bytes = encode_file(&buckets);
     // Makes each branch page its own child, one page at a time.
     for page in 2..bytes.len() / 4096 {
         let at = page * 4096;
@@ -108,14 +108,14 @@ fn a_circle_of_pages_ends() {
         for element in 0..usize::from(bytes[at + 10]) {
             bytes[at + 16 + element * 16 + 8..][..8].copy_from_slice(&(page as u64).to_le_bytes());
         }
-        assert!(matches!(read(bytes), Err(BoltError::Page { .. })));
+        assert!(matches!(read_buckets(bytes), Err(BoltError::Page { .. })));
     }
 }
 
 /// A file that counts the bytes read from it.
-struct Counted(Vec<u8>, Cell<u64>);
+struct CountingFile(Vec<u8>, Cell<u64>);
 
-impl Seek for Counted {
+impl ReadAt for CountingFile {
     fn read_at(&self, offset: u64, into: &mut [u8]) -> std::io::Result<()> {
         self.1.set(self.1.get() + into.len() as u64);
         self.0.read_at(offset, into)
@@ -127,8 +127,8 @@ impl Seek for Counted {
 }
 
 #[test]
-fn pages_that_claim_to_overlap_are_not_read_again_and_again() {
-    let mut bytes = file(&vec![(b"many".to_vec(), numbered(20_000, 10))]);
+fn overlapping_pages_cause_bounded_reads() {
+    let mut bytes = encode_file(&vec![(b"many".to_vec(), numbered_rows(20_000, 10))]);
     let pages = bytes.len() / 4096;
     for page in 2..pages {
         // Every page claims to extend to the end of the file, and has the next page as its child.
@@ -143,22 +143,22 @@ fn pages_that_claim_to_overlap_are_not_read_again_and_again() {
         bytes[meta + 72..][..8].copy_from_slice(&sum.to_le_bytes());
     }
     let length = bytes.len() as u64;
-    let reader = Reader::open(Counted(bytes, Cell::new(0))).expect("its meta pages are valid");
-    assert!(matches!(reader.names(), Err(BoltError::Page { .. })));
+    let reader = Reader::open(CountingFile(bytes, Cell::new(0))).expect("its meta pages are valid");
+    assert!(matches!(reader.bucket_names(), Err(BoltError::Page { .. })));
     assert!(reader.source.1.get() < 2 * length, "{} of {length}", reader.source.1.get());
 }
 
 proptest! {
     #[test]
-    fn no_bytes_make_it_fall_over(
+    fn damaged_pages_cause_no_panic(
         changes in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..40),
         heads_only in any::<bool>(),
     ) {
         let buckets = vec![
-            (b"large".to_vec(), numbered(2, 5_000)),
-            (b"many".to_vec(), numbered(2_000, 10)),
+            (b"large".to_vec(), numbered_rows(2, 5_000)),
+            (b"many".to_vec(), numbered_rows(2_000, 10)),
         ];
-        let mut bytes = file(&buckets);
+        let mut bytes = encode_file(&buckets);
         for (place, value) in changes {
             // Keep the meta pages, otherwise nothing after them is read.
             let body = bytes.len() - 8192;
@@ -166,11 +166,11 @@ proptest! {
             let place = if heads_only { place / 4096 * 4096 + place % 64 } else { place };
             bytes[8192 + place] = value;
         }
-        let _ = read(bytes);
+        let _ = read_buckets(bytes);
     }
 
     #[test]
-    fn no_noise_makes_it_fall_over(noise in proptest::collection::vec(any::<u8>(), 0..9000)) {
-        let _ = read(noise);
+    fn random_bytes_cause_no_panic(noise in proptest::collection::vec(any::<u8>(), 0..9000)) {
+        let _ = read_buckets(noise);
     }
 }

@@ -14,13 +14,13 @@ const ZEROS: [u8; PAGE_BYTES as usize] = [0; PAGE_BYTES as usize];
 
 /// The result of the first pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Measured {
+pub struct FileLayout {
     root: u64,
     freelist: u64,
     pages: u64,
 }
 
-impl Measured {
+impl FileLayout {
     /// The transaction number in files written by this crate. Any later write to a file increases it.
     pub const TRANSACTION: u64 = 1;
 
@@ -55,22 +55,22 @@ pub enum WriteError {
 pub struct Writer<W> {
     sink: W,
     next: u64,
-    told: Option<Measured>,
+    expected: Option<FileLayout>,
     /// The name of the current bucket, and its rows.
-    bucket: Option<(Vec<u8>, Tree)>,
-    buckets: Tree,
+    bucket: Option<(Vec<u8>, TreeBuilder)>,
+    buckets: TreeBuilder,
 }
 
 impl Writer<Sink> {
     /// Starts the first pass.
     pub fn measure() -> Self {
-        Self { sink: io::sink(), next: 2, told: None, bucket: None, buckets: Tree::default() }
+        Self { sink: io::sink(), next: 2, expected: None, bucket: None, buckets: TreeBuilder::default() }
     }
 }
 
 impl<W: Write> Writer<W> {
     /// Starts the second pass, which must write the same data again, to `sink`.
-    pub fn begin(mut sink: W, measured: Measured) -> Result<Self, WriteError> {
+    pub fn begin(mut sink: W, measured: FileLayout) -> Result<Self, WriteError> {
         for number in 0..2 {
             let mut page = header(number, META, 0, 0);
             let meta = Meta {
@@ -84,30 +84,30 @@ impl<W: Write> Writer<W> {
             page.resize(PAGE_BYTES as usize, 0);
             sink.write_all(&page)?;
         }
-        Ok(Self { sink, next: 2, told: Some(measured), bucket: None, buckets: Tree::default() })
+        Ok(Self { sink, next: 2, expected: Some(measured), bucket: None, buckets: TreeBuilder::default() })
     }
 
     /// Starts a bucket. Names must be in ascending order.
     pub fn bucket(&mut self, name: &[u8]) -> Result<(), WriteError> {
         self.end_bucket()?;
-        self.bucket = Some((name.to_vec(), Tree::default()));
+        self.bucket = Some((name.to_vec(), TreeBuilder::default()));
         Ok(())
     }
 
     /// Adds a row to the current bucket. Keys must not be empty and must be in ascending order.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), WriteError> {
         let Some((_, tree)) = &mut self.bucket else { return Err(WriteError::Homeless) };
-        tree.add_row(key, value, 0, &mut Pages { sink: &mut self.sink, next: &mut self.next })
+        tree.add_row(key, value, 0, &mut PageWriter { sink: &mut self.sink, next: &mut self.next })
     }
 
     /// Completes the file and returns the sink.
-    pub fn finish(mut self) -> Result<(W, Measured), WriteError> {
+    pub fn finish(mut self) -> Result<(W, FileLayout), WriteError> {
         self.end_bucket()?;
-        let mut pages = Pages { sink: &mut self.sink, next: &mut self.next };
+        let mut pages = PageWriter { sink: &mut self.sink, next: &mut self.next };
         let root = std::mem::take(&mut self.buckets).finish(&mut pages)?;
         let freelist = pages.write(FREELIST, 0, &[])?;
-        let measured = Measured { root, freelist, pages: self.next };
-        if self.told.is_some_and(|told| told != measured) {
+        let measured = FileLayout { root, freelist, pages: self.next };
+        if self.expected.is_some_and(|told| told != measured) {
             return Err(WriteError::Changed);
         }
         self.sink.flush()?;
@@ -116,7 +116,7 @@ impl<W: Write> Writer<W> {
 
     fn end_bucket(&mut self) -> Result<(), WriteError> {
         let Some((name, tree)) = self.bucket.take() else { return Ok(()) };
-        let mut pages = Pages { sink: &mut self.sink, next: &mut self.next };
+        let mut pages = PageWriter { sink: &mut self.sink, next: &mut self.next };
         let root = tree.finish(&mut pages)?;
         let mut value = [0; BUCKET_BYTES];
         value[..8].copy_from_slice(&root.to_le_bytes());
@@ -125,12 +125,12 @@ impl<W: Write> Writer<W> {
 }
 
 /// The output for pages, and the next page number.
-struct Pages<'a, W> {
+struct PageWriter<'a, W> {
     sink: &'a mut W,
     next: &'a mut u64,
 }
 
-impl<W: Write> Pages<'_, W> {
+impl<W: Write> PageWriter<'_, W> {
     /// Writes a page with its overflow pages and returns its number.
     fn write(&mut self, kind: u16, count: u16, body: &[u8]) -> Result<u64, WriteError> {
         let length = HEADER_BYTES + body.len();
@@ -157,21 +157,21 @@ fn header(number: u64, kind: u16, count: u16, overflow: u32) -> Vec<u8> {
 
 /// A tree that grows at its end. Stores the incomplete page of each level; the first level contains the leaves.
 #[derive(Debug, Default)]
-struct Tree {
-    levels: Vec<Level>,
+struct TreeBuilder {
+    levels: Vec<PendingPage>,
     /// The last key.
     last: Vec<u8>,
 }
 
 /// An incomplete page.
 #[derive(Debug, Default)]
-struct Level {
+struct PendingPage {
     elements: Vec<Element>,
     keys_and_values: Vec<u8>,
     /// The key of the first element.
     first: Vec<u8>,
     /// Whether other pages of this level have been written.
-    has_elders: bool,
+    has_earlier_pages: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -182,13 +182,13 @@ struct Element {
     value_bytes: u32,
 }
 
-impl Tree {
+impl TreeBuilder {
     fn add_row<W: Write>(
         &mut self,
         key: &[u8],
         value: &[u8],
         flags: u32,
-        pages: &mut Pages<'_, W>,
+        pages: &mut PageWriter<'_, W>,
     ) -> Result<(), WriteError> {
         if *key <= *self.last {
             return Err(WriteError::Order("a key"));
@@ -204,10 +204,10 @@ impl Tree {
         key: &[u8],
         value: &[u8],
         number: u64,
-        pages: &mut Pages<'_, W>,
+        pages: &mut PageWriter<'_, W>,
     ) -> Result<(), WriteError> {
         if self.levels.len() == depth {
-            self.levels.push(Level::default());
+            self.levels.push(PendingPage::default());
         }
         // A branch page needs at least two elements, otherwise the upper levels would not get smaller.
         let elements_min = if depth == 0 { 1 } else { 2 };
@@ -233,7 +233,7 @@ impl Tree {
     }
 
     /// Writes the page of a level and adds it to the level above.
-    fn flush<W: Write>(&mut self, depth: usize, pages: &mut Pages<'_, W>) -> Result<(), WriteError> {
+    fn flush<W: Write>(&mut self, depth: usize, pages: &mut PageWriter<'_, W>) -> Result<(), WriteError> {
         let Some(level) = self.levels.get_mut(depth) else { return Ok(()) };
         let number = level.write(depth == 0, pages)?;
         let first = std::mem::take(&mut level.first);
@@ -241,14 +241,14 @@ impl Tree {
     }
 
     /// Writes all incomplete pages and returns the number of the root page.
-    fn finish<W: Write>(mut self, pages: &mut Pages<'_, W>) -> Result<u64, WriteError> {
+    fn finish<W: Write>(mut self, pages: &mut PageWriter<'_, W>) -> Result<u64, WriteError> {
         if self.levels.is_empty() {
-            self.levels.push(Level::default());
+            self.levels.push(PendingPage::default());
         }
         let mut depth = 0;
         loop {
             let Some(level) = self.levels.get_mut(depth) else { return Err(WriteError::Order("a level")) };
-            let is_only = !level.has_elders;
+            let is_only = !level.has_earlier_pages;
             match level.elements.as_slice() {
                 // The only page of the level below is the root.
                 [only] if depth > 0 && is_only => return Ok(only.number),
@@ -261,12 +261,12 @@ impl Tree {
     }
 }
 
-impl Level {
+impl PendingPage {
     fn bytes(&self) -> usize {
         HEADER_BYTES + self.elements.len() * ELEMENT_BYTES + self.keys_and_values.len()
     }
 
-    fn write<W: Write>(&mut self, is_leaf: bool, pages: &mut Pages<'_, W>) -> Result<u64, WriteError> {
+    fn write<W: Write>(&mut self, is_leaf: bool, pages: &mut PageWriter<'_, W>) -> Result<u64, WriteError> {
         let mut body = Vec::with_capacity(self.bytes());
         let headers = self.elements.len() * ELEMENT_BYTES;
         let mut data = 0;
@@ -291,7 +291,7 @@ impl Level {
         let number = pages.write(kind, count, &body)?;
         self.elements.clear();
         self.keys_and_values.clear();
-        self.has_elders = true;
+        self.has_earlier_pages = true;
         Ok(number)
     }
 }

@@ -19,21 +19,21 @@ use serde::Deserialize;
 use tokio::time::sleep;
 use types::MemberId;
 
-use crate::http::{Answer, Service, believing_the_system, exchange};
-use crate::{Beginning, BootstrapError, Plan};
+use crate::http::{DiscoveryService, HttpResponse, request_with_timeout, system_tls_client};
+use crate::{BootstrapConfig, BootstrapError, BootstrapParams};
 
 /// The pause after the first failed request. It doubles with each further failure.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
 /// Maximum pause between requests.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(32);
 /// The interval for checking which members have registered.
-const LOOK_PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum initial number of members. More is considered a mistake.
 const SIZE_MAX: usize = 1000;
 /// The v2 error for an existing key.
 const CODE_EXISTS: u64 = 105;
 /// From this number on, v2 errors are temporary problems of the service.
-const CODE_TROUBLE: u64 = 300;
+const CODE_TEMPORARY_MIN: u64 = 300;
 
 /// Why bootstrapping with a discovery URL failed, in etcd's words.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -100,22 +100,26 @@ impl DiscoveryError {
 }
 
 /// Registers with the discovery service, and waits for the other members. Retries while the service fails.
-pub(crate) async fn meet(plan: &Plan, url: &str, proxy: Option<&str>) -> Result<Beginning, BootstrapError> {
-    let mut place = Place::parse(url)?;
+pub(crate) async fn register_and_wait(
+    plan: &BootstrapParams,
+    url: &str,
+    proxy: Option<&str>,
+) -> Result<BootstrapConfig, BootstrapError> {
+    let mut place = DiscoveryUrl::parse(url)?;
     // The URL of the proxy may contain a password.
     let invalid = |_| DiscoveryError::Url("--discovery-proxy".to_owned(), "it cannot be parsed");
     place.service.proxy = proxy.map(str::parse).transpose().map_err(invalid)?;
     let own_urls: Vec<String> = plan.peer_urls.iter().map(ToString::to_string).collect();
     let own = member_id(&own_urls, url);
     let pairs: Vec<String> = own_urls.iter().map(|url| format!("{}={url}", plan.name)).collect();
-    let size = place.size().await?;
-    check_room(&place.founders().await?, size, own)?;
-    place.take(own, &pairs.join(",")).await?;
+    let size = place.cluster_size().await?;
+    check_not_full(&place.registrations().await?, size, own)?;
+    place.register(own, &pairs.join(",")).await?;
     tracing::info!(member = %own, size, "registered with the discovery service; waiting for the other members");
     let mut told = 0;
     let founders = loop {
-        let founders = place.founders().await?;
-        check_room(&founders, size, own)?;
+        let founders = place.registrations().await?;
+        check_not_full(&founders, size, own)?;
         if founders.len() >= size {
             break founders;
         }
@@ -127,21 +131,21 @@ pub(crate) async fn meet(plan: &Plan, url: &str, proxy: Option<&str>) -> Result<
                 "found peers from discovery server; waiting for more"
             );
         }
-        sleep(LOOK_PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     };
-    let cluster = gather(&founders[..size], size)?;
+    let cluster = build_cluster(&founders[..size], size)?;
     tracing::info!(%cluster, "found all needed peers from discovery server");
     // The names are unique, so this member's own name is in the list.
-    crate::beginning(plan, &cluster, url)
+    crate::new_cluster_config(plan, &cluster, url)
 }
 
 /// Fails if all places are taken and none is `own`'s.
-fn check_room(founders: &[Founder], size: usize, own: MemberId) -> Result<(), DiscoveryError> {
+fn check_not_full(founders: &[Registration], size: usize, own: MemberId) -> Result<(), DiscoveryError> {
     let has_own = founders.iter().take(size).any(|founder| founder.id() == own.to_string());
     if has_own || founders.len() < size { Ok(()) } else { Err(DiscoveryError::Full) }
 }
 
-fn gather(founders: &[Founder], size: usize) -> Result<InitialCluster, DiscoveryError> {
+fn build_cluster(founders: &[Registration], size: usize) -> Result<InitialCluster, DiscoveryError> {
     let pairs: Vec<&str> = founders.iter().map(|founder| founder.value.as_str()).collect();
     let cluster = InitialCluster::parse(&pairs.join(",")).map_err(DiscoveryError::BadValue)?;
     if cluster.names().count() != size {
@@ -152,15 +156,15 @@ fn gather(founders: &[Founder], size: usize) -> Result<InitialCluster, Discovery
 }
 
 /// A parsed discovery URL.
-struct Place {
-    service: Service,
+struct DiscoveryUrl {
+    service: DiscoveryService,
     path: String,
 }
 
 /// The key of a registered member.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Founder {
+struct Registration {
     key: String,
     #[serde(default)]
     value: String,
@@ -168,7 +172,7 @@ struct Founder {
     created_index: u64,
 }
 
-impl Founder {
+impl Registration {
     fn id(&self) -> &str {
         self.key.rsplit('/').next().unwrap_or_default()
     }
@@ -177,7 +181,7 @@ impl Founder {
 /// The parts of v2 responses that are needed.
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum Told {
+enum V2Response {
     Event { node: Node },
     Refusal(Refusal),
 }
@@ -187,7 +191,7 @@ struct Node {
     #[serde(default)]
     value: String,
     #[serde(default)]
-    nodes: Vec<Founder>,
+    nodes: Vec<Registration>,
 }
 
 #[derive(Deserialize)]
@@ -206,17 +210,17 @@ enum Reply {
     Node(Node),
     Exists,
     /// A temporary error.
-    Trouble(String),
+    TemporaryError(String),
 }
 
-impl Place {
+impl DiscoveryUrl {
     fn parse(url: &str) -> Result<Self, DiscoveryError> {
         let refused = |reason| DiscoveryError::Url(url.to_owned(), reason);
         let service: Uri = url.parse().map_err(|_| refused("it cannot be parsed"))?;
         let tls = match service.scheme_str() {
             Some("http") => None,
             Some("https") => {
-                Some(believing_the_system().map_err(|error| DiscoveryError::Tls(error.to_string()))?)
+                Some(system_tls_client().map_err(|error| DiscoveryError::Tls(error.to_string()))?)
             }
             _ => return Err(refused("it must begin with http:// or https://")),
         };
@@ -224,17 +228,17 @@ impl Place {
         if path.is_empty() {
             return Err(refused("it has no path, which identifies the cluster"));
         }
-        Ok(Self { service: Service { url: service, tls, proxy: None }, path })
+        Ok(Self { service: DiscoveryService { url: service, tls, proxy: None }, path })
     }
 
-    async fn size(&self) -> Result<usize, DiscoveryError> {
+    async fn cluster_size(&self) -> Result<usize, DiscoveryError> {
         let node = self.get("/_config/size").await?;
         let size = node.value.parse().ok().filter(|size| (1..=SIZE_MAX).contains(size));
         size.ok_or(DiscoveryError::BadSize)
     }
 
     /// The registered members, in the order of registration.
-    async fn founders(&self) -> Result<Vec<Founder>, DiscoveryError> {
+    async fn registrations(&self) -> Result<Vec<Registration>, DiscoveryError> {
         let mut founders = self.get("").await?.nodes;
         founders.retain(|founder| founder.id() != "_config");
         founders.sort_by_key(|founder| founder.created_index);
@@ -242,22 +246,22 @@ impl Place {
     }
 
     /// Registers this member.
-    async fn take(&self, own: MemberId, value: &str) -> Result<(), DiscoveryError> {
+    async fn register(&self, own: MemberId, value: &str) -> Result<(), DiscoveryError> {
         let path = format!("{}/{own}?prevExist=false", self.path);
         let form = format!("value={}", utf8_percent_encode(value, NON_ALPHANUMERIC));
         let mut retry = Retry::default();
         loop {
-            match self.ask(Method::PUT, &path, Some(form.clone())).await? {
+            match self.request(Method::PUT, &path, Some(form.clone())).await? {
                 Reply::Node(_) => return Ok(()),
                 // An earlier attempt succeeded, but its response was lost.
-                Reply::Exists if retry.count > 0 && self.is_there(own, value).await? => return Ok(()),
+                Reply::Exists if retry.count > 0 && self.is_registered(own, value).await? => return Ok(()),
                 Reply::Exists => return Err(DiscoveryError::DuplicateId),
-                Reply::Trouble(trouble) => retry.wait(&self.path, &trouble).await,
+                Reply::TemporaryError(trouble) => retry.wait(&self.path, &trouble).await,
             }
         }
     }
 
-    async fn is_there(&self, own: MemberId, value: &str) -> Result<bool, DiscoveryError> {
+    async fn is_registered(&self, own: MemberId, value: &str) -> Result<bool, DiscoveryError> {
         Ok(self.get(&format!("/{own}")).await?.value == value)
     }
 
@@ -265,31 +269,40 @@ impl Place {
         let path = format!("{}{below}?quorum=true", self.path);
         let mut retry = Retry::default();
         loop {
-            match self.ask(Method::GET, &path, None).await? {
+            match self.request(Method::GET, &path, None).await? {
                 Reply::Node(node) => return Ok(node),
                 Reply::Exists => return Err(DiscoveryError::BadEndpoint),
-                Reply::Trouble(trouble) => retry.wait(&path, &trouble).await,
+                Reply::TemporaryError(trouble) => retry.wait(&path, &trouble).await,
             }
         }
     }
 
-    async fn ask(&self, method: Method, path: &str, form: Option<String>) -> Result<Reply, DiscoveryError> {
-        match exchange(method, &self.service, path, form).await {
-            Ok(answer) => understand(&answer),
-            Err(trouble) => Ok(Reply::Trouble(trouble)),
+    async fn request(
+        &self,
+        method: Method,
+        path: &str,
+        form: Option<String>,
+    ) -> Result<Reply, DiscoveryError> {
+        match request_with_timeout(method, &self.service, path, form).await {
+            Ok(answer) => parse_reply(&answer),
+            Err(trouble) => Ok(Reply::TemporaryError(trouble)),
         }
     }
 }
 
-fn understand(answer: &Answer) -> Result<Reply, DiscoveryError> {
+fn parse_reply(answer: &HttpResponse) -> Result<Reply, DiscoveryError> {
     match serde_json::from_slice(&answer.body) {
-        Ok(Told::Event { node }) => Ok(Reply::Node(node)),
-        Ok(Told::Refusal(Refusal { error_code: CODE_EXISTS, .. })) => Ok(Reply::Exists),
-        Ok(Told::Refusal(Refusal { error_code: code, message, cause, index })) => {
+        Ok(V2Response::Event { node }) => Ok(Reply::Node(node)),
+        Ok(V2Response::Refusal(Refusal { error_code: CODE_EXISTS, .. })) => Ok(Reply::Exists),
+        Ok(V2Response::Refusal(Refusal { error_code: code, message, cause, index })) => {
             let text = format!("{code}: {message} ({cause}) [{index}]");
-            if code < CODE_TROUBLE { Err(DiscoveryError::Refused(text)) } else { Ok(Reply::Trouble(text)) }
+            if code < CODE_TEMPORARY_MIN {
+                Err(DiscoveryError::Refused(text))
+            } else {
+                Ok(Reply::TemporaryError(text))
+            }
         }
-        Err(_) if answer.status >= 500 => Ok(Reply::Trouble(format!("status {}", answer.status))),
+        Err(_) if answer.status >= 500 => Ok(Reply::TemporaryError(format!("status {}", answer.status))),
         Err(_) => Err(DiscoveryError::BadEndpoint),
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! hyper speaks the protocol. A client with a connector of its own would bypass `dial` and the Go rules of `tls`.
 //!
-//! INVARIANT: a request takes at most [`TIME_MAX`], and a response has at most [`ANSWER_BYTES_MAX`] bytes.
+//! INVARIANT: a request takes at most [`TIMEOUT`], and a response has at most [`RESPONSE_BYTES_MAX`] bytes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,13 +20,13 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 /// Time limit for a request and its response.
-const TIME_MAX: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a response, in bytes.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// A response.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct HttpResponse {
     /// The HTTP status.
     pub(crate) status: u16,
     /// The body.
@@ -34,7 +34,7 @@ pub(crate) struct Answer {
 }
 
 /// A discovery service.
-pub(crate) struct Service {
+pub(crate) struct DiscoveryService {
     /// The URL, of which scheme, host and port are used.
     pub(crate) url: Uri,
     /// The TLS configuration for https.
@@ -44,12 +44,12 @@ pub(crate) struct Service {
 }
 
 /// A TLS configuration that trusts the system's CAs and has no client certificate.
-pub(crate) fn believing_the_system() -> Result<Arc<tls::Client>, tls::TlsError> {
+pub(crate) fn system_tls_client() -> Result<Arc<tls::Client>, tls::TlsError> {
     let settings = tls::ClientSettings {
-        side: tls::Side::Peer,
+        side: tls::PortKind::Peer,
         pair: None,
         trust: tls::Trust::System,
-        allowed: tls::Allowed::All,
+        allowed: tls::AllowedNames::All,
         server_name: None,
         protocol: tls::Protocol::default(),
         inside: Vec::new(),
@@ -58,23 +58,23 @@ pub(crate) fn believing_the_system() -> Result<Arc<tls::Client>, tls::TlsError> 
 }
 
 /// Sends a request to `path`, which includes the query, with `form` as its body.
-pub(crate) async fn exchange(
+pub(crate) async fn request_with_timeout(
     method: Method,
-    service: &Service,
+    service: &DiscoveryService,
     path: &str,
     form: Option<String>,
-) -> Result<Answer, String> {
+) -> Result<HttpResponse, String> {
     dial::prefetch(service.proxy.as_ref().unwrap_or(&service.url).host().unwrap_or_default()).await;
-    let exchanged = timeout(TIME_MAX, request(method, service, path, form)).await;
-    exchanged.unwrap_or_else(|_| Err(format!("no response within {TIME_MAX:?}")))
+    let exchanged = timeout(TIMEOUT, request(method, service, path, form)).await;
+    exchanged.unwrap_or_else(|_| Err(format!("no response within {TIMEOUT:?}")))
 }
 
 async fn request(
     method: Method,
-    service: &Service,
+    service: &DiscoveryService,
     path: &str,
     form: Option<String>,
-) -> Result<Answer, String> {
+) -> Result<HttpResponse, String> {
     let (host, authority) =
         (service.url.host().unwrap_or_default(), service.url.authority().map(ToString::to_string));
     let origin = address_of(&service.url);
@@ -92,14 +92,15 @@ async fn request(
     let response = match (&service.tls, &service.proxy) {
         (None, None) => send(stream, request, body, tasks).await?,
         (None, Some(proxy)) => {
-            send(stream, for_proxy(request.uri(format!("http://{origin}{path}")), proxy), body, tasks).await?
+            send(stream, add_proxy_auth(request.uri(format!("http://{origin}{path}")), proxy), body, tasks)
+                .await?
         }
         (Some(tls), None) => {
             send(tls.connect(host, stream).await.map_err(|error| unreachable(&error))?, request, body, tasks)
                 .await?
         }
         (Some(tls), Some(proxy)) => {
-            let connect = for_proxy(Request::connect(&origin).header(HOST, &origin), proxy);
+            let connect = add_proxy_auth(Request::connect(&origin).header(HOST, &origin), proxy);
             let response = send(stream, connect, Bytes::new(), tasks).await?;
             if !response.status().is_success() {
                 return Err(unreachable(&response.status()));
@@ -111,8 +112,8 @@ async fn request(
         }
     };
     let status = response.status().as_u16();
-    let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
-    Ok(Answer { status, body: body.map_err(|error| error.to_string())?.to_bytes() })
+    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
+    Ok(HttpResponse { status, body: body.map_err(|error| error.to_string())?.to_bytes() })
 }
 
 /// `host:port` of a URL.
@@ -122,7 +123,7 @@ fn address_of(url: &Uri) -> String {
 }
 
 /// Adds the credentials in the URL of a proxy.
-fn for_proxy(request: Builder, proxy: &Uri) -> Builder {
+fn add_proxy_auth(request: Builder, proxy: &Uri) -> Builder {
     let Some((user, _)) = proxy.authority().and_then(|authority| authority.as_str().rsplit_once('@')) else {
         return request;
     };

@@ -1,7 +1,7 @@
 //! Determines the identity and the cluster of a member without data.
 //!
 //! The initial members come from a flag, a discovery URL, or the SRV records of a domain. The member then either
-//! bootstraps a cluster with them or joins a running one. The result is a [`Beginning`]. This crate does not access the
+//! bootstraps a cluster with them or joins a running one. The result is a [`BootstrapConfig`]. This crate does not access the
 //! disk, and is not used for members with data.
 //!
 //! INVARIANT: every error is one sentence that says what is wrong and, if possible, what to do.
@@ -10,9 +10,9 @@
 mod error;
 
 mod discovery;
-mod joining;
-mod names;
-mod registered;
+mod discovery_proxy;
+mod join;
+mod peer_urls;
 mod srv;
 
 mod http;
@@ -26,22 +26,22 @@ use std::time::Duration;
 
 use members::{InitialCluster, MemberUrl};
 use tokio::task::JoinSet;
-use transport::{Census, census};
+use transport::{MemberList, get_members};
 use types::{ClusterId, MemberId, MemberRecord};
 
 pub use discovery::DiscoveryError;
+pub use discovery_proxy::discovered_members;
 pub use error::BootstrapError;
-pub use names::align_own_urls;
-pub use registered::registered;
+pub use peer_urls::align_own_urls;
 pub use srv::SrvError;
 
 /// Time limit for the responses of other members at a start. Members that are not running refuse the connection
 /// immediately, but busy ones may need some time.
-const MEETING_TIME_MAX: Duration = Duration::from_secs(3);
+const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The settings for bootstrapping and joining.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct BootstrapParams {
     /// The name of this member.
     pub name: String,
     /// The URLs by which other members reach it.
@@ -49,7 +49,7 @@ pub struct Plan {
     /// The token from which ids are derived.
     pub token: String,
     /// Where the list of initial members comes from.
-    pub source: Source,
+    pub source: ClusterSource,
     /// Whether to join a running cluster instead of bootstrapping one.
     pub joins: bool,
     /// The DNS server, instead of those in `/etc/resolv.conf`. For tests.
@@ -60,7 +60,7 @@ pub struct Plan {
 
 /// Where the list of initial members comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Source {
+pub enum ClusterSource {
     /// There is none: the member is alone.
     Alone,
     /// A flag, as `name=url,name=url`.
@@ -78,7 +78,7 @@ pub enum Source {
 
 /// The identity and the cluster of a new member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Beginning {
+pub struct BootstrapConfig {
     /// Whether the cluster is already running.
     pub joins: bool,
     /// The cluster id.
@@ -90,66 +90,74 @@ pub struct Beginning {
 }
 
 /// Checks everything that can be checked without requests to other members.
-pub fn check(plan: &Plan) -> Result<(), BootstrapError> {
+pub fn check(plan: &BootstrapParams) -> Result<(), BootstrapError> {
     match &plan.source {
-        Source::Alone => alone(plan).map(drop),
-        Source::List(list) => listed(plan, list).map(drop),
-        Source::Discovery(_) if plan.joins => Err(BootstrapError::DiscoveryJoins),
-        Source::Discovery(_) | Source::Srv { .. } => Ok(()),
+        ClusterSource::Alone => single_member_cluster(plan).map(drop),
+        ClusterSource::List(list) => parse_initial_cluster(plan, list).map(drop),
+        ClusterSource::Discovery(_) if plan.joins => Err(BootstrapError::DiscoveryJoins),
+        ClusterSource::Discovery(_) | ClusterSource::Srv { .. } => Ok(()),
     }
 }
 
 /// Bootstraps or joins a cluster. May wait indefinitely for the other initial members.
-pub async fn begin(plan: &Plan) -> Result<Beginning, BootstrapError> {
-    begin_with_proxy(plan, None).await
+pub async fn create_or_join(plan: &BootstrapParams) -> Result<BootstrapConfig, BootstrapError> {
+    create_or_join_with_proxy(plan, None).await
 }
 
-/// Like [`begin`], with an HTTP proxy for the requests to a discovery URL.
-pub async fn begin_with_proxy(plan: &Plan, proxy: Option<&str>) -> Result<Beginning, BootstrapError> {
+/// Like [`create_or_join`], with an HTTP proxy for the requests to a discovery URL.
+pub async fn create_or_join_with_proxy(
+    plan: &BootstrapParams,
+    proxy: Option<&str>,
+) -> Result<BootstrapConfig, BootstrapError> {
     check(plan)?;
     let cluster = match &plan.source {
-        Source::Discovery(url) => return discovery::meet(plan, url, proxy).await,
-        Source::Alone => alone(plan)?,
-        Source::List(list) => listed(plan, list)?,
-        Source::Srv { domain, suffix } => srv::look_up(plan, domain, suffix).await?,
+        ClusterSource::Discovery(url) => return discovery::register_and_wait(plan, url, proxy).await,
+        ClusterSource::Alone => single_member_cluster(plan)?,
+        ClusterSource::List(list) => parse_initial_cluster(plan, list)?,
+        ClusterSource::Srv { domain, suffix } => srv::look_up(plan, domain, suffix).await?,
     };
-    if plan.joins { joining::join(plan, &cluster).await } else { found(plan, &cluster).await }
+    if plan.joins { join::join(plan, &cluster).await } else { create_cluster(plan, &cluster).await }
 }
 
 /// The initial state according to the flags, for a member with data. The data directory takes precedence.
-pub fn guess(plan: &Plan) -> Beginning {
+pub fn config_from_flags(plan: &BootstrapParams) -> BootstrapConfig {
     let listed = match &plan.source {
-        Source::List(list) => listed(plan, list).or_else(|_| alone(plan)),
-        _ => alone(plan),
+        ClusterSource::List(list) => {
+            parse_initial_cluster(plan, list).or_else(|_| single_member_cluster(plan))
+        }
+        _ => single_member_cluster(plan),
     };
-    let guessed = listed.and_then(|cluster| beginning(plan, &cluster, &plan.token));
+    let guessed = listed.and_then(|cluster| new_cluster_config(plan, &cluster, &plan.token));
     let nobody =
-        |_| Beginning { joins: false, cluster: ClusterId(0), member: MemberId(0), members: Vec::new() };
+        |_| BootstrapConfig { joins: false, cluster: ClusterId(0), member: MemberId(0), members: Vec::new() };
     guessed.unwrap_or_else(nobody)
 }
 
 /// Parses a list of members, and checks that it matches this member's own settings.
-pub fn listed(plan: &Plan, list: &str) -> Result<InitialCluster, BootstrapError> {
+pub fn parse_initial_cluster(plan: &BootstrapParams, list: &str) -> Result<InitialCluster, BootstrapError> {
     let refused = |error| BootstrapError::list(error, &plan.name, list);
     let cluster = InitialCluster::parse(list).map_err(refused)?;
     let checked = if plan.joins {
         // As in etcd: its URLs are already in the member list of the cluster.
         cluster.check_joiner(&plan.name)
     } else {
-        cluster.check_founder(&plan.name, &plan.peer_urls)
+        cluster.check_bootstrap(&plan.name, &plan.peer_urls)
     };
     checked.map(|()| cluster).map_err(refused)
 }
 
 /// A cluster of only this member.
-fn alone(plan: &Plan) -> Result<InitialCluster, BootstrapError> {
+fn single_member_cluster(plan: &BootstrapParams) -> Result<InitialCluster, BootstrapError> {
     let pairs: Vec<String> = plan.peer_urls.iter().map(|url| format!("{}={url}", plan.name)).collect();
-    listed(plan, &pairs.join(","))
+    parse_initial_cluster(plan, &pairs.join(","))
 }
 
-async fn found(plan: &Plan, cluster: &InitialCluster) -> Result<Beginning, BootstrapError> {
-    let beginning = beginning(plan, cluster, &plan.token)?;
-    for (url, answer) in ask_others(plan, &beginning.members).await {
+async fn create_cluster(
+    plan: &BootstrapParams,
+    cluster: &InitialCluster,
+) -> Result<BootstrapConfig, BootstrapError> {
+    let beginning = new_cluster_config(plan, cluster, &plan.token)?;
+    for (url, answer) in query_member_lists(plan, &beginning.members).await {
         let serves = |member: &MemberRecord| !member.client_urls.is_empty();
         match answer.members.iter().find(|member| member.id == beginning.member) {
             // A member that lost its data must not bootstrap again, because it may have voted.
@@ -168,7 +176,7 @@ async fn found(plan: &Plan, cluster: &InitialCluster) -> Result<Beginning, Boots
 
 /// Another member in the list that has answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Neighbour {
+pub struct ReachablePeer {
     /// Its peer URL.
     pub url: String,
     /// Its cluster.
@@ -178,23 +186,23 @@ pub struct Neighbour {
 }
 
 /// Asks the other members in the list for their clusters. For a member with data.
-pub async fn neighbours(plan: &Plan) -> Vec<Neighbour> {
-    let Source::List(list) = &plan.source else { return Vec::new() };
+pub async fn reachable_peers(plan: &BootstrapParams) -> Vec<ReachablePeer> {
+    let ClusterSource::List(list) = &plan.source else { return Vec::new() };
     let members =
         InitialCluster::parse(list).and_then(|cluster| cluster.members(&plan.token)).unwrap_or_default();
     let own_urls = own_urls(plan);
     let is_own = |member: &MemberRecord| member.peer_urls.iter().any(|url| own_urls.contains(url));
-    let neighbour = |(url, answer): (String, Census)| {
+    let neighbour = |(url, answer): (String, MemberList)| {
         let knows_this_member = answer.members.iter().any(is_own);
-        Some(Neighbour { url, cluster: answer.cluster?, knows_this_member })
+        Some(ReachablePeer { url, cluster: answer.cluster?, knows_this_member })
     };
-    ask_others(plan, &members).await.into_iter().filter_map(neighbour).collect()
+    query_member_lists(plan, &members).await.into_iter().filter_map(neighbour).collect()
 }
 
 /// The peer URLs of this member according to the list and the advertised ones, which can be missing.
-pub fn own_urls(plan: &Plan) -> Vec<String> {
+pub fn own_urls(plan: &BootstrapParams) -> Vec<String> {
     let listed = match &plan.source {
-        Source::List(list) => InitialCluster::parse(list).ok(),
+        ClusterSource::List(list) => InitialCluster::parse(list).ok(),
         _ => None,
     };
     let listed = listed.iter().filter_map(|cluster| cluster.peer_urls(&plan.name)).flatten();
@@ -202,11 +210,11 @@ pub fn own_urls(plan: &Plan) -> Vec<String> {
 }
 
 /// The peer URLs of the other initial members, from the list or from SRV records. Empty if they cannot be found.
-pub async fn other_urls(plan: &Plan) -> Vec<String> {
+pub async fn other_peer_urls(plan: &BootstrapParams) -> Vec<String> {
     let cluster = match &plan.source {
-        Source::List(list) => InitialCluster::parse(list).ok(),
-        Source::Srv { domain, suffix } => srv::look_up(plan, domain, suffix).await.ok(),
-        Source::Alone | Source::Discovery(_) => None,
+        ClusterSource::List(list) => InitialCluster::parse(list).ok(),
+        ClusterSource::Srv { domain, suffix } => srv::look_up(plan, domain, suffix).await.ok(),
+        ClusterSource::Alone | ClusterSource::Discovery(_) => None,
     };
     let members = cluster.and_then(|cluster| cluster.members(&plan.token).ok()).unwrap_or_default();
     members
@@ -217,10 +225,10 @@ pub async fn other_urls(plan: &Plan) -> Vec<String> {
 }
 
 /// The id of the one of `members` that has a peer URL of this member.
-pub async fn own_id(plan: &Plan, members: &[MemberRecord]) -> Option<MemberId> {
+pub async fn own_id(plan: &BootstrapParams, members: &[MemberRecord]) -> Option<MemberId> {
     let known: Vec<String> = members.iter().flat_map(|member| member.peer_urls.clone()).collect();
     for url in own_urls(plan) {
-        if let Some(same) = names::equivalent(&url, &known).await {
+        if let Some(same) = peer_urls::find_equivalent(&url, &known).await {
             return members.iter().find(|member| member.peer_urls.contains(same)).map(|member| member.id);
         }
     }
@@ -228,9 +236,9 @@ pub async fn own_id(plan: &Plan, members: &[MemberRecord]) -> Option<MemberId> {
 }
 
 /// Fails if at least one member in the list answers, and none of those that do belongs to this cluster.
-pub fn check_neighbours(neighbours: &[Neighbour], own: ClusterId) -> Result<(), BootstrapError> {
+pub fn check_cluster_id(neighbours: &[ReachablePeer], own: ClusterId) -> Result<(), BootstrapError> {
     match neighbours.first() {
-        Some(Neighbour { url, cluster, .. }) if neighbours.iter().all(|other| other.cluster != own) => {
+        Some(ReachablePeer { url, cluster, .. }) if neighbours.iter().all(|other| other.cluster != own) => {
             Err(BootstrapError::OtherCluster { own, theirs: *cluster, url: url.clone() })
         }
         _ => Ok(()),
@@ -238,12 +246,12 @@ pub fn check_neighbours(neighbours: &[Neighbour], own: ClusterId) -> Result<(), 
 }
 
 /// Asks all other members for their member lists. Those that do not answer in time are left out.
-async fn ask_others(plan: &Plan, members: &[MemberRecord]) -> Vec<(String, Census)> {
+async fn query_member_lists(plan: &BootstrapParams, members: &[MemberRecord]) -> Vec<(String, MemberList)> {
     let others = members.iter().filter(|member| member.name != plan.name);
     let mut questions = JoinSet::new();
     for url in others.flat_map(|member| member.peer_urls.clone()) {
         let tls = plan.tls.clone();
-        questions.spawn(async move { (census(&url, tls.as_deref(), MEETING_TIME_MAX).await, url) });
+        questions.spawn(async move { (get_members(&url, tls.as_deref(), PEER_TIMEOUT).await, url) });
     }
     let mut answers = Vec::new();
     while let Some(question) = questions.join_next().await {
@@ -255,9 +263,13 @@ async fn ask_others(plan: &Plan, members: &[MemberRecord]) -> Vec<(String, Censu
 }
 
 /// The initial state of a bootstrapped cluster.
-fn beginning(plan: &Plan, cluster: &InitialCluster, token: &str) -> Result<Beginning, BootstrapError> {
+fn new_cluster_config(
+    plan: &BootstrapParams,
+    cluster: &InitialCluster,
+    token: &str,
+) -> Result<BootstrapConfig, BootstrapError> {
     let members = cluster.members(token)?;
     let own = members.iter().find(|member| member.name == plan.name);
     let member = own.ok_or_else(|| BootstrapError::NotFounder(plan.name.clone()))?.id;
-    Ok(Beginning { joins: false, cluster: cluster.cluster_id(token)?, member, members })
+    Ok(BootstrapConfig { joins: false, cluster: cluster.cluster_id(token)?, member, members })
 }

@@ -14,7 +14,7 @@ use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::RData;
 use members::{InitialCluster, InitialClusterError, MemberUrl, Scheme};
 
-use crate::{BootstrapError, Plan};
+use crate::{BootstrapError, BootstrapParams};
 
 /// Why the SRV records cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -73,40 +73,40 @@ pub enum SrvError {
 
 /// The initial members from the SRV records of `domain`.
 pub(crate) async fn look_up(
-    plan: &Plan,
+    plan: &BootstrapParams,
     domain: &str,
     suffix: &str,
 ) -> Result<InitialCluster, BootstrapError> {
-    Ok(Lookup::new(plan, domain, suffix).await?.founders().await?)
+    Ok(Lookup::new(plan, domain, suffix).await?.initial_cluster().await?)
 }
 
 struct Lookup<'a> {
-    plan: &'a Plan,
+    plan: &'a BootstrapParams,
     domain: &'a str,
     suffix: String,
     resolver: TokioResolver,
     own: BTreeMap<SocketAddr, &'a MemberUrl>,
-    names: usize,
+    next_name: usize,
 }
 
 impl<'a> Lookup<'a> {
-    async fn new(plan: &'a Plan, domain: &'a str, suffix: &str) -> Result<Self, SrvError> {
+    async fn new(plan: &'a BootstrapParams, domain: &'a str, suffix: &str) -> Result<Self, SrvError> {
         let resolver = resolver(plan.name_server).map_err(SrvError::Configuration)?;
         let mut own = BTreeMap::new();
         for url in &plan.peer_urls {
             let port =
                 url.address().rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or_default();
-            let resolved = addresses(&resolver, url.host(), port).await;
+            let resolved = resolve(&resolver, url.host(), port).await;
             let resolved = resolved.map_err(|reason| SrvError::Own { url: url.to_string(), reason })?;
             own.extend(resolved.into_iter().map(|address| (address, url)));
         }
         let suffix = if suffix.is_empty() { String::new() } else { format!("-{suffix}") };
-        Ok(Self { plan, domain, suffix, resolver, own, names: 0 })
+        Ok(Self { plan, domain, suffix, resolver, own, next_name: 0 })
     }
 
-    async fn founders(mut self) -> Result<InitialCluster, SrvError> {
-        let secure = self.pairs("etcd-server-ssl", Scheme::Https).await;
-        let plain = self.pairs("etcd-server", Scheme::Http).await;
+    async fn initial_cluster(mut self) -> Result<InitialCluster, SrvError> {
+        let secure = self.member_urls("etcd-server-ssl", Scheme::Https).await;
+        let plain = self.member_urls("etcd-server", Scheme::Http).await;
         // As in etcd, the results of both services are used, and one service is sufficient. But a member that cannot
         // resolve all names must not bootstrap a smaller cluster than the others do.
         let pairs = match (secure, plain) {
@@ -128,7 +128,7 @@ impl<'a> Lookup<'a> {
     }
 
     /// A `name=url` pair for each record of `service`.
-    async fn pairs(&mut self, service: &str, scheme: Scheme) -> Result<Vec<String>, SrvError> {
+    async fn member_urls(&mut self, service: &str, scheme: Scheme) -> Result<Vec<String>, SrvError> {
         let service = format!("{service}{}", self.suffix);
         let domain = self.domain.to_owned();
         let refused = |reason: String, is_partial: bool| SrvError::Lookup {
@@ -153,8 +153,8 @@ impl<'a> Lookup<'a> {
         let mut unresolved = Vec::new();
         for (target, port) in records {
             let host = target.trim_end_matches('.');
-            match addresses(&self.resolver, host, port).await {
-                Ok(addresses) => pairs.push(self.pair(&service, scheme, host, port, &addresses)?),
+            match resolve(&self.resolver, host, port).await {
+                Ok(addresses) => pairs.push(self.member_url(&service, scheme, host, port, &addresses)?),
                 Err(reason) => {
                     tracing::warn!(host, reason, "cannot resolve the target of an SRV record");
                     unresolved.push(format!("{host}: {reason}"));
@@ -167,7 +167,7 @@ impl<'a> Lookup<'a> {
         Ok(pairs)
     }
 
-    fn pair(
+    fn member_url(
         &mut self,
         service: &str,
         scheme: Scheme,
@@ -177,8 +177,8 @@ impl<'a> Lookup<'a> {
     ) -> Result<String, SrvError> {
         let url = format!("{}://{host}:{port}", if scheme == Scheme::Https { "https" } else { "http" });
         let Some(own) = addresses.iter().find_map(|address| self.own.get(address)) else {
-            let name = self.names;
-            self.names += 1;
+            let name = self.next_name;
+            self.next_name += 1;
             return Ok(format!("{name}={url}"));
         };
         if own.scheme() != scheme {
@@ -198,7 +198,7 @@ fn resolver(name_server: Option<SocketAddr>) -> Result<TokioResolver, NetError> 
     TokioResolver::builder_with_config(config, TokioRuntimeProvider::default()).build()
 }
 
-async fn addresses(resolver: &TokioResolver, host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
+async fn resolve(resolver: &TokioResolver, host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(vec![(ip, port).into()]);
     }

@@ -14,10 +14,10 @@ use tokio::net::{TcpListener, UdpSocket};
 use super::*;
 
 /// Returns a status and a body for a method and a path without query.
-type Answers = Arc<dyn Fn(&Method, &str) -> (u16, String) + Send + Sync>;
+type Handler = Arc<dyn Fn(&Method, &str) -> (u16, String) + Send + Sync>;
 
 /// Starts an HTTP server whose responses have the cluster id `cafe`.
-async fn serve(answers: Answers) -> SocketAddr {
+async fn serve(answers: Handler) -> SocketAddr {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
     let address = listener.local_addr().expect("an address");
     tokio::spawn(async move {
@@ -37,7 +37,7 @@ async fn serve(answers: Answers) -> SocketAddr {
 }
 
 /// Starts a fake member that reports the member list `members`.
-async fn member(members: &str) -> SocketAddr {
+async fn fake_member(members: &str) -> SocketAddr {
     let members = members.to_owned();
     serve(Arc::new(move |_, path| match path {
         "/members" => (200, members.clone()),
@@ -46,8 +46,8 @@ async fn member(members: &str) -> SocketAddr {
     .await
 }
 
-fn plan(urls: &str, source: Source) -> Plan {
-    Plan {
+fn params(urls: &str, source: ClusterSource) -> BootstrapParams {
+    BootstrapParams {
         name: "b".to_owned(),
         peer_urls: members::parse_urls(urls.split(',')).expect("well-formed"),
         token: "t".to_owned(),
@@ -58,16 +58,16 @@ fn plan(urls: &str, source: Source) -> Plan {
     }
 }
 
-fn said<T: std::fmt::Debug>(result: Result<T, BootstrapError>) -> String {
+fn error_text<T: std::fmt::Debug>(result: Result<T, BootstrapError>) -> String {
     result.expect_err("rejected").to_string()
 }
 
-const OWN: &str = "http://127.0.0.1:2";
+const OWN_URL: &str = "http://127.0.0.1:2";
 
-const ANSWER: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Member `b` at `OWN` joins with `list`. `A` stands for the URL of a fake member that reports `members`.
-async fn join_sentence(list: &str, members: &'static str, expect: &str) {
+/// Member `b` at `OWN_URL` joins with `list`. `A` stands for the URL of a fake member that reports `members`.
+async fn assert_join_result(list: &str, members: &'static str, expect: &str) {
     let own = Arc::new(std::sync::OnceLock::<String>::new());
     let told = Arc::clone(&own);
     let address =
@@ -75,11 +75,13 @@ async fn join_sentence(list: &str, members: &'static str, expect: &str) {
     own.set(format!("http://{address}")).expect("once");
     let list = list.replace('A', &format!("http://{address}"));
     // As in etcd, only the list counts, and not the advertised URLs.
-    let plan = Plan { joins: true, ..plan("http://127.0.0.1:99", Source::List(list.clone())) };
-    let records = listed(&plan, &list).expect("a valid list").members("t").expect("different ids");
-    let census = census(&format!("http://{address}"), None, ANSWER).await.expect("a response");
+    let plan =
+        BootstrapParams { joins: true, ..params("http://127.0.0.1:99", ClusterSource::List(list.clone())) };
+    let records =
+        parse_initial_cluster(&plan, &list).expect("a valid list").members("t").expect("different ids");
+    let census = get_members(&format!("http://{address}"), None, TIMEOUT).await.expect("a response");
     let cluster = census.cluster.expect("the cluster id is known");
-    let said = joining::compare(&plan, &records, cluster, census.members).map_or_else(
+    let said = join::check_member_list(&plan, &records, cluster, census.members).map_or_else(
         |error| error.to_string(),
         |beginning| {
             format!(
@@ -94,7 +96,7 @@ async fn join_sentence(list: &str, members: &'static str, expect: &str) {
 }
 
 #[tokio::test]
-async fn who_joins_is_known_to_the_cluster() {
+async fn joining_member_must_be_added_and_unstarted() {
     let two = r#"[{"id":10,"peerURLs":["A"],"name":"a","clientURLs":["http://a:1"]},
         {"id":11,"peerURLs":["http://127.0.0.1:2"],"name":"","clientURLs":[]}]"#;
     let one = r#"[{"id":10,"peerURLs":["A"],"name":"a","clientURLs":["http://a:1"]}]"#;
@@ -103,34 +105,34 @@ async fn who_joins_is_known_to_the_cluster() {
     let started = r#"[{"id":10,"peerURLs":["A"],"name":"a","clientURLs":["http://a:1"]},
         {"id":11,"peerURLs":["http://127.0.0.1:2"],"name":"b","clientURLs":["http://b:1"]}]"#;
     let list = "a=A,b=http://127.0.0.1:2";
-    join_sentence(list, started, "member b has already been bootstrapped; ").await;
-    join_sentence(list, two, "cluster cafe member b of 2").await;
-    join_sentence(list, one, "error validating peerURLs cafe: a \"a\" [http://127.0.0.1:").await;
-    join_sentence(
+    assert_join_result(list, started, "member b has already been bootstrapped; ").await;
+    assert_join_result(list, two, "cluster cafe member b of 2").await;
+    assert_join_result(list, one, "error validating peerURLs cafe: a \"a\" [http://127.0.0.1:").await;
+    assert_join_result(
         list,
         one,
         ": member count is unequal; --initial-cluster names 2 members and the cluster has 1",
     )
     .await;
-    join_sentence(list, one, "run `etcdctl member add b --peer-urls=http://127.0.0.1:2` before").await;
-    join_sentence(
+    assert_join_result(list, one, "run `etcdctl member add b --peer-urls=http://127.0.0.1:2` before").await;
+    assert_join_result(
         list,
         other,
         "PeerURLs: no match found for existing member (b, [http://127.0.0.1:3]); the cluster does not know this member",
     )
     .await;
-    join_sentence(list, "[]", "member count is unequal").await;
+    assert_join_result(list, "[]", "member count is unequal").await;
 }
 
 #[tokio::test]
-async fn nobody_to_join_is_told_with_every_reason() {
-    let alone = Plan { joins: true, ..plan(OWN, Source::Alone) };
+async fn failed_join_reports_the_error_of_each_url() {
+    let alone = BootstrapParams { joins: true, ..params(OWN_URL, ClusterSource::Alone) };
     let records = "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs; ";
     assert_eq!(
-        said(joining::ask_once(&alone, "b=http://127.0.0.1:2").await),
+        error_text(join::try_join_list(&alone, "b=http://127.0.0.1:2").await),
         format!("{records}--initial-cluster contains only this member: add the other members")
     );
-    let text = said(joining::ask_once(&alone, "a=http://127.0.0.1:1,b=http://127.0.0.1:2").await);
+    let text = error_text(join::try_join_list(&alone, "a=http://127.0.0.1:1,b=http://127.0.0.1:2").await);
     assert!(
         text.starts_with(&format!("{records}http://127.0.0.1:1: ")) && text.contains("refused"),
         "{text}"
@@ -138,16 +140,16 @@ async fn nobody_to_join_is_told_with_every_reason() {
 }
 
 #[tokio::test]
-async fn a_list_that_is_wrong_is_told_with_its_cure() {
+async fn invalid_initial_cluster_is_refused_with_a_hint() {
     for (urls, list, expect) in [
         (
-            OWN,
+            OWN_URL,
             "a=http://127.0.0.1:1",
             "couldn't find local name \"b\" in the initial cluster configuration; --initial-cluster must contain the \
              --name of this member",
         ),
         (
-            OWN,
+            OWN_URL,
             "b=http://127.0.0.1:9",
             "--initial-cluster has b=http://127.0.0.1:9 but missing from \
              --initial-advertise-peer-urls=http://127.0.0.1:2 (\"http://127.0.0.1:2\"(resolved from \
@@ -155,7 +157,7 @@ async fn a_list_that_is_wrong_is_told_with_its_cure() {
              have exactly the same URLs for this member",
         ),
         (
-            OWN,
+            OWN_URL,
             "b=http://127.0.0.1:1,b=http://127.0.0.1:2",
             "--initial-cluster has b=http://127.0.0.1:1 but missing from \
              --initial-advertise-peer-urls=http://127.0.0.1:2 (len([\"http://127.0.0.1:2\"]) != \
@@ -163,62 +165,84 @@ async fn a_list_that_is_wrong_is_told_with_its_cure() {
              member with 2 URLs: use a unique name for each member",
         ),
         (
-            OWN,
+            OWN_URL,
             "a=http://127.0.0.1:2,b=http://127.0.0.1:2",
             "initial cluster a=http://127.0.0.1:2,b=http://127.0.0.1:2 has duplicate url",
         ),
     ] {
-        assert_eq!(said(begin(&plan(urls, Source::List(list.to_owned()))).await), expect, "{list}");
+        assert_eq!(
+            error_text(create_or_join(&params(urls, ClusterSource::List(list.to_owned()))).await),
+            expect,
+            "{list}"
+        );
     }
-    let both = Plan { joins: true, ..plan(OWN, Source::Discovery("http://127.0.0.1:1/x".to_owned())) };
-    assert!(said(begin(&both).await).starts_with("discovery URL should not be set when joining existing"));
+    let both = BootstrapParams {
+        joins: true,
+        ..params(OWN_URL, ClusterSource::Discovery("http://127.0.0.1:1/x".to_owned()))
+    };
+    assert!(
+        error_text(create_or_join(&both).await)
+            .starts_with("discovery URL should not be set when joining existing")
+    );
 }
 
 #[tokio::test]
-async fn founders_know_each_other_by_ids_and_none_founds_twice() {
+async fn member_that_has_started_cannot_bootstrap_again() {
     let list = "a=http://127.0.0.1:1,b=http://127.0.0.1:2,c=http://127.0.0.1:3";
-    let beginning = begin(&plan(OWN, Source::List(list.to_owned()))).await.expect("not bootstrapped yet");
+    let beginning = create_or_join(&params(OWN_URL, ClusterSource::List(list.to_owned())))
+        .await
+        .expect("not bootstrapped yet");
     assert_eq!((beginning.members.len(), beginning.joins), (3, false));
     let own = beginning.members.iter().find(|member| member.name == "b").expect("found");
     assert_eq!(own.id, beginning.member);
 
     let mut known = [
-        format!(r#"[{{"id":ID,"peerURLs":["{OWN}"],"name":"b","clientURLs":["http://b:1"]}}]"#),
-        format!(r#"[{{"id":ID,"peerURLs":["{OWN}"],"name":"b","clientURLs":[]}}]"#),
+        format!(r#"[{{"id":ID,"peerURLs":["{OWN_URL}"],"name":"b","clientURLs":["http://b:1"]}}]"#),
+        format!(r#"[{{"id":ID,"peerURLs":["{OWN_URL}"],"name":"b","clientURLs":[]}}]"#),
     ]
     .map(|text| text.replace("ID", &beginning.member.0.to_string()))
     .into_iter();
-    let started = member(&known.next().expect("two")).await;
-    let list = format!("a=http://{started},b={OWN}");
-    let text = said(begin(&plan(OWN, Source::List(list))).await);
+    let started = fake_member(&known.next().expect("two")).await;
+    let list = format!("a=http://{started},b={OWN_URL}");
+    let text = error_text(create_or_join(&params(OWN_URL, ClusterSource::List(list))).await);
     let expect = format!("member {} has already been bootstrapped; ", beginning.member);
     assert!(text.starts_with(&expect), "{text}");
-    let unstarted = member(&known.next().expect("two")).await;
-    let list = format!("a=http://{unstarted},b={OWN}");
-    begin(&plan(OWN, Source::List(list))).await.expect("never started");
+    let unstarted = fake_member(&known.next().expect("two")).await;
+    let list = format!("a=http://{unstarted},b={OWN_URL}");
+    create_or_join(&params(OWN_URL, ClusterSource::List(list))).await.expect("never started");
     let foreign =
-        member(r#"[{"id":5,"peerURLs":["http://x:1"],"name":"a","clientURLs":["http://a:1"]}]"#).await;
-    let text = said(begin(&plan(OWN, Source::List(format!("a=http://{foreign},b={OWN}")))).await);
+        fake_member(r#"[{"id":5,"peerURLs":["http://x:1"],"name":"a","clientURLs":["http://a:1"]}]"#).await;
+    let text = error_text(
+        create_or_join(&params(OWN_URL, ClusterSource::List(format!("a=http://{foreign},b={OWN_URL}"))))
+            .await,
+    );
     let expect = format!("a cluster without this member is already running at http://{foreign}: ");
     assert!(text.starts_with(&expect), "{text}");
 }
 
 #[tokio::test]
-async fn the_data_of_another_cluster_is_found_out() {
-    let other = member("[]").await;
-    let plan = plan(OWN, Source::List(format!("a=http://{other},b={OWN},c=http://127.0.0.1:1")));
-    let neighbours = neighbours(&plan).await;
-    let expect =
-        Neighbour { url: format!("http://{other}"), cluster: ClusterId(0xcafe), knows_this_member: false };
+async fn data_dir_of_another_cluster_is_detected() {
+    let other = fake_member("[]").await;
+    let plan =
+        params(OWN_URL, ClusterSource::List(format!("a=http://{other},b={OWN_URL},c=http://127.0.0.1:1")));
+    let neighbours = reachable_peers(&plan).await;
+    let expect = ReachablePeer {
+        url: format!("http://{other}"),
+        cluster: ClusterId(0xcafe),
+        knows_this_member: false,
+    };
     assert_eq!(neighbours, [expect]);
-    let members = format!(r#"[{{"id":5,"peerURLs":["{OWN}"],"name":"x","clientURLs":[]}}]"#);
-    let other = member(&members).await;
-    let aware =
-        super::neighbours(&Plan { source: Source::List(format!("a=http://{other},b={OWN}")), ..plan }).await;
+    let members = format!(r#"[{{"id":5,"peerURLs":["{OWN_URL}"],"name":"x","clientURLs":[]}}]"#);
+    let other = fake_member(&members).await;
+    let aware = super::reachable_peers(&BootstrapParams {
+        source: ClusterSource::List(format!("a=http://{other},b={OWN_URL}")),
+        ..plan
+    })
+    .await;
     assert!(aware.iter().all(|neighbour| neighbour.knows_this_member) && aware.len() == 1, "{aware:?}");
-    check_neighbours(&neighbours, ClusterId(0xcafe)).expect("the same");
-    check_neighbours(&[], ClusterId(1)).expect("no contradiction");
-    let text = check_neighbours(&neighbours, ClusterId(0xbee)).expect_err("another cluster").to_string();
+    check_cluster_id(&neighbours, ClusterId(0xcafe)).expect("the same");
+    check_cluster_id(&[], ClusterId(1)).expect("no contradiction");
+    let text = check_cluster_id(&neighbours, ClusterId(0xbee)).expect_err("another cluster").to_string();
     assert!(
         text.starts_with("the data directory belongs to another cluster (bee) than the members in"),
         "{text}"
@@ -234,14 +258,15 @@ async fn check_discovery(size: &'static str, nodes: &'static str, put: &'static 
         _ => (404, "404 page not found".to_owned()),
     }))
     .await;
-    let begun = begin(&plan(OWN, Source::Discovery(format!("http://{service}/x")))).await;
+    let begun =
+        create_or_join(&params(OWN_URL, ClusterSource::Discovery(format!("http://{service}/x")))).await;
     let said = begun
         .map_or_else(|error| error.to_string(), |beginning| format!("{} members", beginning.members.len()));
     assert!(said.starts_with(expect), "{size} {nodes}: {said}");
 }
 
 #[tokio::test]
-async fn a_discovery_service_is_understood() {
+async fn discovery_errors_are_reported_with_their_cause() {
     const ONE: &str = r#"{"action":"get","node":{"key":"/x/_config/size","value":"1"}}"#;
     const ZERO: &str = r#"{"action":"get","node":{"key":"/x/_config/size","value":"0"}}"#;
     // GHSA-9gp7-6833-wv89: such a size crashed etcd.
@@ -291,7 +316,8 @@ async fn a_discovery_service_is_understood() {
             "failed to join discovery cluster (discovery: invalid URL \"http://h:1\": it has no path",
         ),
     ] {
-        let text = said(begin(&plan(OWN, Source::Discovery(url.to_owned()))).await);
+        let text =
+            error_text(create_or_join(&params(OWN_URL, ClusterSource::Discovery(url.to_owned()))).await);
         assert!(text.starts_with(expect), "{text}");
     }
 }
@@ -358,7 +384,7 @@ fn answer(records: &BTreeMap<&str, &[&str]>, query: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn srv_records_name_the_founders() {
+async fn srv_records_give_the_initial_cluster() {
     let server = name_server(&[
         ("_etcd-server._tcp.good.test", &["2 me.good.test", "1 one.good.test", "3 three.good.test"]),
         ("_etcd-server-blue._tcp.good.test", &["2 me.good.test"]),
@@ -372,7 +398,7 @@ async fn srv_records_name_the_founders() {
     ])
     .await;
     let look = async |domain: &str, suffix: &str| {
-        let plan = Plan { name_server: Some(server), ..plan(OWN, Source::Alone) };
+        let plan = BootstrapParams { name_server: Some(server), ..params(OWN_URL, ClusterSource::Alone) };
         srv::look_up(&plan, domain, suffix)
             .await
             .map_or_else(|error| error.to_string(), |found| found.to_string())

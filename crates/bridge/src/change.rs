@@ -1,37 +1,37 @@
 //! The kinds of writes. Each first does all checks, then makes all changes in one revision, then creates the event.
 
 use bytes::Bytes;
-use lease::{Leases, TTL_MAX_SECONDS, Terms};
+use lease::{LeaseInfo, Leases, TTL_MAX_SECONDS};
 use mvcc::{Edit, LeaseMove, Note, WriteError, Writer};
 use store::Batch;
 use types::v2::{
-    Action, Condition, Event, Expiry, Node as Told, PATH_DEPTH_MAX, Path, Refusal, Timestamp, Write, code,
+    Action, Condition, Event, Expiry, Node as Told, PATH_DEPTH_MAX, Path, Timestamp, V2Error, Write, code,
 };
 use types::{Index, KeyRange, KeyValue, LeaseId, Revision};
 
-use crate::layout::{Layout, Place, depth, is_below, parent};
-use crate::note::Telling;
-use crate::tree::{Found, Node, Source, Stop, Tree, time_of};
-use crate::{Ended, Granted};
+use crate::layout::{Layout, NodePath, depth, is_below, parent};
+use crate::note::EventHint;
+use crate::tree::{KeySource, Lookup, Node, Tree, TreeError, expiration_and_ttl};
+use crate::{GrantedLease, RevokedLease};
 
 /// Why a write failed. The member must stop, except after a lease error.
 #[derive(Debug)]
 pub enum ApplyError {
     /// The node has a TTL, but its lease cannot be granted.
-    Lease(lease::Refusal),
+    Lease(lease::LeaseError),
     /// The keyspace cannot be read.
     Keyspace(WriteError),
 }
 
 /// The result of a write.
 #[derive(Debug)]
-pub struct Written {
+pub struct WriteOutcome {
     /// The response.
-    pub result: Result<Event, Refusal>,
+    pub result: Result<Event, V2Error>,
     /// The lease granted for the TTL of the node.
-    pub granted: Option<Granted>,
+    pub granted: Option<GrantedLease>,
     /// Leases of replaced or removed nodes that were revoked because no key uses them.
-    pub ended: Vec<Ended>,
+    pub ended: Vec<RevokedLease>,
 }
 
 /// The context of a write: the keyspace and the leases while a log entry is applied.
@@ -49,7 +49,7 @@ pub struct WriteContext<'a, 'w, 'b, 's> {
 }
 
 /// The planned changes of a write.
-struct Plan {
+struct WritePlan {
     action: Action,
     /// The node after the write, without its expiration.
     node: Told,
@@ -60,15 +60,15 @@ struct Plan {
     /// The key of the written node, its value and its note.
     put: Option<(Bytes, Bytes, Note)>,
     /// The marker of the parent directory, if the write leaves it empty.
-    emptied: Option<Bytes>,
+    marker_if_emptied: Option<Bytes>,
     expiry: Expiry,
     refresh: bool,
 }
 
 /// The state as seen by the writer, including unpublished changes.
-pub(crate) struct Unpublished<'a, 'w>(pub(crate) &'a Writer<'w>);
+pub(crate) struct WriterSource<'a, 'w>(pub(crate) &'a Writer<'w>);
 
-impl Source for Unpublished<'_, '_> {
+impl KeySource for WriterSource<'_, '_> {
     type Error = WriteError;
 
     fn first(&self, range: &KeyRange, limit: usize, keys_only: bool) -> Result<Vec<KeyValue>, WriteError> {
@@ -87,31 +87,31 @@ pub fn apply(
     write: &Write,
     now: Timestamp,
     lease: LeaseId,
-) -> Result<Written, ApplyError> {
-    let source = Unpublished(&*context.writer);
-    let planner = Planner(Tree::new(context.layout, &source, context.leases, now));
+) -> Result<WriteOutcome, ApplyError> {
+    let source = WriterSource(&*context.writer);
+    let planner = WritePlanner(Tree::new(context.layout, &source, context.leases, now));
     let mut plan = match planner.plan(write) {
         Ok(plan) => plan,
-        Err(Stop::Refused(refusal)) => {
-            return Ok(Written { result: Err(refusal), granted: None, ended: Vec::new() });
+        Err(TreeError::Refused(refusal)) => {
+            return Ok(WriteOutcome { result: Err(refusal), granted: None, ended: Vec::new() });
         }
-        Err(Stop::Failed(error)) => return Err(ApplyError::Keyspace(error)),
+        Err(TreeError::Failed(error)) => return Err(ApplyError::Keyspace(error)),
     };
     let granted = context.grant(plan.expiry, now, lease).map_err(ApplyError::Lease)?;
     let id = granted.map_or(LeaseId::NONE, |granted| granted.id);
-    (plan.node.expiration, plan.node.ttl) = time_of(id, context.leases, now);
+    (plan.node.expiration, plan.node.ttl) = expiration_and_ttl(id, context.leases, now);
     let mut edits = plan.removed;
     edits.extend(plan.put.map(|(key, value, note)| Edit { key, content: Some((value, id)), note }));
-    edits.extend(plan.emptied.map(left_behind));
+    edits.extend(plan.marker_if_emptied.map(empty_dir_marker));
     let ended = context.edit(edits, &plan.leases);
-    let Plan { action, node, prev_node, refresh, .. } = plan;
+    let WritePlan { action, node, prev_node, refresh, .. } = plan;
     let event = Event { action, node, prev_node, index: context.writer.revision().0, refresh };
-    Ok(Written { result: Ok(event), granted, ended })
+    Ok(WriteOutcome { result: Ok(event), granted, ended })
 }
 
 /// Creates the marker that keeps an empty directory, since v2 directories do not vanish with their last node.
-pub(crate) fn left_behind(key: Bytes) -> Edit {
-    Edit { key, content: Some((Bytes::new(), LeaseId::NONE)), note: Telling::Silent.note() }
+pub(crate) fn empty_dir_marker(key: Bytes) -> Edit {
+    Edit { key, content: Some((Bytes::new(), LeaseId::NONE)), note: EventHint::Silent.note() }
 }
 
 impl WriteContext<'_, '_, '_, '_> {
@@ -121,7 +121,7 @@ impl WriteContext<'_, '_, '_, '_> {
         expiry: Expiry,
         now: Timestamp,
         lease: LeaseId,
-    ) -> Result<Option<Granted>, lease::Refusal> {
+    ) -> Result<Option<GrantedLease>, lease::LeaseError> {
         const SECOND_NS: i64 = 1_000_000_000;
         let Expiry::At(deadline) = expiry else { return Ok(None) };
         let left_ns = deadline.0.saturating_sub(now.0).max(0);
@@ -130,13 +130,13 @@ impl WriteContext<'_, '_, '_, '_> {
         while self.leases.contains(id) {
             id = LeaseId(id.0.checked_add(1).unwrap_or(1));
         }
-        let terms = Terms { ttl, remaining: 0, born: self.born, deadline: Some(deadline) };
+        let terms = LeaseInfo { ttl, remaining: 0, born: self.born, deadline: Some(deadline) };
         self.leases.apply_grant(id, terms, self.batch)?;
-        Ok(Some(Granted { id, ttl, deadline }))
+        Ok(Some(GrantedLease { id, ttl, deadline }))
     }
 
     /// Makes changes. Revokes those of the `leases` that were granted by v2 writes and are no longer used by any key.
-    pub(crate) fn edit(&mut self, edits: Vec<Edit>, leases: &[LeaseId]) -> Vec<Ended> {
+    pub(crate) fn edit(&mut self, edits: Vec<Edit>, leases: &[LeaseId]) -> Vec<RevokedLease> {
         self.writer.edit(edits);
         for LeaseMove { key, source, target } in self.writer.take_moves() {
             self.leases.apply_move(&key, source, target);
@@ -154,7 +154,7 @@ impl WriteContext<'_, '_, '_, '_> {
 }
 
 /// A node to create: the common parameters of `set` and `create`.
-struct Making<'a> {
+struct NewNode<'a> {
     path: &'a Path,
     value: &'a Bytes,
     dir: bool,
@@ -162,25 +162,25 @@ struct Making<'a> {
 }
 
 /// A node to change: the common parameters of `update` and `compareAndSwap`.
-struct Changing<'a> {
+struct NodeUpdate<'a> {
     path: &'a Path,
     value: &'a Bytes,
     expiry: Expiry,
     refresh: bool,
 }
 
-struct Planner<'a, S>(Tree<'a, S>);
+struct WritePlanner<'a, S>(Tree<'a, S>);
 
-impl<S: Source> Planner<'_, S> {
-    fn plan(&self, write: &Write) -> Result<Plan, Stop<S::Error>> {
+impl<S: KeySource> WritePlanner<'_, S> {
+    fn plan(&self, write: &Write) -> Result<WritePlan, TreeError<S::Error>> {
         match write {
             Write::Set { path, value, dir, expiry, refresh } => {
-                self.set(&Making { path, value, dir: *dir, expiry: *expiry }, *refresh)
+                self.set(&NewNode { path, value, dir: *dir, expiry: *expiry }, *refresh)
             }
             Write::Create { path, value, dir, expiry, in_order } => {
-                let name = in_order.then(|| format!("{:020}", self.next().0));
+                let name = in_order.then(|| format!("{:020}", self.next_revision().0));
                 let path = &name.map_or_else(|| path.clone(), |name| path.child(&name));
-                self.create(&Making { path, value, dir: *dir, expiry: *expiry })
+                self.create(&NewNode { path, value, dir: *dir, expiry: *expiry })
             }
             Write::Update { path, value, expiry, refresh } => {
                 self.refuse_root(path)?;
@@ -188,52 +188,52 @@ impl<S: Source> Planner<'_, S> {
                 if matches!(node, Node::Directory(_)) && !value.is_empty() {
                     return Err(self.0.refuse(code::NOT_A_FILE, path.as_str()));
                 }
-                let changing = Changing { path, value, expiry: *expiry, refresh: *refresh };
+                let changing = NodeUpdate { path, value, expiry: *expiry, refresh: *refresh };
                 Ok(self.replace(Action::Update, &changing, &node))
             }
             Write::CompareAndSwap { path, condition, value, expiry, refresh } => {
                 self.refuse_root(path)?;
-                let node = Node::File(self.check(path, condition)?);
-                let changing = Changing { path, value, expiry: *expiry, refresh: *refresh };
+                let node = Node::File(self.check_condition(path, condition)?);
+                let changing = NodeUpdate { path, value, expiry: *expiry, refresh: *refresh };
                 Ok(self.replace(Action::CompareAndSwap, &changing, &node))
             }
             Write::Delete { path, dir, recursive } => self.delete(path, *dir, *recursive),
             Write::CompareAndDelete { path, condition } => {
-                let file = self.check(path, condition)?;
-                self.take(Action::CompareAndDelete, path, &Node::File(file))
+                let file = self.check_condition(path, condition)?;
+                self.remove(Action::CompareAndDelete, path, &Node::File(file))
             }
             // Unreachable: the log contains no such write for this tree.
             Write::Expire { .. } => Err(self.0.refuse(code::ROOT_IS_READ_ONLY, "/")),
         }
     }
 
-    fn set(&self, making: &Making<'_>, refresh: bool) -> Result<Plan, Stop<S::Error>> {
+    fn set(&self, making: &NewNode<'_>, refresh: bool) -> Result<WritePlan, TreeError<S::Error>> {
         let path = making.path;
         self.refuse_root(path)?;
-        let before = match self.0.find(path).map_err(Stop::Failed)? {
-            Found::Node(Node::Directory(_)) => return Err(self.0.refuse(code::NOT_A_FILE, path.as_str())),
-            Found::Node(Node::File(file)) => Some(file),
-            Found::Absent(_) if !refresh => None,
-            Found::Absent(absent) => return Err(self.0.refuse(code::KEY_NOT_FOUND, absent.as_str())),
-            Found::NotDirectory(file) => return Err(self.0.refuse(code::NOT_A_DIRECTORY, file.as_str())),
+        let before = match self.0.find(path).map_err(TreeError::Failed)? {
+            Lookup::Node(Node::Directory(_)) => return Err(self.0.refuse(code::NOT_A_FILE, path.as_str())),
+            Lookup::Node(Node::File(file)) => Some(file),
+            Lookup::Absent(_) if !refresh => None,
+            Lookup::Absent(absent) => return Err(self.0.refuse(code::KEY_NOT_FOUND, absent.as_str())),
+            Lookup::NotDirectory(file) => return Err(self.0.refuse(code::NOT_A_DIRECTORY, file.as_str())),
         };
         let value = before.as_ref().filter(|_| refresh).map_or(making.value, |file| &file.value).clone();
         let mut plan =
-            self.make(Action::Set, &Making { value: &value, ..*making }, before.as_ref(), refresh)?;
-        plan.prev_node = before.map(|file| self.0.tell(path, &Node::File(file)));
+            self.create_node(Action::Set, &NewNode { value: &value, ..*making }, before.as_ref(), refresh)?;
+        plan.prev_node = before.map(|file| self.0.response_node(path, &Node::File(file)));
         Ok(plan)
     }
 
-    fn create(&self, making: &Making<'_>) -> Result<Plan, Stop<S::Error>> {
+    fn create(&self, making: &NewNode<'_>) -> Result<WritePlan, TreeError<S::Error>> {
         self.refuse_root(making.path)?;
-        match self.0.find(making.path).map_err(Stop::Failed)? {
-            Found::Node(_) => Err(self.0.refuse(code::KEY_EXISTS, making.path.as_str())),
-            Found::Absent(_) => self.make(Action::Create, making, None, false),
-            Found::NotDirectory(file) => Err(self.0.refuse(code::NOT_A_DIRECTORY, file.as_str())),
+        match self.0.find(making.path).map_err(TreeError::Failed)? {
+            Lookup::Node(_) => Err(self.0.refuse(code::KEY_EXISTS, making.path.as_str())),
+            Lookup::Absent(_) => self.create_node(Action::Create, making, None, false),
+            Lookup::NotDirectory(file) => Err(self.0.refuse(code::NOT_A_DIRECTORY, file.as_str())),
         }
     }
 
-    fn delete(&self, path: &Path, dir: bool, recursive: bool) -> Result<Plan, Stop<S::Error>> {
+    fn delete(&self, path: &Path, dir: bool, recursive: bool) -> Result<WritePlan, TreeError<S::Error>> {
         self.refuse_root(path)?;
         let node = self.0.require(path)?;
         if let Node::Directory(directory) = &node {
@@ -244,17 +244,17 @@ impl<S: Source> Planner<'_, S> {
                 return Err(self.0.refuse(code::DIRECTORY_NOT_EMPTY, path.as_str()));
             }
         }
-        self.take(Action::Delete, path, &node)
+        self.remove(Action::Delete, path, &node)
     }
 
     /// Creates a node at a path that is free or holds a file. No parent may be a file.
-    fn make(
+    fn create_node(
         &self,
         action: Action,
-        making: &Making<'_>,
+        making: &NewNode<'_>,
         before: Option<&KeyValue>,
         refresh: bool,
-    ) -> Result<Plan, Stop<S::Error>> {
+    ) -> Result<WritePlan, TreeError<S::Error>> {
         let path = making.path;
         if depth(path) > PATH_DEPTH_MAX {
             let cause = format!("the path has more than {PATH_DEPTH_MAX} levels");
@@ -264,39 +264,40 @@ impl<S: Source> Planner<'_, S> {
         let key = if making.dir { layout.marker(path) } else { layout.file(path) };
         let value = if making.dir { Bytes::new() } else { making.value.clone() };
         // A replaced file keeps its key, and so its create revision.
-        let created = before.filter(|_| !making.dir).map_or(self.next(), |file| file.create_revision);
+        let created =
+            before.filter(|_| !making.dir).map_or(self.next_revision(), |file| file.create_revision);
         let node = Told {
             key: path.as_str().to_owned(),
             value: (!making.dir).then(|| value.clone()),
             dir: making.dir,
-            modified_index: self.next().0,
+            modified_index: self.next_revision().0,
             created_index: created.0,
             ..Told::default()
         };
-        let telling = if refresh { Telling::Silent } else { Telling::Node(action) };
+        let telling = if refresh { EventHint::Silent } else { EventHint::Node(action) };
         let file = before.filter(|_| making.dir).map(|file| Edit {
             key: file.key.clone(),
             content: None,
-            note: Telling::Silent.note(),
+            note: EventHint::Silent.note(),
         });
-        Ok(Plan {
+        Ok(WritePlan {
             action,
             node,
             prev_node: None,
             removed: file.into_iter().collect(),
             leases: before.map(|file| file.lease).into_iter().collect(),
             put: Some((key, value, telling.note())),
-            emptied: None,
+            marker_if_emptied: None,
             expiry: making.expiry.or_never(),
             refresh,
         })
     }
 
     /// Changes the expiration of an existing node, and its value unless `refresh` is set.
-    fn replace(&self, action: Action, changing: &Changing<'_>, node: &Node) -> Plan {
-        let Changing { path, value, expiry, refresh } = *changing;
-        let before = self.0.tell(path, node);
-        let telling = if refresh { Telling::Silent } else { Telling::Node(action) };
+    fn replace(&self, action: Action, changing: &NodeUpdate<'_>, node: &Node) -> WritePlan {
+        let NodeUpdate { path, value, expiry, refresh } = *changing;
+        let before = self.0.response_node(path, node);
+        let telling = if refresh { EventHint::Silent } else { EventHint::Node(action) };
         let (key, value, lease) = match node {
             Node::File(file) => {
                 let value = if refresh { &file.value } else { value };
@@ -311,48 +312,48 @@ impl<S: Source> Planner<'_, S> {
         };
         let after = Told {
             value: (!before.dir).then(|| value.clone()),
-            modified_index: self.next().0,
+            modified_index: self.next_revision().0,
             ..before.clone()
         };
-        Plan {
+        WritePlan {
             action,
             node: after,
             prev_node: Some(before),
             removed: Vec::new(),
             leases: lease.into_iter().collect(),
             put: Some((key, value, telling.note())),
-            emptied: None,
+            marker_if_emptied: None,
             expiry,
             refresh,
         }
     }
 
     /// Removes an existing node with its visible subtree.
-    fn take(&self, action: Action, path: &Path, node: &Node) -> Result<Plan, Stop<S::Error>> {
-        let prev_node = self.0.tell(path, node);
-        let removal = removal(&self.0, action, path, node).map_err(Stop::Failed)?;
+    fn remove(&self, action: Action, path: &Path, node: &Node) -> Result<WritePlan, TreeError<S::Error>> {
+        let prev_node = self.0.response_node(path, node);
+        let removal = plan_removal(&self.0, action, path, node).map_err(TreeError::Failed)?;
         let told = Told {
             key: path.as_str().to_owned(),
             dir: prev_node.dir,
-            modified_index: self.next().0,
+            modified_index: self.next_revision().0,
             created_index: prev_node.created_index,
             ..Told::default()
         };
-        Ok(Plan {
+        Ok(WritePlan {
             action,
             node: told,
             prev_node: Some(prev_node),
             removed: removal.edits,
             leases: removal.leases,
             put: None,
-            emptied: emptied(&self.0, path).map_err(Stop::Failed)?,
+            marker_if_emptied: marker_if_emptied(&self.0, path).map_err(TreeError::Failed)?,
             expiry: Expiry::Never,
             refresh: false,
         })
     }
 
     /// The file at `path`, if `condition` holds for it.
-    fn check(&self, path: &Path, condition: &Condition) -> Result<KeyValue, Stop<S::Error>> {
+    fn check_condition(&self, path: &Path, condition: &Condition) -> Result<KeyValue, TreeError<S::Error>> {
         let Node::File(file) = self.0.require(path)? else {
             // etcd stores client keys under an internal prefix and strips it from the cause, which leaves nothing of
             // the root.
@@ -370,12 +371,12 @@ impl<S: Source> Planner<'_, S> {
         if causes.is_empty() { Ok(file) } else { Err(self.0.refuse(code::COMPARE_FAILED, causes.join(" "))) }
     }
 
-    fn refuse_root(&self, path: &Path) -> Result<(), Stop<S::Error>> {
+    fn refuse_root(&self, path: &Path) -> Result<(), TreeError<S::Error>> {
         if path.is_root() { Err(self.0.refuse(code::ROOT_IS_READ_ONLY, "/")) } else { Ok(()) }
     }
 
     /// The revision that the write will create.
-    fn next(&self) -> Revision {
+    fn next_revision(&self) -> Revision {
         self.0.source.revision().next()
     }
 }
@@ -387,15 +388,15 @@ pub(crate) struct Removal {
 }
 
 /// Removes a node with its visible subtree.
-pub(crate) fn removal<S: Source>(
+pub(crate) fn plan_removal<S: KeySource>(
     tree: &Tree<'_, S>,
     action: Action,
     path: &Path,
     node: &Node,
 ) -> Result<Removal, S::Error> {
     let (doomed, telling) = match node {
-        Node::File(file) => (vec![file.clone()], Telling::Node(action)),
-        Node::Directory(_) => (tree.contents(path)?, Telling::Directory(action, depth(path))),
+        Node::File(file) => (vec![file.clone()], EventHint::Node(action)),
+        Node::Directory(_) => (tree.contents(path)?, EventHint::Directory(action, depth(path))),
     };
     let leases = doomed.iter().map(|kv| kv.lease).filter(|lease| lease.is_some()).collect();
     let edits = doomed.into_iter().map(|kv| Edit { key: kv.key, content: None, note: telling.note() });
@@ -403,12 +404,15 @@ pub(crate) fn removal<S: Source>(
 }
 
 /// The marker that the parent directory needs if removing `path` leaves it empty.
-pub(crate) fn emptied<S: Source>(tree: &Tree<'_, S>, path: &Path) -> Result<Option<Bytes>, S::Error> {
+pub(crate) fn marker_if_emptied<S: KeySource>(
+    tree: &Tree<'_, S>,
+    path: &Path,
+) -> Result<Option<Bytes>, S::Error> {
     let directory = parent(path);
     if directory.is_root() {
         return Ok(None);
     }
-    let mut stays = |place: &Place| place.path != *path && !is_below(&place.path, path);
+    let mut stays = |place: &NodePath| place.path != *path && !is_below(&place.path, path);
     let stays = tree.has_any(&tree.layout.below(&directory), &mut stays)?;
     Ok((!stays).then(|| tree.layout.marker(&directory)))
 }

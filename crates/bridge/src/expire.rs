@@ -11,11 +11,11 @@ use mvcc::{Edit, WriteError};
 use types::v2::{Action, Timestamp};
 use types::{Index, Key, KeyRange, LeaseId};
 
-use crate::Ended;
-use crate::change::{Unpublished, WriteContext, emptied, left_behind, removal};
+use crate::RevokedLease;
+use crate::change::{WriteContext, WriterSource, empty_dir_marker, marker_if_emptied, plan_removal};
 use crate::layout::Layout;
-use crate::note::Telling;
-use crate::tree::{Directory, Node, Source, Tree};
+use crate::note::EventHint;
+use crate::tree::{Directory, KeySource, Node, Tree};
 
 /// Ends a lease and removes its keys, which creates at most one revision. If `born` is set, the lease must have been
 /// granted at that index. Returns all leases that ended, or none if the lease does not exist.
@@ -23,13 +23,13 @@ pub fn expire(
     context: &mut WriteContext<'_, '_, '_, '_>,
     id: LeaseId,
     born: Option<Index>,
-) -> Result<Vec<Ended>, WriteError> {
+) -> Result<Vec<RevokedLease>, WriteError> {
     let Some(terms) = context.leases.get(id) else { return Ok(Vec::new()) };
     let Ok((born, keys)) = context.leases.apply_revoke(id, born, context.batch) else {
         return Ok(Vec::new());
     };
-    let source = Unpublished(&*context.writer);
-    let mut doomed = Doomed { seen: BTreeSet::new(), edits: Vec::new(), leases: Vec::new() };
+    let source = WriterSource(&*context.writer);
+    let mut doomed = ExpiryPlan { seen: BTreeSet::new(), edits: Vec::new(), leases: Vec::new() };
     for key in &keys {
         let is_of_v2 = terms.deadline.is_some();
         doomed.add(context.layout, context.leases, &source, key, is_of_v2)?;
@@ -39,15 +39,15 @@ pub fn expire(
     Ok(ended)
 }
 
-struct Doomed {
+struct ExpiryPlan {
     seen: BTreeSet<Bytes>,
     edits: Vec<Edit>,
     leases: Vec<LeaseId>,
 }
 
-impl Doomed {
+impl ExpiryPlan {
     /// Adds everything that is removed with a key of the lease.
-    fn add<S: Source<Error = WriteError>>(
+    fn add<S: KeySource<Error = WriteError>>(
         &mut self,
         layout: &Layout,
         leases: &Leases,
@@ -55,8 +55,8 @@ impl Doomed {
         key: &Bytes,
         is_of_v2: bool,
     ) -> Result<(), WriteError> {
-        let Some(place) = layout.place(key).filter(|_| is_of_v2) else {
-            self.push(Edit { key: key.clone(), content: None, note: Telling::Plain.note() });
+        let Some(place) = layout.parse_key(key).filter(|_| is_of_v2) else {
+            self.push(Edit { key: key.clone(), content: None, note: EventHint::Plain.note() });
             return Ok(());
         };
         let tree = Tree::new(layout, source, leases, Timestamp::default());
@@ -66,11 +66,11 @@ impl Doomed {
             Some(file) if !place.marker => Node::File(file),
             _ => Node::Directory(Directory::default()),
         };
-        let removal = removal(&tree, Action::Expire, &place.path, &node)?;
+        let removal = plan_removal(&tree, Action::Expire, &place.path, &node)?;
         self.leases.extend(removal.leases);
         removal.edits.into_iter().for_each(|edit| self.push(edit));
-        if let Some(marker) = emptied(&tree, &place.path)? {
-            self.push(left_behind(marker));
+        if let Some(marker) = marker_if_emptied(&tree, &place.path)? {
+            self.push(empty_dir_marker(marker));
         }
         Ok(())
     }

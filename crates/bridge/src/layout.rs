@@ -15,7 +15,7 @@ pub struct Layout {
 
 /// The node that a key belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct NodePath {
     pub(crate) path: Path,
     /// Whether the key marks a directory.
     pub(crate) marker: bool,
@@ -45,7 +45,7 @@ impl Layout {
     /// The range of all keys in a directory, including its marker.
     pub fn below(&self, path: &Path) -> KeyRange {
         if path.is_root() {
-            let end = successor(&self.prefix).map_or(RangeEnd::Unbounded, RangeEnd::Before);
+            let end = prefix_end(&self.prefix).map_or(RangeEnd::Unbounded, RangeEnd::Before);
             return KeyRange { start: self.prefix.clone(), end };
         }
         // `0` is the character after the slash.
@@ -53,13 +53,13 @@ impl Layout {
     }
 
     /// The range of the single key of a file. The path must not be the root.
-    pub(crate) fn single(&self, path: &Path) -> KeyRange {
+    pub(crate) fn file_range(&self, path: &Path) -> KeyRange {
         let key = Key::new(self.file(path)).expect("the path of a file is not empty");
         KeyRange::single(key)
     }
 
     /// The node of a key, or `None` if the key is not visible in v2.
-    pub(crate) fn place(&self, key: &[u8]) -> Option<Place> {
+    pub(crate) fn parse_key(&self, key: &[u8]) -> Option<NodePath> {
         let rest = std::str::from_utf8(key.strip_prefix(self.prefix.as_ref())?).ok()?;
         let (parts, marker) = match rest.strip_suffix('/') {
             Some(parts) => (parts, true),
@@ -72,7 +72,7 @@ impl Layout {
                 return None;
             }
         }
-        Some(Place { path: Path::clean(parts), marker })
+        Some(NodePath { path: Path::clean(parts), marker })
     }
 
     fn key(&self, path: &Path, end: &[u8]) -> Bytes {
@@ -95,7 +95,7 @@ pub(crate) fn ancestors(path: &Path) -> impl Iterator<Item = Path> {
 }
 
 /// The first `depth` components of a path.
-pub(crate) fn head(path: &Path, depth: usize) -> Path {
+pub(crate) fn truncate_path(path: &Path, depth: usize) -> Path {
     let mut head = String::new();
     for part in path.components().take(depth) {
         head.push('/');
@@ -116,7 +116,7 @@ pub(crate) fn is_below(path: &Path, above: &Path) -> bool {
 }
 
 /// The first key after all keys with a prefix. `None` if the prefix consists only of 0xff bytes.
-fn successor(prefix: &[u8]) -> Option<Bytes> {
+fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
     let length = prefix.iter().rposition(|byte| *byte != 0xff)? + 1;
     let mut next = prefix.get(..length)?.to_vec();
     *next.last_mut()? += 1;
@@ -128,10 +128,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_a_file_a_marker_or_not_seen() {
+    fn key_maps_to_file_marker_or_no_node() {
         let layout = Layout::new("/p/".into());
         let check = |key: &[u8], expect: Option<(&str, bool)>| {
-            let place = layout.place(key);
+            let place = layout.parse_key(key);
             let place = place.as_ref().map(|place| (place.path.as_str(), place.marker));
             assert_eq!(place, expect, "{}", key.escape_ascii());
         };
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_is_a_range() {
+    fn directory_maps_to_a_key_range() {
         let range = |prefix: &'static [u8], path: &str| Layout::new(prefix.into()).below(&Path::clean(path));
         let root = range(b"/p/", "/");
         assert!(
@@ -174,12 +174,12 @@ mod tests {
     }
 
     #[test]
-    fn paths_have_parents_and_heads() {
+    fn path_helpers_return_ancestors_parent_and_depth() {
         let path = Path::clean("/a/b/c");
         let ancestors: Vec<_> = ancestors(&path).map(|path| path.as_str().to_owned()).collect();
         assert_eq!(ancestors, ["/a", "/a/b"]);
         assert_eq!((parent(&path).as_str(), parent(&Path::clean("/a")).as_str()), ("/a/b", "/"));
-        assert_eq!((head(&path, 2).as_str(), depth(&path)), ("/a/b", 3));
+        assert_eq!((truncate_path(&path, 2).as_str(), depth(&path)), ("/a/b", 3));
         assert!(is_below(&path, &Path::clean("/a")) && !is_below(&Path::clean("/ab"), &Path::clean("/a")));
     }
 }

@@ -8,9 +8,9 @@
 //! INVARIANT: a successful write creates exactly one revision; a refused write changes nothing.
 
 mod change;
+mod events;
 mod expire;
 mod layout;
-mod news;
 mod note;
 mod read;
 mod tree;
@@ -18,15 +18,15 @@ mod tree;
 use types::v2::Timestamp;
 use types::{Index, LeaseId};
 
-pub use change::{ApplyError, WriteContext, Written, apply};
+pub use change::{ApplyError, WriteContext, WriteOutcome, apply};
+pub use events::{EventBuilder, PastEvents, SEEK_CHANGES_MAX};
 pub use expire::expire;
 pub use layout::Layout;
-pub use news::{Missed, News, SEEK_CHANGES_MAX};
 pub use read::{get, get_file, is_empty};
 
 /// A lease that a write granted for the TTL of its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Granted {
+pub struct GrantedLease {
     /// The ID.
     pub id: LeaseId,
     /// The TTL in seconds.
@@ -36,7 +36,7 @@ pub struct Granted {
 }
 
 /// A lease that no longer exists, with the log index of its grant.
-pub type Ended = (LeaseId, Index);
+pub type RevokedLease = (LeaseId, Index);
 
 #[cfg(test)]
 mod tests;

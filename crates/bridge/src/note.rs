@@ -7,7 +7,7 @@ use types::v2::Action;
 
 /// How a change is reported to v2 watchers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Telling {
+pub(crate) enum EventHint {
     /// The change was made by a v3 client or has no note.
     Plain,
     /// A v2 request made the change without an event: a refresh, or the marker that keeps an empty directory.
@@ -31,7 +31,7 @@ const ACTIONS: [(u16, Action); 7] = [
     (7, Action::CompareAndDelete),
 ];
 
-impl Telling {
+impl EventHint {
     pub(crate) fn note(self) -> Note {
         let number = |action| {
             let known = ACTIONS.iter().find(|(_, known)| *known == action);
@@ -48,7 +48,7 @@ impl Telling {
     }
 
     /// Unknown notes are silent.
-    pub(crate) fn of(note: Note) -> Self {
+    pub(crate) fn from_note(note: Note) -> Self {
         let (number, depth) = (note.0 & SILENT, usize::from(note.0 >> DEPTH_SHIFT));
         let action = ACTIONS.iter().find(|(known, _)| *known == number).map(|(_, action)| *action);
         match action {
@@ -67,18 +67,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn notes_say_what_they_were_told() {
+    fn event_hint_round_trips_through_note() {
         for (_, action) in ACTIONS {
             for telling in [
-                Telling::Plain,
-                Telling::Silent,
-                Telling::Node(action),
-                Telling::Directory(action, 1),
-                Telling::Directory(action, PATH_DEPTH_MAX),
+                EventHint::Plain,
+                EventHint::Silent,
+                EventHint::Node(action),
+                EventHint::Directory(action, 1),
+                EventHint::Directory(action, PATH_DEPTH_MAX),
             ] {
-                assert_eq!(Telling::of(telling.note()), telling);
+                assert_eq!(EventHint::from_note(telling.note()), telling);
             }
         }
-        assert_eq!((Telling::Directory(Action::Delete, 2).note().0, Telling::Silent.note().0), (36, 15));
+        assert_eq!((EventHint::Directory(Action::Delete, 2).note().0, EventHint::Silent.note().0), (36, 15));
     }
 }

@@ -4,30 +4,30 @@ use std::cell::Cell;
 
 use lease::Leases;
 use mvcc::{Mvcc, ReadError};
-use types::v2::{Action, Event, Get, Path, Refusal, Timestamp};
+use types::v2::{Action, Event, Get, Path, Timestamp, V2Error};
 use types::{KeyRange, KeyValue, RangeQuery, Revision};
 
 use crate::layout::Layout;
-use crate::tree::{Node, Source, Stop, Tree, tell_file};
+use crate::tree::{KeySource, Node, Tree, TreeError, file_node};
 
 /// The number of attempts if the revision is compacted or replaced while it is read.
 const TRIES_MAX: usize = 8;
 
 /// The published state at one revision.
-struct Published<'a> {
+struct PublishedSource<'a> {
     mvcc: &'a Mvcc,
     at: Revision,
     /// The bytes that may still be read with values. Lookups of keys alone keep nothing.
     bytes_left: Cell<usize>,
 }
 
-impl<'a> Published<'a> {
+impl<'a> PublishedSource<'a> {
     fn new(mvcc: &'a Mvcc, bytes_max: usize) -> Self {
         Self { mvcc, at: mvcc.revision(), bytes_left: Cell::new(bytes_max) }
     }
 }
 
-impl Source for Published<'_> {
+impl KeySource for PublishedSource<'_> {
     type Error = ReadError;
 
     fn first(&self, range: &KeyRange, limit: usize, keys_only: bool) -> Result<Vec<KeyValue>, ReadError> {
@@ -56,17 +56,17 @@ pub fn get_file(
     if path.is_root() {
         return Ok(None);
     }
-    let (index, reply) = mvcc.range(&RangeQuery::of(layout.single(path)))?;
+    let (index, reply) = mvcc.range(&RangeQuery::new(layout.file_range(path)))?;
     let Some(file) = reply.kvs.first() else { return Ok(None) };
-    let count = RangeQuery { count_only: true, ..RangeQuery::of(layout.below(path)) };
+    let count = RangeQuery { count_only: true, ..RangeQuery::new(layout.below(path)) };
     let (after, below) = mvcc.range(&count)?;
-    let node = tell_file(path, file, leases, now);
+    let node = file_node(path, file, leases, now);
     // Checked afterwards, since the lease may be forgotten at any time.
     let is_outdated = file.lease.is_some() && leases.get_published(file.lease).is_none();
     if below.count > 0 || after != index || is_outdated {
         return Ok(None);
     }
-    Ok(Some(read(node, index)))
+    Ok(Some(get_event(node, index)))
 }
 
 /// Reads a file, or lists a directory; listings are always sorted by key. The result is consistent at one revision.
@@ -78,37 +78,37 @@ pub fn get(
     get: &Get,
     now: Timestamp,
     bytes_max: usize,
-) -> Result<Result<Event, Refusal>, ReadError> {
+) -> Result<Result<Event, V2Error>, ReadError> {
     let mut tries = 1;
     loop {
-        let source = Published::new(mvcc, bytes_max);
+        let source = PublishedSource::new(mvcc, bytes_max);
         let tree = Tree::new(layout, &source, leases, now);
         match get_from(&tree, get) {
             Ok(_) if tree.is_outdated.get() && tries < TRIES_MAX => tries += 1,
             Ok(event) => return Ok(Ok(event)),
-            Err(Stop::Refused(refusal)) => return Ok(Err(refusal)),
-            Err(Stop::Failed(ReadError::Compacted)) if tries < TRIES_MAX => tries += 1,
-            Err(Stop::Failed(error)) => return Err(error),
+            Err(TreeError::Refused(refusal)) => return Ok(Err(refusal)),
+            Err(TreeError::Failed(ReadError::Compacted)) if tries < TRIES_MAX => tries += 1,
+            Err(TreeError::Failed(error)) => return Err(error),
         }
     }
 }
 
-fn get_from<S: Source>(tree: &Tree<'_, S>, get: &Get) -> Result<Event, Stop<S::Error>> {
+fn get_from<S: KeySource>(tree: &Tree<'_, S>, get: &Get) -> Result<Event, TreeError<S::Error>> {
     let node = tree.require(&get.path)?;
-    let mut told = tree.tell(&get.path, &node);
+    let mut told = tree.response_node(&get.path, &node);
     if matches!(node, Node::Directory(_)) {
-        told.nodes = tree.list(&get.path, get.recursive).map_err(Stop::Failed)?;
+        told.nodes = tree.list(&get.path, get.recursive).map_err(TreeError::Failed)?;
     }
-    Ok(read(told, tree.source.revision()))
+    Ok(get_event(told, tree.source.revision()))
 }
 
-fn read(node: types::v2::Node, index: Revision) -> Event {
+fn get_event(node: types::v2::Node, index: Revision) -> Event {
     Event { action: Action::Get, node, prev_node: None, index: index.0, refresh: false }
 }
 
 /// Whether the tree has no visible nodes.
 pub fn is_empty(layout: &Layout, mvcc: &Mvcc, leases: &Leases) -> Result<bool, ReadError> {
-    let source = Published::new(mvcc, usize::MAX);
+    let source = PublishedSource::new(mvcc, usize::MAX);
     let tree = Tree::new(layout, &source, leases, Timestamp::default());
     Ok(!tree.has_any(&layout.below(&Path::clean("/")), &mut |_| true)?)
 }

@@ -1,7 +1,7 @@
 //! Tests of the bridge against the native v2 keyspace, and of v3 keys that v2 clients must not change.
 
-mod beside_v2;
-mod mixed;
+mod differential;
+mod v3_interop;
 
 use std::path::Path as File;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use lease::Leases;
 use mvcc::{Edit, Mvcc, Note};
 use store::{Options, Store};
-use types::v2::{Event, Expiry, Get, Path, Refusal, Timestamp, Write};
+use types::v2::{Event, Expiry, Get, Path, Timestamp, V2Error, Write};
 use types::{Index, KeyRange, LeaseId, RangeQuery};
 
 use super::*;
@@ -18,7 +18,7 @@ use super::*;
 const PREFIX: &[u8] = b"/reg/";
 
 /// A keyspace with leases, changed like a member applies the log.
-struct Bench {
+struct Fixture {
     store: Arc<Store>,
     mvcc: Mvcc,
     leases: Leases,
@@ -26,7 +26,7 @@ struct Bench {
     index: Index,
 }
 
-impl Bench {
+impl Fixture {
     /// The first v2 write gets index 4, as in a native v2 keyspace.
     fn new() -> Self {
         let store = Arc::new(Store::open(File::new("/bridge"), &Options::in_memory()).expect("open"));
@@ -56,7 +56,7 @@ impl Bench {
         done
     }
 
-    fn write(&mut self, write: &Write, now: Timestamp) -> Result<Event, Refusal> {
+    fn write(&mut self, write: &Write, now: Timestamp) -> Result<Event, V2Error> {
         let lease = LeaseId(1000);
         self.in_context(|context| apply(context, write, now, lease).expect("applied").result)
     }
@@ -85,7 +85,7 @@ impl Bench {
         self.edit(key.as_bytes(), Some(value));
     }
 
-    fn get(&self, path: &str, recursive: bool, now: Timestamp) -> Result<Event, Refusal> {
+    fn get(&self, path: &str, recursive: bool, now: Timestamp) -> Result<Event, V2Error> {
         let get = Get { path: Path::clean(path), recursive, sorted: true };
         let whole =
             super::get(&self.layout, &self.mvcc, &self.leases, &get, now, usize::MAX).expect("readable");
@@ -100,20 +100,21 @@ impl Bench {
     /// All keys below the prefix with their values.
     fn keys(&self) -> Vec<(String, String)> {
         let text = |bytes: &[u8]| bytes.escape_ascii().to_string();
-        let (_, reply) = self.mvcc.range(&RangeQuery::of(KeyRange::all())).expect("readable");
+        let (_, reply) = self.mvcc.range(&RangeQuery::new(KeyRange::all())).expect("readable");
         let below = reply.kvs.into_iter().filter(|kv| kv.key.starts_with(PREFIX));
         below.map(|kv| (text(&kv.key[PREFIX.len()..]), text(&kv.value))).collect()
     }
 
-    fn news(&self, now: Timestamp) -> News<'_> {
-        News { layout: &self.layout, mvcc: &self.mvcc, leases: &self.leases, now }
+    fn event_builder(&self, now: Timestamp) -> EventBuilder<'_> {
+        EventBuilder { layout: &self.layout, mvcc: &self.mvcc, leases: &self.leases, now }
     }
 
     /// All events from an index on.
-    fn told(&self, mut since: u64, events_max: usize) -> Vec<Arc<Event>> {
+    fn events_since(&self, mut since: u64, events_max: usize) -> Vec<Arc<Event>> {
         let (mut all, mut first, mut told) = (Vec::new(), 0, 0);
         loop {
-            let missed = self.news(Timestamp(0)).seek_from(since, first, told, events_max, &|_| true);
+            let missed =
+                self.event_builder(Timestamp(0)).seek_from(since, first, told, events_max, &|_| true);
             let (missed, next_first) = missed.expect("readable").expect("remembered");
             all.extend(missed.events);
             (since, first, told) = (missed.next, next_first, missed.told);
@@ -135,7 +136,7 @@ fn delete(path: &str, dir: bool, recursive: bool) -> Write {
 
 /// While a write is applied, its leases have changed already, but readers still see the old key.
 #[test]
-fn a_ttl_is_shown_while_it_is_replaced() {
+fn old_ttl_stays_visible_until_the_write_is_published() {
     const NOW: Timestamp = Timestamp(1_800_000_000_000_000_000);
     let until = |seconds: u64| Write::Set {
         path: Path::clean("/file"),
@@ -144,9 +145,9 @@ fn a_ttl_is_shown_while_it_is_replaced() {
         expiry: Expiry::after(NOW, seconds),
         refresh: false,
     };
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.write(&until(10), NOW).expect("written");
-    let ttl = |bench: &Bench| bench.get("/file", false, NOW).expect("found").node.ttl;
+    let ttl = |bench: &Fixture| bench.get("/file", false, NOW).expect("found").node.ttl;
     let mut batch = bench.store.batch();
     let mut writer = bench.mvcc.begin();
     let mut context = WriteContext {
@@ -161,13 +162,13 @@ fn a_ttl_is_shown_while_it_is_replaced() {
     writer.stage(&mut batch);
     bench.store.write(batch).expect("written");
     writer.publish();
-    bench.leases.forget_ended();
+    bench.leases.clear_ended();
     assert_eq!(ttl(&bench), 20);
 }
 
 #[test]
-fn the_pages_of_a_listing_share_one_limit() {
-    let mut bench = Bench::new();
+fn listing_pages_share_one_size_limit() {
+    let mut bench = Fixture::new();
     for number in 0..8 {
         bench.put(&format!("/reg/dir/{number}"), &"v".repeat(10_000));
     }

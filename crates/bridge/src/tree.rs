@@ -9,17 +9,17 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use lease::Leases;
-use types::v2::{Node as Told, Path, Refusal, Timestamp, code};
+use types::v2::{Node as Told, Path, Timestamp, V2Error, code};
 use types::{KeyRange, KeyValue, LeaseId, RangeEnd, Revision};
 
-use crate::layout::{Layout, Place, ancestors, parent};
+use crate::layout::{Layout, NodePath, ancestors, parent};
 
 /// The number of keys per read while walking through a directory. The first read is smaller.
 const PAGE_KEYS_MAX: usize = 1024;
 const PAGE_KEYS_FIRST: usize = 4;
 
 /// A source of v3 keys at one revision.
-pub(crate) trait Source {
+pub(crate) trait KeySource {
     type Error;
     /// The first pairs of a range.
     fn first(&self, range: &KeyRange, limit: usize, keys_only: bool) -> Result<Vec<KeyValue>, Self::Error>;
@@ -28,9 +28,9 @@ pub(crate) trait Source {
 }
 
 /// Why a request failed.
-pub(crate) enum Stop<E> {
+pub(crate) enum TreeError<E> {
     /// Refused with a v2 error.
-    Refused(Refusal),
+    Refused(V2Error),
     /// The keys cannot be read.
     Failed(E),
 }
@@ -53,7 +53,7 @@ pub(crate) struct Directory {
 }
 
 /// The result of a lookup.
-pub(crate) enum Found {
+pub(crate) enum Lookup {
     Node(Node),
     /// The first node on the path that does not exist.
     Absent(Path),
@@ -72,62 +72,62 @@ pub(crate) struct Tree<'a, S> {
     pub(crate) is_outdated: Cell<bool>,
 }
 
-impl<'a, S: Source> Tree<'a, S> {
+impl<'a, S: KeySource> Tree<'a, S> {
     pub(crate) fn new(layout: &'a Layout, source: &'a S, leases: &'a Leases, now: Timestamp) -> Self {
         Self { layout, source, leases, now, is_outdated: Cell::new(false) }
     }
 
-    pub(crate) fn find(&self, path: &Path) -> Result<Found, S::Error> {
+    pub(crate) fn find(&self, path: &Path) -> Result<Lookup, S::Error> {
         if let Some(directory) = self.directory(path)? {
-            return Ok(Found::Node(Node::Directory(directory)));
+            return Ok(Lookup::Node(Node::Directory(directory)));
         }
         if let Some(file) = self.file(path)? {
-            return Ok(Found::Node(Node::File(file)));
+            return Ok(Lookup::Node(Node::File(file)));
         }
         for above in ancestors(path) {
             if self.directory(&above)?.is_none() {
                 let is_file = self.file(&above)?.is_some();
-                return Ok(if is_file { Found::NotDirectory(above) } else { Found::Absent(above) });
+                return Ok(if is_file { Lookup::NotDirectory(above) } else { Lookup::Absent(above) });
             }
         }
-        Ok(Found::Absent(path.clone()))
+        Ok(Lookup::Absent(path.clone()))
     }
 
     /// Like [`Tree::find`], but converts a miss into the error for the client.
-    pub(crate) fn require(&self, path: &Path) -> Result<Node, Stop<S::Error>> {
-        match self.find(path).map_err(Stop::Failed)? {
-            Found::Node(node) => Ok(node),
-            Found::Absent(absent) => Err(self.refuse(code::KEY_NOT_FOUND, absent.as_str())),
-            Found::NotDirectory(file) => Err(self.refuse(code::NOT_A_DIRECTORY, file.as_str())),
+    pub(crate) fn require(&self, path: &Path) -> Result<Node, TreeError<S::Error>> {
+        match self.find(path).map_err(TreeError::Failed)? {
+            Lookup::Node(node) => Ok(node),
+            Lookup::Absent(absent) => Err(self.refuse(code::KEY_NOT_FOUND, absent.as_str())),
+            Lookup::NotDirectory(file) => Err(self.refuse(code::NOT_A_DIRECTORY, file.as_str())),
         }
     }
 
-    pub(crate) fn refuse(&self, code: u16, cause: impl Into<String>) -> Stop<S::Error> {
-        Stop::Refused(Refusal { code, cause: cause.into(), index: self.source.revision().0 })
+    pub(crate) fn refuse(&self, code: u16, cause: impl Into<String>) -> TreeError<S::Error> {
+        TreeError::Refused(V2Error { code, cause: cause.into(), index: self.source.revision().0 })
     }
 
     /// A node without its children.
-    pub(crate) fn tell(&self, path: &Path, node: &Node) -> Told {
+    pub(crate) fn response_node(&self, path: &Path, node: &Node) -> Told {
         match node {
-            Node::File(file) => self.tell_file(path, file),
-            Node::Directory(directory) => self.tell_directory(path, directory),
+            Node::File(file) => self.file_node(path, file),
+            Node::Directory(directory) => self.directory_node(path, directory),
         }
     }
 
-    fn tell_file(&self, path: &Path, file: &KeyValue) -> Told {
-        let told = tell_file(path, file, self.leases, self.now);
-        self.look_up(file.lease);
+    fn file_node(&self, path: &Path, file: &KeyValue) -> Told {
+        let told = file_node(path, file, self.leases, self.now);
+        self.check_lease(file.lease);
         told
     }
 
-    fn tell_directory(&self, path: &Path, directory: &Directory) -> Told {
-        let told = tell_directory(path, directory, self.leases, self.now);
-        directory.marker.iter().for_each(|marker| self.look_up(marker.lease));
+    fn directory_node(&self, path: &Path, directory: &Directory) -> Told {
+        let told = directory_node(path, directory, self.leases, self.now);
+        directory.marker.iter().for_each(|marker| self.check_lease(marker.lease));
         told
     }
 
     /// Checks a lease after it was used: it may be forgotten at any time.
-    fn look_up(&self, lease: LeaseId) {
+    fn check_lease(&self, lease: LeaseId) {
         if lease.is_some() && self.leases.get_published(lease).is_none() {
             self.is_outdated.set(true);
         }
@@ -135,7 +135,7 @@ impl<'a, S: Source> Tree<'a, S> {
 
     /// The visible children of a directory; with `recursive`, the whole visible subtree.
     pub(crate) fn list(&self, path: &Path, recursive: bool) -> Result<Vec<Told>, S::Error> {
-        let mut root = Branch::default();
+        let mut root = ListingNode::default();
         let mut range = self.layout.below(path);
         loop {
             let mut skip_to = None;
@@ -146,16 +146,16 @@ impl<'a, S: Source> Tree<'a, S> {
                 let child = root.children.entry((*first).to_owned()).or_default();
                 if recursive {
                     let mut branch = child;
-                    branch.note(kv.create_revision, deeper.is_empty() && !place.marker);
+                    branch.record_key(kv.create_revision, deeper.is_empty() && !place.marker);
                     for (at, name) in deeper.iter().enumerate() {
                         branch = branch.children.entry((*name).to_owned()).or_default();
-                        branch.note(kv.create_revision, at + 1 == deeper.len() && !place.marker);
+                        branch.record_key(kv.create_revision, at + 1 == deeper.len() && !place.marker);
                     }
                     branch.put(place.marker, kv);
                     return ControlFlow::Continue(());
                 }
                 let is_itself = deeper.is_empty();
-                child.note(kv.create_revision, is_itself && !place.marker);
+                child.record_key(kv.create_revision, is_itself && !place.marker);
                 if is_itself && !place.marker {
                     child.put(false, kv);
                     return ControlFlow::Continue(());
@@ -180,7 +180,7 @@ impl<'a, S: Source> Tree<'a, S> {
             }
         }
         let prefix = if path.is_root() { "" } else { path.as_str() };
-        Ok(self.told(prefix, root))
+        Ok(self.child_nodes(prefix, root))
     }
 
     /// The directory at a path, if there is one. Reads only its first keys.
@@ -207,14 +207,14 @@ impl<'a, S: Source> Tree<'a, S> {
         if path.is_root() {
             return Ok(None);
         }
-        Ok(self.source.first(&self.layout.single(path), 1, false)?.pop())
+        Ok(self.source.first(&self.layout.file_range(path), 1, false)?.pop())
     }
 
     /// Whether a range contains a node for which `wanted` is true.
     pub(crate) fn has_any(
         &self,
         range: &KeyRange,
-        wanted: &mut dyn FnMut(&Place) -> bool,
+        wanted: &mut dyn FnMut(&NodePath) -> bool,
     ) -> Result<bool, S::Error> {
         let mut found = false;
         self.walk(range, true, &mut |place, _| {
@@ -242,7 +242,7 @@ impl<'a, S: Source> Tree<'a, S> {
                 above = parent(&above);
             }
         }
-        let is_shown = |place: &Place| place.marker || !directories.contains(place.path.as_str());
+        let is_shown = |place: &NodePath| place.marker || !directories.contains(place.path.as_str());
         Ok(all.into_iter().filter(|(place, _)| is_shown(place)).map(|(_, kv)| kv).collect())
     }
 
@@ -251,7 +251,7 @@ impl<'a, S: Source> Tree<'a, S> {
         &self,
         range: &KeyRange,
         keys_only: bool,
-        visit: &mut dyn FnMut(Place, KeyValue) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(NodePath, KeyValue) -> ControlFlow<()>,
     ) -> Result<bool, S::Error> {
         let (mut range, mut limit) = (range.clone(), PAGE_KEYS_FIRST);
         loop {
@@ -260,31 +260,31 @@ impl<'a, S: Source> Tree<'a, S> {
             let mut last = None;
             for kv in kvs {
                 last = Some(kv.key.clone());
-                if let Some(place) = self.layout.place(&kv.key)
+                if let Some(place) = self.layout.parse_key(&kv.key)
                     && visit(place, kv).is_break()
                 {
                     return Ok(false);
                 }
             }
             match last {
-                Some(last) if !is_last => range.start = after(&last),
+                Some(last) if !is_last => range.start = next_key(&last),
                 _ => return Ok(true),
             }
             limit = (limit * 16).min(PAGE_KEYS_MAX);
         }
     }
 
-    fn told(&self, prefix: &str, branch: Branch) -> Vec<Told> {
+    fn child_nodes(&self, prefix: &str, branch: ListingNode) -> Vec<Told> {
         let seen = branch.children.into_iter().filter(|(name, _)| !name.starts_with('_'));
         seen.map(|(name, child)| {
             let path = Path::clean(&format!("{prefix}/{name}"));
             match child.file {
-                Some(file) if !child.is_directory => self.tell_file(&path, &file),
+                Some(file) if !child.is_directory => self.file_node(&path, &file),
                 _ => {
                     let directory =
                         Directory { marker: child.marker.clone(), since: child.since, has_children: true };
-                    let mut told = self.tell_directory(&path, &directory);
-                    told.nodes = self.told(path.as_str(), child);
+                    let mut told = self.directory_node(&path, &directory);
+                    told.nodes = self.child_nodes(path.as_str(), child);
                     told
                 }
             }
@@ -295,17 +295,17 @@ impl<'a, S: Source> Tree<'a, S> {
 
 /// A node of a listing that is being built.
 #[derive(Default)]
-struct Branch {
+struct ListingNode {
     file: Option<KeyValue>,
     marker: Option<KeyValue>,
     is_directory: bool,
     since: Revision,
-    children: BTreeMap<String, Branch>,
+    children: BTreeMap<String, ListingNode>,
 }
 
-impl Branch {
+impl ListingNode {
     /// Records a key at or below this node: either its own value, or a key that makes it a directory.
-    fn note(&mut self, created: Revision, is_value: bool) {
+    fn record_key(&mut self, created: Revision, is_value: bool) {
         if !is_value && !self.is_directory {
             self.is_directory = true;
             self.since = created;
@@ -322,8 +322,8 @@ impl Branch {
 }
 
 /// Converts a file into a v2 node.
-pub(crate) fn tell_file(path: &Path, file: &KeyValue, leases: &Leases, now: Timestamp) -> Told {
-    let (expiration, ttl) = time_of(file.lease, leases, now);
+pub(crate) fn file_node(path: &Path, file: &KeyValue, leases: &Leases, now: Timestamp) -> Told {
+    let (expiration, ttl) = expiration_and_ttl(file.lease, leases, now);
     Told {
         key: path.as_str().to_owned(),
         value: Some(file.value.clone()),
@@ -335,9 +335,10 @@ pub(crate) fn tell_file(path: &Path, file: &KeyValue, leases: &Leases, now: Time
     }
 }
 
-pub(crate) fn tell_directory(path: &Path, directory: &Directory, leases: &Leases, now: Timestamp) -> Told {
+pub(crate) fn directory_node(path: &Path, directory: &Directory, leases: &Leases, now: Timestamp) -> Told {
     let marker = directory.marker.as_ref();
-    let (expiration, ttl) = time_of(marker.map_or(LeaseId::NONE, |marker| marker.lease), leases, now);
+    let (expiration, ttl) =
+        expiration_and_ttl(marker.map_or(LeaseId::NONE, |marker| marker.lease), leases, now);
     Told {
         key: if path.is_root() { String::new() } else { path.as_str().to_owned() },
         dir: true,
@@ -351,7 +352,11 @@ pub(crate) fn tell_directory(path: &Path, directory: &Directory, leases: &Leases
 
 /// The expiration of a node with a lease, and the remaining seconds, rounded up. For leases of v3 clients, which can be
 /// renewed, this is the time after a renewal.
-pub(crate) fn time_of(lease: LeaseId, leases: &Leases, now: Timestamp) -> (Option<Timestamp>, i64) {
+pub(crate) fn expiration_and_ttl(
+    lease: LeaseId,
+    leases: &Leases,
+    now: Timestamp,
+) -> (Option<Timestamp>, i64) {
     const SECOND_NS: i64 = 1_000_000_000;
     let Some(terms) =
         Some(lease).filter(|lease| lease.is_some()).and_then(|lease| leases.get_published(lease))
@@ -374,7 +379,7 @@ fn components_below<'a>(path: &'a Path, above: &Path) -> Vec<&'a str> {
 }
 
 /// The first possible key after `key`.
-fn after(key: &[u8]) -> Bytes {
+fn next_key(key: &[u8]) -> Bytes {
     let mut next = Vec::with_capacity(key.len() + 1);
     next.extend_from_slice(key);
     next.push(0);

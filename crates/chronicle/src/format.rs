@@ -5,7 +5,7 @@ use types::{ClusterId, Index, MemberId, Term};
 
 pub(crate) const MAGIC: &[u8; 8] = b"KVORUMLG";
 pub(crate) const FORMAT: u32 = 1;
-pub(crate) const HEAD_BYTES: usize = 48;
+pub(crate) const HEADER_BYTES: usize = 48;
 /// Length, checksum and time, before the entries of a chunk.
 pub(crate) const FRAME_BYTES: usize = 16;
 /// Index, term and length, before the data of an entry.
@@ -13,7 +13,7 @@ const ENTRY_BYTES: usize = 20;
 
 /// The header of an archive file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Head {
+pub struct FileHeader {
     /// The cluster.
     pub cluster: ClusterId,
     /// The member that wrote the file.
@@ -42,9 +42,9 @@ pub struct Chunk {
     pub entries: Vec<Entry>,
 }
 
-impl Head {
+impl FileHeader {
     pub(crate) fn encode(&self) -> (Vec<u8>, u32) {
-        let mut bytes = Vec::with_capacity(HEAD_BYTES);
+        let mut bytes = Vec::with_capacity(HEADER_BYTES);
         bytes.put_slice(MAGIC);
         bytes.put_u32_le(FORMAT);
         bytes.put_u32_le(0);
@@ -59,7 +59,7 @@ impl Head {
 
     /// Decodes a header and returns it with its checksum, with which the chain starts. `None` if it is not a valid
     /// header.
-    pub(crate) fn decode(bytes: &[u8; HEAD_BYTES]) -> Option<(Self, u32)> {
+    pub(crate) fn decode(bytes: &[u8; HEADER_BYTES]) -> Option<(Self, u32)> {
         let mut rest = bytes.strip_prefix(MAGIC)?;
         if rest.get_u32_le() != FORMAT {
             return None;

@@ -4,19 +4,19 @@
 //! This crate does not interpret the entries, and never reads a clock. docs/FORMATS.md describes the file format.
 //!
 //! INVARIANT: entries are durable when [`Writer::append`] returns.
-//! INVARIANT: [`Walk`] returns every entry after a given index once, in order and without gaps, or fails.
+//! INVARIANT: [`EntryCursor`] returns every entry after a given index once, in order and without gaps, or fails.
 
+mod cursor;
+mod file_names;
 mod format;
-mod names;
 mod reader;
-mod walk;
 mod writer;
 
 #[cfg(test)]
 mod tests;
 
-pub use format::{Chunk, Entry, Head};
-pub use names::{LogFile, SnapshotFile, log_files, snapshot_files, sync_folder};
+pub use cursor::{CursorError, EntryCursor};
+pub use file_names::{LogFile, SnapshotFile, log_files, snapshot_files, sync_folder};
+pub use format::{Chunk, Entry, FileHeader};
 pub use reader::{ReadError, Reader, last_entry};
-pub use walk::{Walk, WalkError};
 pub use writer::Writer;

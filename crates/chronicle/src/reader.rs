@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use bytes::Buf;
 use types::{Index, Term};
 
-use crate::format::{Chunk, FRAME_BYTES, HEAD_BYTES, Head, decode_entries};
-use crate::names::LogFile;
+use crate::file_names::LogFile;
+use crate::format::{Chunk, FRAME_BYTES, FileHeader, HEADER_BYTES, decode_entries};
 
 /// A reader of one archive file.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub struct Reader {
     bytes: u64,
     offset: u64,
     crc: u32,
-    head: Head,
+    header: FileHeader,
 }
 
 /// Why an archive file cannot be read any further.
@@ -61,19 +61,19 @@ impl Reader {
         let file = File::open(path).map_err(failed)?;
         let bytes = file.metadata().map_err(failed)?.len();
         let mut source = BufReader::new(file);
-        let mut head = [0; HEAD_BYTES];
+        let mut header = [0; HEADER_BYTES];
         let foreign = || ReadError::Foreign(path.to_owned());
-        if bytes < HEAD_BYTES as u64 {
+        if bytes < HEADER_BYTES as u64 {
             return Err(foreign());
         }
-        source.read_exact(&mut head).map_err(failed)?;
-        let (head, crc) = Head::decode(&head).ok_or_else(foreign)?;
-        Ok(Self { path: path.to_owned(), source, bytes, offset: HEAD_BYTES as u64, crc, head })
+        source.read_exact(&mut header).map_err(failed)?;
+        let (header, crc) = FileHeader::decode(&header).ok_or_else(foreign)?;
+        Ok(Self { path: path.to_owned(), source, bytes, offset: HEADER_BYTES as u64, crc, header })
     }
 
     /// The header.
-    pub fn head(&self) -> Head {
-        self.head
+    pub fn header(&self) -> FileHeader {
+        self.header
     }
 
     /// The next chunk; `None` at the end. Never allocates more memory than the size of the file.
@@ -111,7 +111,7 @@ impl Reader {
 pub fn last_entry<'a>(files: impl DoubleEndedIterator<Item = &'a LogFile>) -> Option<(Index, Option<Term>)> {
     // A file that was created but never written contains no information.
     let mut reader = files.rev().find_map(|file| Reader::open(&file.path).ok())?;
-    let mut last = (Index(reader.head().first.0.saturating_sub(1)), None);
+    let mut last = (Index(reader.header().first.0.saturating_sub(1)), None);
     while let Ok(Some(chunk)) = reader.next_chunk() {
         if let Some(entry) = chunk.entries.last() {
             last = (entry.index, Some(entry.term));

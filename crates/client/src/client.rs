@@ -18,58 +18,61 @@ use tonic_prost::ProstCodec;
 
 use crate::call::Call;
 use crate::config::Config;
+use crate::connection::Connection;
 use crate::endpoint::Endpoint;
-use crate::fault::{Failure, Fault, Trouble};
-use crate::link::Link;
-use crate::token::{self, Standing, Token};
+use crate::error::{AttemptError, ClientError, EndpointFailure};
+use crate::token::{self, Token, TokenState};
 
 /// The minimum time between two new tokens for the same call.
-const PROOF_PAUSE: Duration = Duration::from_secs(30);
+const REAUTH_INTERVAL_MIN: Duration = Duration::from_secs(30);
 /// The pause after all endpoints have failed. It doubles each time, from the minimum to the maximum.
-const PAUSE_MIN: Duration = Duration::from_millis(25);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+const BACKOFF_MIN: Duration = Duration::from_millis(25);
+const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// A learner's response to most requests. Nothing was executed.
 /// Asks a member to refuse the request at once if it knows no leader.
 const HAS_LEADER: &str = "hasleader";
 /// That refusal. Nothing was executed.
 const NO_LEADER: &str = "etcdserver: no leader";
-const LEARNER: &str = "etcdserver: rpc not supported for learner";
+const LEARNER_UNSUPPORTED: &str = "etcdserver: rpc not supported for learner";
 
 /// A client of one cluster. Clones share their connections and their token.
 #[derive(Clone, Debug)]
 pub struct Client {
     config: Arc<Config>,
-    targets: Arc<[Arc<Target>]>,
-    turn: Arc<AtomicUsize>,
+    targets: Arc<[Arc<EndpointConnection>]>,
+    next_index: Arc<AtomicUsize>,
     token: Arc<Token>,
 }
 
 /// The future of a call on a connection.
-type Acting<T> = Pin<Box<dyn Future<Output = Result<T, Status>> + Send>>;
+type CallFuture<T> = Pin<Box<dyn Future<Output = Result<T, Status>> + Send>>;
 
 /// An endpoint with its connection, which is opened on first use.
 #[derive(Debug)]
-struct Target {
+struct EndpointConnection {
     endpoint: Endpoint,
     origin: Uri,
-    link: tokio::sync::Mutex<Option<Link>>,
+    connection: tokio::sync::Mutex<Option<Connection>>,
 }
 
 impl Client {
     /// Creates a client. Connections are opened when they are needed.
     pub fn new(config: Config) -> Self {
-        let targets =
-            config.endpoints.iter().map(|endpoint| Arc::new(Target::new(endpoint.clone()))).collect();
+        let targets = config
+            .endpoints
+            .iter()
+            .map(|endpoint| Arc::new(EndpointConnection::new(endpoint.clone())))
+            .collect();
         let token = Token::default();
         // Ignore a token that cannot be sent in a header: members would reject it anyway.
         if let Some(signed) = config.token.as_ref().and_then(|signed| signed.parse().ok()) {
-            token.set(Standing::Proven(signed));
+            token.set(TokenState::Valid(signed));
         }
         Self {
             config: Arc::new(config),
             targets,
-            turn: Arc::new(AtomicUsize::new(0)),
+            next_index: Arc::new(AtomicUsize::new(0)),
             token: Arc::new(token),
         }
     }
@@ -90,30 +93,34 @@ impl Client {
 
     /// A client for a single endpoint of the same cluster. Shares existing connections.
     #[must_use]
-    pub fn only(&self, endpoint: &Endpoint) -> Self {
+    pub fn for_endpoint(&self, endpoint: &Endpoint) -> Self {
         let known = self.targets.iter().find(|target| target.endpoint == *endpoint);
-        let target = known.map_or_else(|| Arc::new(Target::new(endpoint.clone())), Arc::clone);
+        let target = known.map_or_else(|| Arc::new(EndpointConnection::new(endpoint.clone())), Arc::clone);
         Self { targets: Arc::new([target]), ..self.clone() }
     }
 
     /// Sends a request and waits for the response, at most for `patience`.
-    pub async fn call<C: Call>(&self, request: C, patience: Option<Duration>) -> Result<C::Reply, Fault> {
+    pub async fn call<C: Call>(
+        &self,
+        request: C,
+        patience: Option<Duration>,
+    ) -> Result<C::Reply, ClientError> {
         let (bytes, bytes_max) = (request.encoded_len(), self.config.request_bytes_max);
         if bytes > bytes_max {
             // The text of Go's client.
             let text = format!("trying to send message larger than max ({bytes} vs. {bytes_max})");
-            return Err(Fault::Refused(Status::resource_exhausted(text)));
+            return Err(ClientError::Refused(Status::resource_exhausted(text)));
         }
         // A member that is cut off from the others would let the request wait until it is too late to ask another one.
         let needs_leader = self.targets.len() > 1 && request.needs_leader();
-        self.drive(patience, C::REPEATABLE, |mut grpc, left| {
-            let mut request = self.dressed(request.clone(), left);
+        self.with_retries(patience, C::REPEATABLE, |mut grpc, left| {
+            let mut request = self.build_request(request.clone(), left);
             if needs_leader {
                 request.metadata_mut().insert(HAS_LEADER, MetadataValue::from_static("true"));
             }
             Box::pin(async move {
                 let path = PathAndQuery::from_static(C::PATH);
-                ready(&mut grpc).await?;
+                wait_ready(&mut grpc).await?;
                 let reply = grpc.unary(request, path, ProstCodec::<C, C::Reply>::default()).await;
                 reply.map(Response::into_inner)
             })
@@ -123,13 +130,13 @@ impl Client {
 
     /// Opens a stream. Errors after that must be handled by the caller. If it `needs_leader`, it ends when the member
     /// has lost contact to the leader, so that the caller can open it at another member.
-    pub(crate) async fn stream<Q, A, S>(
+    pub(crate) async fn open_stream<Q, A, S>(
         &self,
         path: &'static str,
         needs_leader: bool,
         outgoing: impl Fn() -> S + Send + Sync,
         patience: Option<Duration>,
-    ) -> Result<Streaming<A>, Fault>
+    ) -> Result<Streaming<A>, ClientError>
     where
         Q: prost::Message + Send + Sync + 'static,
         A: prost::Message + Default + Send + 'static,
@@ -137,17 +144,17 @@ impl Client {
     {
         if self.config.credentials.is_some() {
             // The current token may have expired, which some members report only after the stream was opened.
-            self.token.set(Standing::Unproven);
+            self.token.set(TokenState::Missing);
         }
-        self.drive(patience, true, |mut grpc, _left| {
+        self.with_retries(patience, true, |mut grpc, _left| {
             // `patience` only applies to opening the stream, so do not send it to the member as a timeout.
-            let mut request = self.dressed(outgoing(), None);
+            let mut request = self.build_request(outgoing(), None);
             if needs_leader {
                 request.metadata_mut().insert(HAS_LEADER, MetadataValue::from_static("true"));
             }
             Box::pin(async move {
                 let path = PathAndQuery::from_static(path);
-                ready(&mut grpc).await?;
+                wait_ready(&mut grpc).await?;
                 let reply = grpc.streaming(request, path, ProstCodec::<Q, A>::default()).await;
                 reply.map(Response::into_inner)
             })
@@ -156,24 +163,24 @@ impl Client {
     }
 
     /// Tries endpoints until one responds or refuses the request, or the time is up.
-    async fn drive<T>(
+    async fn with_retries<T>(
         &self,
         patience: Option<Duration>,
         repeatable: bool,
-        act: impl Fn(Grpc<Link>, Option<Duration>) -> Acting<T> + Send + Sync,
-    ) -> Result<T, Fault> {
+        act: impl Fn(Grpc<Connection>, Option<Duration>) -> CallFuture<T> + Send + Sync,
+    ) -> Result<T, ClientError> {
         let deadline = patience.map(|patience| Instant::now() + patience);
-        let mut tries = Tries::default();
+        let mut tries = RetryState::default();
         loop {
             let target = self.next_target();
             let sent = AtomicBool::new(false);
             let attempt = async {
-                let link = target.link(&self.config).await.map_err(Trouble::NotSent)?;
-                let grpc = self.spoken(target, link);
-                self.prove(grpc.clone()).await?;
+                let link = target.connection(&self.config).await.map_err(AttemptError::NotSent)?;
+                let grpc = self.grpc_client(target, link);
+                self.authenticate(grpc.clone()).await?;
                 sent.store(true, Ordering::Relaxed);
                 let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-                act(grpc, left).await.map_err(Trouble::from)
+                act(grpc, left).await.map_err(AttemptError::from)
             };
             let came = match deadline {
                 Some(deadline) => timeout_at(deadline, attempt).await,
@@ -184,16 +191,19 @@ impl Client {
                 Ok(Err(trouble)) => trouble,
                 Err(_) => {
                     let sent = sent.into_inner();
-                    tries.note(target, if sent { "no answer in time" } else { "no connection in time" });
-                    return Err(tries.over(sent && !repeatable));
+                    tries.record_failure(
+                        target,
+                        if sent { "no answer in time" } else { "no connection in time" },
+                    );
+                    return Err(tries.into_deadline_error(sent && !repeatable));
                 }
             };
-            self.bear(target, trouble, repeatable, &mut tries)?;
-            if tries.since_pause >= self.targets.len() {
-                let pause = tries.pause();
+            self.retry_or_fail(target, trouble, repeatable, &mut tries)?;
+            if tries.since_backoff >= self.targets.len() {
+                let pause = tries.next_backoff();
                 if deadline.is_some_and(|deadline| deadline <= Instant::now() + pause) {
                     sleep_until(deadline.unwrap_or_else(Instant::now)).await;
-                    return Err(tries.over(false));
+                    return Err(tries.into_deadline_error(false));
                 }
                 sleep(pause).await;
             }
@@ -201,42 +211,44 @@ impl Client {
     }
 
     /// Decides whether to retry after a failure; otherwise returns the error.
-    fn bear(
+    fn retry_or_fail(
         &self,
-        target: &Target,
-        trouble: Trouble,
+        target: &EndpointConnection,
+        trouble: AttemptError,
         repeatable: bool,
-        tries: &mut Tries,
-    ) -> Result<(), Fault> {
+        tries: &mut RetryState,
+    ) -> Result<(), ClientError> {
         match trouble {
-            Trouble::NotSent(reason) => tries.note(target, &reason),
-            Trouble::Broken(reason) if repeatable => tries.note(target, &reason),
-            Trouble::Broken(reason) => {
-                let failure = Failure { place: target.endpoint.to_string(), reason };
-                return Err(Fault::Broken { failure });
+            AttemptError::NotSent(reason) => tries.record_failure(target, &reason),
+            AttemptError::Broken(reason) if repeatable => tries.record_failure(target, &reason),
+            AttemptError::Broken(reason) => {
+                let failure = EndpointFailure { place: target.endpoint.to_string(), reason };
+                return Err(ClientError::Broken { failure });
             }
-            Trouble::Credentials(status) | Trouble::Refused(status)
-                if self.is_only_a_learner(target, &status, tries) =>
+            AttemptError::Credentials(status) | AttemptError::Refused(status)
+                if self.should_skip_learner(target, &status, tries) =>
             {
-                tries.note(target, status.message());
+                tries.record_failure(target, status.message());
             }
-            Trouble::Refused(status) if self.targets.len() > 1 && status.message() == NO_LEADER => {
-                tries.note(target, status.message());
+            AttemptError::Refused(status) if self.targets.len() > 1 && status.message() == NO_LEADER => {
+                tries.record_failure(target, status.message());
             }
-            Trouble::Credentials(status) => return Err(Fault::Credentials(Box::new(Fault::Refused(status)))),
-            Trouble::Refused(status) => {
+            AttemptError::Credentials(status) => {
+                return Err(ClientError::Credentials(Box::new(ClientError::Refused(status))));
+            }
+            AttemptError::Refused(status) => {
                 // Calls that wait for a lock can last longer than several tokens.
-                let is_time = tries.proven_again_at.is_none_or(|at| at.elapsed() > PROOF_PAUSE);
+                let is_time = tries.reauthenticated_at.is_none_or(|at| at.elapsed() > REAUTH_INTERVAL_MIN);
                 if is_time && self.renews_token_after(&status) {
-                    tries.proven_again_at = Some(Instant::now());
-                    self.token.set(Standing::Unproven);
+                    tries.reauthenticated_at = Some(Instant::now());
+                    self.token.set(TokenState::Missing);
                     return Ok(());
                 }
                 let passes = repeatable && status.code() == Code::Unavailable;
                 if !passes {
-                    return Err(Fault::Refused(status));
+                    return Err(ClientError::Refused(status));
                 }
-                tries.note(target, status.message());
+                tries.record_failure(target, status.message());
             }
         }
         Ok(())
@@ -248,45 +260,46 @@ impl Client {
     }
 
     /// Whether the request was refused because this endpoint is a learner, while another one may be a voter.
-    fn is_only_a_learner(&self, target: &Target, status: &Status, tries: &Tries) -> bool {
+    fn should_skip_learner(&self, target: &EndpointConnection, status: &Status, tries: &RetryState) -> bool {
         let place = target.endpoint.to_string();
-        let learners = tries.failures.iter().filter(|known| known.reason == LEARNER && known.place != place);
-        status.message() == LEARNER && learners.count() + 1 < self.targets.len()
+        let learners =
+            tries.failures.iter().filter(|known| known.reason == LEARNER_UNSUPPORTED && known.place != place);
+        status.message() == LEARNER_UNSUPPORTED && learners.count() + 1 < self.targets.len()
     }
 
     /// Round robin over the endpoints.
-    fn next_target(&self) -> &Arc<Target> {
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+    fn next_target(&self) -> &Arc<EndpointConnection> {
+        let turn = self.next_index.fetch_add(1, Ordering::Relaxed);
         let count = self.targets.len().max(1);
         self.targets.get(turn % count).expect("a client has at least one endpoint")
     }
 
-    fn spoken(&self, target: &Target, link: Link) -> Grpc<Link> {
+    fn grpc_client(&self, target: &EndpointConnection, link: Connection) -> Grpc<Connection> {
         Grpc::with_origin(link, target.origin.clone())
             .max_encoding_message_size(self.config.request_bytes_max)
             .max_decoding_message_size(self.config.reply_bytes_max)
     }
 
     /// Adds the token and the timeout to a request.
-    fn dressed<M>(&self, message: M, left: Option<Duration>) -> Request<M> {
+    fn build_request<M>(&self, message: M, left: Option<Duration>) -> Request<M> {
         let mut request = Request::new(message);
         if let Some(left) = left {
             request.set_timeout(left);
         }
-        if let Standing::Proven(token) = self.token.standing() {
-            request.metadata_mut().insert(token::METADATA, token);
+        if let TokenState::Valid(token) = self.token.state() {
+            request.metadata_mut().insert(token::METADATA_KEY, token);
         }
         request
     }
 
     /// Authenticates, if there are credentials and no token yet.
-    async fn prove(&self, mut grpc: Grpc<Link>) -> Result<(), Trouble> {
+    async fn authenticate(&self, mut grpc: Grpc<Connection>) -> Result<(), AttemptError> {
         let Some(credentials) = &self.config.credentials else { return Ok(()) };
-        let is_unproven = || matches!(self.token.standing(), Standing::Unproven);
+        let is_unproven = || matches!(self.token.state(), TokenState::Missing);
         if !is_unproven() {
             return Ok(());
         }
-        let _one_at_a_time = self.token.asking.lock().await;
+        let _one_at_a_time = self.token.request_lock.lock().await;
         if !is_unproven() {
             return Ok(());
         }
@@ -298,81 +311,81 @@ impl Client {
         }
         let path = PathAndQuery::from_static(AuthenticateRequest::PATH);
         let codec = ProstCodec::<AuthenticateRequest, AuthenticateResponse>::default();
-        grpc.ready().await.map_err(|lost| Trouble::NotSent(lost.to_string()))?;
-        match grpc.unary(request, path, codec).await.map_err(Trouble::from) {
+        grpc.ready().await.map_err(|lost| AttemptError::NotSent(lost.to_string()))?;
+        match grpc.unary(request, path, codec).await.map_err(AttemptError::from) {
             Ok(reply) => {
                 let token = reply.into_inner().token.parse().map_err(|_| {
-                    Trouble::Credentials(Status::internal("the member returned an invalid token"))
+                    AttemptError::Credentials(Status::internal("the member returned an invalid token"))
                 })?;
-                self.token.set(Standing::Proven(token));
+                self.token.set(TokenState::Valid(token));
                 Ok(())
             }
-            Err(Trouble::Refused(status)) if token::is_not_enabled(&status) => {
-                self.token.set(Standing::Unneeded);
+            Err(AttemptError::Refused(status)) if token::is_auth_disabled(&status) => {
+                self.token.set(TokenState::AuthDisabled);
                 Ok(())
             }
             // The request itself was not sent yet, so another member can be asked.
-            Err(Trouble::Refused(status)) if status.code() == Code::Unavailable => {
-                Err(Trouble::NotSent(status.message().to_owned()))
+            Err(AttemptError::Refused(status)) if status.code() == Code::Unavailable => {
+                Err(AttemptError::NotSent(status.message().to_owned()))
             }
-            Err(Trouble::Refused(status)) => Err(Trouble::Credentials(status)),
-            Err(Trouble::Broken(reason)) => Err(Trouble::NotSent(reason)),
+            Err(AttemptError::Refused(status)) => Err(AttemptError::Credentials(status)),
+            Err(AttemptError::Broken(reason)) => Err(AttemptError::NotSent(reason)),
             Err(other) => Err(other),
         }
     }
 }
 
-impl Target {
+impl EndpointConnection {
     fn new(endpoint: Endpoint) -> Self {
         let authority = endpoint.authority().to_owned();
         let origin = Uri::builder().scheme("http").authority(authority).path_and_query("/").build();
-        Self { endpoint, origin: origin.unwrap_or_default(), link: tokio::sync::Mutex::new(None) }
+        Self { endpoint, origin: origin.unwrap_or_default(), connection: tokio::sync::Mutex::new(None) }
     }
 
     /// Returns the connection, reconnecting if necessary.
-    async fn link(&self, config: &Config) -> Result<Link, String> {
-        let mut link = self.link.lock().await;
-        if let Some(link) = link.as_ref().filter(|link| link.is_up()) {
+    async fn connection(&self, config: &Config) -> Result<Connection, String> {
+        let mut link = self.connection.lock().await;
+        if let Some(link) = link.as_ref().filter(|link| link.is_open()) {
             return Ok(link.clone());
         }
         *link = None;
-        let opened = Link::open(&self.endpoint, config).await?;
+        let opened = Connection::open(&self.endpoint, config).await?;
         Ok(link.insert(opened).clone())
     }
 }
 
 /// The failed attempts of a call.
 #[derive(Debug, Default)]
-struct Tries {
-    failures: Vec<Failure>,
-    since_pause: usize,
-    pauses: u32,
-    proven_again_at: Option<Instant>,
+struct RetryState {
+    failures: Vec<EndpointFailure>,
+    since_backoff: usize,
+    backoffs: u32,
+    reauthenticated_at: Option<Instant>,
 }
 
-impl Tries {
+impl RetryState {
     /// Records a failure. Only the last one of each endpoint is kept.
-    fn note(&mut self, target: &Target, reason: &str) {
-        self.since_pause += 1;
-        let failure = Failure { place: target.endpoint.to_string(), reason: reason.to_owned() };
+    fn record_failure(&mut self, target: &EndpointConnection, reason: &str) {
+        self.since_backoff += 1;
+        let failure = EndpointFailure { place: target.endpoint.to_string(), reason: reason.to_owned() };
         match self.failures.iter_mut().find(|known| known.place == failure.place) {
             Some(known) => *known = failure,
             None => self.failures.push(failure),
         }
     }
 
-    fn pause(&mut self) -> Duration {
-        self.since_pause = 0;
-        let pause = PAUSE_MIN.saturating_mul(1 << self.pauses.min(10)).min(PAUSE_MAX);
-        self.pauses += 1;
+    fn next_backoff(&mut self) -> Duration {
+        self.since_backoff = 0;
+        let pause = BACKOFF_MIN.saturating_mul(1 << self.backoffs.min(10)).min(BACKOFF_MAX);
+        self.backoffs += 1;
         pause
     }
 
-    fn over(self, may_have_happened: bool) -> Fault {
-        Fault::Deadline { failures: self.failures, may_have_happened }
+    fn into_deadline_error(self, may_have_happened: bool) -> ClientError {
+        ClientError::Deadline { failures: self.failures, may_have_happened }
     }
 }
 
-async fn ready(grpc: &mut Grpc<Link>) -> Result<(), Status> {
+async fn wait_ready(grpc: &mut Grpc<Connection>) -> Result<(), Status> {
     grpc.ready().await.map_err(|lost| Status::from_error(Box::new(lost)))
 }

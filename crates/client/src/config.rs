@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use telemetry::Registry;
-use tls::{Allowed, ClientSettings, Pair, Protocol, Side, TlsError, Trust};
+use tls::{AllowedNames, CertPair, ClientSettings, PortKind, Protocol, TlsError, Trust};
 
 use crate::Endpoint;
 
@@ -29,7 +29,7 @@ impl fmt::Debug for Credentials {
 #[derive(Clone, Debug)]
 pub struct Tls {
     pub(crate) grpc: Arc<tls::Client>,
-    pub(crate) pages: Arc<tls::Client>,
+    pub(crate) http1: Arc<tls::Client>,
 }
 
 /// The certificates to use.
@@ -53,25 +53,25 @@ impl Tls {
             Some(file) => Trust::File(file.clone()),
             None => Trust::System,
         };
-        let pair = files.pair.clone().map(|(cert, key)| Pair { cert, key });
+        let pair = files.pair.clone().map(|(cert, key)| CertPair { cert, key });
         let client = |inside: &'static str| {
             let settings = ClientSettings {
-                side: Side::Client,
+                side: PortKind::Client,
                 pair: pair.clone(),
                 trust: trust.clone(),
-                allowed: Allowed::All,
+                allowed: AllowedNames::All,
                 server_name: files.server_name.clone(),
                 protocol: Protocol::default(),
                 inside: vec![inside],
             };
             tls::Client::new(settings, &Registry::new())
         };
-        Ok(Self { grpc: client("h2")?, pages: client("http/1.1")? })
+        Ok(Self { grpc: client("h2")?, http1: client("http/1.1")? })
     }
 
     /// Uses a configuration that offers no ALPN protocol, and is therefore only good for plain HTTP.
     pub fn from_client(client: Arc<tls::Client>) -> Self {
-        Self { grpc: Arc::clone(&client), pages: client }
+        Self { grpc: Arc::clone(&client), http1: client }
     }
 }
 

@@ -48,10 +48,10 @@ pub async fn srv_records(
     let configuration =
         |error: hickory_resolver::net::NetError| DiscoveryError::Configuration(error.to_string());
     let resolver = TokioResolver::builder_tokio().map_err(configuration)?.build().map_err(configuration)?;
-    ask(&resolver, service, domain, suffix).await
+    query_srv(&resolver, service, domain, suffix).await
 }
 
-async fn ask(
+async fn query_srv(
     resolver: &TokioResolver,
     service: &str,
     domain: &str,
@@ -141,7 +141,7 @@ mod tests {
         let place = NameServerConfig::new(Ipv4Addr::LOCALHOST.into(), true, vec![way]);
         let config = ResolverConfig::from_parts(None, Vec::new(), vec![place]);
         let resolver = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default()).build();
-        let found = ask(&resolver.expect("well-formed"), "etcd-client", "example.test", suffix).await;
+        let found = query_srv(&resolver.expect("well-formed"), "etcd-client", "example.test", suffix).await;
         match (found, expect) {
             (Ok(found), Ok(expect)) => {
                 let mut found: Vec<String> = found.into_iter().map(|record| record.url).collect();
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_domain_names_its_endpoints() {
+    async fn srv_lookup_finds_endpoints_by_service_suffix() {
         check("", Ok(&["http://a.example.test:2379", "https://b.example.test:2380"])).await;
         check("old", Ok(&["http://c.example.test:4001"])).await;
         check("none", Err("error querying DNS SRV records for _etcd-client-none._tcp.example.test")).await;

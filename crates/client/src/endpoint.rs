@@ -17,7 +17,7 @@ pub enum EndpointError {
 
 /// The address of an endpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Place {
+pub(crate) enum Address {
     /// Host and port.
     Tcp(String),
     /// The path of a Unix socket.
@@ -28,12 +28,12 @@ pub(crate) enum Place {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Endpoint {
     text: String,
-    place: Place,
+    address: Address,
     secure: Option<bool>,
 }
 
 /// The default port.
-const PORT: u16 = 2379;
+const DEFAULT_PORT: u16 = 2379;
 
 impl Endpoint {
     /// Parses an endpoint.
@@ -45,17 +45,21 @@ impl Endpoint {
             "https" | "unixs" => Some(true),
             _ => return Err(EndpointError::Scheme(text.to_owned())),
         };
-        let place = if scheme.starts_with("unix") {
-            Place::Unix(PathBuf::from(rest))
+        let address = if scheme.starts_with("unix") {
+            Address::Unix(PathBuf::from(rest))
         } else {
-            let host = usual(rest.split('/').next().unwrap_or_default());
+            let host = normalize_host(rest.split('/').next().unwrap_or_default());
             let after = host.rsplit_once(']').map_or(&*host, |(_, after)| after);
-            Place::Tcp(if after.contains(':') { host.into_owned() } else { format!("{host}:{PORT}") })
+            Address::Tcp(if after.contains(':') {
+                host.into_owned()
+            } else {
+                format!("{host}:{DEFAULT_PORT}")
+            })
         };
-        if matches!(&place, Place::Tcp(host) if host.starts_with(':')) || rest.is_empty() {
+        if matches!(&address, Address::Tcp(host) if host.starts_with(':')) || rest.is_empty() {
             return Err(EndpointError::Host(text.to_owned()));
         }
-        Ok(Self { text: text.to_owned(), place, secure })
+        Ok(Self { text: text.to_owned(), address, secure })
     }
 
     /// The original text.
@@ -68,23 +72,23 @@ impl Endpoint {
         self.secure.unwrap_or(able)
     }
 
-    pub(crate) fn place(&self) -> &Place {
-        &self.place
+    pub(crate) fn address(&self) -> &Address {
+        &self.address
     }
 
     /// The authority for requests.
     pub fn authority(&self) -> &str {
-        match &self.place {
-            Place::Tcp(host) => host,
-            Place::Unix(_) => "localhost",
+        match &self.address {
+            Address::Tcp(host) => host,
+            Address::Unix(_) => "localhost",
         }
     }
 
     /// The host name for the verification of the certificate. As in Go, that of a Unix socket is its file name.
     pub fn host(&self) -> &str {
-        let authority = match &self.place {
-            Place::Tcp(host) => host,
-            Place::Unix(_) => self.text.rsplit('/').next().unwrap_or_default(),
+        let authority = match &self.address {
+            Address::Tcp(host) => host,
+            Address::Unix(_) => self.text.rsplit('/').next().unwrap_or_default(),
         };
         let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
         host.trim_matches(['[', ']'])
@@ -92,7 +96,7 @@ impl Endpoint {
 }
 
 /// Go's client also accepts a port alone, and brackets around an IPv4 address or a name.
-fn usual(host: &str) -> Cow<'_, str> {
+fn normalize_host(host: &str) -> Cow<'_, str> {
     match host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((name, port)) if !name.contains(':') => format!("{name}{port}").into(),
         _ if host.len() > 1 && host.starts_with(':') => format!("localhost{host}").into(),
@@ -111,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints_are_read_as_people_write_them() {
+    fn endpoint_parses_urls_hosts_and_unix_sockets() {
         let tcp = |text: &str| Endpoint::parse(text).map(|endpoint| endpoint.authority().to_owned());
         assert_eq!(tcp("127.0.0.1:1"), Ok("127.0.0.1:1".to_owned()));
         assert_eq!(tcp("http://a/"), Ok("a:2379".to_owned()));
@@ -121,7 +125,7 @@ mod tests {
         assert_eq!(tcp("ftp://a"), Err(EndpointError::Scheme("ftp://a".to_owned())));
         assert_eq!(tcp("http://"), Err(EndpointError::Host("http://".to_owned())));
         let unix = Endpoint::parse("unix:///tmp/s").expect("well-formed");
-        assert_eq!(unix.place(), &Place::Unix("/tmp/s".into()));
+        assert_eq!(unix.address(), &Address::Unix("/tmp/s".into()));
         assert_eq!(Endpoint::parse("https://[::1]:7").expect("well-formed").host(), "::1");
         assert!(Endpoint::parse("a:1").expect("well-formed").is_secure(true));
         assert!(!Endpoint::parse("http://a:1").expect("well-formed").is_secure(true));

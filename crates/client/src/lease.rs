@@ -11,19 +11,19 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
 use crate::client::Client;
-use crate::fault::{Fault, Trouble};
+use crate::error::{AttemptError, ClientError};
 
 const PATH: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
 /// The size of the queue of results. Further ones are dropped.
-const BEATS_MAX: usize = 16;
+const EVENTS_MAX: usize = 16;
 
 /// The pause before a broken stream is reopened.
-const PAUSE: Duration = Duration::from_millis(100);
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
 /// The result of a renewal.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Beat {
+pub enum KeepAliveEvent {
     /// The lease has its full TTL again.
     Kept(LeaseKeepAliveResponse),
     /// The lease has expired, or no member responded for the length of its TTL.
@@ -33,48 +33,52 @@ pub enum Beat {
 /// The renewals of a lease, which is kept alive until this value is dropped.
 #[derive(Debug)]
 pub struct KeepAlive {
-    beats: mpsc::Receiver<Result<Beat, Fault>>,
+    events: mpsc::Receiver<Result<KeepAliveEvent, ClientError>>,
 }
 
 impl KeepAlive {
     /// Starts to keep a lease alive.
     pub fn start(client: &Client, lease: i64) -> Self {
-        let (sender, beats) = mpsc::channel(BEATS_MAX);
+        let (sender, events) = mpsc::channel(EVENTS_MAX);
         let client = client.clone();
         tokio::spawn(async move {
             tokio::select! {
-                last = keep(client, lease, &sender) => drop(sender.send(last).await),
+                last = keep_alive_loop(client, lease, &sender) => drop(sender.send(last).await),
                 () = sender.closed() => {}
             }
         });
-        Self { beats }
+        Self { events }
     }
 
     /// The next result, or `None` after the last one.
-    pub async fn next(&mut self) -> Option<Result<Beat, Fault>> {
-        self.beats.recv().await
+    pub async fn next(&mut self) -> Option<Result<KeepAliveEvent, ClientError>> {
+        self.events.recv().await
     }
 }
 
 /// Renews a lease once.
-pub async fn keep_once(
+pub async fn keep_alive_once(
     client: &Client,
     lease: i64,
     patience: Option<Duration>,
-) -> Result<LeaseKeepAliveResponse, Fault> {
+) -> Result<LeaseKeepAliveResponse, ClientError> {
     let outgoing = || tokio_stream::once(LeaseKeepAliveRequest { id: lease });
     let mut stream = client
-        .stream::<LeaseKeepAliveRequest, LeaseKeepAliveResponse, _>(PATH, true, outgoing, patience)
+        .open_stream::<LeaseKeepAliveRequest, LeaseKeepAliveResponse, _>(PATH, true, outgoing, patience)
         .await?;
     match stream.message().await {
         Ok(Some(answer)) => Ok(answer),
         Ok(None) => Ok(LeaseKeepAliveResponse::default()),
-        Err(status) => Err(Fault::Refused(status)),
+        Err(status) => Err(ClientError::Refused(status)),
     }
 }
 
 /// Keeps a lease alive until it ends. Returns the last result.
-async fn keep(client: Client, lease: i64, beats: &mpsc::Sender<Result<Beat, Fault>>) -> Result<Beat, Fault> {
+async fn keep_alive_loop(
+    client: Client,
+    lease: i64,
+    beats: &mpsc::Sender<Result<KeepAliveEvent, ClientError>>,
+) -> Result<KeepAliveEvent, ClientError> {
     let mut over_at: Option<Instant> = None;
     loop {
         let requests: Mutex<Option<mpsc::Sender<LeaseKeepAliveRequest>>> = Mutex::default();
@@ -87,11 +91,11 @@ async fn keep(client: Client, lease: i64, beats: &mpsc::Sender<Result<Beat, Faul
         };
         let left = over_at.map(|over_at| over_at.saturating_duration_since(Instant::now()));
         let opened = client
-            .stream::<LeaseKeepAliveRequest, LeaseKeepAliveResponse, _>(PATH, true, outgoing, left)
+            .open_stream::<LeaseKeepAliveRequest, LeaseKeepAliveResponse, _>(PATH, true, outgoing, left)
             .await;
         let mut stream = match opened {
             Ok(stream) => stream,
-            Err(Fault::Deadline { .. }) => return Ok(Beat::Ended),
+            Err(ClientError::Deadline { .. }) => return Ok(KeepAliveEvent::Ended),
             Err(fault) => return Err(fault),
         };
         loop {
@@ -100,15 +104,15 @@ async fn keep(client: Client, lease: i64, beats: &mpsc::Sender<Result<Beat, Faul
                 None => Ok(stream.message().await),
             };
             let answer = match answer {
-                Err(_) => return Ok(Beat::Ended),
-                Ok(Ok(Some(answer))) if answer.ttl <= 0 => return Ok(Beat::Ended),
+                Err(_) => return Ok(KeepAliveEvent::Ended),
+                Ok(Ok(Some(answer))) if answer.ttl <= 0 => return Ok(KeepAliveEvent::Ended),
                 Ok(Ok(Some(answer))) => answer,
                 Ok(Ok(None)) => break,
-                Ok(Err(status)) => match Trouble::from(status) {
+                Ok(Err(status)) => match AttemptError::from(status) {
                     // The stream keeps the token with which it was opened, and the next one gets a new one.
-                    Trouble::Refused(status) if client.renews_token_after(&status) => break,
-                    Trouble::Refused(status) if status.code() != Code::Unavailable => {
-                        return Err(Fault::Refused(status));
+                    AttemptError::Refused(status) if client.renews_token_after(&status) => break,
+                    AttemptError::Refused(status) if status.code() != Code::Unavailable => {
+                        return Err(ClientError::Refused(status));
                     }
                     _ => break,
                 },
@@ -116,7 +120,7 @@ async fn keep(client: Client, lease: i64, beats: &mpsc::Sender<Result<Beat, Faul
             let lasts = Duration::from_secs(answer.ttl.unsigned_abs());
             over_at = Some(Instant::now() + lasts);
             // Results are dropped if nobody reads them.
-            let _unseen = beats.try_send(Ok(Beat::Kept(answer)));
+            let _unseen = beats.try_send(Ok(KeepAliveEvent::Kept(answer)));
             sleep_until(Instant::now() + lasts / 3).await;
             let sender = requests.lock().clone();
             let Some(sender) = sender else { break };
@@ -124,6 +128,6 @@ async fn keep(client: Client, lease: i64, beats: &mpsc::Sender<Result<Beat, Faul
                 break;
             }
         }
-        sleep(PAUSE).await;
+        sleep(RECONNECT_DELAY).await;
     }
 }

@@ -8,31 +8,31 @@
 //!
 //! INVARIANT: a write that may have reached a member is never sent again.
 
-mod answers;
 mod call;
 mod client;
 mod config;
+mod connection;
 mod discovery;
 mod endpoint;
-mod fault;
+mod error;
+mod http1;
 mod lease;
-mod link;
-mod plain;
 mod range;
+mod streaming;
 mod token;
 mod watch;
 
-pub use answers::{Answers, Question};
 pub use call::Call;
 pub use client::Client;
 pub use config::{Config, Credentials, Tls, TlsFiles};
+pub use connection::{Transport, is_listening, open_http1, open_http2, open_socket};
 pub use discovery::{DiscoveryError, SrvRecord, discover, srv_records};
 pub use endpoint::{Endpoint, EndpointError};
-pub use fault::{Failure, Fault};
+pub use error::{ClientError, EndpointFailure};
 pub use http::Method;
-pub use lease::{Beat, KeepAlive, keep_once};
-pub use link::{Transport, is_listening, open_http1, open_http2, open_socket};
-pub use plain::{Page, PageRequest};
+pub use http1::{HttpRequest, HttpResponse};
+pub use lease::{KeepAlive, KeepAliveEvent, keep_alive_once};
 pub use range::prefix_end;
+pub use streaming::{ResponseStream, StreamingCall};
 pub use tonic::Code;
 pub use watch::{Watch, WatchProgress};

@@ -20,7 +20,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_ends_before_the_next_one() {
+    fn prefix_end_increments_last_byte_below_0xff() {
         assert_eq!(prefix_end(b"foo"), "fop");
         assert_eq!(prefix_end(b"a\xff\xff"), "b");
         assert_eq!(prefix_end(b"\xff"), "\0");

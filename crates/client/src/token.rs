@@ -5,7 +5,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Status};
 
 /// The name of the metadata entry with the token.
-pub(crate) const METADATA: &str = "token";
+pub(crate) const METADATA_KEY: &str = "token";
 
 /// The response to credentials if authentication is disabled. This is not an error.
 const NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
@@ -21,36 +21,36 @@ const NO_USER: &str = "etcdserver: user name is empty";
 
 /// The state of the authentication.
 #[derive(Clone, Debug, Default)]
-pub(crate) enum Standing {
+pub(crate) enum TokenState {
     /// A token must be requested.
     #[default]
-    Unproven,
+    Missing,
     /// Authentication is disabled.
-    Unneeded,
+    AuthDisabled,
     /// The token.
-    Proven(MetadataValue<Ascii>),
+    Valid(MetadataValue<Ascii>),
 }
 
 /// The authentication state shared by all clones of a client.
 #[derive(Debug, Default)]
 pub(crate) struct Token {
-    standing: Mutex<Standing>,
+    state: Mutex<TokenState>,
     /// Held while a token is requested, so that other calls wait for it.
-    pub(crate) asking: tokio::sync::Mutex<()>,
+    pub(crate) request_lock: tokio::sync::Mutex<()>,
 }
 
 impl Token {
-    pub(crate) fn standing(&self) -> Standing {
-        self.standing.lock().clone()
+    pub(crate) fn state(&self) -> TokenState {
+        self.state.lock().clone()
     }
 
-    pub(crate) fn set(&self, standing: Standing) {
-        *self.standing.lock() = standing;
+    pub(crate) fn set(&self, standing: TokenState) {
+        *self.state.lock() = standing;
     }
 }
 
 /// Whether authentication is disabled.
-pub(crate) fn is_not_enabled(status: &Status) -> bool {
+pub(crate) fn is_auth_disabled(status: &Status) -> bool {
     status.message() == NOT_ENABLED
 }
 

@@ -16,52 +16,52 @@ use tonic::Code;
 use tonic::codec::Streaming;
 
 use crate::client::Client;
-use crate::fault::{Fault, Trouble};
+use crate::error::{AttemptError, ClientError};
 
 const PATH: &str = "/etcdserverpb.Watch/Watch";
 
 /// The size of the queue of responses. When it is full, the stream is not read.
-const ANSWERS_MAX: usize = 64;
+const RESPONSES_MAX: usize = 64;
 
 /// The size of the queue of progress requests. Further ones are dropped, because those in the queue have the same
 /// effect.
 const REQUESTS_MAX: usize = 16;
 
 /// The pause before a broken stream is reopened.
-const PAUSE: Duration = Duration::from_millis(200);
+const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 
 /// The responses of a watch, in order. The last one is an error or has `canceled` set.
 #[derive(Debug)]
 pub struct Watch {
-    answers: mpsc::Receiver<Result<WatchResponse, Fault>>,
-    requests: Requests,
+    responses: mpsc::Receiver<Result<WatchResponse, ClientError>>,
+    requests: RequestQueue,
     connected: Arc<AtomicBool>,
 }
 
 /// The request queue of the current stream.
-type Requests = Arc<Mutex<Option<mpsc::Sender<WatchRequest>>>>;
+type RequestQueue = Arc<Mutex<Option<mpsc::Sender<WatchRequest>>>>;
 
 /// Sends progress requests for a watch.
 #[derive(Clone, Debug)]
-pub struct WatchProgress(Requests);
+pub struct WatchProgress(RequestQueue);
 
 impl Watch {
     /// Starts a watch.
     pub fn open(client: &Client, create: WatchCreateRequest) -> Self {
-        Self::begin(client, create, Behind::All)
+        Self::spawn(client, create, ResumeAfter::All)
     }
 
     /// Starts a watch that resumes after the last event and ignores progress responses for that. Members of etcd before
     /// 3.5.8 may send a progress response before earlier events.
-    pub fn open_behind_events(client: &Client, create: WatchCreateRequest) -> Self {
-        Self::begin(client, create, Behind::Events)
+    pub fn open_ignoring_progress(client: &Client, create: WatchCreateRequest) -> Self {
+        Self::spawn(client, create, ResumeAfter::Events)
     }
 
-    fn begin(client: &Client, create: WatchCreateRequest, behind: Behind) -> Self {
-        let (sender, answers) = mpsc::channel(ANSWERS_MAX);
-        let requests = Requests::default();
+    fn spawn(client: &Client, create: WatchCreateRequest, behind: ResumeAfter) -> Self {
+        let (sender, responses) = mpsc::channel(RESPONSES_MAX);
+        let requests = RequestQueue::default();
         let connected = Arc::new(AtomicBool::new(false));
-        let shared = Shared { requests: Arc::clone(&requests), connected: Arc::clone(&connected) };
+        let shared = StreamState { requests: Arc::clone(&requests), connected: Arc::clone(&connected) };
         let run = run(client.clone(), create, behind, shared, sender.clone());
         tokio::spawn(async move {
             tokio::select! {
@@ -69,12 +69,12 @@ impl Watch {
                 () = sender.closed() => {}
             }
         });
-        Self { answers, requests, connected }
+        Self { responses, requests, connected }
     }
 
     /// The next response, or `None` after the last one.
-    pub async fn next(&mut self) -> Option<Result<WatchResponse, Fault>> {
-        self.answers.recv().await
+    pub async fn next(&mut self) -> Option<Result<WatchResponse, ClientError>> {
+        self.responses.recv().await
     }
 
     /// Whether the watch is connected to a member.
@@ -90,7 +90,7 @@ impl Watch {
 
 impl WatchProgress {
     /// Requests a response without events.
-    pub fn ask(&self) {
+    pub fn request(&self) {
         if let Some(requests) = self.0.lock().as_ref() {
             // If the queue is full, the requests in it have the same effect.
             let _full = requests.try_send(request(RequestUnion::ProgressRequest(WatchProgressRequest {})));
@@ -103,14 +103,14 @@ fn request(union: RequestUnion) -> WatchRequest {
 }
 
 /// State shared by the stream and its reader.
-struct Shared {
-    requests: Requests,
+struct StreamState {
+    requests: RequestQueue,
     connected: Arc<AtomicBool>,
 }
 
 /// Which responses determine where a new stream starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Behind {
+enum ResumeAfter {
     /// Events and progress responses.
     All,
     Events,
@@ -119,9 +119,9 @@ enum Behind {
 async fn run(
     client: Client,
     mut create: WatchCreateRequest,
-    behind: Behind,
-    shared: Shared,
-    answers: mpsc::Sender<Result<WatchResponse, Fault>>,
+    behind: ResumeAfter,
+    shared: StreamState,
+    answers: mpsc::Sender<Result<WatchResponse, ClientError>>,
 ) {
     loop {
         let outgoing = || {
@@ -130,53 +130,53 @@ async fn run(
             *shared.requests.lock() = Some(sender);
             ReceiverStream::new(receiver)
         };
-        let opened = client.stream::<WatchRequest, WatchResponse, _>(PATH, true, outgoing, None).await;
+        let opened = client.open_stream::<WatchRequest, WatchResponse, _>(PATH, true, outgoing, None).await;
         let mut stream = match opened {
             Ok(stream) => stream,
             Err(fault) => return drop(answers.send(Err(fault)).await),
         };
         shared.connected.store(true, Ordering::Relaxed);
-        let followed = follow(&mut stream, &mut create, behind, &answers).await;
+        let followed = deliver_responses(&mut stream, &mut create, behind, &answers).await;
         shared.connected.store(false, Ordering::Relaxed);
         match followed {
-            Followed::Over => return,
-            Followed::Broken => sleep(PAUSE).await,
-            Followed::Refused(fault) => return drop(answers.send(Err(fault)).await),
+            StreamEnd::Done => return,
+            StreamEnd::Broken => sleep(RECONNECT_DELAY).await,
+            StreamEnd::Refused(fault) => return drop(answers.send(Err(fault)).await),
         }
     }
 }
 
-enum Followed {
-    Over,
+enum StreamEnd {
+    Done,
     Broken,
-    Refused(Fault),
+    Refused(ClientError),
 }
 
 /// Delivers the responses of one stream.
-async fn follow(
+async fn deliver_responses(
     stream: &mut Streaming<WatchResponse>,
     create: &mut WatchCreateRequest,
-    behind: Behind,
-    answers: &mpsc::Sender<Result<WatchResponse, Fault>>,
-) -> Followed {
+    behind: ResumeAfter,
+    answers: &mpsc::Sender<Result<WatchResponse, ClientError>>,
+) -> StreamEnd {
     loop {
         let answer = match stream.message().await {
             Ok(Some(answer)) => answer,
-            Ok(None) => return Followed::Broken,
-            Err(status) => match Trouble::from(status) {
-                Trouble::Refused(status) if status.code() != Code::Unavailable => {
-                    return Followed::Refused(Fault::Refused(status));
+            Ok(None) => return StreamEnd::Broken,
+            Err(status) => match AttemptError::from(status) {
+                AttemptError::Refused(status) if status.code() != Code::Unavailable => {
+                    return StreamEnd::Refused(ClientError::Refused(status));
                 }
-                _ => return Followed::Broken,
+                _ => return StreamEnd::Broken,
             },
         };
-        let is_trusted = behind == Behind::All || answer.created || !answer.events.is_empty();
+        let is_trusted = behind == ResumeAfter::All || answer.created || !answer.events.is_empty();
         if let Some(next) = next_revision(create, &answer).filter(|_| is_trusted) {
             create.start_revision = next;
         }
         let (is_news, is_over) = (!answer.created || answer.canceled, answer.canceled);
         if is_news && answers.send(Ok(answer)).await.is_err() || is_over {
-            return Followed::Over;
+            return StreamEnd::Done;
         }
     }
 }
@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_stream_goes_on_behind_what_was_handed_out() {
+    fn watch_resumes_after_last_delivered_revision() {
         let header = |revision| Some(ResponseHeader { revision, ..Default::default() });
         let create = |start_revision| WatchCreateRequest { start_revision, ..Default::default() };
         let kv = Some(KeyValue { mod_revision: 7, ..Default::default() });

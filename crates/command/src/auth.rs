@@ -5,7 +5,7 @@ use types::{Access, AuthChange, Permission};
 use crate::DecodeError;
 use crate::record::AuthRecord;
 
-pub(crate) fn record(change: &AuthChange) -> AuthRecord {
+pub(crate) fn to_record(change: &AuthChange) -> AuthRecord {
     let of = |kind, name: &str| AuthRecord { kind, name: name.to_owned(), ..AuthRecord::default() };
     let with = |kind, name: &str, text: &str| AuthRecord { text: Some(text.to_owned()), ..of(kind, name) };
     match change {
@@ -19,7 +19,7 @@ pub(crate) fn record(change: &AuthChange) -> AuthRecord {
         AuthChange::AddRole { name } => of(8, name),
         AuthChange::DeleteRole { name } => of(9, name),
         AuthChange::GrantPermission { role, permission } => AuthRecord {
-            access: access(permission.access),
+            access: encode_access(permission.access),
             key: permission.key.clone(),
             range_end: permission.range_end.clone(),
             ..of(10, role)
@@ -33,7 +33,7 @@ pub(crate) fn record(change: &AuthChange) -> AuthRecord {
     }
 }
 
-pub(crate) fn change(record: AuthRecord) -> Result<AuthChange, DecodeError> {
+pub(crate) fn from_record(record: AuthRecord) -> Result<AuthChange, DecodeError> {
     let AuthRecord { kind, name, text, access, key, range_end, revision, issued_s } = record;
     let some = text.clone().ok_or(DecodeError::Unknown("auth change without its text"));
     Ok(match kind {
@@ -47,7 +47,7 @@ pub(crate) fn change(record: AuthRecord) -> Result<AuthChange, DecodeError> {
         8 => AuthChange::AddRole { name },
         9 => AuthChange::DeleteRole { name },
         10 => {
-            let permission = Permission { access: accessed(access)?, key, range_end };
+            let permission = Permission { access: decode_access(access)?, key, range_end };
             AuthChange::GrantPermission { role: name, permission }
         }
         11 => AuthChange::RevokePermission { role: name, key, range_end },
@@ -56,7 +56,7 @@ pub(crate) fn change(record: AuthRecord) -> Result<AuthChange, DecodeError> {
     })
 }
 
-fn access(access: Access) -> u32 {
+fn encode_access(access: Access) -> u32 {
     match access {
         Access::Read => 0,
         Access::Write => 1,
@@ -64,7 +64,7 @@ fn access(access: Access) -> u32 {
     }
 }
 
-fn accessed(number: u32) -> Result<Access, DecodeError> {
+fn decode_access(number: u32) -> Result<Access, DecodeError> {
     match number {
         0 => Ok(Access::Read),
         1 => Ok(Access::Write),

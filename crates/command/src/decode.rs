@@ -14,7 +14,7 @@ use crate::record::{
     CheckpointRow, CommandRecord, CompareRecord, DeleteRangeRecord, MemberRow, Operation, PutRecord,
     QueryRecord, RangeRow, RevocationRow, TargetRecord, TxnOpRecord, TxnOperation, TxnRecord, V2Record,
 };
-use crate::{Checkpoint, Command, Revocation, Signed, Step, auth, v2auth};
+use crate::{AuthoredCommand, Checkpoint, Command, EntryItem, Revocation, auth, v2auth};
 
 /// Why the bytes of a log entry cannot be decoded.
 #[derive(Debug, thiserror::Error)]
@@ -31,23 +31,23 @@ pub enum DecodeError {
 }
 
 /// Decodes all commands of a log entry, in order, without their authors. Values share the entry's memory.
-pub fn decode_run(data: Bytes) -> Result<Vec<Command>, DecodeError> {
-    Ok(decode_signed(data)?.into_iter().map(|signed| signed.command).collect())
+pub fn decode_commands(data: Bytes) -> Result<Vec<Command>, DecodeError> {
+    Ok(decode_authored(data)?.into_iter().map(|signed| signed.command).collect())
 }
 
-/// Decodes all commands of a log entry, in order, with their authors. Fails if the entry has other [`Step`]s.
-pub fn decode_signed(data: Bytes) -> Result<Vec<Signed>, DecodeError> {
+/// Decodes all commands of a log entry, in order, with their authors. Fails if the entry has other [`EntryItem`]s.
+pub fn decode_authored(data: Bytes) -> Result<Vec<AuthoredCommand>, DecodeError> {
     let signed = |step| match step {
-        Step::Command(signed) => Ok(signed),
-        Step::RaiseLevel(_) | Step::CheckHash | Step::NameHistory(_) => {
+        EntryItem::Command(signed) => Ok(signed),
+        EntryItem::RaiseLevel(_) | EntryItem::CheckHash | EntryItem::NameHistory(_) => {
             Err(DecodeError::Unknown("operation"))
         }
     };
-    decode_steps(data)?.into_iter().map(signed).collect()
+    decode_items(data)?.into_iter().map(signed).collect()
 }
 
 /// Decodes everything in a log entry, in order.
-pub fn decode_steps(mut data: Bytes) -> Result<Vec<Step>, DecodeError> {
+pub fn decode_items(mut data: Bytes) -> Result<Vec<EntryItem>, DecodeError> {
     let mut commands = Vec::new();
     while data.has_remaining() {
         let length = prost::decode_length_delimiter(&mut data)?;
@@ -61,10 +61,10 @@ pub fn decode_steps(mut data: Bytes) -> Result<Vec<Step>, DecodeError> {
         }
         let author = author(&mut record)?;
         commands.push(match record.operation {
-            Some(Operation::RaiseLevel(level)) if level <= LEVEL => Step::RaiseLevel(level),
-            Some(Operation::CheckHash(true)) => Step::CheckHash,
-            Some(Operation::NameHistory(id)) => Step::NameHistory(types::HistoryId(id)),
-            _ => Step::Command(Signed { author, command: command(record)? }),
+            Some(Operation::RaiseLevel(level)) if level <= LEVEL => EntryItem::RaiseLevel(level),
+            Some(Operation::CheckHash(true)) => EntryItem::CheckHash,
+            Some(Operation::NameHistory(id)) => EntryItem::NameHistory(types::HistoryId(id)),
+            _ => EntryItem::Command(AuthoredCommand { author, command: command(record)? }),
         });
     }
     Ok(commands)
@@ -72,7 +72,7 @@ pub fn decode_steps(mut data: Bytes) -> Result<Vec<Step>, DecodeError> {
 
 fn author(record: &mut CommandRecord) -> Result<Author, DecodeError> {
     let user = std::mem::take(&mut record.user);
-    match (record.chore, user.is_empty()) {
+    match (record.internal, user.is_empty()) {
         (false, true) => Ok(Author::Nobody),
         (false, false) => Ok(Author::User(Identity { user, revision: record.auth_revision })),
         (true, true) => Ok(Author::Member),
@@ -129,8 +129,8 @@ fn command(record: CommandRecord) -> Result<Command, DecodeError> {
             };
             Command::CheckpointLeases(row.leases.into_iter().map(lease).collect())
         }
-        Operation::V2Auth(record) => Command::V2Auth(v2auth::change(record)?),
-        Operation::Auth(record) => Command::Auth(auth::change(record)?),
+        Operation::V2Auth(record) => Command::V2Auth(v2auth::from_record(record)?),
+        Operation::Auth(record) => Command::Auth(auth::from_record(record)?),
         Operation::RaiseLevel(_) | Operation::CheckHash(_) | Operation::NameHistory(_) => {
             return Err(DecodeError::Unknown("level"));
         }

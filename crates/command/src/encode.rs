@@ -15,23 +15,23 @@ use crate::record::{
 };
 use crate::{Checkpoint, Command, Revocation, auth, v2auth};
 
-/// Encodes [`crate::Step::RaiseLevel`], preceded by its length.
+/// Encodes [`crate::EntryItem::RaiseLevel`], preceded by its length.
 pub fn encode_level(level: u32) -> Bytes {
     encode_step(Operation::RaiseLevel(level))
 }
 
-/// Encodes [`crate::Step::CheckHash`], preceded by its length.
+/// Encodes [`crate::EntryItem::CheckHash`], preceded by its length.
 pub fn encode_hash_check() -> Bytes {
     encode_step(Operation::CheckHash(true))
 }
 
-/// Encodes [`crate::Step::NameHistory`], preceded by its length.
+/// Encodes [`crate::EntryItem::NameHistory`], preceded by its length.
 pub fn encode_history(id: types::HistoryId) -> Bytes {
     encode_step(Operation::NameHistory(id.0))
 }
 
 fn encode_step(operation: Operation) -> Bytes {
-    let record = CommandRecord { operation: Some(operation), chore: true, ..CommandRecord::default() };
+    let record = CommandRecord { operation: Some(operation), internal: true, ..CommandRecord::default() };
     record.encode_length_delimited_to_vec().into()
 }
 
@@ -66,26 +66,29 @@ pub(crate) fn encode(command: &Command, author: &Author) -> Bytes {
         Command::CheckpointLeases(leases) => Operation::CheckpointLeases(CheckpointsRow {
             leases: leases.iter().map(checkpoint_row).collect(),
         }),
-        Command::V2Auth(change) => Operation::V2Auth(v2auth::record(change)),
-        Command::Auth(change) => Operation::Auth(auth::record(change)),
+        Command::V2Auth(change) => Operation::V2Auth(v2auth::to_record(change)),
+        Command::Auth(change) => Operation::Auth(auth::to_record(change)),
     };
-    let mut record =
-        CommandRecord { operation: Some(operation), copies: copies(command), ..CommandRecord::default() };
+    let mut record = CommandRecord {
+        operation: Some(operation),
+        copies: rewritten_values(command),
+        ..CommandRecord::default()
+    };
     match author {
         Author::Nobody => {}
         Author::User(identity) => {
             (record.user, record.auth_revision) = (identity.user.clone(), identity.revision);
         }
-        Author::Member => record.chore = true,
+        Author::Member => record.internal = true,
     }
     record.encode_length_delimited_to_vec().into()
 }
 
 /// The number of stored values that a command writes again, at most.
-fn copies(command: &Command) -> u32 {
+fn rewritten_values(command: &Command) -> u32 {
     match command {
         Command::Put(put) => u32::from(put.ignore_value),
-        Command::Txn(txn) => copies_in(txn),
+        Command::Txn(txn) => rewritten_values_in(txn),
         Command::V2 { write, .. } | Command::BridgedV2 { write, .. } => match write {
             Write::Set { refresh, .. }
             | Write::Update { refresh, .. }
@@ -96,10 +99,10 @@ fn copies(command: &Command) -> u32 {
     }
 }
 
-fn copies_in(txn: &Txn) -> u32 {
+fn rewritten_values_in(txn: &Txn) -> u32 {
     let of = |op: &TxnOp| match op {
         TxnOp::Put(put) => u32::from(put.ignore_value),
-        TxnOp::Txn(txn) => copies_in(txn),
+        TxnOp::Txn(txn) => rewritten_values_in(txn),
         TxnOp::Range(_) | TxnOp::Delete(_) => 0,
     };
     txn.success.iter().chain(&txn.failure).map(of).fold(0, u32::saturating_add)

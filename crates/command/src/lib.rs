@@ -20,9 +20,9 @@ use types::v2::{self, Timestamp};
 
 use types::{AlarmKind, AuthChange, Author, DeleteRange, Index, LeaseId, MemberId, MemberRecord, Put, Txn};
 
-pub use decode::{DecodeError, decode_run, decode_signed, decode_steps};
+pub use decode::{DecodeError, decode_authored, decode_commands, decode_items};
 pub use encode::{encode_hash_check, encode_history, encode_level};
-pub use outcome::{Bridged, Effect, Granted, Outcome, Refused};
+pub use outcome::{Bridged, CommandError, Effect, Granted, Outcome};
 
 /// A change of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,7 +105,7 @@ pub enum Command {
 
 /// A command and its author, whose permissions are checked when the command is applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Signed {
+pub struct AuthoredCommand {
     /// The author.
     pub author: Author,
     /// The command.
@@ -115,9 +115,9 @@ pub struct Signed {
 /// A part of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Step {
+pub enum EntryItem {
     /// A command.
-    Command(Signed),
+    Command(AuthoredCommand),
     /// Records that all members support this level.
     RaiseLevel(u32),
     /// Makes every member hash its stored content after this entry. Needs level 2.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use types::v2::{self, Timestamp};
 use types::v2auth;
 use types::{
-    Alarm, AuthDone, AuthRefusal, DeleteReply, Index, LeaseId, MemberRecord, MemberRefusal, PutReply,
+    Alarm, AuthOpError, AuthOutcome, DeleteReply, Index, LeaseId, MemberRecord, MembershipError, PutReply,
     Revision, TxnReply,
 };
 
@@ -18,7 +18,7 @@ pub struct Outcome {
     /// The v3 revision after the command.
     pub revision: Revision,
     /// The effect, or the reason why there was none.
-    pub result: Result<Effect, Refused>,
+    pub result: Result<Effect, CommandError>,
     /// The effect lacks rows that were only read, because nobody waited for them, or they were too large.
     pub lacks_rows: bool,
 }
@@ -35,7 +35,7 @@ pub enum Effect {
     /// A compaction.
     Compact,
     /// A v2 write. v2 errors are a valid result too. An expiry has one event per node.
-    V2(Result<Vec<Arc<v2::Event>>, v2::Refusal>),
+    V2(Result<Vec<Arc<v2::Event>>, v2::V2Error>),
     /// A v2 write to the v3 keys below a prefix.
     Bridged(Bridged),
     /// A member updated its name and client URLs.
@@ -58,9 +58,9 @@ pub enum Effect {
     /// The remaining TTL of these leases was recorded.
     Checkpointed(Vec<Checkpoint>),
     /// The result of a change of v2 users and roles. v2 errors are a valid result too.
-    V2Auth(Result<v2auth::Changed, v2auth::Refusal>),
+    V2Auth(Result<v2auth::ChangeResult, v2auth::V2AuthError>),
     /// Users or roles were changed, or a token was issued.
-    Auth(AuthDone),
+    Auth(AuthOutcome),
 }
 
 /// The result of a v2 write to v3 keys.
@@ -69,7 +69,7 @@ pub struct Bridged {
     /// The prefix of the tree.
     pub prefix: Bytes,
     /// The event, or a v2 error.
-    pub result: Result<Arc<v2::Event>, v2::Refusal>,
+    pub result: Result<Arc<v2::Event>, v2::V2Error>,
     /// The lease that was granted for a node that expires.
     pub granted: Option<Granted>,
     /// The leases of replaced nodes that were revoked, with the index of their grant.
@@ -91,7 +91,7 @@ pub struct Granted {
 
 /// Why a command had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refused {
+pub enum CommandError {
     /// It refers to the value or the lease of a key that does not exist.
     KeyNotFound,
     /// It refers to a lease that does not exist.
@@ -109,7 +109,7 @@ pub enum Refused {
     /// The maximum number of leases is reached.
     TooManyLeases,
     /// The membership change is not allowed.
-    Member(MemberRefusal),
+    Member(MembershipError),
     /// The change of users and roles is not allowed, or the author lacks the permission.
-    Auth(AuthRefusal),
+    Auth(AuthOpError),
 }

@@ -16,7 +16,7 @@ pub(crate) struct CommandRecord {
     pub(crate) auth_revision: u64,
     /// An internal task of a member.
     #[prost(bool, tag = "18")]
-    pub(crate) chore: bool,
+    pub(crate) internal: bool,
     /// The number of stored values that it writes again. It must stay the last field, see [`crate::weight`].
     #[prost(fixed32, tag = "19")]
     pub(crate) copies: u32,

@@ -24,7 +24,7 @@ fn put(text: &'static str) -> Put {
     }
 }
 
-fn joiner() -> MemberRecord {
+fn joining_member() -> MemberRecord {
     let peer_urls = vec!["http://c:3".into()];
     MemberRecord { id: MemberId(3), name: String::new(), peer_urls, client_urls: vec![], learner: true }
 }
@@ -64,7 +64,7 @@ fn v2_writes() -> [Write; 8] {
 
 fn samples() -> Vec<Command> {
     let range = KeyRange::from_wire(key("a"), Bytes::from_static(b"z"));
-    let mut query = RangeQuery::of(range.clone());
+    let mut query = RangeQuery::new(range.clone());
     query.at = Some(Revision(7));
     query.mod_bounds.max = Some(Revision(u64::MAX));
     let compare =
@@ -92,7 +92,7 @@ fn samples() -> Vec<Command> {
             client_urls: vec![],
             learner: true,
         }),
-        Command::AddMember(joiner()),
+        Command::AddMember(joining_member()),
         Command::PromoteMember(MemberId(0x8e9e_05c5_2164_694d)),
         Command::RemoveMember(MemberId(1)),
         Command::UpdateMember { id: MemberId(0), peer_urls: vec!["http://a:1".into(), "http://b:2".into()] },
@@ -113,7 +113,7 @@ fn samples() -> Vec<Command> {
         let leases = vec![Revocation { id: LeaseId(1), born: Some(Index(300)) }];
         samples.push(Command::ExpireBridged { prefix, leases });
     }
-    samples.extend(changes_of_users().into_iter().map(Command::Auth));
+    samples.extend(auth_changes().into_iter().map(Command::Auth));
     samples.extend(v2.map(|write| Command::V2 { write, now: Timestamp(9) }));
     samples.extend(v2auth_changes().map(Command::V2Auth));
     samples
@@ -139,7 +139,7 @@ fn v2auth_changes() -> [Change; 11] {
 }
 
 #[test]
-fn what_writes_stored_values_again_weighs_more() {
+fn command_that_rewrites_stored_values_weighs_more() {
     let put = |ignore_value| types::Put {
         key: types::Key::new(Bytes::from_static(b"k")).expect("not empty"),
         value: Bytes::new(),
@@ -173,25 +173,25 @@ fn what_writes_stored_values_again_weighs_more() {
 }
 
 #[test]
-fn runs_are_joined_by_joining_bytes() {
+fn concatenated_encodings_decode_as_a_sequence() {
     let joined: Vec<u8> = samples().iter().flat_map(|command| command.encode().to_vec()).collect();
-    assert_eq!(decode_run(joined.into()).expect("decodes"), samples());
+    assert_eq!(decode_commands(joined.into()).expect("decodes"), samples());
 }
 
 #[test]
-fn who_it_is_from_goes_with_a_command() {
+fn author_round_trips_with_its_command() {
     let authors = [
         Author::Nobody,
         Author::Member,
         Author::User(types::Identity { user: "alice".into(), revision: u64::MAX }),
     ];
     for (command, author) in samples().into_iter().zip(authors.into_iter().cycle()) {
-        let signed = Signed { author: author.clone(), command };
-        assert_eq!(decode_signed(signed.command.encode_by(&author)).expect("decodes"), [signed]);
+        let signed = AuthoredCommand { author: author.clone(), command };
+        assert_eq!(decode_authored(signed.command.encode_by(&author)).expect("decodes"), [signed]);
     }
 }
 
-fn changes_of_users() -> Vec<AuthChange> {
+fn auth_changes() -> Vec<AuthChange> {
     let (name, role) = (|| "alice".to_owned(), || "r".to_owned());
     let permission = types::Permission {
         access: types::Access::Write,
@@ -216,11 +216,11 @@ fn changes_of_users() -> Vec<AuthChange> {
 }
 
 #[test]
-fn no_cut_decodes() {
+fn truncated_command_fails_to_decode() {
     for command in samples() {
         let bytes = command.encode();
         for cut in 1..bytes.len() {
-            assert!(decode_run(bytes.slice(..cut)).is_err(), "{command:?} cut at {cut}");
+            assert!(decode_commands(bytes.slice(..cut)).is_err(), "{command:?} cut at {cut}");
         }
     }
 }
@@ -228,23 +228,23 @@ fn no_cut_decodes() {
 // If a request were accepted from a client but could not be decoded from the log, the member would stop, and fail at
 // every start.
 #[test]
-fn what_nests_as_deep_as_allowed_comes_out_of_the_log() {
+fn txn_of_maximum_depth_round_trips() {
     let leaf = || DeleteRange { range: KeyRange::single(key("k")), prev_kv: false };
     let innermost = Txn { failure: vec![TxnOp::Delete(leaf())], ..Txn::default() };
     let txn = (1..TXN_DEPTH_MAX)
         .fold(innermost, |inner, _| Txn { success: vec![TxnOp::Txn(inner)], ..Txn::default() });
     let command = Command::Txn(txn);
-    assert_eq!(decode_run(command.encode()).expect("decodes"), [command]);
+    assert_eq!(decode_commands(command.encode()).expect("decodes"), [command]);
 }
 
 #[test]
 fn unknown_operations_are_refused() {
     // Field 99, length 0: an operation of a newer version.
-    assert!(matches!(decode_run(Bytes::from_static(&[3, 0x9a, 0x06, 0])), Err(DecodeError::Unknown(_))));
+    assert!(matches!(decode_commands(Bytes::from_static(&[3, 0x9a, 0x06, 0])), Err(DecodeError::Unknown(_))));
 }
 
 #[test]
-fn golden_bytes() {
+fn encodings_match_golden_bytes() {
     let expect: &[u8] = &[
         21, 0x0a, 19, 0x0a, 1, b'k', 0x12, 1, b'v', 0x19, 0xf9, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff,
         0x20, 1, 0x30, 1,
@@ -255,7 +255,7 @@ fn golden_bytes() {
         25, 0x3a, 23, 0x09, 3, 0, 0, 0, 0, 0, 0, 0, 0x1a, 10, b'h', b't', b't', b'p', b':', b'/', b'/', b'c',
         b':', b'3', 0x28, 1,
     ];
-    assert_eq!(Command::AddMember(joiner()).encode().as_ref(), expect);
+    assert_eq!(Command::AddMember(joining_member()).encode().as_ref(), expect);
     let expect: &[u8] = &[9, 0x49, 1, 0, 0, 0, 0, 0, 0, 0];
     assert_eq!(Command::RemoveMember(MemberId(1)).encode().as_ref(), expect);
     let expect: &[u8] = &[15, 0x5a, 13, 0x08, 1, 0x11, 2, 0, 0, 0, 0, 0, 0, 0, 0x18, 1];
@@ -279,23 +279,23 @@ fn golden_bytes() {
 fn unknown_field_is_refused_at_any_depth() {
     // A put of the key `a`, with field 15 inside the put, and with field 30 beside it.
     for entry in [&b"\x08\x0a\x06\x0a\x01a\x7a\x01v"[..], b"\x08\x0a\x03\x0a\x01a\xf0\x01\x01"] {
-        let decoded = crate::decode_run(Bytes::from_static(entry));
+        let decoded = crate::decode_commands(Bytes::from_static(entry));
         assert!(matches!(decoded, Err(crate::DecodeError::Unknown("field"))), "{decoded:?}");
     }
-    assert!(crate::decode_run(Bytes::from_static(b"\x05\x0a\x03\x0a\x01a")).is_ok());
+    assert!(crate::decode_commands(Bytes::from_static(b"\x05\x0a\x03\x0a\x01a")).is_ok());
 }
 
 #[test]
-fn steps_of_level_2_keep_their_encoding_and_higher_levels_are_refused() {
+fn control_items_keep_their_encoding_and_higher_level_is_refused() {
     let entry = [crate::encode_level(2), crate::encode_hash_check()].concat();
     assert_eq!(entry, b"\x06\xb0\x01\x02\x90\x01\x01\x06\xb8\x01\x01\x90\x01\x01");
-    let steps = crate::decode_steps(entry.into()).expect("known");
-    assert_eq!(steps, [crate::Step::RaiseLevel(2), crate::Step::CheckHash]);
+    let steps = crate::decode_items(entry.into()).expect("known");
+    assert_eq!(steps, [crate::EntryItem::RaiseLevel(2), crate::EntryItem::CheckHash]);
     let id = types::HistoryId(7);
     assert_eq!(crate::encode_history(id)[..], [13, 0xc1, 1, 7, 0, 0, 0, 0, 0, 0, 0, 0x90, 1, 1]);
     assert_eq!(
-        crate::decode_steps(crate::encode_history(id)).expect("known"),
-        [crate::Step::NameHistory(id)]
+        crate::decode_items(crate::encode_history(id)).expect("known"),
+        [crate::EntryItem::NameHistory(id)]
     );
-    assert!(crate::decode_steps(crate::encode_level(types::LEVEL + 1)).is_err());
+    assert!(crate::decode_items(crate::encode_level(types::LEVEL + 1)).is_err());
 }

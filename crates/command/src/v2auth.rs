@@ -5,7 +5,7 @@ use types::v2auth::{Change, Rights, Role};
 use crate::DecodeError;
 use crate::record::{RightsRow, TextsRow, V2AuthRecord};
 
-pub(crate) fn record(change: &Change) -> V2AuthRecord {
+pub(crate) fn to_record(change: &Change) -> V2AuthRecord {
     let of = |kind, name: &str| V2AuthRecord { kind, name: name.to_owned(), ..V2AuthRecord::default() };
     match change {
         Change::PutUser { name, hash, listed } => {
@@ -35,7 +35,7 @@ pub(crate) fn record(change: &Change) -> V2AuthRecord {
     }
 }
 
-pub(crate) fn change(record: V2AuthRecord) -> Result<Change, DecodeError> {
+pub(crate) fn from_record(record: V2AuthRecord) -> Result<Change, DecodeError> {
     let V2AuthRecord { kind, name, hash, grant_roles, revoke_roles, grant, revoke, listed } = record;
     Ok(match kind {
         1 => Change::PutUser { name, hash, listed },

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{Code, Fault, Header, Member, Reply};
+use api::{ApiError, Code, Header, Member, Reply};
 use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
@@ -44,25 +44,25 @@ pub(crate) async fn acquire(
     name: &[u8],
     lease: LeaseId,
     value: Option<Bytes>,
-) -> Result<Option<Owner>, Fault> {
+) -> Result<Option<Owner>, ApiError> {
     let can_repeat = lease.is_some();
-    let lease = session::lease(member, lease).await?;
-    let key = session::key(name, lease);
-    let mut claim = Claim { member, name, key, lease, value, stage: Stage::Over, is_shared: false };
+    let lease = session::lease_or_grant(member, lease).await?;
+    let key = session::waiter_key(name, lease);
+    let mut claim = Claim { member, name, key, lease, value, state: ClaimState::Finished, is_shared: false };
     let mut is_first = true;
     loop {
         let acquired = tokio::select! {
             biased;
             acquired = claim.acquire() => acquired,
-            () = member.draining() => Err(Fault::Stopped),
+            () = member.draining() => Err(ApiError::Stopped),
         };
         match acquired {
             // Another call with this lease has withdrawn the key.
             Ok(None) if claim.is_shared => is_first = false,
-            Err(Fault::LeaseNotFound) if !is_first => return Ok(None),
+            Err(ApiError::LeaseNotFound) if !is_first => return Ok(None),
             // The client repeats its call at another member, and finds its place.
-            Err(Fault::Stopped) if can_repeat => {
-                claim.stage = Stage::Over;
+            Err(ApiError::Stopped) if can_repeat => {
+                claim.state = ClaimState::Finished;
                 return acquired;
             }
             _ => return acquired,
@@ -77,69 +77,70 @@ struct Claim<'a> {
     key: Key,
     lease: LeaseId,
     value: Option<Bytes>,
-    stage: Stage,
+    state: ClaimState,
     /// Another call has written the key too.
     is_shared: bool,
 }
 
-enum Stage {
+enum ClaimState {
     /// A transaction is running. It continues if the claim is dropped, so that its outcome is known.
-    Writing(JoinHandle<Result<Reply<TxnReply>, Fault>>),
+    Writing(JoinHandle<Result<Reply<TxnReply>, ApiError>>),
     /// This call wrote the key at this revision.
     Waiting(Revision),
     /// There is nothing to withdraw.
-    Over,
+    Finished,
 }
 
 impl Claim<'_> {
-    async fn acquire(&mut self) -> Result<Option<Owner>, Fault> {
-        let mut reply = self.write(Revision(0), self.value.clone().unwrap_or_default()).await?;
+    async fn acquire(&mut self) -> Result<Option<Owner>, ApiError> {
+        let mut reply = self.write_key(Revision(0), self.value.clone().unwrap_or_default()).await?;
         let entered = reply.header;
         self.is_shared = !reply.body.succeeded;
         let mut created = entered.revision;
         if !reply.body.succeeded {
-            let own = found(&reply, 0).ok_or_else(odd)?.clone();
+            let own = range_result(&reply, 0).ok_or_else(unexpected_reply)?.clone();
             created = own.create_revision;
             let is_unchanged = self.value.as_ref().is_none_or(|value| *value == own.value);
             if is_unchanged && self.member.has_reported_owner(own.mod_revision) {
                 return Ok(Some(self.owner(created, entered, entered)));
             }
-            reply = self.write(created, self.value.clone().unwrap_or(own.value)).await?;
+            reply = self.write_key(created, self.value.clone().unwrap_or(own.value)).await?;
         }
         while reply.body.succeeded {
             let mut acquired = reply.header;
-            if found(&reply, 1).is_some_and(|oldest| oldest.create_revision != created) {
+            if range_result(&reply, 1).is_some_and(|oldest| oldest.create_revision != created) {
                 let key = self.key.as_bytes();
-                let turn = wait::for_turn(self.member, self.name, key, created, &mut self.is_shared).await?;
+                let turn =
+                    wait::until_oldest(self.member, self.name, key, created, &mut self.is_shared).await?;
                 let Some((header, own)) = turn else { break };
                 if own.mod_revision != reply.header.revision {
-                    reply = self.write(created, own.value).await?;
+                    reply = self.write_key(created, own.value).await?;
                     continue;
                 }
                 acquired = header;
             }
-            self.stage = Stage::Over;
+            self.state = ClaimState::Finished;
             self.member.report_owner(reply.header.revision);
             return Ok(Some(self.owner(created, entered, acquired)));
         }
-        self.stage = Stage::Over;
+        self.state = ClaimState::Finished;
         Ok(None)
     }
 
     /// Writes the key if it has this create revision, or else reads it. Then reads the oldest key.
-    async fn write(&mut self, created: Revision, value: Bytes) -> Result<Reply<TxnReply>, Fault> {
-        let oldest = TxnOp::Range(session::first(self.name));
+    async fn write_key(&mut self, created: Revision, value: Bytes) -> Result<Reply<TxnReply>, ApiError> {
+        let oldest = TxnOp::Range(session::owner_query(self.name));
         let txn = Txn {
-            compare: vec![equals(&self.key, CompareTarget::Create(created.to_wire()))],
-            success: vec![put(&self.key, value, self.lease), oldest.clone()],
-            failure: vec![TxnOp::Range(RangeQuery::of(KeyRange::single(self.key.clone()))), oldest],
+            compare: vec![compare_equal(&self.key, CompareTarget::Create(created.to_wire()))],
+            success: vec![put_op(&self.key, value, self.lease), oldest.clone()],
+            failure: vec![TxnOp::Range(RangeQuery::new(KeyRange::single(self.key.clone()))), oldest],
         };
         let member = Arc::clone(self.member);
-        self.stage = Stage::Writing(tokio::spawn(async move { member.txn(txn, false).await }));
-        let Stage::Writing(writing) = &mut self.stage else { return Err(odd()) };
-        let reply = writing.await.unwrap_or(Err(Fault::Stopped));
-        let written = reply.as_ref().ok().and_then(|reply| withdrawable(&self.key, reply));
-        self.stage = written.map_or(Stage::Over, Stage::Waiting);
+        self.state = ClaimState::Writing(tokio::spawn(async move { member.txn(txn, false).await }));
+        let ClaimState::Writing(writing) = &mut self.state else { return Err(unexpected_reply()) };
+        let reply = writing.await.unwrap_or(Err(ApiError::Stopped));
+        let written = reply.as_ref().ok().and_then(|reply| revision_to_withdraw(&self.key, reply));
+        self.state = written.map_or(ClaimState::Finished, ClaimState::Waiting);
         reply
     }
 
@@ -150,43 +151,45 @@ impl Claim<'_> {
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
-        let stage = std::mem::replace(&mut self.stage, Stage::Over);
+        let stage = std::mem::replace(&mut self.state, ClaimState::Finished);
         // Without a runtime the process is ending, and the lease will expire.
-        if let (Stage::Writing(_) | Stage::Waiting(_), Ok(runtime)) = (&stage, Handle::try_current()) {
+        if let (ClaimState::Writing(_) | ClaimState::Waiting(_), Ok(runtime)) =
+            (&stage, Handle::try_current())
+        {
             runtime.spawn(withdraw(Arc::clone(self.member), self.key.clone(), stage));
         }
     }
 }
 
-async fn withdraw(member: Arc<dyn Member>, key: Key, stage: Stage) {
+async fn withdraw(member: Arc<dyn Member>, key: Key, stage: ClaimState) {
     let written = match stage {
-        Stage::Writing(writing) => {
-            writing.await.ok().and_then(Result::ok).and_then(|reply| withdrawable(&key, &reply))
+        ClaimState::Writing(writing) => {
+            writing.await.ok().and_then(Result::ok).and_then(|reply| revision_to_withdraw(&key, &reply))
         }
-        Stage::Waiting(written) => Some(written),
-        Stage::Over => None,
+        ClaimState::Waiting(written) => Some(written),
+        ClaimState::Finished => None,
     };
     let Some(written) = written else { return };
     let deadline = Instant::now() + WITHDRAW_TIME_MAX;
-    while let Err(fault) = member.txn(removal(&key, CompareTarget::Mod(written.to_wire())), false).await
-        && (fault.code() == Code::Unavailable || fault == Fault::TooManyRequests)
-        && fault != Fault::Stopped
+    while let Err(fault) = member.txn(delete_if_txn(&key, CompareTarget::Mod(written.to_wire())), false).await
+        && (fault.code() == Code::Unavailable || fault == ApiError::TooManyRequests)
+        && fault != ApiError::Stopped
         && Instant::now() < deadline
     {
         sleep(RETRY_PAUSE).await;
     }
 }
 
-/// The revision at which [`Claim::write`] wrote the key, unless it was the owner's before.
-fn withdrawable(key: &Key, reply: &Reply<TxnReply>) -> Option<Revision> {
+/// The revision at which [`Claim::write_key`] wrote the key, unless it was the owner's before.
+fn revision_to_withdraw(key: &Key, reply: &Reply<TxnReply>) -> Option<Revision> {
     let written = reply.header.revision;
-    let was_owner = found(reply, 1)
+    let was_owner = range_result(reply, 1)
         .is_some_and(|oldest| oldest.key == key.as_bytes() && oldest.create_revision != written);
     (reply.body.succeeded && !was_owner).then_some(written)
 }
 
 /// The key that the operation with this number has read.
-fn found(reply: &Reply<TxnReply>, operation: usize) -> Option<&KeyValue> {
+fn range_result(reply: &Reply<TxnReply>, operation: usize) -> Option<&KeyValue> {
     match &reply.body.responses.get(operation)?.reply {
         OpReply::Range(range) => range.kvs.first(),
         _ => None,
@@ -194,21 +197,21 @@ fn found(reply: &Reply<TxnReply>, operation: usize) -> Option<&KeyValue> {
 }
 
 /// A transaction that removes `key` if it still has this revision.
-pub(crate) fn removal(key: &Key, revision: CompareTarget) -> Txn {
+pub(crate) fn delete_if_txn(key: &Key, revision: CompareTarget) -> Txn {
     let range = KeyRange::single(key.clone());
     Txn {
-        compare: vec![equals(key, revision)],
+        compare: vec![compare_equal(key, revision)],
         success: vec![TxnOp::Delete(DeleteRange { range, prev_kv: false })],
         failure: Vec::new(),
     }
 }
 
 /// Compares a revision of a key; 0 means that the key does not exist.
-pub(crate) fn equals(key: &Key, target: CompareTarget) -> Compare {
+pub(crate) fn compare_equal(key: &Key, target: CompareTarget) -> Compare {
     Compare { range: KeyRange::single(key.clone()), result: CompareResult::Equal, target }
 }
 
-pub(crate) fn put(key: &Key, value: Bytes, lease: LeaseId) -> TxnOp {
+pub(crate) fn put_op(key: &Key, value: Bytes, lease: LeaseId) -> TxnOp {
     TxnOp::Put(Put {
         key: key.clone(),
         value,
@@ -219,6 +222,6 @@ pub(crate) fn put(key: &Key, value: Bytes, lease: LeaseId) -> TxnOp {
     })
 }
 
-pub(crate) fn odd() -> Fault {
-    Fault::Broken("kvorum: unexpected response to a transaction".to_owned())
+pub(crate) fn unexpected_reply() -> ApiError {
+    ApiError::Broken("kvorum: unexpected response to a transaction".to_owned())
 }

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use api::{Consistency, Fault, Header, Member};
+use api::{ApiError, Consistency, Header, Member};
 use bytes::Bytes;
 use types::{CompareTarget, Key, KeyValue, LeaseId, Revision, Txn};
 
-use crate::fault::passed_on;
+use crate::error::strip_code;
 use crate::{claim, session};
 
 /// The key that makes its owner the leader.
@@ -24,53 +24,58 @@ pub struct LeaderKey {
 
 /// The result of a won campaign.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Elected {
+pub struct CampaignReply {
     /// The header for the response. As in etcd, its revision is from the start of the campaign.
     pub header: Header,
     /// The key of the leader.
     pub leader: LeaderKey,
 }
 
-/// Waits until `lease` leads the election, with the value `value`. Fails with [`Fault::NotElected`] if the lease ends
+/// Waits until `lease` leads the election, with the value `value`. Fails with [`ApiError::NotElected`] if the lease ends
 /// while waiting.
 pub async fn campaign(
     member: &Arc<dyn Member>,
     name: Bytes,
     lease: LeaseId,
     value: Bytes,
-) -> Result<Elected, Fault> {
-    let owner = claim::acquire(member, &name, lease, Some(value)).await.map_err(passed_on)?;
-    let owner = owner.ok_or_else(|| passed_on(Fault::NotElected))?;
+) -> Result<CampaignReply, ApiError> {
+    let owner = claim::acquire(member, &name, lease, Some(value)).await.map_err(strip_code)?;
+    let owner = owner.ok_or_else(|| strip_code(ApiError::NotElected))?;
     let leader =
         LeaderKey { name, key: owner.key.as_bytes().clone(), rev: owner.created, lease: owner.lease };
-    Ok(Elected { header: owner.entered, leader })
+    Ok(CampaignReply { header: owner.entered, leader })
 }
 
 /// Changes the value of the leader.
-pub async fn proclaim(member: &Arc<dyn Member>, leader: &LeaderKey, value: Bytes) -> Result<Header, Fault> {
-    let key = Key::new(leader.key.clone()).ok_or_else(|| passed_on(Fault::EmptyKey))?;
+pub async fn proclaim(
+    member: &Arc<dyn Member>,
+    leader: &LeaderKey,
+    value: Bytes,
+) -> Result<Header, ApiError> {
+    let key = Key::new(leader.key.clone()).ok_or_else(|| strip_code(ApiError::EmptyKey))?;
     let txn = Txn {
-        compare: vec![claim::equals(&key, CompareTarget::Create(leader.rev.to_wire()))],
-        success: vec![claim::put(&key, value, leader.lease)],
+        compare: vec![claim::compare_equal(&key, CompareTarget::Create(leader.rev.to_wire()))],
+        success: vec![claim::put_op(&key, value, leader.lease)],
         failure: Vec::new(),
     };
-    let reply = member.txn(txn, false).await.map_err(passed_on)?;
-    if reply.body.succeeded { Ok(reply.header) } else { Err(passed_on(Fault::NotElected)) }
+    let reply = member.txn(txn, false).await.map_err(strip_code)?;
+    if reply.body.succeeded { Ok(reply.header) } else { Err(strip_code(ApiError::NotElected)) }
 }
 
-/// The key and value of the current leader. Fails with [`Fault::NoElectedLeader`] if there is none.
-pub async fn leader(member: &Arc<dyn Member>, name: Bytes) -> Result<(Header, KeyValue), Fault> {
-    let found = member.range(session::first(&name), Consistency::Linearizable).await.map_err(passed_on)?;
+/// The key and value of the current leader. Fails with [`ApiError::NoElectedLeader`] if there is none.
+pub async fn leader(member: &Arc<dyn Member>, name: Bytes) -> Result<(Header, KeyValue), ApiError> {
+    let found =
+        member.range(session::owner_query(&name), Consistency::Linearizable).await.map_err(strip_code)?;
     match found.body.kvs.into_iter().next() {
         Some(kv) => Ok((found.header, kv)),
-        None => Err(Fault::NoElectedLeader),
+        None => Err(ApiError::NoElectedLeader),
     }
 }
 
 /// Gives up the leadership. Succeeds also if it was already lost.
-pub async fn resign(member: &Arc<dyn Member>, leader: &LeaderKey) -> Result<Header, Fault> {
-    let key = Key::new(leader.key.clone()).ok_or_else(|| passed_on(Fault::EmptyKey))?;
-    let removal = claim::removal(&key, CompareTarget::Create(leader.rev.to_wire()));
-    let reply = member.txn(removal, false).await.map_err(passed_on)?;
+pub async fn resign(member: &Arc<dyn Member>, leader: &LeaderKey) -> Result<Header, ApiError> {
+    let key = Key::new(leader.key.clone()).ok_or_else(|| strip_code(ApiError::EmptyKey))?;
+    let removal = claim::delete_if_txn(&key, CompareTarget::Create(leader.rev.to_wire()));
+    let reply = member.txn(removal, false).await.map_err(strip_code)?;
     Ok(reply.header)
 }

@@ -9,14 +9,14 @@
 
 mod claim;
 mod election;
-mod fault;
+mod error;
 mod lock;
 mod observe;
 mod session;
 mod wait;
 
-pub use election::{Elected, LeaderKey, campaign, leader, proclaim, resign};
-pub use lock::{LockHeld, lock, unlock};
+pub use election::{CampaignReply, LeaderKey, campaign, leader, proclaim, resign};
+pub use lock::{LockReply, lock, unlock};
 pub use observe::{Observer, observe};
 
 #[cfg(test)]

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use api::{Fault, Header, Member};
+use api::{ApiError, Header, Member};
 use bytes::Bytes;
 use types::{DeleteRange, Key, KeyRange, LeaseId};
 
 use crate::claim;
-use crate::fault::passed_on;
+use crate::error::strip_code;
 
 /// An acquired lock. It is held as long as its key exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LockHeld {
+pub struct LockReply {
     /// The header for the response.
     pub header: Header,
     /// The key of the lock. Deleting it releases the lock.
@@ -19,17 +19,17 @@ pub struct LockHeld {
 }
 
 /// Waits until `lease` holds the lock `name`. Without a lease, grants one for a minute, which is not kept alive.
-/// Locking again with the same lease has no effect. Fails with [`Fault::SessionExpired`] if the lease ends while
+/// Locking again with the same lease has no effect. Fails with [`ApiError::SessionExpired`] if the lease ends while
 /// waiting.
-pub async fn lock(member: &Arc<dyn Member>, name: Bytes, lease: LeaseId) -> Result<LockHeld, Fault> {
-    let owner = claim::acquire(member, &name, lease, None).await.map_err(passed_on)?;
-    let owner = owner.ok_or_else(|| passed_on(Fault::SessionExpired))?;
-    Ok(LockHeld { header: owner.acquired, key: owner.key.as_bytes().clone() })
+pub async fn lock(member: &Arc<dyn Member>, name: Bytes, lease: LeaseId) -> Result<LockReply, ApiError> {
+    let owner = claim::acquire(member, &name, lease, None).await.map_err(strip_code)?;
+    let owner = owner.ok_or_else(|| strip_code(ApiError::SessionExpired))?;
+    Ok(LockReply { header: owner.acquired, key: owner.key.as_bytes().clone() })
 }
 
 /// Releases a lock. Succeeds also if the lock is not held.
-pub async fn unlock(member: &Arc<dyn Member>, key: Bytes) -> Result<Header, Fault> {
-    let key = Key::new(key).ok_or_else(|| passed_on(Fault::EmptyKey))?;
+pub async fn unlock(member: &Arc<dyn Member>, key: Bytes) -> Result<Header, ApiError> {
+    let key = Key::new(key).ok_or_else(|| strip_code(ApiError::EmptyKey))?;
     let delete = DeleteRange { range: KeyRange::single(key), prev_kv: false };
-    Ok(member.delete_range(delete).await.map_err(passed_on)?.header)
+    Ok(member.delete_range(delete).await.map_err(strip_code)?.header)
 }

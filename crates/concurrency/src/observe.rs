@@ -3,98 +3,98 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use api::{Consistency, Fault, Header, Member, WatchBody, WatchReply, WatchStream};
+use api::{ApiError, Consistency, Header, Member, WatchBody, WatchReply, WatchStream};
 use bytes::Bytes;
 use types::{Event, EventKind, KeyValue};
 
-use crate::wait::{self, News};
-use crate::{fault, session};
+use crate::wait::{self, ReplyKind};
+use crate::{error, session};
 
 /// Starts to observe an election.
 pub fn observe(member: Arc<dyn Member>, name: Bytes) -> Observer {
-    Observer { member, name, place: Place::Lost, said: VecDeque::new() }
+    Observer { member, name, state: ObserveState::Unknown, pending: VecDeque::new() }
 }
 
 /// An observer of an election.
 pub struct Observer {
     member: Arc<dyn Member>,
     name: Bytes,
-    place: Place,
+    state: ObserveState,
     // Leaders and values from the last watch reply. Empty before the next reply is read.
-    said: VecDeque<(Header, KeyValue)>,
+    pending: VecDeque<(Header, KeyValue)>,
 }
 
 /// What the observer is watching.
-enum Place {
+enum ObserveState {
     /// Nothing: the current leader must be read.
-    Lost,
+    Unknown,
     /// All keys of the election, because there is no leader.
-    Nobody(Box<dyn WatchStream>),
+    NoLeader(Box<dyn WatchStream>),
     /// The key of the leader.
     Leader(Box<dyn WatchStream>),
 }
 
 impl Observer {
     /// The next leader, or the next value of the current one. Cancel safe.
-    pub async fn next(&mut self) -> Result<(Header, KeyValue), Fault> {
+    pub async fn next(&mut self) -> Result<(Header, KeyValue), ApiError> {
         loop {
-            if let Some(said) = self.said.pop_front() {
+            if let Some(said) = self.pending.pop_front() {
                 return Ok(said);
             }
-            self.look().await.map_err(|_| fault::passed_on(Fault::ObserveClosed))?;
+            self.advance().await.map_err(|_| error::strip_code(ApiError::ObserveClosed))?;
         }
     }
 
-    async fn look(&mut self) -> Result<(), Fault> {
-        match &mut self.place {
-            Place::Lost => self.find().await,
-            Place::Nobody(stream) => {
+    async fn advance(&mut self) -> Result<(), ApiError> {
+        match &mut self.state {
+            ObserveState::Unknown => self.read_leader().await,
+            ObserveState::NoLeader(stream) => {
                 let reply = stream.next().await?;
-                self.first(&reply)
+                self.on_candidate_events(&reply)
             }
-            Place::Leader(stream) => {
+            ObserveState::Leader(stream) => {
                 let reply = stream.next().await?;
-                self.follow(&reply)
+                self.on_leader_events(&reply)
             }
         }
     }
 
     /// Reads the current leader.
-    async fn find(&mut self) -> Result<(), Fault> {
-        let found = self.member.range(session::first(&self.name), Consistency::Linearizable).await?;
+    async fn read_leader(&mut self) -> Result<(), ApiError> {
+        let found = self.member.range(session::owner_query(&self.name), Consistency::Linearizable).await?;
         let start = found.header.revision.next();
         if let Some(kv) = found.body.kvs.into_iter().next() {
-            return self.take(found.header, kv, start);
+            return self.watch_leader(found.header, kv, start);
         }
-        let spec = wait::spec(session::keys(&self.name), start);
+        let spec = wait::watch_spec(session::prefix_range(&self.name), start);
         let mut stream = self.member.watch(false)?;
         stream.create(api::WatchSpec { without_deletes: true, ..spec });
-        self.place = Place::Nobody(stream);
+        self.state = ObserveState::NoLeader(stream);
         Ok(())
     }
 
     /// Reports a leader and watches its key from a revision on.
-    fn take(&mut self, header: Header, kv: KeyValue, start: types::Revision) -> Result<(), Fault> {
+    fn watch_leader(&mut self, header: Header, kv: KeyValue, start: types::Revision) -> Result<(), ApiError> {
         let mut stream = self.member.watch(false)?;
-        stream.create(wait::spec(wait::single(&kv.key), start));
-        self.place = Place::Leader(stream);
-        self.said.push_back((header, kv));
+        stream.create(wait::watch_spec(wait::single_key(&kv.key), start));
+        self.state = ObserveState::Leader(stream);
+        self.pending.push_back((header, kv));
         Ok(())
     }
 
     /// Handles a watch reply while there is no leader.
-    fn first(&mut self, reply: &WatchReply) -> Result<(), Fault> {
-        match wait::look(reply)? {
-            News::Nothing => Ok(()),
-            News::Forgotten => {
-                self.place = Place::Lost;
+    fn on_candidate_events(&mut self, reply: &WatchReply) -> Result<(), ApiError> {
+        match wait::classify_reply(reply)? {
+            ReplyKind::NoEvents => Ok(()),
+            ReplyKind::Compacted => {
+                self.state = ObserveState::Unknown;
                 Ok(())
             }
-            News::Events => match events(reply).find(|event| event.kind == EventKind::Put) {
+            ReplyKind::Events => match events(reply).find(|event| event.kind == EventKind::Put) {
                 Some(event) => {
                     let revision = event.kv.mod_revision;
                     let header = Header { revision, ..reply.header };
-                    self.take(header, event.kv.clone(), revision.next())
+                    self.watch_leader(header, event.kv.clone(), revision.next())
                 }
                 None => Ok(()),
             },
@@ -102,17 +102,17 @@ impl Observer {
     }
 
     /// Handles a watch reply about the leader's key.
-    fn follow(&mut self, reply: &WatchReply) -> Result<(), Fault> {
-        match wait::look(reply)? {
-            News::Nothing => {}
-            News::Forgotten => self.place = Place::Lost,
-            News::Events => {
+    fn on_leader_events(&mut self, reply: &WatchReply) -> Result<(), ApiError> {
+        match wait::classify_reply(reply)? {
+            ReplyKind::NoEvents => {}
+            ReplyKind::Compacted => self.state = ObserveState::Unknown,
+            ReplyKind::Events => {
                 for event in events(reply) {
                     if event.kind == EventKind::Delete {
-                        self.place = Place::Lost;
+                        self.state = ObserveState::Unknown;
                         break;
                     }
-                    self.said.push_back((reply.header, event.kv.clone()));
+                    self.pending.push_back((reply.header, event.kv.clone()));
                 }
             }
         }

@@ -2,23 +2,23 @@
 
 use std::sync::Arc;
 
-use api::{Fault, Member};
+use api::{ApiError, Member};
 use bytes::Bytes;
 use types::{Key, KeyRange, LeaseId, RangeEnd, RangeQuery, SortOrder, SortTarget};
 
 /// The TTL in seconds of a lease that is granted for a caller without one. Nobody keeps it alive.
-const TTL: i64 = 60;
+const DEFAULT_TTL: i64 = 60;
 
 /// The lease of the caller, or a new one.
-pub(crate) async fn lease(member: &Arc<dyn Member>, lease: LeaseId) -> Result<LeaseId, Fault> {
+pub(crate) async fn lease_or_grant(member: &Arc<dyn Member>, lease: LeaseId) -> Result<LeaseId, ApiError> {
     if lease.is_some() {
         return Ok(lease);
     }
-    Ok(member.lease_grant(LeaseId::NONE, TTL).await?.body.id)
+    Ok(member.lease_grant(LeaseId::NONE, DEFAULT_TTL).await?.body.id)
 }
 
 /// The key of a lease under a name. Like Go, formats a negative ID as a minus sign and its absolute value.
-pub(crate) fn key(name: &[u8], lease: LeaseId) -> Key {
+pub(crate) fn waiter_key(name: &[u8], lease: LeaseId) -> Key {
     let sign = if lease.0 < 0 { "-" } else { "" };
     let mut key = name.to_vec();
     key.extend_from_slice(format!("/{sign}{:x}", lease.0.unsigned_abs()).as_bytes());
@@ -26,18 +26,18 @@ pub(crate) fn key(name: &[u8], lease: LeaseId) -> Key {
 }
 
 /// All keys under a name.
-pub(crate) fn keys(name: &[u8]) -> KeyRange {
+pub(crate) fn prefix_range(name: &[u8]) -> KeyRange {
     let with = |last: u8| -> Bytes { [name, &[last]].concat().into() };
     // The character after the slash marks the end of the range.
     KeyRange { start: with(b'/'), end: RangeEnd::Before(with(b'/' + 1)) }
 }
 
 /// A query for the oldest key under a name, which is that of the owner.
-pub(crate) fn first(name: &[u8]) -> RangeQuery {
+pub(crate) fn owner_query(name: &[u8]) -> RangeQuery {
     RangeQuery {
         order: SortOrder::Ascend,
         target: SortTarget::Create,
         limit: 1,
-        ..RangeQuery::of(keys(name))
+        ..RangeQuery::new(prefix_range(name))
     }
 }

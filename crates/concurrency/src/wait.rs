@@ -2,36 +2,36 @@
 
 use std::sync::Arc;
 
-use api::{Consistency, Fault, Header, Member, WatchBody, WatchId, WatchReply, WatchSpec};
+use api::{ApiError, Consistency, Header, Member, WatchBody, WatchId, WatchReply, WatchSpec};
 use bytes::Bytes;
 use types::{EventKind, KeyRange, KeyValue, RangeQuery, Revision, RevisionBounds, SortOrder, SortTarget};
 
 use crate::session;
 
 /// The IDs of the watches for the older key and for the caller's own key.
-const OLDER: WatchId = WatchId(1);
-const OWN: WatchId = WatchId(2);
+const PREDECESSOR_WATCH: WatchId = WatchId(1);
+const OWN_WATCH: WatchId = WatchId(2);
 
 /// Waits until no key under `name` is older than `own`, which was created at `created`, and returns it. `None` if it
 /// was deleted first, because its lease ended or a client removed it. Sets `is_rewritten` if it is written meanwhile.
-pub(crate) async fn for_turn(
+pub(crate) async fn until_oldest(
     member: &Arc<dyn Member>,
     name: &[u8],
     own: &Bytes,
     created: Revision,
     is_rewritten: &mut bool,
-) -> Result<Option<(Header, KeyValue)>, Fault> {
+) -> Result<Option<(Header, KeyValue)>, ApiError> {
     let older = RangeQuery {
         order: SortOrder::Descend,
         target: SortTarget::Create,
         limit: 1,
         keys_only: true,
         create_bounds: RevisionBounds { min: None, max: Some(Revision(created.0.saturating_sub(1))) },
-        ..RangeQuery::of(session::keys(name))
+        ..RangeQuery::new(session::prefix_range(name))
     };
     loop {
         let found = member.range(older.clone(), Consistency::Linearizable).await?;
-        let current = member.range(RangeQuery::of(single(own)), Consistency::Linearizable).await?;
+        let current = member.range(RangeQuery::new(single_key(own)), Consistency::Linearizable).await?;
         let kv = current.body.kvs.into_iter().find(|kv| kv.create_revision == created);
         let Some(kv) = kv else { return Ok(None) };
         *is_rewritten |= kv.version > 1;
@@ -47,37 +47,41 @@ async fn until_deleted(
     own: &Bytes,
     start: Revision,
     is_rewritten: &mut bool,
-) -> Result<(), Fault> {
+) -> Result<(), ApiError> {
     let mut stream = member.watch(false)?;
-    stream.create(WatchSpec { without_puts: true, id: Some(OLDER), ..spec(single(older), start) });
-    stream.create(WatchSpec { id: Some(OWN), ..spec(single(own), start) });
+    stream.create(WatchSpec {
+        without_puts: true,
+        id: Some(PREDECESSOR_WATCH),
+        ..watch_spec(single_key(older), start)
+    });
+    stream.create(WatchSpec { id: Some(OWN_WATCH), ..watch_spec(single_key(own), start) });
     loop {
         let reply = stream.next().await?;
         *is_rewritten |= has_event(&reply, EventKind::Put);
-        if matches!(look(&reply)?, News::Forgotten) || has_event(&reply, EventKind::Delete) {
+        if matches!(classify_reply(&reply)?, ReplyKind::Compacted) || has_event(&reply, EventKind::Delete) {
             return Ok(());
         }
     }
 }
 
 /// The meaning of a watch reply for a waiting call.
-pub(crate) enum News {
+pub(crate) enum ReplyKind {
     /// There are no events.
-    Nothing,
+    NoEvents,
     /// There are events.
     Events,
     /// The events were compacted.
-    Forgotten,
+    Compacted,
 }
 
 /// Interprets a watch reply.
-pub(crate) fn look(reply: &WatchReply) -> Result<News, Fault> {
+pub(crate) fn classify_reply(reply: &WatchReply) -> Result<ReplyKind, ApiError> {
     match &reply.body {
-        WatchBody::Created | WatchBody::Progress => Ok(News::Nothing),
-        WatchBody::Events { .. } => Ok(News::Events),
-        WatchBody::Canceled { compacted: Some(_), .. } => Ok(News::Forgotten),
+        WatchBody::Created | WatchBody::Progress => Ok(ReplyKind::NoEvents),
+        WatchBody::Events { .. } => Ok(ReplyKind::Events),
+        WatchBody::Canceled { compacted: Some(_), .. } => Ok(ReplyKind::Compacted),
         WatchBody::Canceled { reason, .. } | WatchBody::Refused { reason } => {
-            Err(Fault::Broken(reason.clone()))
+            Err(ApiError::Broken(reason.clone()))
         }
     }
 }
@@ -88,7 +92,7 @@ fn has_event(reply: &WatchReply, kind: EventKind) -> bool {
 }
 
 /// A watch from a revision on, without options.
-pub(crate) fn spec(range: KeyRange, start: Revision) -> WatchSpec {
+pub(crate) fn watch_spec(range: KeyRange, start: Revision) -> WatchSpec {
     WatchSpec {
         range,
         start: Some(start),
@@ -102,6 +106,6 @@ pub(crate) fn spec(range: KeyRange, start: Revision) -> WatchSpec {
 }
 
 /// The range of a single key, which must not be empty.
-pub(crate) fn single(key: &Bytes) -> KeyRange {
+pub(crate) fn single_key(key: &Bytes) -> KeyRange {
     KeyRange { start: key.clone(), end: types::RangeEnd::Single }
 }

@@ -25,15 +25,15 @@ mod storage;
 
 #[doc(hidden)]
 pub use deprecated::*;
-pub use driver::wal_writer::write_down;
+pub use driver::wal_writer::persist;
 pub use driver::{Driver, DriverConfig, DriverError, QueueError, ReplicaHandle, Sink};
 pub use mailbox::{Closed, Mailbox};
-pub use message::{DecodeError, Envelope, Lane};
-pub use proposal::{Change, Committed, Kind, Proposal, ProposeError, Readable};
+pub use message::{DecodeError, Envelope, PeerChannel};
+pub use proposal::{Change, CommittedEntry, Proposal, ProposalKind, ProposeError, ReadyReads};
 pub use replica::{Append, Output, Replica, ReplicaConfig};
-pub use snapshot::{NoSnapshots, SnapshotMark, SnapshotOffer, SnapshotSource};
+pub use snapshot::{NoSnapshots, SnapshotMeta, SnapshotOffer, SnapshotSource};
 pub use status::{Membership, PeerProgress, PeerState, RaftState, ReplicaStatus, Role};
-pub use storage::fetch::{Fetch, Fetched};
+pub use storage::fetch::{EntryFetch, FetchedEntries};
 pub use storage::{LogError, commands_in};
 
 /// The first index and term in the log of a new cluster. No election has this term, so the first leader has term 2, as

@@ -9,12 +9,12 @@ const ID_DIGITS_MIN: usize = 15;
 
 /// Creates the logger for a member.
 pub(crate) fn logger() -> slog::Logger {
-    slog::Logger::root(ToTracing, slog::o!())
+    slog::Logger::root(TracingDrain, slog::o!())
 }
 
-struct ToTracing;
+struct TracingDrain;
 
-impl Drain for ToTracing {
+impl Drain for TracingDrain {
     type Ok = ();
     type Err = Never;
 
@@ -28,8 +28,8 @@ impl Drain for ToTracing {
         // Writing to a string cannot fail. A value that cannot be formatted is omitted.
         let _ = record.kv().serialize(record, &mut fields);
         let _ = values.serialize(record, &mut fields);
-        let message = with_ids(&format!("{}{}", fields.member, record.msg()));
-        let fields = with_ids(fields.others.trim_end());
+        let message = with_hex_ids(&format!("{}{}", fields.member, record.msg()));
+        let fields = with_hex_ids(fields.others.trim_end());
         // An empty field is omitted.
         let fields = Some(fields.as_str()).filter(|fields| !fields.is_empty());
         match record.level() {
@@ -66,7 +66,7 @@ impl Serializer for Fields {
 }
 
 /// Formats member ids in hexadecimal, as everywhere else.
-fn with_ids(text: &str) -> String {
+fn with_hex_ids(text: &str) -> String {
     let (mut shown, mut rest) = (String::with_capacity(text.len()), text);
     while let Some(start) = rest.find(|c: char| c.is_ascii_digit()) {
         let (before, number) = rest.split_at(start);
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_nobody_reads_is_not_put_into_words() {
+    fn disabled_level_does_not_format_fields() {
         let asked = AtomicBool::new(false);
         let contents = slog::FnValue(|_: &Record<'_>| {
             asked.store(true, Ordering::Relaxed);
@@ -101,14 +101,14 @@ mod tests {
     }
 
     #[test]
-    fn members_have_the_ids_that_people_know() {
+    fn member_ids_are_logged_in_hex() {
         for (text, expect) in [
             ("10221683743416816908 became leader at term 2", "8ddab73534be950c became leader at term 2"),
             ("to=[489428614378392633, 5441265633136667191]", "to=[6caccbb4eef8c39, 4b834243a7a6ea37]"),
             ("term 12, index 3456789", "term 12, index 3456789"),
             ("", ""),
         ] {
-            assert_eq!(with_ids(text), expect);
+            assert_eq!(with_hex_ids(text), expect);
         }
     }
 }

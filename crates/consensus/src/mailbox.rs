@@ -13,7 +13,7 @@ const SPINS_PER_POLL: u32 = 64;
 /// A queue from which all items are taken at once.
 pub struct Mailbox<T> {
     state: Mutex<State<T>>,
-    filled: Condvar,
+    not_empty: Condvar,
 }
 
 struct State<T> {
@@ -38,19 +38,19 @@ impl<T> Mailbox<T> {
     pub fn new() -> Self {
         Self {
             state: Mutex::new(State { items: Vec::new(), closed: false, asleep: false }),
-            filled: Condvar::new(),
+            not_empty: Condvar::new(),
         }
     }
 
     /// Adds an item and wakes the receiver. If the mailbox is closed, the item is dropped.
     pub fn put(&self, item: T) -> Result<(), Closed> {
-        self.leave(item)?;
-        self.rouse();
+        self.push_no_wake(item)?;
+        self.wake();
         Ok(())
     }
 
     /// Adds an item without waking the receiver: the caller ensures that it is taken. If closed, the item is dropped.
-    pub fn leave(&self, item: T) -> Result<(), Closed> {
+    pub fn push_no_wake(&self, item: T) -> Result<(), Closed> {
         let mut state = self.state.lock();
         if state.closed {
             return Err(Closed);
@@ -60,24 +60,24 @@ impl<T> Mailbox<T> {
     }
 
     /// Wakes the receiver if there are items.
-    pub fn rouse(&self) {
+    pub fn wake(&self) {
         let mut state = self.state.lock();
         if state.asleep && !state.items.is_empty() {
             state.asleep = false;
             drop(state);
-            self.filled.notify_one();
+            self.not_empty.notify_one();
         }
     }
 
     /// Waits until there are items, the mailbox is closed, or the deadline has passed. Returns `false` if the mailbox
     /// is closed and empty.
     pub fn wait(&self, deadline: Option<Instant>) -> bool {
-        self.filled_or(deadline, |state| !state.closed || !state.items.is_empty())
+        self.wait_then(deadline, |state| !state.closed || !state.items.is_empty())
     }
 
     /// Like [`Mailbox::wait`], and moves all items to `items`, which must be empty.
     pub fn take(&self, items: &mut Vec<T>, deadline: Option<Instant>) -> bool {
-        self.filled_or(deadline, |state| {
+        self.wait_then(deadline, |state| {
             std::mem::swap(&mut state.items, items);
             !state.closed || !items.is_empty()
         })
@@ -101,7 +101,7 @@ impl<T> Mailbox<T> {
 
     /// Polls for items for up to `span` without sleeping, and returns whether there are any. Waking a sleeping thread
     /// is slow, so polling pays off if an item is likely to arrive within that time.
-    pub fn look_out(&self, span: Duration) -> bool {
+    pub fn spin_wait(&self, span: Duration) -> bool {
         let began = Instant::now();
         while self.is_empty() {
             if began.elapsed() >= span {
@@ -114,16 +114,16 @@ impl<T> Mailbox<T> {
         true
     }
 
-    fn filled_or<A>(&self, deadline: Option<Instant>, act: impl FnOnce(&mut State<T>) -> A) -> A {
+    fn wait_then<A>(&self, deadline: Option<Instant>, act: impl FnOnce(&mut State<T>) -> A) -> A {
         let mut state = self.state.lock();
         while state.items.is_empty() && !state.closed {
             state.asleep = true;
             let timed_out = match deadline {
                 None => {
-                    self.filled.wait(&mut state);
+                    self.not_empty.wait(&mut state);
                     false
                 }
-                Some(deadline) => self.filled.wait_until(&mut state, deadline).timed_out(),
+                Some(deadline) => self.not_empty.wait_until(&mut state, deadline).timed_out(),
             };
             state.asleep = false;
             if timed_out {
@@ -136,7 +136,7 @@ impl<T> Mailbox<T> {
     /// Stops accepting items. Items in the mailbox can still be taken.
     pub fn close(&self) {
         self.state.lock().closed = true;
-        self.filled.notify_all();
+        self.not_empty.notify_all();
     }
 
     /// Whether the mailbox is empty.
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_that_waits_comes_at_once_and_in_order() {
+    fn take_returns_all_items_in_order() {
         let mailbox = Mailbox::new();
         for number in [1, 2, 4] {
             mailbox.put(number).expect("open");
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_box_gives_out_what_it_holds_and_then_ends() {
+    fn closed_mailbox_drains_then_ends() {
         let mailbox = Mailbox::new();
         mailbox.put(1).expect("open");
         mailbox.close();
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sleeper_is_woken() {
+    fn put_wakes_sleeping_receiver() {
         let mailbox = Arc::new(Mailbox::new());
         let sleeper = thread::spawn({
             let mailbox = Arc::clone(&mailbox);

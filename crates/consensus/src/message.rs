@@ -10,11 +10,11 @@ use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
 use types::{MemberId, Term};
 
-use crate::proposal::{Change, Kind, ProposeError};
+use crate::proposal::{Change, ProposalKind, ProposeError};
 
 /// The stream for a message. Small urgent messages must not wait behind large ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lane {
+pub enum PeerChannel {
     /// Heartbeats, votes, acknowledgements, read requests.
     Vital,
     /// Appends and forwarded proposals, which must stay in order.
@@ -68,11 +68,11 @@ pub enum DecodeError {
 
 impl Envelope {
     /// The stream to send it on.
-    pub fn lane(&self) -> Lane {
+    pub fn channel(&self) -> PeerChannel {
         match &self.body {
-            Body::Raft(message) if message.get_msg_type() == MessageType::MsgAppend => Lane::Bulk,
-            Body::Forward(_) => Lane::Bulk,
-            Body::Raft(_) | Body::ForwardRefused(_) | Body::SnapshotFailed { .. } => Lane::Vital,
+            Body::Raft(message) if message.get_msg_type() == MessageType::MsgAppend => PeerChannel::Bulk,
+            Body::Forward(_) => PeerChannel::Bulk,
+            Body::Raft(_) | Body::ForwardRefused(_) | Body::SnapshotFailed { .. } => PeerChannel::Vital,
         }
     }
 
@@ -171,14 +171,14 @@ impl Envelope {
         let kind = bytes.try_get_u8().map_err(|_| DecodeError::Malformed)?;
         let body = match kind {
             1 => {
-                if !lengths_hold(&bytes) {
+                if !has_valid_lengths(&bytes) {
                     return Err(DecodeError::Malformed);
                 }
                 let message =
                     Message::parse_from_carllerche_bytes(&bytes).map_err(|_| DecodeError::Malformed)?;
                 // raft assumes that a read request has exactly one entry, which is its context.
                 let is_read = message.get_msg_type() == MessageType::MsgReadIndex;
-                if !travels(message.get_msg_type()) || is_read && message.entries.len() != 1 {
+                if !is_peer_message(message.get_msg_type()) || is_read && message.entries.len() != 1 {
                     return Err(DecodeError::Malformed);
                 }
                 if (message.from, message.to) != (from.0, to.0) {
@@ -187,7 +187,7 @@ impl Envelope {
                 Some(Body::Raft(message))
             }
             2 => read_forward(&mut bytes).map(Body::Forward),
-            3 => read_refused(&mut bytes).map(Body::ForwardRefused),
+            3 => read_forward_refused(&mut bytes).map(Body::ForwardRefused),
             4 => bytes.try_get_u64().ok().map(|index| Body::SnapshotFailed { index }),
             _ => None,
         };
@@ -197,7 +197,7 @@ impl Envelope {
 
 /// Whether the length of every protobuf field is within the message. The library would otherwise allocate memory for a
 /// claimed length, up to ten megabytes, before it checks whether the data exists. It does check nested fields.
-fn lengths_hold(mut bytes: &[u8]) -> bool {
+fn has_valid_lengths(mut bytes: &[u8]) -> bool {
     while !bytes.is_empty() {
         let skipped = take_varint(&mut bytes).and_then(|tag| match tag & 7 {
             0 => take_varint(&mut bytes).map(|_| 0),
@@ -228,7 +228,7 @@ fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
 }
 
 /// Whether a raft message may come from another member. Some are internal, and proposals have their own message type.
-fn travels(kind: MessageType) -> bool {
+fn is_peer_message(kind: MessageType) -> bool {
     use MessageType as M;
     match kind {
         M::MsgAppend
@@ -300,7 +300,7 @@ fn read_forward(bytes: &mut Bytes) -> Option<Forward> {
     bytes.is_empty().then_some(Forward { term, nonce, first, proposals })
 }
 
-fn read_refused(bytes: &mut Bytes) -> Option<ForwardRefused> {
+fn read_forward_refused(bytes: &mut Bytes) -> Option<ForwardRefused> {
     let nonce = bytes.try_get_u64().ok()?;
     let why = match bytes.try_get_u8().ok()? {
         0 => ProposeError::Overtaken,
@@ -319,10 +319,10 @@ fn read_refused(bytes: &mut Bytes) -> Option<ForwardRefused> {
 }
 
 /// The encoding of a proposal's kind. Internal proposals are never forwarded.
-pub(crate) fn change_of(kind: Kind) -> Option<Change> {
+pub(crate) fn conf_change_of(kind: ProposalKind) -> Option<Change> {
     match kind {
-        Kind::Change(change) => Some(change),
-        Kind::Normal | Kind::Chore(Term(_)) => None,
+        ProposalKind::Change(change) => Some(change),
+        ProposalKind::Normal | ProposalKind::Chore(Term(_)) => None,
     }
 }
 
@@ -332,7 +332,7 @@ mod tests {
 
     // Found by the fuzz target `envelope`: fourteen bytes caused an allocation of ten megabytes.
     #[test]
-    fn lengths_are_compared_with_what_is_there() {
+    fn field_length_beyond_message_is_rejected() {
         let heartbeat = Message { from: 1, to: 2, term: u64::MAX, commit: 1 << 40, ..Message::default() };
         let append = Message {
             entries: vec![raft::eraftpb::Entry { data: vec![7; 300].into(), ..Default::default() }; 3].into(),
@@ -342,16 +342,16 @@ mod tests {
         };
         for message in [Message::default(), heartbeat, append] {
             let bytes = message.write_to_bytes().expect("it can be encoded");
-            assert!(lengths_hold(&bytes), "{message:?}");
+            assert!(has_valid_lengths(&bytes), "{message:?}");
             // A prefix is valid only if it ends between two fields.
-            let whole = (0..bytes.len()).filter(|end| lengths_hold(&bytes[..*end])).count();
+            let whole = (0..bytes.len()).filter(|end| has_valid_lengths(&bytes[..*end])).count();
             assert!(whole <= 9, "{whole} of {} prefixes", bytes.len());
         }
         for lie in
             [&b"\x24\x3b"[..], b"\x22\x05abcd", b"\x3a\xff\xff\xff\x04", b"\x0b\x0c", b"\x08", b"\x09\0\0\0"]
         {
-            assert!(!lengths_hold(lie), "{lie:?}");
+            assert!(!has_valid_lengths(lie), "{lie:?}");
         }
-        assert!(!lengths_hold(&[&b"\x08"[..], &[0xff; 11]].concat()), "a number has ten bytes at most");
+        assert!(!has_valid_lengths(&[&b"\x08"[..], &[0xff; 11]].concat()), "a number has ten bytes at most");
     }
 }

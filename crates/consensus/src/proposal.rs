@@ -39,7 +39,7 @@ impl Change {
 
 /// How the log treats a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum ProposalKind {
     /// A client's request. It is added to the log by the current leader.
     Normal,
     /// An internal task of a leader. Dropped unless this member still leads in this term, and never forwarded.
@@ -55,7 +55,7 @@ pub struct Proposal<W> {
     /// Returned with the committed entry that contains the command.
     pub ticket: W,
     /// How the log treats it.
-    pub kind: Kind,
+    pub kind: ProposalKind,
 }
 
 /// Why a proposal was not executed, and never will be.
@@ -75,7 +75,7 @@ pub enum ProposeError {
 
 /// A committed entry.
 #[derive(Debug)]
-pub struct Committed<W> {
+pub struct CommittedEntry<W> {
     /// The index of the entry.
     pub index: Index,
     /// The term in which it was proposed.
@@ -91,7 +91,7 @@ pub struct Committed<W> {
 
 /// Reads that can be answered as soon as the state machine has applied `index`.
 #[derive(Debug)]
-pub struct Readable<R> {
+pub struct ReadyReads<R> {
     /// The index to wait for.
     pub index: Index,
     /// The leader that was confirmed after the reads began, and its term.

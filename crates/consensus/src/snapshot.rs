@@ -7,7 +7,7 @@ use types::{Index, MemberId, Term};
 
 /// A snapshot of the state machine that can be fetched.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SnapshotMark {
+pub struct SnapshotMeta {
     /// The index of the last entry that it contains.
     pub index: Index,
     /// The term of that entry.
@@ -26,33 +26,33 @@ pub struct SnapshotOffer {
     /// The member that has the snapshot.
     pub from: MemberId,
     /// The snapshot.
-    pub mark: SnapshotMark,
+    pub mark: SnapshotMeta,
 }
 
 /// The source of a leader's snapshots.
 pub trait SnapshotSource: Send + Sync {
     /// Returns a snapshot of at least that index for `to`, which must be one of its voters or learners. Does not block:
     /// `None` means that a snapshot is being created, and that the call will be repeated.
-    fn latest(&self, at_least: Index, to: MemberId) -> Option<SnapshotMark>;
+    fn latest(&self, at_least: Index, to: MemberId) -> Option<SnapshotMeta>;
 }
 
 /// A source for members that never send snapshots.
 pub struct NoSnapshots;
 
 impl SnapshotSource for NoSnapshots {
-    fn latest(&self, _at_least: Index, _to: MemberId) -> Option<SnapshotMark> {
+    fn latest(&self, _at_least: Index, _to: MemberId) -> Option<SnapshotMeta> {
         None
     }
 }
 
-impl SnapshotMark {
+impl SnapshotMeta {
     /// Whether the member belongs to the cluster at the time of the snapshot.
     pub fn has(&self, member: MemberId) -> bool {
         self.voters.contains(&member) || self.learners.contains(&member)
     }
 
     /// Whether raft accepts it for this member: the member is included, there are no duplicates, and there is a voter.
-    pub(crate) fn suits(&self, member: MemberId) -> bool {
+    pub(crate) fn is_valid_for(&self, member: MemberId) -> bool {
         let mut all: Vec<_> = self.voters.iter().chain(&self.learners).collect();
         all.sort_unstable();
         self.has(member) && !self.voters.is_empty() && all.windows(2).all(|pair| pair[0] != pair[1])

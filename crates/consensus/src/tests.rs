@@ -10,21 +10,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use types::{Index, MemberId, Term};
-use wal::double::{DoubleDisk, Loss};
+use wal::sim::{Loss, SimDisk};
 use wal::{Batch, Durability, HardState, Identity, Wal};
 
 use super::*;
 use crate::driver::QueueError;
 
-mod chance;
 mod cluster;
 mod lagging;
-mod net;
+mod random_faults;
+mod sim_cluster;
 mod threads;
 
 type TestReplica = Replica<&'static str, &'static str>;
 
-fn open(disk: &DoubleDisk) -> (Wal, HardState) {
+fn open(disk: &SimDisk) -> (Wal, HardState) {
     let config =
         wal::Config { background: false, ..wal::Config::new(Identity { cluster: 1, member: 7, salt: 3 }) };
     let (mut wal, recovered) = Wal::open(Arc::new(disk.clone()), &config).expect("the log opens");
@@ -61,14 +61,14 @@ fn propose(replica: &mut TestReplica, proposals: &[(&'static str, &'static str)]
         .map(|(data, ticket)| Proposal {
             data: Bytes::from_static(data.as_bytes()),
             ticket: *ticket,
-            kind: Kind::Normal,
+            kind: ProposalKind::Normal,
         })
         .collect();
     replica.propose(&mut proposals);
 }
 
 /// Does the work of all outputs. Returns the committed entries and released reads as text.
-fn work(replica: &mut TestReplica, wal: &mut Wal) -> Vec<String> {
+fn drain_outputs(replica: &mut TestReplica, wal: &mut Wal) -> Vec<String> {
     let mut story = Vec::new();
     while let Some(output) = replica.output() {
         for entry in output.committed {
@@ -94,34 +94,34 @@ fn write(wal: &mut Wal, append: &Append) {
 }
 
 #[test]
-fn the_first_leader_has_term_two_and_reads_wait_for_its_first_commit() {
-    let (mut wal, hard_state) = open(&DoubleDisk::default());
+fn first_leader_has_term_two_and_reads_wait_for_its_commit() {
+    let (mut wal, hard_state) = open(&SimDisk::default());
     let mut replica = replica(&wal, hard_state, BOOTSTRAP_INDEX);
     replica.read(&mut vec!["r"]);
     // Its vote for itself is not on disk yet, so it does not report that it is the leader.
-    assert_eq!((replica.standing().role, replica.standing().leader), (Role::Candidate, MemberId(0)));
-    assert!(!replica.standing().confirmed);
-    assert_eq!(work(&mut replica, &mut wal), ["2@2  []", "read at 2 [\"r\"]"]);
-    let standing = replica.standing();
+    assert_eq!((replica.raft_state().role, replica.raft_state().leader), (Role::Candidate, MemberId(0)));
+    assert!(!replica.raft_state().confirmed);
+    assert_eq!(drain_outputs(&mut replica, &mut wal), ["2@2  []", "read at 2 [\"r\"]"]);
+    let standing = replica.raft_state();
     assert_eq!((standing.term, standing.leader, standing.role), (Term(2), MemberId(7), Role::Leader));
     assert!(standing.confirmed);
 }
 
 #[test]
-fn proposals_that_wait_together_travel_in_one_entry() {
-    let (mut wal, hard_state) = open(&DoubleDisk::default());
+fn queued_proposals_share_one_entry() {
+    let (mut wal, hard_state) = open(&SimDisk::default());
     let mut replica = replica(&wal, hard_state, BOOTSTRAP_INDEX);
     propose(&mut replica, &[("a", "1"), ("b", "2")]);
-    assert_eq!(work(&mut replica, &mut wal), ["2@2  []", "3@2 ab [\"1\", \"2\"]"]);
+    assert_eq!(drain_outputs(&mut replica, &mut wal), ["2@2  []", "3@2 ab [\"1\", \"2\"]"]);
     propose(&mut replica, &[("c", "3")]);
-    assert_eq!(work(&mut replica, &mut wal), ["4@2 c [\"3\"]"]);
+    assert_eq!(drain_outputs(&mut replica, &mut wal), ["4@2 c [\"3\"]"]);
 }
 
 #[test]
-fn nothing_is_committed_before_it_is_on_disk() {
-    let (mut wal, hard_state) = open(&DoubleDisk::default());
+fn entry_commits_only_after_it_is_persisted() {
+    let (mut wal, hard_state) = open(&SimDisk::default());
     let mut replica = replica(&wal, hard_state, BOOTSTRAP_INDEX);
-    work(&mut replica, &mut wal);
+    drain_outputs(&mut replica, &mut wal);
     propose(&mut replica, &[("a", "1")]);
     let first = replica.output().expect("work").append.expect("entries to write");
     propose(&mut replica, &[("b", "2")]);
@@ -139,59 +139,59 @@ fn nothing_is_committed_before_it_is_on_disk() {
 }
 
 #[test]
-fn reads_alone_leave_nothing_behind() {
-    let (mut wal, hard_state) = open(&DoubleDisk::default());
+fn reads_add_no_entries_or_ready_records() {
+    let (mut wal, hard_state) = open(&SimDisk::default());
     let mut replica = replica(&wal, hard_state, BOOTSTRAP_INDEX);
-    work(&mut replica, &mut wal);
+    drain_outputs(&mut replica, &mut wal);
     let last_index = wal.last_index();
     for _ in 0..10_000 {
         replica.read(&mut vec!["r"]);
-        assert_eq!(work(&mut replica, &mut wal), ["read at 2 [\"r\"]"]);
+        assert_eq!(drain_outputs(&mut replica, &mut wal), ["read at 2 [\"r\"]"]);
     }
     assert_eq!(wal.last_index(), last_index);
-    assert!(replica.work_unconfirmed() <= 1, "raft's records of pending work must not accumulate");
+    assert!(replica.unconfirmed_readies() <= 1, "raft's records of pending work must not accumulate");
 }
 
 #[test]
-fn a_crash_loses_no_committed_entry_and_the_machine_catches_up_from_the_log() {
-    let disk = DoubleDisk::default();
+fn committed_entries_are_replayed_after_crash() {
+    let disk = SimDisk::default();
     let (mut wal, hard_state) = open(&disk);
     let mut replica_before = replica(&wal, hard_state, BOOTSTRAP_INDEX);
-    work(&mut replica_before, &mut wal);
+    drain_outputs(&mut replica_before, &mut wal);
     propose(&mut replica_before, &[("a", "1")]);
-    work(&mut replica_before, &mut wal);
+    drain_outputs(&mut replica_before, &mut wal);
     drop((replica_before, wal));
 
     let (mut wal, hard_state) = open(&disk.power_loss(Loss::All));
     let mut replica = replica(&wal, hard_state, BOOTSTRAP_INDEX);
     // The state machine had nothing on disk, so all entries are handed out again, without tickets.
-    assert_eq!(work(&mut replica, &mut wal), ["2@2  []", "3@2 a []", "4@3  []"]);
+    assert_eq!(drain_outputs(&mut replica, &mut wal), ["2@2  []", "3@2 a []", "4@3  []"]);
 }
 
 #[test]
-fn a_database_that_is_ahead_of_its_log_is_refused() {
-    let (wal, hard_state) = open(&DoubleDisk::default());
+fn database_ahead_of_wal_is_refused() {
+    let (wal, hard_state) = open(&SimDisk::default());
     let refused = TestReplica::new(&config(9), wal.reader(), hard_state, Arc::new(NoSnapshots));
     assert!(matches!(refused.err(), Some(LogError::Behind { applied: 9, last: 1 })));
 }
 
 #[derive(Default)]
-struct Seen {
+struct SinkEvents {
     committed: Vec<&'static str>,
     released: Vec<&'static str>,
     failed: bool,
 }
 
 #[derive(Clone, Default)]
-struct Watcher(Arc<(Mutex<Seen>, Condvar)>);
+struct RecordingSink(Arc<(Mutex<SinkEvents>, Condvar)>);
 
-impl Watcher {
-    fn note(&self, change: impl FnOnce(&mut Seen)) {
+impl RecordingSink {
+    fn record(&self, change: impl FnOnce(&mut SinkEvents)) {
         change(&mut self.0.0.lock());
         self.0.1.notify_all();
     }
 
-    fn wait(&self, what: &str, until: impl Fn(&Seen) -> bool) {
+    fn wait(&self, what: &str, until: impl Fn(&SinkEvents) -> bool) {
         let mut seen = self.0.0.lock();
         while !until(&seen) {
             assert!(
@@ -202,38 +202,41 @@ impl Watcher {
     }
 }
 
-impl Sink<&'static str, &'static str> for Watcher {
-    fn committed(&self, entries: Vec<Committed<&'static str>>) {
-        self.note(|seen| {
+impl Sink<&'static str, &'static str> for RecordingSink {
+    fn committed(&self, entries: Vec<CommittedEntry<&'static str>>) {
+        self.record(|seen| {
             seen.committed
                 .extend(entries.into_iter().flat_map(|entry| entry.tickets).map(|(_, ticket)| ticket));
         });
     }
-    fn rouse(&self) {}
+    fn wake_applier(&self) {}
     fn apply_here(&self) {}
-    fn readable(&self, reads: Vec<Readable<&'static str>>) {
-        self.note(|seen| seen.released.extend(reads.into_iter().flat_map(|read| read.tickets)));
+    fn readable(&self, reads: Vec<ReadyReads<&'static str>>) {
+        self.record(|seen| seen.released.extend(reads.into_iter().flat_map(|read| read.tickets)));
     }
     fn refused(&self, _tickets: Vec<(&'static str, ProposeError)>) {}
     fn messages(&self, _messages: Vec<Envelope>) {}
     fn offer(&self, _offer: SnapshotOffer) {}
-    fn install(&self, _mark: &SnapshotMark) -> Result<(), String> {
+    fn install(&self, _mark: &SnapshotMeta) -> Result<(), String> {
         Err("there are no snapshots".to_owned())
     }
-    fn standing(&self, _standing: RaftState) {}
+    fn raft_state_changed(&self, _standing: RaftState) {}
     fn failed(&self, _failure: DriverError) {
-        self.note(|seen| seen.failed = true);
+        self.record(|seen| seen.failed = true);
     }
 }
 
-fn drive(disk: &DoubleDisk) -> (Driver<&'static str, &'static str>, Watcher) {
-    drive_slowly(disk, Duration::from_millis(10))
+fn start_driver(disk: &SimDisk) -> (Driver<&'static str, &'static str>, RecordingSink) {
+    start_driver_with_tick(disk, Duration::from_millis(10))
 }
 
-fn drive_slowly(disk: &DoubleDisk, tick: Duration) -> (Driver<&'static str, &'static str>, Watcher) {
+fn start_driver_with_tick(
+    disk: &SimDisk,
+    tick: Duration,
+) -> (Driver<&'static str, &'static str>, RecordingSink) {
     let (wal, hard_state) = open(disk);
     let replica = replica(&wal, hard_state, BOOTSTRAP_INDEX);
-    let watcher = Watcher::default();
+    let watcher = RecordingSink::default();
     let config = DriverConfig { tick, waiting_max: 64 };
     let driver = Driver::start(
         config,
@@ -247,25 +250,27 @@ fn drive_slowly(disk: &DoubleDisk, tick: Duration) -> (Driver<&'static str, &'st
 }
 
 #[test]
-fn the_driver_commits_reads_and_stops() {
-    let (driver, watcher) = drive(&DoubleDisk::default());
-    driver.propose(Bytes::from_static(b"a"), Kind::Normal, "write").expect("taken");
+fn driver_commits_reads_and_stops() {
+    let (driver, watcher) = start_driver(&SimDisk::default());
+    driver.propose(Bytes::from_static(b"a"), ProposalKind::Normal, "write").expect("taken");
     driver.read("read").expect("taken");
     watcher.wait("the write and the read", |seen| seen.committed == ["write"] && seen.released == ["read"]);
     driver.stop();
-    assert_eq!(driver.propose(Bytes::new(), Kind::Normal, "late").err(), Some(QueueError::Stopped));
+    assert_eq!(driver.propose(Bytes::new(), ProposalKind::Normal, "late").err(), Some(QueueError::Stopped));
 }
 
 #[test]
-fn a_failed_sync_ends_the_driver_and_commits_nothing_more() {
-    let disk = DoubleDisk::default();
-    let (driver, watcher) = drive(&disk);
-    driver.propose(Bytes::from_static(b"a"), Kind::Normal, "before").expect("taken");
+fn failed_sync_stops_driver_without_committing() {
+    let disk = SimDisk::default();
+    let (driver, watcher) = start_driver(&disk);
+    driver.propose(Bytes::from_static(b"a"), ProposalKind::Normal, "before").expect("taken");
     watcher.wait("the first write", |seen| seen.committed == ["before"]);
     disk.fail_sync(disk.writes_and_syncs().1);
-    driver.propose(Bytes::from_static(b"b"), Kind::Normal, "after").expect("taken");
+    driver.propose(Bytes::from_static(b"b"), ProposalKind::Normal, "after").expect("taken");
     watcher.wait("the failure", |seen| seen.failed);
-    while driver.propose(Bytes::from_static(b"c"), Kind::Normal, "late").err() != Some(QueueError::Stopped) {
+    while driver.propose(Bytes::from_static(b"c"), ProposalKind::Normal, "late").err()
+        != Some(QueueError::Stopped)
+    {
         std::thread::yield_now();
     }
     driver.stop();
@@ -273,9 +278,9 @@ fn a_failed_sync_ends_the_driver_and_commits_nothing_more() {
 }
 
 #[test]
-fn nothing_that_was_brought_is_overlooked() {
+fn concurrent_requests_are_answered_without_ticks() {
     // Without ticks, only the threads that bring events step the replica.
-    let (driver, watcher) = drive_slowly(&DoubleDisk::default(), Duration::from_hours(1));
+    let (driver, watcher) = start_driver_with_tick(&SimDisk::default(), Duration::from_hours(1));
     let (threads, each) = (8, 500);
     std::thread::scope(|scope| {
         for _ in 0..threads {
@@ -285,7 +290,7 @@ fn nothing_that_was_brought_is_overlooked() {
                         let taken = if number % 3 == 0 {
                             driver.read("read")
                         } else {
-                            driver.propose(Bytes::from_static(b"c"), Kind::Normal, "write")
+                            driver.propose(Bytes::from_static(b"c"), ProposalKind::Normal, "write")
                         };
                         match taken {
                             Ok(nudge) => break drop(nudge),

@@ -12,7 +12,7 @@ use crate::lookup::addresses_of;
 /// The head start of an address before the next one is tried as well.
 const HEAD_START_MAX: Duration = Duration::from_millis(250);
 /// All addresses are tried within this time, which is half of the shortest time limit of a caller.
-const SPREAD_MAX: Duration = Duration::from_millis(500);
+const ALL_ATTEMPTS_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// Connects to `host:port`. The caller must limit the time. If all addresses fail and one refuses, that is the error.
 pub async fn connect(authority: &str) -> io::Result<TcpStream> {
@@ -23,7 +23,7 @@ pub async fn connect(authority: &str) -> io::Result<TcpStream> {
 pub async fn connect_from(local: Option<IpAddr>, authority: &str) -> io::Result<TcpStream> {
     // This includes IPv6 addresses with a scope.
     if let Ok(address) = authority.parse::<SocketAddr>() {
-        return attempt(local, address).await;
+        return connect_one(local, address).await;
     }
     let invalid = || io::Error::new(io::ErrorKind::InvalidInput, "invalid socket address");
     let (host, port) = authority.rsplit_once(':').ok_or_else(invalid)?;
@@ -31,10 +31,11 @@ pub async fn connect_from(local: Option<IpAddr>, authority: &str) -> io::Result<
     if host.contains('%') {
         return TcpStream::connect((host.trim_matches(['[', ']']), port)).await;
     }
-    race(local, addresses_of(host).await?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect()).await
+    happy_eyeballs(local, addresses_of(host).await?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
+        .await
 }
 
-async fn attempt(local: Option<IpAddr>, address: SocketAddr) -> io::Result<TcpStream> {
+async fn connect_one(local: Option<IpAddr>, address: SocketAddr) -> io::Result<TcpStream> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     if let Some(local) = local.filter(|local| local.is_ipv4() == address.is_ipv4()) {
         socket.bind(SocketAddr::new(local, 0))?;
@@ -42,13 +43,13 @@ async fn attempt(local: Option<IpAddr>, address: SocketAddr) -> io::Result<TcpSt
     socket.connect(address).await
 }
 
-async fn race(local: Option<IpAddr>, addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
-    let head_start = HEAD_START_MAX.min(SPREAD_MAX / addresses.len().max(1) as u32);
+async fn happy_eyeballs(local: Option<IpAddr>, addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
+    let head_start = HEAD_START_MAX.min(ALL_ATTEMPTS_TIME_MAX / addresses.len().max(1) as u32);
     let mut error = io::Error::new(io::ErrorKind::NotFound, "the host name has no address");
     let (mut untried, mut attempts) = (addresses.into_iter(), JoinSet::new());
     loop {
         if let Some(address) = untried.next() {
-            attempts.spawn(attempt(local, address));
+            attempts.spawn(connect_one(local, address));
         }
         let ended = tokio::select! {
             ended = attempts.join_next() => ended,
@@ -69,7 +70,7 @@ mod tests {
 
     use super::*;
 
-    fn bound() -> (Socket, SocketAddr) {
+    fn bound_socket() -> (Socket, SocketAddr) {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
         socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).expect("bound");
         let address = socket.local_addr().expect("an address").as_socket().expect("IP");
@@ -77,16 +78,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn addresses_that_drop_or_refuse_do_not_hide_the_one_that_answers() {
-        let [(full, silent), (_closed, refusing), (open, answering)] = [bound(), bound(), bound()];
+    async fn connect_skips_silent_and_refusing_addresses() {
+        let [(full, silent), (_closed, refusing), (open, answering)] =
+            [bound_socket(), bound_socket(), bound_socket()];
         // The kernel drops the packets for a listener whose queue is full.
         full.listen(0).expect("listens");
         let _queued = TcpStream::connect(silent).await.expect("the only place");
         open.listen(8).expect("listens");
-        let stream = race(None, vec![silent, silent, refusing, silent, answering]).await.expect("connected");
+        let stream =
+            happy_eyeballs(None, vec![silent, silent, refusing, silent, answering]).await.expect("connected");
         assert_eq!(stream.peer_addr().expect("connected"), answering);
         assert_eq!(
-            race(None, vec![refusing]).await.expect_err("closed").kind(),
+            happy_eyeballs(None, vec![refusing]).await.expect_err("closed").kind(),
             io::ErrorKind::ConnectionRefused
         );
     }

@@ -40,7 +40,7 @@ pub async fn names_of(address: IpAddr) -> Vec<String> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         // The C library knows all sources of names, but returns only the first name.
         let first = runtime.spawn_blocking(move || dns_lookup::lookup_addr(&address));
-        let mut names = runtime.block_on(pointer_records(address)).unwrap_or_default();
+        let mut names = runtime.block_on(ptr_records(address)).unwrap_or_default();
         names.extend(runtime.block_on(first)?.ok().filter(|name| name.parse::<IpAddr>().is_err()));
         Ok(names.iter().map(|name| name.trim_end_matches('.').to_ascii_lowercase()).collect())
     };
@@ -48,7 +48,7 @@ pub async fn names_of(address: IpAddr) -> Vec<String> {
 }
 
 /// The names in `/etc/hosts`, or else the PTR records.
-async fn pointer_records(address: IpAddr) -> Option<Vec<String>> {
+async fn ptr_records(address: IpAddr) -> Option<Vec<String>> {
     let query = Query::query(address.into(), RecordType::PTR);
     let records =
         if let Some(found) = Hosts::from_system().ok().and_then(|hosts| hosts.lookup_static_host(&query)) {

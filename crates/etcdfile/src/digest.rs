@@ -1,6 +1,6 @@
 //! The values shown by `snapshot status`, computed like in etcdctl.
 
-use bolt::{BoltError, Reader, Row, Seek};
+use bolt::{BoltError, ReadAt, Reader, Row};
 
 use crate::{buckets, revision};
 
@@ -18,9 +18,9 @@ pub struct Digest {
 }
 
 /// Reads the whole file and computes its summary.
-pub fn digest(file: &Reader<impl Seek>) -> Result<Digest, BoltError> {
+pub fn digest(file: &Reader<impl ReadAt>) -> Result<Digest, BoltError> {
     let mut digest = Digest { bytes: file.bytes(), ..Digest::default() };
-    for name in file.names()? {
+    for name in file.bucket_names()? {
         digest.hash = crc32c::crc32c_append(digest.hash, &name);
         let Some(mut rows) = file.bucket(&name)? else { continue };
         while let Some(Row { key, value, is_bucket }) = rows.next_row()? {
@@ -40,7 +40,7 @@ pub fn digest(file: &Reader<impl Seek>) -> Result<Digest, BoltError> {
 }
 
 /// The version of the file's schema. etcd records it since 3.6.
-pub fn storage_version(file: &Reader<impl Seek>) -> Result<Option<String>, BoltError> {
+pub fn storage_version(file: &Reader<impl ReadAt>) -> Result<Option<String>, BoltError> {
     let Some(mut rows) = file.bucket(buckets::META)? else { return Ok(None) };
     while let Some(Row { key, value, .. }) = rows.next_row()? {
         if key == buckets::STORAGE_VERSION && !value.is_empty() {

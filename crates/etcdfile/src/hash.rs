@@ -6,13 +6,13 @@
 
 use std::collections::{HashMap, HashSet};
 
-use bolt::{Reader, Row, Seek};
+use bolt::{ReadAt, Reader, Row};
 use prost::Message as _;
 use proto::mvccpb;
 use types::Revision;
 
-use crate::intake::{IntakeError, bad_row, read_meta};
-use crate::revision::Stamp;
+use crate::import::{ImportError, read_meta, row_error};
+use crate::revision::EtcdRevision;
 use crate::{buckets, revision};
 
 /// The hash of the history.
@@ -41,16 +41,16 @@ pub struct HistoryHash {
 }
 
 /// Hashes the history up to `at`, or all of it.
-pub fn hash_etcd(file: &Reader<impl Seek>, at: Option<Revision>) -> Result<BucketHash, IntakeError> {
+pub fn hash_etcd(file: &Reader<impl ReadAt>, at: Option<Revision>) -> Result<BucketHash, ImportError> {
     Ok(hash_history(file, at, None)?.etcd)
 }
 
 /// Like [`hash_etcd`], as if the history had also been compacted at `compacted`.
 pub fn hash_history(
-    file: &Reader<impl Seek>,
+    file: &Reader<impl ReadAt>,
     at: Option<Revision>,
     compacted: Option<Revision>,
-) -> Result<HistoryHash, IntakeError> {
+) -> Result<HistoryHash, ImportError> {
     let compacted = read_meta(file)?.compacted.max(compacted);
     let forgotten = compacted.map_or(-1, |compacted| i64::try_from(compacted.0).unwrap_or(i64::MAX));
     let end = at.map_or(i64::MAX, |at| i64::try_from(at.0).unwrap_or(i64::MAX));
@@ -63,9 +63,9 @@ pub fn hash_history(
     let mut hash = crc32c::crc32c(buckets::KEY);
     let mut without_empty_rows = hash;
     let mut last = Revision::FIRST.max(compacted.unwrap_or_default());
-    let mut rows = file.bucket(buckets::KEY)?.ok_or(IntakeError::Missing("key"))?;
+    let mut rows = file.bucket(buckets::KEY)?.ok_or(ImportError::Missing("key"))?;
     while let Some(Row { key: row, value, .. }) = rows.next_row()? {
-        let (stamp, _) = revision::decode(row).ok_or_else(|| bad_row("key", row))?;
+        let (stamp, _) = revision::decode(row).ok_or_else(|| row_error("key", row))?;
         last = last.max(Revision(stamp.main.unsigned_abs()));
         if stamp.main > end || (stamp.main <= forgotten && !kept.contains(&(stamp.main, stamp.sub))) {
             continue;
@@ -81,16 +81,17 @@ pub fn hash_history(
 }
 
 /// The main and sub revision of the version of each key that exists at the revision `end`.
-fn live_versions(file: &Reader<impl Seek>, end: i64) -> Result<HashSet<(i64, i64)>, IntakeError> {
+fn live_versions(file: &Reader<impl ReadAt>, end: i64) -> Result<HashSet<(i64, i64)>, ImportError> {
     let mut newest = HashMap::new();
-    let mut rows = file.bucket(buckets::KEY)?.ok_or(IntakeError::Missing("key"))?;
+    let mut rows = file.bucket(buckets::KEY)?.ok_or(ImportError::Missing("key"))?;
     while let Some(Row { key: row, value, .. }) = rows.next_row()? {
-        let (Stamp { main, sub }, is_removal) = revision::decode(row).ok_or_else(|| bad_row("key", row))?;
+        let (EtcdRevision { main, sub }, is_removal) =
+            revision::decode(row).ok_or_else(|| row_error("key", row))?;
         // Rows are ordered by revision.
         if main > end {
             break;
         }
-        let pair = mvccpb::KeyValue::decode(value).map_err(|_| bad_row("key", row))?;
+        let pair = mvccpb::KeyValue::decode(value).map_err(|_| row_error("key", row))?;
         if is_removal {
             newest.remove(&pair.key[..]);
         } else {

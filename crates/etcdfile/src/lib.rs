@@ -7,15 +7,15 @@
 
 mod buckets;
 mod digest;
+mod export;
 mod hash;
-mod intake;
+mod import;
+mod kvorum_bucket;
 mod messages;
-mod outgo;
 mod revision;
-mod sealed;
 
 pub use digest::{Digest, digest, storage_version};
+pub use export::{ExportError, write, write_with_history};
 pub use hash::{BucketHash, HistoryHash, hash_etcd, hash_history};
-pub use intake::{IntakeError, Taken, cluster_version_in, index_in, take_etcd};
-pub use outgo::{OutgoError, write, write_in_history};
-pub use sealed::{head, history, take_sealed};
+pub use import::{ImportError, ImportReport, cluster_version, consistent_index, import_etcd};
+pub use kvorum_bucket::{import_kvorum, read_header, read_history};

@@ -2,21 +2,21 @@
 
 /// The length without the `t`.
 const BYTES: usize = 8 + 1 + 8;
-const LINE: u8 = b'_';
+const SEPARATOR: u8 = b'_';
 const TOMBSTONE: u8 = b't';
 
 /// A revision as etcd stores it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Stamp {
+pub(crate) struct EtcdRevision {
     pub(crate) main: i64,
     pub(crate) sub: i64,
 }
 
 /// Encodes the key of a version.
-pub(crate) fn encode(stamp: Stamp, is_removal: bool) -> Vec<u8> {
+pub(crate) fn encode(stamp: EtcdRevision, is_removal: bool) -> Vec<u8> {
     let mut key = Vec::with_capacity(BYTES + 1);
     key.extend_from_slice(&stamp.main.to_be_bytes());
-    key.push(LINE);
+    key.push(SEPARATOR);
     key.extend_from_slice(&stamp.sub.to_be_bytes());
     if is_removal {
         key.push(TOMBSTONE);
@@ -25,7 +25,7 @@ pub(crate) fn encode(stamp: Stamp, is_removal: bool) -> Vec<u8> {
 }
 
 /// Decodes a key. Also returns whether the version is a deletion.
-pub(crate) fn decode(key: &[u8]) -> Option<(Stamp, bool)> {
+pub(crate) fn decode(key: &[u8]) -> Option<(EtcdRevision, bool)> {
     let (main, rest) = key.split_first_chunk()?;
     let (line, rest) = rest.split_first()?;
     let (sub, rest) = rest.split_first_chunk()?;
@@ -34,8 +34,8 @@ pub(crate) fn decode(key: &[u8]) -> Option<(Stamp, bool)> {
         [TOMBSTONE] => true,
         _ => return None,
     };
-    let stamp = Stamp { main: i64::from_be_bytes(*main), sub: i64::from_be_bytes(*sub) };
-    (*line == LINE && stamp.main >= 0 && stamp.sub >= 0).then_some((stamp, is_removal))
+    let stamp = EtcdRevision { main: i64::from_be_bytes(*main), sub: i64::from_be_bytes(*sub) };
+    (*line == SEPARATOR && stamp.main >= 0 && stamp.sub >= 0).then_some((stamp, is_removal))
 }
 
 #[cfg(test)]
@@ -43,8 +43,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stamp_comes_back_and_nothing_else_passes() {
-        let stamp = Stamp { main: 258, sub: 3 };
+    fn revision_key_round_trips_and_malformed_keys_fail() {
+        let stamp = EtcdRevision { main: 258, sub: 3 };
         assert_eq!(encode(stamp, false), b"\0\0\0\0\0\0\x01\x02_\0\0\0\0\0\0\0\x03");
         for is_removal in [false, true] {
             let key = encode(stamp, is_removal);
@@ -52,6 +52,6 @@ mod tests {
             assert_eq!(decode(&key[..key.len() - usize::from(is_removal) - 1]), None);
             assert_eq!(decode(&[&key[..], b"x"].concat()), None);
         }
-        assert_eq!(decode(&encode(Stamp { main: -1, sub: 0 }, false)), None);
+        assert_eq!(decode(&encode(EtcdRevision { main: -1, sub: 0 }, false)), None);
     }
 }

@@ -6,14 +6,14 @@
 
 use std::collections::BTreeSet;
 
-use apply::{ApplyError, Machine, OpenError};
+use apply::{ApplyError, OpenError, StateMachine};
 use auth::{Auth, RoleRecord};
 use command::Command;
 use mvcc::WriteError;
 use store::{Batch, Store};
 use types::{Alarm, AlarmKind, AuthChange, Author, Index, Permission, TxnOp};
 
-use crate::TakeError;
+use crate::DirImportError;
 use crate::permission::is_permitted;
 use crate::version::Version;
 
@@ -28,7 +28,7 @@ pub(crate) enum Verdict {
 
 /// The appliers that a request passes.
 #[derive(Clone, Copy, Debug)]
-struct Chain {
+struct ApplierChain {
     corrupt: bool,
     capped: bool,
     auth: bool,
@@ -37,20 +37,24 @@ struct Chain {
 /// See the module documentation.
 pub(crate) struct Applier {
     alarms: BTreeSet<Alarm>,
-    chain: Chain,
+    chain: ApplierChain,
     auth: Auth,
 }
 
-impl Chain {
+impl ApplierChain {
     /// The chain after a start.
-    fn restored(alarms: &BTreeSet<Alarm>) -> Self {
-        Self { corrupt: has(alarms, AlarmKind::Corrupt), capped: has(alarms, AlarmKind::NoSpace), auth: true }
+    fn from_alarms(alarms: &BTreeSet<Alarm>) -> Self {
+        Self {
+            corrupt: has_alarm(alarms, AlarmKind::Corrupt),
+            capped: has_alarm(alarms, AlarmKind::NoSpace),
+            auth: true,
+        }
     }
 }
 
 impl Applier {
     /// Takes the alarms out of `machine`, until [`Applier::stage_alarms`].
-    pub(crate) fn open(machine: &Machine) -> Result<Self, TakeError> {
+    pub(crate) fn open(machine: &StateMachine) -> Result<Self, DirImportError> {
         let alarms: BTreeSet<Alarm> = machine.alarms().list().into_iter().collect();
         let store = machine.store();
         let mut batch = store.batch();
@@ -59,13 +63,13 @@ impl Applier {
         }
         store.write(batch)?;
         Ok(Self {
-            chain: Chain::restored(&alarms),
+            chain: ApplierChain::from_alarms(&alarms),
             alarms,
             auth: Auth::open(store).map_err(OpenError::Auth)?,
         })
     }
 
-    pub(crate) fn stage_alarms(&self, machine: &Machine, batch: &mut Batch<'_>) {
+    pub(crate) fn stage_alarms(&self, machine: &StateMachine, batch: &mut Batch<'_>) {
         for alarm in &self.alarms {
             machine.alarms().apply_alarm(true, *alarm, batch);
         }
@@ -75,9 +79,9 @@ impl Applier {
         &self.auth
     }
 
-    pub(crate) fn judge(
+    pub(crate) fn check_request(
         &self,
-        machine: &Machine,
+        machine: &StateMachine,
         command: &Command,
         author: &Author,
         version: Version,
@@ -113,7 +117,7 @@ impl Applier {
         command: Command,
         index: Index,
         version: Version,
-    ) -> Result<Option<Command>, TakeError> {
+    ) -> Result<Option<Command>, DirImportError> {
         match command {
             Command::Alarm { raise, member, kind } => {
                 self.apply_alarm(raise, Alarm { member, kind }, version);
@@ -125,24 +129,27 @@ impl Applier {
     }
 
     fn apply_alarm(&mut self, raise: bool, alarm: Alarm, version: Version) {
-        let was_raised = has(&self.alarms, alarm.kind);
+        let was_raised = has_alarm(&self.alarms, alarm.kind);
         if raise {
             self.alarms.insert(alarm);
         } else {
             self.alarms.remove(&alarm);
         }
         if version >= Version::V3_6 {
-            self.chain = Chain::restored(&self.alarms);
-        } else if was_raised != has(&self.alarms, alarm.kind) {
+            self.chain = ApplierChain::from_alarms(&self.alarms);
+        } else if was_raised != has_alarm(&self.alarms, alarm.kind) {
             // The first alarm of a kind replaces the whole chain, including the check of permissions. Disarming the last
             // one brings back the normal chain, even if the other kind is still raised.
             let is = |kind| raise && alarm.kind == kind;
-            self.chain =
-                Chain { corrupt: is(AlarmKind::Corrupt), capped: is(AlarmKind::NoSpace), auth: !raise };
+            self.chain = ApplierChain {
+                corrupt: is(AlarmKind::Corrupt),
+                capped: is(AlarmKind::NoSpace),
+                auth: !raise,
+            };
         }
     }
 
-    fn apply_auth(&mut self, store: &Store, change: AuthChange, index: Index) -> Result<(), TakeError> {
+    fn apply_auth(&mut self, store: &Store, change: AuthChange, index: Index) -> Result<(), DirImportError> {
         let mut batch = store.batch();
         if let AuthChange::GrantPermission { role, permission } = &change
             && let Ok(mut permissions) = self.auth.permissions(role)
@@ -160,7 +167,7 @@ impl Applier {
     }
 }
 
-fn has(alarms: &BTreeSet<Alarm>, kind: AlarmKind) -> bool {
+fn has_alarm(alarms: &BTreeSet<Alarm>, kind: AlarmKind) -> bool {
     alarms.iter().any(|alarm| alarm.kind == kind)
 }
 
@@ -171,7 +178,7 @@ fn is_granted_again(permissions: &[Permission], new: &Permission) -> bool {
 }
 
 /// Whether executing the command would change a key.
-pub(crate) fn changes_keys(machine: &Machine, command: &Command) -> Result<bool, TakeError> {
+pub(crate) fn changes_keys(machine: &StateMachine, command: &Command) -> Result<bool, DirImportError> {
     let leases = machine.leases();
     // It is never published.
     let mut writer = machine.mvcc().begin();

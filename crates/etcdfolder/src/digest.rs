@@ -4,15 +4,15 @@
 //! of compactions, remaining TTLs, password hashes (each member of 3.4 draws its own salt, and keeps it after an upgrade),
 //! the auth revision (restarts before 3.4.8 raise it), the order of permissions, alarms, and v2 indexes and events.
 
-use apply::{ApplyError, Machine};
+use apply::{ApplyError, StateMachine};
 use auth::Auth;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use types::Permission;
 
-use crate::TakeError;
-use crate::tree::as_in_snapshot;
+use crate::DirImportError;
 use crate::users::Users;
+use crate::v2_tree::to_utf8_like_go;
 
 /// Each member raises the TTL of a lease to 1.5 times its own election timeout, which is at most 50 s. Shorter TTLs than
 /// this, in seconds, are not told apart.
@@ -24,16 +24,16 @@ const LEASE_TTL_FLOOR: i64 = 75;
 pub struct Digest {
     revision: u64,
     compacted: u64,
-    keys: Part,
-    leases: Part,
-    auth: Part,
-    v2: Part,
-    v2_auth: Part,
+    keys: CountAndHash,
+    leases: CountAndHash,
+    auth: CountAndHash,
+    v2: CountAndHash,
+    v2_auth: CountAndHash,
 }
 
 /// The number of items of one kind, and their hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Part {
+struct CountAndHash {
     count: u64,
     hash: u32,
 }
@@ -45,32 +45,36 @@ struct Hasher {
 }
 
 impl Digest {
-    pub(crate) fn of(machine: &Machine, auth: &Auth, users: &Users) -> Result<Self, TakeError> {
+    pub(crate) fn compute(
+        machine: &StateMachine,
+        auth: &Auth,
+        users: &Users,
+    ) -> Result<Self, DirImportError> {
         let (mvcc, store) = (machine.mvcc(), machine.store());
         // This includes the lease of each key.
-        let hash = mvcc::hash_readable(&store.moment())
+        let hash = mvcc::hash_readable(&store.snapshot())
             .map_err(|error| ApplyError::Mvcc { index: machine.position().index, source: error.into() })?;
         let mut leases = Hasher::default();
         for (id, terms) in machine.leases().list() {
-            leases.item(&[&id.0.to_be_bytes(), &terms.ttl.max(LEASE_TTL_FLOOR).to_be_bytes()]);
+            leases.add_item(&[&id.0.to_be_bytes(), &terms.ttl.max(LEASE_TTL_FLOOR).to_be_bytes()]);
         }
         let mut v2 = Hasher::default();
         v2store::each_node(store, &mut |path, expiration, value| {
             let expiration = expiration.map_or(0, |at| at.0).to_be_bytes();
-            let text = as_in_snapshot(value.unwrap_or_default());
-            v2.item(&[path.as_bytes(), &expiration, &[u8::from(value.is_some())], text.as_bytes()]);
+            let text = to_utf8_like_go(value.unwrap_or_default());
+            v2.add_item(&[path.as_bytes(), &expiration, &[u8::from(value.is_some())], text.as_bytes()]);
         })?;
         let mut v2_auth = Hasher::default();
         for (path, value) in users.nodes() {
-            v2_auth.fields(&[path.as_bytes(), value.as_bytes()]);
+            v2_auth.add_fields(&[path.as_bytes(), value.as_bytes()]);
             v2_auth.count += u64::from(path.starts_with("/users/") || path.starts_with("/roles/"));
         }
         Ok(Self {
             revision: mvcc.revision().0,
             compacted: mvcc.compacted().0,
-            keys: Part { count: mvcc.key_count(), hash },
+            keys: CountAndHash { count: mvcc.key_count(), hash },
             leases: leases.finish(),
-            auth: users_and_roles(auth),
+            auth: hash_auth(auth),
             v2: v2.finish(),
             v2_auth: v2_auth.finish(),
         })
@@ -103,20 +107,20 @@ impl Digest {
     }
 }
 
-fn users_and_roles(auth: &Auth) -> Part {
+fn hash_auth(auth: &Auth) -> CountAndHash {
     let mut hasher = Hasher::default();
-    hasher.fields(&[&[u8::from(auth.is_enabled())]]);
+    hasher.add_fields(&[&[u8::from(auth.is_enabled())]]);
     for user in auth.user_records() {
         let has_password = user.hash.is_some_and(|hash| !hash.is_empty());
-        hasher.item(&[b"user", user.name.as_bytes(), &[u8::from(has_password)]]);
-        hasher.fields(&user.roles.iter().map(String::as_bytes).collect::<Vec<_>>());
+        hasher.add_item(&[b"user", user.name.as_bytes(), &[u8::from(has_password)]]);
+        hasher.add_fields(&user.roles.iter().map(String::as_bytes).collect::<Vec<_>>());
     }
     for mut role in auth.role_records() {
-        hasher.item(&[b"role", role.name.as_bytes()]);
+        hasher.add_item(&[b"role", role.name.as_bytes()]);
         role.permissions.retain(has_keys);
         role.permissions.sort_by_key(|one| (one.key.clone(), one.range_end.clone(), one.access as u8));
         for Permission { access, key, range_end } in role.permissions {
-            hasher.fields(&[&key, &range_end, &[access as u8]]);
+            hasher.add_fields(&[&key, &range_end, &[access as u8]]);
         }
     }
     hasher.finish()
@@ -128,13 +132,13 @@ fn has_keys(Permission { key, range_end, .. }: &Permission) -> bool {
 }
 
 impl Hasher {
-    fn item(&mut self, fields: &[&[u8]]) {
+    fn add_item(&mut self, fields: &[&[u8]]) {
         self.count += 1;
-        self.fields(fields);
+        self.add_fields(fields);
     }
 
     /// Adds to the last item.
-    fn fields(&mut self, fields: &[&[u8]]) {
+    fn add_fields(&mut self, fields: &[&[u8]]) {
         self.state.update((fields.len() as u64).to_be_bytes());
         for field in fields {
             self.state.update((field.len() as u64).to_be_bytes());
@@ -142,8 +146,8 @@ impl Hasher {
         }
     }
 
-    fn finish(self) -> Part {
+    fn finish(self) -> CountAndHash {
         let [a, b, c, d, ..] = <[u8; 32]>::from(self.state.finalize());
-        Part { count: self.count, hash: u32::from_be_bytes([a, b, c, d]) }
+        CountAndHash { count: self.count, hash: u32::from_be_bytes([a, b, c, d]) }
     }
 }

@@ -7,21 +7,21 @@
 //! INVARIANT: entries are applied in order, each exactly once. A log with a gap or a wrong checksum is rejected.
 
 mod applier;
-mod clock;
+mod data_dir;
 mod digest;
-mod folder;
+mod go_time;
+mod import;
 mod log;
 mod messages;
 mod permission;
 mod request;
 mod snapshot;
 mod summary;
-mod take;
-mod tree;
 mod users;
+mod v2_tree;
 mod version;
 
+pub use data_dir::{DataDirError, EtcdDataDir};
 pub use digest::Digest;
-pub use folder::{EtcdFolder, FolderError};
-pub use summary::{Summary, log_end, summarize};
-pub use take::{Import, TakeError, take};
+pub use import::{DirImportError, Import, import_dir};
+pub use summary::{Summary, summarize, wal_end};

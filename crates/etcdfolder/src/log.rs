@@ -12,7 +12,7 @@ use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
 
 use crate::messages::{Entry, HardState, Identity, Record, SnapshotRecord};
-use crate::snapshot::Found;
+use crate::snapshot::V2Snapshot;
 
 /// The maximum size of a record in bytes. By default, etcd accepts no request above 1.5 MiB.
 const RECORD_BYTES_MAX: u64 = 1 << 30;
@@ -28,7 +28,7 @@ const SNAPSHOT: i64 = 5;
 
 /// Why the log cannot be read.
 #[derive(Debug, thiserror::Error)]
-pub enum LogError {
+pub enum WalError {
     /// An I/O error.
     #[error("cannot read {path}")]
     Io {
@@ -55,7 +55,7 @@ pub enum LogError {
 
 /// The location of the record of an entry.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct RecordLocation {
     segment: u32,
     offset: u64,
     length: u32,
@@ -63,31 +63,31 @@ struct Place {
 
 /// The entries after an index.
 #[derive(Debug)]
-pub(crate) struct Log {
+pub(crate) struct EtcdWal {
     segments: Vec<(PathBuf, File)>,
     /// The first one has the index after `behind`.
-    places: Vec<Place>,
+    locations: Vec<RecordLocation>,
     pub(crate) identity: Identity,
     pub(crate) hard_state: HardState,
     pub(crate) snapshots: Vec<SnapshotRecord>,
 }
 
-impl Log {
+impl EtcdWal {
     /// Reads all files and finds the entries that continue a snapshot.
-    pub(crate) fn after(paths: &[PathBuf], snapshot: &Found) -> Result<Self, LogError> {
+    pub(crate) fn open_after(paths: &[PathBuf], snapshot: &V2Snapshot) -> Result<Self, WalError> {
         let mut log = Self::open(paths, snapshot.index)?;
         // A snapshot from the leader has replaced the entries of a former leader.
         if log.entry(0)?.is_some_and(|first| first.term < snapshot.term) {
-            log.places.clear();
+            log.locations.clear();
         }
         Ok(log)
     }
 
     /// Reads all files and finds the entries after the index `behind`.
-    pub(crate) fn open(paths: &[PathBuf], behind: u64) -> Result<Self, LogError> {
+    pub(crate) fn open(paths: &[PathBuf], behind: u64) -> Result<Self, WalError> {
         let mut log = Self {
             segments: Vec::new(),
-            places: Vec::new(),
+            locations: Vec::new(),
             identity: Identity::default(),
             hard_state: HardState::default(),
             snapshots: Vec::new(),
@@ -95,38 +95,40 @@ impl Log {
         let mut crc = 0;
         for (number, path) in paths.iter().enumerate() {
             if number > 0
-                && sequence(path)
-                    .zip(paths.get(number - 1).and_then(|path| sequence(path)))
+                && sequence_number(path)
+                    .zip(paths.get(number - 1).and_then(|path| sequence_number(path)))
                     .is_none_or(|(this, before)| this != before + 1)
             {
-                return Err(LogError::Gap(path.clone()));
+                return Err(WalError::Gap(path.clone()));
             }
-            let failed = |source| LogError::Io { path: path.clone(), source };
+            let failed = |source| WalError::Io { path: path.clone(), source };
             let file = File::open(path).map_err(failed)?;
             let bytes = file.metadata().map_err(failed)?.len();
             let source = BufReader::new(file.try_clone().map_err(failed)?);
             log.segments.push((path.clone(), file));
             let is_last = number + 1 == paths.len();
             Segment { path, source, bytes, offset: 0, is_last }.scan(&mut crc, |place, record| {
-                log.take(Place { segment: number as u32, ..place }, record, behind).err()
+                log.add_record(RecordLocation { segment: number as u32, ..place }, record, behind).err()
             })?;
         }
         Ok(log)
     }
 
     /// Notes a record, or the location of an entry. The error says what is wrong with it.
-    fn take(&mut self, place: Place, record: Record, behind: u64) -> Result<(), &'static str> {
+    fn add_record(&mut self, place: RecordLocation, record: Record, behind: u64) -> Result<(), &'static str> {
         let invalid = |_| "an entry is invalid";
         match record.kind {
             IDENTITY => self.identity = Identity::decode(record.data).map_err(invalid)?,
             HARD_STATE => self.hard_state = HardState::decode(record.data).map_err(invalid)?,
             SNAPSHOT => self.snapshots.push(SnapshotRecord::decode(record.data).map_err(invalid)?),
             ENTRY => match Entry::decode(record.data).map_err(invalid)?.index.checked_sub(behind + 1) {
-                None => self.places.clear(),
-                Some(at) if at > self.places.len() as u64 => return Err("the entries before it are missing"),
+                None => self.locations.clear(),
+                Some(at) if at > self.locations.len() as u64 => {
+                    return Err("the entries before it are missing");
+                }
                 Some(at) => {
-                    self.places.truncate(at as usize);
-                    self.places.push(place);
+                    self.locations.truncate(at as usize);
+                    self.locations.push(place);
                 }
             },
             _ => {}
@@ -135,25 +137,27 @@ impl Log {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.places.len()
+        self.locations.len()
     }
 
     /// The entry at a position, counted from 0.
-    pub(crate) fn entry(&self, at: usize) -> Result<Option<Entry>, LogError> {
-        let Some(Place { segment, offset, length }) = self.places.get(at).copied() else { return Ok(None) };
+    pub(crate) fn entry(&self, at: usize) -> Result<Option<Entry>, WalError> {
+        let Some(RecordLocation { segment, offset, length }) = self.locations.get(at).copied() else {
+            return Ok(None);
+        };
         let Some((path, file)) = self.segments.get(segment as usize) else { return Ok(None) };
         let mut bytes = vec![0; length as usize];
         file.read_exact_at(&mut bytes, offset)
-            .map_err(|source| LogError::Io { path: path.clone(), source })?;
+            .map_err(|source| WalError::Io { path: path.clone(), source })?;
         let entry = Record::decode(bytes.as_slice()).and_then(|record| Entry::decode(record.data));
-        let damaged = |_| LogError::Damaged { path: path.clone(), offset, what: "the file was changed" };
+        let damaged = |_| WalError::Damaged { path: path.clone(), offset, what: "the file was changed" };
         entry.map(Some).map_err(damaged)
     }
 }
 
 /// The owner of the log in the file `path`, and the highest index in it. etcd may be writing to it.
-pub(crate) fn tail(path: &Path) -> Result<(Identity, u64), LogError> {
-    let failed = |source| LogError::Io { path: path.to_owned(), source };
+pub(crate) fn read_tail(path: &Path) -> Result<(Identity, u64), WalError> {
+    let failed = |source| WalError::Io { path: path.to_owned(), source };
     let file = File::open(path).map_err(failed)?;
     let bytes = file.metadata().map_err(failed)?.len();
     let (mut identity, mut last) = (Identity::default(), 0);
@@ -169,7 +173,7 @@ pub(crate) fn tail(path: &Path) -> Result<(Identity, u64), LogError> {
     });
     match scanned {
         // The last record may be half written.
-        Ok(()) | Err(LogError::Damaged { .. }) => Ok((identity, last)),
+        Ok(()) | Err(WalError::Damaged { .. }) => Ok((identity, last)),
         Err(error) => Err(error),
     }
 }
@@ -187,31 +191,31 @@ impl Segment<'_> {
     fn scan(
         mut self,
         crc: &mut u32,
-        mut take: impl FnMut(Place, Record) -> Option<&'static str>,
-    ) -> Result<(), LogError> {
-        while let Some((length, padding)) = self.frame()? {
+        mut take: impl FnMut(RecordLocation, Record) -> Option<&'static str>,
+    ) -> Result<(), WalError> {
+        while let Some((length, padding)) = self.read_frame()? {
             let offset = self.offset + FRAME_BYTES;
             let is_there = length <= RECORD_BYTES_MAX && offset + length + padding <= self.bytes;
             let mut bytes = vec![0; if is_there { (length + padding) as usize } else { 0 }];
-            self.source.read_exact(&mut bytes).map_err(|source| self.failed(source))?;
+            self.source.read_exact(&mut bytes).map_err(|source| self.io_error(source))?;
             let record = bytes.get(..length as usize).and_then(|bytes| Record::decode(bytes).ok());
-            let record = record.filter(|record| is_sound(record, crc));
+            let record = record.filter(|record| verify_crc(record, crc));
             let Some(record) = record else {
                 if !is_there {
                     // The disk was full, or the power failed, unless the length itself is damaged.
-                    if self.is_last && self.is_cut(length)? {
+                    if self.is_last && self.is_truncated(length)? {
                         return Ok(());
                     }
-                    return Err(self.damaged("a record is longer than what is left of the file"));
+                    return Err(self.damage_error("a record is longer than what is left of the file"));
                 }
                 // The last write before a power failure may be incomplete.
                 if self.is_last && is_torn(&bytes, offset) {
                     return Ok(());
                 }
-                return Err(self.damaged("a checksum does not match"));
+                return Err(self.damage_error("a checksum does not match"));
             };
-            if let Some(what) = take(Place { segment: 0, offset, length: length as u32 }, record) {
-                return Err(self.damaged(what));
+            if let Some(what) = take(RecordLocation { segment: 0, offset, length: length as u32 }, record) {
+                return Err(self.damage_error(what));
             }
             self.offset = offset + length + padding;
         }
@@ -219,10 +223,14 @@ impl Segment<'_> {
     }
 
     /// Whether the rest of the file is the start of a record with this length: it contains the length of its data, too.
-    fn is_cut(&mut self, length: u64) -> Result<bool, LogError> {
+    fn is_truncated(&mut self, length: u64) -> Result<bool, WalError> {
         const HEAD_BYTES: u64 = 32;
         let mut head = Vec::new();
-        self.source.by_ref().take(HEAD_BYTES).read_to_end(&mut head).map_err(|source| self.failed(source))?;
+        self.source
+            .by_ref()
+            .take(HEAD_BYTES)
+            .read_to_end(&mut head)
+            .map_err(|source| self.io_error(source))?;
         let mut rest = head.as_slice();
         while let Ok((field, kind)) = decode_key(&mut rest) {
             let Ok(number) = decode_varint(&mut rest) else { break };
@@ -239,35 +247,35 @@ impl Segment<'_> {
     }
 
     /// The length and the padding of the next record, or `None` at the end.
-    fn frame(&mut self) -> Result<Option<(u64, u64)>, LogError> {
+    fn read_frame(&mut self) -> Result<Option<(u64, u64)>, WalError> {
         if self.bytes.saturating_sub(self.offset) < FRAME_BYTES {
             return Ok(None);
         }
         let mut frame = [0; FRAME_BYTES as usize];
-        self.source.read_exact(&mut frame).map_err(|source| self.failed(source))?;
+        self.source.read_exact(&mut frame).map_err(|source| self.io_error(source))?;
         let frame = u64::from_le_bytes(frame);
         let padding = if frame >> 63 == 1 { frame >> 56 & 7 } else { 0 };
         // Preallocated space is filled with zeros.
         Ok((frame != 0).then_some((frame & ((1 << 56) - 1), padding)))
     }
 
-    fn failed(&self, source: io::Error) -> LogError {
-        LogError::Io { path: self.path.to_owned(), source }
+    fn io_error(&self, source: io::Error) -> WalError {
+        WalError::Io { path: self.path.to_owned(), source }
     }
 
-    fn damaged(&self, what: &'static str) -> LogError {
-        LogError::Damaged { path: self.path.to_owned(), offset: self.offset, what }
+    fn damage_error(&self, what: &'static str) -> WalError {
+        WalError::Damaged { path: self.path.to_owned(), offset: self.offset, what }
     }
 }
 
 /// The sequence number in a file name such as `0000000000000001-00000000000000c9.wal`.
-fn sequence(path: &Path) -> Option<u64> {
+fn sequence_number(path: &Path) -> Option<u64> {
     let (sequence, _) = path.file_stem()?.to_str()?.split_once('-')?;
     u64::from_str_radix(sequence, 16).ok()
 }
 
 /// Verifies a record and updates the chained checksum. Each file starts with the last checksum of the previous one.
-fn is_sound(record: &Record, crc: &mut u32) -> bool {
+fn verify_crc(record: &Record, crc: &mut u32) -> bool {
     if record.kind == CHECKSUM {
         let is_next = *crc == 0 || *crc == record.crc;
         *crc = record.crc;

@@ -10,14 +10,14 @@ use super::*;
 const STATE: i64 = 3;
 
 /// A log that is being written.
-struct Written {
+struct WalBuilder {
     folder: tempfile::TempDir,
     paths: Vec<PathBuf>,
     bytes: Vec<u8>,
     crc: u32,
 }
 
-impl Written {
+impl WalBuilder {
     fn new() -> Self {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let mut log = Self { folder, paths: Vec::new(), bytes: Vec::new(), crc: 0 };
@@ -41,7 +41,7 @@ impl Written {
     }
 
     /// Completes the file, with preallocated space at its end, like etcd.
-    fn cut(&mut self, sequence: u64) {
+    fn finish_segment(&mut self, sequence: u64) {
         let path = self.folder.path().join(format!("{sequence:016x}-{:016x}.wal", 0));
         self.bytes.resize(self.bytes.len() + 4096, 0);
         fs::write(&path, std::mem::take(&mut self.bytes)).expect("written");
@@ -51,12 +51,12 @@ impl Written {
 
     /// The terms of the entries after an index, or the error.
     fn terms(&self, behind: u64) -> Result<Vec<u64>, String> {
-        let log = Log::open(&self.paths, behind).map_err(|error| error.to_string())?;
+        let log = EtcdWal::open(&self.paths, behind).map_err(|error| error.to_string())?;
         let entry = |at| log.entry(at).expect("read").expect("there").term;
         Ok((0..log.len()).map(entry).collect())
     }
 
-    fn change(&self, file: usize, change: impl FnOnce(&mut Vec<u8>)) {
+    fn edit_file(&self, file: usize, change: impl FnOnce(&mut Vec<u8>)) {
         let mut bytes = fs::read(&self.paths[file]).expect("read");
         change(&mut bytes);
         fs::write(&self.paths[file], bytes).expect("written");
@@ -64,32 +64,32 @@ impl Written {
 }
 
 /// Two files. The entries 3 and 4 are overwritten by a later leader.
-fn written() -> Written {
-    let mut log = Written::new();
+fn sample_wal() -> WalBuilder {
+    let mut log = WalBuilder::new();
     for index in 1..=4 {
         log.entry(index, 1, 40);
     }
-    log.cut(0);
+    log.finish_segment(0);
     log.record(STATE, vec![8, 2]);
     for index in 3..=6 {
         log.entry(index, 2, 3000);
     }
-    log.cut(1);
+    log.finish_segment(1);
     log
 }
 
 #[test]
-fn what_was_written_last_counts() {
-    let log = written();
+fn later_entries_overwrite_earlier_ones() {
+    let log = sample_wal();
     assert_eq!(log.terms(0), Ok(vec![1, 1, 2, 2, 2, 2]));
     assert_eq!(log.terms(3), Ok(vec![2, 2, 2]));
     assert_eq!(log.terms(9), Ok(vec![]));
 }
 
 #[test]
-fn a_sector_that_was_never_written_ends_the_log() {
-    let log = written();
-    log.change(1, |bytes| {
+fn torn_sector_ends_the_wal() {
+    let log = sample_wal();
+    log.edit_file(1, |bytes| {
         let sector = (bytes.len() - 4096 - 1500) / 512 * 512;
         bytes[sector..sector + 512].fill(0);
     });
@@ -97,19 +97,19 @@ fn a_sector_that_was_never_written_ends_the_log() {
 }
 
 #[test]
-fn a_record_that_the_disk_had_no_room_for_ends_the_log() {
+fn truncated_last_record_ends_the_wal() {
     for cut in [4096 + 10, 4096 + 1000, 4096 + 2990] {
-        let log = written();
-        log.change(1, |bytes| bytes.truncate(bytes.len() - cut));
+        let log = sample_wal();
+        log.edit_file(1, |bytes| bytes.truncate(bytes.len() - cut));
         assert_eq!(log.terms(0), Ok(vec![1, 1, 2, 2, 2]), "{cut}");
     }
 }
 
 #[test]
-fn damage_is_told_from_an_end() {
+fn damage_before_the_tail_is_an_error() {
     let check = |file: usize, change: fn(&mut Vec<u8>), expect: &str| {
-        let log = written();
-        log.change(file, change);
+        let log = sample_wal();
+        log.edit_file(file, change);
         let refused = log.terms(0).expect_err(expect);
         assert!(refused.contains(expect), "{refused}");
     };
@@ -121,10 +121,10 @@ fn damage_is_told_from_an_end() {
 }
 
 #[test]
-fn what_is_missing_is_named() {
-    let mut log = written();
+fn missing_entries_and_files_are_reported() {
+    let mut log = sample_wal();
     log.entry(9, 2, 1);
-    log.cut(2);
+    log.finish_segment(2);
     assert!(log.terms(0).expect_err("a gap").contains("the entries before it are missing"));
     log.paths.remove(1);
     assert!(log.terms(0).expect_err("a file").contains("files of the log are missing before"));

@@ -87,7 +87,7 @@ pub(crate) struct Attributes {
 
 /// A snapshot file: the encoded [`Snapshot`] and its checksum.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Sealed {
+pub(crate) struct SnapshotFile {
     #[prost(uint32, tag = "1")]
     pub(crate) crc: u32,
     #[prost(bytes = "bytes", tag = "2")]
@@ -132,7 +132,7 @@ pub(crate) struct V2Request {
     /// In nanoseconds since 1970-01-01 UTC; 0 means never.
     #[prost(int64, tag = "9")]
     pub(crate) expiration: i64,
-    /// Distinguishes a v2 request from an [`Internal`] one, which has no field with this number.
+    /// Distinguishes a v2 request from an [`InternalRequest`] one, which has no field with this number.
     #[prost(bool, tag = "10")]
     pub(crate) wait: bool,
     #[prost(bool, tag = "12")]
@@ -146,7 +146,7 @@ pub(crate) struct V2Request {
 
 /// The author of a request.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Header {
+pub(crate) struct RequestHeader {
     #[prost(string, tag = "2")]
     pub(crate) user: String,
     #[prost(uint64, tag = "3")]
@@ -155,7 +155,7 @@ pub(crate) struct Header {
 
 /// A request without relevant content; only its presence matters.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub(crate) struct Mark {}
+pub(crate) struct EmptyRequest {}
 
 /// The lowest minor version of all members, such as `3.5.0`.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -166,9 +166,9 @@ pub(crate) struct ClusterVersion {
 
 /// A request; exactly one of the fields after the header is set.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Internal {
+pub(crate) struct InternalRequest {
     #[prost(message, optional, tag = "100")]
-    pub(crate) header: Option<Header>,
+    pub(crate) header: Option<RequestHeader>,
     #[prost(message, optional, tag = "2")]
     pub(crate) v2: Option<V2Request>,
     #[prost(message, optional, tag = "4")]
@@ -188,9 +188,9 @@ pub(crate) struct Internal {
     #[prost(message, optional, tag = "11")]
     pub(crate) lease_checkpoint: Option<pb::LeaseCheckpointRequest>,
     #[prost(message, optional, tag = "1000")]
-    pub(crate) auth_enable: Option<Mark>,
+    pub(crate) auth_enable: Option<EmptyRequest>,
     #[prost(message, optional, tag = "1011")]
-    pub(crate) auth_disable: Option<Mark>,
+    pub(crate) auth_disable: Option<EmptyRequest>,
     #[prost(message, optional, tag = "1100")]
     pub(crate) user_add: Option<pb::AuthUserAddRequest>,
     #[prost(message, optional, tag = "1101")]

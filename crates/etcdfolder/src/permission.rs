@@ -3,7 +3,7 @@
 //! Two checks came in patch releases: of nested transactions (3.4.42, 3.5.28, 3.6.9), and of the lease and `prev_kv` of
 //! a put in a transaction (3.4.44, 3.5.30, 3.6.11). etcd's files name only its minor version.
 
-use apply::may;
+use apply::authorize;
 use auth::Auth;
 use command::Command;
 use lease::Leases;
@@ -24,17 +24,17 @@ pub(crate) fn is_permitted(
     }
     // Unlike Kvorum, etcd does not ask whether the password has changed since the authentication.
     let is_root = matches!(author, Author::User(identity) if auth.has_role(&identity.user, ROOT));
-    let is_allowed = |command: &Command| may(auth, leases, author, command).is_ok();
+    let is_allowed = |command: &Command| authorize(auth, leases, author, command).is_ok();
     match command {
         Command::Txn(txn) if version < Version::V3_7 && !is_allowed(command) => {
-            let checked = always_checked(txn);
+            let checked = always_checked_part(txn);
             let is_empty =
                 checked.compare.is_empty() && checked.success.is_empty() && checked.failure.is_empty();
             (!is_empty && !is_allowed(&Command::Txn(checked))).then_some(false)
         }
         Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) => Some(is_allowed(command)),
         Command::RevokeLeases(revoked) => {
-            let permissions = auth.admit(author);
+            let permissions = auth.authorize(author);
             let writes = |key: &[u8]| permissions.as_ref().is_ok_and(|permissions| permissions.writes(key));
             Some(is_root || revoked.iter().all(|lease| leases.all_keys(lease.id, writes)))
         }
@@ -45,7 +45,7 @@ pub(crate) fn is_permitted(
 }
 
 /// The part of a transaction that every release checks.
-fn always_checked(txn: &Txn) -> Txn {
+fn always_checked_part(txn: &Txn) -> Txn {
     let mut txn = txn.clone();
     for branch in [&mut txn.success, &mut txn.failure] {
         branch.retain_mut(|op| {
@@ -63,19 +63,19 @@ mod tests {
     use std::path::Path;
     use std::sync::Arc;
 
-    use apply::{Entry, Machine, Position};
+    use apply::{Entry, Position, StateMachine};
     use proto::etcdserverpb as pb;
     use store::{Options, Store};
     use types::{Access, AuthChange, Identity, Index, Permission, Term};
 
     use super::*;
-    use crate::messages::Internal;
+    use crate::messages::InternalRequest;
     use crate::request::Origin;
 
     /// Authentication is enabled, and the user `w` may write the key `w`, and read the key `r`.
-    fn machine() -> (Machine, Author) {
+    fn machine() -> (StateMachine, Author) {
         let store = Store::open(Path::new("/permission"), &Options::in_memory()).expect("opens");
-        let mut machine = Machine::open(Arc::new(store)).expect("opens");
+        let mut machine = StateMachine::open(Arc::new(store)).expect("opens");
         machine.bootstrap(Position::default(), &[]).expect("written");
         let mut changes = Vec::new();
         for name in ["root", "w"].map(str::to_owned) {
@@ -97,14 +97,14 @@ mod tests {
     }
 
     #[test]
-    fn entry_is_judged_as_its_etcd_did_or_left_undecided() {
+    fn permission_verdict_depends_on_the_etcd_version() {
         use pb::request_op::Request::{RequestPut, RequestRange, RequestTxn};
         let put =
             |key: &'static str, prev_kv| pb::PutRequest { key: key.into(), prev_kv, ..Default::default() };
         let txn =
             |op| pb::TxnRequest { success: vec![pb::RequestOp { request: Some(op) }], ..Default::default() };
-        let alone = |put| Internal { put: Some(put), ..Internal::default() };
-        let in_txn = |op| Internal { txn: Some(txn(op)), ..Internal::default() };
+        let alone = |put| InternalRequest { put: Some(put), ..InternalRequest::default() };
+        let in_txn = |op| InternalRequest { txn: Some(txn(op)), ..InternalRequest::default() };
         let wide = pb::RangeRequest { key: "r".into(), range_end: "z".into(), ..Default::default() };
         let (machine, author) = machine();
         for (request, before_3_7, since_3_7) in [
@@ -117,7 +117,7 @@ mod tests {
             (in_txn(RequestPut(put("w", true))), None, false),
         ] {
             let origin = Origin { cluster: 1, index: Index(2), version: Version::V3_5, has_peers: false };
-            let command = crate::request::v3(request, &origin, |_| None).expect("a command");
+            let command = crate::request::convert_v3(request, &origin, |_| None).expect("a command");
             let verdicts = ["", "3.5.0", "3.7.0"].map(|version| {
                 is_permitted(machine.auth(), machine.leases(), &command, &author, Version::parse(version))
             });

@@ -13,8 +13,8 @@ use types::{
     Index, Key, KeyRange, LeaseId, MemberId, Permission, Put, RangeQuery, Revision, Txn, TxnOp,
 };
 
-use crate::messages::{Entry, Internal, V2Request};
-use crate::tree::as_in_snapshot;
+use crate::messages::{Entry, InternalRequest, V2Request};
+use crate::v2_tree::to_utf8_like_go;
 use crate::version::Version;
 
 /// etcd's default of `--bcrypt-cost`.
@@ -24,8 +24,8 @@ const LEASE_TTL_MIN: i64 = 2;
 
 /// The content of an entry.
 pub(crate) enum Request {
-    V2(V2),
-    V3(Box<Internal>),
+    V2(V2Effect),
+    V3(Box<InternalRequest>),
 }
 
 /// Where a v3 request comes from.
@@ -38,7 +38,7 @@ pub(crate) struct Origin {
 }
 
 /// The effect of a v2 request.
-pub(crate) enum V2 {
+pub(crate) enum V2Effect {
     /// A write to client keys.
     Keys(Write, Timestamp),
     /// A change of users or roles, with its path below `/2`.
@@ -52,33 +52,33 @@ pub(crate) enum V2 {
 /// `None` if the entry cannot be decoded.
 pub(crate) fn decode(entry: &Entry) -> Option<Request> {
     Some(match entry.kind {
-        0 if entry.data.is_empty() => Request::V2(V2::Nothing),
-        0 => match Internal::decode(entry.data.clone()) {
-            Ok(Internal { v2: Some(request), .. }) => Request::V2(v2(&request)),
+        0 if entry.data.is_empty() => Request::V2(V2Effect::Nothing),
+        0 => match InternalRequest::decode(entry.data.clone()) {
+            Ok(InternalRequest { v2: Some(request), .. }) => Request::V2(convert_v2(&request)),
             Ok(request) if request.cluster_version.is_some() || request.member_attributes.is_some() => {
-                Request::V2(V2::Cluster)
+                Request::V2(V2Effect::Cluster)
             }
             Ok(request) => Request::V3(Box::new(request)),
-            Err(_) => Request::V2(v2(&V2Request::decode(entry.data.clone()).ok()?)),
+            Err(_) => Request::V2(convert_v2(&V2Request::decode(entry.data.clone()).ok()?)),
         },
-        1 => Request::V2(V2::Cluster),
+        1 => Request::V2(V2Effect::Cluster),
         _ => return None,
     })
 }
 
 /// Converts a v2 request.
-fn v2(request: &V2Request) -> V2 {
+fn convert_v2(request: &V2Request) -> V2Effect {
     let now = Timestamp(request.time);
     if request.method == "SYNC" {
-        return V2::Keys(Write::Expire { now, nodes_max: u64::MAX }, now);
+        return V2Effect::Keys(Write::Expire { now, nodes_max: u64::MAX }, now);
     }
-    let path = as_in_snapshot(&request.path);
+    let path = to_utf8_like_go(&request.path);
     if let Some(path) = path.strip_prefix("/2") {
         // Directories have a slash at the end.
-        return V2::Users(path.trim_end_matches('/').to_owned(), Box::new(request.clone()));
+        return V2Effect::Users(path.trim_end_matches('/').to_owned(), Box::new(request.clone()));
     }
     let Some(path) = path.strip_prefix("/1") else {
-        return if request.method == "PUT" { V2::Cluster } else { V2::Nothing };
+        return if request.method == "PUT" { V2Effect::Cluster } else { V2Effect::Nothing };
     };
     let path = Path::clean(path);
     let value = request.value.clone();
@@ -101,13 +101,13 @@ fn v2(request: &V2Request) -> V2 {
         ("PUT", _) => Write::CompareAndSwap { path, condition, value, expiry, refresh },
         ("DELETE", _) if condition.is_empty() => Write::Delete { path, dir, recursive },
         ("DELETE", _) => Write::CompareAndDelete { path, condition },
-        _ => return V2::Nothing,
+        _ => return V2Effect::Nothing,
     };
-    V2::Keys(write, now)
+    V2Effect::Keys(write, now)
 }
 
 /// The user who sent a v3 request.
-pub(crate) fn author(request: &Internal) -> Author {
+pub(crate) fn author(request: &InternalRequest) -> Author {
     let header = request.header.as_ref().filter(|header| !header.user.is_empty());
     header.map_or(Author::Nobody, |header| {
         Author::User(Identity { user: header.user.clone(), revision: header.auth_revision })
@@ -116,8 +116,8 @@ pub(crate) fn author(request: &Internal) -> Author {
 
 /// Converts a v3 request. Returns `None` if it changes nothing. `born` returns the log index at which a lease was
 /// granted.
-pub(crate) fn v3(
-    request: Internal,
+pub(crate) fn convert_v3(
+    request: InternalRequest,
     origin: &Origin,
     born: impl Fn(LeaseId) -> Option<Index>,
 ) -> Option<Command> {
@@ -157,12 +157,12 @@ pub(crate) fn v3(
         ));
     }
     if let Some(request) = request.alarm {
-        return alarm(&request);
+        return convert_alarm(&request);
     }
-    auth(request, origin).map(Command::Auth)
+    convert_auth(request, origin).map(Command::Auth)
 }
 
-fn alarm(request: &pb::AlarmRequest) -> Option<Command> {
+fn convert_alarm(request: &pb::AlarmRequest) -> Option<Command> {
     use pb::alarm_request::AlarmAction;
     let raise = match AlarmAction::try_from(request.action).ok()? {
         AlarmAction::Get => return None,
@@ -177,7 +177,7 @@ fn alarm(request: &pb::AlarmRequest) -> Option<Command> {
     Some(Command::Alarm { raise, member: MemberId(request.member_id), kind })
 }
 
-fn auth(request: Internal, origin: &Origin) -> Option<AuthChange> {
+fn convert_auth(request: InternalRequest, origin: &Origin) -> Option<AuthChange> {
     if request.auth_enable.is_some() {
         return Some(AuthChange::Enable);
     }
@@ -186,15 +186,18 @@ fn auth(request: Internal, origin: &Origin) -> Option<AuthChange> {
     }
     if let Some(request) = request.user_add {
         let has_none = request.options.is_some_and(|options| options.no_password);
-        let hash =
-            if has_none { None } else { Some(hash(request.hashed_password, &request.password, origin)?) };
+        let hash = if has_none {
+            None
+        } else {
+            Some(password_hash(request.hashed_password, &request.password, origin)?)
+        };
         return Some(AuthChange::AddUser { name: request.name, hash });
     }
     if let Some(request) = request.user_delete {
         return Some(AuthChange::DeleteUser { name: request.name });
     }
     if let Some(request) = request.user_password {
-        let hash = hash(request.hashed_password, &request.password, origin)?;
+        let hash = password_hash(request.hashed_password, &request.password, origin)?;
         return Some(AuthChange::SetPassword { name: request.name, hash });
     }
     if let Some(request) = request.user_grant {
@@ -228,7 +231,7 @@ fn auth(request: Internal, origin: &Origin) -> Option<AuthChange> {
 }
 
 /// Since 3.5, the log contains the base64-encoded hash; before that, the password itself.
-fn hash(hashed: String, password: &str, origin: &Origin) -> Option<String> {
+fn password_hash(hashed: String, password: &str, origin: &Origin) -> Option<String> {
     // Since 3.5, changing a password to the empty one stores an empty hash, which nothing matches.
     if hashed.is_empty() && (!password.is_empty() || origin.version < Version::V3_5) {
         // The salt is unique, and yet copies of a directory are imported to the same state.
@@ -283,7 +286,7 @@ fn operation(op: pb::RequestOp) -> Option<TxnOp> {
             // whole transaction. Unlike elsewhere, a negative revision counts as an old one.
             let range = KeyRange::from_wire(key(request.key)?, request.range_end);
             let at = (request.revision != 0).then(|| Revision(request.revision.max(0) as u64));
-            TxnOp::Range(RangeQuery { at, count_only: true, ..RangeQuery::of(range) })
+            TxnOp::Range(RangeQuery { at, count_only: true, ..RangeQuery::new(range) })
         }
     })
 }

@@ -11,10 +11,10 @@ use prost::Message;
 use serde::Deserialize;
 use types::{ClusterId, Index, MemberId, MemberRecord, Term};
 
-use crate::messages::{ConfChange, Entry, Internal, V2Request};
-use crate::take::applied_index;
+use crate::import::applied_index;
+use crate::messages::{ConfChange, Entry, InternalRequest, V2Request};
 use crate::version::Version;
-use crate::{EtcdFolder, TakeError, snapshot, tree};
+use crate::{DirImportError, EtcdDataDir, snapshot, v2_tree};
 
 /// See the module documentation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,9 +64,9 @@ pub(crate) struct Membership {
 }
 
 /// Reads the newest snapshot and the log. Of the database, it reads only its position.
-pub fn summarize(folder: &EtcdFolder) -> Result<Summary, TakeError> {
-    let (found, log) = snapshot::with_log(folder)?;
-    let mut membership = Membership::in_snapshot(&found.json)?;
+pub fn summarize(folder: &EtcdDataDir) -> Result<Summary, DirImportError> {
+    let (found, log) = snapshot::load_with_wal(folder)?;
+    let mut membership = Membership::from_snapshot(&found.json)?;
     let mut last = Position { index: Index(found.index), term: Term(found.term) };
     let (index, mut applied, mut later_terms) = (applied_index(folder, found.index)?, last, Vec::new());
     for at in 0..log.len() {
@@ -78,10 +78,10 @@ pub fn summarize(folder: &EtcdFolder) -> Result<Summary, TakeError> {
             later_terms.push(position);
         }
         last = position;
-        membership.apply(&entry).ok_or(TakeError::Entry(entry.index))?;
+        membership.apply(&entry).ok_or(DirImportError::Entry(entry.index))?;
     }
     if last.index < index {
-        return Err(TakeError::Short { log: last.index.0, database: index.0 });
+        return Err(DirImportError::Short { log: last.index.0, database: index.0 });
     }
     Ok(Summary {
         cluster: ClusterId(log.identity.cluster),
@@ -98,20 +98,20 @@ pub fn summarize(folder: &EtcdFolder) -> Result<Summary, TakeError> {
 
 /// The cluster and the member that own the log in `folder`, and how far it goes. Reads only its newest file, also beside a
 /// running etcd.
-pub fn log_end(folder: &Path) -> Result<(ClusterId, MemberId, Index), TakeError> {
-    let failed = |source| TakeError::Io { path: folder.to_owned(), source };
+pub fn wal_end(folder: &Path) -> Result<(ClusterId, MemberId, Index), DirImportError> {
+    let failed = |source| DirImportError::Io { path: folder.to_owned(), source };
     let files = std::fs::read_dir(folder).map_err(failed)?.flatten().map(|entry| entry.path());
     let newest = files.filter(|path| path.extension().is_some_and(|end| end == "wal")).max();
-    let (identity, last) = crate::log::tail(&newest.ok_or_else(|| failed(ErrorKind::NotFound.into()))?)?;
+    let (identity, last) = crate::log::read_tail(&newest.ok_or_else(|| failed(ErrorKind::NotFound.into()))?)?;
     Ok((ClusterId(identity.cluster), MemberId(identity.member), Index(last)))
 }
 
 impl Membership {
-    pub(crate) fn in_snapshot(json: &[u8]) -> Result<Self, tree::TreeError> {
+    pub(crate) fn from_snapshot(json: &[u8]) -> Result<Self, v2_tree::TreeError> {
         let mut membership = Self::default();
         // Sorted by path, in which `raftAttributes` would come after `attributes`.
-        for (path, value) in tree::internal_nodes(json)?.iter().rev() {
-            membership.put(path, value.as_bytes()).ok_or_else(|| tree::TreeError::Node(path.clone()))?;
+        for (path, value) in v2_tree::internal_nodes(json)?.iter().rev() {
+            membership.put(path, value.as_bytes()).ok_or_else(|| v2_tree::TreeError::Node(path.clone()))?;
         }
         Ok(membership)
     }
@@ -128,14 +128,18 @@ impl Membership {
     /// Returns the number of v2 indexes that the change uses up in etcd. `None` if the entry cannot be decoded.
     pub(crate) fn apply(&mut self, entry: &Entry) -> Option<u64> {
         if entry.kind == 1 {
-            return self.change(&ConfChange::decode(entry.data.clone()).ok()?);
+            return self.apply_conf_change(&ConfChange::decode(entry.data.clone()).ok()?);
         }
-        let v2 = match Internal::decode(entry.data.clone()) {
-            Ok(Internal { member_attributes: Some(set), .. }) => {
+        let v2 = match InternalRequest::decode(entry.data.clone()) {
+            Ok(InternalRequest { member_attributes: Some(set), .. }) => {
                 let attributes = set.attributes.unwrap_or_default();
-                return Some(self.describe(MemberId(set.member), attributes.name, attributes.client_urls));
+                return Some(self.set_attributes(
+                    MemberId(set.member),
+                    attributes.name,
+                    attributes.client_urls,
+                ));
             }
-            Ok(Internal { cluster_version: Some(set), .. }) => {
+            Ok(InternalRequest { cluster_version: Some(set), .. }) => {
                 return self.put("/0/version", set.version.as_bytes());
             }
             Ok(request) => request.v2,
@@ -156,7 +160,7 @@ impl Membership {
             }
             ["", "0", "members", hex, "attributes"] => {
                 let json: MemberJson = serde_json::from_slice(value).ok()?;
-                return Some(self.describe(id(hex)?, json.name, json.client_urls.unwrap_or_default()));
+                return Some(self.set_attributes(id(hex)?, json.name, json.client_urls.unwrap_or_default()));
             }
             ["", "0", "removed_members", hex] => drop(self.removed.insert(id(hex)?)),
             ["", "0", "version"] => self.version = Version::parse(&String::from_utf8_lossy(value)),
@@ -166,7 +170,7 @@ impl Membership {
     }
 
     /// Like etcd, ignores a change that does not fit the members.
-    fn change(&mut self, change: &ConfChange) -> Option<u64> {
+    fn apply_conf_change(&mut self, change: &ConfChange) -> Option<u64> {
         let id = MemberId(change.member);
         if change.kind == 1 {
             let is_member = self.members.remove(&id).is_some();
@@ -203,7 +207,7 @@ impl Membership {
         );
     }
 
-    fn describe(&mut self, id: MemberId, name: String, client_urls: Vec<String>) -> u64 {
+    fn set_attributes(&mut self, id: MemberId, name: String, client_urls: Vec<String>) -> u64 {
         let Some(member) = self.members.get_mut(&id) else { return 0 };
         (member.name, member.client_urls) = (name, client_urls);
         1

@@ -12,21 +12,21 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use wal::{Identity, LogEnd};
+use wal::{Identity, WalEnd};
 
-use crate::{Folder, FolderError, failed, read_mark, replace, write_mark};
+use crate::{DataDir, DataDirError, io_error, read_format, replace_file, write_format};
 
 const CONTROL_FILE: &str = "control";
-const MARK: &str = "kvorum-control 1";
+const MAGIC: &str = "kvorum-control 1";
 
 /// The content of a control file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Control {
+pub struct ControlData {
     /// The identity of the log.
     pub identity: Identity,
     /// The log was durable up to here.
-    pub end: LogEnd,
+    pub end: WalEnd,
     /// The directory `member` at the last start, without links.
     pub place: PathBuf,
 }
@@ -36,72 +36,74 @@ pub struct Control {
 pub struct ControlFile {
     file: File,
     path: PathBuf,
-    control: Control,
+    control: ControlData,
     format: u32,
 }
 
-impl Control {
+impl ControlData {
     /// Reads the file in the directory `member`. `None` if there is none: version 0.1 and a restore write none.
-    pub(crate) fn read(member: &Path) -> Result<Option<Self>, FolderError> {
+    pub(crate) fn read(member: &Path) -> Result<Option<Self>, DataDirError> {
         let path = member.join(CONTROL_FILE);
         match fs::read(&path) {
-            Ok(bytes) => Self::decode(&bytes).map(Some).ok_or(FolderError::Damaged { path }),
+            Ok(bytes) => Self::decode(&bytes).map(Some).ok_or(DataDirError::Damaged { path }),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(failed("read the file", &path)(error)),
+            Err(error) => Err(io_error("read the file", &path)(error)),
         }
     }
 
     fn first_line(&self) -> String {
         let Self { identity: Identity { cluster, member, salt }, end, place } = self;
-        let body =
-            format!("{MARK} {cluster:016x} {member:016x} {salt:016x} {:08x} {:08x}", end.segment, end.offset);
+        let body = format!(
+            "{MAGIC} {cluster:016x} {member:016x} {salt:016x} {:08x} {:08x}",
+            end.segment, end.offset
+        );
         let sum = crc32c::crc32c_append(crc32c::crc32c(body.as_bytes()), place.as_os_str().as_bytes());
         format!("{body} {sum:08x}\n")
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (line, place) = bytes.split_at(bytes.iter().position(|byte| *byte == b'\n')? + 1);
-        let words = std::str::from_utf8(line).ok()?.strip_prefix(MARK)?.split_ascii_whitespace();
+        let words = std::str::from_utf8(line).ok()?.strip_prefix(MAGIC)?.split_ascii_whitespace();
         let numbers: Vec<u64> =
             words.map(|word| u64::from_str_radix(word, 16).ok()).collect::<Option<_>>()?;
         let [cluster, member, salt, segment, offset, _sum] = numbers[..] else { return None };
         let control = Self {
             identity: Identity { cluster, member, salt },
-            end: LogEnd::new(segment.try_into().ok()?, offset.try_into().ok()?),
+            end: WalEnd::new(segment.try_into().ok()?, offset.try_into().ok()?),
             place: OsStr::from_bytes(place).into(),
         };
         (control.first_line().as_bytes() == line).then_some(control)
     }
 }
 
-impl Folder {
+impl DataDir {
     /// Opens the control file, or creates it, for a log that is durable up to `end`.
-    pub fn control_file(&self, identity: Identity, end: LogEnd) -> Result<ControlFile, FolderError> {
-        let place = self.member.canonicalize().map_err(failed("find the directory", &self.member))?;
+    pub fn control_file(&self, identity: Identity, end: WalEnd) -> Result<ControlFile, DataDirError> {
+        let place = self.member.canonicalize().map_err(io_error("find the directory", &self.member))?;
         // An existing file is kept, so that a start needs no space for it.
-        let known =
-            Control::read(&self.member)?.filter(|known| known.identity == identity && known.place == place);
+        let known = ControlData::read(&self.member)?
+            .filter(|known| known.identity == identity && known.place == place);
         let control = if let Some(known) = known {
             known
         } else {
-            let control = Control { identity, end, place };
+            let control = ControlData { identity, end, place };
             let bytes = [control.first_line().as_bytes(), control.place.as_os_str().as_bytes()].concat();
-            replace(&self.member, CONTROL_FILE, &bytes)?;
+            replace_file(&self.member, CONTROL_FILE, &bytes)?;
             control
         };
         let path = self.member.join(CONTROL_FILE);
-        let file = OpenOptions::new().write(true).open(&path).map_err(failed("open the file", &path))?;
-        let format = read_mark(&self.member, &self.member)?.unwrap_or_default();
+        let file = OpenOptions::new().write(true).open(&path).map_err(io_error("open the file", &path))?;
+        let format = read_format(&self.member, &self.member)?.unwrap_or_default();
         Ok(ControlFile { file, path, control, format })
     }
 }
 
 impl ControlFile {
     /// Raises the format of the directory to the cluster's level, so that older versions refuse it.
-    pub fn raise_format(&mut self, level: u32) -> Result<(), FolderError> {
+    pub fn raise_format(&mut self, level: u32) -> Result<(), DataDirError> {
         if level > self.format {
             fail::fail_point!("before-migration");
-            write_mark(&self.control.place, level)?;
+            write_format(&self.control.place, level)?;
             fail::fail_point!("after-migration");
             self.format = level;
         }
@@ -109,13 +111,13 @@ impl ControlFile {
     }
 
     /// Records durably that the log is durable up to `end`.
-    pub fn advance(&mut self, end: LogEnd) -> Result<(), FolderError> {
+    pub fn advance(&mut self, end: WalEnd) -> Result<(), DataDirError> {
         if end <= self.control.end {
             return Ok(());
         }
         self.control.end = end;
         let written = self.file.write_all_at(self.control.first_line().as_bytes(), 0);
-        written.and_then(|()| self.file.sync_data()).map_err(failed("write the file", &self.path))
+        written.and_then(|()| self.file.sync_data()).map_err(io_error("write the file", &self.path))
     }
 }
 
@@ -128,17 +130,17 @@ mod tests {
         let parent = tempfile::tempdir().expect("a folder");
         let folder = crate::open(parent.path()).expect("free");
         let identity = Identity { cluster: 1, member: 2, salt: 3 };
-        let mut file = folder.control_file(identity, LogEnd::new(1, 80)).expect("created");
-        for end in [LogEnd::new(2, 8), LogEnd::new(1, 4096)] {
+        let mut file = folder.control_file(identity, WalEnd::new(1, 80)).expect("created");
+        for end in [WalEnd::new(2, 8), WalEnd::new(1, 4096)] {
             file.advance(end).expect("written");
         }
-        let read = Control::read(&folder.member).expect("intact").expect("it exists");
-        assert_eq!((read.identity, read.end), (identity, LogEnd::new(2, 8)));
+        let read = ControlData::read(&folder.member).expect("intact").expect("it exists");
+        assert_eq!((read.identity, read.end), (identity, WalEnd::new(2, 8)));
         let bytes = fs::read(&file.path).expect("read");
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Control::decode(&flipped), None, "bit {bit}");
+            assert_eq!(ControlData::decode(&flipped), None, "bit {bit}");
         }
     }
 }

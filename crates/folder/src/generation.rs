@@ -18,13 +18,13 @@ use std::path::{Path, PathBuf};
 use apply::Position;
 use types::{Index, Term};
 
-use crate::{ETCD_BACKUP, ETCD_DATABASE, FolderError, NESTED, failed, make, replace, sync};
+use crate::{DataDirError, ETCD_BACKUP, ETCD_DATABASE, NESTED, create_dir, io_error, replace_file, sync};
 
 const CURRENT_FILE: &str = "current";
-const DRAFT_FILE: &str = "current.tmp";
-const MARK: &str = "kvorum-current 1";
-const FIRST: &str = "db";
-const LATER: &str = "db-";
+const TEMP_FILE: &str = "current.tmp";
+const MAGIC: &str = "kvorum-current 1";
+const FIRST_DB: &str = "db";
+const SNAPSHOT_DB_PREFIX: &str = "db-";
 
 /// All databases of a data directory.
 #[derive(Clone, Debug)]
@@ -48,48 +48,49 @@ impl Generations {
     }
 
     /// Returns the current database.
-    pub fn live(&self) -> Result<Generation, FolderError> {
+    pub fn current(&self) -> Result<Generation, DataDirError> {
         let at = self.member.join(CURRENT_FILE);
         let text = match fs::read_to_string(&at) {
             Ok(text) => text,
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                let path = self.member.join(FIRST);
+                let path = self.member.join(FIRST_DB);
                 // The first database is removed only after another one has become current. If it is missing, the file
                 // `current` was lost, and the other databases must not be removed.
-                if !path.exists() && self.has_later()? {
-                    return Err(FolderError::Damaged { path: at });
+                if !path.exists() && self.has_snapshot_db()? {
+                    return Err(DataDirError::Damaged { path: at });
                 }
                 return Ok(Generation { path, snapshot: None });
             }
             Err(error) if error.kind() == ErrorKind::InvalidData => {
-                return Err(FolderError::Damaged { path: at });
+                return Err(DataDirError::Damaged { path: at });
             }
-            Err(error) => return Err(failed("read the file", &at)(error)),
+            Err(error) => return Err(io_error("read the file", &at)(error)),
         };
-        let position = decode(&text).ok_or(FolderError::Damaged { path: at })?;
+        let position = decode(&text).ok_or(DataDirError::Damaged { path: at })?;
         Ok(Generation { path: self.path_of(position.index), snapshot: Some(position) })
     }
 
-    fn has_later(&self) -> Result<bool, FolderError> {
-        let entries = fs::read_dir(&self.member).map_err(failed("read the directory", &self.member))?;
-        Ok(entries.flatten().any(|entry| entry.file_name().to_string_lossy().starts_with(LATER)))
+    fn has_snapshot_db(&self) -> Result<bool, DataDirError> {
+        let entries = fs::read_dir(&self.member).map_err(io_error("read the directory", &self.member))?;
+        Ok(entries.flatten().any(|entry| entry.file_name().to_string_lossy().starts_with(SNAPSHOT_DB_PREFIX)))
     }
 
     /// Removes old databases, and leftovers from when the process ended. Returns the current database.
-    pub fn clean(&self) -> Result<Generation, FolderError> {
-        let live = self.live()?;
+    pub fn clean(&self) -> Result<Generation, DataDirError> {
+        let live = self.current()?;
         let is_dead = |name: &str, path: &Path| {
-            name == DRAFT_FILE || ((name == FIRST || name.starts_with(LATER)) && path != live.path)
+            name == TEMP_FILE
+                || ((name == FIRST_DB || name.starts_with(SNAPSHOT_DB_PREFIX)) && path != live.path)
         };
         remove_where(&self.member, is_dead)?;
         // An incomplete snapshot is kept, because its transfer can continue. But the database needs space to start.
-        let is_full = is_full(&self.member);
+        let is_full = is_disk_full(&self.member);
         let is_kept =
             |name: &str, path: &Path| !is_full && name.strip_suffix(".recv").is_some() && path.is_dir();
         let is_of_conversion =
             |name: &str| name == ETCD_DATABASE || name.starts_with(ETCD_BACKUP) || name.starts_with(NESTED);
         remove_where(&self.snap(), |name, path| !is_kept(name, path) && !is_of_conversion(name))?;
-        make(&live.path)?;
+        create_dir(&live.path)?;
         Ok(live)
     }
 
@@ -99,60 +100,60 @@ impl Generations {
     }
 
     /// Moves a complete and durable database from `received` to its final place. It does not become current yet.
-    pub fn adopt(&self, received: &Path, index: Index) -> Result<PathBuf, FolderError> {
+    pub fn adopt(&self, received: &Path, index: Index) -> Result<PathBuf, DataDirError> {
         let path = self.path_of(index);
         // It was moved there earlier and never became current.
         if path.exists() {
-            fs::remove_dir_all(&path).map_err(failed("remove the directory", &path))?;
+            fs::remove_dir_all(&path).map_err(io_error("remove the directory", &path))?;
         }
-        fs::rename(received, &path).map_err(failed("move the directory", received))?;
+        fs::rename(received, &path).map_err(io_error("move the directory", received))?;
         sync(&self.member)?;
         Ok(path)
     }
 
     /// Makes the database of the snapshot at `position` the current one, durably.
-    pub fn activate(&self, position: Position) -> Result<(), FolderError> {
-        replace(&self.member, CURRENT_FILE, encode(position).as_bytes())
+    pub fn activate(&self, position: Position) -> Result<(), DataDirError> {
+        replace_file(&self.member, CURRENT_FILE, encode(position).as_bytes())
     }
 
     /// The directory for the database of a snapshot up to `index`.
     pub fn path_of(&self, index: Index) -> PathBuf {
-        self.member.join(format!("{LATER}{:016x}", index.0))
+        self.member.join(format!("{SNAPSHOT_DB_PREFIX}{:016x}", index.0))
     }
 }
 
 /// Whether a start could fail because the disk is full.
-fn is_full(folder: &Path) -> bool {
+fn is_disk_full(folder: &Path) -> bool {
     const RESERVE_BYTES: u64 = 64 << 20;
     let disk = rustix::fs::statvfs(folder);
     disk.is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < RESERVE_BYTES)
 }
 
-fn remove_where(folder: &Path, is_dead: impl Fn(&str, &Path) -> bool) -> Result<(), FolderError> {
+fn remove_where(folder: &Path, is_dead: impl Fn(&str, &Path) -> bool) -> Result<(), DataDirError> {
     let entries = match fs::read_dir(folder) {
         Ok(entries) => entries,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(failed("read the directory", folder)(error)),
+        Err(error) => return Err(io_error("read the directory", folder)(error)),
     };
     for entry in entries {
-        let path = entry.map_err(failed("read the directory", folder))?.path();
+        let path = entry.map_err(io_error("read the directory", folder))?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         if is_dead(&name, &path) {
             let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
-            removed.map_err(failed("remove", &path))?;
+            removed.map_err(io_error("remove", &path))?;
         }
     }
     Ok(())
 }
 
 fn encode(position: Position) -> String {
-    let body = format!("{MARK} {} {}", position.index.0, position.term.0);
+    let body = format!("{MAGIC} {} {}", position.index.0, position.term.0);
     format!("{body} {:08x}\n", crc32c::crc32c(body.as_bytes()))
 }
 
 fn decode(text: &str) -> Option<Position> {
     let (body, sum) = text.strip_suffix('\n')?.rsplit_once(' ')?;
-    let numbers = body.strip_prefix(MARK)?.strip_prefix(' ')?;
+    let numbers = body.strip_prefix(MAGIC)?.strip_prefix(' ')?;
     let (index, term) = numbers.split_once(' ')?;
     let position = Position { index: Index(index.parse().ok()?), term: Term(term.parse().ok()?) };
     (sum.len() == 8 && u32::from_str_radix(sum, 16).ok()? == crc32c::crc32c(body.as_bytes()))
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_takes_the_place_of_what_was_there() {
+    fn activated_snapshot_replaces_the_old_database() {
         let parent = tempfile::tempdir().expect("a temporary directory");
         let member = parent.path().to_owned();
         let generations = Generations::new(member.clone());
@@ -176,7 +177,7 @@ mod tests {
             fs::create_dir_all(member.join(name)).expect("created");
         }
         assert_eq!(
-            generations.live().expect("readable"),
+            generations.current().expect("readable"),
             Generation { path: member.join("db"), snapshot: None }
         );
         fs::write(member.join("snap/7-3.recv/file"), "new").expect("written");
@@ -194,14 +195,14 @@ mod tests {
 
         fs::remove_file(member.join("current")).expect("removed");
         assert!(
-            matches!(generations.clean(), Err(FolderError::Damaged { .. })),
+            matches!(generations.clean(), Err(DataDirError::Damaged { .. })),
             "the current database is unknown"
         );
         assert!(path.exists(), "nothing is removed then");
     }
 
     #[test]
-    fn damage_of_the_name_is_seen() {
+    fn damaged_current_file_is_refused() {
         let good = encode(position(1234, 56));
         assert_eq!(decode(&good), Some(position(1234, 56)));
         for at in 0..good.len() {

@@ -18,20 +18,20 @@
 
 mod control;
 mod generation;
-mod log_dir;
-mod look;
 mod nested;
+mod read_only;
+mod wal_dir;
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-pub use control::{Control, ControlFile};
+pub use control::{ControlData, ControlFile};
 pub use generation::{Generation, Generations};
-pub use log_dir::is_same;
-pub use look::{Look, look};
 pub use nested::{NESTED, is_link_or_mount, link_nested, member_dir};
+pub use read_only::{ReadOnlyDataDir, open_read_only};
+pub use wal_dir::is_same_file;
 
 /// The highest format version that this version writes. Data with a higher number is rejected.
 pub const FORMAT: u32 = types::LEVEL;
@@ -39,7 +39,7 @@ pub const FORMAT: u32 = types::LEVEL;
 /// The row in the family `Meta` that has the last entry of etcd's log, in data that was converted from its directory.
 pub const CONVERTED_ROW: &[u8] = b"convert/index";
 /// After a conversion, `--wal-dir` still has etcd's log, and ours is in this directory below it.
-pub const CONVERTED_LOG: &str = "kvorum";
+pub const CONVERTED_WAL: &str = "kvorum";
 /// A conversion keeps etcd's files in a directory whose name starts like this.
 pub const ETCD_BACKUP: &str = "etcd-backup";
 /// etcd's database in `snap`. After a conversion it is a directory or a link to one, on which etcd fails.
@@ -48,15 +48,15 @@ pub const ETCD_DATABASE: &str = "db";
 const FORMAT_FILE: &str = "format";
 const LOCK_FILE: &str = "lock";
 /// Tells a missing log from one that was never created.
-const LOG_MARK: &str = "has-log";
+const WAL_MARKER: &str = "has-log";
 /// etcd replaces a log directory in which no name ends like this one. It cannot read this file, and exits.
 const ETCD_GUARD: &str = "not-for-etcd.wal";
 /// A directory that file systems create in their root.
-const NOT_DATA: &str = "lost+found";
+const LOST_AND_FOUND: &str = "lost+found";
 
 /// A locked data directory. Dropping this value unlocks it.
 #[derive(Debug)]
-pub struct Folder {
+pub struct DataDir {
     member: PathBuf,
     fresh: bool,
     _locks: [File; 2],
@@ -64,7 +64,7 @@ pub struct Folder {
 
 /// Why a directory cannot be used: what is wrong, and what to do next.
 #[derive(Debug, thiserror::Error)]
-pub enum FolderError {
+pub enum DataDirError {
     /// Another process has locked it.
     #[error(
         "the data directory {} is in use by another Kvorum process{holder}: stop that process, or use another \
@@ -173,7 +173,7 @@ pub enum FolderError {
         path: PathBuf,
     },
     /// A file system operation failed.
-    #[error("cannot {act} {}: {source}{}", path.display(), way_out(source))]
+    #[error("cannot {act} {}: {source}{}", path.display(), hint(source))]
     Io {
         /// The operation.
         act: &'static str,
@@ -185,7 +185,7 @@ pub enum FolderError {
     },
 }
 
-fn way_out(error: &io::Error) -> &'static str {
+fn hint(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::PermissionDenied => {
             "; the directory must belong to the user of this process (check with `ls -ld` and `id`)"
@@ -195,34 +195,34 @@ fn way_out(error: &io::Error) -> &'static str {
 }
 
 /// Locks the data directory at `path`. Creates it if it does not exist.
-pub fn open(path: &Path) -> Result<Folder, FolderError> {
-    open_with_log(path, None)
+pub fn open(path: &Path) -> Result<DataDir, DataDirError> {
+    open_with_wal(path, None)
 }
 
 /// Like [`open`], with the log in another directory, to which `wal` becomes a link. Without `log`, it stays where it
 /// is.
-pub fn open_with_log(path: &Path, log: Option<&Path>) -> Result<Folder, FolderError> {
-    make_or_check(path)?;
-    refuse_foreign(path, &member_dir(path))?;
+pub fn open_with_wal(path: &Path, log: Option<&Path>) -> Result<DataDir, DataDirError> {
+    create_or_check_dir(path)?;
+    refuse_foreign_data(path, &member_dir(path))?;
     nested::prepare(path)?;
-    let (member, default_log) = (member_dir(path), nested::default_log(path));
+    let (member, default_log) = (member_dir(path), nested::default_wal(path));
     let log = log.or(default_log.as_deref());
-    make(&member)?;
+    create_dir(&member)?;
     let lock = take_lock(path, &member)?;
-    let fresh = read_mark(path, &member)?.is_none();
+    let fresh = read_format(path, &member)?.is_none();
     if fresh {
-        write_mark(&member, types::FIRST_LEVEL)?;
+        write_format(&member, types::FIRST_LEVEL)?;
     }
-    let log_lock = log_dir::open(path, &member, log)?;
-    make(&member.join("snap"))?;
+    let log_lock = wal_dir::open(path, &member, log)?;
+    create_dir(&member.join("snap"))?;
     member.ancestors().take(2).try_for_each(sync)?;
-    Ok(Folder { member, fresh, _locks: [lock, log_lock] })
+    Ok(DataDir { member, fresh, _locks: [lock, log_lock] })
 }
 
 /// Whether the data directory at `path` contains a log. Does not lock or change anything.
-pub fn has_log(path: &Path) -> bool {
+pub fn has_wal(path: &Path) -> bool {
     use wal::Disk as _;
-    wal::Folder::new(member_dir(path).join("wal")).list().is_ok_and(|names| wal::is_begun(&names))
+    wal::OsDisk::new(member_dir(path).join("wal")).list().is_ok_and(|names| wal::is_initialized(&names))
 }
 
 /// Whether the data directory at `path`, or its `--wal-dir`, has data of etcd instead of ours.
@@ -230,22 +230,22 @@ pub fn is_etcd(path: &Path, log: Option<&Path>) -> bool {
     let member = member_dir(path);
     !member.join(FORMAT_FILE).exists()
         && (member.join("snap/db").is_file()
-            || has_etcd_log(&member.join("wal"))
-            || log.is_some_and(has_etcd_log))
+            || has_etcd_wal(&member.join("wal"))
+            || log.is_some_and(has_etcd_wal))
 }
 
 /// Whether a directory is empty, apart from `lost+found`, the file that keeps etcd out, and etcd's files from a conversion.
-pub fn is_free(path: &Path) -> io::Result<bool> {
+pub fn is_empty_dir(path: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(path)? {
         let name = entry?.file_name();
-        if name != NOT_DATA && name != ETCD_GUARD && !name.to_string_lossy().starts_with(ETCD_BACKUP) {
+        if name != LOST_AND_FOUND && name != ETCD_GUARD && !name.to_string_lossy().starts_with(ETCD_BACKUP) {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-impl Folder {
+impl DataDir {
     /// The directory of the log.
     pub fn wal(&self) -> PathBuf {
         self.member.join("wal")
@@ -253,13 +253,13 @@ impl Folder {
 
     /// Records durably that the log exists. From then on, a start without it is refused, instead of losing everything
     /// that is only in the log, and etcd does not start on this directory.
-    pub fn remember_log(&self) -> Result<(), FolderError> {
-        for (folder, name) in [(self.member.clone(), LOG_MARK), (self.wal(), ETCD_GUARD)] {
+    pub fn mark_wal_created(&self) -> Result<(), DataDirError> {
+        for (folder, name) in [(self.member.clone(), WAL_MARKER), (self.wal(), ETCD_GUARD)] {
             let mark = folder.join(name);
             if !mark.exists() {
                 let mut options = OpenOptions::new();
                 let options = options.write(true).create(true).truncate(true).mode(0o600);
-                options.open(&mark).map_err(failed("create the file", &mark))?;
+                options.open(&mark).map_err(io_error("create the file", &mark))?;
                 sync(&folder)?;
             }
         }
@@ -267,8 +267,8 @@ impl Folder {
     }
 
     /// Makes etcd fail on this directory, also if it finds its own log in `--wal-dir`.
-    pub fn keep_etcd_out(&self) -> Result<(), FolderError> {
-        make(&self.member.join("snap").join(ETCD_DATABASE))?;
+    pub fn keep_etcd_out(&self) -> Result<(), DataDirError> {
+        create_dir(&self.member.join("snap").join(ETCD_DATABASE))?;
         sync(&self.member.join("snap"))
     }
 
@@ -283,9 +283,9 @@ impl Folder {
     }
 }
 
-fn make_or_check(path: &Path) -> Result<(), FolderError> {
+fn create_or_check_dir(path: &Path) -> Result<(), DataDirError> {
     match fs::metadata(path) {
-        Ok(found) if !found.is_dir() => Err(FolderError::NotAFolder { path: path.to_owned() }),
+        Ok(found) if !found.is_dir() => Err(DataDirError::NotAFolder { path: path.to_owned() }),
         Ok(found) => {
             let mode = found.permissions().mode() & 0o777;
             if mode != 0o700 {
@@ -293,20 +293,20 @@ fn make_or_check(path: &Path) -> Result<(), FolderError> {
             }
             Ok(())
         }
-        Err(error) if error.kind() == ErrorKind::NotFound => make_durably(path),
-        Err(error) => Err(failed("read the data directory", path)(error)),
+        Err(error) if error.kind() == ErrorKind::NotFound => create_dir_synced(path),
+        Err(error) => Err(io_error("read the data directory", path)(error)),
     }
 }
 
-pub(crate) fn make(path: &Path) -> Result<(), FolderError> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed("create the directory", path))
+pub(crate) fn create_dir(path: &Path) -> Result<(), DataDirError> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(io_error("create the directory", path))
 }
 
 /// Creates a directory and its missing parents durably. For that, the parent of each new directory is synced.
-pub fn make_durably(path: &Path) -> Result<(), FolderError> {
+pub fn create_dir_synced(path: &Path) -> Result<(), DataDirError> {
     let missing = path.ancestors().take_while(|folder| !folder.as_os_str().is_empty() && !folder.exists());
     let missing: Vec<&Path> = missing.collect();
-    make(path)?;
+    create_dir(path)?;
     missing.into_iter().filter_map(Path::parent).try_for_each(|parent| match parent.as_os_str() {
         relative if relative.is_empty() => sync(Path::new(".")),
         _ => sync(parent),
@@ -315,34 +315,35 @@ pub fn make_durably(path: &Path) -> Result<(), FolderError> {
 
 /// Without the format file, `member` may contain only files from a start that was interrupted before that file was
 /// written, and empty disks.
-fn refuse_foreign(path: &Path, member: &Path) -> Result<(), FolderError> {
+fn refuse_foreign_data(path: &Path, member: &Path) -> Result<(), DataDirError> {
     if member.join(FORMAT_FILE).exists() {
         return Ok(());
     }
     let entries = match fs::read_dir(member) {
         Ok(entries) => entries,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(failed("read the directory", member)(error)),
+        Err(error) => return Err(io_error("read the directory", member)(error)),
     };
     if is_etcd(path, None) {
-        return Err(FolderError::Etcd { path: path.to_owned() });
+        return Err(DataDirError::Etcd { path: path.to_owned() });
     }
     for entry in entries {
         let name =
-            entry.map_err(failed("read the directory", member))?.file_name().to_string_lossy().into_owned();
+            entry.map_err(io_error("read the directory", member))?.file_name().to_string_lossy().into_owned();
         let is_empty_disk =
             ["snap", "wal"].contains(&name.as_str()) && nested::is_unused(&member.join(&name));
-        let is_harmless = is_empty_disk || name == NOT_DATA || name == LOCK_FILE || name == draft_name();
+        let is_harmless =
+            is_empty_disk || name == LOST_AND_FOUND || name == LOCK_FILE || name == temp_format_name();
         // Another process may be creating the data right now. It writes the format file before the subdirectories.
         if !is_harmless && !member.join(FORMAT_FILE).exists() {
-            return Err(FolderError::Foreign { path: path.to_owned(), entry: format!("member/{name}") });
+            return Err(DataDirError::Foreign { path: path.to_owned(), entry: format!("member/{name}") });
         }
     }
     Ok(())
 }
 
 /// Whether there is a log file with a name in etcd's format: two numbers of 16 hexadecimal digits.
-fn has_etcd_log(wal: &Path) -> bool {
+fn has_etcd_wal(wal: &Path) -> bool {
     let is_segment = |name: &str| {
         let numbers = name.strip_suffix(".wal").and_then(|stem| stem.split_once('-'));
         let hex = |digits: &str| digits.len() == 16 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
@@ -352,20 +353,20 @@ fn has_etcd_log(wal: &Path) -> bool {
         .is_ok_and(|entries| entries.flatten().any(|entry| is_segment(&entry.file_name().to_string_lossy())))
 }
 
-fn take_lock(path: &Path, member: &Path) -> Result<File, FolderError> {
+fn take_lock(path: &Path, member: &Path) -> Result<File, DataDirError> {
     let at = member.join(LOCK_FILE);
     let mut options = OpenOptions::new();
     let options = options.read(true).write(true).create(true).truncate(false).mode(0o600);
-    let mut lock = options.open(&at).map_err(failed("open the lock file", &at))?;
+    let mut lock = options.open(&at).map_err(io_error("open the lock file", &at))?;
     match lock.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
-            return Err(FolderError::Locked { path: path.to_owned(), holder: lock_holder(&at) });
+            return Err(DataDirError::Locked { path: path.to_owned(), holder: lock_holder(&at) });
         }
-        Err(TryLockError::Error(error)) => return Err(failed("lock the file", &at)(error)),
+        Err(TryLockError::Error(error)) => return Err(io_error("lock the file", &at)(error)),
     }
     let written = lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id()));
-    written.map_err(failed("write the lock file", &at))?;
+    written.map_err(io_error("write the lock file", &at))?;
     Ok(lock)
 }
 
@@ -376,33 +377,33 @@ fn lock_holder(lock: &Path) -> String {
 }
 
 /// The format version, if the format file exists. Fails if it is not supported.
-fn read_mark(path: &Path, member: &Path) -> Result<Option<u32>, FolderError> {
+fn read_format(path: &Path, member: &Path) -> Result<Option<u32>, DataDirError> {
     let at = member.join(FORMAT_FILE);
     let text = match fs::read_to_string(&at) {
         Ok(text) => text,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) if error.kind() == ErrorKind::InvalidData => {
-            return Err(FolderError::Damaged { path: at });
+            return Err(DataDirError::Damaged { path: at });
         }
-        Err(error) => return Err(failed("read the file", &at)(error)),
+        Err(error) => return Err(io_error("read the file", &at)(error)),
     };
     match text.strip_prefix("kvorum ").and_then(|number| number.trim_end().parse::<u32>().ok()) {
         Some(found @ types::FIRST_LEVEL..=FORMAT) => Ok(Some(found)),
-        Some(found) if found > FORMAT => Err(FolderError::Newer { path: path.to_owned(), found }),
-        Some(_) | None => Err(FolderError::Damaged { path: at }),
+        Some(found) if found > FORMAT => Err(DataDirError::Newer { path: path.to_owned(), found }),
+        Some(_) | None => Err(DataDirError::Damaged { path: at }),
     }
 }
 
-fn draft_name() -> String {
+fn temp_format_name() -> String {
     format!("{FORMAT_FILE}.tmp")
 }
 
-fn write_mark(member: &Path, format: u32) -> Result<(), FolderError> {
-    replace(member, FORMAT_FILE, format!("kvorum {format}\n").as_bytes())
+fn write_format(member: &Path, format: u32) -> Result<(), DataDirError> {
+    replace_file(member, FORMAT_FILE, format!("kvorum {format}\n").as_bytes())
 }
 
 /// Writes the file `name` atomically and durably, by way of `name.tmp`.
-pub fn replace(folder: &Path, name: &str, bytes: &[u8]) -> Result<(), FolderError> {
+pub fn replace_file(folder: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
     let draft = folder.join(format!("{name}.tmp"));
     let write = || {
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&draft)?;
@@ -410,18 +411,18 @@ pub fn replace(folder: &Path, name: &str, bytes: &[u8]) -> Result<(), FolderErro
         file.sync_all()?;
         fs::rename(&draft, folder.join(name))
     };
-    write().map_err(failed("write the file", &draft))?;
+    write().map_err(io_error("write the file", &draft))?;
     sync(folder)
 }
 
 /// Makes new, renamed and removed entries of a directory durable.
-pub fn sync(folder: &Path) -> Result<(), FolderError> {
-    File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed("sync the directory", folder))
+pub fn sync(folder: &Path) -> Result<(), DataDirError> {
+    File::open(folder).and_then(|folder| folder.sync_all()).map_err(io_error("sync the directory", folder))
 }
 
-pub(crate) fn failed(act: &'static str, path: &Path) -> impl Fn(io::Error) -> FolderError {
+pub(crate) fn io_error(act: &'static str, path: &Path) -> impl Fn(io::Error) -> DataDirError {
     let path = path.to_owned();
-    move |source| FolderError::Io { act, path: path.clone(), source }
+    move |source| DataDirError::Io { act, path: path.clone(), source }
 }
 
 #[cfg(test)]
@@ -429,7 +430,7 @@ mod tests {
     use super::*;
 
     /// Opens a data directory with these files. The outcome must begin with `expect`: `fresh`, `old`, or the error.
-    fn check(files: &[(&str, &str)], expect: &str) {
+    fn assert_open_result(files: &[(&str, &str)], expect: &str) {
         let parent = tempfile::tempdir().expect("a temporary directory");
         let path = parent.path().join("data");
         for (name, text) in files {
@@ -465,33 +466,33 @@ mod tests {
     }
 
     #[test]
-    fn folders_are_taken_or_refused() {
-        check(&[], "fresh");
-        check(&[("lost+found/x", "")], "fresh");
-        check(&[("member/lock", "1\n"), ("member/format.tmp", "kv")], "fresh");
-        check(&[("member/lost+found/x", ""), ("member/wal/lost+found/x", "")], "fresh");
-        check(&[("member/format", "kvorum 1\n"), ("member/wal/0.wal", "")], "old");
-        check(&[("member/snap/db", "")], "the data directory DATA was written by etcd; ");
-        check(
+    fn open_accepts_own_and_refuses_foreign_data_dirs() {
+        assert_open_result(&[], "fresh");
+        assert_open_result(&[("lost+found/x", "")], "fresh");
+        assert_open_result(&[("member/lock", "1\n"), ("member/format.tmp", "kv")], "fresh");
+        assert_open_result(&[("member/lost+found/x", ""), ("member/wal/lost+found/x", "")], "fresh");
+        assert_open_result(&[("member/format", "kvorum 1\n"), ("member/wal/0.wal", "")], "old");
+        assert_open_result(&[("member/snap/db", "")], "the data directory DATA was written by etcd; ");
+        assert_open_result(
             &[("member/wal/0000000000000000-0000000000000000.wal", "")],
             "the data directory DATA was written by etcd; nothing was changed. Start Kvorum on it",
         );
-        check(
+        assert_open_result(
             &[("member/photos/cat", "")],
             "the data directory DATA contains member/photos, which Kvorum did not create: ",
         );
-        check(&[("member/format", "kvorum 2\n"), ("member/wal/0.wal", "")], "old");
-        check(
+        assert_open_result(&[("member/format", "kvorum 2\n"), ("member/wal/0.wal", "")], "old");
+        assert_open_result(
             &[("member/format", "kvorum 4\n")],
             "the data directory DATA was written by a newer Kvorum (format 4, ",
         );
         for damaged in ["", "kvorum", "kvorum one\n", "kvorum 0\n", "etcd 1\n", "kvorum 1\nand more\n"] {
-            check(&[("member/format", damaged)], "the file DATA/member/format is damaged, ");
+            assert_open_result(&[("member/format", damaged)], "the file DATA/member/format is damaged, ");
         }
     }
 
     #[test]
-    fn a_file_is_not_a_folder() {
+    fn open_refuses_a_file_as_data_dir() {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         let error = open(file.path()).expect_err("rejected").to_string();
         assert!(error.ends_with("is not a directory: use another path for --data-dir"), "{error}");
@@ -500,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn one_process_has_it_and_says_who() {
+    fn second_open_fails_and_names_the_lock_holder() {
         let parent = tempfile::tempdir().expect("a temporary directory");
         let folder = open(parent.path()).expect("not locked");
         let error = open(parent.path()).expect_err("already locked").to_string();
@@ -512,43 +513,43 @@ mod tests {
     }
 
     #[test]
-    fn cve_2020_15113_its_rooms_are_for_its_owner_alone() {
+    fn cve_2020_15113_directories_have_mode_700() {
         let parent = tempfile::tempdir().expect("a temporary directory");
         let path = parent.path().join("a/b");
         let folder = open(&path).expect("not locked");
         assert!(folder.wal().is_dir() && folder.generations().snap().is_dir());
-        assert!(!has_log(&path));
+        assert!(!has_wal(&path));
         // A first start that was interrupted, on a disk of its own.
         for name in ["lost+found", "meta.new", "00000001.seg"] {
             fs::write(folder.wal().join(name), "").expect("written");
-            assert!(!has_log(&path), "{name}");
+            assert!(!has_wal(&path), "{name}");
         }
         fs::rename(folder.wal().join("meta.new"), folder.wal().join("meta")).expect("renamed");
-        assert!(has_log(&path));
+        assert!(has_wal(&path));
         let mode = |path: &Path| fs::metadata(path).expect("exists").permissions().mode() & 0o777;
         assert_eq!((mode(&path), mode(&folder.wal())), (0o700, 0o700));
     }
 
     #[test]
-    fn a_log_may_lie_elsewhere_and_is_found_again() {
+    fn separate_wal_dir_is_linked_and_found_again() {
         let parent = tempfile::tempdir().expect("a temporary directory");
         let [data, log, other] = ["data", "log", "other"].map(|name| parent.path().join(name));
-        drop(open_with_log(&data, Some(&log)).expect("created"));
-        let folder = open_with_log(&data, Some(&log)).expect("already in place");
+        drop(open_with_wal(&data, Some(&log)).expect("created"));
+        let folder = open_with_wal(&data, Some(&log)).expect("already in place");
         fs::write(folder.wal().join("00000001.seg"), "x").expect("written");
         assert_eq!(fs::read_to_string(log.join("00000001.seg")).expect("the file was moved"), "x");
-        assert!(has_log(&data));
-        folder.remember_log().expect("recorded");
+        assert!(has_wal(&data));
+        folder.mark_wal_created().expect("recorded");
         drop(folder);
         fs::rename(log.join("00000001.seg"), parent.path().join("00000001.seg")).expect("moved away");
         let refused = open(&data).expect_err("its disk is not mounted");
-        assert!(matches!(&refused, FolderError::LogGone { path } if path.ends_with("log")), "{refused}");
+        assert!(matches!(&refused, DataDirError::LogGone { path } if path.ends_with("log")), "{refused}");
         fs::rename(parent.path().join("00000001.seg"), log.join("00000001.seg")).expect("moved back");
         drop(open(&data).expect("the link is followed"));
-        let refused = open_with_log(&data, Some(&other)).expect_err("the log is elsewhere");
-        assert!(matches!(refused, FolderError::LogElsewhere { .. }), "{refused}");
+        let refused = open_with_wal(&data, Some(&other)).expect_err("the log is elsewhere");
+        assert!(matches!(refused, DataDirError::LogElsewhere { .. }), "{refused}");
         let refused =
-            open_with_log(&parent.path().join("new"), Some(&log)).expect_err("the log of another member");
-        assert!(matches!(refused, FolderError::LogInTheWay { .. }), "{refused}");
+            open_with_wal(&parent.path().join("new"), Some(&log)).expect_err("the log of another member");
+        assert!(matches!(refused, DataDirError::LogInTheWay { .. }), "{refused}");
     }
 }

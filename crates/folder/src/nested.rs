@@ -16,27 +16,29 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
-use crate::{ETCD_DATABASE, FORMAT_FILE, FolderError, NOT_DATA, failed, is_free, make, sync};
+use crate::{
+    DataDirError, ETCD_DATABASE, FORMAT_FILE, LOST_AND_FOUND, create_dir, io_error, is_empty_dir, sync,
+};
 
 /// The name of the inner data directory.
 pub const NESTED: &str = "kvorum";
-const DRAFT_LINK: &str = "link.tmp";
+const TEMP_LINK: &str = "link.tmp";
 
 /// The inner data directory, if `data_dir` has one. A member that was restored around it takes precedence.
-fn inner(data_dir: &Path) -> Option<PathBuf> {
+fn inner_data_dir(data_dir: &Path) -> Option<PathBuf> {
     let (member, snap) = (data_dir.join("member"), data_dir.join("member/snap"));
     let inner = snap.join(fs::read_link(snap.join(ETCD_DATABASE)).ok()?);
     (inner.is_dir() && !member.join(FORMAT_FILE).exists()).then_some(inner)
 }
 
 /// Where the log is wanted if there is an inner data directory, and no `--wal-dir`.
-pub(crate) fn default_log(data_dir: &Path) -> Option<PathBuf> {
-    inner(data_dir).map(|_| data_dir.join("member/wal"))
+pub(crate) fn default_wal(data_dir: &Path) -> Option<PathBuf> {
+    inner_data_dir(data_dir).map(|_| data_dir.join("member/wal"))
 }
 
 /// The directory with the format file, the databases and the log of the data directory `data_dir`.
 pub fn member_dir(data_dir: &Path) -> PathBuf {
-    inner(data_dir).as_deref().unwrap_or(data_dir).join("member")
+    inner_data_dir(data_dir).as_deref().unwrap_or(data_dir).join("member")
 }
 
 /// Whether `path` is a link or a mount point, so that its content may be on another disk than its parent.
@@ -60,32 +62,32 @@ pub fn is_link_or_mount(path: &Path) -> bool {
 }
 
 /// Makes `name`, a directory in `snap`, the inner data directory, atomically and durably. This replaces `snap/db`.
-pub fn link_nested(snap: &Path, name: &Path) -> Result<(), FolderError> {
-    let draft = snap.join(DRAFT_LINK);
+pub fn link_nested(snap: &Path, name: &Path) -> Result<(), DataDirError> {
+    let draft = snap.join(TEMP_LINK);
     // It exists only after a crash.
     drop(fs::remove_file(&draft));
     let linked = symlink(name, &draft).and_then(|()| fs::rename(&draft, snap.join(ETCD_DATABASE)));
-    linked.map_err(failed("create the link", &draft))?;
+    linked.map_err(io_error("create the link", &draft))?;
     sync(snap)
 }
 
 /// Whether `folder` is empty, apart from what an interrupted [`prepare`] leaves.
 pub(crate) fn is_unused(folder: &Path) -> bool {
     let is_unused = |entry: fs::DirEntry| match entry.file_name().to_str() {
-        Some(NESTED) => is_free(&entry.path()).unwrap_or(false),
-        name => matches!(name, Some(NOT_DATA | DRAFT_LINK)),
+        Some(NESTED) => is_empty_dir(&entry.path()).unwrap_or(false),
+        name => matches!(name, Some(LOST_AND_FOUND | TEMP_LINK)),
     };
     fs::read_dir(folder).is_ok_and(|entries| entries.flatten().all(is_unused))
 }
 
 /// Gives a new member an inner data directory, if an empty disk is linked or mounted at `member/snap`.
-pub(crate) fn prepare(data_dir: &Path) -> Result<(), FolderError> {
+pub(crate) fn prepare(data_dir: &Path) -> Result<(), DataDirError> {
     let (member, snap) = (data_dir.join("member"), data_dir.join("member/snap"));
     if member.join(FORMAT_FILE).exists() || !is_link_or_mount(&snap) {
         return Ok(());
     }
     if is_unused(&snap) {
-        make(&snap.join(NESTED))?;
+        create_dir(&snap.join(NESTED))?;
         link_nested(&snap, Path::new(NESTED))?;
     }
     Ok(())

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use kvorum::commands::{World, run};
+use kvorum::commands::{Invocation, run};
 
 /// Memory of requests is often allocated on one thread and freed on another, which mimalloc handles well.
 #[global_allocator]
@@ -14,7 +14,7 @@ fn main() -> ExitCode {
     let text = |word: OsString| word.to_string_lossy().into_owned();
     let mut words = std::env::args_os();
     let path = words.next().map(PathBuf::from).unwrap_or_default();
-    run(World {
+    run(Invocation {
         name: path.file_name().map(|name| text(name.to_owned())).unwrap_or_default(),
         arguments: words.map(text).collect(),
         environment: std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect(),

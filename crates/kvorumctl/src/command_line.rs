@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Arg, ArgAction, Args, ColorChoice, Command, CommandFactory as _, Parser};
 
-use crate::commands::Action;
+use crate::commands::CliCommand;
 use crate::commands::kv::del;
 use crate::commands::kv::get;
 use crate::commands::kv::put;
@@ -24,7 +24,7 @@ pub(crate) struct CommandLine {
     #[command(flatten)]
     pub(crate) globals: Globals,
     #[command(subcommand)]
-    pub(crate) verb: Action,
+    pub(crate) verb: CliCommand,
 }
 
 /// The flags that all commands share.
@@ -42,16 +42,16 @@ pub(crate) struct Globals {
     #[arg(long, global = true)]
     pub(crate) hex: bool,
     /// Timeout of a command. Default: 5s for short commands, none for long ones.
-    #[arg(long, global = true, value_parser = duration, value_name = "TIME")]
+    #[arg(long, global = true, value_parser = parse_duration, value_name = "TIME")]
     pub(crate) command_timeout: Option<Duration>,
     /// Timeout for making a connection.
-    #[arg(long, global = true, default_value = "2s", value_parser = duration, value_name = "TIME")]
+    #[arg(long, global = true, default_value = "2s", value_parser = parse_duration, value_name = "TIME")]
     pub(crate) dial_timeout: Duration,
     /// Interval of keep-alive pings on a silent connection.
-    #[arg(long, global = true, default_value = "2s", value_parser = duration, value_name = "TIME")]
+    #[arg(long, global = true, default_value = "2s", value_parser = parse_duration, value_name = "TIME")]
     pub(crate) keepalive_time: Duration,
     /// Timeout for the answer to such a ping.
-    #[arg(long, global = true, default_value = "6s", value_parser = duration, value_name = "TIME")]
+    #[arg(long, global = true, default_value = "6s", value_parser = parse_duration, value_name = "TIME")]
     pub(crate) keepalive_timeout: Duration,
     /// User to authenticate as. Without a password, it asks for one.
     #[arg(long, global = true, value_name = "NAME[:PASSWORD]")]
@@ -73,7 +73,7 @@ pub(crate) struct Globals {
     pub(crate) insecure_skip_tls_verify: bool,
     /// Allow connections without TLS.
     #[arg(long, global = true, default_value_t = true, action = ArgAction::Set, num_args = 0..=1,
-          require_equals = true, default_missing_value = "true", value_parser = yes_or_no, value_name = "true|false")]
+          require_equals = true, default_missing_value = "true", value_parser = parse_bool, value_name = "true|false")]
     pub(crate) insecure_transport: bool,
     /// Domain to look up endpoints in, by its DNS SRV records.
     #[arg(short = 'd', long, global = true, value_name = "DOMAIN")]
@@ -83,7 +83,7 @@ pub(crate) struct Globals {
     pub(crate) discovery_srv_name: Option<String>,
     /// Accept SRV records of endpoints without TLS.
     #[arg(long, global = true, default_value_t = true, action = ArgAction::Set, num_args = 0..=1,
-          require_equals = true, default_missing_value = "true", value_parser = yes_or_no, value_name = "true|false")]
+          require_equals = true, default_missing_value = "true", value_parser = parse_bool, value_name = "true|false")]
     pub(crate) insecure_discovery: bool,
     /// Limit for the size of a request, in bytes.
     #[arg(long, global = true, default_value_t = 2 * 1024 * 1024, value_name = "BYTES")]
@@ -121,7 +121,7 @@ impl Globals {
 /// The complete command line. Boolean flags accept `=true` and `=false`, as in Go.
 pub(crate) fn command(name: &str) -> Command {
     let table = CommandLine::command().name(name.to_owned()).bin_name(name.to_owned());
-    let help = help(&table, name);
+    let help = main_help(&table, name);
     let table = with_go_flags(table).help_template(help);
     if name == "kvorumctl" { table } else { table.mut_subcommands(|verb| with_examples(verb, name)) }
 }
@@ -137,7 +137,7 @@ pub(crate) fn with_examples(verb: Command, name: &str) -> Command {
 }
 
 /// The command line for users: the help of a command omits the flags that all commands share.
-pub(crate) fn typed(name: &str) -> Command {
+pub(crate) fn user_command(name: &str) -> Command {
     let more = format!("`{name} options` lists the flags that all commands share.");
     let table = command(name).color(ColorChoice::Never).override_usage(format!("{name} [OPTIONS] COMMAND"));
     let table = table.mut_args(|arg| if arg.is_global_set() { arg.hide(true) } else { arg });
@@ -151,10 +151,10 @@ pub(crate) fn typed(name: &str) -> Command {
 pub(crate) fn globals(name: &str) -> Command {
     let table = Globals::augment_args(Command::new("options").disable_help_flag(true));
     with_go_flags(table)
-        .help_template(format!("All commands of {name} share these flags. {VARIABLES}\n\n{{options}}"))
+        .help_template(format!("All commands of {name} share these flags. {ENV_HELP}\n\n{{options}}"))
 }
 
-const VARIABLES: &str = "Each can also be set by an\nenvironment variable: --endpoints by ETCDCTL_ENDPOINTS or KVORUMCTL_ENDPOINTS.";
+const ENV_HELP: &str = "Each can also be set by an\nenvironment variable: --endpoints by ETCDCTL_ENDPOINTS or KVORUMCTL_ENDPOINTS.";
 
 /// The groups of commands in the help.
 const GROUPS: [(&str, &[&str]); 6] = [
@@ -188,7 +188,7 @@ const EXAMPLES: &str = "  {name} put greeting hello
   {name} context add prod --endpoints=https://a:2379,https://b:2379";
 
 /// The main help: the commands in groups, and examples.
-fn help(table: &Command, name: &str) -> String {
+fn main_help(table: &Command, name: &str) -> String {
     let about = |verb: &str| {
         let verb = table.get_subcommands().find(|command| command.get_name() == verb);
         verb.and_then(Command::get_about).map(ToString::to_string).unwrap_or_default()
@@ -218,7 +218,7 @@ fn help(table: &Command, name: &str) -> String {
 }
 
 /// The syntax of a request in a transaction.
-pub(crate) fn operations() -> Command {
+pub(crate) fn request_command() -> Command {
     let all = Command::new("txn").no_binary_name(true).disable_help_flag(true).subcommand_required(true);
     with_go_flags(all.subcommands([
         put::Put::augment_args(Command::new("put")),
@@ -238,7 +238,7 @@ pub(crate) fn with_go_flags(command: Command) -> Command {
             .require_equals(true)
             .default_value("false")
             .default_missing_value("true")
-            .value_parser(yes_or_no)
+            .value_parser(parse_bool)
             .hide_default_value(true)
             .hide_possible_values(true)
             .value_name("BOOL")
@@ -248,7 +248,7 @@ pub(crate) fn with_go_flags(command: Command) -> Command {
 }
 
 /// Parses a boolean like Go.
-fn yes_or_no(text: &str) -> Result<bool, String> {
+fn parse_bool(text: &str) -> Result<bool, String> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
@@ -257,7 +257,7 @@ fn yes_or_no(text: &str) -> Result<bool, String> {
 }
 
 /// Parses a duration like Go.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     stdx::parse_duration(text).ok_or_else(|| {
         let is_bare = text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
         let what = if is_bare && text.bytes().any(|byte| byte.is_ascii_digit()) {
@@ -270,7 +270,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 }
 
 /// Parses a number of seconds, or a duration such as `10s` or `5m`, which is rounded up to seconds.
-pub(crate) fn seconds(text: &str) -> Result<i64, String> {
+pub(crate) fn parse_seconds(text: &str) -> Result<i64, String> {
     let with_unit =
         stdx::parse_duration(text).and_then(|time| time.as_nanos().div_ceil(1_000_000_000).try_into().ok());
     number(text).or_else(|error| with_unit.ok_or(error))

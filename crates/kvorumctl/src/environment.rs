@@ -12,24 +12,24 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
 
 use crate::commands::local::context::{self, Contexts};
-use crate::failure::Failure;
+use crate::error::CliError;
 
 /// The prefixes of variables, by precedence.
 pub(crate) const PREFIXES: [&str; 2] = ["KVORUMCTL_", "ETCDCTL_"];
 
 /// The arguments that the variables add to the command line, right after the program name.
-pub(crate) fn words(
+pub(crate) fn variable_args(
     command: &Command,
     matches: &ArgMatches,
     environment: &BTreeMap<String, String>,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<String>, CliError> {
     check_version(environment)?;
     let mut words = Vec::new();
     for arg in command.get_arguments() {
         let Some(flag) = arg.get_long().filter(|_| arg.is_global_set()) else { continue };
-        let Some((variable, value)) = variable(flag, environment) else { continue };
+        let Some((variable, value)) = flag_variable(flag, environment) else { continue };
         if innermost_source(matches, arg.get_id().as_str()) == Some(ValueSource::CommandLine) {
-            return Err(Failure::error(format!(
+            return Err(CliError::error(format!(
                 "conflicting environment variable {variable:?} is shadowed by corresponding command-line flag (either \
                  unset environment variable or disable flag)"
             )));
@@ -44,7 +44,10 @@ pub(crate) fn words(
 }
 
 /// The variable for a flag, with its value.
-fn variable<'e>(flag: &str, environment: &'e BTreeMap<String, String>) -> Option<(&'e String, &'e String)> {
+fn flag_variable<'e>(
+    flag: &str,
+    environment: &'e BTreeMap<String, String>,
+) -> Option<(&'e String, &'e String)> {
     let name = flag.to_ascii_uppercase().replace('-', "_");
     PREFIXES.iter().find_map(|prefix| environment.get_key_value(&format!("{prefix}{name}")))
 }
@@ -55,7 +58,7 @@ fn is_valid(command: &Command, word: &str) -> bool {
 }
 
 /// The global flags given on the command line.
-pub(crate) fn given(command: &Command, matches: &ArgMatches) -> BTreeMap<String, String> {
+pub(crate) fn explicit_flags(command: &Command, matches: &ArgMatches) -> BTreeMap<String, String> {
     let mut given = BTreeMap::new();
     for arg in command.get_arguments() {
         let Some(flag) = arg.get_long().filter(|_| arg.is_global_set()) else { continue };
@@ -76,12 +79,12 @@ pub(crate) fn given(command: &Command, matches: &ArgMatches) -> BTreeMap<String,
 
 /// The arguments added by a context: the selected one, or the current one if no endpoints are given. Flags and
 /// variables (`set`) take precedence.
-pub(crate) fn of_context(
+pub(crate) fn context_args(
     command: &Command,
     given: &BTreeMap<String, String>,
     set: &[String],
     environment: &BTreeMap<String, String>,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<String>, CliError> {
     let is_set = |flag: &str| {
         given.contains_key(flag) || set.iter().any(|word| word.starts_with(&format!("--{flag}=")))
     };
@@ -97,9 +100,9 @@ pub(crate) fn of_context(
     }
     // Otherwise, a command that names a cluster could change another one.
     if let Some(name) = given.get("context")
-        && let Some(variable) = places.iter().find_map(|flag| variable(flag, environment))
+        && let Some(variable) = places.iter().find_map(|flag| flag_variable(flag, environment))
     {
-        return Err(Failure::error(format!(
+        return Err(CliError::error(format!(
             "conflicting environment variable {:?} names other endpoints than --context={name} (either unset it or leave \
              out the flag)",
             variable.0
@@ -125,10 +128,10 @@ pub(crate) fn of_context(
 }
 
 /// Checks `ETCDCTL_API`. The client for version 2 is a separate command line.
-fn check_version(environment: &BTreeMap<String, String>) -> Result<(), Failure> {
+fn check_version(environment: &BTreeMap<String, String>) -> Result<(), CliError> {
     match environment.get("ETCDCTL_API").map(String::as_str) {
         None | Some("" | "3") => Ok(()),
-        Some(other) => Err(Failure::error(format!("unsupported API version: {other}"))),
+        Some(other) => Err(CliError::error(format!("unsupported API version: {other}"))),
     }
 }
 

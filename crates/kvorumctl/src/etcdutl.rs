@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
+use crate::arg_order::subcommands_first;
 use crate::command_line::{with_examples, with_go_flags};
 use crate::commands::cluster::migrate;
 use crate::commands::local::completion;
@@ -16,11 +17,10 @@ use crate::commands::maintenance::backup;
 use crate::commands::maintenance::defrag;
 use crate::commands::maintenance::hashkv;
 use crate::commands::maintenance::snapshot;
-use crate::failure::{Done, Failure};
+use crate::error::{CliError, CliResult};
 use crate::help::with_help;
 use crate::output::Output;
-use crate::program::{World, error_last, refused, run_to_end};
-use crate::word_order::names_first;
+use crate::program::{Invocation, block_on, help_or_error, print_details_first};
 
 /// The program name that selects this tool.
 pub(crate) const NAME: &str = "etcdutl";
@@ -37,12 +37,12 @@ struct CommandLine {
     #[arg(short = 'w', long, global = true, default_value = "simple", value_name = "FORM")]
     write_out: String,
     #[command(subcommand)]
-    verb: Action,
+    verb: UtlCommand,
 }
 
 /// The commands.
 #[derive(Debug, Subcommand)]
-enum Action {
+enum UtlCommand {
     /// Check and restore snapshots.
     #[command(subcommand)]
     Snapshot(Snapshot),
@@ -98,7 +98,7 @@ struct Defrag {
 }
 
 /// The command line. Directories that etcdctl does not require are required here.
-fn table() -> Command {
+fn command() -> Command {
     let needs = |verb: Command, flags: &'static [&'static str]| {
         flags.iter().fold(verb, |verb, flag| verb.mut_arg(flag, |arg| arg.required(true)))
     };
@@ -109,34 +109,34 @@ fn table() -> Command {
 }
 
 /// Runs a command.
-pub(crate) fn act(world: &World) -> Done {
+pub(crate) fn run(world: &Invocation) -> CliResult {
     let more = "-w selects the output format. To talk to running members, use etcdctl.";
-    let mut typed = with_help(table(), NAME, more);
-    let words = names_first(&typed, world.arguments.iter().skip(1).cloned().collect());
+    let mut typed = with_help(command(), NAME, more);
+    let words = subcommands_first(&typed, world.arguments.iter().skip(1).cloned().collect());
     let words = std::iter::once(OsString::from(NAME)).chain(words);
     let parsed =
         typed.try_get_matches_from_mut(words).and_then(|matches| CommandLine::from_arg_matches(&matches));
     let parsed = match parsed {
         Ok(parsed) => parsed,
-        Err(error) => return refused::<()>(&typed, &error).map(drop),
+        Err(error) => return help_or_error::<()>(&typed, &error).map(drop),
     };
     let output = Output::new(&parsed.write_out, false)?;
-    run_to_end(parsed.verb.run(output)).map_err(error_last)
+    block_on(parsed.verb.run(output)).map_err(print_details_first)
 }
 
-impl Action {
-    async fn run(self, output: Output) -> Done {
+impl UtlCommand {
+    async fn run(self, output: Output) -> CliResult {
         match self {
             Self::Snapshot(Snapshot::Status(verb)) => verb.run(output).await,
             Self::Snapshot(Snapshot::Restore(verb)) => verb.run().await,
             Self::Snapshot(Snapshot::Save(_)) => {
-                Err(Failure::arguments("In order to download snapshot use: `etcdctl snapshot save ...`"))
+                Err(CliError::arguments("In order to download snapshot use: `etcdctl snapshot save ...`"))
             }
             Self::Hashkv(verb) => verb.run(output).await,
             Self::Backup(verb) => verb.run().await,
-            Self::Migrate(verb) => migrate::version::judge(&verb.target_version, &verb.data_dir),
-            Self::Defrag(verb) => defrag::offline(verb.data_dir).await,
-            Self::Completion(verb) => verb.run(table()),
+            Self::Migrate(verb) => migrate::version::check_target(&verb.target_version, &verb.data_dir),
+            Self::Defrag(verb) => defrag::run_offline(verb.data_dir).await,
+            Self::Completion(verb) => verb.run(command()),
             Self::Version(_) => version::Version::run(NAME),
         }
     }

@@ -7,29 +7,29 @@ use std::time::Duration;
 
 /// Parses a decimal number, with the errors of Go's `strconv.ParseInt`.
 pub(crate) fn parse_int(text: &str) -> Result<i64, String> {
-    whole(text, 10)
+    parse_i128(text, 10)
         .and_then(|number| i64::try_from(number).ok())
-        .ok_or_else(|| not_read("ParseInt", text, 10))
+        .ok_or_else(|| strconv_error("ParseInt", text, 10))
 }
 
 /// Parses a lease ID in hex.
 pub(crate) fn parse_hex(text: &str) -> Result<i64, String> {
-    whole(text, 16)
+    parse_i128(text, 16)
         .and_then(|number| i64::try_from(number).ok())
-        .ok_or_else(|| not_read("ParseInt", text, 16))
+        .ok_or_else(|| strconv_error("ParseInt", text, 16))
 }
 
 /// Parses a member ID in hex.
 pub(crate) fn parse_hex_unsigned(text: &str) -> Result<u64, String> {
-    let number = if text.starts_with(['+', '-']) { None } else { whole(text, 16) };
-    number.and_then(|number| u64::try_from(number).ok()).ok_or_else(|| not_read("ParseUint", text, 16))
+    let number = if text.starts_with(['+', '-']) { None } else { parse_i128(text, 16) };
+    number.and_then(|number| u64::try_from(number).ok()).ok_or_else(|| strconv_error("ParseUint", text, 16))
 }
 
-fn whole(text: &str, radix: u32) -> Option<i128> {
+fn parse_i128(text: &str, radix: u32) -> Option<i128> {
     i128::from_str_radix(text, radix).ok()
 }
 
-fn not_read(function: &str, text: &str, radix: u32) -> String {
+fn strconv_error(function: &str, text: &str, radix: u32) -> String {
     let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
     let is_number = !digits.is_empty() && digits.chars().all(|digit| digit.is_digit(radix));
     let is_signed = function == "ParseInt" || digits.len() == text.len();
@@ -66,7 +66,7 @@ pub(crate) fn quoted(bytes: &[u8]) -> String {
 }
 
 /// A human-readable size with decimal units: `20 kB`, `1.5 MB`.
-pub(crate) fn size(bytes: u64) -> String {
+pub(crate) fn format_size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {
         return format!("{bytes} B");
@@ -120,13 +120,13 @@ pub(crate) fn unquote(text: &str) -> Option<(Vec<u8>, &str)> {
         match char {
             '"' => return Some((bytes, rest)),
             '\n' => return None,
-            '\\' => rest = escape(rest, &mut bytes)?,
+            '\\' => rest = unescape(rest, &mut bytes)?,
             char => bytes.extend(char.encode_utf8(&mut [0; 4]).as_bytes()),
         }
     }
 }
 
-fn escape<'a>(rest: &'a str, bytes: &mut Vec<u8>) -> Option<&'a str> {
+fn unescape<'a>(rest: &'a str, bytes: &mut Vec<u8>) -> Option<&'a str> {
     let kind = rest.chars().next()?;
     let after = rest.get(kind.len_utf8()..)?;
     let plain = match kind {
@@ -159,7 +159,7 @@ fn escape<'a>(rest: &'a str, bytes: &mut Vec<u8>) -> Option<&'a str> {
 }
 
 /// Splits a line into words: quoted by `"` with escapes, quoted by `'` without escapes, or separated by spaces.
-pub(crate) fn words(line: &str) -> Option<Vec<OsString>> {
+pub(crate) fn split_words(line: &str) -> Option<Vec<OsString>> {
     let mut words = Vec::new();
     let mut rest = line.trim_start();
     while let Some(first) = rest.chars().next() {
@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_and_what_is_none() {
+    fn integers_parse_with_go_error_texts() {
         assert_eq!(parse_int("-5"), Ok(-5));
         assert_eq!(parse_hex("1234abcd"), Ok(0x1234_abcd));
         let nonsense = "strconv.ParseInt: parsing \"nonsense\": invalid syntax".to_owned();
@@ -200,10 +200,13 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_quoted_and_sizes_are_short() {
+    fn quoting_and_sizes_match_go() {
         assert_eq!(quoted(b"a\"b\n\xff\x01"), r#""a\"b\n\xff\x01""#);
         assert_eq!(quoted("\u{fc}".as_bytes()), "\"\u{fc}\"");
-        assert_eq!([size(7), size(20_480), size(1_500_000), size(999)], ["7 B", "20 kB", "1.5 MB", "999 B"]);
+        assert_eq!(
+            [format_size(7), format_size(20_480), format_size(1_500_000), format_size(999)],
+            ["7 B", "20 kB", "1.5 MB", "999 B"]
+        );
     }
 
     #[test]
@@ -218,12 +221,12 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_split_as_etcdctl_splits_them() {
-        let words = |line| words(line).expect("closed");
+    fn lines_are_split_like_etcdctl() {
+        let words = |line| split_words(line).expect("closed");
         assert_eq!(words(r#"put a "b \"c\" \x41" 'd e' f"#), ["put", "a", "b \"c\" A", "d e", "f"]);
         assert_eq!(words("  "), Vec::<OsString>::new());
         assert_eq!(words(r#""\xff""#), [OsString::from_vec(vec![255])]);
-        assert_eq!(super::words("put \"a"), None);
+        assert_eq!(super::split_words("put \"a"), None);
         assert_eq!(unquote(r#""\u00fc\101" x"#), Some(("üA".into(), " x")));
     }
 }

@@ -6,14 +6,14 @@ use std::io;
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ColorChoice, Command};
 
-use crate::failure::Done;
-use crate::output::{columns, print, say_without_end, wrapped};
+use crate::error::CliResult;
+use crate::output::{columns, eprint_text, print, wrap_words};
 
 /// The maximum width of help texts, also on wider terminals.
 pub(crate) const COLUMNS_MAX: usize = 100;
 
 /// Printed by clap after a flag with an optional boolean value.
-const VALUE: &str = "[=<BOOL>]";
+const BOOL_SUFFIX: &str = "[=<BOOL>]";
 
 /// Sets the help of a command and its subcommands. `path` is the full command name, `more` is appended.
 pub(crate) fn with_help(command: Command, path: &str, more: &str) -> Command {
@@ -25,7 +25,7 @@ pub(crate) fn with_help(command: Command, path: &str, more: &str) -> Command {
         [&[path.to_owned(), "[OPTIONS]".to_owned()], notations.as_slice()].concat().join(" ")
     };
     let explained = arguments.iter().zip(&notations).filter_map(|(argument, notation)| {
-        Some(wrapped(&format!("  {notation}  "), &argument.get_help()?.to_string(), width()))
+        Some(wrap_words(&format!("  {notation}  "), &argument.get_help()?.to_string(), width()))
     });
     let explained = explained.collect::<String>();
     let explained = if explained.is_empty() { explained } else { format!("Arguments:\n{explained}\n") };
@@ -62,12 +62,12 @@ fn notation(argument: &Arg) -> String {
 
 /// Prints the help if `error` contains one: on stdout if it was requested, otherwise on stderr. `None` for other
 /// errors.
-pub(crate) fn shown(error: &clap::Error) -> Option<Done> {
-    let text = plain(&error.render().to_string());
+pub(crate) fn print_if_help(error: &clap::Error) -> Option<CliResult> {
+    let text = strip_bool_values(&error.render().to_string());
     match error.kind() {
         ErrorKind::DisplayHelp => Some(print(text.as_bytes())),
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-            say_without_end(&text);
+            eprint_text(&text);
             Some(Ok(()))
         }
         _ => None,
@@ -75,10 +75,10 @@ pub(crate) fn shown(error: &clap::Error) -> Option<Done> {
 }
 
 /// Removes the optional values of boolean flags from a help text and keeps the columns aligned.
-pub(crate) fn plain(help: &str) -> String {
-    let line = |line: &str| match line.split_once(VALUE) {
+pub(crate) fn strip_bool_values(help: &str) -> String {
+    let line = |line: &str| match line.split_once(BOOL_SUFFIX) {
         Some((flag, "")) => format!("{flag}\n"),
-        Some((flag, rest)) => format!("{flag}{}{rest}\n", " ".repeat(VALUE.len())),
+        Some((flag, rest)) => format!("{flag}{}{rest}\n", " ".repeat(BOOL_SUFFIX.len())),
         None => format!("{line}\n"),
     };
     help.lines().map(line).collect()
@@ -89,9 +89,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_lose_their_value_and_columns_stay() {
+    fn help_hides_bool_values_and_keeps_columns() {
         let help = "  --hex[=<BOOL>]  In hex\n  --prefix[=<BOOL>]\n      All\n  --limit <N>     Some\n";
         let expected = "  --hex           In hex\n  --prefix\n      All\n  --limit <N>     Some\n";
-        assert_eq!(plain(help), expected);
+        assert_eq!(strip_bool_values(help), expected);
     }
 }

@@ -4,15 +4,15 @@
 //! Each command is a file in `commands/`, with its flags, its implementation and its output. Data is written to stdout,
 //! messages to stderr. Only `program` reads the arguments and the environment.
 
+mod arg_order;
 mod command_line;
 mod commands;
 mod environment;
+mod error;
 mod etcdutl;
-mod failure;
 mod go;
 mod help;
 mod output;
 pub mod program;
 mod session;
 mod v2;
-mod word_order;

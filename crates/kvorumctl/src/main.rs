@@ -3,11 +3,11 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use kvorumctl::program::{World, run};
+use kvorumctl::program::{Invocation, run};
 
 fn main() -> ExitCode {
     let text = |word: OsString| word.to_string_lossy().into_owned();
-    run(World {
+    run(Invocation {
         arguments: std::env::args_os().collect(),
         environment: std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect(),
     })

@@ -10,19 +10,19 @@ use std::process::ExitCode;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgMatches, Command, FromArgMatches as _};
 
-use crate::command_line::{CommandLine, typed};
+use crate::arg_order::subcommands_first;
+use crate::command_line::{CommandLine, user_command};
 use crate::environment;
+use crate::error::{CliError, CliResult, exit};
 use crate::etcdutl;
-use crate::failure::{Done, Failure, exit};
-use crate::help::shown;
-use crate::output::{columns, etcd_tool, say, wrapped};
+use crate::help::print_if_help;
+use crate::output::{columns, eprint_line, etcd_tool, wrap_words};
 use crate::session::Session;
 use crate::v2;
-use crate::word_order::names_first;
 
 /// The input of the program.
 #[derive(Debug)]
-pub struct World {
+pub struct Invocation {
     /// The arguments, starting with the program name.
     pub arguments: Vec<OsString>,
     /// The environment variables.
@@ -30,39 +30,39 @@ pub struct World {
 }
 
 /// Given flags by name.
-type Given = BTreeMap<String, String>;
+type ExplicitFlags = BTreeMap<String, String>;
 
 /// The supported program names. With a name of etcd's tools, it behaves like that tool.
 const NAMES: [&str; 3] = ["kvorumctl", "etcdctl", etcdutl::NAME];
 
 /// Runs a command.
-pub fn run(world: World) -> ExitCode {
-    match act(world) {
+pub fn run(world: Invocation) -> ExitCode {
+    match dispatch(world) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             // Ignore errors: if stderr is closed, they cannot be reported.
-            let _gone = io::stderr().write_all(seen(&failure.lines()).as_bytes());
+            let _gone = io::stderr().write_all(style_for_terminal(&failure.to_text()).as_bytes());
             ExitCode::from(failure.status)
         }
     }
 }
 
-fn act(world: World) -> Done {
+fn dispatch(world: Invocation) -> CliResult {
     let called = world.arguments.first().map(Path::new).and_then(Path::file_name);
     let called = called.and_then(|name| name.to_str()).unwrap_or_default();
     let name = NAMES.into_iter().find(|name| *name == called).unwrap_or(NAMES[0]);
     etcd_tool::select(name);
     if name == etcdutl::NAME {
-        return etcdutl::act(&world);
+        return etcdutl::run(&world);
     }
     if name == NAMES[0] && world.arguments.get(1).is_some_and(|word| word == "--version" || word == "-V") {
         return crate::commands::local::version::Version::run(name);
     }
     if world.environment.get("ETCDCTL_API").is_some_and(|version| version == "2") {
-        return v2::act(name, &world);
+        return v2::run(name, &world);
     }
     let Some((parsed, given, verb)) = parse(name, &world)? else { return Ok(()) };
-    let done = run_to_end(async {
+    let done = block_on(async {
         let globals = if parsed.verb.needs_cluster() { parsed.globals } else { parsed.globals.offline() };
         let session = Session::open(name, globals, world.environment, given).await?;
         Box::pin(parsed.verb.run(&session)).await
@@ -71,26 +71,26 @@ fn act(world: World) -> Done {
         if failure.status == exit::BAD_ARGUMENTS && failure.details.is_empty() {
             failure.details.push(format!("hint: see `{verb} --help`"));
         }
-        error_last(failure)
+        print_details_first(failure)
     })
 }
 
 /// etcd's tools end their output with the error, so under their names the details are printed at once.
-pub(crate) fn error_last(mut failure: Failure) -> Failure {
+pub(crate) fn print_details_first(mut failure: CliError) -> CliError {
     if etcd_tool::is_active() {
         for detail in std::mem::take(&mut failure.details) {
-            say(&detail);
+            eprint_line(&detail);
         }
     }
     failure
 }
 
 /// Runs a future on a new multi-threaded runtime.
-pub(crate) fn run_to_end(work: impl Future<Output = Done>) -> Done {
+pub(crate) fn block_on(work: impl Future<Output = CliResult>) -> CliResult {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::io(format!("cannot start threads: {error}")))?;
+        .map_err(|error| CliError::io(format!("cannot start threads: {error}")))?;
     let done = runtime.block_on(work);
     // A thread may still be blocked reading stdin.
     runtime.shutdown_background();
@@ -99,25 +99,28 @@ pub(crate) fn run_to_end(work: impl Future<Output = Done>) -> Done {
 
 /// Parses the command line, including variables. Returns the command and its name, or `None` if only help was
 /// requested.
-fn parse(name: &'static str, world: &World) -> Result<Option<(CommandLine, Given, String)>, Failure> {
-    let mut table = typed(name);
-    let words = names_first(&table, world.arguments.iter().skip(1).cloned().collect());
+fn parse(
+    name: &'static str,
+    world: &Invocation,
+) -> Result<Option<(CommandLine, ExplicitFlags, String)>, CliError> {
+    let mut table = user_command(name);
+    let words = subcommands_first(&table, world.arguments.iter().skip(1).cloned().collect());
     let call = |more: &[String]| -> Vec<OsString> {
         let more = more.iter().map(OsString::from);
         std::iter::once(OsString::from(name)).chain(more).chain(words.iter().cloned()).collect()
     };
     let matches = match table.try_get_matches_from_mut(call(&[])) {
         Ok(matches) => matches,
-        Err(error) => return refused(&table, &error),
+        Err(error) => return help_or_error(&table, &error),
     };
-    let mut more = environment::words(&table, &matches, &world.environment)?;
-    let given = environment::given(&table, &matches);
+    let mut more = environment::variable_args(&table, &matches, &world.environment)?;
+    let given = environment::explicit_flags(&table, &matches);
     if name == NAMES[0] && !matches!(matches.subcommand_name(), Some("context" | "completion" | "man")) {
-        more.extend(environment::of_context(&table, &given, &more, &world.environment)?);
+        more.extend(environment::context_args(&table, &given, &more, &world.environment)?);
     }
     let matches: ArgMatches = match table.try_get_matches_from_mut(call(&more)) {
         Ok(matches) => matches,
-        Err(error) => return refused(&table, &error),
+        Err(error) => return help_or_error(&table, &error),
     };
     let (mut verb, mut inner) = (name.to_owned(), &matches);
     while let Some((next, deeper)) = inner.subcommand() {
@@ -125,20 +128,20 @@ fn parse(name: &'static str, world: &World) -> Result<Option<(CommandLine, Given
     }
     match CommandLine::from_arg_matches(&matches) {
         Ok(parsed) => Ok(Some((parsed, given, verb))),
-        Err(error) => refused(&table, &error),
+        Err(error) => help_or_error(&table, &error),
     }
 }
 
 /// Prints help if it was requested; otherwise returns the error.
-pub(crate) fn refused<T>(table: &Command, error: &clap::Error) -> Result<Option<T>, Failure> {
-    match shown(error) {
+pub(crate) fn help_or_error<T>(table: &Command, error: &clap::Error) -> Result<Option<T>, CliError> {
+    match print_if_help(error) {
         Some(done) => done.map(|()| None),
-        None => Err(refusal(table, error)),
+        None => Err(usage_error(table, error)),
     }
 }
 
 /// Converts a parser error into etcdctl's message.
-pub(crate) fn refusal(table: &Command, error: &clap::Error) -> Failure {
+pub(crate) fn usage_error(table: &Command, error: &clap::Error) -> CliError {
     let name = table.get_name();
     let context = |kind| match error.get(kind) {
         Some(ContextValue::String(text)) => text.clone(),
@@ -176,10 +179,10 @@ pub(crate) fn refusal(table: &Command, error: &clap::Error) -> Failure {
         _ => error.to_string().lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned(),
     };
     let hint = match suggestions(table, error).as_slice() {
-        [] => format!("hint: see `{} --help`", asked(error).unwrap_or_else(|| name.to_owned())),
+        [] => format!("hint: see `{} --help`", failed_command(error).unwrap_or_else(|| name.to_owned())),
         known => format!("hint: did you mean {}?", known.join(" or ")),
     };
-    Failure { status: exit::ERROR, text: Some(text), details: vec![hint] }
+    CliError { status: exit::ERROR, text: Some(text), details: vec![hint] }
 }
 
 /// The commands or flags that an unknown one may stand for.
@@ -199,17 +202,17 @@ fn suggestions(table: &Command, error: &clap::Error) -> Vec<String> {
         _ => Vec::new(),
     };
     let similar = [context(ContextKind::SuggestedArg), context(ContextKind::SuggestedSubcommand)].concat();
-    let is_top = asked(error).is_none_or(|command| command == table.get_name());
+    let is_top = failed_command(error).is_none_or(|command| command == table.get_name());
     let Some(word) = context(ContextKind::InvalidSubcommand).pop().filter(|_| is_top) else { return similar };
     let synonyms = SYNONYMS.iter().filter(|(other, _)| *other == word).map(|(_, ours)| (*ours).to_owned());
     let names = table.get_subcommands().map(|verb| verb.get_name().to_owned());
     let typos = names.filter(|name| strsim::damerau_levenshtein(name, &word) == 1);
-    let candidates = [synonyms.collect(), verbs_with(table, &word), typos.collect(), similar];
+    let candidates = [synonyms.collect(), subcommands_named(table, &word), typos.collect(), similar];
     candidates.into_iter().find(|found| !found.is_empty()).unwrap_or_default()
 }
 
 /// The command that caused the error, taken from its usage text.
-fn asked(error: &clap::Error) -> Option<String> {
+fn failed_command(error: &clap::Error) -> Option<String> {
     let Some(ContextValue::StyledStr(usage)) = error.get(ContextKind::Usage) else { return None };
     let usage = usage.to_string();
     let is_verb = |word: &&str| word.chars().all(|c| c.is_ascii_lowercase() || c == '-');
@@ -218,19 +221,19 @@ fn asked(error: &clap::Error) -> Option<String> {
 }
 
 /// The full names of the subcommands called `word`.
-fn verbs_with(table: &Command, word: &str) -> Vec<String> {
+fn subcommands_named(table: &Command, word: &str) -> Vec<String> {
     let has = |verb: &&Command| verb.get_subcommands().any(|inner| inner.get_name() == word);
     table.get_subcommands().filter(has).map(|verb| format!("{} {word}", verb.get_name())).collect()
 }
 
 /// Formats messages for a terminal: wraps hints, and colors errors and hints if colors are enabled.
-fn seen(lines: &str) -> String {
+fn style_for_terminal(lines: &str) -> String {
     if !io::stderr().is_terminal() || etcd_tool::is_active() {
         return lines.to_owned();
     }
     let width = columns(std::env::var("COLUMNS").ok().as_deref(), io::stderr());
     let fit = |line: &str| match line.strip_prefix("hint: ") {
-        Some(words) => wrapped("hint: ", words, width),
+        Some(words) => wrap_words("hint: ", words, width),
         None => format!("{line}\n"),
     };
     let lines: String = lines.lines().map(fit).collect();

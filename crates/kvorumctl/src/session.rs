@@ -9,11 +9,11 @@ use client::{Call, Client, Config, Credentials, Endpoint, Tls, TlsFiles};
 
 use crate::command_line::Globals;
 use crate::environment;
-use crate::failure::{Done, Failure, exit};
-use crate::output::{Output, Shown, columns, say};
+use crate::error::{CliError, CliResult, exit};
+use crate::output::{Output, Printable, columns, eprint_line};
 
 /// The default timeout of short commands.
-const PATIENCE: Duration = Duration::from_secs(5);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One run of the program.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub(crate) struct Session {
     pub(crate) globals: Globals,
     environment: BTreeMap<String, String>,
     /// The global flags given on the command line.
-    pub(crate) given: BTreeMap<String, String>,
+    pub(crate) explicit_flags: BTreeMap<String, String>,
     pub(crate) client: Client,
     /// The user of `client`.
     pub(crate) credentials: Option<Credentials>,
@@ -35,31 +35,39 @@ impl Session {
         name: &'static str,
         globals: Globals,
         environment: BTreeMap<String, String>,
-        given: BTreeMap<String, String>,
-    ) -> Result<Self, Failure> {
+        explicit_flags: BTreeMap<String, String>,
+    ) -> Result<Self, CliError> {
         let output = Output::new(&globals.write_out, globals.hex)?;
-        let discovered = discovered(&globals).await?;
+        let discovered = discover_endpoints(&globals).await?;
         let endpoints = discovered.as_ref().unwrap_or(&globals.endpoints);
         let config = config(&globals, endpoints.iter().map(String::as_str))?;
         if globals.debug {
-            config.endpoints.iter().for_each(|endpoint| say(&format!("endpoint: {endpoint}")));
+            config.endpoints.iter().for_each(|endpoint| eprint_line(&format!("endpoint: {endpoint}")));
         }
         let credentials = config.credentials.clone();
-        Ok(Self { name, globals, environment, given, client: Client::new(config), credentials, output })
+        Ok(Self {
+            name,
+            globals,
+            environment,
+            explicit_flags,
+            client: Client::new(config),
+            credentials,
+            output,
+        })
     }
 
     /// Sends a request to any endpoint.
-    pub(crate) async fn call<C: Call>(&self, request: C) -> Result<C::Reply, Failure> {
-        Ok(self.client.call(request, self.patience()).await?)
+    pub(crate) async fn call<C: Call>(&self, request: C) -> Result<C::Reply, CliError> {
+        Ok(self.client.call(request, self.timeout()).await?)
     }
 
     /// The timeout of short commands; `None` means no limit.
-    pub(crate) fn patience(&self) -> Option<Duration> {
-        Some(self.globals.command_timeout.unwrap_or(PATIENCE)).filter(|patience| !patience.is_zero())
+    pub(crate) fn timeout(&self) -> Option<Duration> {
+        Some(self.globals.command_timeout.unwrap_or(DEFAULT_TIMEOUT)).filter(|patience| !patience.is_zero())
     }
 
     /// The timeout of long commands; `None` means no limit.
-    pub(crate) fn long_patience(&self) -> Option<Duration> {
+    pub(crate) fn long_timeout(&self) -> Option<Duration> {
         self.globals.command_timeout.filter(|patience| !patience.is_zero())
     }
 
@@ -80,7 +88,7 @@ impl Session {
     }
 
     /// Prints a result in the selected format.
-    pub(crate) fn show(&self, shown: &dyn Shown) -> Done {
+    pub(crate) fn show(&self, shown: &dyn Printable) -> CliResult {
         self.output.show(shown)
     }
 }
@@ -89,15 +97,15 @@ impl Session {
 pub(crate) fn config<'a>(
     globals: &Globals,
     endpoints: impl Iterator<Item = &'a str>,
-) -> Result<Config, Failure> {
+) -> Result<Config, CliError> {
     let endpoints: Vec<Endpoint> = endpoints
         .map(str::trim)
         .filter(|text| !text.is_empty())
         .map(Endpoint::parse)
         .collect::<Result<_, _>>()
-        .map_err(|error| Failure::new(exit::BAD_ARGUMENTS, error.to_string()))?;
+        .map_err(|error| CliError::new(exit::BAD_ARGUMENTS, error.to_string()))?;
     if endpoints.is_empty() {
-        return Err(Failure::new(exit::BAD_CONNECTION, "no endpoint is given"));
+        return Err(CliError::new(exit::BAD_CONNECTION, "no endpoint is given"));
     }
     let files = tls_files(globals)?;
     let prefers_tls = files.cacert.is_some() || files.pair.is_some() || !globals.insecure_transport;
@@ -105,7 +113,7 @@ pub(crate) fn config<'a>(
     let is_given = files.cacert.is_some() || files.pair.is_some() || files.blindly;
     let tls = match (needs_tls || is_given).then(|| Tls::new(&files)).transpose() {
         Ok(tls) => tls,
-        Err(error) if needs_tls => return Err(refused(&error)),
+        Err(error) if needs_tls => return Err(certificate_error(&error)),
         // Only needed if the members advertise other endpoints, with TLS.
         Err(_) => None,
     };
@@ -124,14 +132,14 @@ pub(crate) fn config<'a>(
 }
 
 /// The endpoints of a domain, if one is given. Endpoints without TLS must be allowed by a flag.
-async fn discovered(globals: &Globals) -> Result<Option<Vec<String>>, Failure> {
+async fn discover_endpoints(globals: &Globals) -> Result<Option<Vec<String>>, CliError> {
     let Some(domain) = globals.discovery_srv.as_deref().filter(|domain| !domain.is_empty()) else {
         return Ok(None);
     };
     let suffix = globals.discovery_srv_name.as_deref().unwrap_or_default();
     let mut found = client::discover(domain, suffix)
         .await
-        .map_err(|error| Failure::new(exit::BAD_CONNECTION, error.to_string()))?;
+        .map_err(|error| CliError::new(exit::BAD_CONNECTION, error.to_string()))?;
     if !globals.insecure_discovery {
         found.retain(|endpoint| endpoint.starts_with("https"));
     }
@@ -139,9 +147,9 @@ async fn discovered(globals: &Globals) -> Result<Option<Vec<String>>, Failure> {
 }
 
 /// The certificate files from the flags, which must not be empty.
-fn tls_files(globals: &Globals) -> Result<TlsFiles, Failure> {
+fn tls_files(globals: &Globals) -> Result<TlsFiles, CliError> {
     let file = |flag: &str, value: &Option<String>| match value.as_deref() {
-        Some("") => Err(Failure::arguments(format!("empty string is passed to --{flag} option"))),
+        Some("") => Err(CliError::arguments(format!("empty string is passed to --{flag} option"))),
         value => Ok(value.map(PathBuf::from)),
     };
     let (cert, key) = (file("cert", &globals.cert)?, file("key", &globals.key)?);
@@ -154,7 +162,7 @@ fn tls_files(globals: &Globals) -> Result<TlsFiles, Failure> {
         (cert, key) => {
             let (cert, key) = (shown(&cert), shown(&key));
             let text = format!("KeyFile and CertFile must both be present[key: {key}, cert: {cert}]");
-            return Err(Failure::arguments(text));
+            return Err(CliError::arguments(text));
         }
     };
     // The host names that DNS returned could be anybody's.
@@ -164,19 +172,19 @@ fn tls_files(globals: &Globals) -> Result<TlsFiles, Failure> {
 }
 
 /// An invalid certificate, with the cause.
-fn refused(error: &dyn std::error::Error) -> Failure {
-    Failure::arguments(stdx::chain(error))
+fn certificate_error(error: &dyn std::error::Error) -> CliError {
+    CliError::arguments(stdx::error_chain(error))
 }
 
 /// The credentials from the flags. Asks for a missing password.
-fn credentials(globals: &Globals) -> Result<Option<Credentials>, Failure> {
+fn credentials(globals: &Globals) -> Result<Option<Credentials>, CliError> {
     let Some(user) = globals.user.as_deref().filter(|user| !user.is_empty()) else { return Ok(None) };
     // As in etcdctl, an empty password counts as none.
     let password = globals.password.as_ref().filter(|password| !password.is_empty());
     let (name, password) = match (password, user.split_once(':')) {
         (Some(password), _) => (user, password.clone()),
         (None, Some((name, password))) => (name, password.to_owned()),
-        (None, None) => (user, crate::commands::support::password::ask("Password: ")?),
+        (None, None) => (user, crate::commands::support::password::prompt("Password: ")?),
     };
     Ok(Some(Credentials { name: name.to_owned(), password }))
 }

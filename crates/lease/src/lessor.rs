@@ -18,7 +18,7 @@ use std::collections::{BinaryHeap, HashMap};
 use types::v2::Timestamp;
 use types::{Index, LeaseId, Term};
 
-use crate::table::Terms;
+use crate::table::LeaseInfo;
 
 /// More time than this between two rounds is a stall, in ms: renewals may have waited in vain meanwhile.
 pub const STALL_MS: u64 = 1000;
@@ -28,7 +28,7 @@ const CLOCK_STEP_MS: u64 = 100;
 
 /// A lease that has to be ended or checkpointed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ending {
+pub struct LeaseRef {
     /// The id of the lease.
     pub id: LeaseId,
     /// When it was granted. This distinguishes it from later leases with the same id.
@@ -39,7 +39,7 @@ pub struct Ending {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
     /// The lease.
-    pub lease: Ending,
+    pub lease: LeaseRef,
     /// The remaining time, in seconds.
     pub remaining: i64,
 }
@@ -54,12 +54,12 @@ pub enum Renewal {
     /// It has expired and is being removed, or a checkpoint is being saved: ask again when the outcome is known.
     Pending,
     /// It has a checkpoint or a deadline, which must be reset first.
-    Checkpointed(Ending),
+    Checkpointed(LeaseRef),
 }
 
 /// The maximum amount of work to hand out at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Portion {
+pub struct BatchLimit {
     /// The maximum number of leases.
     pub leases_max: usize,
     /// The maximum number of keys that end with them. A lease with more keys is handed out alone.
@@ -71,14 +71,14 @@ pub struct Portion {
 pub struct Lessor {
     /// The term in which this member is the leader, as far as it was told.
     term: Option<Term>,
-    leases: HashMap<LeaseId, Entry>,
+    leases: HashMap<LeaseId, TrackedLease>,
     /// When each lease has to be checked, which is never after its end.
-    ends: Queue,
+    expiries: ExpiryQueue,
     /// The same for checkpoints. Empty if they are disabled.
-    checkpoints: Queue,
+    checkpoints: ExpiryQueue,
     checkpoint_every_ms: Option<u64>,
-    round_ms: u64,
-    behind: bool,
+    last_tick_ms: u64,
+    is_apply_lagging: bool,
     /// The length of the current stall so far.
     stalled_ms: u64,
     /// The wall clock when the monotonic clock was zero.
@@ -87,15 +87,15 @@ pub struct Lessor {
     settled_at_zero_ms: i64,
 }
 
-type Queue = BinaryHeap<Reverse<(u64, LeaseId, Index)>>;
+type ExpiryQueue = BinaryHeap<Reverse<(u64, LeaseId, Index)>>;
 
 #[derive(Clone, Copy, Debug)]
-struct Entry {
+struct TrackedLease {
     born: Index,
     ttl: i64,
     ends_ms: u64,
     /// When its time was last full or saved by a checkpoint.
-    noted_ms: u64,
+    refreshed_ms: u64,
     /// What was handed out, and is not applied yet.
     pending: Option<Pending>,
     /// It has a checkpoint, or may have one.
@@ -111,7 +111,7 @@ enum Pending {
     Checkpoint,
 }
 
-impl Entry {
+impl TrackedLease {
     fn is_ending(&self) -> bool {
         self.pending == Some(Pending::End)
     }
@@ -126,28 +126,28 @@ impl Lessor {
     /// Starts a round. Must be called a few times per second, with the term in which this member is the confirmed
     /// leader and has applied everything from before it. `behind` means that entries are applied late, so that
     /// renewals are waiting. `list` returns the current leases, and is called when the leadership starts.
-    pub fn round(
+    pub fn tick(
         &mut self,
         now_ms: u64,
         leads: Option<Term>,
         behind: bool,
-        list: impl FnOnce() -> Vec<(LeaseId, Terms)>,
+        list: impl FnOnce() -> Vec<(LeaseId, LeaseInfo)>,
     ) {
-        let elapsed_ms = now_ms.saturating_sub(self.round_ms);
-        if elapsed_ms > STALL_MS || self.behind {
+        let elapsed_ms = now_ms.saturating_sub(self.last_tick_ms);
+        if elapsed_ms > STALL_MS || self.is_apply_lagging {
             self.stalled_ms += elapsed_ms;
         }
-        (self.round_ms, self.behind) = (now_ms, behind);
+        (self.last_tick_ms, self.is_apply_lagging) = (now_ms, behind);
         if leads != self.term {
             (self.term, self.stalled_ms) = (leads, 0);
-            self.forget();
+            self.clear();
             if leads.is_some() {
                 for (id, terms) in list() {
-                    self.enter(id, &terms, now_ms, terms.to_live());
+                    self.track(id, &terms, now_ms, terms.remaining_ttl());
                 }
             }
         } else if self.stalled_ms > 0 && !behind {
-            self.extend(now_ms);
+            self.extend_by_stall(now_ms);
         }
     }
 
@@ -166,7 +166,7 @@ impl Lessor {
                 entry.ends_ms = deadline_ms(deadline, wall_at_zero_ms, now_ms);
                 // If it ends later, it is queued again when it is checked.
                 if entry.ends_ms < before {
-                    self.ends.push(Reverse((entry.ends_ms, *id, entry.born)));
+                    self.expiries.push(Reverse((entry.ends_ms, *id, entry.born)));
                 }
             }
         }
@@ -178,14 +178,14 @@ impl Lessor {
     }
 
     /// Adds a lease that was granted.
-    pub fn granted(&mut self, id: LeaseId, terms: &Terms, now_ms: u64) {
+    pub fn granted(&mut self, id: LeaseId, terms: &LeaseInfo, now_ms: u64) {
         if self.term.is_some() && self.leases.get(&id).is_none_or(|entry| entry.born < terms.born) {
-            self.enter(id, terms, now_ms, terms.ttl);
+            self.track(id, terms, now_ms, terms.ttl);
         }
     }
 
     /// Removes a lease that has ended.
-    pub fn ended(&mut self, lease: Ending) {
+    pub fn ended(&mut self, lease: LeaseRef) {
         if self.leases.get(&lease.id).is_some_and(|entry| entry.born == lease.born) {
             self.leases.remove(&lease.id);
         }
@@ -205,7 +205,7 @@ impl Lessor {
     /// A renewal has arrived, and waits for the confirmation of this leader. The lease does not expire meanwhile.
     pub fn renewal_arrived(&mut self, id: LeaseId, now_ms: u64) {
         if let Some(entry) = self.leases.get_mut(&id).filter(|entry| !entry.is_ending()) {
-            entry.ends_ms = entry.ends_ms.max(end(now_ms, entry.ttl));
+            entry.ends_ms = entry.ends_ms.max(expiry_ms(now_ms, entry.ttl));
         }
     }
 
@@ -216,10 +216,10 @@ impl Lessor {
             return Renewal::Pending;
         }
         if entry.checkpointed || entry.deadline.is_some() {
-            return Renewal::Checkpointed(Ending { id, born: entry.born });
+            return Renewal::Checkpointed(LeaseRef { id, born: entry.born });
         }
-        entry.ends_ms = end(now_ms, entry.ttl);
-        entry.noted_ms = now_ms;
+        entry.ends_ms = expiry_ms(now_ms, entry.ttl);
+        entry.refreshed_ms = now_ms;
         Renewal::Renewed(entry.ttl)
     }
 
@@ -229,28 +229,28 @@ impl Lessor {
     }
 
     /// Hands out expired leases. `keys` returns the number of keys that are attached to a lease.
-    pub fn due(
+    pub fn take_expired(
         &mut self,
         now_ms: u64,
-        portion: Portion,
+        portion: BatchLimit,
         mut keys: impl FnMut(LeaseId) -> usize,
-    ) -> Vec<Ending> {
+    ) -> Vec<LeaseRef> {
         let mut due = Vec::new();
         let mut keys_left = portion.keys_max;
-        while !self.behind
+        while !self.is_apply_lagging
             && due.len() < portion.leases_max
-            && let Some(Reverse((at, id, born))) = self.ends.peek().copied()
+            && let Some(Reverse((at, id, born))) = self.expiries.peek().copied()
             && at <= now_ms
         {
-            let lease = Ending { id, born };
+            let lease = LeaseRef { id, born };
             let Some(entry) = self.entry(lease).filter(|entry| !entry.is_ending()) else {
-                self.ends.pop();
+                self.expiries.pop();
                 continue;
             };
             if entry.ends_ms > now_ms {
                 let ends_ms = entry.ends_ms;
-                self.ends.pop();
-                self.ends.push(Reverse((ends_ms, id, born)));
+                self.expiries.pop();
+                self.expiries.push(Reverse((ends_ms, id, born)));
                 continue;
             }
             let keys = keys(id);
@@ -259,19 +259,19 @@ impl Lessor {
             }
             keys_left = keys_left.saturating_sub(keys);
             entry.pending = Some(Pending::End);
-            self.ends.pop();
+            self.expiries.pop();
             due.push(lease);
         }
         due
     }
 
     /// Takes back leases that were handed out, and certainly not ended or checkpointed.
-    pub fn take_back(&mut self, leases: &[Ending]) {
+    pub fn requeue(&mut self, leases: &[LeaseRef]) {
         for lease in leases {
             let Some(entry) = self.entry(*lease) else { continue };
             if entry.pending.take() == Some(Pending::End) {
                 let at = entry.ends_ms;
-                self.ends.push(Reverse((at, lease.id, lease.born)));
+                self.expiries.push(Reverse((at, lease.id, lease.born)));
             }
         }
     }
@@ -285,35 +285,36 @@ impl Lessor {
             && at <= now_ms
         {
             self.checkpoints.pop();
-            let lease = Ending { id, born };
+            let lease = LeaseRef { id, born };
             let Some(entry) = self.entry(lease).filter(|entry| !entry.is_ending()) else { continue };
-            if entry.noted_ms + every_ms <= now_ms && entry.ends_ms > now_ms {
+            if entry.refreshed_ms + every_ms <= now_ms && entry.ends_ms > now_ms {
                 let remaining = i64::try_from((entry.ends_ms - now_ms).div_ceil(1000)).unwrap_or(i64::MAX);
                 // From now on, a renewal has to reset the checkpoint, whether or not it reaches the log.
-                (entry.noted_ms, entry.checkpointed) = (now_ms, true);
+                (entry.refreshed_ms, entry.checkpointed) = (now_ms, true);
                 entry.pending = Some(Pending::Checkpoint);
                 checkpoints.push(Checkpoint { lease, remaining });
             }
-            let again = entry.noted_ms + every_ms;
+            let again = entry.refreshed_ms + every_ms;
             self.checkpoints.push(Reverse((again, id, born)));
         }
         checkpoints
     }
 
-    fn enter(&mut self, id: LeaseId, terms: &Terms, now_ms: u64, to_live: i64) {
-        let Terms { ttl, remaining, born, deadline } = *terms;
+    fn track(&mut self, id: LeaseId, terms: &LeaseInfo, now_ms: u64, to_live: i64) {
+        let LeaseInfo { ttl, remaining, born, deadline } = *terms;
         let ends_ms = match deadline {
             Some(deadline) => deadline_ms(deadline, self.wall_at_zero_ms, now_ms),
-            None => end(now_ms, to_live),
+            None => expiry_ms(now_ms, to_live),
         };
         let checkpointed = remaining > 0;
-        let entry = Entry { born, ttl, ends_ms, noted_ms: now_ms, pending: None, checkpointed, deadline };
+        let entry =
+            TrackedLease { born, ttl, ends_ms, refreshed_ms: now_ms, pending: None, checkpointed, deadline };
         self.leases.insert(id, entry);
-        tidy(&mut self.ends, &self.leases);
-        tidy(&mut self.checkpoints, &self.leases);
-        self.ends.push(Reverse((ends_ms, id, born)));
+        prune_revoked(&mut self.expiries, &self.leases);
+        prune_revoked(&mut self.checkpoints, &self.leases);
+        self.expiries.push(Reverse((ends_ms, id, born)));
         if let Some(every_ms) = self.checkpoint_every_ms
-            && end(0, ttl) > every_ms
+            && expiry_ms(0, ttl) > every_ms
             && deadline.is_none()
         {
             self.checkpoints.push(Reverse((now_ms + every_ms, id, born)));
@@ -321,26 +322,26 @@ impl Lessor {
     }
 
     /// Extends every lease without a deadline by the length of the stall, up to its whole time.
-    fn extend(&mut self, now_ms: u64) {
+    fn extend_by_stall(&mut self, now_ms: u64) {
         let stalled_ms = std::mem::take(&mut self.stalled_ms);
         for entry in self.leases.values_mut().filter(|entry| entry.deadline.is_none()) {
-            entry.ends_ms = entry.ends_ms.saturating_add(stalled_ms).min(end(now_ms, entry.ttl));
+            entry.ends_ms = entry.ends_ms.saturating_add(stalled_ms).min(expiry_ms(now_ms, entry.ttl));
         }
     }
 
-    fn entry(&mut self, lease: Ending) -> Option<&mut Entry> {
+    fn entry(&mut self, lease: LeaseRef) -> Option<&mut TrackedLease> {
         self.leases.get_mut(&lease.id).filter(|entry| entry.born == lease.born)
     }
 
-    fn forget(&mut self) {
+    fn clear(&mut self) {
         self.leases.clear();
-        self.ends.clear();
+        self.expiries.clear();
         self.checkpoints.clear();
     }
 }
 
 /// Removes leases that were revoked, if they are the greater part. Otherwise they would stay until they would have ended.
-fn tidy(queue: &mut Queue, leases: &HashMap<LeaseId, Entry>) {
+fn prune_revoked(queue: &mut ExpiryQueue, leases: &HashMap<LeaseId, TrackedLease>) {
     const REVOKED_MIN: usize = 1024;
     if queue.len() > 2 * leases.len() + REVOKED_MIN {
         queue.retain(|Reverse((_, id, born))| leases.get(id).is_some_and(|entry| entry.born == *born));
@@ -353,6 +354,6 @@ fn deadline_ms(deadline: Timestamp, wall_at_zero_ms: i64, now_ms: u64) -> u64 {
     u64::try_from(at_ms).unwrap_or(0).max(now_ms)
 }
 
-fn end(now_ms: u64, seconds: i64) -> u64 {
+fn expiry_ms(now_ms: u64, seconds: i64) -> u64 {
     now_ms.saturating_add(u64::try_from(seconds).unwrap_or(0).saturating_mul(1000))
 }

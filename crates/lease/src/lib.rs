@@ -14,5 +14,5 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub use lessor::{Checkpoint, Ending, Lessor, Portion, Renewal, STALL_MS};
-pub use table::{LEASES_MAX, Leases, OpenError, Refusal, TTL_MAX_SECONDS, Terms};
+pub use lessor::{BatchLimit, Checkpoint, LeaseRef, Lessor, Renewal, STALL_MS};
+pub use table::{LEASES_MAX, LeaseError, LeaseInfo, Leases, OpenError, TTL_MAX_SECONDS};

@@ -3,7 +3,7 @@
 use types::v2::Timestamp;
 use types::{Index, LeaseId};
 
-use crate::table::Terms;
+use crate::table::LeaseInfo;
 
 /// The prefix of a row's key, before the lease id.
 pub(crate) const PREFIX: &[u8] = b"lease/grant/";
@@ -19,7 +19,7 @@ pub(crate) fn key(id: LeaseId) -> Vec<u8> {
     [PREFIX, &(id.0 as u64 ^ SIGN).to_be_bytes()].concat()
 }
 
-pub(crate) fn encode(key: &[u8], terms: &Terms) -> Vec<u8> {
+pub(crate) fn encode(key: &[u8], terms: &LeaseInfo) -> Vec<u8> {
     let mut into = Vec::with_capacity(BYTES_MAX);
     into.extend_from_slice(&terms.ttl.to_be_bytes());
     into.extend_from_slice(&terms.remaining.to_be_bytes());
@@ -33,7 +33,7 @@ pub(crate) fn encode(key: &[u8], terms: &Terms) -> Vec<u8> {
 }
 
 /// Returns `None` if the row is damaged.
-pub(crate) fn decode(key: &[u8], row: &[u8]) -> Option<(LeaseId, Terms)> {
+pub(crate) fn decode(key: &[u8], row: &[u8]) -> Option<(LeaseId, LeaseInfo)> {
     let id = key.strip_prefix(PREFIX)?.try_into().ok()?;
     let (body, sum) = row.split_last_chunk::<4>()?;
     if u32::from_be_bytes(*sum) != checksum(key, body) {
@@ -44,7 +44,7 @@ pub(crate) fn decode(key: &[u8], row: &[u8]) -> Option<(LeaseId, Terms)> {
         ([ttl, remaining, born, deadline], []) => (ttl, remaining, born, Some(deadline)),
         _ => return None,
     };
-    let terms = Terms {
+    let terms = LeaseInfo {
         ttl: i64::from_be_bytes(*ttl),
         remaining: i64::from_be_bytes(*remaining),
         born: Index(u64::from_be_bytes(*born)),

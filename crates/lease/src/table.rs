@@ -20,7 +20,7 @@ pub const TTL_MAX_SECONDS: i64 = 9_000_000_000;
 
 /// The properties of a lease, without its keys. Times are in seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Terms {
+pub struct LeaseInfo {
     /// How long it lives without being renewed.
     pub ttl: i64,
     /// How long it lives under a new leader, according to its last checkpoint; 0 means the whole TTL.
@@ -31,16 +31,16 @@ pub struct Terms {
     pub deadline: Option<Timestamp>,
 }
 
-impl Terms {
+impl LeaseInfo {
     /// How long it lives from the moment when a new leader starts.
-    pub fn to_live(&self) -> i64 {
+    pub fn remaining_ttl(&self) -> i64 {
         if self.remaining > 0 { self.remaining.min(self.ttl) } else { self.ttl }
     }
 }
 
 /// Why a lease was not granted or changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum LeaseError {
     /// There is no such lease, or the id is 0.
     #[error("the lease was not found")]
     NotFound,
@@ -84,25 +84,25 @@ pub enum OpenError {
 pub struct Leases {
     table: RwLock<BTreeMap<LeaseId, Lease>>,
     /// Leases that ended, while the published keys may still refer to them.
-    ended: RwLock<BTreeMap<LeaseId, Terms>>,
+    ended: RwLock<BTreeMap<LeaseId, LeaseInfo>>,
 }
 
 #[derive(Debug, Default)]
 struct Lease {
-    terms: Terms,
+    info: LeaseInfo,
     keys: BTreeSet<Box<[u8]>>,
 }
 
 impl Leases {
-    /// Reads the grants. Then the keyspace adds the attached keys with [`Leases::adopt`].
+    /// Reads the grants. Then the keyspace adds the attached keys with [`Leases::attach_on_open`].
     pub fn open(store: &Store) -> Result<Self, OpenError> {
         let mut table = BTreeMap::new();
         let span = Span { lower: Some(row::PREFIX.to_vec()), upper: Some(row::END.to_vec()) };
         let mut cursor = store.scan(Family::Meta, &span, Direction::Forward);
         while let Some((key, row)) = cursor.row() {
             let damaged = || OpenError::Damaged { key: key.escape_ascii().to_string() };
-            let (id, terms) = row::decode(key, row).ok_or_else(damaged)?;
-            table.insert(id, Lease { terms, keys: BTreeSet::new() });
+            let (id, info) = row::decode(key, row).ok_or_else(damaged)?;
+            table.insert(id, Lease { info, keys: BTreeSet::new() });
             cursor.step();
         }
         cursor.finish()?;
@@ -110,7 +110,7 @@ impl Leases {
     }
 
     /// Attaches a key to the lease that it names, while the keyspace is opened.
-    pub fn adopt(&self, lease: LeaseId, key: &[u8]) -> Result<(), OpenError> {
+    pub fn attach_on_open(&self, lease: LeaseId, key: &[u8]) -> Result<(), OpenError> {
         let mut table = self.table.write();
         let dangling = || OpenError::Dangling { key: key.escape_ascii().to_string(), lease };
         table.get_mut(&lease).ok_or_else(dangling)?.keys.insert(key.into());
@@ -123,19 +123,19 @@ impl Leases {
     }
 
     /// The properties of a lease.
-    pub fn get(&self, id: LeaseId) -> Option<Terms> {
-        self.table.read().get(&id).map(|lease| lease.terms)
+    pub fn get(&self, id: LeaseId) -> Option<LeaseInfo> {
+        self.table.read().get(&id).map(|lease| lease.info)
     }
 
     /// The properties of a lease that a published key refers to, even if it has just ended. `None` means that the key
     /// was published anew in the meantime.
-    pub fn get_published(&self, id: LeaseId) -> Option<Terms> {
+    pub fn get_published(&self, id: LeaseId) -> Option<LeaseInfo> {
         // It is added to the second table before it is removed from the first.
         self.get(id).or_else(|| self.ended.read().get(&id).copied())
     }
 
     /// Forgets leases that have ended. Called when no published key refers to them any more.
-    pub fn forget_ended(&self) {
+    pub fn clear_ended(&self) {
         // Only the caller's thread adds leases, so the check needs no lock for writing.
         if !self.ended.read().is_empty() {
             self.ended.write().clear();
@@ -180,36 +180,36 @@ impl Leases {
     }
 
     /// All leases, in the order of their ids.
-    pub fn list(&self) -> Vec<(LeaseId, Terms)> {
-        self.table.read().iter().map(|(id, lease)| (*id, lease.terms)).collect()
+    pub fn list(&self) -> Vec<(LeaseId, LeaseInfo)> {
+        self.table.read().iter().map(|(id, lease)| (*id, lease.info)).collect()
     }
 
     /// Grants a lease and stages its row.
-    pub fn apply_grant(&self, id: LeaseId, terms: Terms, batch: &mut Batch<'_>) -> Result<(), Refusal> {
+    pub fn apply_grant(&self, id: LeaseId, info: LeaseInfo, batch: &mut Batch<'_>) -> Result<(), LeaseError> {
         let mut table = self.table.write();
         // The checks are in etcd's order.
         if !id.is_some() {
-            return Err(Refusal::NotFound);
+            return Err(LeaseError::NotFound);
         }
-        if terms.ttl > TTL_MAX_SECONDS {
-            return Err(Refusal::TtlTooLarge);
+        if info.ttl > TTL_MAX_SECONDS {
+            return Err(LeaseError::TtlTooLarge);
         }
         if table.contains_key(&id) {
-            return Err(Refusal::Exists);
+            return Err(LeaseError::Exists);
         }
         if table.len() >= LEASES_MAX {
-            return Err(Refusal::TooMany);
+            return Err(LeaseError::TooMany);
         }
-        table.insert(id, Lease { terms, keys: BTreeSet::new() });
-        stage(id, &terms, batch);
+        table.insert(id, Lease { info, keys: BTreeSet::new() });
+        stage(id, &info, batch);
         Ok(())
     }
 
     /// Makes all leases count as granted at `born`, the beginning of a new log, and stages their rows.
     pub fn apply_rebase(&self, born: Index, batch: &mut Batch<'_>) {
         for (id, lease) in self.table.write().iter_mut() {
-            lease.terms.born = born;
-            stage(*id, &lease.terms, batch);
+            lease.info.born = born;
+            stage(*id, &lease.info, batch);
         }
     }
 
@@ -220,17 +220,17 @@ impl Leases {
         id: LeaseId,
         born: Option<Index>,
         batch: &mut Batch<'_>,
-    ) -> Result<(Index, Vec<Bytes>), Refusal> {
+    ) -> Result<(Index, Vec<Bytes>), LeaseError> {
         let mut table = self.table.write();
-        let lease = table.get(&id).ok_or(Refusal::NotFound)?;
-        if born.is_some_and(|born| born != lease.terms.born) {
-            return Err(Refusal::NotFound);
+        let lease = table.get(&id).ok_or(LeaseError::NotFound)?;
+        if born.is_some_and(|born| born != lease.info.born) {
+            return Err(LeaseError::NotFound);
         }
-        self.ended.write().insert(id, lease.terms);
-        let lease = table.remove(&id).ok_or(Refusal::NotFound)?;
+        self.ended.write().insert(id, lease.info);
+        let lease = table.remove(&id).ok_or(LeaseError::NotFound)?;
         batch.delete(Family::Meta, &row::key(id));
         let keys = lease.keys.into_iter().map(|key| Bytes::from(Vec::from(key))).collect();
-        Ok((lease.terms.born, keys))
+        Ok((lease.info.born, keys))
     }
 
     /// Sets the remaining time of the lease that was granted at `born`, and stages this; 0 means the whole TTL, and
@@ -241,14 +241,14 @@ impl Leases {
         born: Index,
         remaining: i64,
         batch: &mut Batch<'_>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), LeaseError> {
         let mut table = self.table.write();
-        let lease = table.get_mut(&id).filter(|lease| lease.terms.born == born).ok_or(Refusal::NotFound)?;
-        lease.terms.remaining = remaining.max(0);
-        if lease.terms.remaining == 0 {
-            lease.terms.deadline = None;
+        let lease = table.get_mut(&id).filter(|lease| lease.info.born == born).ok_or(LeaseError::NotFound)?;
+        lease.info.remaining = remaining.max(0);
+        if lease.info.remaining == 0 {
+            lease.info.deadline = None;
         }
-        stage(id, &lease.terms, batch);
+        stage(id, &lease.info, batch);
         Ok(())
     }
 
@@ -269,7 +269,7 @@ impl Leases {
     }
 }
 
-fn stage(id: LeaseId, terms: &Terms, batch: &mut Batch<'_>) {
+fn stage(id: LeaseId, terms: &LeaseInfo, batch: &mut Batch<'_>) {
     let key = row::key(id);
     batch.put(Family::Meta, &key, &row::encode(&key, terms));
 }

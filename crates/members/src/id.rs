@@ -13,7 +13,7 @@ pub fn member_id(peer_urls: &[String], token: &str) -> MemberId {
         hash.update(url);
     }
     hash.update(token);
-    MemberId(first_eight(hash))
+    MemberId(first_eight_bytes(hash))
 }
 
 /// Returns the id of a member that is added to a running cluster. The time replaces the token, so that adding the same
@@ -31,10 +31,10 @@ pub fn cluster_id(members: &[MemberId]) -> ClusterId {
     for id in sorted {
         hash.update(id.0.to_be_bytes());
     }
-    ClusterId(first_eight(hash))
+    ClusterId(first_eight_bytes(hash))
 }
 
-fn first_eight(hash: Sha1) -> u64 {
+fn first_eight_bytes(hash: Sha1) -> u64 {
     let digest: [u8; 20] = hash.finalize().into();
     let (first, _) = digest.split_first_chunk::<8>().expect("a SHA-1 has twenty bytes");
     u64::from_be_bytes(*first)
@@ -52,14 +52,14 @@ mod tests {
     }
 
     #[test]
-    fn a_default_etcd_has_the_ids_that_everybody_has_seen() {
+    fn default_flags_give_the_ids_of_etcd() {
         let id = check(&["http://localhost:2380"], "etcd-cluster", "8e9e05c52164694d");
         assert_eq!(cluster_id(&[id]).to_string(), "cdf818194e3a8c32");
     }
 
     /// The ids shown in etcd's documentation.
     #[test]
-    fn the_documented_cluster_has_its_documented_ids() {
+    fn ids_match_the_example_in_etcd_docs() {
         let of = |host: u8| {
             let url = format!("https://192.168.16.{host}:2380");
             member_id(&[url], "etcd-cluster-1")
@@ -75,7 +75,7 @@ mod tests {
 
     /// The ids that etcd 3.4.23 logged for three members, one of them with two URLs.
     #[test]
-    fn three_members_have_the_ids_that_etcd_gave_them() {
+    fn ids_of_three_members_match_etcd() {
         let local = check(&["http://127.0.0.1:32580"], "tok", "81aa092991119423");
         let c = check(&["http://127.0.0.1:9"], "tok", "b50b0c437406e953");
         let b = check(&["http://127.0.0.1:8", "http://127.0.0.1:7"], "tok", "20f305d496252906");

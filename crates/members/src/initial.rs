@@ -79,7 +79,7 @@ impl InitialCluster {
 
     /// Checks whether the member `name`, which advertises these peer URLs, can be an initial member. URLs are compared
     /// as text. (etcd also considers URLs equal if their host names resolve to the same addresses.)
-    pub fn check_founder(&self, name: &str, advertised: &[MemberUrl]) -> Result<(), InitialClusterError> {
+    pub fn check_bootstrap(&self, name: &str, advertised: &[MemberUrl]) -> Result<(), InitialClusterError> {
         let own = self.peer_urls(name).ok_or_else(|| InitialClusterError::LocalName(name.to_owned()))?;
         let (own, advertised): (BTreeSet<_>, BTreeSet<_>) =
             (own.iter().collect(), advertised.iter().collect());
@@ -173,7 +173,7 @@ mod tests {
     fn check(cluster: &str, advertised: &str, expect: &str) {
         let advertised = parse_urls(advertised.split(',')).expect("well-formed");
         let founded = InitialCluster::parse(cluster).and_then(|parsed| {
-            parsed.check_founder("default", &advertised)?;
+            parsed.check_bootstrap("default", &advertised)?;
             Ok(parsed.to_string())
         });
         assert_eq!(founded.unwrap_or_else(|error| error.to_string()), expect, "{cluster}");
@@ -183,7 +183,7 @@ mod tests {
     const NO_NAME: &str = "couldn't find local name \"default\" in the initial cluster configuration";
 
     #[test]
-    fn founders_are_judged_in_the_sentences_of_etcd() {
+    fn initial_cluster_errors_match_etcd_messages() {
         check("default=http://a:1", "http://a:1", "default=http://a:1");
         check(",,default= http://a:1,,", "http://a:1", "default=http://a:1");
         check(
@@ -226,7 +226,7 @@ mod tests {
 
     /// The ids that etcd 3.4.23 logged when it started as `default` of this cluster.
     #[test]
-    fn a_cluster_of_three_has_the_ids_that_etcd_gave_it() {
+    fn initial_cluster_of_three_gets_the_ids_of_etcd() {
         let text =
             "b=http://127.0.0.1:7,default=http://127.0.0.1:32580,c=http://127.0.0.1:9,b=http://127.0.0.1:8";
         let cluster = InitialCluster::parse(text).expect("well-formed");
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn two_names_with_the_same_urls_have_one_id() {
+    fn two_names_with_the_same_urls_are_rejected() {
         let cluster = InitialCluster::parse("a=http://a:1,b=http://a:1").expect("well-formed");
         assert!(matches!(cluster.members("t"), Err(InitialClusterError::Id(_, name)) if name == "b"));
     }

@@ -18,5 +18,5 @@ pub use initial::{InitialCluster, InitialClusterError};
 pub use member_list::{Members, OpenError};
 pub use row::Damage;
 pub use rules::{Change, LEARNERS_MAX};
-pub use strict::{HEALTH_INTERVAL, Reach, Risk, check_strictly};
+pub use strict::{HEALTH_INTERVAL, PeerConnectivity, QuorumRisk, check_strictly};
 pub use types::{MemberUrl, Scheme, UrlError, parse_urls};

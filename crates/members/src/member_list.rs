@@ -2,7 +2,7 @@
 
 use parking_lot::RwLock;
 use store::{Batch, Direction, Family, Span, Store, StoreError};
-use types::{MemberId, MemberRecord, MemberRefusal};
+use types::{MemberId, MemberRecord, MembershipError};
 
 use crate::row::{self, Damage, Row};
 use crate::rules::{Change, MemberList};
@@ -101,14 +101,14 @@ impl Members {
     }
 
     /// Whether a change is allowed now. [`Members::apply_change`] checks it again, and only that result is binding.
-    pub fn judge(&self, change: &Change) -> Result<(), MemberRefusal> {
-        self.member_list.read().judge(change)
+    pub fn validate(&self, change: &Change) -> Result<(), MembershipError> {
+        self.member_list.read().validate(change)
     }
 
     /// Applies a change if it is allowed, and adds its rows to the batch.
-    pub fn apply_change(&self, change: &Change, batch: &mut Batch<'_>) -> Result<(), MemberRefusal> {
+    pub fn apply_change(&self, change: &Change, batch: &mut Batch<'_>) -> Result<(), MembershipError> {
         let mut member_list = self.member_list.write();
-        member_list.judge(change)?;
+        member_list.validate(change)?;
         match change {
             Change::Add(record) => put(&mut member_list, record.clone(), batch),
             Change::Promote(id) => {
@@ -124,13 +124,13 @@ impl Members {
 
     /// Updates the name and the client URLs of a member, and adds its row to the batch. The peer URLs and the learner
     /// flag in `said` are ignored, because they may be older than the last membership change.
-    pub fn apply_self_description(
+    pub fn apply_attributes(
         &self,
         said: &MemberRecord,
         batch: &mut Batch<'_>,
-    ) -> Result<(), MemberRefusal> {
+    ) -> Result<(), MembershipError> {
         let mut member_list = self.member_list.write();
-        member_list.known(said.id)?;
+        member_list.require(said.id)?;
         change_record(&mut member_list, said.id, batch, |record| {
             record.name.clone_from(&said.name);
             record.client_urls.clone_from(&said.client_urls);
@@ -140,9 +140,9 @@ impl Members {
 
     /// Keeps only one member, as a voter, and removes all others. This is for an operator who has permanently lost a
     /// majority: the change is not in the log, and no other member may continue with the old list.
-    pub fn apply_solitude(&self, id: MemberId, batch: &mut Batch<'_>) -> Result<(), MemberRefusal> {
+    pub fn remove_all_except(&self, id: MemberId, batch: &mut Batch<'_>) -> Result<(), MembershipError> {
         let mut member_list = self.member_list.write();
-        member_list.known(id)?;
+        member_list.require(id)?;
         let others: Vec<MemberId> =
             member_list.records.keys().copied().filter(|other| *other != id).collect();
         for other in others {
@@ -154,7 +154,7 @@ impl Members {
 
     /// Deletes all members, including the removed ones, and starts with `founders`: the data continues in another
     /// cluster.
-    pub fn apply_refounding(&self, founders: &[MemberRecord], batch: &mut Batch<'_>) {
+    pub fn replace_all(&self, founders: &[MemberRecord], batch: &mut Batch<'_>) {
         let mut member_list = self.member_list.write();
         let old = std::mem::take(&mut *member_list);
         for id in old.records.into_keys().chain(old.removed) {
@@ -171,7 +171,7 @@ impl Members {
     }
 
     /// Adds an initial member, and adds its row to the batch.
-    pub fn apply_founder(&self, record: MemberRecord, batch: &mut Batch<'_>) {
+    pub fn add_initial(&self, record: MemberRecord, batch: &mut Batch<'_>) {
         put(&mut self.member_list.write(), record, batch);
     }
 }
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_there_after_a_restart_in_the_order_of_their_ids() {
+    fn members_survive_restart_sorted_by_id() {
         let options = Options::in_memory();
         let path = Path::new("/members");
         let store = Store::open(path, &options).expect("open");
@@ -228,11 +228,11 @@ mod tests {
         let mut batch = store.batch();
         // Ids are sorted as unsigned numbers, so the highest bit must not count as a sign.
         for (id, name) in [(0x8e9e_05c5_2164_694d, "z"), (3, "ä"), (0x20f3_05d4_9625_2906, "")] {
-            members.apply_founder(record(id, name), &mut batch);
+            members.add_initial(record(id, name), &mut batch);
         }
         let changed =
             MemberRecord { client_urls: vec!["http://c:2379".to_owned()], learner: true, ..record(3, "new") };
-        members.apply_founder(changed.clone(), &mut batch);
+        members.add_initial(changed.clone(), &mut batch);
         store.write(batch).expect("write");
         let before = members.list();
         assert_eq!(before.iter().map(|member| member.name.as_str()).collect::<Vec<_>>(), ["new", "", "z"]);
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_removed_is_remembered_for_ever() {
+    fn removed_member_id_is_never_reused() {
         let options = Options::in_memory();
         let path = Path::new("/removed");
         let store = Store::open(path, &options).expect("open");
@@ -254,7 +254,7 @@ mod tests {
         let mut batch = store.batch();
         for (id, name) in [(1, "a"), (2, "b")] {
             let peer_urls = vec![format!("http://{name}:2380")];
-            members.apply_founder(MemberRecord { peer_urls, ..record(id, name) }, &mut batch);
+            members.add_initial(MemberRecord { peer_urls, ..record(id, name) }, &mut batch);
         }
         let learner = MemberRecord { learner: true, peer_urls: vec!["http://c:1".into()], ..record(3, "") };
         let mut apply = |change: Change| members.apply_change(&change, &mut batch);
@@ -262,15 +262,15 @@ mod tests {
         assert_eq!(apply(Change::Remove(MemberId(2))), Ok(()));
         assert_eq!(
             apply(Change::Add(MemberRecord { id: MemberId(2), ..learner })),
-            Err(MemberRefusal::Removed)
+            Err(MembershipError::Removed)
         );
-        assert_eq!(apply(Change::Remove(MemberId(2))), Err(MemberRefusal::Removed));
+        assert_eq!(apply(Change::Remove(MemberId(2))), Err(MembershipError::Removed));
         assert_eq!((members.voters(), members.learners()), (vec![MemberId(1)], vec![MemberId(3)]));
         assert_eq!(members.apply_change(&Change::Promote(MemberId(3)), &mut batch), Ok(()));
         // Its own description is older than its promotion.
         let said = MemberRecord { learner: true, ..record(3, "c") };
-        assert_eq!(members.apply_self_description(&said, &mut batch), Ok(()));
-        assert_eq!(members.apply_self_description(&record(2, "b"), &mut batch), Err(MemberRefusal::Removed));
+        assert_eq!(members.apply_attributes(&said, &mut batch), Ok(()));
+        assert_eq!(members.apply_attributes(&record(2, "b"), &mut batch), Err(MembershipError::Removed));
         store.write(batch).expect("write");
         let before = members.list();
         assert_eq!(before[1].peer_urls, ["http://c:1"]);
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_of_a_row_is_found() {
+    fn row_checksum_detects_any_flipped_bit() {
         let member = record(7, "seven");
         let (key, good) = (row::key(member.id), row::encode(&member));
         assert_eq!(row::decode(&key, &good), Ok(Row::Member(member)));
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_row_stops_the_start_and_is_named() {
+    fn open_fails_and_names_damaged_row() {
         let store = Store::open(Path::new("/damaged"), &Options::in_memory()).expect("open");
         let mut batch = store.batch();
         batch.put(Family::Members, &row::key(MemberId(0xab)), b"nonsense");

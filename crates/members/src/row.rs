@@ -100,21 +100,21 @@ fn put_texts(row: &mut Vec<u8>, texts: &[String]) {
     }
 }
 
-fn take_number(rest: &mut &[u8]) -> Result<u32, Damage> {
+fn take_u32(rest: &mut &[u8]) -> Result<u32, Damage> {
     let (number, after) = rest.split_first_chunk::<4>().ok_or(Damage::Length)?;
     *rest = after;
     Ok(u32::from_be_bytes(*number))
 }
 
 fn take_text(rest: &mut &[u8]) -> Result<String, Damage> {
-    let length = take_number(rest)? as usize;
+    let length = take_u32(rest)? as usize;
     let (text, after) = rest.split_at_checked(length).ok_or(Damage::Length)?;
     *rest = after;
     String::from_utf8(text.to_vec()).map_err(|_| Damage::Text)
 }
 
 fn take_texts(rest: &mut &[u8]) -> Result<Vec<String>, Damage> {
-    let count = take_number(rest)?;
+    let count = take_u32(rest)?;
     // No memory is reserved for `count`, which may be wrong: each text must exist.
     (0..count).map(|_| take_text(rest)).collect()
 }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{MemberId, MemberRecord, MemberRefusal};
+use types::{MemberId, MemberRecord, MembershipError};
 
 /// The maximum number of learners in a cluster. It is a constant because all members must agree on it.
 pub const LEARNERS_MAX: usize = 16;
@@ -35,59 +35,59 @@ pub(crate) struct MemberList {
 
 impl MemberList {
     /// Whether the change is allowed now. The order of the checks determines which error is returned.
-    pub(crate) fn judge(&self, change: &Change) -> Result<(), MemberRefusal> {
+    pub(crate) fn validate(&self, change: &Change) -> Result<(), MembershipError> {
         match change {
-            Change::Add(member) => self.judge_add(member),
+            Change::Add(member) => self.validate_add(member),
             Change::Promote(id) => {
-                if self.known(*id)?.learner {
+                if self.require(*id)?.learner {
                     Ok(())
                 } else {
-                    Err(MemberRefusal::NotLearner)
+                    Err(MembershipError::NotLearner)
                 }
             }
             Change::Remove(id) => {
-                let votes = !self.known(*id)?.learner;
+                let votes = !self.require(*id)?.learner;
                 let is_last = votes && self.records.values().filter(|member| !member.learner).count() == 1;
-                if is_last { Err(MemberRefusal::LastVoter) } else { Ok(()) }
+                if is_last { Err(MembershipError::LastVoter) } else { Ok(()) }
             }
             Change::Update { id, peer_urls } => {
-                self.known(*id)?;
-                self.judge_urls(*id, peer_urls)
+                self.require(*id)?;
+                self.validate_urls(*id, peer_urls)
             }
         }
     }
 
-    fn judge_add(&self, member: &MemberRecord) -> Result<(), MemberRefusal> {
+    fn validate_add(&self, member: &MemberRecord) -> Result<(), MembershipError> {
         if self.removed.contains(&member.id) {
-            return Err(MemberRefusal::Removed);
+            return Err(MembershipError::Removed);
         }
         // Zero means "no member" wherever an id is used.
         if member.id == MemberId::default() || self.records.contains_key(&member.id) {
-            return Err(MemberRefusal::Exists);
+            return Err(MembershipError::Exists);
         }
-        self.judge_urls(member.id, &member.peer_urls)?;
+        self.validate_urls(member.id, &member.peer_urls)?;
         let learners = self.records.values().filter(|known| known.learner).count();
         if member.learner && learners >= LEARNERS_MAX {
-            return Err(MemberRefusal::TooManyLearners);
+            return Err(MembershipError::TooManyLearners);
         }
         Ok(())
     }
 
-    fn judge_urls(&self, id: MemberId, peer_urls: &[String]) -> Result<(), MemberRefusal> {
+    fn validate_urls(&self, id: MemberId, peer_urls: &[String]) -> Result<(), MembershipError> {
         let mut others = self.records.values().filter(|other| other.id != id);
         if others.any(|other| other.peer_urls.iter().any(|url| peer_urls.contains(url))) {
-            Err(MemberRefusal::UrlExists)
+            Err(MembershipError::UrlExists)
         } else {
             Ok(())
         }
     }
 
     /// Returns a current member.
-    pub(crate) fn known(&self, id: MemberId) -> Result<&MemberRecord, MemberRefusal> {
+    pub(crate) fn require(&self, id: MemberId) -> Result<&MemberRecord, MembershipError> {
         if self.removed.contains(&id) {
-            return Err(MemberRefusal::Removed);
+            return Err(MembershipError::Removed);
         }
-        self.records.get(&id).ok_or(MemberRefusal::NotFound)
+        self.records.get(&id).ok_or(MembershipError::NotFound)
     }
 }
 
@@ -117,18 +117,18 @@ mod tests {
     }
 
     #[test]
-    fn learners_are_bounded() {
+    fn learner_beyond_the_limit_is_refused() {
         let mut members: Vec<MemberRecord> =
             (2..2 + LEARNERS_MAX as u64).map(|id| member(id, true)).collect();
         members.push(member(1, false));
         let member_list = member_list(&members, &[]);
-        let add = |learner| member_list.judge(&Change::Add(member(99, learner)));
-        assert_eq!((add(true), add(false)), (Err(MemberRefusal::TooManyLearners), Ok(())));
+        let add = |learner| member_list.validate(&Change::Add(member(99, learner)));
+        assert_eq!((add(true), add(false)), (Err(MembershipError::TooManyLearners), Ok(())));
     }
 
     #[test]
-    fn each_mistake_has_its_own_refusal() {
-        use MemberRefusal::*;
+    fn each_invalid_member_change_has_its_own_error() {
+        use MembershipError::*;
         let member_list = member_list(&[member(1, false), member(2, true)], &[9]);
         let at = |id, url: &str| MemberRecord { peer_urls: vec![url.to_owned()], ..member(id, false) };
         for (change, expect) in [
@@ -152,7 +152,7 @@ mod tests {
             (update(3, "http://m2:2380"), Err(NotFound)),
             (update(9, "http://new:2380"), Err(Removed)),
         ] {
-            assert_eq!(member_list.judge(&change), expect, "{change:?}");
+            assert_eq!(member_list.validate(&change), expect, "{change:?}");
         }
     }
 }

@@ -16,7 +16,7 @@ pub const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The peers that this member can reach.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Reach {
+pub struct PeerConnectivity {
     /// This member.
     pub local: MemberId,
     /// The currently connected peers.
@@ -27,7 +27,7 @@ pub struct Reach {
 
 /// Why a change would put the cluster at risk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Risk {
+pub enum QuorumRisk {
     /// The quorum would need members that have never started.
     NotEnoughStarted,
     /// The quorum would need members that cannot be reached.
@@ -35,25 +35,29 @@ pub enum Risk {
 }
 
 /// Checks whether `members` can take the change.
-pub fn check_strictly(members: &[MemberRecord], change: &Change, reach: &Reach) -> Result<(), Risk> {
+pub fn check_strictly(
+    members: &[MemberRecord],
+    change: &Change,
+    reach: &PeerConnectivity,
+) -> Result<(), QuorumRisk> {
     let voters: Vec<&MemberRecord> = members.iter().filter(|member| !member.learner).collect();
     match change {
         Change::Add(member) => {
             // A single member can always get a second one; otherwise a cluster could never grow.
-            let is_alone = voters.len() == 1 && started(&voters) == 1;
-            if !member.learner && !is_alone && !has_quorum(started(&voters), voters.len() + 1) {
-                return Err(Risk::NotEnoughStarted);
+            let is_alone = voters.len() == 1 && count_started(&voters) == 1;
+            if !member.learner && !is_alone && !has_quorum(count_started(&voters), voters.len() + 1) {
+                return Err(QuorumRisk::NotEnoughStarted);
             }
             // A learner is counted too, because it is added to be promoted.
             let keeps_quorum = voters.len() == 1 || has_quorum(healthy(&voters, reach), voters.len() + 1);
-            if keeps_quorum { Ok(()) } else { Err(Risk::Unhealthy) }
+            if keeps_quorum { Ok(()) } else { Err(QuorumRisk::Unhealthy) }
         }
         Change::Promote(_) => {
             // A learner that is being promoted has the log, so it has started.
-            if has_quorum(started(&voters) + 1, voters.len() + 1) {
+            if has_quorum(count_started(&voters) + 1, voters.len() + 1) {
                 Ok(())
             } else {
-                Err(Risk::NotEnoughStarted)
+                Err(QuorumRisk::NotEnoughStarted)
             }
         }
         Change::Remove(id) => check_remove(members, &voters, *id, reach),
@@ -65,28 +69,28 @@ fn check_remove(
     members: &[MemberRecord],
     voters: &[&MemberRecord],
     id: MemberId,
-    reach: &Reach,
-) -> Result<(), Risk> {
+    reach: &PeerConnectivity,
+) -> Result<(), QuorumRisk> {
     if members.iter().any(|member| member.id == id && member.learner) {
         return Ok(());
     }
     let others: Vec<&MemberRecord> = voters.iter().copied().filter(|member| member.id != id).collect();
-    if others.is_empty() || !has_quorum(started(&others), others.len()) {
-        return Err(Risk::NotEnoughStarted);
+    if others.is_empty() || !has_quorum(count_started(&others), others.len()) {
+        return Err(QuorumRisk::NotEnoughStarted);
     }
     // A member that is down is not part of the working quorum.
     if id != reach.local && !reach.connected.contains(&id) {
         return Ok(());
     }
     let left = healthy(voters, reach).saturating_sub(1);
-    if left < 1 + (voters.len() - 1) / 2 { Err(Risk::Unhealthy) } else { Ok(()) }
+    if left < 1 + (voters.len() - 1) / 2 { Err(QuorumRisk::Unhealthy) } else { Ok(()) }
 }
 
-fn started(members: &[&MemberRecord]) -> usize {
+fn count_started(members: &[&MemberRecord]) -> usize {
     members.iter().filter(|member| member.is_started()).count()
 }
 
-fn healthy(members: &[&MemberRecord], reach: &Reach) -> usize {
+fn healthy(members: &[&MemberRecord], reach: &PeerConnectivity) -> usize {
     members.iter().filter(|member| member.id == reach.local || reach.healthy.contains(&member.id)).count()
 }
 
@@ -100,8 +104,8 @@ mod tests {
 
     /// One voter per letter: `s` started and healthy, `c` started and just connected, `d` started and down, `n` never
     /// started. The first one is this member. Ids count from 1.
-    fn cluster(text: &str) -> (Vec<MemberRecord>, Reach) {
-        let mut reach = Reach { local: MemberId(1), ..Reach::default() };
+    fn cluster(text: &str) -> (Vec<MemberRecord>, PeerConnectivity) {
+        let mut reach = PeerConnectivity { local: MemberId(1), ..PeerConnectivity::default() };
         let mut members = Vec::new();
         for (id, kind) in (1..).zip(text.chars()) {
             let id = MemberId(id);
@@ -117,7 +121,7 @@ mod tests {
         (members, reach)
     }
 
-    fn check(text: &str, change: &Change, expect: Result<(), Risk>) {
+    fn check(text: &str, change: &Change, expect: Result<(), QuorumRisk>) {
         let (members, reach) = cluster(text);
         assert_eq!(check_strictly(&members, change, &reach), expect, "{text} {change:?}");
     }
@@ -134,7 +138,7 @@ mod tests {
 
     #[test]
     fn member_is_added_if_healthy_voters_are_a_quorum_afterwards() {
-        let not_started = Err(Risk::NotEnoughStarted);
+        let not_started = Err(QuorumRisk::NotEnoughStarted);
         for (cluster, expect) in [
             ("s", Ok(())),
             ("ss", Ok(())),
@@ -142,30 +146,30 @@ mod tests {
             // When growing from one to three, the second member must start before the third is added.
             ("sn", not_started),
             ("ssn", not_started),
-            ("ssd", Err(Risk::Unhealthy)),
-            ("ssc", Err(Risk::Unhealthy)),
+            ("ssd", Err(QuorumRisk::Unhealthy)),
+            ("ssc", Err(QuorumRisk::Unhealthy)),
             ("ssnn", not_started),
             ("sssd", Ok(())),
             ("ssssd", Ok(())),
-            ("sssdd", Err(Risk::Unhealthy)),
+            ("sssdd", Err(QuorumRisk::Unhealthy)),
         ] {
             check(cluster, &add(false), expect);
         }
-        check("sn", &add(true), Err(Risk::Unhealthy));
+        check("sn", &add(true), Err(QuorumRisk::Unhealthy));
         check("s", &add(true), Ok(()));
-        check("ssd", &add(true), Err(Risk::Unhealthy));
+        check("ssd", &add(true), Err(QuorumRisk::Unhealthy));
         check("ssssd", &add(true), Ok(()));
     }
 
     #[test]
-    fn what_is_down_may_be_removed_and_what_holds_the_quorum_may_not() {
+    fn removal_is_refused_only_if_it_breaks_quorum() {
         let remove = |id| Change::Remove(MemberId(id));
-        let unhealthy = Err(Risk::Unhealthy);
+        let unhealthy = Err(QuorumRisk::Unhealthy);
         for (cluster, id, expect) in [
-            ("s", 1, Err(Risk::NotEnoughStarted)),
+            ("s", 1, Err(QuorumRisk::NotEnoughStarted)),
             ("s", 7, Ok(())),
             ("sn", 2, Ok(())),
-            ("sn", 1, Err(Risk::NotEnoughStarted)),
+            ("sn", 1, Err(QuorumRisk::NotEnoughStarted)),
             ("ss", 2, Ok(())),
             ("ss", 1, Ok(())),
             ("sd", 2, Ok(())),
@@ -181,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_goes_at_any_time_and_votes_when_enough_have_started() {
+    fn learner_is_always_removable_and_promotion_needs_started_quorum() {
         let (mut members, reach) = cluster("sd");
         members.push(MemberRecord { id: MemberId(3), learner: true, ..members[1].clone() });
         assert_eq!(check_strictly(&members, &Change::Remove(MemberId(3)), &reach), Ok(()));
@@ -189,6 +193,6 @@ mod tests {
         assert_eq!(check_strictly(&members, &promote, &reach), Ok(()));
         check("s", &promote, Ok(()));
         check("sn", &promote, Ok(()));
-        check("snn", &promote, Err(Risk::NotEnoughStarted));
+        check("snn", &promote, Err(QuorumRisk::NotEnoughStarted));
     }
 }

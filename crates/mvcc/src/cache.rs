@@ -11,10 +11,10 @@ use bytes::Bytes;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 use rustc_hash::FxHasher;
-use store::{Family, Moment, StoreError};
+use store::{Family, ReadSnapshot, StoreError};
 
 use crate::history::versions;
-use crate::row::{self, Meta, Position, Record};
+use crate::row::{self, KeyMeta, Position, Record};
 use crate::{Mvcc, ReadError};
 
 /// The memory of an entry besides its value.
@@ -22,17 +22,17 @@ const ENTRY_BYTES: usize = 192;
 /// A value above the size of a shard is not kept.
 const SHARDS: usize = 8;
 /// Fewer versions are read one by one: a cursor has to read a block of every file first.
-const TOGETHER_MIN: usize = 16;
+const MULTI_READ_MIN: usize = 16;
 
 /// A version without its key.
 #[derive(Clone)]
-pub(crate) struct Stored {
-    pub(crate) meta: Meta,
+pub(crate) struct StoredVersion {
+    pub(crate) meta: KeyMeta,
     pub(crate) value: Bytes,
 }
 
-impl Stored {
-    pub(crate) fn of(record: &Record<'_>, position: Position) -> Self {
+impl StoredVersion {
+    pub(crate) fn new(record: &Record<'_>, position: Position) -> Self {
         Self { meta: record.meta(position), value: Bytes::copy_from_slice(record.value) }
     }
 }
@@ -40,14 +40,14 @@ impl Stored {
 #[derive(Clone)]
 struct BytesWeighter;
 
-impl Weighter<Position, Stored> for BytesWeighter {
-    fn weight(&self, _: &Position, stored: &Stored) -> u64 {
+impl Weighter<Position, StoredVersion> for BytesWeighter {
+    fn weight(&self, _: &Position, stored: &StoredVersion) -> u64 {
         (ENTRY_BYTES + stored.value.len()) as u64
     }
 }
 
 /// The cache; see the module documentation.
-pub(crate) struct ValueCache(Cache<Position, Stored, BytesWeighter, BuildHasherDefault<FxHasher>>);
+pub(crate) struct ValueCache(Cache<Position, StoredVersion, BytesWeighter, BuildHasherDefault<FxHasher>>);
 
 impl ValueCache {
     pub(crate) fn new(bytes_max: usize) -> Self {
@@ -65,12 +65,12 @@ impl ValueCache {
         ))
     }
 
-    pub(crate) fn get(&self, position: Position) -> Option<Stored> {
+    pub(crate) fn get(&self, position: Position) -> Option<StoredVersion> {
         self.0.get(&position)
     }
 
     /// Keeps a version that was read from its row, and returns its value.
-    pub(crate) fn keep(&self, stored: Stored) -> Bytes {
+    pub(crate) fn insert(&self, stored: StoredVersion) -> Bytes {
         let value = stored.value.clone();
         self.0.insert(stored.meta.modified, stored);
         value
@@ -84,34 +84,37 @@ impl Mvcc {
     }
 
     /// A version from the cache or from its row, in `moment` if there is one. `None` if the row does not exist.
-    pub(crate) fn version(
+    pub(crate) fn read_version(
         &self,
-        moment: Option<&Moment<'_>>,
+        moment: Option<&ReadSnapshot<'_>>,
         key: &[u8],
         position: Position,
-    ) -> Result<Option<Stored>, ReadError> {
+    ) -> Result<Option<StoredVersion>, ReadError> {
         match self.cache.get(position) {
-            None => self.stored(moment, key, position),
+            None => self.read_version_row(moment, key, position),
             cached => Ok(cached),
         }
     }
 
-    /// Like [`Self::version`] for many versions in any order, which is much cheaper if their keys are neighbours.
-    pub(crate) fn versions(&self, wanted: &[(&[u8], Position)]) -> Result<Vec<Option<Stored>>, ReadError> {
-        if wanted.len() < TOGETHER_MIN {
-            return wanted.iter().map(|(key, position)| self.version(None, key, *position)).collect();
+    /// Like [`Self::read_version`] for many versions in any order, which is much cheaper if their keys are neighbours.
+    pub(crate) fn read_versions(
+        &self,
+        wanted: &[(&[u8], Position)],
+    ) -> Result<Vec<Option<StoredVersion>>, ReadError> {
+        if wanted.len() < MULTI_READ_MIN {
+            return wanted.iter().map(|(key, position)| self.read_version(None, key, *position)).collect();
         }
         let mut found: Vec<_> = wanted.iter().map(|(_, position)| self.cache.get(*position)).collect();
         let mut missed: Vec<_> = wanted.iter().zip(&mut found).filter(|(_, found)| found.is_none()).collect();
         if !missed.is_empty() {
             missed.sort_unstable_by_key(|((key, position), _)| (*key, Reverse(*position)));
             versions::read(
-                &self.store.moment(),
+                &self.store.snapshot(),
                 &mut missed,
                 |(wanted, _)| **wanted,
                 &mut |item, record| {
                     let ((_, position), found) = item;
-                    **found = record.map(|record| Stored::of(record, *position));
+                    **found = record.map(|record| StoredVersion::new(record, *position));
                     Ok(ControlFlow::Continue(()))
                 },
             )?;
@@ -123,16 +126,16 @@ impl Mvcc {
     pub(crate) fn current_value(&self, key: &[u8], position: Position) -> Result<Option<Bytes>, ReadError> {
         match self.cache.get(position) {
             Some(cached) => Ok(Some(cached.value)),
-            None => Ok(self.stored(None, key, position)?.map(|stored| self.cache.keep(stored))),
+            None => Ok(self.read_version_row(None, key, position)?.map(|stored| self.cache.insert(stored))),
         }
     }
 
-    fn stored(
+    fn read_version_row(
         &self,
-        moment: Option<&Moment<'_>>,
+        moment: Option<&ReadSnapshot<'_>>,
         key: &[u8],
         at: Position,
-    ) -> Result<Option<Stored>, ReadError> {
+    ) -> Result<Option<StoredVersion>, ReadError> {
         let mut row_key = Vec::with_capacity(key.len() + 16);
         row::row_key(key, at, &mut row_key);
         let record: Result<_, StoreError> = match moment {
@@ -140,6 +143,6 @@ impl Mvcc {
             None => self.store.get(Family::Keys, &row_key),
         };
         let Some(record) = record? else { return Ok(None) };
-        Ok(Some(Stored::of(&Record::decode(&row_key, &record)?, at)))
+        Ok(Some(StoredVersion::new(&Record::decode(&row_key, &record)?, at)))
     }
 }

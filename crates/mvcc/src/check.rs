@@ -5,15 +5,15 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use store::{Family, Moment, Span, Store, StoreError};
+use store::{Family, ReadSnapshot, Span, Store, StoreError};
 use types::{LeaseId, Revision};
 
-use crate::row::{self, Event, Kind, Position, Record};
-use crate::{Damage, OpenError, standing_in};
+use crate::row::{self, ChangeKind, Event, Position, Record};
+use crate::{Damage, OpenError, read_revision_state};
 
 /// The result of the check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Checked {
+pub struct CheckReport {
     /// The number of versions of all keys.
     pub versions: u64,
     /// The number of keys at the current revision.
@@ -28,32 +28,32 @@ pub fn check(
     store: &Store,
     damages_max: usize,
     leased: &mut dyn FnMut(LeaseId, &[u8]),
-) -> Result<Checked, StoreError> {
-    let mut check = Check { checked: Checked::default(), damages_max, revision: Revision(u64::MAX) };
-    match standing_in(store) {
+) -> Result<CheckReport, StoreError> {
+    let mut check = Checker { checked: CheckReport::default(), damages_max, revision: Revision(u64::MAX) };
+    match read_revision_state(store) {
         Ok(standing) => check.revision = standing.revision,
         Err(OpenError::Store(error)) => return Err(error),
-        Err(OpenError::Damage(damage)) => check.tell(damage),
+        Err(OpenError::Damage(damage)) => check.add_damage(damage),
     }
-    let moment = store.moment();
+    let moment = store.snapshot();
     let of_keys = check.read_keys(&moment, leased)?;
     let of_revisions = check.read_revisions(&moment)?;
     if of_keys != of_revisions && check.checked.damages.is_empty() {
-        check.find_lone_versions(&moment)?;
-        check.find_lone_changes(&moment)?;
+        check.find_orphan_versions(&moment)?;
+        check.find_orphan_changes(&moment)?;
     }
     Ok(check.checked)
 }
 
 /// A summary of a family: the number of changes, and a hash over them that does not depend on their order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Sum {
+struct FamilyDigest {
     rows: u64,
     hashes: u64,
 }
 
-impl Sum {
-    fn add(&mut self, key: &[u8], at: Position, kind: Kind) {
+impl FamilyDigest {
+    fn add(&mut self, key: &[u8], at: Position, kind: ChangeKind) {
         // The seed is fixed, so both families have the same hash.
         let mut hasher = DefaultHasher::new();
         (key, at.main, at.sub, kind as u8).hash(&mut hasher);
@@ -62,15 +62,15 @@ impl Sum {
     }
 }
 
-struct Check {
-    checked: Checked,
+struct Checker {
+    checked: CheckReport,
     damages_max: usize,
     /// The revision of the last change.
     revision: Revision,
 }
 
-impl Check {
-    fn tell(&mut self, damage: Damage) {
+impl Checker {
+    fn add_damage(&mut self, damage: Damage) {
         if self.checked.damages.len() < self.damages_max {
             self.checked.damages.push(damage);
         }
@@ -78,20 +78,20 @@ impl Check {
 
     fn read_keys(
         &mut self,
-        moment: &Moment<'_>,
+        moment: &ReadSnapshot<'_>,
         leased: &mut dyn FnMut(LeaseId, &[u8]),
-    ) -> Result<Sum, StoreError> {
-        let mut sum = Sum::default();
+    ) -> Result<FamilyDigest, StoreError> {
+        let mut sum = FamilyDigest::default();
         let (mut prefix, mut key) = (Vec::new(), Vec::new());
-        let mut cursor = moment.walk(Family::Keys, &Span::default());
+        let mut cursor = moment.scan_bulk(Family::Keys, &Span::default());
         while let Some((row_key, record)) = cursor.row() {
             self.checked.versions += 1;
-            match self.version(row_key, record, &mut key) {
+            match self.decode_version(row_key, record, &mut key) {
                 Ok((at, record)) => {
                     sum.add(&key, at, record.kind);
                     // The newest row of a key comes first.
                     let row_prefix = row::prefix_of(row_key).unwrap_or_default();
-                    if row_prefix != prefix && record.kind != Kind::Deleted {
+                    if row_prefix != prefix && record.kind != ChangeKind::Deleted {
                         self.checked.keys += 1;
                         if record.lease != 0 {
                             leased(LeaseId(record.lease), &key);
@@ -100,7 +100,7 @@ impl Check {
                     prefix.clear();
                     prefix.extend_from_slice(row_prefix);
                 }
-                Err(damage) => self.tell(damage),
+                Err(damage) => self.add_damage(damage),
             }
             cursor.step();
         }
@@ -108,7 +108,7 @@ impl Check {
         Ok(sum)
     }
 
-    fn version<'r>(
+    fn decode_version<'r>(
         &self,
         row_key: &[u8],
         record: &'r [u8],
@@ -122,13 +122,13 @@ impl Check {
         Ok((at, Record::decode(row_key, record)?))
     }
 
-    fn read_revisions(&mut self, moment: &Moment<'_>) -> Result<Sum, StoreError> {
-        let mut sum = Sum::default();
-        let mut cursor = moment.walk(Family::Revisions, &Span::default());
+    fn read_revisions(&mut self, moment: &ReadSnapshot<'_>) -> Result<FamilyDigest, StoreError> {
+        let mut sum = FamilyDigest::default();
+        let mut cursor = moment.scan_bulk(Family::Revisions, &Span::default());
         while let Some((row_key, record)) = cursor.row() {
             match Event::decode(row_key, record) {
                 Ok((at, event)) => sum.add(event.key, at, event.kind),
-                Err(damage) => self.tell(damage),
+                Err(damage) => self.add_damage(damage),
             }
             cursor.step();
         }
@@ -137,12 +137,12 @@ impl Check {
     }
 
     /// Reports versions without a change row.
-    fn find_lone_versions(&mut self, moment: &Moment<'_>) -> Result<(), StoreError> {
-        let mut cursor = moment.walk(Family::Keys, &Span::default());
+    fn find_orphan_versions(&mut self, moment: &ReadSnapshot<'_>) -> Result<(), StoreError> {
+        let mut cursor = moment.scan_bulk(Family::Keys, &Span::default());
         while let Some((row_key, _)) = cursor.row() {
             let change = row::position_of(row_key).map(Position::to_row_key).unwrap_or_default();
             if moment.get(Family::Revisions, &change)?.is_none() {
-                self.tell(Damage::new("a version whose change is missing", Family::Keys, row_key));
+                self.add_damage(Damage::new("a version whose change is missing", Family::Keys, row_key));
             }
             cursor.step();
         }
@@ -150,9 +150,9 @@ impl Check {
     }
 
     /// Reports changes whose version is missing or of a different kind.
-    fn find_lone_changes(&mut self, moment: &Moment<'_>) -> Result<(), StoreError> {
+    fn find_orphan_changes(&mut self, moment: &ReadSnapshot<'_>) -> Result<(), StoreError> {
         let mut version = Vec::new();
-        let mut cursor = moment.walk(Family::Revisions, &Span::default());
+        let mut cursor = moment.scan_bulk(Family::Revisions, &Span::default());
         while let Some((row_key, record)) = cursor.row() {
             if let Ok((at, event)) = Event::decode(row_key, record) {
                 row::row_key(event.key, at, &mut version);
@@ -160,8 +160,10 @@ impl Check {
                 let kind = found.as_ref().and_then(|found| Record::decode(&version, found).ok());
                 match kind.map(|record| record.kind) {
                     Some(kind) if kind == event.kind => {}
-                    Some(_) => self.tell(Damage::new("a mismatched version", Family::Revisions, row_key)),
-                    None => self.tell(Damage::missing(Family::Keys, &version)),
+                    Some(_) => {
+                        self.add_damage(Damage::new("a mismatched version", Family::Revisions, row_key));
+                    }
+                    None => self.add_damage(Damage::missing(Family::Keys, &version)),
                 }
             }
             cursor.step();
@@ -180,7 +182,7 @@ mod tests {
     use super::*;
     use crate::Mvcc;
 
-    fn filled() -> Arc<Store> {
+    fn filled_store() -> Arc<Store> {
         let store =
             Arc::new(Store::open(std::path::Path::new("/check"), &Options::in_memory()).expect("opens"));
         let mvcc = Mvcc::open(Arc::clone(&store)).expect("opens");
@@ -212,10 +214,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_whole_is_counted_and_what_is_alone_is_named() {
-        let store = filled();
+    fn check_counts_intact_history_and_reports_damaged_rows() {
+        let store = filled_store();
         let checked = check(&store, 10, &mut |_, _| ()).expect("readable");
-        assert_eq!(checked, Checked { versions: 4, keys: 1, damages: Vec::new() });
+        assert_eq!(checked, CheckReport { versions: 4, keys: 1, damages: Vec::new() });
         let mut version = Vec::new();
         row::row_key(b"a", Position::new(4, 0), &mut version);
         let record = store.get(Family::Keys, &version).expect("readable").expect("there").to_vec();

@@ -69,7 +69,7 @@ pub enum ReadError {
 
 /// Why a request was rejected. It has changed nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum RequestError {
     /// A put with `ignore_value` or `ignore_lease` for a key that does not exist.
     #[error("the key was not found")]
     KeyNotFound,
@@ -89,7 +89,7 @@ pub enum Refusal {
 pub enum WriteError {
     /// The request was rejected, and nothing has changed.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] RequestError),
     /// The rows contradict the index or their checksums.
     #[error(transparent)]
     Damage(#[from] Damage),
@@ -101,8 +101,8 @@ pub enum WriteError {
 impl From<ReadError> for WriteError {
     fn from(error: ReadError) -> Self {
         match error {
-            ReadError::Compacted => Self::Refused(Refusal::Compacted),
-            ReadError::FutureRevision => Self::Refused(Refusal::FutureRevision),
+            ReadError::Compacted => Self::Refused(RequestError::Compacted),
+            ReadError::FutureRevision => Self::Refused(RequestError::FutureRevision),
             ReadError::TooLarge => unreachable!("a writer omits rows instead"),
             ReadError::Damage(damage) => Self::Damage(damage),
             ReadError::Store(error) => Self::Store(error),

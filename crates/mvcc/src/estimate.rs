@@ -37,11 +37,15 @@ impl Mvcc {
         let is_by_key = query.target == types::SortTarget::Key;
         let visited = if is_by_key || query.order == SortOrder::None { pairs } else { count };
         let skipped = if is_by_key && query.order == SortOrder::Descend { count - pairs } else { 0 };
-        Estimate { visited, pairs, pair_bytes: self.sample(&query.range, skipped, visited, query.keys_only) }
+        Estimate {
+            visited,
+            pairs,
+            pair_bytes: self.sample_pair_bytes(&query.range, skipped, visited, query.keys_only),
+        }
     }
 
     /// The average size of `count` pairs of a range, after its first `skipped`.
-    fn sample(&self, range: &KeyRange, skipped: u64, count: u64, keys_only: bool) -> usize {
+    fn sample_pair_bytes(&self, range: &KeyRange, skipped: u64, count: u64, keys_only: bool) -> usize {
         let samples = count.div_ceil(SAMPLES_MAX).min(SAMPLES_MAX);
         let chosen: Vec<_> = {
             let index = &self.state.read().index;

@@ -6,16 +6,16 @@ use bytes::Bytes;
 use store::{Direction, Family, Span};
 use types::{EventKind, KeyRange, KeyValue, LeaseId, RangeEnd, RangeQuery, Revision};
 
-use crate::cache::Stored;
-use crate::row::{Event, Kind, Meta, Note, Position};
+use crate::cache::StoredVersion;
+use crate::row::{ChangeKind, Event, KeyMeta, Note, Position};
 use crate::select::{Arena, Entry};
 use crate::{Damage, Mvcc, ReadError};
 
 /// A change of one key: one row of the history.
 pub struct Change {
     pub(crate) key: Bytes,
-    pub(crate) kind: Kind,
-    pub(crate) meta: Meta,
+    pub(crate) kind: ChangeKind,
+    pub(crate) meta: KeyMeta,
     pub(crate) value: Bytes,
     /// The position of the version that this change replaced. The default for a created key.
     pub(crate) replaced: Position,
@@ -42,7 +42,7 @@ impl Change {
 
     /// Put or delete.
     pub fn kind(&self) -> EventKind {
-        if self.kind == Kind::Deleted { EventKind::Delete } else { EventKind::Put }
+        if self.kind == ChangeKind::Deleted { EventKind::Delete } else { EventKind::Put }
     }
 
     /// The number of writes since the key was created; 0 for a deletion.
@@ -62,12 +62,12 @@ impl Change {
 
     /// Whether the key did not exist before.
     pub fn is_creation(&self) -> bool {
-        self.kind == Kind::Created
+        self.kind == ChangeKind::Created
     }
 
     /// Whether it has its value and version; see [`Mvcc::change_keys`].
     pub fn is_loaded(&self) -> bool {
-        self.kind == Kind::Deleted || self.meta.version > 0
+        self.kind == ChangeKind::Deleted || self.meta.version > 0
     }
 
     /// The state of the key after the change, with the given key and value. For a deletion, only key and revision are
@@ -96,7 +96,7 @@ pub struct Changes {
 }
 
 /// A part of the history.
-pub struct Piece {
+pub struct HistoryChunk {
     /// The first revision in it.
     pub from: Revision,
     /// The last revision in it: all changes from `from` up to this one are included. Less than `from` if there are none
@@ -117,7 +117,7 @@ impl Mvcc {
         changes_max: usize,
         bytes_max: usize,
         previous: bool,
-    ) -> Result<Piece, ReadError> {
+    ) -> Result<HistoryChunk, ReadError> {
         let (mut piece, _) = self.change_keys(from, 0, changes_max, bytes_max, |_| false)?;
         let mut bytes = 0;
         for change in std::mem::take(&mut piece.list) {
@@ -139,7 +139,7 @@ impl Mvcc {
     /// Like [`Self::changes`], without reading any value: [`Self::load`] does that for the changes that are wanted.
     ///
     /// Starts with the change number `first` of its revision. Within a revision, it stops only before a change that
-    /// `may_stop` accepts. The list then ends with a part of the revision after [`Piece::until`], and the returned number
+    /// `may_stop` accepts. The list then ends with a part of the revision after [`HistoryChunk::until`], and the returned number
     /// is the `first` for the rest of it; otherwise it is 0.
     pub fn change_keys(
         &self,
@@ -148,13 +148,13 @@ impl Mvcc {
         changes_max: usize,
         bytes_max: usize,
         may_stop: fn(&Change) -> bool,
-    ) -> Result<(Piece, u32), ReadError> {
+    ) -> Result<(HistoryChunk, u32), ReadError> {
         let view = self.view();
         if from < view.compacted.unwrap_or_default() {
             return Err(ReadError::Compacted);
         }
         let until = view.revision.max(Revision(from.0.saturating_sub(1)));
-        let mut piece = Piece { from, until, list: Vec::new(), previous: Vec::new() };
+        let mut piece = HistoryChunk { from, until, list: Vec::new(), previous: Vec::new() };
         if from > until {
             return Ok((piece, 0));
         }
@@ -166,7 +166,7 @@ impl Mvcc {
         let (mut arena, mut bytes) = (Arena::new(), 0);
         while let Some((row_key, record)) = cursor.row() {
             let (modified, Event { kind, replaced, note, key }) = Event::decode(row_key, record)?;
-            let (key, meta) = (arena.store(key), Meta { modified, ..Meta::default() });
+            let (key, meta) = (arena.store(key), KeyMeta { modified, ..KeyMeta::default() });
             let change = Change { key, kind, meta, value: Bytes::new(), replaced, note, previous: None };
             if (piece.list.len() >= changes_max || bytes >= bytes_max)
                 && let Some(last) = piece.list.last()
@@ -188,27 +188,29 @@ impl Mvcc {
     /// The same change with its value and version. Fails if it was compacted meanwhile.
     pub fn load(&self, change: &Change) -> Result<Change, ReadError> {
         let stored = if change.is_loaded() {
-            Some(Stored { meta: change.meta, value: change.value.clone() })
+            Some(StoredVersion { meta: change.meta, value: change.value.clone() })
         } else {
-            self.version(None, &change.key, change.meta.modified)?
+            self.read_version(None, &change.key, change.meta.modified)?
         };
-        self.loaded(change, stored)
+        self.with_value(change, stored)
     }
 
     /// Like [`Self::load`] for many changes, in place. Cheaper than one by one.
     pub fn load_each<'a>(&self, changes: impl Iterator<Item = &'a mut Change>) -> Result<(), ReadError> {
         let changes: Vec<_> = changes.filter(|change| !change.is_loaded()).collect();
         let wanted: Vec<_> = changes.iter().map(|change| (change.key(), change.meta.modified)).collect();
-        let found = self.versions(&wanted)?;
+        let found = self.read_versions(&wanted)?;
         for (change, stored) in changes.into_iter().zip(found) {
-            *change = self.loaded(change, stored)?;
+            *change = self.with_value(change, stored)?;
         }
         Ok(())
     }
 
-    fn loaded(&self, change: &Change, stored: Option<Stored>) -> Result<Change, ReadError> {
+    fn with_value(&self, change: &Change, stored: Option<StoredVersion>) -> Result<Change, ReadError> {
         match stored {
-            Some(Stored { meta, value }) => Ok(Change { key: change.key.clone(), meta, value, ..*change }),
+            Some(StoredVersion { meta, value }) => {
+                Ok(Change { key: change.key.clone(), meta, value, ..*change })
+            }
             None if change.revision() <= self.compacted() => Err(ReadError::Compacted),
             None => Err(Damage::missing(Family::Keys, &change.key).into()),
         }
@@ -222,10 +224,10 @@ impl Mvcc {
         };
         let replacing = changes.iter().filter(|change| is_replaced_version(change));
         let wanted: Vec<_> = replacing.map(|change| (change.key(), change.replaced)).collect();
-        let mut found = self.versions(&wanted)?.into_iter();
+        let mut found = self.read_versions(&wanted)?.into_iter();
         let before = |change: &&Change| {
             if is_replaced_version(change) {
-                self.replaced(change, found.next().flatten())
+                self.replaced_kv(change, found.next().flatten())
             } else {
                 self.before_revision(change)
             }
@@ -241,7 +243,7 @@ impl Mvcc {
         }
         let range = KeyRange { start: Bytes::copy_from_slice(&change.key), end: RangeEnd::Single };
         let at = Some(Revision(change.revision().0 - 1));
-        match self.range(&RangeQuery { at, ..RangeQuery::of(range) }) {
+        match self.range(&RangeQuery { at, ..RangeQuery::new(range) }) {
             Ok((_, mut reply)) => Ok(reply.kvs.pop()),
             Err(ReadError::Compacted) => Ok(None),
             Err(error) => Err(error),
@@ -251,15 +253,19 @@ impl Mvcc {
     /// The state of the key before a change. `None` if it did not exist, or if the previous revision has been
     /// compacted.
     pub fn previous(&self, change: &Change) -> Result<Option<KeyValue>, ReadError> {
-        if change.kind == Kind::Created || change.revision() <= self.compacted() {
+        if change.kind == ChangeKind::Created || change.revision() <= self.compacted() {
             return Ok(None);
         }
-        self.replaced(change, self.version(None, &change.key, change.replaced)?)
+        self.replaced_kv(change, self.read_version(None, &change.key, change.replaced)?)
     }
 
-    fn replaced(&self, change: &Change, stored: Option<Stored>) -> Result<Option<KeyValue>, ReadError> {
+    fn replaced_kv(
+        &self,
+        change: &Change,
+        stored: Option<StoredVersion>,
+    ) -> Result<Option<KeyValue>, ReadError> {
         match stored {
-            Some(Stored { meta, value }) => Ok(Some(
+            Some(StoredVersion { meta, value }) => Ok(Some(
                 Entry { key: Bytes::copy_from_slice(&change.key), meta, value: Some(value) }.into_kv(),
             )),
             // A concurrent sweep removed the row.

@@ -1,10 +1,10 @@
 //! Hashes for comparing the data of members.
 
-use store::{Batch, Direction, Family, Moment, Span, Store, StoreError};
+use store::{Batch, Direction, Family, ReadSnapshot, Span, Store, StoreError};
 use types::Revision;
 
-use crate::row::{self, Kind, Position, Record};
-use crate::view::admit;
+use crate::row::{self, ChangeKind, Position, Record};
+use crate::view::resolve_revision;
 use crate::{Damage, Mvcc, ReadError};
 
 /// A compaction records the hash at its revision if the keyspace has at most this many bytes: it has to read them all.
@@ -13,7 +13,7 @@ const RECORDED_BYTES_MAX: u64 = 2 << 30;
 /// What etcd reports for an empty keyspace. Responses omit fields that are zero, and scripts expect this one.
 const EMPTY_HASH: u32 = 0x40a4_756d;
 
-fn reported(hash: u32) -> u32 {
+fn reported_hash(hash: u32) -> u32 {
     if hash == 0 { EMPTY_HASH } else { hash }
 }
 
@@ -34,19 +34,19 @@ impl Mvcc {
     /// change by a compaction at that revision.
     pub fn hash_kv(&self, at: Option<Revision>) -> Result<HashKv, ReadError> {
         let view = self.view();
-        let revision = admit(at, view.revision, view.compacted)?;
+        let revision = resolve_revision(at, view.revision, view.compacted)?;
         let compacted = view.compacted.unwrap_or_default();
         let mut history = HistoryHash::new(revision, compacted);
         if revision == compacted {
-            match numbers::<3, ReadError>(&view.moment, row::META_HASHED)? {
+            match read_meta_numbers::<3, ReadError>(&view.moment, row::META_HASHED)? {
                 Some([at, previous, hash]) if at == revision.0 => {
                     return Ok(HashKv {
-                        hash: reported(hash as u32),
+                        hash: reported_hash(hash as u32),
                         compacted: Revision(previous),
                         revision,
                     });
                 }
-                _ if numbers::<3, ReadError>(&view.moment, row::META_SWEPT)?
+                _ if read_meta_numbers::<3, ReadError>(&view.moment, row::META_SWEPT)?
                     .is_some_and(|[at, ..]| at == revision.0) => {}
                 _ => {
                     history =
@@ -56,7 +56,7 @@ impl Mvcc {
             }
         }
         history.advance::<ReadError>(&view.moment, usize::MAX)?;
-        Ok(HashKv { hash: reported(history.hash), compacted: history.compacted, revision })
+        Ok(HashKv { hash: reported_hash(history.hash), compacted: history.compacted, revision })
     }
 
     /// Hashes every stored row of the keyspace, including the progress of the sweep.
@@ -75,19 +75,20 @@ impl Mvcc {
             }
             cursor.finish()?;
         }
-        Ok(reported(hash))
+        Ok(reported_hash(hash))
     }
 }
 
 /// Hashes the v3 keyspace of `moment` with its history, in both column families. Calls `pause` after about `step_bytes`,
 /// and returns `None` if that returns `false`.
 pub fn hash_stored(
-    moment: &Moment<'_>,
+    moment: &ReadSnapshot<'_>,
     step_bytes: usize,
     pause: &mut dyn FnMut() -> bool,
 ) -> Result<Option<u32>, ReadError> {
-    let [revision] = numbers::<1, ReadError>(moment, row::META_REVISION)?.unwrap_or([Revision::FIRST.0]);
-    let [compacted] = numbers::<1, ReadError>(moment, row::META_COMPACTED)?.unwrap_or_default();
+    let [revision] =
+        read_meta_numbers::<1, ReadError>(moment, row::META_REVISION)?.unwrap_or([Revision::FIRST.0]);
+    let [compacted] = read_meta_numbers::<1, ReadError>(moment, row::META_COMPACTED)?.unwrap_or_default();
     let mut history = HistoryHash::new(Revision(revision), Revision(compacted));
     while !history.advance::<ReadError>(moment, step_bytes)? {
         if !pause() {
@@ -114,8 +115,8 @@ pub fn hash_stored(
 
 /// Hashes the versions in `moment` that a range can read at some revision, in one pass. Unlike [`hash_stored`], it leaves
 /// out deletions at the compacted revision, which only some releases of etcd keep.
-pub fn hash_readable(moment: &Moment<'_>) -> Result<u32, ReadError> {
-    let [compacted] = numbers::<1, ReadError>(moment, row::META_COMPACTED)?.unwrap_or_default();
+pub fn hash_readable(moment: &ReadSnapshot<'_>) -> Result<u32, ReadError> {
+    let [compacted] = read_meta_numbers::<1, ReadError>(moment, row::META_COMPACTED)?.unwrap_or_default();
     let mut history = HistoryHash::new(Revision(u64::MAX), Revision(compacted));
     history.deletions_from = Revision(compacted).next();
     history.advance::<ReadError>(moment, usize::MAX)?;
@@ -140,15 +141,16 @@ impl HistoryHash {
 
     /// The hash at `target` as it was before the compaction at `target`, if that is still to be recorded. The caller
     /// knows that no sweep for `target` has begun.
-    pub(crate) fn before_compaction<E: Failure>(
+    pub(crate) fn before_compaction<E: HashError>(
         store: &Store,
-        moment: &Moment<'_>,
+        moment: &ReadSnapshot<'_>,
         target: Revision,
     ) -> Result<Option<Self>, E> {
-        let is_recorded = numbers::<3, E>(moment, row::META_HASHED)?.is_some_and(|[at, ..]| at == target.0);
+        let is_recorded =
+            read_meta_numbers::<3, E>(moment, row::META_HASHED)?.is_some_and(|[at, ..]| at == target.0);
         let is_wanted = !is_recorded && store.family_bytes(Family::Keys) <= RECORDED_BYTES_MAX;
-        let previous =
-            numbers::<2, E>(moment, row::META_PREVIOUS)?.filter(|[at, _]| is_wanted && *at == target.0);
+        let previous = read_meta_numbers::<2, E>(moment, row::META_PREVIOUS)?
+            .filter(|[at, _]| is_wanted && *at == target.0);
         Ok(previous.map(|[_, previous]| Self::new(target, Revision(previous))))
     }
 
@@ -165,7 +167,11 @@ impl HistoryHash {
     }
 
     /// Reads whole keys, until at least `bytes_min` were read. Returns whether the hash is complete.
-    pub(crate) fn advance<E: Failure>(&mut self, moment: &Moment<'_>, bytes_min: usize) -> Result<bool, E> {
+    pub(crate) fn advance<E: HashError>(
+        &mut self,
+        moment: &ReadSnapshot<'_>,
+        bytes_min: usize,
+    ) -> Result<bool, E> {
         let (mut prefix, mut bytes) = (Vec::new(), 0);
         // Whether the version that was current at the compacted revision has been seen, for the key of `prefix`.
         let mut met = false;
@@ -185,7 +191,7 @@ impl HistoryHash {
             let kept = position.revision() > self.compacted || !std::mem::replace(&mut met, true);
             if kept && position <= last {
                 let kind = Record::decode(row_key, record)?.kind;
-                if kind != Kind::Deleted || position.revision() >= self.deletions_from {
+                if kind != ChangeKind::Deleted || position.revision() >= self.deletions_from {
                     self.hash = crc32c::crc32c_append(crc32c::crc32c_append(self.hash, row_key), record);
                 }
             }
@@ -198,10 +204,13 @@ impl HistoryHash {
 }
 
 /// The errors of reads and of sweeps.
-pub(crate) trait Failure: From<Damage> + From<StoreError> {}
+pub(crate) trait HashError: From<Damage> + From<StoreError> {}
 
-impl<E: From<Damage> + From<StoreError>> Failure for E {}
+impl<E: From<Damage> + From<StoreError>> HashError for E {}
 
-fn numbers<const N: usize, E: Failure>(moment: &Moment<'_>, row_key: &[u8]) -> Result<Option<[u64; N]>, E> {
+fn read_meta_numbers<const N: usize, E: HashError>(
+    moment: &ReadSnapshot<'_>,
+    row_key: &[u8],
+) -> Result<Option<[u64; N]>, E> {
     Ok(moment.get(Family::Meta, row_key)?.map(|record| row::decode_numbers(row_key, &record)).transpose()?)
 }

@@ -8,26 +8,26 @@ pub(crate) mod versions;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use store::{Cursor, Direction, Family, Moment, Span};
+use store::{Cursor, Direction, Family, ReadSnapshot, Span};
 use types::{KeyRange, RangeEnd, RangeQuery, RangeReply, Revision};
 
 use self::versions::STEPS_MAX;
-use crate::cache::{Stored, ValueCache};
-use crate::room::Room;
-use crate::row::{self, Kind, Meta, Position, Record};
-use crate::select::{self, Entry, Visit};
+use crate::budget::ResponseBudget;
+use crate::cache::{StoredVersion, ValueCache};
+use crate::row::{self, ChangeKind, KeyMeta, Position, Record};
+use crate::select::{self, Entry, KeyVisitor};
 use crate::{Damage, Mvcc, ReadError};
 
 /// Answers a query for one key whose current version is known. Returns `None` if the row does not exist (any more).
-pub(crate) fn single(
+pub(crate) fn read_single_key(
     mvcc: &Mvcc,
     key: &[u8],
-    meta: Option<Meta>,
+    meta: Option<KeyMeta>,
     query: &RangeQuery,
 ) -> Result<Option<RangeReply>, ReadError> {
     let Some(meta) = meta else { return Ok(Some(RangeReply::default())) };
     let mut reply = RangeReply { kvs: Vec::new(), more: false, count: 1 };
-    if query.count_only || !select::admits(query, &meta) {
+    if query.count_only || !select::passes_filters(query, &meta) {
         return Ok(Some(reply));
     }
     let key = Bytes::copy_from_slice(key);
@@ -42,11 +42,11 @@ pub(crate) fn single(
 }
 
 /// Fetches the values of entries, which must be in key order and have rows, until the room is used up.
-pub(crate) fn fetch(
+pub(crate) fn fetch_values(
     cache: &ValueCache,
-    moment: &Moment<'_>,
+    moment: &ReadSnapshot<'_>,
     entries: &mut [&mut Entry],
-    room: &Room,
+    room: &ResponseBudget,
 ) -> Result<(), ReadError> {
     let mut missed = 0;
     for at in 0..entries.len() {
@@ -67,60 +67,60 @@ pub(crate) fn fetch(
     fetch_rows(cache, moment, &mut entries[missed..], room)
 }
 
-/// Like [`fetch`], for values that are not in the cache.
+/// Like [`fetch_values`], for values that are not in the cache.
 fn fetch_rows(
     cache: &ValueCache,
-    moment: &Moment<'_>,
+    moment: &ReadSnapshot<'_>,
     entries: &mut [&mut Entry],
-    room: &Room,
+    room: &ResponseBudget,
 ) -> Result<(), ReadError> {
     versions::read(moment, entries, |entry| (&entry.key, entry.meta.modified), &mut |entry, record| {
         let record = record.ok_or_else(|| Damage::missing(Family::Keys, &entry.key))?;
-        entry.value = Some(cache.keep(Stored::of(record, entry.meta.modified)));
+        entry.value = Some(cache.insert(StoredVersion::new(record, entry.meta.modified)));
         room.take(record.value.len());
         Ok(if room.is_used_up() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })
 }
 
 /// Visits the state of the keys in a range at the revision `at`.
-pub(crate) fn walk(
-    moment: &Moment<'_>,
+pub(crate) fn scan_at_revision(
+    moment: &ReadSnapshot<'_>,
     range: &KeyRange,
     at: Revision,
     direction: Direction,
-    visit: &mut Visit<'_>,
+    visit: &mut KeyVisitor<'_>,
 ) -> Result<(), ReadError> {
     match direction {
-        Direction::Forward => walk_within(moment, range, at, u64::MAX, visit).map(drop),
-        Direction::Backward => walk_down(moment, range, at, visit),
+        Direction::Forward => scan_bounded(moment, range, at, u64::MAX, visit).map(drop),
+        Direction::Backward => scan_backward(moment, range, at, visit),
     }
 }
 
-/// Like [`walk`] forward, for rows that are unlikely to be read again soon.
-pub(crate) fn walk_once(
-    moment: &Moment<'_>,
+/// Like [`scan_at_revision`] forward, for rows that are unlikely to be read again soon.
+pub(crate) fn scan_uncached(
+    moment: &ReadSnapshot<'_>,
     range: &KeyRange,
     at: Revision,
-    visit: &mut Visit<'_>,
+    visit: &mut KeyVisitor<'_>,
 ) -> Result<(), ReadError> {
-    walk_up(moment.scan_once(Family::Keys, &span_of(range)), at, u64::MAX, visit).map(drop)
+    scan_forward(moment.scan_once(Family::Keys, &span_of(range)), at, u64::MAX, visit).map(drop)
 }
 
-/// Like [`walk`] forward. After `absent_max` keys that do not exist at `at`, it returns the rest of the range instead.
-pub(crate) fn walk_within(
-    moment: &Moment<'_>,
+/// Like [`scan_at_revision`] forward. After `absent_max` keys that do not exist at `at`, it returns the rest of the range instead.
+pub(crate) fn scan_bounded(
+    moment: &ReadSnapshot<'_>,
     range: &KeyRange,
     at: Revision,
     absent_max: u64,
-    visit: &mut Visit<'_>,
+    visit: &mut KeyVisitor<'_>,
 ) -> Result<Option<KeyRange>, ReadError> {
     let next =
-        walk_up(moment.scan(Family::Keys, &span_of(range), Direction::Forward), at, absent_max, visit)?;
+        scan_forward(moment.scan(Family::Keys, &span_of(range), Direction::Forward), at, absent_max, visit)?;
     Ok(next.map(|start| KeyRange { start, end: range.end.clone() }))
 }
 
 /// Moves a forward cursor past the rows of the current user key.
-pub(crate) fn leave(cursor: &mut Cursor<'_>, prefix: &[u8]) {
+pub(crate) fn skip_key(cursor: &mut Cursor<'_>, prefix: &[u8]) {
     for _ in 0..STEPS_MAX {
         cursor.step();
         if cursor.key().is_none_or(|row_key| !row_key.starts_with(prefix)) {
@@ -128,12 +128,12 @@ pub(crate) fn leave(cursor: &mut Cursor<'_>, prefix: &[u8]) {
         }
     }
     let mut past = Vec::with_capacity(prefix.len());
-    row::past(prefix, &mut past);
+    row::upper_bound(prefix, &mut past);
     cursor.seek(&past);
 }
 
 /// Moves a forward cursor to the row `wanted`, or to the first one after it.
-fn approach(cursor: &mut Cursor<'_>, wanted: &[u8]) {
+fn advance_to(cursor: &mut Cursor<'_>, wanted: &[u8]) {
     for _ in 0..STEPS_MAX {
         match cursor.key() {
             Some(row_key) if row_key < wanted => cursor.step(),
@@ -146,11 +146,11 @@ fn approach(cursor: &mut Cursor<'_>, wanted: &[u8]) {
 }
 
 /// Returns the next key if `absent_left` is used up.
-fn walk_up(
+fn scan_forward(
     mut cursor: Cursor<'_>,
     at: Revision,
     mut absent_left: u64,
-    visit: &mut Visit<'_>,
+    visit: &mut KeyVisitor<'_>,
 ) -> Result<Option<Bytes>, ReadError> {
     let (mut prefix, mut key, mut wanted) = (Vec::new(), Vec::new(), Vec::new());
     while let Some(row_key) = cursor.key() {
@@ -161,8 +161,8 @@ fn walk_up(
             return Ok(Some(key.into()));
         }
         absent_left -= 1;
-        row::row_key_behind(&prefix, Position::end_of(at), &mut wanted);
-        approach(&mut cursor, &wanted);
+        row::row_key_from_prefix(&prefix, Position::end_of(at), &mut wanted);
+        advance_to(&mut cursor, &wanted);
         let Some((row_key, record)) = cursor.row() else { break };
         if !row_key.starts_with(&prefix) {
             continue;
@@ -171,21 +171,21 @@ fn walk_up(
             absent_left += 1;
             visit(key, meta, value)
         };
-        if emit(&prefix, row_key, record, &mut key, present)?.is_break() {
+        if visit_row(&prefix, row_key, record, &mut key, present)?.is_break() {
             return Ok(None);
         }
-        leave(&mut cursor, &prefix);
+        skip_key(&mut cursor, &prefix);
     }
     cursor.finish()?;
     Ok(None)
 }
 
 /// Uses two cursors, since the newest row of a key comes first: one finds the keys, the other the versions.
-fn walk_down(
-    moment: &Moment<'_>,
+fn scan_backward(
+    moment: &ReadSnapshot<'_>,
     range: &KeyRange,
     at: Revision,
-    visit: &mut Visit<'_>,
+    visit: &mut KeyVisitor<'_>,
 ) -> Result<(), ReadError> {
     let span = span_of(range);
     let mut keys = moment.scan(Family::Keys, &span, Direction::Backward);
@@ -194,11 +194,11 @@ fn walk_down(
     while let Some(row_key) = keys.key() {
         prefix.clear();
         prefix.extend_from_slice(row::prefix_of(row_key)?);
-        row::row_key_behind(&prefix, Position::end_of(at), &mut wanted);
+        row::row_key_from_prefix(&prefix, Position::end_of(at), &mut wanted);
         versions.seek(&wanted);
         if let Some((row_key, record)) = versions.row()
             && row_key.starts_with(&prefix)
-            && emit(&prefix, row_key, record, &mut key, visit)?.is_break()
+            && visit_row(&prefix, row_key, record, &mut key, visit)?.is_break()
         {
             return Ok(());
         }
@@ -208,15 +208,15 @@ fn walk_down(
     Ok(keys.finish()?)
 }
 
-fn emit(
+fn visit_row(
     prefix: &[u8],
     row_key: &[u8],
     record: &[u8],
     key: &mut Vec<u8>,
-    visit: &mut Visit<'_>,
+    visit: &mut KeyVisitor<'_>,
 ) -> Result<ControlFlow<()>, ReadError> {
     let record = Record::decode(row_key, record)?;
-    if record.kind == Kind::Deleted {
+    if record.kind == ChangeKind::Deleted {
         return Ok(ControlFlow::Continue(()));
     }
     row::unescape(prefix, key)?;
@@ -225,12 +225,12 @@ fn emit(
 
 fn span_of(range: &KeyRange) -> Span {
     let mut lower = Vec::new();
-    row::bound(&range.start, &mut lower);
+    row::lower_bound(&range.start, &mut lower);
     let upper = match &range.end {
         RangeEnd::Unbounded => None,
         RangeEnd::Before(end) => {
             let mut upper = Vec::new();
-            row::bound(end, &mut upper);
+            row::lower_bound(end, &mut upper);
             Some(upper)
         }
         RangeEnd::Single => {

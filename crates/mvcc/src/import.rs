@@ -3,7 +3,7 @@
 //! Only keys and the places of values are collected and sorted. Each value is then read from its place, and written once,
 //! into its final file. A history whose keys exceed the memory limit is imported in several runs, which RocksDB merges.
 //!
-//! INVARIANT: the rows are the same as those that [`crate::Intake`] writes.
+//! INVARIANT: the rows are the same as those that [`crate::Importer`] writes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use store::{Direction, Family, Span, Store, StoreError};
 use types::{LeaseId, Revision};
 
-use crate::row::{self, Event, Kind, Note, Position, Record};
+use crate::row::{self, ChangeKind, Event, Note, Position, Record};
 use crate::{OpenError, Version, history};
 
 /// The memory for the versions of one run, in bytes: enough for 800,000 of Kubernetes.
@@ -23,13 +23,13 @@ const INLINE_BYTES_MAX: usize = 128;
 type ReadAt<'a, E> = &'a dyn Fn(u64, &mut [u8]) -> Result<(), E>;
 
 /// A version that is not written yet.
-struct Pending {
+struct PendingVersion {
     position: Position,
-    kind: Kind,
+    kind: ChangeKind,
     create: u64,
     version: u64,
     lease: i64,
-    /// The start of the key in [`Import::bytes`].
+    /// The start of the key in [`BulkImporter::bytes`].
     key_start: usize,
     key_bytes: usize,
     value_bytes: usize,
@@ -38,21 +38,21 @@ struct Pending {
 }
 
 /// Imports a history into an empty store. It is durable only after the store has been flushed.
-pub struct Import<'a, E> {
+pub struct BulkImporter<'a, E> {
     store: &'a Store,
     read_at: ReadAt<'a, E>,
     writes_changes: bool,
     run_bytes_max: usize,
     /// The number of runs that were written.
     runs: usize,
-    pending: Vec<Pending>,
+    pending: Vec<PendingVersion>,
     /// The keys and the small values of `pending`.
     bytes: Vec<u8>,
     /// The leases of the live keys in the first run.
     leases: BTreeSet<LeaseId>,
 }
 
-impl<'a, E: From<OpenError> + From<StoreError>> Import<'a, E> {
+impl<'a, E: From<OpenError> + From<StoreError>> BulkImporter<'a, E> {
     /// Starts an import. `read_at` fills a buffer with the bytes at an offset in the file.
     pub fn new(store: &'a Store, read_at: ReadAt<'a, E>) -> Self {
         Self {
@@ -77,12 +77,12 @@ impl<'a, E: From<OpenError> + From<StoreError>> Import<'a, E> {
     /// Adds a version, which must be later than the previous one. `value_offset` is the place of its value in the file,
     /// if it can be read from there.
     pub fn add(&mut self, version: &Version<'_>, value_offset: Option<u64>) -> Result<(), E> {
-        if self.bytes.len() + self.pending.len() * size_of::<Pending>() >= self.run_bytes_max {
+        if self.bytes.len() + self.pending.len() * size_of::<PendingVersion>() >= self.run_bytes_max {
             self.write_run()?;
         }
         let Record { kind, create, version: number, lease, value } = version.record();
         let value_offset = value_offset.filter(|_| value.len() > INLINE_BYTES_MAX);
-        self.pending.push(Pending {
+        self.pending.push(PendingVersion {
             position: Position::new(version.main, version.sub),
             kind,
             create,
@@ -104,17 +104,17 @@ impl<'a, E: From<OpenError> + From<StoreError>> Import<'a, E> {
     pub fn finish(mut self, revision: Revision, compacted: Option<Revision>) -> Result<BTreeSet<LeaseId>, E> {
         self.write_run()?;
         let mut batch = self.store.batch();
-        crate::transfer::stage_revisions(revision, compacted, &mut batch);
+        crate::export_import::stage_revisions(revision, compacted, &mut batch);
         self.store.write(batch)?;
         Ok(if self.runs > 1 { attached_leases(self.store)? } else { self.leases })
     }
 
-    fn key(&self, pending: &Pending) -> &[u8] {
+    fn key(&self, pending: &PendingVersion) -> &[u8] {
         self.bytes.get(pending.key_start..pending.key_start + pending.key_bytes).unwrap_or_default()
     }
 
     fn write_run(&mut self) -> Result<(), E> {
-        let mut sorted: Vec<&Pending> = self.pending.iter().collect();
+        let mut sorted: Vec<&PendingVersion> = self.pending.iter().collect();
         sorted.sort_unstable_by_key(|pending| (self.key(pending), Reverse(pending.position)));
         if self.writes_changes {
             self.write_changes(&sorted)?;
@@ -131,11 +131,11 @@ impl<'a, E: From<OpenError> + From<StoreError>> Import<'a, E> {
         Ok(())
     }
 
-    fn write_versions(&self, sorted: &[&Pending]) -> Result<(), E> {
+    fn write_versions(&self, sorted: &[&PendingVersion]) -> Result<(), E> {
         let (mut row_key, mut record, mut buffer) = (Vec::new(), Vec::new(), Vec::new());
         self.store.ingest(Family::Keys, |rows| {
             for pending in sorted {
-                let Pending { position, kind, create, version, lease, value_bytes, .. } = **pending;
+                let PendingVersion { position, kind, create, version, lease, value_bytes, .. } = **pending;
                 let value = if let Some(offset) = pending.value_offset {
                     buffer.resize(value_bytes, 0);
                     (self.read_at)(offset, &mut buffer)?;
@@ -153,7 +153,7 @@ impl<'a, E: From<OpenError> + From<StoreError>> Import<'a, E> {
     }
 
     /// Must be called while the store has only the versions of earlier runs.
-    fn write_changes(&self, sorted: &[&Pending]) -> Result<(), E> {
+    fn write_changes(&self, sorted: &[&PendingVersion]) -> Result<(), E> {
         let mut changes = self.with_predecessors(sorted)?;
         changes.sort_unstable_by_key(|(position, ..)| *position);
         let mut record = Vec::new();
@@ -172,8 +172,8 @@ impl<'a, E: From<OpenError> + From<StoreError>> Import<'a, E> {
     /// Each version with its position before it, and that of the version that it replaced after it.
     fn with_predecessors<'p>(
         &self,
-        sorted: &[&'p Pending],
-    ) -> Result<Vec<(Position, &'p Pending, Position)>, OpenError> {
+        sorted: &[&'p PendingVersion],
+    ) -> Result<Vec<(Position, &'p PendingVersion, Position)>, OpenError> {
         let mut earlier = self.store.scan(Family::Keys, &Span::default(), Direction::Forward);
         let (mut changes, mut row_key) = (Vec::with_capacity(sorted.len()), Vec::new());
         for (at, pending) in sorted.iter().enumerate() {
@@ -181,7 +181,7 @@ impl<'a, E: From<OpenError> + From<StoreError>> Import<'a, E> {
             let mut replaced = Position::default();
             if let Some(older) = sorted.get(at + 1).filter(|older| self.key(older) == key) {
                 replaced = older.position;
-            } else if self.runs > 0 && pending.kind != Kind::Created {
+            } else if self.runs > 0 && pending.kind != ChangeKind::Created {
                 row::row_key(key, pending.position, &mut row_key);
                 earlier.seek(&row_key);
                 earlier.finish()?;
@@ -198,8 +198,8 @@ impl<'a, E: From<OpenError> + From<StoreError>> Import<'a, E> {
 
 /// Reads the lease of the newest version of every key.
 fn attached_leases(store: &Store) -> Result<BTreeSet<LeaseId>, OpenError> {
-    let moment = store.moment();
-    let mut cursor = moment.walk(Family::Keys, &Span::default());
+    let moment = store.snapshot();
+    let mut cursor = moment.scan_bulk(Family::Keys, &Span::default());
     let (mut leases, mut prefix) = (BTreeSet::new(), Vec::new());
     while let Some((row_key, record)) = cursor.row() {
         let lease = Record::decode(row_key, record)?.lease;
@@ -207,7 +207,7 @@ fn attached_leases(store: &Store) -> Result<BTreeSet<LeaseId>, OpenError> {
             leases.insert(LeaseId(lease));
         }
         row::prefix_of(row_key)?.clone_into(&mut prefix);
-        history::leave(&mut cursor, &prefix);
+        history::skip_key(&mut cursor, &prefix);
     }
     cursor.finish()?;
     Ok(leases)
@@ -220,7 +220,7 @@ mod tests {
     use store::Options;
 
     use super::*;
-    use crate::{Held, Intake};
+    use crate::{Importer, VersionData};
 
     fn rows(store: &Store) -> Vec<(Family, Vec<u8>, Vec<u8>)> {
         let mut rows = Vec::new();
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn import_in_any_number_of_runs_writes_the_rows_of_intake() {
+    fn bulk_import_in_any_number_of_runs_equals_plain_import() {
         let file: Vec<u8> = (0..4000_u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
         let keys: Vec<Vec<u8>> = (0..60_usize).map(|key| vec![[0, 1, 0xff][key % 3]; 1 + key / 3]).collect();
         let mut state = 1_u64;
@@ -247,8 +247,12 @@ mod tests {
             .map(|change| {
                 let offset = random(3000);
                 let value = &file[offset..offset + random(400)];
-                let held =
-                    Held { create: 2, version: 1 + random(3) as u64, lease: random(200) as i64, value };
+                let held = VersionData {
+                    create: 2,
+                    version: 1 + random(3) as u64,
+                    lease: random(200) as i64,
+                    value,
+                };
                 let (key, held) = (&keys[random(keys.len())], (random(5) > 0).then_some(held));
                 let version = Version { main: u64::from(2 + change / 3), sub: change % 3, key, held };
                 (version, (random(4) > 0).then_some(offset as u64))
@@ -257,9 +261,9 @@ mod tests {
         let (revision, compacted) = (Revision(300), Some(Revision(2)));
 
         let expected = Store::open(Path::new("/intake"), &Options::in_memory()).expect("opens");
-        let (mut intake, mut leases) = (Intake::new(&expected), BTreeSet::new());
-        versions.iter().try_for_each(|(version, _)| intake.take(version)).expect("taken");
-        intake.link(revision, compacted, &mut |lease| leases.extend([lease])).expect("linked");
+        let (mut intake, mut leases) = (Importer::new(&expected), BTreeSet::new());
+        versions.iter().try_for_each(|(version, _)| intake.add(version)).expect("taken");
+        intake.finish_with_changes(revision, compacted, &mut |lease| leases.extend([lease])).expect("linked");
 
         let read_at = |offset: u64, into: &mut [u8]| -> Result<(), OpenError> {
             into.copy_from_slice(&file[offset as usize..][..into.len()]);
@@ -267,7 +271,7 @@ mod tests {
         };
         for run_bytes_max in [RUN_BYTES_MAX, 60_000, 3000] {
             let store = Store::open(Path::new("/import"), &Options::in_memory()).expect("opens");
-            let mut import = Import { run_bytes_max, ..Import::new(&store, &read_at) };
+            let mut import = BulkImporter { run_bytes_max, ..BulkImporter::new(&store, &read_at) };
             versions.iter().try_for_each(|(version, offset)| import.add(version, *offset)).expect("added");
             assert_eq!(import.runs > 0, run_bytes_max < RUN_BYTES_MAX);
             assert_eq!(import.finish(revision, compacted).expect("finished"), leases);

@@ -17,7 +17,7 @@ use std::ops::ControlFlow;
 
 use types::{KeyRange, RangeEnd};
 
-use crate::row::Meta;
+use crate::row::KeyMeta;
 use leaf::Leaf;
 pub(crate) use leaf::{put_entry, take_entry};
 use node::Node;
@@ -40,7 +40,7 @@ impl Index {
         for part in parts {
             part.root.into_leaves(&mut leaves);
         }
-        Self { root: Node::over(leaves), count }
+        Self { root: Node::from_leaves(leaves), count }
     }
 
     /// The number of keys.
@@ -53,13 +53,13 @@ impl Index {
         self.root.memory_bytes()
     }
 
-    pub(crate) fn get(&self, key: &[u8]) -> Option<Meta> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<KeyMeta> {
         let leaf = self.root.leaf_of(key);
         leaf.find(key).ok().map(|at| leaf.entry(at).1)
     }
 
     /// Inserts or updates a key. Returns whether it is new.
-    pub(crate) fn insert(&mut self, key: &[u8], meta: &Meta) -> bool {
+    pub(crate) fn insert(&mut self, key: &[u8], meta: &KeyMeta) -> bool {
         let (new, split) = self.root.insert(key, meta, true);
         if let Some(split) = split {
             self.root.grow(split);
@@ -84,7 +84,7 @@ impl Index {
     }
 
     /// The entry with this [rank](Self::rank).
-    pub(crate) fn select(&self, rank: u64) -> Option<(&[u8], Meta)> {
+    pub(crate) fn select(&self, rank: u64) -> Option<(&[u8], KeyMeta)> {
         self.root.select(rank)
     }
 
@@ -98,7 +98,7 @@ impl Index {
     }
 
     /// Visits the keys from `from` on in ascending order, until the visitor breaks.
-    pub(crate) fn ascend(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], Meta) -> ControlFlow<()>) {
+    pub(crate) fn ascend(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>) {
         // The visitor knows whether it stopped the iteration.
         let _ = self.root.ascend(Some(from), visit);
     }
@@ -107,7 +107,7 @@ impl Index {
     pub(crate) fn descend(
         &self,
         before: Option<&[u8]>,
-        visit: &mut dyn FnMut(&[u8], Meta) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
     ) {
         let _ = self.root.descend(before, visit);
     }

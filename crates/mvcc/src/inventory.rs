@@ -10,19 +10,19 @@
 
 use std::ops::ControlFlow;
 
-use store::{Direction, Family, Moment, Span, Store};
+use store::{Direction, Family, ReadSnapshot, Span, Store};
 use types::{LeaseId, Revision};
 
 use crate::index::{self, Index};
 use crate::keyspace::revision_at;
-use crate::row::{self, Event, Kind, Position, Record};
+use crate::row::{self, ChangeKind, Event, Position, Record};
 use crate::{Mvcc, OpenError, sweep};
 
 /// With more changes than this, reading the whole history is not slower than looking them up one by one.
 const CHANGES_MAX: usize = 200_000;
 
 /// An inventory that is being loaded.
-pub struct Inventory {
+pub struct KeyInventory {
     index: Index,
     // The keys that were changed after it was taken, sorted.
     changed: Vec<Vec<u8>>,
@@ -46,12 +46,12 @@ impl Mvcc {
     }
 }
 
-impl Inventory {
+impl KeyInventory {
     /// Starts to load an inventory that was taken from revision `after` to `until`. Returns `None` if it cannot be
     /// used.
     pub fn begin(store: &Store, after: Revision, until: Revision) -> Result<Option<Self>, OpenError> {
-        let moment = store.moment();
-        if until > revision_at(&moment)? || sweep::target(store)? > after {
+        let moment = store.snapshot();
+        if until > revision_at(&moment)? || sweep::swept_revision(store)? > after {
             return Ok(None);
         }
         let span = Span { lower: Some(Position::new(after.next().0, 0).to_row_key().to_vec()), upper: None };
@@ -71,7 +71,7 @@ impl Inventory {
     }
 
     /// Adds the output of [`Mvcc::list_keys`], in the same order. Returns false if it is not valid.
-    pub fn take(&mut self, mut listed: &[u8]) -> bool {
+    pub fn add_keys(&mut self, mut listed: &[u8]) -> bool {
         while !listed.is_empty() {
             let Some((key, meta)) = index::take_entry(&mut listed) else { return false };
             self.index.insert(key, &meta);
@@ -80,7 +80,7 @@ impl Inventory {
     }
 
     /// Returns the index for the current revision.
-    pub(crate) fn into_index(mut self, moment: &Moment<'_>) -> Result<Index, OpenError> {
+    pub(crate) fn into_index(mut self, moment: &ReadSnapshot<'_>) -> Result<Index, OpenError> {
         let mut cursor = moment.scan(Family::Keys, &Span::default(), Direction::Forward);
         let mut newest = Vec::new();
         for key in &self.changed {
@@ -90,7 +90,7 @@ impl Inventory {
             let live = match cursor.row() {
                 Some((row_key, record)) if row_key.starts_with(prefix) => {
                     let (at, record) = (row::position_of(row_key)?, Record::decode(row_key, record)?);
-                    (record.kind != Kind::Deleted).then(|| record.meta(at))
+                    (record.kind != ChangeKind::Deleted).then(|| record.meta(at))
                 }
                 _ => None,
             };
@@ -105,7 +105,7 @@ impl Inventory {
 }
 
 /// Calls `leased` for every key that is attached to a lease.
-pub(crate) fn each_leased(index: &Index, leased: &mut dyn FnMut(LeaseId, &[u8])) {
+pub(crate) fn each_leased_key(index: &Index, leased: &mut dyn FnMut(LeaseId, &[u8])) {
     index.ascend(b"", &mut |key, meta| {
         if meta.lease != 0 {
             leased(LeaseId(meta.lease), key);

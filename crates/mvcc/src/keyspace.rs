@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
-use store::{Family, Moment, Span, Store};
+use store::{Family, ReadSnapshot, Span, Store};
 use types::{KeyRange, KeyValue, LeaseId, RangeQuery, RangeReply, Revision, Txn, TxnReply};
 
+use crate::budget::ResponseBudget;
 use crate::cache::ValueCache;
+use crate::count_cache::CountCache;
 use crate::index::Index;
-use crate::pages::PageCounts;
-use crate::room::Room;
-use crate::row::{self, Kind, Record};
-use crate::view::{View, admit};
-use crate::{Damage, Inventory, OpenError, ReadError, Writer, history, inventory, select, txn};
+use crate::row::{self, ChangeKind, Record};
+use crate::view::{View, resolve_revision};
+use crate::{Damage, KeyInventory, OpenError, ReadError, Writer, history, inventory, select, txn};
 
 /// How often a single read is repeated after a concurrent sweep removed its row, before it takes the lock.
 const SINGLE_TRIES_MAX: usize = 2;
@@ -21,13 +21,13 @@ const SINGLE_TRIES_MAX: usize = 2;
 /// The keyspace of one member. Supports any number of reading threads, one writer and one sweep.
 pub struct Mvcc {
     pub(crate) store: Arc<Store>,
-    pub(crate) state: RwLock<State>,
+    pub(crate) state: RwLock<PublishedState>,
     pub(crate) cache: ValueCache,
-    pub(crate) page_counts: PageCounts,
+    pub(crate) page_counts: CountCache,
     /// Held by the writer.
-    pub(crate) writing: Mutex<()>,
+    pub(crate) writer_lock: Mutex<()>,
     /// Held by the sweep.
-    pub(crate) sweeping: Mutex<crate::sweep::Sweeping>,
+    pub(crate) sweep_state: Mutex<crate::sweep::SweepState>,
     // Copies of values in `state` that can be read without waiting.
     revision: AtomicU64,
     compacted: AtomicU64,
@@ -42,20 +42,20 @@ pub struct IndexPart<'a> {
 }
 
 /// A part of the index.
-pub struct ReadPart {
+pub struct LoadedIndexPart {
     index: Index,
     leased_keys: Vec<(LeaseId, Box<[u8]>)>,
 }
 
 impl IndexPart<'_> {
     /// Reads this part. This can take long.
-    pub fn read(self) -> Result<ReadPart, OpenError> {
-        load_index(&self.store.moment(), &self.span, self.revision)
+    pub fn read(self) -> Result<LoadedIndexPart, OpenError> {
+        load_index(&self.store.snapshot(), &self.span, self.revision)
     }
 }
 
 /// The published state.
-pub(crate) struct State {
+pub(crate) struct PublishedState {
     pub(crate) index: Index,
     pub(crate) revision: Revision,
     /// `None` before the first compaction, which can be at revision 0.
@@ -65,7 +65,7 @@ pub(crate) struct State {
 impl Mvcc {
     /// Opens the keyspace and rebuilds the index from the store.
     pub fn open(store: Arc<Store>) -> Result<Self, OpenError> {
-        Self::open_by(
+        Self::open_with(
             store,
             None,
             1,
@@ -77,26 +77,26 @@ impl Mvcc {
     /// Like [`Mvcc::open`], but from an inventory of this store, or in up to `parts_max` parts, which `read` can read
     /// on several threads and must return in order. Then calls `leased` for every key that is attached to a lease, in
     /// key order.
-    pub fn open_by(
+    pub fn open_with(
         store: Arc<Store>,
-        inventory: Option<Inventory>,
+        inventory: Option<KeyInventory>,
         parts_max: usize,
-        read: impl FnOnce(Vec<IndexPart<'_>>) -> Vec<Result<ReadPart, OpenError>>,
+        read: impl FnOnce(Vec<IndexPart<'_>>) -> Vec<Result<LoadedIndexPart, OpenError>>,
         leased: &mut dyn FnMut(LeaseId, &[u8]),
     ) -> Result<Self, OpenError> {
-        let state = load(&store, inventory, parts_max, read, leased)?;
+        let state = load_state(&store, inventory, parts_max, read, leased)?;
         let mvcc = Self {
             cache: ValueCache::new(store.value_cache_bytes()),
-            page_counts: PageCounts::default(),
+            page_counts: CountCache::default(),
             store,
             revision: AtomicU64::new(0),
             compacted: AtomicU64::new(0),
             key_count: AtomicU64::new(0),
             state: RwLock::new(state),
-            writing: Mutex::new(()),
-            sweeping: Mutex::default(),
+            writer_lock: Mutex::new(()),
+            sweep_state: Mutex::default(),
         };
-        mvcc.announce(&mvcc.state.read());
+        mvcc.update_atomics(&mvcc.state.read());
         Ok(mvcc)
     }
 
@@ -136,7 +136,7 @@ impl Mvcc {
         query: &RangeQuery,
         bytes_max: usize,
     ) -> Result<(Revision, RangeReply), ReadError> {
-        self.range_in(query, &Room::of(bytes_max))
+        self.range_in(query, &ResponseBudget::new(bytes_max))
     }
 
     /// Like [`Self::range_within`]. If the query has a limit and its result is too large, returns fewer pairs and that there
@@ -146,14 +146,18 @@ impl Mvcc {
         query: &RangeQuery,
         bytes_max: usize,
     ) -> Result<(Revision, RangeReply), ReadError> {
-        self.range_in(query, &Room::cutting(bytes_max))
+        self.range_in(query, &ResponseBudget::truncating(bytes_max))
     }
 
-    fn range_in(&self, query: &RangeQuery, room: &Room) -> Result<(Revision, RangeReply), ReadError> {
+    fn range_in(
+        &self,
+        query: &RangeQuery,
+        room: &ResponseBudget,
+    ) -> Result<(Revision, RangeReply), ReadError> {
         if query.at.is_none()
             && let Some(key) = query.range.as_single()
         {
-            return self.single(key, query);
+            return self.read_single_key(key, query);
         }
         let view = self.view();
         let reply = view.range(query, room)?;
@@ -170,8 +174,8 @@ impl Mvcc {
         bytes_max: usize,
     ) -> Result<Vec<KeyValue>, ReadError> {
         let view = self.view();
-        let at = admit(Some(at), view.revision, view.compacted)?;
-        select::first(&view.at(at), range, limit, keys_only, &Room::of(bytes_max))
+        let at = resolve_revision(Some(at), view.revision, view.compacted)?;
+        select::first_pairs(&view.at(at), range, limit, keys_only, &ResponseBudget::new(bytes_max))
     }
 
     /// Answers a transaction for which [`Txn::is_read_only`] is true, at a single revision. Ignores operations that are
@@ -179,7 +183,7 @@ impl Mvcc {
     pub fn read_txn(&self, txn: &Txn, bytes_max: usize) -> Result<(Revision, TxnReply), ReadError> {
         debug_assert!(txn.is_read_only(), "a transaction that writes goes through the log");
         let view = self.view();
-        let reply = txn::read(&view, txn, &Room::of(bytes_max))?;
+        let reply = txn::read(&view, txn, &ResponseBudget::new(bytes_max))?;
         Ok((view.revision, reply))
     }
 
@@ -193,12 +197,12 @@ impl Mvcc {
         let state = self.state.read();
         // Taken under the lock, before any sweep for a later compaction can start. So the snapshot contains every row
         // that can be read at this revision, however long the read takes.
-        let moment = self.store.moment();
+        let moment = self.store.snapshot();
         View::new(self, moment, &state)
     }
 
     /// Updates the copies of the state's values. The caller holds the lock of the state.
-    pub(crate) fn announce(&self, state: &State) {
+    pub(crate) fn update_atomics(&self, state: &PublishedState) {
         debug_assert!(state.revision >= self.revision(), "the revision went back");
         debug_assert!(state.compacted.unwrap_or_default() <= state.revision, "compacted beyond the revision");
         self.revision.store(state.revision.0, Ordering::Release);
@@ -207,18 +211,18 @@ impl Mvcc {
     }
 
     /// Reads the current version of one key, the most frequent read: one index lookup and one row.
-    fn single(&self, key: &[u8], query: &RangeQuery) -> Result<(Revision, RangeReply), ReadError> {
+    fn read_single_key(&self, key: &[u8], query: &RangeQuery) -> Result<(Revision, RangeReply), ReadError> {
         for _ in 0..SINGLE_TRIES_MAX {
             let (revision, meta) = {
                 let state = self.state.read();
                 (state.revision, state.index.get(key))
             };
-            if let Some(reply) = history::single(self, key, meta, query)? {
+            if let Some(reply) = history::read_single_key(self, key, meta, query)? {
                 return Ok((revision, reply));
             }
         }
         let state = self.state.read();
-        let reply = history::single(self, key, state.index.get(key), query)?;
+        let reply = history::read_single_key(self, key, state.index.get(key), query)?;
         let reply = reply.ok_or_else(|| Damage::missing(Family::Keys, key))?;
         Ok((state.revision, reply))
     }
@@ -226,23 +230,23 @@ impl Mvcc {
 
 /// The revision of the keyspace in a store that is not being written.
 pub fn revision_in(store: &Store) -> Result<Revision, OpenError> {
-    revision_at(&store.moment())
+    revision_at(&store.snapshot())
 }
 
-pub(crate) fn revision_at(moment: &Moment<'_>) -> Result<Revision, OpenError> {
+pub(crate) fn revision_at(moment: &ReadSnapshot<'_>) -> Result<Revision, OpenError> {
     let Some(record) = moment.get(Family::Meta, row::META_REVISION)? else { return Ok(Revision::FIRST) };
     let [revision] = row::decode_numbers(row::META_REVISION, &record)?;
     Ok(Revision(revision))
 }
 
-fn load(
+fn load_state(
     store: &Store,
-    inventory: Option<Inventory>,
+    inventory: Option<KeyInventory>,
     parts_max: usize,
-    read: impl FnOnce(Vec<IndexPart<'_>>) -> Vec<Result<ReadPart, OpenError>>,
+    read: impl FnOnce(Vec<IndexPart<'_>>) -> Vec<Result<LoadedIndexPart, OpenError>>,
     leased: &mut dyn FnMut(LeaseId, &[u8]),
-) -> Result<State, OpenError> {
-    let moment = store.moment();
+) -> Result<PublishedState, OpenError> {
+    let moment = store.snapshot();
     let revision = revision_at(&moment)?;
     let compacted = match moment.get(Family::Meta, row::META_COMPACTED)? {
         Some(record) => {
@@ -256,26 +260,26 @@ fn load(
     }
     if let Some(inventory) = inventory {
         let index = inventory.into_index(&moment)?;
-        inventory::each_leased(&index, leased);
-        return Ok(State { index, revision, compacted });
+        inventory::each_leased_key(&index, leased);
+        return Ok(PublishedState { index, revision, compacted });
     }
     let part = |span| IndexPart { store, span, revision };
-    let read = read(spans(store, parts_max)?.into_iter().map(part).collect());
+    let read = read(split_key_spans(store, parts_max)?.into_iter().map(part).collect());
     let mut parts = Vec::with_capacity(read.len());
     for part in read {
-        let ReadPart { index, leased_keys } = part?;
+        let LoadedIndexPart { index, leased_keys } = part?;
         parts.push(index);
         for (lease, key) in leased_keys {
             leased(lease, &key);
         }
     }
-    Ok(State { index: Index::join(parts), revision, compacted })
+    Ok(PublishedState { index: Index::join(parts), revision, compacted })
 }
 
 /// Splits all keys into up to `parts_max` spans of similar size. The rows of a key are never split.
-fn spans(store: &Store, parts_max: usize) -> Result<Vec<Span>, OpenError> {
+fn split_key_spans(store: &Store, parts_max: usize) -> Result<Vec<Span>, OpenError> {
     let mut dividers = Vec::new();
-    for row_key in store.divide(Family::Keys, parts_max)? {
+    for row_key in store.split_points(Family::Keys, parts_max)? {
         dividers.push(row::prefix_of(&row_key)?.to_vec());
     }
     dividers.dedup();
@@ -287,10 +291,14 @@ fn spans(store: &Store, parts_max: usize) -> Result<Vec<Span>, OpenError> {
 }
 
 /// Reads the newest row of every key, skipping the older ones.
-fn load_index(moment: &Moment<'_>, span: &Span, revision: Revision) -> Result<ReadPart, OpenError> {
+fn load_index(
+    moment: &ReadSnapshot<'_>,
+    span: &Span,
+    revision: Revision,
+) -> Result<LoadedIndexPart, OpenError> {
     let mut leased_keys = Vec::new();
     let mut index = Index::new();
-    let mut cursor = moment.walk(Family::Keys, span);
+    let mut cursor = moment.scan_bulk(Family::Keys, span);
     let (mut prefix, mut key) = (Vec::new(), Vec::new());
     while let Some((row_key, record)) = cursor.row() {
         prefix.clear();
@@ -301,14 +309,14 @@ fn load_index(moment: &Moment<'_>, span: &Span, revision: Revision) -> Result<Re
             return Err(Damage::new("a row is newer than the current revision", Family::Keys, row_key).into());
         }
         let record = Record::decode(row_key, record)?;
-        if record.kind != Kind::Deleted {
+        if record.kind != ChangeKind::Deleted {
             index.insert(&key, &record.meta(position));
             if record.lease != 0 {
                 leased_keys.push((LeaseId(record.lease), key.as_slice().into()));
             }
         }
-        history::leave(&mut cursor, &prefix);
+        history::skip_key(&mut cursor, &prefix);
     }
     cursor.finish()?;
-    Ok(ReadPart { index, leased_keys })
+    Ok(LoadedIndexPart { index, leased_keys })
 }

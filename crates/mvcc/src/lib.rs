@@ -17,11 +17,15 @@
 //! INVARIANT: the revision never decreases, and is never less than the compacted revision.
 //! INVARIANT: the result of a request depends only on rows that a compaction keeps, never on the progress of a sweep.
 
+mod budget;
 mod cache;
 mod check;
+mod count_cache;
+mod delta;
 mod error;
 mod estimate;
 mod events;
+mod export_import;
 mod hash;
 mod history;
 mod import;
@@ -30,29 +34,25 @@ mod inventory;
 mod keyspace;
 mod overlay;
 mod page;
-mod pages;
-mod past;
-mod room;
+mod prefix_sample;
 mod row;
 mod select;
-mod survey;
 mod sweep;
-mod transfer;
 mod txn;
 mod view;
 mod writer;
 
-pub use check::{Checked, check};
-pub use error::{Damage, OpenError, ReadError, Refusal, SweepError, WriteError};
+pub use check::{CheckReport, check};
+pub use error::{Damage, OpenError, ReadError, RequestError, SweepError, WriteError};
 pub use estimate::Estimate;
-pub use events::{Change, Changes, Piece};
+pub use events::{Change, Changes, HistoryChunk};
+pub use export_import::{Importer, RevisionState, Version, VersionData, each_version, read_revision_state};
 pub use hash::{HashKv, hash_readable, hash_stored};
-pub use import::Import;
-pub use inventory::Inventory;
-pub use keyspace::{IndexPart, Mvcc, ReadPart, revision_in};
+pub use import::BulkImporter;
+pub use inventory::KeyInventory;
+pub use keyspace::{IndexPart, LoadedIndexPart, Mvcc, revision_in};
 pub use page::{Page, PageLimits};
+pub use prefix_sample::{PrefixSample, SpaceUsage};
 pub use row::Note;
-pub use survey::{Shares, Survey};
-pub use sweep::Swept;
-pub use transfer::{Held, Intake, Standing, Version, each_version, standing_in};
+pub use sweep::SweepResult;
 pub use writer::{Edit, LeaseMove, Writer};

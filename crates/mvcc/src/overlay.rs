@@ -7,10 +7,10 @@ use bytes::Bytes;
 use types::{KeyRange, RangeEnd};
 
 use crate::events::Change;
-use crate::row::{Kind, Meta, Note, Position};
+use crate::row::{ChangeKind, KeyMeta, Note, Position};
 
 /// The newest change of a key.
-struct Newest {
+struct NewestChange {
     change: usize,
     /// Whether the key is in the published index.
     published: bool,
@@ -20,7 +20,7 @@ struct Newest {
 #[derive(Default)]
 pub(crate) struct Overlay {
     changes: Vec<Change>,
-    keys: BTreeMap<Bytes, Newest>,
+    keys: BTreeMap<Bytes, NewestChange>,
 }
 
 impl Overlay {
@@ -38,16 +38,18 @@ impl Overlay {
     pub(crate) fn push(
         &mut self,
         key: Bytes,
-        kind: Kind,
-        meta: Meta,
+        kind: ChangeKind,
+        meta: KeyMeta,
         value: Bytes,
         replaced: Position,
         note: Note,
     ) {
         let change = self.changes.len();
         // A key that was not changed before is published if it exists.
-        let newest =
-            self.keys.entry(key.clone()).or_insert(Newest { change, published: kind != Kind::Created });
+        let newest = self
+            .keys
+            .entry(key.clone())
+            .or_insert(NewestChange { change, published: kind != ChangeKind::Created });
         let previous = (newest.change != change).then_some(newest.change);
         newest.change = change;
         self.changes.push(Change { key, kind, meta, value, replaced, note, previous });
@@ -101,7 +103,7 @@ impl Overlay {
         self.keys.values().filter_map(|newest| self.changes.get(newest.change))
     }
 
-    fn version(&self, newest: &Newest, until: Position) -> Option<&Change> {
+    fn version(&self, newest: &NewestChange, until: Position) -> Option<&Change> {
         let mut change = self.changes.get(newest.change)?;
         while change.meta.modified > until {
             change = self.changes.get(change.previous?)?;

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use store::Direction;
 use types::{KeyRange, KeyValue, Revision};
 
-use crate::select::{Arena, Entry, Source};
-use crate::view::admit;
+use crate::select::{Arena, Entry, KeySource};
+use crate::view::resolve_revision;
 use crate::{Mvcc, ReadError, history};
 
 /// The approximate overhead of a pair, in bytes.
@@ -38,15 +38,15 @@ pub struct Page {
 
 impl Mvcc {
     /// Validates the revision of a request. Returns it (by default the current one), and the current revision.
-    pub fn admit(&self, at: Option<Revision>) -> Result<(Revision, Revision), ReadError> {
+    pub fn resolve_revision(&self, at: Option<Revision>) -> Result<(Revision, Revision), ReadError> {
         let state = self.state.read();
-        Ok((admit(at, state.revision, state.compacted)?, state.revision))
+        Ok((resolve_revision(at, state.revision, state.compacted)?, state.revision))
     }
 
     /// The first page of `range` at the revision `at`.
     pub fn page(&self, range: &KeyRange, at: Revision, limits: PageLimits) -> Result<Page, ReadError> {
         let view = self.view();
-        let at = admit(Some(at), view.revision, view.compacted)?;
+        let at = resolve_revision(Some(at), view.revision, view.compacted)?;
         let mut page = Page { kvs: Vec::new(), rest: None };
         if range.is_empty() {
             return Ok(page);
@@ -66,7 +66,7 @@ impl Mvcc {
         if limits.keys_only {
             view.at(at).visit(range, Direction::Forward, &mut visit)?;
         } else {
-            history::walk_once(&view.moment, range, at, &mut visit)?;
+            history::scan_uncached(&view.moment, range, at, &mut visit)?;
         }
         Ok(page)
     }

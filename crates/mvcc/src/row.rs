@@ -11,7 +11,7 @@ use crate::Damage;
 /// Ends the escaped user key. Less than [`ESCAPED_ZERO`], so that a key sorts before the keys that it is a prefix of.
 const TERMINATOR: [u8; 2] = [0, 0];
 /// Greater than the terminator, and less than everything else that can follow a key: the end of a key's history.
-const PAST: [u8; 2] = [0, 1];
+const HISTORY_END: [u8; 2] = [0, 1];
 /// Represents a zero byte in a user key.
 const ESCAPED_ZERO: [u8; 2] = [0, 0xff];
 /// `!main` and `!sub`.
@@ -71,7 +71,7 @@ impl Position {
 
 /// The effect of a change on its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum ChangeKind {
     /// The key did not exist before.
     Created,
     /// The key existed before.
@@ -80,7 +80,7 @@ pub(crate) enum Kind {
     Deleted,
 }
 
-impl Kind {
+impl ChangeKind {
     fn to_byte(self) -> u8 {
         match self {
             Self::Created => 1,
@@ -104,11 +104,11 @@ impl Kind {
 pub struct Note(pub u16);
 
 /// Set in the kind byte if two bytes of note follow.
-const NOTED: u8 = 0x80;
+const HAS_NOTE: u8 = 0x80;
 
 /// The metadata of the current version of a key, without its value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Meta {
+pub(crate) struct KeyMeta {
     pub(crate) modified: Position,
     pub(crate) create: u64,
     pub(crate) version: u64,
@@ -118,7 +118,7 @@ pub(crate) struct Meta {
 /// A decoded record of the `Keys` family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Record<'a> {
-    pub(crate) kind: Kind,
+    pub(crate) kind: ChangeKind,
     pub(crate) create: u64,
     pub(crate) version: u64,
     pub(crate) lease: i64,
@@ -126,8 +126,8 @@ pub(crate) struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
-    pub(crate) fn meta(&self, modified: Position) -> Meta {
-        Meta { modified, create: self.create, version: self.version, lease: self.lease }
+    pub(crate) fn meta(&self, modified: Position) -> KeyMeta {
+        KeyMeta { modified, create: self.create, version: self.version, lease: self.lease }
     }
 
     /// Replaces the content of `into`.
@@ -151,7 +151,7 @@ impl<'a> Record<'a> {
             let (version, body) = body.split_first_chunk()?;
             let (lease, value) = body.split_first_chunk()?;
             Some(Self {
-                kind: Kind::from_byte(*kind)?,
+                kind: ChangeKind::from_byte(*kind)?,
                 create: u64::from_be_bytes(*create),
                 version: u64::from_be_bytes(*version),
                 lease: i64::from_be_bytes(*lease),
@@ -165,7 +165,7 @@ impl<'a> Record<'a> {
 /// A record of the `Revisions` family: the change of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Event<'a> {
-    pub(crate) kind: Kind,
+    pub(crate) kind: ChangeKind,
     /// The position of the version that this change replaced. A created key has none.
     pub(crate) replaced: Position,
     pub(crate) note: Note,
@@ -180,10 +180,10 @@ impl<'a> Event<'a> {
         if self.note == Note::default() {
             into.push(self.kind.to_byte());
         } else {
-            into.push(self.kind.to_byte() | NOTED);
+            into.push(self.kind.to_byte() | HAS_NOTE);
             into.extend_from_slice(&self.note.0.to_be_bytes());
         }
-        if self.kind != Kind::Created {
+        if self.kind != ChangeKind::Created {
             into.extend_from_slice(&self.replaced.to_row_key());
         }
         into.extend_from_slice(self.key);
@@ -195,16 +195,16 @@ impl<'a> Event<'a> {
         let body = unseal(Family::Revisions, row_key, record)?;
         let read = || {
             let (kind, body) = body.split_first()?;
-            let (note, body) = if kind & NOTED == 0 {
+            let (note, body) = if kind & HAS_NOTE == 0 {
                 (Note::default(), body)
             } else {
                 let (note, body) = body.split_first_chunk()?;
                 (Note(u16::from_be_bytes(*note)), body)
             };
-            let kind = Kind::from_byte(kind & !NOTED)?;
+            let kind = ChangeKind::from_byte(kind & !HAS_NOTE)?;
             let (replaced, key) = match kind {
-                Kind::Created => (Position::default(), body),
-                Kind::Updated | Kind::Deleted => {
+                ChangeKind::Created => (Position::default(), body),
+                ChangeKind::Updated | ChangeKind::Deleted => {
                     let (replaced, key) = body.split_at_checked(POSITION_BYTES)?;
                     (Position::from_row_key(replaced)?, key)
                 }
@@ -258,7 +258,7 @@ fn unseal<'a>(family: Family, row_key: &[u8], record: &'a [u8]) -> Result<&'a [u
 }
 
 /// The lower bound of the rows of `key` and of all greater keys. Replaces the content of `into`.
-pub(crate) fn bound(key: &[u8], into: &mut Vec<u8>) {
+pub(crate) fn lower_bound(key: &[u8], into: &mut Vec<u8>) {
     into.clear();
     escape(key, into);
 }
@@ -290,17 +290,17 @@ pub(crate) fn position_of(row_key: &[u8]) -> Result<Position, Damage> {
 }
 
 /// Like [`row_key`], for a prefix instead of a user key.
-pub(crate) fn row_key_behind(prefix: &[u8], position: Position, into: &mut Vec<u8>) {
+pub(crate) fn row_key_from_prefix(prefix: &[u8], position: Position, into: &mut Vec<u8>) {
     into.clear();
     into.extend_from_slice(prefix);
     push_position(position, into);
 }
 
 /// A bound after all rows of the user key of `prefix`, and before those of all greater keys.
-pub(crate) fn past(prefix: &[u8], into: &mut Vec<u8>) {
+pub(crate) fn upper_bound(prefix: &[u8], into: &mut Vec<u8>) {
     into.clear();
     into.extend_from_slice(prefix.strip_suffix(&TERMINATOR).unwrap_or(prefix));
-    into.extend_from_slice(&PAST);
+    into.extend_from_slice(&HISTORY_END);
 }
 
 /// Decodes the user key of a prefix. Replaces the content of `into`.
@@ -353,16 +353,16 @@ mod tests {
         for (smaller, greater) in keys.iter().zip(keys.iter().skip(1)) {
             assert!(row(smaller, 1, 0) < row(greater, 9, 9), "{smaller:?} {greater:?}");
             let mut edge = Vec::new();
-            bound(greater, &mut edge);
+            lower_bound(greater, &mut edge);
             assert!(row(smaller, 0, 0) < edge && edge < row(greater, u64::MAX, u32::MAX));
-            past(prefix_of(&row(smaller, 1, 0)).expect("well-formed"), &mut edge);
+            upper_bound(prefix_of(&row(smaller, 1, 0)).expect("well-formed"), &mut edge);
             assert!(row(smaller, 0, 0) < edge && edge < row(greater, u64::MAX, u32::MAX));
         }
         assert!(row(b"a", 2, 0) < row(b"a", 1, 7) && row(b"a", 1, 7) < row(b"a", 1, 6));
     }
 
     #[test]
-    fn rows_give_back_what_went_in() {
+    fn row_key_round_trips() {
         for key in [&b"a"[..], b"\0", b"a\0\0b\0", b"\xff\0\xff"] {
             let row = row(key, 7, 3);
             let mut back = Vec::new();
@@ -373,12 +373,12 @@ mod tests {
     }
 
     #[test]
-    fn events_give_back_what_went_in() {
+    fn event_record_round_trips() {
         let position = Position::new(9, 1);
         for (kind, replaced) in [
-            (Kind::Created, Position::default()),
-            (Kind::Updated, Position::new(8, 0)),
-            (Kind::Deleted, Position::new(7, 3)),
+            (ChangeKind::Created, Position::default()),
+            (ChangeKind::Updated, Position::new(8, 0)),
+            (ChangeKind::Deleted, Position::new(7, 3)),
         ] {
             for note in [Note(0), Note(0x8102)] {
                 let event = Event { kind, replaced, note, key: b"k" };
@@ -391,8 +391,8 @@ mod tests {
     }
 
     #[test]
-    fn a_record_under_another_key_or_with_a_flipped_bit_is_damage() {
-        let record = Record { kind: Kind::Updated, create: 2, version: 3, lease: -4, value: b"value" };
+    fn checksum_detects_wrong_key_and_flipped_bit() {
+        let record = Record { kind: ChangeKind::Updated, create: 2, version: 3, lease: -4, value: b"value" };
         let mut bytes = Vec::new();
         record.encode(b"row", &mut bytes);
         assert_eq!(Record::decode(b"row", &bytes).expect("sealed"), record);

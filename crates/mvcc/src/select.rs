@@ -1,6 +1,6 @@
 //! Range queries with the semantics of etcd: count, filters, order, limit.
 //!
-//! They work on any [`Source`]: the published state, or the state that a writer sees. Values are read last, and only
+//! They work on any [`KeySource`]: the published state, or the state that a writer sees. Values are read last, and only
 //! those that are returned (except for a sort by value).
 
 use std::cmp::Ordering;
@@ -11,8 +11,8 @@ use store::Direction;
 use types::{KeyRange, KeyValue, LeaseId, RangeQuery, RangeReply, Revision, SortOrder, SortTarget};
 
 use crate::ReadError;
-use crate::room::Room;
-use crate::row::Meta;
+use crate::budget::ResponseBudget;
+use crate::row::KeyMeta;
 
 /// The number of keys that are listed before their values are fetched, if the result is in key order.
 const PAGE_KEYS_MAX: usize = 1024;
@@ -24,22 +24,27 @@ const PAIR_BYTES: usize = 16;
 const ARENA_BYTES: (usize, usize) = (1 << 10, 64 << 10);
 
 /// Receives each visited key: its name, its metadata, and its value if the source has it at hand.
-pub(crate) type Visit<'a> = dyn FnMut(&[u8], Meta, Option<&[u8]>) -> ControlFlow<()> + 'a;
+pub(crate) type KeyVisitor<'a> = dyn FnMut(&[u8], KeyMeta, Option<&[u8]>) -> ControlFlow<()> + 'a;
 
 /// A set of keys, each in one version.
-pub(crate) trait Source {
+pub(crate) trait KeySource {
     /// The number of keys in a range.
     fn count(&self, range: &KeyRange) -> Result<u64, ReadError>;
     /// Visits the keys of a range in order.
-    fn visit(&self, range: &KeyRange, direction: Direction, visit: &mut Visit<'_>) -> Result<(), ReadError>;
+    fn visit(
+        &self,
+        range: &KeyRange,
+        direction: Direction,
+        visit: &mut KeyVisitor<'_>,
+    ) -> Result<(), ReadError>;
     /// Fetches the missing values of entries, which are in key order, until the room is used up: at least one.
-    fn fetch(&self, entries: &mut [&mut Entry], room: &Room) -> Result<(), ReadError>;
+    fn fetch_missing(&self, entries: &mut [&mut Entry], room: &ResponseBudget) -> Result<(), ReadError>;
 }
 
 /// A key of the result.
 pub(crate) struct Entry {
     pub(crate) key: Bytes,
-    pub(crate) meta: Meta,
+    pub(crate) meta: KeyMeta,
     /// `None` until it has been fetched.
     pub(crate) value: Option<Bytes>,
 }
@@ -64,34 +69,38 @@ impl Entry {
 
 /// Stores many small byte strings in few allocations. Large ones get their own.
 pub(crate) struct Arena {
-    room: BytesMut,
+    buffer: BytesMut,
     next_bytes: usize,
 }
 
 impl Arena {
     pub(crate) fn new() -> Self {
-        Self { room: BytesMut::new(), next_bytes: ARENA_BYTES.0 }
+        Self { buffer: BytesMut::new(), next_bytes: ARENA_BYTES.0 }
     }
 
     pub(crate) fn store(&mut self, piece: &[u8]) -> Bytes {
         if piece.is_empty() {
             return Bytes::new();
         }
-        if piece.len() > self.room.capacity() {
+        if piece.len() > self.buffer.capacity() {
             if piece.len() * 4 > self.next_bytes {
                 self.next_bytes = (self.next_bytes * 2).min(ARENA_BYTES.1);
                 return Bytes::copy_from_slice(piece);
             }
-            self.room = BytesMut::with_capacity(self.next_bytes);
+            self.buffer = BytesMut::with_capacity(self.next_bytes);
             self.next_bytes = (self.next_bytes * 2).min(ARENA_BYTES.1);
         }
-        self.room.extend_from_slice(piece);
-        self.room.split().freeze()
+        self.buffer.extend_from_slice(piece);
+        self.buffer.split().freeze()
     }
 }
 
 /// Answers a query from a source.
-pub(crate) fn range(source: &dyn Source, query: &RangeQuery, room: &Room) -> Result<RangeReply, ReadError> {
+pub(crate) fn range(
+    source: &dyn KeySource,
+    query: &RangeQuery,
+    room: &ResponseBudget,
+) -> Result<RangeReply, ReadError> {
     if query.range.is_empty() {
         return Ok(RangeReply::default());
     }
@@ -99,14 +108,14 @@ pub(crate) fn range(source: &dyn Source, query: &RangeQuery, room: &Room) -> Res
         return Ok(RangeReply { kvs: Vec::new(), more: false, count: source.count(&query.range)? });
     }
     if !is_in_key_order(query) {
-        return sorted(source, query, room);
+        return sorted_range(source, query, room);
     }
     if query.limit == 0 {
-        let kvs = first(source, &query.range, usize::MAX, query.keys_only, room)?;
+        let kvs = first_pairs(source, &query.range, usize::MAX, query.keys_only, room)?;
         return Ok(RangeReply { more: false, count: kvs.len() as u64, kvs });
     }
     let count = source.count(&query.range)?;
-    let kvs = first(source, &query.range, limit_of(query), query.keys_only, room)?;
+    let kvs = first_pairs(source, &query.range, limit_of(query), query.keys_only, room)?;
     Ok(RangeReply { more: count > kvs.len() as u64, kvs, count })
 }
 
@@ -116,24 +125,24 @@ pub(crate) fn is_in_key_order(query: &RangeQuery) -> bool {
 }
 
 /// The first pairs of a range. Reads page by page, so that little more than the result is kept in memory.
-pub(crate) fn first(
-    source: &dyn Source,
+pub(crate) fn first_pairs(
+    source: &dyn KeySource,
     range: &KeyRange,
     limit: usize,
     keys_only: bool,
-    room: &Room,
+    room: &ResponseBudget,
 ) -> Result<Vec<KeyValue>, ReadError> {
     let mut kvs: Vec<KeyValue> = Vec::new();
     let mut rest = range.clone();
     loop {
         let page_max = PAGE_KEYS_MAX.min(limit - kvs.len());
-        let Listing { mut entries, bytes, .. } = page(source, &rest, page_max, !keys_only, room.left())?;
+        let Listing { mut entries, bytes, .. } = list_page(source, &rest, page_max, !keys_only, room.left())?;
         room.take(bytes);
         let is_last = entries.len() < page_max || entries.len() == limit - kvs.len();
         if !keys_only && !room.is_used_up() {
-            fetch(source, &mut entries, room)?;
+            fetch_missing(source, &mut entries, room)?;
         }
-        if room.cuts() && limit != usize::MAX {
+        if room.should_truncate() && limit != usize::MAX {
             if kvs.is_empty() {
                 // Values are fetched in the order of the keys.
                 let whole = entries.iter().take_while(|entry| keys_only || entry.value.is_some()).count();
@@ -146,7 +155,7 @@ pub(crate) fn first(
         room.check()?;
         kvs.extend(entries.into_iter().map(Entry::into_kv));
         match kvs.last() {
-            Some(last) if !is_last && range.as_single().is_none() => rest.start = after(&last.key),
+            Some(last) if !is_last && range.as_single().is_none() => rest.start = next_key(&last.key),
             _ => return Ok(kvs),
         }
     }
@@ -154,23 +163,24 @@ pub(crate) fn first(
 
 /// Passes the pairs of a range to `look` in key order, until it breaks. Keeps few of them in memory at the same time, and
 /// holds no lock while it calls `look`.
-pub(crate) fn each(
-    source: &dyn Source,
+pub(crate) fn for_each_pair(
+    source: &dyn KeySource,
     range: &KeyRange,
     values: bool,
     look: &mut dyn FnMut(&Entry) -> ControlFlow<()>,
 ) -> Result<(), ReadError> {
     let mut rest = range.clone();
     loop {
-        let Listing { mut entries, bytes, .. } = page(source, &rest, PAGE_KEYS_MAX, values, PAGE_BYTES_MAX)?;
+        let Listing { mut entries, bytes, .. } =
+            list_page(source, &rest, PAGE_KEYS_MAX, values, PAGE_BYTES_MAX)?;
         let is_last = entries.len() < PAGE_KEYS_MAX && bytes < PAGE_BYTES_MAX || range.as_single().is_some();
         if let Some(last) = entries.last() {
-            rest.start = after(&last.key);
+            rest.start = next_key(&last.key);
         }
         while !entries.is_empty() {
             let mut ready = entries.len();
             if values {
-                fetch(source, &mut entries, &Room::of(PAGE_BYTES_MAX))?;
+                fetch_missing(source, &mut entries, &ResponseBudget::new(PAGE_BYTES_MAX))?;
                 ready = entries.iter().take_while(|entry| entry.value.is_some()).count();
             }
             for entry in entries.drain(..ready) {
@@ -186,21 +196,25 @@ pub(crate) fn each(
 }
 
 /// All keys of a range in order, without values.
-pub(crate) fn keys(source: &dyn Source, range: &KeyRange) -> Result<Vec<Entry>, ReadError> {
-    Ok(page(source, range, usize::MAX, false, usize::MAX)?.entries)
+pub(crate) fn keys(source: &dyn KeySource, range: &KeyRange) -> Result<Vec<Entry>, ReadError> {
+    Ok(list_page(source, range, usize::MAX, false, usize::MAX)?.entries)
 }
 
 /// Fetches the values of entries that are in key order, for a response.
-pub(crate) fn complete(source: &dyn Source, entries: &mut [Entry], room: &Room) -> Result<(), ReadError> {
+pub(crate) fn fill_values(
+    source: &dyn KeySource,
+    entries: &mut [Entry],
+    room: &ResponseBudget,
+) -> Result<(), ReadError> {
     room.take(entries.iter().map(Entry::bytes).sum());
     room.check()?;
-    fetch(source, entries, room)?;
+    fetch_missing(source, entries, room)?;
     room.check()
 }
 
 /// Whether a version is within the revision bounds of the query.
-pub(crate) fn admits(query: &RangeQuery, meta: &Meta) -> bool {
-    query.mod_bounds.admit(meta.modified.revision()) && query.create_bounds.admit(Revision(meta.create))
+pub(crate) fn passes_filters(query: &RangeQuery, meta: &KeyMeta) -> bool {
+    query.mod_bounds.contains(meta.modified.revision()) && query.create_bounds.contains(Revision(meta.create))
 }
 
 /// Whether the query has bounds for revisions.
@@ -226,7 +240,7 @@ impl Listing {
         Self { entries: Vec::new(), arena: Arena::new(), values, bytes: 0 }
     }
 
-    fn push(&mut self, key: &[u8], meta: Meta, value: Option<&[u8]>) {
+    fn push(&mut self, key: &[u8], meta: KeyMeta, value: Option<&[u8]>) {
         let key = self.arena.store(key);
         let value = if self.values { value.map(|value| self.arena.store(value)) } else { None };
         let entry = Entry { key, meta, value };
@@ -249,8 +263,8 @@ impl Listing {
 
 /// Up to `keys_max` keys of a range in order, or fewer if they reach `bytes_max`. Values are only included if they are at
 /// hand.
-fn page(
-    source: &dyn Source,
+fn list_page(
+    source: &dyn KeySource,
     range: &KeyRange,
     keys_max: usize,
     values: bool,
@@ -266,14 +280,18 @@ fn page(
 }
 
 /// Applies the filters, then sorts, then applies the limit.
-fn sorted(source: &dyn Source, query: &RangeQuery, room: &Room) -> Result<RangeReply, ReadError> {
+fn sorted_range(
+    source: &dyn KeySource,
+    query: &RangeQuery,
+    room: &ResponseBudget,
+) -> Result<RangeReply, ReadError> {
     let limit = limit_of(query);
     // One entry more than the limit shows whether there is more.
     let enough = limit.saturating_add(1);
     let mut entries = if query.target == SortTarget::Key {
-        last_or_filtered(source, query, enough, room)?
+        top_by_key(source, query, enough, room)?
     } else {
-        best(source, query, enough, room)?
+        top_by_sort_target(source, query, enough, room)?
     };
     let more = entries.len() > limit;
     entries.truncate(limit);
@@ -282,23 +300,23 @@ fn sorted(source: &dyn Source, query: &RangeQuery, room: &Room) -> Result<RangeR
             entry.value = Some(Bytes::new());
         }
     }
-    complete(source, &mut entries, room)?;
+    fill_values(source, &mut entries, room)?;
     let kvs = entries.into_iter().map(Entry::into_kv).collect();
     Ok(RangeReply { kvs, more, count: source.count(&query.range)? })
 }
 
 /// The first `enough` entries in the order of their keys, ascending or descending, that the filters admit.
-fn last_or_filtered(
-    source: &dyn Source,
+fn top_by_key(
+    source: &dyn KeySource,
     query: &RangeQuery,
     enough: usize,
-    room: &Room,
+    room: &ResponseBudget,
 ) -> Result<Vec<Entry>, ReadError> {
     let is_down = query.order == SortOrder::Descend;
     let direction = if is_down { Direction::Backward } else { Direction::Forward };
     let mut listing = Listing::new(false);
     source.visit(&query.range, direction, &mut |key, meta, value| {
-        if admits(query, &meta) {
+        if passes_filters(query, &meta) {
             listing.push(key, meta, value);
         }
         let goes_on = listing.entries.len() < enough && listing.bytes < room.left();
@@ -309,11 +327,11 @@ fn last_or_filtered(
 
 /// The first `enough` entries in another order. Every key must be visited, but not kept. Without a direction and without
 /// filters, etcd sorts only the first `enough` keys.
-fn best(
-    source: &dyn Source,
+fn top_by_sort_target(
+    source: &dyn KeySource,
     query: &RangeQuery,
     enough: usize,
-    room: &Room,
+    room: &ResponseBudget,
 ) -> Result<Vec<Entry>, ReadError> {
     let by_value = query.target == SortTarget::Value;
     let order = |left: &Entry, right: &Entry| compare(query, left, right);
@@ -323,10 +341,10 @@ fn best(
     let mut heavy = room.left();
     let mut keys_left =
         if query.order == SortOrder::None && !is_filtered(query) { enough } else { usize::MAX };
-    each(source, &query.range, by_value, &mut |entry| {
+    for_each_pair(source, &query.range, by_value, &mut |entry| {
         let Some(left) = keys_left.checked_sub(1) else { return ControlFlow::Break(()) };
         keys_left = left;
-        if admits(query, &entry.meta) {
+        if passes_filters(query, &entry.meta) {
             listing.push(&entry.key, entry.meta, entry.value.as_deref());
         }
         if listing.entries.len() < many && listing.bytes < heavy {
@@ -353,16 +371,20 @@ fn compare(query: &RangeQuery, left: &Entry, right: &Entry) -> Ordering {
 }
 
 /// Fetches the missing values in key order, whatever the order of the entries is, until the room is used up.
-fn fetch(source: &dyn Source, entries: &mut [Entry], room: &Room) -> Result<(), ReadError> {
+fn fetch_missing(
+    source: &dyn KeySource,
+    entries: &mut [Entry],
+    room: &ResponseBudget,
+) -> Result<(), ReadError> {
     let mut missing: Vec<&mut Entry> = entries.iter_mut().filter(|entry| entry.value.is_none()).collect();
     if !missing.is_sorted_by(|left, right| left.key < right.key) {
         missing.sort_by(|left, right| left.key.cmp(&right.key));
     }
-    if missing.is_empty() { Ok(()) } else { source.fetch(&mut missing, room) }
+    if missing.is_empty() { Ok(()) } else { source.fetch_missing(&mut missing, room) }
 }
 
 /// The smallest key greater than `key`.
-fn after(key: &[u8]) -> Bytes {
+fn next_key(key: &[u8]) -> Bytes {
     let mut next = Vec::with_capacity(key.len() + 1);
     next.extend_from_slice(key);
     next.push(0);

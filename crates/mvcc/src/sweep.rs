@@ -13,7 +13,7 @@ use store::{Batch, Direction, Family, Span, Store};
 use types::Revision;
 
 use crate::hash::HistoryHash;
-use crate::row::{self, Event, Kind, Position};
+use crate::row::{self, ChangeKind, Event, Position};
 use crate::{Damage, Mvcc, OpenError, SweepError};
 
 /// After this many deleted versions, a sweep starts a flush instead of waiting for RocksDB to do it.
@@ -21,7 +21,7 @@ const FLUSH_VERSIONS_MIN: usize = 50_000;
 
 /// The progress of a sweep.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Swept {
+pub struct SweepResult {
     /// Whether nothing is left to delete for the current compaction.
     pub done: bool,
     /// The number of changes checked.
@@ -35,7 +35,7 @@ const HASH_STEP_BYTES: usize = 1 << 20;
 
 /// What a sweep keeps in memory between its steps.
 #[derive(Default)]
-pub(crate) struct Sweeping {
+pub(crate) struct SweepState {
     /// The versions removed since the last flush.
     unflushed: usize,
     hash: Option<HistoryHash>,
@@ -45,31 +45,31 @@ pub(crate) struct Sweeping {
 #[derive(Clone, Copy)]
 struct Progress {
     /// The compacted revision for which it was made.
-    target: Revision,
+    swept_revision: Revision,
     /// The next change to check.
     next: Position,
 }
 
 impl Mvcc {
     /// Deletes rows that can no longer be read. Checks at most `keys_max` changes.
-    pub fn sweep(&self, keys_max: usize) -> Result<Swept, SweepError> {
-        let Sweeping { unflushed, hash } = &mut *self.sweeping.lock();
-        let target = self.state.read().compacted.unwrap_or_default();
+    pub fn sweep(&self, keys_max: usize) -> Result<SweepResult, SweepError> {
+        let SweepState { unflushed, hash } = &mut *self.sweep_state.lock();
+        let swept_revision = self.state.read().compacted.unwrap_or_default();
         let before = self.progress()?;
-        let end = Position::new(target.next().0, 0);
-        let mut progress = Progress { target, next: before.next };
-        if before.target != target {
-            if !self.record_hash(hash, target)? {
-                return Ok(Swept::default());
+        let end = Position::new(swept_revision.next().0, 0);
+        let mut progress = Progress { swept_revision, next: before.next };
+        if before.swept_revision != swept_revision {
+            if !self.record_hash(hash, swept_revision)? {
+                return Ok(SweepResult::default());
             }
             // Deletions at the old target were kept. They are now before the new target.
-            progress.next = progress.next.min(Position::new(before.target.0, 0));
+            progress.next = progress.next.min(Position::new(before.swept_revision.0, 0));
         }
         if progress.next >= end {
-            return Ok(Swept { done: true, ..Swept::default() });
+            return Ok(SweepResult { done: true, ..SweepResult::default() });
         }
-        let mut swept = Swept::default();
-        let mut removal = Removal { batch: self.store.batch(), row_key: Vec::new(), versions: 0 };
+        let mut swept = SweepResult::default();
+        let mut removal = DeleteBatch { batch: self.store.batch(), row_key: Vec::new(), versions: 0 };
         let span =
             Span { lower: Some(progress.next.to_row_key().to_vec()), upper: Some(end.to_row_key().to_vec()) };
         let mut changes = self.store.scan(Family::Revisions, &span, Direction::Forward);
@@ -78,11 +78,11 @@ impl Mvcc {
         {
             let (position, event) = Event::decode(row_key, record)?;
             // Changes before the previous position were already processed; only their deletions are checked again.
-            if event.kind != Kind::Created && position >= before.next {
-                removal.take(event.key, event.replaced);
+            if event.kind != ChangeKind::Created && position >= before.next {
+                removal.delete_version(event.key, event.replaced);
             }
-            if event.kind == Kind::Deleted && position.revision() < target {
-                removal.take(event.key, position);
+            if event.kind == ChangeKind::Deleted && position.revision() < swept_revision {
+                removal.delete_version(event.key, position);
             }
             swept.changes += 1;
             progress.next = Position::new(position.main, position.sub.saturating_add(1));
@@ -93,8 +93,9 @@ impl Mvcc {
             swept.done = true;
             progress.next = end;
         }
-        let Progress { target, next } = progress;
-        let record = row::encode_numbers(row::META_SWEPT, &[target.0, next.main, u64::from(next.sub)]);
+        let Progress { swept_revision, next } = progress;
+        let record =
+            row::encode_numbers(row::META_SWEPT, &[swept_revision.0, next.main, u64::from(next.sub)]);
         removal.batch.put(Family::Meta, row::META_SWEPT, &record);
         drop(changes);
         swept.removed = removal.versions;
@@ -111,7 +112,7 @@ impl Mvcc {
     /// Takes one step to record the hash at `target`, for which the rows are needed that the sweep will delete. Returns
     /// whether the sweep may begin.
     fn record_hash(&self, under_way: &mut Option<HistoryHash>, target: Revision) -> Result<bool, SweepError> {
-        let moment = self.store.moment();
+        let moment = self.store.snapshot();
         let hash = match under_way.take() {
             // Compactions that follow each other this quickly must not keep the sweep from ever beginning.
             Some(hash) => Some(hash).filter(|hash| hash.until() == target),
@@ -131,7 +132,7 @@ impl Mvcc {
     /// The number of compacted revisions that the sweep still has to check.
     pub fn sweep_left(&self) -> Result<u64, SweepError> {
         let (target, progress) = (self.compacted(), self.progress()?);
-        Ok(if target.0 == 0 || progress.target == target && progress.next.main > target.0 {
+        Ok(if target.0 == 0 || progress.swept_revision == target && progress.next.main > target.0 {
             0
         } else {
             target.next().0.saturating_sub(progress.next.main)
@@ -145,27 +146,27 @@ impl Mvcc {
             None => [0; 3],
         };
         let sub = u32::try_from(sub).map_err(|_| Damage::malformed(Family::Meta, row::META_SWEPT))?;
-        Ok(Progress { target: Revision(target), next: Position::new(main, sub) })
+        Ok(Progress { swept_revision: Revision(target), next: Position::new(main, sub) })
     }
 }
 
 /// The compacted revision of the last sweep. All changes after it still have their rows.
-pub(crate) fn target(store: &Store) -> Result<Revision, OpenError> {
+pub(crate) fn swept_revision(store: &Store) -> Result<Revision, OpenError> {
     let Some(record) = store.get(Family::Meta, row::META_SWEPT)? else { return Ok(Revision::default()) };
     let [target, ..] = row::decode_numbers::<3>(row::META_SWEPT, &record)?;
     Ok(Revision(target))
 }
 
 /// A batch that deletes versions.
-struct Removal<'a> {
+struct DeleteBatch<'a> {
     batch: Batch<'a>,
     row_key: Vec<u8>,
     versions: usize,
 }
 
-impl Removal<'_> {
+impl DeleteBatch<'_> {
     /// Deletes the row of a version, and the row of the change that made it.
-    fn take(&mut self, key: &[u8], position: Position) {
+    fn delete_version(&mut self, key: &[u8], position: Position) {
         row::row_key(key, position, &mut self.row_key);
         self.batch.delete(Family::Keys, &self.row_key);
         self.batch.delete(Family::Revisions, &position.to_row_key());

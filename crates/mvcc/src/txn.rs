@@ -11,37 +11,37 @@ use types::{
     TxnResponse,
 };
 
-use crate::room::Room;
-use crate::row::Meta;
-use crate::select::{self, Source};
-use crate::view::{View, admit};
+use crate::budget::ResponseBudget;
+use crate::row::KeyMeta;
+use crate::select::{self, KeySource};
+use crate::view::{View, resolve_revision};
 use crate::writer::{Request, Writer};
-use crate::{ReadError, Refusal, WriteError};
+use crate::{ReadError, RequestError, WriteError};
 
 /// The selected branch of a transaction and of its nested transactions.
-pub(crate) struct Plan {
+pub(crate) struct TxnPlan {
     succeeded: bool,
     /// The plans of the nested transactions in the branch, in order.
-    nested: Vec<Plan>,
+    nested: Vec<TxnPlan>,
 }
 
-impl Plan {
+impl TxnPlan {
     fn branch<'t>(&self, txn: &'t Txn) -> &'t [TxnOp] {
         if self.succeeded { &txn.success } else { &txn.failure }
     }
 }
 
 /// Answers a read-only transaction at the revision of the view.
-pub(crate) fn read(view: &View<'_>, txn: &Txn, room: &Room) -> Result<TxnReply, ReadError> {
-    let succeeded = hold(&view.at(view.revision), &txn.compare)?;
-    let plan = Plan { succeeded, nested: Vec::new() };
+pub(crate) fn read(view: &View<'_>, txn: &Txn, room: &ResponseBudget) -> Result<TxnReply, ReadError> {
+    let succeeded = all_compares_hold(&view.at(view.revision), &txn.compare)?;
+    let plan = TxnPlan { succeeded, nested: Vec::new() };
     let queries = plan.branch(txn).iter().filter_map(|op| match op {
         TxnOp::Range(query) => Some(query),
         _ => None,
     });
     let queries: Vec<&RangeQuery> = queries.collect();
     for query in &queries {
-        admit(query.at, view.revision, view.compacted)?;
+        resolve_revision(query.at, view.revision, view.compacted)?;
     }
     let answer = |query: &&RangeQuery| {
         Ok(TxnResponse { revision: view.revision, reply: OpReply::Range(view.range(query, room)?) })
@@ -51,8 +51,9 @@ pub(crate) fn read(view: &View<'_>, txn: &Txn, room: &Room) -> Result<TxnReply, 
 }
 
 /// Evaluates the compares.
-pub(crate) fn plan(writer: &Writer<'_>, txn: &Txn) -> Result<Plan, WriteError> {
-    let mut plan = Plan { succeeded: hold(&writer.now(), &txn.compare)?, nested: Vec::new() };
+pub(crate) fn plan(writer: &Writer<'_>, txn: &Txn) -> Result<TxnPlan, WriteError> {
+    let mut plan =
+        TxnPlan { succeeded: all_compares_hold(&writer.latest(), &txn.compare)?, nested: Vec::new() };
     for op in plan.branch(txn) {
         if let TxnOp::Txn(nested) = op {
             plan.nested.push(self::plan(writer, nested)?);
@@ -65,20 +66,20 @@ pub(crate) fn plan(writer: &Writer<'_>, txn: &Txn) -> Result<Plan, WriteError> {
 pub(crate) fn check(
     writer: &Writer<'_>,
     txn: &Txn,
-    plan: &Plan,
+    plan: &TxnPlan,
     lease_exists: &dyn Fn(LeaseId) -> bool,
 ) -> Result<(), WriteError> {
-    each(txn, plan, &mut |op| match op {
+    for_each_op(txn, plan, &mut |op| match op {
         TxnOp::Put(put) if (put.ignore_value || put.ignore_lease) && !writer.exists(put.key.as_bytes()) => {
-            Err(Refusal::KeyNotFound.into())
+            Err(RequestError::KeyNotFound.into())
         }
         TxnOp::Put(put) if put.lease.is_some() && !lease_exists(put.lease) => {
-            Err(Refusal::LeaseNotFound.into())
+            Err(RequestError::LeaseNotFound.into())
         }
         _ => Ok(()),
     })?;
-    each(txn, plan, &mut |op| match op {
-        TxnOp::Range(query) => Ok(writer.admit(query.at).map(|_| ())?),
+    for_each_op(txn, plan, &mut |op| match op {
+        TxnOp::Range(query) => Ok(writer.resolve_revision(query.at).map(|_| ())?),
         _ => Ok(()),
     })
 }
@@ -88,7 +89,7 @@ pub(crate) fn run(
     writer: &mut Writer<'_>,
     request: &mut Request,
     txn: &Txn,
-    plan: &Plan,
+    plan: &TxnPlan,
 ) -> Result<TxnReply, WriteError> {
     let branch = plan.branch(txn);
     let mut nested = plan.nested.iter();
@@ -96,7 +97,7 @@ pub(crate) fn run(
     for op in branch {
         let reply = match op {
             TxnOp::Range(query) => {
-                let reply = writer.show(|writer, room| writer.read(query, room))?;
+                let reply = writer.read_for_response(|writer, room| writer.read(query, room))?;
                 OpReply::Range(reply.unwrap_or_default())
             }
             TxnOp::Put(put) => OpReply::Put(writer.put_in(request, put)?),
@@ -114,9 +115,9 @@ pub(crate) fn run(
 }
 
 /// Calls `look` for every operation of the selected branches, in order.
-fn each(
+fn for_each_op(
     txn: &Txn,
-    plan: &Plan,
+    plan: &TxnPlan,
     look: &mut dyn FnMut(&TxnOp) -> Result<(), WriteError>,
 ) -> Result<(), WriteError> {
     let mut nested = plan.nested.iter();
@@ -124,7 +125,7 @@ fn each(
         match op {
             TxnOp::Txn(inner) => {
                 let plan = nested.next().expect("a plan has one entry per nested transaction");
-                each(inner, plan, look)?;
+                for_each_op(inner, plan, look)?;
             }
             op => look(op)?,
         }
@@ -132,34 +133,34 @@ fn each(
     Ok(())
 }
 
-fn hold(source: &dyn Source, compares: &[Compare]) -> Result<bool, ReadError> {
+fn all_compares_hold(source: &dyn KeySource, compares: &[Compare]) -> Result<bool, ReadError> {
     for compare in compares {
-        if !holds(source, compare)? {
+        if !compare_holds(source, compare)? {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-fn holds(source: &dyn Source, compare: &Compare) -> Result<bool, ReadError> {
+fn compare_holds(source: &dyn KeySource, compare: &Compare) -> Result<bool, ReadError> {
     let by_value = matches!(compare.target, CompareTarget::Value(_));
     let mut verdict = None;
-    let mut look = |meta: &Meta, value: &[u8]| {
-        let is_so = relates(compare, meta, value);
+    let mut look = |meta: &KeyMeta, value: &[u8]| {
+        let is_so = compare_version(compare, meta, value);
         verdict = Some(is_so);
         if is_so { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
     if by_value {
-        select::each(source, &compare.range, true, &mut |entry| {
+        select::for_each_pair(source, &compare.range, true, &mut |entry| {
             look(&entry.meta, entry.value.as_deref().unwrap_or_default())
         })?;
     } else {
         source.visit(&compare.range, Direction::Forward, &mut |_, meta, _| look(&meta, b""))?;
     }
-    Ok(verdict.unwrap_or_else(|| !by_value && relates(compare, &Meta::default(), b"")))
+    Ok(verdict.unwrap_or_else(|| !by_value && compare_version(compare, &KeyMeta::default(), b"")))
 }
 
-fn relates(compare: &Compare, meta: &Meta, value: &[u8]) -> bool {
+fn compare_version(compare: &Compare, meta: &KeyMeta, value: &[u8]) -> bool {
     let order = match &compare.target {
         CompareTarget::Version(given) => (meta.version as i64).cmp(given),
         CompareTarget::Create(given) => (meta.create as i64).cmp(given),

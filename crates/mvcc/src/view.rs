@@ -7,14 +7,14 @@ use std::cell::Cell;
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
-use store::{Direction, Family, Moment};
+use store::{Direction, Family, ReadSnapshot};
 use types::{KeyRange, RangeEnd, RangeQuery, RangeReply, Revision};
 
-use crate::keyspace::State;
-use crate::past::Past;
-use crate::room::Room;
-use crate::row::Meta;
-use crate::select::{self, Arena, Entry, Source, Visit};
+use crate::budget::ResponseBudget;
+use crate::delta::RangeDelta;
+use crate::keyspace::PublishedState;
+use crate::row::KeyMeta;
+use crate::select::{self, Arena, Entry, KeySource, KeyVisitor};
 use crate::{Damage, Mvcc, ReadError, history};
 
 /// The number of entries that are visited while the lock is held.
@@ -29,34 +29,34 @@ const CHANGES_PER_KEY: u64 = 4;
 /// A consistent view of the keyspace.
 pub(crate) struct View<'a> {
     mvcc: &'a Mvcc,
-    pub(crate) moment: Moment<'a>,
+    pub(crate) moment: ReadSnapshot<'a>,
     /// The revision that was current when the view was created.
     pub(crate) revision: Revision,
     pub(crate) compacted: Option<Revision>,
 }
 
 impl<'a> View<'a> {
-    pub(crate) fn new(mvcc: &'a Mvcc, moment: Moment<'a>, state: &State) -> Self {
+    pub(crate) fn new(mvcc: &'a Mvcc, moment: ReadSnapshot<'a>, state: &PublishedState) -> Self {
         Self { mvcc, moment, revision: state.revision, compacted: state.compacted }
     }
 
-    pub(crate) fn range(&self, query: &RangeQuery, room: &Room) -> Result<RangeReply, ReadError> {
-        let at = admit(query.at, self.revision, self.compacted)?;
+    pub(crate) fn range(&self, query: &RangeQuery, room: &ResponseBudget) -> Result<RangeReply, ReadError> {
+        let at = resolve_revision(query.at, self.revision, self.compacted)?;
         let reply = select::range(&self.at(at), query, room)?;
         if reply.more && query.at.is_some() && select::is_in_key_order(query) {
-            self.mvcc.page_counts.remember(at, &query.range.end, &reply);
+            self.mvcc.page_counts.insert(at, &query.range.end, &reply);
         }
         Ok(reply)
     }
 
-    /// The state at a revision that `admit` has accepted.
+    /// The state at a revision that `resolve_revision` has accepted.
     pub(crate) fn at(&self, at: Revision) -> ViewAt<'_> {
-        ViewAt { view: self, at, past: Cell::new(None) }
+        ViewAt { view: self, at, delta: Cell::new(None) }
     }
 }
 
 /// Validates the revision of a request. Returns it, or the current one by default.
-pub(crate) fn admit(
+pub(crate) fn resolve_revision(
     at: Option<Revision>,
     current: Revision,
     compacted: Option<Revision>,
@@ -74,12 +74,12 @@ pub(crate) struct ViewAt<'a> {
     view: &'a View<'a>,
     at: Revision,
     /// The changes that the last count or visit has read, for the next page.
-    past: Cell<Option<Past>>,
+    delta: Cell<Option<RangeDelta>>,
 }
 
 impl ViewAt<'_> {
     /// Reads from the index, if it is at the same revision.
-    fn with_index<T>(&self, ask: impl FnOnce(&State) -> T) -> Option<T> {
+    fn with_index<T>(&self, ask: impl FnOnce(&PublishedState) -> T) -> Option<T> {
         if self.at != self.view.revision {
             return None;
         }
@@ -88,18 +88,18 @@ impl ViewAt<'_> {
     }
 
     /// The number of revisions since `at`.
-    fn age(&self) -> u64 {
+    fn revisions_behind(&self) -> u64 {
         self.view.mvcc.revision().0.saturating_sub(self.at.0)
     }
 
     /// Corrects the current count by the changes since then, or counts the keys, whichever turns out to be cheaper.
-    fn count_past(&self, range: &KeyRange) -> Result<u64, ReadError> {
-        let (age, live) = (self.age(), self.view.mvcc.count(range));
+    fn count_at_old_revision(&self, range: &KeyRange) -> Result<u64, ReadError> {
+        let (age, live) = (self.revisions_behind(), self.view.mvcc.count(range));
         let changes_max = live.saturating_mul(CHANGES_PER_KEY).max(CHANGES_MIN);
         let count_rows = |absent_max| {
             let mut count = 0;
             let rest =
-                history::walk_within(&self.view.moment, range, self.at, absent_max, &mut |_, _, _| {
+                history::scan_bounded(&self.view.moment, range, self.at, absent_max, &mut |_, _, _| {
                     count += 1;
                     ControlFlow::Continue(())
                 })?;
@@ -111,10 +111,10 @@ impl ViewAt<'_> {
             {
                 return Ok(count);
             }
-            let past = Past::new(range, self.at, changes_max.max(age.saturating_mul(2)));
-            if let Some((count, past)) = self.with_past(past, |state| state.index.count(range))? {
+            let past = RangeDelta::new(range, self.at, changes_max.max(age.saturating_mul(2)));
+            if let Some((count, past)) = self.with_delta(past, |state| state.index.count(range))? {
                 let count = count.saturating_add_signed(past.growth.saturating_neg());
-                self.past.set(Some(past));
+                self.delta.set(Some(past));
                 return Ok(count);
             }
         }
@@ -122,43 +122,47 @@ impl ViewAt<'_> {
     }
 
     /// Reads from the index, and brings `past` to the same revision. `None` if that is too much work, or impossible.
-    fn with_past<T>(
+    fn with_delta<T>(
         &self,
-        past: Past,
-        ask: impl FnOnce(&State) -> T,
-    ) -> Result<Option<(T, Past)>, ReadError> {
+        past: RangeDelta,
+        ask: impl FnOnce(&PublishedState) -> T,
+    ) -> Result<Option<(T, RangeDelta)>, ReadError> {
         let mvcc = self.view.mvcc;
         let state = mvcc.state.read();
         // After a later compaction, a sweep may already have deleted some of these changes.
         if state.compacted.unwrap_or_default() > self.at {
             return Ok(None);
         }
-        let (answer, today, moment) = (ask(&state), state.revision, mvcc.store.moment());
+        let (answer, today, moment) = (ask(&state), state.revision, mvcc.store.snapshot());
         drop(state);
         Ok(past.advance(&moment, today)?.map(|past| (answer, past)))
     }
 
     /// Visits a range in ascending order, when the index is at a later revision. Returns what is left for the rows.
-    fn visit_past(&self, mut rest: KeyRange, visit: &mut Visit<'_>) -> Result<Option<KeyRange>, ReadError> {
-        let (age, known) = (self.age(), self.past.take().filter(|past| past.covers(&rest)));
+    fn visit_with_delta(
+        &self,
+        mut rest: KeyRange,
+        visit: &mut KeyVisitor<'_>,
+    ) -> Result<Option<KeyRange>, ReadError> {
+        let (age, known) = (self.revisions_behind(), self.delta.take().filter(|past| past.covers(&rest)));
         if known.is_none() && age > CHANGES_MIN {
             let walked =
-                history::walk_within(&self.view.moment, &rest, self.at, age / CHANGES_PER_KEY, visit)?;
+                history::scan_bounded(&self.view.moment, &rest, self.at, age / CHANGES_PER_KEY, visit)?;
             let Some(left) = walked else { return Ok(None) };
             rest = left;
         }
-        let mut past = known.unwrap_or_else(|| Past::new(&rest, self.at, 2 * age.max(CHANGES_MIN)));
+        let mut past = known.unwrap_or_else(|| RangeDelta::new(&rest, self.at, 2 * age.max(CHANGES_MIN)));
         let mut keys_max = CHUNK_KEYS_MIN;
         loop {
             let (mut arena, mut unchanged) = (Arena::new(), Vec::new());
-            let mut list = |key: &[u8], meta: Meta, _: Option<&[u8]>| {
+            let mut list = |key: &[u8], meta: KeyMeta, _: Option<&[u8]>| {
                 if meta.modified.revision() <= self.at {
                     unchanged.push(Entry { key: arena.store(key), meta, value: None });
                 }
                 ControlFlow::Continue(())
             };
             let Some((next, advanced)) =
-                self.with_past(past, |state| chunk_up(state, &rest, keys_max, &mut list))?
+                self.with_delta(past, |state| chunk_forward(state, &rest, keys_max, &mut list))?
             else {
                 return Ok(Some(rest));
             };
@@ -166,7 +170,7 @@ impl ViewAt<'_> {
             let end = next.as_ref().map_or(Bound::Unbounded, |next| Bound::Excluded(&next.start));
             let flow = self.merge(&unchanged, &past, (Bound::Included(&rest.start), end), visit)?;
             let Some(next) = next.filter(|_| flow.is_continue()) else {
-                self.past.set(Some(past));
+                self.delta.set(Some(past));
                 return Ok(None);
             };
             (rest, keys_max) = (next, CHUNK_KEYS_MAX.min(2 * keys_max));
@@ -177,16 +181,16 @@ impl ViewAt<'_> {
     fn merge(
         &self,
         unchanged: &[Entry],
-        past: &Past,
+        past: &RangeDelta,
         bounds: (Bound<&Bytes>, Bound<&Bytes>),
-        visit: &mut Visit<'_>,
+        visit: &mut KeyVisitor<'_>,
     ) -> Result<ControlFlow<()>, ReadError> {
         let mut replaced = past.replaced.range::<Bytes, _>(bounds).peekable();
         for entry in unchanged.iter().map(Some).chain([None]) {
             while let Some((key, at)) =
                 replaced.next_if(|(key, _)| entry.is_none_or(|entry| **key < entry.key))
             {
-                let old = self.view.mvcc.version(Some(&self.view.moment), key, *at)?;
+                let old = self.view.mvcc.read_version(Some(&self.view.moment), key, *at)?;
                 let old = old.ok_or_else(|| Damage::missing(Family::Keys, key))?;
                 if visit(key, old.meta, Some(&old.value)).is_break() {
                     return Ok(ControlFlow::Break(()));
@@ -200,41 +204,51 @@ impl ViewAt<'_> {
     }
 
     /// Visits one chunk of the index.
-    fn chunk(&self, rest: &KeyRange, direction: Direction, visit: &mut Visit<'_>) -> Chunk {
+    fn visit_chunk(&self, rest: &KeyRange, direction: Direction, visit: &mut KeyVisitor<'_>) -> ChunkOutcome {
         let visited = self.with_index(|state| match direction {
-            Direction::Forward => chunk_up(state, rest, CHUNK_KEYS_MAX, visit),
-            Direction::Backward => chunk_down(state, rest, visit),
+            Direction::Forward => chunk_forward(state, rest, CHUNK_KEYS_MAX, visit),
+            Direction::Backward => chunk_backward(state, rest, visit),
         });
         match visited {
-            Some(Some(rest)) => Chunk::Before(rest),
-            Some(None) => Chunk::Last,
-            None => Chunk::MovedOn,
+            Some(Some(rest)) => ChunkOutcome::Remaining(rest),
+            Some(None) => ChunkOutcome::Last,
+            None => ChunkOutcome::IndexChanged,
         }
     }
 }
 
 /// The result of visiting a chunk of the index.
-enum Chunk {
+enum ChunkOutcome {
     /// This part of the range is left.
-    Before(KeyRange),
+    Remaining(KeyRange),
     /// Nothing is left, or the visitor stopped.
     Last,
     /// Nothing was visited, because the index is at another revision.
-    MovedOn,
+    IndexChanged,
 }
 
-impl Source for ViewAt<'_> {
+impl KeySource for ViewAt<'_> {
     fn count(&self, range: &KeyRange) -> Result<u64, ReadError> {
         if range.is_empty() {
             return Ok(0);
         }
         match self.with_index(|state| state.index.count(range)) {
             Some(count) => Ok(count),
-            None => self.view.mvcc.page_counts.get(self.at, range).map_or_else(|| self.count_past(range), Ok),
+            None => self
+                .view
+                .mvcc
+                .page_counts
+                .get(self.at, range)
+                .map_or_else(|| self.count_at_old_revision(range), Ok),
         }
     }
 
-    fn visit(&self, range: &KeyRange, direction: Direction, visit: &mut Visit<'_>) -> Result<(), ReadError> {
+    fn visit(
+        &self,
+        range: &KeyRange,
+        direction: Direction,
+        visit: &mut KeyVisitor<'_>,
+    ) -> Result<(), ReadError> {
         if range.is_empty() {
             return Ok(());
         }
@@ -246,32 +260,37 @@ impl Source for ViewAt<'_> {
                 // There is only one key, so it does not matter whether the visitor wants to continue.
                 let _ = visit(key, meta, None);
             } else if today != self.at {
-                history::walk(&self.view.moment, range, self.at, direction, visit)?;
+                history::scan_at_revision(&self.view.moment, range, self.at, direction, visit)?;
             }
             return Ok(());
         }
         let mut rest = range.clone();
         loop {
-            match self.chunk(&rest, direction, visit) {
-                Chunk::Before(left) => rest = left,
-                Chunk::Last => return Ok(()),
-                Chunk::MovedOn => break,
+            match self.visit_chunk(&rest, direction, visit) {
+                ChunkOutcome::Remaining(left) => rest = left,
+                ChunkOutcome::Last => return Ok(()),
+                ChunkOutcome::IndexChanged => break,
             }
         }
         if direction == Direction::Forward {
-            let Some(left) = self.visit_past(rest, visit)? else { return Ok(()) };
+            let Some(left) = self.visit_with_delta(rest, visit)? else { return Ok(()) };
             rest = left;
         }
-        history::walk(&self.view.moment, &rest, self.at, direction, visit)
+        history::scan_at_revision(&self.view.moment, &rest, self.at, direction, visit)
     }
 
-    fn fetch(&self, entries: &mut [&mut Entry], room: &Room) -> Result<(), ReadError> {
-        history::fetch(&self.view.mvcc.cache, &self.view.moment, entries, room)
+    fn fetch_missing(&self, entries: &mut [&mut Entry], room: &ResponseBudget) -> Result<(), ReadError> {
+        history::fetch_values(&self.view.mvcc.cache, &self.view.moment, entries, room)
     }
 }
 
 /// Returns the rest of the range, or `None` if nothing is left or the visitor stopped.
-fn chunk_up(state: &State, rest: &KeyRange, keys_max: usize, visit: &mut Visit<'_>) -> Option<KeyRange> {
+fn chunk_forward(
+    state: &PublishedState,
+    rest: &KeyRange,
+    keys_max: usize,
+    visit: &mut KeyVisitor<'_>,
+) -> Option<KeyRange> {
     let mut visited = 0;
     let mut next = None;
     state.index.ascend(&rest.start, &mut |key, meta| {
@@ -288,8 +307,8 @@ fn chunk_up(state: &State, rest: &KeyRange, keys_max: usize, visit: &mut Visit<'
     next
 }
 
-/// Like [`chunk_up`], in descending order.
-fn chunk_down(state: &State, rest: &KeyRange, visit: &mut Visit<'_>) -> Option<KeyRange> {
+/// Like [`chunk_forward`], in descending order.
+fn chunk_backward(state: &PublishedState, rest: &KeyRange, visit: &mut KeyVisitor<'_>) -> Option<KeyRange> {
     let mut visited = 0;
     let mut next = None;
     let mut last = Vec::new();

@@ -13,13 +13,13 @@ use types::{
     Txn, TxnReply,
 };
 
+use crate::budget::ResponseBudget;
 use crate::events::{Change, Changes};
 use crate::overlay::Overlay;
-use crate::room::Room;
-use crate::row::{self, Event, Kind, Meta, Note, Position, Record};
-use crate::select::{self, Entry, Source, Visit};
-use crate::view::admit;
-use crate::{Damage, Mvcc, ReadError, Refusal, WriteError, history, txn};
+use crate::row::{self, ChangeKind, Event, KeyMeta, Note, Position, Record};
+use crate::select::{self, Entry, KeySource, KeyVisitor};
+use crate::view::resolve_revision;
+use crate::{Damage, Mvcc, ReadError, RequestError, WriteError, history, txn};
 
 /// What the two rows of a change take in a batch besides its key and value, at most.
 const ROWS_OVERHEAD_BYTES: usize = 96;
@@ -29,7 +29,7 @@ const OTHER_ROWS_BYTES: usize = 512;
 /// Writes to a keyspace. If it is dropped without [`Writer::publish`], nothing has changed.
 pub struct Writer<'a> {
     mvcc: &'a Mvcc,
-    _alone: MutexGuard<'a, ()>,
+    _lock: MutexGuard<'a, ()>,
     overlay: Overlay,
     /// The published revision.
     base: Revision,
@@ -41,7 +41,7 @@ pub struct Writer<'a> {
     staged: usize,
     moves: Vec<LeaseMove>,
     /// For the rows in responses.
-    room: Room,
+    budget: ResponseBudget,
     /// Whether the responses lack rows.
     lacks_rows: bool,
 }
@@ -89,13 +89,13 @@ impl Request {
 
 impl<'a> Writer<'a> {
     pub(crate) fn new(mvcc: &'a Mvcc) -> Self {
-        let alone = mvcc.writing.lock();
+        let alone = mvcc.writer_lock.lock();
         let state = mvcc.state.read();
         let (revision, compacted) = (state.revision, state.compacted);
         drop(state);
         Self {
             mvcc,
-            _alone: alone,
+            _lock: alone,
             overlay: Overlay::default(),
             base: revision,
             revision,
@@ -103,7 +103,7 @@ impl<'a> Writer<'a> {
             previous: None,
             staged: 0,
             moves: Vec::new(),
-            room: Room::boundless(),
+            budget: ResponseBudget::unlimited(),
             lacks_rows: false,
         }
     }
@@ -121,16 +121,16 @@ impl<'a> Writer<'a> {
     /// Limits the rows that the following requests read only for their responses, in bytes. If they exceed this, they
     /// are missing in the responses. With 0 they are not read. By default, there is no limit.
     pub fn limit_rows(&mut self, bytes_max: usize) {
-        self.room = Room::of(bytes_max);
+        self.budget = ResponseBudget::new(bytes_max);
     }
 
     /// What is left of the limit.
     pub fn rows_left(&self) -> usize {
-        self.room.left()
+        self.budget.left()
     }
 
     /// Whether responses since the last call lack rows.
-    pub fn take_lack(&mut self) -> bool {
+    pub fn take_lacks_rows(&mut self) -> bool {
         std::mem::take(&mut self.lacks_rows)
     }
 
@@ -141,36 +141,36 @@ impl<'a> Writer<'a> {
 
     /// Writes a key. Does not check whether the lease exists.
     pub fn put(&mut self, put: &Put) -> Result<PutReply, WriteError> {
-        let mut request = self.request();
+        let mut request = self.begin_request();
         let reply = self.put_in(&mut request, put)?;
-        self.end(&request);
+        self.end_request(&request);
         Ok(reply)
     }
 
     /// Deletes a range. If no key is deleted, the revision does not change.
     pub fn delete_range(&mut self, delete: &DeleteRange) -> Result<DeleteReply, WriteError> {
-        let mut request = self.request();
+        let mut request = self.begin_request();
         let reply = self.delete_in(&mut request, delete)?;
-        self.end(&request);
+        self.end_request(&request);
         Ok(reply)
     }
 
     /// Deletes keys at a single revision, in the given order. Keys that do not exist are ignored.
     pub fn delete_keys(&mut self, keys: Vec<Bytes>) {
-        let mut request = self.request();
+        let mut request = self.begin_request();
         for key in keys {
-            if let Some(meta) = self.current(&key) {
+            if let Some(meta) = self.current_meta(&key) {
                 self.remove(&mut request, key, &meta, Note::default());
             }
         }
-        self.end(&request);
+        self.end_request(&request);
     }
 
     /// Makes many changes at a single revision, in the given order. Does not check whether the leases exist.
     pub fn edit(&mut self, edits: Vec<Edit>) {
-        let mut request = self.request();
+        let mut request = self.begin_request();
         for Edit { key, content, note } in edits {
-            match (content, self.current(&key)) {
+            match (content, self.current_meta(&key)) {
                 (Some((value, lease)), current) => {
                     self.write(&mut request, &key, value, lease.0, current, note);
                 }
@@ -178,7 +178,7 @@ impl<'a> Writer<'a> {
                 (None, None) => {}
             }
         }
-        self.end(&request);
+        self.end_request(&request);
     }
 
     /// Returns the lease changes since the last call, in order.
@@ -199,11 +199,11 @@ impl<'a> Writer<'a> {
     ) -> Result<TxnReply, WriteError> {
         let plan = txn::plan(self, txn)?;
         txn::check(self, txn, &plan, lease_exists)?;
-        let mut request = self.request();
+        let mut request = self.begin_request();
         let (before, moves_before) = (self.overlay.changes().len(), self.moves.len());
         let reply = txn::run(self, &mut request, txn, &plan);
         if reply.is_ok() {
-            self.end(&request);
+            self.end_request(&request);
         } else {
             // This happens only if a transaction writes a key twice: it deletes a key and then puts it with
             // `ignore_value`. The API rejects such requests, but transactions must be atomic even without that check.
@@ -215,7 +215,7 @@ impl<'a> Writer<'a> {
 
     /// Reads a range, including the unpublished changes of this writer.
     pub fn range(&self, query: &RangeQuery) -> Result<RangeReply, WriteError> {
-        Ok(self.read(query, &Room::boundless())?)
+        Ok(self.read(query, &ResponseBudget::unlimited())?)
     }
 
     /// The first pairs of a range, without counting the others.
@@ -225,18 +225,20 @@ impl<'a> Writer<'a> {
         limit: usize,
         keys_only: bool,
     ) -> Result<Vec<KeyValue>, WriteError> {
-        Ok(select::first(&self.now(), range, limit, keys_only, &Room::boundless())?)
+        Ok(select::first_pairs(&self.latest(), range, limit, keys_only, &ResponseBudget::unlimited())?)
     }
 
     /// Compacts the history before `revision`. Readers see it after the publication; later sweeps delete the rows.
     pub fn compact(&mut self, revision: i64) -> Result<(), WriteError> {
         // etcd allows one compaction at revision 0, if the keyspace was never compacted.
-        let Ok(target) = u64::try_from(revision).map(Revision) else { return Err(Refusal::Compacted.into()) };
+        let Ok(target) = u64::try_from(revision).map(Revision) else {
+            return Err(RequestError::Compacted.into());
+        };
         if self.compacted.is_some_and(|compacted| target <= compacted) {
-            return Err(Refusal::Compacted.into());
+            return Err(RequestError::Compacted.into());
         }
         if target > self.revision {
-            return Err(Refusal::FutureRevision.into());
+            return Err(RequestError::FutureRevision.into());
         }
         self.previous = Some(self.compacted());
         self.compacted = Some(target);
@@ -245,9 +247,9 @@ impl<'a> Writer<'a> {
 
     /// Raises the revision by `revisions` and compacts all history before that. This is for a keyspace that was
     /// restored from a backup: clients that saw later revisions must not mistake new changes for ones that they know.
-    pub fn leap(&mut self, revisions: u64) -> Result<(), WriteError> {
+    pub fn bump_revision(&mut self, revisions: u64) -> Result<(), WriteError> {
         let target = self.revision.0.checked_add(revisions).filter(|target| i64::try_from(*target).is_ok());
-        self.revision = Revision(target.ok_or(Refusal::FutureRevision)?);
+        self.revision = Revision(target.ok_or(RequestError::FutureRevision)?);
         self.compacted = Some(self.revision);
         self.previous = self.compacted;
         Ok(())
@@ -260,7 +262,7 @@ impl<'a> Writer<'a> {
         let rows_bytes = |change: &Change| 2 * change.key.len() + change.value.len() + ROWS_OVERHEAD_BYTES;
         batch.reserve(changes.iter().map(rows_bytes).sum::<usize>() + OTHER_ROWS_BYTES);
         for change in changes {
-            let Meta { modified, create, version, lease } = change.meta;
+            let KeyMeta { modified, create, version, lease } = change.meta;
             row::row_key(&change.key, modified, &mut row_key);
             Record { kind: change.kind, create, version, lease, value: &change.value }
                 .encode(&row_key, &mut record);
@@ -290,7 +292,7 @@ impl<'a> Writer<'a> {
         let mut state = self.mvcc.state.write();
         debug_assert_eq!(state.revision, self.base, "another writer has published");
         for change in self.overlay.newest() {
-            if change.kind == Kind::Deleted {
+            if change.kind == ChangeKind::Deleted {
                 state.index.remove(&change.key);
             } else {
                 state.index.insert(&change.key, &change.meta);
@@ -298,15 +300,15 @@ impl<'a> Writer<'a> {
         }
         state.revision = self.revision;
         state.compacted = self.compacted;
-        self.mvcc.announce(&state);
+        self.mvcc.update_atomics(&state);
         drop(state);
         Changes { after: self.base, until: self.revision, list: self.overlay.into_changes() }
     }
 
     /// Like [`Writer::range`], within a limit.
-    pub(crate) fn read(&self, query: &RangeQuery, room: &Room) -> Result<RangeReply, ReadError> {
-        match self.admit(query.at)? {
-            None => select::range(&self.now(), query, room),
+    pub(crate) fn read(&self, query: &RangeQuery, room: &ResponseBudget) -> Result<RangeReply, ReadError> {
+        match self.resolve_revision(query.at)? {
+            None => select::range(&self.latest(), query, room),
             // Up to the base revision, the published state is complete.
             Some(at) if at <= self.base => select::range(&self.mvcc.view().at(at), query, room),
             Some(at) => select::range(&OverlayAt { writer: self, until: Position::end_of(at) }, query, room),
@@ -314,11 +316,11 @@ impl<'a> Writer<'a> {
     }
 
     /// Reads rows that are only needed for a response. `None` if there is no room for them.
-    pub(crate) fn show<T>(
+    pub(crate) fn read_for_response<T>(
         &mut self,
-        read: impl FnOnce(&Self, &Room) -> Result<T, ReadError>,
+        read: impl FnOnce(&Self, &ResponseBudget) -> Result<T, ReadError>,
     ) -> Result<Option<T>, ReadError> {
-        match self.room.check().and_then(|()| read(self, &self.room)) {
+        match self.budget.check().and_then(|()| read(self, &self.budget)) {
             Err(ReadError::TooLarge) => {
                 self.lacks_rows = true;
                 Ok(None)
@@ -328,41 +330,41 @@ impl<'a> Writer<'a> {
     }
 
     /// Checks whether a revision can be read now.
-    pub(crate) fn admit(&self, at: Option<Revision>) -> Result<Option<Revision>, ReadError> {
-        admit(at, self.revision, self.compacted).map(|revision| at.and(Some(revision)))
+    pub(crate) fn resolve_revision(&self, at: Option<Revision>) -> Result<Option<Revision>, ReadError> {
+        resolve_revision(at, self.revision, self.compacted).map(|revision| at.and(Some(revision)))
     }
 
     /// The published state with all changes of this writer.
-    pub(crate) fn now(&self) -> OverlayAt<'_> {
+    pub(crate) fn latest(&self) -> OverlayAt<'_> {
         OverlayAt { writer: self, until: Position::end_of(Revision(u64::MAX)) }
     }
 
     /// Whether the key exists now.
     pub(crate) fn exists(&self, key: &[u8]) -> bool {
-        self.current(key).is_some()
+        self.current_meta(key).is_some()
     }
 
     pub(crate) fn put_in(&mut self, request: &mut Request, put: &Put) -> Result<PutReply, WriteError> {
         let key = put.key.as_bytes();
-        let current = self.current(key);
+        let current = self.current_meta(key);
         if current.is_none() && (put.ignore_value || put.ignore_lease) {
-            return Err(Refusal::KeyNotFound.into());
+            return Err(RequestError::KeyNotFound.into());
         }
         let replaced = current.filter(|_| put.prev_kv || put.ignore_value);
         let mut replaced = replaced.map(|meta| Entry { key: key.clone(), meta, value: None });
         let value = match &mut replaced {
             Some(entry) if put.ignore_value => {
-                self.now().fetch(&mut [entry], &Room::boundless())?;
+                self.latest().fetch_missing(&mut [entry], &ResponseBudget::unlimited())?;
                 entry.value.clone().unwrap_or_default()
             }
             _ => put.value.clone(),
         };
         let prev_kv = match replaced.filter(|_| put.prev_kv) {
             Some(mut entry) => {
-                let complete = |writer: &Self, room: &Room| {
-                    select::complete(&writer.now(), std::slice::from_mut(&mut entry), room)
+                let complete = |writer: &Self, room: &ResponseBudget| {
+                    select::fill_values(&writer.latest(), std::slice::from_mut(&mut entry), room)
                 };
-                self.show(complete)?.map(|()| entry.into_kv())
+                self.read_for_response(complete)?.map(|()| entry.into_kv())
             }
             None => None,
         };
@@ -376,9 +378,10 @@ impl<'a> Writer<'a> {
         request: &mut Request,
         delete: &DeleteRange,
     ) -> Result<DeleteReply, WriteError> {
-        let mut doomed = select::keys(&self.now(), &delete.range)?;
-        let complete = |writer: &Self, room: &Room| select::complete(&writer.now(), &mut doomed, room);
-        let is_shown = delete.prev_kv && self.show(complete)?.is_some();
+        let mut doomed = select::keys(&self.latest(), &delete.range)?;
+        let complete =
+            |writer: &Self, room: &ResponseBudget| select::fill_values(&writer.latest(), &mut doomed, room);
+        let is_shown = delete.prev_kv && self.read_for_response(complete)?.is_some();
         for entry in &doomed {
             self.remove(request, entry.key.clone(), &entry.meta, Note::default());
         }
@@ -393,44 +396,44 @@ impl<'a> Writer<'a> {
         key: &Bytes,
         value: Bytes,
         lease: i64,
-        current: Option<Meta>,
+        current: Option<KeyMeta>,
         note: Note,
     ) {
         let modified = request.next();
         let (kind, create, version) = match current {
-            Some(meta) => (Kind::Updated, meta.create, meta.version.saturating_add(1)),
-            None => (Kind::Created, modified.main, 1),
+            Some(meta) => (ChangeKind::Updated, meta.create, meta.version.saturating_add(1)),
+            None => (ChangeKind::Created, modified.main, 1),
         };
         let replaced = current.map(|meta| meta.modified).unwrap_or_default();
-        self.note_move(key, current.map_or(0, |meta| meta.lease), lease);
-        let meta = Meta { modified, create, version, lease };
+        self.record_lease_move(key, current.map_or(0, |meta| meta.lease), lease);
+        let meta = KeyMeta { modified, create, version, lease };
         self.overlay.push(key.clone(), kind, meta, value, replaced, note);
     }
 
-    fn remove(&mut self, request: &mut Request, key: Bytes, current: &Meta, note: Note) {
-        self.note_move(&key, current.lease, 0);
-        let meta = Meta { modified: request.next(), ..Meta::default() };
-        self.overlay.push(key, Kind::Deleted, meta, Bytes::new(), current.modified, note);
+    fn remove(&mut self, request: &mut Request, key: Bytes, current: &KeyMeta, note: Note) {
+        self.record_lease_move(&key, current.lease, 0);
+        let meta = KeyMeta { modified: request.next(), ..KeyMeta::default() };
+        self.overlay.push(key, ChangeKind::Deleted, meta, Bytes::new(), current.modified, note);
     }
 
-    fn note_move(&mut self, key: &Bytes, source: i64, target: i64) {
+    fn record_lease_move(&mut self, key: &Bytes, source: i64, target: i64) {
         if source != target {
             let (source, target) = (LeaseId(source), LeaseId(target));
             self.moves.push(LeaseMove { key: key.clone(), source, target });
         }
     }
 
-    fn request(&self) -> Request {
+    fn begin_request(&self) -> Request {
         Request { before: self.revision, changes: 0 }
     }
 
-    fn end(&mut self, request: &Request) {
+    fn end_request(&mut self, request: &Request) {
         self.revision = request.revision();
     }
 
-    fn current(&self, key: &[u8]) -> Option<Meta> {
+    fn current_meta(&self, key: &[u8]) -> Option<KeyMeta> {
         match self.overlay.get(key, Position::end_of(Revision(u64::MAX))) {
-            Some(change) => (change.kind != Kind::Deleted).then_some(change.meta),
+            Some(change) => (change.kind != ChangeKind::Deleted).then_some(change.meta),
             None => self.mvcc.state.read().index.get(key),
         }
     }
@@ -442,14 +445,14 @@ pub(crate) struct OverlayAt<'a> {
     until: Position,
 }
 
-impl Source for OverlayAt<'_> {
+impl KeySource for OverlayAt<'_> {
     fn count(&self, range: &KeyRange) -> Result<u64, ReadError> {
         if range.is_empty() {
             return Ok(0);
         }
         let mut count = self.writer.mvcc.state.read().index.count(range);
         for (change, published) in self.writer.overlay.range(range, self.until) {
-            match (published, change.kind != Kind::Deleted) {
+            match (published, change.kind != ChangeKind::Deleted) {
                 (false, true) => count += 1,
                 (true, false) => count -= 1,
                 _ => {}
@@ -458,14 +461,19 @@ impl Source for OverlayAt<'_> {
         Ok(count)
     }
 
-    fn visit(&self, range: &KeyRange, direction: Direction, visit: &mut Visit<'_>) -> Result<(), ReadError> {
+    fn visit(
+        &self,
+        range: &KeyRange,
+        direction: Direction,
+        visit: &mut KeyVisitor<'_>,
+    ) -> Result<(), ReadError> {
         if range.is_empty() {
             return Ok(());
         }
         if let Some(key) = range.as_single() {
             // There is only one key, so it does not matter whether the visitor wants to continue.
             let _ = match self.writer.overlay.get(key, self.until) {
-                Some(change) => show(change, visit),
+                Some(change) => visit_if_live(change, visit),
                 None => match self.writer.mvcc.state.read().index.get(key) {
                     Some(meta) => visit(key, meta, None),
                     None => ControlFlow::Continue(()),
@@ -475,7 +483,7 @@ impl Source for OverlayAt<'_> {
         }
         let mut changes = self.writer.overlay.range(range, self.until).map(|(change, _)| change).peekable();
         if direction == Direction::Backward || changes.peek().is_none() {
-            return self.visit_apart(range, direction, visit);
+            return self.visit_unmerged(range, direction, visit);
         }
         let state = self.writer.mvcc.state.read();
         let mut flow = ControlFlow::Continue(());
@@ -484,11 +492,11 @@ impl Source for OverlayAt<'_> {
                 return ControlFlow::Break(());
             }
             while let Some(change) = changes.next_if(|change| change.key.as_ref() < key) {
-                flow = show(change, visit);
+                flow = visit_if_live(change, visit);
                 flow?;
             }
             flow = match changes.next_if(|change| change.key.as_ref() == key) {
-                Some(change) => show(change, visit),
+                Some(change) => visit_if_live(change, visit),
                 None => visit(key, meta, None),
             };
             flow
@@ -497,12 +505,12 @@ impl Source for OverlayAt<'_> {
             if flow.is_break() {
                 break;
             }
-            flow = show(change, visit);
+            flow = visit_if_live(change, visit);
         }
         Ok(())
     }
 
-    fn fetch(&self, entries: &mut [&mut Entry], room: &Room) -> Result<(), ReadError> {
+    fn fetch_missing(&self, entries: &mut [&mut Entry], room: &ResponseBudget) -> Result<(), ReadError> {
         let Writer { mvcc, overlay, base, .. } = self.writer;
         let is_published = |entry: &Entry| entry.meta.modified.revision() <= *base;
         for run in entries.chunk_by_mut(|one, next| is_published(one) && is_published(next)) {
@@ -511,13 +519,13 @@ impl Source for OverlayAt<'_> {
                 let value = if let Some(change) = overlay.get_exact(&entry.key, modified) {
                     change.value.clone()
                 } else {
-                    let stored = mvcc.version(None, &entry.key, modified)?;
+                    let stored = mvcc.read_version(None, &entry.key, modified)?;
                     stored.ok_or_else(|| Damage::missing(Family::Keys, &entry.key))?.value
                 };
                 room.take(value.len());
                 entry.value = Some(value);
             } else {
-                history::fetch(&mvcc.cache, &mvcc.store.moment(), run, room)?;
+                history::fetch_values(&mvcc.cache, &mvcc.store.snapshot(), run, room)?;
             }
             if room.is_used_up() {
                 break;
@@ -529,11 +537,11 @@ impl Source for OverlayAt<'_> {
 
 impl OverlayAt<'_> {
     /// The less frequent cases: no changes in the range, or descending order.
-    fn visit_apart(
+    fn visit_unmerged(
         &self,
         range: &KeyRange,
         direction: Direction,
-        visit: &mut Visit<'_>,
+        visit: &mut KeyVisitor<'_>,
     ) -> Result<(), ReadError> {
         if direction == Direction::Forward {
             return self.writer.mvcc.view().at(self.writer.base).visit(range, direction, visit);
@@ -549,8 +557,8 @@ impl OverlayAt<'_> {
 }
 
 /// Visits the key, unless it was deleted.
-fn show(change: &Change, visit: &mut Visit<'_>) -> ControlFlow<()> {
-    if change.kind == Kind::Deleted {
+fn visit_if_live(change: &Change, visit: &mut KeyVisitor<'_>) -> ControlFlow<()> {
+    if change.kind == ChangeKind::Deleted {
         return ControlFlow::Continue(());
     }
     visit(&change.key, change.meta, Some(&change.value))

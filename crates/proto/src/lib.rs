@@ -74,10 +74,10 @@ mod tests {
     use super::*;
 
     /// The number of fields in all of etcd's messages.
-    const FIELDS: usize = 261;
+    const FIELD_COUNT: usize = 261;
 
     /// One line per field of etcd's messages, as `package.Message.field = number TYPE`.
-    fn fields() -> Vec<String> {
+    fn describe_fields() -> Vec<String> {
         let set = FileDescriptorSet::decode(DESCRIPTORS).expect("valid descriptors");
         let mut lines = Vec::new();
         let is_etcds = |package: &str| !package.starts_with("grpc.") && package != "kvorumpb";
@@ -99,8 +99,8 @@ mod tests {
     }
 
     #[test]
-    fn names_numbers_and_types_are_those_of_the_interface() {
-        let fields = fields();
+    fn field_names_numbers_and_types_match_etcd() {
+        let fields = describe_fields();
         for expected in [
             "mvccpb.KeyValue.create_revision = 2 Int64",
             "etcdserverpb.Compare.range_end = 64 Bytes",
@@ -113,11 +113,11 @@ mod tests {
         ] {
             assert!(fields.iter().any(|field| field == expected), "{expected} is missing");
         }
-        assert_eq!(fields.len(), FIELDS, "fields were added or removed");
+        assert_eq!(fields.len(), FIELD_COUNT, "fields were added or removed");
     }
 
     #[test]
-    fn bytes_are_shared_with_the_buffer_they_came_in() {
+    fn decoded_bytes_fields_share_receive_buffer() {
         let put =
             etcdserverpb::PutRequest { key: "k".into(), value: "v".repeat(100).into(), ..Default::default() };
         let buffer = bytes::Bytes::from(put.encode_to_vec());

@@ -18,10 +18,10 @@ use crate::request_body::RequestBody;
 pub(crate) type BoxError = Box<dyn Error + Send + Sync>;
 pub(crate) type Body = UnsyncBoxBody<Bytes, BoxError>;
 
-pub(crate) const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
+pub(crate) const GRPC_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
 
 /// Maximum size of all requests that are kept, so that they can be sent to another member.
-const KEPT_BYTES_MAX: usize = 256 << 20;
+const BUFFERED_BYTES_MAX: usize = 256 << 20;
 /// Maximum time for the body of a request to arrive.
 const BODY_TIME_MAX: Duration = Duration::from_mins(1);
 
@@ -39,20 +39,24 @@ pub(crate) enum ReadError {
 
 /// The memory for the bodies of all requests.
 #[derive(Debug)]
-pub(crate) struct Budget(Semaphore);
+pub(crate) struct MemoryBudget(Semaphore);
 
 /// A complete body, which counts towards the budget until it is dropped.
-pub(crate) struct Kept<'a> {
+pub(crate) struct BufferedBody<'a> {
     pub(crate) bytes: Bytes,
     _permit: SemaphorePermit<'a>,
 }
 
-impl Budget {
+impl MemoryBudget {
     pub(crate) fn new() -> Self {
-        Self(Semaphore::new(KEPT_BYTES_MAX))
+        Self(Semaphore::new(BUFFERED_BYTES_MAX))
     }
 
-    pub(crate) async fn read(&self, mut body: RequestBody, bytes_max: usize) -> Result<Kept<'_>, ReadError> {
+    pub(crate) async fn read(
+        &self,
+        mut body: RequestBody,
+        bytes_max: usize,
+    ) -> Result<BufferedBody<'_>, ReadError> {
         let take = |bytes: usize| self.0.try_acquire_many(bytes as u32).map_err(|_| ReadError::TooMany);
         let reading = async {
             let (mut bytes, mut permit) = (BytesMut::new(), take(0)?);
@@ -68,7 +72,7 @@ impl Budget {
                 permit.merge(take(piece.len())?);
                 bytes.extend_from_slice(&piece);
             }
-            Ok(Kept { bytes: bytes.freeze(), _permit: permit })
+            Ok(BufferedBody { bytes: bytes.freeze(), _permit: permit })
         };
         tokio::time::timeout(BODY_TIME_MAX, reading).await.unwrap_or(Err(ReadError::Incomplete))
     }
@@ -85,7 +89,11 @@ pub(crate) fn full(bytes: impl Into<Bytes>) -> Body {
     boxed(Full::new(bytes.into()))
 }
 
-pub(crate) fn page(status: StatusCode, kind: &'static str, text: impl Into<Bytes>) -> Response<Body> {
+pub(crate) fn text_response(
+    status: StatusCode,
+    kind: &'static str,
+    text: impl Into<Bytes>,
+) -> Response<Body> {
     let text = text.into();
     let length = HeaderValue::from(text.len());
     let mut response = Response::new(full(text));
@@ -94,47 +102,50 @@ pub(crate) fn page(status: StatusCode, kind: &'static str, text: impl Into<Bytes
     response
 }
 
-pub(crate) fn json(status: StatusCode, value: &serde_json::Value) -> Response<Body> {
-    page(status, "application/json", value.to_string())
+pub(crate) fn json_response(status: StatusCode, value: &serde_json::Value) -> Response<Body> {
+    text_response(status, "application/json", value.to_string())
 }
 
 /// An error in the format of the v2 API.
 pub(crate) fn http_error(status: StatusCode, message: &str) -> Response<Body> {
-    json(status, &serde_json::json!({ "message": message }))
+    json_response(status, &serde_json::json!({ "message": message }))
 }
 
 pub(crate) fn not_found() -> Response<Body> {
-    page(StatusCode::NOT_FOUND, "text/plain; charset=utf-8", "404 page not found\n")
+    text_response(StatusCode::NOT_FOUND, "text/plain; charset=utf-8", "404 page not found\n")
 }
 
-pub(crate) fn metrics(text: impl Into<Bytes>) -> Response<Body> {
-    page(StatusCode::OK, "text/plain; version=0.0.4", text)
+pub(crate) fn metrics_response(text: impl Into<Bytes>) -> Response<Body> {
+    text_response(StatusCode::OK, "text/plain; version=0.0.4", text)
 }
 
 pub(crate) fn own_metrics(registry: &Registry) -> Response<Body> {
-    metrics(registry.render())
+    metrics_response(registry.render())
 }
 
 /// The response of `/health`.
-pub(crate) fn health(outcome: Result<(), String>) -> Response<Body> {
+pub(crate) fn health_response(outcome: Result<(), String>) -> Response<Body> {
     let status = if outcome.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let health = outcome.is_ok().to_string();
-    json(status, &serde_json::json!({ "health": health, "reason": outcome.err().unwrap_or_default() }))
+    json_response(
+        status,
+        &serde_json::json!({ "health": health, "reason": outcome.err().unwrap_or_default() }),
+    )
 }
 
 pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
-pub(crate) fn grpc(body: Body) -> Response<Body> {
+pub(crate) fn grpc_response(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
-    response.headers_mut().insert(CONTENT_TYPE, GRPC);
+    response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
     response
 }
 
 pub(crate) fn grpc_error(error: &RpcError) -> Response<Body> {
-    let mut response = grpc(Body::default());
-    response.headers_mut().extend(wire::status(error));
+    let mut response = grpc_response(Body::default());
+    response.headers_mut().extend(wire::status_headers(error));
     response
 }
 

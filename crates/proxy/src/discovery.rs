@@ -10,7 +10,7 @@ use std::time::Duration;
 use client::{DiscoveryError, Endpoint, EndpointError};
 use tracing::warn;
 
-use crate::members::{Members, Target};
+use crate::members::{Members, WeightedEndpoint};
 
 /// The interval at which SRV records are read again, and the shorter one while all members have failed.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(30);
@@ -30,7 +30,7 @@ pub struct Endpoints {
     pub accepts_insecure: bool,
     /// Verifies that a discovered endpoint has a certificate for its own name or for the domain.
     pub verifier: Option<Arc<tls::Client>>,
-    own: SocketAddr,
+    listen_address: SocketAddr,
 }
 
 /// Why there are no endpoints.
@@ -53,46 +53,50 @@ pub enum EndpointsError {
 
 impl Endpoints {
     /// The `given` endpoints, for a proxy that listens on `own`.
-    pub fn new(given: Vec<Endpoint>, own: SocketAddr) -> Self {
-        Self { given, srv: None, accepts_insecure: false, verifier: None, own }
+    pub fn new(given: Vec<Endpoint>, listen_address: SocketAddr) -> Self {
+        Self { given, srv: None, accepts_insecure: false, verifier: None, listen_address }
     }
 
-    pub(crate) async fn find(&self) -> Result<Vec<Target>, EndpointsError> {
+    pub(crate) async fn find(&self) -> Result<Vec<WeightedEndpoint>, EndpointsError> {
         let targets = self.look_up().await?;
-        for Target { endpoint, .. } in &targets {
-            if self.is_own(endpoint).await {
-                return Err(EndpointsError::Loop(endpoint.to_string(), self.own));
+        for WeightedEndpoint { endpoint, .. } in &targets {
+            if self.is_own_address(endpoint).await {
+                return Err(EndpointsError::Loop(endpoint.to_string(), self.listen_address));
             }
         }
         Ok(targets)
     }
 
-    async fn look_up(&self) -> Result<Vec<Target>, EndpointsError> {
+    async fn look_up(&self) -> Result<Vec<WeightedEndpoint>, EndpointsError> {
         let mut targets = Vec::new();
         if let Some((domain, suffix)) = &self.srv {
             for record in client::srv_records("etcd-client", domain, suffix).await? {
                 let endpoint = Endpoint::parse(&record.url)?;
                 match self.verify(&endpoint, domain).await {
                     Ok(()) => {
-                        targets.push(Target { endpoint, priority: record.priority, weight: record.weight });
+                        targets.push(WeightedEndpoint {
+                            endpoint,
+                            priority: record.priority,
+                            weight: record.weight,
+                        });
                     }
                     Err(error) => warn!(%endpoint, error, "failed to validate discovered endpoint"),
                 }
             }
         }
         if targets.is_empty() {
-            targets.extend(self.given.iter().cloned().map(Target::from));
+            targets.extend(self.given.iter().cloned().map(WeightedEndpoint::from));
         }
         if targets.is_empty() { Err(EndpointsError::Empty) } else { Ok(targets) }
     }
 
     /// Keeps `members` equal to the SRV records, if there is a domain.
-    pub(crate) async fn follow<C: Default>(&self, members: &Members<C>) {
+    pub(crate) async fn refresh_loop<C: Default>(&self, members: &Members<C>) {
         let mut waited = Duration::ZERO;
         while self.srv.is_some() {
             tokio::time::sleep(LOOKUP_INTERVAL_MIN).await;
             waited += LOOKUP_INTERVAL_MIN;
-            if waited < LOOKUP_INTERVAL && !members.available().is_empty() {
+            if waited < LOOKUP_INTERVAL && !members.available_endpoints().is_empty() {
                 continue;
             }
             waited = Duration::ZERO;
@@ -126,14 +130,14 @@ impl Endpoints {
         tokio::time::timeout(CHECK_TIME_MAX, either).await.unwrap_or_else(late)
     }
 
-    async fn is_own(&self, endpoint: &Endpoint) -> bool {
+    async fn is_own_address(&self, endpoint: &Endpoint) -> bool {
         if endpoint.as_str().starts_with("unix") && endpoint.as_str().contains("://")
-            || !endpoint.authority().ends_with(&format!(":{}", self.own.port()))
+            || !endpoint.authority().ends_with(&format!(":{}", self.listen_address.port()))
         {
             return false;
         }
         let found = tokio::time::timeout(CHECK_TIME_MAX, dial::addresses_of(endpoint.host())).await;
-        let own = self.own.ip().to_canonical();
+        let own = self.listen_address.ip().to_canonical();
         // Only an address of this machine can be bound. A connection to "all addresses" goes to loopback.
         let is_own = |ip: IpAddr| {
             ip.to_canonical() == own

@@ -6,9 +6,9 @@
 
 // Each group uses only those above it.
 mod body;
-mod loops;
+mod escape;
+mod loop_detection;
 mod members;
-mod targets;
 
 mod discovery;
 mod request_body;

@@ -34,17 +34,17 @@ pub(crate) enum Health {
 }
 
 /// The result of a probe. The error has the reason.
-pub(crate) type Probed = Result<(), (Health, String)>;
+pub(crate) type ProbeResult = Result<(), (Health, String)>;
 
 /// An endpoint with the priority and the weight of its SRV record, which are 0 otherwise.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Target {
+pub(crate) struct WeightedEndpoint {
     pub(crate) endpoint: Endpoint,
     pub(crate) priority: u16,
     pub(crate) weight: u16,
 }
 
-impl From<Endpoint> for Target {
+impl From<Endpoint> for WeightedEndpoint {
     fn from(endpoint: Endpoint) -> Self {
         Self { endpoint, priority: 0, weight: 0 }
     }
@@ -52,14 +52,14 @@ impl From<Endpoint> for Target {
 
 /// A member, with the connections `C` to it.
 pub(crate) struct Member<C> {
-    target: Target,
+    target: WeightedEndpoint,
     pub(crate) connections: C,
-    state: Mutex<State>,
+    state: Mutex<HealthState>,
     /// Announces every change of health.
     changes: watch::Sender<()>,
 }
 
-struct State {
+struct HealthState {
     health: Health,
     /// The time and the reason of the last failure.
     failure: Option<(Instant, String)>,
@@ -75,13 +75,13 @@ impl<C> Member<C> {
     }
 
     /// Records a failed connection. Returns its description for the caller.
-    pub(crate) fn fail(&self, reason: &str) -> String {
-        self.fail_as(Health::Unreachable, reason)
+    pub(crate) fn mark_unreachable(&self, reason: &str) -> String {
+        self.mark_failed(Health::Unreachable, reason)
     }
 
-    /// Like [`Self::fail`], for any kind of failure.
-    pub(crate) fn fail_as(&self, health: Health, reason: &str) -> String {
-        let state = State { health, failure: Some((Instant::now(), reason.to_owned())) };
+    /// Like [`Self::mark_unreachable`], for any kind of failure.
+    pub(crate) fn mark_failed(&self, health: Health, reason: &str) -> String {
+        let state = HealthState { health, failure: Some((Instant::now(), reason.to_owned())) };
         let before = std::mem::replace(&mut *self.state.lock(), state).health;
         if before != health {
             warn!(endpoint = %self.endpoint(), error = reason, "marked endpoint unavailable");
@@ -90,7 +90,7 @@ impl<C> Member<C> {
         format!("{}: {reason}", self.endpoint())
     }
 
-    fn succeed(&self) {
+    fn mark_healthy(&self) {
         let before = std::mem::replace(&mut self.state.lock().health, Health::Healthy);
         if before > Health::Unknown {
             info!(endpoint = %self.endpoint(), "marked endpoint available");
@@ -114,7 +114,7 @@ impl<C> Member<C> {
 
 pub(crate) struct Members<C> {
     list: Mutex<Vec<Arc<Member<C>>>>,
-    /// The member that [`Self::sticky`] stays with.
+    /// The member that [`Self::sticky_candidates`] stays with.
     current: Mutex<Option<Arc<Member<C>>>>,
     /// How long a member that is back is tried after the other healthy ones.
     failure_wait: Duration,
@@ -133,7 +133,7 @@ impl<C: Default> Members<C> {
     }
 
     /// Replaces the list. Members that stay keep their connections.
-    pub(crate) fn set(&self, mut targets: Vec<Target>) {
+    pub(crate) fn set(&self, mut targets: Vec<WeightedEndpoint>) {
         targets.sort_by(|one, other| one.endpoint.as_str().cmp(other.endpoint.as_str()));
         targets.dedup();
         let mut list = self.list.lock();
@@ -142,12 +142,12 @@ impl<C: Default> Members<C> {
         }
         let endpoints: Vec<&str> = targets.iter().map(|target| target.endpoint.as_str()).collect();
         info!(endpoints = endpoints.join(","), "endpoints found");
-        let member = |target: Target| match list.iter().find(|known| known.target == target) {
+        let member = |target: WeightedEndpoint| match list.iter().find(|known| known.target == target) {
             Some(known) => Arc::clone(known),
             None => Arc::new(Member {
                 target,
                 connections: C::default(),
-                state: Mutex::new(State { health: Health::Unknown, failure: None }),
+                state: Mutex::new(HealthState { health: Health::Unknown, failure: None }),
                 changes: self.changes.clone(),
             }),
         };
@@ -159,12 +159,12 @@ impl<C: Default> Members<C> {
         self.changes.send_replace(());
     }
 
-    pub(crate) fn targets(&self) -> Vec<Target> {
+    pub(crate) fn targets(&self) -> Vec<WeightedEndpoint> {
         self.list.lock().iter().map(|member| member.target.clone()).collect()
     }
 
     /// The endpoints that are not known to have failed.
-    pub(crate) fn available(&self) -> Vec<String> {
+    pub(crate) fn available_endpoints(&self) -> Vec<String> {
         let list = self.list.lock();
         let available = list.iter().filter(|member| member.health() <= Health::Unknown);
         available.map(|member| member.endpoint().to_string()).collect()
@@ -185,7 +185,7 @@ impl<C: Default> Members<C> {
             members.iter().filter(|member| member.rank(self.failure_wait) == (Health::Healthy, false));
         let failure_wait = if steady.count() > 1 { self.failure_wait } else { Duration::ZERO };
         members.sort_by_cached_key(|member| {
-            let Target { priority, weight, .. } = member.target;
+            let WeightedEndpoint { priority, weight, .. } = member.target;
             // The smallest of exponentially distributed numbers belongs to each in proportion to its rate. The bits of
             // positive numbers have the same order as the numbers.
             let lot = match weight {
@@ -199,7 +199,7 @@ impl<C: Default> Members<C> {
 
     /// Like [`Self::candidates`], but the first stays the same until another is healthier. A member has applied what it has
     /// acknowledged, so its callers read their own writes.
-    pub(crate) fn sticky(&self) -> Vec<Arc<Member<C>>> {
+    pub(crate) fn sticky_candidates(&self) -> Vec<Arc<Member<C>>> {
         let mut members = self.list.lock().clone();
         members.retain(|member| member.health() != Health::Loop);
         members.sort_by_cached_key(|member| (member.rank(self.failure_wait), member.target.priority));
@@ -217,12 +217,16 @@ impl<C: Default> Members<C> {
     }
 
     /// Returns when `member` has failed or is no member any more, and another one is healthy.
-    pub(crate) async fn left(&self, member: &Member<C>) {
-        self.left_for(member, |_| true).await;
+    pub(crate) async fn wait_failover(&self, member: &Member<C>) {
+        self.wait_failover_to(member, |_| true).await;
     }
 
     /// Like [`Self::left`], for a request that tries each member once. One at which it has failed is no reason to leave.
-    pub(crate) async fn left_for(&self, member: &Member<C>, is_untried: impl Fn(&Arc<Member<C>>) -> bool) {
+    pub(crate) async fn wait_failover_to(
+        &self,
+        member: &Member<C>,
+        is_untried: impl Fn(&Arc<Member<C>>) -> bool,
+    ) {
         let is_left = || {
             let list = self.list.lock();
             let works = member.health() <= Health::Unknown
@@ -247,9 +251,9 @@ impl<C: Default> Members<C> {
 impl<C: Default + Send + Sync + 'static> Members<C> {
     /// Probes each member again and again, for ever. A probe that does not end within [`PROBE_TIME_MAX`] marks its member
     /// unreachable, but goes on: a slow handshake must be able to finish.
-    pub(crate) async fn monitor<F>(&self, probe: impl Fn(Arc<Member<C>>) -> F + Clone + Send + 'static)
+    pub(crate) async fn run_probes<F>(&self, probe: impl Fn(Arc<Member<C>>) -> F + Clone + Send + 'static)
     where
-        F: Future<Output = Probed> + Send + 'static,
+        F: Future<Output = ProbeResult> + Send + 'static,
     {
         let (mut changes, mut tasks) = (self.changes.subscribe(), JoinSet::new());
         let mut probed: Vec<(Arc<Member<C>>, tokio::task::AbortHandle)> = Vec::new();
@@ -263,7 +267,7 @@ impl<C: Default + Send + Sync + 'static> Members<C> {
             while tasks.try_join_next().is_some() {}
             for member in list {
                 if !probed.iter().any(|(known, _)| Arc::ptr_eq(known, &member)) {
-                    probed.push((Arc::clone(&member), tasks.spawn(probe_for_ever(member, probe.clone()))));
+                    probed.push((Arc::clone(&member), tasks.spawn(probe_loop(member, probe.clone()))));
                 }
             }
             if changes.changed().await.is_err() {
@@ -273,7 +277,7 @@ impl<C: Default + Send + Sync + 'static> Members<C> {
     }
 }
 
-async fn probe_for_ever<C, F: Future<Output = Probed>>(
+async fn probe_loop<C, F: Future<Output = ProbeResult>>(
     member: Arc<Member<C>>,
     probe: impl Fn(Arc<Member<C>>) -> F,
 ) {
@@ -282,10 +286,10 @@ async fn probe_for_ever<C, F: Future<Output = Probed>>(
     loop {
         let mut probing = std::pin::pin!(probe(Arc::clone(&member)));
         match tokio::time::timeout(PROBE_TIME_MAX, &mut probing).await {
-            Ok(Ok(())) => member.succeed(),
-            Ok(Err((health, reason))) => drop(member.fail_as(health, &reason)),
+            Ok(Ok(())) => member.mark_healthy(),
+            Ok(Err((health, reason))) => drop(member.mark_failed(health, &reason)),
             Err(_) => {
-                member.fail(&format!("no answer within {PROBE_TIME_MAX:?}"));
+                member.mark_unreachable(&format!("no answer within {PROBE_TIME_MAX:?}"));
                 // Its result is too old to count.
                 drop(tokio::time::timeout(LATE_TIME_MAX, probing).await);
             }
@@ -295,7 +299,7 @@ async fn probe_for_ever<C, F: Future<Output = Probed>>(
 }
 
 /// The error after all members have failed.
-pub(crate) fn unreachable(failures: &[String]) -> String {
+pub(crate) fn unreachable_message(failures: &[String]) -> String {
     format!("proxy: no member is reachable ({})", failures.join("; "))
 }
 
@@ -305,7 +309,7 @@ mod tests {
 
     fn members(targets: &[(&str, u16, u16)]) -> Members<()> {
         let members = Members::new(Duration::from_hours(1));
-        let target = |&(host, priority, weight): &(&str, u16, u16)| Target {
+        let target = |&(host, priority, weight): &(&str, u16, u16)| WeightedEndpoint {
             endpoint: Endpoint::parse(host).expect("valid"),
             priority,
             weight,
@@ -314,64 +318,64 @@ mod tests {
         members
     }
 
-    fn order(members: &Members<()>) -> String {
+    fn candidate_order(members: &Members<()>) -> String {
         members.candidates().iter().map(|member| member.endpoint().as_str()).collect()
     }
 
-    fn member(members: &Members<()>, name: &str) -> Arc<Member<()>> {
+    fn find_member(members: &Members<()>, name: &str) -> Arc<Member<()>> {
         Arc::clone(
             members.list.lock().iter().find(|member| member.endpoint().as_str() == name).expect("known"),
         )
     }
 
-    fn healthy() -> Members<()> {
+    fn healthy_members() -> Members<()> {
         let members = members(&[("a", 0, 0), ("b", 0, 0), ("c", 0, 0)]);
-        members.candidates().iter().for_each(|member| member.succeed());
+        members.candidates().iter().for_each(|member| member.mark_healthy());
         members
     }
 
     #[test]
-    fn healthy_members_take_turns_and_failed_ones_follow_by_health() {
-        let members = healthy();
-        let mut orders = [(); 3].map(|()| order(&members));
+    fn healthy_members_rotate_and_failed_ones_come_last() {
+        let members = healthy_members();
+        let mut orders = [(); 3].map(|()| candidate_order(&members));
         orders.sort();
         assert_eq!(orders, ["abc", "bca", "cab"]);
-        member(&members, "a").fail("refused");
-        member(&members, "b").fail_as(Health::NoLeader, "cut off");
-        assert_eq!([order(&members), order(&members)], ["cba", "cba"]);
-        member(&members, "a").succeed();
-        member(&members, "b").fail_as(Health::Loop, "it is the proxy");
-        let mut orders = [(); 3].map(|()| order(&members)).to_vec();
+        find_member(&members, "a").mark_unreachable("refused");
+        find_member(&members, "b").mark_failed(Health::NoLeader, "cut off");
+        assert_eq!([candidate_order(&members), candidate_order(&members)], ["cba", "cba"]);
+        find_member(&members, "a").mark_healthy();
+        find_member(&members, "b").mark_failed(Health::Loop, "it is the proxy");
+        let mut orders = [(); 3].map(|()| candidate_order(&members)).to_vec();
         orders.sort();
         orders.dedup();
         assert_eq!(orders, ["ac", "ca"], "one member without a failure does not get everything");
     }
 
     #[test]
-    fn the_sticky_member_changes_only_for_a_healthier_one() {
-        let members = healthy();
-        let first = || members.sticky()[0].endpoint().to_string();
+    fn sticky_member_changes_only_for_healthier_one() {
+        let members = healthy_members();
+        let first = || members.sticky_candidates()[0].endpoint().to_string();
         let before = first();
         for other in members.candidates() {
-            other.fail_as(Health::NoLeader, "an election");
+            other.mark_failed(Health::NoLeader, "an election");
         }
         assert_eq!(first(), before);
-        members.candidates().iter().for_each(|member| member.succeed());
+        members.candidates().iter().for_each(|member| member.mark_healthy());
         assert_eq!(first(), before);
-        member(&members, &before).fail("refused");
+        find_member(&members, &before).mark_unreachable("refused");
         let after = first();
         assert_ne!(after, before);
-        member(&members, &before).succeed();
+        find_member(&members, &before).mark_healthy();
         assert_eq!(first(), after);
     }
 
     #[test]
-    fn request_does_not_leave_its_last_member_for_one_that_it_has_tried() {
-        let members = healthy();
-        let (failed, untried) = (member(&members, "a"), member(&members, "b"));
-        failed.fail("refused");
+    fn request_does_not_fail_over_to_tried_member() {
+        let members = healthy_members();
+        let (failed, untried) = (find_member(&members, "a"), find_member(&members, "b"));
+        failed.mark_unreachable("refused");
         let leaves = |is_untried: &dyn Fn(&Arc<Member<()>>) -> bool| {
-            let left = std::pin::pin!(members.left_for(&failed, is_untried));
+            let left = std::pin::pin!(members.wait_failover_to(&failed, is_untried));
             left.poll(&mut std::task::Context::from_waker(std::task::Waker::noop())).is_ready()
         };
         assert!(leaves(&|other| Arc::ptr_eq(other, &untried)));
@@ -379,10 +383,10 @@ mod tests {
     }
 
     #[test]
-    fn priority_comes_before_weight() {
+    fn srv_priority_outranks_weight() {
         let members = members(&[("a", 2, 60_000), ("b", 1, 0), ("c", 1, 1)]);
         for _ in 0..10 {
-            assert_eq!(order(&members), "cba");
+            assert_eq!(candidate_order(&members), "cba");
         }
     }
 }

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use client::Transport;
-use gateway::wire::Lenient;
-use gateway::{Browsers, Limits, Listener};
+use gateway::wire::AuthorityFixer;
+use gateway::{CorsConfig, Limits, Listener};
 use http::{Request, Response, Version};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -28,11 +28,11 @@ use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
 use crate::body::{self, Body, ReadError};
+use crate::escape::EscapingStream;
 use crate::request_body::{self, RequestBody};
-use crate::targets::Targets;
 
 /// The pause after a failed accept (usually because there are too few file descriptors).
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// At a stop, the time for sending the last responses. Streams do not end by themselves, and are cut after it.
 const FLUSH_TIME_MAX: Duration = Duration::from_millis(250);
 /// Maximum size of what an HTTP/2 stream buffers for a client that does not read, besides its last piece.
@@ -44,28 +44,28 @@ const SEND_BUFFER_BYTES_MAX: usize = 64 * 1024;
 pub struct Port {
     listener: Listener,
     tls: Option<Arc<tls::Server>>,
-    browsers: Arc<Browsers>,
+    cors: Arc<CorsConfig>,
 }
 
 impl Port {
     /// A port on which TLS is required if `tls` is given.
     pub fn new(listener: impl Into<Listener>, tls: Option<Arc<tls::Server>>) -> Self {
-        Self { listener: listener.into(), tls, browsers: Arc::default() }
+        Self { listener: listener.into(), tls, cors: Arc::default() }
     }
 
     /// Lets pages of the origins that `browsers` names use a client certificate. By default, none may.
-    pub(crate) fn with_browsers(self, browsers: &Browsers) -> Self {
-        Self { browsers: Arc::new(browsers.clone()), ..self }
+    pub(crate) fn with_cors(self, browsers: &CorsConfig) -> Self {
+        Self { cors: Arc::new(browsers.clone()), ..self }
     }
 }
 
 /// The connections of a proxy.
 #[derive(Clone)]
 #[non_exhaustive]
-pub struct Server(Arc<Shared>);
+pub struct Server(Arc<ServerState>);
 
-struct Shared {
-    lanes: Vec<Handle>,
+struct ServerState {
+    workers: Vec<Handle>,
     registry: Registry,
     limits: Limits,
     http: auto::Builder<TokioExecutor>,
@@ -78,13 +78,13 @@ struct Shared {
 }
 
 /// A connection that is not registered with the runtime that will serve it.
-pub(crate) enum Accepted {
+pub(crate) enum AcceptedSocket {
     Tcp(std::net::TcpStream),
     Unix(std::os::unix::net::UnixStream),
 }
 
-impl Accepted {
-    async fn on(listener: &Listener) -> io::Result<Self> {
+impl AcceptedSocket {
+    async fn accept(listener: &Listener) -> io::Result<Self> {
         match listener {
             Listener::Tcp(listener) => listener.accept().await?.0.into_std().map(Self::Tcp),
             Listener::Unix(listener) => listener.accept().await?.0.into_std().map(Self::Unix),
@@ -126,8 +126,8 @@ impl Server {
             .max_local_error_reset_streams(limits.broken_streams_max)
             .keep_alive_interval(limits.ping_after)
             .keep_alive_timeout(limits.ping_time_max);
-        Self(Arc::new(Shared {
-            lanes: if lanes.is_empty() { vec![Handle::current()] } else { lanes.to_vec() },
+        Self(Arc::new(ServerState {
+            workers: if lanes.is_empty() { vec![Handle::current()] } else { lanes.to_vec() },
             registry: registry.clone(),
             limits,
             http,
@@ -141,7 +141,7 @@ impl Server {
 
     /// Stops accepting connections, and waits a limited time for the requests in progress.
     pub async fn stop(&self) {
-        let Shared { stop, connections, unanswered, limits, .. } = &*self.0;
+        let ServerState { stop, connections, unanswered, limits, .. } = &*self.0;
         stop.cancel();
         connections.close();
         unanswered.close();
@@ -159,11 +159,11 @@ impl Server {
     }
 
     /// Runs `serve` for each connection of a client.
-    pub(crate) fn accept<F>(&self, port: Port, serve: impl Fn(Accepted) -> F + Send + 'static)
+    pub(crate) fn accept<F>(&self, port: Port, serve: impl Fn(AcceptedSocket) -> F + Send + 'static)
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        self.accept_within(port.listener, Arc::clone(&self.0.slots), serve);
+        self.accept_with_limit(port.listener, Arc::clone(&self.0.slots), serve);
     }
 
     /// Answers the requests of clients with `handler`, which also gets the client's address.
@@ -172,31 +172,36 @@ impl Server {
         H: Fn(Request<RequestBody>, Option<IpAddr>) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Response<Body>> + Send + 'static,
     {
-        self.serve_within(port, Arc::clone(&self.0.slots), handler);
+        self.serve_with_limit(port, Arc::clone(&self.0.slots), handler);
     }
 
     /// Answers requests for metrics and health with `handler`, which gets the path. They are also answered while there
     /// are too many clients.
-    pub(crate) fn serve_monitors<H, F>(&self, port: Port, handler: H)
+    pub(crate) fn serve_metrics<H, F>(&self, port: Port, handler: H)
     where
         H: Fn(String) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Response<Body>> + Send + 'static,
     {
-        self.serve_monitor_requests(port, move |request| handler(request.uri().path().to_owned()));
+        self.serve_metrics_requests(port, move |request| handler(request.uri().path().to_owned()));
     }
 
-    /// Like [`Self::serve_monitors`], with the whole request.
-    pub(crate) fn serve_monitor_requests<H, F>(&self, port: Port, handler: H)
+    /// Like [`Self::serve_metrics`], with the whole request.
+    pub(crate) fn serve_metrics_requests<H, F>(&self, port: Port, handler: H)
     where
         H: Fn(Request<RequestBody>) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Response<Body>> + Send + 'static,
     {
         let slots = Arc::new(Semaphore::new(self.0.limits.monitors_max()));
-        self.serve_within(port, slots, move |request, _| handler(request));
+        self.serve_with_limit(port, slots, move |request, _| handler(request));
     }
 
     /// Answers each request with an error for `time`, and then closes the connection.
-    pub(crate) async fn refuse(&self, stream: impl Transport + 'static, text: String, time: Duration) {
+    pub(crate) async fn serve_unavailable(
+        &self,
+        stream: impl Transport + 'static,
+        text: String,
+        time: Duration,
+    ) {
         let limits = self.0.limits;
         let service = service_fn(move |request: Request<Incoming>| {
             let response = body::unavailable(request.headers(), text.clone());
@@ -208,27 +213,27 @@ impl Server {
         });
         let mut http = self.0.http.clone();
         http.http1().keep_alive(false);
-        let mut serving = pin!(http.serve_connection(TokioIo::new(Lenient::new(stream)), service));
+        let mut serving = pin!(http.serve_connection(TokioIo::new(AuthorityFixer::new(stream)), service));
         if timeout(time, serving.as_mut()).await.is_err() {
             serving.as_mut().graceful_shutdown();
             drop(timeout(time, serving).await);
         }
     }
 
-    fn accept_within<F>(
+    fn accept_with_limit<F>(
         &self,
         listener: Listener,
         slots: Arc<Semaphore>,
-        serve: impl Fn(Accepted) -> F + Send + 'static,
+        serve: impl Fn(AcceptedSocket) -> F + Send + 'static,
     ) where
         F: Future<Output = ()> + Send + 'static,
     {
         let shared = Arc::clone(&self.0);
         let open = shared.registry.gauge("kvorum_proxy_connections", "Open connections of clients.", &[]);
         let accepting = async move {
-            for lane in shared.lanes.iter().cycle() {
+            for lane in shared.workers.iter().cycle() {
                 let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
-                match Accepted::on(&listener).await {
+                match AcceptedSocket::accept(&listener).await {
                     Ok(accepted) => {
                         let (serving, open) = (serve(accepted), open.clone());
                         let counted = async move {
@@ -241,7 +246,7 @@ impl Server {
                     }
                     Err(error) => {
                         warn!(%error, "cannot accept a connection");
-                        sleep(ACCEPT_PAUSE).await;
+                        sleep(ACCEPT_RETRY_DELAY).await;
                     }
                 }
             }
@@ -249,15 +254,15 @@ impl Server {
         tokio::spawn(self.0.stop.clone().run_until_cancelled_owned(accepting));
     }
 
-    fn serve_within<H, F>(&self, Port { listener, tls, browsers }: Port, slots: Arc<Semaphore>, handler: H)
+    fn serve_with_limit<H, F>(&self, Port { listener, tls, cors }: Port, slots: Arc<Semaphore>, handler: H)
     where
         H: Fn(Request<RequestBody>, Option<IpAddr>) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Response<Body>> + Send + 'static,
     {
         let shared = Arc::clone(&self.0);
-        self.accept_within(listener, slots, move |accepted| {
+        self.accept_with_limit(listener, slots, move |accepted| {
             let (shared, tls, handler) = (Arc::clone(&shared), tls.clone(), handler.clone());
-            let browsers = Arc::clone(&browsers);
+            let cors = Arc::clone(&cors);
             async move {
                 let Ok((stream, remote)) = accepted.register() else { return };
                 let address = remote.map(|remote| remote.ip());
@@ -267,9 +272,9 @@ impl Server {
                 let remote = remote.unwrap_or((Ipv4Addr::LOCALHOST, 0).into());
                 let Some(session) = Box::pin(tls.accept_stream(stream, remote)).await else { return };
                 let revoked = tls.revoked(&session.stream);
-                let browsers = session.stream.get_ref().1.peer_certificates().map(|_| browsers);
+                let cors = session.stream.get_ref().1.peer_certificates().map(|_| cors);
                 tokio::select! {
-                    () = shared.serve_connection(Box::new(session.stream), address, browsers, handler) => {}
+                    () = shared.serve_connection(Box::new(session.stream), address, cors, handler) => {}
                     () = revoked => {}
                 }
             }
@@ -277,13 +282,13 @@ impl Server {
     }
 }
 
-impl Shared {
+impl ServerState {
     /// `browsers` is given if the client has shown a certificate.
     async fn serve_connection<H, F>(
         &self,
         stream: Box<dyn Transport>,
         address: Option<IpAddr>,
-        browsers: Option<Arc<Browsers>>,
+        browsers: Option<Arc<CorsConfig>>,
         handler: H,
     ) where
         H: Fn(Request<RequestBody>, Option<IpAddr>) -> F + Send + Sync + 'static,
@@ -301,7 +306,7 @@ impl Shared {
             let answered = (request.version() != Version::HTTP_2).then(|| Arc::clone(&answered));
             let call = match Arc::clone(&calls).try_acquire_owned() {
                 _ if browsers.as_ref().is_some_and(|browsers| browsers.misuses_certificate(&request)) => {
-                    Err(body::forbidden(request.headers(), Browsers::CERTIFICATE_MISUSED))
+                    Err(body::forbidden(request.headers(), CorsConfig::CERTIFICATE_MISUSED))
                 }
                 // Boxed, so that a stream does not keep the memory that its beginning needed.
                 Ok(permit) => Ok((Box::pin(handler(request, address)), permit)),
@@ -326,7 +331,7 @@ impl Shared {
                 Ok::<_, Infallible>(response)
             }
         });
-        let stream = Lenient::new(Targets::new(stream, is_answered));
+        let stream = AuthorityFixer::new(EscapingStream::new(stream, is_answered));
         let mut serving = pin!(self.http.serve_connection(TokioIo::new(stream), service));
         let unused = async {
             sleep(self.limits.idle_time_max).await;

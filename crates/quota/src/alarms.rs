@@ -82,7 +82,7 @@ impl Alarms {
     }
 
     /// Disarms all alarms of a removed member.
-    pub fn apply_departure(&self, member: MemberId, batch: &mut Batch<'_>) {
+    pub fn disarm_member(&self, member: MemberId, batch: &mut Batch<'_>) {
         for alarm in self.list().into_iter().filter(|alarm| alarm.member == member) {
             self.apply_alarm(false, alarm, batch);
         }
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_raised_stays_until_it_is_lowered() {
+    fn alarm_survives_restart_until_disarmed() {
         use AlarmKind::{Corrupt, NoSpace};
         let options = Options::in_memory();
         let path = Path::new("/alarms");
@@ -144,13 +144,13 @@ mod tests {
         let alarms = Alarms::open(&store).expect("open");
         assert_eq!(alarms.list(), expect);
         let mut batch = store.batch();
-        alarms.apply_departure(MemberId(u64::MAX), &mut batch);
+        alarms.disarm_member(MemberId(u64::MAX), &mut batch);
         assert!(alarms.is_raised(Corrupt) && !alarms.is_raised(NoSpace));
         assert!(alarms.contains(alarm(7, Corrupt)) && !alarms.contains(alarm(8, Corrupt)));
     }
 
     #[test]
-    fn a_damaged_row_stops_the_start_and_is_named() {
+    fn open_fails_and_names_damaged_row() {
         let good = key(alarm(1, AlarmKind::NoSpace));
         let sum = crc32c::crc32c(&good).to_be_bytes();
         assert_eq!(decode(&good, &sum), Some(alarm(1, AlarmKind::NoSpace)));

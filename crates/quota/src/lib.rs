@@ -4,9 +4,9 @@
 //! This crate only gives answers, and never rejects or removes anything itself. Times and sizes are arguments.
 
 mod alarms;
-mod forgetting;
-mod level;
+mod compactor;
+mod monitor;
 
 pub use alarms::{Alarms, OpenError};
-pub use forgetting::{Forgetting, Retention};
-pub use level::{Level, Look, Mark};
+pub use compactor::{Compactor, Retention};
+pub use monitor::{QuotaMonitor, QuotaStatus, Threshold};

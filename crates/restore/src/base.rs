@@ -7,34 +7,36 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bolt::Reader;
-use chronicle::{LogFile, SnapshotFile, Walk, last_entry, log_files, snapshot_files};
-use snap::ArchiveHead;
+use chronicle::{EntryCursor, LogFile, SnapshotFile, last_entry, log_files, snapshot_files};
+use snap::SnapshotHeader;
 use types::{History, HistoryId, Index, Term};
 
 use crate::replay::SECOND_NS;
-use crate::{Archive, ArchiveError, Goal, RestoreError, Sight, Source, SourceError};
+use crate::{ArchiveError, Progress, RecoveryTarget, RestoreError, SnapshotSource, SourceError, WalArchive};
 
 /// An automatic snapshot.
-struct Base {
+struct BaseSnapshot {
     file: SnapshotFile,
-    head: ArchiveHead,
+    head: SnapshotHeader,
     /// `None` in snapshots of versions before 0.3.
     history: Option<History>,
 }
 
-impl Archive {
+impl WalArchive {
     /// The newest snapshot in the directory of the archive that is not newer than the target.
-    pub fn base(&self) -> Result<PathBuf, RestoreError> {
+    pub fn base_snapshot(&self) -> Result<PathBuf, RestoreError> {
         let failed = |source| SourceError::Io { path: self.folder.clone(), source };
-        let mut histories: BTreeMap<_, Vec<Base>> = BTreeMap::new();
+        let mut histories: BTreeMap<_, Vec<BaseSnapshot>> = BTreeMap::new();
         // Skip unreadable snapshots; an older one may do.
-        let bases = snapshot_files(&self.folder).map_err(failed)?.into_iter().filter_map(Base::read);
-        for base in bases.filter(|base| self.may_begin_with(base)) {
-            histories.entry((base.head.cluster, base.id())).or_default().push(base);
+        let bases = snapshot_files(&self.folder).map_err(failed)?.into_iter().filter_map(BaseSnapshot::read);
+        for base in bases.filter(|base| self.is_before_target(base)) {
+            histories.entry((base.head.cluster, base.history_id())).or_default().push(base);
         }
-        let newest: Vec<Base> = histories.into_values().filter_map(|bases| self.newest_of(bases)).collect();
+        let newest: Vec<BaseSnapshot> =
+            histories.into_values().filter_map(|bases| self.newest_of(bases)).collect();
         let last = newest.iter().filter(|base| !newest.iter().any(|later| base.is_continued_by(later)));
-        let (mut choices, mut unnamed): (Vec<_>, Vec<_>) = last.partition(|base| base.named().is_some());
+        let (mut choices, mut unnamed): (Vec<_>, Vec<_>) =
+            last.partition(|base| base.agreed_history().is_some());
         // Until a cluster has an id, each member has a provisional one or none. Take the member that got furthest.
         if unnamed.len() > 1 {
             let logs = log_files(&self.folder).map_err(failed)?;
@@ -52,10 +54,10 @@ impl Archive {
     }
 
     /// The best of the snapshots of one history.
-    fn newest_of(&self, mut bases: Vec<Base>) -> Option<Base> {
+    fn newest_of(&self, mut bases: Vec<BaseSnapshot>) -> Option<BaseSnapshot> {
         // After a version before 0.3 was started with --force-new-cluster, indexes are used again, with higher terms.
         bases.sort_by_key(|base| (base.head.id.term, base.head.id.index));
-        if let Goal::Revision(end) = self.goal
+        if let RecoveryTarget::Revision(end) = self.goal
             && let Some(at) =
                 bases.iter().rposition(|base| base.head.revision < end && base.has_entries_in(&self.folder))
         {
@@ -65,53 +67,63 @@ impl Archive {
         bases.pop()
     }
 
-    fn may_begin_with(&self, base: &Base) -> bool {
+    fn is_before_target(&self, base: &BaseSnapshot) -> bool {
         match self.goal {
-            Goal::End => true,
-            Goal::Time(end) => {
+            RecoveryTarget::End => true,
+            RecoveryTarget::Time(end) => {
                 i64::try_from(base.file.seconds).is_ok_and(|at| at.saturating_mul(SECOND_NS) <= end)
             }
-            Goal::Revision(end) => base.head.revision <= end,
+            RecoveryTarget::Revision(end) => base.head.revision <= end,
         }
     }
 }
 
-impl Base {
+impl BaseSnapshot {
     fn read(file: SnapshotFile) -> Option<Self> {
-        let source = Source::open(&file.path, Sight::default()).ok()?;
-        let reader: Reader<&Source> = Reader::open(&source).ok()?;
-        Some(Self { head: etcdfile::head(&reader).ok()??, history: etcdfile::history(&reader).ok()?, file })
+        let source = SnapshotSource::open(&file.path, Progress::default()).ok()?;
+        let reader: Reader<&SnapshotSource> = Reader::open(&source).ok()?;
+        Some(Self {
+            head: etcdfile::read_header(&reader).ok()??,
+            history: etcdfile::read_history(&reader).ok()?,
+            file,
+        })
     }
 
-    fn id(&self) -> Option<HistoryId> {
+    fn history_id(&self) -> Option<HistoryId> {
         self.history.map(|history| history.id)
     }
 
     /// Its history, if the whole cluster knew it by that id.
-    fn named(&self) -> Option<History> {
+    fn agreed_history(&self) -> Option<History> {
         self.history.filter(|history| !history.is_provisional())
     }
 
     /// Whether `later` is from what this cluster became: it was forced, or has given its history an id.
     fn is_continued_by(&self, later: &Self) -> bool {
-        let Some(history) = later.named().filter(|_| later.head.cluster == self.head.cluster) else {
+        let Some(history) = later.agreed_history().filter(|_| later.head.cluster == self.head.cluster) else {
             return false;
         };
         let is_before = self.head.id.index <= history.since && self.file.seconds <= later.file.seconds;
-        self.named().is_none() && is_before || history.parent.is_some_and(|parent| self.id() == Some(parent))
+        self.agreed_history().is_none() && is_before
+            || history.parent.is_some_and(|parent| self.history_id() == Some(parent))
     }
 
     /// Whether the archive has the entries after this snapshot.
     fn has_entries_in(&self, folder: &Path) -> bool {
-        let walk =
-            Walk::in_history(folder, self.head.cluster, self.id(), self.head.id.index, self.head.id.term);
+        let walk = EntryCursor::in_history(
+            folder,
+            self.head.cluster,
+            self.history_id(),
+            self.head.id.index,
+            self.head.id.term,
+        );
         walk.and_then(|mut walk| walk.next_chunk()).is_ok_and(|chunk| chunk.is_some())
     }
 
     /// The last entry that a restore from this snapshot can reach.
     fn end_of_archive(&self, logs: &[LogFile]) -> (Term, Index) {
         let own = (self.head.id.term, self.head.id.index);
-        let last = last_entry(logs.iter().filter(|file| file.history() == self.id()));
+        let last = last_entry(logs.iter().filter(|file| file.history() == self.history_id()));
         last.map_or(own, |(index, term)| own.max((term.unwrap_or(own.0), index)))
     }
 }

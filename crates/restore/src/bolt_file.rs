@@ -7,51 +7,51 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use apply::{Machine, Position};
-use bolt::{BoltError, Reader, Seek};
-use etcdfile::{IntakeError, Taken};
+use apply::{Position, StateMachine};
+use bolt::{BoltError, ReadAt, Reader};
+use etcdfile::{ImportError, ImportReport};
 use sha2::Digest as _;
 use types::{Revision, Term};
 
-use crate::founding::open;
-use crate::source::Form;
-use crate::{Digest, Origin, RestoreError, Source, SourceError};
+use crate::create::open_store;
+use crate::source::FileFormat;
+use crate::{Digest, Origin, RestoreError, SnapshotSource, SourceError};
 
 /// The size of the SHA-256 at the end of the file.
-const SUM_BYTES: u64 = 32;
+const CHECKSUM_BYTES: u64 = 32;
 /// By etcd's rule, a file has a checksum if its length is a multiple of this plus the size of the checksum.
-const GRAIN_BYTES: u64 = 512;
+const ALIGN_BYTES: u64 = 512;
 /// The size of a read while computing the checksum, in bytes.
 const READ_BYTES: usize = 1 << 20;
 
-impl Seek for &Source {
+impl ReadAt for &SnapshotSource {
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
-        if self.sight.is_stopped() {
+        if self.progress.is_stopped() {
             return Err(io::Error::other("stopped"));
         }
         self.file.read_exact_at(into, offset)?;
-        self.sight.saw(into.len());
+        self.progress.add_read_bytes(into.len());
         Ok(())
     }
 
     fn bytes(&self) -> u64 {
-        Source::bytes(self) - if self.has_sum() { SUM_BYTES } else { 0 }
+        SnapshotSource::bytes(self) - if self.has_checksum() { CHECKSUM_BYTES } else { 0 }
     }
 }
 
-impl Source {
+impl SnapshotSource {
     /// Checks that the file is complete and, unless `skip` is set, that its checksum is present and correct.
     pub(crate) fn check_bolt(&mut self, skip: bool) -> Result<(), SourceError> {
-        let reader = Reader::open(&*self).map_err(|error| self.bad(error))?;
-        let is_ours = etcdfile::head(&reader).map_err(|error| self.bad(error))?.is_some();
+        let reader = Reader::open(&*self).map_err(|error| self.bolt_error(error))?;
+        let is_ours = etcdfile::read_header(&reader).map_err(|error| self.bolt_error(error))?.is_some();
         let bytes = reader.bytes();
-        if is_ours && Source::bytes(self) > bytes + SUM_BYTES {
-            return Err(self.damaged("there is extra data at its end"));
+        if is_ours && SnapshotSource::bytes(self) > bytes + CHECKSUM_BYTES {
+            return Err(self.damage_error("there is extra data at its end"));
         }
-        match (skip, self.has_sum()) {
+        match (skip, self.has_checksum()) {
             (true, _) => Ok(()),
-            (false, true) => self.check_sum(),
-            (false, false) if is_ours => Err(self.damaged("it is cut off")),
+            (false, true) => self.verify_checksum(),
+            (false, false) if is_ours => Err(self.damage_error("it is cut off")),
             (false, false) => Err(SourceError::Unsummed(self.path.clone())),
         }
     }
@@ -63,47 +63,48 @@ impl Source {
             Ok(()) | Err(SourceError::Unsummed(_)) => {}
             Err(error) => return Err(error),
         }
-        let reader = Reader::open(&*self).map_err(|error| self.bad(error))?;
-        let found = etcdfile::digest(&reader).map_err(|error| self.bad(error))?;
+        let reader = Reader::open(&*self).map_err(|error| self.bolt_error(error))?;
+        let found = etcdfile::digest(&reader).map_err(|error| self.bolt_error(error))?;
         let etcdfile::Digest { hash, revision, rows, bytes } = found;
         Ok(Digest { revision: Revision(revision), rows, hash, bytes })
     }
 
     /// The storage version that the file records, if any.
     pub fn storage_version(&self) -> Result<Option<String>, SourceError> {
-        if self.form() != Form::Bolt {
+        if self.format() != FileFormat::Bolt {
             return Ok(None);
         }
         Reader::open(self)
             .and_then(|reader| etcdfile::storage_version(&reader))
-            .map_err(|error| self.bad(error))
+            .map_err(|error| self.bolt_error(error))
     }
 
     /// Imports the file into a new database in the directory `received`, which must not exist.
-    pub(crate) fn take_bolt(&self, received: &Path) -> Result<Origin, RestoreError> {
-        let store = open(received)?;
-        let reader = Reader::open(self).map_err(|error| self.bad(error))?;
-        if let Some(head) = etcdfile::head(&reader).map_err(|error| self.bad(error))? {
-            etcdfile::take_sealed(&reader, &store).map_err(|error| self.not_taken(error))?;
+    pub(crate) fn import_bolt(&self, received: &Path) -> Result<Origin, RestoreError> {
+        let store = open_store(received)?;
+        let reader = Reader::open(self).map_err(|error| self.bolt_error(error))?;
+        if let Some(head) = etcdfile::read_header(&reader).map_err(|error| self.bolt_error(error))? {
+            etcdfile::import_kvorum(&reader, &store).map_err(|error| self.import_error(error))?;
             return Ok(Origin::Kvorum(head));
         }
-        let taken = etcdfile::take_etcd(&reader, &store).map_err(|error| self.not_taken(error))?;
-        let Taken { index, term, .. } = taken;
+        let taken = etcdfile::import_etcd(&reader, &store).map_err(|error| self.import_error(error))?;
+        let ImportReport { index, term, .. } = taken;
         // Files of etcd before 3.5 do not contain the term; any valid term works.
         let position = Position { index, term: term.max(Term(1)) };
-        Machine::open(Arc::new(store))?.bootstrap(position, &[])?;
+        StateMachine::open(Arc::new(store))?.bootstrap(position, &[])?;
         Ok(Origin::Etcd(position))
     }
 
-    fn has_sum(&self) -> bool {
-        Source::bytes(self) % GRAIN_BYTES == SUM_BYTES
+    fn has_checksum(&self) -> bool {
+        SnapshotSource::bytes(self) % ALIGN_BYTES == CHECKSUM_BYTES
     }
 
-    fn check_sum(&mut self) -> Result<(), SourceError> {
+    fn verify_checksum(&mut self) -> Result<(), SourceError> {
         let failed = |source: &Self, error| {
-            if source.sight.is_stopped() { SourceError::Stopped } else { source.failed(error) }
+            if source.progress.is_stopped() { SourceError::Stopped } else { source.io_error(error) }
         };
-        let (mut sum, mut left) = (sha2::Sha256::new(), Source::bytes(self).saturating_sub(SUM_BYTES));
+        let (mut sum, mut left) =
+            (sha2::Sha256::new(), SnapshotSource::bytes(self).saturating_sub(CHECKSUM_BYTES));
         let mut buffer = vec![0; READ_BYTES];
         io::Seek::seek(&mut self.file, io::SeekFrom::Start(0)).map_err(|error| failed(self, error))?;
         while left > 0 {
@@ -113,29 +114,29 @@ impl Source {
             sum.update(&*buffer);
             left -= length as u64;
         }
-        let mut told = [0; SUM_BYTES as usize];
+        let mut told = [0; CHECKSUM_BYTES as usize];
         self.read_exact(&mut told).map_err(|error| failed(self, error))?;
-        if sum.finalize()[..] == told { Ok(()) } else { Err(self.damaged("its SHA-256 does not match")) }
+        if sum.finalize()[..] == told { Ok(()) } else { Err(self.damage_error("its SHA-256 does not match")) }
     }
 
-    fn damaged(&self, what: &str) -> SourceError {
+    fn damage_error(&self, what: &str) -> SourceError {
         SourceError::Damaged { path: self.path.clone(), what: what.to_owned() }
     }
 
-    pub(crate) fn bad(&self, error: BoltError) -> SourceError {
+    pub(crate) fn bolt_error(&self, error: BoltError) -> SourceError {
         match error {
-            _ if self.sight.is_stopped() => SourceError::Stopped,
-            BoltError::Io(source) => self.failed(source),
+            _ if self.progress.is_stopped() => SourceError::Stopped,
+            BoltError::Io(source) => self.io_error(source),
             BoltError::Foreign => SourceError::Foreign(self.path.clone()),
-            other => self.damaged(&other.to_string()),
+            other => self.damage_error(&other.to_string()),
         }
     }
 
-    pub(crate) fn not_taken(&self, error: IntakeError) -> RestoreError {
+    pub(crate) fn import_error(&self, error: ImportError) -> RestoreError {
         match error {
-            IntakeError::File(error) => self.bad(error).into(),
-            error @ (IntakeError::Missing(_) | IntakeError::Row { .. }) => {
-                self.damaged(&error.to_string()).into()
+            ImportError::File(error) => self.bolt_error(error).into(),
+            error @ (ImportError::Missing(_) | ImportError::Row { .. }) => {
+                self.damage_error(&error.to_string()).into()
             }
             other => RestoreError::Intake(other),
         }

@@ -6,12 +6,12 @@ use std::path::Path;
 
 use store::Family;
 
-use crate::founding::open;
-use crate::{RestoreError, Sight};
+use crate::create::open_store;
+use crate::{Progress, RestoreError};
 
 /// The result of a defragmentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Defragmented {
+pub struct DefragReport {
     /// The size before, in bytes.
     pub before_bytes: u64,
     /// The size after, in bytes.
@@ -21,11 +21,11 @@ pub struct Defragmented {
 }
 
 /// Defragments the live database in the data directory `path`.
-pub fn defragment(path: &Path, sight: &Sight) -> Result<Defragmented, RestoreError> {
+pub fn defragment(path: &Path, sight: &Progress) -> Result<DefragReport, RestoreError> {
     // `folder::open` would create a missing directory, so check first.
-    drop(folder::look(path)?);
+    drop(folder::open_read_only(path)?);
     let folder = folder::open(path)?;
-    let store = open(&folder.generations().live()?.path)?;
+    let store = open_store(&folder.generations().current()?.path)?;
     let before_bytes = store.size_bytes();
     for family in Family::ALL {
         for step in store.compaction_steps(family) {
@@ -34,5 +34,5 @@ pub fn defragment(path: &Path, sight: &Sight) -> Result<Defragmented, RestoreErr
             }
         }
     }
-    Ok(Defragmented { before_bytes, after_bytes: store.size_bytes(), is_stopped: sight.is_stopped() })
+    Ok(DefragReport { before_bytes, after_bytes: store.size_bytes(), is_stopped: sight.is_stopped() })
 }

@@ -9,11 +9,11 @@ use snap::{unpack, verify};
 use store::{Direction, Family, Options, Span, Store, StoreError};
 use types::Revision;
 
-use crate::source::Form;
-use crate::{Source, SourceError};
+use crate::source::FileFormat;
+use crate::{SnapshotSource, SourceError};
 
 /// Memory for reading the database, in bytes.
-const LOOK_BYTES: usize = 16 << 20;
+const MEMORY_BYTES: usize = 16 << 20;
 
 /// The summary of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,22 +53,22 @@ pub enum DigestError {
 }
 
 /// Checks and summarizes `source`. Uses the existing directory `place` for temporary files.
-pub fn digest(source: &mut Source, place: &Path) -> Result<Digest, DigestError> {
-    match source.form() {
-        Form::Archive => digest_archive(source, place),
-        Form::Bolt => Ok(source.digest_bolt()?),
+pub fn digest(source: &mut SnapshotSource, place: &Path) -> Result<Digest, DigestError> {
+    match source.format() {
+        FileFormat::Archive => digest_archive(source, place),
+        FileFormat::Bolt => Ok(source.digest_bolt()?),
     }
 }
 
-fn digest_archive(source: &mut Source, place: &Path) -> Result<Digest, DigestError> {
-    source.pass(|archive| verify(archive))?;
+fn digest_archive(source: &mut SnapshotSource, place: &Path) -> Result<Digest, DigestError> {
+    source.read_archive(|archive| verify(archive))?;
     let database = place.join("database");
-    source.pass(|archive| unpack(archive, &database)).map_err(|error| match error {
+    source.read_archive(|archive| unpack(archive, &database)).map_err(|error| match error {
         // The source was readable in the first pass, so this is a write error.
         SourceError::Io { source, .. } => DigestError::Disk { path: place.to_owned(), source },
         other => other.into(),
     })?;
-    let options = Options { memory_bytes: LOOK_BYTES, ..Options::default() };
+    let options = Options { memory_bytes: MEMORY_BYTES, ..Options::default() };
     let store = Store::open_to_read(&database, &options)?;
     let (mut rows, mut hash) = (0, 0);
     for family in Family::ALL {

@@ -9,9 +9,9 @@ use mvcc::{HashKv, Mvcc, OpenError, ReadError};
 use snap::unpack;
 use types::Revision;
 
-use crate::founding::open;
-use crate::source::Form;
-use crate::{RestoreError, Source};
+use crate::create::open_store;
+use crate::source::FileFormat;
+use crate::{RestoreError, SnapshotSource};
 
 /// The hash of the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,32 +46,41 @@ pub enum HashError {
 
 /// Hashes the history in `source` up to revision `at`, or all of it. Uses the existing directory `place` for temporary
 /// files.
-pub fn hash_file(source: &mut Source, at: Option<Revision>, place: &Path) -> Result<FileHash, HashError> {
-    if source.form() == Form::Bolt
+pub fn hash_file(
+    source: &mut SnapshotSource,
+    at: Option<Revision>,
+    place: &Path,
+) -> Result<FileHash, HashError> {
+    if source.format() == FileFormat::Bolt
         && let Some(found) = source.hash_etcd(at)?
     {
         return Ok(found);
     }
     let database = place.join("database");
-    match source.form() {
-        Form::Archive => drop(source.pass(|archive| unpack(archive, &database)).map_err(RestoreError::from)?),
-        Form::Bolt => drop(source.take_bolt(&database)?),
+    match source.format() {
+        FileFormat::Archive => {
+            source.read_archive(|archive| unpack(archive, &database)).map_err(RestoreError::from)?;
+        }
+        FileFormat::Bolt => drop(source.import_bolt(&database)?),
     }
-    let store = open(&database).map_err(RestoreError::from)?;
+    let store = open_store(&database).map_err(RestoreError::from)?;
     let mvcc = Mvcc::open(Arc::new(store))?;
     let revision = at.unwrap_or_else(|| mvcc.revision());
     let HashKv { hash, compacted, .. } = mvcc.hash_kv(Some(revision))?;
     Ok(FileHash { hash, revision, compacted: Some(compacted).filter(|compacted| compacted.0 > 0) })
 }
 
-impl Source {
+impl SnapshotSource {
     /// The hash of a file that was written or changed by etcd, otherwise `None`.
     fn hash_etcd(&self, at: Option<Revision>) -> Result<Option<FileHash>, HashError> {
-        let reader = Reader::open(self).map_err(|error| RestoreError::from(self.bad(error)))?;
-        if etcdfile::head(&reader).map_err(|error| RestoreError::from(self.bad(error)))?.is_some() {
+        let reader = Reader::open(self).map_err(|error| RestoreError::from(self.bolt_error(error)))?;
+        if etcdfile::read_header(&reader)
+            .map_err(|error| RestoreError::from(self.bolt_error(error)))?
+            .is_some()
+        {
             return Ok(None);
         }
-        let found = etcdfile::hash_etcd(&reader, at).map_err(|error| self.not_taken(error))?;
+        let found = etcdfile::hash_etcd(&reader, at).map_err(|error| self.import_error(error))?;
         match at {
             Some(at) if at > found.last => Err(HashError::Future),
             Some(at) if found.compacted.is_some_and(|compacted| at <= compacted) => Err(HashError::Compacted),

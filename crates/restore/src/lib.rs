@@ -12,24 +12,26 @@
 mod base;
 mod bolt_file;
 mod convert;
+mod create;
 mod defragment;
 mod digest;
-mod founding;
+mod from_data_dir;
 mod hash;
 mod live_copy;
-mod own_folder;
 mod plan;
 mod rehearsal;
 mod replay;
 mod source;
 
-pub use convert::{Conversion, ConvertError, Draft, Owner, Placement, repair_log_link, space_needed};
-pub use defragment::{Defragmented, defragment};
+pub use convert::{
+    Conversion, ConvertError, DirLayout, MemberIdentity, StagingDir, repair_wal_link, space_needed,
+};
+pub use create::{Origin, RestoreError, RestoreReport, restore, restore_data_dir};
+pub use defragment::{DefragReport, defragment};
 pub use digest::{Digest, DigestError, digest};
-pub use founding::{Origin, RestoreError, Restored, restore, restore_folder};
+pub use from_data_dir::{check_data_dir, is_kvorum_dir, member_of};
 pub use hash::{FileHash, HashError, hash_file};
-pub use own_folder::{check_folder, is_own, member_of};
-pub use plan::{Plan, PlanError};
-pub use rehearsal::{EtcdSnapshot, RehearsalError, Rehearsed};
-pub use replay::{Archive, ArchiveError, Goal, Replayed};
-pub use source::{Sight, Source, SourceError};
+pub use plan::{PlanError, RestorePlan};
+pub use rehearsal::{EtcdSnapshot, RehearsalError, RehearsalReport};
+pub use replay::{ArchiveError, RecoveryTarget, ReplayReport, WalArchive};
+pub use source::{Progress, SnapshotSource, SourceError};

@@ -14,9 +14,9 @@ use std::path::Path;
 const ROUNDS_MAX: usize = 64;
 
 /// Copies a log into an existing directory.
-pub(crate) fn log(log: &Path, into: &Path) -> io::Result<()> {
+pub(crate) fn copy_wal(log: &Path, into: &Path) -> io::Result<()> {
     fs::copy(log.join("meta"), into.join("meta"))?;
-    let mut segments = names(log)?;
+    let mut segments = file_names(log)?;
     segments.retain(|name| Path::new(name).extension().is_some_and(|extension| extension == "seg"));
     // The newest first: if one was begun when it was copied, those before it are complete.
     for name in segments.iter().rev() {
@@ -36,19 +36,19 @@ pub(crate) fn log(log: &Path, into: &Path) -> io::Result<()> {
 ///
 /// RocksDB only appends to files. It completes a table before its manifest names it, and deletes it after the manifest has
 /// dropped it. So a copy is whole if the manifest did not change meanwhile. Later rounds copy only what is new.
-pub(crate) fn database(database: &Path, into: &Path) -> io::Result<()> {
+pub(crate) fn copy_database(database: &Path, into: &Path) -> io::Result<()> {
     for _ in 0..ROUNDS_MAX {
-        let before = manifest(database)?;
-        let names = names(database)?;
+        let before = manifest_state(database)?;
+        let names = file_names(database)?;
         for name in &names {
             let (source, target) = (database.join(name), into.join(name));
-            let is_copied = length(&target).is_some_and(|copied| length(&source) == Some(copied));
+            let is_copied = file_length(&target).is_some_and(|copied| file_length(&source) == Some(copied));
             // LOG and LOCK are no data, and CURRENT is the only file that is replaced.
             if !name.to_string_lossy().starts_with("LO") && (!is_copied || name == "CURRENT") {
                 copy_if_present(&source, &target)?;
             }
         }
-        if manifest(database)? == before {
+        if manifest_state(database)? == before {
             return finish(into, &names);
         }
     }
@@ -57,7 +57,7 @@ pub(crate) fn database(database: &Path, into: &Path) -> io::Result<()> {
 
 /// Removes what earlier rounds have copied in vain, and syncs the rest.
 fn finish(copy: &Path, wanted: &[OsString]) -> io::Result<()> {
-    for name in names(copy)? {
+    for name in file_names(copy)? {
         if wanted.binary_search(&name).is_ok() {
             File::open(copy.join(name))?.sync_all()?;
         } else {
@@ -68,14 +68,14 @@ fn finish(copy: &Path, wanted: &[OsString]) -> io::Result<()> {
 }
 
 /// The name and the length of the current manifest.
-fn manifest(database: &Path) -> io::Result<(String, u64)> {
+fn manifest_state(database: &Path) -> io::Result<(String, u64)> {
     let name = fs::read_to_string(database.join("CURRENT"))?;
     let length = fs::metadata(database.join(name.trim_end()))?.len();
     Ok((name, length))
 }
 
 /// The sorted names of the files in a directory.
-fn names(folder: &Path) -> io::Result<Vec<OsString>> {
+fn file_names(folder: &Path) -> io::Result<Vec<OsString>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
@@ -87,7 +87,7 @@ fn names(folder: &Path) -> io::Result<Vec<OsString>> {
     Ok(names)
 }
 
-fn length(file: &Path) -> Option<u64> {
+fn file_length(file: &Path) -> Option<u64> {
     fs::metadata(file).ok().map(|about| about.len())
 }
 

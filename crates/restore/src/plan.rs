@@ -7,7 +7,7 @@ use types::{ClusterId, MemberId, MemberRecord};
 
 /// The parameters of a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Plan {
+pub struct RestorePlan {
     /// The new data directory.
     pub data_dir: PathBuf,
     /// The directory of the log, if it is not in the data directory.
@@ -45,7 +45,7 @@ impl From<InitialClusterError> for PlanError {
     }
 }
 
-impl Plan {
+impl RestorePlan {
     /// Plans the member `name` of the cluster `list` (`name=url,name=url`), with its own peer URLs `advertised`.
     pub fn new(
         data_dir: PathBuf,
@@ -56,7 +56,7 @@ impl Plan {
     ) -> Result<Self, PlanError> {
         let cluster = InitialCluster::parse(list)?;
         let advertised: Vec<MemberUrl> = parse_urls(advertised.split(','))?;
-        cluster.check_founder(name, &advertised)?;
+        cluster.check_bootstrap(name, &advertised)?;
         let members = cluster.members(token)?;
         let own = members.iter().find(|member| member.name == name);
         let member = own.ok_or_else(|| InitialClusterError::LocalName(name.to_owned()))?.id;

@@ -6,16 +6,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use apply::Machine;
+use apply::StateMachine;
 use bolt::{Reader, Writer};
-use etcdfile::{HistoryHash, OutgoError};
+use etcdfile::{ExportError, HistoryHash};
 use folder::Generations;
-use snap::{ArchiveHead, SnapshotId};
+use snap::{SnapshotHeader, SnapshotId};
 use store::Store;
 use types::Revision;
 
-use crate::founding::open;
-use crate::{Plan, RestoreError, Sight, Source};
+use crate::create::open_store;
+use crate::{Progress, RestoreError, RestorePlan, SnapshotSource};
 
 /// The size of a write to the export, in bytes.
 const WRITE_BYTES: usize = 1 << 20;
@@ -35,24 +35,24 @@ pub enum RehearsalError {
     Read(#[from] mvcc::ReadError),
     /// The converted database cannot be exported.
     #[error("cannot export the converted data")]
-    Export(#[from] OutgoError),
+    Export(#[from] ExportError),
 }
 
-fn data(error: impl Into<RestoreError>) -> RehearsalError {
+fn data_error(error: impl Into<RestoreError>) -> RehearsalError {
     RehearsalError::Data(Box::new(error.into()))
 }
 
 /// A snapshot of etcd with a correct checksum.
 #[derive(Debug)]
 pub struct EtcdSnapshot {
-    source: Source,
+    source: SnapshotSource,
     hash: HistoryHash,
 }
 
 /// What a trial conversion has found.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
-pub struct Rehearsed {
+pub struct RehearsalReport {
     /// The hash of the converted data, exported to etcd's format.
     pub hash: HistoryHash,
     /// The revision that the converted data is served at.
@@ -73,10 +73,13 @@ pub struct Rehearsed {
 
 impl EtcdSnapshot {
     /// Checks and hashes a file. `sight` cancels this, and all later work.
-    pub fn open(path: &Path, sight: Sight) -> Result<Self, RehearsalError> {
-        let mut source = Source::open(path, sight).map_err(data)?;
-        source.check_bolt(false).map_err(data)?;
-        if Reader::open(&source).and_then(|file| etcdfile::head(&file)).is_ok_and(|head| head.is_some()) {
+    pub fn open(path: &Path, sight: Progress) -> Result<Self, RehearsalError> {
+        let mut source = SnapshotSource::open(path, sight).map_err(data_error)?;
+        source.check_bolt(false).map_err(data_error)?;
+        if Reader::open(&source)
+            .and_then(|file| etcdfile::read_header(&file))
+            .is_ok_and(|head| head.is_some())
+        {
             return Err(RehearsalError::NotEtcd);
         }
         Ok(Self { hash: hash(&source, None)?, source })
@@ -88,45 +91,45 @@ impl EtcdSnapshot {
     }
 
     /// The same for a member that has compacted up to `compacted` since.
-    pub fn hash_after(&self, compacted: Option<Revision>) -> Result<HistoryHash, RehearsalError> {
+    pub fn hash_after_compaction(&self, compacted: Option<Revision>) -> Result<HistoryHash, RehearsalError> {
         if compacted <= self.hash.etcd.compacted { Ok(self.hash) } else { hash(&self.source, compacted) }
     }
 
     /// Creates the data directory of `plan`. To save space, the snapshot's file is then replaced by the export, which is
     /// removed at the end.
-    pub fn convert(self, plan: &Plan) -> Result<Rehearsed, RehearsalError> {
+    pub fn convert(self, plan: &RestorePlan) -> Result<RehearsalReport, RehearsalError> {
         let Self { mut source, .. } = self;
-        let (path, sight) = (source.path.clone(), source.sight.clone());
-        let failed = |source| data(RestoreError::Disk { path: path.clone(), source });
+        let (path, sight) = (source.path.clone(), source.progress.clone());
+        let failed = |source| data_error(RestoreError::Disk { path: path.clone(), source });
         let began = Instant::now();
-        let plan = Plan { skip_hash_check: true, ..plan.clone() };
-        let position = crate::restore(&mut source, None, &plan).map_err(data)?.origin.position();
+        let plan = RestorePlan { skip_hash_check: true, ..plan.clone() };
+        let position = crate::restore(&mut source, None, &plan).map_err(data_error)?.origin.position();
         let restore_time = began.elapsed();
         drop(source);
         fs::remove_file(&path).map_err(failed)?;
 
         let began = Instant::now();
-        let database = Generations::new(plan.data_dir.join("member")).live().map_err(data)?.path;
-        let store = Arc::new(open(&database).map_err(data)?);
-        let machine = Machine::open(Arc::clone(&store)).map_err(data)?;
+        let database = Generations::new(plan.data_dir.join("member")).current().map_err(data_error)?.path;
+        let store = Arc::new(open_store(&database).map_err(data_error)?);
+        let machine = StateMachine::open(Arc::clone(&store)).map_err(data_error)?;
         let open_time = began.elapsed();
         let (revision, keys) = (machine.mvcc().revision(), machine.mvcc().key_count());
         drop(machine);
         let began = Instant::now();
-        mvcc::hash_readable(&store.moment())?;
+        mvcc::hash_readable(&store.snapshot())?;
         let digest_time = began.elapsed();
-        plant_fault(&store);
+        inject_wrong_value(&store);
 
         let id = SnapshotId { index: position.index, term: position.term };
-        let head = ArchiveHead { cluster: plan.cluster, member: plan.member, id, revision };
+        let head = SnapshotHeader { cluster: plan.cluster, member: plan.member, id, revision };
         let (_, measured) = etcdfile::write(&store, &head, Writer::measure())?;
-        let file = Cancellable { file: File::create_new(&path).map_err(failed)?, sight: sight.clone() };
+        let file = CancellableFile { file: File::create_new(&path).map_err(failed)?, sight: sight.clone() };
         let writer = Writer::begin(BufWriter::with_capacity(WRITE_BYTES, file), measured);
-        let (mut file, _) = etcdfile::write(&store, &head, writer.map_err(OutgoError::from)?)?;
+        let (mut file, _) = etcdfile::write(&store, &head, writer.map_err(ExportError::from)?)?;
         file.flush().map_err(failed)?;
-        let hash = hash(&Source::open(&path, sight).map_err(data)?, None)?;
+        let hash = hash(&SnapshotSource::open(&path, sight).map_err(data_error)?, None)?;
         fs::remove_file(&path).map_err(failed)?;
-        Ok(Rehearsed {
+        Ok(RehearsalReport {
             hash,
             revision,
             keys,
@@ -140,19 +143,19 @@ impl EtcdSnapshot {
     }
 }
 
-fn hash(source: &Source, compacted: Option<Revision>) -> Result<HistoryHash, RehearsalError> {
-    let file = Reader::open(source).map_err(|error| data(source.bad(error)))?;
-    etcdfile::hash_history(&file, None, compacted).map_err(|error| data(source.not_taken(error)))
+fn hash(source: &SnapshotSource, compacted: Option<Revision>) -> Result<HistoryHash, RehearsalError> {
+    let file = Reader::open(source).map_err(|error| data_error(source.bolt_error(error)))?;
+    etcdfile::hash_history(&file, None, compacted).map_err(|error| data_error(source.import_error(error)))
 }
 
 /// For tests: gives the newest version in the converted database another value.
 #[allow(unused_variables, reason = "only programs that are built with the tests have failpoints")]
-fn plant_fault(store: &Store) {
+fn inject_wrong_value(store: &Store) {
     fail::fail_point!("wrong-value-converted", |_| {
         let mut newest = None;
         let _ = mvcc::each_version(store, &mut |version| {
             if let Some(held) = version.held {
-                let held = mvcc::Held {
+                let held = mvcc::VersionData {
                     value: b"wrong",
                     create: held.create,
                     version: held.version,
@@ -163,19 +166,19 @@ fn plant_fault(store: &Store) {
             std::ops::ControlFlow::<()>::Continue(())
         });
         if let Some((main, sub, key, held)) = newest {
-            let mut intake = mvcc::Intake::new(store);
+            let mut intake = mvcc::Importer::new(store);
             let version = mvcc::Version { main, sub, key: &key, held: Some(held) };
-            intake.take(&version).and_then(|()| intake.finish()).expect("the test's disk works");
+            intake.add(&version).and_then(|()| intake.finish()).expect("the test's disk works");
         }
     });
 }
 
-struct Cancellable {
+struct CancellableFile {
     file: File,
-    sight: Sight,
+    sight: Progress,
 }
 
-impl Write for Cancellable {
+impl Write for CancellableFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.sight.is_stopped() { Err(io::Error::other("stopped")) } else { self.file.write(bytes) }
     }

@@ -4,22 +4,22 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use apply::{Entry, Machine, Position};
+use apply::{Entry, Position, StateMachine};
 use bolt::Reader;
-use chronicle::{LogFile, SnapshotFile, Walk, WalkError, log_files, snapshot_files};
-use snap::ArchiveHead;
+use chronicle::{CursorError, EntryCursor, LogFile, SnapshotFile, log_files, snapshot_files};
+use snap::SnapshotHeader;
 use types::{History, Revision};
 
-use crate::founding::open;
-use crate::source::Form;
-use crate::{Origin, RestoreError, Source, SourceError};
+use crate::create::open_store;
+use crate::source::FileFormat;
+use crate::{Origin, RestoreError, SnapshotSource, SourceError};
 
 /// Nanoseconds in a second.
 pub(crate) const SECOND_NS: i64 = 1_000_000_000;
 
 /// The target of a recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Goal {
+pub enum RecoveryTarget {
     /// The end of the archive.
     End,
     /// The state of the v3 keyspace after this revision, and the state of everything else at that time.
@@ -31,16 +31,16 @@ pub enum Goal {
 
 /// An archive written by a member with `--archive-dir`, and the target of the recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Archive {
+pub struct WalArchive {
     /// The directory of the archive.
     pub folder: PathBuf,
     /// The target.
-    pub goal: Goal,
+    pub goal: RecoveryTarget,
 }
 
 /// The part of an archive that was applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Replayed {
+pub struct ReplayReport {
     /// The last applied entry.
     pub position: Position,
     /// The latest time at which it was archived, in nanoseconds since 1970-01-01 UTC; `None` if no entries were
@@ -55,7 +55,7 @@ pub struct Replayed {
 pub enum ArchiveError {
     /// The files of the archive cannot be read.
     #[error(transparent)]
-    Walk(#[from] WalkError),
+    Walk(#[from] CursorError),
     /// There is no suitable snapshot.
     #[error("no snapshot in {0} is old enough: specify a snapshot or a later target")]
     NoBase(PathBuf),
@@ -91,10 +91,14 @@ pub enum ArchiveError {
     },
 }
 
-impl Archive {
+impl WalArchive {
     /// The entries after a snapshot. Fails if the directory only has those of other histories.
-    fn walk(&self, head: &ArchiveHead, history: Option<History>) -> Result<Walk, WalkError> {
-        let failed = |source| WalkError::Folder { path: self.folder.clone(), source };
+    fn open_cursor(
+        &self,
+        head: &SnapshotHeader,
+        history: Option<History>,
+    ) -> Result<EntryCursor, CursorError> {
+        let failed = |source| CursorError::Folder { path: self.folder.clone(), source };
         let id = history.map(|history| history.id);
         let mut found: Vec<_> =
             log_files(&self.folder).map_err(failed)?.iter().map(LogFile::history).collect();
@@ -104,7 +108,7 @@ impl Archive {
                 "it has no files of the history that the snapshot is from: specify another snapshot, or leave it out",
             )));
         }
-        Walk::in_history(&self.folder, head.cluster, id, head.id.index, head.id.term)
+        EntryCursor::in_history(&self.folder, head.cluster, id, head.id.index, head.id.term)
     }
 
     /// Applies the archive to the database in `received`, which was created from a snapshot, up to the target.
@@ -112,30 +116,30 @@ impl Archive {
         &self,
         received: &Path,
         origin: Origin,
-        source: &Source,
+        source: &SnapshotSource,
     ) -> Result<Origin, RestoreError> {
         let Origin::Kvorum(head) = origin else { return Err(ArchiveError::NotOurs.into()) };
-        let mut machine = Machine::open(Arc::new(open(received)?))?;
+        let mut machine = StateMachine::open(Arc::new(open_store(received)?))?;
         let begin = machine.mvcc().revision();
         let end = match self.goal {
-            Goal::Revision(wanted) if begin > wanted => {
+            RecoveryTarget::Revision(wanted) if begin > wanted => {
                 return Err(ArchiveError::Begins { begin, wanted }.into());
             }
-            Goal::Revision(wanted) => Some(wanted),
-            Goal::End | Goal::Time(_) => None,
+            RecoveryTarget::Revision(wanted) => Some(wanted),
+            RecoveryTarget::End | RecoveryTarget::Time(_) => None,
         };
         let history = history_of(source)?;
-        let mut walk = self.walk(&head, history).map_err(ArchiveError::from)?;
+        let mut walk = self.open_cursor(&head, history).map_err(ArchiveError::from)?;
         let (mut wall_ns, mut is_end) = (None, false);
         while end.is_none_or(|end| machine.mvcc().revision() < end) {
-            if source.sight.is_stopped() {
+            if source.progress.is_stopped() {
                 return Err(SourceError::Stopped.into());
             }
             let Some(chunk) = walk.next_chunk().map_err(ArchiveError::from)? else {
                 is_end = true;
                 break;
             };
-            if matches!(self.goal, Goal::Time(end) if chunk.wall_ns > end) {
+            if matches!(self.goal, RecoveryTarget::Time(end) if chunk.wall_ns > end) {
                 break;
             }
             wall_ns = Some(chunk.wall_ns);
@@ -150,11 +154,11 @@ impl Archive {
             if history.is_some_and(|history| history.is_provisional())
                 && let Some(named) = apply::history(machine.store())?
             {
-                walk.follow(named.id);
+                walk.switch_history(named.id);
             }
         }
         if wall_ns.is_none()
-            && let Goal::Time(end) = self.goal
+            && let RecoveryTarget::Time(end) = self.goal
             && !is_named_before(&source.path, end)
         {
             return Err(ArchiveError::MaybeLater(source.path.clone()).into());
@@ -164,7 +168,7 @@ impl Archive {
             return Err(ArchiveError::Ends { end: reached, wanted }.into());
         }
         machine.store().flush()?;
-        Ok(Origin::Replayed(head, Replayed { position: machine.position(), wall_ns, is_end }))
+        Ok(Origin::Replayed(head, ReplayReport { position: machine.position(), wall_ns, is_end }))
     }
 }
 
@@ -176,9 +180,11 @@ fn is_named_before(snapshot: &Path, end: i64) -> bool {
 }
 
 /// The history that a Kvorum snapshot records.
-fn history_of(source: &Source) -> Result<Option<History>, SourceError> {
-    if source.form() != Form::Bolt {
+fn history_of(source: &SnapshotSource) -> Result<Option<History>, SourceError> {
+    if source.format() != FileFormat::Bolt {
         return Ok(None);
     }
-    Reader::open(source).and_then(|reader| etcdfile::history(&reader)).map_err(|error| source.bad(error))
+    Reader::open(source)
+        .and_then(|reader| etcdfile::read_history(&reader))
+        .map_err(|error| source.bolt_error(error))
 }

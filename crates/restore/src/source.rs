@@ -6,34 +6,34 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use snap::{ArchiveHead, UnpackError};
+use snap::{SnapshotHeader, UnpackError};
 
 /// The offset of the magic number in files of bbolt, etcd's database, and its bytes.
 const BOLT_MAGIC_AT: usize = 16;
 const BOLT_MAGIC: [u8; 4] = [0xed, 0xda, 0x0c, 0xed];
 /// The number of bytes needed to detect the format.
-const LOOK_BYTES: u64 = 20;
+const DETECT_BYTES: u64 = 20;
 
 /// Shared state of a running operation: its progress over all passes, and a flag to cancel it.
 #[derive(Clone, Debug, Default)]
-pub struct Sight {
+pub struct Progress {
     read: Arc<AtomicU64>,
     stopped: Arc<AtomicBool>,
 }
 
 /// An open snapshot file.
 #[derive(Debug)]
-pub struct Source {
+pub struct SnapshotSource {
     pub(crate) path: PathBuf,
     pub(crate) file: File,
     bytes: u64,
-    pub(crate) sight: Sight,
-    form: Form,
+    pub(crate) progress: Progress,
+    format: FileFormat,
 }
 
 /// The format of a snapshot file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Form {
+pub(crate) enum FileFormat {
     /// An archive with the files of the database, as saved by versions up to 2026-11-22; also used for unknown formats.
     Archive,
     /// A bbolt database, as saved by etcd and by current versions.
@@ -77,12 +77,12 @@ pub enum SourceError {
         /// The unsupported format.
         what: String,
     },
-    /// Canceled with [`Sight::stop`].
+    /// Canceled with [`Progress::stop`].
     #[error("stopped")]
     Stopped,
 }
 
-impl Sight {
+impl Progress {
     /// Cancels the operation soon.
     pub fn stop(&self) {
         self.stopped.store(true, Ordering::Relaxed);
@@ -93,7 +93,7 @@ impl Sight {
         self.read.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn saw(&self, bytes: usize) {
+    pub(crate) fn add_read_bytes(&self, bytes: usize) {
         self.read.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
@@ -102,9 +102,9 @@ impl Sight {
     }
 }
 
-impl Source {
+impl SnapshotSource {
     /// Opens a file and detects its format.
-    pub fn open(path: &Path, sight: Sight) -> Result<Self, SourceError> {
+    pub fn open(path: &Path, progress: Progress) -> Result<Self, SourceError> {
         let failed = |source| SourceError::Io { path: path.to_owned(), source };
         let mut file = File::open(path).map_err(failed)?;
         let about = file.metadata().map_err(failed)?;
@@ -112,9 +112,13 @@ impl Source {
             return Err(failed(io::ErrorKind::IsADirectory.into()));
         }
         let mut begin = Vec::new();
-        Read::by_ref(&mut file).take(LOOK_BYTES).read_to_end(&mut begin).map_err(failed)?;
-        let form = if begin.get(BOLT_MAGIC_AT..) == Some(&BOLT_MAGIC) { Form::Bolt } else { Form::Archive };
-        Ok(Self { path: path.to_owned(), file, bytes: about.len(), sight, form })
+        Read::by_ref(&mut file).take(DETECT_BYTES).read_to_end(&mut begin).map_err(failed)?;
+        let format = if begin.get(BOLT_MAGIC_AT..) == Some(&BOLT_MAGIC) {
+            FileFormat::Bolt
+        } else {
+            FileFormat::Archive
+        };
+        Ok(Self { path: path.to_owned(), file, bytes: about.len(), progress, format })
     }
 
     /// The size in bytes.
@@ -122,46 +126,46 @@ impl Source {
         self.bytes
     }
 
-    pub(crate) fn form(&self) -> Form {
-        self.form
+    pub(crate) fn format(&self) -> FileFormat {
+        self.format
     }
 
     /// Runs `read` from the start of the file and converts its errors.
-    pub(crate) fn pass(
+    pub(crate) fn read_archive(
         &mut self,
-        read: impl FnOnce(&mut Self) -> Result<ArchiveHead, UnpackError>,
-    ) -> Result<ArchiveHead, SourceError> {
-        self.file.seek(SeekFrom::Start(0)).map_err(|source| self.failed(source))?;
+        read: impl FnOnce(&mut Self) -> Result<SnapshotHeader, UnpackError>,
+    ) -> Result<SnapshotHeader, SourceError> {
+        self.file.seek(SeekFrom::Start(0)).map_err(|source| self.io_error(source))?;
         read(self).map_err(|error| match error {
-            _ if self.sight.is_stopped() => SourceError::Stopped,
-            UnpackError::Io(source) => self.failed(source),
+            _ if self.progress.is_stopped() => SourceError::Stopped,
+            UnpackError::Io(source) => self.io_error(source),
             UnpackError::Foreign => SourceError::Foreign(self.path.clone()),
             // A file that is too short for a header is only a truncated snapshot if it starts like one.
-            UnpackError::CutOff if !self.begins_as_ours() => SourceError::Foreign(self.path.clone()),
+            UnpackError::CutOff if !self.has_archive_magic() => SourceError::Foreign(self.path.clone()),
             UnpackError::Format(_) => SourceError::Newer { path: self.path.clone(), what: error.to_string() },
             other => SourceError::Damaged { path: self.path.clone(), what: other.to_string() },
         })
     }
 
-    fn begins_as_ours(&mut self) -> bool {
+    fn has_archive_magic(&mut self) -> bool {
         let mut begin = [0; 8];
         self.file.seek(SeekFrom::Start(0)).is_ok()
             && self.file.read_exact(&mut begin).is_ok()
             && &begin == snap::ARCHIVE_MAGIC
     }
 
-    pub(crate) fn failed(&self, source: io::Error) -> SourceError {
+    pub(crate) fn io_error(&self, source: io::Error) -> SourceError {
         SourceError::Io { path: self.path.clone(), source }
     }
 }
 
-impl Read for Source {
+impl Read for SnapshotSource {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        if self.sight.is_stopped() {
+        if self.progress.is_stopped() {
             return Err(io::Error::other("stopped"));
         }
         let read = self.file.read(into)?;
-        self.sight.saw(read);
+        self.progress.add_read_bytes(read);
         Ok(read)
     }
 }

@@ -12,7 +12,7 @@ use types::{ClusterId, Limits, MemberId, MemberRecord};
 
 /// What a member does if its data directory is empty. Otherwise it continues with its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Beginning {
+pub enum InitialClusterState {
     /// Bootstraps a new cluster together with the other initial members.
     Found,
     /// Joins an existing cluster that already lists this member. The log starts empty.
@@ -21,7 +21,7 @@ pub enum Beginning {
 
 /// The settings for automatic snapshots and the archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Backups {
+pub struct BackupConfig {
     /// The directory for snapshots.
     pub snapshots: PathBuf,
     /// The time between two snapshots.
@@ -44,7 +44,7 @@ pub struct Config {
     /// The cluster's id. Only used with an empty data directory.
     pub cluster: ClusterId,
     /// How the member starts. Only used with an empty data directory.
-    pub beginning: Beginning,
+    pub beginning: InitialClusterState,
     /// All members of the cluster at this start, including this one. Only used with an empty data directory.
     pub founders: Vec<MemberRecord>,
     /// Whether to make this member the only one of its cluster and keep its data, for disaster recovery when the
@@ -104,7 +104,7 @@ pub struct Config {
     /// The bcrypt cost of new password hashes; the work is two to this power.
     pub bcrypt_cost: u32,
     /// Automatic snapshots and the archive, if enabled.
-    pub backups: Option<Backups>,
+    pub backups: Option<BackupConfig>,
     /// The source of time.
     pub clock: Arc<dyn Clock>,
     /// The registry for this member's metrics.
@@ -153,7 +153,7 @@ pub(crate) struct Settings {
     pub(crate) learners_max: usize,
     pub(crate) election: Duration,
     pub(crate) heartbeat: Duration,
-    pub(crate) compare_first: bool,
+    pub(crate) corrupt_check_at_start: bool,
     pub(crate) request_timeout: Duration,
     pub(crate) inventory_bytes_min: u64,
     pub(crate) bcrypt_cost: u32,
@@ -168,7 +168,7 @@ impl Config {
             learners_max: self.learners_max,
             election: self.election,
             heartbeat: self.heartbeat,
-            compare_first: self.corrupt_check_at_start,
+            corrupt_check_at_start: self.corrupt_check_at_start,
             request_timeout: self.request_timeout(),
             inventory_bytes_min: self.inventory_bytes_min,
             bcrypt_cost: self.bcrypt_cost,

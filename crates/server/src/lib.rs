@@ -37,11 +37,11 @@ mod bootstrap;
 
 pub use auth::passwords;
 pub use bootstrap::StartError;
-pub use bootstrap::force_new_cluster::AloneError;
-pub use config::{Backups, Beginning, Config};
+pub use bootstrap::force_new_cluster::ForceClusterError;
+pub use config::{BackupConfig, Config, InitialClusterState};
 pub use member::Member;
 pub use quota::Retention;
-pub use state::status::End;
+pub use state::status::StopReason;
 
 #[cfg(test)]
 mod tests;

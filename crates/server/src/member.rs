@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use consensus::Mailbox;
 use parking_lot::Mutex;
-use stdx::{Clock, chain};
+use stdx::{Clock, error_chain};
 use tokio::net::TcpListener;
 use types::{ClusterId, MemberId};
 
 use crate::auth::passwords::Passwords;
-use crate::backup::snapshot::Exports;
+use crate::backup::snapshot::SnapshotExporter;
 use crate::config::Settings;
 use crate::metrics::Metrics;
 use crate::node::Node;
@@ -21,7 +21,7 @@ use crate::raft::job::BackgroundJob;
 use crate::raft::snapshot_send::OutgoingSnapshots;
 use crate::state::lock_calls::LockCalls;
 use crate::state::replicated::ReplicatedState;
-use crate::state::status::End;
+use crate::state::status::StopReason;
 use crate::storage::databases::Databases;
 use crate::storage::key_index_cache;
 use crate::tasks::defragment::Defragmenter;
@@ -31,7 +31,7 @@ use crate::watch::dispatcher::WatchQueue;
 /// The polling interval while waiting for rare events.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a stop waits for the current backup.
-const BACKUPS_END_MAX: Duration = Duration::from_secs(10);
+const BACKUP_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a start that does not finish is logged.
 const STARTUP_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -48,7 +48,7 @@ pub struct Member {
     pub(crate) outgoing_snapshots: Arc<OutgoingSnapshots>,
     // `None` if the database is in memory, as in tests.
     pub(crate) databases: Option<Arc<Databases>>,
-    pub(crate) exports: Exports,
+    pub(crate) exporter: SnapshotExporter,
     pub(crate) lock_calls: LockCalls,
     pub(crate) defragmenter: Arc<Defragmenter>,
     pub(crate) passwords: Arc<Passwords>,
@@ -108,7 +108,7 @@ impl Member {
     }
 
     /// Waits until this member has failed or left the cluster, and returns the reason. The process should then exit.
-    pub async fn ended(&self) -> End {
+    pub async fn ended(&self) -> StopReason {
         self.core.shared.ended().await
     }
 
@@ -120,9 +120,9 @@ impl Member {
             while !matches!(self.core.read_index().await, Ok(Some(_))) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            if self.settings.compare_first && !self.core.shared.was_compared() {
-                corrupt_check::check_self(&self.core, self.id).await;
-                self.core.shared.set_compared();
+            if self.settings.corrupt_check_at_start && !self.core.shared.is_initial_check_done() {
+                corrupt_check::initial_check(&self.core, self.id).await;
+                self.core.shared.set_initial_check_done();
             }
             // Polling is cheap enough here: a start is not a hot path.
             while !self.has_joined() {
@@ -136,7 +136,7 @@ impl Member {
             }
         });
         while tokio::time::timeout(STARTUP_LOG_INTERVAL, &mut ready).await.is_err() {
-            self.tell_what_is_missing();
+            self.log_not_ready();
         }
     }
 
@@ -144,11 +144,11 @@ impl Member {
     pub(crate) fn has_joined(&self) -> bool {
         let replicated = self.core.state.load();
         replicated.members.get(self.id).is_some_and(|member| !member.client_urls.is_empty())
-            && !apply::ConversionMark::awaits(&replicated.store, self.id)
-            && (!self.settings.compare_first || self.core.shared.was_compared())
+            && !apply::ConversionMark::is_awaited(&replicated.store, self.id)
+            && (!self.settings.corrupt_check_at_start || self.core.shared.is_initial_check_done())
     }
 
-    fn tell_what_is_missing(&self) {
+    fn log_not_ready(&self) {
         let replicated = self.core.state.load();
         let away = self.core.transport.peers().into_iter().filter(|peer| peer.connected_since.is_none());
         let away = away.filter_map(|peer| replicated.members.get(peer.id));
@@ -165,10 +165,10 @@ impl Member {
 
     /// Transfers the leadership if this member has it and another one can take it, so that the cluster need not wait
     /// for an election. Await this before turning clients away. It takes at most 1.5 election timeouts.
-    pub async fn retire(&self) {
+    pub async fn step_down(&self) {
         let deadline = Instant::now() + self.settings.election * 3 / 2;
         let shared = &self.core.shared;
-        while shared.leads() && !shared.has_ended() && Instant::now() < deadline {
+        while shared.is_leader() && !shared.has_ended() && Instant::now() < deadline {
             if !self.core.transfer_leadership(self.id) {
                 // Nobody can take over, or somebody just has.
                 break;
@@ -206,7 +206,7 @@ impl Member {
             let _ = thread.join();
         }
         self.core.content_hashes.join();
-        self.end_backups();
+        self.join_backup_threads();
         let replicated = self.core.state.load_full();
         if !self.core.shared.has_failed() {
             self.flush(&replicated);
@@ -217,8 +217,8 @@ impl Member {
     }
 
     /// Waits for the threads of the backups, which can be busy with a large snapshot, or hang with a network disk.
-    fn end_backups(&self) {
-        let deadline = Instant::now() + BACKUPS_END_MAX;
+    fn join_backup_threads(&self) {
+        let deadline = Instant::now() + BACKUP_STOP_TIMEOUT;
         for thread in std::mem::take(&mut *self.backup_threads.lock()) {
             while !thread.is_finished() && Instant::now() < deadline {
                 std::thread::sleep(POLL_INTERVAL);
@@ -234,12 +234,12 @@ impl Member {
     fn flush(&self, replicated: &ReplicatedState) {
         match replicated.store.flush() {
             Err(error) => tracing::error!(
-                error = chain(&error),
+                error = error_chain(&error),
                 "the database was not flushed; the next start replays the log"
             ),
             Ok(()) => match &self.databases {
                 Some(databases) if replicated.store.size_bytes() >= self.settings.inventory_bytes_min => {
-                    key_index_cache::write_at_once(databases.live(), replicated);
+                    key_index_cache::write_all(databases.live(), replicated);
                 }
                 _ => {}
             },

@@ -4,8 +4,8 @@ mod admit;
 mod auth;
 mod cluster;
 mod leases;
-mod parts;
-mod upkeep;
+mod maintenance;
+mod range_stream;
 mod watches;
 
 use std::path::Path;
@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use ::auth::tokens::{Simple, Tokens};
-use api::{Compact, Consistency, Fault, Member as _, V2Ttl};
+use ::auth::tokens::{SimpleTokens, Tokens};
+use api::{ApiError, Compact, Consistency, Member as _, V2Ttl};
 use bytes::Bytes;
 use stdx::{Clock, ManualClock, SystemClock};
 use store::{Options, Store};
@@ -24,9 +24,9 @@ use types::{
     ClusterId, Compare, CompareResult, CompareTarget, Key, KeyRange, LeaseId, Limits, MemberId, MemberRecord,
     OpReply, Put, RangeQuery, Revision, Txn, TxnOp,
 };
-use wal::double::DoubleDisk;
+use wal::sim::SimDisk;
 
-use crate::{Beginning, Config, Member};
+use crate::{Config, InitialClusterState, Member};
 
 const MEMBER: MemberId = MemberId(0xbee);
 
@@ -45,7 +45,7 @@ fn config() -> Config {
         name: "n".to_owned(),
         member: MEMBER,
         cluster: ClusterId(0xcafe),
-        beginning: Beginning::Found,
+        beginning: InitialClusterState::Found,
         founders: vec![founder],
         force_alone: false,
         pre_vote: true,
@@ -72,7 +72,7 @@ fn config() -> Config {
         replay_bytes_max: 64 << 20,
         inventory_bytes_min: 1 << 30,
         log_bytes_kept: 64 << 20,
-        tokens: Arc::new(Tokens::Simple(Simple::new(Duration::from_mins(5)))),
+        tokens: Arc::new(Tokens::Simple(SimpleTokens::new(Duration::from_mins(5)))),
         bcrypt_cost: 4,
         backups: None,
         clock: Arc::new(SystemClock),
@@ -82,25 +82,26 @@ fn config() -> Config {
 
 /// Disks that outlive their members, to test restarts.
 #[derive(Clone)]
-struct Disks {
-    log: DoubleDisk,
+struct TestDisks {
+    wal: SimDisk,
     database: Options,
 }
 
-impl Disks {
+impl TestDisks {
     fn new() -> Self {
-        Self { log: DoubleDisk::default(), database: Options::in_memory() }
+        Self { wal: SimDisk::default(), database: Options::in_memory() }
     }
 
     async fn start(&self, config: &Config) -> Arc<Member> {
         let store = Store::open(Path::new("/db"), &self.database).expect("opens");
-        let member = Member::start_on(config, store, None, Arc::new(self.log.clone())).expect("starts");
-        ready(&member).await;
+        let member =
+            Member::start_with_storage(config, store, None, Arc::new(self.wal.clone())).expect("starts");
+        wait_ready(&member).await;
         member
     }
 }
 
-async fn ready(member: &Member) {
+async fn wait_ready(member: &Member) {
     tokio::time::timeout(Duration::from_secs(20), member.ready()).await.expect("ready within 20 s");
 }
 
@@ -120,19 +121,19 @@ fn put(name: &'static str, value: impl Into<Bytes>) -> Put {
 }
 
 /// All keys in the form `key=value@revision`.
-async fn everything(member: &Member, consistency: Consistency) -> Vec<String> {
-    let reply = member.range(RangeQuery::of(KeyRange::all()), consistency).await.expect("readable");
+async fn all_keys(member: &Member, consistency: Consistency) -> Vec<String> {
+    let reply = member.range(RangeQuery::new(KeyRange::all()), consistency).await.expect("readable");
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     let pair = |kv: &types::KeyValue| format!("{}={}@{}", text(&kv.key), text(&kv.value), kv.mod_revision.0);
     reply.body.kvs.iter().map(pair).collect()
 }
 
 #[tokio::test]
-async fn a_restart_keeps_everything() {
+async fn restart_keeps_both_keyspaces_and_revision() {
     let parent = tempfile::tempdir().expect("a folder for the test");
     let folder = folder::open(parent.path()).expect("free");
     let member = Member::start(&config(), &folder).expect("starts");
-    ready(&member).await;
+    wait_ready(&member).await;
     let first = member.put(put("a", "1")).await.expect("written");
     assert_eq!((first.header.revision, first.header.member), (Revision(2), MEMBER));
     let swap = Txn {
@@ -149,7 +150,7 @@ async fn a_restart_keeps_everything() {
     assert!(!member.txn(swap, false).await.expect("done").body.succeeded, "the revision has changed");
     let compact = Compact { revision: 3, physical: true };
     member.compact(compact).await.expect("compacted, and gone from disk");
-    assert_eq!(member.compact(compact).await.err(), Some(Fault::Compacted));
+    assert_eq!(member.compact(compact).await.err(), Some(ApiError::Compacted));
     let write = v2_set("/v2", Expiry::Never);
     assert_eq!(member.v2_write(write, V2Ttl::Never).await.expect("written").result.expect("done").index, 4);
     let hash = member.hash_kv(None).await.expect("hashed").body;
@@ -157,8 +158,8 @@ async fn a_restart_keeps_everything() {
     drop(member);
 
     let member = Member::start(&config(), &folder).expect("starts again");
-    ready(&member).await;
-    assert_eq!(everything(&member, Consistency::Linearizable).await, ["a=2@3", "b=@3"]);
+    wait_ready(&member).await;
+    assert_eq!(all_keys(&member, Consistency::Linearizable).await, ["a=2@3", "b=@3"]);
     assert_eq!(member.hash_kv(None).await.expect("hashed").body, hash);
     assert_eq!(v2_value(&member, "/v2").await.as_deref(), Some("v"), "both keyspaces are restored");
     assert_eq!(
@@ -169,16 +170,16 @@ async fn a_restart_keeps_everything() {
 }
 
 #[tokio::test]
-async fn a_linearizable_read_sees_every_write_acknowledged_before_it() {
-    let member = Disks::new().start(&config()).await;
+async fn linearizable_read_sees_acknowledged_writes() {
+    let member = TestDisks::new().start(&config()).await;
     for number in 0..200_u64 {
         member.put(put("a", number.to_string())).await.expect("written");
         assert_eq!(
-            everything(&member, Consistency::Linearizable).await,
+            all_keys(&member, Consistency::Linearizable).await,
             [format!("a={number}@{}", number + 2)]
         );
     }
-    let read = Txn { success: vec![TxnOp::Range(RangeQuery::of(KeyRange::all()))], ..Txn::default() };
+    let read = Txn { success: vec![TxnOp::Range(RangeQuery::new(KeyRange::all()))], ..Txn::default() };
     let reply = member.txn(read, false).await.expect("readable").body;
     assert!(
         matches!(&reply.responses[..], [one] if matches!(&one.reply, OpReply::Range(range) if range.count == 1))
@@ -186,36 +187,36 @@ async fn a_linearizable_read_sees_every_write_acknowledged_before_it() {
 }
 
 #[tokio::test]
-async fn a_request_over_the_limit_changes_nothing() {
+async fn oversized_request_is_refused_without_effect() {
     let mut config = config();
     config.limits.request_bytes_max = 1000;
-    let member = Disks::new().start(&config).await;
+    let member = TestDisks::new().start(&config).await;
     let before = member.header().revision;
-    assert_eq!(member.put(put("a", vec![0; 1000])).await.err(), Some(Fault::RequestTooLarge));
+    assert_eq!(member.put(put("a", vec![0; 1000])).await.err(), Some(ApiError::RequestTooLarge));
     assert_eq!(member.header().revision, before);
     member.put(put("a", vec![0; 900])).await.expect("it fits");
 }
 
 #[tokio::test]
-async fn a_failed_log_ends_the_member_and_loses_nothing_acknowledged() {
-    let disks = Disks::new();
+async fn wal_failure_stops_member_and_keeps_acknowledged_writes() {
+    let disks = TestDisks::new();
     let member = disks.start(&config()).await;
     member.put(put("a", "kept")).await.expect("written");
-    disks.log.fail_sync(disks.log.writes_and_syncs().1);
-    assert_eq!(member.put(put("a", "unknown")).await.err(), Some(Fault::Stopped), "not a timeout");
+    disks.wal.fail_sync(disks.wal.writes_and_syncs().1);
+    assert_eq!(member.put(put("a", "unknown")).await.err(), Some(ApiError::Stopped), "not a timeout");
     let reason = member.ended().await.to_string();
     assert!(reason.starts_with("cannot sync 00000001.seg in the log directory"), "{reason}");
-    assert_eq!(member.put(put("b", "late")).await.err(), Some(Fault::Stopped));
-    let read = RangeQuery::of(KeyRange::all());
-    assert_eq!(member.range(read.clone(), Consistency::Linearizable).await.err(), Some(Fault::Stopped));
-    assert_eq!(member.range(read, Consistency::Serializable).await.err(), Some(Fault::Stopped));
+    assert_eq!(member.put(put("b", "late")).await.err(), Some(ApiError::Stopped));
+    let read = RangeQuery::new(KeyRange::all());
+    assert_eq!(member.range(read.clone(), Consistency::Linearizable).await.err(), Some(ApiError::Stopped));
+    assert_eq!(member.range(read, Consistency::Serializable).await.err(), Some(ApiError::Stopped));
     let physical = Compact { revision: 2, physical: true };
-    assert_eq!(member.compact(physical).await.err(), Some(Fault::Stopped));
+    assert_eq!(member.compact(physical).await.err(), Some(ApiError::Stopped));
     drop(member);
 
     // A failed member flushes nothing, so all of this comes from the log.
-    let member = Disks { log: disks.log.restart(), ..disks }.start(&config()).await;
-    let found = everything(&member, Consistency::Linearizable).await;
+    let member = TestDisks { wal: disks.wal.restart(), ..disks }.start(&config()).await;
+    let found = all_keys(&member, Consistency::Linearizable).await;
     assert!(found == ["a=kept@2"] || found == ["a=unknown@3"], "{found:?}");
 }
 
@@ -238,7 +239,7 @@ impl Clock for FaultyClock {
 }
 
 #[tokio::test]
-async fn a_panic_ends_the_member_and_not_only_its_thread() {
+async fn thread_panic_stops_the_member() {
     let of_leases = |thread: &str| thread == "leases";
     let of_others = |thread: &str| !["leases", "timekeeper"].contains(&thread);
     for (fails_on, reason) in [
@@ -247,13 +248,13 @@ async fn a_panic_ends_the_member_and_not_only_its_thread() {
     ] {
         let clock = Arc::new(FaultyClock { broken: AtomicBool::new(false), fails_on });
         let config = Config { clock: Arc::clone(&clock) as Arc<dyn Clock>, ..config() };
-        let member = Disks::new().start(&config).await;
+        let member = TestDisks::new().start(&config).await;
         member.put(put("a", "kept")).await.expect("written");
         clock.broken.store(true, Ordering::SeqCst);
         // Whether this lease is granted depends on which thread fails.
         let _ = member.lease_grant(LeaseId(7), 60).await;
         assert_eq!(member.ended().await.to_string(), reason);
-        assert_eq!(member.put(put("a", "late")).await.err(), Some(Fault::Stopped));
+        assert_eq!(member.put(put("a", "late")).await.err(), Some(ApiError::Stopped));
     }
 }
 
@@ -269,10 +270,10 @@ async fn v2_value(member: &Member, path: &str) -> Option<String> {
 }
 
 #[tokio::test]
-async fn a_v2_node_goes_when_its_time_has_come() {
+async fn v2_node_expires_after_its_ttl() {
     let clock = Arc::new(ManualClock::new(NEW_YEAR_NS));
     let config = Config { clock: Arc::clone(&clock) as Arc<dyn Clock>, ..config() };
-    let member = Disks::new().start(&config).await;
+    let member = TestDisks::new().start(&config).await;
     let answer = member.v2_write(v2_set("/short", Expiry::Never), V2Ttl::Seconds(30)).await.expect("written");
     assert_eq!(answer.result.expect("done").node.ttl, 30);
     clock.advance(Duration::from_secs(29));
@@ -286,10 +287,10 @@ async fn a_v2_node_goes_when_its_time_has_come() {
 }
 
 #[tokio::test]
-async fn metrics_carry_the_names_of_etcd() {
-    let member = Disks::new().start(&config()).await;
+async fn metrics_have_etcd_names() {
+    let member = TestDisks::new().start(&config()).await;
     member.put(put("a", "1")).await.expect("written");
-    everything(&member, Consistency::Linearizable).await;
+    all_keys(&member, Consistency::Linearizable).await;
     let metrics = member.metrics();
     for line in [
         "etcd_cluster_version{cluster_version=\"3.7\"} 1",

@@ -14,24 +14,24 @@ use bytes::{BufMut, Bytes, BytesMut};
 use sha2::{Digest, Sha256};
 use types::{ClusterId, MemberId, Revision};
 
-use crate::files::is_name;
-use crate::{CHUNK_BYTES, MakeError, SnapshotId};
+use crate::files::is_valid_name;
+use crate::{CHUNK_BYTES, ListFilesError, SnapshotId};
 
 /// The first bytes of an archive.
 pub const ARCHIVE_MAGIC: &[u8; 8] = b"KVORUMAR";
 pub(crate) const FORMAT: u32 = 1;
 /// Magic, format, number of files, cluster, member, index, term and revision.
-pub(crate) const HEAD_BYTES: usize = 8 + 4 + 4 + 5 * 8;
+pub(crate) const HEADER_BYTES: usize = 8 + 4 + 4 + 5 * 8;
 /// Maximum number of files in an archive.
 pub(crate) const FILES_MAX: usize = 1 << 16;
 /// The data before the SHA-256 is padded to a multiple of this size, in bytes.
-pub(crate) const GRAIN_BYTES: u64 = 512;
+pub(crate) const ALIGN_BYTES: u64 = 512;
 /// Size of the SHA-256 at the end, in bytes.
 pub const CHECKSUM_BYTES: usize = 32;
 
 /// The metadata in the header of an archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ArchiveHead {
+pub struct SnapshotHeader {
     /// The cluster.
     pub cluster: ClusterId,
     /// The member that created the snapshot.
@@ -54,7 +54,7 @@ pub struct ArchiveFiles {
 #[derive(Debug)]
 pub struct ArchiveWriter {
     source: ArchiveFiles,
-    head: ArchiveHead,
+    head: SnapshotHeader,
     stage: Stage,
     sum: Sha256,
     bytes: u64,
@@ -66,28 +66,28 @@ enum Stage {
     Head,
     /// Index of the current file, the offset in it, and the open file.
     File(usize, u64, Option<File>),
-    Filling,
+    Padding,
     Checksum,
     End,
 }
 
 impl ArchiveFiles {
     /// Takes ownership of `folder`, which must contain only files that no longer change.
-    pub fn take(folder: PathBuf) -> Result<Self, MakeError> {
+    pub fn take(folder: PathBuf) -> Result<Self, ListFilesError> {
         let mut taken = Self { folder, files: Vec::new() };
         let unreadable = |path: &Path| {
             let path = path.to_owned();
-            move |source| MakeError::Read { path, source }
+            move |source| ListFilesError::Read { path, source }
         };
         for entry in fs::read_dir(&taken.folder).map_err(unreadable(&taken.folder))? {
             let path = entry.map_err(unreadable(&taken.folder))?.path();
             let size = fs::metadata(&path).map_err(unreadable(&path))?;
-            let name = path.file_name().and_then(|name| name.to_str()).filter(|name| is_name(name));
+            let name = path.file_name().and_then(|name| name.to_str()).filter(|name| is_valid_name(name));
             match name {
                 Some(name) if size.is_file() && taken.files.len() < FILES_MAX => {
                     taken.files.push((name.to_owned(), size.len()));
                 }
-                _ => return Err(MakeError::Unfit(path)),
+                _ => return Err(ListFilesError::Unfit(path)),
             }
         }
         taken.files.sort();
@@ -100,10 +100,10 @@ impl ArchiveFiles {
     }
 
     /// Starts an archive with these files.
-    pub fn pack(self, head: ArchiveHead) -> ArchiveWriter {
+    pub fn pack(self, head: SnapshotHeader) -> ArchiveWriter {
         let files = self.files.iter().map(|(_, size)| size + 4 * size.div_ceil(CHUNK_BYTES as u64));
-        let whole = head_bytes(&self.files) + files.sum::<u64>();
-        let bytes = whole.next_multiple_of(GRAIN_BYTES);
+        let whole = header_bytes(&self.files) + files.sum::<u64>();
+        let bytes = whole.next_multiple_of(ALIGN_BYTES);
         ArchiveWriter { source: self, head, stage: Stage::Head, sum: Sha256::new(), bytes, sent: 0 }
     }
 }
@@ -117,7 +117,7 @@ impl Drop for ArchiveFiles {
 
 impl ArchiveWriter {
     /// The metadata of the archive.
-    pub fn head(&self) -> ArchiveHead {
+    pub fn head(&self) -> SnapshotHeader {
         self.head
     }
 
@@ -133,15 +133,15 @@ impl ArchiveWriter {
             match &mut self.stage {
                 Stage::Head => {
                     self.stage = Stage::File(0, 0, None);
-                    break encode_head(&self.head, &self.source.files);
+                    break encode_header(&self.head, &self.source.files);
                 }
-                Stage::File(at, _, _) if *at == self.source.files.len() => self.stage = Stage::Filling,
+                Stage::File(at, _, _) if *at == self.source.files.len() => self.stage = Stage::Padding,
                 Stage::File(..) => {
                     if let Some(chunk) = self.file_chunk()? {
                         break chunk;
                     }
                 }
-                Stage::Filling => {
+                Stage::Padding => {
                     self.stage = Stage::Checksum;
                     let missing = self.bytes - self.sent;
                     if missing > 0 {
@@ -186,13 +186,13 @@ impl ArchiveWriter {
     }
 }
 
-fn head_bytes(files: &[(String, u64)]) -> u64 {
+fn header_bytes(files: &[(String, u64)]) -> u64 {
     let listed: usize = files.iter().map(|(name, _)| 1 + name.len() + 8).sum();
-    (HEAD_BYTES + listed + 4) as u64
+    (HEADER_BYTES + listed + 4) as u64
 }
 
-fn encode_head(head: &ArchiveHead, files: &[(String, u64)]) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(head_bytes(files) as usize);
+fn encode_header(head: &SnapshotHeader, files: &[(String, u64)]) -> Bytes {
+    let mut bytes = BytesMut::with_capacity(header_bytes(files) as usize);
     bytes.put_slice(ARCHIVE_MAGIC);
     bytes.put_u32_le(FORMAT);
     // The number of files and the lengths of their names were checked when the files were listed.

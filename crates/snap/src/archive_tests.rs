@@ -7,14 +7,14 @@ use types::{ClusterId, Index, MemberId, Revision, Term};
 
 use super::*;
 
-const HEAD: ArchiveHead = ArchiveHead {
+const HEADER: SnapshotHeader = SnapshotHeader {
     cluster: ClusterId(0xabc),
     member: MemberId(0xbee),
     id: SnapshotId { index: Index(0x2a), term: Term(3) },
     revision: Revision(17),
 };
 
-fn source(root: &Path) -> PathBuf {
+fn source_dir(root: &Path) -> PathBuf {
     let folder = root.join("source");
     fs::create_dir(&folder).expect("a temporary directory");
     for (name, length) in [("CURRENT", 0), ("000004.sst", CHUNK_BYTES + 7), ("000009.sst", 300)] {
@@ -28,8 +28,8 @@ fn content(length: usize) -> Vec<u8> {
 }
 
 /// Packs an archive, and checks its announced length.
-fn packed(root: &Path) -> Vec<u8> {
-    let mut writer = ArchiveFiles::take(source(root)).expect("plain files").pack(HEAD);
+fn pack_archive(root: &Path) -> Vec<u8> {
+    let mut writer = ArchiveFiles::take(source_dir(root)).expect("plain files").pack(HEADER);
     let mut bytes = Vec::new();
     while let Some(chunk) = writer.next_chunk().expect("readable") {
         assert!(chunk.len() <= CHUNK_BYTES + 4);
@@ -40,14 +40,14 @@ fn packed(root: &Path) -> Vec<u8> {
 }
 
 #[test]
-fn what_is_packed_comes_out_again() {
+fn archive_round_trips() {
     let root = tempfile::tempdir().expect("a temporary directory");
-    let bytes = packed(root.path());
+    let bytes = pack_archive(root.path());
     assert_eq!(bytes.len() % 512, 32, "etcdctl expects this");
     assert!(!root.path().join("source").exists(), "the directory was consumed");
-    assert_eq!(verify(bytes.as_slice()).expect("valid"), HEAD);
+    assert_eq!(verify(bytes.as_slice()).expect("valid"), HEADER);
     let target = root.path().join("target");
-    assert_eq!(unpack(bytes.as_slice(), &target).expect("valid"), HEAD);
+    assert_eq!(unpack(bytes.as_slice(), &target).expect("valid"), HEADER);
     for (name, length) in [("CURRENT", 0), ("000004.sst", CHUNK_BYTES + 7), ("000009.sst", 300)] {
         assert!(fs::read(target.join(name)).expect("exists") == content(length), "{name}");
     }
@@ -56,12 +56,12 @@ fn what_is_packed_comes_out_again() {
 }
 
 #[test]
-fn the_bytes_are_as_documented() {
+fn archive_bytes_match_the_documented_format() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let folder = root.path().join("source");
     fs::create_dir(&folder).expect("a temporary directory");
     fs::write(folder.join("a"), "xyz").expect("written");
-    let mut writer = ArchiveFiles::take(folder).expect("plain files").pack(HEAD);
+    let mut writer = ArchiveFiles::take(folder).expect("plain files").pack(HEADER);
     let head = writer.next_chunk().expect("readable").expect("the head");
     let mut expect = Vec::from(*b"KVORUMAR\x01\0\0\0\x01\0\0\0");
     for number in [0xabc_u64, 0xbee, 0x2a, 3, 17] {
@@ -76,9 +76,9 @@ fn the_bytes_are_as_documented() {
 }
 
 #[test]
-fn damage_anywhere_is_seen() {
+fn damaged_archive_fails_verification() {
     let root = tempfile::tempdir().expect("a temporary directory");
-    let good = packed(root.path());
+    let good = pack_archive(root.path());
     let some = (0..200).chain((200..good.len()).step_by(9_973)).chain(good.len() - 600..good.len());
     for at in some {
         let mut bad = good.clone();
@@ -95,10 +95,10 @@ fn damage_anywhere_is_seen() {
 }
 
 #[test]
-fn a_folder_that_nobody_packs_goes() {
+fn dropped_archive_files_are_deleted() {
     let root = tempfile::tempdir().expect("a temporary directory");
-    drop(ArchiveFiles::take(source(root.path())).expect("plain files"));
+    drop(ArchiveFiles::take(source_dir(root.path())).expect("plain files"));
     assert!(!root.path().join("source").exists());
     fs::create_dir_all(root.path().join("odd/folder")).expect("created");
-    assert!(matches!(ArchiveFiles::take(root.path().join("odd")), Err(MakeError::Unfit(_))));
+    assert!(matches!(ArchiveFiles::take(root.path().join("odd")), Err(ListFilesError::Unfit(_))));
 }

@@ -12,15 +12,15 @@ use bytes::Bytes;
 const NAME_BYTES_MAX: usize = 128;
 
 /// Whether a file name is valid. Names are used in paths and URLs without escaping.
-pub(crate) fn is_name(name: &str) -> bool {
+pub(crate) fn is_valid_name(name: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
     !name.is_empty() && name.len() <= NAME_BYTES_MAX && !name.starts_with('.') && name.bytes().all(plain)
 }
 
 /// Reads at most `length_max` bytes of the file `name` in `folder`, from `offset` on. Empty at the end of the file, and
 /// `None` if it does not exist.
-pub fn read_piece(folder: &Path, name: &str, offset: u64, length_max: usize) -> io::Result<Option<Bytes>> {
-    if !is_name(name) {
+pub fn read_chunk(folder: &Path, name: &str, offset: u64, length_max: usize) -> io::Result<Option<Bytes>> {
+    if !is_valid_name(name) {
         return Ok(None);
     }
     let mut file = match File::open(folder.join(name)) {

@@ -17,7 +17,7 @@ pub struct SnapshotId {
 /// The text is not a snapshot id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid snapshot name")]
-pub struct NoSnapshotId;
+pub struct ParseIdError;
 
 impl SnapshotId {
     /// The name of the sender's directory, in the directory for snapshots.
@@ -39,13 +39,13 @@ impl fmt::Display for SnapshotId {
 }
 
 impl FromStr for SnapshotId {
-    type Err = NoSnapshotId;
+    type Err = ParseIdError;
 
-    fn from_str(text: &str) -> Result<Self, NoSnapshotId> {
-        let number = |text: &str| u64::from_str_radix(text, 16).map_err(|_| NoSnapshotId);
-        let (index, term) = text.split_once('-').ok_or(NoSnapshotId)?;
+    fn from_str(text: &str) -> Result<Self, ParseIdError> {
+        let number = |text: &str| u64::from_str_radix(text, 16).map_err(|_| ParseIdError);
+        let (index, term) = text.split_once('-').ok_or(ParseIdError)?;
         let id = Self { index: Index(number(index)?), term: Term(number(term)?) };
         // Only one notation is valid, so that names can be compared as text.
-        if id.to_string() == text { Ok(id) } else { Err(NoSnapshotId) }
+        if id.to_string() == text { Ok(id) } else { Err(ParseIdError) }
     }
 }

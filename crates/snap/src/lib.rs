@@ -20,9 +20,9 @@ mod archive_tests;
 #[cfg(test)]
 mod tests;
 
-pub use archive::{ARCHIVE_MAGIC, ArchiveFiles, ArchiveHead, ArchiveWriter, CHECKSUM_BYTES};
-pub use files::{prune, read_piece};
+pub use archive::{ARCHIVE_MAGIC, ArchiveFiles, ArchiveWriter, CHECKSUM_BYTES, SnapshotHeader};
+pub use files::{prune, read_chunk};
 pub use id::SnapshotId;
-pub use manifest::{CHUNK_BYTES, FileEntry, MakeError, Manifest, ManifestError};
-pub use receiver::{ReceiveError, Receiver, Wanted};
+pub use manifest::{CHUNK_BYTES, FileEntry, ListFilesError, Manifest, ManifestError};
+pub use receiver::{ChunkRequest, ReceiveError, Receiver};
 pub use unpack::{UnpackError, unpack, verify};

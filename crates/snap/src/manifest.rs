@@ -12,7 +12,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use types::{ClusterId, Index, Term};
 
 use crate::SnapshotId;
-use crate::files::is_name;
+use crate::files::is_valid_name;
 
 /// Size of the chunks that have a checksum, in bytes. The last chunk of a file may be shorter.
 pub const CHUNK_BYTES: usize = 1 << 20;
@@ -20,7 +20,7 @@ pub const CHUNK_BYTES: usize = 1 << 20;
 const MAGIC: &[u8; 8] = b"KVORUMSN";
 const FORMAT: u32 = 1;
 /// Magic, format, number of files, cluster, index and term.
-const HEAD_BYTES: usize = 8 + 4 + 4 + 8 + 8 + 8;
+const HEADER_BYTES: usize = 8 + 4 + 4 + 8 + 8 + 8;
 /// Maximum number of threads that read a directory.
 const READERS_MAX: usize = 4;
 /// Maximum number of files in a snapshot.
@@ -44,7 +44,7 @@ pub struct FileEntry {
 
 /// Why no manifest could be created.
 #[derive(Debug, thiserror::Error)]
-pub enum MakeError {
+pub enum ListFilesError {
     /// A file cannot be read.
     #[error("cannot read {path}")]
     Read {
@@ -104,24 +104,24 @@ impl FileEntry {
     }
 
     /// Whether `bytes` are the content of this chunk.
-    pub(crate) fn is_chunk(&self, chunk: usize, bytes: &[u8]) -> bool {
+    pub(crate) fn chunk_matches(&self, chunk: usize, bytes: &[u8]) -> bool {
         bytes.len() == self.chunk_bytes(chunk) && self.chunks.get(chunk) == Some(&crc32c::crc32c(bytes))
     }
 }
 
 impl Manifest {
     /// Creates the manifest of `folder`, which must contain only files that no longer change. Reads all of them.
-    pub fn make(folder: &Path, cluster: ClusterId, id: SnapshotId) -> Result<Self, MakeError> {
+    pub fn from_dir(folder: &Path, cluster: ClusterId, id: SnapshotId) -> Result<Self, ListFilesError> {
         let unreadable = |path: &Path| {
             let path = path.to_owned();
-            move |source| MakeError::Read { path, source }
+            move |source| ListFilesError::Read { path, source }
         };
         let mut found = Vec::new();
         for entry in fs::read_dir(folder).map_err(unreadable(folder))? {
             let path = entry.map_err(unreadable(folder))?.path();
-            let name = path.file_name().and_then(|name| name.to_str()).filter(|name| is_name(name));
+            let name = path.file_name().and_then(|name| name.to_str()).filter(|name| is_valid_name(name));
             let (Some(name), true, true) = (name, path.is_file(), found.len() < FILES_MAX) else {
-                return Err(MakeError::Unfit(path));
+                return Err(ListFilesError::Unfit(path));
             };
             found.push((name.to_owned(), path));
         }
@@ -135,7 +135,7 @@ impl Manifest {
             Ok(read)
         };
         let readers = thread::available_parallelism().map_or(1, usize::from).min(READERS_MAX);
-        let read: Vec<Result<Vec<FileEntry>, MakeError>> = thread::scope(|scope| {
+        let read: Vec<Result<Vec<FileEntry>, ListFilesError>> = thread::scope(|scope| {
             let others: Vec<_> = (1..readers).map(|_| scope.spawn(read_some)).collect();
             let mut read = vec![read_some()];
             read.extend(
@@ -170,7 +170,7 @@ impl Manifest {
 
     /// Encodes the manifest for sending.
     pub fn encode(&self) -> Bytes {
-        let mut bytes = BytesMut::with_capacity(HEAD_BYTES);
+        let mut bytes = BytesMut::with_capacity(HEADER_BYTES);
         bytes.put_slice(MAGIC);
         bytes.put_u32_le(FORMAT);
         // The number of files and the lengths of their names were checked when the manifest was created or decoded.
@@ -192,7 +192,7 @@ impl Manifest {
     pub fn decode(bytes: &[u8], cluster: ClusterId, id: SnapshotId) -> Result<Self, ManifestError> {
         let (mut rest, crc) = bytes.split_last_chunk::<4>().ok_or(ManifestError::Damaged)?;
         if crc32c::crc32c(rest) != u32::from_le_bytes(*crc)
-            || rest.len() < HEAD_BYTES
+            || rest.len() < HEADER_BYTES
             || !rest.starts_with(MAGIC)
         {
             return Err(ManifestError::Damaged);
@@ -217,7 +217,7 @@ impl Manifest {
         for _ in 0..count {
             let file = decode_file(&mut rest)?;
             // Names must be in ascending order, so there are no duplicates.
-            if !is_name(&file.name) || files.last().is_some_and(|last| last.name >= file.name) {
+            if !is_valid_name(&file.name) || files.last().is_some_and(|last| last.name >= file.name) {
                 return Err(ManifestError::Name(file.name));
             }
             files.push(file);

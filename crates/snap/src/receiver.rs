@@ -20,9 +20,9 @@ pub struct Receiver {
     folder: PathBuf,
     manifest: Manifest,
     /// The number of complete chunks of each file.
-    there: Vec<usize>,
+    complete_chunks: Vec<usize>,
     /// What is known about each file without reading it.
-    own: Vec<Own>,
+    file_states: Vec<FileState>,
     /// Index of the first incomplete file.
     current: usize,
     /// The current file, if it was already written to.
@@ -30,38 +30,38 @@ pub struct Receiver {
     /// The incomplete chunk.
     partial: Vec<u8>,
     /// The last complete file, which is synced while the next one is received.
-    settling: Option<Settling>,
+    pending_sync: Option<PendingSync>,
 }
 
 /// What this receiver knows about a file without reading it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Own {
+enum FileState {
     /// Nothing, because some of it is from an earlier attempt.
-    No,
+    Unverified,
     /// Its content was verified and written by this receiver.
     Written,
     /// All of it was verified and written by this receiver, and is durable.
-    Proven,
+    Durable,
 }
 
 /// A file that is being synced. Dropping this value waits for the thread, so that it cannot interfere with a later
 /// attempt.
 #[derive(Debug)]
-struct Settling {
+struct PendingSync {
     file: usize,
     thread: Option<JoinHandle<Result<(), ReceiveError>>>,
 }
 
-impl Settling {
+impl PendingSync {
     /// Waits until the file is durable.
-    fn end(&mut self) -> Result<(), ReceiveError> {
+    fn wait(&mut self) -> Result<(), ReceiveError> {
         self.thread
             .take()
             .map_or(Ok(()), |thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     }
 }
 
-impl Drop for Settling {
+impl Drop for PendingSync {
     fn drop(&mut self) {
         if let Some(thread) = self.thread.take() {
             // If syncing fails, the file is removed, and a later attempt requests it again.
@@ -72,7 +72,7 @@ impl Drop for Settling {
 
 /// The data that the receiver needs next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct ChunkRequest {
     /// The file name.
     pub file: String,
     /// The offset of the first byte.
@@ -121,40 +121,51 @@ impl Receiver {
     /// Creates `folder`, or continues an earlier attempt: reads everything in it, keeps what is valid, and removes the
     /// rest.
     pub fn open(folder: &Path, manifest: Manifest) -> Result<Self, ReceiveError> {
-        DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(disk("create", folder))?;
-        for entry in fs::read_dir(folder).map_err(disk("read", folder))? {
-            let entry = entry.map_err(disk("read", folder))?;
+        DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(disk_error("create", folder))?;
+        for entry in fs::read_dir(folder).map_err(disk_error("read", folder))? {
+            let entry = entry.map_err(disk_error("read", folder))?;
             let path = entry.path();
-            if !entry.file_type().map_err(disk("read", &path))?.is_file() {
+            if !entry.file_type().map_err(disk_error("read", &path))?.is_file() {
                 return Err(ReceiveError::Foreign(path));
             }
             if !manifest.files().iter().any(|file| entry.file_name() == file.name()) {
-                fs::remove_file(&path).map_err(disk("remove", &path))?;
+                fs::remove_file(&path).map_err(disk_error("remove", &path))?;
             }
         }
-        let mut there = Vec::with_capacity(manifest.files().len());
+        let mut complete_chunks = Vec::with_capacity(manifest.files().len());
         for file in manifest.files() {
-            there.push(keep_prefix(&folder.join(file.name()), file)?);
+            complete_chunks.push(keep_valid_prefix(&folder.join(file.name()), file)?);
         }
-        let own = there.iter().map(|&chunks| if chunks == 0 { Own::Written } else { Own::No }).collect();
+        let file_states = complete_chunks
+            .iter()
+            .map(|&chunks| if chunks == 0 { FileState::Written } else { FileState::Unverified })
+            .collect();
         let (folder, partial) = (folder.to_owned(), Vec::new());
-        let mut receiver =
-            Self { folder, manifest, there, own, current: 0, open: None, partial, settling: None };
-        receiver.skip_whole();
+        let mut receiver = Self {
+            folder,
+            manifest,
+            complete_chunks,
+            file_states,
+            current: 0,
+            open: None,
+            partial,
+            pending_sync: None,
+        };
+        receiver.skip_complete_files();
         Ok(receiver)
     }
 
     /// The data that is needed next, or `None` if everything was received.
-    pub fn wanted(&self) -> Option<Wanted> {
+    pub fn next_request(&self) -> Option<ChunkRequest> {
         let file = self.manifest.files().get(self.current)?;
-        let offset = (self.there[self.current] * CHUNK_BYTES + self.partial.len()) as u64;
-        Some(Wanted { file: file.name().to_owned(), offset })
+        let offset = (self.complete_chunks[self.current] * CHUNK_BYTES + self.partial.len()) as u64;
+        Some(ChunkRequest { file: file.name().to_owned(), offset })
     }
 
     /// Number of valid bytes in all files.
     pub fn received_bytes(&self) -> u64 {
         let bytes = |(file, &chunks): (&FileEntry, &usize)| file.size().min((chunks * CHUNK_BYTES) as u64);
-        self.manifest.files().iter().zip(&self.there).map(bytes).sum()
+        self.manifest.files().iter().zip(&self.complete_chunks).map(bytes).sum()
     }
 
     /// Discards an incomplete chunk after the connection broke. It is requested again.
@@ -165,14 +176,15 @@ impl Receiver {
     /// Adds data of `file` at `offset`. It must be what [`Self::wanted`] returns, and not exceed the end of the file.
     pub fn push(&mut self, file: &str, offset: u64, mut bytes: &[u8]) -> Result<(), ReceiveError> {
         let out_of_order = || ReceiveError::OutOfOrder { file: file.to_owned(), offset };
-        let is_wanted = self.wanted().is_some_and(|wanted| wanted.file == file && wanted.offset == offset);
+        let is_wanted =
+            self.next_request().is_some_and(|wanted| wanted.file == file && wanted.offset == offset);
         let left =
             self.manifest.files().get(self.current).map_or(0, |entry| entry.size().saturating_sub(offset));
         if !is_wanted || bytes.len() as u64 > left {
             return Err(out_of_order());
         }
         while !bytes.is_empty() {
-            let chunk = self.there[self.current];
+            let chunk = self.complete_chunks[self.current];
             let length = self.manifest.files()[self.current].chunk_bytes(chunk);
             let taken = bytes.len().min(length - self.partial.len());
             let (head, tail) = bytes.split_at(taken);
@@ -190,32 +202,32 @@ impl Receiver {
             }
             bytes = tail;
         }
-        self.skip_whole();
+        self.skip_complete_files();
         Ok(())
     }
 
     /// Completes the snapshot: makes it durable, and returns the directory. Data from earlier attempts is read again.
     pub fn finish(mut self) -> Result<PathBuf, ReceiveError> {
-        self.settle()?;
-        if let Some(wanted) = self.wanted() {
+        self.wait_for_sync()?;
+        if let Some(wanted) = self.next_request() {
             return Err(ReceiveError::Missing(wanted.file));
         }
         self.open = None;
-        for entry in fs::read_dir(&self.folder).map_err(disk("read", &self.folder))? {
-            let path = entry.map_err(disk("read", &self.folder))?.path();
+        for entry in fs::read_dir(&self.folder).map_err(disk_error("read", &self.folder))? {
+            let path = entry.map_err(disk_error("read", &self.folder))?.path();
             let is_listed = |file: &FileEntry| path.file_name().is_some_and(|name| name == file.name());
             if !self.manifest.files().iter().any(is_listed) {
                 return Err(ReceiveError::Foreign(path));
             }
         }
-        for (entry, own) in self.manifest.files().iter().zip(&self.own) {
+        for (entry, own) in self.manifest.files().iter().zip(&self.file_states) {
             let path = self.folder.join(entry.name());
-            let mut file = File::open(&path).map_err(disk("open", &path))?;
-            let size = file.metadata().map_err(disk("read", &path))?.len();
-            if *own == Own::Proven && size == entry.size() {
+            let mut file = File::open(&path).map_err(disk_error("open", &path))?;
+            let size = file.metadata().map_err(disk_error("read", &path))?.len();
+            if *own == FileState::Durable && size == entry.size() {
                 continue;
             }
-            let good = good_chunks(&mut file, entry).map_err(disk("read", &path))?;
+            let good = count_valid_chunks(&mut file, entry).map_err(disk_error("read", &path))?;
             if good < entry.chunk_count() {
                 return Err(ReceiveError::Damaged { file: entry.name().to_owned(), chunk: good });
             }
@@ -223,12 +235,12 @@ impl Receiver {
                 return Err(ReceiveError::Foreign(path));
             }
             // An earlier attempt may not have made its files durable.
-            sync(&file, &path)?;
+            sync_or_remove(&file, &path)?;
         }
-        sync_folder(&self.folder).map_err(disk("sync", &self.folder))?;
+        sync_folder(&self.folder).map_err(disk_error("sync", &self.folder))?;
         // Also makes the entry of the directory itself durable.
         if let Some(parent) = self.folder.parent() {
-            sync_folder(parent).map_err(disk("sync", parent))?;
+            sync_folder(parent).map_err(disk_error("sync", parent))?;
         }
         Ok(self.folder)
     }
@@ -236,43 +248,43 @@ impl Receiver {
     /// Verifies and writes a chunk of the current file.
     fn write(&mut self, chunk: usize, bytes: &[u8]) -> Result<(), ReceiveError> {
         let entry = &self.manifest.files()[self.current];
-        if !entry.is_chunk(chunk, bytes) {
+        if !entry.chunk_matches(chunk, bytes) {
             return Err(ReceiveError::Damaged { file: entry.name().to_owned(), chunk });
         }
         let path = self.folder.join(entry.name());
         let mut file = match self.open.take() {
             Some(file) => file,
-            None => open_at(&path, (chunk * CHUNK_BYTES) as u64).map_err(disk("open", &path))?,
+            None => open_at(&path, (chunk * CHUNK_BYTES) as u64).map_err(disk_error("open", &path))?,
         };
         // If this fails, the file is reopened and truncated for the next attempt.
-        file.write_all(bytes).map_err(disk("write", &path))?;
-        self.there[self.current] += 1;
-        if self.there[self.current] < entry.chunk_count() {
+        file.write_all(bytes).map_err(disk_error("write", &path))?;
+        self.complete_chunks[self.current] += 1;
+        if self.complete_chunks[self.current] < entry.chunk_count() {
             self.open = Some(file);
             return Ok(());
         }
         // Only one file is synced at a time, so that not much of the received data is not yet durable.
-        self.settle()?;
+        self.wait_for_sync()?;
         let thread = thread::Builder::new().name("settle".to_owned()).spawn({
             let path = path.clone();
-            move || sync(&file, &path)
+            move || sync_or_remove(&file, &path)
         });
-        let thread = thread.map_err(disk("start a thread to sync", &path))?;
-        self.settling = Some(Settling { file: self.current, thread: Some(thread) });
+        let thread = thread.map_err(disk_error("start a thread to sync", &path))?;
+        self.pending_sync = Some(PendingSync { file: self.current, thread: Some(thread) });
         Ok(())
     }
 
     /// Waits until the last complete file is durable. If that fails, it is requested again.
-    fn settle(&mut self) -> Result<(), ReceiveError> {
-        let Some(mut settling) = self.settling.take() else { return Ok(()) };
-        let settled = settling.end();
+    fn wait_for_sync(&mut self) -> Result<(), ReceiveError> {
+        let Some(mut settling) = self.pending_sync.take() else { return Ok(()) };
+        let settled = settling.wait();
         if settled.is_ok() {
-            if self.own[settling.file] == Own::Written {
-                self.own[settling.file] = Own::Proven;
+            if self.file_states[settling.file] == FileState::Written {
+                self.file_states[settling.file] = FileState::Durable;
             }
         } else {
-            self.there[settling.file] = 0;
-            self.own[settling.file] = Own::Written;
+            self.complete_chunks[settling.file] = 0;
+            self.file_states[settling.file] = FileState::Written;
             self.current = settling.file;
             self.open = None;
             self.partial.clear();
@@ -280,47 +292,50 @@ impl Receiver {
         settled
     }
 
-    fn skip_whole(&mut self) {
+    fn skip_complete_files(&mut self) {
         let files = self.manifest.files();
-        while files.get(self.current).is_some_and(|file| self.there[self.current] == file.chunk_count()) {
+        while files
+            .get(self.current)
+            .is_some_and(|file| self.complete_chunks[self.current] == file.chunk_count())
+        {
             self.current += 1;
         }
     }
 }
 
-fn disk(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ReceiveError + use<> {
+fn disk_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ReceiveError + use<> {
     let path = path.to_owned();
     move |source| ReceiveError::Disk { what, path, source }
 }
 
 /// Makes a file durable, and removes it if that fails. Otherwise a later attempt could read valid data from the page
 /// cache that never reached the disk.
-fn sync(file: &File, path: &Path) -> Result<(), ReceiveError> {
+fn sync_or_remove(file: &File, path: &Path) -> Result<(), ReceiveError> {
     file.sync_all().map_err(|error| {
         // If this fails too, the disk has a bigger problem, which the returned error reports.
         let _ = fs::remove_file(path);
-        disk("sync", path)(error)
+        disk_error("sync", path)(error)
     })
 }
 
 /// Truncates a file after its last valid chunk, and returns the number of chunks. Creates the file if it does not
 /// exist.
-fn keep_prefix(path: &Path, entry: &FileEntry) -> Result<usize, ReceiveError> {
+fn keep_valid_prefix(path: &Path, entry: &FileEntry) -> Result<usize, ReceiveError> {
     let options = File::options().read(true).write(true).create(true).truncate(false).open(path);
-    let mut file = options.map_err(disk("open", path))?;
-    let good = good_chunks(&mut file, entry).map_err(disk("read", path))?;
+    let mut file = options.map_err(disk_error("open", path))?;
+    let good = count_valid_chunks(&mut file, entry).map_err(disk_error("read", path))?;
     let length = entry.size().min((good * CHUNK_BYTES) as u64);
-    file.set_len(length).map_err(disk("truncate", path))?;
+    file.set_len(length).map_err(disk_error("truncate", path))?;
     Ok(good)
 }
 
 /// The number of valid chunks at the beginning of a file.
-fn good_chunks(file: &mut File, entry: &FileEntry) -> io::Result<usize> {
+fn count_valid_chunks(file: &mut File, entry: &FileEntry) -> io::Result<usize> {
     let mut bytes = Vec::with_capacity(CHUNK_BYTES);
     for chunk in 0..entry.chunk_count() {
         bytes.clear();
         Read::by_ref(file).take(entry.chunk_bytes(chunk) as u64).read_to_end(&mut bytes)?;
-        if !entry.is_chunk(chunk, &bytes) {
+        if !entry.chunk_matches(chunk, &bytes) {
             return Ok(chunk);
         }
     }

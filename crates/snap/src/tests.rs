@@ -12,7 +12,7 @@ use super::*;
 const CLUSTER: ClusterId = ClusterId(0xabc);
 const ID: SnapshotId = SnapshotId { index: Index(0x2a), term: Term(3) };
 
-struct Scene {
+struct Fixture {
     root: TempDir,
     source: PathBuf,
     target: PathBuf,
@@ -23,7 +23,7 @@ fn content(length: usize, salt: usize) -> Vec<u8> {
 }
 
 /// A directory with an empty file, a small one, one of exactly two chunks, and one that is slightly larger.
-fn scene() -> Scene {
+fn fixture() -> Fixture {
     let root = tempfile::tempdir().expect("a temporary directory");
     let (source, target) = (root.path().join("source"), root.path().join(ID.receive_folder()));
     fs::create_dir(&source).expect("a temporary directory");
@@ -37,12 +37,12 @@ fn scene() -> Scene {
         fs::write(source.join(name), content(length, length + 1)).expect("written");
     }
     fs::hard_link(source.join("000007.sst"), root.path().join("linked")).expect("linked");
-    Scene { root, source, target }
+    Fixture { root, source, target }
 }
 
-impl Scene {
+impl Fixture {
     fn manifest(&self) -> Manifest {
-        let made = Manifest::make(&self.source, CLUSTER, ID).expect("plain files");
+        let made = Manifest::from_dir(&self.source, CLUSTER, ID).expect("plain files");
         let read = Manifest::decode(&made.encode(), CLUSTER, ID).expect("the same manifest");
         assert_eq!(made, read);
         read
@@ -52,7 +52,7 @@ impl Scene {
         Receiver::open(&self.target, self.manifest()).expect("a temporary directory")
     }
 
-    fn finished(&self, receiver: Receiver) {
+    fn assert_finishes(&self, receiver: Receiver) {
         assert_eq!(receiver.finish().expect("intact"), self.target);
         let names = |folder: &Path| {
             let mut names: Vec<_> = fs::read_dir(folder)
@@ -73,34 +73,35 @@ impl Scene {
 }
 
 /// Gives a receiver the requested data in pieces of `piece_bytes`, at most `pieces_max` of them.
-fn feed(scene: &Scene, receiver: &mut Receiver, piece_bytes: usize, pieces_max: usize) {
+fn feed(scene: &Fixture, receiver: &mut Receiver, piece_bytes: usize, pieces_max: usize) {
     for _ in 0..pieces_max {
-        let Some(Wanted { file, offset }) = receiver.wanted() else { return };
-        let piece = read_piece(&scene.source, &file, offset, piece_bytes).expect("read").expect("exists");
+        let Some(ChunkRequest { file, offset }) = receiver.next_request() else { return };
+        let piece = read_chunk(&scene.source, &file, offset, piece_bytes).expect("read").expect("exists");
         receiver.push(&file, offset, &piece).expect("valid");
     }
 }
 
 #[test]
-fn a_snapshot_arrives_in_pieces_of_any_size() {
+fn snapshot_is_received_in_chunks_of_any_size() {
     for piece_bytes in [CHUNK_BYTES, 70_001, 3 * CHUNK_BYTES] {
-        let scene = scene();
+        let scene = fixture();
         let mut receiver = scene.receiver();
         feed(&scene, &mut receiver, piece_bytes, usize::MAX);
         assert_eq!(receiver.received_bytes(), scene.manifest().bytes());
-        scene.finished(receiver);
+        scene.assert_finishes(receiver);
     }
 }
 
 #[test]
-fn after_a_break_it_goes_on_behind_what_is_there() {
-    let scene = scene();
+fn interrupted_transfer_resumes_after_valid_chunks() {
+    let scene = fixture();
     let mut receiver = scene.receiver();
     feed(&scene, &mut receiver, CHUNK_BYTES / 2, 3);
-    let wanted = |file: &str, offset: usize| Some(Wanted { file: file.to_owned(), offset: offset as u64 });
-    assert_eq!(receiver.wanted(), wanted("000007.sst", CHUNK_BYTES * 3 / 2));
+    let wanted =
+        |file: &str, offset: usize| Some(ChunkRequest { file: file.to_owned(), offset: offset as u64 });
+    assert_eq!(receiver.next_request(), wanted("000007.sst", CHUNK_BYTES * 3 / 2));
     receiver.interrupt();
-    assert_eq!(receiver.wanted(), wanted("000007.sst", CHUNK_BYTES));
+    assert_eq!(receiver.next_request(), wanted("000007.sst", CHUNK_BYTES));
     feed(&scene, &mut receiver, CHUNK_BYTES / 2, 3);
     drop(receiver);
     // The process was restarted, and a write was incomplete.
@@ -108,20 +109,20 @@ fn after_a_break_it_goes_on_behind_what_is_there() {
         .expect("written");
     fs::write(scene.target.join("stray"), "of an earlier one").expect("written");
     let mut receiver = scene.receiver();
-    assert_eq!(receiver.wanted(), wanted("000009.sst", CHUNK_BYTES));
+    assert_eq!(receiver.next_request(), wanted("000009.sst", CHUNK_BYTES));
     assert_eq!(receiver.received_bytes(), 3 * CHUNK_BYTES as u64);
     feed(&scene, &mut receiver, CHUNK_BYTES, usize::MAX);
-    scene.finished(receiver);
+    scene.assert_finishes(receiver);
     let receiver = scene.receiver();
-    assert_eq!(receiver.wanted(), None);
-    scene.finished(receiver);
+    assert_eq!(receiver.next_request(), None);
+    scene.assert_finishes(receiver);
 }
 
 #[test]
-fn what_is_not_right_is_not_taken_and_wanted_again() {
-    let scene = scene();
+fn bad_chunk_is_refused_and_requested_again() {
+    let scene = fixture();
     let mut receiver = scene.receiver();
-    let before = receiver.wanted();
+    let before = receiver.next_request();
     let mut bad = content(CHUNK_BYTES, 2 * CHUNK_BYTES + 1);
     bad[CHUNK_BYTES - 1] ^= 4;
     for (file, offset, bytes, expect) in [
@@ -131,16 +132,16 @@ fn what_is_not_right_is_not_taken_and_wanted_again() {
         ("000007.sst", 0, &vec![0; 3 * CHUNK_BYTES][..], "unexpected data for 000007.sst at offset 0"),
     ] {
         assert_eq!(receiver.push(file, offset, bytes).expect_err("wrong").to_string(), expect);
-        assert_eq!(receiver.wanted(), before);
+        assert_eq!(receiver.next_request(), before);
     }
     let error = receiver.finish().expect_err("nothing was received");
     assert_eq!(error.to_string(), "the snapshot is incomplete: 000007.sst or a part of it is missing");
 }
 
 #[test]
-fn damage_on_disk_is_found_at_the_end_and_by_the_next_attempt() {
-    type Harm = fn(&Path);
-    let harms: [(&str, Harm); 4] = [
+fn damage_on_disk_fails_finish_and_is_repaired_by_retry() {
+    type Corruption = fn(&Path);
+    let harms: [(&str, Corruption); 4] = [
         ("chunk 1 of 000009.sst", |folder| {
             let mut bytes = fs::read(folder.join("000009.sst")).expect("exists");
             bytes[CHUNK_BYTES + 3] ^= 1;
@@ -156,7 +157,7 @@ fn damage_on_disk_is_found_at_the_end_and_by_the_next_attempt() {
         ("extra does not belong", |folder| fs::write(folder.join("extra"), "x").expect("written")),
     ];
     for (expect, harm) in harms {
-        let scene = scene();
+        let scene = fixture();
         let mut receiver = scene.receiver();
         // The data is received by two different receivers.
         feed(&scene, &mut receiver, CHUNK_BYTES, 3);
@@ -171,14 +172,14 @@ fn damage_on_disk_is_found_at_the_end_and_by_the_next_attempt() {
         assert!(error.contains(expect), "{error}");
         let mut receiver = scene.receiver();
         feed(&scene, &mut receiver, CHUNK_BYTES, usize::MAX);
-        scene.finished(receiver);
+        scene.assert_finishes(receiver);
     }
 }
 
 #[test]
-fn a_file_that_changed_its_length_after_it_was_received_is_found_at_the_end() {
+fn received_file_with_changed_length_fails_finish() {
     for length in [2 * CHUNK_BYTES - 1, 2 * CHUNK_BYTES + 1] {
-        let scene = scene();
+        let scene = fixture();
         let mut receiver = scene.receiver();
         feed(&scene, &mut receiver, CHUNK_BYTES, usize::MAX);
         let file = fs::File::options().write(true).open(scene.target.join("000007.sst")).expect("exists");
@@ -189,8 +190,8 @@ fn a_file_that_changed_its_length_after_it_was_received_is_found_at_the_end() {
 }
 
 #[test]
-fn names_that_lead_elsewhere_are_refused() {
-    let scene = scene();
+fn file_names_with_path_traversal_are_refused() {
+    let scene = fixture();
     let good = scene.manifest().encode();
     for name in ["../00007.sst", "/00007.sst0", "a/00007.sst", ".00007.sst", "000\u{0}07.sst"] {
         let mut bad = good.to_vec();
@@ -200,15 +201,15 @@ fn names_that_lead_elsewhere_are_refused() {
         let crc = crc32c::crc32c(&bad[..body]).to_le_bytes();
         bad[body..].copy_from_slice(&crc);
         assert_eq!(Manifest::decode(&bad, CLUSTER, ID), Err(ManifestError::Name(name.to_owned())));
-        assert_eq!(read_piece(&scene.source, name, 0, 10).expect("no error"), None);
+        assert_eq!(read_chunk(&scene.source, name, 0, 10).expect("no error"), None);
     }
     fs::write(scene.source.join("a b"), "x").expect("written");
-    assert!(matches!(Manifest::make(&scene.source, CLUSTER, ID), Err(MakeError::Unfit(_))));
+    assert!(matches!(Manifest::from_dir(&scene.source, CLUSTER, ID), Err(ListFilesError::Unfit(_))));
 }
 
 #[test]
-fn a_manifest_that_is_damaged_or_of_something_else_is_refused() {
-    let good = scene().manifest().encode();
+fn damaged_or_foreign_manifest_is_refused() {
+    let good = fixture().manifest().encode();
     for bit in 0..good.len() * 8 {
         let mut bad = good.to_vec();
         bad[bit / 8] ^= 1 << (bit % 8);
@@ -224,8 +225,8 @@ fn a_manifest_that_is_damaged_or_of_something_else_is_refused() {
 }
 
 #[test]
-fn left_overs_go_and_nothing_else() {
-    let scene = scene();
+fn prune_removes_only_leftover_snapshot_dirs() {
+    let scene = fixture();
     let root = scene.root.path();
     let keep = SnapshotId { index: Index(9), term: Term(1) };
     for name in [ID.send_folder(), ID.receive_folder(), keep.receive_folder(), "x.send".to_owned()] {
@@ -239,7 +240,7 @@ fn left_overs_go_and_nothing_else() {
 }
 
 #[test]
-fn an_id_has_one_name() {
+fn snapshot_id_parses_only_in_canonical_form() {
     assert_eq!(ID.to_string(), "000000000000002a-0000000000000003");
     assert_eq!(ID.to_string().parse(), Ok(ID));
     for text in ["", "2a-3", "000000000000002A-0000000000000003", "000000000000002a-0000000000000003-"] {
@@ -249,9 +250,9 @@ fn an_id_has_one_name() {
 
 proptest! {
     #[test]
-    fn no_bytes_make_decoding_fail_badly(mut bytes in proptest::collection::vec(any::<u8>(), 0..200), head in any::<bool>()) {
+    fn manifest_decode_never_panics(mut bytes in proptest::collection::vec(any::<u8>(), 0..200), head in any::<bool>()) {
         if head {
-            let good = empty().encode();
+            let good = empty_manifest().encode();
             bytes.splice(0..0, good[..good.len() - 4].iter().copied());
         }
         let crc = crc32c::crc32c(&bytes).to_le_bytes();
@@ -261,7 +262,7 @@ proptest! {
 }
 
 /// A manifest without files.
-fn empty() -> Manifest {
+fn empty_manifest() -> Manifest {
     let folder = tempfile::tempdir().expect("a temporary directory");
-    Manifest::make(folder.path(), CLUSTER, ID).expect("an empty directory")
+    Manifest::from_dir(folder.path(), CLUSTER, ID).expect("an empty directory")
 }

@@ -9,9 +9,9 @@ use sha2::{Digest, Sha256};
 use types::{ClusterId, Index, MemberId, Revision, Term};
 
 use crate::archive::{
-    ARCHIVE_MAGIC, ArchiveHead, CHECKSUM_BYTES, FILES_MAX, FORMAT, GRAIN_BYTES, HEAD_BYTES,
+    ALIGN_BYTES, ARCHIVE_MAGIC, CHECKSUM_BYTES, FILES_MAX, FORMAT, HEADER_BYTES, SnapshotHeader,
 };
-use crate::files::{is_name, sync_folder};
+use crate::files::{is_valid_name, sync_folder};
 use crate::{CHUNK_BYTES, SnapshotId};
 
 /// Why an archive could not be read.
@@ -38,13 +38,13 @@ pub enum UnpackError {
 }
 
 /// Reads and verifies a complete archive.
-pub fn verify(archive: impl Read) -> Result<ArchiveHead, UnpackError> {
+pub fn verify(archive: impl Read) -> Result<SnapshotHeader, UnpackError> {
     read(archive, None)
 }
 
 /// Unpacks an archive into `folder`, which must not exist yet. After an error, the directory may contain some of the
 /// files. After success, it durably contains all of them. (Its own entry is not durable if the path has no parent.)
-pub fn unpack(archive: impl Read, folder: &Path) -> Result<ArchiveHead, UnpackError> {
+pub fn unpack(archive: impl Read, folder: &Path) -> Result<SnapshotHeader, UnpackError> {
     match fs::create_dir(folder) {
         Ok(()) => {}
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
@@ -60,9 +60,9 @@ pub fn unpack(archive: impl Read, folder: &Path) -> Result<ArchiveHead, UnpackEr
     Ok(head)
 }
 
-fn read(archive: impl Read, folder: Option<&Path>) -> Result<ArchiveHead, UnpackError> {
-    let mut source = Summed { inner: archive, sum: Sha256::new(), bytes: 0 };
-    let (head, files) = read_head(&mut source)?;
+fn read(archive: impl Read, folder: Option<&Path>) -> Result<SnapshotHeader, UnpackError> {
+    let mut source = HashingReader { inner: archive, sum: Sha256::new(), bytes: 0 };
+    let (head, files) = read_header(&mut source)?;
     let mut chunk = vec![0; CHUNK_BYTES + 4];
     for (name, size) in files {
         let mut file = folder.map(|folder| File::create_new(folder.join(&name))).transpose()?;
@@ -70,7 +70,7 @@ fn read(archive: impl Read, folder: Option<&Path>) -> Result<ArchiveHead, Unpack
         while left > 0 {
             let length = left.min(CHUNK_BYTES as u64) as usize;
             let bytes = &mut chunk[..length + 4];
-            source.take(bytes)?;
+            source.read_exact(bytes)?;
             let (content, crc) = bytes.split_at(length);
             if crc32c::crc32c(content).to_le_bytes() != crc {
                 return Err(UnpackError::Damaged("a checksum of a file does not match"));
@@ -84,11 +84,11 @@ fn read(archive: impl Read, folder: Option<&Path>) -> Result<ArchiveHead, Unpack
             file.sync_all()?;
         }
     }
-    let filling = &mut chunk[..(source.bytes.next_multiple_of(GRAIN_BYTES) - source.bytes) as usize];
-    source.take(filling)?;
+    let filling = &mut chunk[..(source.bytes.next_multiple_of(ALIGN_BYTES) - source.bytes) as usize];
+    source.read_exact(filling)?;
     let found = std::mem::take(&mut source.sum).finalize();
     let mut told = [0; CHECKSUM_BYTES];
-    source.take(&mut told)?;
+    source.read_exact(&mut told)?;
     if found[..] != told {
         return Err(UnpackError::Damaged("its SHA-256 does not match"));
     }
@@ -99,11 +99,11 @@ fn read(archive: impl Read, folder: Option<&Path>) -> Result<ArchiveHead, Unpack
 }
 
 /// The metadata, and the names and sizes of the files.
-type Listed = (ArchiveHead, Vec<(String, u64)>);
+type HeaderAndFiles = (SnapshotHeader, Vec<(String, u64)>);
 
-fn read_head(source: &mut Summed<impl Read>) -> Result<Listed, UnpackError> {
-    let mut fixed = [0; HEAD_BYTES];
-    source.take(&mut fixed)?;
+fn read_header(source: &mut HashingReader<impl Read>) -> Result<HeaderAndFiles, UnpackError> {
+    let mut fixed = [0; HEADER_BYTES];
+    source.read_exact(&mut fixed)?;
     let mut crc = crc32c::crc32c(&fixed);
     let mut rest = fixed.strip_prefix(ARCHIVE_MAGIC).ok_or(UnpackError::Foreign)?;
     match rest.get_u32_le() {
@@ -117,23 +117,23 @@ fn read_head(source: &mut Summed<impl Read>) -> Result<Listed, UnpackError> {
     let cluster = ClusterId(rest.get_u64_le());
     let member = MemberId(rest.get_u64_le());
     let id = SnapshotId { index: Index(rest.get_u64_le()), term: Term(rest.get_u64_le()) };
-    let head = ArchiveHead { cluster, member, id, revision: Revision(rest.get_u64_le()) };
+    let head = SnapshotHeader { cluster, member, id, revision: Revision(rest.get_u64_le()) };
     let mut files: Vec<(String, u64)> = Vec::new();
     for _ in 0..count {
         let mut length = [0];
-        source.take(&mut length)?;
+        source.read_exact(&mut length)?;
         let mut entry = vec![0; usize::from(length[0]) + 8];
-        source.take(&mut entry)?;
+        source.read_exact(&mut entry)?;
         crc = crc32c::crc32c_append(crc32c::crc32c_append(crc, &length), &entry);
         let (name, mut size) = entry.split_at(usize::from(length[0]));
         // Names must be in ascending order, so there are no duplicates.
-        let name = str::from_utf8(name).ok().filter(|name| is_name(name));
+        let name = str::from_utf8(name).ok().filter(|name| is_valid_name(name));
         let name = name.filter(|name| files.last().is_none_or(|(last, _)| last.as_str() < *name));
         let name = name.ok_or(UnpackError::Damaged("it contains an invalid file name"))?;
         files.push((name.to_owned(), size.get_u64_le()));
     }
     let mut told = [0; 4];
-    source.take(&mut told)?;
+    source.read_exact(&mut told)?;
     if crc.to_le_bytes() == told {
         Ok((head, files))
     } else {
@@ -142,14 +142,14 @@ fn read_head(source: &mut Summed<impl Read>) -> Result<Listed, UnpackError> {
 }
 
 /// A reader that hashes all data it returns.
-struct Summed<R> {
+struct HashingReader<R> {
     inner: R,
     sum: Sha256,
     bytes: u64,
 }
 
-impl<R: Read> Summed<R> {
-    fn take(&mut self, into: &mut [u8]) -> Result<(), UnpackError> {
+impl<R: Read> HashingReader<R> {
+    fn read_exact(&mut self, into: &mut [u8]) -> Result<(), UnpackError> {
         self.inner.read_exact(into).map_err(|error| match error.kind() {
             ErrorKind::UnexpectedEof => UnpackError::CutOff,
             _ => UnpackError::Io(error),

@@ -3,7 +3,7 @@
 use std::error::Error;
 
 /// `error` and its causes in one line, for logs and messages.
-pub fn chain(error: &dyn Error) -> String {
+pub fn error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
@@ -21,22 +21,22 @@ mod tests {
     use super::*;
 
     #[derive(Debug)]
-    struct Outer(io::Error);
+    struct OuterError(io::Error);
 
-    impl std::fmt::Display for Outer {
+    impl std::fmt::Display for OuterError {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
             f.write_str("cannot read a")
         }
     }
 
-    impl Error for Outer {
+    impl Error for OuterError {
         fn source(&self) -> Option<&(dyn Error + 'static)> {
             Some(&self.0)
         }
     }
 
     #[test]
-    fn causes_follow_their_effects() {
-        assert_eq!(chain(&Outer(io::Error::other("disk"))), "cannot read a: disk");
+    fn error_chain_appends_sources() {
+        assert_eq!(error_chain(&OuterError(io::Error::other("disk"))), "cannot read a: disk");
     }
 }

@@ -32,10 +32,10 @@ impl Clock for SystemClock {
 
 /// Clocks for tests, which only move when told to.
 #[derive(Debug)]
-pub struct ManualClock(Mutex<Readings>);
+pub struct ManualClock(Mutex<ClockTimes>);
 
 #[derive(Clone, Copy, Debug)]
-struct Readings {
+struct ClockTimes {
     wall_ns: i64,
     now: Instant,
 }
@@ -43,12 +43,12 @@ struct Readings {
 impl ManualClock {
     /// Creates clocks with the given wall time.
     pub fn new(wall_ns: i64) -> Self {
-        Self(Mutex::new(Readings { wall_ns, now: Instant::now() }))
+        Self(Mutex::new(ClockTimes { wall_ns, now: Instant::now() }))
     }
 
     /// Advances both clocks.
     pub fn advance(&self, span: Duration) {
-        self.change(|readings| {
+        self.update(|readings| {
             readings.now += span;
             readings.wall_ns =
                 readings.wall_ns.saturating_add_unsigned(u64::try_from(span.as_nanos()).unwrap_or(u64::MAX));
@@ -57,25 +57,25 @@ impl ManualClock {
 
     /// Sets the wall clock, forwards or backwards. The monotonic clock does not change.
     pub fn set_wall_ns(&self, wall_ns: i64) {
-        self.change(|readings| readings.wall_ns = wall_ns);
+        self.update(|readings| readings.wall_ns = wall_ns);
     }
 
-    fn change(&self, change: impl FnOnce(&mut Readings)) {
+    fn update(&self, change: impl FnOnce(&mut ClockTimes)) {
         change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    fn readings(&self) -> Readings {
+    fn times(&self) -> ClockTimes {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Clock for ManualClock {
     fn wall_ns(&self) -> i64 {
-        self.readings().wall_ns
+        self.times().wall_ns
     }
 
     fn now(&self) -> Instant {
-        self.readings().now
+        self.times().now
     }
 }
 
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_manual_clock_moves_when_told() {
+    fn manual_clock_moves_only_when_set() {
         let clock = ManualClock::new(5);
         let (wall_ns, now) = (clock.wall_ns(), clock.now());
         assert_eq!((wall_ns, clock.now()), (5, now));
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn the_systems_clock_is_past_2020() {
+    fn system_clock_is_past_2020() {
         assert!(SystemClock.wall_ns() > 1_577_836_800_000_000_000);
     }
 }

@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_as_go_reads_them() {
+    fn durations_are_parsed_as_in_go() {
         assert_eq!(parse_duration("1m1.5s"), Some(Duration::from_millis(61_500)));
         assert_eq!(parse_duration("0"), Some(Duration::ZERO));
         assert_eq!([parse_duration(""), parse_duration("5"), parse_duration("-1s")], [None; 3]);

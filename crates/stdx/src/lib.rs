@@ -3,18 +3,18 @@
 //!
 //! Code that reads the time gets an `Arc<dyn Clock>`, so that tests can control it.
 
-mod bell;
 mod chain;
 mod clock;
 mod duration;
+mod local_waker;
 mod panic;
-mod ringing;
 mod text;
+mod wake_batch;
 
-pub use bell::Bell;
-pub use chain::chain;
+pub use chain::error_chain;
 pub use clock::{Clock, ManualClock, SystemClock};
 pub use duration::parse_duration;
+pub use local_waker::LocalWaker;
 pub use panic::panic_text;
-pub use ringing::Ringing;
 pub use text::{LineDecoder, decode_text};
+pub use wake_batch::WakeBatch;

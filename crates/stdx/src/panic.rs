@@ -15,7 +15,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_kinds_of_messages_are_found() {
+    fn panic_text_reads_str_and_string_payloads() {
         let constant = catch_unwind(|| panic!("a constant")).expect_err("it panics");
         assert_eq!(panic_text(&*constant), "a constant");
         let number = std::hint::black_box(7);

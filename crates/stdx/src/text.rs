@@ -36,7 +36,7 @@ impl Encoding {
         }
     }
 
-    fn unit(self, bytes: &[u8]) -> u32 {
+    fn code_unit(self, bytes: &[u8]) -> u32 {
         let append = |unit: u32, byte: &u8| unit << 8 | u32::from(*byte);
         match self {
             Self::Utf16 { is_big_endian: false } | Self::Utf32 { is_big_endian: false } => {
@@ -47,7 +47,7 @@ impl Encoding {
     }
 
     fn decode(self, bytes: Vec<u8>) -> Option<String> {
-        let units = bytes.chunks(self.unit_bytes()).map(|unit| self.unit(unit));
+        let units = bytes.chunks(self.unit_bytes()).map(|unit| self.code_unit(unit));
         match self {
             Self::Utf8 => String::from_utf8(bytes).ok(),
             _ if !bytes.len().is_multiple_of(self.unit_bytes()) => None,
@@ -56,7 +56,7 @@ impl Encoding {
         }
     }
 
-    fn invalid(self, line: u64) -> io::Error {
+    fn invalid_error(self, line: u64) -> io::Error {
         let text = format!("line {line} is not valid UTF-{}; save the file as UTF-8", 8 * self.unit_bytes());
         io::Error::new(io::ErrorKind::InvalidData, text)
     }
@@ -98,7 +98,7 @@ impl LineDecoder {
             return Ok(None);
         }
         self.lines += 1;
-        let mut line = encoding.decode(bytes).ok_or_else(|| encoding.invalid(self.lines))?;
+        let mut line = encoding.decode(bytes).ok_or_else(|| encoding.invalid_error(self.lines))?;
         if self.lines == 1 {
             self.has_lf_ends = line.ends_with('\n');
             line = line.trim_start_matches(BOM).to_owned();
@@ -124,10 +124,10 @@ impl LineDecoder {
             if !bytes.len().is_multiple_of(width) {
                 continue;
             }
-            let is_end = match encoding.unit(&bytes[bytes.len() - width..]) {
+            let is_end = match encoding.code_unit(&bytes[bytes.len() - width..]) {
                 LF => true,
                 CR if !self.has_lf_ends => {
-                    input.fill_buf()?.get(..width).is_none_or(|next| encoding.unit(next) != LF)
+                    input.fill_buf()?.get(..width).is_none_or(|next| encoding.code_unit(next) != LF)
                 }
                 _ => false,
             };

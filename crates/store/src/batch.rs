@@ -2,7 +2,7 @@
 
 use rocksdb::WriteBatch;
 
-use crate::flush::DeletedKeys;
+use crate::flush::DeletedKeyLengths;
 use crate::quota::PutBytes;
 use crate::{Family, Store};
 
@@ -11,7 +11,7 @@ pub struct Batch<'a> {
     store: &'a Store,
     inner: WriteBatch,
     pub(crate) put_bytes: PutBytes,
-    pub(crate) deleted: DeletedKeys,
+    pub(crate) deleted: DeletedKeyLengths,
 }
 
 impl<'a> Batch<'a> {
@@ -20,7 +20,7 @@ impl<'a> Batch<'a> {
             store,
             inner: WriteBatch::default(),
             put_bytes: PutBytes::default(),
-            deleted: DeletedKeys::default(),
+            deleted: DeletedKeyLengths::default(),
         }
     }
 
@@ -39,19 +39,19 @@ impl<'a> Batch<'a> {
     /// Sets a row.
     pub fn put(&mut self, family: Family, key: &[u8], value: &[u8]) {
         self.put_bytes.add(family, key, value);
-        self.inner.put_cf(self.store.handle(family), key, value);
+        self.inner.put_cf(self.store.cf_handle(family), key, value);
     }
 
     /// Removes a row. It does not have to exist.
     pub fn delete(&mut self, family: Family, key: &[u8]) {
         self.deleted.add(family, key.len());
-        self.inner.delete_cf(self.store.handle(family), key);
+        self.inner.delete_cf(self.store.cf_handle(family), key);
     }
 
     /// Removes all rows from `from` (inclusive) to `to` (exclusive).
     pub fn delete_range(&mut self, family: Family, from: &[u8], to: &[u8]) {
         self.deleted.add(family, from.len() + to.len());
-        self.inner.delete_range_cf(self.store.handle(family), from, to);
+        self.inner.delete_range_cf(self.store.cf_handle(family), from, to);
     }
 
     /// The number of changes.

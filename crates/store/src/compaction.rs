@@ -17,22 +17,22 @@ const OUTPUT_BYTES_MAX: u64 = STEP_BYTES as u64 * 3 / 2;
 
 impl Store {
     /// Whether every compaction of a family fits into `room_bytes`.
-    pub fn has_room_to_compact(&self, family: Family, room_bytes: u64) -> bool {
+    pub fn has_space_to_compact(&self, family: Family, room_bytes: u64) -> bool {
         self.family_bytes(family).min(OUTPUT_BYTES_MAX) <= room_bytes
     }
 
     /// Pauses RocksDB's own compactions of the families for which `room_bytes` may be too little, and resumes the others.
     pub fn limit_compactions(&self, room_bytes: u64) {
-        for (family, paused) in Family::ALL.into_iter().zip(&self.paused) {
+        for (family, paused) in Family::ALL.into_iter().zip(&self.compactions_paused) {
             let was_paused = paused.load(Ordering::Relaxed);
             // Resuming needs some more room, so that this does not change constantly.
             let is_paused =
-                !self.has_room_to_compact(family, room_bytes - u64::from(was_paused) * (room_bytes / 8));
+                !self.has_space_to_compact(family, room_bytes - u64::from(was_paused) * (room_bytes / 8));
             let option = [("disable_auto_compactions", if is_paused { "true" } else { "false" })];
             // RocksDB applies the option, and then writes it to a file, which fails on a full disk. So a pause counts
             // in any case, or it would never be ended.
             if is_paused != was_paused
-                && (self.database().set_options_cf(self.handle(family), &option).is_ok() || is_paused)
+                && (self.database().set_options_cf(self.cf_handle(family), &option).is_ok() || is_paused)
             {
                 paused.store(is_paused, Ordering::Relaxed);
             }
@@ -63,10 +63,10 @@ impl Store {
 
     /// Whether the live rows of a span, which a compaction writes again, fit into `room_bytes` without compression.
     /// Reads at most that much of them.
-    pub fn fits(&self, family: Family, span: &Span, room_bytes: u64) -> Result<bool, StoreError> {
+    pub fn live_rows_fit(&self, family: Family, span: &Span, room_bytes: u64) -> Result<bool, StoreError> {
         const ROW_OVERHEAD_BYTES: usize = 16;
-        let moment = self.moment();
-        let (mut cursor, mut bytes) = (moment.walk(family, span), 0);
+        let moment = self.snapshot();
+        let (mut cursor, mut bytes) = (moment.scan_bulk(family, span), 0);
         while let Some((key, value)) = cursor.row() {
             bytes += (key.len() + value.len() + ROW_OVERHEAD_BYTES) as u64;
             if bytes > room_bytes {
@@ -110,6 +110,6 @@ impl Store {
         let mut options = CompactOptions::default();
         options.set_exclusive_manual_compaction(false);
         let (from, to) = (span.lower.as_deref(), span.upper.as_deref());
-        self.database().compact_range_cf_opt(self.handle(family), from, to, &options);
+        self.database().compact_range_cf_opt(self.cf_handle(family), from, to, &options);
     }
 }

@@ -80,8 +80,8 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Whether the cursor stopped because it met too many removed rows ([`crate::Moment::scan_within`]).
-    pub fn gave_up(&self) -> bool {
+    /// Whether the cursor stopped because it met too many removed rows ([`crate::ReadSnapshot::scan_within`]).
+    pub fn hit_skip_limit(&self) -> bool {
         self.inner.status().is_err_and(|error| error.kind() == ErrorKind::Incomplete)
     }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use rocksdb::{ReadOptions, ReadTier};
 
-use crate::options::PAUSED_TABLES_BYTES;
+use crate::options::PAUSED_MEMTABLES_BYTES;
 use crate::{Cursor, Direction, Family, Span, Store, StoreError};
 
 /// What a row takes in a file beside its key and value, at most: lengths, sequence number, and its share of the filter,
@@ -14,9 +14,9 @@ const ROW_OVERHEAD_BYTES: u64 = 20;
 
 /// The longest key that a batch removes, for each family.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct DeletedKeys([usize; Family::ALL.len()]);
+pub(crate) struct DeletedKeyLengths([usize; Family::ALL.len()]);
 
-impl DeletedKeys {
+impl DeletedKeyLengths {
     pub(crate) fn add(&mut self, family: Family, key_bytes: usize) {
         if let Some(longest) = self.0.get_mut(family as usize) {
             *longest = key_bytes.max(*longest);
@@ -35,14 +35,14 @@ impl Store {
     /// Pauses RocksDB's own flushes and [`Self::flush_soon`] while full memtables may not fit into `room_bytes`, and
     /// resumes them otherwise. During a pause the memtables outgrow their limit, so the caller must limit its writes.
     pub fn limit_flushes(&self, room_bytes: u64) {
-        let limit = self.options.tables_bytes();
+        let limit = self.options.memtables_bytes();
         let fits = self.unflushed_bytes().max(limit as u64) <= room_bytes;
-        self.budget.buffers.set_buffer_size(if fits { limit } else { PAUSED_TABLES_BYTES });
+        self.budget.buffers.set_buffer_size(if fits { limit } else { PAUSED_MEMTABLES_BYTES });
     }
 
     /// Whether [`Self::limit_flushes`] has paused flushes.
     pub fn are_flushes_paused(&self) -> bool {
-        self.budget.buffers.get_buffer_size() == PAUSED_TABLES_BYTES
+        self.budget.buffers.get_buffer_size() == PAUSED_MEMTABLES_BYTES
     }
 
     /// An upper bound for what a flush writes. It is much less than [`Self::unflushed_bytes`] if rows were removed or
@@ -50,22 +50,27 @@ impl Store {
     pub fn flush_bytes_max(&self) -> Result<u64, StoreError> {
         let unflushed = self.unflushed_bytes();
         // A flush keeps the rows that a snapshot can see. Later snapshots see no row that is dead now.
-        if self.number(Family::Meta, "rocksdb.num-snapshots") > 0 {
+        if self.int_property(Family::Meta, "rocksdb.num-snapshots") > 0 {
             return Ok(unflushed);
         }
         let mut bytes = 0;
         for (family, longest) in Family::ALL.into_iter().zip(&self.deleted_key_bytes_max) {
             let mut read = ReadOptions::default();
             read.set_read_tier(ReadTier::Memtable);
-            let mut cursor =
-                Cursor::new(self.database(), self.handle(family), &Span::default(), Direction::Forward, read);
+            let mut cursor = Cursor::new(
+                self.database(),
+                self.cf_handle(family),
+                &Span::default(),
+                Direction::Forward,
+                read,
+            );
             while let Some((key, value)) = cursor.row() {
                 bytes += (key.len() + value.len()) as u64 + ROW_OVERHEAD_BYTES;
                 cursor.step();
             }
             cursor.finish()?;
-            let removals = self.number(family, "rocksdb.num-deletes-active-mem-table")
-                + self.number(family, "rocksdb.num-deletes-imm-mem-tables");
+            let removals = self.int_property(family, "rocksdb.num-deletes-active-mem-table")
+                + self.int_property(family, "rocksdb.num-deletes-imm-mem-tables");
             bytes += removals * (longest.load(Ordering::Relaxed) + ROW_OVERHEAD_BYTES);
         }
         Ok(bytes.min(unflushed))
@@ -80,7 +85,7 @@ mod tests {
     use crate::Options;
 
     #[test]
-    fn paused_flushes_write_nothing_and_the_bound_leaves_out_removed_rows() {
+    fn paused_flushes_write_nothing_and_size_bound_skips_deleted_rows() {
         let store = Store::open(Path::new("/paused"), &Options::in_memory()).expect("opens");
         store.limit_flushes(1 << 20);
         // Five times the limit of the memtables.
@@ -96,7 +101,7 @@ mod tests {
         assert!(store.unflushed_bytes() > 10_000_000 && store.size_bytes() == store.unflushed_bytes());
         let bound = store.flush_bytes_max().expect("readable");
         assert!((1_000_000..1_100_000).contains(&bound), "{bound}");
-        let reader = store.moment();
+        let reader = store.snapshot();
         assert!(store.flush_bytes_max().expect("readable") > 10_000_000);
         drop(reader);
         store.flush().expect("flushed");

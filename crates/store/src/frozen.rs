@@ -22,7 +22,7 @@ impl Store {
     #[must_use]
     pub fn freeze(self: &Arc<Self>) -> Self {
         let snapshot = OwnedSnapshot::new(Arc::clone(self), |store| store.database().snapshot());
-        let frozen = Self::of(Arc::clone(&self.db), self.options.clone(), self.budget.clone());
+        let frozen = Self::from_db(Arc::clone(&self.db), self.options.clone(), self.budget.clone());
         Self { frozen: Some(snapshot), ..frozen }
     }
 
@@ -61,7 +61,7 @@ mod tests {
         drop(store);
         let old = Some(&b"old"[..]);
         assert_eq!(frozen.get(Family::Keys, b"k").expect("readable").as_deref(), old);
-        assert_eq!(frozen.moment().get(Family::Keys, b"k").expect("readable").as_deref(), old);
+        assert_eq!(frozen.snapshot().get(Family::Keys, b"k").expect("readable").as_deref(), old);
         let cursor = frozen.scan(Family::Keys, &Span::default(), Direction::Forward);
         assert_eq!(cursor.row().map(|(_, value)| value), old);
     }

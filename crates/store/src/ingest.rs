@@ -51,7 +51,7 @@ impl Store {
         family: Family,
         fill: impl FnOnce(&mut SortedRows<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let mut options = self.options.family(family, &self.budget).map_err(StoreError::Write)?;
+        let mut options = self.options.cf_options(family, &self.budget).map_err(StoreError::Write)?;
         if let Some(env) = &self.options.env {
             options.set_env(env);
         }
@@ -69,9 +69,9 @@ impl Store {
             let mut ingest = IngestExternalFileOptions::default();
             ingest.set_move_files(true);
             self.database()
-                .ingest_external_file_cf_opts(self.handle(family), &ingest, rows.paths)
+                .ingest_external_file_cf_opts(self.cf_handle(family), &ingest, rows.paths)
                 .map_err(StoreError::Write)?;
-            self.put.add(rows.put_bytes);
+            self.put_totals.add(rows.put_bytes);
         }
         Ok(())
     }

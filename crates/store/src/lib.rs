@@ -9,14 +9,14 @@
 mod batch;
 mod compaction;
 mod cursor;
-mod effort;
 mod family;
 mod flush;
 mod frozen;
 mod ingest;
-mod moment;
 mod options;
 mod quota;
+mod read_stats;
+mod snapshot;
 mod usage;
 
 use std::path::{Path, PathBuf};
@@ -27,12 +27,12 @@ use rocksdb::{ColumnFamily, ColumnFamilyDescriptor, DB, FlushOptions, ReadOption
 
 pub use batch::Batch;
 pub use cursor::{Cursor, Direction, Span};
-pub use effort::Effort;
 pub use family::Family;
 pub use ingest::SortedRows;
-pub use moment::Moment;
 pub use options::Options;
+pub use read_stats::ReadStats;
 pub use rocksdb::DBPinnableSlice as Pinned;
+pub use snapshot::ReadSnapshot;
 pub use usage::{Memory, Usage};
 
 /// A database error. A failed read can mean damaged files; after a failed write or flush, the store is unusable.
@@ -67,41 +67,41 @@ pub struct Store {
     write_options: WriteOptions,
     // Bytes of all batches written since the store was opened.
     written: AtomicU64,
-    put: quota::PutTotals,
-    counted: Mutex<quota::Counted>,
+    put_totals: quota::PutTotals,
+    quota_state: Mutex<quota::QuotaState>,
     // For each family, the longest key that was removed since the store was opened.
     deleted_key_bytes_max: [AtomicU64; Family::ALL.len()],
     // For each family, whether RocksDB's own compactions are paused.
-    paused: [AtomicBool; Family::ALL.len()],
+    compactions_paused: [AtomicBool; Family::ALL.len()],
     // Must live as long as the database, which uses it.
-    budget: options::Budget,
+    budget: options::MemoryBudget,
 }
 
 /// A function that opens the database in a directory with the given families.
-type Opening = fn(&rocksdb::Options, &Path, Vec<ColumnFamilyDescriptor>) -> Result<DB, rocksdb::Error>;
+type OpenFn = fn(&rocksdb::Options, &Path, Vec<ColumnFamilyDescriptor>) -> Result<DB, rocksdb::Error>;
 
 impl Store {
     /// Opens or creates the database in `path`.
     pub fn open(path: &Path, options: &Options) -> Result<Self, StoreError> {
-        Self::open_by(path, options, |options, path, families| {
+        Self::open_with(path, options, |options, path, families| {
             DB::open_cf_descriptors(options, path, families)
         })
     }
 
     /// Opens the database in `path` read-only. Its files are not changed.
     pub fn open_to_read(path: &Path, options: &Options) -> Result<Self, StoreError> {
-        Self::open_by(path, options, |options, path, families| {
+        Self::open_with(path, options, |options, path, families| {
             DB::open_cf_descriptors_read_only(options, path, families, false)
         })
     }
 
-    fn open_by(path: &Path, options: &Options, open: Opening) -> Result<Self, StoreError> {
+    fn open_with(path: &Path, options: &Options, open: OpenFn) -> Result<Self, StoreError> {
         let budget = options.budget();
         let refused = |source| StoreError::Open { path: path.to_owned(), source };
-        let db_options = options.database(&budget).map_err(refused)?;
+        let db_options = options.db_options(&budget).map_err(refused)?;
         let descriptor = |family: &Family| {
             options
-                .family(*family, &budget)
+                .cf_options(*family, &budget)
                 .map(|family_options| ColumnFamilyDescriptor::new(family.name(), family_options))
         };
         let families = Family::ALL.iter().map(descriptor).collect::<Result<_, _>>().map_err(refused)?;
@@ -109,10 +109,10 @@ impl Store {
         for family in Family::ALL {
             db.cf_handle(family.name()).ok_or(StoreError::MissingFamily(family.name()))?;
         }
-        Ok(Self::of(Arc::new(db), options.clone(), budget))
+        Ok(Self::from_db(Arc::new(db), options.clone(), budget))
     }
 
-    fn of(db: Arc<DB>, options: Options, budget: options::Budget) -> Self {
+    fn from_db(db: Arc<DB>, options: Options, budget: options::MemoryBudget) -> Self {
         let mut write_options = WriteOptions::default();
         write_options.disable_wal(true);
         Self {
@@ -121,24 +121,24 @@ impl Store {
             options,
             write_options,
             written: AtomicU64::new(0),
-            put: quota::PutTotals::default(),
+            put_totals: quota::PutTotals::default(),
             deleted_key_bytes_max: Default::default(),
-            counted: Mutex::default(),
-            paused: Default::default(),
+            quota_state: Mutex::default(),
+            compactions_paused: Default::default(),
             budget,
         }
     }
 
     /// The latest value of `key`.
     pub fn get(&self, family: Family, key: &[u8]) -> Result<Option<Pinned<'_>>, StoreError> {
-        self.db.get_pinned_cf_opt(self.handle(family), key, &self.read_options()).map_err(StoreError::Read)
+        self.db.get_pinned_cf_opt(self.cf_handle(family), key, &self.read_options()).map_err(StoreError::Read)
     }
 
     /// The value of `key` in the files, ignoring data that is only in memory: the value that the next start would find.
     pub fn get_flushed(&self, family: Family, key: &[u8]) -> Result<Option<Pinned<'_>>, StoreError> {
         let mut read = ReadOptions::default();
         read.set_read_tier(ReadTier::Persisted);
-        self.db.get_pinned_cf_opt(self.handle(family), key, &read).map_err(StoreError::Read)
+        self.db.get_pinned_cf_opt(self.cf_handle(family), key, &read).map_err(StoreError::Read)
     }
 
     /// Starts an empty batch.
@@ -156,23 +156,23 @@ impl Store {
         self.written.fetch_add(batch.bytes() as u64, Ordering::Relaxed);
         let put_bytes = batch.put_bytes;
         self.db.write_opt(batch.into_inner(), &self.write_options).map_err(StoreError::Write)?;
-        self.put.add(put_bytes);
+        self.put_totals.add(put_bytes);
         Ok(())
     }
 
     /// A snapshot of the current state, valid as long as the returned value lives. Cheap, and does no disk I/O.
-    pub fn moment(&self) -> Moment<'_> {
-        Moment::new(self)
+    pub fn snapshot(&self) -> ReadSnapshot<'_> {
+        ReadSnapshot::new(self)
     }
 
     /// Iterates over the rows of a span in key order. The cursor sees the database as of its creation.
     pub fn scan(&self, family: Family, span: &Span, direction: Direction) -> Cursor<'_> {
-        Cursor::new(&self.db, self.handle(family), span, direction, self.read_options())
+        Cursor::new(&self.db, self.cf_handle(family), span, direction, self.read_options())
     }
 
     /// Returns at most `parts_max` - 1 keys, ascending, that split the rows in the family's files into parts of similar
     /// size. Empty if there is nothing to split.
-    pub fn divide(&self, family: Family, parts_max: usize) -> Result<Vec<Vec<u8>>, StoreError> {
+    pub fn split_points(&self, family: Family, parts_max: usize) -> Result<Vec<Vec<u8>>, StoreError> {
         let mut files = self.db.live_files().map_err(StoreError::Read)?;
         files.retain(|file| file.column_family_name == family.name());
         files.sort_by(|one, other| one.start_key.cmp(&other.start_key));
@@ -204,7 +204,7 @@ impl Store {
     fn flush_families(&self, wait: bool) -> Result<(), StoreError> {
         let mut flush = FlushOptions::default();
         flush.set_wait(wait);
-        let handles: Vec<&ColumnFamily> = Family::ALL.iter().map(|family| self.handle(*family)).collect();
+        let handles: Vec<&ColumnFamily> = Family::ALL.iter().map(|family| self.cf_handle(*family)).collect();
         self.db.flush_cfs_opt(&handles, &flush).map_err(StoreError::Write)
     }
 
@@ -234,7 +234,7 @@ impl Store {
         &self.db
     }
 
-    pub(crate) fn handle(&self, family: Family) -> &ColumnFamily {
+    pub(crate) fn cf_handle(&self, family: Family) -> &ColumnFamily {
         self.db.cf_handle(family.name()).expect("open checked that every family exists")
     }
 }

@@ -12,13 +12,13 @@ const DELETION_WINDOW_ROWS: usize = 512;
 /// or if this fraction of all its rows are removals.
 const DELETION_RATIO: f64 = 0.5;
 
-/// Memtables may use at most 1/`TABLES_PART` of the memory, and at most `TABLES_BYTES_MAX`. More would not reduce
+/// Memtables may use at most 1/`MEMTABLES_DIVISOR` of the memory, and at most `MEMTABLES_BYTES_MAX`. More would not reduce
 /// writes: rows that are overwritten frequently are few anyway, and the log has to keep everything that is only in a
 /// memtable.
-const TABLES_PART: usize = 4;
-const TABLES_BYTES_MAX: usize = 64 << 20;
+const MEMTABLES_DIVISOR: usize = 4;
+const MEMTABLES_BYTES_MAX: usize = 64 << 20;
 /// The limit of the memtables while the disk has no room for them.
-pub(crate) const PAUSED_TABLES_BYTES: usize = 1 << 30;
+pub(crate) const PAUSED_MEMTABLES_BYTES: usize = 1 << 30;
 /// Memtables grow in steps of an eighth of their limit, but of at most this many bytes.
 const ARENA_BLOCK_BYTES_MAX: usize = 1 << 20;
 
@@ -56,14 +56,14 @@ impl Options {
 
 /// The shared memory limits.
 #[derive(Clone)]
-pub(crate) struct Budget {
+pub(crate) struct MemoryBudget {
     pub(crate) cache: Cache,
     pub(crate) buffers: WriteBufferManager,
     pub(crate) value_cache_bytes: usize,
 }
 
 impl Options {
-    pub(crate) fn budget(&self) -> Budget {
+    pub(crate) fn budget(&self) -> MemoryBudget {
         let value_cache_bytes = (self.memory_bytes / 8 * 3).min(VALUE_CACHE_BYTES_MAX);
         let mut blocks = LruCacheOptions::default();
         blocks.set_capacity(self.memory_bytes - value_cache_bytes);
@@ -72,18 +72,18 @@ impl Options {
         // Memtables are charged to the same cache, so that the sum is bounded. Writes
         // do not stall at this limit, because RocksDB's own write slowdown is gradual.
         let buffers = WriteBufferManager::new_write_buffer_manager_with_cache(
-            self.tables_bytes(),
+            self.memtables_bytes(),
             false,
             cache.clone(),
         );
-        Budget { cache, buffers, value_cache_bytes }
+        MemoryBudget { cache, buffers, value_cache_bytes }
     }
 
-    pub(crate) fn tables_bytes(&self) -> usize {
-        (self.memory_bytes / TABLES_PART).min(TABLES_BYTES_MAX)
+    pub(crate) fn memtables_bytes(&self) -> usize {
+        (self.memory_bytes / MEMTABLES_DIVISOR).min(MEMTABLES_BYTES_MAX)
     }
 
-    pub(crate) fn database(&self, budget: &Budget) -> Result<RocksOptions, rocksdb::Error> {
+    pub(crate) fn db_options(&self, budget: &MemoryBudget) -> Result<RocksOptions, rocksdb::Error> {
         // Dropping a store leaves the same files as a crash: there is only one way to stop, and tests of other crates
         // can lose unflushed data. The Rust binding has no setter for this option.
         let mut options =
@@ -109,7 +109,11 @@ impl Options {
         Ok(options)
     }
 
-    pub(crate) fn family(&self, family: Family, budget: &Budget) -> Result<RocksOptions, rocksdb::Error> {
+    pub(crate) fn cf_options(
+        &self,
+        family: Family,
+        budget: &MemoryBudget,
+    ) -> Result<RocksOptions, rocksdb::Error> {
         let mut options = RocksOptions::default();
         if let Some(prefix) = hinted_prefix(family) {
             // The Rust binding has no setter for this option.
@@ -142,8 +146,8 @@ impl Options {
             DELETION_RATIO,
         );
         // Flushes are started by the common limit of all families, which can be changed without writing a file.
-        options.set_write_buffer_size(PAUSED_TABLES_BYTES);
-        options.set_arena_block_size((self.tables_bytes() / 8).min(ARENA_BLOCK_BYTES_MAX));
+        options.set_write_buffer_size(PAUSED_MEMTABLES_BYTES);
+        options.set_arena_block_size((self.memtables_bytes() / 8).min(ARENA_BLOCK_BYTES_MAX));
         options.set_max_write_buffer_number(3);
         if family == Family::Keys {
             // Each merge of the newest files rewrites most of the next level. Reads skip these files by their filters.

@@ -14,11 +14,11 @@
 use std::sync::PoisonError;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::usage::{FILES, TABLES};
+use crate::usage::{MEMTABLES_SIZE, SST_FILES_SIZE};
 use crate::{Family, Store};
 
 /// The families of the v3 keyspace.
-const COUNTED: [Family; 2] = [Family::Keys, Family::Revisions];
+const QUOTA_FAMILIES: [Family; 2] = [Family::Keys, Family::Revisions];
 
 /// A row takes at most this many times the bytes of its key and value, which for a v3 row are 30 at least.
 const GROWTH_MAX: u64 = 2;
@@ -37,7 +37,7 @@ pub(crate) struct PutBytes {
 
 impl PutBytes {
     pub(crate) fn add(&mut self, family: Family, key: &[u8], value: &[u8]) {
-        if COUNTED.contains(&family) {
+        if QUOTA_FAMILIES.contains(&family) {
             self.physical += (key.len() + value.len()) as u64;
             self.logical += (value.len() as u64).saturating_sub(ROW_HEADER_BYTES);
         }
@@ -61,10 +61,10 @@ impl PutTotals {
 
 /// What the last count found.
 #[derive(Debug, Default)]
-pub(crate) struct Counted {
+pub(crate) struct QuotaState {
     physical: LastSize,
     logical: LastSize,
-    files: [Files; COUNTED.len()],
+    files: [FileSizes; QUOTA_FAMILIES.len()],
 }
 
 /// A size, and how much the rows that had been set until then could have added.
@@ -82,7 +82,7 @@ impl LastSize {
 
 /// The sizes of the files of a family.
 #[derive(Debug, Default)]
-struct Files {
+struct FileSizes {
     physical: u64,
     logical: u64,
 }
@@ -90,30 +90,30 @@ struct Files {
 impl Store {
     /// Bytes of keys and values that were set in the v3 keyspace since the store was opened.
     pub fn put_bytes(&self) -> u64 {
-        self.put.physical.load(Ordering::Acquire)
+        self.put_totals.physical.load(Ordering::Acquire)
     }
 
     /// What the rows that were set since the store was opened have added to the logical size of the v3 keyspace. This
     /// estimates how much [`Self::counted_bytes`] has grown since it was last called.
     pub fn logical_put_bytes(&self) -> u64 {
-        self.put.logical.load(Ordering::Acquire)
+        self.put_totals.logical.load(Ordering::Acquire)
     }
 
     /// The size that a member with this store compares with `--quota-backend-bytes`, and reports as its DB size. This is
     /// the call that tells whether converted data fits a quota; it also works on a read-only store. Cheap.
     pub fn counted_bytes(&self) -> u64 {
-        let mut last = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.quota_state.lock().unwrap_or_else(PoisonError::into_inner);
         // Read first, so that everything they include is in the measured sizes.
         let (put_bytes, logical_put_bytes) = (self.put_bytes(), self.logical_put_bytes());
         let (mut in_memory, mut physical, mut logical) = (0, 0, EMPTY_BYTES);
-        for (family, files) in COUNTED.into_iter().zip(&mut last.files) {
+        for (family, files) in QUOTA_FAMILIES.into_iter().zip(&mut last.files) {
             // In this order, a memtable that is flushed meanwhile counts twice rather than not at all.
-            in_memory += self.number(family, TABLES);
-            let file_bytes = self.number(family, FILES);
+            in_memory += self.int_property(family, MEMTABLES_SIZE);
+            let file_bytes = self.int_property(family, SST_FILES_SIZE);
             if file_bytes != files.physical
                 && let Some(logical) = self.logical_file_bytes(family)
             {
-                *files = Files { physical: file_bytes, logical };
+                *files = FileSizes { physical: file_bytes, logical };
             }
             physical += file_bytes;
             // If a file cannot be read, the next read of a row reports the error.
@@ -126,7 +126,7 @@ impl Store {
 
     /// The part of [`Self::counted_bytes`] that live rows use. Reads the list of all files.
     pub fn counted_bytes_in_use(&self) -> u64 {
-        let (usage, counted) = (self.usage_of(&COUNTED), self.counted_bytes());
+        let (usage, counted) = (self.usage_of(&QUOTA_FAMILIES), self.counted_bytes());
         let in_use = u128::from(counted) * u128::from(usage.in_use) / u128::from(usage.total.max(1));
         u64::try_from(in_use).unwrap_or(counted)
     }
@@ -134,7 +134,7 @@ impl Store {
     /// The logical size of the rows in the files of a family. Reads the properties of each file.
     fn logical_file_bytes(&self, family: Family) -> Option<u64> {
         let name = "rocksdb.aggregated-table-properties";
-        let properties = self.database().property_value_cf(self.handle(family), name).ok()??;
+        let properties = self.database().property_value_cf(self.cf_handle(family), name).ok()??;
         let number = |name: &str| {
             properties.split(';').find_map(|property| property.trim().strip_prefix(name)?.parse::<u64>().ok())
         };

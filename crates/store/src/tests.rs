@@ -7,7 +7,7 @@ fn open(options: &Options, path: &Path) -> Store {
 }
 
 #[test]
-fn unflushed_batches_are_lost_whole_and_flushed_ones_stay() {
+fn crash_loses_unflushed_batches_and_keeps_flushed_ones() {
     let folder = tempfile::tempdir().expect("folder");
     let options = Options::default();
     let store = open(&options, folder.path());
@@ -35,7 +35,7 @@ fn unflushed_batches_are_lost_whole_and_flushed_ones_stay() {
 }
 
 #[test]
-fn cursors_keep_to_their_span_and_moment() {
+fn cursor_stays_in_its_span_and_ignores_later_writes() {
     let folder = tempfile::tempdir().expect("folder");
     let store = open(&Options::default(), folder.path());
     let mut batch = store.batch();
@@ -76,7 +76,7 @@ fn files_in_memory_survive_a_restart_of_the_store() {
 }
 
 #[test]
-fn a_dropped_store_leaves_what_was_flushed() {
+fn dropped_store_keeps_only_flushed_data() {
     let options = Options::in_memory();
     let path = Path::new("/dropped");
     let store = open(&options, path);
@@ -94,7 +94,7 @@ fn a_dropped_store_leaves_what_was_flushed() {
 }
 
 #[test]
-fn a_moment_sees_no_later_write() {
+fn snapshot_sees_no_later_write() {
     let store = open(&Options::in_memory(), Path::new("/moment"));
     let write = |value: &[u8]| {
         let mut batch = store.batch();
@@ -102,7 +102,7 @@ fn a_moment_sees_no_later_write() {
         store.write(batch).expect("write");
     };
     write(b"1");
-    let moment = store.moment();
+    let moment = store.snapshot();
     write(b"2");
     assert_eq!(moment.get(Family::Keys, b"k").expect("get").as_deref(), Some(&b"1"[..]));
     let cursor = moment.scan(Family::Keys, &Span::default(), Direction::Forward);
@@ -110,16 +110,16 @@ fn a_moment_sees_no_later_write() {
 }
 
 #[test]
-fn effort_counts_lookups_and_steps() {
+fn read_stats_count_lookups_and_steps() {
     let store = open(&Options::in_memory(), Path::new("/effort"));
     let mut batch = store.batch();
     for key in 0..100_u8 {
         batch.put(Family::Keys, &[key], b"v");
     }
     store.write(batch).expect("write");
-    let (found, effort) = Effort::of(|| store.get(Family::Keys, &[7]).expect("get").is_some());
+    let (found, effort) = ReadStats::measure(|| store.get(Family::Keys, &[7]).expect("get").is_some());
     assert!(found && effort.gets == 1 && effort.total() == 1, "{effort:?}");
-    let ((), effort) = Effort::of(|| {
+    let ((), effort) = ReadStats::measure(|| {
         let mut cursor = store.scan(Family::Keys, &Span::default(), Direction::Forward);
         for _ in 0..50 {
             cursor.step();
@@ -129,7 +129,7 @@ fn effort_counts_lookups_and_steps() {
 }
 
 #[test]
-fn what_is_removed_is_in_use_no_more_and_then_gone() {
+fn deleted_rows_count_as_unused_until_compaction_frees_them() {
     let store = open(&Options::in_memory(), Path::new("/usage"));
     let write = |change: &dyn Fn(&mut Batch<'_>, &[u8])| {
         let mut batch = store.batch();
@@ -173,7 +173,7 @@ fn what_is_removed_is_in_use_no_more_and_then_gone() {
 }
 
 #[test]
-fn what_was_removed_before_it_reached_a_file_takes_nothing_from_the_rest() {
+fn rows_deleted_before_flush_do_not_lower_size_in_use() {
     let store = open(&Options::in_memory(), Path::new("/early"));
     let mut batch = store.batch();
     for row in 0..4_000_u32 {
@@ -192,7 +192,7 @@ fn what_was_removed_before_it_reached_a_file_takes_nothing_from_the_rest() {
 }
 
 #[test]
-fn a_canceled_compaction_ends_and_loses_nothing() {
+fn canceled_compaction_ends_and_loses_no_data() {
     let folder = tempfile::tempdir().expect("a folder for the test");
     let store = Store::open(folder.path(), &Options::default()).expect("opens");
     for round in 0..3_u8 {
@@ -217,7 +217,7 @@ fn a_canceled_compaction_ends_and_loses_nothing() {
 }
 
 #[test]
-fn a_compaction_in_steps_keeps_what_is_there() {
+fn stepwise_compaction_keeps_live_rows() {
     let folder = tempfile::tempdir().expect("a folder for the test");
     let store = Store::open(folder.path(), &Options::default()).expect("opens");
     for round in 0..3_u8 {

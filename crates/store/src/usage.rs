@@ -39,16 +39,16 @@ pub struct Memory {
 
 /// Row counts of a family.
 #[derive(Clone, Copy, Debug, Default)]
-struct Rows {
+struct RowCounts {
     bytes: u64,
     set: u64,
     live: u64,
 }
 
-impl Rows {
+impl RowCounts {
     /// Adds a layer that is newer than all previous ones: rows that were set, and removals of older rows. A removal
     /// with no older rows below it is one whose row is already gone.
-    fn lay(&mut self, set: u64, removed: u64) {
+    fn add_layer(&mut self, set: u64, removed: u64) {
         self.live = self.live.saturating_sub(removed) + set;
         self.set += set;
     }
@@ -83,11 +83,11 @@ impl Store {
             let bytes = self.family_bytes(family);
             usage.total += bytes;
             usage.in_use += match family {
-                Family::Keys | Family::Revisions => self.rows(family, bytes, &files).in_use(),
+                Family::Keys | Family::Revisions => self.row_counts(family, bytes, &files).in_use(),
                 // Their rows are overwritten an unknown number of times. There are few of them, or they belong to v2.
                 Family::Meta | Family::V2 | Family::Members => {
-                    let live = self.number(family, "rocksdb.estimate-live-data-size");
-                    bytes.min(live + self.number(family, TABLES))
+                    let live = self.int_property(family, "rocksdb.estimate-live-data-size");
+                    bytes.min(live + self.int_property(family, MEMTABLES_SIZE))
                 }
             };
         }
@@ -103,23 +103,23 @@ impl Store {
     pub fn memory(&self) -> Memory {
         Memory {
             block_cache: self.budget.cache.get_usage() as u64,
-            tables: self.sum("rocksdb.size-all-mem-tables"),
-            readers: self.sum("rocksdb.estimate-table-readers-mem"),
+            tables: self.sum_property("rocksdb.size-all-mem-tables"),
+            readers: self.sum_property("rocksdb.estimate-table-readers-mem"),
         }
     }
 
     /// The estimated bytes that RocksDB still has to rewrite in compactions.
-    pub fn debt_bytes(&self) -> u64 {
-        self.sum("rocksdb.estimate-pending-compaction-bytes")
+    pub fn pending_compaction_bytes(&self) -> u64 {
+        self.sum_property("rocksdb.estimate-pending-compaction-bytes")
     }
 
     /// The bytes of a family in memtables and current files. Replaced files that a reader still uses do not count.
     pub fn family_bytes(&self, family: Family) -> u64 {
         // In this order, a memtable that is flushed meanwhile counts twice rather than not at all.
-        self.number(family, TABLES) + self.number(family, FILES)
+        self.int_property(family, MEMTABLES_SIZE) + self.int_property(family, SST_FILES_SIZE)
     }
 
-    fn rows(&self, family: Family, bytes: u64, files: &[LiveFile]) -> Rows {
+    fn row_counts(&self, family: Family, bytes: u64, files: &[LiveFile]) -> RowCounts {
         let mut files: Vec<_> =
             files.iter().filter(|file| file.column_family_name == family.name()).collect();
         // Oldest first: the lowest level first, and the files of the top level by number.
@@ -128,7 +128,7 @@ impl Store {
         let known = || files.iter().filter(|file| file.num_entries > 0);
         let known_bytes: u64 = known().map(|file| file.size as u64).sum();
         let known_rows: u64 = known().map(|file| file.num_entries).sum();
-        let mut rows = Rows { bytes, ..Rows::default() };
+        let mut rows = RowCounts { bytes, ..RowCounts::default() };
         for layer in of_level {
             let (mut set, mut removed) = (0, 0);
             for file in layer {
@@ -141,35 +141,35 @@ impl Store {
                     removed += file.num_deletions;
                 }
             }
-            rows.lay(set, removed);
+            rows.add_layer(set, removed);
         }
-        let number = |property| self.number(family, property);
+        let number = |property| self.int_property(family, property);
         let removed =
             number("rocksdb.num-deletes-active-mem-table") + number("rocksdb.num-deletes-imm-mem-tables");
         let entries =
             number("rocksdb.num-entries-active-mem-table") + number("rocksdb.num-entries-imm-mem-tables");
         let is_known = known_bytes > 0 || files.is_empty();
-        rows.lay(entries.saturating_sub(removed), 0);
+        rows.add_layer(entries.saturating_sub(removed), 0);
         // If nothing is known about the files, all their rows count as in use.
-        rows.lay(0, if is_known { removed } else { 0 });
+        rows.add_layer(0, if is_known { removed } else { 0 });
         rows
     }
 
     /// Bytes that are not written to files yet.
     pub fn unflushed_bytes(&self) -> u64 {
-        self.sum(TABLES)
+        self.sum_property(MEMTABLES_SIZE)
     }
 
-    fn sum(&self, property: &str) -> u64 {
-        Family::ALL.into_iter().map(|family| self.number(family, property)).sum()
+    fn sum_property(&self, property: &str) -> u64 {
+        Family::ALL.into_iter().map(|family| self.int_property(family, property)).sum()
     }
 
-    pub(crate) fn number(&self, family: Family, property: &str) -> u64 {
-        self.database().property_int_value_cf(self.handle(family), property).ok().flatten().unwrap_or(0)
+    pub(crate) fn int_property(&self, family: Family, property: &str) -> u64 {
+        self.database().property_int_value_cf(self.cf_handle(family), property).ok().flatten().unwrap_or(0)
     }
 }
 
 /// The RocksDB property for the bytes of memtables that have not been written to files yet.
-pub(crate) const TABLES: &str = "rocksdb.cur-size-all-mem-tables";
+pub(crate) const MEMTABLES_SIZE: &str = "rocksdb.cur-size-all-mem-tables";
 /// The RocksDB property for the bytes of the current files.
-pub(crate) const FILES: &str = "rocksdb.live-sst-files-size";
+pub(crate) const SST_FILES_SIZE: &str = "rocksdb.live-sst-files-size";

@@ -11,26 +11,26 @@ use folder::Generation;
 use lease::Leases;
 use members::Members;
 use quota::Alarms;
-use stdx::chain;
+use stdx::error_chain;
 use store::{Family, Options, Span, Store};
 use types::{LeaseId, MemberRecord, Revision};
 use v2auth::V2Auth;
 use v2store::V2Store;
 
-use crate::{DAMAGES_MAX, Depth, Part, Stop, Survey, SurveyError, file_in};
+use crate::{CancelFlag, CheckDepth, Component, DAMAGES_MAX, VerifyError, VerifyReport, relative_path};
 
 /// Memory for reading the database, in bytes.
-const LOOK_BYTES: usize = 64 << 20;
+const MEMORY_BYTES: usize = 64 << 20;
 /// After damaged data, reading continues at the next of at most this many known keys.
-const PLACES_MAX: usize = 4096;
+const RESUME_KEYS_MAX: usize = 4096;
 /// A start checks every block of a database up to this size, in bytes. That takes some tenths of a second.
 const START_READS_BYTES_MAX: u64 = 256 << 20;
 /// The number of rows between two checks for cancellation.
-const ROWS_BETWEEN: u64 = 1 << 16;
+const ROWS_PER_CANCEL_CHECK: u64 = 1 << 16;
 
 /// The content of a database.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DatabaseSeen {
+pub struct DatabaseReport {
     /// The path in the data directory.
     pub path: PathBuf,
     /// The snapshot from which it was created.
@@ -58,85 +58,85 @@ pub(crate) fn is_initial(live: &Generation) -> bool {
 }
 
 /// Checks the current database.
-pub(crate) fn read(
-    survey: &mut Survey,
+pub(crate) fn check_database(
+    report: &mut VerifyReport,
     live: &Generation,
-    depth: Depth,
-    stop: &Stop,
-) -> Result<(), SurveyError> {
-    let path = file_in(&survey.folder, &live.path);
+    depth: CheckDepth,
+    stop: &CancelFlag,
+) -> Result<(), VerifyError> {
+    let path = relative_path(&report.folder, &live.path);
     if !live.path.is_dir() {
-        survey.damage(Part::Database, path, None, "it does not exist");
+        report.add_damage(Component::Database, path, None, "it does not exist");
         return Ok(());
     }
-    let options = Options { memory_bytes: LOOK_BYTES, ..Options::default() };
+    let options = Options { memory_bytes: MEMORY_BYTES, ..Options::default() };
     let store = match Store::open_to_read(&live.path, &options) {
         Ok(store) => store,
         Err(error) => {
-            Reading { survey, path: &path }.refused(&error);
+            DatabaseChecker { report, path: &path }.record_error(&error);
             return Ok(());
         }
     };
-    let mut reading = Reading { survey, path: &path };
+    let mut reading = DatabaseChecker { report, path: &path };
     let mut rows = BTreeMap::new();
-    if depth == Depth::Whole || store.size_bytes() <= START_READS_BYTES_MAX {
+    if depth == CheckDepth::Full || store.size_bytes() <= START_READS_BYTES_MAX {
         for family in Family::ALL {
-            rows.insert(family.name(), reading.rows(&store, family, stop)?);
+            rows.insert(family.name(), reading.scan_rows(&store, family, stop)?);
         }
     }
-    let applied = reading.take(Position::load(&store)).flatten().unwrap_or_default();
+    let applied = reading.ok_or_record(Position::load(&store)).flatten().unwrap_or_default();
     if let Some(snapshot) = live.snapshot.filter(|snapshot| applied.index < snapshot.index) {
         let what = format!(
             "it ends at entry {}, but was created from a snapshot up to entry {}",
             applied.index, snapshot.index
         );
-        reading.survey.damage(Part::Database, path.clone(), None, what);
+        reading.report.add_damage(Component::Database, path.clone(), None, what);
     }
-    let revision = reading.take(mvcc::revision_in(&store));
+    let revision = reading.ok_or_record(mvcc::revision_in(&store));
     let mut keys = 0;
-    if depth == Depth::Whole {
-        keys = reading.keyspace(&store);
+    if depth == CheckDepth::Full {
+        keys = reading.check_keyspace(&store);
         stop.check()?;
-        reading.take(V2Store::open(&store));
-        reading.take(V2Auth::open(&store));
-        reading.take(Auth::open(&store));
-        reading.take(Alarms::open(&store));
+        reading.ok_or_record(V2Store::open(&store));
+        reading.ok_or_record(V2Auth::open(&store));
+        reading.ok_or_record(Auth::open(&store));
+        reading.ok_or_record(Alarms::open(&store));
     }
-    let members = reading.take(Members::open(&store));
-    if let Some(((_, owner), members)) = survey.log.and_then(|log| log.owner).zip(members.as_ref()) {
+    let members = reading.ok_or_record(Members::open(&store));
+    if let Some(((_, owner), members)) = report.log.and_then(|log| log.owner).zip(members.as_ref()) {
         // A start explains to a removed member what to do.
-        let is_known = members.contains(owner) || depth == Depth::Start && members.is_removed(owner);
-        if applied.index.0 > 0 && !is_known && !survey.is_damaged(Part::Database) {
+        let is_known = members.contains(owner) || depth == CheckDepth::Start && members.is_removed(owner);
+        if applied.index.0 > 0 && !is_known && !report.is_damaged(Component::Database) {
             let what = format!("it belongs to member {owner}, which is not in the database");
-            survey.damage(Part::Log, PathBuf::from("member/wal/meta"), None, what);
+            report.add_damage(Component::Log, PathBuf::from("member/wal/meta"), None, what);
         }
     }
     let members = members.map(|members| members.list()).unwrap_or_default();
     let snapshot = live.snapshot;
-    survey.database = Some(DatabaseSeen { path, snapshot, applied, rows, revision, keys, members });
+    report.database = Some(DatabaseReport { path, snapshot, applied, rows, revision, keys, members });
     Ok(())
 }
 
-struct Reading<'s> {
-    survey: &'s mut Survey,
+struct DatabaseChecker<'s> {
+    report: &'s mut VerifyReport,
     path: &'s Path,
 }
 
-impl Reading<'_> {
+impl DatabaseChecker<'_> {
     /// Reads every row of a column family, and skips damaged parts if possible.
-    fn rows(&mut self, store: &Store, family: Family, stop: &Stop) -> Result<u64, SurveyError> {
-        let places = self.take(store.divide(family, PLACES_MAX)).unwrap_or_default();
+    fn scan_rows(&mut self, store: &Store, family: Family, stop: &CancelFlag) -> Result<u64, VerifyError> {
+        let places = self.ok_or_record(store.split_points(family, RESUME_KEYS_MAX)).unwrap_or_default();
         let (mut count, mut last) = (0, Vec::new());
-        let moment = store.moment();
-        let mut cursor = moment.walk(family, &Span::default());
+        let moment = store.snapshot();
+        let mut cursor = moment.scan_bulk(family, &Span::default());
         let first = cursor.key().map(<[u8]>::to_vec);
         // Iterating does not use the filters, so they are checked by reading single rows.
         for place in first.iter().chain(&places) {
-            drop(self.take(store.get(family, place)));
+            drop(self.ok_or_record(store.get(family, place)));
         }
         loop {
             while let Some(key) = cursor.key() {
-                if count % ROWS_BETWEEN == 0 {
+                if count % ROWS_PER_CANCEL_CHECK == 0 {
                     stop.check()?;
                 }
                 last.clear();
@@ -145,15 +145,15 @@ impl Reading<'_> {
                 cursor.step();
             }
             let Err(error) = cursor.finish() else { return Ok(count) };
-            self.refused(&error);
+            self.record_error(&error);
             let Some(next) = places.iter().find(|place| **place > last) else { return Ok(count) };
             last.clone_from(next);
             cursor.seek(next);
         }
     }
 
-    fn keyspace(&mut self, store: &Store) -> u64 {
-        let leases = self.take(Leases::open(store));
+    fn check_keyspace(&mut self, store: &Store) -> u64 {
+        let leases = self.ok_or_record(Leases::open(store));
         let mut dangling: Vec<(LeaseId, String)> = Vec::new();
         let checked = mvcc::check(store, DAMAGES_MAX, &mut |lease, key| {
             let is_there = leases.as_ref().is_none_or(|leases| leases.contains(lease));
@@ -161,38 +161,38 @@ impl Reading<'_> {
                 dangling.push((lease, key.escape_ascii().to_string()));
             }
         });
-        let checked = self.take(checked).unwrap_or_default();
+        let checked = self.ok_or_record(checked).unwrap_or_default();
         for damage in &checked.damages {
-            self.survey.damage(Part::Database, self.path.to_owned(), None, damage.to_string());
+            self.report.add_damage(Component::Database, self.path.to_owned(), None, damage.to_string());
         }
         for (lease, key) in dangling {
             let what = format!("the key {key} refers to lease {lease}, which does not exist");
-            self.survey.damage(Part::Database, self.path.to_owned(), None, what);
+            self.report.add_damage(Component::Database, self.path.to_owned(), None, what);
         }
         checked.keys
     }
 
-    fn take<T, E: Error + 'static>(&mut self, result: Result<T, E>) -> Option<T> {
-        result.map_err(|error| self.refused(&error)).ok()
+    fn ok_or_record<T, E: Error + 'static>(&mut self, result: Result<T, E>) -> Option<T> {
+        result.map_err(|error| self.record_error(&error)).ok()
     }
 
     /// RocksDB's messages contain the file and the offset of a damaged block.
-    fn refused(&mut self, error: &(dyn Error + 'static)) {
-        let text = chain(error);
-        let place = place_in(&text).map(|(file, offset)| (self.path.join(file), offset));
+    fn record_error(&mut self, error: &(dyn Error + 'static)) {
+        let text = error_chain(error);
+        let place = parse_location(&text).map(|(file, offset)| (self.path.join(file), offset));
         match place {
             // Other readers of the same block report different texts, so the text is replaced.
             Some((file, offset)) => {
                 let what = "the checksum of a block does not match".to_owned();
-                self.survey.damage(Part::Database, file, Some(offset), what);
+                self.report.add_damage(Component::Database, file, Some(offset), what);
             }
-            None => self.survey.damage(Part::Database, self.path.to_owned(), None, text),
+            None => self.report.add_damage(Component::Database, self.path.to_owned(), None, text),
         }
     }
 }
 
 /// `... block checksum mismatch ... in /a/b/000012.sst offset 123 size 456`
-fn place_in(text: &str) -> Option<(String, u64)> {
+fn parse_location(text: &str) -> Option<(String, u64)> {
     let (before, after) = text.split_once(".sst offset ")?;
     let name = before.rsplit('/').next()?;
     let offset = after.split(' ').next()?.parse().ok()?;
@@ -204,10 +204,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_words_of_rocksdb_name_a_place() {
+    fn rocksdb_error_text_gives_file_and_offset() {
         let text = "cannot read: Corruption: block checksum mismatch: stored = 1, computed = 2, type = 4  in \
                     /var/lib/kvorum/member/db/000012.sst offset 4096 size 8192";
-        assert_eq!(place_in(text), Some(("000012.sst".to_owned(), 4096)));
-        assert_eq!(place_in("Corruption: bad magic"), None);
+        assert_eq!(parse_location(text), Some(("000012.sst".to_owned(), 4096)));
+        assert_eq!(parse_location("Corruption: bad magic"), None);
     }
 }

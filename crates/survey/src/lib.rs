@@ -1,38 +1,38 @@
 //! Checks the data directory of a stopped member completely, and reports its content and any damage.
 //!
-//! Nothing is repaired, but [`Survey::ways_out`] suggests what to do. All data is read: every record of the log and its
+//! Nothing is repaired, but [`VerifyReport::remedies`] suggests what to do. All data is read: every record of the log and its
 //! commands, every row of the database with its checksums. Then it is checked whether log and database match.
 //!
-//! A start makes the same check before it opens anything for writing, but reads less: [`before_start`].
+//! A start makes the same check before it opens anything for writing, but reads less: [`verify_before_start`].
 //!
 //! INVARIANT: nothing in the directory is changed, and no member can start in it during the check.
 
 mod database;
-mod log;
+mod remedy;
 mod report;
-mod way;
+mod wal_check;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use folder::FolderError;
+use folder::DataDirError;
 use wal::Disk as _;
 
-pub use database::DatabaseSeen;
-pub use log::LogSeen;
-pub use report::{Damage, Part, Survey};
-pub use way::WayOut;
+pub use database::DatabaseReport;
+pub use remedy::Remedy;
+pub use report::{Component, Damage, VerifyReport};
+pub use wal_check::WalReport;
 
 /// Maximum number of damages that are reported.
 pub const DAMAGES_MAX: usize = 100;
 
 /// Why a directory was not checked.
 #[derive(Debug, thiserror::Error)]
-pub enum SurveyError {
+pub enum VerifyError {
     /// The data directory cannot be used.
     #[error(transparent)]
-    Folder(#[from] FolderError),
+    Folder(#[from] DataDirError),
     /// The check was cancelled.
     #[error("stopped before the check was complete; nothing was changed")]
     Stopped,
@@ -40,53 +40,62 @@ pub enum SurveyError {
 
 /// Cancels a running check.
 #[derive(Clone, Debug, Default)]
-pub struct Stop(Arc<AtomicBool>);
+pub struct CancelFlag(Arc<AtomicBool>);
 
-impl Stop {
+impl CancelFlag {
     /// Requests the cancellation.
     pub fn stop(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    fn check(&self) -> Result<(), SurveyError> {
-        if self.0.load(Ordering::Relaxed) { Err(SurveyError::Stopped) } else { Ok(()) }
+    fn check(&self) -> Result<(), VerifyError> {
+        if self.0.load(Ordering::Relaxed) { Err(VerifyError::Stopped) } else { Ok(()) }
     }
 }
 
 /// How much is read.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Depth {
+enum CheckDepth {
     /// Everything.
-    Whole,
+    Full,
     /// What a start depends on.
     Start,
 }
 
 /// Checks the data directory at `path`, and its log even if that is in another directory.
-pub fn survey(path: &Path, stop: &Stop) -> Result<Survey, SurveyError> {
-    survey_with_log(path, None, stop)
+pub fn verify(path: &Path, stop: &CancelFlag) -> Result<VerifyReport, VerifyError> {
+    verify_with_wal(path, None, stop)
 }
 
-/// Like [`survey`], for a member that is started with `log` as `--wal-dir`.
-pub fn survey_with_log(path: &Path, log: Option<&Path>, stop: &Stop) -> Result<Survey, SurveyError> {
-    check(path, log, Depth::Whole, stop)
+/// Like [`verify`], for a member that is started with `log` as `--wal-dir`.
+pub fn verify_with_wal(
+    path: &Path,
+    log: Option<&Path>,
+    stop: &CancelFlag,
+) -> Result<VerifyReport, VerifyError> {
+    check(path, log, CheckDepth::Full, stop)
 }
 
 /// Checks that all files of a member are there and fit together. It reads the whole log, and the checksums of a small
 /// database; the member itself checks what the rows mean.
-pub fn before_start(path: &Path, log: Option<&Path>) -> Result<Survey, SurveyError> {
-    check(path, log, Depth::Start, &Stop::default())
+pub fn verify_before_start(path: &Path, log: Option<&Path>) -> Result<VerifyReport, VerifyError> {
+    check(path, log, CheckDepth::Start, &CancelFlag::default())
 }
 
-fn check(path: &Path, log: Option<&Path>, depth: Depth, stop: &Stop) -> Result<Survey, SurveyError> {
-    let mut found = Survey::new(path);
-    let look = match folder::look(path) {
+fn check(
+    path: &Path,
+    log: Option<&Path>,
+    depth: CheckDepth,
+    stop: &CancelFlag,
+) -> Result<VerifyReport, VerifyError> {
+    let mut found = VerifyReport::new(path);
+    let look = match folder::open_read_only(path) {
         Ok(look) => look,
         // Only the format file is damaged. Nothing else is checked without it.
-        Err(FolderError::Damaged { path }) => {
-            found.damage(
-                Part::Folder,
-                file_in(&found.folder, &path),
+        Err(DataDirError::Damaged { path }) => {
+            found.add_damage(
+                Component::Folder,
+                relative_path(&found.folder, &path),
                 None,
                 "it does not identify the format of the data",
             );
@@ -94,47 +103,47 @@ fn check(path: &Path, log: Option<&Path>, depth: Depth, stop: &Stop) -> Result<S
         }
         Err(refused) => return Err(refused.into()),
     };
-    let live = match look.generations().live() {
+    let live = match look.generations().current() {
         Ok(live) => Some(live),
-        Err(FolderError::Damaged { path }) => {
+        Err(DataDirError::Damaged { path }) => {
             let what = "it does not identify the current database";
-            found.damage(Part::Folder, file_in(&found.folder, &path), None, what);
+            found.add_damage(Component::Folder, relative_path(&found.folder, &path), None, what);
             None
         }
         Err(refused) => return Err(refused.into()),
     };
     let control = match look.control() {
         Ok(control) => control,
-        Err(FolderError::Damaged { path }) => {
+        Err(DataDirError::Damaged { path }) => {
             let what = "the control file cannot be read; delete it to start without knowing whether the log is complete";
-            found.damage(Part::Folder, file_in(&found.folder, &path), None, what);
+            found.add_damage(Component::Folder, relative_path(&found.folder, &path), None, what);
             None
         }
         Err(refused) => return Err(refused.into()),
     };
-    found.leftovers(look.member(), live.as_ref());
-    let log = look.find_log(log);
+    found.note_leftovers(look.member(), live.as_ref());
+    let log = look.find_wal(log);
     let has_begun = control.is_some()
-        || look.had_log()
-        || wal::Folder::new(&log).list().is_ok_and(|names| wal::is_begun(&names));
+        || look.had_wal()
+        || wal::OsDisk::new(&log).list().is_ok_and(|names| wal::is_initialized(&names));
     if !has_begun && live.as_ref().is_some_and(database::is_initial) {
         found.notes.push("the first start was interrupted; the next one begins again".to_owned());
         return Ok(found);
     }
-    let reader = log::read(&mut found, log, control.as_ref());
+    let reader = wal_check::check_records(&mut found, log, control.as_ref());
     if let Some(live) = live {
-        database::read(&mut found, &live, depth, stop)?;
+        database::check_database(&mut found, &live, depth, stop)?;
     }
     if let Some(reader) = &reader {
         let applied =
-            found.database.as_ref().filter(|_| depth == Depth::Start).map(|seen| seen.applied.index.0);
-        log::read_entries(&mut found, reader, applied.unwrap_or(0), stop)?;
+            found.database.as_ref().filter(|_| depth == CheckDepth::Start).map(|seen| seen.applied.index.0);
+        wal_check::check_entries(&mut found, reader, applied.unwrap_or(0), stop)?;
     }
-    log::fits(&mut found, reader.as_ref());
+    wal_check::check_matches_database(&mut found, reader.as_ref());
     Ok(found)
 }
 
 /// The path of a file relative to the data directory.
-fn file_in(folder: &Path, path: &Path) -> PathBuf {
+fn relative_path(folder: &Path, path: &Path) -> PathBuf {
     path.strip_prefix(folder).unwrap_or(path).to_owned()
 }

@@ -5,17 +5,17 @@ use std::path::{Path, PathBuf};
 
 use folder::Generation;
 
-use crate::{DAMAGES_MAX, DatabaseSeen, LogSeen};
+use crate::{DAMAGES_MAX, DatabaseReport, WalReport};
 
 /// The content of a data directory, and its damage.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Survey {
+pub struct VerifyReport {
     /// The data directory.
     pub folder: PathBuf,
     /// The log, if it is readable.
-    pub log: Option<LogSeen>,
+    pub log: Option<WalReport>,
     /// The database, if it is readable.
-    pub database: Option<DatabaseSeen>,
+    pub database: Option<DatabaseReport>,
     /// The damage that was found.
     pub damages: Vec<Damage>,
     /// Whether there is more damage than in `damages`.
@@ -28,7 +28,7 @@ pub struct Survey {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
     /// The component.
-    pub part: Part,
+    pub part: Component,
     /// The file, relative to the data directory, or a directory if the file is unknown.
     pub file: PathBuf,
     /// The offset of the damage in the file, if known.
@@ -39,7 +39,7 @@ pub struct Damage {
 
 /// The components of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum Component {
     /// The files that store the format and the current database.
     Folder,
     /// The log.
@@ -48,9 +48,9 @@ pub enum Part {
     Database,
 }
 
-impl Part {
+impl Component {
     /// The name in the output.
-    pub fn word(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Folder => "folder",
             Self::Log => "log",
@@ -59,23 +59,29 @@ impl Part {
     }
 }
 
-impl Survey {
+impl VerifyReport {
     pub(crate) fn new(folder: &Path) -> Self {
         Self { folder: folder.to_owned(), ..Self::default() }
     }
 
     /// Whether there is no damage.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_intact(&self) -> bool {
         self.damages.is_empty()
     }
 
     /// Whether a component is damaged.
-    pub fn is_damaged(&self, part: Part) -> bool {
+    pub fn is_damaged(&self, part: Component) -> bool {
         self.damages.iter().any(|damage| damage.part == part)
     }
 
     /// Adds a damage, unless it is already known: several readers may encounter the same damaged block.
-    pub(crate) fn damage(&mut self, part: Part, file: PathBuf, offset: Option<u64>, what: impl Into<String>) {
+    pub(crate) fn add_damage(
+        &mut self,
+        part: Component,
+        file: PathBuf,
+        offset: Option<u64>,
+        what: impl Into<String>,
+    ) {
         let damage = Damage { part, file, offset, what: what.into() };
         let is_known = |known: &Damage| {
             known.part == part
@@ -94,7 +100,7 @@ impl Survey {
     }
 
     /// Adds remarks about files that the next start will remove.
-    pub(crate) fn leftovers(&mut self, member: &Path, live: Option<&Generation>) {
+    pub(crate) fn note_leftovers(&mut self, member: &Path, live: Option<&Generation>) {
         let names = |folder: &Path| -> Vec<PathBuf> {
             let entries = fs::read_dir(folder).into_iter().flatten().flatten();
             let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();

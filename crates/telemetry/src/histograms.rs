@@ -24,11 +24,11 @@ struct Family {
     help: &'static str,
     buckets: Buckets,
     /// In the order of registration.
-    series: Vec<(Key, Arc<Striped>)>,
+    series: Vec<(Key, Arc<StripedHistogram>)>,
 }
 
 /// One histogram.
-struct Striped {
+struct StripedHistogram {
     bounds: Vec<f64>,
     /// Created when a thread records its first sample: most histograms are used by few threads, many by none.
     stripes: [OnceLock<Stripe>; STRIPES],
@@ -59,8 +59,10 @@ impl Histograms {
         if let Some((_, known)) = family.series.iter().find(|(known, _)| *known == key) {
             return Histogram::from_arc(Arc::clone(known));
         }
-        let fresh =
-            Arc::new(Striped { bounds: buckets.bounds(), stripes: array::from_fn(|_| OnceLock::new()) });
+        let fresh = Arc::new(StripedHistogram {
+            bounds: buckets.bounds(),
+            stripes: array::from_fn(|_| OnceLock::new()),
+        });
         family.series.push((key, Arc::clone(&fresh)));
         Histogram::from_arc(fresh)
     }
@@ -85,7 +87,7 @@ impl Histograms {
     }
 }
 
-impl Striped {
+impl StripedHistogram {
     fn render(&self, out: &mut String, name: &str, labels: &LabelSet) {
         let stripes = || self.stripes.iter().filter_map(OnceLock::get);
         let mut count = 0;
@@ -102,7 +104,7 @@ impl Striped {
     }
 }
 
-impl HistogramFn for Striped {
+impl HistogramFn for StripedHistogram {
     fn record(&self, value: f64) {
         if value.is_nan() {
             return;
@@ -129,7 +131,7 @@ mod tests {
     use crate::{Buckets, Registry};
 
     #[test]
-    fn what_many_threads_sample_is_added_up() {
+    fn histogram_sums_samples_of_all_threads() {
         let registry = Registry::new();
         let buckets = Buckets::exponential(1.0, 2.0, 3);
         let histogram = registry.histogram("h", "Holds.", &[], buckets);

@@ -6,8 +6,8 @@
 //! INVARIANT: a log output that fails or blocks never stops a member.
 
 mod histograms;
-mod lines;
 mod log;
+mod log_format;
 mod process;
 mod queue;
 mod registry;
@@ -16,13 +16,13 @@ mod sinks;
 mod stripes;
 mod traces;
 
-pub use lines::LogFormat;
 pub use log::{
     FATAL, Log, LogError, LogLevel, LogOutput, LogSettings, dropped_log_lines, flush_log, init_log,
     init_queued_log, init_terminal_log,
 };
+pub use log_format::LogFormat;
 pub use metrics::{Counter, Gauge, Histogram};
-pub use process::ProcessFacts;
+pub use process::ProcessStats;
 pub use registry::{Buckets, Registry};
 pub use rotation::Rotation;
-pub use traces::{Request, Trace, TraceError, TraceSettings, Tracer, current_trace};
+pub use traces::{RequestSpan, Trace, TraceError, TraceSettings, Tracer, current_trace};

@@ -13,7 +13,7 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::{Registry, reload};
 
-use crate::lines::{LogFormat, Style};
+use crate::log_format::{LineFormat, LogFormat};
 use crate::rotation::Rotation;
 use crate::sinks::Tee;
 
@@ -22,10 +22,10 @@ use crate::sinks::Tee;
 pub const FATAL: &str = "fatal";
 
 /// Dependencies whose messages below `warn` would flood the log.
-const QUIET: [&str; 6] = ["h2", "hyper", "hyper_util", "tower", "tonic", "mio"];
+const NOISY_TARGETS: [&str; 6] = ["h2", "hyper", "hyper_util", "tower", "tonic", "mio"];
 
 /// The outputs of this process, if they have queues.
-static QUEUED: OnceLock<Tee> = OnceLock::new();
+static QUEUED_OUTPUTS: OnceLock<Tee> = OnceLock::new();
 
 /// The minimum level of messages that are logged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -146,7 +146,7 @@ impl LogLevel {
 pub fn init_log(settings: &LogSettings) -> Result<Log, LogError> {
     install(
         settings.level,
-        Style(Some(settings.format)),
+        LineFormat(Some(settings.format)),
         Tee::open(&settings.outputs, settings.rotation.as_ref())?,
     )
 }
@@ -154,18 +154,18 @@ pub fn init_log(settings: &LogSettings) -> Result<Log, LogError> {
 /// Like [`init_log`], but no thread waits for an output: lines are queued, or dropped and counted. The process must call
 /// [`flush_log`] before it ends.
 pub fn init_queued_log(settings: &LogSettings) -> Result<Log, LogError> {
-    install_queued(settings, Style(Some(settings.format)))
+    install_queued(settings, LineFormat(Some(settings.format)))
 }
 
 /// Like [`init_queued_log`], with short lines for a person instead of the format in `settings`.
 pub fn init_terminal_log(settings: &LogSettings) -> Result<Log, LogError> {
-    install_queued(settings, Style(None))
+    install_queued(settings, LineFormat(None))
 }
 
-fn install_queued(settings: &LogSettings, style: Style) -> Result<Log, LogError> {
+fn install_queued(settings: &LogSettings, style: LineFormat) -> Result<Log, LogError> {
     let log =
         install(settings.level, style, Tee::open(&settings.outputs, settings.rotation.as_ref())?.queued())?;
-    QUEUED.get_or_init(|| log.outputs.clone());
+    QUEUED_OUTPUTS.get_or_init(|| log.outputs.clone());
     Ok(log)
 }
 
@@ -176,25 +176,29 @@ pub fn dropped_log_lines() -> u64 {
 
 /// Waits until the queued lines are written, for two seconds at most.
 pub fn flush_log() {
-    if let Some(outputs) = QUEUED.get() {
+    if let Some(outputs) = QUEUED_OUTPUTS.get() {
         outputs.flush();
     }
 }
 
-fn install(level: LogLevel, style: Style, outputs: Tee) -> Result<Log, LogError> {
-    let (log, subscriber) = set_up(level, style, outputs);
+fn install(level: LogLevel, style: LineFormat, outputs: Tee) -> Result<Log, LogError> {
+    let (log, subscriber) = build_subscriber(level, style, outputs);
     tracing::subscriber::set_global_default(subscriber).map_err(|_| LogError::SetUpAlready)?;
     Ok(log)
 }
 
-fn set_up(level: LogLevel, style: Style, outputs: Tee) -> (Log, impl Subscriber + Send + Sync + use<>) {
+fn build_subscriber(
+    level: LogLevel,
+    style: LineFormat,
+    outputs: Tee,
+) -> (Log, impl Subscriber + Send + Sync + use<>) {
     let (filter, handle) = reload::Layer::new(targets(level));
     let lines = tracing_subscriber::fmt::layer().event_format(style).with_writer(outputs.clone());
     (Log { filter: handle, outputs }, tracing_subscriber::registry().with(filter).with(lines))
 }
 
 fn targets(level: LogLevel) -> Targets {
-    let guests = QUIET.map(|guest| (guest, level.filter().min(LevelFilter::WARN)));
+    let guests = NOISY_TARGETS.map(|guest| (guest, level.filter().min(LevelFilter::WARN)));
     Targets::new().with_default(level.filter()).with_targets(guests).with_target(FATAL, LevelFilter::ERROR)
 }
 
@@ -208,18 +212,18 @@ mod tests {
 
     use super::*;
 
-    fn logged(level: LogLevel, write: impl FnOnce()) -> Vec<Value> {
-        let lines = written(level, LogFormat::Json, |_| write());
+    fn capture_json(level: LogLevel, write: impl FnOnce()) -> Vec<Value> {
+        let lines = capture_text(level, LogFormat::Json, |_| write());
         lines.lines().map(|line| serde_json::from_str(line).expect("a line is JSON")).collect()
     }
 
-    fn written(level: LogLevel, format: LogFormat, write: impl FnOnce(&Log)) -> String {
+    fn capture_text(level: LogLevel, format: LogFormat, write: impl FnOnce(&Log)) -> String {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let outputs =
             [LogOutput::File(folder.path().join("a.log")), LogOutput::File(folder.path().join("b.log"))];
         let settings = LogSettings { level, outputs: outputs.to_vec(), format, rotation: None };
         let outputs = Tee::open(&settings.outputs, settings.rotation.as_ref()).expect("the files open");
-        let (log, subscriber) = set_up(settings.level, Style(Some(settings.format)), outputs);
+        let (log, subscriber) = build_subscriber(settings.level, LineFormat(Some(settings.format)), outputs);
         tracing::subscriber::with_default(subscriber, || write(&log));
         let [a, b] =
             ["a.log", "b.log"].map(|name| fs::read_to_string(folder.path().join(name)).expect("written"));
@@ -228,8 +232,8 @@ mod tests {
     }
 
     #[test]
-    fn a_line_has_etcds_shape() {
-        let lines = logged(LogLevel::Info, || {
+    fn json_line_has_etcd_fields() {
+        let lines = capture_json(LogLevel::Info, || {
             info!(took_ms = 3_u64, ok = true, { "member-id" } = %"8e9e", why = ?Some(1), "a \"quoted\"\nword {}", 7);
         });
         let line = &lines[0];
@@ -246,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn levels_hide_what_is_below_and_never_the_last_words() {
+    fn level_filters_lower_events_but_never_fatal() {
         let write = || {
             debug!("debug");
             info!("info");
@@ -257,7 +261,7 @@ mod tests {
             error!(target: FATAL, "fatal");
         };
         let shown = |level| -> Vec<String> {
-            logged(level, write)
+            capture_json(level, write)
                 .iter()
                 .map(|line| line["level"].as_str().unwrap_or_default().to_owned())
                 .collect()
@@ -269,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_opened_is_named() {
+    fn open_error_names_log_file() {
         let outputs = vec![LogOutput::File("/nowhere/at/all.log".into())];
         let settings = LogSettings { outputs, ..LogSettings::default() };
         let message = init_log(&settings).err().map(|error| error.to_string()).unwrap_or_default();
@@ -277,8 +281,8 @@ mod tests {
     }
 
     #[test]
-    fn a_line_for_people_has_columns() {
-        let text = written(LogLevel::Info, LogFormat::Console, |_| {
+    fn console_line_has_tab_separated_columns() {
+        let text = capture_text(LogLevel::Info, LogFormat::Console, |_| {
             warn!(took_ms = 3_u64, name = "a", "two\nlines");
             info!("alone");
         });
@@ -292,8 +296,8 @@ mod tests {
     }
 
     #[test]
-    fn the_level_changes_while_it_runs() {
-        let text = written(LogLevel::Info, LogFormat::Console, |log| {
+    fn set_level_takes_effect_at_runtime() {
+        let text = capture_text(LogLevel::Info, LogFormat::Console, |log| {
             let say = || {
                 debug!("quiet");
                 info!("loud");

@@ -7,7 +7,7 @@ use metrics_process::Collector;
 
 /// Facts about this process at one moment. A value is zero if it is unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ProcessFacts {
+pub struct ProcessStats {
     /// The program and its arguments.
     pub command_line: Vec<String>,
     /// The maximum number of open file descriptors. Also 0 if there is no limit.
@@ -18,9 +18,9 @@ pub struct ProcessFacts {
     pub resident_bytes: u64,
 }
 
-impl ProcessFacts {
+impl ProcessStats {
     /// Reads the current values.
-    pub fn look() -> Self {
+    pub fn read() -> Self {
         let read = |file: &str| fs::read_to_string(format!("/proc/self/{file}")).unwrap_or_default();
         let status = read("status");
         let bytes = |name: &str| {
@@ -40,16 +40,16 @@ impl ProcessFacts {
 }
 
 /// Metrics that are updated on each scrape.
-pub(crate) struct ProcessFamilies {
+pub(crate) struct ProcessMetrics {
     collector: Collector,
     fd_used: Gauge,
     fd_limit: Gauge,
 }
 
 const METADATA: Metadata<'static> = Metadata::new("process", Level::INFO, None);
-const CPU: &str = "process_cpu_seconds_total";
+const CPU_METRIC: &str = "process_cpu_seconds_total";
 
-impl ProcessFamilies {
+impl ProcessMetrics {
     pub(crate) fn register(recorder: &dyn Recorder) -> Self {
         let collector = Collector::default();
         metrics::with_local_recorder(recorder, || collector.describe());
@@ -77,8 +77,8 @@ impl ProcessFamilies {
 
     /// The collector reports CPU seconds as a gauge, because counters of the `metrics` crate are integers. This
     /// corrects the type to counter.
-    pub(crate) fn correct(name: &str, heads: &mut [&str]) {
-        if name == CPU
+    pub(crate) fn fix_cpu_type(name: &str, heads: &mut [&str]) {
+        if name == CPU_METRIC
             && let Some(last) = heads.last_mut()
         {
             *last = "# TYPE process_cpu_seconds_total counter";
@@ -97,19 +97,19 @@ fn open_files_limit(limits: &str) -> Option<f64> {
 
 #[cfg(test)]
 mod tests {
-    use super::{ProcessFacts, open_files_limit};
+    use super::{ProcessStats, open_files_limit};
     use crate::Registry;
 
     #[test]
-    fn this_process_is_known() {
-        let facts = ProcessFacts::look();
+    fn process_stats_report_own_process() {
+        let facts = ProcessStats::read();
         assert!(facts.command_line.first().is_some_and(|program| program.contains("telemetry")), "{facts:?}");
         assert!(facts.descriptors_max > 0 && facts.heap_bytes > 0, "{facts:?}");
         assert!(facts.resident_bytes > facts.heap_bytes, "{facts:?}");
     }
 
     #[test]
-    fn the_limit_is_the_soft_one() {
+    fn open_files_limit_is_soft_limit() {
         let limits = "Limit  Soft Limit  Hard Limit  Units\nMax open files            1024                 524288               files\n";
         assert_eq!(open_files_limit(limits), Some(1024.0));
         assert_eq!(open_files_limit("Max open files unlimited unlimited files"), Some(f64::INFINITY));
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_has_memory_and_files() {
+    fn registry_reports_process_memory_and_fds() {
         let text = Registry::new().render();
         for name in [
             "process_resident_memory_bytes",

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocked_output_costs_lines_but_not_the_fatal_one() {
+    fn blocked_output_drops_lines_but_not_fatal_one() {
         let (written, output) = mpsc::sync_channel(0);
         let queue = Queue::start(move |line| written.send(line[0]).expect("read")).expect("a thread");
         for number in 0..10 {

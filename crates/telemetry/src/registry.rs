@@ -13,8 +13,8 @@ use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 use parking_lot::Mutex;
 
 use crate::histograms::Histograms;
-use crate::process::ProcessFamilies;
-use crate::stripes::Stripes;
+use crate::process::ProcessMetrics;
+use crate::stripes::StripedCounters;
 
 /// The upper bounds of a histogram's buckets: `count` bounds from `start` on, each `factor` times the previous one.
 /// Larger samples are counted under `+Inf`.
@@ -33,7 +33,7 @@ impl Buckets {
     /// etcd's bounds for work in memory: 0.1 ms to 52 s.
     pub const WORK: Self = Self::exponential(0.0001, 2.0, 20);
     /// etcd's bounds for reading all data, for example to hash it: 10 ms to 164 s.
-    pub const WALK: Self = Self::exponential(0.01, 2.0, 15);
+    pub const FULL_SCAN: Self = Self::exponential(0.01, 2.0, 15);
     /// The default bounds of Go's Prometheus library, which gRPC latencies use.
     pub const CALLS: Self = Self {
         listed: Some(&[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0]),
@@ -61,9 +61,9 @@ pub struct Registry(Arc<Inner>);
 
 struct Inner {
     /// Counters and gauges.
-    plain: PrometheusRecorder,
-    stripes: Stripes,
-    process: ProcessFamilies,
+    recorder: PrometheusRecorder,
+    stripes: StripedCounters,
+    process: ProcessMetrics,
     histograms: Mutex<Histograms>,
     /// Families that already have a help text. The recorder stores repeated descriptions until the next scrape, which
     /// may never happen.
@@ -79,10 +79,11 @@ impl Default for Registry {
 impl Registry {
     /// Creates a registry with only the `process_*` and `os_fd_*` families.
     pub fn new() -> Self {
-        let plain = PrometheusBuilder::new().build_recorder();
-        let process = ProcessFamilies::register(&plain);
-        let (stripes, histograms, described) = (Stripes::default(), Mutex::default(), Mutex::default());
-        Self(Arc::new(Inner { plain, stripes, process, histograms, described }))
+        let recorder = PrometheusBuilder::new().build_recorder();
+        let process = ProcessMetrics::register(&recorder);
+        let (stripes, histograms, described) =
+            (StripedCounters::default(), Mutex::default(), Mutex::default());
+        Self(Arc::new(Inner { recorder, stripes, process, histograms, described }))
     }
 
     /// Returns the counter with this name and these labels, and creates it if necessary.
@@ -96,18 +97,22 @@ impl Registry {
         self.0.stripes.counter(&key, || {
             if self.0.described.lock().insert(name) {
                 let help = SharedString::const_str(help);
-                self.0.plain.describe_counter(KeyName::from_const_str(name), None, help);
+                self.0.recorder.describe_counter(KeyName::from_const_str(name), None, help);
             }
-            self.0.plain.register_counter(&key, &METADATA)
+            self.0.recorder.register_counter(&key, &METADATA)
         })
     }
 
     /// Returns the gauge with this name and these labels, and creates it if necessary.
     pub fn gauge(&self, name: &'static str, help: &'static str, labels: &[(&'static str, &str)]) -> Gauge {
         if self.0.described.lock().insert(name) {
-            self.0.plain.describe_gauge(KeyName::from_const_str(name), None, SharedString::const_str(help));
+            self.0.recorder.describe_gauge(
+                KeyName::from_const_str(name),
+                None,
+                SharedString::const_str(help),
+            );
         }
-        self.0.plain.register_gauge(&key(name, labels), &METADATA)
+        self.0.recorder.register_gauge(&key(name, labels), &METADATA)
     }
 
     /// Returns the histogram with this name and these labels, and creates it if necessary. Samples take no memory.
@@ -126,9 +131,9 @@ impl Registry {
 
     /// All metrics in Prometheus text format 0.0.4.
     pub fn render(&self) -> String {
-        self.0.process.update(&self.0.plain);
-        self.0.stripes.show();
-        sorted(&[self.0.plain.handle().render(), self.0.histograms.lock().render()])
+        self.0.process.update(&self.0.recorder);
+        self.0.stripes.export();
+        merge_families(&[self.0.recorder.handle().render(), self.0.histograms.lock().render()])
     }
 }
 
@@ -142,7 +147,7 @@ fn key(name: &'static str, labels: &[(&'static str, &str)]) -> Key {
 
 /// Merges the families of several texts, sorted by name. The exporter puts an empty line after each family and escapes
 /// line breaks in values, so empty lines only separate families.
-fn sorted(texts: &[String]) -> String {
+fn merge_families(texts: &[String]) -> String {
     let mut families = BTreeMap::new();
     for family in texts.iter().flat_map(|text| text.split("\n\n")).map(|family| family.trim_end_matches('\n'))
     {
@@ -153,7 +158,7 @@ fn sorted(texts: &[String]) -> String {
     }
     let mut out = String::with_capacity(texts.iter().map(String::len).sum());
     for (name, family) in families {
-        for line in lines(name, family) {
+        for line in family_lines(name, family) {
             out.push_str(line);
             out.push('\n');
         }
@@ -162,14 +167,14 @@ fn sorted(texts: &[String]) -> String {
 }
 
 /// The lines of a family, in a stable order. Those of a histogram stay as they are, because buckets must be in order.
-fn lines<'a>(name: &str, family: &'a str) -> Vec<&'a str> {
+fn family_lines<'a>(name: &str, family: &'a str) -> Vec<&'a str> {
     let mut lines: Vec<&str> = family.lines().collect();
     let heads = lines.iter().take_while(|line| line.starts_with('#')).count();
     let histogram = lines.iter().take(heads).any(|line| line.ends_with(" histogram"));
     if !histogram {
         lines[heads..].sort_unstable();
     }
-    ProcessFamilies::correct(name, &mut lines[..heads]);
+    ProcessMetrics::fix_cpu_type(name, &mut lines[..heads]);
     lines
 }
 
@@ -184,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_and_gauges_look_as_gos_do() {
+    fn counters_and_gauges_render_as_in_go() {
         let registry = Registry::new();
         registry.counter("b_total", "Counts b.", &[("type", "y")]).increment(2);
         registry.counter("b_total", "Counts b.", &[("type", "x\n\"")]).increment(1);
@@ -198,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn histograms_are_there_before_the_first_sample() {
+    fn histogram_renders_before_first_sample() {
         let registry = Registry::new();
         let buckets = Buckets::exponential(0.001, 2.0, 2);
         let histogram = registry.histogram("h_seconds", "Takes time.", &[("op", "Put")], buckets);
@@ -216,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn buckets_are_etcds() {
+    fn wait_buckets_match_etcd() {
         let bounds = Buckets::WAIT.bounds();
         assert_eq!((bounds.len(), bounds[0], bounds[13]), (14, 0.001, 8.192));
     }
@@ -237,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn members_do_not_share() {
+    fn registries_do_not_share_metrics() {
         let (one, other) = (Registry::new(), Registry::new());
         one.counter("a_total", "Counts.", &[]).increment(1);
         assert!(!other.render().contains("a_total"));

@@ -85,16 +85,16 @@ impl Rotation {
 pub(crate) struct LogFile {
     path: PathBuf,
     rotation: Option<Rotation>,
-    open: Mutex<Open>,
+    open: Mutex<OpenFile>,
 }
 
-struct Open {
+struct OpenFile {
     file: File,
     bytes: u64,
 }
 
-impl Open {
-    fn at(path: &Path) -> io::Result<Self> {
+impl OpenFile {
+    fn open(path: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().create(true).append(true).open(path)?;
         let bytes = file.metadata()?.len();
         Ok(Self { file, bytes })
@@ -103,7 +103,7 @@ impl Open {
 
 impl LogFile {
     pub(crate) fn open(path: &Path, rotation: Option<Rotation>) -> io::Result<Self> {
-        Ok(Self { path: path.to_owned(), rotation, open: Mutex::new(Open::at(path)?) })
+        Ok(Self { path: path.to_owned(), rotation, open: Mutex::new(OpenFile::open(path)?) })
     }
 
     pub(crate) fn write_line(&self, line: &[u8]) -> io::Result<()> {
@@ -114,7 +114,7 @@ impl LogFile {
             && open.bytes.saturating_add(bytes) > rotation.file_bytes_max
         {
             // If the file cannot be renamed, it keeps growing, which is better than no log.
-            drop(self.begin_anew(&mut open, rotation));
+            drop(self.rotate(&mut open, rotation));
         }
         open.bytes = open.bytes.saturating_add(bytes);
         open.file.write_all(line)
@@ -122,38 +122,38 @@ impl LogFile {
 
     /// Opens the path again, after the file was renamed.
     pub(crate) fn reopen(&self) -> io::Result<()> {
-        *self.open.lock() = Open::at(&self.path)?;
+        *self.open.lock() = OpenFile::open(&self.path)?;
         Ok(())
     }
 
-    fn begin_anew(&self, open: &mut Open, rotation: &Rotation) -> io::Result<()> {
+    fn rotate(&self, open: &mut OpenFile, rotation: &Rotation) -> io::Result<()> {
         let now = OffsetDateTime::now_utc();
         let now = if rotation.local_time { OffsetDateTime::now_local().unwrap_or(now) } else { now };
         let stamp = now.format(TIMESTAMP).map_err(io::Error::other)?;
-        let (stem, ending) = parts(&self.path);
+        let (stem, ending) = split_extension(&self.path);
         let backup = self.path.with_file_name(format!("{stem}-{stamp}{ending}"));
         fs::rename(&self.path, &backup)?;
-        *open = Open::at(&self.path)?;
+        *open = OpenFile::open(&self.path)?;
         let (path, rotation) = (self.path.clone(), *rotation);
         // Compressing a large file must not block threads that log.
         let tidy = move || {
             if rotation.compress {
-                drop(pack(&backup));
+                drop(compress(&backup));
             }
-            drop(clean(&path, &rotation));
+            drop(remove_old_backups(&path, &rotation));
         };
         thread::Builder::new().name("log-rotation".to_owned()).spawn(tidy).map(drop)
     }
 }
 
 /// Splits `a.log` into `a` and `.log`.
-fn parts(path: &Path) -> (String, String) {
+fn split_extension(path: &Path) -> (String, String) {
     let text = |part: Option<&std::ffi::OsStr>| part.map(|part| part.to_string_lossy().into_owned());
     let ending = text(path.extension()).map(|ending| format!(".{ending}")).unwrap_or_default();
     (text(path.file_stem()).unwrap_or_default(), ending)
 }
 
-fn pack(path: &Path) -> io::Result<()> {
+fn compress(path: &Path) -> io::Result<()> {
     let packed = PathBuf::from(format!("{}.gz", path.display()));
     let mut out = GzEncoder::new(File::create(&packed)?, Compression::default());
     io::copy(&mut File::open(path)?, &mut out)?;
@@ -162,9 +162,9 @@ fn pack(path: &Path) -> io::Result<()> {
 }
 
 /// Deletes old files that exceed the maximum age or number.
-fn clean(path: &Path, rotation: &Rotation) -> io::Result<()> {
+fn remove_old_backups(path: &Path, rotation: &Rotation) -> io::Result<()> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let (stem, ending) = parts(path);
+    let (stem, ending) = split_extension(path);
     let is_backup = |name: &str| {
         let name = name.strip_suffix(".gz").unwrap_or(name);
         let stamp = name.strip_prefix(&format!("{stem}-")).and_then(|rest| rest.strip_suffix(&ending));
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_are_etcds() {
+    fn rotation_parses_etcd_json() {
         let usual =
             r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#;
         let rotation = Rotation::parse(usual).expect("etcd's default");
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_file_moves_aside_and_the_oldest_go() {
+    fn full_file_is_rotated_and_oldest_backup_removed() {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("a.log");
         fs::write(folder.path().join("a-other.log"), "not ours").expect("written");
@@ -238,7 +238,7 @@ mod tests {
             file.write_line(line.as_bytes()).expect("written");
         }
         assert_eq!(fs::read_to_string(&path).expect("exists"), "second\n");
-        clean(&path, &rotation).expect("cleaned");
+        remove_old_backups(&path, &rotation).expect("cleaned");
         let mut names: Vec<String> = fs::read_dir(folder.path())
             .expect("exists")
             .flatten()
@@ -249,7 +249,7 @@ mod tests {
         assert!(names.contains(&"a-other.log".to_owned()) && !names.iter().any(|name| name.contains("2020")));
         let backup = folder.path().join(names.iter().find(|name| name.starts_with("a-20")).expect("moved"));
         assert_eq!(fs::read_to_string(&backup).expect("exists"), "first\n");
-        pack(&backup).expect("packed");
+        compress(&backup).expect("packed");
         let mut text = String::new();
         let packed = File::open(format!("{}.gz", backup.display())).expect("exists");
         io::Read::read_to_string(&mut flate2::read::GzDecoder::new(packed), &mut text).expect("gzip");
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_was_moved_away_is_opened_again_under_its_name() {
+    fn reopen_creates_new_file_after_rename() {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("a.log");
         let file = LogFile::open(&path, None).expect("the log opens");

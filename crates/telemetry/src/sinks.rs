@@ -42,7 +42,7 @@ impl Sink {
             LogOutput::Stderr => Self::Stderr,
             LogOutput::Stdout => Self::Stdout,
             // Without a journal, stderr is used, which systemd collects anyway.
-            LogOutput::Journal => journal(Path::new(JOURNAL)).map_or(Self::Stderr, Self::Journal),
+            LogOutput::Journal => connect_journal(Path::new(JOURNAL)).map_or(Self::Stderr, Self::Journal),
             LogOutput::File(path) => {
                 let file = LogFile::open(path, rotation.copied());
                 Self::File(file.map_err(|source| LogError::Open { path: path.clone(), source })?)
@@ -58,7 +58,7 @@ impl Sink {
     }
 
     /// Makes room for the last lines if this is a pipe, so that its reader finds them later.
-    fn enlarge(&self) {
+    fn enlarge_pipe(&self) {
         // It fails for everything else.
         let _ = match self {
             Self::Stderr => rustix::pipe::fcntl_setpipe_size(io::stderr(), PIPE_BYTES_MAX),
@@ -81,7 +81,7 @@ impl Sink {
     }
 }
 
-fn journal(at: &Path) -> io::Result<UnixDatagram> {
+fn connect_journal(at: &Path) -> io::Result<UnixDatagram> {
     let socket = UnixDatagram::unbound()?;
     socket.connect(at)?;
     Ok(socket)
@@ -126,7 +126,7 @@ impl Tee {
         let (began, (patience, time_max)) = (Instant::now(), FLUSH_TIMES_MAX);
         for (sink, queue) in self.sinks.iter().zip(&*self.queues) {
             if !queue.flush(began + patience) {
-                sink.enlarge();
+                sink.enlarge_pipe();
                 queue.flush(began + time_max);
             }
         }
@@ -178,13 +178,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_journal_gets_a_line_with_its_priority() {
+    fn journal_entry_has_syslog_priority() {
         for (line, priority) in
             [("{\"level\":\"warn\",\"msg\":\"x\"}", 4), ("2026\tinfo\tx", 6), ("2026\terror\tx", 3)]
         {
             let entry = String::from_utf8(journal_entry(format!("{line}\n").as_bytes())).expect("text");
             assert_eq!(entry, format!("PRIORITY={priority}\nSYSLOG_IDENTIFIER=kvorum\nMESSAGE={line}\n"));
         }
-        assert!(journal(Path::new("/nowhere")).is_err());
+        assert!(connect_journal(Path::new("/nowhere")).is_err());
     }
 }

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 /// The number of stripes. If there are more threads, they share them.
 pub(crate) const STRIPES: usize = 8;
 /// Counters per block. Within a block, the counters of a stripe are contiguous.
-const BLOCK: usize = 256;
+const BLOCK_COUNTERS: usize = 256;
 
 thread_local! {
     static STRIPE: usize = {
@@ -27,28 +27,28 @@ pub(crate) fn stripe() -> usize {
     STRIPE.try_with(|stripe| *stripe).unwrap_or_default()
 }
 
-type Block = [[AtomicU64; BLOCK]; STRIPES];
+type Block = [[AtomicU64; BLOCK_COUNTERS]; STRIPES];
 
 /// One counter.
-struct Striped {
+struct StripedCounter {
     block: Arc<Block>,
-    /// The index in the block, below [`BLOCK`].
+    /// The index in the block, below [`BLOCK_COUNTERS`].
     at: usize,
     /// The minimum that was set by `absolute`.
-    said: AtomicU64,
+    minimum: AtomicU64,
     /// The exporter's counter, which is updated on a scrape.
-    shown: Counter,
+    exported: Counter,
 }
 
-impl Striped {
-    fn show(&self) {
+impl StripedCounter {
+    fn export(&self) {
         let counted = self.block.iter().filter_map(|stripe| stripe.get(self.at));
         let counted: u64 = counted.map(|number| number.load(Ordering::Relaxed)).sum();
-        self.shown.absolute(counted.max(self.said.load(Ordering::Relaxed)));
+        self.exported.absolute(counted.max(self.minimum.load(Ordering::Relaxed)));
     }
 }
 
-impl CounterFn for Striped {
+impl CounterFn for StripedCounter {
     fn increment(&self, value: u64) {
         if let Some(number) = self.block.get(stripe()).and_then(|stripe| stripe.get(self.at)) {
             number.fetch_add(value, Ordering::Relaxed);
@@ -56,42 +56,42 @@ impl CounterFn for Striped {
     }
 
     fn absolute(&self, value: u64) {
-        self.said.fetch_max(value, Ordering::Relaxed);
+        self.minimum.fetch_max(value, Ordering::Relaxed);
     }
 }
 
 /// All counters of a registry.
 #[derive(Default)]
-pub(crate) struct Stripes(Mutex<Known>);
+pub(crate) struct StripedCounters(Mutex<CounterTable>);
 
 #[derive(Default)]
-struct Known {
-    by_key: HashMap<Key, Arc<Striped>>,
+struct CounterTable {
+    by_key: HashMap<Key, Arc<StripedCounter>>,
     /// The block with free places.
     block: Option<Arc<Block>>,
 }
 
-impl Stripes {
+impl StripedCounters {
     /// Returns the counter with this key, and creates it if necessary. `shown` creates the exporter's counter.
     pub(crate) fn counter(&self, key: &Key, shown: impl FnOnce() -> Counter) -> Counter {
-        let Known { by_key, block } = &mut *self.0.lock();
+        let CounterTable { by_key, block } = &mut *self.0.lock();
         if let Some(known) = by_key.get(key) {
             return Counter::from_arc(Arc::clone(known));
         }
-        let at = by_key.len() % BLOCK;
+        let at = by_key.len() % BLOCK_COUNTERS;
         if at == 0 {
             *block = None;
         }
         let fresh = || Arc::new(std::array::from_fn(|_| std::array::from_fn(|_| AtomicU64::new(0))));
         let block = Arc::clone(block.get_or_insert_with(fresh));
-        let striped = Arc::new(Striped { block, at, said: AtomicU64::new(0), shown: shown() });
+        let striped = Arc::new(StripedCounter { block, at, minimum: AtomicU64::new(0), exported: shown() });
         by_key.insert(key.clone(), Arc::clone(&striped));
         Counter::from_arc(striped)
     }
 
     /// Updates the exporter's counters.
-    pub(crate) fn show(&self) {
-        self.0.lock().by_key.values().for_each(|striped| striped.show());
+    pub(crate) fn export(&self) {
+        self.0.lock().by_key.values().for_each(|striped| striped.export());
     }
 }
 
@@ -102,7 +102,7 @@ mod tests {
     use crate::Registry;
 
     #[test]
-    fn what_many_threads_count_is_added_up() {
+    fn counter_sums_increments_of_all_threads() {
         let registry = Registry::new();
         // More counters than a block holds, and more threads than stripes.
         let names: Vec<String> = (0..600).map(|number| number.to_string()).collect();

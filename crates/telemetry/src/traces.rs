@@ -21,7 +21,7 @@ use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::{BatchSpanProcessor, Sampler, SdkTracer, SdkTracerProvider, Span};
 
 /// Time limit for sending the remaining spans when the member stops.
-const FAREWELL: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 tokio::task_local! {
     /// The trace of the request that this task handles.
@@ -95,9 +95,9 @@ impl Tracer {
     }
 
     /// Starts the span of a request, or returns `None` if it is not sampled. `parent` is the `traceparent` header.
-    pub fn request(&self, name: &str, parent: Option<&str>) -> Option<Request> {
+    pub fn request(&self, name: &str, parent: Option<&str>) -> Option<RequestSpan> {
         let mut context = Context::new();
-        if let Some(parent) = parent.and_then(remote) {
+        if let Some(parent) = parent.and_then(parse_traceparent) {
             context = context.with_remote_span_context(parent);
         }
         let builder = self.0.tracer.span_builder(name.to_owned()).with_kind(SpanKind::Server);
@@ -110,23 +110,23 @@ impl Tracer {
             parent: span.span_context().clone(),
             anchor: (Instant::now(), SystemTime::now()),
         };
-        Some(Request { span, trace })
+        Some(RequestSpan { span, trace })
     }
 
     /// Sends the remaining spans within a time limit. Blocks, so it must not be called on a runtime's thread.
     pub fn stop(&self) {
         // The library has already logged the error.
-        let _ = self.0.provider.shutdown_with_timeout(FAREWELL);
+        let _ = self.0.provider.shutdown_with_timeout(SHUTDOWN_TIMEOUT);
     }
 }
 
 /// The span of a running request. It ends when this value is dropped.
-pub struct Request {
+pub struct RequestSpan {
     span: Span,
     trace: Trace,
 }
 
-impl Request {
+impl RequestSpan {
     /// Runs a future that can get the trace from [`current_trace`].
     pub async fn run<F: Future>(&self, work: F) -> F::Output {
         CURRENT.scope(self.trace.clone(), work).await
@@ -162,15 +162,18 @@ impl Trace {
     )]
     pub fn span(&self, name: &'static str, from: Instant, to: Instant) -> Self {
         let context = Context::new().with_remote_span_context(self.parent.clone());
-        let builder =
-            self.tracer.span_builder(name).with_kind(SpanKind::Internal).with_start_time(self.at(from));
+        let builder = self
+            .tracer
+            .span_builder(name)
+            .with_kind(SpanKind::Internal)
+            .with_start_time(self.to_wall_time(from));
         let mut span = self.tracer.build_with_context(builder, &context);
         let parent = span.span_context().clone();
-        span.end_with_timestamp(self.at(to));
+        span.end_with_timestamp(self.to_wall_time(to));
         Self { parent, ..self.clone() }
     }
 
-    fn at(&self, moment: Instant) -> SystemTime {
+    fn to_wall_time(&self, moment: Instant) -> SystemTime {
         let (instant, time) = self.anchor;
         match moment.checked_duration_since(instant) {
             Some(later) => time + later,
@@ -185,7 +188,7 @@ pub fn current_trace() -> Option<Trace> {
 }
 
 /// Parses the W3C `traceparent` header: `00-<trace>-<span>-<flags>`.
-fn remote(header: &str) -> Option<SpanContext> {
+fn parse_traceparent(header: &str) -> Option<SpanContext> {
     let mut parts = header.split('-');
     let (version, trace, span, flags) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
     if version.len() != 2 || version == "ff" || trace.len() != 32 || span.len() != 16 || flags.len() != 2 {
@@ -202,10 +205,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_header_of_another_form_is_none() {
+    fn malformed_traceparent_is_ignored() {
         let good = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
-        assert!(remote(good).is_some_and(|context| context.is_sampled()));
-        assert!(remote(&good.replace("-01", "-00")).is_some_and(|context| !context.is_sampled()));
+        assert!(parse_traceparent(good).is_some_and(|context| context.is_sampled()));
+        assert!(parse_traceparent(&good.replace("-01", "-00")).is_some_and(|context| !context.is_sampled()));
         for bad in [
             "",
             "00",
@@ -215,12 +218,12 @@ mod tests {
             "00-4bf92f3577b34da6a3ce929d0e0e473-00f067aa0ba902b7-01",
             "00-\u{e9}bf92f3577b34da6a3ce929d0e0e473-00f067aa0ba902b7-01",
         ] {
-            assert!(remote(bad).is_none(), "{bad}");
+            assert!(parse_traceparent(bad).is_none(), "{bad}");
         }
     }
 
     #[test]
-    fn outside_of_a_request_there_is_no_trace() {
+    fn current_trace_is_none_outside_request() {
         assert!(current_trace().is_none());
     }
 }

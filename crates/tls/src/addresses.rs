@@ -22,14 +22,14 @@ pub(crate) async fn check(certificate: &Certificate, remote: IpAddr) -> Result<(
     if certificate.dns_names.is_empty() {
         return certificate.check_host(&remote.to_string());
     }
-    if is_named(&certificate.dns_names, remote).await {
+    if any_name_resolves_to(&certificate.dns_names, remote).await {
         return Ok(());
     }
     Err(format!("tls: {:?} does not match any of DNSNames {:?}", remote.to_string(), certificate.dns_names))
 }
 
 /// Looks up all names at once, because each lookup may be slow.
-async fn is_named(names: &[String], remote: IpAddr) -> bool {
+async fn any_name_resolves_to(names: &[String], remote: IpAddr) -> bool {
     let mut lookups = JoinSet::new();
     for name in names.iter().map(|name| name.to_ascii_lowercase()) {
         lookups.spawn(async move {

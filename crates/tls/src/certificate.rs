@@ -36,10 +36,10 @@ pub(crate) struct Certificate {
 impl Certificate {
     /// Parses a certificate in DER.
     pub(crate) fn parse(der: &[u8]) -> Result<Self, String> {
-        Self::read(der).ok_or_else(|| "it cannot be parsed".to_owned())
+        Self::try_parse(der).ok_or_else(|| "it cannot be parsed".to_owned())
     }
 
-    fn read(der: &[u8]) -> Option<Self> {
+    fn try_parse(der: &[u8]) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(der).ok()?;
         let (mut dns_names, mut addresses) = (Vec::new(), Vec::new());
         for name in
@@ -47,18 +47,18 @@ impl Certificate {
         {
             match name {
                 GeneralName::DNSName(name) => dns_names.push((*name).to_owned()),
-                GeneralName::IPAddress(bytes) => addresses.extend(address(bytes)),
+                GeneralName::IPAddress(bytes) => addresses.extend(parse_ip(bytes)),
                 _ => {}
             }
         }
         Some(Self {
             // As in Go, the last common name is used.
-            common_name: parsed.subject().iter_common_name().last().map(text),
-            subject: line(parsed.subject()),
-            issuer: line(parsed.issuer()),
+            common_name: parsed.subject().iter_common_name().last().map(attribute_text),
+            subject: format_name(parsed.subject()),
+            issuer: format_name(parsed.issuer()),
             dns_names,
             addresses,
-            serial: significant(parsed.raw_serial()).to_vec(),
+            serial: strip_leading_zeros(parsed.raw_serial()).to_vec(),
             not_before: parsed.validity().not_before.timestamp(),
             not_after: parsed.validity().not_after.timestamp(),
             public_key: parsed.public_key().raw.to_vec(),
@@ -86,10 +86,10 @@ impl Certificate {
         } else if self.dns_names.iter().any(|name| name_matches(name, bare)) {
             return Ok(());
         }
-        Err(self.not_valid_for(bare))
+        Err(self.host_mismatch_text(bare))
     }
 
-    fn not_valid_for(&self, host: &str) -> String {
+    fn host_mismatch_text(&self, host: &str) -> String {
         if !self.has_names() && self.common_name.is_some() {
             return "x509: certificate relies on legacy Common Name field, use SANs instead".to_owned();
         }
@@ -110,7 +110,7 @@ impl fmt::Display for Certificate {
 }
 
 /// Removes leading zeros, so that serial numbers can be compared in any encoding.
-pub(crate) fn significant(serial: &[u8]) -> &[u8] {
+pub(crate) fn strip_leading_zeros(serial: &[u8]) -> &[u8] {
     let zeros = serial.iter().take_while(|byte| **byte == 0).count();
     &serial[zeros..]
 }
@@ -126,29 +126,29 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
 }
 
 /// A time in RFC 3339 format.
-pub(crate) fn moment(seconds: i64) -> String {
+pub(crate) fn format_rfc3339(seconds: i64) -> String {
     let time = OffsetDateTime::from_unix_timestamp(seconds).ok();
     time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_else(|| format!("{seconds} s after 1970"))
 }
 
 /// A distinguished name, as `O=shop, CN=ana`.
-fn line(name: &X509Name<'_>) -> String {
+fn format_name(name: &X509Name<'_>) -> String {
     let pair = |attribute: &AttributeTypeAndValue<'_>| {
         let kind = attribute.attr_type();
         let kind = oid2abbrev(kind, oid_registry()).map_or_else(|_| kind.to_id_string(), str::to_owned);
-        format!("{kind}={}", text(attribute))
+        format!("{kind}={}", attribute_text(attribute))
     };
     name.iter_attributes().map(pair).collect::<Vec<_>>().join(", ")
 }
 
 /// The value of an attribute. Unlike x509-parser, Go also reads UTF-16.
-fn text(attribute: &AttributeTypeAndValue<'_>) -> String {
+fn attribute_text(attribute: &AttributeTypeAndValue<'_>) -> String {
     let value = attribute.attr_value();
     BmpString::try_from(value)
         .map_or_else(|_| String::from_utf8_lossy(value.data).into_owned(), |text| text.string())
 }
 
-fn address(bytes: &[u8]) -> Option<IpAddr> {
+fn parse_ip(bytes: &[u8]) -> Option<IpAddr> {
     let four = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     four.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
@@ -208,11 +208,11 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_written_as_in_go() {
+    fn serials_and_times_are_formatted_as_in_go() {
         assert_eq!(
-            (hex(&[0x0a, 0xff]), significant(&[0, 0, 1]), hex(&[])),
+            (hex(&[0x0a, 0xff]), strip_leading_zeros(&[0, 0, 1]), hex(&[])),
             ("aff".to_owned(), &[1][..], String::new())
         );
-        assert_eq!(moment(0), "1970-01-01T00:00:00Z");
+        assert_eq!(format_rfc3339(0), "1970-01-01T00:00:00Z");
     }
 }

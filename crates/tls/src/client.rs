@@ -13,12 +13,12 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::expiry::Expiry;
-use crate::loaded::{Loaded, Source};
-use crate::revocation::{CurrentLists, Revoked};
-use crate::server::{explain, own_certificate, roots};
+use crate::reload::{FileSource, Reloadable};
+use crate::revocation::{CurrentCrls, RevokedSerials};
+use crate::server::{failure_text, load_certified_key, load_roots};
 use crate::settings::{ClientSettings, Trust};
-use crate::verifiers::Servers;
-use crate::{TlsError, reason};
+use crate::verifiers::ServerVerifier;
+use crate::{TlsError, reject_reason};
 
 /// An outgoing TLS connection.
 pub type ClientStream<S = TcpStream> = tokio_rustls::client::TlsStream<S>;
@@ -46,17 +46,17 @@ impl From<ConnectError> for io::Error {
 /// The client's own certificate, and the rules for the certificates of servers.
 #[derive(Clone)]
 pub struct Client {
-    loaded: Arc<Loaded<Files>>,
+    loaded: Arc<Reloadable<ClientFiles>>,
     registry: Registry,
 }
 
-struct Files {
+struct ClientFiles {
     settings: ClientSettings,
     crl: Option<PathBuf>,
-    lists: CurrentLists,
+    crls: CurrentCrls,
 }
 
-struct Ready {
+struct LoadedConfig {
     config: Arc<ClientConfig>,
     expiries: Vec<Expiry>,
 }
@@ -73,32 +73,32 @@ impl Client {
         crl: Option<PathBuf>,
         registry: &Registry,
     ) -> Result<Arc<Self>, TlsError> {
-        let loaded = Arc::new(Loaded::new(Files { settings, crl, lists: CurrentLists::default() })?);
+        let loaded = Arc::new(Reloadable::new(ClientFiles { settings, crl, crls: CurrentCrls::default() })?);
         Ok(Arc::new(Self { loaded, registry: registry.clone() }))
     }
 
     /// Reloads files that have changed. Should be called every few seconds, because there may be no handshakes.
     pub fn reload(&self) {
-        self.loaded.look();
+        self.loaded.refresh();
     }
 
     /// Updates the metric for the expiry of the client's certificate, unless a server uses the same certificate.
-    pub fn show_expiry(&self) {
+    pub fn update_expiry_metric(&self) {
         for expiry in &self.loaded.current().expiries {
-            expiry.show(&self.registry, self.loaded.source().settings.side);
+            expiry.update_metric(&self.registry, self.loaded.source().settings.side);
         }
     }
 
     /// Completes when the server's certificate is revoked. The connection should be closed then.
     pub fn revoked<S>(&self, stream: &ClientStream<S>) -> impl Future<Output = ()> + use<S> {
-        self.loaded.source().lists.revoke(stream.get_ref().1.peer_certificates())
+        self.loaded.source().crls.until_revoked(stream.get_ref().1.peer_certificates())
     }
 
     /// Updates the metric for the expiry of the client's certificate, and warns if it expires soon. Should be called
     /// once a day, unless a server uses the same certificate.
-    pub fn inspect(&self) {
-        self.show_expiry();
-        self.loaded.current().expiries.iter().for_each(Expiry::warn);
+    pub fn check_expiry(&self) {
+        self.update_expiry_metric();
+        self.loaded.current().expiries.iter().for_each(Expiry::warn_if_near);
     }
 
     /// Performs the handshake on a socket that is connected to `host`. The caller must limit the time.
@@ -114,8 +114,8 @@ impl Client {
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         let name = ServerName::try_from(bare.to_owned()).map_err(|_| ConnectError::Host(host.to_owned()))?;
         let config = Arc::clone(&self.loaded.current().config);
-        let (done, told) = reason::listen(TlsConnector::from(config).connect(name, socket)).await;
-        done.map_err(|error| match explain(&error, told) {
+        let (done, told) = reject_reason::capture(TlsConnector::from(config).connect(name, socket)).await;
+        done.map_err(|error| match failure_text(&error, told) {
             Some(text) => ConnectError::Refused(text),
             None => ConnectError::Broken(error),
         })
@@ -128,8 +128,8 @@ impl fmt::Debug for Client {
     }
 }
 
-impl Source for Files {
-    type Product = Ready;
+impl FileSource for ClientFiles {
+    type Value = LoadedConfig;
 
     fn files(&self) -> Vec<PathBuf> {
         let mut files: Vec<PathBuf> =
@@ -141,15 +141,15 @@ impl Source for Files {
         files
     }
 
-    fn load(&self) -> Result<Ready, TlsError> {
+    fn load(&self) -> Result<LoadedConfig, TlsError> {
         let settings = &self.settings;
         let provider = settings.protocol.provider();
         let algorithms = provider.signature_verification_algorithms;
-        let roots = if settings.trust == Trust::Blindly { None } else { Some(roots(&settings.trust)?) };
-        let revoked = self.crl.as_deref().map(Revoked::read).transpose()?;
+        let roots = if settings.trust == Trust::Blindly { None } else { Some(load_roots(&settings.trust)?) };
+        let revoked = self.crl.as_deref().map(RevokedSerials::read).transpose()?;
         let builder = ClientConfig::builder_with_provider(provider);
         let builder = builder.with_protocol_versions(&settings.protocol.versions())?;
-        let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(Servers {
+        let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(ServerVerifier {
             roots,
             revoked: revoked.clone(),
             allowed: settings.allowed.clone(),
@@ -160,13 +160,13 @@ impl Source for Files {
         let mut config = match &settings.pair {
             None => builder.with_no_client_auth(),
             Some(pair) => {
-                let (own, shown) = own_certificate(pair)?;
-                expiries.extend(Expiry::of_chain(&pair.cert, &shown));
+                let (own, shown) = load_certified_key(pair)?;
+                expiries.extend(Expiry::from_chain(&pair.cert, &shown));
                 builder.with_client_cert_resolver(own)
             }
         };
         config.alpn_protocols = settings.inside.iter().map(|name| name.as_bytes().to_vec()).collect();
-        self.lists.set(revoked);
-        Ok(Ready { config: Arc::new(config), expiries })
+        self.crls.set(revoked);
+        Ok(LoadedConfig { config: Arc::new(config), expiries })
     }
 }

@@ -5,12 +5,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use telemetry::Registry;
 
-use crate::certificate::{Certificate, moment};
+use crate::certificate::{Certificate, format_rfc3339};
 use crate::files;
-use crate::{Side, TlsError};
+use crate::{PortKind, TlsError};
 
-const NAME: &str = "kvorum_tls_certificate_not_after_seconds";
-const HELP: &str =
+const METRIC_NAME: &str = "kvorum_tls_certificate_not_after_seconds";
+const METRIC_HELP: &str =
     "When the first certificate of a file expires, in seconds since 1970. Expired CAs are ignored.";
 const DAY_SECONDS: i64 = 24 * 3600;
 /// Warnings start this long before the expiry.
@@ -20,7 +20,7 @@ const WARNING_SECONDS: i64 = 30 * DAY_SECONDS;
 #[derive(Clone, Debug)]
 pub(crate) struct Expiry {
     /// `cert` or `trusted-ca`.
-    what: &'static str,
+    file_kind: &'static str,
     path: PathBuf,
     subject: String,
     not_after: i64,
@@ -28,7 +28,7 @@ pub(crate) struct Expiry {
 
 impl Expiry {
     /// The first certificate to expire in the member's own chain.
-    pub(crate) fn of_chain<'a>(
+    pub(crate) fn from_chain<'a>(
         path: &Path,
         certificates: impl IntoIterator<Item = &'a Certificate>,
     ) -> Option<Self> {
@@ -37,7 +37,7 @@ impl Expiry {
     }
 
     /// The first CA to expire. Expired ones are ignored, because a bundle may contain some that are no longer used.
-    pub(crate) fn of_roots<'a>(
+    pub(crate) fn from_roots<'a>(
         path: &Path,
         certificates: impl IntoIterator<Item = &'a Certificate>,
     ) -> Option<Self> {
@@ -47,27 +47,28 @@ impl Expiry {
         Some(Self::new("trusted-ca", path, first))
     }
 
-    fn new(what: &'static str, path: &Path, certificate: &Certificate) -> Self {
+    fn new(file_kind: &'static str, path: &Path, certificate: &Certificate) -> Self {
         let (subject, not_after) = (certificate.subject.clone(), certificate.not_after);
-        Self { what, path: path.to_owned(), subject, not_after }
+        Self { file_kind, path: path.to_owned(), subject, not_after }
     }
 
     /// Updates the metric.
-    pub(crate) fn show(&self, registry: &Registry, side: Side) {
-        let gauge = registry.gauge(NAME, HELP, &[("listener", side.label()), ("file", self.what)]);
+    pub(crate) fn update_metric(&self, registry: &Registry, side: PortKind) {
+        let gauge =
+            registry.gauge(METRIC_NAME, METRIC_HELP, &[("listener", side.label()), ("file", self.file_kind)]);
         gauge.set(self.not_after as f64);
     }
 
     /// Logs a warning if the certificate expires soon, or an error if it has expired.
-    pub(crate) fn warn(&self) {
+    pub(crate) fn warn_if_near(&self) {
         let left = self.not_after - now();
         let (path, subject) = (self.path.display(), &self.subject);
         if left < 0 {
-            tracing::error!(%path, subject, not_after = moment(self.not_after), "a certificate has expired");
+            tracing::error!(%path, subject, not_after = format_rfc3339(self.not_after), "a certificate has expired");
         } else if left < WARNING_SECONDS {
             let days = left / DAY_SECONDS;
             tracing::warn!(
-                %path, subject, not_after = moment(self.not_after), { "days-left" } = days,
+                %path, subject, not_after = format_rfc3339(self.not_after), { "days-left" } = days,
                 "a certificate expires soon; replace the file, a restart is not needed"
             );
         }
@@ -76,7 +77,7 @@ impl Expiry {
 
 /// The expiry of each certificate in a file: its subject, and seconds since 1970.
 pub fn not_after(path: &Path) -> Result<Vec<(String, i64)>, TlsError> {
-    let certificates = files::certificates(path)?;
+    let certificates = files::read_certificates(path)?;
     let parsed = certificates.iter().filter_map(|der| Certificate::parse(der).ok());
     Ok(parsed.map(|certificate| (certificate.subject, certificate.not_after)).collect())
 }

@@ -16,11 +16,11 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// Identifies the state of some files. It changes when one of them is modified or replaced.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Stamp(Vec<Option<[i64; 6]>>);
+pub(crate) struct FileStamps(Vec<Option<[i64; 6]>>);
 
-impl Stamp {
+impl FileStamps {
     /// Reads the metadata of the files, not their content.
-    pub(crate) fn of(paths: &[PathBuf]) -> Self {
+    pub(crate) fn read(paths: &[PathBuf]) -> Self {
         let stamp = |path: &PathBuf| {
             let meta = fs::metadata(path).ok()?;
             let (inode, size) = (meta.ino() as i64, meta.size() as i64);
@@ -31,7 +31,7 @@ impl Stamp {
 }
 
 /// All certificates in a file. There is at least one.
-pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+pub(crate) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let text = read_pem(path)?;
     let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     let (certificates, reason) = match parsed {
@@ -45,7 +45,7 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
 }
 
 /// The first private key in a file. Other items before it, such as curve parameters, are skipped.
-pub(crate) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+pub(crate) fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let text = read_pem(path)?;
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
         let reason = match error {
@@ -58,7 +58,7 @@ pub(crate) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
 }
 
 /// Warns if other users can read a private key.
-pub(crate) fn check_privacy(path: &Path) {
+pub(crate) fn warn_if_world_readable(path: &Path) {
     const OTHERS: u32 = 0o007;
     if let Ok(meta) = fs::metadata(path)
         && meta.mode() & OTHERS != 0

@@ -12,56 +12,56 @@ use tokio::sync::Notify;
 /// The places for handshakes of one listener.
 #[derive(Debug)]
 pub(crate) struct HandshakeLimit {
-    places_max: usize,
-    places: Mutex<Places>,
+    slots_max: usize,
+    slots: Mutex<Slots>,
 }
 
 #[derive(Debug, Default)]
-struct Places {
+struct Slots {
     next: u64,
     taken: BTreeMap<u64, Arc<Notify>>,
 }
 
 /// The place of one handshake, released on drop.
 #[derive(Debug)]
-pub(crate) struct Place<'a> {
+pub(crate) struct HandshakeSlot<'a> {
     handshake_limit: &'a HandshakeLimit,
     number: u64,
-    pushed_out: Arc<Notify>,
+    eviction: Arc<Notify>,
 }
 
 impl HandshakeLimit {
     pub(crate) fn new(places_max: usize) -> Self {
-        Self { places_max: places_max.max(1), places: Mutex::default() }
+        Self { slots_max: places_max.max(1), slots: Mutex::default() }
     }
 
     /// Takes a place. If all are taken, the oldest handshake loses its place.
-    pub(crate) fn enter(&self) -> Place<'_> {
-        let mut places = self.places.lock();
-        if places.taken.len() >= self.places_max
+    pub(crate) fn acquire(&self) -> HandshakeSlot<'_> {
+        let mut places = self.slots.lock();
+        if places.taken.len() >= self.slots_max
             && let Some((_, oldest)) = places.taken.pop_first()
         {
             oldest.notify_one();
         }
         let number = places.next;
         places.next += 1;
-        let pushed_out = Arc::new(Notify::new());
-        places.taken.insert(number, Arc::clone(&pushed_out));
+        let eviction = Arc::new(Notify::new());
+        places.taken.insert(number, Arc::clone(&eviction));
         drop(places);
-        Place { handshake_limit: self, number, pushed_out }
+        HandshakeSlot { handshake_limit: self, number, eviction }
     }
 }
 
-impl Place<'_> {
+impl HandshakeSlot<'_> {
     /// Completes when the place is lost.
-    pub(crate) async fn lost(&self) {
-        self.pushed_out.notified().await;
+    pub(crate) async fn evicted(&self) {
+        self.eviction.notified().await;
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for HandshakeSlot<'_> {
     fn drop(&mut self) {
-        self.handshake_limit.places.lock().taken.remove(&self.number);
+        self.handshake_limit.slots.lock().taken.remove(&self.number);
     }
 }
 
@@ -74,20 +74,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_gives_way() {
+    fn full_limit_evicts_oldest_handshake() {
         let handshake_limit = HandshakeLimit::new(2);
-        let is_lost = |place: &Place<'_>| {
-            let lost = pin!(place.lost());
+        let is_lost = |place: &HandshakeSlot<'_>| {
+            let lost = pin!(place.evicted());
             lost.poll(&mut Context::from_waker(Waker::noop())).is_ready()
         };
-        let (first, second) = (handshake_limit.enter(), handshake_limit.enter());
+        let (first, second) = (handshake_limit.acquire(), handshake_limit.acquire());
         assert!(!is_lost(&first) && !is_lost(&second));
-        let third = handshake_limit.enter();
+        let third = handshake_limit.acquire();
         assert!(is_lost(&first) && !is_lost(&second) && !is_lost(&third));
         drop(second);
-        let fourth = handshake_limit.enter();
+        let fourth = handshake_limit.acquire();
         assert!(!is_lost(&third) && !is_lost(&fourth));
         drop(first);
-        assert_eq!(handshake_limit.places.lock().taken.len(), 2);
+        assert_eq!(handshake_limit.slots.lock().taken.len(), 2);
     }
 }

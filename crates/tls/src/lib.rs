@@ -15,7 +15,7 @@ mod settings;
 mod certificate;
 mod files;
 mod protocol;
-mod reason;
+mod reject_reason;
 mod revocation;
 mod trust;
 mod verifiers;
@@ -24,14 +24,14 @@ mod x509_v1;
 mod addresses;
 mod expiry;
 mod handshake_limit;
-mod loaded;
-mod meters;
-mod refusals;
+mod metrics;
+mod reject_log;
+mod reload;
 
 mod client;
+mod generate;
 mod self_signed;
 mod server;
-mod workshop;
 
 #[cfg(test)]
 mod tests;
@@ -39,8 +39,10 @@ mod tests;
 pub use client::{Client, ClientStream, ConnectError};
 pub use error::TlsError;
 pub use expiry::not_after;
+pub use generate::{CertFiles, CertRequest, GeneratedPair, generate_certs};
 pub use protocol::{Protocol, ProtocolError, Version};
 pub use self_signed::self_signed;
 pub use server::{Server, ServerStream, Session, with_go_text};
-pub use settings::{Allowed, ClientSettings, Pair, Rules, ServerSettings, Side, Trust};
-pub use workshop::{Made, Order, Stock, workshop};
+pub use settings::{
+    AllowedNames, CertPair, ClientCertPolicy, ClientSettings, PortKind, ServerSettings, Trust,
+};

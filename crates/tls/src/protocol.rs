@@ -70,7 +70,7 @@ impl Version {
 }
 
 /// The supported suites, by their names in Go.
-const OFFERED: [(&str, CipherSuite); 8] = [
+const SUPPORTED_SUITES: [(&str, CipherSuite); 8] = [
     ("TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256", CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256),
     ("TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384", CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384),
     (
@@ -85,7 +85,7 @@ const OFFERED: [(&str, CipherSuite); 8] = [
 ];
 
 /// Suites that Go knows and that are not supported, because they are broken or easily misused, and signalling values.
-const KNOWN: [&str; 18] = [
+const UNSUPPORTED_SUITES: [&str; 18] = [
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
     "TLS_RSA_WITH_AES_128_CBC_SHA",
@@ -114,12 +114,12 @@ pub struct Protocol {
     /// The suites for TLS 1.2, or `None` for all.
     suites: Option<Vec<CipherSuite>>,
     /// Given names that are not supported.
-    dropped: Vec<String>,
+    unsupported_suites: Vec<String>,
 }
 
 impl Default for Protocol {
     fn default() -> Self {
-        Self { min: Version::Tls12, max: Version::Tls13, suites: None, dropped: Vec::new() }
+        Self { min: Version::Tls12, max: Version::Tls13, suites: None, unsupported_suites: Vec::new() }
     }
 }
 
@@ -135,25 +135,25 @@ impl Protocol {
         if min == Version::Tls13 {
             return Err(ProtocolError::Only13);
         }
-        let (mut chosen, mut dropped) = (Vec::new(), Vec::new());
+        let (mut chosen, mut unsupported_suites) = (Vec::new(), Vec::new());
         for name in suites {
             let of_13 = ["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"];
-            match OFFERED.iter().find(|(known, _)| known == name) {
+            match SUPPORTED_SUITES.iter().find(|(known, _)| known == name) {
                 Some((_, suite)) => chosen.push(*suite),
                 None if of_13.contains(name) => {}
-                None if KNOWN.contains(name) => dropped.push((*name).to_owned()),
+                None if UNSUPPORTED_SUITES.contains(name) => unsupported_suites.push((*name).to_owned()),
                 None => return Err(ProtocolError::Suite { name: (*name).to_owned(), known: known() }),
             }
         }
-        if chosen.is_empty() && max == Version::Tls12 || chosen.is_empty() && !dropped.is_empty() {
+        if chosen.is_empty() && max == Version::Tls12 || chosen.is_empty() && !unsupported_suites.is_empty() {
             return Err(ProtocolError::NoSuite { given: suites.join(", "), known: known() });
         }
-        Ok(Self { min, max, suites: Some(chosen), dropped })
+        Ok(Self { min, max, suites: Some(chosen), unsupported_suites })
     }
 
     /// The given suites that exist in Go and are not supported here.
-    pub fn dropped(&self) -> &[String] {
-        &self.dropped
+    pub fn unsupported_suites(&self) -> &[String] {
+        &self.unsupported_suites
     }
 
     /// The cryptography provider, restricted to the enabled suites.
@@ -179,7 +179,7 @@ impl Protocol {
 }
 
 fn known() -> String {
-    OFFERED.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ")
+    SUPPORTED_SUITES.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
@@ -188,7 +188,7 @@ mod tests {
     use Version::{Tls12, Tls13};
 
     #[test]
-    fn suites_have_the_names_that_go_gives_them() {
+    fn protocol_accepts_go_suite_names_and_refuses_conflicts() {
         let check = |min, max, suites: &[&str]| {
             Protocol::new(min, max, suites)
                 .map(|protocol| protocol.versions().len())
@@ -223,9 +223,9 @@ mod tests {
     }
 
     #[test]
-    fn suites_that_are_not_offered_are_told() {
+    fn unsupported_suites_are_reported() {
         let both = ["TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA", "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"];
         let protocol = Protocol::new(Version::Tls12, Version::Tls13, &both).expect("one is offered");
-        assert_eq!(protocol.dropped(), ["TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA"]);
+        assert_eq!(protocol.unsupported_suites(), ["TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA"]);
     }
 }

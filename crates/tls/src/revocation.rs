@@ -9,8 +9,8 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use tokio::sync::watch;
 use x509_parser::parse_x509_crl;
 
-use crate::certificate::{Certificate, hex, significant};
-use crate::trust::Refusal;
+use crate::certificate::{Certificate, hex, strip_leading_zeros};
+use crate::trust::CertRejection;
 use crate::{TlsError, files};
 
 /// The last line of a list in PEM.
@@ -19,17 +19,17 @@ const PEM_END: &[u8] = b"-----END X509 CRL-----";
 /// Revoked certificates. As in etcd, they are identified only by their serial numbers, regardless of who has signed the
 /// list.
 #[derive(Debug)]
-pub(crate) struct Revoked {
-    serials: Vec<Vec<u8>>,
+pub(crate) struct RevokedSerials {
+    parse_serials: Vec<Vec<u8>>,
     source: String,
 }
 
-impl Revoked {
+impl RevokedSerials {
     /// Reads one or more lists from a file.
     pub(crate) fn read(path: &Path) -> Result<Arc<Self>, TlsError> {
-        let serials =
-            serials(&files::read(path)?).map_err(|reason| TlsError::Crl { path: path.to_owned(), reason })?;
-        Ok(Arc::new(Self { serials, source: path.display().to_string() }))
+        let parse_serials = parse_serials(&files::read(path)?)
+            .map_err(|reason| TlsError::Crl { path: path.to_owned(), reason })?;
+        Ok(Arc::new(Self { parse_serials, source: path.display().to_string() }))
     }
 
     /// Rejects a chain if it contains a revoked certificate.
@@ -37,37 +37,38 @@ impl Revoked {
         &self,
         leaf: &CertificateDer<'_>,
         others: &[CertificateDer<'_>],
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CertRejection> {
         // As in Go, a certificate that cannot be read fails the handshake: it might be on the list.
         let chain: Result<Vec<_>, _> =
             std::iter::once(leaf).chain(others).map(|der| Certificate::parse(der)).collect();
-        let chain = chain.map_err(|reason| Refusal {
+        let chain = chain.map_err(|reason| CertRejection {
             kind: CertificateError::BadEncoding,
-            sentence: format!("x509: malformed certificate: {reason}"),
+            message: format!("x509: malformed certificate: {reason}"),
         })?;
-        let Some(certificate) = chain.iter().find(|one| self.serials.binary_search(&one.serial).is_ok())
+        let Some(certificate) =
+            chain.iter().find(|one| self.parse_serials.binary_search(&one.serial).is_ok())
         else {
             return Ok(());
         };
         let (serial, source) = (hex(&certificate.serial), &self.source);
-        Err(Refusal {
+        Err(CertRejection {
             kind: CertificateError::Revoked,
-            sentence: format!("transport: certificate serial {serial} revoked by {source} ({certificate})"),
+            message: format!("transport: certificate serial {serial} revoked by {source} ({certificate})"),
         })
     }
 }
 
 /// The lists that are in use; `None` if there is no file.
 #[derive(Default)]
-pub(crate) struct CurrentLists(watch::Sender<Option<Arc<Revoked>>>);
+pub(crate) struct CurrentCrls(watch::Sender<Option<Arc<RevokedSerials>>>);
 
-impl CurrentLists {
-    pub(crate) fn set(&self, revoked: Option<Arc<Revoked>>) {
+impl CurrentCrls {
+    pub(crate) fn set(&self, revoked: Option<Arc<RevokedSerials>>) {
         self.0.send_replace(revoked);
     }
 
     /// Completes when a certificate of `chain` is revoked.
-    pub(crate) fn revoke(
+    pub(crate) fn until_revoked(
         &self,
         chain: Option<&[CertificateDer<'static>]>,
     ) -> impl Future<Output = ()> + use<> {
@@ -78,7 +79,7 @@ impl CurrentLists {
                 let revoked = lists.borrow_and_update().clone();
                 if let Some(Err(refusal)) = revoked.map(|revoked| revoked.check(leaf, others)) {
                     return tracing::warn!(
-                        error = refusal.sentence,
+                        error = refusal.message,
                         "closed a connection whose certificate was revoked"
                     );
                 }
@@ -92,12 +93,12 @@ impl CurrentLists {
 }
 
 /// The sorted serial numbers of all lists in a file, each in DER or PEM.
-fn serials(mut rest: &[u8]) -> Result<Vec<Vec<u8>>, String> {
+fn parse_serials(mut rest: &[u8]) -> Result<Vec<Vec<u8>>, String> {
     let damaged = || "it cannot be parsed".to_owned();
     let mut lists = Vec::new();
     loop {
         rest = rest.trim_ascii_start();
-        if let Some((after, list)) = numbers(rest) {
+        if let Some((after, list)) = parse_der_crl(rest) {
             lists.push(list);
             rest = after;
             continue;
@@ -111,7 +112,7 @@ fn serials(mut rest: &[u8]) -> Result<Vec<Vec<u8>>, String> {
             CertificateRevocationListDer::pem_slice_iter(text.trim_start_matches('\u{feff}').as_bytes())
         {
             let list = list.map_err(|error| error.to_string())?;
-            lists.push(numbers(&list).ok_or_else(damaged)?.1);
+            lists.push(parse_der_crl(&list).ok_or_else(damaged)?.1);
         }
         match end {
             None if lists.is_empty() && text.contains("-----BEGIN ") => {
@@ -129,11 +130,13 @@ fn serials(mut rest: &[u8]) -> Result<Vec<Vec<u8>>, String> {
 }
 
 /// Reads a list in DER, and returns what follows it, and its serial numbers.
-fn numbers(der: &[u8]) -> Option<(&[u8], Vec<Vec<u8>>)> {
+fn parse_der_crl(der: &[u8]) -> Option<(&[u8], Vec<Vec<u8>>)> {
     let (rest, list) = parse_x509_crl(der).ok()?;
     Some((
         rest,
-        list.iter_revoked_certificates().map(|entry| significant(entry.raw_serial()).to_vec()).collect(),
+        list.iter_revoked_certificates()
+            .map(|entry| strip_leading_zeros(entry.raw_serial()).to_vec())
+            .collect(),
     ))
 }
 
@@ -142,7 +145,7 @@ mod tests {
     use super::*;
 
     /// A list with one serial number, in DER and in PEM.
-    fn list(serial: u64) -> (Vec<u8>, Vec<u8>) {
+    fn make_crl(serial: u64) -> (Vec<u8>, Vec<u8>) {
         let now = time::OffsetDateTime::now_utc();
         let entry = rcgen::RevokedCertParams {
             serial_number: serial.into(),
@@ -167,8 +170,8 @@ mod tests {
     }
 
     #[test]
-    fn every_list_of_a_file_counts_or_the_file_is_refused() {
-        let [(der_1, pem_1), (der_2, pem_2)] = [list(1), list(2)];
+    fn crl_file_is_read_completely_or_refused() {
+        let [(der_1, pem_1), (der_2, pem_2)] = [make_crl(1), make_crl(2)];
         let crlf = String::from_utf8_lossy(&pem_2).replace('\n', "\r\n").into_bytes();
         let (bom, comment) = ("\u{feff}".as_bytes(), &b"0 is a comment\n"[..]);
         let files: [&[&[u8]]; 5] = [
@@ -179,7 +182,7 @@ mod tests {
             &[comment, &pem_1, comment, &pem_2, comment],
         ];
         for parts in files {
-            assert_eq!(serials(&parts.concat()), Ok(vec![vec![1], vec![2]]));
+            assert_eq!(parse_serials(&parts.concat()), Ok(vec![vec![1], vec![2]]));
         }
         let cut = |list: &[u8]| list[..list.len() / 2].to_vec();
         for parts in [
@@ -188,7 +191,7 @@ mod tests {
             [cut(&der_1), pem_2],
             Default::default(),
         ] {
-            assert!(serials(&parts.concat()).is_err());
+            assert!(parse_serials(&parts.concat()).is_err());
         }
     }
 }

@@ -15,15 +15,15 @@ use time::OffsetDateTime;
 use crate::TlsError;
 use crate::certificate::Certificate;
 use crate::files;
-use crate::settings::Pair;
+use crate::settings::CertPair;
 
 /// Returns the pair in `folder`, with etcd's file names `cert.pem` and `key.pem`. Generates it for `hosts` if it does
 /// not exist or has expired.
-pub fn self_signed(folder: &Path, hosts: &[String], validity: Duration) -> Result<Pair, TlsError> {
-    let pair = Pair { cert: folder.join("cert.pem"), key: folder.join("key.pem") };
+pub fn self_signed(folder: &Path, hosts: &[String], validity: Duration) -> Result<CertPair, TlsError> {
+    let pair = CertPair { cert: folder.join("cert.pem"), key: folder.join("key.pem") };
     let now = OffsetDateTime::now_utc();
     if pair.cert.exists() && pair.key.exists() {
-        let first = files::certificates(&pair.cert)?.into_iter().next();
+        let first = files::read_certificates(&pair.cert)?.into_iter().next();
         let not_after = first.and_then(|der| Certificate::parse(&der).ok()).map(|parsed| parsed.not_after);
         if not_after.is_some_and(|not_after| not_after > now.unix_timestamp()) {
             return Ok(pair);
@@ -32,17 +32,17 @@ pub fn self_signed(folder: &Path, hosts: &[String], validity: Duration) -> Resul
     }
     let refused = |error: rcgen::Error| TlsError::Key { path: pair.key.clone(), reason: error.to_string() };
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P521_SHA512).map_err(refused)?;
-    let params = params(hosts, now, validity).map_err(refused)?;
+    let params = cert_params(hosts, now, validity).map_err(refused)?;
     let certificate = params.self_signed(&key).map_err(refused)?;
     let failed = |path: &Path, source| TlsError::Write { path: path.to_owned(), source };
     let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
     made.map_err(|source| failed(folder, source))?;
-    write(&pair.key, 0o600, &key.serialize_pem()).map_err(|source| failed(&pair.key, source))?;
-    write(&pair.cert, 0o644, &certificate.pem()).map_err(|source| failed(&pair.cert, source))?;
+    write_atomically(&pair.key, 0o600, &key.serialize_pem()).map_err(|source| failed(&pair.key, source))?;
+    write_atomically(&pair.cert, 0o644, &certificate.pem()).map_err(|source| failed(&pair.cert, source))?;
     Ok(pair)
 }
 
-fn params(
+fn cert_params(
     hosts: &[String],
     now: OffsetDateTime,
     validity: Duration,
@@ -65,7 +65,7 @@ fn params(
 }
 
 /// Writes a file atomically, and never with wider permissions than `mode`.
-fn write(path: &Path, mode: u32, text: &str) -> std::io::Result<()> {
+fn write_atomically(path: &Path, mode: u32, text: &str) -> std::io::Result<()> {
     let draft = path.with_extension("pem.new");
     // A file left behind by a crash may have other permissions.
     drop(fs::remove_file(&draft));

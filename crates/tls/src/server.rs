@@ -22,22 +22,22 @@ use tokio_rustls::LazyConfigAcceptor;
 use crate::certificate::Certificate;
 use crate::expiry::Expiry;
 use crate::handshake_limit::HandshakeLimit;
-use crate::loaded::{Loaded, Source};
-use crate::meters::Meters;
-use crate::refusals::Refusals;
-use crate::revocation::{CurrentLists, Revoked};
-use crate::settings::{Pair, ServerSettings, Trust};
+use crate::metrics::HandshakeMetrics;
+use crate::reject_log::RejectLog;
+use crate::reload::{FileSource, Reloadable};
+use crate::revocation::{CurrentCrls, RevokedSerials};
+use crate::settings::{CertPair, ServerSettings, Trust};
 use crate::trust::Roots;
-use crate::verifiers::Clients;
-use crate::{TlsError, addresses, files, reason};
+use crate::verifiers::ClientVerifier;
+use crate::{TlsError, addresses, files, reject_reason};
 
 /// An incoming TLS connection.
 pub type ServerStream<S = TcpStream> = tokio_rustls::server::TlsStream<S>;
 
 /// The type of the first record of a handshake.
-const HANDSHAKE: u8 = 0x16;
+const HANDSHAKE_RECORD_TYPE: u8 = 0x16;
 /// Maximum number of bytes that are read from a client that does not use TLS, before the connection is closed.
-const HEARD_BYTES_MAX: usize = 4096;
+const DRAIN_BYTES_MAX: usize = 4096;
 
 /// A connection after its handshake.
 #[derive(Debug)]
@@ -50,82 +50,82 @@ pub struct Session<S = TcpStream> {
 
 /// The TLS configuration of a listener. Several listeners can share it.
 pub struct Server {
-    loaded: Loaded<Files>,
+    loaded: Reloadable<ServerFiles>,
     handshake_limit: HandshakeLimit,
-    refusals: Refusals,
-    meters: Meters,
+    reject_log: RejectLog,
+    metrics: HandshakeMetrics,
     registry: Registry,
 }
 
-struct Files(ServerSettings, CurrentLists);
+struct ServerFiles(ServerSettings, CurrentCrls);
 
 /// The values that are built from the files.
-struct Ready {
+struct LoadedConfig {
     config: Arc<ServerConfig>,
     expiries: Vec<Expiry>,
 }
 
 /// Why a handshake failed.
-enum End {
+enum HandshakeError {
     /// The other side closed the connection.
-    Gone,
+    Closed,
     /// One side rejected the other.
     Refused { server_name: String, error: String },
     /// It exceeded the time limit.
-    Late,
+    TimedOut,
     /// It was dropped because of newer handshakes.
-    Crowded,
+    Evicted,
 }
 
 impl Server {
     /// Reads the files, and fails if they are not valid.
     pub fn new(settings: ServerSettings, registry: &Registry) -> Result<Arc<Self>, TlsError> {
-        files::check_privacy(&settings.pair.key);
+        files::warn_if_world_readable(&settings.pair.key);
         let side = settings.side;
         let server = Self {
             handshake_limit: HandshakeLimit::new(settings.handshakes_max),
-            refusals: Refusals::new(side),
-            meters: Meters::register(registry, side),
+            reject_log: RejectLog::new(side),
+            metrics: HandshakeMetrics::register(registry, side),
             registry: registry.clone(),
-            loaded: Loaded::new(Files(settings, CurrentLists::default()))?,
+            loaded: Reloadable::new(ServerFiles(settings, CurrentCrls::default()))?,
         };
-        server.inspect();
+        server.check_expiry();
         Ok(Arc::new(server))
     }
 
     /// Updates the metrics for the expiry of certificates, and warns about those that expire soon. Should be called
     /// once a day.
-    pub fn inspect(&self) {
+    pub fn check_expiry(&self) {
         let current = self.loaded.current();
         for expiry in &current.expiries {
-            expiry.show(&self.registry, self.settings().side);
-            expiry.warn();
+            expiry.update_metric(&self.registry, self.settings().side);
+            expiry.warn_if_near();
         }
     }
 
     /// Reloads files that have changed. Should be called every few seconds, because there may be no handshakes.
     pub fn reload(&self) {
-        self.fresh();
+        self.current_config();
     }
 
     /// Completes when the client's certificate is revoked. The connection should be closed then.
     pub fn revoked<S>(&self, stream: &ServerStream<S>) -> impl Future<Output = ()> + use<S> {
-        self.loaded.source().1.revoke(stream.get_ref().1.peer_certificates())
+        self.loaded.source().1.until_revoked(stream.get_ref().1.peer_certificates())
     }
 
     /// Performs the handshake on a new socket. A rejected client gets an alert, and the reason is logged.
     pub async fn accept(&self, socket: TcpStream) -> Option<Session> {
         let Ok(remote) = socket.peer_addr() else {
-            self.meters.gone.increment(1);
+            self.metrics.gone.increment(1);
             return None;
         };
         // A listener for IPv6 also gets clients that use IPv4.
         let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
         let handshake = async {
-            hear(&socket).await?;
-            self.shake(socket, remote).await
+            expect_tls_record(&socket).await?;
+            self.handshake(socket, remote).await
         };
-        self.attend(remote, Box::pin(handshake)).await
+        self.run_limited(remote, Box::pin(handshake)).await
     }
 
     /// Like [`Self::accept`], for streams other than TCP. `remote` is the address for the log and the checks.
@@ -133,48 +133,48 @@ impl Server {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        self.attend(remote, Box::pin(self.shake(stream, remote))).await
+        self.run_limited(remote, Box::pin(self.handshake(stream, remote))).await
     }
 
     /// Runs a handshake within its limits, and records its outcome.
-    async fn attend<S>(
+    async fn run_limited<S>(
         &self,
         remote: SocketAddr,
-        handshake: impl Future<Output = Result<Session<S>, End>>,
+        handshake: impl Future<Output = Result<Session<S>, HandshakeError>>,
     ) -> Option<Session<S>> {
-        let place = self.handshake_limit.enter();
+        let place = self.handshake_limit.acquire();
         let handshake = async {
             let timed = timeout(self.settings().handshake_time_max, handshake).await;
-            timed.unwrap_or(Err(End::Late))
+            timed.unwrap_or(Err(HandshakeError::TimedOut))
         };
         let outcome = tokio::select! {
             outcome = handshake => outcome,
-            () = place.lost() => Err(End::Crowded),
+            () = place.evicted() => Err(HandshakeError::Evicted),
         };
         drop(place);
         match outcome {
             Ok(session) => {
-                self.meters.done.increment(1);
+                self.metrics.done.increment(1);
                 return Some(session);
             }
-            Err(End::Gone) => self.meters.gone.increment(1),
-            Err(End::Refused { server_name, error }) => {
-                self.meters.refused.increment(1);
-                self.refusals.tell(remote, &server_name, &error);
+            Err(HandshakeError::Closed) => self.metrics.gone.increment(1),
+            Err(HandshakeError::Refused { server_name, error }) => {
+                self.metrics.refused.increment(1);
+                self.reject_log.log(remote, &server_name, &error);
             }
-            Err(End::Late) => {
-                self.meters.late.increment(1);
+            Err(HandshakeError::TimedOut) => {
+                self.metrics.late.increment(1);
                 let time_max = self.settings().handshake_time_max;
-                self.refusals.tell(
+                self.reject_log.log(
                     remote,
                     "",
                     &format!("tls: the handshake was not completed within {time_max:?}"),
                 );
             }
-            Err(End::Crowded) => {
-                self.meters.crowded.increment(1);
+            Err(HandshakeError::Evicted) => {
+                self.metrics.crowded.increment(1);
                 let places_max = self.settings().handshakes_max;
-                self.refusals.tell(
+                self.reject_log.log(
                     remote,
                     "",
                     &format!(
@@ -190,37 +190,40 @@ impl Server {
         &self.loaded.source().0
     }
 
-    async fn shake<S>(&self, stream: S, remote: SocketAddr) -> Result<Session<S>, End>
+    async fn handshake<S>(&self, stream: S, remote: SocketAddr) -> Result<Session<S>, HandshakeError>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await;
-        let start =
-            start.map_err(|error| explain(&error, None).map_or(End::Gone, |text| refused("", text)))?;
+        let start = start.map_err(|error| {
+            failure_text(&error, None).map_or(HandshakeError::Closed, |text| refused_error("", text))
+        })?;
         let server_name = start.client_hello().server_name().unwrap_or_default().to_owned();
-        let ready = self.fresh();
-        let (done, told) = reason::listen(start.into_stream(Arc::clone(&ready.config))).await;
-        let stream = done
-            .map_err(|error| explain(&error, told).map_or(End::Gone, |text| refused(&server_name, text)))?;
+        let ready = self.current_config();
+        let (done, told) = reject_reason::capture(start.into_stream(Arc::clone(&ready.config))).await;
+        let stream = done.map_err(|error| {
+            failure_text(&error, told)
+                .map_or(HandshakeError::Closed, |text| refused_error(&server_name, text))
+        })?;
         let Some(rules) = &self.settings().rules else { return Ok(Session { stream, peer_name: None }) };
         let shown = stream.get_ref().1.peer_certificates().and_then(<[CertificateDer<'_>]>::first);
         let Some(shown) = shown.map(|leaf| Certificate::parse(leaf)) else {
-            return Err(refused(&server_name, "tls: client didn't provide a certificate".to_owned()));
+            return Err(refused_error(&server_name, "tls: client didn't provide a certificate".to_owned()));
         };
-        let shown = shown.map_err(|error| refused(&server_name, error))?;
+        let shown = shown.map_err(|error| refused_error(&server_name, error))?;
         if rules.from_own_address {
             let checked = addresses::check(&shown, remote.ip()).await;
-            checked.map_err(|error| refused(&server_name, format!("{error} ({shown})")))?;
+            checked.map_err(|error| refused_error(&server_name, format!("{error} ({shown})")))?;
         }
         let peer_name = shown.common_name.filter(|_| rules.names_callers).map(Arc::from);
         Ok(Session { stream, peer_name })
     }
 
-    fn fresh(&self) -> Arc<Ready> {
-        let (ready, is_new) = self.loaded.look();
+    fn current_config(&self) -> Arc<LoadedConfig> {
+        let (ready, is_new) = self.loaded.refresh();
         if is_new {
             for expiry in &ready.expiries {
-                expiry.show(&self.registry, self.settings().side);
+                expiry.update_metric(&self.registry, self.settings().side);
             }
         }
         ready
@@ -233,11 +236,11 @@ impl fmt::Debug for Server {
     }
 }
 
-impl Source for Files {
-    type Product = Ready;
+impl FileSource for ServerFiles {
+    type Value = LoadedConfig;
 
     fn files(&self) -> Vec<PathBuf> {
-        let Pair { cert, key } = self.0.pair.clone();
+        let CertPair { cert, key } = self.0.pair.clone();
         let mut files = vec![cert, key];
         if let Some(rules) = &self.0.rules {
             files.extend(rules.crl.clone());
@@ -248,7 +251,7 @@ impl Source for Files {
         files
     }
 
-    fn load(&self) -> Result<Ready, TlsError> {
+    fn load(&self) -> Result<LoadedConfig, TlsError> {
         let settings = &self.0;
         let provider = settings.protocol.provider();
         let algorithms = provider.signature_verification_algorithms;
@@ -256,15 +259,15 @@ impl Source for Files {
         let builder = builder.with_protocol_versions(&settings.protocol.versions())?;
         let mut expiries = Vec::new();
         let crl = settings.rules.as_ref().and_then(|rules| rules.crl.as_deref());
-        let revoked = crl.map(Revoked::read).transpose()?;
+        let revoked = crl.map(RevokedSerials::read).transpose()?;
         let builder = match &settings.rules {
             None => builder.with_no_client_auth(),
             Some(rules) => {
-                let roots = roots(&rules.trust)?;
+                let roots = load_roots(&rules.trust)?;
                 if let Trust::File(path) = &rules.trust {
-                    expiries.extend(Expiry::of_roots(path, roots.certificates()));
+                    expiries.extend(Expiry::from_roots(path, roots.certificates()));
                 }
-                builder.with_client_cert_verifier(Arc::new(Clients {
+                builder.with_client_cert_verifier(Arc::new(ClientVerifier {
                     hints: roots.subjects(),
                     roots,
                     revoked: revoked.clone(),
@@ -273,8 +276,8 @@ impl Source for Files {
                 }))
             }
         };
-        let (own, shown) = own_certificate(&settings.pair)?;
-        expiries.extend(Expiry::of_chain(&settings.pair.cert, &shown));
+        let (own, shown) = load_certified_key(&settings.pair)?;
+        expiries.extend(Expiry::from_chain(&settings.pair.cert, &shown));
         let mut config = builder.with_cert_resolver(own);
         config.alpn_protocols = settings.inside.iter().map(|name| name.as_bytes().to_vec()).collect();
         if settings.rules.is_some() {
@@ -282,44 +285,46 @@ impl Source for Files {
             config.send_tls13_tickets = 0;
         }
         self.1.set(revoked);
-        Ok(Ready { config: Arc::new(config), expiries })
+        Ok(LoadedConfig { config: Arc::new(config), expiries })
     }
 }
 
 /// Checks that the connection begins with a handshake, without consuming any data.
-async fn hear(socket: &TcpStream) -> Result<(), End> {
+async fn expect_tls_record(socket: &TcpStream) -> Result<(), HandshakeError> {
     let mut first = [0];
     match socket.peek(&mut first).await {
-        Ok(1..) if first[0] == HANDSHAKE => Ok(()),
+        Ok(1..) if first[0] == HANDSHAKE_RECORD_TYPE => Ok(()),
         Ok(1..) => {
             // As in etcd, the connection is closed without a response, because the client's protocol is unknown. The
             // data is read first, because closing a socket with unread data would send a reset.
-            let _ = socket.try_read(&mut [0; HEARD_BYTES_MAX]);
-            Err(refused("", "tls: first record does not look like a TLS handshake".to_owned()))
+            let _ = socket.try_read(&mut [0; DRAIN_BYTES_MAX]);
+            Err(refused_error("", "tls: first record does not look like a TLS handshake".to_owned()))
         }
-        Ok(0) | Err(_) => Err(End::Gone),
+        Ok(0) | Err(_) => Err(HandshakeError::Closed),
     }
 }
 
-fn refused(server_name: &str, error: String) -> End {
-    End::Refused { server_name: server_name.to_owned(), error }
+fn refused_error(server_name: &str, error: String) -> HandshakeError {
+    HandshakeError::Refused { server_name: server_name.to_owned(), error }
 }
 
 /// The trusted CAs. They are not used if `trust` is `Blindly`.
-pub(crate) fn roots(trust: &Trust) -> Result<Arc<Roots>, TlsError> {
+pub(crate) fn load_roots(trust: &Trust) -> Result<Arc<Roots>, TlsError> {
     match trust {
         Trust::File(path) => Roots::read(path).map(Arc::new),
-        Trust::System | Trust::Blindly => Roots::of_system().map(Arc::new),
+        Trust::System | Trust::Blindly => Roots::from_system().map(Arc::new),
     }
 }
 
 /// The key of a pair with its certificates, and these parsed. rustls's own check of a pair refuses version 1.
-pub(crate) fn own_certificate(pair: &Pair) -> Result<(Arc<SingleCertAndKey>, Vec<Certificate>), TlsError> {
-    let chain = files::certificates(&pair.cert)?;
+pub(crate) fn load_certified_key(
+    pair: &CertPair,
+) -> Result<(Arc<SingleCertAndKey>, Vec<Certificate>), TlsError> {
+    let chain = files::read_certificates(&pair.cert)?;
     let refused = |reason| TlsError::Certificate { path: pair.cert.clone(), reason };
     let shown: Vec<_> =
         chain.iter().map(|der| Certificate::parse(der).map_err(refused)).collect::<Result<_, _>>()?;
-    let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&files::key(&pair.key)?);
+    let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&files::read_key(&pair.key)?);
     let key = key.map_err(|error| TlsError::Key { path: pair.key.clone(), reason: error.to_string() })?;
     if key.public_key().zip(shown.first()).is_some_and(|(public, leaf)| *public != leaf.public_key[..]) {
         return Err(TlsError::Mismatch { cert: pair.cert.clone(), key: pair.key.clone() });
@@ -331,7 +336,7 @@ pub(crate) fn own_certificate(pair: &Pair) -> Result<(Arc<SingleCertAndKey>, Vec
 /// certificate was rejected.
 pub fn with_go_text(error: io::Error) -> io::Error {
     let is_of_tls = error.get_ref().is_some_and(<dyn std::error::Error + Send + Sync>::is::<rustls::Error>);
-    match explain(&error, None).filter(|_| is_of_tls) {
+    match failure_text(&error, None).filter(|_| is_of_tls) {
         Some(text) => io::Error::new(error.kind(), text),
         None => error,
     }
@@ -339,7 +344,7 @@ pub fn with_go_text(error: io::Error) -> io::Error {
 
 /// Explains why a handshake failed. `None` if the other side only closed the connection. `told` is the reason that a
 /// verifier reported.
-pub(crate) fn explain(error: &io::Error, told: Option<String>) -> Option<String> {
+pub(crate) fn failure_text(error: &io::Error, told: Option<String>) -> Option<String> {
     if told.is_some() {
         return told;
     }
@@ -348,7 +353,9 @@ pub(crate) fn explain(error: &io::Error, told: Option<String>) -> Option<String>
         Some(rustls::Error::NoCertificatesPresented) => {
             Some("tls: client didn't provide a certificate".to_owned())
         }
-        Some(rustls::Error::AlertReceived(alert)) => Some(format!("remote error: tls: {}", spoken(*alert))),
+        Some(rustls::Error::AlertReceived(alert)) => {
+            Some(format!("remote error: tls: {}", alert_text(*alert)))
+        }
         Some(rustls::Error::PeerIncompatible(reason)) => {
             Some(format!("tls: no common version, cipher suite or signature scheme: {reason:?}"))
         }
@@ -361,7 +368,7 @@ pub(crate) fn explain(error: &io::Error, told: Option<String>) -> Option<String>
 }
 
 /// The text of an alert in Go.
-fn spoken(alert: AlertDescription) -> String {
+fn alert_text(alert: AlertDescription) -> String {
     match alert {
         AlertDescription::BadCertificate => "bad certificate".to_owned(),
         AlertDescription::UnknownCA => "unknown certificate authority".to_owned(),

@@ -7,14 +7,14 @@ use crate::Protocol;
 
 /// The kind of connection, for metrics and the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Side {
+pub enum PortKind {
     /// Between clients and members.
     Client,
     /// Between members.
     Peer,
 }
 
-impl Side {
+impl PortKind {
     /// The value of the label in metrics.
     pub(crate) fn label(self) -> &'static str {
         match self {
@@ -26,7 +26,7 @@ impl Side {
 
 /// A certificate with its chain, and its private key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pair {
+pub struct CertPair {
     /// The certificates, in PEM.
     pub cert: PathBuf,
     /// The private key, in PEM: PKCS#1, SEC1 or PKCS#8.
@@ -46,7 +46,7 @@ pub enum Trust {
 
 /// Which certificates are accepted, of those that are signed by a trusted CA.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Allowed {
+pub enum AllowedNames {
     /// All.
     All,
     /// Those with one of these common names.
@@ -57,13 +57,13 @@ pub enum Allowed {
 
 /// The requirements for client certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rules {
+pub struct ClientCertPolicy {
     /// The CAs that may have signed them.
     pub trust: Trust,
     /// The file with revoked certificates.
     pub crl: Option<PathBuf>,
     /// Which of them are accepted.
-    pub allowed: Allowed,
+    pub allowed: AllowedNames,
     /// Whether the client's address must match the certificate, if that has alternative names.
     pub from_own_address: bool,
     /// Whether the common name is the user name.
@@ -74,11 +74,11 @@ pub struct Rules {
 #[derive(Clone, Debug)]
 pub struct ServerSettings {
     /// The kind of its clients.
-    pub side: Side,
+    pub side: PortKind,
     /// Its certificate.
-    pub pair: Pair,
+    pub pair: CertPair,
     /// The requirements for client certificates. They are not required if `None`.
-    pub rules: Option<Rules>,
+    pub rules: Option<ClientCertPolicy>,
     /// Versions and cipher suites.
     pub protocol: Protocol,
     /// The ALPN protocols, in order of preference. If empty, ALPN is not used.
@@ -93,13 +93,13 @@ pub struct ServerSettings {
 #[derive(Clone, Debug)]
 pub struct ClientSettings {
     /// The kind of the server.
-    pub side: Side,
+    pub side: PortKind,
     /// Its certificate, if the server requires one.
-    pub pair: Option<Pair>,
+    pub pair: Option<CertPair>,
     /// The CAs that may have signed the server's certificate.
     pub trust: Trust,
     /// Which server certificates are accepted.
-    pub allowed: Allowed,
+    pub allowed: AllowedNames,
     /// The name that the server's certificate must have, if not the host of the connection.
     pub server_name: Option<String>,
     /// Versions and cipher suites.

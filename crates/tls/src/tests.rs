@@ -12,8 +12,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::{
-    Allowed, Client, ClientSettings, Pair, Protocol, Rules, Server, ServerSettings, Side, TlsError, Trust,
-    self_signed,
+    AllowedNames, CertPair, Client, ClientCertPolicy, ClientSettings, PortKind, Protocol, Server,
+    ServerSettings, TlsError, Trust, self_signed,
 };
 
 /// A directory with a CA and the certificates that it signs.
@@ -25,7 +25,7 @@ struct TestCa {
 impl TestCa {
     fn new() -> Self {
         let folder = tempfile::tempdir().expect("a temporary directory");
-        let ca = authority(&folder, "ca", OffsetDateTime::now_utc() + time::Duration::days(9));
+        let ca = create_ca(&folder, "ca", OffsetDateTime::now_utc() + time::Duration::days(9));
         Self { folder, ca }
     }
 
@@ -33,11 +33,11 @@ impl TestCa {
         self.folder.path().join(name)
     }
 
-    fn pair(&self, name: &str) -> Pair {
-        Pair { cert: self.path(&format!("{name}.pem")), key: self.path(&format!("{name}-key.pem")) }
+    fn pair(&self, name: &str) -> CertPair {
+        CertPair { cert: self.path(&format!("{name}.pem")), key: self.path(&format!("{name}-key.pem")) }
     }
 
-    fn sign(&self, name: &str, hosts: &[&str], usages: &[ExtendedKeyUsagePurpose]) -> Pair {
+    fn sign(&self, name: &str, hosts: &[&str], usages: &[ExtendedKeyUsagePurpose]) -> CertPair {
         self.sign_by(&self.ca, name, hosts, usages)
     }
 
@@ -47,31 +47,31 @@ impl TestCa {
         name: &str,
         hosts: &[&str],
         usages: &[ExtendedKeyUsagePurpose],
-    ) -> Pair {
-        let mut params = params(name, hosts);
+    ) -> CertPair {
+        let mut params = cert_params(name, hosts);
         params.extended_key_usages = usages.to_vec();
         let key = KeyPair::generate().expect("a key");
         let signed = params.signed_by(&key, issuer).expect("signed");
         self.write(name, &signed.pem(), &key)
     }
 
-    fn write(&self, name: &str, certificate: &str, key: &KeyPair) -> Pair {
+    fn write(&self, name: &str, certificate: &str, key: &KeyPair) -> CertPair {
         let pair = self.pair(name);
         fs::write(&pair.cert, certificate).expect("written");
         fs::write(&pair.key, key.serialize_pem()).expect("written");
         pair
     }
 
-    fn server(&self, pair: Pair, trust: Option<&str>) -> ServerSettings {
-        let rules = trust.map(|name| Rules {
+    fn server_settings(&self, pair: CertPair, trust: Option<&str>) -> ServerSettings {
+        let rules = trust.map(|name| ClientCertPolicy {
             trust: Trust::File(self.path(name)),
             crl: None,
-            allowed: Allowed::All,
+            allowed: AllowedNames::All,
             from_own_address: false,
             names_callers: true,
         });
         ServerSettings {
-            side: Side::Client,
+            side: PortKind::Client,
             pair,
             rules,
             protocol: Protocol::default(),
@@ -81,12 +81,12 @@ impl TestCa {
         }
     }
 
-    fn client(&self, pair: Option<Pair>, trust: &str) -> ClientSettings {
+    fn client_settings(&self, pair: Option<CertPair>, trust: &str) -> ClientSettings {
         ClientSettings {
-            side: Side::Peer,
+            side: PortKind::Peer,
             pair,
             trust: Trust::File(self.path(trust)),
-            allowed: Allowed::All,
+            allowed: AllowedNames::All,
             server_name: None,
             protocol: Protocol::default(),
             inside: vec!["h2"],
@@ -94,7 +94,7 @@ impl TestCa {
     }
 }
 
-fn params(name: &str, hosts: &[&str]) -> CertificateParams {
+fn cert_params(name: &str, hosts: &[&str]) -> CertificateParams {
     let hosts: Vec<String> = hosts.iter().map(ToString::to_string).collect();
     let mut params = CertificateParams::new(hosts).expect("hosts");
     params.distinguished_name = rcgen::DistinguishedName::new();
@@ -102,8 +102,8 @@ fn params(name: &str, hosts: &[&str]) -> CertificateParams {
     params
 }
 
-fn authority(folder: &TempDir, name: &str, until: OffsetDateTime) -> Issuer<'static, KeyPair> {
-    let mut params = params(name, &[]);
+fn create_ca(folder: &TempDir, name: &str, until: OffsetDateTime) -> Issuer<'static, KeyPair> {
+    let mut params = cert_params(name, &[]);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.not_after = until;
     let key = KeyPair::generate().expect("a key");
@@ -114,7 +114,7 @@ fn authority(folder: &TempDir, name: &str, until: OffsetDateTime) -> Issuer<'sta
 
 /// Connects a client to a server as `host`. Returns the user name that the server sees, and the text that the client
 /// receives or its error.
-async fn meet(
+async fn handshake(
     server: ServerSettings,
     client: ClientSettings,
     host: &str,
@@ -144,21 +144,27 @@ async fn meet(
 use ExtendedKeyUsagePurpose::{Any, ClientAuth, ServerAuth};
 
 #[tokio::test]
-async fn both_ends_know_each_other() {
+async fn handshake_authenticates_server_and_client() {
     let test_ca = TestCa::new();
     let server = test_ca.sign("server", &["127.0.0.1", "*.example"], &[ServerAuth]);
     let client = test_ca.sign("alice", &[], &[ClientAuth]);
     for host in ["127.0.0.1", "a.example"] {
-        let settings = test_ca.client(Some(client.clone()), "ca.pem");
-        let (name, text) = meet(test_ca.server(server.clone(), Some("ca.pem")), settings, host).await;
+        let settings = test_ca.client_settings(Some(client.clone()), "ca.pem");
+        let (name, text) =
+            handshake(test_ca.server_settings(server.clone(), Some("ca.pem")), settings, host).await;
         assert_eq!((name, text.as_deref()), (Some(Some("alice".to_owned())), Ok("hello")));
     }
-    let (name, text) = meet(test_ca.server(server, None), test_ca.client(None, "ca.pem"), "127.0.0.1").await;
+    let (name, text) = handshake(
+        test_ca.server_settings(server, None),
+        test_ca.client_settings(None, "ca.pem"),
+        "127.0.0.1",
+    )
+    .await;
     assert_eq!((name, text.as_deref()), (Some(None), Ok("hello")));
 }
 
 #[tokio::test]
-async fn who_is_called_by_another_name_is_not_believed() {
+async fn server_certificate_for_other_host_is_rejected() {
     let test_ca = TestCa::new();
     for (hosts, host, expect) in [
         (&["10.0.0.1", "node1"][..], "node3", "x509: certificate is valid for 10.0.0.1, node1, not node3 ("),
@@ -171,7 +177,9 @@ async fn who_is_called_by_another_name_is_not_believed() {
         (&[], "server", "x509: certificate relies on legacy Common Name field, use SANs instead ("),
     ] {
         let server = test_ca.sign("server", hosts, &[]);
-        let (_, text) = meet(test_ca.server(server, None), test_ca.client(None, "ca.pem"), host).await;
+        let (_, text) =
+            handshake(test_ca.server_settings(server, None), test_ca.client_settings(None, "ca.pem"), host)
+                .await;
         let text = text.expect_err("rejected");
         assert!(text.starts_with(&format!("tls: failed to verify certificate: {expect}")), "{text}");
     }
@@ -179,43 +187,49 @@ async fn who_is_called_by_another_name_is_not_believed() {
 
 /// Go accepts some certificates that rustls alone would reject, and the other way round.
 #[tokio::test]
-async fn chains_are_judged_as_in_go() {
+async fn chains_are_verified_as_in_go() {
     let test_ca = TestCa::new();
-    let client = |pair: Pair| test_ca.client(Some(pair), "ca.pem");
+    let client = |pair: CertPair| test_ca.client_settings(Some(pair), "ca.pem");
     let server = test_ca.sign("server", &["127.0.0.1"], &[Any]);
     let any = test_ca.sign("any", &[], &[Any]);
-    let (name, text) = meet(test_ca.server(server.clone(), Some("ca.pem")), client(any), "127.0.0.1").await;
+    let (name, text) =
+        handshake(test_ca.server_settings(server.clone(), Some("ca.pem")), client(any), "127.0.0.1").await;
     assert_eq!((name.flatten().as_deref(), text.is_ok()), (Some("any"), true));
 
     // The output of `openssl req -x509`: a CA certificate that is used directly, and trusted itself.
-    let mut params = params("own", &["127.0.0.1"]);
+    let mut params = cert_params("own", &["127.0.0.1"]);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let key = KeyPair::generate().expect("a key");
     let certificate = params.self_signed(&key).expect("signed").pem();
     let own = test_ca.write("own", &certificate, &key);
-    let (name, text) =
-        meet(test_ca.server(own.clone(), Some("own.pem")), test_ca.client(Some(own), "own.pem"), "127.0.0.1")
-            .await;
+    let (name, text) = handshake(
+        test_ca.server_settings(own.clone(), Some("own.pem")),
+        test_ca.client_settings(Some(own), "own.pem"),
+        "127.0.0.1",
+    )
+    .await;
     assert_eq!((name.flatten().as_deref(), text.as_deref()), (Some("own"), Ok("hello")));
 
     // An expired CA is not trusted.
     let yesterday = OffsetDateTime::now_utc() - time::Duration::days(1);
-    let old = authority(&test_ca.folder, "old", yesterday);
+    let old = create_ca(&test_ca.folder, "old", yesterday);
     let signed = test_ca.sign_by(&old, "late", &[], &[]);
-    let (name, _) = meet(test_ca.server(server, Some("old.pem")), client(signed), "127.0.0.1").await;
+    let (name, _) =
+        handshake(test_ca.server_settings(server, Some("old.pem")), client(signed), "127.0.0.1").await;
     assert_eq!(name, None);
 }
 
 #[tokio::test]
-async fn a_new_file_is_taken_up_at_the_next_handshake_and_half_of_one_is_not() {
+async fn server_reloads_only_a_complete_certificate_pair() {
     let test_ca = TestCa::new();
     let pair = test_ca.sign("server", &["127.0.0.1"], &[]);
-    let server = Server::new(test_ca.server(pair.clone(), None), &Registry::new()).expect("a server");
+    let server =
+        Server::new(test_ca.server_settings(pair.clone(), None), &Registry::new()).expect("a server");
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("a port");
     let address = listener.local_addr().expect("an address");
-    let other = authority(&test_ca.folder, "other", OffsetDateTime::now_utc() + time::Duration::days(9));
+    let other = create_ca(&test_ca.folder, "other", OffsetDateTime::now_utc() + time::Duration::days(9));
     let believed_by = async |trust: &str| {
-        let client = Client::new(test_ca.client(None, trust), &Registry::new()).expect("a client");
+        let client = Client::new(test_ca.client_settings(None, trust), &Registry::new()).expect("a client");
         let serve = async {
             let (socket, _) = listener.accept().await.expect("a socket");
             server.accept(socket).await
@@ -235,7 +249,7 @@ async fn a_new_file_is_taken_up_at_the_next_handshake_and_half_of_one_is_not() {
 }
 
 #[test]
-fn what_a_member_makes_for_itself_is_used_again() {
+fn self_signed_certificate_is_reused() {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let folder = folder.path().join("fixtures/client");
     let hosts = ["127.0.0.1".to_owned(), "localhost".to_owned()];
@@ -244,7 +258,7 @@ fn what_a_member_makes_for_itself_is_used_again() {
     let before = fs::read(&made.cert).expect("exists");
     assert_eq!((make(), fs::read(&made.cert).expect("exists")), (made.clone(), before));
     let settings = ServerSettings {
-        side: Side::Client,
+        side: PortKind::Client,
         pair: made.clone(),
         rules: None,
         protocol: Protocol::default(),
@@ -253,6 +267,6 @@ fn what_a_member_makes_for_itself_is_used_again() {
         handshake_time_max: Duration::from_secs(1),
     };
     assert!(Server::new(settings.clone(), &Registry::new()).is_ok());
-    let wrong = ServerSettings { pair: Pair { key: made.cert.clone(), cert: made.cert }, ..settings };
+    let wrong = ServerSettings { pair: CertPair { key: made.cert.clone(), cert: made.cert }, ..settings };
     assert!(matches!(Server::new(wrong, &Registry::new()), Err(TlsError::NoKey { .. })));
 }

@@ -13,21 +13,21 @@ use webpki::{
     RequiredEkuNotFoundContext,
 };
 
-use crate::certificate::{Certificate, moment};
-use crate::x509_v1::Chain;
+use crate::certificate::{Certificate, format_rfc3339};
+use crate::x509_v1::ChainVerifier;
 use crate::{TlsError, files};
 
 /// Maximum number of CAs that an error message lists.
-const NAMED_MAX: usize = 8;
+const LISTED_CAS_MAX: usize = 8;
 
 /// The OIDs of extended key usages: server and client authentication (1.3.6.1.5.5.7.3.1 and .2), and any (2.5.29.37.0).
-const FOR_SERVERS: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
-const FOR_CLIENTS: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
-const FOR_ANY: &[u8] = &[0x55, 0x1d, 0x25, 0];
+const SERVER_AUTH_OID: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
+const CLIENT_AUTH_OID: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
+const ANY_USAGE_OID: &[u8] = &[0x55, 0x1d, 0x25, 0];
 
 /// What a certificate is used for.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Usage {
+pub(crate) enum CertUsage {
     /// To authenticate a server.
     Server,
     /// To authenticate a client.
@@ -36,11 +36,11 @@ pub(crate) enum Usage {
 
 /// Why a certificate is rejected.
 #[derive(Debug)]
-pub(crate) struct Refusal {
+pub(crate) struct CertRejection {
     /// The error that the other side sees.
     pub(crate) kind: CertificateError,
     /// The text for the log.
-    pub(crate) sentence: String,
+    pub(crate) message: String,
 }
 
 /// Trusted CAs.
@@ -50,7 +50,7 @@ pub(crate) struct Roots {
     /// Where they come from, for error messages.
     source: String,
     /// Whether their names are sent to clients.
-    are_told: bool,
+    send_hints: bool,
 }
 
 #[derive(Debug)]
@@ -65,14 +65,14 @@ impl Roots {
     pub(crate) fn read(path: &Path) -> Result<Self, TlsError> {
         let refused = |reason: String| TlsError::Certificate { path: path.to_owned(), reason };
         let mut roots = Vec::new();
-        for der in files::certificates(path)? {
+        for der in files::read_certificates(path)? {
             roots.push(Root::new(der).map_err(refused)?);
         }
-        Ok(Self { all: roots, source: path.display().to_string(), are_told: true })
+        Ok(Self { all: roots, source: path.display().to_string(), send_hints: true })
     }
 
     /// Reads the CAs of the system.
-    pub(crate) fn of_system() -> Result<Self, TlsError> {
+    pub(crate) fn from_system() -> Result<Self, TlsError> {
         let found = rustls_native_certs::load_native_certs();
         // As usual, invalid certificates are ignored.
         let roots: Vec<Root> = found.certs.into_iter().filter_map(|der| Root::new(der).ok()).collect();
@@ -80,12 +80,12 @@ impl Roots {
             let reasons: Vec<String> = found.errors.iter().map(ToString::to_string).collect();
             return Err(TlsError::SystemRoots(reasons.join("; ")));
         }
-        Ok(Self { all: roots, source: "the system".to_owned(), are_told: false })
+        Ok(Self { all: roots, source: "the system".to_owned(), send_hints: false })
     }
 
     /// The names of the CAs, by which clients can select a certificate.
     pub(crate) fn subjects(&self) -> Vec<DistinguishedName> {
-        let told = self.all.iter().filter(|_| self.are_told);
+        let told = self.all.iter().filter(|_| self.send_hints);
         told.map(|root| DistinguishedName::in_sequence(root.anchor.subject.as_ref())).collect()
     }
 
@@ -100,46 +100,46 @@ impl Roots {
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
-        usage: Usage,
-    ) -> Result<Certificate, Refusal> {
-        let certificate = Certificate::parse(leaf).map_err(|reason| Refusal {
+        usage: CertUsage,
+    ) -> Result<Certificate, CertRejection> {
+        let certificate = Certificate::parse(leaf).map_err(|reason| CertRejection {
             kind: CertificateError::BadEncoding,
-            sentence: format!("x509: malformed certificate: {reason}"),
+            message: format!("x509: malformed certificate: {reason}"),
         })?;
         let seconds = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        if let Some(sentence) = out_of_date(&certificate, seconds) {
-            return Err(Refusal {
+        if let Some(sentence) = validity_error(&certificate, seconds) {
+            return Err(CertRejection {
                 kind: CertificateError::Expired,
-                sentence: format!("{sentence} ({certificate})"),
+                message: format!("{sentence} ({certificate})"),
             });
         }
         let parsed = (!certificate.is_v1).then(|| EndEntityCert::try_from(leaf)).transpose();
-        let parsed = parsed.map_err(|error| self.refusal(&certificate, &error))?;
+        let parsed = parsed.map_err(|error| self.rejection(&certificate, &error))?;
         let is_root = self.all.iter().any(|root| root.der == *leaf);
         if is_root {
             return Ok(certificate);
         }
-        let valid = self.all.iter().filter(|root| out_of_date(&root.certificate, seconds).is_none());
+        let valid = self.all.iter().filter(|root| validity_error(&root.certificate, seconds).is_none());
         let algorithms = rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms.all;
         let verified = if let Some(parsed) = parsed {
             let anchors: Vec<TrustAnchor<'_>> = valid.map(|root| root.anchor.clone()).collect();
             parsed.verify_for_usage(algorithms, &anchors, intermediates, now, usage, None, None).map(drop)
         } else {
             let roots = valid.map(|root| &root.der).collect();
-            let chain = Chain { roots, intermediates, now: seconds, usage, algorithms };
+            let chain = ChainVerifier { roots, intermediates, now: seconds, usage, algorithms };
             chain.is_trusted(leaf).then_some(()).ok_or(webpki::Error::UnknownIssuer)
         };
         match verified {
             Ok(()) => Ok(certificate),
-            Err(error) => Err(self.refusal(&certificate, &error)),
+            Err(error) => Err(self.rejection(&certificate, &error)),
         }
     }
 
-    fn refusal(&self, certificate: &Certificate, error: &webpki::Error) -> Refusal {
+    fn rejection(&self, certificate: &Certificate, error: &webpki::Error) -> CertRejection {
         use webpki::Error as E;
         let (kind, why) = match error {
             // The second is a CA with the same name and another key.
-            E::UnknownIssuer | E::InvalidSignatureForPublicKey => (CertificateError::UnknownIssuer, self.unknown_authority()),
+            E::UnknownIssuer | E::InvalidSignatureForPublicKey => (CertificateError::UnknownIssuer, self.unknown_authority_text()),
             E::CertExpired { .. } | E::CertNotValidYet { .. } => (
                 CertificateError::Expired,
                 "x509: certificate has expired or is not yet valid: an intermediate certificate".to_owned(),
@@ -156,14 +156,14 @@ impl Roots {
             ),
             other => (CertificateError::BadSignature, format!("x509: {other:?}")),
         };
-        Refusal { kind, sentence: format!("{why} ({certificate})") }
+        CertRejection { kind, message: format!("{why} ({certificate})") }
     }
 
-    fn unknown_authority(&self) -> String {
+    fn unknown_authority_text(&self) -> String {
         let mut names: Vec<String> =
-            self.certificates().take(NAMED_MAX).map(|root| format!("{:?}", root.subject)).collect();
-        if self.all.len() > NAMED_MAX {
-            names.push(format!("and {} more", self.all.len() - NAMED_MAX));
+            self.certificates().take(LISTED_CAS_MAX).map(|root| format!("{:?}", root.subject)).collect();
+        if self.all.len() > LISTED_CAS_MAX {
+            names.push(format!("and {} more", self.all.len() - LISTED_CAS_MAX));
         }
         let source = &self.source;
         format!(
@@ -181,7 +181,7 @@ impl Root {
     }
 }
 
-fn out_of_date(certificate: &Certificate, now: i64) -> Option<String> {
+fn validity_error(certificate: &Certificate, now: i64) -> Option<String> {
     let (relation, bound) = if now > certificate.not_after {
         ("after", certificate.not_after)
     } else if now < certificate.not_before {
@@ -191,21 +191,21 @@ fn out_of_date(certificate: &Certificate, now: i64) -> Option<String> {
     };
     Some(format!(
         "x509: certificate has expired or is not yet valid: current time {} is {relation} {}",
-        moment(now),
-        moment(bound)
+        format_rfc3339(now),
+        format_rfc3339(bound)
     ))
 }
 
-impl ExtendedKeyUsageValidator for Usage {
+impl ExtendedKeyUsageValidator for CertUsage {
     fn validate(&self, purposes: KeyPurposeIdIter<'_, '_>) -> Result<(), webpki::Error> {
         let wanted = KeyPurposeId::new(match self {
-            Self::Server => FOR_SERVERS,
-            Self::Client => FOR_CLIENTS,
+            Self::Server => SERVER_AUTH_OID,
+            Self::Client => CLIENT_AUTH_OID,
         });
         let mut is_restricted = false;
         for purpose in purposes {
             let purpose = purpose?;
-            if purpose == wanted || purpose == KeyPurposeId::new(FOR_ANY) {
+            if purpose == wanted || purpose == KeyPurposeId::new(ANY_USAGE_OID) {
                 return Ok(());
             }
             is_restricted = true;

@@ -1,5 +1,5 @@
 //! The certificate verifiers for rustls. They use the rules in [`crate::trust`], and report the reason of a rejection
-//! through [`crate::reason`].
+//! through [`crate::reject_reason`].
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,42 +11,44 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use crate::certificate::Certificate;
-use crate::reason::tell;
-use crate::revocation::Revoked;
-use crate::settings::Allowed;
-use crate::trust::{Refusal, Roots, Usage};
+use crate::reject_reason::report;
+use crate::revocation::RevokedSerials;
+use crate::settings::AllowedNames;
+use crate::trust::{CertRejection, CertUsage, Roots};
 
 /// Verifies client certificates.
-pub(crate) struct Clients {
+pub(crate) struct ClientVerifier {
     pub(crate) roots: Arc<Roots>,
-    pub(crate) revoked: Option<Arc<Revoked>>,
-    pub(crate) allowed: Allowed,
+    pub(crate) revoked: Option<Arc<RevokedSerials>>,
+    pub(crate) allowed: AllowedNames,
     pub(crate) hints: Vec<DistinguishedName>,
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
 }
 
 /// Verifies server certificates.
-pub(crate) struct Servers {
+pub(crate) struct ServerVerifier {
     /// The trusted CAs, or `None` to accept every certificate.
     pub(crate) roots: Option<Arc<Roots>>,
-    pub(crate) revoked: Option<Arc<Revoked>>,
-    pub(crate) allowed: Allowed,
+    pub(crate) revoked: Option<Arc<RevokedSerials>>,
+    pub(crate) allowed: AllowedNames,
     /// The name that must be in the certificate, if not the host of the connection.
     pub(crate) host: Option<String>,
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Clients {
-    fn judge(
+impl ClientVerifier {
+    fn verify(
         &self,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CertRejection> {
         let certificate =
-            self.roots.verify(leaf, intermediates, now, Usage::Client).map_err(|refusal| Refusal {
-                sentence: format!("tls: failed to verify client certificate: {}", refusal.sentence),
-                ..refusal
+            self.roots.verify(leaf, intermediates, now, CertUsage::Client).map_err(|refusal| {
+                CertRejection {
+                    message: format!("tls: failed to verify client certificate: {}", refusal.message),
+                    ..refusal
+                }
             })?;
         if let Some(revoked) = &self.revoked {
             revoked.check(leaf, intermediates)?;
@@ -55,51 +57,55 @@ impl Clients {
     }
 }
 
-impl Servers {
-    fn judge(
+impl ServerVerifier {
+    fn verify(
         &self,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         called: &ServerName<'_>,
         now: UnixTime,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CertRejection> {
         if let Some(revoked) = &self.revoked {
             revoked.check(leaf, intermediates)?;
         }
         let Some(roots) = &self.roots else { return Ok(()) };
         let failed = |sentence: String| format!("tls: failed to verify certificate: {sentence}");
         let certificate = roots
-            .verify(leaf, intermediates, now, Usage::Server)
-            .map_err(|refusal| Refusal { sentence: failed(refusal.sentence), ..refusal })?;
+            .verify(leaf, intermediates, now, CertUsage::Server)
+            .map_err(|refusal| CertRejection { message: failed(refusal.message), ..refusal })?;
         let called = self.host.clone().unwrap_or_else(|| called.to_str().into_owned());
-        certificate.check_host(&called).map_err(|why| Refusal {
+        certificate.check_host(&called).map_err(|why| CertRejection {
             kind: CertificateError::NotValidForName,
-            sentence: failed(format!("{why} ({certificate})")),
+            message: failed(format!("{why} ({certificate})")),
         })?;
         check_allowed(&self.allowed, &certificate, "server")
     }
 }
 
-fn check_allowed(allowed: &Allowed, certificate: &Certificate, whose: &str) -> Result<(), Refusal> {
+fn check_allowed(
+    allowed: &AllowedNames,
+    certificate: &Certificate,
+    whose: &str,
+) -> Result<(), CertRejection> {
     let wanted = match allowed {
-        Allowed::All => return Ok(()),
-        Allowed::CommonNames(names) => {
+        AllowedNames::All => return Ok(()),
+        AllowedNames::CommonNames(names) => {
             if names.iter().any(|name| certificate.common_name.as_ref() == Some(name)) {
                 return Ok(());
             }
             format!("the common name must be {}", names.join(" or "))
         }
-        Allowed::Hosts(hosts) => {
+        AllowedNames::Hosts(hosts) => {
             if hosts.iter().any(|host| certificate.check_host(host).is_ok()) {
                 return Ok(());
             }
             format!("it must be valid for {}", hosts.join(" or "))
         }
     };
-    Err(Refusal {
+    Err(CertRejection {
         // Its alert is "bad certificate", as in Go.
         kind: CertificateError::NotValidForName,
-        sentence: format!("{whose} certificate authentication failed: {wanted} ({certificate})"),
+        message: format!("{whose} certificate authentication failed: {wanted} ({certificate})"),
     })
 }
 
@@ -126,12 +132,12 @@ fn verify_tls12_signature(
     }
 }
 
-fn told(refusal: Refusal) -> Error {
-    tell(refusal.sentence);
+fn report_rejection(refusal: CertRejection) -> Error {
+    report(refusal.message);
     Error::InvalidCertificate(refusal.kind)
 }
 
-impl ClientCertVerifier for Clients {
+impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &self.hints
     }
@@ -142,7 +148,7 @@ impl ClientCertVerifier for Clients {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.judge(end_entity, intermediates, now).map_err(told)?;
+        self.verify(end_entity, intermediates, now).map_err(report_rejection)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -169,7 +175,7 @@ impl ClientCertVerifier for Clients {
     }
 }
 
-impl ServerCertVerifier for Servers {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -178,7 +184,7 @@ impl ServerCertVerifier for Servers {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.judge(end_entity, intermediates, server_name, now).map_err(told)?;
+        self.verify(end_entity, intermediates, server_name, now).map_err(report_rejection)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -205,13 +211,13 @@ impl ServerCertVerifier for Servers {
     }
 }
 
-impl fmt::Debug for Clients {
+impl fmt::Debug for ClientVerifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Clients").field("allowed", &self.allowed).finish_non_exhaustive()
     }
 }
 
-impl fmt::Debug for Servers {
+impl fmt::Debug for ServerVerifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Servers").field("allowed", &self.allowed).finish_non_exhaustive()
     }

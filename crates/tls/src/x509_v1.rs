@@ -8,23 +8,23 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::time::ASN1Time;
 
-use crate::trust::Usage;
+use crate::trust::CertUsage;
 
 /// Longer chains are refused, which also limits the search.
 const INTERMEDIATES_MAX: usize = 4;
 
 /// What a chain is verified with.
-pub(crate) struct Chain<'a> {
+pub(crate) struct ChainVerifier<'a> {
     /// The trusted CAs that are valid now.
     pub(crate) roots: Vec<&'a CertificateDer<'static>>,
     pub(crate) intermediates: &'a [CertificateDer<'a>],
     /// In seconds since 1970.
     pub(crate) now: i64,
-    pub(crate) usage: Usage,
+    pub(crate) usage: CertUsage,
     pub(crate) algorithms: &'a [&'a dyn SignatureVerificationAlgorithm],
 }
 
-impl Chain<'_> {
+impl ChainVerifier<'_> {
     /// Whether valid intermediates lead from `leaf` to a root.
     pub(crate) fn is_trusted(&self, leaf: &CertificateDer<'_>) -> bool {
         let mut unused: Vec<&[u8]> =
@@ -69,8 +69,8 @@ impl Chain<'_> {
                 }
                 ParsedExtension::KeyUsage(usage) => usage.key_cert_sign(),
                 ParsedExtension::ExtendedKeyUsage(usage) => match self.usage {
-                    Usage::Server => usage.any || usage.server_auth,
-                    Usage::Client => usage.any || usage.client_auth,
+                    CertUsage::Server => usage.any || usage.server_auth,
+                    CertUsage::Client => usage.any || usage.client_auth,
                 },
                 // They restrict the names of the CAs below it too, which are not checked here.
                 ParsedExtension::NameConstraints(_) => below == 0,

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant, SystemTime};
 
 use tokio::time::sleep;
 
-use crate::contact::Contact;
 use crate::fetch;
-use crate::transport::Shared;
+use crate::remote_peer::RemotePeer;
+use crate::transport::TransportState;
 
 /// The time before the first comparison, and between two.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
@@ -23,7 +23,7 @@ pub(crate) fn wall_ms() -> i64 {
 }
 
 /// Runs until the contact is stopped.
-pub(crate) async fn run(shared: Arc<Shared>, contact: Arc<Contact>) {
+pub(crate) async fn run(shared: Arc<TransportState>, contact: Arc<RemotePeer>) {
     let probing = async {
         let mut warned: Option<Instant> = None;
         loop {
@@ -43,13 +43,13 @@ pub(crate) async fn run(shared: Arc<Shared>, contact: Arc<Contact>) {
 }
 
 /// How far the peer's clock is ahead, at least: it was read between the request and the response.
-async fn offset_seconds(shared: &Shared, contact: &Contact) -> Option<f64> {
+async fn offset_seconds(shared: &TransportState, contact: &RemotePeer) -> Option<f64> {
     contact.health().connected_since?;
     let sent_ms = wall_ms();
     let response = fetch::from_peer(shared, contact, "/version", None).await.ok()?;
     let (peer_ms, received_ms) = (response.wall_ms, wall_ms());
     // Only a connection whose response was read is used again.
-    response.whole(fetch::ANSWER_BYTES_MAX).await.ok()?;
+    response.read_to_end(fetch::RESPONSE_BYTES_MAX).await.ok()?;
     let (least, most) = (peer_ms?.saturating_sub(received_ms), peer_ms?.saturating_sub(sent_ms));
     Some(least.max(0).saturating_add(most.min(0)) as f64 / 1000.0)
 }

@@ -6,15 +6,15 @@ use std::time::Duration;
 use types::{ClusterId, MemberId};
 
 /// Minimum interval of pings. It is frequent enough even if heartbeats are slow.
-const PING_EVERY_MIN: Duration = Duration::from_millis(100);
+const PING_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Maximum interval of pings.
-const PING_EVERY_MAX: Duration = Duration::from_secs(1);
+const PING_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// A connection is never closed after less than this time without a response.
-const SILENCE_MIN: Duration = Duration::from_secs(2);
-/// After this many heartbeat intervals without a response a connection is closed, but see [`SILENCE_MIN`].
-const SILENCE_HEARTBEATS: u32 = 10;
+const PEER_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+/// After this many heartbeat intervals without a response a connection is closed, but see [`PEER_TIMEOUT_MIN`].
+const PEER_TIMEOUT_HEARTBEATS: u32 = 10;
 /// Maximum pause between connection attempts.
-pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(1);
+pub(crate) const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// The configuration of the transport.
 #[derive(Clone, Debug)]
@@ -40,22 +40,22 @@ impl Config {
     pub const QUEUE_BYTES_MAX: usize = 64 << 20;
 
     /// A connection is closed after this time without a response.
-    pub(crate) fn silence_max(&self) -> Duration {
-        (self.heartbeat * SILENCE_HEARTBEATS).max(SILENCE_MIN)
+    pub(crate) fn peer_timeout(&self) -> Duration {
+        (self.heartbeat * PEER_TIMEOUT_HEARTBEATS).max(PEER_TIMEOUT_MIN)
     }
 
     /// The interval of pings.
-    pub(crate) fn ping_every(&self) -> Duration {
-        (self.heartbeat * 5).clamp(PING_EVERY_MIN, PING_EVERY_MAX)
+    pub(crate) fn ping_interval(&self) -> Duration {
+        (self.heartbeat * 5).clamp(PING_INTERVAL_MIN, PING_INTERVAL_MAX)
     }
 
-    /// The pause after the first failed connection attempt. It doubles up to [`PAUSE_MAX`].
-    pub(crate) fn pause_min(&self) -> Duration {
-        self.heartbeat.min(PAUSE_MAX)
+    /// The pause after the first failed connection attempt. It doubles up to [`BACKOFF_MAX`].
+    pub(crate) fn backoff_min(&self) -> Duration {
+        self.heartbeat.min(BACKOFF_MAX)
     }
 
     /// Time limit for a connection attempt, including the first response.
-    pub(crate) fn dial_time_max(&self) -> Duration {
-        (self.heartbeat * SILENCE_HEARTBEATS).clamp(PAUSE_MAX, Duration::from_secs(5))
+    pub(crate) fn dial_timeout(&self) -> Duration {
+        (self.heartbeat * PEER_TIMEOUT_HEARTBEATS).clamp(BACKOFF_MAX, Duration::from_secs(5))
     }
 }

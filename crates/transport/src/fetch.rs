@@ -15,22 +15,22 @@ use tokio::runtime::Handle;
 use tokio::time::timeout;
 use types::{ClusterId, MemberId, MemberRecord};
 
-use crate::answer::MemberJson;
-use crate::contact::Contact;
-use crate::frame::{Corrupt, Unpacker};
+use crate::frame::{FrameDecoder, FrameError};
+use crate::handlers::MemberJson;
+use crate::peer_conn::{Address, AddressError};
 use crate::peer_headers;
 use crate::pool::Pool;
-use crate::transport::Shared;
-use crate::wire::{Address, AddressError};
+use crate::remote_peer::RemotePeer;
+use crate::transport::TransportState;
 
 /// A response is aborted if no data arrives for this long.
-const PAUSE_TIME_MAX: Duration = Duration::from_secs(10);
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for establishing a connection.
-const DIAL_TIME_MAX: Duration = Duration::from_secs(5);
-/// Maximum size of a response to [`ask`], in bytes.
-pub(crate) const ANSWER_BYTES_MAX: usize = 1 << 20;
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum size of a response to [`get_url`], in bytes.
+pub(crate) const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of an error text, in bytes. The rest is ignored.
-const REFUSAL_BYTES_MAX: usize = 1024;
+const ERROR_BYTES_MAX: usize = 1024;
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
@@ -72,7 +72,7 @@ pub enum FetchError {
     Long(usize),
     /// A frame is damaged.
     #[error("the response is damaged")]
-    Corrupt(#[from] Corrupt),
+    Corrupt(#[from] FrameError),
     /// The response ends within a frame.
     #[error("the response is incomplete")]
     Unfinished,
@@ -81,9 +81,9 @@ pub enum FetchError {
     Members(#[from] serde_json::Error),
 }
 
-/// A response to [`ask`].
+/// A response to [`get_url`].
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct FullResponse {
     /// The HTTP status.
     pub status: u16,
     /// The cluster id in the response, if there is one.
@@ -94,7 +94,7 @@ pub struct Answer {
 
 /// The members of a cluster, as reported by one of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Census {
+pub struct MemberList {
     /// The cluster id, if the member reports it.
     pub cluster: Option<ClusterId>,
     /// All members.
@@ -103,31 +103,35 @@ pub struct Census {
 
 /// Requests `path` from `url`, of which only scheme, host and port are used. This works without a transport, and does
 /// not identify the sender. `tls` is needed for https. After the lookup, it takes at most `time_max`.
-pub async fn ask(
+pub async fn get_url(
     url: &str,
     path: &str,
     tls: Option<&Client>,
     time_max: Duration,
-) -> Result<Answer, FetchError> {
+) -> Result<FullResponse, FetchError> {
     let address = Address::parse(url)?;
-    if !address.is_file {
+    if !address.is_unix {
         dial::prefetch(address.host()).await;
     }
     let asked = async {
-        let pool = Pool::new(&Handle::current(), tls.cloned(), DIAL_TIME_MAX.min(time_max));
+        let pool = Pool::new(&Handle::current(), tls.cloned(), DIAL_TIMEOUT.min(time_max));
         let mut response = Response::request(&pool, url, path, None, HeaderMap::new()).await?;
         let (status, cluster) = (response.status.as_u16(), response.cluster);
-        let body = response.collect(ANSWER_BYTES_MAX).await?;
-        Ok(Answer { status, cluster, body })
+        let body = response.collect(RESPONSE_BYTES_MAX).await?;
+        Ok(FullResponse { status, cluster, body })
     };
     timeout(time_max, asked).await.unwrap_or(Err(FetchError::Silence(time_max)))
 }
 
 /// Requests the member list from `url`. `tls` is needed for https.
-pub async fn census(url: &str, tls: Option<&Client>, time_max: Duration) -> Result<Census, FetchError> {
-    let Answer { status, cluster, body } = ask(url, "/members", tls, time_max).await?;
+pub async fn get_members(
+    url: &str,
+    tls: Option<&Client>,
+    time_max: Duration,
+) -> Result<MemberList, FetchError> {
+    let FullResponse { status, cluster, body } = get_url(url, "/members", tls, time_max).await?;
     if status != StatusCode::OK {
-        let reason = String::from_utf8_lossy(&body).trim().chars().take(REFUSAL_BYTES_MAX).collect();
+        let reason = String::from_utf8_lossy(&body).trim().chars().take(ERROR_BYTES_MAX).collect();
         return Err(FetchError::Refused { status, reason });
     }
     let members: Vec<MemberJson> = serde_json::from_slice(&body)?;
@@ -138,24 +142,24 @@ pub async fn census(url: &str, tls: Option<&Client>, time_max: Duration) -> Resu
         client_urls: member.client_urls,
         learner: member.learner,
     };
-    Ok(Census { cluster, members: members.into_iter().map(record).collect() })
+    Ok(MemberList { cluster, members: members.into_iter().map(record).collect() })
 }
 
 /// Sends a request to a peer, trying its URLs in turn. With a body, it is a POST.
 pub(crate) async fn from_peer(
-    shared: &Shared,
-    contact: &Contact,
+    shared: &TransportState,
+    contact: &RemotePeer,
     path: &str,
     question: Option<Bytes>,
 ) -> Result<Response, FetchError> {
     let mut last = FetchError::Unknown(contact.id);
     let config = &shared.config;
     let pool =
-        contact.pool(|| Pool::new(&shared.handle, config.tls.as_deref().cloned(), config.dial_time_max()));
+        contact.pool(|| Pool::new(&shared.handle, config.tls.as_deref().cloned(), config.dial_timeout()));
     for url in &contact.urls() {
         let headers = shared.headers(contact.id);
         match Response::request(&pool, url, path, question.clone(), headers).await {
-            Ok(response) => return response.accepted().await,
+            Ok(response) => return response.error_for_status().await,
             Err(error) => last = error,
         }
     }
@@ -166,7 +170,7 @@ pub(crate) async fn from_peer(
 fn cause(error: &(dyn std::error::Error + 'static)) -> std::io::Error {
     let cause = error.source().unwrap_or(error);
     let kind = cause.downcast_ref().map_or(std::io::ErrorKind::Other, std::io::Error::kind);
-    std::io::Error::new(kind, stdx::chain(cause))
+    std::io::Error::new(kind, stdx::error_chain(cause))
 }
 
 /// A response whose body has not been read yet.
@@ -175,7 +179,7 @@ pub struct Response {
     status: StatusCode,
     cluster: Option<ClusterId>,
     body: Incoming,
-    unpacker: Unpacker,
+    decoder: FrameDecoder,
     ready: VecDeque<Bytes>,
     /// The wall clock of a member when it answered, in milliseconds since 1970.
     pub(crate) wall_ms: Option<i64>,
@@ -194,56 +198,56 @@ impl Response {
         let request = if question.is_some() { Request::post(uri) } else { Request::get(uri) };
         let mut request = request.body(Full::new(question.unwrap_or_default()))?;
         *request.headers_mut() = headers;
-        let response = timeout(PAUSE_TIME_MAX, pool.request(request)).await;
-        let response = response.map_err(|_| FetchError::Silence(PAUSE_TIME_MAX))?;
+        let response = timeout(READ_TIMEOUT, pool.request(request)).await;
+        let response = response.map_err(|_| FetchError::Silence(READ_TIMEOUT))?;
         let unreachable = |error| FetchError::Dial { url: url.to_owned(), source: cause(&error) };
         let (parts, body) = response.map_err(unreachable)?.into_parts();
         Ok(Self {
             status: parts.status,
-            cluster: peer_headers::cluster(&parts.headers),
+            cluster: peer_headers::cluster_id(&parts.headers),
             body,
-            unpacker: Unpacker::default(),
+            decoder: FrameDecoder::default(),
             ready: VecDeque::new(),
             wall_ms: parts.headers.get(peer_headers::TIME).and_then(|time| time.to_str().ok()?.parse().ok()),
         })
     }
 
     /// Turns a response with an error status into an error.
-    async fn accepted(mut self) -> Result<Self, FetchError> {
+    async fn error_for_status(mut self) -> Result<Self, FetchError> {
         if self.status == StatusCode::OK {
             return Ok(self);
         }
-        let body = self.collect(REFUSAL_BYTES_MAX).await.unwrap_or_default();
+        let body = self.collect(ERROR_BYTES_MAX).await.unwrap_or_default();
         let reason = String::from_utf8_lossy(&body).trim().to_owned();
         Err(FetchError::Refused { status: self.status.as_u16(), reason })
     }
 
     /// Reads the next frame of a body that consists of frames, such as a snapshot file. `None` at the end.
-    pub async fn piece(&mut self) -> Result<Option<Bytes>, FetchError> {
+    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, FetchError> {
         loop {
             if let Some(piece) = self.ready.pop_front() {
                 return Ok(Some(piece));
             }
-            match self.data().await? {
+            match self.next_data().await? {
                 Some(data) => {
                     let mut ready = Vec::new();
-                    self.unpacker.push(data, &mut ready)?;
+                    self.decoder.push(data, &mut ready)?;
                     self.ready.extend(ready);
                 }
-                None if self.unpacker.is_amid_frame() => return Err(FetchError::Unfinished),
+                None if self.decoder.has_partial_frame() => return Err(FetchError::Unfinished),
                 None => return Ok(None),
             }
         }
     }
 
     /// Reads the whole body, without frames. Fails if it is longer than `bytes_max`.
-    pub async fn whole(mut self, bytes_max: usize) -> Result<Bytes, FetchError> {
+    pub async fn read_to_end(mut self, bytes_max: usize) -> Result<Bytes, FetchError> {
         self.collect(bytes_max).await
     }
 
     async fn collect(&mut self, bytes_max: usize) -> Result<Bytes, FetchError> {
         let mut whole = Vec::new();
-        while let Some(data) = self.data().await? {
+        while let Some(data) = self.next_data().await? {
             if whole.len() + data.len() > bytes_max {
                 return Err(FetchError::Long(bytes_max));
             }
@@ -252,10 +256,10 @@ impl Response {
         Ok(whole.into())
     }
 
-    async fn data(&mut self) -> Result<Option<Bytes>, FetchError> {
+    async fn next_data(&mut self) -> Result<Option<Bytes>, FetchError> {
         loop {
-            let frame = timeout(PAUSE_TIME_MAX, self.body.frame()).await;
-            match frame.map_err(|_| FetchError::Silence(PAUSE_TIME_MAX))? {
+            let frame = timeout(READ_TIMEOUT, self.body.frame()).await;
+            match frame.map_err(|_| FetchError::Silence(READ_TIMEOUT))? {
                 None => return Ok(None),
                 Some(frame) => {
                     if let Ok(data) = frame?.into_data() {

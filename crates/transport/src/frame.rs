@@ -32,7 +32,7 @@ const RESERVED_BYTES_MAX: usize = 4 << 20;
 
 /// The stream is damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Corrupt {
+pub enum FrameError {
     /// A checksum does not match.
     #[error("the checksum of a frame does not match")]
     Checksum,
@@ -43,12 +43,12 @@ pub enum Corrupt {
 
 /// Encodes frames. The resulting pieces form the stream, in this order.
 #[derive(Debug, Default)]
-pub struct Packer {
+pub struct FrameEncoder {
     scratch: BytesMut,
-    pieces: Vec<Bytes>,
+    chunks: Vec<Bytes>,
 }
 
-impl Packer {
+impl FrameEncoder {
     /// Adds a frame.
     ///
     /// # Panics
@@ -62,37 +62,37 @@ impl Packer {
         if payload.len() < COPY_BYTES_MAX {
             self.scratch.put_slice(&payload);
         } else {
-            self.pieces.push(self.scratch.split().freeze());
-            self.pieces.push(payload);
+            self.chunks.push(self.scratch.split().freeze());
+            self.chunks.push(payload);
         }
     }
 
     /// Takes the encoded frames, in as few pieces as reasonable.
-    pub fn pieces(&mut self) -> impl Iterator<Item = Bytes> {
+    pub fn chunks(&mut self) -> impl Iterator<Item = Bytes> {
         if !self.scratch.is_empty() {
-            self.pieces.push(self.scratch.split().freeze());
+            self.chunks.push(self.scratch.split().freeze());
         }
-        self.pieces.drain(..)
+        self.chunks.drain(..)
     }
 }
 
 /// Decodes the frames of a stream that arrives in pieces of any size.
 #[derive(Debug, Default)]
-pub struct Unpacker {
+pub struct FrameDecoder {
     /// An incomplete frame.
     partial: BytesMut,
 }
 
-impl Unpacker {
+impl FrameDecoder {
     /// Decodes the next piece, and appends the completed payloads to `ready`.
-    pub fn push(&mut self, mut piece: Bytes, ready: &mut Vec<Bytes>) -> Result<(), Corrupt> {
+    pub fn push(&mut self, mut piece: Bytes, ready: &mut Vec<Bytes>) -> Result<(), FrameError> {
         while !piece.is_empty() {
             if self.partial.is_empty()
                 && let Some(length) = frame_bytes(&piece)?
                 && piece.len() >= length
             {
                 // The usual case, without copying.
-                ready.push(checked(piece.split_to(length))?);
+                ready.push(verify_frame(piece.split_to(length))?);
                 continue;
             }
             let wanted = frame_bytes(&self.partial)?.unwrap_or(HEADER_BYTES);
@@ -104,37 +104,37 @@ impl Unpacker {
             self.partial.extend_from_slice(&piece[..taken]);
             piece.advance(taken);
             if frame_bytes(&self.partial)?.is_some_and(|length| length == self.partial.len()) {
-                ready.push(checked(self.partial.split().freeze())?);
+                ready.push(verify_frame(self.partial.split().freeze())?);
             }
         }
         Ok(())
     }
 
     /// Whether there is an incomplete frame.
-    pub fn is_amid_frame(&self) -> bool {
+    pub fn has_partial_frame(&self) -> bool {
         !self.partial.is_empty()
     }
 }
 
 /// The length of the first frame in `bytes`, including its header. `None` if the header is incomplete.
-fn frame_bytes(bytes: &[u8]) -> Result<Option<usize>, Corrupt> {
+fn frame_bytes(bytes: &[u8]) -> Result<Option<usize>, FrameError> {
     let Some((length, _)) = bytes.split_first_chunk::<4>().filter(|_| bytes.len() >= HEADER_BYTES) else {
         return Ok(None);
     };
     match u32::from_le_bytes(*length) as usize {
-        length if length > FRAME_BYTES_MAX => Err(Corrupt::Length(length)),
+        length if length > FRAME_BYTES_MAX => Err(FrameError::Length(length)),
         length => Ok(Some(HEADER_BYTES + length)),
     }
 }
 
 /// Verifies a complete frame, and returns its payload.
-fn checked(mut frame: Bytes) -> Result<Bytes, Corrupt> {
+fn verify_frame(mut frame: Bytes) -> Result<Bytes, FrameError> {
     let length = frame.split_to(4);
     let crc = frame.get_u32_le();
     if crc32c::crc32c_append(crc32c::crc32c(&length), &frame) == crc {
         Ok(frame)
     } else {
-        Err(Corrupt::Checksum)
+        Err(FrameError::Checksum)
     }
 }
 
@@ -142,10 +142,10 @@ fn checked(mut frame: Bytes) -> Result<Bytes, Corrupt> {
 mod tests {
     use super::*;
 
-    fn packed(payloads: &[Bytes]) -> Vec<u8> {
-        let mut packer = Packer::default();
+    fn encode(payloads: &[Bytes]) -> Vec<u8> {
+        let mut packer = FrameEncoder::default();
         payloads.iter().cloned().for_each(|payload| packer.push(payload));
-        packer.pieces().flat_map(|piece| piece.to_vec()).collect()
+        packer.chunks().flat_map(|piece| piece.to_vec()).collect()
     }
 
     fn samples() -> Vec<Bytes> {
@@ -156,27 +156,27 @@ mod tests {
     }
 
     #[test]
-    fn frames_come_out_as_they_went_in_however_they_are_cut() {
-        let (samples, stream) = (samples(), packed(&samples()));
+    fn frames_round_trip_with_any_chunk_size() {
+        let (samples, stream) = (samples(), encode(&samples()));
         for size in [1, 2, 7, 8, 9, 100, 16_384, stream.len()] {
-            let (mut unpacker, mut ready) = (Unpacker::default(), Vec::new());
+            let (mut unpacker, mut ready) = (FrameDecoder::default(), Vec::new());
             for piece in stream.chunks(size) {
                 unpacker.push(Bytes::copy_from_slice(piece), &mut ready).expect("not damaged");
             }
             assert!(ready == samples, "pieces of {size}");
-            assert!(!unpacker.is_amid_frame());
+            assert!(!unpacker.has_partial_frame());
         }
     }
 
     #[test]
-    fn a_frame_is_what_the_formats_say() {
-        assert_eq!(packed(&[Bytes::from_static(b"a")]), [1, 0, 0, 0, 0xf8, 0x09, 0xce, 0xee, b'a']);
+    fn frame_encoding_matches_documented_format() {
+        assert_eq!(encode(&[Bytes::from_static(b"a")]), [1, 0, 0, 0, 0xf8, 0x09, 0xce, 0xee, b'a']);
     }
 
     // Found by the fuzz target `frames`: each piece allocated a new buffer, in total three times the limit.
     #[test]
-    fn room_for_what_a_length_promises_is_made_once() {
-        let (mut unpacker, mut ready) = (Unpacker::default(), Vec::new());
+    fn decoder_reserves_claimed_length_once() {
+        let (mut unpacker, mut ready) = (FrameDecoder::default(), Vec::new());
         let length = u32::try_from(FRAME_BYTES_MAX).expect("a length");
         let begin = [&length.to_le_bytes()[..], &[0; 100]].concat();
         for byte in &begin {
@@ -187,26 +187,26 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_found_or_leaves_the_frame_unfinished() {
-        let stream = packed(&[Bytes::from_static(b"hello")]);
+    fn flipped_bit_never_yields_a_frame() {
+        let stream = encode(&[Bytes::from_static(b"hello")]);
         for bit in 0..stream.len() * 8 {
             let mut bad = stream.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            let (mut unpacker, mut ready) = (Unpacker::default(), Vec::new());
+            let (mut unpacker, mut ready) = (FrameDecoder::default(), Vec::new());
             let taken = unpacker.push(bad.into(), &mut ready);
-            assert!(ready.is_empty() && (taken.is_err() || unpacker.is_amid_frame()), "bit {bit}");
+            assert!(ready.is_empty() && (taken.is_err() || unpacker.has_partial_frame()), "bit {bit}");
         }
     }
 
     #[test]
-    fn small_frames_leave_in_one_piece_and_large_ones_are_not_copied() {
+    fn encoder_merges_small_frames_and_does_not_copy_large_ones() {
         let large = Bytes::from(vec![7; COPY_BYTES_MAX]);
-        let mut packer = Packer::default();
+        let mut packer = FrameEncoder::default();
         packer.push(Bytes::from_static(b"a"));
         packer.push(Bytes::from_static(b"b"));
         packer.push(large.clone());
         packer.push(Bytes::from_static(b"c"));
-        let pieces: Vec<Bytes> = packer.pieces().collect();
+        let pieces: Vec<Bytes> = packer.chunks().collect();
         assert_eq!(pieces.iter().map(Bytes::len).collect::<Vec<_>>(), [26, COPY_BYTES_MAX, 9]);
         assert_eq!(pieces[1].as_ptr(), large.as_ptr());
     }

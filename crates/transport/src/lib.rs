@@ -1,6 +1,6 @@
 //! Communication between members: ordered streams of frames on two lanes, and the HTTP API of the peer port.
 //!
-//! Each member opens one HTTP/2 connection per [`Lane`] to every other member, and sends frames only on these. So large
+//! Each member opens one HTTP/2 connection per [`Channel`] to every other member, and sends frames only on these. So large
 //! messages do not delay urgent ones. Frames are sent and received in batches. This crate checks which members may
 //! connect ([`Config`], cluster and member ids), and never interprets the payload.
 //!
@@ -8,22 +8,22 @@
 //! notified by [`Inbox::unreachable`].
 //! INVARIANT: a slow peer never blocks the sender. Frames that do not fit into its queue are dropped.
 
-mod answer;
 mod clock_probe;
 mod config;
-mod contact;
 mod fetch;
 mod frame;
+mod handlers;
+mod peer_conn;
 mod peer_headers;
 mod pool;
 mod port;
 mod queue;
 mod receiver;
-mod reply;
+mod remote_peer;
+mod response_body;
 mod sender;
 mod socket;
 mod transport;
-mod wire;
 
 #[cfg(test)]
 mod tests;
@@ -35,17 +35,17 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use types::{Index, MemberId, MemberRecord};
 
-pub use answer::{CONVERSION_PATH, INQUIRY_BYTES_MAX, members_json};
 pub use config::Config;
-pub use fetch::{Answer, Census, FetchError, Response, ask, census};
-pub use frame::{Corrupt, FRAME_BYTES_MAX, Packer, Unpacker};
-pub use peer_headers::Refusal;
+pub use fetch::{FetchError, FullResponse, MemberList, Response, get_members, get_url};
+pub use frame::{FRAME_BYTES_MAX, FrameDecoder, FrameEncoder, FrameError};
+pub use handlers::{CONVERSION_PATH, INQUIRY_BYTES_MAX, members_json};
+pub use peer_conn::{AddressError, set_local_address};
+pub use peer_headers::HandshakeError;
 pub use transport::Transport;
-pub use wire::{AddressError, set_local_address};
 
 /// One of the two streams to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Lane {
+pub enum Channel {
     /// For urgent messages: votes, heartbeats, responses and small appends.
     Vital,
     /// For large messages.
@@ -78,7 +78,7 @@ pub trait Inbox: Send + Sync + 'static {
     /// The stream to `peer` broke, and its port refuses connections: the process has ended, or is restarting. Called up
     /// to three times per broken stream, within a few heartbeats, because data that the peer sent before may be
     /// received after the first call. Not called if the machine or the network fails.
-    fn gone(&self, peer: MemberId) {
+    fn peer_down(&self, peer: MemberId) {
         let _ = peer;
     }
 
@@ -92,7 +92,7 @@ pub trait Inbox: Send + Sync + 'static {
 }
 
 /// The response to an inquiry, or `None` if this member cannot answer it at the moment.
-pub type Inquired = Pin<Box<dyn Future<Output = Option<Bytes>> + Send>>;
+pub type InquiryFuture = Pin<Box<dyn Future<Output = Option<Bytes>> + Send>>;
 
 /// Provides the data for the HTTP API of the peer port.
 pub trait PeerApi: Send + Sync + 'static {
@@ -135,7 +135,7 @@ pub trait PeerApi: Send + Sync + 'static {
     }
 
     /// Answers an inquiry from another member, of at most [`INQUIRY_BYTES_MAX`] bytes.
-    fn inquire(&self, question: Bytes) -> Inquired;
+    fn inquire(&self, question: Bytes) -> InquiryFuture;
 
     /// The encoded manifest of a snapshot that `visitor` may fetch, or `None` if it does not exist. May read files,
     /// because it is called on a thread where blocking is allowed.

@@ -17,14 +17,14 @@ const VERSION: HeaderName = HeaderName::from_static("x-server-version");
 const VERSION_MIN: HeaderName = HeaderName::from_static("x-min-cluster-version");
 const RECEIVER: HeaderName = HeaderName::from_static("x-raft-to");
 const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
-const FORM: HeaderName = HeaderName::from_static("x-kvorum-form");
+const PROTOCOL: HeaderName = HeaderName::from_static("x-kvorum-form");
 /// In responses to members: the wall clock, in milliseconds since 1970.
 pub(crate) const TIME: HeaderName = HeaderName::from_static("x-kvorum-time");
 const LEVEL: HeaderName = HeaderName::from_static("x-kvorum-level");
 pub(crate) const RESTORE_HASH: HeaderName = HeaderName::from_static("x-kvorum-restore-hash");
 
 /// The version of the stream format.
-const FORM_SPOKEN: &str = "1";
+const PROTOCOL_VERSION: &str = "1";
 /// The oldest compatible server version, in etcd's numbering.
 const VERSION_OLDEST: &str = "3.0.0";
 /// Maximum number of URLs that are read from a request.
@@ -32,7 +32,7 @@ const PEER_URLS_MAX: usize = 16;
 
 /// The sender of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Visitor {
+pub(crate) struct PeerIdentity {
     pub(crate) member: MemberId,
     /// The peer URLs that it reports.
     pub(crate) peer_urls: Vec<String>,
@@ -40,7 +40,7 @@ pub(crate) struct Visitor {
 
 /// Why a request is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum HandshakeError {
     /// The sender belongs to another cluster.
     #[error("request cluster ID mismatch (got {got} want {want})")]
     Cluster {
@@ -68,7 +68,7 @@ pub enum Refusal {
     Nameless,
     /// The sender is too old or too new.
     #[error(
-        "request version incompatible (server {server}, minimum {least}; protocol {form}, here {FORM_SPOKEN})"
+        "request version incompatible (server {server}, minimum {least}; protocol {form}, here {PROTOCOL_VERSION})"
     )]
     Version {
         /// The sender's version.
@@ -80,7 +80,7 @@ pub enum Refusal {
     },
 }
 
-impl Refusal {
+impl HandshakeError {
     /// The HTTP status.
     pub(crate) fn status(&self) -> StatusCode {
         match self {
@@ -92,7 +92,7 @@ impl Refusal {
 }
 
 /// The headers for requests from `config`'s member to `receiver`.
-pub(crate) fn issue(config: &Config, receiver: MemberId) -> HeaderMap {
+pub(crate) fn build(config: &Config, receiver: MemberId) -> HeaderMap {
     let text = |text: &str| HeaderValue::from_str(text).expect("ids, versions and URLs are printable");
     HeaderMap::from_iter([
         (CLUSTER, text(&config.cluster.to_string())),
@@ -104,7 +104,7 @@ pub(crate) fn issue(config: &Config, receiver: MemberId) -> HeaderMap {
             PEER_URLS,
             HeaderValue::from_str(&config.peer_urls.join(",")).unwrap_or(HeaderValue::from_static("")),
         ),
-        (FORM, HeaderValue::from_static(FORM_SPOKEN)),
+        (PROTOCOL, HeaderValue::from_static(PROTOCOL_VERSION)),
         (LEVEL, HeaderValue::from(types::LEVEL)),
     ])
 }
@@ -114,39 +114,39 @@ pub(crate) fn check(
     request: &request::Parts,
     config: &Config,
     is_removed: impl Fn(MemberId) -> bool,
-) -> Result<Visitor, Refusal> {
+) -> Result<PeerIdentity, HandshakeError> {
     let shown = |name: &HeaderName| {
         request.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().trim()
     };
     // As in etcd, the version is checked first, because other versions may have a different cluster header.
-    let (server, least, form) = (shown(&VERSION), shown(&VERSION_MIN), shown(&FORM));
-    let fits = server_level(server) >= server_level(VERSION_OLDEST)
-        && server_level(least) <= server_level(&config.version)
-        && form == FORM_SPOKEN;
+    let (server, least, form) = (shown(&VERSION), shown(&VERSION_MIN), shown(&PROTOCOL));
+    let fits = major_minor(server) >= major_minor(VERSION_OLDEST)
+        && major_minor(least) <= major_minor(&config.version)
+        && form == PROTOCOL_VERSION;
     if !fits {
         let (server, least, form) = (server.to_owned(), least.to_owned(), form.to_owned());
-        return Err(Refusal::Version { server, least, form });
+        return Err(HandshakeError::Version { server, least, form });
     }
     if shown(&CLUSTER) != config.cluster.to_string() {
-        return Err(Refusal::Cluster { got: shown(&CLUSTER).to_owned(), want: config.cluster });
+        return Err(HandshakeError::Cluster { got: shown(&CLUSTER).to_owned(), want: config.cluster });
     }
-    let member = u64::from_str_radix(shown(&SENDER), 16).map_err(|_| Refusal::Nameless)?;
+    let member = u64::from_str_radix(shown(&SENDER), 16).map_err(|_| HandshakeError::Nameless)?;
     let member = MemberId(member);
     if is_removed(member) {
-        return Err(Refusal::Removed);
+        return Err(HandshakeError::Removed);
     }
     if shown(&RECEIVER) != config.member.to_string() {
-        return Err(Refusal::Receiver { got: shown(&RECEIVER).to_owned(), want: config.member });
+        return Err(HandshakeError::Receiver { got: shown(&RECEIVER).to_owned(), want: config.member });
     }
     if member == config.member {
-        return Err(Refusal::Mirror(member));
+        return Err(HandshakeError::Mirror(member));
     }
     let urls = shown(&PEER_URLS).split(',').map(str::trim).filter(|url| !url.is_empty());
-    Ok(Visitor { member, peer_urls: urls.take(PEER_URLS_MAX).map(str::to_owned).collect() })
+    Ok(PeerIdentity { member, peer_urls: urls.take(PEER_URLS_MAX).map(str::to_owned).collect() })
 }
 
 /// Fails if the sender does not support the cluster's level, so that it could not apply the log or read a snapshot.
-pub(crate) fn check_level(headers: &HeaderMap, cluster_level: u32) -> Result<(), Refusal> {
+pub(crate) fn check_level(headers: &HeaderMap, cluster_level: u32) -> Result<(), HandshakeError> {
     let level =
         headers.get(&LEVEL).and_then(|level| level.to_str().ok()?.parse().ok()).unwrap_or(types::FIRST_LEVEL);
     if level >= cluster_level {
@@ -154,7 +154,7 @@ pub(crate) fn check_level(headers: &HeaderMap, cluster_level: u32) -> Result<(),
     }
     let (server, least) =
         (format!("of Kvorum level {level}"), format!("level {cluster_level}: upgrade the sender"));
-    Err(Refusal::Version { server, least, form: FORM_SPOKEN.to_owned() })
+    Err(HandshakeError::Version { server, least, form: PROTOCOL_VERSION.to_owned() })
 }
 
 /// Fails if the sender was restored from other data than this member. Raft would take their logs for the same one.
@@ -162,28 +162,28 @@ pub(crate) fn check_restore_hash(
     headers: &HeaderMap,
     config: &Config,
     own: Option<u64>,
-) -> Result<(), Refusal> {
+) -> Result<(), HandshakeError> {
     let theirs = headers.get(&RESTORE_HASH).and_then(|hash| hash.to_str().ok()?.parse::<u64>().ok());
     if theirs.zip(own).is_none_or(|(theirs, own)| theirs == own) {
         return Ok(());
     }
     let got = format!("{}, but not restored from the same data,", config.cluster);
-    Err(Refusal::Cluster { got, want: config.cluster })
+    Err(HandshakeError::Cluster { got, want: config.cluster })
 }
 
 /// The id that the sender claims to have, for the log.
-pub(crate) fn claimed(headers: &HeaderMap) -> String {
+pub(crate) fn claimed_sender(headers: &HeaderMap) -> String {
     headers.get(&SENDER).and_then(|id| id.to_str().ok()).unwrap_or("unknown").chars().take(16).collect()
 }
 
 /// The cluster id in a response.
-pub(crate) fn cluster(headers: &HeaderMap) -> Option<ClusterId> {
+pub(crate) fn cluster_id(headers: &HeaderMap) -> Option<ClusterId> {
     let text = headers.get(&CLUSTER)?.to_str().ok()?;
     u64::from_str_radix(text, 16).ok().map(ClusterId)
 }
 
 /// The major and minor version. An invalid version counts as older than all others.
-fn server_level(version: &str) -> Option<(u32, u32)> {
+fn major_minor(version: &str) -> Option<(u32, u32)> {
     let mut numbers = version.split('.').map(str::parse);
     Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }
@@ -195,9 +195,9 @@ mod tests {
     use super::*;
     use crate::tests::config;
 
-    fn knock(change: impl Fn(&mut HeaderMap)) -> String {
+    fn check_with(change: impl Fn(&mut HeaderMap)) -> String {
         let (sender, receiver) = (config(1), config(2));
-        let mut headers = issue(&sender, receiver.member);
+        let mut headers = build(&sender, receiver.member);
         change(&mut headers);
         let (mut parts, ()) = Request::new(()).into_parts();
         parts.headers = headers;
@@ -208,9 +208,9 @@ mod tests {
     }
 
     #[test]
-    fn visitors_are_let_in_or_told_why_not() {
+    fn check_accepts_members_and_explains_rejections() {
         let set = |name: &HeaderName, value: &'static str| {
-            knock(|headers| drop(headers.insert(name, HeaderValue::from_static(value))))
+            check_with(|headers| drop(headers.insert(name, HeaderValue::from_static(value))))
         };
         assert_eq!(set(&PEER_URLS, "http://a:1,http://b:2"), r#"welcome 1 ["http://a:1", "http://b:2"]"#);
         assert_eq!(set(&CLUSTER, "cd"), "412 request cluster ID mismatch (got cd want abc)");
@@ -218,7 +218,8 @@ mod tests {
         assert!(set(&SENDER, "x").starts_with("400 "));
         assert!(set(&SENDER, "2").starts_with("412 the request comes from member 2"));
         assert!(set(&RECEIVER, "3").starts_with("412 request member ID mismatch (got 3 want 2)"));
-        for (name, value) in [(&VERSION, "2.3.8"), (&VERSION, ""), (&VERSION_MIN, "3.9.0"), (&FORM, "2")] {
+        for (name, value) in [(&VERSION, "2.3.8"), (&VERSION, ""), (&VERSION_MIN, "3.9.0"), (&PROTOCOL, "2")]
+        {
             assert!(set(name, value).starts_with("412 request version incompatible"), "{name} {value}");
         }
         assert_eq!(set(&VERSION_MIN, "3.4.0"), "welcome 1 []");

@@ -15,10 +15,10 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::wire::{Address, Wire};
+use crate::peer_conn::{Address, PeerConn};
 
 /// A connection is closed if sent data is not acknowledged for this long.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
 /// An unused connection is closed after this time, before the other side does so.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(20);
 
@@ -34,11 +34,11 @@ impl Pool {
             let tls = tls.clone();
             let dialing = AbortOnDropHandle::new(runtime.spawn(async move {
                 let address = Address::parse(&uri.to_string()).map_err(std::io::Error::other)?;
-                Wire::dial(&address, tls.as_ref(), dial_time_max, SILENCE_MAX).await
+                PeerConn::dial(&address, tls.as_ref(), dial_time_max, TCP_USER_TIMEOUT).await
             }));
             Box::pin(async move { dialing.await?.map(TokioIo::new) })
         });
-        let mut builder = Builder::new(SpawnOn(handle.clone()));
+        let mut builder = Builder::new(RuntimeExecutor(handle.clone()));
         let client = builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIME_MAX).build(connector);
         Self(Arc::new(move |request| client.request(request)))
     }
@@ -56,15 +56,15 @@ impl std::fmt::Debug for Pool {
 }
 
 #[derive(Clone)]
-struct SpawnOn(Handle);
+struct RuntimeExecutor(Handle);
 
-impl<F: Future<Output = ()> + Send + 'static> Executor<F> for SpawnOn {
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for RuntimeExecutor {
     fn execute(&self, task: F) {
         self.0.spawn(task);
     }
 }
 
-impl Connection for Wire {
+impl Connection for PeerConn {
     fn connected(&self) -> Connected {
         Connected::new()
     }

@@ -19,17 +19,17 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::reply::TAKE_TIME_MAX;
-use crate::socket::{Accepted, Listener};
-use crate::transport::Shared;
-use crate::wire::{Meter, Wire};
-use crate::{answer, receiver};
+use crate::peer_conn::{ByteCounters, PeerConn};
+use crate::response_body::WRITE_TIMEOUT;
+use crate::socket::{AcceptedSocket, Listener};
+use crate::transport::TransportState;
+use crate::{handlers, receiver};
 
 /// Maximum number of connections that are not yet authenticated as a member's. Further ones wait to be accepted, and
 /// are closed if TLS is used.
-const STRANGERS_MAX: usize = 64;
+const UNAUTHENTICATED_MAX: usize = 64;
 /// Maximum duration of a connection that is not authenticated.
-const STRANGER_TIME_MAX: Duration = Duration::from_secs(5);
+const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
 /// A member's connection is closed if it transfers nothing for this long. Members send pings far more often.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
 /// The pause after a failed accept, which usually means too few file descriptors.
@@ -37,14 +37,14 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// An incoming connection.
 #[derive(Debug)]
-pub(crate) struct Visit {
+pub(crate) struct InboundConn {
     /// Its place among the unauthenticated connections.
     slot: Mutex<Option<OwnedSemaphorePermit>>,
     is_member: AtomicBool,
     pub(crate) stop: CancellationToken,
 }
 
-impl Visit {
+impl InboundConn {
     /// The connection is authenticated as a member's, and releases its place.
     pub(crate) fn is_member(&self) {
         self.is_member.store(true, Ordering::Relaxed);
@@ -53,8 +53,8 @@ impl Visit {
 }
 
 /// Accepts connections forever.
-pub(crate) async fn serve(shared: &Arc<Shared>, listener: Listener, tls: Option<Arc<Server>>) {
-    let slots = Arc::new(Semaphore::new(STRANGERS_MAX));
+pub(crate) async fn serve(shared: &Arc<TransportState>, listener: Listener, tls: Option<Arc<Server>>) {
+    let slots = Arc::new(Semaphore::new(UNAUTHENTICATED_MAX));
     loop {
         let slot = match &tls {
             // The semaphore is never closed.
@@ -68,8 +68,8 @@ pub(crate) async fn serve(shared: &Arc<Shared>, listener: Listener, tls: Option<
         };
         match listener.accept().await {
             Ok(socket) => {
-                let door = Door { slots: Arc::clone(&slots), slot, tls: tls.clone() };
-                shared.tasks.spawn_on(receive(Arc::clone(shared), socket, door), &shared.handle);
+                let door = AcceptState { slots: Arc::clone(&slots), slot, tls: tls.clone() };
+                shared.tasks.spawn_on(accept_connection(Arc::clone(shared), socket, door), &shared.handle);
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a peer connection");
@@ -80,54 +80,54 @@ pub(crate) async fn serve(shared: &Arc<Shared>, listener: Listener, tls: Option<
 }
 
 /// The listener's state for a new connection.
-struct Door {
+struct AcceptState {
     slots: Arc<Semaphore>,
     slot: Option<OwnedSemaphorePermit>,
     tls: Option<Arc<Server>>,
 }
 
-async fn receive(shared: Arc<Shared>, socket: Accepted, door: Door) {
-    let accepted = Wire::accept(socket, door.tls.as_deref(), shared.config.silence_max());
+async fn accept_connection(shared: Arc<TransportState>, socket: AcceptedSocket, door: AcceptState) {
+    let accepted = PeerConn::accept(socket, door.tls.as_deref(), shared.config.peer_timeout());
     let Some(wire) = shared.stop.run_until_cancelled(accepted).await else { return };
     match wire {
         Ok(None) => {}
         Ok(Some(wire)) => {
             // The connection is closed if there is no free place. The client will try again.
             let Some(slot) = door.slot.or_else(|| door.slots.try_acquire_owned().ok()) else { return };
-            let visit = Arc::new(Visit {
+            let visit = Arc::new(InboundConn {
                 slot: Mutex::new(Some(slot)),
                 is_member: AtomicBool::new(false),
                 stop: shared.stop.child_token(),
             });
-            let watch = watch(Arc::clone(&visit), Arc::clone(wire.meter()));
+            let watch = close_on_timeout(Arc::clone(&visit), Arc::clone(wire.counters()));
             shared.tasks.spawn_on(watch, &shared.handle);
             let stop = visit.stop.clone();
-            stop.run_until_cancelled(speak(&shared, wire, &visit)).await;
+            stop.run_until_cancelled(serve_connection(&shared, wire, &visit)).await;
             stop.cancel();
         }
         Err(error) => tracing::debug!(%error, "a peer connection ended before it was set up"),
     }
 }
 
-async fn speak(shared: &Arc<Shared>, mut wire: Wire, visit: &Arc<Visit>) {
-    match timeout(STRANGER_TIME_MAX, wire.speaks_http2()).await {
+async fn serve_connection(shared: &Arc<TransportState>, mut wire: PeerConn, visit: &Arc<InboundConn>) {
+    match timeout(AUTH_TIMEOUT, wire.is_http2()).await {
         Ok(Ok(true)) => receiver::receive(shared, wire, visit).await,
-        Ok(Ok(false)) => speak_http1(shared, wire, visit).await,
+        Ok(Ok(false)) => serve_http1(shared, wire, visit).await,
         Ok(Err(_)) | Err(_) => {}
     }
 }
 
-async fn speak_http1(shared: &Arc<Shared>, wire: Wire, visit: &Arc<Visit>) {
+async fn serve_http1(shared: &Arc<TransportState>, wire: PeerConn, visit: &Arc<InboundConn>) {
     // A client that fetches a snapshot may have to wait for its disk.
-    if wire.give_up_after(TAKE_TIME_MAX).is_err() {
+    if wire.set_tcp_user_timeout(WRITE_TIMEOUT).is_err() {
         return;
     }
     let service = service_fn(|request: Request<Incoming>| async {
         let (parts, body) = request.into_parts();
-        let mut response = if parts.method == Method::POST && parts.uri.path() == answer::INQUIRIES {
-            answer::inquiry(shared, visit, &parts, body).await
+        let mut response = if parts.method == Method::POST && parts.uri.path() == handlers::INQUIRY_PATH {
+            handlers::handle_inquiry(shared, visit, &parts, body).await
         } else {
-            answer::answer(shared, visit, &parts).await
+            handlers::handle_get(shared, visit, &parts).await
         };
         if !visit.is_member.load(Ordering::Relaxed) {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
@@ -145,9 +145,9 @@ async fn speak_http1(shared: &Arc<Shared>, wire: Wire, visit: &Arc<Visit>) {
 }
 
 /// Closes a connection that exceeds its time limit.
-async fn watch(visit: Arc<Visit>, meter: Arc<Meter>) {
+async fn close_on_timeout(visit: Arc<InboundConn>, meter: Arc<ByteCounters>) {
     let too_long = async {
-        sleep(STRANGER_TIME_MAX).await;
+        sleep(AUTH_TIMEOUT).await;
         let mut seen = 0;
         while visit.is_member.load(Ordering::Relaxed) && seen != meter.read() + meter.written() {
             seen = meter.read() + meter.written();

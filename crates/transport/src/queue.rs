@@ -12,7 +12,7 @@ use crate::frame::{FRAME_BYTES_MAX, HEADER_BYTES};
 
 /// The queue.
 #[derive(Debug)]
-pub(crate) struct Queue {
+pub(crate) struct SendQueue {
     state: Mutex<State>,
     bytes_max: usize,
 }
@@ -24,16 +24,16 @@ struct State {
     /// Whether there is a stream. Without one, all frames are dropped.
     open: bool,
     /// The task that drains the queue, while it waits for frames.
-    sleeper: Option<Waker>,
+    waker: Option<Waker>,
     /// Total number of dropped frames.
     dropped: u64,
     /// Whether frames were dropped since the last call of `take_loss`.
-    lossy: bool,
+    has_loss: bool,
     /// Whether a loss was reported and the queue has not been empty since.
-    told: bool,
+    is_reported: bool,
 }
 
-impl Queue {
+impl SendQueue {
     /// Creates a closed queue. It holds at most `bytes_max` bytes, or one larger frame.
     pub(crate) fn new(bytes_max: usize) -> Self {
         Self { state: Mutex::default(), bytes_max }
@@ -50,10 +50,10 @@ impl Queue {
             state.frames.push_back(frame);
         } else {
             state.dropped += 1;
-            state.lossy = true;
+            state.has_loss = true;
         }
         // The task is also woken when a frame is dropped, because it has to report the loss.
-        let sleeper = state.sleeper.take();
+        let sleeper = state.waker.take();
         drop(state);
         if let Some(sleeper) = sleeper {
             sleeper.wake();
@@ -77,10 +77,10 @@ impl Queue {
             return true;
         }
         // The queue is empty again, and the loss was reported.
-        state.lossy &= !state.told;
-        state.told = false;
-        if !state.sleeper.as_ref().is_some_and(|sleeper| sleeper.will_wake(context.waker())) {
-            state.sleeper = Some(context.waker().clone());
+        state.has_loss &= !state.is_reported;
+        state.is_reported = false;
+        if !state.waker.as_ref().is_some_and(|sleeper| sleeper.will_wake(context.waker())) {
+            state.waker = Some(context.waker().clone());
         }
         false
     }
@@ -88,7 +88,7 @@ impl Queue {
     /// Starts accepting frames.
     pub(crate) fn open(&self) {
         let mut state = self.state.lock();
-        (state.open, state.lossy, state.told) = (true, false, false);
+        (state.open, state.has_loss, state.is_reported) = (true, false, false);
     }
 
     /// Stops accepting frames, and drops those in the queue.
@@ -98,7 +98,7 @@ impl Queue {
         state.bytes = 0;
         state.dropped += state.frames.len() as u64;
         state.frames.clear();
-        state.sleeper = None;
+        state.waker = None;
     }
 
     /// Whether frames are accepted.
@@ -109,9 +109,9 @@ impl Queue {
     /// Whether a loss must be reported now. Returns `true` only once while the queue stays full.
     pub(crate) fn take_loss(&self) -> bool {
         let mut state = self.state.lock();
-        let tell = state.lossy && !(state.open && state.told);
-        state.told |= state.lossy;
-        state.lossy = false;
+        let tell = state.has_loss && !(state.open && state.is_reported);
+        state.is_reported |= state.has_loss;
+        state.has_loss = false;
         tell
     }
 
@@ -129,15 +129,15 @@ mod tests {
         vec![1; length].into()
     }
 
-    fn take(queue: &Queue, bytes_max: usize) -> (usize, bool) {
+    fn take(queue: &SendQueue, bytes_max: usize) -> (usize, bool) {
         let mut frames = Vec::new();
         let more = queue.take(&mut frames, bytes_max, &Context::from_waker(Waker::noop()));
         (frames.len(), more)
     }
 
     #[test]
-    fn a_closed_queue_takes_nothing_and_a_full_one_tells_once() {
-        let queue = Queue::new(100);
+    fn queue_drops_when_closed_or_full_and_reports_once() {
+        let queue = SendQueue::new(100);
         assert!(!queue.push(frame(1)) && queue.take_loss() && !queue.take_loss());
         queue.open();
         assert!(queue.push(frame(500)), "a large one alone");

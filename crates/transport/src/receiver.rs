@@ -15,13 +15,13 @@ use h2::server::{self, SendResponse};
 use h2::{Reason, RecvStream, SendStream};
 use http::{Method, Request, Response};
 
-use crate::contact::Contact;
-use crate::frame::Unpacker;
-use crate::peer_headers::Visitor;
-use crate::port::Visit;
-use crate::transport::Shared;
-use crate::wire::Wire;
-use crate::{Lane, answer, reply};
+use crate::frame::FrameDecoder;
+use crate::peer_conn::PeerConn;
+use crate::peer_headers::PeerIdentity;
+use crate::port::InboundConn;
+use crate::remote_peer::RemotePeer;
+use crate::transport::TransportState;
+use crate::{Channel, handlers, response_body};
 
 /// The HTTP/2 flow control window, in bytes.
 const WINDOW_BYTES: u32 = 16 << 20;
@@ -33,7 +33,7 @@ const REQUESTS_MAX: u32 = 8;
 const HEADERS_BYTES_MAX: u32 = 16 << 10;
 
 /// Serves a connection until it ends.
-pub(crate) async fn receive(shared: &Arc<Shared>, wire: Wire, visit: &Arc<Visit>) {
+pub(crate) async fn receive(shared: &Arc<TransportState>, wire: PeerConn, conn: &Arc<InboundConn>) {
     let mut builder = server::Builder::new();
     builder
         .initial_window_size(WINDOW_BYTES)
@@ -43,92 +43,93 @@ pub(crate) async fn receive(shared: &Arc<Shared>, wire: Wire, visit: &Arc<Visit>
         .max_header_list_size(HEADERS_BYTES_MAX);
     match builder.handshake(wire).await {
         Ok(connection) => {
-            let mut reception = Reception { shared, visit, connection, stream: None, ready: Vec::new() };
+            let mut reception = Http2Receiver { shared, conn, connection, stream: None, ready: Vec::new() };
             poll_fn(|context| reception.poll(context)).await;
         }
         Err(error) => tracing::debug!(%error, "a peer connection ended early"),
     }
 }
 
-struct Reception<'a> {
-    shared: &'a Arc<Shared>,
-    visit: &'a Arc<Visit>,
-    connection: server::Connection<Wire, Bytes>,
-    stream: Option<Incoming<'a>>,
+struct Http2Receiver<'a> {
+    shared: &'a Arc<TransportState>,
+    conn: &'a Arc<InboundConn>,
+    connection: server::Connection<PeerConn, Bytes>,
+    stream: Option<InboundStream<'a>>,
     ready: Vec<Bytes>,
 }
 
-impl Reception<'_> {
+impl Http2Receiver<'_> {
     /// Does everything that is possible now. Ready when the connection has ended.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let ended = loop {
             match self.connection.poll_accept(context) {
-                Poll::Ready(Some(Ok((request, respond)))) => self.request(request, respond),
+                Poll::Ready(Some(Ok((request, respond)))) => self.handle_request(request, respond),
                 Poll::Ready(Some(Err(_)) | None) => break true,
                 Poll::Pending => break false,
             }
         };
         // Deliver frames that arrived before the end.
-        let over = self.stream.as_mut().is_some_and(|stream| stream.hand_over(&mut self.ready).is_break());
+        let over =
+            self.stream.as_mut().is_some_and(|stream| stream.deliver_frames(&mut self.ready).is_break());
         if ended || over { Poll::Ready(()) } else { Poll::Pending }
     }
 
-    fn request(&mut self, request: Request<RecvStream>, respond: SendResponse<Bytes>) {
+    fn handle_request(&mut self, request: Request<RecvStream>, respond: SendResponse<Bytes>) {
         let lane = match (request.method(), request.uri().path()) {
-            (&Method::POST, "/kvorum/stream/vital") => Lane::Vital,
-            (&Method::POST, "/kvorum/stream/bulk") => Lane::Bulk,
+            (&Method::POST, "/kvorum/stream/vital") => Channel::Vital,
+            (&Method::POST, "/kvorum/stream/bulk") => Channel::Bulk,
             _ => {
-                let (shared, visit) = (Arc::clone(self.shared), Arc::clone(self.visit));
+                let (shared, visit) = (Arc::clone(self.shared), Arc::clone(self.conn));
                 let (parts, _) = request.into_parts();
                 let task = async move {
-                    let response = answer::answer(&shared, &visit, &parts).await;
-                    visit.stop.run_until_cancelled(reply::send(response, respond)).await;
+                    let response = handlers::handle_get(&shared, &visit, &parts).await;
+                    visit.stop.run_until_cancelled(response_body::send(response, respond)).await;
                 };
                 self.shared.tasks.spawn_on(task, &self.shared.handle);
                 return;
             }
         };
-        self.open(request, respond, lane);
+        self.open_stream(request, respond, lane);
     }
 
-    fn open(&mut self, request: Request<RecvStream>, mut respond: SendResponse<Bytes>, lane: Lane) {
+    fn open_stream(&mut self, request: Request<RecvStream>, mut respond: SendResponse<Bytes>, lane: Channel) {
         let (parts, body) = request.into_parts();
-        let visitor = match self.shared.check(&parts) {
-            Ok(visitor) if self.stream.is_none() => visitor,
+        let sender = match self.shared.check_request(&parts) {
+            Ok(sender) if self.stream.is_none() => sender,
             Ok(_) => return respond.send_reset(Reason::REFUSED_STREAM),
             Err(refusal) => {
-                let response = answer::refused(self.shared, &refusal);
-                self.shared.tasks.spawn_on(reply::send(response, respond), &self.shared.handle);
+                let response = handlers::reject_response(self.shared, &refusal);
+                self.shared.tasks.spawn_on(response_body::send(response, respond), &self.shared.handle);
                 return;
             }
         };
-        self.visit.is_member();
+        self.conn.is_member();
         if let Ok(answer) = respond.send_response(Response::new(()), false) {
-            let (serial, contact) = self.shared.arrive(&visitor, lane, self.visit.stop.clone());
-            let unpacker = Unpacker::default();
+            let (serial, peer) = self.shared.register_inbound(&sender, lane, self.conn.stop.clone());
+            let decoder = FrameDecoder::default();
             let shared = self.shared;
             self.stream =
-                Some(Incoming { shared, visitor, lane, serial, contact, body, unpacker, _answer: answer });
+                Some(InboundStream { shared, sender, lane, serial, peer, body, decoder, _response: answer });
         }
     }
 }
 
 /// An incoming stream of frames.
-struct Incoming<'a> {
-    shared: &'a Arc<Shared>,
-    visitor: Visitor,
-    lane: Lane,
+struct InboundStream<'a> {
+    shared: &'a Arc<TransportState>,
+    sender: PeerIdentity,
+    lane: Channel,
     serial: u64,
-    contact: Option<Arc<Contact>>,
+    peer: Option<Arc<RemotePeer>>,
     body: RecvStream,
-    unpacker: Unpacker,
+    decoder: FrameDecoder,
     /// Kept open, because the sender treats the end of the response as the end of the stream.
-    _answer: SendStream<Bytes>,
+    _response: SendStream<Bytes>,
 }
 
-impl Incoming<'_> {
+impl InboundStream<'_> {
     /// Delivers the available frames. Breaks when the stream has ended.
-    fn hand_over(&mut self, ready: &mut Vec<Bytes>) -> std::ops::ControlFlow<()> {
+    fn deliver_frames(&mut self, ready: &mut Vec<Bytes>) -> std::ops::ControlFlow<()> {
         // Data arrives only while the connection is polled, which has just happened, so no waker is needed.
         let mut silent = Context::from_waker(Waker::noop());
         let mut taken = 0;
@@ -136,8 +137,8 @@ impl Incoming<'_> {
             match self.body.poll_data(&mut silent) {
                 Poll::Ready(Some(Ok(piece))) => {
                     taken += piece.len();
-                    if let Err(error) = self.unpacker.push(piece, ready) {
-                        let from = self.visitor.member;
+                    if let Err(error) = self.decoder.push(piece, ready) {
+                        let from = self.sender.member;
                         tracing::warn!({ "remote-peer-id" } = %from, %error, "closed a stream from a peer because its \
                             data is damaged");
                         break true;
@@ -148,11 +149,11 @@ impl Incoming<'_> {
             }
         };
         if !ready.is_empty() {
-            if let Some(contact) = &self.contact {
+            if let Some(contact) = &self.peer {
                 let bytes: usize = ready.iter().map(Bytes::len).sum();
                 contact.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
             }
-            self.shared.inbox.receive(self.visitor.member, std::mem::take(ready));
+            self.shared.inbox.receive(self.sender.member, std::mem::take(ready));
         }
         if over || self.body.flow_control().release_capacity(taken).is_err() {
             return std::ops::ControlFlow::Break(());
@@ -161,8 +162,8 @@ impl Incoming<'_> {
     }
 }
 
-impl Drop for Incoming<'_> {
+impl Drop for InboundStream<'_> {
     fn drop(&mut self) {
-        self.shared.depart(self.visitor.member, self.lane, self.serial);
+        self.shared.unregister_inbound(self.sender.member, self.lane, self.serial);
     }
 }

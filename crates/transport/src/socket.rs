@@ -43,16 +43,16 @@ pub(crate) enum Listener {
 }
 
 /// A standard socket, because the listener may belong to another runtime than the connection.
-pub(crate) enum Accepted {
+pub(crate) enum AcceptedSocket {
     Tcp(std::net::TcpStream),
     Unix(std::os::unix::net::UnixStream),
 }
 
 impl Listener {
-    pub(crate) async fn accept(&self) -> io::Result<Accepted> {
+    pub(crate) async fn accept(&self) -> io::Result<AcceptedSocket> {
         match self {
-            Self::Tcp(listener) => listener.accept().await?.0.into_std().map(Accepted::Tcp),
-            Self::Unix(listener) => listener.accept().await?.0.into_std().map(Accepted::Unix),
+            Self::Tcp(listener) => listener.accept().await?.0.into_std().map(AcceptedSocket::Tcp),
+            Self::Unix(listener) => listener.accept().await?.0.into_std().map(AcceptedSocket::Unix),
         }
     }
 }

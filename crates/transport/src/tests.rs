@@ -16,10 +16,13 @@ use tokio::runtime::Handle;
 use tokio::time::sleep;
 use types::{ClusterId, Index, MemberId, MemberRecord};
 
-use crate::{Config, FetchError, Inbox, Inquired, Lane, Peer, PeerApi, Transport, ask, census, peer_headers};
+use crate::{
+    Channel, Config, FetchError, Inbox, InquiryFuture, Peer, PeerApi, Transport, get_members, get_url,
+    peer_headers,
+};
 
 /// Time limit for a condition, long enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn config(member: u64) -> Config {
     Config {
@@ -66,7 +69,7 @@ impl Inbox for Recorder {
         self.unreachable.lock().push(peer);
     }
 
-    fn gone(&self, peer: MemberId) {
+    fn peer_down(&self, peer: MemberId) {
         self.gone.lock().push(peer);
     }
 
@@ -106,7 +109,7 @@ impl PeerApi for Recorder {
         (index.0 == 7).then_some(u64::MAX)
     }
 
-    fn inquire(&self, question: Bytes) -> Inquired {
+    fn inquire(&self, question: Bytes) -> InquiryFuture {
         Box::pin(async move { question.strip_prefix(b"echo ").map(Bytes::copy_from_slice) })
     }
 
@@ -152,12 +155,12 @@ impl Node {
         Self { recorder, transport, url }
     }
 
-    fn knows(&self, peers: &[(u64, &str)]) {
+    fn set_peers(&self, peers: &[(u64, &str)]) {
         let peer = |(id, url): &(u64, &str)| Peer { id: MemberId(*id), urls: vec![(*url).to_owned()] };
         self.transport.set_peers(peers.iter().map(peer).collect());
     }
 
-    fn send(&self, to: u64, lane: Lane, frame: impl Into<Bytes>) -> bool {
+    fn send(&self, to: u64, lane: Channel, frame: impl Into<Bytes>) -> bool {
         self.transport.send(MemberId(to), lane, frame.into())
     }
 
@@ -167,14 +170,16 @@ impl Node {
     }
 
     /// Waits until both lanes accept frames.
-    async fn reaches(&self, to: u64) {
-        until("both lanes", || self.send(to, Lane::Vital, "hello") && self.send(to, Lane::Bulk, "hello"))
-            .await;
+    async fn wait_connected(&self, to: u64) {
+        until("both lanes", || {
+            self.send(to, Channel::Vital, "hello") && self.send(to, Channel::Bulk, "hello")
+        })
+        .await;
     }
 }
 
 async fn until(what: &str, condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !condition() {
         assert!(Instant::now() < deadline, "still not: {what}");
         // Reason to sleep: the condition is polled.
@@ -182,45 +187,45 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
     }
 }
 
-async fn two() -> (Node, Node) {
+async fn connected_pair() -> (Node, Node) {
     let (a, b) = (Node::start(config(1)).await, Node::start(config(2)).await);
-    a.knows(&[(1, &a.url), (2, &b.url)]);
-    b.knows(&[(1, &a.url), (2, &b.url)]);
-    a.reaches(2).await;
-    b.reaches(1).await;
+    a.set_peers(&[(1, &a.url), (2, &b.url)]);
+    b.set_peers(&[(1, &a.url), (2, &b.url)]);
+    a.wait_connected(2).await;
+    b.wait_connected(1).await;
     // There may have been several greetings.
     let settled = || a.recorder.count(2) >= 2 && b.recorder.count(1) >= 2;
     until("greetings", settled).await;
     (a, b)
 }
 
-fn numbered(number: u32, length: usize) -> Bytes {
+fn numbered_frame(number: u32, length: usize) -> Bytes {
     let mut bytes = BytesMut::with_capacity(length + 4);
     bytes.put_u32(number);
     bytes.put_bytes(7, length);
     bytes.freeze()
 }
 
-fn numbers(frames: &[Bytes]) -> Vec<u32> {
+fn frame_numbers(frames: &[Bytes]) -> Vec<u32> {
     let number = |frame: &Bytes| frame.first_chunk().copied().map(u32::from_be_bytes);
     frames.iter().filter(|frame| &frame[..] != b"hello").filter_map(number).collect()
 }
 
 #[tokio::test]
-async fn three_members_send_each_other_in_order() {
+async fn frames_arrive_in_order_between_three_members() {
     let nodes = [Node::start(config(1)).await, Node::start(config(2)).await, Node::start(config(3)).await];
     let urls: Vec<(u64, &str)> = (1..).zip(nodes.iter().map(|node| node.url.as_str())).collect();
     for node in &nodes {
-        node.knows(&urls);
+        node.set_peers(&urls);
     }
     for (from, node) in (1..).zip(&nodes) {
         for to in (1..=3).filter(|to| *to != from) {
-            node.reaches(to).await;
+            node.wait_connected(to).await;
             for number in 0..2000 {
                 // Some exceed the copy limit, and some a DATA frame.
                 let length =
                     [10, 0, 300, 20_000, 70][number as usize % 5] + (number as usize / 1999) * 600_000;
-                assert!(node.send(to, Lane::Vital, numbered(number, length)));
+                assert!(node.send(to, Channel::Vital, numbered_frame(number, length)));
             }
         }
     }
@@ -231,10 +236,10 @@ async fn three_members_send_each_other_in_order() {
                     .frames
                     .lock()
                     .get(&MemberId(from))
-                    .is_some_and(|frames| numbers(frames).len() == 2000)
+                    .is_some_and(|frames| frame_numbers(frames).len() == 2000)
             };
             until("all frames", all).await;
-            assert!(numbers(&node.recorder.take(from)).into_iter().eq(0..2000), "from {from} to {to}");
+            assert!(frame_numbers(&node.recorder.take(from)).into_iter().eq(0..2000), "from {from} to {to}");
         }
         assert!(node.recorder.calls.load(Ordering::Relaxed) < 2500, "frames come together");
         until("a round trip", || node.recorder.measured.load(Ordering::Relaxed)).await;
@@ -249,35 +254,35 @@ async fn three_members_send_each_other_in_order() {
 }
 
 #[tokio::test]
-async fn streams_come_back_after_the_other_side_restarts() {
-    let (a, b) = two().await;
+async fn streams_reconnect_after_peer_restart() {
+    let (a, b) = connected_pair().await;
     a.recorder.unreachable.lock().clear();
     let address = b.url.trim_start_matches("http://").to_owned();
     b.transport.stop();
     b.transport.stopped().await;
     until("the loss is reported", || a.recorder.unreachable.lock().contains(&MemberId(2))).await;
-    until("frames are dropped", || !a.send(2, Lane::Vital, "lost")).await;
+    until("frames are dropped", || !a.send(2, Channel::Vital, "lost")).await;
     assert!(!a.is_connected(2));
     until("the end of the process is told", || a.recorder.gone.lock().contains(&MemberId(2))).await;
     drop(b);
     until("it is told again", || a.recorder.gone.lock().len() >= 2).await;
     let b = Node::start_at(config(2), &address).await;
     until("frames arrive", || {
-        a.send(2, Lane::Vital, "hello");
+        a.send(2, Channel::Vital, "hello");
         b.recorder.count(1) > 0
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_peer_that_moves_is_found_at_its_new_url_and_the_first_that_answers_is_taken() {
-    let (a, b) = two().await;
+async fn moved_peer_is_reached_at_first_working_url() {
+    let (a, b) = connected_pair().await;
     b.transport.stop();
     let c = Node::start(config(2)).await;
     let nowhere = "http://127.0.0.1:1".to_owned();
     a.transport.set_peers(vec![Peer { id: MemberId(2), urls: vec![nowhere, c.url.clone()] }]);
     until("frames arrive", || {
-        a.send(2, Lane::Vital, "hello");
+        a.send(2, Channel::Vital, "hello");
         c.recorder.count(1) > 0
     })
     .await;
@@ -285,9 +290,9 @@ async fn a_peer_that_moves_is_found_at_its_new_url_and_the_first_that_answers_is
 
 /// Captures the log of this thread.
 #[derive(Clone, Default)]
-struct Lines(Arc<Mutex<Vec<u8>>>);
+struct LogCapture(Arc<Mutex<Vec<u8>>>);
 
-impl io::Write for Lines {
+impl io::Write for LogCapture {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.lock().extend_from_slice(bytes);
         Ok(bytes.len())
@@ -299,16 +304,16 @@ impl io::Write for Lines {
 }
 
 #[tokio::test]
-async fn another_cluster_is_refused_on_both_sides_and_the_log_tells_once() {
-    let lines = Lines::default();
+async fn cluster_id_mismatch_is_rejected_and_logged_once() {
+    let lines = LogCapture::default();
     let writer = lines.clone();
     let log = tracing_subscriber::fmt().with_writer(move || writer.clone()).finish();
     let _log = tracing::subscriber::set_default(log);
     let a = Node::start(config(1)).await;
     let b = Node::start(Config { cluster: ClusterId(0xdef), ..config(2) }).await;
-    a.knows(&[(2, &b.url)]);
-    b.knows(&[(1, &a.url)]);
-    let tried = || !a.send(2, Lane::Vital, "x") && a.recorder.unreachable.lock().len() > 5;
+    a.set_peers(&[(2, &b.url)]);
+    b.set_peers(&[(1, &a.url)]);
+    let tried = || !a.send(2, Channel::Vital, "x") && a.recorder.unreachable.lock().len() > 5;
     until("several attempts", tried).await;
     let refused = a.transport.get(MemberId(2), "/kvorum/fingerprint?index=7").await.expect_err("rejected");
     assert_eq!(refused.to_string(), "refused (412): request cluster ID mismatch (got abc want def)");
@@ -323,17 +328,17 @@ async fn another_cluster_is_refused_on_both_sides_and_the_log_tells_once() {
 }
 
 #[tokio::test]
-async fn a_member_that_is_removed_is_told_at_once() {
-    let (a, b) = two().await;
+async fn removed_member_is_notified_and_disconnected() {
+    let (a, b) = connected_pair().await;
     a.recorder.removed.lock().push(MemberId(2));
-    a.knows(&[]);
+    a.set_peers(&[]);
     until("it hears of it", || b.recorder.removed_by.lock().contains(&MemberId(1))).await;
-    assert!(!a.send(2, Lane::Vital, "x"));
-    until("it is cut off", || !b.send(1, Lane::Vital, "x")).await;
+    assert!(!a.send(2, Channel::Vital, "x"));
+    until("it is cut off", || !b.send(1, Channel::Vital, "x")).await;
 }
 
 #[tokio::test]
-async fn a_stranger_of_this_cluster_is_answered_where_it_says_it_is() {
+async fn unlisted_member_is_dialed_at_its_reported_url() {
     let a = Node::start(config(1)).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("bound"));
@@ -342,22 +347,22 @@ async fn a_stranger_of_this_cluster_is_answered_where_it_says_it_is() {
     let b = Transport::start(with_url, recorder.clone(), recorder.clone(), &Handle::current());
     tokio::spawn(Arc::clone(&b).serve(listener, None));
     b.set_peers(vec![Peer { id: MemberId(1), urls: vec![a.url.clone()] }]);
-    a.reaches(2).await;
+    a.wait_connected(2).await;
     assert_eq!(a.transport.peers(), [], "it is no peer yet");
     b.stop();
-    until("it is forgotten", || !a.send(2, Lane::Vital, "x")).await;
+    until("it is forgotten", || !a.send(2, Channel::Vital, "x")).await;
 }
 
 #[tokio::test]
-async fn a_full_queue_drops_and_tells_once() {
-    let (a, _b) = two().await;
+async fn full_queue_drops_frames_and_reports_once() {
+    let (a, _b) = connected_pair().await;
     a.recorder.unreachable.lock().clear();
     let slow = Node::start(Config { queue_bytes_max: 1 << 20, ..config(3) }).await;
-    slow.knows(&[(1, &a.url)]);
-    slow.reaches(1).await;
+    slow.set_peers(&[(1, &a.url)]);
+    slow.wait_connected(1).await;
     slow.recorder.unreachable.lock().clear();
     // The queue is not drained while this task does not yield.
-    let taken = (0..100).filter(|_| slow.send(1, Lane::Bulk, vec![0; 100_000])).count();
+    let taken = (0..100).filter(|_| slow.send(1, Channel::Bulk, vec![0; 100_000])).count();
     assert!((9..=10).contains(&taken), "{taken}");
     until("the loss is reported", || slow.recorder.unreachable.lock().len() == 1).await;
     until("the rest arrives", || {
@@ -371,12 +376,12 @@ async fn a_full_queue_drops_and_tells_once() {
 }
 
 #[tokio::test]
-async fn what_is_large_does_not_delay_what_is_vital() {
-    let (a, b) = two().await;
+async fn bulk_frames_do_not_delay_vital_channel() {
+    let (a, b) = connected_pair().await;
     for _ in 0..60 {
-        assert!(a.send(2, Lane::Bulk, vec![0; 1 << 20]));
+        assert!(a.send(2, Channel::Bulk, vec![0; 1 << 20]));
     }
-    assert!(a.send(2, Lane::Vital, "now"));
+    assert!(a.send(2, Channel::Vital, "now"));
     let vital = |frames: &Vec<Bytes>| frames.iter().any(|frame| &frame[..] == b"now");
     until("the vital one", || b.recorder.frames.lock().get(&MemberId(1)).is_some_and(vital)).await;
     let large = b.recorder.frames.lock()[&MemberId(1)].iter().filter(|frame| frame.len() == 1 << 20).count();
@@ -387,7 +392,7 @@ async fn what_is_large_does_not_delay_what_is_vital() {
 }
 
 #[tokio::test]
-async fn a_damaged_frame_ends_the_stream_and_is_not_handed_over() {
+async fn corrupt_frame_closes_stream_undelivered() {
     let b = Node::start(config(2)).await;
     let address = b.url.trim_start_matches("http://").to_owned();
     let socket = TcpStream::connect(&address).await.expect("the server listens");
@@ -396,12 +401,12 @@ async fn a_damaged_frame_ends_the_stream_and_is_not_handed_over() {
     let mut request = Request::new(());
     *request.method_mut() = Method::POST;
     *request.uri_mut() = format!("{}/kvorum/stream/vital", b.url).parse().expect("a URL");
-    *request.headers_mut() = peer_headers::issue(&config(1), MemberId(2));
+    *request.headers_mut() = peer_headers::build(&config(1), MemberId(2));
     let (answer, mut body) = requests.send_request(request, false).expect("open");
     assert_eq!(answer.await.expect("a response").status(), 200);
-    let mut packer = crate::frame::Packer::default();
+    let mut packer = crate::frame::FrameEncoder::default();
     packer.push(Bytes::from_static(b"good"));
-    let good = packer.pieces().next().expect("one");
+    let good = packer.chunks().next().expect("one");
     let mut bad = good.to_vec();
     bad[9] ^= 1;
     body.send_data(good, false).expect("open");
@@ -411,24 +416,24 @@ async fn a_damaged_frame_ends_the_stream_and_is_not_handed_over() {
 }
 
 #[tokio::test]
-async fn what_a_snapshot_is_made_of_can_be_fetched_from_anywhere() {
-    let (a, b) = two().await;
+async fn snapshot_file_is_fetched_from_any_offset() {
+    let (a, b) = connected_pair().await;
     let file: Bytes = (0..3_500_000_u32).map(|at| (at % 251) as u8).collect::<Vec<u8>>().into();
     *b.recorder.file.lock() = file.clone();
     let get = |path: &'static str| a.transport.get(MemberId(2), path);
-    let manifest = get("/kvorum/snapshot/5-1").await.expect("exists").whole(100).await.expect("short");
+    let manifest = get("/kvorum/snapshot/5-1").await.expect("exists").read_to_end(100).await.expect("short");
     assert_eq!(&manifest[..], b"manifest");
     for offset in [0_usize, 1, 1 << 20, 3_499_999, 3_500_000] {
         let path = format!("/kvorum/snapshot/5-1/a/b?offset={offset}");
         let mut response = a.transport.get(MemberId(2), &path).await.expect("exists");
         let mut fetched = Vec::new();
-        while let Some(piece) = response.piece().await.expect("intact") {
+        while let Some(piece) = response.next_chunk().await.expect("intact") {
             fetched.extend_from_slice(&piece);
         }
         assert!(fetched == file[offset..], "from {offset}");
     }
     let fingerprint =
-        get("/kvorum/fingerprint?index=7").await.expect("known").whole(100).await.expect("short");
+        get("/kvorum/fingerprint?index=7").await.expect("known").read_to_end(100).await.expect("short");
     assert_eq!(&fingerprint[..], b"18446744073709551615\n");
     for path in ["/kvorum/fingerprint?index=8", "/kvorum/snapshot/6-1", "/kvorum/snapshot/5-1/c", "/kvorum/x"]
     {
@@ -440,10 +445,10 @@ async fn what_a_snapshot_is_made_of_can_be_fetched_from_anywhere() {
 }
 
 #[tokio::test]
-async fn strangers_learn_what_etcd_tells_them() {
+async fn unauthenticated_requests_get_etcd_responses() {
     let node = Node::start(config(1)).await;
     let get = async |path: &str| {
-        let answer = ask(&node.url, path, None, PATIENCE).await.expect("a response");
+        let answer = get_url(&node.url, path, None, TIMEOUT).await.expect("a response");
         let cluster = answer.cluster.map_or("-".to_owned(), |cluster| cluster.to_string());
         format!("{} {cluster} {}", answer.status, String::from_utf8_lossy(&answer.body))
     };
@@ -454,13 +459,13 @@ async fn strangers_learn_what_etcd_tells_them() {
     assert_eq!(get("/raft").await, "405 - Method Not Allowed\n");
     assert_eq!(get("/raft/stream/message/1").await, "412 abc incompatible version\n");
     assert!(get("/kvorum/snapshot/5-1").await.starts_with("412 abc request version incompatible"));
-    let census = census(&node.url, None, PATIENCE).await.expect("a response");
+    let census = get_members(&node.url, None, TIMEOUT).await.expect("a response");
     assert_eq!((census.cluster, census.members), (Some(ClusterId(0xabc)), node.recorder.members()));
-    assert!(ask("http://127.0.0.1:1", "/version", None, PATIENCE).await.is_err());
+    assert!(get_url("http://127.0.0.1:1", "/version", None, TIMEOUT).await.is_err());
 }
 
 #[tokio::test]
-async fn http2_without_a_stream_is_answered_too() {
+async fn plain_http2_get_is_answered() {
     let node = Node::start(config(1)).await;
     let socket =
         TcpStream::connect(node.url.trim_start_matches("http://")).await.expect("the server listens");
@@ -477,7 +482,7 @@ async fn http2_without_a_stream_is_answered_too() {
 }
 
 /// A proxy between members that forwards bytes until it is frozen. Then its connections stay open and transfer nothing.
-async fn cable(to: String) -> (String, Arc<AtomicBool>) {
+async fn freezable_proxy(to: String) -> (String, Arc<AtomicBool>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("bound"));
     let frozen = Arc::new(AtomicBool::new(false));
@@ -489,14 +494,14 @@ async fn cable(to: String) -> (String, Arc<AtomicBool>) {
                 .into_iter()
                 .flat_map(|(near, far)| [(near.0, far.1), (far.0, near.1)])
             {
-                tokio::spawn(pass_on(from, to, Arc::clone(&flag)));
+                tokio::spawn(copy_until_frozen(from, to, Arc::clone(&flag)));
             }
         }
     });
     (url, frozen)
 }
 
-async fn pass_on(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, frozen: Arc<AtomicBool>) {
+async fn copy_until_frozen(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, frozen: Arc<AtomicBool>) {
     let mut bytes = vec![0; 65_536];
     while let Ok(length @ 1..) = from.read(&mut bytes).await {
         if frozen.load(Ordering::Relaxed) {
@@ -509,11 +514,11 @@ async fn pass_on(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, frozen: Arc<At
 }
 
 #[tokio::test]
-async fn a_peer_that_does_not_answer_is_given_up_and_found_again() {
+async fn silent_peer_times_out_and_reconnects() {
     let (a, b) = (Node::start(config(1)).await, Node::start(config(2)).await);
-    let (url, frozen) = cable(b.url.clone()).await;
-    a.knows(&[(2, &url)]);
-    a.reaches(2).await;
+    let (url, frozen) = freezable_proxy(b.url.clone()).await;
+    a.set_peers(&[(2, &url)]);
+    a.wait_connected(2).await;
     a.recorder.unreachable.lock().clear();
     frozen.store(true, Ordering::Relaxed);
     until("it is given up", || !a.is_connected(2)).await;
@@ -521,7 +526,7 @@ async fn a_peer_that_does_not_answer_is_given_up_and_found_again() {
     frozen.store(false, Ordering::Relaxed);
     b.recorder.take(1);
     until("frames arrive", || {
-        a.send(2, Lane::Vital, "hello");
+        a.send(2, Channel::Vital, "hello");
         b.recorder.count(1) > 0
     })
     .await;
@@ -529,7 +534,7 @@ async fn a_peer_that_does_not_answer_is_given_up_and_found_again() {
 }
 
 #[tokio::test]
-async fn a_stranger_that_says_nothing_is_shown_out() {
+async fn idle_unauthenticated_connection_is_closed() {
     let node = Node::start(config(1)).await;
     let mut sockets = Vec::new();
     for words in ["", "GET /vers", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"] {
@@ -539,16 +544,16 @@ async fn a_stranger_that_says_nothing_is_shown_out() {
         sockets.push(socket);
     }
     for mut socket in sockets {
-        let end = tokio::time::timeout(PATIENCE, socket.read_to_end(&mut Vec::new())).await;
+        let end = tokio::time::timeout(TIMEOUT, socket.read_to_end(&mut Vec::new())).await;
         drop(end.expect("the connection ends"));
     }
 }
 
 #[tokio::test]
-async fn after_the_stop_nothing_is_left() {
-    let (a, b) = two().await;
+async fn stop_ends_all_tasks_and_streams() {
+    let (a, b) = connected_pair().await;
     a.transport.stop();
-    tokio::time::timeout(PATIENCE, a.transport.stopped()).await.expect("the transport stops");
-    assert!(!a.send(2, Lane::Vital, "x"));
+    tokio::time::timeout(TIMEOUT, a.transport.stopped()).await.expect("the transport stops");
+    assert!(!a.send(2, Channel::Vital, "x"));
     until("the peer hears of it", || b.recorder.unreachable.lock().contains(&MemberId(1))).await;
 }

@@ -14,12 +14,12 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use types::MemberId;
 
-use crate::answer::{INQUIRIES, INQUIRY_BYTES_MAX};
-use crate::contact::Contact;
 use crate::fetch::{self, FetchError, Response};
-use crate::peer_headers::{self, Refusal, Visitor};
+use crate::handlers::{INQUIRY_BYTES_MAX, INQUIRY_PATH};
+use crate::peer_headers::{self, HandshakeError, PeerIdentity};
+use crate::remote_peer::RemotePeer;
 use crate::socket::Listener;
-use crate::{Config, Inbox, Lane, Peer, PeerApi, PeerHealth, clock_probe, port, sender};
+use crate::{Channel, Config, Inbox, Peer, PeerApi, PeerHealth, clock_probe, port, sender};
 
 /// Maximum number of peers that are not in the configured list. A member may learn of a new one from its connection
 /// first.
@@ -31,7 +31,7 @@ const FETCHES_MAX: usize = 8;
 
 /// The streams to and from the other members.
 pub struct Transport {
-    shared: Arc<Shared>,
+    shared: Arc<TransportState>,
 }
 
 impl Transport {
@@ -42,14 +42,14 @@ impl Transport {
         peer_api: Arc<dyn PeerApi>,
         handle: &Handle,
     ) -> Arc<Self> {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(TransportState {
             config,
             inbox,
             peer_api,
             handle: handle.clone(),
-            contacts: RwLock::default(),
-            arrivals: Mutex::default(),
-            arrival_serial: AtomicU64::new(0),
+            peers: RwLock::default(),
+            inbound: Mutex::default(),
+            inbound_serial: AtomicU64::new(0),
             refused: Mutex::default(),
             fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
             stop: CancellationToken::new(),
@@ -67,19 +67,19 @@ impl Transport {
 
     /// Queues a frame for `to`. Never blocks: without a connection, or if the queue is full, the frame is dropped and
     /// the result is `false`.
-    pub fn send(&self, to: MemberId, lane: Lane, frame: Bytes) -> bool {
-        self.shared.contacts.read().get(&to).is_some_and(|contact| contact.queue(lane).push(frame))
+    pub fn send(&self, to: MemberId, lane: Channel, frame: Bytes) -> bool {
+        self.shared.peers.read().get(&to).is_some_and(|contact| contact.queue(lane).push(frame))
     }
 
     /// The status of each peer.
     pub fn peers(&self) -> Vec<PeerHealth> {
-        let contacts = self.shared.contacts.read();
-        contacts.values().filter(|contact| contact.is_invited()).map(|contact| contact.health()).collect()
+        let contacts = self.shared.peers.read();
+        contacts.values().filter(|contact| contact.is_configured()).map(|contact| contact.health()).collect()
     }
 
     /// How far the wall clock of `peer` is ahead of this member's, at least; zero if that is not known.
     pub fn clock_offset_seconds(&self, peer: MemberId) -> f64 {
-        self.shared.contacts.read().get(&peer).map_or(0.0, |contact| contact.clock_offset_seconds())
+        self.shared.peers.read().get(&peer).map_or(0.0, |contact| contact.clock_offset_seconds())
     }
 
     /// Serves connections on `listener`, with TLS if it is given, until [`Self::stop`].
@@ -96,23 +96,23 @@ impl Transport {
     /// Requests `path` from `peer`, trying its URLs in turn. It is aborted if there is no progress within the time
     /// limits.
     pub async fn get(&self, peer: MemberId, path: &str) -> Result<Response, FetchError> {
-        let contact = self.shared.contacts.read().get(&peer).cloned();
+        let contact = self.shared.peers.read().get(&peer).cloned();
         let contact = contact.ok_or(FetchError::Unknown(peer))?;
         fetch::from_peer(&self.shared, &contact, path, None).await
     }
 
     /// Sends an inquiry of at most [`INQUIRY_BYTES_MAX`] bytes to `peer`, whose [`PeerApi`] answers it.
     pub async fn inquire(&self, peer: MemberId, question: Bytes) -> Result<Bytes, FetchError> {
-        let contact = self.shared.contacts.read().get(&peer).cloned();
+        let contact = self.shared.peers.read().get(&peer).cloned();
         let contact = contact.ok_or(FetchError::Unknown(peer))?;
         let asked = async {
-            fetch::from_peer(&self.shared, &contact, INQUIRIES, Some(question))
+            fetch::from_peer(&self.shared, &contact, INQUIRY_PATH, Some(question))
                 .await?
-                .whole(INQUIRY_BYTES_MAX)
+                .read_to_end(INQUIRY_BYTES_MAX)
                 .await
         };
         // A connection that was kept open may be dead by now.
-        let time_max = self.shared.config.silence_max() + self.shared.config.dial_time_max();
+        let time_max = self.shared.config.peer_timeout() + self.shared.config.dial_timeout();
         tokio::time::timeout(time_max, asked).await.unwrap_or(Err(FetchError::Silence(time_max)))
     }
 
@@ -135,15 +135,15 @@ impl Drop for Transport {
 }
 
 /// The state that all tasks of a transport share.
-pub(crate) struct Shared {
+pub(crate) struct TransportState {
     pub(crate) config: Config,
     pub(crate) inbox: Arc<dyn Inbox>,
     pub(crate) peer_api: Arc<dyn PeerApi>,
     pub(crate) handle: Handle,
-    contacts: RwLock<Contacts>,
+    peers: RwLock<RemotePeers>,
     /// The incoming streams, one per member and lane. A new one replaces the old one.
-    arrivals: Mutex<BTreeMap<(MemberId, Lane), Arrival>>,
-    arrival_serial: AtomicU64,
+    inbound: Mutex<BTreeMap<(MemberId, Channel), InboundHandle>>,
+    inbound_serial: AtomicU64,
     /// Rejected senders and the reason, which is logged when it changes.
     refused: Mutex<BTreeMap<String, String>>,
     pub(crate) fetches: Arc<Semaphore>,
@@ -151,28 +151,28 @@ pub(crate) struct Shared {
     pub(crate) tasks: TaskTracker,
 }
 
-type Contacts = BTreeMap<MemberId, Arc<Contact>>;
+type RemotePeers = BTreeMap<MemberId, Arc<RemotePeer>>;
 
-struct Arrival {
+struct InboundHandle {
     serial: u64,
     stop: CancellationToken,
 }
 
-impl Shared {
+impl TransportState {
     fn set_peers(self: &Arc<Self>, peers: &BTreeMap<MemberId, Vec<String>>) {
-        let mut contacts = self.contacts.write();
+        let mut contacts = self.peers.write();
         for (id, urls) in peers.iter().filter(|(id, _)| **id != self.config.member) {
             match contacts.get(id) {
-                Some(contact) => contact.invite(urls),
-                None => self.meet(&mut contacts, *id, urls, true),
+                Some(contact) => contact.configure(urls),
+                None => self.add_peer(&mut contacts, *id, urls, true),
             }
         }
         drop(contacts);
         // No lock is held during this call, because the peer API may be the caller.
-        let removed = self.removed();
-        let mut contacts = self.contacts.write();
+        let removed = self.removed_members();
+        let mut contacts = self.peers.write();
         contacts.retain(|id, contact| {
-            let stays = peers.contains_key(id) || !(contact.is_invited() || removed.contains(id));
+            let stays = peers.contains_key(id) || !(contact.is_configured() || removed.contains(id));
             if !stays {
                 contact.stop.cancel();
             }
@@ -180,7 +180,7 @@ impl Shared {
         });
         drop(contacts);
         // Their connections are closed. When they reconnect, they learn that they were removed.
-        for ((member, _), arrival) in self.arrivals.lock().iter() {
+        for ((member, _), arrival) in self.inbound.lock().iter() {
             if removed.contains(member) {
                 arrival.stop.cancel();
             }
@@ -188,18 +188,18 @@ impl Shared {
     }
 
     /// The removed members among those that are connected.
-    fn removed(&self) -> BTreeSet<MemberId> {
-        let mut members: BTreeSet<MemberId> = self.contacts.read().keys().copied().collect();
-        members.extend(self.arrivals.lock().keys().map(|(member, _)| *member));
+    fn removed_members(&self) -> BTreeSet<MemberId> {
+        let mut members: BTreeSet<MemberId> = self.peers.read().keys().copied().collect();
+        members.extend(self.inbound.lock().keys().map(|(member, _)| *member));
         members.retain(|member| self.peer_api.is_removed(*member));
         members
     }
 
-    fn meet(self: &Arc<Self>, contacts: &mut Contacts, id: MemberId, urls: &[String], invited: bool) {
+    fn add_peer(self: &Arc<Self>, contacts: &mut RemotePeers, id: MemberId, urls: &[String], invited: bool) {
         let stop = self.stop.child_token();
-        let contact = Arc::new(Contact::new(id, urls, invited, &self.config, stop));
-        for lane in [Lane::Vital, Lane::Bulk] {
-            let task = sender::keep(Arc::clone(self), Arc::clone(&contact), lane);
+        let contact = Arc::new(RemotePeer::new(id, urls, invited, &self.config, stop));
+        for lane in [Channel::Vital, Channel::Bulk] {
+            let task = sender::run(Arc::clone(self), Arc::clone(&contact), lane);
             self.tasks.spawn_on(task, &self.handle);
         }
         self.tasks.spawn_on(clock_probe::run(Arc::clone(self), Arc::clone(&contact)), &self.handle);
@@ -207,45 +207,46 @@ impl Shared {
     }
 
     /// Registers a stream from `visitor`. `stop` closes its connection. The returned number identifies it for
-    /// [`Self::depart`].
-    pub(crate) fn arrive(
+    /// [`Self::unregister_inbound`].
+    pub(crate) fn register_inbound(
         self: &Arc<Self>,
-        visitor: &Visitor,
-        lane: Lane,
+        visitor: &PeerIdentity,
+        lane: Channel,
         stop: CancellationToken,
-    ) -> (u64, Option<Arc<Contact>>) {
-        let serial = self.arrival_serial.fetch_add(1, Ordering::Relaxed);
-        let older = self.arrivals.lock().insert((visitor.member, lane), Arrival { serial, stop });
+    ) -> (u64, Option<Arc<RemotePeer>>) {
+        let serial = self.inbound_serial.fetch_add(1, Ordering::Relaxed);
+        let older = self.inbound.lock().insert((visitor.member, lane), InboundHandle { serial, stop });
         if let Some(older) = older {
             older.stop.cancel();
         }
         self.refused.lock().remove(&visitor.member.to_string());
-        let mut contacts = self.contacts.write();
+        let mut contacts = self.peers.write();
         if !contacts.contains_key(&visitor.member) && !visitor.peer_urls.is_empty() {
-            let unlisted = contacts.values().filter(|contact| !contact.is_invited()).count();
+            let unlisted = contacts.values().filter(|contact| !contact.is_configured()).count();
             if unlisted < UNLISTED_MAX {
-                self.meet(&mut contacts, visitor.member, &visitor.peer_urls, false);
+                self.add_peer(&mut contacts, visitor.member, &visitor.peer_urls, false);
             }
         }
         let contact = contacts.get(&visitor.member).cloned();
         drop(contacts);
         if let Some(contact) = &contact {
-            contact.arrived(&visitor.peer_urls);
+            contact.on_inbound_stream(&visitor.peer_urls);
         }
         (serial, contact)
     }
 
     /// Removes the stream from `member` with this number.
-    pub(crate) fn depart(&self, member: MemberId, lane: Lane, serial: u64) {
-        let mut arrivals = self.arrivals.lock();
+    pub(crate) fn unregister_inbound(&self, member: MemberId, lane: Channel, serial: u64) {
+        let mut arrivals = self.inbound.lock();
         if arrivals.get(&(member, lane)).is_some_and(|arrival| arrival.serial == serial) {
             arrivals.remove(&(member, lane));
         }
-        let is_gone = [Lane::Vital, Lane::Bulk].iter().all(|&lane| !arrivals.contains_key(&(member, lane)));
+        let is_gone =
+            [Channel::Vital, Channel::Bulk].iter().all(|&lane| !arrivals.contains_key(&(member, lane)));
         drop(arrivals);
         if is_gone {
-            let mut contacts = self.contacts.write();
-            if let Some(contact) = contacts.get(&member).filter(|contact| !contact.is_invited()) {
+            let mut contacts = self.peers.write();
+            if let Some(contact) = contacts.get(&member).filter(|contact| !contact.is_configured()) {
                 contact.stop.cancel();
                 contacts.remove(&member);
             }
@@ -254,20 +255,20 @@ impl Shared {
 
     /// The headers for a request to `receiver`.
     pub(crate) fn headers(&self, receiver: MemberId) -> http::HeaderMap {
-        let mut headers = peer_headers::issue(&self.config, receiver);
+        let mut headers = peer_headers::build(&self.config, receiver);
         headers.extend(self.peer_api.restore_hash().map(|hash| (peer_headers::RESTORE_HASH, hash.into())));
         headers
     }
 
     /// Verifies a request. Logs the reason if it is rejected.
-    pub(crate) fn check(&self, request: &request::Parts) -> Result<Visitor, Refusal> {
+    pub(crate) fn check_request(&self, request: &request::Parts) -> Result<PeerIdentity, HandshakeError> {
         let checked = peer_headers::check(request, &self.config, |member| self.peer_api.is_removed(member));
         let level = peer_headers::check_level(&request.headers, self.peer_api.cluster_level());
         let data =
             peer_headers::check_restore_hash(&request.headers, &self.config, self.peer_api.restore_hash());
         let checked = checked.and_then(|visitor| level.and(data).map(|()| visitor));
         if let Err(refusal) = &checked {
-            let (who, why) = (peer_headers::claimed(&request.headers), refusal.to_string());
+            let (who, why) = (peer_headers::claimed_sender(&request.headers), refusal.to_string());
             let mut refused = self.refused.lock();
             // So many senders are not a configuration mistake, and must not flood the log.
             let has_room = refused.len() < REFUSED_MAX || refused.contains_key(&who);

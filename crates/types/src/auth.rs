@@ -108,7 +108,7 @@ pub enum AuthChange {
 
 /// Why a change or an operation was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AuthRefusal {
+pub enum AuthOpError {
     /// The user root does not exist.
     RootUserMissing,
     /// The user root does not have the role root.
@@ -166,7 +166,7 @@ pub struct Identity {
 
 /// The result of a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AuthDone {
+pub enum AuthOutcome {
     /// The change was made.
     Changed,
     /// The change was made, and all tokens of this user are now invalid.

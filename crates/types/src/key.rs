@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn wire_forms() {
+    fn from_wire_interprets_range_end_as_etcd_does() {
         assert!(range("a", "").contains(b"a") && !range("a", "").contains(b"ab"));
         assert!(range("a", "c").contains(b"b") && !range("a", "c").contains(b"c"));
         assert!(range("a", "\0").contains(b"zzz") && !range("b", "\0").contains(b"a"));

@@ -60,7 +60,7 @@ pub struct RevisionBounds {
 
 impl RevisionBounds {
     /// Whether a revision is within the bounds.
-    pub fn admit(&self, revision: Revision) -> bool {
+    pub fn contains(&self, revision: Revision) -> bool {
         self.min.is_none_or(|min| revision >= min) && self.max.is_none_or(|max| revision <= max)
     }
 
@@ -95,7 +95,7 @@ pub struct RangeQuery {
 
 impl RangeQuery {
     /// All keys in `range` at the current revision.
-    pub fn of(range: KeyRange) -> Self {
+    pub fn new(range: KeyRange) -> Self {
         Self {
             range,
             limit: 0,

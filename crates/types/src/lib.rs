@@ -19,7 +19,7 @@ pub mod v2;
 pub mod v2auth;
 mod watch;
 
-pub use auth::{Access, AuthChange, AuthDone, AuthRefusal, Author, Identity, Permission, ROOT};
+pub use auth::{Access, AuthChange, AuthOpError, AuthOutcome, Author, Identity, Permission, ROOT};
 pub use event::{Event, EventKind};
 pub use history::{HISTORY_LEVEL, HISTORY_ROW, History, HistoryId};
 pub use id::{ClusterId, LeaseId, MemberId};
@@ -31,7 +31,7 @@ pub use kv::{
 };
 pub use level::{FIRST_LEVEL, LEVEL, LEVEL_ROW, SNAPSHOT_STORAGE_VERSION};
 pub use limits::Limits;
-pub use member::{Alarm, AlarmKind, MemberRecord, MemberRefusal};
+pub use member::{Alarm, AlarmKind, MemberRecord, MembershipError};
 pub use revision::{FORCED_TERMS, Index, Revision, Term};
 pub use secret::Secret;
 pub use url::{MemberUrl, Scheme, UrlError, parse_urls};

@@ -28,7 +28,7 @@ impl MemberRecord {
 
 /// Why a membership change was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MemberRefusal {
+pub enum MembershipError {
     /// A member with this id exists already.
     Exists,
     /// The member with this id was removed and cannot return.

@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_does_not_show() {
+    fn debug_output_hides_secret() {
         let secret = Secret::new("open sesame");
         assert_eq!(secret.expose(), b"open sesame");
         assert_eq!(format!("{secret:?} {:#?}", Some(&secret)), "Secret Some(\n    Secret,\n)");

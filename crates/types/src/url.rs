@@ -220,11 +220,11 @@ mod tests {
 
     /// Each line has a URL and the response of etcd 3.4.23 when it is used for `--initial-advertise-peer-urls` ("ok" if
     /// it is valid). The `unix` lines follow 3.5, because 3.4 also required a port there.
-    const ANSWERS: &str = include_str!("../tests/golden/urls.txt");
+    const ETCD_RESULTS: &str = include_str!("../tests/golden/urls.txt");
 
     #[test]
-    fn urls_are_judged_in_the_sentences_of_etcd() {
-        for (number, line) in ANSWERS.lines().enumerate().filter(|(_, line)| !line.starts_with('#')) {
+    fn url_errors_match_etcd() {
+        for (number, line) in ETCD_RESULTS.lines().enumerate().filter(|(_, line)| !line.starts_with('#')) {
             let (url, expect) = line.split_once(" => ").expect("a URL and a result");
             let url = url.trim_matches('`').replace("\\x01", "\x01");
             let answer = MemberUrl::parse(&url).map_or_else(|error| error.to_string(), |_| "ok".to_owned());
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_url_stays_as_written_but_for_the_case_of_its_scheme() {
+    fn parse_changes_only_case_of_scheme() {
         let url = MemberUrl::parse(" HTTP://Example.com:80 ").expect("well-formed");
         assert_eq!(
             (url.as_str(), url.address(), url.host()),
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn one_listens_at_addresses_and_tells_others_of_hosts() {
+    fn listen_url_needs_ip_and_advertised_url_needs_host() {
         let check = |text: &str| {
             let url = MemberUrl::parse(text).expect("well-formed");
             (
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_sorted_and_not_empty() {
+    fn parse_urls_sorts_and_rejects_empty_list() {
         assert_eq!(parse_urls([]), Err(UrlError::None));
         let urls = parse_urls(["http://b:1", " http://a:1"]).expect("well-formed");
         assert_eq!(urls.iter().map(MemberUrl::as_str).collect::<Vec<_>>(), ["http://a:1", "http://b:1"]);

@@ -344,7 +344,7 @@ pub mod code {
 
 /// An error of the v2 API. The gateway derives `message` and the HTTP status from the code.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct V2Error {
     /// etcd's v2 error code, 100 to 500.
     pub code: u16,
     /// The details: a path, or both sides of a comparison.

@@ -111,7 +111,7 @@ impl Change {
 
 /// The result of a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Changed {
+pub enum ChangeResult {
     /// A user was created or changed.
     User {
         /// The new state of the user.
@@ -127,7 +127,7 @@ pub enum Changed {
 
 /// Why a change was rejected. The texts are etcd's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum V2AuthError {
     /// The user to update does not exist.
     #[error("auth: User {0} does not exist.")]
     NoUserToUpdate(String),

@@ -3,30 +3,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use types::v2auth::{Access, Change, Changed, GUEST, ROOT, Refusal, Rights, Role, User};
+use types::v2auth::{Access, Change, ChangeResult, GUEST, ROOT, Rights, Role, User, V2AuthError};
 
-use crate::row::Rows;
-use crate::{NAMES_MAX, Verdict, rights};
+use crate::row::RowWriter;
+use crate::{ApplyResult, NAMES_MAX, rights};
 
 /// All users and roles.
 #[derive(Debug, Default)]
 pub(crate) struct Accounts {
     /// Whether etcd's directory for users exists. The first change creates it, which uses additional indexes.
-    pub(crate) made: bool,
+    pub(crate) has_dirs: bool,
     pub(crate) enabled: bool,
-    pub(crate) users: BTreeMap<String, Entry>,
+    pub(crate) users: BTreeMap<String, UserEntry>,
     pub(crate) roles: BTreeMap<String, Rights>,
 }
 
 /// A user.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Entry {
+pub(crate) struct UserEntry {
     pub(crate) hash: Arc<str>,
     pub(crate) roles: Option<Vec<String>>,
 }
 
 /// The place for users takes four writes in etcd: its directory, those of users and of roles, and the enabled flag.
-const INDEXES_OF_PLACE: u64 = 4;
+const AUTH_DIRS_INDEXES: u64 = 4;
 
 impl Accounts {
     pub(crate) fn users(&self) -> Vec<User> {
@@ -63,40 +63,44 @@ impl Accounts {
             return true;
         }
         let Access::Key { path, write, recursive } = access else { return false };
-        let cover = if *recursive { rights::cover_below } else { rights::cover };
+        let cover = if *recursive { rights::matches_subtree } else { rights::matches_key };
         roles().filter_map(|role| self.roles.get(role)).any(|rights| cover(rights, path, *write))
     }
 
     pub(crate) fn permits_guest(&self, access: &Access) -> bool {
         let Access::Key { path, write, recursive } = access else { return false };
-        let cover = if *recursive { rights::cover_below } else { rights::cover };
+        let cover = if *recursive { rights::matches_subtree } else { rights::matches_key };
         self.roles.get(GUEST).is_some_and(|rights| cover(rights, path, *write))
     }
 
-    pub(crate) fn apply(&mut self, change: &Change, rows: &mut Rows<'_, '_>) -> Verdict {
-        let before = self.made;
-        let done = self.change(change, rows);
-        let place = if self.made && !before { INDEXES_OF_PLACE } else { 0 };
+    pub(crate) fn apply(&mut self, change: &Change, rows: &mut RowWriter<'_, '_>) -> ApplyResult {
+        let before = self.has_dirs;
+        let done = self.apply_change(change, rows);
+        let place = if self.has_dirs && !before { AUTH_DIRS_INDEXES } else { 0 };
         let (result, own) = match done {
             Ok((changed, indexes)) => (Ok(changed), indexes),
             Err(refusal) => (Err(refusal), 0),
         };
-        Verdict { result, indexes: place + own }
+        ApplyResult { result, indexes: place + own }
     }
 
     /// Makes a change. Returns the result, and the number of writes that the change takes in etcd.
-    fn change(&mut self, change: &Change, rows: &mut Rows<'_, '_>) -> Result<(Changed, u64), Refusal> {
+    fn apply_change(
+        &mut self,
+        change: &Change,
+        rows: &mut RowWriter<'_, '_>,
+    ) -> Result<(ChangeResult, u64), V2AuthError> {
         let changed = match change {
             Change::PutUser { name, hash, .. } if self.users.contains_key(name) => {
                 self.update_user(name, hash.as_deref(), &[], &[], rows)?
             }
             Change::PutUser { name, hash, listed } => {
                 let user = self.create_user(name, hash.as_deref(), listed.then(Vec::new), rows)?;
-                Changed::User { user, created: true }
+                ChangeResult::User { user, created: true }
             }
             Change::CreateUser { name, hash, roles } => {
                 let user = self.create_user(name, hash.as_deref(), Some(roles.clone()), rows)?;
-                Changed::User { user, created: false }
+                ChangeResult::User { user, created: false }
             }
             Change::UpdateUser { name, hash, grant, revoke } => {
                 self.update_user(name, hash.as_deref(), grant, revoke, rows)?
@@ -108,10 +112,10 @@ impl Accounts {
             }
             Change::DeleteRole(name) => self.delete_role(name, rows)?,
             Change::Enable => return self.enable(rows),
-            Change::Disable if !self.enabled => return Err(Refusal::AlreadyDisabled),
+            Change::Disable if !self.enabled => return Err(V2AuthError::AlreadyDisabled),
             Change::Disable => {
                 self.set_enabled(false, rows);
-                Changed::Done
+                ChangeResult::Done
             }
         };
         Ok((changed, 1))
@@ -122,20 +126,20 @@ impl Accounts {
         name: &str,
         hash: Option<&str>,
         mut roles: Option<Vec<String>>,
-        rows: &mut Rows<'_, '_>,
-    ) -> Result<User, Refusal> {
+        rows: &mut RowWriter<'_, '_>,
+    ) -> Result<User, V2AuthError> {
         if name == ROOT {
             attach_root(&mut roles);
         }
-        let hash = hash.ok_or_else(|| Refusal::NoPassword(name.to_owned()))?;
-        self.make(rows);
+        let hash = hash.ok_or_else(|| V2AuthError::NoPassword(name.to_owned()))?;
+        self.ensure_dirs(rows);
         if self.users.contains_key(name) {
-            return Err(Refusal::UserExists(name.to_owned()));
+            return Err(V2AuthError::UserExists(name.to_owned()));
         }
         if self.users.len() >= NAMES_MAX {
-            return Err(Refusal::TooMany);
+            return Err(V2AuthError::TooMany);
         }
-        self.put_user(name, Entry { hash: hash.into(), roles: roles.clone() }, rows);
+        self.put_user(name, UserEntry { hash: hash.into(), roles: roles.clone() }, rows);
         Ok(User { name: name.to_owned(), roles })
     }
 
@@ -145,56 +149,60 @@ impl Accounts {
         hash: Option<&str>,
         grant: &[String],
         revoke: &[String],
-        rows: &mut Rows<'_, '_>,
-    ) -> Result<Changed, Refusal> {
-        let no_such = || Refusal::NoUserToUpdate(name.to_owned());
-        let old = Entry {
+        rows: &mut RowWriter<'_, '_>,
+    ) -> Result<ChangeResult, V2AuthError> {
+        let no_such = || V2AuthError::NoUserToUpdate(name.to_owned());
+        let old = UserEntry {
             roles: self.user(name).ok_or_else(no_such)?.roles,
             hash: self.hash(name).ok_or_else(no_such)?,
         };
         let mut roles: BTreeSet<String> = old.roles.iter().flatten().cloned().collect();
         for role in grant {
             if !roles.insert(role.clone()) {
-                return Err(Refusal::DuplicateRole { role: role.clone(), user: name.to_owned() });
+                return Err(V2AuthError::DuplicateRole { role: role.clone(), user: name.to_owned() });
             }
         }
         for role in revoke {
             if !roles.remove(role) {
-                return Err(Refusal::UngrantedRole { role: role.clone(), user: name.to_owned() });
+                return Err(V2AuthError::UngrantedRole { role: role.clone(), user: name.to_owned() });
             }
         }
         let roles: Option<Vec<String>> = Some(roles.into_iter().collect());
-        let new = Entry { hash: hash.map_or_else(|| Arc::clone(&old.hash), Arc::from), roles };
+        let new = UserEntry { hash: hash.map_or_else(|| Arc::clone(&old.hash), Arc::from), roles };
         if new == old {
-            return Err(Refusal::SameUser);
+            return Err(V2AuthError::SameUser);
         }
-        self.make(rows);
+        self.ensure_dirs(rows);
         let user = User { name: name.to_owned(), roles: new.roles.clone() };
         self.put_user(name, new, rows);
-        Ok(Changed::User { user, created: false })
+        Ok(ChangeResult::User { user, created: false })
     }
 
-    fn delete_user(&mut self, name: &str, rows: &mut Rows<'_, '_>) -> Result<Changed, Refusal> {
+    fn delete_user(&mut self, name: &str, rows: &mut RowWriter<'_, '_>) -> Result<ChangeResult, V2AuthError> {
         if self.enabled && name == ROOT {
-            return Err(Refusal::RootStays);
+            return Err(V2AuthError::RootStays);
         }
-        self.make(rows);
-        self.users.remove(name).ok_or_else(|| Refusal::NoUserToDelete(name.to_owned()))?;
+        self.ensure_dirs(rows);
+        self.users.remove(name).ok_or_else(|| V2AuthError::NoUserToDelete(name.to_owned()))?;
         rows.remove_user(name);
-        Ok(Changed::Done)
+        Ok(ChangeResult::Done)
     }
 
-    fn create_role(&mut self, role: &Role, rows: &mut Rows<'_, '_>) -> Result<Changed, Refusal> {
+    fn create_role(
+        &mut self,
+        role: &Role,
+        rows: &mut RowWriter<'_, '_>,
+    ) -> Result<ChangeResult, V2AuthError> {
         refuse_root(&role.name)?;
-        self.make(rows);
+        self.ensure_dirs(rows);
         if self.roles.contains_key(&role.name) {
-            return Err(Refusal::RoleExists(role.name.clone()));
+            return Err(V2AuthError::RoleExists(role.name.clone()));
         }
         if self.roles.len() >= NAMES_MAX {
-            return Err(Refusal::TooMany);
+            return Err(V2AuthError::TooMany);
         }
         self.put_role(&role.name, role.rights.clone(), rows);
-        Ok(Changed::Role(role.clone()))
+        Ok(ChangeResult::Role(role.clone()))
     }
 
     fn update_role(
@@ -202,67 +210,67 @@ impl Accounts {
         name: &str,
         grant: Option<&Rights>,
         revoke: Option<&Rights>,
-        rows: &mut Rows<'_, '_>,
-    ) -> Result<Changed, Refusal> {
+        rows: &mut RowWriter<'_, '_>,
+    ) -> Result<ChangeResult, V2AuthError> {
         refuse_root(name)?;
-        let old = self.roles.get(name).ok_or_else(|| Refusal::NoRoleToUpdate(name.to_owned()))?;
+        let old = self.roles.get(name).ok_or_else(|| V2AuthError::NoRoleToUpdate(name.to_owned()))?;
         let new = rights::revoke(rights::grant(old.clone(), grant)?, revoke);
         if new == *old {
-            return Err(Refusal::SameRole);
+            return Err(V2AuthError::SameRole);
         }
-        self.make(rows);
+        self.ensure_dirs(rows);
         self.put_role(name, new.clone(), rows);
-        Ok(Changed::Role(Role { name: name.to_owned(), rights: new }))
+        Ok(ChangeResult::Role(Role { name: name.to_owned(), rights: new }))
     }
 
-    fn delete_role(&mut self, name: &str, rows: &mut Rows<'_, '_>) -> Result<Changed, Refusal> {
+    fn delete_role(&mut self, name: &str, rows: &mut RowWriter<'_, '_>) -> Result<ChangeResult, V2AuthError> {
         refuse_root(name)?;
-        self.make(rows);
-        self.roles.remove(name).ok_or_else(|| Refusal::NoRoleToDelete(name.to_owned()))?;
+        self.ensure_dirs(rows);
+        self.roles.remove(name).ok_or_else(|| V2AuthError::NoRoleToDelete(name.to_owned()))?;
         rows.remove_role(name);
-        Ok(Changed::Done)
+        Ok(ChangeResult::Done)
     }
 
-    fn enable(&mut self, rows: &mut Rows<'_, '_>) -> Result<(Changed, u64), Refusal> {
+    fn enable(&mut self, rows: &mut RowWriter<'_, '_>) -> Result<(ChangeResult, u64), V2AuthError> {
         if self.enabled {
-            return Err(Refusal::AlreadyEnabled);
+            return Err(V2AuthError::AlreadyEnabled);
         }
         if !self.users.contains_key(ROOT) {
-            return Err(Refusal::NoRoot);
+            return Err(V2AuthError::NoRoot);
         }
         let makes_guest = !self.roles.contains_key(GUEST);
         if makes_guest {
             self.put_role(GUEST, rights::all(), rows);
         }
         self.set_enabled(true, rows);
-        Ok((Changed::Done, 1 + u64::from(makes_guest)))
+        Ok((ChangeResult::Done, 1 + u64::from(makes_guest)))
     }
 
-    fn make(&mut self, rows: &mut Rows<'_, '_>) {
-        if !self.made {
-            self.made = true;
-            rows.put_state(self.made, self.enabled);
+    fn ensure_dirs(&mut self, rows: &mut RowWriter<'_, '_>) {
+        if !self.has_dirs {
+            self.has_dirs = true;
+            rows.put_state(self.has_dirs, self.enabled);
         }
     }
 
-    fn set_enabled(&mut self, enabled: bool, rows: &mut Rows<'_, '_>) {
+    fn set_enabled(&mut self, enabled: bool, rows: &mut RowWriter<'_, '_>) {
         self.enabled = enabled;
-        rows.put_state(self.made, enabled);
+        rows.put_state(self.has_dirs, enabled);
     }
 
-    fn put_user(&mut self, name: &str, entry: Entry, rows: &mut Rows<'_, '_>) {
+    fn put_user(&mut self, name: &str, entry: UserEntry, rows: &mut RowWriter<'_, '_>) {
         rows.put_user(name, &entry);
         self.users.insert(name.to_owned(), entry);
     }
 
-    fn put_role(&mut self, name: &str, rights: Rights, rows: &mut Rows<'_, '_>) {
+    fn put_role(&mut self, name: &str, rights: Rights, rows: &mut RowWriter<'_, '_>) {
         rows.put_role(name, &rights);
         self.roles.insert(name.to_owned(), rights);
     }
 }
 
-fn refuse_root(role: &str) -> Result<(), Refusal> {
-    if role == ROOT { Err(Refusal::RootRole) } else { Ok(()) }
+fn refuse_root(role: &str) -> Result<(), V2AuthError> {
+    if role == ROOT { Err(V2AuthError::RootRole) } else { Ok(()) }
 }
 
 /// Adds the role root, which the user root always has.

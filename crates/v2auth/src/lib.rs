@@ -4,7 +4,7 @@
 //! API has separate users and roles.
 //!
 //! INVARIANT: the rows on disk and the data in memory are equal.
-//! INVARIANT: a rejected change modifies nothing, except that it may create the place for users (see `Accounts::made`).
+//! INVARIANT: a rejected change modifies nothing, except that it may create the place for users (see `Accounts::has_dirs`).
 
 mod accounts;
 mod rights;
@@ -15,11 +15,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
 use store::{Batch, Store, StoreError};
-use types::v2auth::{Access, Change, Changed, Refusal, Role, User};
+use types::v2auth::{Access, Change, ChangeResult, Role, User, V2AuthError};
 
 use accounts::Accounts;
 pub use row::Damage;
-use row::Rows;
+use row::RowWriter;
 
 /// The maximum number of users, and of roles.
 pub const NAMES_MAX: usize = 100_000;
@@ -53,9 +53,9 @@ pub enum OpenError {
 
 /// The result of a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verdict {
+pub struct ApplyResult {
     /// What was changed, or why the change was rejected.
-    pub result: Result<Changed, Refusal>,
+    pub result: Result<ChangeResult, V2AuthError>,
     /// The number of v2 indexes used: etcd stores users in the v2 keyspace, where each write takes an index.
     pub indexes: u64,
 }
@@ -114,9 +114,9 @@ impl V2Auth {
     }
 
     /// Makes a change and stages its rows.
-    pub fn apply(&self, change: &Change, batch: &mut Batch<'_>) -> Verdict {
+    pub fn apply(&self, change: &Change, batch: &mut Batch<'_>) -> ApplyResult {
         let mut accounts = self.accounts.write();
-        let verdict = accounts.apply(change, &mut Rows::new(batch));
+        let verdict = accounts.apply(change, &mut RowWriter::new(batch));
         self.enabled.store(accounts.enabled, Ordering::Release);
         verdict
     }

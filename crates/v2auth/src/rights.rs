@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use types::v2auth::{Refusal, Rights};
+use types::v2auth::{Rights, V2AuthError};
 
 /// The rights of the root role, and the initial rights of guests.
 pub(crate) fn all() -> Rights {
@@ -11,23 +11,23 @@ pub(crate) fn all() -> Rights {
 }
 
 /// Whether a pattern matches a key: either the key itself, or a prefix of it with a `*` at the end.
-pub(crate) fn cover(rights: &Rights, key: &str, write: bool) -> bool {
-    list(rights, write).iter().any(|pattern| match pattern.strip_suffix('*') {
+pub(crate) fn matches_key(rights: &Rights, key: &str, write: bool) -> bool {
+    patterns(rights, write).iter().any(|pattern| match pattern.strip_suffix('*') {
         Some(beginning) => key.starts_with(beginning),
         None => !pattern.is_empty() && key == pattern,
     })
 }
 
 /// Whether a pattern matches a key and everything below it, which requires a `*` at the end.
-pub(crate) fn cover_below(rights: &Rights, key: &str, write: bool) -> bool {
+pub(crate) fn matches_subtree(rights: &Rights, key: &str, write: bool) -> bool {
     let begins = |pattern: &String| pattern.strip_suffix('*').is_some_and(|begin| key.starts_with(begin));
-    list(rights, write).iter().any(begins)
+    patterns(rights, write).iter().any(begins)
 }
 
 /// Adds rights. Fails if one of them is already granted.
-pub(crate) fn grant(rights: Rights, more: Option<&Rights>) -> Result<Rights, Refusal> {
+pub(crate) fn grant(rights: Rights, more: Option<&Rights>) -> Result<Rights, V2AuthError> {
     let Some(more) = more else { return Ok(rights) };
-    let add = |list: Option<Vec<String>>, more: &Option<Vec<String>>, twice: fn(String) -> Refusal| {
+    let add = |list: Option<Vec<String>>, more: &Option<Vec<String>>, twice: fn(String) -> V2AuthError| {
         let mut set: BTreeSet<String> = list.into_iter().flatten().collect();
         for pattern in more.iter().flatten() {
             if !set.insert(pattern.clone()) {
@@ -37,8 +37,8 @@ pub(crate) fn grant(rights: Rights, more: Option<&Rights>) -> Result<Rights, Ref
         Ok(Some(set.into_iter().collect()))
     };
     Ok(Rights {
-        read: add(rights.read, &more.read, Refusal::DuplicateRead)?,
-        write: add(rights.write, &more.write, Refusal::DuplicateWrite)?,
+        read: add(rights.read, &more.read, V2AuthError::DuplicateRead)?,
+        write: add(rights.write, &more.write, V2AuthError::DuplicateWrite)?,
     })
 }
 
@@ -53,7 +53,7 @@ pub(crate) fn revoke(rights: Rights, less: Option<&Rights>) -> Rights {
     Rights { read: take(rights.read, &less.read), write: take(rights.write, &less.write) }
 }
 
-fn list(rights: &Rights, write: bool) -> &[String] {
+fn patterns(rights: &Rights, write: bool) -> &[String] {
     let list = if write { &rights.write } else { &rights.read };
     list.as_deref().unwrap_or_default()
 }

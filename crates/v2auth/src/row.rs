@@ -4,7 +4,7 @@ use store::{Batch, Direction, Family, Span, Store};
 use types::v2auth::Rights;
 
 use crate::OpenError;
-use crate::accounts::{Accounts, Entry};
+use crate::accounts::{Accounts, UserEntry};
 
 const USER: &str = "v2auth/user/";
 const ROLE: &str = "v2auth/role/";
@@ -13,12 +13,12 @@ const STATE: &[u8] = b"v2auth/state";
 const BEGIN: &[u8] = b"v2auth/";
 const END: &[u8] = b"v2auth0";
 
-const MADE: u8 = 0b01;
+const HAS_DIRS: u8 = 0b01;
 const ENABLED: u8 = 0b10;
 
 /// Flags for lists that exist, even if they are empty.
-const FIRST: u8 = 0b01;
-const SECOND: u8 = 0b10;
+const HAS_FIRST_LIST: u8 = 0b01;
+const HAS_SECOND_LIST: u8 = 0b10;
 
 /// Why a row is damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -41,22 +41,22 @@ pub enum Damage {
 }
 
 /// Writes users and roles to the batch of a log entry.
-pub(crate) struct Rows<'a, 's> {
+pub(crate) struct RowWriter<'a, 's> {
     batch: &'a mut Batch<'s>,
 }
 
-impl<'a, 's> Rows<'a, 's> {
+impl<'a, 's> RowWriter<'a, 's> {
     pub(crate) fn new(batch: &'a mut Batch<'s>) -> Self {
         Self { batch }
     }
 
     pub(crate) fn put_state(&mut self, made: bool, enabled: bool) {
-        let flags = if made { MADE } else { 0 } | if enabled { ENABLED } else { 0 };
+        let flags = if made { HAS_DIRS } else { 0 } | if enabled { ENABLED } else { 0 };
         self.put(STATE, vec![flags]);
     }
 
-    pub(crate) fn put_user(&mut self, name: &str, user: &Entry) {
-        let mut row = vec![if user.roles.is_some() { FIRST } else { 0 }];
+    pub(crate) fn put_user(&mut self, name: &str, user: &UserEntry) {
+        let mut row = vec![if user.roles.is_some() { HAS_FIRST_LIST } else { 0 }];
         put_text(&mut row, &user.hash);
         put_list(&mut row, user.roles.as_deref());
         self.put(key(USER, name).as_bytes(), row);
@@ -64,7 +64,7 @@ impl<'a, 's> Rows<'a, 's> {
 
     pub(crate) fn put_role(&mut self, name: &str, rights: &Rights) {
         let flag = |list: &Option<Vec<String>>, flag: u8| if list.is_some() { flag } else { 0 };
-        let mut row = vec![flag(&rights.read, FIRST) | flag(&rights.write, SECOND)];
+        let mut row = vec![flag(&rights.read, HAS_FIRST_LIST) | flag(&rights.write, HAS_SECOND_LIST)];
         put_list(&mut row, rights.read.as_deref());
         put_list(&mut row, rights.write.as_deref());
         self.put(key(ROLE, name).as_bytes(), row);
@@ -92,14 +92,14 @@ pub(crate) fn load(store: &Store) -> Result<Accounts, OpenError> {
     let mut cursor = store.scan(Family::Meta, &span, Direction::Forward);
     while let Some((key, row)) = cursor.row() {
         let damaged = |damage| OpenError::Damaged { key: key.escape_ascii().to_string(), damage };
-        take(&mut accounts, key, row).map_err(damaged)?;
+        load_row(&mut accounts, key, row).map_err(damaged)?;
         cursor.step();
     }
     cursor.finish()?;
     Ok(accounts)
 }
 
-fn take(accounts: &mut Accounts, key: &[u8], row: &[u8]) -> Result<(), Damage> {
+fn load_row(accounts: &mut Accounts, key: &[u8], row: &[u8]) -> Result<(), Damage> {
     let (body, sum) = row.split_last_chunk::<4>().ok_or(Damage::Length)?;
     if u32::from_be_bytes(*sum) != checksum(key, body) {
         return Err(Damage::Checksum);
@@ -108,23 +108,27 @@ fn take(accounts: &mut Accounts, key: &[u8], row: &[u8]) -> Result<(), Damage> {
     let (flags, mut rest) = (*flags, Reader(body));
     let text = std::str::from_utf8(key).map_err(|_| Damage::Text)?;
     if key == STATE {
-        check(flags, MADE | ENABLED)?;
-        (accounts.made, accounts.enabled) = (flags & MADE != 0, flags & ENABLED != 0);
+        check_flags(flags, HAS_DIRS | ENABLED)?;
+        (accounts.has_dirs, accounts.enabled) = (flags & HAS_DIRS != 0, flags & ENABLED != 0);
     } else if let Some(name) = text.strip_prefix(USER) {
-        check(flags, FIRST)?;
+        check_flags(flags, HAS_FIRST_LIST)?;
         let hash = rest.text()?.into();
-        accounts.users.insert(name.to_owned(), Entry { hash, roles: rest.list(flags & FIRST != 0)? });
+        accounts
+            .users
+            .insert(name.to_owned(), UserEntry { hash, roles: rest.list(flags & HAS_FIRST_LIST != 0)? });
     } else if let Some(name) = text.strip_prefix(ROLE) {
-        check(flags, FIRST | SECOND)?;
-        let read = rest.list(flags & FIRST != 0)?;
-        accounts.roles.insert(name.to_owned(), Rights { read, write: rest.list(flags & SECOND != 0)? });
+        check_flags(flags, HAS_FIRST_LIST | HAS_SECOND_LIST)?;
+        let read = rest.list(flags & HAS_FIRST_LIST != 0)?;
+        accounts
+            .roles
+            .insert(name.to_owned(), Rights { read, write: rest.list(flags & HAS_SECOND_LIST != 0)? });
     } else {
         return Err(Damage::Key);
     }
     if rest.0.is_empty() { Ok(()) } else { Err(Damage::Length) }
 }
 
-fn check(flags: u8, known: u8) -> Result<(), Damage> {
+fn check_flags(flags: u8, known: u8) -> Result<(), Damage> {
     if flags & !known == 0 { Ok(()) } else { Err(Damage::Flags) }
 }
 

@@ -32,7 +32,7 @@ fn key(path: &str, write: bool, recursive: bool) -> Access {
 }
 
 /// Applies one change as one batch.
-fn apply(auth: &V2Auth, store: &Store, change: &Change) -> Verdict {
+fn apply(auth: &V2Auth, store: &Store, change: &Change) -> ApplyResult {
     let mut batch = store.batch();
     let verdict = auth.apply(change, &mut batch);
     store.write(batch).expect("write");
@@ -40,7 +40,7 @@ fn apply(auth: &V2Auth, store: &Store, change: &Change) -> Verdict {
 }
 
 #[test]
-fn users_and_roles_come_back_as_they_were() {
+fn users_and_roles_survive_restart() {
     let (path, options) = (Path::new("/users"), Options::in_memory());
     let store = Store::open(path, &options).expect("open");
     let auth = V2Auth::open(&store).expect("open");
@@ -64,13 +64,16 @@ fn users_and_roles_come_back_as_they_were() {
     assert!(auth.is_enabled());
     assert_eq!((auth.users(), auth.roles()), (users, roles));
     assert_eq!(auth.hash("ann").as_deref(), Some("hash of ann"));
-    assert_eq!(apply(&auth, &store, &Change::DeleteUser(ROOT.to_owned())).result, Err(Refusal::RootStays));
+    assert_eq!(
+        apply(&auth, &store, &Change::DeleteUser(ROOT.to_owned())).result,
+        Err(V2AuthError::RootStays)
+    );
     assert_eq!(apply(&auth, &store, &Change::Disable).indexes, 1);
-    assert_eq!(apply(&auth, &store, &Change::DeleteUser(ROOT.to_owned())).result, Ok(Changed::Done));
+    assert_eq!(apply(&auth, &store, &Change::DeleteUser(ROOT.to_owned())).result, Ok(ChangeResult::Done));
 }
 
 #[test]
-fn patterns_cover_what_begins_so_and_nothing_else() {
+fn pattern_matches_exact_key_or_starred_prefix_only() {
     let store = Store::open(Path::new("/patterns"), &Options::in_memory()).expect("open");
     let auth = V2Auth::open(&store).expect("open");
     apply(&auth, &store, &put_user("ann"));
@@ -100,7 +103,7 @@ fn patterns_cover_what_begins_so_and_nothing_else() {
 }
 
 #[test]
-fn a_damaged_row_stops_the_start_and_is_named() {
+fn open_fails_and_names_damaged_row() {
     let store = Store::open(Path::new("/damaged"), &Options::in_memory()).expect("open");
     let auth = V2Auth::open(&store).expect("open");
     apply(&auth, &store, &put_user("ann"));

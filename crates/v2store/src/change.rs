@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use types::v2::{Action, Condition, Event, Expiry, Path, Refusal, Timestamp, Write, code};
+use types::v2::{Action, Condition, Event, Expiry, Path, Timestamp, V2Error, Write, code};
 
-use crate::answer::{describe, removed};
-use crate::keyspace::{Keyspace, Miss};
+use crate::keyspace::{Keyspace, LookupError};
 use crate::node::{Content, Node};
-use crate::row::Rows;
+use crate::response::{removal_nodes, response_node};
+use crate::row::RowWriter;
 
 /// A node to create: the common parameters of `set` and `create`.
-struct Making<'a> {
+struct NewNode<'a> {
     path: &'a Path,
     value: &'a Bytes,
     dir: bool,
@@ -24,17 +24,17 @@ impl Keyspace {
         &mut self,
         write: &Write,
         now: Timestamp,
-        rows: &mut Rows<'_, '_>,
-    ) -> Result<Vec<Arc<Event>>, Refusal> {
-        let events = self.change(write, now, rows)?;
-        self.remember(&events);
+        rows: &mut RowWriter<'_, '_>,
+    ) -> Result<Vec<Arc<Event>>, V2Error> {
+        let events = self.execute(write, now, rows)?;
+        self.record_events(&events);
         Ok(events)
     }
 
     /// Advances the index by `indexes` without changing any node.
-    pub(crate) fn pass(&mut self, indexes: u64) {
+    pub(crate) fn skip_indexes(&mut self, indexes: u64) {
         let pass = |_| {
-            let index = self.advance();
+            let index = self.advance_index();
             let node = types::v2::Node {
                 key: "/".to_owned(),
                 dir: true,
@@ -45,39 +45,39 @@ impl Keyspace {
             Arc::new(Event { action: Action::Set, node, prev_node: None, index, refresh: true })
         };
         let events: Vec<Arc<Event>> = (0..indexes).map(pass).collect();
-        self.remember(&events);
+        self.record_events(&events);
     }
 
-    fn change(
+    fn execute(
         &mut self,
         write: &Write,
         now: Timestamp,
-        rows: &mut Rows<'_, '_>,
-    ) -> Result<Vec<Arc<Event>>, Refusal> {
+        rows: &mut RowWriter<'_, '_>,
+    ) -> Result<Vec<Arc<Event>>, V2Error> {
         let event = match write {
             Write::Set { path, value, dir, expiry, refresh } => {
-                self.set(&Making { path, value, dir: *dir, expiry: *expiry }, *refresh, now, rows)?
+                self.set(&NewNode { path, value, dir: *dir, expiry: *expiry }, *refresh, now, rows)?
             }
             Write::Create { path, value, dir, expiry, in_order } => {
                 let name = in_order.then(|| format!("{:020}", self.next_index()));
                 let path = &name.map_or_else(|| path.clone(), |name| path.child(&name));
-                self.create(&Making { path, value, dir: *dir, expiry: *expiry }, now, rows)?
+                self.create(&NewNode { path, value, dir: *dir, expiry: *expiry }, now, rows)?
             }
             Write::Update { path, value, expiry, refresh } => {
                 self.update(path, value, *expiry, *refresh, now, rows)?
             }
             Write::CompareAndSwap { path, condition, value, expiry, refresh } => {
                 self.refuse_root(path)?;
-                self.check(path, condition)?;
+                self.check_condition(path, condition)?;
                 self.replace(Action::CompareAndSwap, path, value, *expiry, *refresh, now, rows)
             }
             Write::Delete { path, dir, recursive } => {
                 self.check_delete(path, *dir, *recursive)?;
-                self.take(Action::Delete, path, now, rows)
+                self.delete(Action::Delete, path, now, rows)
             }
             Write::CompareAndDelete { path, condition } => {
-                self.check(path, condition)?;
-                self.take(Action::CompareAndDelete, path, now, rows)
+                self.check_condition(path, condition)?;
+                self.delete(Action::CompareAndDelete, path, now, rows)
             }
             Write::Expire { now, nodes_max } => return Ok(self.expire(*now, *nodes_max, rows)),
         };
@@ -86,11 +86,11 @@ impl Keyspace {
 
     fn set(
         &mut self,
-        making: &Making<'_>,
+        making: &NewNode<'_>,
         refresh: bool,
         now: Timestamp,
-        rows: &mut Rows<'_, '_>,
-    ) -> Result<Event, Refusal> {
+        rows: &mut RowWriter<'_, '_>,
+    ) -> Result<Event, V2Error> {
         self.refuse_root(making.path)?;
         let kept;
         let (prev_node, value) = match self.find(making.path) {
@@ -99,26 +99,26 @@ impl Keyspace {
                     return Err(self.refuse(code::NOT_A_FILE, making.path.as_str()));
                 };
                 kept = value.clone();
-                (Some(describe(making.path, node, now)), if refresh { &kept } else { making.value })
+                (Some(response_node(making.path, node, now)), if refresh { &kept } else { making.value })
             }
-            Err(Miss::Absent(_)) if !refresh => (None, making.value),
-            Err(miss) => return Err(self.refuse_miss(miss)),
+            Err(LookupError::Absent(_)) if !refresh => (None, making.value),
+            Err(miss) => return Err(self.refuse_lookup(miss)),
         };
-        let event = self.make(Action::Set, &Making { value, ..*making }, now, rows)?;
+        let event = self.create_node(Action::Set, &NewNode { value, ..*making }, now, rows)?;
         Ok(Event { prev_node, refresh, ..event })
     }
 
     fn create(
         &mut self,
-        making: &Making<'_>,
+        making: &NewNode<'_>,
         now: Timestamp,
-        rows: &mut Rows<'_, '_>,
-    ) -> Result<Event, Refusal> {
+        rows: &mut RowWriter<'_, '_>,
+    ) -> Result<Event, V2Error> {
         self.refuse_root(making.path)?;
         match self.find(making.path) {
             Ok(_) => Err(self.refuse(code::KEY_EXISTS, making.path.as_str())),
-            Err(Miss::Absent(_)) => self.make(Action::Create, making, now, rows),
-            Err(miss) => Err(self.refuse_miss(miss)),
+            Err(LookupError::Absent(_)) => self.create_node(Action::Create, making, now, rows),
+            Err(miss) => Err(self.refuse_lookup(miss)),
         }
     }
 
@@ -129,8 +129,8 @@ impl Keyspace {
         expiry: Expiry,
         refresh: bool,
         now: Timestamp,
-        rows: &mut Rows<'_, '_>,
-    ) -> Result<Event, Refusal> {
+        rows: &mut RowWriter<'_, '_>,
+    ) -> Result<Event, V2Error> {
         self.refuse_root(path)?;
         if self.require(path)?.is_directory() && !value.is_empty() {
             return Err(self.refuse(code::NOT_A_FILE, path.as_str()));
@@ -138,30 +138,30 @@ impl Keyspace {
         Ok(self.replace(Action::Update, path, value, expiry, refresh, now, rows))
     }
 
-    fn expire(&mut self, now: Timestamp, nodes_max: u64, rows: &mut Rows<'_, '_>) -> Vec<Arc<Event>> {
+    fn expire(&mut self, now: Timestamp, nodes_max: u64, rows: &mut RowWriter<'_, '_>) -> Vec<Arc<Event>> {
         let mut events = Vec::new();
         while (events.len() as u64) < nodes_max
-            && let Some((path, node)) = self.remove_due(now, rows)
+            && let Some((path, node)) = self.remove_expired(now, rows)
         {
-            events.push(Arc::new(self.taken(Action::Expire, path, node, now)));
+            events.push(Arc::new(self.removal_event(Action::Expire, path, node, now)));
         }
         events
     }
 
     /// Creates a node at a path that is free or holds a file. No parent may be a file.
-    fn make(
+    fn create_node(
         &mut self,
         action: Action,
-        making: &Making<'_>,
+        making: &NewNode<'_>,
         now: Timestamp,
-        rows: &mut Rows<'_, '_>,
-    ) -> Result<Event, Refusal> {
+        rows: &mut RowWriter<'_, '_>,
+    ) -> Result<Event, V2Error> {
         self.check_depth(making.path)?;
         let content = if making.dir { Content::empty_directory() } else { Content::file(making.value) };
         let node = Node::new(self.next_index(), making.expiry.or_never(), content);
-        let told = describe(making.path, &node, now);
+        let told = response_node(making.path, &node, now);
         self.insert(making.path, node, rows);
-        let index = self.advance();
+        let index = self.advance_index();
         Ok(Event { action, node: told, prev_node: None, index, refresh: false })
     }
 
@@ -175,12 +175,12 @@ impl Keyspace {
         expiry: Expiry,
         refresh: bool,
         now: Timestamp,
-        rows: &mut Rows<'_, '_>,
+        rows: &mut RowWriter<'_, '_>,
     ) -> Event {
         let index = self.next_index();
         let (mut before, mut after) = Default::default();
-        self.alter(path, rows, |node| {
-            before = describe(path, node, now);
+        self.modify(path, rows, |node| {
+            before = response_node(path, node, now);
             if let Content::File(old) = &mut node.content {
                 node.modified_index = index;
                 if !refresh {
@@ -188,32 +188,32 @@ impl Keyspace {
                 }
             }
             node.expiration = expiry.time();
-            after = describe(path, node, now);
+            after = response_node(path, node, now);
         });
         // As in etcd, a directory keeps its modified index, but the event shows the new one.
         after.modified_index = index;
-        self.advance();
+        self.advance_index();
         Event { action, node: after, prev_node: Some(before), index, refresh }
     }
 
     /// Removes an existing node with its subtree.
-    fn take(&mut self, action: Action, path: &Path, now: Timestamp, rows: &mut Rows<'_, '_>) -> Event {
+    fn delete(&mut self, action: Action, path: &Path, now: Timestamp, rows: &mut RowWriter<'_, '_>) -> Event {
         let node = self.remove(path, rows);
-        self.taken(action, path.clone(), node, now)
+        self.removal_event(action, path.clone(), node, now)
     }
 
     /// The event for a node that was just removed.
-    fn taken(&mut self, action: Action, path: Path, node: Node, now: Timestamp) -> Event {
-        let index = self.advance();
-        let (node, before) = removed(path, node, index, now);
+    fn removal_event(&mut self, action: Action, path: Path, node: Node, now: Timestamp) -> Event {
+        let index = self.advance_index();
+        let (node, before) = removal_nodes(path, node, index, now);
         Event { action, node, prev_node: Some(before), index, refresh: false }
     }
 
-    fn refuse_root(&self, path: &Path) -> Result<(), Refusal> {
+    fn refuse_root(&self, path: &Path) -> Result<(), V2Error> {
         if path.is_root() { Err(self.refuse(code::ROOT_IS_READ_ONLY, "/")) } else { Ok(()) }
     }
 
-    fn check_delete(&self, path: &Path, dir: bool, recursive: bool) -> Result<(), Refusal> {
+    fn check_delete(&self, path: &Path, dir: bool, recursive: bool) -> Result<(), V2Error> {
         self.refuse_root(path)?;
         let node = self.require(path)?;
         if node.is_directory() && !dir && !recursive {
@@ -226,7 +226,7 @@ impl Keyspace {
     }
 
     /// Checks that `path` is a file for which `condition` holds.
-    fn check(&self, path: &Path, condition: &Condition) -> Result<(), Refusal> {
+    fn check_condition(&self, path: &Path, condition: &Condition) -> Result<(), V2Error> {
         let node = self.require(path)?;
         let Content::File(value) = &node.content else {
             // etcd stores client keys under an internal prefix and strips it from the cause, which leaves nothing of

@@ -14,10 +14,10 @@ use std::sync::Arc;
 
 use types::v2::{Action, Event, Node as Told, Watch};
 
+use crate::legacy_events;
 use crate::node::{Content, Node};
-use crate::record::{self, Kept};
-use crate::row::Rows;
-use crate::slots;
+use crate::record::{self, RemovedValue};
+use crate::row::RowWriter;
 
 /// The number of events kept, as in etcd. A watch that needs older events fails with error 401.
 pub const HISTORY_EVENTS_MAX: u64 = 1000;
@@ -33,33 +33,33 @@ pub(crate) struct History {
     /// The lowest index covered by the history; with no events, the index of the next event.
     oldest: u64,
     /// The rows that hold the events, in order.
-    rows: VecDeque<Place>,
+    rows: VecDeque<EventRow>,
     /// The keyspace index up to which rows have been written.
     staged: u64,
-    /// Values of files removed with their directory since then; see [`record::Kept`].
-    kept: Vec<Kept>,
+    /// Values of files removed with their directory since then; see [`record::RemovedValue`].
+    kept: Vec<RemovedValue>,
 }
 
 /// The location of a row.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Place {
+pub(crate) enum EventRow {
     /// The row of a batch whose first event has this index.
     Batch(u64),
     /// A row in the old format, with the single event of this index.
     Slot(u64),
 }
 
-impl Place {
+impl EventRow {
     fn first(self) -> u64 {
         match self {
             Self::Batch(first) | Self::Slot(first) => first,
         }
     }
 
-    fn remove(self, rows: &mut Rows<'_, '_>) {
+    fn remove(self, rows: &mut RowWriter<'_, '_>) {
         match self {
             Self::Batch(first) => rows.remove_events(&record::key(first)),
-            Self::Slot(index) => rows.remove_events(&slots::key(index)),
+            Self::Slot(index) => rows.remove_events(&legacy_events::key(index)),
         }
     }
 }
@@ -78,12 +78,12 @@ impl History {
     }
 
     /// The history of a keyspace at `index` whose earlier events are lost.
-    pub(crate) fn forgotten(index: u64) -> Self {
+    pub(crate) fn cleared(index: u64) -> Self {
         Self { oldest: index + 1, ..Self::new(index) }
     }
 
     /// Adds the events of a row loaded from disk. Rows must be added in order.
-    pub(crate) fn restore(&mut self, place: Place, events: impl IntoIterator<Item = Event>) {
+    pub(crate) fn restore(&mut self, place: EventRow, events: impl IntoIterator<Item = Event>) {
         self.rows.push_back(place);
         for event in events {
             self.staged = event.index;
@@ -109,7 +109,7 @@ impl History {
     /// Appends an event.
     pub(crate) fn push(&mut self, event: Arc<Event>) {
         self.oldest = self.oldest.max((event.index + 1).saturating_sub(HISTORY_EVENTS_MAX));
-        self.bytes += weight(&event);
+        self.bytes += event_bytes(&event);
         self.events.push_back(event);
         while self.bytes > HISTORY_BYTES_MAX
             && let Some(first) = self.events.front()
@@ -130,7 +130,7 @@ impl History {
             if found.len() >= events_max {
                 return (found, next);
             }
-            if concerns(watch, event) {
+            if matches_watch(watch, event) {
                 found.push(Arc::clone(event));
             }
             next = event.index + 1;
@@ -139,26 +139,26 @@ impl History {
     }
 
     /// Keeps the values of files below a removed node, if the events that wrote them are still in the history.
-    pub(crate) fn keep(&mut self, removed: &Node) {
+    pub(crate) fn keep_removed_values(&mut self, removed: &Node) {
         let first = self.rows.front().map_or(self.staged + 1, |row| row.first());
-        self.keep_since(first, removed);
+        self.keep_values_since(first, removed);
     }
 
-    fn keep_since(&mut self, first: u64, removed: &Node) {
+    fn keep_values_since(&mut self, first: u64, removed: &Node) {
         for child in removed.children().into_iter().flat_map(|children| children.values()) {
             match &child.content {
                 Content::File(value) if child.modified_index >= first => {
                     self.kept.push((child.modified_index, value.clone()));
                 }
                 Content::File(_) => {}
-                Content::Directory(_) => self.keep_since(first, child),
+                Content::Directory(_) => self.keep_values_since(first, child),
             }
         }
     }
 
     /// Writes one row for all events without a row, up to the keyspace index `index`, and deletes rows whose events
     /// have all been dropped. Does nothing if there are no new events.
-    pub(crate) fn stage(&mut self, index: u64, rows: &mut Rows<'_, '_>) {
+    pub(crate) fn stage(&mut self, index: u64, rows: &mut RowWriter<'_, '_>) {
         if index == self.staged {
             return;
         }
@@ -169,11 +169,11 @@ impl History {
             let skipped = usize::try_from(first - oldest.index).expect("its index is in the history");
             let events = self.events.iter().skip(skipped).map(AsRef::as_ref);
             rows.put_events(&record::key(first), record::encode(events, &kept));
-            self.rows.push_back(Place::Batch(first));
+            self.rows.push_back(EventRow::Batch(first));
         }
         self.staged = index;
         // A row ends where the next one begins.
-        let end = |next: Option<&Place>| next.map_or(index + 1, |next| next.first());
+        let end = |next: Option<&EventRow>| next.map_or(index + 1, |next| next.first());
         while let Some(row) = self.rows.front().copied()
             && end(self.rows.get(1)) <= self.oldest
         {
@@ -184,7 +184,7 @@ impl History {
 
     fn drop_before_oldest(&mut self) {
         while let Some(first) = self.events.front().filter(|first| first.index < self.oldest) {
-            self.bytes = self.bytes.saturating_sub(weight(first));
+            self.bytes = self.bytes.saturating_sub(event_bytes(first));
             self.events.pop_front();
         }
     }
@@ -192,31 +192,31 @@ impl History {
 
 /// Whether a watch receives an event: changes of its node; with `recursive` also changes below it, except in hidden
 /// nodes; and the removal of a directory that contains it.
-pub fn concerns(watch: &Watch, event: &Event) -> bool {
+pub fn matches_watch(watch: &Watch, event: &Event) -> bool {
     if event.refresh {
         return false;
     }
     let (path, key) = (watch.path.as_str(), event.node.key.as_str());
-    if let Some(below) = below(path, key) {
+    if let Some(below) = relative_path(path, key) {
         return below.is_empty() || watch.recursive && !is_hidden_below(below);
     }
-    ends_directory(event) && below(key, path).is_some()
+    removes_directory(event) && relative_path(key, path).is_some()
 }
 
 /// Whether the event removed a directory with its contents.
-pub fn ends_directory(event: &Event) -> bool {
+pub fn removes_directory(event: &Event) -> bool {
     matches!(event.action, Action::Delete | Action::Expire)
         && event.prev_node.as_ref().is_some_and(|node| node.dir)
 }
 
 /// All paths from the root down to a node, including both.
-pub fn lineage(path: &str) -> impl Iterator<Item = &str> {
+pub fn ancestor_paths(path: &str) -> impl Iterator<Item = &str> {
     let inner = path.char_indices().skip(1).filter(|(_, char)| *char == '/').map(|(at, _)| &path[..at]);
     std::iter::once("/").chain(inner).chain((path.len() > 1).then_some(path))
 }
 
 /// The part of `key` after `path`: empty for the same node, `/...` for a node below it, otherwise `None`.
-fn below<'a>(path: &str, key: &'a str) -> Option<&'a str> {
+fn relative_path<'a>(path: &str, key: &'a str) -> Option<&'a str> {
     if path == "/" {
         return Some(if key == "/" { "" } else { key });
     }
@@ -228,7 +228,7 @@ fn is_hidden_below(rest: &str) -> bool {
 }
 
 /// The approximate memory use of an event, in bytes.
-fn weight(event: &Event) -> usize {
+fn event_bytes(event: &Event) -> usize {
     let node = |node: &Told| node.key.len() + node.value.as_ref().map_or(0, bytes::Bytes::len);
     node(&event.node) + event.prev_node.as_ref().map_or(0, node)
 }
@@ -250,11 +250,11 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_is_told_of_its_node_and_of_the_end_of_what_it_was_in() {
+    fn watch_matches_its_node_and_removal_of_an_ancestor() {
         let check = |path, recursive, action, key, was_directory, expect| {
             let event = event(action, key, was_directory, 4);
             assert_eq!(
-                concerns(&watch(path, recursive), &event),
+                matches_watch(&watch(path, recursive), &event),
                 expect,
                 "{path} {recursive} {action:?} {key}"
             );
@@ -277,14 +277,14 @@ mod tests {
     }
 
     #[test]
-    fn the_lineage_begins_at_the_root() {
-        assert_eq!(lineage("/").collect::<Vec<_>>(), ["/"]);
-        assert_eq!(lineage("/a").collect::<Vec<_>>(), ["/", "/a"]);
-        assert_eq!(lineage("/a/bä/c").collect::<Vec<_>>(), ["/", "/a", "/a/bä", "/a/bä/c"]);
+    fn ancestor_paths_begin_at_the_root() {
+        assert_eq!(ancestor_paths("/").collect::<Vec<_>>(), ["/"]);
+        assert_eq!(ancestor_paths("/a").collect::<Vec<_>>(), ["/", "/a"]);
+        assert_eq!(ancestor_paths("/a/bä/c").collect::<Vec<_>>(), ["/", "/a", "/a/bä", "/a/bä/c"]);
     }
 
     #[test]
-    fn a_thousand_events_are_remembered() {
+    fn history_keeps_the_last_thousand_events() {
         let mut history = History::new(3);
         for index in 4..=1000 {
             history.push(Arc::new(event(Action::Set, "/a", false, index)));
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn large_events_are_forgotten_earlier() {
+    fn large_events_are_evicted_earlier() {
         let mut history = History::new(3);
         let value = bytes::Bytes::from(vec![0; HISTORY_BYTES_MAX / 4]);
         for index in 4..=20 {

@@ -4,18 +4,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use types::v2::{Event, PATH_BYTES_MAX, PATH_DEPTH_MAX, Path, Refusal, Timestamp, code};
+use types::v2::{Event, PATH_BYTES_MAX, PATH_DEPTH_MAX, Path, Timestamp, V2Error, code};
 
 use crate::history::{HISTORY_EVENTS_MAX, History};
 use crate::node::{Content, Node};
-use crate::row::Rows;
+use crate::row::RowWriter;
 
 /// The whole keyspace in memory.
 #[derive(Debug)]
 pub(crate) struct Keyspace {
     root: Node,
     /// Every node with an expiration, ordered by time and then by path.
-    due: BTreeSet<(Timestamp, Path)>,
+    expiries: BTreeSet<(Timestamp, Path)>,
     index: u64,
     history: History,
     /// Approximate memory use of all nodes except the root. Informational only.
@@ -24,7 +24,7 @@ pub(crate) struct Keyspace {
 
 /// Why a path was not found.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Miss {
+pub(crate) enum LookupError {
     /// The first node on the path that does not exist.
     Absent(String),
     /// A node on the path that is a file.
@@ -34,7 +34,7 @@ pub(crate) enum Miss {
 impl Keyspace {
     /// An empty tree without history, at `index`.
     pub(crate) fn new(index: u64) -> Self {
-        Self { root: Node::root(), due: BTreeSet::new(), index, history: History::new(index), bytes: 0 }
+        Self { root: Node::root(), expiries: BTreeSet::new(), index, history: History::new(index), bytes: 0 }
     }
 
     /// The approximate memory use of the tree and the history, in bytes.
@@ -49,7 +49,7 @@ impl Keyspace {
     /// Checks the byte counter against the tree.
     #[cfg(test)]
     pub(crate) fn check_bytes(&self) {
-        assert_eq!(self.bytes, self.root.weight_of_all("") - self.root.weight(""));
+        assert_eq!(self.bytes, self.root.subtree_bytes("") - self.root.own_bytes(""));
     }
 
     pub(crate) fn history(&self) -> &History {
@@ -57,7 +57,7 @@ impl Keyspace {
     }
 
     /// Adds the events of a write to the history.
-    pub(crate) fn remember(&mut self, events: &[Arc<Event>]) {
+    pub(crate) fn record_events(&mut self, events: &[Arc<Event>]) {
         // A large expiry keeps only its last events.
         let skipped = events.len().saturating_sub(HISTORY_EVENTS_MAX as usize);
         for event in events.iter().skip(skipped) {
@@ -66,7 +66,7 @@ impl Keyspace {
     }
 
     /// Writes rows for the new events in the history and for the index. The rows of nodes are already staged.
-    pub(crate) fn stage(&mut self, rows: &mut Rows<'_, '_>) {
+    pub(crate) fn stage(&mut self, rows: &mut RowWriter<'_, '_>) {
         self.history.stage(self.index, rows);
     }
 
@@ -80,45 +80,49 @@ impl Keyspace {
     }
 
     pub(crate) fn next_expiry(&self) -> Option<Timestamp> {
-        self.due.first().map(|(at, _)| *at)
+        self.expiries.first().map(|(at, _)| *at)
     }
 
     /// The number of nodes that have expired at `now`, counting at most `nodes_max`.
     pub(crate) fn count_due(&self, now: Timestamp, nodes_max: usize) -> usize {
-        self.due.iter().take(nodes_max).take_while(|(at, _)| *at <= now).count()
+        self.expiries.iter().take(nodes_max).take_while(|(at, _)| *at <= now).count()
     }
 
     /// Removes the first node that has expired at `now`, with its subtree.
-    pub(crate) fn remove_due(&mut self, now: Timestamp, rows: &mut Rows<'_, '_>) -> Option<(Path, Node)> {
-        self.due.first().filter(|(at, _)| *at <= now)?;
-        let (_, path) = self.due.pop_first()?;
+    pub(crate) fn remove_expired(
+        &mut self,
+        now: Timestamp,
+        rows: &mut RowWriter<'_, '_>,
+    ) -> Option<(Path, Node)> {
+        self.expiries.first().filter(|(at, _)| *at <= now)?;
+        let (_, path) = self.expiries.pop_first()?;
         let node = self.unlink(&path, rows);
-        self.forget_due_below(&path, &node);
+        self.clear_expiries_below(&path, &node);
         Some((path, node))
     }
 
-    pub(crate) fn find(&self, path: &Path) -> Result<&Node, Miss> {
+    pub(crate) fn find(&self, path: &Path) -> Result<&Node, LookupError> {
         let mut node = &self.root;
-        for (name, way) in steps(path) {
-            let children = node.children().ok_or_else(|| Miss::NotDirectory(way.parent.to_owned()))?;
-            node = children.get(name).ok_or_else(|| Miss::Absent(way.here.to_owned()))?;
+        for (name, way) in path_prefixes(path) {
+            let children = node.children().ok_or_else(|| LookupError::NotDirectory(way.parent.to_owned()))?;
+            node = children.get(name).ok_or_else(|| LookupError::Absent(way.here.to_owned()))?;
         }
         Ok(node)
     }
 
     /// Like [`Keyspace::find`], but converts a miss into the error for the client.
-    pub(crate) fn require(&self, path: &Path) -> Result<&Node, Refusal> {
-        self.find(path).map_err(|miss| self.refuse_miss(miss))
+    pub(crate) fn require(&self, path: &Path) -> Result<&Node, V2Error> {
+        self.find(path).map_err(|miss| self.refuse_lookup(miss))
     }
 
-    pub(crate) fn refuse(&self, code: u16, cause: impl Into<String>) -> Refusal {
-        Refusal { code, cause: cause.into(), index: self.index }
+    pub(crate) fn refuse(&self, code: u16, cause: impl Into<String>) -> V2Error {
+        V2Error { code, cause: cause.into(), index: self.index }
     }
 
-    pub(crate) fn refuse_miss(&self, miss: Miss) -> Refusal {
+    pub(crate) fn refuse_lookup(&self, miss: LookupError) -> V2Error {
         match miss {
-            Miss::Absent(cause) => self.refuse(code::KEY_NOT_FOUND, cause),
-            Miss::NotDirectory(cause) => self.refuse(code::NOT_A_DIRECTORY, cause),
+            LookupError::Absent(cause) => self.refuse(code::KEY_NOT_FOUND, cause),
+            LookupError::NotDirectory(cause) => self.refuse(code::NOT_A_DIRECTORY, cause),
         }
     }
 
@@ -126,32 +130,32 @@ impl Keyspace {
     ///
     /// This cannot fail, so first call [`Keyspace::find`] to check that no parent is a file, and
     /// [`Keyspace::check_depth`] to check the length of the path.
-    pub(crate) fn insert(&mut self, path: &Path, node: Node, rows: &mut Rows<'_, '_>) {
+    pub(crate) fn insert(&mut self, path: &Path, node: Node, rows: &mut RowWriter<'_, '_>) {
         let index = self.next_index();
         rows.put(path.as_str(), &node);
         let due = node.expiration.map(|at| (at, path.clone()));
         let mut at = &mut self.root;
-        let mut steps = steps(path).peekable();
+        let mut steps = path_prefixes(path).peekable();
         while let Some((name, way)) = steps.next() {
             let children = at.children_mut().expect("the caller checked that no parent is a file");
             if steps.peek().is_none() {
-                self.bytes += node.weight(name);
+                self.bytes += node.own_bytes(name);
                 let before = children.insert(name.into(), node);
-                let gone = before.as_ref().map_or(0, |before| before.weight(name));
+                let gone = before.as_ref().map_or(0, |before| before.own_bytes(name));
                 self.bytes = self.bytes.saturating_sub(gone);
                 if let Some(expiration) = before.and_then(|before| before.expiration) {
-                    self.due.remove(&(expiration, path.clone()));
+                    self.expiries.remove(&(expiration, path.clone()));
                 }
                 break;
             }
             at = children.entry(name.into()).or_insert_with(|| {
                 let directory = Node::new(index, types::v2::Expiry::Never, Content::empty_directory());
                 rows.put(way.here, &directory);
-                self.bytes += directory.weight(name);
+                self.bytes += directory.own_bytes(name);
                 directory
             });
         }
-        self.due.extend(due);
+        self.expiries.extend(due);
     }
 
     /// Sets the history that was loaded from disk.
@@ -162,12 +166,12 @@ impl Keyspace {
     /// Inserts a node that was loaded from disk. Returns false if its parent is missing or is not a directory.
     pub(crate) fn restore(&mut self, path: &Path, node: Node) -> bool {
         let mut at = &mut self.root;
-        let mut steps = steps(path).peekable();
+        let mut steps = path_prefixes(path).peekable();
         while let Some((name, _)) = steps.next() {
             let Some(children) = at.children_mut() else { return false };
             if steps.peek().is_none() {
-                self.due.extend(node.expiration.map(|at| (at, path.clone())));
-                self.bytes += node.weight(name);
+                self.expiries.extend(node.expiration.map(|at| (at, path.clone())));
+                self.bytes += node.own_bytes(name);
                 children.insert(name.into(), node);
                 return true;
             }
@@ -178,35 +182,40 @@ impl Keyspace {
     }
 
     /// Changes the node at `path`. The caller has checked that it exists.
-    pub(crate) fn alter(&mut self, path: &Path, rows: &mut Rows<'_, '_>, alter: impl FnOnce(&mut Node)) {
+    pub(crate) fn modify(
+        &mut self,
+        path: &Path,
+        rows: &mut RowWriter<'_, '_>,
+        alter: impl FnOnce(&mut Node),
+    ) {
         let mut node = &mut self.root;
-        for (name, _) in steps(path) {
+        for (name, _) in path_prefixes(path) {
             node = node.children_mut().and_then(|children| children.get_mut(name)).expect("the node exists");
         }
-        let (before, weight) = (node.expiration, node.weight(""));
+        let (before, weight) = (node.expiration, node.own_bytes(""));
         alter(node);
-        self.bytes = (self.bytes + node.weight("")).saturating_sub(weight);
+        self.bytes = (self.bytes + node.own_bytes("")).saturating_sub(weight);
         rows.put(path.as_str(), node);
         let after = node.expiration;
         if before != after {
-            self.due.extend(after.map(|at| (at, path.clone())));
+            self.expiries.extend(after.map(|at| (at, path.clone())));
             if let Some(before) = before {
-                self.due.remove(&(before, path.clone()));
+                self.expiries.remove(&(before, path.clone()));
             }
         }
     }
 
     /// Removes the node at `path` with its subtree. The caller has checked that it exists and is not the root.
-    pub(crate) fn remove(&mut self, path: &Path, rows: &mut Rows<'_, '_>) -> Node {
+    pub(crate) fn remove(&mut self, path: &Path, rows: &mut RowWriter<'_, '_>) -> Node {
         let removed = self.unlink(path, rows);
         if let Some(at) = removed.expiration {
-            self.due.remove(&(at, path.clone()));
+            self.expiries.remove(&(at, path.clone()));
         }
-        self.forget_due_below(path, &removed);
+        self.clear_expiries_below(path, &removed);
         removed
     }
 
-    fn unlink(&mut self, path: &Path, rows: &mut Rows<'_, '_>) -> Node {
+    fn unlink(&mut self, path: &Path, rows: &mut RowWriter<'_, '_>) -> Node {
         let mut children = self.root.children_mut().expect("the root is a directory");
         let mut rest = path.as_str().strip_prefix('/').expect("a path begins with a slash");
         let removed = loop {
@@ -215,9 +224,9 @@ impl Keyspace {
             rest = below;
         };
         let removed = removed.expect("the caller checked that it exists and is not the root");
-        self.bytes = self.bytes.saturating_sub(removed.weight_of_all(rest));
+        self.bytes = self.bytes.saturating_sub(removed.subtree_bytes(rest));
         if removed.has_children() {
-            self.history.keep(&removed);
+            self.history.keep_removed_values(&removed);
             rows.remove_subtree(path.as_str());
         } else {
             rows.remove(path.as_str());
@@ -226,12 +235,12 @@ impl Keyspace {
     }
 
     /// Increments the index for one event.
-    pub(crate) fn advance(&mut self) -> u64 {
+    pub(crate) fn advance_index(&mut self) -> u64 {
         self.index = self.next_index();
         self.index
     }
 
-    pub(crate) fn check_depth(&self, path: &Path) -> Result<(), Refusal> {
+    pub(crate) fn check_depth(&self, path: &Path) -> Result<(), V2Error> {
         if path.components().nth(PATH_DEPTH_MAX).is_some() {
             let cause = format!("the path has more than {PATH_DEPTH_MAX} levels");
             return Err(self.refuse(code::INVALID_FIELD, cause));
@@ -243,34 +252,34 @@ impl Keyspace {
         Ok(())
     }
 
-    fn forget_due_below(&mut self, path: &Path, node: &Node) {
+    fn clear_expiries_below(&mut self, path: &Path, node: &Node) {
         for (name, child) in node.children().into_iter().flatten() {
             // Skip the walk through a large subtree if no node expires.
-            if self.due.is_empty() {
+            if self.expiries.is_empty() {
                 return;
             }
             let path = path.child(name);
-            self.forget_due_below(&path, child);
+            self.clear_expiries_below(&path, child);
             if let Some(at) = child.expiration {
-                self.due.remove(&(at, path));
+                self.expiries.remove(&(at, path));
             }
         }
     }
 }
 
 /// A position while walking along a path: the node `here` and its `parent`. The root is the empty string.
-struct Way<'a> {
+struct PathPrefix<'a> {
     parent: &'a str,
     here: &'a str,
 }
 
 /// The names along a path, each with its position.
-fn steps(path: &Path) -> impl Iterator<Item = (&str, Way<'_>)> {
+fn path_prefixes(path: &Path) -> impl Iterator<Item = (&str, PathPrefix<'_>)> {
     let text = path.as_str();
     let mut length = 0;
     path.components().map(move |name| {
         let parent = length;
         length += 1 + name.len();
-        (name, Way { parent: &text[..parent], here: &text[..length] })
+        (name, PathPrefix { parent: &text[..parent], here: &text[..length] })
     })
 }

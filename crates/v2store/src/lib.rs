@@ -14,30 +14,30 @@
 //! INVARIANT: every event increases the index by exactly one.
 //! INVARIANT: no node is deeper than `types::v2::PATH_DEPTH_MAX`; this bounds all recursion over the tree.
 
-mod answer;
 mod change;
+mod export_import;
 mod history;
 mod keyspace;
+mod legacy_events;
 mod load;
+mod load_history;
 mod node;
-mod past;
 mod record;
+mod response;
 mod row;
-mod slots;
-mod transfer;
 
 use std::sync::Arc;
 
 use parking_lot::RwLock;
 use store::{Batch, Store};
-use types::v2::{Event, Get, Refusal, Timestamp, Watch, Write, code};
+use types::v2::{Event, Get, Timestamp, V2Error, Watch, Write, code};
 
-pub use history::{HISTORY_BYTES_MAX, HISTORY_EVENTS_MAX, concerns, ends_directory, lineage};
+pub use export_import::{each_node, stage_index, stage_node};
+pub use history::{HISTORY_BYTES_MAX, HISTORY_EVENTS_MAX, ancestor_paths, matches_watch, removes_directory};
 use keyspace::Keyspace;
 pub use load::OpenError;
 pub use row::Damage;
-use row::Rows;
-pub use transfer::{each_node, stage_index, stage_node};
+use row::RowWriter;
 
 /// The index of an empty keyspace. A new single-member etcd uses up three indexes internally before it serves clients.
 pub const INDEX_FIRST: u64 = 3;
@@ -49,7 +49,7 @@ pub struct V2Store {
 
 /// A part of the event history, filtered for a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Missed {
+pub struct PastEvents {
     /// The matching events, in order.
     pub events: Vec<Arc<Event>>,
     /// The index at which to continue: the first one that was not examined.
@@ -82,12 +82,12 @@ impl V2Store {
     /// Reads a file, or lists a directory; listings are always sorted by key. Writers wait while a listing is built.
     /// `now` is only used to compute the remaining TTL; an expired node stays visible until [`Write::Expire`] removes
     /// it.
-    pub fn get(&self, get: &Get, now: Timestamp) -> Result<Event, Refusal> {
+    pub fn get(&self, get: &Get, now: Timestamp) -> Result<Event, V2Error> {
         self.keyspace.read().get(get, now)
     }
 
     /// Like [`Self::get`]; `None` if a listing would need more than `bytes_max` of memory.
-    pub fn get_within(&self, get: &Get, now: Timestamp, bytes_max: usize) -> Option<Result<Event, Refusal>> {
+    pub fn get_within(&self, get: &Get, now: Timestamp, bytes_max: usize) -> Option<Result<Event, V2Error>> {
         self.keyspace.read().get_within(get, now, bytes_max)
     }
 
@@ -108,7 +108,7 @@ impl V2Store {
 
     /// Returns up to `events_max` past events for a watch, starting at index `since`. Fails with error 401 if events
     /// since then may have been dropped from the history.
-    pub fn seek(&self, watch: &Watch, since: u64, events_max: usize) -> Result<Missed, Refusal> {
+    pub fn seek(&self, watch: &Watch, since: u64, events_max: usize) -> Result<PastEvents, V2Error> {
         let keyspace = self.keyspace.read();
         let oldest = keyspace.history().oldest();
         if since < oldest {
@@ -119,7 +119,7 @@ impl V2Store {
         let index = keyspace.index();
         // Everything was searched. A new keyspace has indexes without events.
         let next = if events.len() < events_max { next.max(index + 1) } else { next };
-        Ok(Missed { events, next, index })
+        Ok(PastEvents { events, next, index })
     }
 
     /// Applies a write: changes the tree immediately and stages the rows of its nodes. Call [`V2Store::stage`] before
@@ -130,19 +130,19 @@ impl V2Store {
         write: &Write,
         now: Timestamp,
         batch: &mut Batch<'_>,
-    ) -> Result<Vec<Arc<Event>>, Refusal> {
-        self.keyspace.write().apply(write, now, &mut Rows::new(batch))
+    ) -> Result<Vec<Arc<Event>>, V2Error> {
+        self.keyspace.write().apply(write, now, &mut RowWriter::new(batch))
     }
 
     /// Consumes indexes for changes outside of the keyspace: etcd keeps its v2 users in the same tree as client keys.
     /// Watchers are not notified, but each index gets an entry in the history.
-    pub fn pass(&self, indexes: u64) {
-        self.keyspace.write().pass(indexes);
+    pub fn skip_indexes(&self, indexes: u64) {
+        self.keyspace.write().skip_indexes(indexes);
     }
 
     /// Stages the index and all events since the last call. Must be called at the end of each batch.
     pub fn stage(&self, batch: &mut Batch<'_>) {
-        self.keyspace.write().stage(&mut Rows::new(batch));
+        self.keyspace.write().stage(&mut RowWriter::new(batch));
     }
 }
 

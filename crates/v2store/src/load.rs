@@ -5,7 +5,7 @@ use types::v2::{PATH_DEPTH_MAX, Path};
 
 use crate::INDEX_FIRST;
 use crate::keyspace::Keyspace;
-use crate::past;
+use crate::load_history;
 use crate::record;
 use crate::row::{self, Damage};
 
@@ -36,16 +36,16 @@ pub(crate) fn keyspace(store: &Store) -> Result<Keyspace, OpenError> {
     let nodes = Span { lower: Some(record::END.to_vec()), upper: None };
     let mut cursor = store.scan(Family::V2, &nodes, Direction::Forward);
     while let Some((key, bytes)) = cursor.row() {
-        load(&mut keyspace, key, bytes).map_err(|damage| damaged(key, damage))?;
+        load_node(&mut keyspace, key, bytes).map_err(|damage| damaged(key, damage))?;
         cursor.step();
     }
     cursor.finish()?;
-    let history = past::history(store, &keyspace)?;
+    let history = load_history::history(store, &keyspace)?;
     keyspace.restore_history(history);
     Ok(keyspace)
 }
 
-fn load(keyspace: &mut Keyspace, key: &[u8], bytes: &[u8]) -> Result<(), Damage> {
+fn load_node(keyspace: &mut Keyspace, key: &[u8], bytes: &[u8]) -> Result<(), Damage> {
     let text = row::decode_key(key)?;
     let path = Path::clean(text);
     if path.as_str() != text || path.components().count() > PATH_DEPTH_MAX {

@@ -39,15 +39,15 @@ pub(crate) const ACTIONS: [Action; 7] = [
 ];
 
 /// The index of an event and the value it wrote, for a file that was later removed without an event of its own.
-pub(crate) type Kept = (u64, Bytes);
+pub(crate) type RemovedValue = (u64, Bytes);
 
 /// A decoded row.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Record {
-    /// The events, in order. Files still lack the value that the event wrote; see [`left_file`].
+    /// The events, in order. Files still lack the value that the event wrote; see [`leaves_file`].
     pub(crate) events: Vec<Event>,
-    /// See [`Kept`].
-    pub(crate) kept: Vec<Kept>,
+    /// See [`RemovedValue`].
+    pub(crate) kept: Vec<RemovedValue>,
 }
 
 /// The key of the row whose first event has this index.
@@ -67,16 +67,16 @@ pub(crate) fn decode_key(key: &[u8]) -> Result<u64, Damage> {
 }
 
 /// Whether the event's node is a file after the event.
-pub(crate) fn left_file(event: &Event) -> bool {
+pub(crate) fn leaves_file(event: &Event) -> bool {
     !event.node.dir && !matches!(event.action, Action::Delete | Action::Expire | Action::CompareAndDelete)
 }
 
 /// Encodes consecutive events into a row without its checksum.
-pub(crate) fn encode<'e>(events: impl Iterator<Item = &'e Event>, kept: &[Kept]) -> Vec<u8> {
+pub(crate) fn encode<'e>(events: impl Iterator<Item = &'e Event>, kept: &[RemovedValue]) -> Vec<u8> {
     let mut row = Vec::with_capacity(1024);
-    put_number(&mut row, kept.len() as u64);
+    put_varint(&mut row, kept.len() as u64);
     for (index, value) in kept {
-        put_number(&mut row, *index);
+        put_varint(&mut row, *index);
         put_bytes(&mut row, value);
     }
     for event in events {
@@ -89,8 +89,8 @@ pub(crate) fn encode<'e>(events: impl Iterator<Item = &'e Event>, kept: &[Kept])
 pub(crate) fn decode(first: u64, row: &[u8]) -> Result<Record, Damage> {
     let mut rest = Reader(row);
     let (mut events, mut kept) = (Vec::new(), Vec::new());
-    for _ in 0..rest.number()? {
-        kept.push((rest.number()?, Bytes::copy_from_slice(rest.bytes()?)));
+    for _ in 0..rest.varint()? {
+        kept.push((rest.varint()?, Bytes::copy_from_slice(rest.bytes()?)));
     }
     while !rest.0.is_empty() {
         let index = first.checked_add(events.len() as u64).ok_or(Damage::Index)?;
@@ -103,7 +103,7 @@ fn put_event(row: &mut Vec<u8>, event: &Event) {
     debug_assert_eq!(event.node.modified_index, event.index, "the event is the last change of its node");
     debug_assert_eq!(
         event.node.value.is_some(),
-        left_file(event),
+        leaves_file(event),
         "only files have a value, and all of them"
     );
     let action = ACTIONS.iter().position(|action| *action == event.action);
@@ -112,12 +112,12 @@ fn put_event(row: &mut Vec<u8>, event: &Event) {
     row.push(action | has(event.refresh, REFRESH) | has(event.prev_node.is_some(), REPLACES));
     put_bytes(row, event.node.key.as_bytes());
     row.push(flags(&event.node) & !VALUE);
-    put_number(row, event.index.wrapping_sub(event.node.created_index));
+    put_varint(row, event.index.wrapping_sub(event.node.created_index));
     put_expiration(row, &event.node);
     if let Some(before) = &event.prev_node {
         row.push(flags(before));
-        put_number(row, event.index.wrapping_sub(before.modified_index));
-        put_number(row, before.modified_index.wrapping_sub(before.created_index));
+        put_varint(row, event.index.wrapping_sub(before.modified_index));
+        put_varint(row, before.modified_index.wrapping_sub(before.created_index));
         put_expiration(row, before);
         if let Some(value) = &before.value {
             put_bytes(row, value);
@@ -138,12 +138,12 @@ fn put_expiration(row: &mut Vec<u8>, node: &Node) {
 }
 
 fn put_bytes(row: &mut Vec<u8>, bytes: &[u8]) {
-    put_number(row, bytes.len() as u64);
+    put_varint(row, bytes.len() as u64);
     row.extend_from_slice(bytes);
 }
 
 /// Writes a varint: seven bits per byte, lowest first; the highest bit is set if more bytes follow.
-fn put_number(row: &mut Vec<u8>, mut number: u64) {
+fn put_varint(row: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         row.push(number as u8 | 0x80);
         number >>= 7;
@@ -161,7 +161,7 @@ impl<'a> Reader<'a> {
         Ok(*byte)
     }
 
-    fn number(&mut self) -> Result<u64, Damage> {
+    fn varint(&mut self) -> Result<u64, Damage> {
         let mut number = 0;
         for shift in (0..u64::BITS).step_by(7) {
             let byte = self.byte()?;
@@ -174,13 +174,13 @@ impl<'a> Reader<'a> {
     }
 
     fn bytes(&mut self) -> Result<&'a [u8], Damage> {
-        let length = usize::try_from(self.number()?).map_err(|_| Damage::Short)?;
+        let length = usize::try_from(self.varint()?).map_err(|_| Damage::Short)?;
         let (bytes, rest) = self.0.split_at_checked(length).ok_or(Damage::Short)?;
         self.0 = rest;
         Ok(bytes)
     }
 
-    fn signed(&mut self) -> Result<i64, Damage> {
+    fn fixed_i64(&mut self) -> Result<i64, Damage> {
         let (number, rest) = self.0.split_first_chunk::<8>().ok_or(Damage::Short)?;
         self.0 = rest;
         Ok(i64::from_be_bytes(*number))
@@ -196,14 +196,14 @@ impl<'a> Reader<'a> {
         let flags = self.flags(DIRECTORY | EXPIRES)?;
         let mut node = Node { key, modified_index: index, ..Node::default() };
         node.created_index = self.index_before(index)?;
-        self.rest_of(&mut node, flags)?;
+        self.read_optional_fields(&mut node, flags)?;
         let mut prev_node = None;
         if what & REPLACES != 0 {
             let flags = self.flags(VALUE | DIRECTORY | EXPIRES)?;
             let mut before = Node { key: node.key.clone(), ..Node::default() };
             before.modified_index = self.index_before(index)?;
             before.created_index = self.index_before(before.modified_index)?;
-            self.rest_of(&mut before, flags)?;
+            self.read_optional_fields(&mut before, flags)?;
             prev_node = Some(before);
         }
         Ok(Event { action, node, prev_node, index, refresh: what & REFRESH != 0 })
@@ -215,14 +215,14 @@ impl<'a> Reader<'a> {
     }
 
     fn index_before(&mut self, index: u64) -> Result<u64, Damage> {
-        index.checked_sub(self.number()?).ok_or(Damage::Index)
+        index.checked_sub(self.varint()?).ok_or(Damage::Index)
     }
 
-    fn rest_of(&mut self, node: &mut Node, flags: u8) -> Result<(), Damage> {
+    fn read_optional_fields(&mut self, node: &mut Node, flags: u8) -> Result<(), Damage> {
         node.dir = flags & DIRECTORY != 0;
         if flags & EXPIRES != 0 {
-            node.expiration = Some(Timestamp(self.signed()?));
-            node.ttl = self.signed()?;
+            node.expiration = Some(Timestamp(self.fixed_i64()?));
+            node.ttl = self.fixed_i64()?;
         }
         if flags & VALUE != 0 {
             node.value = Some(Bytes::copy_from_slice(self.bytes()?));
@@ -236,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_come_back_but_for_what_files_hold_after_them() {
+    fn events_round_trip_without_their_new_values() {
         let mut events = Vec::new();
         for action in ACTIONS {
             for is_first in [true, false] {
@@ -262,7 +262,7 @@ mod tests {
         }
         let kept = vec![(u64::MAX, Bytes::from("gone")), (7, Bytes::new())];
         let with_values = events.iter().cloned().map(|mut event| {
-            event.node.value = left_file(&event).then(|| "after".into());
+            event.node.value = leaves_file(&event).then(|| "after".into());
             event
         });
         let with_values: Vec<Event> = with_values.collect();
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replaced_value_is_nearly_all_there_is_to_a_row() {
+    fn event_row_adds_few_bytes_to_the_previous_value() {
         let node = Node {
             key: "/bench/k0000001".to_owned(),
             modified_index: 90_000,
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_in_the_order_of_events_and_before_those_of_nodes() {
+    fn event_keys_sort_by_index_and_before_node_keys() {
         assert_eq!(key(0x102), [0, 4, 0, 0, 0, 0, 0, 0, 1, 2]);
         assert_eq!(decode_key(&key(77)), Ok(77));
         assert_eq!(decode_key(&key(77)[..9]), Err(Damage::Key));

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use store::{Batch, Family};
 use types::v2::{Event, Timestamp};
 
+use crate::legacy_events;
 use crate::node::{Content, Node};
 use crate::record::{self, Record};
-use crate::slots;
 
 /// The key of the index in `Family::Meta`: eight bytes, big-endian, followed by their checksum.
 pub(crate) const INDEX_KEY: &[u8] = b"v2/index";
@@ -19,13 +19,13 @@ const DIRECTORY: u8 = 0b01;
 const EXPIRES: u8 = 0b10;
 
 /// The batch of a log entry, restricted to the rows of the v2 keyspace.
-pub(crate) struct Rows<'a, 's> {
+pub(crate) struct RowWriter<'a, 's> {
     batch: &'a mut Batch<'s>,
     /// A reusable buffer for keys.
     key: Vec<u8>,
 }
 
-impl<'a, 's> Rows<'a, 's> {
+impl<'a, 's> RowWriter<'a, 's> {
     pub(crate) fn new(batch: &'a mut Batch<'s>) -> Self {
         Self { batch, key: Vec::new() }
     }
@@ -106,11 +106,11 @@ pub(crate) fn decode(key: &[u8], row: &[u8]) -> Result<Node, Damage> {
     if flags & !(DIRECTORY | EXPIRES) != 0 {
         return Err(Damage::Flags);
     }
-    let (created_index, rest) = take_number(rest)?;
-    let (modified_index, mut rest) = take_number(rest)?;
+    let (created_index, rest) = take_u64(rest)?;
+    let (modified_index, mut rest) = take_u64(rest)?;
     let mut expiration = None;
     if flags & EXPIRES != 0 {
-        let (at, after) = take_number(rest)?;
+        let (at, after) = take_u64(rest)?;
         expiration = Some(Timestamp(at as i64));
         rest = after;
     }
@@ -128,13 +128,13 @@ pub(crate) fn decode_events(key: &[u8], row: &[u8]) -> Result<Record, Damage> {
 }
 
 /// Decodes a row of the old format.
-pub(crate) fn decode_slot(key: &[u8], row: &[u8]) -> Result<Event, Damage> {
-    slots::decode(unseal(key, row)?)
+pub(crate) fn decode_legacy_event(key: &[u8], row: &[u8]) -> Result<Event, Damage> {
+    legacy_events::decode(unseal(key, row)?)
 }
 
 /// Decodes the row of the index.
 pub(crate) fn decode_index(row: &[u8]) -> Result<u64, Damage> {
-    match take_number(unseal(INDEX_KEY, row)?)? {
+    match take_u64(unseal(INDEX_KEY, row)?)? {
         (index, []) => Ok(index),
         _ => Err(Damage::Short),
     }
@@ -180,7 +180,7 @@ fn unseal<'a>(key: &[u8], row: &'a [u8]) -> Result<&'a [u8], Damage> {
     }
 }
 
-fn take_number(bytes: &[u8]) -> Result<(u64, &[u8]), Damage> {
+fn take_u64(bytes: &[u8]) -> Result<(u64, &[u8]), Damage> {
     let (number, rest) = bytes.split_first_chunk::<8>().ok_or(Damage::Short)?;
     Ok((u64::from_be_bytes(*number), rest))
 }

@@ -2,14 +2,14 @@
 
 mod histories;
 mod model;
-mod past;
+mod recorded;
 mod rows;
-mod story;
+mod stored_history;
 
 use std::path::Path as FilePath;
 
 use store::{Options, Store};
-use types::v2::{Event, Expiry, Path, Refusal, Timestamp, Write};
+use types::v2::{Event, Expiry, Path, Timestamp, V2Error, Write};
 
 use crate::V2Store;
 
@@ -21,13 +21,13 @@ fn after_ms(ms: i64) -> Timestamp {
 }
 
 /// A keyspace on an in-memory file system that can be restarted.
-struct Bench {
+struct Fixture {
     options: Options,
     store: Option<Store>,
     v2: V2Store,
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
         let options = Options::in_memory();
         let store = Self::open(&options);
@@ -40,12 +40,12 @@ impl Bench {
     }
 
     /// Applies a write in a batch of its own.
-    fn apply(&self, write: &Write, now: Timestamp) -> Result<Vec<Event>, Refusal> {
+    fn apply(&self, write: &Write, now: Timestamp) -> Result<Vec<Event>, V2Error> {
         self.apply_all(std::slice::from_ref(write), now).remove(0)
     }
 
     /// Applies writes in one batch. Refused writes must not stage anything.
-    fn apply_all(&self, writes: &[Write], now: Timestamp) -> Vec<Result<Vec<Event>, Refusal>> {
+    fn apply_all(&self, writes: &[Write], now: Timestamp) -> Vec<Result<Vec<Event>, V2Error>> {
         let mut batch = self.store().batch();
         let mut outcomes = Vec::new();
         for write in writes {
@@ -61,7 +61,7 @@ impl Bench {
     }
 
     /// The oldest index of the history, and its events.
-    fn past(&self) -> (u64, Vec<Event>) {
+    fn history(&self) -> (u64, Vec<Event>) {
         let keyspace = self.v2.keyspace.read();
         let history = keyspace.history();
         (history.oldest(), history.events().cloned().collect())

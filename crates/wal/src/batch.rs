@@ -5,38 +5,38 @@
 
 use crate::log::AppendError;
 use crate::record::{
-    HardState, Kind, MARK_BYTES, Mark, START_BYTES, Start, entry_bytes, hard_bytes, mark_bytes, put_record,
-    start_bytes,
+    EntryId, HardState, Kind, MARK_BYTES, START_BYTES, SegmentStart, entry_bytes, hard_bytes, mark_bytes,
+    put_record, start_bytes,
 };
 
 /// Space reserved before the records, for the records that only the log can add: the start record of a segment, and the
 /// cut record if the entries replace a suffix.
-const FRONT_BYTES: usize = START_BYTES + MARK_BYTES;
+const PREFIX_BYTES: usize = START_BYTES + MARK_BYTES;
 /// A buffer that grew beyond this size for one batch is shrunk again.
-const KEPT_BYTES: usize = 4 << 20;
+const RETAINED_BYTES_MAX: usize = 4 << 20;
 /// Offsets in a segment have 32 bits; half of that leaves space for everything around a batch.
 const MAX_BYTES: usize = 1 << 30;
 
 /// Entries and at most one hard state, for one write and one sync.
 pub struct Batch {
     buffer: Vec<u8>,
-    entries: Vec<Placed>,
+    entries: Vec<EntryOffset>,
     hard: Option<HardState>,
-    reset: Option<Mark>,
-    fault: Option<Fault>,
+    reset: Option<EntryId>,
+    error: Option<BatchError>,
 }
 
 /// The start of an entry's record in the buffer.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Placed {
+pub(crate) struct EntryOffset {
     pub(crate) index: u64,
     pub(crate) term: u64,
     pub(crate) at: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Fault {
-    Gap(Placed, u64),
+enum BatchError {
+    Gap(EntryOffset, u64),
     TooLarge,
 }
 
@@ -49,22 +49,22 @@ impl Default for Batch {
 impl Batch {
     /// An empty batch.
     pub fn new() -> Self {
-        Self { buffer: vec![0; FRONT_BYTES], entries: Vec::new(), hard: None, reset: None, fault: None }
+        Self { buffer: vec![0; PREFIX_BYTES], entries: Vec::new(), hard: None, reset: None, error: None }
     }
 
     /// Adds the next entry. `kind`, `context` and `data` are returned unchanged by reads.
     ///
     /// If the entry does not follow the previous one, or the batch gets too large, `append` reports the error.
     pub fn entry(&mut self, index: u64, term: u64, kind: u8, context: &[u8], data: &[u8]) {
-        let placed = Placed { index, term, at: self.buffer.len() };
+        let placed = EntryOffset { index, term, at: self.buffer.len() };
         if let Some(last) = self.entries.last()
             && (last.index.checked_add(1) != Some(index) || term < last.term)
         {
-            self.fault.get_or_insert(Fault::Gap(placed, last.index));
+            self.error.get_or_insert(BatchError::Gap(placed, last.index));
             return;
         }
-        if self.fault.is_some() || self.buffer.len() + context.len() + data.len() > MAX_BYTES {
-            self.fault.get_or_insert(Fault::TooLarge);
+        if self.error.is_some() || self.buffer.len() + context.len() + data.len() > MAX_BYTES {
+            self.error.get_or_insert(BatchError::TooLarge);
             return;
         }
         self.entries.push(placed);
@@ -80,26 +80,26 @@ impl Batch {
 
     /// Clears the batch. The buffer keeps its capacity, up to a limit.
     pub fn clear(&mut self) {
-        self.buffer.truncate(FRONT_BYTES);
-        self.buffer.shrink_to(KEPT_BYTES);
+        self.buffer.truncate(PREFIX_BYTES);
+        self.buffer.shrink_to(RETAINED_BYTES_MAX);
         self.entries.clear();
         self.hard = None;
         self.reset = None;
-        self.fault = None;
+        self.error = None;
     }
 
     /// Whether there is nothing to write.
     pub fn is_empty(&self) -> bool {
-        self.buffer.len() == FRONT_BYTES && self.fault.is_none()
+        self.buffer.len() == PREFIX_BYTES && self.error.is_none()
     }
 
     /// The bytes that the batch will take in the log.
     pub fn bytes(&self) -> usize {
-        self.buffer.len() - FRONT_BYTES
+        self.buffer.len() - PREFIX_BYTES
     }
 
     /// A batch that empties the log, which continues after `mark`.
-    pub(crate) fn reset(mark: Mark, hard: Option<HardState>) -> Self {
+    pub(crate) fn reset(mark: EntryId, hard: Option<HardState>) -> Self {
         let mut batch = Self::new();
         put_record(&mut batch.buffer, Kind::Reset, &[&mark_bytes(mark)]);
         batch.reset = Some(mark);
@@ -110,14 +110,14 @@ impl Batch {
     }
 
     pub(crate) fn check(&self) -> Result<(), AppendError> {
-        match self.fault {
+        match self.error {
             None => Ok(()),
-            Some(Fault::Gap(placed, last)) => Err(AppendError::Gap { index: placed.index, last }),
-            Some(Fault::TooLarge) => Err(AppendError::TooLarge),
+            Some(BatchError::Gap(placed, last)) => Err(AppendError::Gap { index: placed.index, last }),
+            Some(BatchError::TooLarge) => Err(AppendError::TooLarge),
         }
     }
 
-    pub(crate) fn entries(&self) -> &[Placed] {
+    pub(crate) fn entries(&self) -> &[EntryOffset] {
         &self.entries
     }
 
@@ -125,21 +125,25 @@ impl Batch {
         self.hard
     }
 
-    pub(crate) fn reset_mark(&self) -> Option<Mark> {
+    pub(crate) fn reset_mark(&self) -> Option<EntryId> {
         self.reset
     }
 
     /// Writes the records that only the log can add, and returns the start of the bytes to write and the bytes.
-    pub(crate) fn front(&mut self, start: Option<&Start>, cut: Option<Mark>) -> (usize, &mut [u8]) {
-        let mut front = Vec::with_capacity(FRONT_BYTES);
+    pub(crate) fn write_prefix(
+        &mut self,
+        start: Option<&SegmentStart>,
+        cut: Option<EntryId>,
+    ) -> (usize, &mut [u8]) {
+        let mut front = Vec::with_capacity(PREFIX_BYTES);
         if let Some(start) = start {
-            put_record(&mut front, Kind::Start, &[&start_bytes(start)]);
+            put_record(&mut front, Kind::SegmentStart, &[&start_bytes(start)]);
         }
         if let Some(cut) = cut {
             put_record(&mut front, Kind::Cut, &[&mark_bytes(cut)]);
         }
-        let begin = FRONT_BYTES - front.len();
-        if let Some(room) = self.buffer.get_mut(begin..FRONT_BYTES) {
+        let begin = PREFIX_BYTES - front.len();
+        if let Some(room) = self.buffer.get_mut(begin..PREFIX_BYTES) {
             room.copy_from_slice(&front);
         }
         (begin, self.buffer.get_mut(begin..).unwrap_or_default())

@@ -1,6 +1,6 @@
 //! The file system operations that the log needs, as traits, so that tests can simulate a power loss between any two.
 //!
-//! [`Folder`] is the real implementation. Nothing here retries, buffers or interprets: every error is returned.
+//! [`OsDisk`] is the real implementation. Nothing here retries, buffers or interprets: every error is returned.
 
 use std::fs;
 use std::io;
@@ -78,22 +78,22 @@ pub struct DiskError {
 }
 
 /// Adds the operation and the file name to an I/O error.
-pub(crate) trait OnDisk<T> {
-    fn on(self, action: &'static str, name: &str) -> Result<T, DiskError>;
+pub(crate) trait DiskContext<T> {
+    fn context(self, action: &'static str, name: &str) -> Result<T, DiskError>;
 }
 
-impl<T> OnDisk<T> for io::Result<T> {
-    fn on(self, action: &'static str, name: &str) -> Result<T, DiskError> {
+impl<T> DiskContext<T> for io::Result<T> {
+    fn context(self, action: &'static str, name: &str) -> Result<T, DiskError> {
         self.map_err(|source| DiskError { action, name: name.to_owned(), source })
     }
 }
 
 /// A real directory. It must exist, on a local file system that honours `fdatasync`; no write order is assumed.
-pub struct Folder {
+pub struct OsDisk {
     path: PathBuf,
 }
 
-impl Folder {
+impl OsDisk {
     /// The directory at `path`.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self { path: path.into() }
@@ -105,7 +105,7 @@ impl Folder {
     }
 }
 
-impl Disk for Folder {
+impl Disk for OsDisk {
     fn create(&self, name: &str) -> io::Result<Arc<dyn File>> {
         let file = fs::OpenOptions::new()
             .read(true)
@@ -113,12 +113,12 @@ impl Disk for Folder {
             .create(true)
             .truncate(true)
             .open(self.path.join(name))?;
-        Ok(Arc::new(RealFile(file)))
+        Ok(Arc::new(OsFile(file)))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
         let file = fs::OpenOptions::new().read(true).write(true).open(self.path.join(name))?;
-        Ok(Arc::new(RealFile(file)))
+        Ok(Arc::new(OsFile(file)))
     }
 
     fn rename(&self, source: &str, target: &str) -> io::Result<()> {
@@ -151,9 +151,9 @@ impl Disk for Folder {
     }
 }
 
-struct RealFile(fs::File);
+struct OsFile(fs::File);
 
-impl File for RealFile {
+impl File for OsFile {
     fn pwrite(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.0.write_all_at(bytes, offset)
     }

@@ -5,9 +5,9 @@
 
 use bytes::Buf;
 
-use crate::disk::{Disk, OnDisk};
+use crate::disk::{Disk, DiskContext};
+use crate::preallocate::segment_id;
 use crate::recover::OpenError;
-use crate::supply::segment_id;
 
 pub(crate) const META: &str = "meta";
 pub(crate) const META_NEW: &str = "meta.new";
@@ -19,14 +19,14 @@ const META_BYTES: usize = 48;
 
 /// Whether a directory with these files contains a log, intact or not. A first start that was interrupted before its log
 /// was complete leaves none.
-pub fn is_begun(names: &[String]) -> bool {
+pub fn is_initialized(names: &[String]) -> bool {
     let has = |name: &str| names.iter().any(|known| known == name);
     // See `create`: segments without either file have lost their identity.
     has(META) || !has(META_NEW) && names.iter().any(|name| segment_id(name).is_some())
 }
 
 /// The owner of the log in the directory `path`, if that can be read.
-pub fn identity_in(path: &std::path::Path) -> Option<Identity> {
+pub fn read_identity(path: &std::path::Path) -> Option<Identity> {
     Identity::decode(&std::fs::read(path.join(META)).ok()?).ok()
 }
 
@@ -72,9 +72,9 @@ impl Identity {
     }
 
     pub(crate) fn read(disk: &dyn Disk) -> Result<Self, OpenError> {
-        let file = disk.open(META).on("open", META)?;
-        let mut bytes = vec![0; META_BYTES.min(file.len().on("read", META)? as usize)];
-        file.pread(0, &mut bytes).on("read", META)?;
+        let file = disk.open(META).context("open", META)?;
+        let mut bytes = vec![0; META_BYTES.min(file.len().context("read", META)? as usize)];
+        file.pread(0, &mut bytes).context("read", META)?;
         Self::decode(&bytes)
     }
 }
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_changed_byte_is_noticed() {
+    fn decode_rejects_any_changed_byte() {
         let identity = Identity { cluster: 1, member: 2, salt: 3 };
         let bytes = identity.encode();
         assert_eq!(Identity::decode(&bytes).expect("just written"), identity);
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_format_is_refused_by_its_number() {
+    fn decode_rejects_newer_format() {
         let mut bytes = Identity::default().encode();
         bytes[8] = 2;
         let sum = crc32c::crc32c(&bytes[..40]);

@@ -8,14 +8,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::disk::File;
-use crate::record::Mark;
+use crate::record::EntryId;
 
 /// A position in the log: segment id in the high bits, offset in the low bits, so that positions sort by time of
 /// writing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place(u64);
+pub(crate) struct Position(u64);
 
-impl Place {
+impl Position {
     pub(crate) fn new(segment: u32, offset: u32) -> Self {
         Self(u64::from(segment) << 32 | u64::from(offset))
     }
@@ -40,15 +40,15 @@ pub(crate) struct Segment {
 #[derive(Default)]
 pub(crate) struct Index {
     /// The position before the first entry.
-    base: Mark,
-    positions: VecDeque<Place>,
+    base: EntryId,
+    positions: VecDeque<Position>,
     /// The first index of each term, ascending.
-    runs: VecDeque<Mark>,
+    term_starts: VecDeque<EntryId>,
     segments: VecDeque<Segment>,
 }
 
 impl Index {
-    pub(crate) fn base(&self) -> Mark {
+    pub(crate) fn base(&self) -> EntryId {
         self.base
     }
 
@@ -56,9 +56,9 @@ impl Index {
         self.base.index + 1
     }
 
-    pub(crate) fn last(&self) -> Mark {
+    pub(crate) fn last(&self) -> EntryId {
         let index = self.base.index + self.positions.len() as u64;
-        Mark { index, term: self.runs.back().map_or(self.base.term, |run| run.term) }
+        EntryId { index, term: self.term_starts.back().map_or(self.base.term, |run| run.term) }
     }
 
     /// The term at `index`. Known from the base to the last entry.
@@ -69,16 +69,16 @@ impl Index {
         if index < self.base.index || index > self.last().index {
             return None;
         }
-        let run = self.runs.partition_point(|run| run.index <= index).checked_sub(1)?;
-        self.runs.get(run).map(|run| run.term)
+        let run = self.term_starts.partition_point(|run| run.index <= index).checked_sub(1)?;
+        self.term_starts.get(run).map(|run| run.term)
     }
 
     /// Adds the next entry.
-    pub(crate) fn push(&mut self, term: u64, place: Place) {
+    pub(crate) fn push(&mut self, term: u64, place: Position) {
         debug_assert!(self.positions.back().is_none_or(|last| *last < place), "places ascend");
         let index = self.last().index + 1;
-        if self.runs.back().is_none_or(|run| run.term != term) {
-            self.runs.push_back(Mark { index, term });
+        if self.term_starts.back().is_none_or(|run| run.term != term) {
+            self.term_starts.push_back(EntryId { index, term });
         }
         self.positions.push_back(place);
     }
@@ -86,16 +86,16 @@ impl Index {
     /// Drops all entries after `index`.
     pub(crate) fn truncate(&mut self, index: u64) {
         self.positions.truncate(index.saturating_sub(self.base.index) as usize);
-        while self.runs.back().is_some_and(|run| run.index > index) {
-            self.runs.pop_back();
+        while self.term_starts.back().is_some_and(|run| run.index > index) {
+            self.term_starts.pop_back();
         }
     }
 
     /// Drops all entries. The next one follows `base`.
-    pub(crate) fn reset(&mut self, base: Mark) {
+    pub(crate) fn reset(&mut self, base: EntryId) {
         self.base = base;
         self.positions.clear();
-        self.runs.clear();
+        self.term_starts.clear();
     }
 
     /// Drops the entries up to and including `index`.
@@ -103,13 +103,13 @@ impl Index {
         let index = index.min(self.last().index);
         let Some(term) = self.term(index) else { return };
         self.positions.drain(..(index - self.base.index) as usize);
-        self.base = Mark { index, term };
-        while self.runs.get(1).is_some_and(|run| run.index <= index + 1) {
-            self.runs.pop_front();
+        self.base = EntryId { index, term };
+        while self.term_starts.get(1).is_some_and(|run| run.index <= index + 1) {
+            self.term_starts.pop_front();
         }
         if self.positions.is_empty() {
-            self.runs.clear();
-        } else if let Some(run) = self.runs.front_mut() {
+            self.term_starts.clear();
+        } else if let Some(run) = self.term_starts.front_mut() {
             run.index = run.index.max(index + 1);
         }
         // Free the memory that was needed only for a burst.
@@ -118,7 +118,7 @@ impl Index {
         }
     }
 
-    pub(crate) fn place(&self, index: u64) -> Option<Place> {
+    pub(crate) fn position(&self, index: u64) -> Option<Position> {
         self.positions.get(index.checked_sub(self.first())? as usize).copied()
     }
 
@@ -132,17 +132,17 @@ impl Index {
     }
 
     /// Whether the oldest segment is no longer needed by any entry, and is not the newest one.
-    pub(crate) fn has_spent(&self) -> bool {
-        self.segments.front().is_some_and(|segment| segment.id < self.needed())
+    pub(crate) fn has_obsolete(&self) -> bool {
+        self.segments.front().is_some_and(|segment| segment.id < self.oldest_needed())
     }
 
     /// Removes and returns the oldest segment if it is no longer needed.
-    pub(crate) fn take_spent(&mut self) -> Option<Segment> {
-        if self.has_spent() { self.segments.pop_front() } else { None }
+    pub(crate) fn take_obsolete(&mut self) -> Option<Segment> {
+        if self.has_obsolete() { self.segments.pop_front() } else { None }
     }
 
     /// The oldest segment that is still needed. The newest always is: its start record replaces all older segments.
-    fn needed(&self) -> u32 {
+    fn oldest_needed(&self) -> u32 {
         let newest = self.segments.back().map_or(0, |segment| segment.id);
         self.positions.front().map_or(newest, |place| place.segment())
     }
@@ -152,10 +152,10 @@ impl Index {
 mod tests {
     use super::*;
 
-    fn filled(terms: &[u64]) -> Index {
+    fn index_with_terms(terms: &[u64]) -> Index {
         let mut index = Index::default();
         for (at, term) in terms.iter().enumerate() {
-            index.push(*term, Place::new(1, at as u32));
+            index.push(*term, Position::new(1, at as u32));
         }
         index
     }
@@ -166,19 +166,19 @@ mod tests {
 
     #[test]
     fn terms_survive_release_truncation_and_reset() {
-        let mut index = filled(&[1, 1, 2, 2, 5]);
+        let mut index = index_with_terms(&[1, 1, 2, 2, 5]);
         assert_eq!(terms(&index), [Some(0), Some(1), Some(1), Some(2), Some(2), Some(5), None]);
         index.release(2);
         assert_eq!(terms(&index), [None, None, Some(1), Some(2), Some(2), Some(5), None]);
         index.release(3);
         index.truncate(4);
         assert_eq!(terms(&index), [None, None, None, Some(2), Some(2), None, None]);
-        assert_eq!(index.last(), Mark { index: 4, term: 2 });
+        assert_eq!(index.last(), EntryId { index: 4, term: 2 });
         index.release(9);
-        assert_eq!((index.first(), index.last()), (5, Mark { index: 4, term: 2 }));
-        index.push(5, Place::new(1, 9));
+        assert_eq!((index.first(), index.last()), (5, EntryId { index: 4, term: 2 }));
+        index.push(5, Position::new(1, 9));
         assert_eq!(terms(&index)[4..], [Some(2), Some(5), None]);
-        index.reset(Mark { index: 6, term: 6 });
+        index.reset(EntryId { index: 6, term: 6 });
         assert_eq!(terms(&index)[4..], [None, None, Some(6)]);
     }
 }

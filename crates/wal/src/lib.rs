@@ -12,7 +12,7 @@
 mod log;
 
 mod batch;
-mod look;
+mod inspect;
 mod reader;
 
 mod identity;
@@ -22,16 +22,16 @@ mod search;
 mod window;
 
 mod index;
-mod supply;
+mod preallocate;
 
 pub mod disk;
-pub mod double;
+pub mod sim;
 
 pub use batch::Batch;
-pub use disk::{Disk, DiskError, File, Folder};
-pub use identity::{Identity, identity_in, is_begun};
-pub use log::{AppendError, Config, Durability, LogEnd, Observer, Wal};
-pub use look::{Look, look, look_with_end};
+pub use disk::{Disk, DiskError, File, OsDisk};
+pub use identity::{Identity, is_initialized, read_identity};
+pub use inspect::{Inspection, inspect, inspect_with_end};
+pub use log::{AppendError, Config, Durability, Observer, Wal, WalEnd};
 pub use reader::{Entry, ReadError, WalReader};
 pub use record::HardState;
-pub use recover::{Cut, OpenError, Recovered};
+pub use recover::{OpenError, Recovered, TornTail};

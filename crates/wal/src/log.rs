@@ -10,13 +10,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use crate::batch::Batch;
-use crate::disk::{Disk, DiskError, OnDisk};
+use crate::disk::{Disk, DiskContext, DiskError};
 use crate::identity::Identity;
-use crate::index::{Index, Place, Segment};
+use crate::index::{Index, Position, Segment};
+use crate::preallocate::{SegmentAllocator, SegmentSource, segment_name};
 use crate::reader::WalReader;
-use crate::record::{HardState, MARK_BYTES, Mark, START_BYTES, Seed, Start, chain};
+use crate::record::{CrcSeed, EntryId, HardState, MARK_BYTES, START_BYTES, SegmentStart, chain};
 use crate::recover::{OpenError, Recovered, recover};
-use crate::supply::{Maker, Supply, segment_name};
 
 /// The configuration of a log.
 #[derive(Clone)]
@@ -34,21 +34,21 @@ pub struct Config {
 impl Config {
     /// Segments of 16 MiB, prepared by a thread, without an observer.
     pub fn new(identity: Identity) -> Self {
-        Self { segment_bytes: 16 << 20, identity, background: true, observer: Arc::new(Unwatched) }
+        Self { segment_bytes: 16 << 20, identity, background: true, observer: Arc::new(NoObserver) }
     }
 }
 
 /// A place in the files of a log. Unlike the last index, the end of a log never goes back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
-pub struct LogEnd {
+pub struct WalEnd {
     /// The id of the segment.
     pub segment: u32,
     /// The offset after the last record.
     pub offset: u32,
 }
 
-impl LogEnd {
+impl WalEnd {
     /// The place at `offset` in a segment.
     pub fn new(segment: u32, offset: u32) -> Self {
         Self { segment, offset }
@@ -71,14 +71,14 @@ pub trait Observer: Send + Sync {
     /// Everything up to this index is durable. Called after [`Self::sync_ends`].
     fn durable(&self, _index: u64) {}
     /// The files are durable up to `end`. Also called when the log is opened.
-    fn synced_to(&self, _end: LogEnd) {}
+    fn synced_to(&self, _end: WalEnd) {}
     /// A new segment is in use.
     fn segment_begun(&self) {}
 }
 
-struct Unwatched;
+struct NoObserver;
 
-impl Observer for Unwatched {}
+impl Observer for NoObserver {}
 
 /// When an append has to be durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,8 +133,8 @@ pub struct Wal {
     /// The length of the durable part of the current segment.
     synced: u32,
     hard: HardState,
-    seed: Seed,
-    supply: Supply,
+    seed: CrcSeed,
+    segments: SegmentSource,
     preallocated: Arc<AtomicU64>,
     observer: Arc<dyn Observer>,
     failed: bool,
@@ -146,10 +146,10 @@ impl Wal {
         let found = recover(disk.as_ref(), config)?;
         let next = found.segment.id.saturating_add(1);
         let segment_bytes = config.segment_bytes.clamp(4096, u64::from(u32::MAX / 2));
-        let maker = Maker::new(disk, segment_bytes, next, &found.spares)?;
+        let maker = SegmentAllocator::new(disk, segment_bytes, next, &found.spares)?;
         let preallocated = Arc::clone(&maker.preallocated);
         preallocated.store(found.segment.bytes.saturating_sub(u64::from(found.tail)), Ordering::Relaxed);
-        config.observer.synced_to(LogEnd::new(found.segment.id, found.tail));
+        config.observer.synced_to(WalEnd::new(found.segment.id, found.tail));
         let wal = Self {
             index: Arc::new(Mutex::new(found.index)),
             name: segment_name(found.segment.id),
@@ -159,7 +159,7 @@ impl Wal {
             synced: found.tail,
             hard: found.recovered.hard_state,
             seed: found.seed,
-            supply: Supply::new(maker, config.background)?,
+            segments: SegmentSource::new(maker, config.background)?,
             preallocated,
             observer: Arc::clone(&config.observer),
             failed: false,
@@ -170,36 +170,36 @@ impl Wal {
     /// Appends `batch` with one write and, if `durability` requires it, one sync. Entries at or before the last index
     /// replace the existing entry and everything after it.
     pub fn append(&mut self, batch: &mut Batch, durability: Durability) -> Result<(), AppendError> {
-        self.guard(|wal| wal.append_or_fail(batch, durability))
+        self.fail_stop(|wal| wal.append_or_fail(batch, durability))
     }
 
     /// Makes everything appended so far durable.
     pub fn sync(&mut self) -> Result<(), AppendError> {
-        self.guard(|wal| Ok(wal.sync_current()?))
+        self.fail_stop(|wal| Ok(wal.sync_current()?))
     }
 
     /// Durably empties the log, because a snapshot up to `index` and `term` has replaced its entries. The next entry is
     /// `index + 1`.
     pub fn reset_to(&mut self, index: u64, term: u64, hard: Option<HardState>) -> Result<(), AppendError> {
-        let mut batch = Batch::reset(Mark { index, term }, hard);
-        self.guard(|wal| {
+        let mut batch = Batch::reset(EntryId { index, term }, hard);
+        self.fail_stop(|wal| {
             wal.append_or_fail(&mut batch, Durability::Synced)?;
-            wal.retire_spent()
+            wal.retire_obsolete()
         })
     }
 
     /// Drops entries up to and including `index`, and frees segments that are no longer needed.
     pub fn release(&mut self, index: u64) -> Result<(), AppendError> {
-        self.guard(|wal| {
+        self.fail_stop(|wal| {
             wal.index.lock().release(index);
-            wal.retire_spent()
+            wal.retire_obsolete()
         })
     }
 
     /// A handle for reading, usable on any thread.
     pub fn reader(&self) -> WalReader {
         WalReader::new(Arc::clone(&self.index), self.seed)
-            .with_supply(Arc::clone(&self.preallocated), self.supply.shared())
+            .with_preallocator(Arc::clone(&self.preallocated), self.segments.shared())
     }
 
     /// The last hard state that was appended.
@@ -218,7 +218,10 @@ impl Wal {
     }
 
     /// Runs `call` unless a disk error occurred earlier, and remembers a new disk error.
-    fn guard(&mut self, call: impl FnOnce(&mut Self) -> Result<(), AppendError>) -> Result<(), AppendError> {
+    fn fail_stop(
+        &mut self,
+        call: impl FnOnce(&mut Self) -> Result<(), AppendError>,
+    ) -> Result<(), AppendError> {
         if self.failed {
             return Err(AppendError::Failed);
         }
@@ -230,10 +233,10 @@ impl Wal {
     fn append_or_fail(&mut self, batch: &mut Batch, durability: Durability) -> Result<(), AppendError> {
         batch.check()?;
         let cut = self.check_follows(batch)?;
-        let start = self.make_room(batch.bytes())?;
-        let (begin, bytes) = batch.front(start.as_ref(), cut);
+        let start = self.roll_segment_if_full(batch.bytes())?;
+        let (begin, bytes) = batch.write_prefix(start.as_ref(), cut);
         let chain = chain(bytes, self.seed, self.current.id, self.synced, self.chain);
-        self.current.file.pwrite(u64::from(self.tail), bytes).on("write", &self.name)?;
+        self.current.file.pwrite(u64::from(self.tail), bytes).context("write", &self.name)?;
         self.observer.wrote(bytes.len() as u64);
         let written_at = self.tail;
         self.tail += bytes.len() as u32;
@@ -244,7 +247,7 @@ impl Wal {
         if is_synced {
             self.sync_current()?;
         }
-        self.remember(batch, cut, |at| written_at + (at - begin) as u32);
+        self.index_batch(batch, cut, |at| written_at + (at - begin) as u32);
         if is_synced {
             self.observer.durable(self.last_index());
         }
@@ -252,7 +255,7 @@ impl Wal {
     }
 
     /// Returns where the log must be cut before the entries of `batch` are appended, if necessary.
-    fn check_follows(&self, batch: &Batch) -> Result<Option<Mark>, AppendError> {
+    fn check_follows(&self, batch: &Batch) -> Result<Option<EntryId>, AppendError> {
         let Some(entry) = batch.entries().first() else { return Ok(None) };
         let index = self.index.lock();
         let last = index.last();
@@ -263,31 +266,31 @@ impl Wal {
         match index.term(before) {
             None => Err(AppendError::Released { index: entry.index, first: index.first() }),
             Some(term) if term > entry.term => Err(AppendError::Gap { index: entry.index, last: before }),
-            Some(term) => Ok((before < last.index).then_some(Mark { index: before, term })),
+            Some(term) => Ok((before < last.index).then_some(EntryId { index: before, term })),
         }
     }
 
     /// Starts the next segment if `bytes` and a cut record do not fit into the current one.
-    fn make_room(&mut self, bytes: usize) -> Result<Option<Start>, DiskError> {
+    fn roll_segment_if_full(&mut self, bytes: usize) -> Result<Option<SegmentStart>, DiskError> {
         let needed = (bytes + MARK_BYTES) as u64;
         if u64::from(self.tail) + needed <= self.current.bytes {
             return Ok(None);
         }
         // The next segment's start record declares this segment complete.
         self.sync_current()?;
-        let start = Start {
+        let start = SegmentStart {
             previous_end: self.tail,
             previous_chain: self.chain,
             hard: self.hard,
             last: self.index.lock().last(),
         };
-        let mut segment = self.supply.take()?;
+        let mut segment = self.segments.take()?;
         self.preallocated
             .fetch_sub(self.current.bytes.saturating_sub(u64::from(self.tail)), Ordering::Relaxed);
         self.name = segment_name(segment.id);
         let needed = needed + START_BYTES as u64;
         if segment.bytes < needed {
-            segment.file.zero_fill(segment.bytes, needed).on("fill", &self.name)?;
+            segment.file.zero_fill(segment.bytes, needed).context("fill", &self.name)?;
             self.preallocated.fetch_add(needed - segment.bytes, Ordering::Relaxed);
             segment.bytes = needed;
         }
@@ -304,17 +307,17 @@ impl Wal {
         if self.synced < self.tail {
             self.observer.sync_begins();
             fail::fail_point!("before-sync");
-            self.current.file.fdatasync().on("sync", &self.name)?;
+            self.current.file.fdatasync().context("sync", &self.name)?;
             fail::fail_point!("after-sync");
             self.observer.sync_ends();
             self.synced = self.tail;
-            self.observer.synced_to(LogEnd::new(self.current.id, self.tail));
+            self.observer.synced_to(WalEnd::new(self.current.id, self.tail));
         }
         Ok(())
     }
 
     /// Adds the written entries to the index. `offset` maps a position in the batch's buffer to one in the file.
-    fn remember(&mut self, batch: &Batch, cut: Option<Mark>, offset: impl Fn(usize) -> u32) {
+    fn index_batch(&mut self, batch: &Batch, cut: Option<EntryId>, offset: impl Fn(usize) -> u32) {
         let mut index = self.index.lock();
         if let Some(mark) = batch.reset_mark() {
             index.reset(mark);
@@ -323,24 +326,24 @@ impl Wal {
             index.truncate(mark.index);
         }
         for entry in batch.entries() {
-            index.push(entry.term, Place::new(self.current.id, offset(entry.at)));
+            index.push(entry.term, Position::new(self.current.id, offset(entry.at)));
         }
         drop(index);
         self.hard = batch.hard().unwrap_or(self.hard);
     }
 
-    fn retire_spent(&mut self) -> Result<(), AppendError> {
-        if !self.index.lock().has_spent() {
+    fn retire_obsolete(&mut self) -> Result<(), AppendError> {
+        if !self.index.lock().has_obsolete() {
             return Ok(());
         }
         // The records that make these segments unnecessary may not be durable yet.
         self.sync_current()?;
         loop {
-            let spent = self.index.lock().take_spent();
+            let spent = self.index.lock().take_obsolete();
             match spent {
                 Some(segment) => {
                     fail::fail_point!("before-log-deletion");
-                    self.supply.retire(segment)?;
+                    self.segments.retire(segment)?;
                     fail::fail_point!("after-log-deletion");
                 }
                 None => return Ok(()),

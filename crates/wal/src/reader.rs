@@ -11,13 +11,13 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::disk::{DiskError, OnDisk};
-use crate::index::{Index, Place, Segment};
-use crate::record::{HEAD_BYTES, Payload, Record, Seed, claimed_total, parse};
-use crate::supply::{Shared, segment_name};
+use crate::disk::{DiskContext, DiskError};
+use crate::index::{Index, Position, Segment};
+use crate::preallocate::{PreallocatorState, segment_name};
+use crate::record::{CrcSeed, HEAD_BYTES, Payload, Record, claimed_size, parse};
 
 /// The minimum and maximum read-ahead of one call.
-const AHEAD_BYTES: std::ops::RangeInclusive<u64> = 4096..=1 << 20;
+const READ_AHEAD_BYTES: std::ops::RangeInclusive<u64> = 4096..=1 << 20;
 /// The maximum number of entries that one call returns.
 const MAX_ENTRIES: usize = 65_536;
 
@@ -72,25 +72,29 @@ pub enum ReadError {
 #[derive(Clone)]
 pub struct WalReader {
     index: Arc<Mutex<Index>>,
-    seed: Seed,
+    seed: CrcSeed,
     preallocated: Arc<AtomicU64>,
-    supply: Weak<Shared>,
+    preallocator: Weak<PreallocatorState>,
 }
 
 impl WalReader {
-    pub(crate) fn new(index: Arc<Mutex<Index>>, seed: Seed) -> Self {
-        Self { index, seed, preallocated: Arc::default(), supply: Weak::new() }
+    pub(crate) fn new(index: Arc<Mutex<Index>>, seed: CrcSeed) -> Self {
+        Self { index, seed, preallocated: Arc::default(), preallocator: Weak::new() }
     }
 
     /// The same for a log that is being written.
-    pub(crate) fn with_supply(self, preallocated: Arc<AtomicU64>, supply: Weak<Shared>) -> Self {
-        Self { preallocated, supply, ..self }
+    pub(crate) fn with_preallocator(
+        self,
+        preallocated: Arc<AtomicU64>,
+        preallocator: Weak<PreallocatorState>,
+    ) -> Self {
+        Self { preallocated, preallocator, ..self }
     }
 
     /// If the disk is almost full, removes the old segments that are kept for reuse, and if necessary all prepared
     /// segments but one. They are prepared again when there is room. No entry is affected.
     pub fn release_unused(&self) {
-        if let Some(supply) = self.supply.upgrade() {
+        if let Some(supply) = self.preallocator.upgrade() {
             supply.release_unused();
         }
     }
@@ -117,12 +121,12 @@ impl WalReader {
 
     /// Pairs of an index and the bytes of log before that entry, in order: the first entry, the last one, and one for
     /// about every `step_bytes` in between. Empty if the log is empty.
-    pub fn milestones(&self, step_bytes: u64) -> Vec<(u64, u64)> {
+    pub fn size_samples(&self, step_bytes: u64) -> Vec<(u64, u64)> {
         let index = self.index.lock();
         let (first, last) = (index.first(), index.last().index);
         let (mut milestones, mut bytes) = (Vec::new(), 0);
-        let mut before: Option<Place> = None;
-        for (at, place) in (first..=last).map_while(|at| Some((at, index.place(at)?))) {
+        let mut before: Option<Position> = None;
+        for (at, place) in (first..=last).map_while(|at| Some((at, index.position(at)?))) {
             bytes += before.map_or(0, |before| {
                 let end = match index.segment(before.segment()) {
                     // The next entry did not fit into the rest of this segment.
@@ -142,9 +146,9 @@ impl WalReader {
 
     /// Entries from `low` (inclusive) to `high` (exclusive): as many as fit into `max_bytes` of log, but at least one.
     pub fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, ReadError> {
-        let (places, segments) = self.plan(low, high, max_bytes)?;
+        let (places, segments) = self.locate_entries(low, high, max_bytes)?;
         let mut entries = Vec::with_capacity(places.len());
-        let mut window = Window::default();
+        let mut window = ReadBuffer::default();
         let mut used = 0;
         for (at, (place, index)) in places.iter().zip(low..).enumerate() {
             let damaged = || ReadError::Damaged {
@@ -161,13 +165,20 @@ impl WalReader {
                 break;
             }
             let record = parse(&bytes, self.seed, place.segment()).ok_or_else(damaged)?;
-            entries.push(entry(&bytes, &record).filter(|entry| entry.index == index).ok_or_else(damaged)?);
+            entries.push(
+                decode_entry(&bytes, &record).filter(|entry| entry.index == index).ok_or_else(damaged)?,
+            );
         }
         Ok(entries)
     }
 
     /// Copies the positions of as many entries as can fit, and their files.
-    fn plan(&self, low: u64, high: u64, max_bytes: u64) -> Result<(Vec<Place>, Vec<Segment>), ReadError> {
+    fn locate_entries(
+        &self,
+        low: u64,
+        high: u64,
+        max_bytes: u64,
+    ) -> Result<(Vec<Position>, Vec<Segment>), ReadError> {
         let index = self.index.lock();
         if low < index.first() {
             return Err(ReadError::Released { first: index.first() });
@@ -176,10 +187,10 @@ impl WalReader {
         if high > last.saturating_add(1) {
             return Err(ReadError::Unwritten { last });
         }
-        let mut places: Vec<Place> = Vec::new();
+        let mut places: Vec<Position> = Vec::new();
         let mut segments: Vec<Segment> = Vec::new();
         let mut bytes = 0;
-        for place in (low..high).map_while(|at| index.place(at)).take(MAX_ENTRIES) {
+        for place in (low..high).map_while(|at| index.position(at)).take(MAX_ENTRIES) {
             if let Some(before) = places.last().filter(|before| before.segment() == place.segment()) {
                 bytes += u64::from(place.offset() - before.offset());
             } else {
@@ -195,28 +206,28 @@ impl WalReader {
 }
 
 /// How many bytes to read from the first of `places`: all that are in the same segment, and a little for the last one.
-fn read_ahead(places: &[Place], budget: u64) -> u64 {
+fn read_ahead(places: &[Position], budget: u64) -> u64 {
     let Some(first) = places.first() else { return 0 };
     let end = places.iter().take_while(|place| place.segment() == first.segment()).last().unwrap_or(first);
-    let span = u64::from(end.offset() - first.offset()) + AHEAD_BYTES.start();
-    span.min(budget).clamp(*AHEAD_BYTES.start(), *AHEAD_BYTES.end())
+    let span = u64::from(end.offset() - first.offset()) + READ_AHEAD_BYTES.start();
+    span.min(budget).clamp(*READ_AHEAD_BYTES.start(), *READ_AHEAD_BYTES.end())
 }
 
 /// A cached part of one file.
 #[derive(Default)]
-struct Window {
+struct ReadBuffer {
     segment: u32,
     offset: u64,
     bytes: Bytes,
 }
 
-impl Window {
+impl ReadBuffer {
     /// The bytes of the record at `place`, or `None` if there cannot be a record.
-    fn record(&mut self, segment: &Segment, place: Place, ahead: u64) -> Result<Option<Bytes>, DiskError> {
+    fn record(&mut self, segment: &Segment, place: Position, ahead: u64) -> Result<Option<Bytes>, DiskError> {
         if self.slice(place, HEAD_BYTES).is_none() {
             self.load(segment, place, ahead)?;
         }
-        let Some(total) = self.slice(place, HEAD_BYTES).and_then(|head| claimed_total(&head)) else {
+        let Some(total) = self.slice(place, HEAD_BYTES).and_then(|head| claimed_size(&head)) else {
             return Ok(None);
         };
         if self.slice(place, total).is_none() && u64::from(place.offset()) + total as u64 <= segment.bytes {
@@ -225,22 +236,22 @@ impl Window {
         Ok(self.slice(place, total))
     }
 
-    fn slice(&self, place: Place, length: usize) -> Option<Bytes> {
+    fn slice(&self, place: Position, length: usize) -> Option<Bytes> {
         let at = u64::from(place.offset()).checked_sub(self.offset)? as usize;
         let end = at.checked_add(length)?;
         (self.segment == place.segment() && end <= self.bytes.len()).then(|| self.bytes.slice(at..end))
     }
 
-    fn load(&mut self, segment: &Segment, place: Place, length: u64) -> Result<(), DiskError> {
+    fn load(&mut self, segment: &Segment, place: Position, length: u64) -> Result<(), DiskError> {
         let offset = u64::from(place.offset());
         let mut bytes = vec![0; length.min(segment.bytes.saturating_sub(offset)) as usize];
-        segment.file.pread(offset, &mut bytes).on("read", &segment_name(segment.id))?;
+        segment.file.pread(offset, &mut bytes).context("read", &segment_name(segment.id))?;
         *self = Self { segment: segment.id, offset, bytes: bytes.into() };
         Ok(())
     }
 }
 
-fn entry(bytes: &Bytes, record: &Record<'_>) -> Option<Entry> {
+fn decode_entry(bytes: &Bytes, record: &Record<'_>) -> Option<Entry> {
     let Some(Payload::Entry(raw)) = record.decode() else { return None };
     Some(Entry {
         index: raw.index,

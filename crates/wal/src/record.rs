@@ -36,18 +36,18 @@ pub struct HardState {
 
 /// An index and the term of its entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Mark {
+pub(crate) struct EntryId {
     pub(crate) index: u64,
     pub(crate) term: u64,
 }
 
 /// The first record of every segment. It replaces all older segments, and describes the end of the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Start {
+pub(crate) struct SegmentStart {
     pub(crate) previous_end: u32,
     pub(crate) previous_chain: u32,
     pub(crate) hard: HardState,
-    pub(crate) last: Mark,
+    pub(crate) last: EntryId,
 }
 
 /// An entry as it is stored in its record.
@@ -62,20 +62,20 @@ pub(crate) struct RawEntry<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Payload<'a> {
-    Start(Start),
+    SegmentStart(SegmentStart),
     Entry(RawEntry<'a>),
     Hard(HardState),
     /// The log now ends here; the entries after it are being replaced.
-    Cut(Mark),
+    Cut(EntryId),
     /// The log is now empty, and continues after this index.
-    Reset(Mark),
+    Reset(EntryId),
 }
 
 /// The kinds of records, as stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Kind {
-    Start = 1,
+    SegmentStart = 1,
     Entry = 2,
     Hard = 3,
     Cut = 4,
@@ -96,9 +96,9 @@ pub(crate) struct Record<'a> {
 
 /// The seed of all checksums of one log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Seed(u32);
+pub(crate) struct CrcSeed(u32);
 
-impl Seed {
+impl CrcSeed {
     pub(crate) fn new(identity: &Identity) -> Self {
         let sum = crc32c::crc32c(&identity.salt.to_le_bytes());
         let sum = crc32c::crc32c_append(sum, &identity.cluster.to_le_bytes());
@@ -112,22 +112,22 @@ impl Seed {
 }
 
 /// The size of a record with a payload of this size.
-pub(crate) fn padded(payload_bytes: usize) -> usize {
+pub(crate) fn padded_size(payload_bytes: usize) -> usize {
     (HEAD_BYTES + payload_bytes).next_multiple_of(ALIGN)
 }
 
 /// The size that the head at the start of `bytes` claims, without any verification.
-pub(crate) fn claimed_total(bytes: &[u8]) -> Option<usize> {
-    Some(padded(u32_at(bytes, 16)? as usize))
+pub(crate) fn claimed_size(bytes: &[u8]) -> Option<usize> {
+    Some(padded_size(u32_at(bytes, 16)? as usize))
 }
 
 /// Whether `bytes` start like a record of segment `id`, complete or torn.
-pub(crate) fn claims(bytes: &[u8], id: u32) -> bool {
+pub(crate) fn has_segment_id(bytes: &[u8], id: u32) -> bool {
     u32_at(bytes, 8) == Some(id)
 }
 
 /// Bytes that look like a record, but whose checksum has not been verified.
-pub(crate) struct Suspect {
+pub(crate) struct UnverifiedRecord {
     pub(crate) chain: u32,
     pub(crate) synced: u32,
     length: usize,
@@ -136,13 +136,13 @@ pub(crate) struct Suspect {
 }
 
 /// Returns the start of `bytes` as a suspect if it claims to be a record of segment `id` that fits into `left` bytes.
-pub(crate) fn suspect(bytes: &[u8], left: usize, id: u32) -> Option<Suspect> {
+pub(crate) fn parse_unverified(bytes: &[u8], left: usize, id: u32) -> Option<UnverifiedRecord> {
     if u32_at(bytes, 8)? != id || *bytes.get(20)? == 0 {
         return None;
     }
     let length = u32_at(bytes, 16)? as usize;
-    let total = padded(length);
-    (total <= left).then_some(Suspect {
+    let total = padded_size(length);
+    (total <= left).then_some(UnverifiedRecord {
         chain: u32_at(bytes, 0)?,
         synced: u32_at(bytes, 12)?,
         length,
@@ -151,8 +151,8 @@ pub(crate) fn suspect(bytes: &[u8], left: usize, id: u32) -> Option<Suspect> {
 }
 
 /// The record at the start of `bytes`, if it is complete, belongs to segment `id`, and has a correct checksum.
-pub(crate) fn parse(bytes: &[u8], seed: Seed, id: u32) -> Option<Record<'_>> {
-    let Suspect { chain, synced, length, covered } = suspect(bytes, bytes.len(), id)?;
+pub(crate) fn parse(bytes: &[u8], seed: CrcSeed, id: u32) -> Option<Record<'_>> {
+    let UnverifiedRecord { chain, synced, length, covered } = parse_unverified(bytes, bytes.len(), id)?;
     let total = covered.end;
     if crc32c::crc32c_append(seed.segment(id), bytes.get(covered)?) != chain {
         return None;
@@ -172,7 +172,7 @@ impl<'a> Record<'a> {
     pub(crate) fn decode(&self) -> Option<Payload<'a>> {
         let mut bytes = self.payload;
         let payload = match self.kind {
-            kind if kind == Kind::Start as u8 => Payload::Start(Start {
+            kind if kind == Kind::SegmentStart as u8 => Payload::SegmentStart(SegmentStart {
                 previous_end: bytes.try_get_u32_le().ok()?,
                 previous_chain: bytes.try_get_u32_le().ok()?,
                 hard: take_hard(&mut bytes)?,
@@ -191,10 +191,10 @@ impl<'a> Record<'a> {
 /// Completes the head of every record in `buffer`, and returns the chain value after the last one.
 ///
 /// The records must have the layout that [`put_record`] creates.
-pub(crate) fn chain(buffer: &mut [u8], seed: Seed, segment: u32, synced: u32, mut previous: u32) -> u32 {
+pub(crate) fn chain(buffer: &mut [u8], seed: CrcSeed, segment: u32, synced: u32, mut previous: u32) -> u32 {
     let segment_seed = seed.segment(segment);
     let mut rest = buffer;
-    while let Some(total) = claimed_total(rest) {
+    while let Some(total) = claimed_size(rest) {
         let Some((record, behind)) = rest.split_at_mut_checked(total) else { break };
         if let Some(head) = record.first_chunk_mut::<16>() {
             head[4..8].copy_from_slice(&previous.to_le_bytes());
@@ -214,18 +214,18 @@ pub(crate) fn chain(buffer: &mut [u8], seed: Seed, segment: u32, synced: u32, mu
 /// Appends a record. Its head has only the kind and the length; [`chain`] adds the rest.
 pub(crate) fn put_record(buffer: &mut Vec<u8>, kind: Kind, parts: &[&[u8]]) {
     let length: usize = parts.iter().map(|part| part.len()).sum();
-    buffer.reserve(padded(length));
+    buffer.reserve(padded_size(length));
     buffer.extend_from_slice(&[0; 16]);
     buffer.extend_from_slice(&(length as u32).to_le_bytes());
     buffer.extend_from_slice(&[kind as u8, 0, 0, 0]);
     for part in parts {
         buffer.extend_from_slice(part);
     }
-    let padding = padded(length) - HEAD_BYTES - length;
+    let padding = padded_size(length) - HEAD_BYTES - length;
     buffer.extend_from_slice(&[0; ALIGN][..padding]);
 }
 
-pub(crate) fn start_bytes(start: &Start) -> [u8; 48] {
+pub(crate) fn start_bytes(start: &SegmentStart) -> [u8; 48] {
     let mut bytes = [0; 48];
     bytes[..4].copy_from_slice(&start.previous_end.to_le_bytes());
     bytes[4..8].copy_from_slice(&start.previous_chain.to_le_bytes());
@@ -242,7 +242,7 @@ pub(crate) fn hard_bytes(hard: &HardState) -> [u8; 24] {
     bytes
 }
 
-pub(crate) fn mark_bytes(mark: Mark) -> [u8; 16] {
+pub(crate) fn mark_bytes(mark: EntryId) -> [u8; 16] {
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&mark.index.to_le_bytes());
     bytes[8..].copy_from_slice(&mark.term.to_le_bytes());
@@ -270,8 +270,8 @@ fn take_hard(bytes: &mut &[u8]) -> Option<HardState> {
     })
 }
 
-fn take_mark(bytes: &mut &[u8]) -> Option<Mark> {
-    Some(Mark { index: bytes.try_get_u64_le().ok()?, term: bytes.try_get_u64_le().ok()? })
+fn take_mark(bytes: &mut &[u8]) -> Option<EntryId> {
+    Some(EntryId { index: bytes.try_get_u64_le().ok()?, term: bytes.try_get_u64_le().ok()? })
 }
 
 fn take_entry(mut bytes: &[u8]) -> Option<RawEntry<'_>> {
@@ -287,8 +287,8 @@ fn take_entry(mut bytes: &[u8]) -> Option<RawEntry<'_>> {
 mod tests {
     use super::*;
 
-    fn sealed(parts: &[(Kind, &[u8])]) -> (Vec<u8>, Seed) {
-        let seed = Seed::new(&Identity { cluster: 1, member: 2, salt: 3 });
+    fn encode_records(parts: &[(Kind, &[u8])]) -> (Vec<u8>, CrcSeed) {
+        let seed = CrcSeed::new(&Identity { cluster: 1, member: 2, salt: 3 });
         let mut buffer = Vec::new();
         for (kind, payload) in parts {
             put_record(&mut buffer, *kind, &[payload]);
@@ -298,12 +298,14 @@ mod tests {
     }
 
     #[test]
-    fn what_was_put_is_what_is_read() {
+    fn records_round_trip() {
         let hard = HardState { term: 1, vote: 2, commit: 3 };
-        let start = Start { previous_end: 9, previous_chain: 8, hard, last: Mark { index: 4, term: 5 } };
-        let (bytes, seed) = sealed(&[(Kind::Start, &start_bytes(&start)), (Kind::Hard, &hard_bytes(&hard))]);
+        let start =
+            SegmentStart { previous_end: 9, previous_chain: 8, hard, last: EntryId { index: 4, term: 5 } };
+        let (bytes, seed) =
+            encode_records(&[(Kind::SegmentStart, &start_bytes(&start)), (Kind::Hard, &hard_bytes(&hard))]);
         let first = parse(&bytes, seed, 7).expect("just written");
-        assert_eq!(first.decode(), Some(Payload::Start(start)));
+        assert_eq!(first.decode(), Some(Payload::SegmentStart(start)));
         assert_eq!(first.total, START_BYTES);
         let second = parse(&bytes[first.total..], seed, 7).expect("just written");
         assert_eq!(second.decode(), Some(Payload::Hard(hard)));
@@ -311,8 +313,8 @@ mod tests {
     }
 
     #[test]
-    fn no_byte_of_a_record_can_change_unseen() {
-        let (bytes, seed) = sealed(&[(Kind::Entry, &entry_bytes(1, 1, 0, 0)), (Kind::Entry, b"odd")]);
+    fn parse_rejects_any_changed_byte() {
+        let (bytes, seed) = encode_records(&[(Kind::Entry, &entry_bytes(1, 1, 0, 0)), (Kind::Entry, b"odd")]);
         let total = parse(&bytes, seed, 7).expect("just written").total;
         for at in 0..bytes.len() {
             let mut changed = bytes.clone();
@@ -324,8 +326,8 @@ mod tests {
 
     // CVE-2020-15106: a length is checked against the available bytes before it is used.
     #[test]
-    fn cve_2020_15106_a_length_that_is_a_lie_is_no_record() {
-        let (bytes, seed) = sealed(&[(Kind::Entry, &entry_bytes(1, 1, 0, 0))]);
+    fn cve_2020_15106_forged_length_is_rejected() {
+        let (bytes, seed) = encode_records(&[(Kind::Entry, &entry_bytes(1, 1, 0, 0))]);
         for length in [u32::MAX, 1 << 31, 1 << 24, bytes.len() as u32] {
             let mut forged = bytes.clone();
             forged[16..20].copy_from_slice(&length.to_le_bytes());
@@ -337,21 +339,21 @@ mod tests {
     }
 
     #[test]
-    fn another_life_salt_or_log_never_passes() {
-        let (bytes, seed) = sealed(&[(Kind::Hard, &[0; 24])]);
+    fn parse_rejects_record_of_other_segment_or_identity() {
+        let (bytes, seed) = encode_records(&[(Kind::Hard, &[0; 24])]);
         assert!(parse(&bytes, seed, 8).is_none());
         for identity in [
             Identity { cluster: 9, member: 2, salt: 3 },
             Identity { cluster: 1, member: 9, salt: 3 },
             Identity { cluster: 1, member: 2, salt: 9 },
         ] {
-            assert!(parse(&bytes, Seed::new(&identity), 7).is_none());
+            assert!(parse(&bytes, CrcSeed::new(&identity), 7).is_none());
         }
     }
 
     #[test]
-    fn a_layout_once_written_stays() {
-        let (bytes, _) = sealed(&[(Kind::Cut, &mark_bytes(Mark { index: 0x0102, term: 3 }))]);
+    fn record_layout_is_stable() {
+        let (bytes, _) = encode_records(&[(Kind::Cut, &mark_bytes(EntryId { index: 0x0102, term: 3 }))]);
         assert_eq!(bytes.len(), MARK_BYTES);
         assert_eq!(
             &bytes[8..],
@@ -362,7 +364,7 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(0u8.., 0..200)) {
-            let seed = Seed::new(&Identity::default());
+            let seed = CrcSeed::new(&Identity::default());
             let _ = parse(&bytes, seed, 0).and_then(|record| record.decode());
             let record =
                 Record { chain: 0, previous: 0, synced: 0, kind: bytes.len() as u8 % 7, payload: &bytes, total: 0 };

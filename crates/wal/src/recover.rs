@@ -9,17 +9,17 @@
 //! that. Rewriting is necessary because after a failed sync, the kernel may consider pages clean that never reached the
 //! disk. Zeroing is necessary because a record of the lost tail must not fit into the chain again later.
 
-use crate::disk::{Disk, DiskError, File, OnDisk};
+use crate::disk::{Disk, DiskContext, DiskError, File};
 use crate::identity::{Identity, META, META_NEW};
-use crate::index::{Index, Place, Segment};
-use crate::log::{Config, LogEnd};
+use crate::index::{Index, Position, Segment};
+use crate::log::{Config, WalEnd};
+use crate::preallocate::{SEGMENT_NEW, is_spare, segment_id, segment_name};
 use crate::record::{
-    ALIGN, HEAD_BYTES, HardState, Kind, Mark, Payload, Record, START_BYTES, Seed, Start, chain,
-    claimed_total, claims, parse, put_record, start_bytes,
+    ALIGN, CrcSeed, EntryId, HEAD_BYTES, HardState, Kind, Payload, Record, START_BYTES, SegmentStart, chain,
+    claimed_size, has_segment_id, parse, put_record, start_bytes,
 };
-use crate::search::{claims_synced, finds_synced};
-use crate::supply::{SEGMENT_NEW, is_spare, segment_id, segment_name};
-use crate::window::Window;
+use crate::search::{claims_synced, has_synced_record};
+use crate::window::SegmentWindow;
 
 /// The first segment of a log is small, so that a new member starts quickly. The thread creates the large ones.
 const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
@@ -73,12 +73,12 @@ pub struct Recovered {
     /// The term of the entry before the first one.
     pub base_term: u64,
     /// The torn tail that was cut off, if its first bytes were recognizable.
-    pub cut: Option<Cut>,
+    pub cut: Option<TornTail>,
 }
 
 /// A tail that was never acknowledged and has been cut off.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cut {
+pub struct TornTail {
     /// The file in the log's directory.
     pub file: String,
     /// The new end of the log.
@@ -86,9 +86,9 @@ pub struct Cut {
 }
 
 /// The recovered log, ready for appending.
-pub(crate) struct Found {
+pub(crate) struct RecoveredWal {
     pub(crate) recovered: Recovered,
-    pub(crate) seed: Seed,
+    pub(crate) seed: CrcSeed,
     pub(crate) index: Index,
     pub(crate) segment: Segment,
     pub(crate) tail: u32,
@@ -98,25 +98,25 @@ pub(crate) struct Found {
 }
 
 /// Opens the log, or creates it.
-pub(crate) fn recover(disk: &dyn Disk, config: &Config) -> Result<Found, OpenError> {
-    let mut names = disk.list().on("list", "the files")?;
+pub(crate) fn recover(disk: &dyn Disk, config: &Config) -> Result<RecoveredWal, OpenError> {
+    let mut names = disk.list().context("list", "the files")?;
     let created = !names.iter().any(|name| name == META);
     if created {
         create(disk, config, &names)?;
-        names = disk.list().on("list", "the files")?;
+        names = disk.list().context("list", "the files")?;
     }
     let identity = Identity::read(disk)?;
     let mut ids: Vec<u32> = names.iter().filter_map(|name| segment_id(name)).collect();
     ids.sort_unstable();
-    let mut scan = Scan::new(disk, Seed::new(&identity));
-    let begun = scan.begun(&ids)?;
+    let mut scan = SegmentScan::new(disk, CrcSeed::new(&identity));
+    let begun = scan.count_used_segments(&ids)?;
     let (current, unused) = scan.read_all(&ids, begun)?;
     for name in unused.into_iter().map(segment_name).chain([SEGMENT_NEW, META_NEW].map(str::to_owned)) {
         if names.contains(&name) {
-            disk.remove(&name).on("remove", &name)?;
+            disk.remove(&name).context("remove", &name)?;
         }
     }
-    disk.sync_dir().on("sync", "the directory")?;
+    disk.sync_dir().context("sync", "the directory")?;
     Ok(scan.finish(current, identity, created, names.into_iter().filter(|name| is_spare(name)).collect()))
 }
 
@@ -127,81 +127,92 @@ fn create(disk: &dyn Disk, config: &Config, names: &[String]) -> Result<(), Open
     if names.iter().any(|name| segment_id(name).is_some()) && !names.iter().any(|name| name == META_NEW) {
         return Err(OpenError::NoIdentity);
     }
-    let meta = disk.create(META_NEW).on("create", META_NEW)?;
-    meta.pwrite(0, &config.identity.encode()).on("write", META_NEW)?;
-    meta.fdatasync().on("sync", META_NEW)?;
-    let segment = disk.create(SEGMENT_NEW).on("create", SEGMENT_NEW)?;
-    segment.zero_fill(0, config.segment_bytes.min(FIRST_SEGMENT_BYTES)).on("fill", SEGMENT_NEW)?;
-    let seed = Seed::new(&config.identity);
+    let meta = disk.create(META_NEW).context("create", META_NEW)?;
+    meta.pwrite(0, &config.identity.encode()).context("write", META_NEW)?;
+    meta.fdatasync().context("sync", META_NEW)?;
+    let segment = disk.create(SEGMENT_NEW).context("create", SEGMENT_NEW)?;
+    segment.zero_fill(0, config.segment_bytes.min(FIRST_SEGMENT_BYTES)).context("fill", SEGMENT_NEW)?;
+    let seed = CrcSeed::new(&config.identity);
     let mut start = Vec::new();
-    let nothing =
-        Start { previous_end: 0, previous_chain: 0, hard: HardState::default(), last: Mark::default() };
-    put_record(&mut start, Kind::Start, &[&start_bytes(&nothing)]);
+    let nothing = SegmentStart {
+        previous_end: 0,
+        previous_chain: 0,
+        hard: HardState::default(),
+        last: EntryId::default(),
+    };
+    put_record(&mut start, Kind::SegmentStart, &[&start_bytes(&nothing)]);
     chain(&mut start, seed, 1, 0, seed.segment(1));
-    segment.pwrite(0, &start).on("write", SEGMENT_NEW)?;
-    segment.fdatasync().on("sync", SEGMENT_NEW)?;
-    disk.sync_dir().on("sync", "the directory")?;
+    segment.pwrite(0, &start).context("write", SEGMENT_NEW)?;
+    segment.fdatasync().context("sync", SEGMENT_NEW)?;
+    disk.sync_dir().context("sync", "the directory")?;
     let first = segment_name(1);
-    disk.rename(SEGMENT_NEW, &first).on("rename", SEGMENT_NEW)?;
-    disk.sync_dir().on("sync", "the directory")?;
-    disk.rename(META_NEW, META).on("rename", META_NEW)?;
-    disk.sync_dir().on("sync", "the directory")?;
+    disk.rename(SEGMENT_NEW, &first).context("rename", SEGMENT_NEW)?;
+    disk.sync_dir().context("sync", "the directory")?;
+    disk.rename(META_NEW, META).context("rename", META_NEW)?;
+    disk.sync_dir().context("sync", "the directory")?;
     Ok(())
 }
 
 /// The state of reading the segments.
-pub(crate) struct Scan<'a> {
+pub(crate) struct SegmentScan<'a> {
     disk: &'a dyn Disk,
-    seed: Seed,
+    seed: CrcSeed,
     index: Index,
     hard: HardState,
-    fresh: bool,
-    cut: Option<Cut>,
+    is_first_segment: bool,
+    cut: Option<TornTail>,
 }
 
 /// The segment to which the log continues to write.
-struct Current {
+struct TailSegment {
     segment: Segment,
     tail: u32,
     chain: u32,
 }
 
 /// The valid part of a segment.
-struct Extent {
+struct ValidExtent {
     tail: usize,
     chain: u32,
     /// The synced length that the last valid record reports.
     synced: u32,
 }
 
-impl<'a> Scan<'a> {
-    pub(crate) fn new(disk: &'a dyn Disk, seed: Seed) -> Self {
-        Self { disk, seed, index: Index::default(), hard: HardState::default(), fresh: true, cut: None }
+impl<'a> SegmentScan<'a> {
+    pub(crate) fn new(disk: &'a dyn Disk, seed: CrcSeed) -> Self {
+        Self {
+            disk,
+            seed,
+            index: Index::default(),
+            hard: HardState::default(),
+            is_first_segment: true,
+            cut: None,
+        }
     }
 
     /// What a start would recover or report, and the positions of all readable entries in either case.
-    pub(crate) fn survey(
+    pub(crate) fn inspect(
         mut self,
         identity: Identity,
         ids: &[u32],
-    ) -> (Index, Result<(Recovered, LogEnd), OpenError>) {
-        let read = self.begun(ids).and_then(|begun| self.read_all(ids, begun));
+    ) -> (Index, Result<(Recovered, WalEnd), OpenError>) {
+        let read = self.count_used_segments(ids).and_then(|begun| self.read_all(ids, begun));
         match read {
             Ok((current, _)) => {
                 let found = self.finish(current, identity, false, Vec::new());
-                (found.index, Ok((found.recovered, LogEnd::new(found.segment.id, found.tail))))
+                (found.index, Ok((found.recovered, WalEnd::new(found.segment.id, found.tail))))
             }
             Err(refused) => (self.index, Err(refused)),
         }
     }
 
     /// The number of segments in use: those up to the last one with a valid start record.
-    fn begun(&self, ids: &[u32]) -> Result<usize, OpenError> {
+    fn count_used_segments(&self, ids: &[u32]) -> Result<usize, OpenError> {
         let mut begun = ids.len();
         while let Some(id) = begun.checked_sub(1).and_then(|at| ids.get(at)) {
             let segment = self.open(*id)?;
-            let mut window = Window::new(&segment);
-            let first = window.at(0, START_BYTES).on("read", &segment_name(*id))?;
+            let mut window = SegmentWindow::new(&segment);
+            let first = window.read_at(0, START_BYTES).context("read", &segment_name(*id))?;
             if parse(first, self.seed, *id).is_some() {
                 break;
             }
@@ -209,20 +220,24 @@ impl<'a> Scan<'a> {
             begun -= 1;
         }
         if begun == 0 {
-            return Err(damaged(ids.first().copied().unwrap_or(1), 0, "no segment has a valid start record"));
+            return Err(damaged_error(
+                ids.first().copied().unwrap_or(1),
+                0,
+                "no segment has a valid start record",
+            ));
         }
         Ok(begun)
     }
 
     /// Reads the segments in use, repairs the last one, and returns it with the ids of the unused segments.
-    fn read_all(&mut self, ids: &[u32], begun: usize) -> Result<(Current, Vec<u32>), OpenError> {
+    fn read_all(&mut self, ids: &[u32], begun: usize) -> Result<(TailSegment, Vec<u32>), OpenError> {
         let (used, unused) = ids.split_at(begun.min(ids.len()));
-        let mut last: Option<(Segment, Extent)> = None;
+        let mut last: Option<(Segment, ValidExtent)> = None;
         for id in used {
             let segment = self.open(*id)?;
-            let mut window = Window::new(&segment);
+            let mut window = SegmentWindow::new(&segment);
             if let Some((previous, extent)) = &last {
-                self.check_joint(previous.id, extent, *id, &mut window)?;
+                self.check_continuity(previous.id, extent, *id, &mut window)?;
             }
             let extent = self.read(*id, &mut window)?;
             self.index.add_segment(segment.clone());
@@ -230,38 +245,43 @@ impl<'a> Scan<'a> {
         }
         match last {
             Some((segment, extent)) => Ok((self.repair(segment, &extent)?, unused.to_vec())),
-            None => Err(damaged(1, 0, "no segment has a valid start record")),
+            None => Err(damaged_error(1, 0, "no segment has a valid start record")),
         }
     }
 
     /// Checks that the previous segment ends where, and with the checksum that, this one's start record says.
-    fn check_joint(
+    fn check_continuity(
         &self,
         previous: u32,
-        extent: &Extent,
+        extent: &ValidExtent,
         id: u32,
-        window: &mut Window<'_>,
+        window: &mut SegmentWindow<'_>,
     ) -> Result<(), OpenError> {
         if previous.checked_add(1) != Some(id) {
-            return Err(damaged(previous.saturating_add(1), 0, "the segment is missing"));
+            return Err(damaged_error(previous.saturating_add(1), 0, "the segment is missing"));
         }
-        let first = window.at(0, START_BYTES).on("read", &segment_name(id))?;
+        let first = window.read_at(0, START_BYTES).context("read", &segment_name(id))?;
         let start = parse(first, self.seed, id).and_then(|record| record.decode());
-        let Some(Payload::Start(start)) = start else {
-            return Err(damaged(id, 0, "no start record"));
+        let Some(Payload::SegmentStart(start)) = start else {
+            return Err(damaged_error(id, 0, "no start record"));
         };
         if (start.previous_end as usize, start.previous_chain) != (extent.tail, extent.chain) {
-            return Err(damaged(previous, extent.tail as u64, "a bad record before the end of the segment"));
+            return Err(damaged_error(
+                previous,
+                extent.tail as u64,
+                "a bad record before the end of the segment",
+            ));
         }
         Ok(())
     }
 
     /// Applies all records of the chain.
-    fn read(&mut self, id: u32, window: &mut Window<'_>) -> Result<Extent, OpenError> {
+    fn read(&mut self, id: u32, window: &mut SegmentWindow<'_>) -> Result<ValidExtent, OpenError> {
         let name = segment_name(id);
-        let mut extent = Extent { tail: 0, chain: self.seed.segment(id), synced: 0 };
-        while let Some(total) = claimed_total(window.at(extent.tail, HEAD_BYTES).on("read", &name)?) {
-            let bytes = window.at(extent.tail, total).on("read", &name)?;
+        let mut extent = ValidExtent { tail: 0, chain: self.seed.segment(id), synced: 0 };
+        while let Some(total) = claimed_size(window.read_at(extent.tail, HEAD_BYTES).context("read", &name)?)
+        {
+            let bytes = window.read_at(extent.tail, total).context("read", &name)?;
             let Some(record) = parse(bytes, self.seed, id) else { break };
             if record.previous != extent.chain || record.synced as usize > extent.tail {
                 break;
@@ -275,23 +295,23 @@ impl<'a> Scan<'a> {
     }
 
     fn apply(&mut self, id: u32, offset: usize, record: &Record<'_>) -> Result<(), OpenError> {
-        let refuse = |why| Err(damaged(id, offset as u64, why));
+        let refuse = |why| Err(damaged_error(id, offset as u64, why));
         let last = self.index.last();
         match record.decode() {
             None => return refuse("a record of unknown kind or layout"),
-            Some(Payload::Start(Start { last: mark, .. }) | Payload::Reset(mark))
+            Some(Payload::SegmentStart(SegmentStart { last: mark, .. }) | Payload::Reset(mark))
                 if mark.index > INDEX_MAX =>
             {
                 return refuse("an index above the valid maximum");
             }
-            Some(Payload::Start(start)) => {
+            Some(Payload::SegmentStart(start)) => {
                 if offset != 0 {
                     return refuse("a start record inside a segment");
                 }
-                if self.fresh {
+                if self.is_first_segment {
                     self.index.reset(start.last);
                     self.hard = start.hard;
-                    self.fresh = false;
+                    self.is_first_segment = false;
                 } else if start.last != last || start.hard != self.hard {
                     return refuse("a start record that contradicts the previous segment");
                 }
@@ -300,7 +320,7 @@ impl<'a> Scan<'a> {
                 if last.index.checked_add(1) != Some(entry.index) || entry.term < last.term {
                     return refuse("an entry out of order");
                 }
-                self.index.push(entry.term, Place::new(id, offset as u32));
+                self.index.push(entry.term, Position::new(id, offset as u32));
             }
             Some(Payload::Hard(hard)) => self.hard = hard,
             Some(Payload::Cut(mark)) if mark.index > last.index => return refuse("a cut beyond the end"),
@@ -316,37 +336,42 @@ impl<'a> Scan<'a> {
     }
 
     /// Decides whether the end of the last segment is damaged or torn, and prepares the segment for appending.
-    fn repair(&mut self, segment: Segment, extent: &Extent) -> Result<Current, OpenError> {
+    fn repair(&mut self, segment: Segment, extent: &ValidExtent) -> Result<TailSegment, OpenError> {
         let name = segment_name(segment.id);
-        let mut window = Window::new(&segment);
+        let mut window = SegmentWindow::new(&segment);
         self.refuse_if_synced(segment.id, &mut window, extent.tail)?;
-        if claims(window.at(extent.tail, HEAD_BYTES).on("read", &name)?, segment.id) {
-            self.cut = Some(Cut { file: name.clone(), offset: extent.tail as u64 });
+        if has_segment_id(window.read_at(extent.tail, HEAD_BYTES).context("read", &name)?, segment.id) {
+            self.cut = Some(TornTail { file: name.clone(), offset: extent.tail as u64 });
         }
         let again = extent.tail.saturating_sub(extent.synced as usize);
         if again > 0 {
-            let bytes = window.at(extent.synced as usize, again).on("read", &name)?;
+            let bytes = window.read_at(extent.synced as usize, again).context("read", &name)?;
             let bytes = bytes.get(..again).unwrap_or(bytes);
-            segment.file.pwrite(u64::from(extent.synced), bytes).on("write", &name)?;
+            segment.file.pwrite(u64::from(extent.synced), bytes).context("write", &name)?;
         }
-        wipe(segment.file.as_ref(), extent.tail, &mut window).on("write", &name)?;
-        segment.file.fdatasync().on("sync", &name)?;
-        Ok(Current { segment, tail: extent.tail as u32, chain: extent.chain })
+        zero_tail(segment.file.as_ref(), extent.tail, &mut window).context("write", &name)?;
+        segment.file.fdatasync().context("sync", &name)?;
+        Ok(TailSegment { segment, tail: extent.tail as u32, chain: extent.chain })
     }
 
     /// Searches after `tail` for a record that was written after the data at `tail` had been synced.
-    fn refuse_if_synced(&self, id: u32, window: &mut Window<'_>, tail: usize) -> Result<(), OpenError> {
+    fn refuse_if_synced(
+        &self,
+        id: u32,
+        window: &mut SegmentWindow<'_>,
+        tail: usize,
+    ) -> Result<(), OpenError> {
         let name = segment_name(id);
         let end = window.len();
         for at in (tail.next_multiple_of(ALIGN)..end).step_by(ALIGN) {
-            let head = window.at(at, HEAD_BYTES).on("read", &name)?;
+            let head = window.read_at(at, HEAD_BYTES).context("read", &name)?;
             if !claims_synced(head, (at, end - at), tail, id) {
                 continue;
             }
             // This is rare, so reading everything after `tail` to decide it is acceptable.
-            let behind = window.at(tail, end - tail).on("read", &name)?;
-            if finds_synced(behind, tail, self.seed, id) {
-                return Err(damaged(id, tail as u64, "a bad record before data that was synced later"));
+            let behind = window.read_at(tail, end - tail).context("read", &name)?;
+            if has_synced_record(behind, tail, self.seed, id) {
+                return Err(damaged_error(id, tail as u64, "a bad record before data that was synced later"));
             }
             return Ok(());
         }
@@ -355,15 +380,21 @@ impl<'a> Scan<'a> {
 
     fn open(&self, id: u32) -> Result<Segment, OpenError> {
         let name = segment_name(id);
-        let file = self.disk.open(&name).on("open", &name)?;
-        let length = file.len().on("read", &name)?;
+        let file = self.disk.open(&name).context("open", &name)?;
+        let length = file.len().context("read", &name)?;
         if length > u64::from(u32::MAX) {
-            return Err(damaged(id, u64::from(u32::MAX), "the segment exceeds the maximum size"));
+            return Err(damaged_error(id, u64::from(u32::MAX), "the segment exceeds the maximum size"));
         }
         Ok(Segment { id, file, bytes: length })
     }
 
-    fn finish(self, current: Current, identity: Identity, created: bool, spares: Vec<String>) -> Found {
+    fn finish(
+        self,
+        current: TailSegment,
+        identity: Identity,
+        created: bool,
+        spares: Vec<String>,
+    ) -> RecoveredWal {
         let recovered = Recovered {
             identity,
             created,
@@ -373,17 +404,17 @@ impl<'a> Scan<'a> {
             base_term: self.index.base().term,
             cut: self.cut,
         };
-        let Current { segment, tail, chain } = current;
-        Found { recovered, seed: self.seed, index: self.index, segment, tail, chain, spares }
+        let TailSegment { segment, tail, chain } = current;
+        RecoveredWal { recovered, seed: self.seed, index: self.index, segment, tail, chain, spares }
     }
 }
 
 /// Zeroes everything from `tail` on, page by page, skipping pages that are already zero.
-fn wipe(file: &dyn File, tail: usize, window: &mut Window<'_>) -> std::io::Result<()> {
+fn zero_tail(file: &dyn File, tail: usize, window: &mut SegmentWindow<'_>) -> std::io::Result<()> {
     let (mut at, end) = (tail, window.len());
     while at < end {
         let page = (at + 1).next_multiple_of(PAGE_BYTES).min(end) - at;
-        if window.at(at, page)?.iter().take(page).any(|byte| *byte != 0) {
+        if window.read_at(at, page)?.iter().take(page).any(|byte| *byte != 0) {
             file.zero_fill(at as u64, (at + page) as u64)?;
         }
         at += page;
@@ -391,6 +422,6 @@ fn wipe(file: &dyn File, tail: usize, window: &mut Window<'_>) -> std::io::Resul
     Ok(())
 }
 
-fn damaged(id: u32, offset: u64, why: &'static str) -> OpenError {
+fn damaged_error(id: u32, offset: u64, why: &'static str) -> OpenError {
     OpenError::Damaged { file: segment_name(id), offset, why }
 }

@@ -2,41 +2,43 @@
 //!
 //! A record can start at any multiple of eight, and a client may have chosen the bytes there, including the length. So
 //! candidates are not hashed one by one. Instead, all bytes are hashed once, the running checksum is stored every
-//! [`GRAIN_BYTES`], and the checksum of any range is derived from those at its two ends.
+//! [`CRC_BLOCK_BYTES`], and the checksum of any range is derived from those at its two ends.
 //!
 //! INVARIANT: at most [`HASHED_PER_BYTE_MAX`] bytes are hashed per byte searched, whatever the data is.
 
 use std::cell::Cell;
 
-use crate::record::{ALIGN, Seed, suspect};
+use crate::record::{ALIGN, CrcSeed, parse_unverified};
 
 /// The distance between stored checksums.
-const GRAIN_BYTES: usize = 64;
+const CRC_BLOCK_BYTES: usize = 64;
 
 /// Each byte once for the stored checksums, and up to one grain at both ends of every candidate. Two candidates cannot
 /// be closer than twice [`ALIGN`], unless the length that they claim is as small as a segment id.
 #[cfg(test)]
-const HASHED_PER_BYTE_MAX: u64 = 1 + 2 * GRAIN_BYTES as u64 / ALIGN as u64;
+const HASHED_PER_BYTE_MAX: u64 = 1 + 2 * CRC_BLOCK_BYTES as u64 / ALIGN as u64;
 
 /// Whether the bytes at offset `at`, with `left` bytes to the end of segment `id`, look like a complete record that was
 /// written when more than `tail` bytes were synced.
 pub(crate) fn claims_synced(bytes: &[u8], (at, left): (usize, usize), tail: usize, id: u32) -> bool {
-    suspect(bytes, left, id).is_some_and(|suspect| (tail + 1..=at).contains(&(suspect.synced as usize)))
+    parse_unverified(bytes, left, id)
+        .is_some_and(|suspect| (tail + 1..=at).contains(&(suspect.synced as usize)))
 }
 
 /// Whether `behind`, which is everything after `tail`, contains a valid record of segment `id` that was written when
 /// more than `tail` bytes were synced.
-pub(crate) fn finds_synced(behind: &[u8], tail: usize, seed: Seed, id: u32) -> bool {
-    finds(&Sums::new(behind), tail, seed, id)
+pub(crate) fn has_synced_record(behind: &[u8], tail: usize, seed: CrcSeed, id: u32) -> bool {
+    search(&RangeCrcs::new(behind), tail, seed, id)
 }
 
-fn finds(sums: &Sums<'_>, tail: usize, seed: Seed, id: u32) -> bool {
+fn search(sums: &RangeCrcs<'_>, tail: usize, seed: CrcSeed, id: u32) -> bool {
     let seed = seed.segment(id);
     let mut at = tail.next_multiple_of(ALIGN) - tail;
     while let Some(rest) = sums.bytes.get(at..).filter(|rest| !rest.is_empty()) {
         if claims_synced(rest, (tail + at, rest.len()), tail, id)
-            && let Some(suspect) = suspect(rest, rest.len(), id)
-            && sums.of(seed, at + suspect.covered.start, at + suspect.covered.end) == Some(suspect.chain)
+            && let Some(suspect) = parse_unverified(rest, rest.len(), id)
+            && sums.range_crc(seed, at + suspect.covered.start, at + suspect.covered.end)
+                == Some(suspect.chain)
         {
             return true;
         }
@@ -46,57 +48,58 @@ fn finds(sums: &Sums<'_>, tail: usize, seed: Seed, id: u32) -> bool {
 }
 
 /// Checksums of arbitrary ranges of some bytes.
-struct Sums<'a> {
+struct RangeCrcs<'a> {
     bytes: &'a [u8],
     /// Built on first use, because there is usually nothing after the tail.
-    table: std::cell::OnceCell<Table>,
+    build_table: std::cell::OnceCell<CrcTable>,
     hashed: Cell<u64>,
 }
 
-struct Table {
+struct CrcTable {
     /// The checksum of everything before each grain.
-    before: Vec<u32>,
+    prefixes: Vec<u32>,
     /// Factors that extend a checksum by a number of zeros: for each length below [`STRIDE`], and for its multiples.
-    few: Vec<u32>,
-    many: Vec<u32>,
+    short_shifts: Vec<u32>,
+    long_shifts: Vec<u32>,
 }
 
 /// The one of the checksums' field; the lowest bit is the highest power.
-const ONE: u32 = 1 << 31;
+const GF_ONE: u32 = 1 << 31;
 /// The Castagnoli polynomial in this bit order.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 /// Lengths are split into a remainder below this and a multiple of it.
 const STRIDE: usize = 4096;
 
-impl<'a> Sums<'a> {
+impl<'a> RangeCrcs<'a> {
     fn new(bytes: &'a [u8]) -> Self {
-        Self { bytes, table: std::cell::OnceCell::new(), hashed: Cell::new(0) }
+        Self { bytes, build_table: std::cell::OnceCell::new(), hashed: Cell::new(0) }
     }
 
     /// The checksum of the range from `begin` to `end` with this seed. `None` if it is not within the bytes.
-    fn of(&self, seed: u32, begin: usize, end: usize) -> Option<u32> {
+    fn range_crc(&self, seed: u32, begin: usize, end: usize) -> Option<u32> {
         let length = end.checked_sub(begin).filter(|_| end <= self.bytes.len())?;
-        let table = self.table.get_or_init(|| self.table());
-        let zeros = times(*table.few.get(length % STRIDE)?, *table.many.get(length / STRIDE)?);
-        Some(times(seed ^ self.until(table, begin)?, zeros) ^ self.until(table, end)?)
+        let table = self.build_table.get_or_init(|| self.build_table());
+        let zeros =
+            gf_multiply(*table.short_shifts.get(length % STRIDE)?, *table.long_shifts.get(length / STRIDE)?);
+        Some(gf_multiply(seed ^ self.prefix_crc(table, begin)?, zeros) ^ self.prefix_crc(table, end)?)
     }
 
     /// The checksum of everything before `end`.
-    fn until(&self, table: &Table, end: usize) -> Option<u32> {
-        let grain = end / GRAIN_BYTES;
-        Some(self.append(*table.before.get(grain)?, self.bytes.get(grain * GRAIN_BYTES..end)?))
+    fn prefix_crc(&self, table: &CrcTable, end: usize) -> Option<u32> {
+        let grain = end / CRC_BLOCK_BYTES;
+        Some(self.append(*table.prefixes.get(grain)?, self.bytes.get(grain * CRC_BLOCK_BYTES..end)?))
     }
 
-    fn table(&self) -> Table {
+    fn build_table(&self) -> CrcTable {
         let mut sum = 0;
-        let mut before = vec![0];
-        for grain in self.bytes.chunks_exact(GRAIN_BYTES) {
+        let mut prefixes = vec![0];
+        for grain in self.bytes.chunks_exact(CRC_BLOCK_BYTES) {
             sum = self.append(sum, grain);
-            before.push(sum);
+            prefixes.push(sum);
         }
-        let few = powers(crc32c::crc32c_combine(ONE, 0, 1), STRIDE);
-        let many = powers(crc32c::crc32c_combine(ONE, 0, STRIDE), self.bytes.len() / STRIDE + 1);
-        Table { before, few, many }
+        let short_shifts = powers(crc32c::crc32c_combine(GF_ONE, 0, 1), STRIDE);
+        let long_shifts = powers(crc32c::crc32c_combine(GF_ONE, 0, STRIDE), self.bytes.len() / STRIDE + 1);
+        CrcTable { prefixes, short_shifts, long_shifts }
     }
 
     fn append(&self, sum: u32, bytes: &[u8]) -> u32 {
@@ -107,11 +110,11 @@ impl<'a> Sums<'a> {
 
 /// The first `count` powers of `base`, starting with the power zero.
 fn powers(base: u32, count: usize) -> Vec<u32> {
-    std::iter::successors(Some(ONE), |power| Some(times(*power, base))).take(count).collect()
+    std::iter::successors(Some(GF_ONE), |power| Some(gf_multiply(*power, base))).take(count).collect()
 }
 
 /// The product of two elements of the checksums' field.
-fn times(left: u32, mut right: u32) -> u32 {
+fn gf_multiply(left: u32, mut right: u32) -> u32 {
     let mut product = 0;
     for bit in (0..32).rev() {
         product ^= right & 0_u32.wrapping_sub(left >> bit & 1);
@@ -128,8 +131,8 @@ mod tests {
 
     const ID: u32 = 7;
 
-    fn seed() -> Seed {
-        Seed::new(&Identity { cluster: 1, member: 2, salt: 3 })
+    fn seed() -> CrcSeed {
+        CrcSeed::new(&Identity { cluster: 1, member: 2, salt: 3 })
     }
 
     /// A record that says that `synced` bytes were synced before it.
@@ -142,72 +145,72 @@ mod tests {
 
     /// Bytes of which every sixteenth claims to start a record of `length` bytes, written after `synced` bytes were
     /// synced.
-    fn claims(bytes: usize, synced: u32, length: u32) -> Vec<u8> {
+    fn forged_headers(bytes: usize, synced: u32, length: u32) -> Vec<u8> {
         let words = [length, 0x0101_0101, ID, synced].map(u32::to_le_bytes).concat();
         words.repeat(bytes / words.len())
     }
 
     #[test]
-    fn lengths_that_a_client_chose_are_not_hashed_again_and_again() {
+    fn forged_lengths_keep_hashing_linear() {
         // A torn record whose value claims, at every position, a record of half its size. This once needed 270 GB of
         // hashing.
-        let bytes = claims(1 << 20, 8, 1 << 19);
-        let sums = Sums::new(&bytes);
-        assert!(!finds(&sums, 0, seed(), ID));
+        let bytes = forged_headers(1 << 20, 8, 1 << 19);
+        let sums = RangeCrcs::new(&bytes);
+        assert!(!search(&sums, 0, seed(), ID));
         let hashed = sums.hashed.get();
         assert!(hashed > bytes.len() as u64, "the candidates were checked: {hashed}");
         assert!(hashed <= HASHED_PER_BYTE_MAX * bytes.len() as u64, "{hashed} for {}", bytes.len());
         // Claimed lengths as small as a segment id are possible at every position.
         let dense = [ID, 0x0101_0101].map(u32::to_le_bytes).concat().repeat(1 << 15);
-        let sums = Sums::new(&dense);
-        assert!(!finds(&sums, 0, seed(), ID));
+        let sums = RangeCrcs::new(&dense);
+        assert!(!search(&sums, 0, seed(), ID));
         assert!(sums.hashed.get() <= HASHED_PER_BYTE_MAX * dense.len() as u64, "{}", sums.hashed.get());
     }
 
     #[test]
-    fn what_was_synced_later_is_found_among_such_claims() {
+    fn synced_record_is_found_among_forged_headers() {
         let tail = 4096;
         let hard = hard_bytes(&HardState { term: 1, vote: 2, commit: 3 });
         for (synced, found) in [(0, false), (4096, false), (4097, true), (65_536, true), (u32::MAX, false)] {
-            for payload in [&hard[..], &claims(8192, 4100, 5000), b""] {
-                let mut bytes = claims(1 << 17, 4100, 1 << 12);
+            for payload in [&hard[..], &forged_headers(8192, 4100, 5000), b""] {
+                let mut bytes = forged_headers(1 << 17, 4100, 1 << 12);
                 let whole = record(synced, payload);
                 bytes[80_000..80_000 + whole.len()].copy_from_slice(&whole);
                 assert_eq!(
-                    finds_synced(&bytes, tail, seed(), ID),
+                    has_synced_record(&bytes, tail, seed(), ID),
                     found,
                     "{synced} of {} bytes",
                     whole.len()
                 );
                 bytes[80_001] ^= 1;
-                assert!(!finds_synced(&bytes, tail, seed(), ID), "a changed byte");
+                assert!(!has_synced_record(&bytes, tail, seed(), ID), "a changed byte");
             }
         }
     }
 
     #[test]
-    fn nothing_is_hashed_where_nothing_claims_to_be_a_record() {
+    fn search_without_candidates_hashes_no_bytes() {
         for bytes in [vec![0; 100_000], vec![0xff; 99_999], Vec::new()] {
-            let sums = Sums::new(&bytes);
-            assert!(!finds(&sums, 0, seed(), ID));
+            let sums = RangeCrcs::new(&bytes);
+            assert!(!search(&sums, 0, seed(), ID));
             assert_eq!(sums.hashed.get(), 0);
         }
     }
 
     proptest::proptest! {
         #[test]
-        fn the_sum_of_a_piece_is_that_of_its_bytes(
+        fn range_crc_equals_direct_crc(
             bytes in proptest::collection::vec(0u8.., 0..20_000),
             seed in 0u32..,
             ends in (0usize..20_000, 0usize..20_000),
         ) {
             let (begin, end) = (ends.0.min(ends.1), ends.0.max(ends.1));
             let direct = bytes.get(begin..end).map(|piece| crc32c::crc32c_append(seed, piece));
-            proptest::prop_assert_eq!(Sums::new(&bytes).of(seed, begin, end), direct);
+            proptest::prop_assert_eq!(RangeCrcs::new(&bytes).range_crc(seed, begin, end), direct);
         }
 
         #[test]
-        fn it_finds_what_trying_every_place_finds(
+        fn search_agrees_with_brute_force(
             pieces in proptest::collection::vec((0u8..4, 0u32..900, 0usize..9), 0..30),
             tail in 0usize..300,
         ) {
@@ -215,7 +218,7 @@ mod tests {
             for (what, number, length) in pieces {
                 match what {
                     0 => bytes.extend(record(number, &vec![1; length])),
-                    1 => bytes.extend(claims(16 * length, number, number)),
+                    1 => bytes.extend(forged_headers(16 * length, number, number)),
                     2 => bytes.extend(vec![0; 8 * length]),
                     _ => bytes.extend(vec![number as u8; length]),
                 }
@@ -224,7 +227,7 @@ mod tests {
                 parse(&bytes[at..], seed(), ID)
                     .is_some_and(|record| (tail + 1..=at).contains(&(record.synced as usize)))
             });
-            proptest::prop_assert_eq!(finds_synced(bytes.get(tail..).unwrap_or_default(), tail, seed(), ID), tried);
+            proptest::prop_assert_eq!(has_synced_record(bytes.get(tail..).unwrap_or_default(), tail, seed(), ID), tried);
         }
     }
 }

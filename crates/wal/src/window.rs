@@ -8,13 +8,13 @@ use crate::index::Segment;
 const WINDOW_BYTES: usize = 256 << 10;
 
 /// A cached part of a segment.
-pub(crate) struct Window<'a> {
+pub(crate) struct SegmentWindow<'a> {
     segment: &'a Segment,
     begin: usize,
     bytes: Vec<u8>,
 }
 
-impl<'a> Window<'a> {
+impl<'a> SegmentWindow<'a> {
     pub(crate) fn new(segment: &'a Segment) -> Self {
         Self { segment, begin: 0, bytes: Vec::new() }
     }
@@ -25,7 +25,7 @@ impl<'a> Window<'a> {
     }
 
     /// The bytes from `offset` on: at least `least`, or all up to the end of the segment.
-    pub(crate) fn at(&mut self, offset: usize, least: usize) -> io::Result<&[u8]> {
+    pub(crate) fn read_at(&mut self, offset: usize, least: usize) -> io::Result<&[u8]> {
         let left = self.len().saturating_sub(offset);
         let least = least.min(left);
         let has = |begin: usize, bytes: &[u8]| offset >= begin && offset - begin + least <= bytes.len();
@@ -48,17 +48,17 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::disk::{Disk as _, Folder};
+    use crate::disk::{Disk as _, OsDisk};
 
     #[test]
-    fn pieces_are_what_stands_there() {
+    fn window_returns_file_bytes_at_any_offset() {
         let folder = tempfile::tempdir().expect("a folder");
-        let disk = Folder::new(folder.path());
+        let disk = OsDisk::new(folder.path());
         let file: Arc<dyn crate::disk::File> = disk.create("x").expect("a file");
         let bytes: Vec<u8> = (0..3 * WINDOW_BYTES as u64 + 5).map(|at| (at % 251) as u8).collect();
         file.pwrite(0, &bytes).expect("the disk works");
         let segment = Segment { id: 1, file, bytes: bytes.len() as u64 };
-        let mut window = Window::new(&segment);
+        let mut window = SegmentWindow::new(&segment);
         let end = bytes.len();
         for (offset, least) in [
             (0, 24),
@@ -70,7 +70,7 @@ mod tests {
             (7, 0),
             (3, end),
         ] {
-            let found = window.at(offset, least).expect("it is readable");
+            let found = window.read_at(offset, least).expect("it is readable");
             let expect = bytes.get(offset..).unwrap_or_default();
             assert!(found.len() >= least.min(expect.len()), "{least} from {offset}");
             assert_eq!(found, &expect[..found.len()], "{least} from {offset}");

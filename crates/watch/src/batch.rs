@@ -23,7 +23,7 @@ pub(crate) type Events = (Arc<[Arc<SharedEvent>]>, usize);
 
 /// Why a batch has no events for a watch.
 #[derive(Clone, Copy)]
-pub(crate) enum NoEvents {
+pub(crate) enum SkipReason {
     /// Its filters let none pass.
     Filtered,
     /// More previous values are needed than may be looked up while other watches wait.
@@ -32,15 +32,15 @@ pub(crate) enum NoEvents {
 
 /// What a watch needs of a change from the history, besides its key.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Need {
+pub(crate) enum LoadLevel {
     #[default]
     Nothing,
     Value,
-    Previous,
+    PrevKv,
 }
 
 /// The previous value of a changed key.
-enum Previous {
+enum PrevKv {
     /// Must be looked up.
     Unknown,
     /// Was looked up.
@@ -48,17 +48,17 @@ enum Previous {
 }
 
 /// A change with its previous value, and the event with and without that value, created on first use.
-struct Item {
+struct BatchItem {
     change: Change,
-    previous: Previous,
-    need: Need,
-    plain: Option<Arc<SharedEvent>>,
-    full: Option<Arc<SharedEvent>>,
+    previous: PrevKv,
+    need: LoadLevel,
+    without_prev: Option<Arc<SharedEvent>>,
+    with_prev: Option<Arc<SharedEvent>>,
 }
 
 /// A batch of changes; see the module documentation. It contains all changes of each of its revisions.
 pub(crate) struct Batch {
-    items: Vec<Item>,
+    items: Vec<BatchItem>,
     /// The bytes of previous values that [`Batch::events`] may still look up.
     lookup_bytes_left: usize,
 }
@@ -66,17 +66,18 @@ pub(crate) struct Batch {
 impl Batch {
     pub(crate) fn new(changes: Vec<Change>, lookup_bytes_max: usize) -> Self {
         let item = |change: Change| {
-            let previous = if change.is_creation() { Previous::Known(None) } else { Previous::Unknown };
-            Item { change, previous, need: Need::Nothing, plain: None, full: None }
+            let previous = if change.is_creation() { PrevKv::Known(None) } else { PrevKv::Unknown };
+            BatchItem { change, previous, need: LoadLevel::Nothing, without_prev: None, with_prev: None }
         };
         Self { items: changes.into_iter().map(item).collect(), lookup_bytes_left: lookup_bytes_max }
     }
 
     /// Notes what is needed of a change. Returns whether some of that is still to be loaded.
-    pub(crate) fn need(&mut self, at: u32, need: Need) -> bool {
+    pub(crate) fn need(&mut self, at: u32, need: LoadLevel) -> bool {
         let item = &mut self.items[at as usize];
         item.need = item.need.max(need);
-        need >= Need::Value && !item.change.is_loaded() || need == Need::Previous && item.lacks_previous()
+        need >= LoadLevel::Value && !item.change.is_loaded()
+            || need == LoadLevel::PrevKv && item.lacks_previous()
     }
 
     /// Reads what is needed, up to the end of the revision in which `bytes_max` is reached. If that is not the last one,
@@ -112,8 +113,8 @@ impl Batch {
         event_filter: EventFilter,
         from: Revision,
         mvcc: &Mvcc,
-    ) -> Result<Result<Events, NoEvents>, ReadError> {
-        let is_wanted = |item: &Item| {
+    ) -> Result<Result<Events, SkipReason>, ReadError> {
+        let is_wanted = |item: &BatchItem| {
             let is_kind_wanted = match item.change.kind() {
                 EventKind::Put => event_filter.wants_puts(),
                 EventKind::Delete => event_filter.wants_deletes(),
@@ -124,7 +125,7 @@ impl Batch {
             let items = hits.iter().map(|(_, at)| &self.items[*at as usize]);
             let lookups = items.filter(|item| is_wanted(item) && item.lacks_previous()).count();
             if lookups > self.lookup_bytes_left.div_ceil(LOOKUP_BYTES) {
-                return Ok(Err(NoEvents::TooCostly));
+                return Ok(Err(SkipReason::TooCostly));
             }
         }
         let mut events = Vec::with_capacity(hits.len());
@@ -136,62 +137,64 @@ impl Batch {
             }
             if event_filter.wants_previous() && item.lacks_previous() {
                 if self.lookup_bytes_left == 0 {
-                    return Ok(Err(NoEvents::TooCostly));
+                    return Ok(Err(SkipReason::TooCostly));
                 }
-                item.previous = Previous::Known(mvcc.before_revision(&item.change)?);
+                item.previous = PrevKv::Known(mvcc.before_revision(&item.change)?);
                 let bytes = LOOKUP_BYTES + item.previous_bytes();
                 self.lookup_bytes_left = self.lookup_bytes_left.saturating_sub(bytes);
             }
-            let event = if event_filter.wants_previous() { item.full() } else { item.plain() };
-            bytes += EVENT_BYTES + weight(&event.event);
+            let event = if event_filter.wants_previous() { item.with_prev() } else { item.without_prev() };
+            bytes += EVENT_BYTES + event_bytes(&event.event);
             events.push(event);
         }
-        Ok(if events.is_empty() { Err(NoEvents::Filtered) } else { Ok((events.into(), bytes)) })
+        Ok(if events.is_empty() { Err(SkipReason::Filtered) } else { Ok((events.into(), bytes)) })
     }
 }
 
-impl Item {
-    fn plain(&mut self) -> Arc<SharedEvent> {
+impl BatchItem {
+    fn without_prev(&mut self) -> Arc<SharedEvent> {
         let change = &self.change;
-        Arc::clone(self.plain.get_or_insert_with(|| share(change, None)))
+        Arc::clone(self.without_prev.get_or_insert_with(|| to_shared_event(change, None)))
     }
 
     fn lacks_previous(&self) -> bool {
-        matches!(self.previous, Previous::Unknown)
+        matches!(self.previous, PrevKv::Unknown)
     }
 
     fn previous_bytes(&self) -> usize {
-        if let Previous::Known(Some(previous)) = &self.previous { previous.value.len() } else { 0 }
+        if let PrevKv::Known(Some(previous)) = &self.previous { previous.value.len() } else { 0 }
     }
 
     /// The event with the previous value, which must have been looked up.
-    fn full(&mut self) -> Arc<SharedEvent> {
-        let Previous::Known(previous @ Some(_)) = &self.previous else { return self.plain() };
-        Arc::clone(self.full.get_or_insert_with(|| share(&self.change, previous.clone())))
+    fn with_prev(&mut self) -> Arc<SharedEvent> {
+        let PrevKv::Known(previous @ Some(_)) = &self.previous else { return self.without_prev() };
+        Arc::clone(self.with_prev.get_or_insert_with(|| to_shared_event(&self.change, previous.clone())))
     }
 }
 
 /// Reads what is needed of the changes of one revision. Returns its size in bytes.
-fn load_revision(items: &mut [Item], mvcc: &Mvcc) -> Result<usize, ReadError> {
-    mvcc.load_each(items.iter_mut().filter(|item| item.need >= Need::Value).map(|item| &mut item.change))?;
-    let lacking = items.iter_mut().filter(|item| item.need == Need::Previous && item.lacks_previous());
+fn load_revision(items: &mut [BatchItem], mvcc: &Mvcc) -> Result<usize, ReadError> {
+    mvcc.load_each(
+        items.iter_mut().filter(|item| item.need >= LoadLevel::Value).map(|item| &mut item.change),
+    )?;
+    let lacking = items.iter_mut().filter(|item| item.need == LoadLevel::PrevKv && item.lacks_previous());
     let (changes, places): (Vec<_>, Vec<_>) = lacking.map(|item| (&item.change, &mut item.previous)).unzip();
     for (place, previous) in places.into_iter().zip(mvcc.before_revision_of_each(&changes)?) {
-        *place = Previous::Known(previous);
+        *place = PrevKv::Known(previous);
     }
-    let needed = items.iter().filter(|item| item.need >= Need::Value);
+    let needed = items.iter().filter(|item| item.need >= LoadLevel::Value);
     Ok(needed.map(|item| item.change.key().len() + item.change.value().len() + item.previous_bytes()).sum())
 }
 
-fn share(change: &Change, prev: Option<KeyValue>) -> Arc<SharedEvent> {
+fn to_shared_event(change: &Change, prev: Option<KeyValue>) -> Arc<SharedEvent> {
     debug_assert!(change.is_loaded(), "a watch gets a change that nobody needed");
-    let (key, value) = own(change);
+    let (key, value) = copy_key_value(change);
     let event = Event { kind: change.kind(), kv: change.to_kv(key, value), prev };
     Arc::new(SharedEvent { event, wire: OnceLock::new() })
 }
 
 /// Key and value, in a single allocation if the value is small.
-fn own(change: &Change) -> (Bytes, Bytes) {
+fn copy_key_value(change: &Change) -> (Bytes, Bytes) {
     let (key, value) = (change.key(), change.value());
     if value.len() > COPIED_BYTES_MAX {
         return (Bytes::copy_from_slice(key), value.clone());
@@ -204,7 +207,7 @@ fn own(change: &Change) -> (Bytes, Bytes) {
     (key, both)
 }
 
-fn weight(event: &Event) -> usize {
+fn event_bytes(event: &Event) -> usize {
     let of = |kv: &KeyValue| kv.key.len() + kv.value.len();
     of(&event.kv) + event.prev.as_ref().map_or(0, of)
 }

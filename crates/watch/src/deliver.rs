@@ -4,9 +4,9 @@
 use mvcc::{Change, Changes, ReadError};
 use types::Revision;
 
-use crate::batch::{Batch, Events, NoEvents};
+use crate::batch::{Batch, Events, SkipReason};
 use crate::hub::Stream;
-use crate::outbox::Pending;
+use crate::outbox::PendingReply;
 use crate::watcher::{EventFilter, Watcher};
 use crate::{Body, Hub, Limits, Reply};
 
@@ -15,32 +15,32 @@ impl Hub {
     pub fn apply(&mut self, changes: Changes) -> Result<(), ReadError> {
         let Changes { after, until, list } = changes;
         // Already covered by a snapshot or by reading the current revision.
-        if until <= self.seen {
+        if until <= self.synced_revision {
             return Ok(());
         }
-        self.missed(after);
+        self.mark_lagging(after);
         if self.synced.len() > 0 {
-            for part in parts(list, &self.limits) {
+            for part in split_changes(list, &self.limits) {
                 self.deliver(&mut Batch::new(part, self.limits.piece_bytes_max), None)?;
             }
         }
-        self.seen = until;
+        self.synced_revision = until;
         Ok(())
     }
 
     /// Some or all changes up to the last publication were dropped: synced watches read them from the history.
-    pub fn lost(&mut self) {
-        self.missed(self.mvcc.revision());
+    pub fn changes_lost(&mut self) {
+        self.mark_lagging(self.mvcc.revision());
     }
 
     /// Delivers to the synced watches or, if `until` is set, to the participating cohorts, whose history was read up to
     /// there.
     pub(crate) fn deliver(&mut self, batch: &mut Batch, until: Option<Revision>) -> Result<(), ReadError> {
         let index = if until.is_some() { &self.lagging } else { &self.synced };
-        for of_group in index.hits(batch.keys()).chunk_by(|one, other| one.0 == other.0) {
+        for of_group in index.matches(batch.keys()).chunk_by(|one, other| one.0 == other.0) {
             for (slot, from) in self.deliver_to_group(batch, of_group, until)? {
                 // The thread for the history reads their previous values, and other watches do not wait for that.
-                self.move_over(slot, true);
+                self.move_to_index(slot, true);
                 self.enter_cohort(slot, from);
             }
         }
@@ -61,14 +61,14 @@ impl Hub {
         let index = if until.is_some() { lagging } else { synced };
         let first = batch.revision(first);
         // Watches with the same filters share their events.
-        let mut shared: [Option<Result<Events, NoEvents>>; EventFilter::COUNT] = Default::default();
+        let mut shared: [Option<Result<Events, SkipReason>>; EventFilter::COUNT] = Default::default();
         let sharers = index.members(group).len();
         for &slot in index.members(group) {
             let watcher = &mut watchers[slot as usize];
             let mut from = watcher.from;
             if until.is_some() {
                 let Some(cohort) = cohorts.all.get(watcher.cohort as usize) else { continue };
-                if !cohort.takes_part {
+                if !cohort.is_receiving {
                     continue;
                 }
                 from = cohort.next;
@@ -77,7 +77,7 @@ impl Hub {
             let events = if from > first {
                 batch.events(hits, event_filter, from, mvcc)?
             } else {
-                match &mut shared[event_filter.number()] {
+                match &mut shared[event_filter.index()] {
                     Some(made) => made.clone(),
                     unmade => unmade.insert(batch.events(hits, event_filter, from, mvcc)?).clone(),
                 }
@@ -89,10 +89,10 @@ impl Hub {
                     if stream.pending.is_empty() {
                         touched.push(watcher.stream);
                     }
-                    add(stream, slot, watcher, events, until, sharers);
+                    queue_reply(stream, slot, watcher, events, until, sharers);
                 }
-                Err(NoEvents::TooCostly) => costly.push((slot, from.max(first))),
-                Err(NoEvents::Filtered) => {}
+                Err(SkipReason::TooCostly) => costly.push((slot, from.max(first))),
+                Err(SkipReason::Filtered) => {}
             }
         }
         Ok(costly)
@@ -104,10 +104,10 @@ impl Hub {
         for at in touched.drain(..) {
             let stream = &mut self.streams[at as usize];
             let mut pending = std::mem::take(&mut stream.pending);
-            if let Some(waker) = stream.outbox.offer(&mut pending, &self.limits, &self.held) {
-                self.ringing.wake(waker, stream.outbox.bell());
+            if let Some(waker) = stream.outbox.offer(&mut pending, &self.limits, &self.total_bytes) {
+                self.wake_batch.wake(waker, stream.outbox.local_waker());
             }
-            for Pending { slot, reply, .. } in pending.drain(..) {
+            for PendingReply { slot, reply, .. } in pending.drain(..) {
                 if let Body::Events { events, .. } = reply.body
                     && let Some(first) = events.first()
                 {
@@ -115,20 +115,20 @@ impl Hub {
                 }
             }
             // Keep the vector for reuse, unless it has become large.
-            if pending.capacity() <= KEPT_MAX {
+            if pending.capacity() <= RETAINED_REPLIES_MAX {
                 self.streams[at as usize].pending = pending;
             }
         }
-        self.ringing.done();
+        self.wake_batch.flush();
         self.touched = touched;
     }
 }
 
 /// The capacity for pending replies that a stream keeps between deliveries.
-const KEPT_MAX: usize = 64;
+const RETAINED_REPLIES_MAX: usize = 64;
 
 /// `sharers` is the number of watches that probably get the same events.
-fn add(
+fn queue_reply(
     stream: &mut Stream,
     slot: u32,
     watcher: &Watcher,
@@ -140,19 +140,24 @@ fn add(
     let last = events.last().map(|last| last.event.kv.mod_revision);
     let revision = until.or(last).unwrap_or_default();
     // Events shared by several watches of a stream are counted once. Watches with the same filters are close together.
-    let is_shared = |pending: &Pending| match &pending.reply.body {
+    let is_shared = |pending: &PendingReply| match &pending.reply.body {
         Body::Events { events: before, .. } => std::ptr::eq(before.as_ptr(), events.as_ptr()),
         _ => false,
     };
     let mut before = stream.pending.iter().rev().take(EventFilter::COUNT);
     let own_bytes = bytes / sharers;
     let bytes = if before.any(is_shared) { 0 } else { bytes };
-    let body = Body::Events { events, fragment: watcher.fragments() };
-    stream.pending.push(Pending { slot, reply: Reply { id: watcher.id, revision, body }, bytes, own_bytes });
+    let body = Body::Events { events, fragment: watcher.allows_fragments() };
+    stream.pending.push(PendingReply {
+        slot,
+        reply: Reply { id: watcher.id, revision, body },
+        bytes,
+        own_bytes,
+    });
 }
 
 /// Splits changes into parts of limited size, one per reply. All changes of a revision stay in one part.
-fn parts(mut rest: Vec<Change>, limits: &Limits) -> Vec<Vec<Change>> {
+fn split_changes(mut rest: Vec<Change>, limits: &Limits) -> Vec<Vec<Change>> {
     let mut parts = Vec::new();
     loop {
         let (mut bytes, mut last) = (0, None);

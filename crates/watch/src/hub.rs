@@ -7,16 +7,16 @@ use std::time::Instant;
 use hashbrown::DefaultHashBuilder;
 use mvcc::Mvcc;
 use slab::Slab;
-use stdx::Ringing;
+use stdx::WakeBatch;
 use types::{Revision, WatchId, WatchSpec};
 
 use crate::arena::Arena;
+use crate::id_table::WatchIdTable;
 use crate::index::{Index, long_key_bytes};
 use crate::lagging::Cohorts;
-use crate::numbers::Numbers;
-use crate::outbox::Pending;
-use crate::watcher::{NOWHERE, Watcher};
-use crate::{Body, End, Limits, Outbox, Reply};
+use crate::outbox::PendingReply;
+use crate::watcher::{NO_SLOT, Watcher};
+use crate::{Body, CloseReason, Limits, Outbox, Reply};
 
 /// Reasons for refusing a watch; the first two are etcd's texts.
 const DUPLICATE: &str = "mvcc: duplicate watch ID provided on the WatchStream";
@@ -45,42 +45,43 @@ pub(crate) struct Stream {
     pub(crate) id: StreamId,
     pub(crate) outbox: Arc<Outbox>,
     requires_leader: bool,
-    watches: Numbers,
-    next: i64,
+    watches: WatchIdTable,
+    next_id: i64,
     /// The latest revision at which one of its watches starts, as far as that is the next revision at most.
-    starts: Revision,
+    latest_start: Revision,
     /// The watches that were created to start later than that, by their start.
-    future: BTreeSet<(Revision, u32)>,
+    future_starts: BTreeSet<(Revision, u32)>,
     /// The number of lagging watches, and the blocked ones that wait for space in the outbox.
     pub(crate) lagging: usize,
     pub(crate) blocked: Vec<u32>,
     /// Replies that have not been offered to the outbox yet.
-    pub(crate) pending: Vec<Pending>,
+    pub(crate) pending: Vec<PendingReply>,
     /// Watches with progress notifications, and the time of the next notification.
-    pub(crate) notified: BTreeSet<u32>,
+    pub(crate) progress_watches: BTreeSet<u32>,
     pub(crate) due: Option<Instant>,
     /// Set if a progress reply is pending: the lowest revision it may report.
-    pub(crate) owed: Option<Revision>,
+    pub(crate) progress_requested: Option<Revision>,
 }
 
 impl Stream {
     /// Whether a watch starts after the revision that follows `seen`. A client that resumed it after `seen` would get events
     /// that it did not ask for, or has already received from another member.
     pub(crate) fn starts_after(&self, seen: Revision) -> bool {
-        self.starts > seen.next() || self.future.last().is_some_and(|(from, _)| *from > seen.next())
+        self.latest_start > seen.next()
+            || self.future_starts.last().is_some_and(|(from, _)| *from > seen.next())
     }
 
     /// A watch needs the events from this revision on.
-    pub(crate) fn note_start(&mut self, from: Revision) {
-        self.starts = self.starts.max(from);
+    pub(crate) fn record_start(&mut self, from: Revision) {
+        self.latest_start = self.latest_start.max(from);
     }
 
     /// A watch needs the events from a revision on that lies in the future.
-    fn note_future_start(&mut self, from: Revision, slot: u32, seen: Revision) {
-        while self.future.first().is_some_and(|(from, _)| *from <= seen) {
-            self.future.pop_first();
+    fn record_future_start(&mut self, from: Revision, slot: u32, seen: Revision) {
+        while self.future_starts.first().is_some_and(|(from, _)| *from <= seen) {
+            self.future_starts.pop_first();
         }
-        self.future.insert((from, slot));
+        self.future_starts.insert((from, slot));
     }
 }
 
@@ -89,7 +90,7 @@ pub struct Hub {
     pub(crate) mvcc: Arc<Mvcc>,
     pub(crate) limits: Limits,
     /// The revision up to which the synced watches have received everything.
-    pub(crate) seen: Revision,
+    pub(crate) synced_revision: Revision,
     pub(crate) watchers: Arena<Watcher>,
     pub(crate) synced: Index,
     pub(crate) lagging: Index,
@@ -99,19 +100,19 @@ pub struct Hub {
     hasher: DefaultHashBuilder,
     /// Streams with pending replies.
     pub(crate) touched: Vec<u32>,
-    pub(crate) held: crate::outbox::Total,
-    pub(crate) ringing: Ringing,
+    pub(crate) total_bytes: crate::outbox::TotalBytes,
+    pub(crate) wake_batch: WakeBatch,
     /// Streams ordered by the time of their next progress notification.
     pub(crate) due: BTreeSet<(Instant, u32)>,
     /// Streams with a pending progress reply.
-    pub(crate) owed: BTreeSet<u32>,
+    pub(crate) progress_requests: BTreeSet<u32>,
 }
 
 impl Hub {
     /// A hub without streams.
     pub fn new(mvcc: Arc<Mvcc>, limits: Limits) -> Self {
         Self {
-            seen: mvcc.revision(),
+            synced_revision: mvcc.revision(),
             mvcc,
             limits,
             watchers: Arena::default(),
@@ -122,10 +123,10 @@ impl Hub {
             by_id: HashMap::new(),
             hasher: DefaultHashBuilder::default(),
             touched: Vec::new(),
-            held: Arc::default(),
-            ringing: Ringing::default(),
+            total_bytes: Arc::default(),
+            wake_batch: WakeBatch::default(),
             due: BTreeSet::new(),
-            owed: BTreeSet::new(),
+            progress_requests: BTreeSet::new(),
         }
     }
 
@@ -135,7 +136,7 @@ impl Hub {
             streams: self.streams.len(),
             watches: self.watchers.len(),
             lagging: self.lagging.len(),
-            owed: self.owed.len(),
+            owed: self.progress_requests.len(),
         }
     }
 
@@ -157,16 +158,16 @@ impl Hub {
             id,
             outbox,
             requires_leader,
-            watches: Numbers::default(),
-            next: 0,
-            starts: Revision(0),
-            future: BTreeSet::new(),
+            watches: WatchIdTable::default(),
+            next_id: 0,
+            latest_start: Revision(0),
+            future_starts: BTreeSet::new(),
             lagging: 0,
             blocked: Vec::new(),
             pending: Vec::new(),
-            notified: BTreeSet::new(),
+            progress_watches: BTreeSet::new(),
             due: None,
-            owed: None,
+            progress_requested: None,
         };
         let at = self.streams.insert(stream) as u32;
         self.by_id.insert(id, at);
@@ -177,17 +178,17 @@ impl Hub {
         let Some(at) = self.by_id.remove(&id) else { return };
         let watches = std::mem::take(&mut self.streams[at as usize].watches);
         for slot in watches {
-            self.take_out(slot);
+            self.remove_watch(slot);
         }
         let stream = self.streams.remove(at as usize);
-        self.owed.remove(&at);
+        self.progress_requests.remove(&at);
         if let Some(due) = stream.due {
             self.due.remove(&(due, at));
         }
     }
 
     /// Ends all streams, or only those that require a leader.
-    pub fn end(&mut self, end: End, all: bool) {
+    pub fn end_streams(&mut self, end: CloseReason, all: bool) {
         for (_, stream) in &self.streams {
             if all || stream.requires_leader {
                 stream.outbox.end(end);
@@ -196,40 +197,40 @@ impl Hub {
     }
 
     /// Wakes the readers of all streams, even without replies.
-    pub fn rouse(&self) {
+    pub fn wake_readers(&self) {
         for (_, stream) in &self.streams {
-            stream.outbox.rouse();
+            stream.outbox.wake_reader();
         }
     }
 
     /// Creates a watch. `now` is used to schedule progress notifications.
     pub fn create(&mut self, stream: StreamId, spec: &WatchSpec, now: Instant) {
         let Some(&at) = self.by_id.get(&stream) else { return };
-        let current = self.catch_up();
+        let current = self.refresh_revision();
         let id = match self.admit(at, spec) {
             Ok(id) => id,
-            Err(why) => return self.say(at, WatchId::NONE, current, Body::Refused(why)),
+            Err(why) => return self.send_control(at, WatchId::NONE, current, Body::Refused(why)),
         };
         let from = spec.start.unwrap_or(current.next());
-        self.say(at, id, current, Body::Created);
+        self.send_control(at, id, current, Body::Created);
         let compacted = self.mvcc.compacted();
         // Start revision 0 is always compacted.
         if from < compacted || from == Revision(0) {
-            return self.say(at, id, Revision(0), Body::Canceled { compacted: Some(compacted) });
+            return self.send_control(at, id, Revision(0), Body::Canceled { compacted: Some(compacted) });
         }
         let slot = self.watchers.insert(Watcher::new(id, at, from, spec)) as u32;
         let stream = &mut self.streams[at as usize];
         stream.watches.insert(slot, &self.watchers, &self.hasher);
         if from > current.next() {
-            stream.note_future_start(from, slot, self.seen);
+            stream.record_future_start(from, slot, self.synced_revision);
         } else {
-            stream.note_start(from);
+            stream.record_start(from);
         }
         if spec.progress_notify {
-            stream.notified.insert(slot);
-            self.set_due(at, now);
+            stream.progress_watches.insert(slot);
+            self.schedule_progress(at, now);
         }
-        self.place(slot, &spec.range, from <= current);
+        self.add_to_index(slot, &spec.range, from <= current);
         if from <= current {
             self.enter_cohort(slot, from);
         }
@@ -239,13 +240,13 @@ impl Hub {
     pub fn cancel(&mut self, stream: StreamId, id: WatchId) {
         let Some(&at) = self.by_id.get(&stream) else { return };
         if let Some(slot) = self.streams[at as usize].watches.remove(id, &self.watchers, &self.hasher) {
-            self.take_out(slot);
-            self.say(at, id, self.mvcc.revision(), Body::Canceled { compacted: None });
+            self.remove_watch(slot);
+            self.send_control(at, id, self.mvcc.revision(), Body::Canceled { compacted: None });
         }
     }
 
     /// The reader of a stream has freed space in its outbox: blocked watches continue.
-    pub fn room(&mut self, stream: StreamId) {
+    pub fn unblock(&mut self, stream: StreamId) {
         let Some(&at) = self.by_id.get(&stream) else { return };
         for slot in std::mem::take(&mut self.streams[at as usize].blocked) {
             self.watchers[slot as usize].set_blocked(false);
@@ -253,15 +254,15 @@ impl Hub {
         }
     }
 
-    pub(crate) fn stream_at(&self, id: StreamId) -> Option<u32> {
+    pub(crate) fn stream_slot(&self, id: StreamId) -> Option<u32> {
         self.by_id.get(&id).copied()
     }
 
     /// The current revision. Without synced watches, `seen` can advance to it.
-    pub(crate) fn catch_up(&mut self) -> Revision {
+    pub(crate) fn refresh_revision(&mut self) -> Revision {
         let current = self.mvcc.revision();
         if self.synced.len() == 0 {
-            self.seen = self.seen.max(current);
+            self.synced_revision = self.synced_revision.max(current);
         }
         current
     }
@@ -284,33 +285,33 @@ impl Hub {
             return Err(TOO_MANY);
         }
         Ok(spec.id.unwrap_or_else(|| {
-            while is_taken(stream, WatchId(stream.next)) {
-                stream.next += 1;
+            while is_taken(stream, WatchId(stream.next_id)) {
+                stream.next_id += 1;
             }
-            stream.next += 1;
-            WatchId(stream.next - 1)
+            stream.next_id += 1;
+            WatchId(stream.next_id - 1)
         }))
     }
 
     /// Adds a reply without events to the outbox of a stream.
-    pub(crate) fn say(&self, at: u32, id: WatchId, revision: Revision, body: Body) {
-        self.streams[at as usize].outbox.say(Reply { id, revision, body }, &self.limits);
+    pub(crate) fn send_control(&self, at: u32, id: WatchId, revision: Revision, body: Body) {
+        self.streams[at as usize].outbox.push_control(Reply { id, revision, body }, &self.limits);
     }
 
     /// Cancels a watch that needs compacted revisions.
-    pub(crate) fn forget(&mut self, slot: u32, compacted: Revision) {
+    pub(crate) fn cancel_compacted(&mut self, slot: u32, compacted: Revision) {
         let Watcher { id, stream, .. } = self.watchers[slot as usize];
         self.streams[stream as usize].watches.remove(id, &self.watchers, &self.hasher);
-        self.take_out(slot);
-        self.say(stream, id, Revision(0), Body::Canceled { compacted: Some(compacted) });
+        self.remove_watch(slot);
+        self.send_control(stream, id, Revision(0), Body::Canceled { compacted: Some(compacted) });
     }
 
     /// Adds a watch to the index of synced or of lagging watches.
-    pub(crate) fn place(&mut self, slot: u32, range: &types::KeyRange, lags: bool) {
+    pub(crate) fn add_to_index(&mut self, slot: u32, range: &types::KeyRange, lags: bool) {
         let index = if lags { &mut self.lagging } else { &mut self.synced };
         let (group, place) = index.insert(range, slot);
         let watcher = &mut self.watchers[slot as usize];
-        (watcher.group, watcher.place) = (group, place);
+        (watcher.group, watcher.group_pos) = (group, place);
         watcher.set_lagging(lags);
         if lags {
             self.streams[watcher.stream as usize].lagging += 1;
@@ -318,12 +319,12 @@ impl Hub {
     }
 
     /// Removes a watch from its index.
-    pub(crate) fn displace(&mut self, slot: u32) {
-        let Watcher { group, place, stream, .. } = self.watchers[slot as usize];
+    pub(crate) fn remove_from_index(&mut self, slot: u32) {
+        let Watcher { group, group_pos, stream, .. } = self.watchers[slot as usize];
         let lags = self.watchers[slot as usize].is_lagging();
         let index = if lags { &mut self.lagging } else { &mut self.synced };
-        if let Some(moved) = index.remove(group, place) {
-            self.watchers[moved as usize].place = place;
+        if let Some(moved) = index.remove(group, group_pos) {
+            self.watchers[moved as usize].group_pos = group_pos;
         }
         if lags {
             self.streams[stream as usize].lagging -= 1;
@@ -331,23 +332,23 @@ impl Hub {
     }
 
     /// Moves a watch to the given index.
-    pub(crate) fn move_over(&mut self, slot: u32, lags: bool) {
+    pub(crate) fn move_to_index(&mut self, slot: u32, lags: bool) {
         let watcher = &self.watchers[slot as usize];
         let index = if watcher.is_lagging() { &self.lagging } else { &self.synced };
         let range = index.range_of(watcher.group);
-        self.displace(slot);
-        self.place(slot, &range, lags);
+        self.remove_from_index(slot);
+        self.add_to_index(slot, &range, lags);
     }
 
     /// Removes a watch everywhere except from the table of its stream.
-    fn take_out(&mut self, slot: u32) {
+    fn remove_watch(&mut self, slot: u32) {
         self.leave_cohort(slot);
         self.leave_blocked(slot);
-        self.displace(slot);
+        self.remove_from_index(slot);
         let watcher = self.watchers.remove(slot as usize);
-        self.streams[watcher.stream as usize].future.remove(&(watcher.from, slot));
-        if watcher.is_notified() {
-            self.streams[watcher.stream as usize].notified.remove(&slot);
+        self.streams[watcher.stream as usize].future_starts.remove(&(watcher.from, slot));
+        if watcher.wants_progress() {
+            self.streams[watcher.stream as usize].progress_watches.remove(&slot);
         }
     }
 
@@ -358,11 +359,11 @@ impl Hub {
             return;
         }
         watcher.set_blocked(false);
-        let seat = watcher.seat;
+        let seat = watcher.list_pos;
         let blocked = &mut self.streams[watcher.stream as usize].blocked;
         blocked.swap_remove(seat as usize);
         if let Some(&moved) = blocked.get(seat as usize) {
-            self.watchers[moved as usize].seat = seat;
+            self.watchers[moved as usize].list_pos = seat;
         }
     }
 
@@ -371,14 +372,14 @@ impl Hub {
         if self.watchers[slot as usize].is_lagging() {
             self.leave_cohort(slot);
         } else {
-            self.move_over(slot, true);
+            self.move_to_index(slot, true);
         }
         let watcher = &mut self.watchers[slot as usize];
         watcher.from = from;
-        watcher.cohort = NOWHERE;
+        watcher.cohort = NO_SLOT;
         watcher.set_blocked(true);
         let blocked = &mut self.streams[watcher.stream as usize].blocked;
-        watcher.seat = blocked.len() as u32;
+        watcher.list_pos = blocked.len() as u32;
         blocked.push(slot);
     }
 }

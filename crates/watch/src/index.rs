@@ -7,13 +7,13 @@ use std::hash::BuildHasher;
 use types::{KeyRange, RangeEnd};
 
 use crate::arena::Arena;
-use crate::ranges::Ranges;
+use crate::interval_tree::IntervalTree;
 
 /// Set in the number of a group that watches a range.
-const RANGE: u32 = 1 << 31;
+const RANGE_FLAG: u32 = 1 << 31;
 
 /// The watches of a group. Most groups have one.
-pub(crate) enum Members {
+pub(crate) enum WatchGroup {
     One(u32),
     #[expect(
         clippy::box_collection,
@@ -22,7 +22,7 @@ pub(crate) enum Members {
     Many(Box<Vec<u32>>),
 }
 
-impl Members {
+impl WatchGroup {
     pub(crate) fn as_slice(&self) -> &[u32] {
         match self {
             Self::One(slot) => std::slice::from_ref(slot),
@@ -56,17 +56,17 @@ impl Members {
     }
 }
 
-struct Single {
+struct KeyGroup {
     key: Box<[u8]>,
-    members: Members,
+    members: WatchGroup,
 }
 
 /// The index; see the module documentation.
 #[derive(Default)]
 pub(crate) struct Index {
     table: HashTable<u32>,
-    singles: Arena<Single>,
-    ranges: Ranges,
+    singles: Arena<KeyGroup>,
+    ranges: IntervalTree,
     hasher: DefaultHashBuilder,
     count: usize,
     long_key_bytes: usize,
@@ -89,14 +89,15 @@ impl Index {
         self.long_key_bytes += long_key_bytes(range);
         let Some(key) = range.as_single() else {
             let (group, place) = self.ranges.insert(range, slot);
-            return (group | RANGE, place);
+            return (group | RANGE_FLAG, place);
         };
         let Self { table, singles, hasher, .. } = self;
         let hash = hasher.hash_one(key.as_ref());
         if let Some(&group) = table.find(hash, |group| *singles[*group as usize].key == **key) {
             return (group, singles[group as usize].members.push(slot));
         }
-        let group = singles.insert(Single { key: key.as_ref().into(), members: Members::One(slot) }) as u32;
+        let group =
+            singles.insert(KeyGroup { key: key.as_ref().into(), members: WatchGroup::One(slot) }) as u32;
         table.insert_unique(hash, group, |group| hasher.hash_one(&*singles[*group as usize].key));
         (group, 0)
     }
@@ -107,8 +108,8 @@ impl Index {
         if self.long_key_bytes > 0 {
             self.long_key_bytes -= long_key_bytes(&self.range_of(group));
         }
-        if group & RANGE != 0 {
-            return self.ranges.remove(group & !RANGE, place);
+        if group & RANGE_FLAG != 0 {
+            return self.ranges.remove(group & !RANGE_FLAG, place);
         }
         let single = &mut self.singles[group as usize];
         let (is_empty, moved) = single.members.remove(place);
@@ -124,8 +125,8 @@ impl Index {
 
     /// The range of a group.
     pub(crate) fn range_of(&self, group: u32) -> KeyRange {
-        if group & RANGE != 0 {
-            return self.ranges.range_of(group & !RANGE);
+        if group & RANGE_FLAG != 0 {
+            return self.ranges.range_of(group & !RANGE_FLAG);
         }
         let key = self.singles[group as usize].key.clone();
         KeyRange { start: key.into(), end: RangeEnd::Single }
@@ -133,14 +134,14 @@ impl Index {
 
     /// The watches of a group.
     pub(crate) fn members(&self, group: u32) -> &[u32] {
-        if group & RANGE != 0 {
-            return self.ranges.members(group & !RANGE);
+        if group & RANGE_FLAG != 0 {
+            return self.ranges.members(group & !RANGE_FLAG);
         }
         self.singles[group as usize].members.as_slice()
     }
 
     /// Each group with the number of each key that its range contains, sorted.
-    pub(crate) fn hits<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Vec<(u32, u32)> {
+    pub(crate) fn matches<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Vec<(u32, u32)> {
         let mut hits = Vec::new();
         for (at, key) in (0..).zip(keys) {
             self.find(key, &mut |group| hits.push((group, at)));
@@ -157,7 +158,7 @@ impl Index {
                 visit(*group);
             }
         }
-        self.ranges.find(key, &mut |group| visit(group | RANGE));
+        self.ranges.find(key, &mut |group| visit(group | RANGE_FLAG));
     }
 }
 

@@ -13,8 +13,8 @@ use mvcc::{Mvcc, ReadError};
 use slab::Slab;
 use types::Revision;
 
-use crate::batch::{Batch, Need};
-use crate::watcher::NOWHERE;
+use crate::batch::{Batch, LoadLevel};
+use crate::watcher::NO_SLOT;
 use crate::{Hub, Limits};
 
 /// Watches that have received everything before the same revision.
@@ -23,7 +23,7 @@ pub(crate) struct Cohort {
     pub(crate) next: Revision,
     members: Vec<u32>,
     /// Whether the current delivery includes this cohort.
-    pub(crate) takes_part: bool,
+    pub(crate) is_receiving: bool,
 }
 
 /// All cohorts.
@@ -35,17 +35,17 @@ pub(crate) struct Cohorts {
     position: Revision,
     is_reading: bool,
     /// A part of the history whose values are to be read next.
-    unloaded: Option<Part>,
+    unloaded: Option<HistoryChunk>,
 }
 
 /// All changes from one revision up to another.
-struct Part {
+struct HistoryChunk {
     from: Revision,
     until: Revision,
     batch: Batch,
 }
 
-impl Part {
+impl HistoryChunk {
     fn read_keys(mvcc: &Mvcc, from: Revision, limits: &Limits) -> Result<Self, ReadError> {
         let (piece, _) =
             mvcc.change_keys(from, 0, limits.piece_changes_max, limits.piece_bytes_max, |_| false)?;
@@ -60,21 +60,21 @@ impl Part {
 }
 
 /// A request to read a part of the history.
-pub struct Fetch {
+pub struct HistoryFetch {
     mvcc: Arc<Mvcc>,
     from: Revision,
-    unloaded: Option<Part>,
+    unloaded: Option<HistoryChunk>,
     limits: Limits,
 }
 
-/// The result of a [`Fetch`].
-pub struct Fetched(Result<Part, ReadError>);
+/// The result of a [`HistoryFetch`].
+pub struct FetchedHistory(Result<HistoryChunk, ReadError>);
 
-impl Fetch {
+impl HistoryFetch {
     /// Reads the history. May block on disk I/O.
-    pub fn run(self) -> Fetched {
-        Fetched(match self.unloaded {
-            None => Part::read_keys(&self.mvcc, self.from, &self.limits),
+    pub fn run(self) -> FetchedHistory {
+        FetchedHistory(match self.unloaded {
+            None => HistoryChunk::read_keys(&self.mvcc, self.from, &self.limits),
             Some(part) => part.read_values(&self.mvcc, &self.limits),
         })
     }
@@ -83,7 +83,7 @@ impl Fetch {
 impl Hub {
     /// The next part of the history to read for lagging watches, unless a read is in progress. Pass the result to
     /// [`Hub::fetched`].
-    pub fn wanted(&mut self) -> Option<Fetch> {
+    pub fn next_fetch(&mut self) -> Option<HistoryFetch> {
         let cohorts = &mut self.cohorts;
         if cohorts.is_reading {
             return None;
@@ -94,44 +94,49 @@ impl Hub {
             cohorts.position = *ahead.or_else(|| cohorts.by_next.first_key_value())?.0;
         }
         cohorts.is_reading = true;
-        Some(Fetch { mvcc: Arc::clone(&self.mvcc), from: cohorts.position, unloaded, limits: self.limits })
+        Some(HistoryFetch {
+            mvcc: Arc::clone(&self.mvcc),
+            from: cohorts.position,
+            unloaded,
+            limits: self.limits,
+        })
     }
 
     /// Delivers a part of the history. An error means damaged data, and the member must stop.
-    pub fn fetched(&mut self, fetched: Fetched) -> Result<(), ReadError> {
+    pub fn fetched(&mut self, fetched: FetchedHistory) -> Result<(), ReadError> {
         self.cohorts.is_reading = false;
         let mut part = match fetched.0 {
             Ok(part) => part,
             Err(ReadError::Compacted) => {
-                self.forget_cohorts();
+                self.cancel_compacted_cohorts();
                 return Ok(());
             }
             Err(error) => return Err(error),
         };
         // Also after the values were read, because watches may have joined meanwhile.
-        if self.note_needs(&mut part) {
+        if self.mark_needed(&mut part) {
             self.cohorts.unloaded = Some(part);
             return Ok(());
         }
         let Some((cohort, until)) = self.advance(part)? else { return Ok(()) };
-        if until >= self.seen {
-            self.join(cohort, until);
-        } else if self.seen.0 - until.0 <= self.limits.join_revisions_max {
+        if until >= self.synced_revision {
+            self.mark_synced(cohort, until);
+        } else if self.synced_revision.0 - until.0 <= self.limits.join_revisions_max {
             self.close_gap(cohort, until)?;
         }
         Ok(())
     }
 
     /// Replaces the keyspace after a snapshot was installed. The new history agrees with the old one.
-    pub fn replace(&mut self, mvcc: Arc<Mvcc>) {
+    pub fn replace_mvcc(&mut self, mvcc: Arc<Mvcc>) {
         let current = mvcc.revision();
         self.mvcc = mvcc;
-        self.missed(current);
+        self.mark_lagging(current);
     }
 
     /// The hub did not receive the changes up to a revision: synced watches read them from the history.
-    pub(crate) fn missed(&mut self, until: Revision) {
-        if until <= self.seen {
+    pub(crate) fn mark_lagging(&mut self, until: Revision) {
+        if until <= self.synced_revision {
             return;
         }
         let missed = |watcher: &crate::watcher::Watcher| !watcher.is_lagging() && watcher.from <= until;
@@ -141,12 +146,12 @@ impl Hub {
             .filter(|(_, watcher)| missed(watcher))
             .map(|(slot, _)| slot as u32)
             .collect();
-        let next = self.seen.next();
+        let next = self.synced_revision.next();
         for slot in slots {
-            self.move_over(slot, true);
+            self.move_to_index(slot, true);
             self.enter_cohort(slot, self.watchers[slot as usize].from.max(next));
         }
-        self.seen = until;
+        self.synced_revision = until;
     }
 
     /// Adds a lagging watch to the cohort that needs everything from `next` on.
@@ -154,46 +159,46 @@ impl Hub {
         let Cohorts { all, by_next, .. } = &mut self.cohorts;
         let cohort = *by_next
             .entry(next)
-            .or_insert_with(|| all.insert(Cohort { next, members: Vec::new(), takes_part: false }) as u32);
+            .or_insert_with(|| all.insert(Cohort { next, members: Vec::new(), is_receiving: false }) as u32);
         let members = &mut all[cohort as usize].members;
         let watcher = &mut self.watchers[slot as usize];
-        (watcher.cohort, watcher.seat) = (cohort, members.len() as u32);
+        (watcher.cohort, watcher.list_pos) = (cohort, members.len() as u32);
         members.push(slot);
     }
 
     /// Removes a watch from its cohort, if it has one.
     pub(crate) fn leave_cohort(&mut self, slot: u32) {
         let watcher = &mut self.watchers[slot as usize];
-        let (cohort, seat) = (watcher.cohort, watcher.seat);
-        if cohort == NOWHERE {
+        let (cohort, seat) = (watcher.cohort, watcher.list_pos);
+        if cohort == NO_SLOT {
             return;
         }
-        watcher.cohort = NOWHERE;
+        watcher.cohort = NO_SLOT;
         let cohorts = &mut self.cohorts;
-        let Cohort { next, members, takes_part } = &mut cohorts.all[cohort as usize];
+        let Cohort { next, members, is_receiving } = &mut cohorts.all[cohort as usize];
         members.swap_remove(seat as usize);
         if let Some(&moved) = members.get(seat as usize) {
-            self.watchers[moved as usize].seat = seat;
-        } else if members.is_empty() && !*takes_part {
+            self.watchers[moved as usize].list_pos = seat;
+        } else if members.is_empty() && !*is_receiving {
             cohorts.by_next.remove(next);
             cohorts.all.remove(cohort as usize);
         }
     }
 
     /// Notes what the cohorts that a part serves need of it. Returns whether something is still to be read.
-    fn note_needs(&self, part: &mut Part) -> bool {
+    fn mark_needed(&self, part: &mut HistoryChunk) -> bool {
         let served = part.from..=part.until;
         let need = |slot: &u32| {
             let watcher = &self.watchers[*slot as usize];
             let cohort = self.cohorts.all.get(watcher.cohort as usize);
             match cohort.filter(|cohort| served.contains(&cohort.next)) {
-                None => Need::Nothing,
-                Some(_) if watcher.event_filter().wants_previous() => Need::Previous,
-                Some(_) => Need::Value,
+                None => LoadLevel::Nothing,
+                Some(_) if watcher.event_filter().wants_previous() => LoadLevel::PrevKv,
+                Some(_) => LoadLevel::Value,
             }
         };
         let mut is_unloaded = false;
-        for hits in self.lagging.hits(part.batch.keys()).chunk_by(|one, other| one.0 == other.0) {
+        for hits in self.lagging.matches(part.batch.keys()).chunk_by(|one, other| one.0 == other.0) {
             let need = self.lagging.members(hits[0].0).iter().map(need).max().unwrap_or_default();
             for (_, at) in hits {
                 is_unloaded |= part.batch.need(*at, need);
@@ -204,13 +209,13 @@ impl Hub {
 
     /// Delivers a part of the history to all cohorts that need it and merges them. Returns the merged cohort and its
     /// revision.
-    fn advance(&mut self, part: Part) -> Result<Option<(u32, Revision)>, ReadError> {
-        let Part { from, until, mut batch } = part;
+    fn advance(&mut self, part: HistoryChunk) -> Result<Option<(u32, Revision)>, ReadError> {
+        let HistoryChunk { from, until, mut batch } = part;
         let cohorts = &mut self.cohorts;
         let reached: Vec<u32> = cohorts.by_next.range(from..=until.max(from)).map(|(_, at)| *at).collect();
         for at in &reached {
             let cohort = &mut cohorts.all[*at as usize];
-            cohort.takes_part = true;
+            cohort.is_receiving = true;
             cohorts.by_next.remove(&cohort.next);
         }
         cohorts.position = until.next();
@@ -218,12 +223,12 @@ impl Hub {
             return Ok(None);
         }
         self.deliver(&mut batch, Some(until))?;
-        Ok(self.unite(reached, until.next()).map(|cohort| (cohort, until)))
+        Ok(self.merge_cohorts(reached, until.next()).map(|cohort| (cohort, until)))
     }
 
     /// Merges cohorts with each other and with the one that is already at `next`. Returns `None` if no members are
     /// left.
-    fn unite(&mut self, mut cohorts: Vec<u32>, next: Revision) -> Option<u32> {
+    fn merge_cohorts(&mut self, mut cohorts: Vec<u32>, next: Revision) -> Option<u32> {
         cohorts.extend(self.cohorts.by_next.remove(&next));
         let all = &mut self.cohorts.all;
         let size = |at: &&u32| all[**at as usize].members.len();
@@ -232,12 +237,12 @@ impl Hub {
             for slot in all.remove(*at as usize).members {
                 let members = &mut all[into as usize].members;
                 let watcher = &mut self.watchers[slot as usize];
-                (watcher.cohort, watcher.seat) = (into, members.len() as u32);
+                (watcher.cohort, watcher.list_pos) = (into, members.len() as u32);
                 members.push(slot);
             }
         }
         let cohort = &mut all[into as usize];
-        (cohort.next, cohort.takes_part) = (next, false);
+        (cohort.next, cohort.is_receiving) = (next, false);
         if cohort.members.is_empty() {
             all.remove(into as usize);
             return None;
@@ -250,11 +255,11 @@ impl Hub {
     fn close_gap(&mut self, cohort: u32, until: Revision) -> Result<(), ReadError> {
         let from = until.next();
         debug_assert_eq!(self.cohorts.all[cohort as usize].next, from, "it continues after the last read");
-        let mut part = match Part::read_keys(&self.mvcc, from, &self.limits) {
+        let mut part = match HistoryChunk::read_keys(&self.mvcc, from, &self.limits) {
             Err(ReadError::Compacted) => return Ok(()),
             read => read?,
         };
-        self.note_needs(&mut part);
+        self.mark_needed(&mut part);
         if part.batch.keys().count() > self.limits.piece_changes_max {
             // It ends with a large revision, for whose values other watches must not wait.
             self.cohorts.unloaded = Some(part);
@@ -263,9 +268,9 @@ impl Hub {
         match part.read_values(&self.mvcc, &self.limits) {
             Ok(part) => {
                 if let Some((cohort, until)) = self.advance(part)?
-                    && until >= self.seen
+                    && until >= self.synced_revision
                 {
-                    self.join(cohort, until);
+                    self.mark_synced(cohort, until);
                 }
                 Ok(())
             }
@@ -276,22 +281,22 @@ impl Hub {
     }
 
     /// The cohort has caught up: its watches become synced.
-    fn join(&mut self, cohort: u32, until: Revision) {
+    fn mark_synced(&mut self, cohort: u32, until: Revision) {
         let Cohort { next, members, .. } = self.cohorts.all.remove(cohort as usize);
         self.cohorts.by_next.remove(&next);
         for slot in members {
             let watcher = &mut self.watchers[slot as usize];
-            watcher.cohort = NOWHERE;
+            watcher.cohort = NO_SLOT;
             // The cohort may be ahead of the synced watches.
             watcher.from = until.next();
             // Progress must not be reported for less than it has received.
-            self.streams[watcher.stream as usize].note_start(until.next());
-            self.move_over(slot, false);
+            self.streams[watcher.stream as usize].record_start(until.next());
+            self.move_to_index(slot, false);
         }
     }
 
     /// Cancels all watches that need compacted revisions.
-    fn forget_cohorts(&mut self) {
+    fn cancel_compacted_cohorts(&mut self) {
         let compacted = self.mvcc.compacted();
         while let Some((&next, &at)) = self.cohorts.by_next.first_key_value()
             && next < compacted
@@ -300,8 +305,8 @@ impl Hub {
             let members = std::mem::take(&mut self.cohorts.all[at as usize].members);
             self.cohorts.all.remove(at as usize);
             for slot in members {
-                self.watchers[slot as usize].cohort = NOWHERE;
-                self.forget(slot, compacted);
+                self.watchers[slot as usize].cohort = NO_SLOT;
+                self.cancel_compacted(slot, compacted);
             }
         }
     }

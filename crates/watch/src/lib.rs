@@ -7,7 +7,7 @@
 //! that has caught up with the synced watches becomes synced.
 //!
 //! The hub is a pure state machine without threads or a clock: requests, changes and parts of the history go in, and
-//! replies are placed in the outboxes of the streams. [`Hub::wanted`] tells which part of the history to read next.
+//! replies are placed in the outboxes of the streams. [`Hub::next_fetch`] tells which part of the history to read next.
 //!
 //! INVARIANT: a watch receives every event that matches its range and filters from its start revision on, exactly once,
 //! in order of revisions, with all events of a revision in one reply; or it receives a cancellation.
@@ -24,15 +24,15 @@ mod progress;
 
 mod arena;
 mod batch;
+mod id_table;
 mod index;
-mod numbers;
-mod ranges;
+mod interval_tree;
 mod watcher;
 
 #[cfg(test)]
 mod tests;
 
 pub use hub::{Counts, Hub, StreamId};
-pub use lagging::{Fetch, Fetched};
+pub use lagging::{FetchedHistory, HistoryFetch};
 pub use limits::Limits;
-pub use outbox::{Body, End, Outbox, Reply, Taken};
+pub use outbox::{Body, CloseReason, Outbox, Reply, TakeResult};

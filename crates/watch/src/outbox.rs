@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
-use stdx::Bell;
+use stdx::LocalWaker;
 use types::{Revision, SharedEvent, WatchId};
 
 use crate::Limits;
@@ -17,13 +17,13 @@ use crate::Limits;
 /// The size of a reply without its events.
 const REPLY_BYTES: usize = size_of::<Reply>();
 
-/// While all streams together hold this many bytes of events, each gets more only below [`SHARE_BYTES`].
+/// While all streams together hold this many bytes of events, each gets more only below [`FAIR_SHARE_BYTES`].
 const TOTAL_BYTES_MAX: usize = 64 << 20;
 /// A stream that holds less is not added to the total, which all threads share.
-const SHARE_BYTES: usize = 256 << 10;
+const FAIR_SHARE_BYTES: usize = 256 << 10;
 
 /// The bytes of events that all streams hold.
-pub(crate) type Total = Arc<AtomicUsize>;
+pub(crate) type TotalBytes = Arc<AtomicUsize>;
 
 /// A reply on a stream.
 #[derive(Clone, Debug)]
@@ -61,7 +61,7 @@ pub enum Body {
 
 /// Why a stream is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum CloseReason {
     /// There was no leader for some time, and the stream requires one.
     NoLeader,
     /// The member is shutting down.
@@ -74,18 +74,18 @@ pub enum End {
 
 /// The result of reading an outbox.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Taken {
+pub enum TakeResult {
     /// Replies were taken. There may be none if the hub waits for free space.
     Replies {
-        /// The hub waits for free space in the outbox, and [`crate::Hub::room`] must be called.
+        /// The hub waits for free space in the outbox, and [`crate::Hub::unblock`] must be called.
         room: bool,
     },
     /// The stream is closed; no more replies follow.
-    Ended(End),
+    Ended(CloseReason),
 }
 
 /// A reply with events that is not in the outbox yet, and its watch.
-pub(crate) struct Pending {
+pub(crate) struct PendingReply {
     pub(crate) slot: u32,
     pub(crate) reply: Reply,
     /// The size of its events.
@@ -99,7 +99,7 @@ pub(crate) struct Pending {
 pub struct Outbox {
     state: Mutex<State>,
     /// Wakes all readers on the reader's thread together.
-    bell: Option<Arc<Bell>>,
+    local_waker: Option<Arc<LocalWaker>>,
 }
 
 #[derive(Default)]
@@ -110,43 +110,43 @@ struct State {
     bytes: usize,
     // The number of events in these replies.
     pending: usize,
-    held: Held,
-    wants_room: bool,
-    end: Option<End>,
+    memory: MemoryUsage,
+    has_blocked: bool,
+    end: Option<CloseReason>,
     waker: Option<Waker>,
 }
 
 /// The memory that a stream holds: its part of the events in the outbox, and of those that the reader took last.
 #[derive(Default)]
-struct Held {
+struct MemoryUsage {
     waiting: usize,
     taken: usize,
     /// What it has added to the total.
-    counted: Option<(Total, usize)>,
+    counted: Option<(TotalBytes, usize)>,
 }
 
-impl Held {
-    fn is_excessive(&self, total: &Total) -> bool {
-        self.waiting + self.taken >= SHARE_BYTES && total.load(Ordering::Relaxed) >= TOTAL_BYTES_MAX
+impl MemoryUsage {
+    fn is_excessive(&self, total: &TotalBytes) -> bool {
+        self.waiting + self.taken >= FAIR_SHARE_BYTES && total.load(Ordering::Relaxed) >= TOTAL_BYTES_MAX
     }
 
-    fn add(&mut self, bytes: usize, total: &Total) {
+    fn add(&mut self, bytes: usize, total: &TotalBytes) {
         self.waiting += bytes;
-        if self.waiting + self.taken >= SHARE_BYTES {
+        if self.waiting + self.taken >= FAIR_SHARE_BYTES {
             self.counted.get_or_insert_with(|| (Arc::clone(total), 0));
-            self.count();
+            self.update_total();
         }
     }
 
     /// The reader has sent what it took before, and takes what is waiting.
     fn take(&mut self) {
         self.taken = std::mem::take(&mut self.waiting);
-        self.count();
+        self.update_total();
     }
 
-    fn count(&mut self) {
+    fn update_total(&mut self) {
         let Some((total, counted)) = &mut self.counted else { return };
-        let bytes = Some(self.waiting + self.taken).filter(|bytes| *bytes >= SHARE_BYTES).unwrap_or(0);
+        let bytes = Some(self.waiting + self.taken).filter(|bytes| *bytes >= FAIR_SHARE_BYTES).unwrap_or(0);
         total.fetch_add(bytes.wrapping_sub(std::mem::replace(counted, bytes)), Ordering::Relaxed);
         if bytes == 0 {
             self.counted = None;
@@ -154,32 +154,32 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for MemoryUsage {
     fn drop(&mut self) {
         (self.waiting, self.taken) = (0, 0);
-        self.count();
+        self.update_total();
     }
 }
 
 impl Outbox {
-    /// Creates an outbox for a reader on the current thread. If the thread has a [`Bell`], the reader must stay on it.
-    pub fn here() -> Self {
-        Self { bell: Bell::here(), ..Self::default() }
+    /// Creates an outbox for a reader on the current thread. If the thread has a [`LocalWaker`], the reader must stay on it.
+    pub fn for_current_thread() -> Self {
+        Self { local_waker: LocalWaker::current(), ..Self::default() }
     }
 
     /// Wakes the reader together with others on its thread.
-    pub(crate) fn bell(&self) -> Option<&Arc<Bell>> {
-        self.bell.as_ref()
+    pub(crate) fn local_waker(&self) -> Option<&Arc<LocalWaker>> {
+        self.local_waker.as_ref()
     }
 
     /// Moves all waiting replies into `into`, which must be empty.
-    pub fn poll_take(&self, context: &mut Context<'_>, into: &mut VecDeque<Reply>) -> Poll<Taken> {
+    pub fn poll_take(&self, context: &mut Context<'_>, into: &mut VecDeque<Reply>) -> Poll<TakeResult> {
         let mut state = self.state.lock();
         if let Some(end) = state.end {
-            return Poll::Ready(Taken::Ended(end));
+            return Poll::Ready(TakeResult::Ended(end));
         }
-        state.held.take();
-        if state.replies.is_empty() && !state.wants_room {
+        state.memory.take();
+        if state.replies.is_empty() && !state.has_blocked {
             // An existing waker usually wakes the same task; `clone_from` is cheap then.
             match &mut state.waker {
                 Some(waker) => waker.clone_from(context.waker()),
@@ -189,7 +189,7 @@ impl Outbox {
         }
         std::mem::swap(&mut state.replies, into);
         (state.events, state.bytes, state.pending) = (0, 0, 0);
-        Poll::Ready(Taken::Replies { room: std::mem::take(&mut state.wants_room) })
+        Poll::Ready(TakeResult::Replies { room: std::mem::take(&mut state.has_blocked) })
     }
 
     /// The number of waiting events and their size in bytes.
@@ -199,13 +199,13 @@ impl Outbox {
     }
 
     /// Adds a reply without events.
-    pub(crate) fn say(&self, reply: Reply, limits: &Limits) {
+    pub(crate) fn push_control(&self, reply: Reply, limits: &Limits) {
         let mut state = self.state.lock();
         if state.end.is_some() {
             return;
         }
         if state.replies.len() - state.events >= limits.controls_max {
-            return Self::close(state, End::Overrun);
+            return Self::close(state, CloseReason::Overrun);
         }
         state.replies.push_back(reply);
         Self::wake(state);
@@ -214,24 +214,29 @@ impl Outbox {
     /// Adds replies with events while there is space. The rest stays in `pending` and must wait. The caller must wake
     /// the returned waker.
     #[must_use]
-    pub(crate) fn offer(&self, pending: &mut Vec<Pending>, limits: &Limits, total: &Total) -> Option<Waker> {
+    pub(crate) fn offer(
+        &self,
+        pending: &mut Vec<PendingReply>,
+        limits: &Limits,
+        total: &TotalBytes,
+    ) -> Option<Waker> {
         let mut state = self.state.lock();
         if state.end.is_some() {
             pending.clear();
             return None;
         }
         let mut accepted = 0;
-        for Pending { reply, bytes, own_bytes, .. } in pending.iter() {
+        for PendingReply { reply, bytes, own_bytes, .. } in pending.iter() {
             if state.events >= limits.replies_max
                 || state.bytes >= limits.bytes_max
-                || state.held.is_excessive(total)
+                || state.memory.is_excessive(total)
             {
-                state.wants_room = true;
+                state.has_blocked = true;
                 break;
             }
             state.events += 1;
             state.bytes += REPLY_BYTES + bytes;
-            state.held.add(*own_bytes, total);
+            state.memory.add(*own_bytes, total);
             if let Body::Events { events, .. } = &reply.body {
                 state.pending += events.len();
             }
@@ -243,22 +248,22 @@ impl Outbox {
     }
 
     /// Wakes the reader even if there are no replies.
-    pub(crate) fn rouse(&self) {
+    pub(crate) fn wake_reader(&self) {
         Self::wake(self.state.lock());
     }
 
     /// Closes the stream and drops waiting replies.
-    pub fn end(&self, end: End) {
+    pub fn end(&self, end: CloseReason) {
         let state = self.state.lock();
         if state.end.is_none() {
             Self::close(state, end);
         }
     }
 
-    fn close(mut state: parking_lot::MutexGuard<'_, State>, end: End) {
+    fn close(mut state: parking_lot::MutexGuard<'_, State>, end: CloseReason) {
         state.end = Some(end);
         state.replies = VecDeque::new();
-        state.held = Held::default();
+        state.memory = MemoryUsage::default();
         (state.pending, state.bytes) = (0, 0);
         Self::wake(state);
     }
@@ -279,30 +284,31 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     /// Offers replies of `bytes` until one is refused, and returns how many fitted.
-    fn fill(outbox: &Outbox, bytes: usize, total: &Total) -> usize {
+    fn fill(outbox: &Outbox, bytes: usize, total: &TotalBytes) -> usize {
         let reply = Reply { id: WatchId(1), revision: Revision(1), body: Body::Progress };
-        let mut pending =
-            (0..100).map(|_| Pending { slot: 0, reply: reply.clone(), bytes, own_bytes: bytes }).collect();
+        let mut pending = (0..100)
+            .map(|_| PendingReply { slot: 0, reply: reply.clone(), bytes, own_bytes: bytes })
+            .collect();
         drop(outbox.offer(&mut pending, &Limits::default(), total));
         100 - pending.len()
     }
 
-    fn take(outbox: &Outbox) -> Poll<Taken> {
+    fn take(outbox: &Outbox) -> Poll<TakeResult> {
         outbox.poll_take(&mut Context::from_waker(Waker::noop()), &mut VecDeque::new())
     }
 
     #[test]
-    fn stalled_streams_get_little_once_they_hold_much_together() {
-        let total = Total::default();
+    fn stalled_streams_are_limited_once_total_memory_is_exceeded() {
+        let total = TotalBytes::default();
         let stalled: Vec<Outbox> = (0..100).map(|_| Outbox::default()).collect();
         let accepted: Vec<usize> = stalled.iter().map(|outbox| fill(outbox, MIB, &total)).collect();
         assert_eq!(accepted, [[4; 16].as_slice(), &[1; 84]].concat());
         assert_eq!(fill(&Outbox::default(), 1000, &total), 100, "small events go on");
 
         // What a reader has taken counts until it comes back. Then the hub hears of the room, also without a reply.
-        assert_eq!(take(&stalled[99]), Poll::Ready(Taken::Replies { room: true }));
+        assert_eq!(take(&stalled[99]), Poll::Ready(TakeResult::Replies { room: true }));
         assert_eq!(fill(&stalled[99], MIB, &total), 0);
-        assert_eq!(take(&stalled[99]), Poll::Ready(Taken::Replies { room: true }));
+        assert_eq!(take(&stalled[99]), Poll::Ready(TakeResult::Replies { room: true }));
         assert_eq!(take(&stalled[99]), Poll::Pending);
         assert_eq!(fill(&stalled[99], MIB, &total), 1);
         drop(stalled);

@@ -11,30 +11,31 @@ use crate::{Body, Hub};
 
 impl Hub {
     /// Requests a progress reply for all watches of a stream. Requests made while one is pending are merged into it.
-    pub fn progress(&mut self, stream: StreamId) {
-        let Some(at) = self.stream_at(stream) else { return };
-        let current = self.catch_up();
-        self.streams[at as usize].owed = Some(current);
-        self.owed.insert(at);
+    pub fn request_progress(&mut self, stream: StreamId) {
+        let Some(at) = self.stream_slot(stream) else { return };
+        let current = self.refresh_revision();
+        self.streams[at as usize].progress_requested = Some(current);
+        self.progress_requests.insert(at);
     }
 
     /// Sends all progress replies that are due. Call this after any other method.
-    pub fn settle(&mut self) {
-        if self.owed.is_empty() {
+    pub fn flush_progress(&mut self) {
+        if self.progress_requests.is_empty() {
             return;
         }
-        self.catch_up();
-        let seen = self.seen;
+        self.refresh_revision();
+        let seen = self.synced_revision;
         let can_be_paid = |at: &u32| {
             let stream = &self.streams[*at as usize];
-            let is_complete = stream.lagging == 0 && stream.owed.is_some_and(|owed| owed <= seen);
+            let is_complete =
+                stream.lagging == 0 && stream.progress_requested.is_some_and(|owed| owed <= seen);
             is_complete && !stream.starts_after(seen)
         };
-        let paid: Vec<u32> = self.owed.iter().copied().filter(can_be_paid).collect();
+        let paid: Vec<u32> = self.progress_requests.iter().copied().filter(can_be_paid).collect();
         for at in paid {
-            self.owed.remove(&at);
-            self.streams[at as usize].owed = None;
-            self.say(at, WatchId::NONE, seen, Body::Progress);
+            self.progress_requests.remove(&at);
+            self.streams[at as usize].progress_requested = None;
+            self.send_control(at, WatchId::NONE, seen, Body::Progress);
         }
     }
 
@@ -50,16 +51,16 @@ impl Hub {
         {
             self.due.pop_first();
             self.streams[at as usize].due = None;
-            self.notify(at);
-            if !self.streams[at as usize].notified.is_empty() {
-                self.set_due(at, now);
+            self.notify_progress(at);
+            if !self.streams[at as usize].progress_watches.is_empty() {
+                self.schedule_progress(at, now);
             }
         }
     }
 
-    fn notify(&mut self, at: u32) {
-        let seen: Revision = self.seen;
-        let slots: Vec<u32> = self.streams[at as usize].notified.iter().copied().collect();
+    fn notify_progress(&mut self, at: u32) {
+        let seen: Revision = self.synced_revision;
+        let slots: Vec<u32> = self.streams[at as usize].progress_watches.iter().copied().collect();
         for slot in slots {
             let watcher = &mut self.watchers[slot as usize];
             let was_told = watcher.was_told();
@@ -67,13 +68,13 @@ impl Hub {
             // A watch that starts in the future would start too early if its client resumed it from this revision.
             if !was_told && !watcher.is_lagging() && watcher.from <= seen.next() {
                 let id = watcher.id;
-                self.say(at, id, seen, Body::Progress);
+                self.send_control(at, id, seen, Body::Progress);
             }
         }
     }
 
     /// Schedules the progress notifications of a stream, if not scheduled yet. The streams are spread over time.
-    pub(crate) fn set_due(&mut self, at: u32, now: Instant) {
+    pub(crate) fn schedule_progress(&mut self, at: u32, now: Instant) {
         let every = self.limits.progress_every;
         let stream = &mut self.streams[at as usize];
         if stream.due.is_none() {

@@ -30,13 +30,13 @@ impl Chance {
 
 /// The index, and a plain list with the same content.
 #[derive(Default)]
-struct Pair {
+struct IndexWithModel {
     index: Index,
     // The range, group and position of each watch.
     list: Vec<Option<(KeyRange, u32, u32)>>,
 }
 
-impl Pair {
+impl IndexWithModel {
     fn insert(&mut self, range: KeyRange) {
         let (group, place) = self.index.insert(&range, self.list.len() as u32);
         assert_eq!(self.index.range_of(group), range);
@@ -65,10 +65,10 @@ impl Pair {
 }
 
 #[test]
-fn the_index_finds_what_a_list_finds() {
+fn index_agrees_with_linear_search() {
     for seed in 0..40 {
         let mut chance = Chance(seed);
-        let mut pair = Pair::default();
+        let mut pair = IndexWithModel::default();
         for step in 0..1_000 {
             match chance.below(5) {
                 0 | 1 => {
@@ -92,7 +92,7 @@ fn the_index_finds_what_a_list_finds() {
 }
 
 #[test]
-fn one_among_a_hundred_thousand_prefixes_is_found_at_once() {
+fn lookup_among_100k_prefixes_is_not_linear() {
     let mut index = Index::default();
     for number in 0..100_000_u32 {
         let start = format!("/registry/{number:06}/");

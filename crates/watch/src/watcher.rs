@@ -3,7 +3,7 @@
 use types::{Revision, WatchId, WatchSpec};
 
 /// No cohort or stream.
-pub(crate) const NOWHERE: u32 = u32::MAX;
+pub(crate) const NO_SLOT: u32 = u32::MAX;
 
 /// A watch; see the module documentation. Its range is stored with its group in the index.
 pub(crate) struct Watcher {
@@ -14,11 +14,11 @@ pub(crate) struct Watcher {
     pub(crate) stream: u32,
     /// Its group in the index of synced or lagging watches, and its position there.
     pub(crate) group: u32,
-    pub(crate) place: u32,
+    pub(crate) group_pos: u32,
     /// For a lagging watch: its cohort and its position there. If it is blocked, its position in the blocked list of
     /// its stream.
     pub(crate) cohort: u32,
-    pub(crate) seat: u32,
+    pub(crate) list_pos: u32,
     flags: u8,
     // Not one of the flags: the invalid values of a `bool` give `Arena` a niche to mark empty places at no cost.
     blocked: bool,
@@ -40,7 +40,7 @@ impl EventFilter {
     /// The number of different values.
     pub(crate) const COUNT: usize = 8;
 
-    pub(crate) fn number(self) -> usize {
+    pub(crate) fn index(self) -> usize {
         self.0.into()
     }
 
@@ -83,18 +83,28 @@ impl Watcher {
                 flags |= bit;
             }
         }
-        Self { id, from, stream, group: NOWHERE, place: 0, cohort: NOWHERE, seat: 0, flags, blocked: false }
+        Self {
+            id,
+            from,
+            stream,
+            group: NO_SLOT,
+            group_pos: 0,
+            cohort: NO_SLOT,
+            list_pos: 0,
+            flags,
+            blocked: false,
+        }
     }
 
     pub(crate) fn event_filter(&self) -> EventFilter {
         EventFilter(self.flags & (WITHOUT_PUTS | WITHOUT_DELETES | PREVIOUS))
     }
 
-    pub(crate) fn fragments(&self) -> bool {
+    pub(crate) fn allows_fragments(&self) -> bool {
         self.flags & FRAGMENT != 0
     }
 
-    pub(crate) fn is_notified(&self) -> bool {
+    pub(crate) fn wants_progress(&self) -> bool {
         self.flags & NOTIFY != 0
     }
 

@@ -10,32 +10,32 @@ use http_body_util::BodyExt;
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use tokio::sync::mpsc;
 
-use crate::body::intake::{BodyError, Intake};
-use crate::conn::read_ahead::ReadAhead;
-use crate::context::{Connection, Shared};
+use crate::body::receive::{BodyError, BodyReceiver};
+use crate::conn::read_ahead::ReadAheadBody;
+use crate::context::{Connection, GatewayState};
 use crate::limits::Limits;
 
 /// A request body that is arriving: that of an HTTP request, or the messages of a WebSocket.
-pub(crate) enum Arriving {
+pub(crate) enum RequestStream {
     Http(Incoming),
     /// The requests of a stream over HTTP/2.
-    Ahead(ReadAhead),
-    Messages(mpsc::Receiver<Bytes>),
+    ReadAhead(ReadAheadBody),
+    WebSocket(mpsc::Receiver<Bytes>),
     /// Nobody wants the rest.
-    Refused,
+    Discarded,
 }
 
-impl Arriving {
+impl RequestStream {
     /// Ends the body. Whatever still arrives is discarded: a connection that waits until it is read does not notice that
     /// the client has left.
-    pub(crate) fn refuse(&mut self) {
-        if let Self::Http(body) = std::mem::replace(self, Self::Refused) {
+    pub(crate) fn discard_rest(&mut self) {
+        if let Self::Http(body) = std::mem::replace(self, Self::Discarded) {
             tokio::spawn(discard(Self::Http(body), usize::MAX));
         }
     }
 }
 
-impl HttpBody for Arriving {
+impl HttpBody for RequestStream {
     type Data = Bytes;
     type Error = hyper::Error;
 
@@ -45,24 +45,24 @@ impl HttpBody for Arriving {
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         match self.get_mut() {
             Self::Http(body) => Pin::new(body).poll_frame(cx),
-            Self::Ahead(body) => body.poll_piece(cx).map_ok(Frame::data),
-            Self::Messages(data) => data.poll_recv(cx).map(|data| data.map(|data| Ok(Frame::data(data)))),
-            Self::Refused => Poll::Ready(None),
+            Self::ReadAhead(body) => body.poll_chunk(cx).map_ok(Frame::data),
+            Self::WebSocket(data) => data.poll_recv(cx).map(|data| data.map(|data| Ok(Frame::data(data)))),
+            Self::Discarded => Poll::Ready(None),
         }
     }
 
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Http(body) => body.is_end_stream(),
-            Self::Ahead(_) | Self::Messages(_) => false,
-            Self::Refused => true,
+            Self::ReadAhead(_) | Self::WebSocket(_) => false,
+            Self::Discarded => true,
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Http(body) => body.size_hint(),
-            Self::Ahead(_) | Self::Messages(_) | Self::Refused => SizeHint::new(),
+            Self::ReadAhead(_) | Self::WebSocket(_) | Self::Discarded => SizeHint::new(),
         }
     }
 }
@@ -72,52 +72,55 @@ impl HttpBody for Arriving {
 /// A client that is still sending may lose a response: over HTTP/2, the stream ends with a reset, which curl reports
 /// instead of the response, and over HTTP/1, the connection is closed. An unwanted body is therefore read to its end,
 /// within limits, before the response is sent.
-pub(crate) struct Upload {
-    incoming: Option<Arriving>,
+pub(crate) struct RequestBody {
+    incoming: Option<RequestStream>,
     /// The client waits for `100 Continue` before it sends the body.
-    is_held_back: bool,
+    expects_continue: bool,
     is_http2: bool,
-    pub(crate) intake: Intake,
+    pub(crate) receiver: BodyReceiver,
 }
 
-impl Upload {
+impl RequestBody {
     /// Takes the body out of a request.
-    pub(crate) fn of(request: Request<Incoming>) -> (Request<()>, Self) {
+    pub(crate) fn split(request: Request<Incoming>) -> (Request<()>, Self) {
         let (head, incoming) = request.into_parts();
         let is_http2 = head.version == Version::HTTP_2;
-        let is_held_back = !is_http2 && head.headers.contains_key(EXPECT);
-        let incoming = Some(Arriving::Http(incoming));
-        (Request::from_parts(head, ()), Self { incoming, is_held_back, is_http2, intake: Intake::default() })
+        let expects_continue = !is_http2 && head.headers.contains_key(EXPECT);
+        let incoming = Some(RequestStream::Http(incoming));
+        (
+            Request::from_parts(head, ()),
+            Self { incoming, expects_continue, is_http2, receiver: BodyReceiver::default() },
+        )
     }
 
     /// The messages of a WebSocket.
-    pub(crate) fn of_messages(data: mpsc::Receiver<Bytes>) -> Self {
+    pub(crate) fn from_websocket(data: mpsc::Receiver<Bytes>) -> Self {
         Self {
-            incoming: Some(Arriving::Messages(data)),
-            is_held_back: false,
+            incoming: Some(RequestStream::WebSocket(data)),
+            expects_continue: false,
             is_http2: false,
-            intake: Intake::default(),
+            receiver: BodyReceiver::default(),
         }
     }
 
     /// Returns the body as the requests of a stream; `None` if it was taken already.
-    pub(crate) fn take_stream(&mut self, connection: &Connection) -> Option<Arriving> {
+    pub(crate) fn take_stream(&mut self, connection: &Connection) -> Option<RequestStream> {
         Some(match self.take()? {
-            Arriving::Http(body) if self.is_http2 => {
-                Arriving::Ahead(ReadAhead::new(body, connection.charge()))
+            RequestStream::Http(body) if self.is_http2 => {
+                RequestStream::ReadAhead(ReadAheadBody::new(body, connection.charge()))
             }
             // What these do not read stays in the socket.
             other => other,
         })
     }
 
-    fn take(&mut self) -> Option<Arriving> {
-        self.is_held_back = false;
+    fn take(&mut self) -> Option<RequestStream> {
+        self.expects_continue = false;
         self.incoming.take()
     }
 
-    /// Takes back the body from [`Upload::take_stream`] if it is not needed any more.
-    pub(crate) fn give_back(&mut self, incoming: Arriving) {
+    /// Takes back the body from [`RequestBody::take_stream`] if it is not needed any more.
+    pub(crate) fn put_back(&mut self, incoming: RequestStream) {
         self.incoming = Some(incoming);
     }
 
@@ -125,26 +128,27 @@ impl Upload {
     pub(crate) async fn collect(
         &mut self,
         bytes_max: usize,
-        shared: &Shared,
+        shared: &GatewayState,
         identify: impl Fn(),
     ) -> Result<Bytes, BodyError> {
         let Some(mut incoming) = self.take() else { return Ok(Bytes::new()) };
-        let collected = collect(&mut incoming, bytes_max, shared, &mut self.intake, identify).await;
+        let collected = collect(&mut incoming, bytes_max, shared, &mut self.receiver, identify).await;
         if collected.is_err() {
-            self.intake = Intake::default();
+            self.receiver = BodyReceiver::default();
         }
         if collected == Err(BodyError::TooLarge) {
             shared.metrics.limits.large_body.increment(1);
         }
         if matches!(collected, Err(BodyError::TooLarge | BodyError::TooMany)) {
-            self.give_back(incoming);
+            self.put_back(incoming);
         }
         collected
     }
 
     /// Reads an unwanted body to its end and drops the data.
     pub(crate) async fn discard(self, limits: &Limits) {
-        let Some(incoming) = self.incoming.filter(|body| !self.is_held_back && !body.is_end_stream()) else {
+        let Some(incoming) = self.incoming.filter(|body| !self.expects_continue && !body.is_end_stream())
+        else {
             return;
         };
         // The response is sent even if a limit is exceeded. The client gets it if it is reading.
@@ -154,7 +158,7 @@ impl Upload {
     }
 }
 
-async fn discard(mut body: Arriving, bytes_max: usize) {
+async fn discard(mut body: RequestStream, bytes_max: usize) {
     let mut bytes = 0;
     while let Some(Ok(frame)) = body.frame().await {
         bytes = frame.data_ref().map_or(0, Bytes::len).saturating_add(bytes);
@@ -165,10 +169,10 @@ async fn discard(mut body: Arriving, bytes_max: usize) {
 }
 
 async fn collect(
-    body: &mut Arriving,
+    body: &mut RequestStream,
     bytes_max: usize,
-    shared: &Shared,
-    intake: &mut Intake,
+    shared: &GatewayState,
+    intake: &mut BodyReceiver,
     identify: impl Fn(),
 ) -> Result<Bytes, BodyError> {
     let announced = body.size_hint().exact().map(|length| usize::try_from(length).unwrap_or(usize::MAX));
@@ -176,7 +180,7 @@ async fn collect(
         return Err(BodyError::TooLarge);
     }
     let (mut first, mut rest) = (Bytes::new(), BytesMut::new());
-    while let Some(data) = intake.next(shared, body).await? {
+    while let Some(data) = intake.next_chunk(shared, body).await? {
         if data.len() > bytes_max.saturating_sub(first.len() + rest.len()) {
             return Err(BodyError::TooLarge);
         }

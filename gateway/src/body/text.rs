@@ -6,13 +6,13 @@ use http::{Response, StatusCode};
 use crate::body::Body;
 
 /// `text/plain`, as Go writes it.
-pub(crate) const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
+pub(crate) const TEXT_PLAIN: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 
 /// An error in the format of Go's `http.Error`.
 pub(crate) fn error(status: StatusCode, text: &str) -> Response<Body> {
-    let mut response = Response::new(Body::of(format!("{text}\n")));
+    let mut response = Response::new(Body::from_bytes(format!("{text}\n")));
     *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, TEXT);
+    response.headers_mut().insert(CONTENT_TYPE, TEXT_PLAIN);
     let nosniff = HeaderValue::from_static("nosniff");
     response.headers_mut().insert(HeaderName::from_static("x-content-type-options"), nosniff);
     response

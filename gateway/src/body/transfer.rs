@@ -7,18 +7,18 @@
 
 use std::sync::Arc;
 
-use admission::{Charge, Permit, Request};
+use admission::{MemoryCharge, Permit, Request};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::body::CutShort;
-use crate::context::Shared;
+use crate::body::TruncatedError;
+use crate::context::GatewayState;
 
 /// The size of a piece, roughly. Smaller responses are encoded at once.
-pub(crate) const PIECE_BYTES: usize = 64 * 1024;
+pub(crate) const CHUNK_BYTES: usize = 64 * 1024;
 
 /// The encoded form of a response, which is produced on demand.
-pub(crate) trait Source: Iterator<Item = Bytes> + Send + 'static {
+pub(crate) trait ChunkSource: Iterator<Item = Bytes> + Send + 'static {
     /// The memory of what is left.
     fn memory_bytes(&self) -> usize;
 
@@ -27,31 +27,31 @@ pub(crate) trait Source: Iterator<Item = Bytes> + Send + 'static {
 }
 
 /// A response that is encoded already. Its pieces are copies, so that none keeps all of it alive.
-pub(crate) struct Encoded {
+pub(crate) struct EncodedChunks {
     data: Bytes,
     position: usize,
 }
 
-impl Encoded {
+impl EncodedChunks {
     pub(crate) fn new(data: Bytes) -> Self {
         Self { data, position: 0 }
     }
 }
 
-impl Iterator for Encoded {
+impl Iterator for EncodedChunks {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        if self.data.len() <= PIECE_BYTES {
+        if self.data.len() <= CHUNK_BYTES {
             return Some(std::mem::take(&mut self.data)).filter(|whole| !whole.is_empty());
         }
-        let piece = self.data[self.position..].chunks(PIECE_BYTES).next()?;
+        let piece = self.data[self.position..].chunks(CHUNK_BYTES).next()?;
         self.position += piece.len();
         Some(Bytes::copy_from_slice(piece))
     }
 }
 
-impl Source for Encoded {
+impl ChunkSource for EncodedChunks {
     fn memory_bytes(&self) -> usize {
         self.data.len()
     }
@@ -62,36 +62,37 @@ impl Source for Encoded {
 }
 
 /// One response, or one after the other. Dropping it drops what was not taken.
-pub(crate) struct Transfer(Arc<Mutex<State>>);
+pub(crate) struct ResponseTransfer(Arc<Mutex<TransferState>>);
 
-struct State {
-    rest: Option<Box<dyn Source>>,
+struct TransferState {
+    rest: Option<Box<dyn ChunkSource>>,
     /// The pieces that the connection has taken and not sent.
     taken_bytes: usize,
     permit: Option<Permit>,
-    backlog: Charge,
+    backlog: MemoryCharge,
     /// More responses may follow, which need the whole permit.
     is_open: bool,
-    is_cut_short: bool,
+    is_truncated: bool,
 }
 
-struct Piece {
+struct TrackedChunk {
     data: Bytes,
-    transfer: Arc<Mutex<State>>,
+    transfer: Arc<Mutex<TransferState>>,
 }
 
-impl Transfer {
+impl ResponseTransfer {
     /// Begins with the memory that the current request has reserved.
-    pub(crate) fn of_current(shared: &Shared) -> Self {
+    pub(crate) fn for_current_request(shared: &GatewayState) -> Self {
         let (permit, backlog) = Request::current()
-            .map(|request| (request.take_reservation(), request.charge()))
+            .map(|request| (request.take_reservation(), request.new_charge()))
             .unwrap_or_default();
-        let state = State { rest: None, taken_bytes: 0, permit, backlog, is_open: true, is_cut_short: false };
+        let state =
+            TransferState { rest: None, taken_bytes: 0, permit, backlog, is_open: true, is_truncated: false };
         let state = Arc::new(Mutex::new(state));
         if let Some(permit) = &mut state.lock().permit {
-            let (state, stalls) = (Arc::downgrade(&state), shared.metrics.limits.gave_way.clone());
+            let (state, stalls) = (Arc::downgrade(&state), shared.metrics.limits.evicted.clone());
             permit.on_stall(move || {
-                if state.upgrade().is_some_and(|state| state.lock().end_stalled()) {
+                if state.upgrade().is_some_and(|state| state.lock().abort_stalled()) {
                     stalls.increment(1);
                 }
             });
@@ -100,90 +101,90 @@ impl Transfer {
     }
 
     /// Sets the next response, after all of the previous one was taken.
-    pub(crate) fn push(&self, response: impl Source, is_last: bool) {
+    pub(crate) fn push(&self, response: impl ChunkSource, is_last: bool) {
         let mut state = self.0.lock();
-        if !state.is_cut_short {
+        if !state.is_truncated {
             state.rest = Some(Box::new(response));
             state.is_open = !is_last;
-            state.note_progress();
+            state.record_progress();
         }
     }
 
     /// The next piece of the response; `None` at its end.
-    pub(crate) fn next(&self) -> Result<Option<Bytes>, CutShort> {
+    pub(crate) fn next_chunk(&self) -> Result<Option<Bytes>, TruncatedError> {
         let mut state = self.0.lock();
-        if state.is_cut_short {
-            return Err(CutShort);
+        if state.is_truncated {
+            return Err(TruncatedError);
         }
         let Some(data) = state.rest.as_mut().and_then(Iterator::next) else { return Ok(None) };
         state.rest.take_if(|rest| rest.is_empty());
         state.taken_bytes += data.len();
-        Ok(Some(Bytes::from_owner(Piece { data, transfer: Arc::clone(&self.0) })))
+        Ok(Some(Bytes::from_owner(TrackedChunk { data, transfer: Arc::clone(&self.0) })))
     }
 
     /// Whether all of the response was taken.
-    pub(crate) fn is_over(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         let state = self.0.lock();
-        state.rest.is_none() && !state.is_cut_short
+        state.rest.is_none() && !state.is_truncated
     }
 }
 
-impl State {
+impl TransferState {
     fn bytes(&self) -> usize {
         self.taken_bytes + self.rest.as_ref().map_or(0, |rest| rest.memory_bytes())
     }
 
-    fn note_progress(&mut self) {
-        self.permit.iter().for_each(Permit::progress);
-        self.settle();
+    fn record_progress(&mut self) {
+        self.permit.iter().for_each(Permit::record_progress);
+        self.release_unused();
     }
 
     /// Returns what is not needed any more.
-    fn settle(&mut self) {
+    fn release_unused(&mut self) {
         let bytes = self.bytes();
         match &mut self.permit {
             _ if self.is_open => {}
             Some(permit) if bytes > 0 => permit.shrink_to(bytes),
             permit => *permit = None,
         }
-        self.backlog.set(bytes.saturating_sub(self.permit.as_ref().map_or(0, Permit::amount)));
+        self.backlog.resize(bytes.saturating_sub(self.permit.as_ref().map_or(0, Permit::amount)));
     }
 
     /// Gives up the permit, unless it is the member that takes so long. Returns whether the client loses something.
-    fn end_stalled(&mut self) -> bool {
+    fn abort_stalled(&mut self) -> bool {
         if self.bytes() == 0 || self.permit.take().is_none() {
             return false;
         }
-        self.is_cut_short = self.rest.take().is_some() || self.is_open;
-        self.settle();
-        self.is_cut_short
+        self.is_truncated = self.rest.take().is_some() || self.is_open;
+        self.release_unused();
+        self.is_truncated
     }
 }
 
-impl Drop for Transfer {
+impl Drop for ResponseTransfer {
     fn drop(&mut self) {
         let mut state = self.0.lock();
         (state.rest, state.is_open) = (None, false);
-        state.settle();
+        state.release_unused();
     }
 }
 
-impl std::fmt::Debug for Transfer {
+impl std::fmt::Debug for ResponseTransfer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Transfer").finish_non_exhaustive()
     }
 }
 
-impl AsRef<[u8]> for Piece {
+impl AsRef<[u8]> for TrackedChunk {
     fn as_ref(&self) -> &[u8] {
         &self.data
     }
 }
 
-impl Drop for Piece {
+impl Drop for TrackedChunk {
     fn drop(&mut self) {
         let mut state = self.transfer.lock();
         state.taken_bytes -= self.data.len();
-        state.note_progress();
+        state.record_progress();
     }
 }

@@ -10,13 +10,13 @@ use flate2::read::MultiGzDecoder;
 use flate2::write::GzEncoder;
 
 /// The number of bytes to decompress at once.
-const PIECE_BYTES: usize = 8 * 1024;
+const CHUNK_BYTES: usize = 8 * 1024;
 
 /// Decompresses a message; `None` if it is larger than `bytes_max`.
 pub(crate) fn gunzip(packed: &[u8], bytes_max: usize) -> io::Result<Option<Bytes>> {
     let mut decoder = MultiGzDecoder::new(packed);
     let mut message = Vec::new();
-    let mut piece = [0; PIECE_BYTES];
+    let mut piece = [0; CHUNK_BYTES];
     loop {
         let length = match decoder.read(&mut piece) {
             Ok(0) => return Ok(Some(message.into())),
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_packed_comes_out_and_never_more_than_allowed() {
+    fn gzip_round_trips_and_gunzip_respects_limit() {
         for length in [0, 1, 1000, 100_000] {
             let message = vec![7; length];
             let packed = gzip(&message);

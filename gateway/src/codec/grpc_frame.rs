@@ -28,7 +28,7 @@ pub enum Encoding {
 
 impl Encoding {
     /// The encoding named by a header.
-    pub fn of(name: Option<&http::HeaderValue>) -> Self {
+    pub fn from_header(name: Option<&http::HeaderValue>) -> Self {
         match name.map(http::HeaderValue::as_bytes) {
             None | Some(b"" | b"identity") => Self::Identity,
             Some(b"gzip") => Self::Gzip,
@@ -39,7 +39,7 @@ impl Encoding {
 
 impl Encoding {
     /// The error for calls with an unsupported encoding.
-    pub(crate) fn refusal(&self) -> Option<RpcError> {
+    pub(crate) fn unsupported_error(&self) -> Option<RpcError> {
         let Self::Unknown(name) = self else { return None };
         let text = format!("grpc: Decompressor is not installed for grpc-encoding {name:?}");
         Some(RpcError::new(Code::Unimplemented, text))
@@ -49,9 +49,9 @@ impl Encoding {
 /// Converts pieces to messages.
 pub struct Reader {
     /// The unread rest of a single piece.
-    have: Bytes,
+    unread: Bytes,
     /// The start of a message that arrives in several pieces; `have` is then empty.
-    growing: BytesMut,
+    partial: BytesMut,
     /// The size of the next message with its prefix, as far as it is known.
     needed: usize,
     bytes_max: usize,
@@ -61,20 +61,20 @@ pub struct Reader {
 impl Reader {
     /// Reads messages of up to `bytes_max` bytes, compressed or not.
     pub fn new(bytes_max: usize, encoding: Encoding) -> Self {
-        Self { have: Bytes::new(), growing: BytesMut::new(), needed: PREFIX_BYTES, bytes_max, encoding }
+        Self { unread: Bytes::new(), partial: BytesMut::new(), needed: PREFIX_BYTES, bytes_max, encoding }
     }
 
     /// Adds a piece. [`Reader::next`] must have returned `None` before.
     pub fn push(&mut self, piece: Bytes) {
-        if self.have.is_empty() && self.growing.is_empty() {
-            self.have = piece;
+        if self.unread.is_empty() && self.partial.is_empty() {
+            self.unread = piece;
             return;
         }
-        if self.growing.is_empty() {
-            self.growing.reserve(self.have.len() + piece.len());
-            self.growing.extend_from_slice(&std::mem::take(&mut self.have));
+        if self.partial.is_empty() {
+            self.partial.reserve(self.unread.len() + piece.len());
+            self.partial.extend_from_slice(&std::mem::take(&mut self.unread));
         }
-        self.growing.extend_from_slice(&piece);
+        self.partial.extend_from_slice(&piece);
     }
 
     /// The next message; `None` if it is incomplete.
@@ -85,51 +85,51 @@ impl Reader {
 
     /// Like [`Reader::next`], but the message has its prefix, and is not decompressed.
     pub(crate) fn next_framed(&mut self) -> Result<Option<Bytes>, RpcError> {
-        if !self.growing.is_empty() {
-            if self.growing.len() < PREFIX_BYTES {
+        if !self.partial.is_empty() {
+            if self.partial.len() < PREFIX_BYTES {
                 return Ok(None);
             }
             // A message that is too large is rejected before it has arrived.
-            self.needed = PREFIX_BYTES + self.length(&self.growing)?;
-            if self.growing.len() < self.needed {
+            self.needed = PREFIX_BYTES + self.parse_prefix(&self.partial)?;
+            if self.partial.len() < self.needed {
                 return Ok(None);
             }
             // The rest is copied, so that it does not keep the buffer of a large message alive.
-            let mut whole = std::mem::take(&mut self.growing).freeze();
-            self.have = Bytes::copy_from_slice(&whole.split_off(self.needed));
+            let mut whole = std::mem::take(&mut self.partial).freeze();
+            self.unread = Bytes::copy_from_slice(&whole.split_off(self.needed));
             return Ok(Some(whole));
         }
-        if self.have.len() < PREFIX_BYTES {
+        if self.unread.len() < PREFIX_BYTES {
             return Ok(None);
         }
-        self.needed = PREFIX_BYTES + self.length(&self.have)?;
-        if self.have.len() < self.needed {
+        self.needed = PREFIX_BYTES + self.parse_prefix(&self.unread)?;
+        if self.unread.len() < self.needed {
             return Ok(None);
         }
-        Ok(Some(self.have.split_to(self.needed)))
+        Ok(Some(self.unread.split_to(self.needed)))
     }
 
     /// The memory that the incomplete message will need at most.
-    pub(crate) fn expected(&self) -> usize {
+    pub(crate) fn expected_bytes(&self) -> usize {
         if self.encoding == Encoding::Gzip { self.needed + self.bytes_max } else { self.needed }
     }
 
     /// Allocates the buffer for all of the incomplete message, which saves copies.
     pub(crate) fn reserve(&mut self) {
-        self.growing.reserve(self.needed.saturating_sub(self.growing.len()));
+        self.partial.reserve(self.needed.saturating_sub(self.partial.len()));
     }
 
     /// The size of an incomplete message.
-    pub(crate) fn held(&self) -> usize {
-        self.have.len() + self.growing.len()
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.unread.len() + self.partial.len()
     }
 
     /// Whether the last message is incomplete.
-    pub(crate) fn is_torn(&self) -> bool {
-        !self.have.is_empty() || !self.growing.is_empty()
+    pub(crate) fn has_partial(&self) -> bool {
+        !self.unread.is_empty() || !self.partial.is_empty()
     }
 
-    fn length(&self, have: &[u8]) -> Result<usize, RpcError> {
+    fn parse_prefix(&self, have: &[u8]) -> Result<usize, RpcError> {
         let Some(&[compressed, a, b, c, d]) = have.first_chunk::<PREFIX_BYTES>() else { return Ok(0) };
         let length = u32::from_be_bytes([a, b, c, d]) as usize;
         if length > self.bytes_max {
@@ -137,7 +137,7 @@ impl Reader {
         }
         match (compressed, &self.encoding) {
             (0, _) | (1, Encoding::Gzip) => Ok(length),
-            (1, encoding) => Err(encoding.refusal().unwrap_or_else(|| {
+            (1, encoding) => Err(encoding.unsupported_error().unwrap_or_else(|| {
                 RpcError::new(Code::Internal, "grpc: compressed flag set with identity or empty encoding")
             })),
             (flag, _) => {
@@ -174,10 +174,10 @@ impl Reader {
 }
 
 /// Appends a message with its prefix.
-pub fn put(out: &mut BytesMut, message: &impl Message, gzip: bool) {
+pub fn put_message(out: &mut BytesMut, message: &impl Message, gzip: bool) {
     let length = message.encoded_len();
     if gzip {
-        return out.extend_from_slice(&compressed([message.encode_to_vec()]));
+        return out.extend_from_slice(&compressed_frame([message.encode_to_vec()]));
     }
     out.reserve(PREFIX_BYTES + length);
     put_prefix(out, length);
@@ -192,7 +192,7 @@ pub fn put_prefix(out: &mut BytesMut, length: usize) {
 }
 
 /// Compresses the pieces of an encoded message, and puts its prefix before them.
-pub(crate) fn compressed(pieces: impl IntoIterator<Item: AsRef<[u8]>>) -> Bytes {
+pub(crate) fn compressed_frame(pieces: impl IntoIterator<Item: AsRef<[u8]>>) -> Bytes {
     let mut framed = compress::gzip_into(vec![1; PREFIX_BYTES], pieces);
     let length = u32::try_from(framed.len() - PREFIX_BYTES).unwrap_or(u32::MAX);
     framed[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());

@@ -6,11 +6,11 @@ use super::*;
 
 const BYTES_MAX: usize = 1000;
 
-fn framed(messages: &[Vec<u8>]) -> BytesMut {
+fn encode_frames(messages: &[Vec<u8>]) -> BytesMut {
     let mut out = BytesMut::new();
     for (at, message) in messages.iter().enumerate() {
         if at % 3 == 2 {
-            out.extend_from_slice(&compressed([message]));
+            out.extend_from_slice(&compressed_frame([message]));
         } else {
             put_prefix(&mut out, message.len());
             out.extend_from_slice(message);
@@ -20,7 +20,7 @@ fn framed(messages: &[Vec<u8>]) -> BytesMut {
 }
 
 /// The messages in the pieces, the error if there is one, and the maximum size of the buffers.
-fn read(pieces: &[Bytes], encoding: Encoding) -> (Vec<Bytes>, Option<RpcError>, usize) {
+fn read_messages(pieces: &[Bytes], encoding: Encoding) -> (Vec<Bytes>, Option<RpcError>, usize) {
     let mut reader = Reader::new(BYTES_MAX, encoding);
     let (mut messages, mut held) = (Vec::new(), 0);
     for piece in pieces {
@@ -32,12 +32,12 @@ fn read(pieces: &[Bytes], encoding: Encoding) -> (Vec<Bytes>, Option<RpcError>, 
                 Err(refusal) => return (messages, Some(refusal), held),
             }
         }
-        held = held.max(reader.have.len() + reader.growing.len());
+        held = held.max(reader.unread.len() + reader.partial.len());
     }
     (messages, None, held)
 }
 
-fn cut(bytes: &Bytes, sizes: &[usize]) -> Vec<Bytes> {
+fn split_into_chunks(bytes: &Bytes, sizes: &[usize]) -> Vec<Bytes> {
     let (mut rest, mut pieces, mut sizes) = (bytes.clone(), Vec::new(), sizes.iter().cycle());
     while !rest.is_empty() {
         let size = sizes.next().copied().unwrap_or(1).clamp(1, rest.len());
@@ -48,33 +48,33 @@ fn cut(bytes: &Bytes, sizes: &[usize]) -> Vec<Bytes> {
 
 proptest! {
     #[test]
-    fn messages_come_out_however_they_are_cut(
+    fn reader_yields_messages_for_any_chunking(
         messages in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..200), 0..12),
         sizes in prop::collection::vec(1_usize..400, 1..6),
     ) {
-        let bytes = framed(&messages).freeze();
-        let (read, refusal, held) = read(&cut(&bytes, &sizes), Encoding::Gzip);
+        let bytes = encode_frames(&messages).freeze();
+        let (read, refusal, held) = read_messages(&split_into_chunks(&bytes, &sizes), Encoding::Gzip);
         prop_assert_eq!(refusal, None);
         prop_assert_eq!(read, messages);
         prop_assert!(held <= PREFIX_BYTES + BYTES_MAX);
     }
 
     #[test]
-    fn nonsense_is_refused_or_waited_for_and_holds_little(
+    fn reader_buffer_stays_bounded_on_random_bytes(
         bytes in prop::collection::vec(any::<u8>(), 0..5000),
         sizes in prop::collection::vec(1_usize..400, 1..6),
         gzip in any::<bool>(),
     ) {
         let encoding = if gzip { Encoding::Gzip } else { Encoding::Identity };
-        let (_, _, held) = read(&cut(&Bytes::from(bytes), &sizes), encoding);
+        let (_, _, held) = read_messages(&split_into_chunks(&Bytes::from(bytes), &sizes), encoding);
         prop_assert!(held <= PREFIX_BYTES + BYTES_MAX);
     }
 }
 
 #[test]
-fn a_message_in_one_piece_is_not_copied() {
-    let piece = framed(&[vec![1; 100], vec![2; 100]]).freeze();
-    let (messages, _, _) = read(std::slice::from_ref(&piece), Encoding::Identity);
+fn message_in_one_chunk_is_not_copied() {
+    let piece = encode_frames(&[vec![1; 100], vec![2; 100]]).freeze();
+    let (messages, _, _) = read_messages(std::slice::from_ref(&piece), Encoding::Identity);
     assert_eq!(messages.len(), 2);
     for message in messages {
         assert!(piece.as_ptr_range().contains(&message.as_ptr()));
@@ -82,7 +82,7 @@ fn a_message_in_one_piece_is_not_copied() {
 }
 
 #[test]
-fn what_is_wrong_is_told_in_the_words_of_grpc() {
+fn framing_errors_match_grpc_go() {
     let identity = || Encoding::Identity;
     for (bytes, encoding, code, text) in [
         (
@@ -106,13 +106,13 @@ fn what_is_wrong_is_told_in_the_words_of_grpc() {
         ),
         (b"\x07\0\0\0\0", identity(), 13, "grpc: received unexpected payload format 7"),
     ] {
-        let (messages, refusal, _) = read(&[Bytes::copy_from_slice(bytes)], encoding);
+        let (messages, refusal, _) = read_messages(&[Bytes::copy_from_slice(bytes)], encoding);
         let refusal = refusal.expect("an error");
         assert_eq!((messages.len(), refusal.code as u8, refusal.text.as_ref()), (0, code, text));
     }
     let mut large = BytesMut::new();
-    large.extend_from_slice(&compressed([&[0; 1001]]));
-    let (_, refusal, _) = read(&[large.freeze()], Encoding::Gzip);
+    large.extend_from_slice(&compressed_frame([&[0; 1001]]));
+    let (_, refusal, _) = read_messages(&[large.freeze()], Encoding::Gzip);
     let text = "grpc: received message after decompression larger than max (1001 vs. 1000)";
     assert_eq!(refusal.expect("an error").text, text);
 }

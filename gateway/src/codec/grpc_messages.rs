@@ -3,34 +3,34 @@
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use admission::Charge;
+use admission::MemoryCharge;
 use api::Code;
 use prost::Message;
 
 use crate::codec::grpc_frame::{Encoding, Reader, decode};
-use crate::conn::read_ahead::ReadAhead;
-use crate::context::Shared;
+use crate::conn::read_ahead::ReadAheadBody;
+use crate::context::GatewayState;
 use crate::rpc::Rpc;
 use crate::status::RpcError;
 
 /// Reads messages from a request's body.
-pub(crate) struct Messages {
-    shared: Arc<Shared>,
+pub(crate) struct MessageReader {
+    shared: Arc<GatewayState>,
     rpc: Rpc,
-    body: ReadAhead,
+    body: ReadAheadBody,
     reader: Reader,
     /// An incomplete message, and the last complete one, which the call may keep until it asks for another.
-    charge: Charge,
+    charge: MemoryCharge,
     ended: bool,
 }
 
-impl Messages {
+impl MessageReader {
     pub(crate) fn new(
-        shared: Arc<Shared>,
+        shared: Arc<GatewayState>,
         rpc: Rpc,
-        body: ReadAhead,
+        body: ReadAheadBody,
         encoding: Encoding,
-        charge: Charge,
+        charge: MemoryCharge,
     ) -> Self {
         let reader = Reader::new(shared.message_bytes_max, encoding);
         Self { shared, rpc, body, reader, charge, ended: false }
@@ -43,20 +43,20 @@ impl Messages {
     ) -> Poll<Result<Option<Q>, RpcError>> {
         loop {
             if let Some(message) = self.reader.next()? {
-                self.shared.metrics.received_message(self.shared.metrics.call(self.rpc), message.len());
-                self.charge.set(self.reader.held() + message.len());
+                self.shared.metrics.count_received(self.shared.metrics.call(self.rpc), message.len());
+                self.charge.resize(self.reader.buffered_bytes() + message.len());
                 return Poll::Ready(decode(message).map(Some));
             }
             if self.ended {
                 return Poll::Ready(Ok(None));
             }
-            self.charge.set(self.reader.held());
-            match ready!(self.body.poll_piece(cx)) {
+            self.charge.resize(self.reader.buffered_bytes());
+            match ready!(self.body.poll_chunk(cx)) {
                 Some(Ok(piece)) => self.reader.push(piece),
                 Some(Err(_)) => return Poll::Ready(Err(RpcError::canceled())),
                 None => {
                     self.ended = true;
-                    if self.reader.is_torn() {
+                    if self.reader.has_partial() {
                         return Poll::Ready(Err(RpcError::new(Code::Internal, "unexpected EOF")));
                     }
                 }

@@ -12,12 +12,12 @@ pub const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 
 /// The characters that must be escaped in `grpc-message`.
-const TEXT: &AsciiSet = &CONTROLS.add(b'%');
+const MESSAGE_ESCAPES: &AsciiSet = &CONTROLS.add(b'%');
 
 /// The headers or trailers for an error.
 #[expect(clippy::missing_panics_doc, reason = "the text is escaped")]
-pub fn status(refusal: &RpcError) -> HeaderMap {
-    let text = utf8_percent_encode(&refusal.text, TEXT).to_string();
+pub fn status_headers(refusal: &RpcError) -> HeaderMap {
+    let text = utf8_percent_encode(&refusal.text, MESSAGE_ESCAPES).to_string();
     let text = HeaderValue::from_str(&text).expect("escaped text is visible ASCII");
     HeaderMap::from_iter([(STATUS, HeaderValue::from(refusal.code as u16)), (MESSAGE, text)])
 }

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
     use crate::descriptors::POOL;
 
-    fn unwrapped(message: &str, json: &str) -> Option<String> {
+    fn strip_line_breaks(message: &str, json: &str) -> Option<String> {
         let fields = bytes_fields(&POOL.get_message_by_name(message).expect("a known message"));
         without_line_breaks(json.as_bytes(), &fields).map(|json| String::from_utf8(json).expect("text"))
     }
@@ -66,10 +66,13 @@ mod tests {
     fn line_breaks_are_removed_from_bytes_only() {
         let nested = r#"{"success":[{"requestRange":{"key" : "a\r\n\/","rangeEnd":"\\n\n"}}]}"#;
         let expected = r#"{"success":[{"requestRange":{"key" : "a\/","rangeEnd":"\\n"}}]}"#;
-        assert_eq!(unwrapped("etcdserverpb.TxnRequest", nested).as_deref(), Some(expected));
+        assert_eq!(strip_line_breaks("etcdserverpb.TxnRequest", nested).as_deref(), Some(expected));
         let grant = "etcdserverpb.AuthRoleGrantPermissionRequest";
         let named = r#"{"name":"\"key\":\n","perm":{"key":"a\n"}}"#;
-        assert_eq!(unwrapped(grant, named).as_deref(), Some(r#"{"name":"\"key\":\n","perm":{"key":"a"}}"#));
-        assert_eq!(unwrapped(grant, r#"{"key":null,"name":"a\n"}"#), None);
+        assert_eq!(
+            strip_line_breaks(grant, named).as_deref(),
+            Some(r#"{"name":"\"key\":\n","perm":{"key":"a"}}"#)
+        );
+        assert_eq!(strip_line_breaks(grant, r#"{"key":null,"name":"a\n"}"#), None);
     }
 }

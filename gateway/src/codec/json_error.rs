@@ -9,14 +9,14 @@ use crate::status::RpcError;
 /// The last line of a failed stream, with all keys that different versions of clients read.
 pub(crate) fn error_line(refusal: &RpcError) -> Bytes {
     let (code, text) = (refusal.code as u8, serde_json::Value::from(&*refusal.text));
-    let status = status(refusal.code);
+    let status = http_status(refusal.code);
     let (number, name) = (status.as_u16(), status.canonical_reason().unwrap_or_default());
     let grpc = format!(r#""grpc_code":{code},"http_code":{number},"message":{text},"http_status":"{name}""#);
     Bytes::from(format!("{{\"error\":{{{grpc},\"code\":{code}}}}}\n"))
 }
 
 /// The HTTP status of a gRPC code, as in the latest etcd.
-pub(crate) fn status(code: Code) -> StatusCode {
+pub(crate) fn http_status(code: Code) -> StatusCode {
     const CLIENT_CLOSED_REQUEST: u16 = 499;
     match code {
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,

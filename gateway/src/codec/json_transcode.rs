@@ -29,11 +29,11 @@ struct Field {
     /// The name, with quotes and a colon.
     name: String,
     is_list: bool,
-    form: Form,
+    kind: ValueKind,
 }
 
 /// How a value is written.
-enum Form {
+enum ValueKind {
     Bool,
     Int32,
     Uint32,
@@ -49,13 +49,13 @@ enum Form {
 }
 
 /// The number of a message type's layout.
-pub(crate) fn layout(message: &MessageDescriptor) -> usize {
+pub(crate) fn layout_index(message: &MessageDescriptor) -> usize {
     LAYOUTS.numbers.get(message.full_name()).copied().expect("all messages have a layout")
 }
 
 /// Appends an encoded message of the type with this layout. `None` if it is not of this type.
-pub(crate) fn put(out: &mut BytesMut, layout: usize, message: &[u8]) -> Option<()> {
-    LAYOUTS.put(out, layout, message)
+pub(crate) fn put_json(out: &mut BytesMut, layout: usize, message: &[u8]) -> Option<()> {
+    LAYOUTS.put_json(out, layout, message)
 }
 
 impl Layouts {
@@ -66,11 +66,11 @@ impl Layouts {
             .enumerate()
             .map(|(number, message)| (message.full_name().to_owned(), number))
             .collect();
-        let messages = all.iter().map(|message| Layout::of(message, &numbers)).collect();
+        let messages = all.iter().map(|message| Layout::new(message, &numbers)).collect();
         Self { messages, numbers }
     }
 
-    fn put(&self, out: &mut BytesMut, layout: usize, mut message: &[u8]) -> Option<()> {
+    fn put_json(&self, out: &mut BytesMut, layout: usize, mut message: &[u8]) -> Option<()> {
         let Layout(fields) = self.messages.get(layout)?;
         out.put_u8(b'{');
         // The elements of a list follow each other.
@@ -88,18 +88,18 @@ impl Layouts {
                 (last, in_list) = (number, field.is_list);
             }
             if wire_type == WireType::Varint {
-                field.form.put_number(out, decode_varint(&mut message).ok()?)?;
+                field.kind.put_number(out, decode_varint(&mut message).ok()?)?;
                 continue;
             }
             let length = usize::try_from(decode_varint(&mut message).ok()?).ok()?;
             let (content, rest) = message.split_at_checked(length)?;
             message = rest;
-            match &field.form {
-                Form::Message(layout) => self.put(out, *layout, content)?,
-                Form::Text => {
+            match &field.kind {
+                ValueKind::Message(layout) => self.put_json(out, *layout, content)?,
+                ValueKind::Text => {
                     serde_json::to_writer((&mut *out).writer(), std::str::from_utf8(content).ok()?).ok()?;
                 }
-                Form::Bytes => put_base64(out, content)?,
+                ValueKind::Bytes => put_base64(out, content)?,
                 numbers => numbers.put_packed(out, content)?,
             }
         }
@@ -109,23 +109,23 @@ impl Layouts {
 }
 
 impl Layout {
-    fn of(message: &MessageDescriptor, numbers: &HashMap<String, usize>) -> Self {
+    fn new(message: &MessageDescriptor, numbers: &HashMap<String, usize>) -> Self {
         let mut fields: Vec<Option<Field>> = Vec::new();
         for field in message.fields() {
             let number = field.number() as usize;
             fields.resize_with(fields.len().max(number + 1), || None);
-            let (name, form) = (format!("\"{}\":", field.name()), Form::of(&field, numbers));
+            let (name, kind) = (format!("\"{}\":", field.name()), ValueKind::from_field(&field, numbers));
             if let Some(place) = fields.get_mut(number) {
-                *place = form.map(|form| Field { name, is_list: field.is_list(), form });
+                *place = kind.map(|kind| Field { name, is_list: field.is_list(), kind });
             }
         }
         Self(fields)
     }
 }
 
-impl Form {
+impl ValueKind {
     /// `None` for kinds that no message of etcd has.
-    fn of(field: &FieldDescriptor, numbers: &HashMap<String, usize>) -> Option<Self> {
+    fn from_field(field: &FieldDescriptor, numbers: &HashMap<String, usize>) -> Option<Self> {
         Some(match field.kind() {
             Kind::Bool => Self::Bool,
             Kind::Int32 => Self::Int32,
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     /// A message whose fields all have a value, down to some depth. Of alternatives, the last one is set.
-    fn example(message: &MessageDescriptor, depth: usize) -> DynamicMessage {
+    fn example_message(message: &MessageDescriptor, depth: usize) -> DynamicMessage {
         let mut made = DynamicMessage::new(message.clone());
         for field in message.fields() {
             let value = match field.kind() {
@@ -196,7 +196,7 @@ mod tests {
                 Kind::Bytes => Value::Bytes(vec![0, 255, 62, 63].into()),
                 Kind::Enum(_) => Value::EnumNumber(1),
                 Kind::Message(_) if depth == 0 => continue,
-                Kind::Message(inner) => Value::Message(example(&inner, depth - 1)),
+                Kind::Message(inner) => Value::Message(example_message(&inner, depth - 1)),
                 other => panic!("{other:?}: there is no form for {}", field.full_name()),
             };
             let value = if field.is_list() { Value::List(vec![value.clone(), value]) } else { value };
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn every_message_looks_as_prost_reflect_writes_it() {
+    fn json_of_every_message_matches_prost_reflect() {
         let options = SerializeOptions::new()
             .use_proto_field_name(true)
             .skip_default_fields(true)
@@ -214,11 +214,12 @@ mod tests {
         let mut count = 0;
         for message in POOL.all_messages() {
             for depth in 0..4 {
-                let example = example(&message, depth);
+                let example = example_message(&message, depth);
                 let mut expected = serde_json::Serializer::new(Vec::new());
                 example.serialize_with_options(&mut expected, &options).expect("writable");
                 let mut text = BytesMut::new();
-                put(&mut text, layout(&message), &example.encode_to_vec()).expect("its own encoding");
+                put_json(&mut text, layout_index(&message), &example.encode_to_vec())
+                    .expect("its own encoding");
                 let [text, expected] =
                     [text.to_vec(), expected.into_inner()].map(|text| String::from_utf8(text).expect("text"));
                 assert_eq!(text, expected, "{}", message.full_name());
@@ -243,10 +244,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_of_this_type_is_not_converted() {
+    fn malformed_protobuf_is_not_transcoded() {
         let message = POOL.get_message_by_name("mvccpb.KeyValue").expect("a known message");
         for nonsense in [&[0x0a][..], &[0x0a, 5, 1], &[0x7a, 0], &[255; 12], &[0x08, 1]] {
-            assert!(put(&mut BytesMut::new(), layout(&message), nonsense).is_none(), "{nonsense:?}");
+            assert!(
+                put_json(&mut BytesMut::new(), layout_index(&message), nonsense).is_none(),
+                "{nonsense:?}"
+            );
         }
     }
 }

@@ -6,20 +6,20 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{Caller, Code, Fault, Member, Secret};
+use api::{ApiError, Caller, Code, Member, Secret};
 use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
 
 use crate::codec::grpc_frame::Encoding;
 use crate::status::RpcError;
 
 /// The prefix of headers that are forwarded as metadata in JSON requests.
-const FORWARDED: &str = "grpc-metadata-";
+const FORWARDED_PREFIX: &str = "grpc-metadata-";
 
 /// The timeout set by the caller.
-const TIMEOUT: &str = "grpc-timeout";
+const TIMEOUT_HEADER: &str = "grpc-timeout";
 
 /// With a shorter timeout, the caller has given up before any response is possible.
-const TIME_MIN: Duration = Duration::from_micros(50);
+const TIMEOUT_MIN: Duration = Duration::from_micros(50);
 
 /// The metadata of one call.
 #[derive(Debug, Default)]
@@ -27,17 +27,17 @@ pub(crate) struct Metadata(HeaderMap);
 
 impl Metadata {
     /// The metadata of a gRPC call.
-    pub(crate) fn of_grpc(headers: HeaderMap) -> Self {
+    pub(crate) fn from_grpc(headers: HeaderMap) -> Self {
         Self(headers)
     }
 
     /// The metadata of a JSON request: its authorization, its timeout, and the forwarded headers.
-    pub(crate) fn of_json(headers: &HeaderMap) -> Result<Self, RpcError> {
+    pub(crate) fn from_json(headers: &HeaderMap) -> Result<Self, RpcError> {
         let mut metadata = HeaderMap::new();
         for (name, value) in headers {
-            let forwarded = match name.as_str().strip_prefix(FORWARDED) {
+            let forwarded = match name.as_str().strip_prefix(FORWARDED_PREFIX) {
                 Some(rest) => HeaderName::from_bytes(rest.as_bytes()).ok(),
-                None if name == AUTHORIZATION || name == TIMEOUT => Some(name.clone()),
+                None if name == AUTHORIZATION || name == TIMEOUT_HEADER => Some(name.clone()),
                 None => None,
             };
             if let Some(name) = forwarded {
@@ -45,7 +45,7 @@ impl Metadata {
             }
         }
         let metadata = Self(metadata);
-        match metadata.0.get(TIMEOUT) {
+        match metadata.0.get(TIMEOUT_HEADER) {
             Some(text) if metadata.time_left().is_none() => {
                 let text = String::from_utf8_lossy(text.as_bytes());
                 Err(RpcError::new(Code::InvalidArgument, format!("invalid grpc-timeout: {text}")))
@@ -65,7 +65,7 @@ impl Metadata {
     }
 
     /// The API version that the client reports.
-    pub(crate) fn version(&self) -> Option<&HeaderValue> {
+    pub(crate) fn api_version(&self) -> Option<&HeaderValue> {
         self.0.get("client-api-version")
     }
 
@@ -76,12 +76,12 @@ impl Metadata {
 
     /// The compression of the client's messages, also used for responses.
     pub(crate) fn encoding(&self) -> Encoding {
-        Encoding::of(self.0.get("grpc-encoding"))
+        Encoding::from_header(self.0.get("grpc-encoding"))
     }
 
     /// The caller's timeout: up to eight digits and a unit. `None` if it is missing or invalid.
     pub(crate) fn time_left(&self) -> Option<Duration> {
-        let text = self.0.get(TIMEOUT)?.to_str().ok()?;
+        let text = self.0.get(TIMEOUT_HEADER)?.to_str().ok()?;
         let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
         let amount: u64 = digits.parse().ok().filter(|_| digits.len() <= 8)?;
         Some(match unit {
@@ -96,28 +96,28 @@ impl Metadata {
     }
 
     /// Runs a call with the caller's timeout.
-    pub(crate) async fn in_time<T>(
+    pub(crate) async fn with_timeout<T>(
         time_left: Option<Duration>,
         acting: impl Future<Output = Result<T, RpcError>>,
     ) -> Result<T, RpcError> {
         match time_left {
             None => acting.await,
-            Some(left) if left < TIME_MIN => Err(RpcError::out_of_time()),
-            Some(left) => {
-                tokio::time::timeout(left, acting).await.unwrap_or_else(|_| Err(RpcError::out_of_time()))
-            }
+            Some(left) if left < TIMEOUT_MIN => Err(RpcError::deadline_exceeded()),
+            Some(left) => tokio::time::timeout(left, acting)
+                .await
+                .unwrap_or_else(|_| Err(RpcError::deadline_exceeded())),
         }
     }
 
     /// The checks that etcd makes for every call.
     pub(crate) fn check(&self, member: &dyn Member) -> Result<(), RpcError> {
-        if let Some(version) = self.version()
+        if let Some(version) = self.api_version()
             && std::str::from_utf8(version.as_bytes()).is_err()
         {
             return Err(RpcError::new(Code::InvalidArgument, "etcdserver: invalid client api version"));
         }
         if self.requires_leader() && !member.has_leader() {
-            return Err(Fault::NoLeader.into());
+            return Err(ApiError::NoLeader.into());
         }
         Ok(())
     }

@@ -10,14 +10,14 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use admission::{Account, Charge};
+use admission::{MemoryAccount, MemoryCharge};
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, MissedTickBehavior, Sleep, interval, sleep};
 
-use crate::conn::target::RequestLine;
-use crate::conn::upgrade::Session;
+use crate::conn::request_target::RequestLine;
+use crate::conn::upgrade::WebSocketUpgrade;
 use crate::limits::Limits;
 use crate::limits::call_limit::CallLimit;
 
@@ -31,9 +31,9 @@ const HEAD_COPIES: usize = 3;
 
 /// Why a connection is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum CloseReason {
     /// A request's head did not arrive in time.
-    Slow,
+    SlowHead,
     /// There was no traffic for too long.
     Idle,
 }
@@ -48,56 +48,58 @@ pub(crate) struct Activity {
     /// Requests that have arrived and are not answered yet.
     in_flight: AtomicU32,
     /// There was traffic since the last tick.
-    moved: AtomicBool,
+    had_traffic: AtomicBool,
     /// Bytes have arrived since the last request started or ended, so they belong to the next request's head.
     head_open: AtomicBool,
     /// Nothing was written since the last request started, so the next bytes begin a response.
     unanswered: AtomicBool,
     /// The memory that it holds.
-    pub(crate) account: Arc<Account>,
+    pub(crate) account: Arc<MemoryAccount>,
     /// What the connection becomes when its last request is answered.
-    session: Mutex<Option<Session>>,
+    upgrade: Mutex<Option<WebSocketUpgrade>>,
 }
 
 impl Activity {
     /// A new connection without traffic.
-    pub(crate) fn new(call_limit: Arc<CallLimit>, account: Arc<Account>) -> Self {
+    pub(crate) fn new(call_limit: Arc<CallLimit>, account: Arc<MemoryAccount>) -> Self {
         let no = AtomicBool::default;
         Self {
             call_limit,
             http2: no(),
             in_flight: AtomicU32::default(),
-            moved: no(),
+            had_traffic: no(),
             head_open: no(),
             unanswered: no(),
             account,
-            session: Mutex::default(),
+            upgrade: Mutex::default(),
         }
     }
 
     /// Starts a request. It ends when the result is dropped, together with the response.
-    pub(crate) fn begin(self: &Arc<Self>, head_bytes: usize) -> Call {
+    pub(crate) fn begin_call(self: &Arc<Self>, head_bytes: usize) -> CallGuard {
         let others = self.in_flight.fetch_add(1, Ordering::Relaxed);
         self.head_open.store(false, Ordering::Relaxed);
         self.unanswered.store(others == 0, Ordering::Relaxed);
-        let room = match others == 0 {
-            true => Room::Free,
-            false if self.call_limit.has_left(others) && self.call_limit.enter() => Room::Counted,
-            false => Room::None,
+        let slot = match others == 0 {
+            true => CallSlot::Uncounted,
+            false if self.call_limit.has_capacity_for(others) && self.call_limit.try_acquire() => {
+                CallSlot::Counted
+            }
+            false => CallSlot::Denied,
         };
-        let mut head = self.account.charge();
-        head.set(head_bytes.saturating_sub(UNCOUNTED_HEAD_BYTES) * HEAD_COPIES);
-        Call { activity: Arc::clone(self), room, head }
+        let mut head = self.account.new_charge();
+        head.resize(head_bytes.saturating_sub(UNCOUNTED_HEAD_BYTES) * HEAD_COPIES);
+        CallGuard { activity: Arc::clone(self), slot, head }
     }
 
     /// Turns the connection into a WebSocket after the response.
-    pub(crate) fn hand_over(&self, session: Session) {
-        *self.session.lock() = Some(session);
+    pub(crate) fn set_upgrade(&self, session: WebSocketUpgrade) {
+        *self.upgrade.lock() = Some(session);
     }
 
     /// The session of a WebSocket that follows.
-    pub(crate) fn take_session(&self) -> Option<Session> {
-        let session = self.session.lock().take();
+    pub(crate) fn take_upgrade(&self) -> Option<WebSocketUpgrade> {
+        let session = self.upgrade.lock().take();
         if session.is_some() {
             // What follows are messages, and not the head of a request.
             self.head_open.store(true, Ordering::Relaxed);
@@ -111,7 +113,7 @@ impl Activity {
     }
 
     /// Returns when the connection should be closed.
-    pub(crate) async fn watch(&self, limits: &Limits) -> Verdict {
+    pub(crate) async fn wait_for_timeout(&self, limits: &Limits) -> CloseReason {
         const TICK_MIN: Duration = Duration::from_millis(10);
         let period = (limits.header_time_max.min(limits.idle_time_max) / 2).max(TICK_MIN);
         let mut ticks = interval(period);
@@ -120,16 +122,16 @@ impl Activity {
         let (mut slow, mut idle) = (Duration::ZERO, Duration::ZERO);
         loop {
             ticks.tick().await;
-            let moved = self.moved.swap(false, Ordering::Relaxed);
+            let moved = self.had_traffic.swap(false, Ordering::Relaxed);
             let busy = self.http2.load(Ordering::Relaxed) || self.in_flight.load(Ordering::Relaxed) > 0;
             let waits_for_head = !busy && self.head_open.load(Ordering::Relaxed);
             slow = if waits_for_head { slow + period } else { Duration::ZERO };
             idle = if busy || moved { Duration::ZERO } else { idle + period };
             if slow > limits.header_time_max {
-                return Verdict::Slow;
+                return CloseReason::SlowHead;
             }
             if idle > limits.idle_time_max {
-                return Verdict::Idle;
+                return CloseReason::Idle;
             }
         }
     }
@@ -137,45 +139,45 @@ impl Activity {
 
 /// A request in progress.
 #[derive(Debug)]
-pub(crate) struct Call {
+pub(crate) struct CallGuard {
     activity: Arc<Activity>,
-    room: Room,
-    head: Charge,
+    slot: CallSlot,
+    head: MemoryCharge,
 }
 
 /// How a call counts towards the limit for all calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Room {
+enum CallSlot {
     /// It is not counted.
-    Free,
+    Uncounted,
     /// It is counted.
     Counted,
     /// The limit is reached.
-    None,
+    Denied,
 }
 
-impl Call {
+impl CallGuard {
     /// Whether a response that the client does not read keeps the call open. An HTTP/1 connection has only one, and is closed
     /// if nothing is read for too long.
-    pub(crate) fn lasts(&self) -> bool {
+    pub(crate) fn is_held_until_read(&self) -> bool {
         self.activity.http2.load(Ordering::Relaxed)
     }
 
     /// Counts a response as backlog until it is sent.
-    pub(crate) fn counted(&self, response: Bytes) -> Bytes {
-        self.head.counted(response)
+    pub(crate) fn count_as_backlog(&self, response: Bytes) -> Bytes {
+        self.head.track_chunk(response)
     }
 
     /// Whether the call must be rejected because too many others are in progress.
-    pub(crate) fn is_too_many(&self) -> bool {
-        self.room == Room::None
+    pub(crate) fn is_over_limit(&self) -> bool {
+        self.slot == CallSlot::Denied
     }
 }
 
-impl Drop for Call {
+impl Drop for CallGuard {
     fn drop(&mut self) {
-        if self.room == Room::Counted {
-            self.activity.call_limit.leave();
+        if self.slot == CallSlot::Counted {
+            self.activity.call_limit.release();
         }
         self.activity.in_flight.fetch_sub(1, Ordering::Relaxed);
         // The bytes received in the meantime were this request's body.
@@ -195,7 +197,7 @@ const PROBE_TIMES_MS: [u64; RESPONSE_START.len()] = [0, 0, 1, 5, 20, 80, 320];
 /// A socket that records its traffic, and notices that an HTTP/1 client has left while it was waiting for its response.
 /// hyper could notice that too, but would not answer clients that have only ended their side. And it would not notice it
 /// if the client has sent more than its request, for example a line break.
-pub(crate) struct Watched<S> {
+pub(crate) struct MonitoredSocket<S> {
     socket: S,
     /// What was read ahead, and is still to be delivered.
     ahead: BytesMut,
@@ -210,12 +212,12 @@ pub(crate) struct Watched<S> {
     is_awaited: bool,
     half_closed_time_max: Duration,
     /// When the client ended its side, and the timer for the next check.
-    farewell: Option<(Instant, Pin<Box<Sleep>>)>,
+    half_closed: Option<(Instant, Pin<Box<Sleep>>)>,
     /// How many bytes of the response were sent in advance.
     probed: usize,
 }
 
-impl<S> Watched<S> {
+impl<S> MonitoredSocket<S> {
     /// Wraps a socket from which only `ahead` has been read yet.
     pub(crate) fn new(socket: S, ahead: BytesMut, activity: Arc<Activity>, limits: &Limits) -> Self {
         Self {
@@ -228,20 +230,20 @@ impl<S> Watched<S> {
             escaped: BytesMut::new(),
             is_awaited: false,
             half_closed_time_max: limits.half_closed_time_max,
-            farewell: None,
+            half_closed: None,
             probed: 0,
         }
     }
 
-    fn note_written(&mut self) {
+    fn record_write(&mut self) {
         self.wrote = true;
-        self.farewell = None;
+        self.half_closed = None;
         self.activity.unanswered.store(false, Ordering::Relaxed);
-        self.activity.moved.store(true, Ordering::Relaxed);
+        self.activity.had_traffic.store(true, Ordering::Relaxed);
     }
 
     /// Records received bytes. Returns their replacement, if they have a request target that needs escapes.
-    fn note_read(&mut self, bytes: &[u8]) -> Option<BytesMut> {
+    fn record_read(&mut self, bytes: &[u8]) -> Option<BytesMut> {
         if bytes.is_empty() {
             return None;
         }
@@ -254,7 +256,7 @@ impl<S> Watched<S> {
             self.line = RequestLine::Expected;
         }
         self.match_preface(bytes);
-        self.activity.moved.store(true, Ordering::Relaxed);
+        self.activity.had_traffic.store(true, Ordering::Relaxed);
         self.activity.head_open.store(true, Ordering::Relaxed);
         self.line.push(bytes)
     }
@@ -272,12 +274,12 @@ impl<S> Watched<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Watched<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> MonitoredSocket<S> {
     /// Fails if a client that has ended its side has left. Only a write tells whether it still reads, so the start of
     /// the response is sent in advance, byte by byte: a closed socket answers with a reset, which fails the next write.
-    fn probe(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+    fn probe_half_closed(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let (ended, timer) =
-            self.farewell.get_or_insert_with(|| (Instant::now(), Box::pin(sleep(Duration::ZERO))));
+            self.half_closed.get_or_insert_with(|| (Instant::now(), Box::pin(sleep(Duration::ZERO))));
         loop {
             let probe =
                 PROBE_TIMES_MS.get(self.probed).filter(|_| self.activity.unanswered.load(Ordering::Relaxed));
@@ -304,12 +306,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Watched<S> {
     fn skip_probed(&mut self, buf: &[u8]) -> usize {
         let skipped = self.probed.min(buf.len());
         self.probed -= skipped;
-        self.note_written();
+        self.record_write();
         skipped
     }
 
     /// Reads ahead. Fails if the client has left.
-    fn look_ahead(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+    fn read_ahead(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let (mut little, mut much) = ([0; 1024], Vec::new());
         while self.ahead.len() < AHEAD_BYTES_MAX {
             // Usually, there is nothing to read.
@@ -323,7 +325,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Watched<S> {
                 Poll::Ready(result) => result?,
             }
             if read.filled().is_empty() {
-                return self.probe(cx);
+                return self.probe_half_closed(cx);
             }
             self.ahead.extend_from_slice(read.filled());
         }
@@ -331,7 +333,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Watched<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for MonitoredSocket<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -347,7 +349,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
                 let length = self.ahead.len().min(buf.remaining());
                 buf.put_slice(&self.ahead.split_to(length));
             }
-            let Some(escaped) = self.note_read(buf.filled().get(before..).unwrap_or_default()) else {
+            let Some(escaped) = self.record_read(buf.filled().get(before..).unwrap_or_default()) else {
                 return Poll::Ready(Ok(()));
             };
             buf.set_filled(before);
@@ -363,13 +365,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Watched<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for MonitoredSocket<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         if self.probed > 0 {
             return Poll::Ready(Ok(self.skip_probed(buf)));
         }
         let written = ready!(Pin::new(&mut self.socket).poll_write(cx, buf))?;
-        self.note_written();
+        self.record_write();
         Poll::Ready(Ok(written))
     }
 
@@ -385,7 +387,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Watched<S> {
                 .map_or(0, |buf| self.skip_probed(buf))));
         }
         let written = ready!(Pin::new(&mut self.socket).poll_write_vectored(cx, bufs))?;
-        self.note_written();
+        self.record_write();
         Poll::Ready(Ok(written))
     }
 
@@ -399,7 +401,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Watched<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !std::mem::take(&mut self.is_awaited) && self.activity.awaits_response() {
-            self.look_ahead(cx)?;
+            self.read_ahead(cx)?;
         }
         Pin::new(&mut self.socket).poll_flush(cx)
     }

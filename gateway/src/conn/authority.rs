@@ -4,7 +4,7 @@
 //! status`, `hashkv`, `defrag`, `snapshot save`), and 3.5.0 sends `#initially=[http://a:2379;http://b:2379]` in every
 //! call. Go's server accepts this, but our HTTP/2 library resets the stream. Therefore everything except the (first)
 //! host is removed from incoming requests. So is what other clients add: a slash at the end of the endpoint, further
-//! addresses, and the path of a Unix socket. A `:path` gets the escapes of `target`. Only the first request of a connection
+//! addresses, and the path of a Unix socket. A `:path` gets the escapes of `request_target`. Only the first request of a connection
 //! is inspected, unless it had to be fixed.
 //!
 //! INVARIANT: an authority that is a host, with or without a port, is not changed.
@@ -20,7 +20,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::conn::target;
+use crate::conn::request_target;
 
 /// The start of every HTTP/2 connection.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -36,28 +36,28 @@ const FLAG_PADDED: u8 = 0x8;
 const FLAG_PRIORITY: u8 = 0x20;
 
 /// A header field's name, and its indexes in HPACK's static table.
-type Name = (&'static [u8], &'static [usize]);
-const AUTHORITY: Name = (b":authority", &[1]);
-const PATH: Name = (b":path", &[4, 5]);
+type HpackName = (&'static [u8], &'static [usize]);
+const AUTHORITY: HpackName = (b":authority", &[1]);
+const PATH: HpackName = (b":path", &[4, 5]);
 
 /// A connection with fixed authorities.
-pub struct Lenient<S> {
+pub struct AuthorityFixer<S> {
     stream: S,
-    filter: Option<Filter>,
+    filter: Option<FrameFilter>,
     /// Bytes that were inspected, but not read yet.
     ready: Vec<u8>,
     taken: usize,
 }
 
-impl<S> Lenient<S> {
+impl<S> AuthorityFixer<S> {
     /// Wraps `stream`, from which nothing has been read yet.
     /// Wraps a connection from which nothing was read yet.
     pub fn new(stream: S) -> Self {
-        Self { stream, filter: Some(Filter::default()), ready: Vec::new(), taken: 0 }
+        Self { stream, filter: Some(FrameFilter::default()), ready: Vec::new(), taken: 0 }
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Lenient<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for AuthorityFixer<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -83,16 +83,16 @@ impl<S: AsyncRead + Unpin> AsyncRead for Lenient<S> {
             ready!(Pin::new(&mut this.stream).poll_read(context, &mut read))?;
             if read.filled().is_empty() {
                 // The stream has ended, possibly within a frame.
-                this.ready.append(&mut filter.held);
+                this.ready.append(&mut filter.partial);
                 this.filter = None;
-            } else if filter.push(read.filled(), &mut this.ready) == Look::Done {
+            } else if filter.push(read.filled(), &mut this.ready) == Inspection::Done {
                 this.filter = None;
             }
         }
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Lenient<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for AuthorityFixer<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -124,56 +124,56 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Lenient<S> {
 
 /// Whether the rest of a connection must be inspected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Look {
-    More,
+enum Inspection {
+    Continue,
     Done,
 }
 
 /// The state of the inspection of a connection.
 #[derive(Default)]
-struct Filter {
+struct FrameFilter {
     /// The preface is complete.
-    begun: bool,
+    has_preface: bool,
     /// A request was fixed.
-    mended: bool,
+    has_fixed: bool,
     /// The number of bytes to pass on without inspection.
     skip: usize,
     /// The start of an incomplete frame or preface.
-    held: Vec<u8>,
+    partial: Vec<u8>,
 }
 
-impl Filter {
+impl FrameFilter {
     /// Takes received bytes, and appends those that can be passed on to `out`.
-    fn push(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Look {
-        self.held.extend_from_slice(bytes);
-        let held = std::mem::take(&mut self.held);
+    fn push(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Inspection {
+        self.partial.extend_from_slice(bytes);
+        let held = std::mem::take(&mut self.partial);
         let mut rest = held.as_slice();
-        let look = self.pass(&mut rest, out);
+        let look = self.filter_frames(&mut rest, out);
         match look {
-            Look::More => rest.clone_into(&mut self.held),
-            Look::Done => out.extend_from_slice(rest),
+            Inspection::Continue => rest.clone_into(&mut self.partial),
+            Inspection::Done => out.extend_from_slice(rest),
         }
         look
     }
 
-    fn pass(&mut self, rest: &mut &[u8], out: &mut Vec<u8>) -> Look {
-        if !self.begun {
+    fn filter_frames(&mut self, rest: &mut &[u8], out: &mut Vec<u8>) -> Inspection {
+        if !self.has_preface {
             let length = rest.len().min(PREFACE.len());
             if rest[..length] != PREFACE[..length] {
-                return Look::Done;
+                return Inspection::Done;
             }
             if length < PREFACE.len() {
-                return Look::More;
+                return Inspection::Continue;
             }
-            out.extend_from_slice(take(rest, length));
-            self.begun = true;
+            out.extend_from_slice(split_front(rest, length));
+            self.has_preface = true;
         }
         loop {
-            let skipped = take(rest, self.skip.min(rest.len()));
+            let skipped = split_front(rest, self.skip.min(rest.len()));
             out.extend_from_slice(skipped);
             self.skip -= skipped.len();
             if self.skip > 0 || rest.len() < HEAD_BYTES {
-                return Look::More;
+                return Inspection::Continue;
             }
             let length = u32::from_be_bytes([0, rest[0], rest[1], rest[2]]) as usize;
             if rest[3] != TYPE_HEADERS {
@@ -181,41 +181,46 @@ impl Filter {
                 continue;
             }
             if length > FRAME_BYTES_MAX {
-                return Look::Done;
+                return Inspection::Done;
             }
             if rest.len() < HEAD_BYTES + length {
-                return Look::More;
+                return Inspection::Continue;
             }
-            let frame = take(rest, HEAD_BYTES + length);
-            if let Some(mended) = mend(frame) {
-                self.mended = true;
+            let frame = split_front(rest, HEAD_BYTES + length);
+            if let Some(mended) = fix_headers(frame) {
+                self.has_fixed = true;
                 out.extend(mended);
                 continue;
             }
             out.extend_from_slice(frame);
-            if !self.mended {
-                return Look::Done;
+            if !self.has_fixed {
+                return Inspection::Done;
             }
         }
     }
 }
 
-fn take<'a>(rest: &mut &'a [u8], length: usize) -> &'a [u8] {
+fn split_front<'a>(rest: &mut &'a [u8], length: usize) -> &'a [u8] {
     let (taken, after) = rest.split_at(length);
     *rest = after;
     taken
 }
 
 /// Fixes the authority and the path in a HEADERS frame; `None` if they are correct or cannot be parsed.
-fn mend(frame: &[u8]) -> Option<Vec<u8>> {
-    let with_host = replace(frame, AUTHORITY, |field| Some(host_of(&field.value)?.into()));
-    let escape =
-        |field: &Field| target::escape(field.value.as_bytes()).filter(|_| !field.is_indexed).map(Vec::from);
-    replace(with_host.as_deref().unwrap_or(frame), PATH, escape).or(with_host)
+fn fix_headers(frame: &[u8]) -> Option<Vec<u8>> {
+    let with_host = replace_field(frame, AUTHORITY, |field| Some(host_of(&field.value)?.into()));
+    let escape = |field: &HpackField| {
+        request_target::escape(field.value.as_bytes()).filter(|_| !field.is_indexed).map(Vec::from)
+    };
+    replace_field(with_host.as_deref().unwrap_or(frame), PATH, escape).or(with_host)
 }
 
 /// The HEADERS frame with another value for a field, if `change` returns one.
-fn replace(frame: &[u8], name: Name, change: impl FnOnce(&Field) -> Option<Vec<u8>>) -> Option<Vec<u8>> {
+fn replace_field(
+    frame: &[u8],
+    name: HpackName,
+    change: impl FnOnce(&HpackField) -> Option<Vec<u8>>,
+) -> Option<Vec<u8>> {
     let flags = frame[4];
     let mut start = HEAD_BYTES;
     let mut end = frame.len();
@@ -227,7 +232,7 @@ fn replace(frame: &[u8], name: Name, change: impl FnOnce(&Field) -> Option<Vec<u
         start += 5;
     }
     let block = frame.get(start..end)?;
-    let field = find(block, name)?;
+    let field = find_field(block, name)?;
     let value = change(&field)?;
     let mut mended = frame[..start + field.start].to_vec();
     put_string(&mut mended, &value);
@@ -252,7 +257,7 @@ fn host_of(authority: &str) -> Option<&str> {
 
 /// A literal field of a header block.
 #[derive(Debug, PartialEq, Eq)]
-struct Field {
+struct HpackField {
     /// Where its value starts and ends, including the length.
     start: usize,
     end: usize,
@@ -261,38 +266,38 @@ struct Field {
     is_indexed: bool,
 }
 
-fn find(block: &[u8], (name, indexes): Name) -> Option<Field> {
+fn find_field(block: &[u8], (name, indexes): HpackName) -> Option<HpackField> {
     let mut at = 0;
     while let Some(&first) = block.get(at) {
         let name_bits = match first {
             0x80.. => {
-                integer(block, &mut at, 7)?;
+                read_integer(block, &mut at, 7)?;
                 continue;
             }
             0x40..0x80 => 6,
             0x20..0x40 => {
-                integer(block, &mut at, 5)?;
+                read_integer(block, &mut at, 5)?;
                 continue;
             }
             _ => 4,
         };
         // gRPC's C++ library does not use the static table for names.
-        let is_wanted = match integer(block, &mut at, name_bits)? {
-            0 => string(block, &mut at)? == (false, name),
+        let is_wanted = match read_integer(block, &mut at, name_bits)? {
+            0 => read_string(block, &mut at)? == (false, name),
             index => indexes.contains(&index),
         };
         let start = at;
-        let (coded, value) = string(block, &mut at)?;
+        let (coded, value) = read_string(block, &mut at)?;
         if is_wanted {
-            let value = if coded { decode(value)? } else { value.to_vec() };
+            let value = if coded { huffman_decode(value)? } else { value.to_vec() };
             let value = String::from_utf8(value).ok()?;
-            return Some(Field { start, end: at, value, is_indexed: name_bits == 6 });
+            return Some(HpackField { start, end: at, value, is_indexed: name_bits == 6 });
         }
     }
     None
 }
 
-fn integer(block: &[u8], at: &mut usize, prefix_bits: u32) -> Option<usize> {
+fn read_integer(block: &[u8], at: &mut usize, prefix_bits: u32) -> Option<usize> {
     let mask = (1_usize << prefix_bits) - 1;
     let mut value = usize::from(*block.get(*at)?) & mask;
     *at += 1;
@@ -324,9 +329,9 @@ fn put_string(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 /// Whether a string is Huffman-coded, and its bytes.
-fn string<'a>(block: &'a [u8], at: &mut usize) -> Option<(bool, &'a [u8])> {
+fn read_string<'a>(block: &'a [u8], at: &mut usize) -> Option<(bool, &'a [u8])> {
     let coded = *block.get(*at)? >= 0x80;
-    let length = integer(block, at, 7)?;
+    let length = read_integer(block, at, 7)?;
     let bytes = block.get(*at..at.checked_add(length)?)?;
     *at += length;
     Some((coded, bytes))
@@ -334,7 +339,7 @@ fn string<'a>(block: &'a [u8], at: &mut usize) -> Option<(bool, &'a [u8])> {
 
 /// The part of HPACK's Huffman code for printable ASCII: the length of the codes, the first one, and the
 /// characters in order.
-const CODES: [(u32, u32, &[u8]); 11] = [
+const HUFFMAN_CODES: [(u32, u32, &[u8]); 11] = [
     (5, 0x00, b"012aceiost"),
     (6, 0x14, b" %-./3456789=A_bdfghlmnpru"),
     (7, 0x5c, b":BCDEFGHIJKLMNOPQRSTUVWYjkqvwxyz"),
@@ -348,15 +353,15 @@ const CODES: [(u32, u32, &[u8]); 11] = [
     (19, 0x7fff0, b"\\"),
 ];
 
-/// The length of the longest code in [`CODES`], in bits.
+/// The length of the longest code in [`HUFFMAN_CODES`], in bits.
 const CODE_BITS_MAX: u32 = 19;
 
-fn decode(bytes: &[u8]) -> Option<Vec<u8>> {
+fn huffman_decode(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::new();
     let (mut code, mut length) = (0_u32, 0);
     for bit in bytes.iter().flat_map(|byte| (0..8).rev().map(move |shift| u32::from(byte >> shift & 1))) {
         (code, length) = (code << 1 | bit, length + 1);
-        let row = CODES.iter().find(|(bits, first, _)| *bits == length && code >= *first);
+        let row = HUFFMAN_CODES.iter().find(|(bits, first, _)| *bits == length && code >= *first);
         if let Some(symbol) = row.and_then(|(_, first, symbols)| symbols.get((code - first) as usize)) {
             text.push(*symbol);
             (code, length) = (0, 0);
@@ -374,26 +379,26 @@ mod tests {
 
     /// What etcdctl 3.4.23 sends for `--endpoints=http://127.0.0.1:41729 endpoint status`: the preface, settings, their
     /// acknowledgment, and the request.
-    fn etcdctl() -> Vec<u8> {
+    fn etcdctl_request() -> Vec<u8> {
         let mut bytes = PREFACE.to_vec();
         bytes.extend(hex("000000040000000000000000040100000000"));
         bytes.extend(hex("000077010400000001"));
-        bytes.extend(hex(BLOCK));
+        bytes.extend(hex(HEADER_BLOCK));
         bytes.extend(hex("000005000100000001"));
         bytes.extend(hex("0000000000"));
         bytes
     }
 
-    const BLOCK: &str = "8386459760a924882d9dcb6571afa066a925a87510ac6e48d36a3f41909d29aee30c044eae05c0b86e34dbecb75f\
+    const HEADER_BLOCK: &str = "8386459760a924882d9dcb6571afa066a925a87510ac6e48d36a3f41909d29aee30c044eae05c0b86e34dbecb75f\
         8b1d75d0620d263d4c4d65647a8b9acac8b4c7602bb2caecff40027465864d833505b11f40899acac8b24d494f6a7f860befbe1006df408d\
         25062d495875996ee5b1063d5f03332e34";
 
     fn authority(block: &[u8]) -> Option<(usize, usize, String)> {
-        find(block, AUTHORITY).map(|field| (field.start, field.end, field.value))
+        find_field(block, AUTHORITY).map(|field| (field.start, field.end, field.value))
     }
 
     #[test]
-    fn path_is_escaped_unless_it_enters_the_table() {
+    fn path_is_escaped_unless_hpack_indexes_it() {
         let frame = |first: u8, path: &str| {
             let mut block = vec![first];
             put_string(&mut block, path.as_bytes());
@@ -401,12 +406,12 @@ mod tests {
         };
         for count in [1, 42, 43, 200] {
             let (raw, escaped) = (format!("/{}", "<".repeat(count)), format!("/{}", "%3C".repeat(count)));
-            let mended = mend(&frame(0x04, &raw)).expect("a path that needs escapes");
-            assert_eq!(find(&mended[HEAD_BYTES..], PATH).expect("a path").value, escaped);
+            let mended = fix_headers(&frame(0x04, &raw)).expect("a path that needs escapes");
+            assert_eq!(find_field(&mended[HEAD_BYTES..], PATH).expect("a path").value, escaped);
             assert_eq!(mended, frame(0x04, &escaped));
-            assert_eq!(mend(&frame(0x44, &raw)), None);
+            assert_eq!(fix_headers(&frame(0x44, &raw)), None);
         }
-        assert_eq!(mend(&frame(0x04, &"<".repeat(FRAME_BYTES_MAX / 2))), None);
+        assert_eq!(fix_headers(&frame(0x04, &"<".repeat(FRAME_BYTES_MAX / 2))), None);
     }
 
     fn hex(text: &str) -> Vec<u8> {
@@ -416,53 +421,56 @@ mod tests {
     }
 
     /// The output for input that arrives in pieces of `size` bytes.
-    fn pass(bytes: &[u8], size: usize) -> (Vec<u8>, Look) {
-        let (mut filter, mut out, mut look) = (Filter::default(), Vec::new(), Look::More);
+    fn pass(bytes: &[u8], size: usize) -> (Vec<u8>, Inspection) {
+        let (mut filter, mut out, mut look) = (FrameFilter::default(), Vec::new(), Inspection::Continue);
         for piece in bytes.chunks(size) {
             match look {
-                Look::More => look = filter.push(piece, &mut out),
-                Look::Done => out.extend_from_slice(piece),
+                Inspection::Continue => look = filter.push(piece, &mut out),
+                Inspection::Done => out.extend_from_slice(piece),
             }
         }
-        out.extend(filter.held);
+        out.extend(filter.partial);
         (out, look)
     }
 
     #[test]
-    fn a_url_loses_its_scheme_and_nothing_else_changes() {
-        let (_, _, before) = authority(&hex(BLOCK)).expect("an authority");
+    fn url_authority_loses_scheme_and_rest_is_unchanged() {
+        let (_, _, before) = authority(&hex(HEADER_BLOCK)).expect("an authority");
         assert!(before.starts_with("http://127.0.0.1:"), "{before}");
         let host = before.strip_prefix("http://").expect("a URL");
-        let bytes = etcdctl();
+        let bytes = etcdctl_request();
         for size in [1, 2, 7, 24, 50, 4096] {
             let (out, look) = pass(&bytes, size);
-            assert_eq!(look, Look::More, "the next request must be inspected");
+            assert_eq!(look, Inspection::Continue, "the next request must be inspected");
             let head = PREFACE.len() + 18;
             assert_eq!(out[..head], bytes[..head], "{size}");
             let length = u32::from_be_bytes([0, out[head], out[head + 1], out[head + 2]]) as usize;
             let block = &out[head + HEAD_BYTES..head + HEAD_BYTES + length];
             let (start, end, after) = authority(block).expect("an authority");
             assert_eq!(after, host);
-            let (old_start, old_end, _) = authority(&hex(BLOCK)).expect("an authority");
-            assert_eq!((&block[..start], &block[end..]), (&hex(BLOCK)[..old_start], &hex(BLOCK)[old_end..]));
+            let (old_start, old_end, _) = authority(&hex(HEADER_BLOCK)).expect("an authority");
+            assert_eq!(
+                (&block[..start], &block[end..]),
+                (&hex(HEADER_BLOCK)[..old_start], &hex(HEADER_BLOCK)[old_end..])
+            );
             assert_eq!(out[head + HEAD_BYTES + length..], hex("0000050001000000010000000000"), "{size}");
         }
     }
 
     #[test]
-    fn others_pass_as_they_are_and_are_not_looked_at_again() {
+    fn valid_and_non_http2_traffic_passes_unchanged() {
         let mut right = PREFACE.to_vec();
         right.extend(hex("00000004000000000000001201250000000100000000ff41"));
         right.extend(hex("0b"));
         right.extend(b"localhost:1");
         let cut = [PREFACE, &hex("00000f0104000000014190")].concat();
         for (bytes, expect) in [
-            (b"GET /v2/keys HTTP/1.1\r\n\r\n".to_vec(), Look::Done),
-            (b"PRINT".to_vec(), Look::Done),
-            (cut, Look::More),
-            ([PREFACE, &hex("ffffff0104000000014190")].concat(), Look::Done),
-            ([PREFACE, &hex("0000020104000000014190"), b"more"].concat(), Look::Done),
-            ([PREFACE, &hex("0000010108000000014190"), b"more"].concat(), Look::Done),
+            (b"GET /v2/keys HTTP/1.1\r\n\r\n".to_vec(), Inspection::Done),
+            (b"PRINT".to_vec(), Inspection::Done),
+            (cut, Inspection::Continue),
+            ([PREFACE, &hex("ffffff0104000000014190")].concat(), Inspection::Done),
+            ([PREFACE, &hex("0000020104000000014190"), b"more"].concat(), Inspection::Done),
+            ([PREFACE, &hex("0000010108000000014190"), b"more"].concat(), Inspection::Done),
         ] {
             for size in [1, 9, 4096] {
                 assert_eq!(pass(&bytes, size), (bytes.clone(), expect), "{size}");
@@ -473,24 +481,24 @@ mod tests {
     }
 
     #[test]
-    fn a_scheme_without_a_code_is_cut_off_too() {
+    fn scheme_is_removed_without_huffman_coding() {
         let mut frame = hex("00001401040000000141");
         frame.push(18);
         frame.extend(b"https://[::1]:2379");
-        let mended = mend(&frame).expect("an authority with a scheme");
+        let mended = fix_headers(&frame).expect("an authority with a scheme");
         assert_eq!(mended, [&hex("00000c010400000001410a")[..], b"[::1]:2379"].concat());
-        assert_eq!(mend(&mended), None);
+        assert_eq!(fix_headers(&mended), None);
     }
 
     #[test]
-    fn a_name_that_is_spelled_out_is_found() {
+    fn authority_with_literal_name_is_found() {
         let block = [&b"\x00\x0a:authority\x04a:1/"[..], b"\x82"].concat();
         assert_eq!(authority(&block), Some((12, 17, "a:1/".to_owned())));
     }
 
     /// The client of etcd 3.5.0: https://github.com/etcd-io/etcd/issues/13192.
     #[test]
-    fn a_list_of_endpoints_gives_its_first_host() {
+    fn endpoint_list_authority_becomes_first_host() {
         for (authority, expect) in [
             ("#initially=[https://example.com:2379]", Some("example.com:2379")),
             ("#initially=[http://[::1]:1;http://b:2]", Some("[::1]:1")),
@@ -507,8 +515,8 @@ mod tests {
             assert_eq!(host_of(authority), expect, "{authority}");
         }
         // `#initially=[a:1]`, Huffman-coded by Go's encoder.
-        assert_eq!(decode(&hex(CODED)).as_deref(), Some(&b"#initially=[a:1]"[..]));
+        assert_eq!(huffman_decode(&hex(HUFFMAN_SAMPLE)).as_deref(), Some(&b"#initially=[a:1]"[..]));
     }
 
-    const CODED: &str = "ffa35464987451ea0ffd8ee07ff9";
+    const HUFFMAN_SAMPLE: &str = "ffa35464987451ea0ffd8ee07ff9";
 }

@@ -18,17 +18,17 @@ pub enum Listener {
 }
 
 /// An accepted connection that is not registered with the runtime that will serve it.
-pub(crate) enum Arrived {
+pub(crate) enum AcceptedSocket {
     Tcp(StdTcp),
     Unix(StdUnix),
 }
 
 impl Listener {
     /// Accepts the next connection. The outer error is the listener's, the inner one belongs to the connection.
-    pub(crate) async fn accept(&self) -> io::Result<io::Result<Arrived>> {
+    pub(crate) async fn accept(&self) -> io::Result<io::Result<AcceptedSocket>> {
         Ok(match self {
-            Self::Tcp(listener) => listener.accept().await?.0.into_std().map(Arrived::Tcp),
-            Self::Unix(listener) => listener.accept().await?.0.into_std().map(Arrived::Unix),
+            Self::Tcp(listener) => listener.accept().await?.0.into_std().map(AcceptedSocket::Tcp),
+            Self::Unix(listener) => listener.accept().await?.0.into_std().map(AcceptedSocket::Unix),
         })
     }
 }

@@ -4,6 +4,6 @@ pub(crate) mod activity;
 pub(crate) mod authority;
 pub(crate) mod listener;
 pub(crate) mod read_ahead;
+pub(crate) mod request_target;
 pub(crate) mod startup;
-pub(crate) mod target;
 pub(crate) mod upgrade;

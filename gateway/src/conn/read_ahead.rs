@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use admission::Charge;
+use admission::MemoryCharge;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -16,41 +16,41 @@ use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
 /// Frames are copied together into pieces of up to this size.
-const PIECE_BYTES_MAX: usize = 16 * 1024;
+const CHUNK_BYTES_MAX: usize = 16 * 1024;
 
 /// A request body that is being received. Dropping it discards the rest.
-pub(crate) struct ReadAhead {
-    queue: Arc<Mutex<Queue>>,
+pub(crate) struct ReadAheadBody {
+    queue: Arc<Mutex<ChunkQueue>>,
     _receiving: AbortOnDropHandle<()>,
 }
 
 /// What has arrived, and was not taken yet. Limited by the backlog.
 #[derive(Default)]
-struct Queue {
-    pieces: VecDeque<(BytesMut, Charge)>,
+struct ChunkQueue {
+    chunks: VecDeque<(BytesMut, MemoryCharge)>,
     has_ended: bool,
     error: Option<hyper::Error>,
     reader: Option<Waker>,
 }
 
-impl ReadAhead {
+impl ReadAheadBody {
     /// Starts to receive `body` on the account of `charge`.
-    pub(crate) fn new(body: Incoming, charge: Charge) -> Self {
+    pub(crate) fn new(body: Incoming, charge: MemoryCharge) -> Self {
         let queue = Arc::default();
         let receiving = tokio::spawn(receive(body, Arc::clone(&queue), charge));
         Self { queue, _receiving: AbortOnDropHandle::new(receiving) }
     }
 
     /// The next piece, which is never empty; `None` after the last one.
-    pub(crate) fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, hyper::Error>>> {
+    pub(crate) fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, hyper::Error>>> {
         let mut queue = self.queue.lock();
-        if let Some((piece, _)) = queue.pieces.pop_front() {
+        if let Some((piece, _)) = queue.chunks.pop_front() {
             return Poll::Ready(Some(Ok(piece.freeze())));
         }
         if queue.has_ended {
             return Poll::Ready(queue.error.take().map(Err));
         }
-        queue.pieces.shrink_to(4);
+        queue.chunks.shrink_to(4);
         if !queue.reader.as_ref().is_some_and(|reader| reader.will_wake(cx.waker())) {
             queue.reader = Some(cx.waker().clone());
         }
@@ -58,7 +58,7 @@ impl ReadAhead {
     }
 }
 
-async fn receive(mut body: Incoming, queue: Arc<Mutex<Queue>>, charge: Charge) {
+async fn receive(mut body: Incoming, queue: Arc<Mutex<ChunkQueue>>, charge: MemoryCharge) {
     let mut has_ended = false;
     while !has_ended && !charge.is_closed() {
         let frame = body.frame().await;
@@ -74,15 +74,15 @@ async fn receive(mut body: Incoming, queue: Arc<Mutex<Queue>>, charge: Charge) {
     }
 }
 
-impl Queue {
-    fn push(&mut self, data: &[u8], charge: &Charge) {
-        match self.pieces.back_mut() {
+impl ChunkQueue {
+    fn push(&mut self, data: &[u8], charge: &MemoryCharge) {
+        match self.chunks.back_mut() {
             _ if data.is_empty() => {}
-            Some((last, charge)) if last.len() + data.len() <= PIECE_BYTES_MAX => {
+            Some((last, charge)) if last.len() + data.len() <= CHUNK_BYTES_MAX => {
                 last.extend_from_slice(data);
-                charge.set(last.capacity());
+                charge.resize(last.capacity());
             }
-            _ => self.pieces.push_back((data.into(), charge.another(data.len()))),
+            _ => self.chunks.push_back((data.into(), charge.sibling(data.len()))),
         }
     }
 }

@@ -16,7 +16,7 @@ const PROBES: [&[u8]; 4] = [b"GET /metrics", b"GET /livez", b"GET /readyz", b"GE
 const READ_BYTES_MAX: usize = 16 * 1024;
 
 /// A connection that may be served now.
-pub(crate) struct Admitted {
+pub(crate) struct AdmittedConnection {
     /// What was read from it meanwhile.
     pub(crate) received: BytesMut,
     /// The member is still starting: only the first request, a probe, may be answered.
@@ -28,7 +28,7 @@ pub(crate) struct Admitted {
 pub(crate) async fn admit(
     stream: &mut (impl AsyncRead + Unpin),
     mut is_ready: watch::Receiver<bool>,
-) -> Option<Admitted> {
+) -> Option<AdmittedConnection> {
     let mut received = BytesMut::new();
     let probe = async {
         while !PROBES.iter().any(|probe| received.starts_with(probe)) {
@@ -44,5 +44,5 @@ pub(crate) async fn admit(
         ready = is_ready.wait_for(|is_ready| *is_ready) => ready.ok().map(|_| false),
         probe = probe => probe,
     }?;
-    Some(Admitted { received, is_probe })
+    Some(AdmittedConnection { received, is_probe })
 }

@@ -5,7 +5,7 @@ use hyper::upgrade::OnUpgrade;
 
 /// The call that a connection serves after it has become a WebSocket.
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct WebSocketUpgrade {
     /// The path without the version prefix.
     pub(crate) path: String,
     pub(crate) headers: HeaderMap,

@@ -5,25 +5,25 @@ use std::time::{Duration, Instant};
 use api::Code;
 use http::StatusCode;
 
-use crate::context::Shared;
+use crate::context::GatewayState;
 use crate::rpc::Rpc;
 
 /// A v3 call in progress. If it is dropped without [`MeasuredCall::end`], its client has left.
 pub(crate) struct MeasuredCall<'a> {
-    shared: &'a Shared,
+    shared: &'a GatewayState,
     rpc: Rpc,
     began: Instant,
     /// A client that leaves after this time has given up on the member.
-    patience: Duration,
+    deadline_after: Duration,
     code: Option<usize>,
 }
 
 impl<'a> MeasuredCall<'a> {
-    pub(crate) fn start(shared: &'a Shared, rpc: Rpc, time_left: Option<Duration>) -> Self {
-        shared.metrics.call(rpc).begin();
+    pub(crate) fn start(shared: &'a GatewayState, rpc: Rpc, time_left: Option<Duration>) -> Self {
+        shared.metrics.call(rpc).count_started();
         // The client's timer started earlier than this one.
-        let patience = time_left.map_or(Duration::MAX, |left| left / 2).min(shared.limits.slow_after);
-        Self { shared, rpc, began: Instant::now(), patience, code: None }
+        let deadline_after = time_left.map_or(Duration::MAX, |left| left / 2).min(shared.limits.slow_after);
+        Self { shared, rpc, began: Instant::now(), deadline_after, code: None }
     }
 
     /// Reports the code with which the call ended; `None` is OK.
@@ -35,27 +35,27 @@ impl<'a> MeasuredCall<'a> {
 impl Drop for MeasuredCall<'_> {
     fn drop(&mut self) {
         let (metrics, took) = (self.shared.metrics.call(self.rpc), self.began.elapsed());
-        let left = if took >= self.patience && !self.rpc.is_blocking() {
+        let left = if took >= self.deadline_after && !self.rpc.is_blocking() {
             Code::DeadlineExceeded
         } else {
             Code::Canceled
         };
-        metrics.finish(self.code.unwrap_or(left as usize));
-        metrics.took(took);
-        self.shared.look(&metrics.method, took);
+        metrics.count_handled(self.code.unwrap_or(left as usize));
+        metrics.record_duration(took);
+        self.shared.log_if_slow(&metrics.method, took);
     }
 }
 
 /// A v2 request in progress, other than a wait. If it is dropped without a status, it has failed.
 pub(crate) struct MeasuredV2Call<'a> {
-    shared: &'a Shared,
+    shared: &'a GatewayState,
     method: &'a str,
     began: Instant,
     status: StatusCode,
 }
 
 impl<'a> MeasuredV2Call<'a> {
-    pub(crate) fn start(shared: &'a Shared, method: &'a str) -> Self {
+    pub(crate) fn start(shared: &'a GatewayState, method: &'a str) -> Self {
         Self { shared, method, began: Instant::now(), status: StatusCode::INTERNAL_SERVER_ERROR }
     }
 
@@ -67,11 +67,11 @@ impl<'a> MeasuredV2Call<'a> {
 impl Drop for MeasuredV2Call<'_> {
     fn drop(&mut self) {
         let took = self.began.elapsed();
-        self.shared.look(self.method, took);
+        self.shared.log_if_slow(self.method, took);
         if self.status.is_success() {
-            self.shared.metrics.v2.succeeded(self.method, took.as_secs_f64());
+            self.shared.metrics.v2.record_success(self.method, took.as_secs_f64());
         } else {
-            self.shared.metrics.v2.failed(self.method, self.status);
+            self.shared.metrics.v2.count_failure(self.method, self.status);
         }
     }
 }

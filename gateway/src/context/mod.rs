@@ -7,11 +7,11 @@ use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use admission::{Charge, Scheduler};
+use admission::{MemoryCharge, Scheduler};
 use api::{Caller, Member};
 
 use crate::conn::activity::Activity;
-use crate::cors::Browsers;
+use crate::cors::CorsConfig;
 use crate::limits::Limits;
 use crate::limits::call_limit::CallLimit;
 use crate::metrics::Metrics;
@@ -42,16 +42,16 @@ pub struct Connection {
 
 impl Connection {
     /// An empty charge on its account.
-    pub(crate) fn charge(&self) -> Charge {
-        self.activity.as_ref().map(|activity| activity.account.charge()).unwrap_or_default()
+    pub(crate) fn charge(&self) -> MemoryCharge {
+        self.activity.as_ref().map(|activity| activity.account.new_charge()).unwrap_or_default()
     }
 }
 
 /// The member, once it exists. Before that, no request gets past `server::dispatch`.
 #[derive(Default)]
-pub(crate) struct Attached(pub(crate) OnceLock<Arc<dyn Member>>);
+pub(crate) struct MemberCell(pub(crate) OnceLock<Arc<dyn Member>>);
 
-impl Deref for Attached {
+impl Deref for MemberCell {
     type Target = Arc<dyn Member>;
 
     fn deref(&self) -> &Arc<dyn Member> {
@@ -60,32 +60,32 @@ impl Deref for Attached {
 }
 
 /// The state that all connections share.
-pub(crate) struct Shared {
-    pub(crate) member: Attached,
+pub(crate) struct GatewayState {
+    pub(crate) member: MemberCell,
     pub(crate) registry: telemetry::Registry,
     pub(crate) limits: Limits,
     /// The maximum size of a request message in bytes: etcd's `--max-request-bytes` plus 512 KiB.
     pub(crate) message_bytes_max: usize,
     pub(crate) metrics: Metrics,
-    pub(crate) browsers: Browsers,
+    pub(crate) cors: CorsConfig,
     pub(crate) scheduler: Arc<Scheduler>,
     /// The scheduler that the metrics show, if it is that of another gateway.
     pub(crate) monitored: OnceLock<Arc<Scheduler>>,
-    pub(crate) slow: SlowLog,
+    pub(crate) slow_log: SlowLog,
     /// Limits the number of calls in progress.
     pub(crate) call_limit: Arc<CallLimit>,
 }
 
-impl Shared {
+impl GatewayState {
     /// The member with the permissions of `caller`.
-    pub(crate) fn authenticated(&self, caller: Caller) -> Arc<dyn Member> {
+    pub(crate) fn authenticated_member(&self, caller: Caller) -> Arc<dyn Member> {
         Arc::clone(&self.member).for_caller(caller)
     }
 
     /// Logs a request if it was slow.
-    pub(crate) fn look(&self, what: &str, took: Duration) {
+    pub(crate) fn log_if_slow(&self, what: &str, took: Duration) {
         if took > self.limits.slow_after {
-            self.slow.tell(self.member.as_ref(), what, took);
+            self.slow_log.log(self.member.as_ref(), what, took);
         }
     }
 
@@ -96,8 +96,8 @@ impl Shared {
         authenticated: &'a OnceLock<Arc<dyn Member>>,
         caller: impl FnOnce() -> Caller,
     ) -> &'a Arc<dyn Member> {
-        if self.member.guards() {
-            authenticated.get_or_init(|| self.authenticated(caller()))
+        if self.member.auth_enabled() {
+            authenticated.get_or_init(|| self.authenticated_member(caller()))
         } else {
             &self.member
         }

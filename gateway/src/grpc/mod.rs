@@ -11,17 +11,17 @@ use hyper::body::Incoming;
 
 use crate::body::Body;
 use crate::codec::grpc_frame::Encoding;
-use crate::codec::grpc_messages::Messages;
-use crate::codec::grpc_status::status;
+use crate::codec::grpc_messages::MessageReader;
+use crate::codec::grpc_status::status_headers;
 use crate::codec::metadata::Metadata;
-use crate::conn::read_ahead::ReadAhead;
-use crate::context::{Connection, Shared};
+use crate::conn::read_ahead::ReadAheadBody;
+use crate::context::{Connection, GatewayState};
 use crate::rpc::Rpc;
 use crate::shutdown::Shutdown;
 use crate::status::RpcError;
-use crate::stream::{Call, Form, Head, Inlet, Outlet, Streamed};
+use crate::stream::{RequestReader, ResponseFormat, ResponseWriter, SendHead, StreamBody, StreamCall};
 use crate::v3::streams;
-use crate::v3::unary::{Boxed, with_unary};
+use crate::v3::unary::{BoxFuture, with_unary};
 
 /// The compression of messages.
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
@@ -29,37 +29,39 @@ const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 const CONTENT_TYPE_GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 
 /// Whether a request is gRPC, according to its content type.
-pub(crate) fn speaks(headers: &HeaderMap) -> bool {
+pub(crate) fn is_grpc_request(headers: &HeaderMap) -> bool {
     headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
 /// Answers one call. Endless streams end at `leave`.
-pub(crate) fn answer<'a>(
-    shared: &'a Arc<Shared>,
+pub(crate) fn handle<'a>(
+    shared: &'a Arc<GatewayState>,
     request: Request<Incoming>,
     connection: &'a Connection,
     leave: &'a Shutdown,
-) -> Boxed<'a, Response<Body>> {
+) -> BoxFuture<'a, Response<Body>> {
     let (head, body) = request.into_parts();
-    let not_served = |path: &str| -> Boxed<'a, _> { Box::pin(std::future::ready(unserved(shared, path))) };
+    let not_served = |path: &str| -> BoxFuture<'a, _> {
+        Box::pin(std::future::ready(unimplemented_response(shared, path)))
+    };
     let Some(rpc) = Rpc::at_path(head.uri.path()) else { return not_served(head.uri.path()) };
-    let metadata = Metadata::of_grpc(head.headers);
+    let metadata = Metadata::from_grpc(head.headers);
     if rpc.is_streaming() {
-        return Box::pin(stream(shared, rpc, metadata, connection, body, leave));
+        return Box::pin(handle_stream(shared, rpc, metadata, connection, body, leave));
     }
     let metrics = shared.metrics.call(rpc);
     with_unary!(
         rpc,
         act => Box::pin(async move {
             let authenticated = &OnceLock::new();
-            unary::Call { shared, rpc, metrics, metadata, body, connection, authenticated }.run(act).await
+            unary::UnaryCall { shared, rpc, metrics, metadata, body, connection, authenticated }.run(act).await
         }),
         _ => not_served(head.uri.path()),
     )
 }
 
-async fn stream(
-    shared: &Arc<Shared>,
+async fn handle_stream(
+    shared: &Arc<GatewayState>,
     rpc: Rpc,
     metadata: Metadata,
     connection: &Connection,
@@ -67,26 +69,28 @@ async fn stream(
     leave: &Shutdown,
 ) -> Response<Body> {
     let encoding = metadata.encoding();
-    if let Some(refusal) = encoding.refusal() {
-        return failure(&refusal);
+    if let Some(refusal) = encoding.unsupported_error() {
+        return error_response(&refusal);
     }
     let gzip = encoding == Encoding::Gzip;
     let caller = metadata.caller(connection.peer_name.as_ref(), connection.address);
-    shared.member.identify(&caller);
-    let member = shared.authenticated(caller);
-    let body = ReadAhead::new(body, connection.charge());
-    let inlet = Inlet::Grpc(Messages::new(Arc::clone(shared), rpc, body, encoding, connection.charge()));
-    let outlet = Outlet::new(Arc::clone(shared), rpc, Form::Grpc { gzip }, connection.charge());
-    let call = Call { shared: Arc::clone(shared), member, rpc, metadata, inlet, outlet };
-    let mut streamed = Streamed::new(call, leave, streams::begin);
-    let head = if rpc.is_endless() { Head::AtOnce } else { Head::WithFirst };
+    shared.member.identify_caller(&caller);
+    let member = shared.authenticated_member(caller);
+    let body = ReadAheadBody::new(body, connection.charge());
+    let requests =
+        RequestReader::Grpc(MessageReader::new(Arc::clone(shared), rpc, body, encoding, connection.charge()));
+    let responses =
+        ResponseWriter::new(Arc::clone(shared), rpc, ResponseFormat::Grpc { gzip }, connection.charge());
+    let call = StreamCall { shared: Arc::clone(shared), member, rpc, metadata, requests, responses };
+    let mut streamed = StreamBody::new(call, leave, streams::start_call);
+    let head = if rpc.is_endless() { SendHead::Immediately } else { SendHead::WithFirst };
     match streamed.start(head).await {
-        Ok(()) => success(Body::streamed(streamed), gzip),
-        Err(refusal) => failure(&refusal),
+        Ok(()) => ok_response(Body::streamed(streamed), gzip),
+        Err(refusal) => error_response(&refusal),
     }
 }
 
-fn success(body: Body, gzip: bool) -> Response<Body> {
+fn ok_response(body: Body, gzip: bool) -> Response<Body> {
     let mut response = Response::new(body);
     response.headers_mut().insert(CONTENT_TYPE, CONTENT_TYPE_GRPC);
     if gzip {
@@ -96,26 +100,26 @@ fn success(body: Body, gzip: bool) -> Response<Body> {
 }
 
 /// A response that only has a status.
-pub(crate) fn failure(refusal: &RpcError) -> Response<Body> {
+pub(crate) fn error_response(refusal: &RpcError) -> Response<Body> {
     let mut response = Response::new(Body::default());
-    *response.headers_mut() = status(refusal);
+    *response.headers_mut() = status_headers(refusal);
     response.headers_mut().insert(CONTENT_TYPE, CONTENT_TYPE_GRPC);
     response
 }
 
-fn unserved(shared: &Shared, path: &str) -> Response<Body> {
-    let refusal = if let Some(metrics) = shared.metrics.unserved(path) {
-        metrics.begin();
-        metrics.finish(Code::Unimplemented as usize);
+fn unimplemented_response(shared: &GatewayState, path: &str) -> Response<Body> {
+    let refusal = if let Some(metrics) = shared.metrics.unimplemented(path) {
+        metrics.count_started();
+        metrics.count_handled(Code::Unimplemented as usize);
         RpcError::unimplemented(path.rsplit('/').next().unwrap_or(path))
     } else {
-        RpcError::new(Code::Unimplemented, unknown(path))
+        RpcError::new(Code::Unimplemented, unknown_method_text(path))
     };
-    failure(&refusal)
+    error_response(&refusal)
 }
 
 /// grpc-go's error messages for unknown methods.
-fn unknown(path: &str) -> String {
+fn unknown_method_text(path: &str) -> String {
     match path.strip_prefix('/').and_then(|path| path.rsplit_once('/')) {
         Some((service, method)) if Rpc::ALL.iter().any(|rpc| rpc.names().0 == service) => {
             format!("unknown method {method} for service {service}")

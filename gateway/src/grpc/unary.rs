@@ -9,15 +9,15 @@ use http::Response;
 use hyper::body::{Body as _, Incoming};
 use prost::Message;
 
-use crate::body::intake::{BodyError, Intake, STEP_BYTES};
-use crate::body::transfer::PIECE_BYTES;
+use crate::body::receive::{BodyError, BodyReceiver, STEP_BYTES};
+use crate::body::transfer::CHUNK_BYTES;
 use crate::body::{Body, offload};
+use crate::codec::chunked::{self, ChunkedResponse};
 use crate::codec::grpc_frame::{Encoding, PREFIX_BYTES, Reader, decode};
 use crate::codec::metadata::Metadata;
-use crate::codec::pieces::{self, Pieces};
 use crate::context::measured_call::MeasuredCall;
-use crate::context::{Connection, Shared};
-use crate::grpc::{failure, success};
+use crate::context::{Connection, GatewayState};
+use crate::grpc::{error_response, ok_response};
 use crate::limits::txn_size;
 use crate::metrics::CallMetrics;
 use crate::rpc::Rpc;
@@ -28,8 +28,8 @@ const LARGE_BYTES_MIN: usize = 4 * 1024 * 1024;
 const LARGE_GZIP_BYTES_MIN: usize = 256 * 1024;
 
 /// A call in progress.
-pub(crate) struct Call<'a> {
-    pub(crate) shared: &'a Shared,
+pub(crate) struct UnaryCall<'a> {
+    pub(crate) shared: &'a GatewayState,
     pub(crate) rpc: Rpc,
     pub(crate) metrics: &'a CallMetrics,
     pub(crate) metadata: Metadata,
@@ -39,7 +39,7 @@ pub(crate) struct Call<'a> {
     pub(crate) authenticated: &'a OnceLock<Arc<dyn Member>>,
 }
 
-impl<'a> Call<'a> {
+impl<'a> UnaryCall<'a> {
     /// Reads the request, executes it and returns the response.
     pub(crate) async fn run<Q, A, F>(&mut self, act: fn(&'a Arc<dyn Member>, Q) -> F) -> Response<Body>
     where
@@ -48,40 +48,40 @@ impl<'a> Call<'a> {
         F: Future<Output = Result<A, RpcError>>,
     {
         let encoding = self.metadata.encoding();
-        if let Some(refusal) = encoding.refusal() {
-            return failure(&refusal);
+        if let Some(refusal) = encoding.unsupported_error() {
+            return error_response(&refusal);
         }
         let gzip = encoding == Encoding::Gzip;
         let time_left = self.metadata.time_left();
         let started = MeasuredCall::start(self.shared, self.rpc, time_left);
         // Pinned here, or each future around it would have room for another copy.
-        let answer = Metadata::in_time(time_left, std::pin::pin!(self.act(encoding, act))).await;
+        let answer = Metadata::with_timeout(time_left, std::pin::pin!(self.execute(encoding, act))).await;
         let answer = match answer {
             Ok(answer) => self.encode(answer, gzip).await,
             Err(refusal) => Err(refusal),
         };
         started.end(answer.as_ref().err().map(|refusal| refusal.code));
-        answer.map_or_else(|refusal| failure(&refusal), |body| success(body, gzip))
+        answer.map_or_else(|refusal| error_response(&refusal), |body| ok_response(body, gzip))
     }
 
     async fn encode<A: Message + 'static>(&mut self, mut answer: A, gzip: bool) -> Result<Body, RpcError> {
         let length = answer.encoded_len();
-        if length > PIECE_BYTES && !gzip {
-            answer = match Pieces::grpc(answer, length) {
+        if length > CHUNK_BYTES && !gzip {
+            answer = match ChunkedResponse::from_grpc(answer, length) {
                 Ok(pieces) => {
-                    self.shared.metrics.sent(self.metrics, 1, length as u64);
+                    self.shared.metrics.count_sent(self.metrics, 1, length as u64);
                     return Ok(Body::large(self.shared, pieces, None));
                 }
                 Err(answer) => answer,
             };
         }
         let large_min = if gzip { LARGE_GZIP_BYTES_MIN } else { LARGE_BYTES_MIN };
-        let framed = offload::run(length, large_min, move || pieces::framed(answer, gzip)).await?;
-        self.shared.metrics.sent(self.metrics, 1, (framed.len() - PREFIX_BYTES) as u64);
-        Ok(Body::message(framed))
+        let framed = offload::run(length, large_min, move || chunked::encode_frame(answer, gzip)).await?;
+        self.shared.metrics.count_sent(self.metrics, 1, (framed.len() - PREFIX_BYTES) as u64);
+        Ok(Body::grpc_message(framed))
     }
 
-    async fn act<Q, A, F>(
+    async fn execute<Q, A, F>(
         &mut self,
         encoding: Encoding,
         act: fn(&'a Arc<dyn Member>, Q) -> F,
@@ -92,13 +92,13 @@ impl<'a> Call<'a> {
         F: Future<Output = Result<A, RpcError>>,
     {
         // Held until the call is answered.
-        let mut intake = Intake::default();
-        let message = self.read(encoding, &mut intake).await?;
+        let mut intake = BodyReceiver::default();
+        let message = self.read_message(encoding, &mut intake).await?;
         if self.rpc.is_blocking() {
             intake.release_permit();
         }
         self.metadata.check(self.shared.member.as_ref())?;
-        self.shared.metrics.received(self.metrics, message.len(), self.metadata.version());
+        self.shared.metrics.count_request(self.metrics, message.len(), self.metadata.api_version());
         if self.rpc == Rpc::Txn {
             txn_size::check(&message, self.shared.member.limits())?;
         }
@@ -109,12 +109,16 @@ impl<'a> Call<'a> {
     }
 
     /// Reads the single message of a call, and the end of the stream.
-    async fn read(&mut self, encoding: Encoding, intake: &mut Intake) -> Result<Bytes, RpcError> {
+    async fn read_message(
+        &mut self,
+        encoding: Encoding,
+        intake: &mut BodyReceiver,
+    ) -> Result<Bytes, RpcError> {
         let shared = self.shared;
         let mut reader = Reader::new(shared.message_bytes_max, encoding);
         let framed = loop {
-            let Some(piece) = intake.next(shared, &mut self.body).await.map_err(unread)? else {
-                let text = if reader.is_torn() { "unexpected EOF" } else { "EOF" };
+            let Some(piece) = intake.next_chunk(shared, &mut self.body).await.map_err(body_error)? else {
+                let text = if reader.has_partial() { "unexpected EOF" } else { "EOF" };
                 return Err(RpcError::new(Code::Internal, text));
             };
             reader.push(piece);
@@ -122,13 +126,13 @@ impl<'a> Call<'a> {
                 break framed;
             }
             if intake.needs_permit() {
-                self.reserve(intake, reader.expected()).await?;
+                self.reserve(intake, reader.expected_bytes()).await?;
                 reader.reserve();
             }
         };
         let is_ended = self.body.is_end_stream();
-        if reader.is_torn()
-            || (!is_ended && intake.next(shared, &mut self.body).await.map_err(unread)?.is_some())
+        if reader.has_partial()
+            || (!is_ended && intake.next_chunk(shared, &mut self.body).await.map_err(body_error)?.is_some())
         {
             return Err(RpcError::new(Code::Internal, "a unary call must have exactly one message"));
         }
@@ -143,19 +147,19 @@ impl<'a> Call<'a> {
         Ok(message)
     }
 
-    async fn reserve(&mut self, intake: &mut Intake, bytes: usize) -> Result<(), RpcError> {
-        self.shared
-            .member
-            .identify(&self.metadata.caller(self.connection.peer_name.as_ref(), self.connection.address));
+    async fn reserve(&mut self, intake: &mut BodyReceiver, bytes: usize) -> Result<(), RpcError> {
+        self.shared.member.identify_caller(
+            &self.metadata.caller(self.connection.peer_name.as_ref(), self.connection.address),
+        );
         // Boxed, so that small requests do not need memory for it.
-        Box::pin(intake.reserve(self.shared, bytes)).await.map_err(unread)
+        Box::pin(intake.reserve(self.shared, bytes)).await.map_err(body_error)
     }
 }
 
-fn unread(error: BodyError) -> RpcError {
+fn body_error(error: BodyError) -> RpcError {
     match error {
-        BodyError::TooSlow => RpcError::out_of_time(),
-        BodyError::TooLarge | BodyError::TooMany => RpcError::too_many(),
+        BodyError::TooSlow => RpcError::deadline_exceeded(),
+        BodyError::TooLarge | BodyError::TooMany => RpcError::too_many_requests(),
         BodyError::Broken => RpcError::canceled(),
     }
 }

@@ -17,25 +17,25 @@ use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, WWW_AUTHENT
 use http::{Method, Response};
 use prost::Message;
 
-use crate::body::intake::BodyError;
-use crate::body::request::Upload;
-use crate::body::transfer::PIECE_BYTES;
+use crate::body::receive::BodyError;
+use crate::body::request::RequestBody;
+use crate::body::transfer::CHUNK_BYTES;
 use crate::body::{Body, offload};
-use crate::codec::json_error::{error_line, status};
-use crate::codec::json_form::{Form, Lines};
-use crate::codec::json_values::Values;
+use crate::codec::chunked::ChunkedResponse;
+use crate::codec::json_codec::{JsonCodec, LineEncoder};
+use crate::codec::json_error::{error_line, http_status};
+use crate::codec::json_messages::JsonReader;
 use crate::codec::metadata::Metadata;
-use crate::codec::pieces::Pieces;
 use crate::context::measured_call::MeasuredCall;
-use crate::context::{Connection, Shared};
+use crate::context::{Connection, GatewayState};
 use crate::limits::txn_size;
 use crate::rpc::Rpc;
 use crate::shutdown::Shutdown;
 use crate::status::RpcError;
 use crate::stream;
-use crate::stream::{Head, Inlet, Outlet, Streamed};
+use crate::stream::{RequestReader, ResponseWriter, SendHead, StreamBody};
 use crate::v3::streams;
-use crate::v3::unary::{Boxed, with_unary};
+use crate::v3::unary::{BoxFuture, with_unary};
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
@@ -48,40 +48,40 @@ const METADATA_VALUE: HeaderValue = HeaderValue::from_static("application/grpc")
 
 /// A JSON request.
 pub(crate) struct Request<'a> {
-    pub(crate) shared: &'a Arc<Shared>,
+    pub(crate) shared: &'a Arc<GatewayState>,
     pub(crate) method: &'a Method,
     /// The path without the version prefix.
     pub(crate) path: &'a str,
     pub(crate) headers: &'a HeaderMap,
     /// The name in the client's certificate, if that authenticates the request.
     pub(crate) peer_name: Option<&'a Arc<str>>,
-    pub(crate) upload: &'a mut Upload,
+    pub(crate) upload: &'a mut RequestBody,
     pub(crate) connection: &'a Connection,
     /// Ends endless streams at shutdown.
     pub(crate) leave: &'a Shutdown,
 }
 
 /// Answers a request.
-pub(crate) async fn answer(request: Request<'_>) -> Response<Body> {
-    let rpc = match find(request.method, request.path) {
+pub(crate) async fn handle(request: Request<'_>) -> Response<Body> {
+    let rpc = match find_rpc(request.method, request.path) {
         Ok(rpc) => rpc,
-        Err(refusal) => return failure(&refusal),
+        Err(refusal) => return error_response(&refusal),
     };
     if rpc.is_streaming() {
-        return stream(rpc, request).await.unwrap_or_else(|refusal| failure(&refusal));
+        return handle_stream(rpc, request).await.unwrap_or_else(|refusal| error_response(&refusal));
     }
-    match call(rpc, request).await {
+    match handle_unary(rpc, request).await {
         Ok(body) => {
             let mut response = Response::new(body);
             response.headers_mut().insert(CONTENT_TYPE, JSON);
             response.headers_mut().insert(METADATA, METADATA_VALUE);
             response
         }
-        Err(refusal) => failure(&refusal),
+        Err(refusal) => error_response(&refusal),
     }
 }
 
-fn find(method: &Method, path: &str) -> Result<Rpc, RpcError> {
+fn find_rpc(method: &Method, path: &str) -> Result<Rpc, RpcError> {
     let found = Rpc::at_json_path(path).ok_or_else(|| RpcError::new(Code::NotFound, "Not Found"))?;
     if method != Method::POST {
         return Err(RpcError::new(Code::Unimplemented, "Method Not Allowed"));
@@ -89,20 +89,20 @@ fn find(method: &Method, path: &str) -> Result<Rpc, RpcError> {
     Ok(found)
 }
 
-async fn call(rpc: Rpc, request: Request<'_>) -> Result<Body, RpcError> {
+async fn handle_unary(rpc: Rpc, request: Request<'_>) -> Result<Body, RpcError> {
     let shared = request.shared.as_ref();
     let identify = || {
-        if let Ok(metadata) = Metadata::of_json(request.headers) {
-            shared.member.identify(&metadata.caller(request.peer_name, request.connection.address));
+        if let Ok(metadata) = Metadata::from_json(request.headers) {
+            shared.member.identify_caller(&metadata.caller(request.peer_name, request.connection.address));
         }
     };
-    let body = read(shared, request.upload, identify).await?;
+    let body = read_body(shared, request.upload, identify).await?;
     if rpc.is_blocking() {
-        request.upload.intake.release_permit();
+        request.upload.receiver.release_permit();
     }
-    let metadata = Metadata::of_json(request.headers)?;
+    let metadata = Metadata::from_json(request.headers)?;
     let authenticated = OnceLock::new();
-    let call = Call {
+    let call = UnaryCall {
         shared,
         rpc,
         metadata,
@@ -111,35 +111,40 @@ async fn call(rpc: Rpc, request: Request<'_>) -> Result<Body, RpcError> {
         peer_name: request.peer_name,
         authenticated: &authenticated,
     };
-    let running: Boxed<'_, _> = with_unary!(rpc, act => Box::pin(call.run(act)), _ => return Err(RpcError::unimplemented(rpc.names().1)));
+    let running: BoxFuture<'_, _> = with_unary!(rpc, act => Box::pin(call.run(act)), _ => return Err(RpcError::unimplemented(rpc.names().1)));
     running.await
 }
 
-async fn stream(rpc: Rpc, request: Request<'_>) -> Result<Response<Body>, RpcError> {
+async fn handle_stream(rpc: Rpc, request: Request<'_>) -> Result<Response<Body>, RpcError> {
     let shared = Arc::clone(request.shared);
     let bytes_max = body_bytes_max(&shared);
-    let metadata = Metadata::of_json(request.headers)?;
+    let metadata = Metadata::from_json(request.headers)?;
     let Some(body) = request.upload.take_stream(request.connection) else { return Err(RpcError::canceled()) };
-    let mut values = Values::new(Arc::clone(&shared), rpc, body, bytes_max, request.connection.charge());
-    if let Err(refusal) = values.begin().await {
-        request.upload.give_back(values.into_body());
+    let mut values = JsonReader::new(Arc::clone(&shared), rpc, body, bytes_max, request.connection.charge());
+    if let Err(refusal) = values.read_first().await {
+        request.upload.put_back(values.into_body());
         return Err(refusal);
     }
-    let lines = Lines(Form::of(rpc));
+    let lines = LineEncoder(JsonCodec::for_rpc(rpc));
     let caller = metadata.caller(request.peer_name, request.connection.address);
-    shared.member.identify(&caller);
-    let call = stream::Call {
-        outlet: Outlet::new(Arc::clone(&shared), rpc, stream::Form::Json(lines), request.connection.charge()),
-        inlet: Inlet::Json(values),
-        member: shared.authenticated(caller),
+    shared.member.identify_caller(&caller);
+    let call = stream::StreamCall {
+        responses: ResponseWriter::new(
+            Arc::clone(&shared),
+            rpc,
+            stream::ResponseFormat::Json(lines),
+            request.connection.charge(),
+        ),
+        requests: RequestReader::Json(values),
+        member: shared.authenticated_member(caller),
         metadata,
         shared,
         rpc,
     };
-    let mut streamed = Streamed::new(call, request.leave, streams::begin);
-    let mut response = match streamed.start(Head::WithFirst).await {
+    let mut streamed = StreamBody::new(call, request.leave, streams::start_call);
+    let mut response = match streamed.start(SendHead::WithFirst).await {
         Ok(()) => {
-            let has_answers = streamed.has_answers();
+            let has_answers = streamed.has_output();
             let mut response = Response::new(Body::streamed(streamed));
             if has_answers {
                 response.headers_mut().insert(METADATA, METADATA_VALUE);
@@ -147,8 +152,8 @@ async fn stream(rpc: Rpc, request: Request<'_>) -> Result<Response<Body>, RpcErr
             response
         }
         Err(refusal) => {
-            let mut response = Response::new(Body::of(error_line(&refusal)));
-            *response.status_mut() = status(refusal.code);
+            let mut response = Response::new(Body::from_bytes(error_line(&refusal)));
+            *response.status_mut() = http_status(refusal.code);
             response
         }
     };
@@ -156,25 +161,29 @@ async fn stream(rpc: Rpc, request: Request<'_>) -> Result<Response<Body>, RpcErr
     Ok(response)
 }
 
-async fn read(shared: &Shared, upload: &mut Upload, identify: impl Fn()) -> Result<Bytes, RpcError> {
+async fn read_body(
+    shared: &GatewayState,
+    upload: &mut RequestBody,
+    identify: impl Fn(),
+) -> Result<Bytes, RpcError> {
     let bytes_max = body_bytes_max(shared);
     upload.collect(bytes_max, shared, identify).await.map_err(|error| match error {
         BodyError::TooLarge => {
             RpcError::new(Code::ResourceExhausted, format!("http: body larger than max ({bytes_max})"))
         }
-        BodyError::TooSlow => RpcError::out_of_time(),
-        BodyError::TooMany => RpcError::too_many(),
+        BodyError::TooSlow => RpcError::deadline_exceeded(),
+        BodyError::TooMany => RpcError::too_many_requests(),
         BodyError::Broken => RpcError::canceled(),
     })
 }
 
-fn body_bytes_max(shared: &Shared) -> usize {
+fn body_bytes_max(shared: &GatewayState) -> usize {
     // Base64 uses four bytes for three, and there are field names.
     shared.limits.body_bytes_max.max(shared.message_bytes_max.saturating_mul(3) / 2)
 }
 
-struct Call<'a> {
-    shared: &'a Shared,
+struct UnaryCall<'a> {
+    shared: &'a GatewayState,
     rpc: Rpc,
     metadata: Metadata,
     body: Bytes,
@@ -183,7 +192,7 @@ struct Call<'a> {
     authenticated: &'a OnceLock<Arc<dyn Member>>,
 }
 
-impl<'a> Call<'a> {
+impl<'a> UnaryCall<'a> {
     /// In etcd, this gateway is a gRPC client of the server. Calls are therefore counted as gRPC calls, and their
     /// messages have the same limit.
     async fn run<Q, A, F>(mut self, act: fn(&'a Arc<dyn Member>, Q) -> F) -> Result<Body, RpcError>
@@ -192,11 +201,11 @@ impl<'a> Call<'a> {
         A: Message + 'static,
         F: Future<Output = Result<A, RpcError>>,
     {
-        let form = Form::of(self.rpc);
+        let form = JsonCodec::for_rpc(self.rpc);
         let (rpc, limits, body) = (self.rpc, self.shared.member.limits(), std::mem::take(&mut self.body));
         let parsing = offload::run(body.len(), LARGE_BYTES_MIN, move || {
             txn_size::check_json(rpc, &body, limits)?;
-            form.read(&body)
+            form.decode(&body)
         });
         let request: Q = parsing.await??;
         let metrics = self.shared.metrics.call(self.rpc);
@@ -205,16 +214,16 @@ impl<'a> Call<'a> {
         let outcome = if bytes > bytes_max {
             Err(RpcError::message_too_large(bytes, bytes_max))
         } else {
-            self.shared.metrics.received(metrics, bytes, self.metadata.version());
-            let acting = self.act(act, request);
-            Metadata::in_time(self.metadata.time_left(), acting).await
+            self.shared.metrics.count_request(metrics, bytes, self.metadata.api_version());
+            let acting = self.execute(act, request);
+            Metadata::with_timeout(self.metadata.time_left(), acting).await
         };
         started.end(outcome.as_ref().err().map(|refusal| refusal.code));
         let mut response = outcome?;
         let bytes = response.encoded_len();
-        self.shared.metrics.sent(metrics, 1, bytes as u64);
-        if bytes > PIECE_BYTES {
-            response = match Pieces::json(response, form)? {
+        self.shared.metrics.count_sent(metrics, 1, bytes as u64);
+        if bytes > CHUNK_BYTES {
+            response = match ChunkedResponse::from_json(response, form)? {
                 Ok(pieces) => {
                     let length = pieces.json_length();
                     return Ok(Body::large(self.shared, pieces, Some(length)));
@@ -222,10 +231,10 @@ impl<'a> Call<'a> {
                 Err(response) => response,
             };
         }
-        offload::run(bytes, LARGE_BYTES_MIN, move || form.write(&response)).await?.map(Body::of)
+        offload::run(bytes, LARGE_BYTES_MIN, move || form.encode(&response)).await?.map(Body::from_bytes)
     }
 
-    async fn act<Q, A, F>(&self, act: fn(&'a Arc<dyn Member>, Q) -> F, request: Q) -> Result<A, RpcError>
+    async fn execute<Q, A, F>(&self, act: fn(&'a Arc<dyn Member>, Q) -> F, request: Q) -> Result<A, RpcError>
     where
         F: Future<Output = Result<A, RpcError>>,
     {
@@ -239,11 +248,11 @@ impl<'a> Call<'a> {
 }
 
 /// An error response with all three keys that different versions of clients read.
-pub(crate) fn failure(refusal: &RpcError) -> Response<Body> {
+pub(crate) fn error_response(refusal: &RpcError) -> Response<Body> {
     let text = serde_json::Value::from(&*refusal.text);
     let body = format!(r#"{{"error":{text},"code":{},"message":{text}}}"#, refusal.code as u8);
-    let mut response = Response::new(Body::of(body));
-    *response.status_mut() = status(refusal.code);
+    let mut response = Response::new(Body::from_bytes(body));
+    *response.status_mut() = http_status(refusal.code);
     response.headers_mut().insert(CONTENT_TYPE, JSON);
     if refusal.code == Code::Unauthenticated
         && let Ok(challenge) = HeaderValue::from_str(&refusal.text)

@@ -14,10 +14,10 @@ use crate::descriptors::POOL;
 use crate::rpc::Rpc;
 
 /// OpenAPI 3.0.
-pub(crate) static OPENAPI: LazyLock<Bytes> = LazyLock::new(|| Description::make(Dialect::OpenApi));
+pub(crate) static OPENAPI: LazyLock<Bytes> = LazyLock::new(|| SpecBuilder::build(Dialect::OpenApi));
 
 /// Swagger 2.0.
-pub(crate) static SWAGGER: LazyLock<Bytes> = LazyLock::new(|| Description::make(Dialect::Swagger));
+pub(crate) static SWAGGER: LazyLock<Bytes> = LazyLock::new(|| SpecBuilder::build(Dialect::Swagger));
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Dialect {
@@ -46,15 +46,15 @@ impl Dialect {
 }
 
 /// A description under construction.
-struct Description {
+struct SpecBuilder {
     dialect: Dialect,
     schemas: BTreeMap<String, Value>,
 }
 
-impl Description {
-    fn make(dialect: Dialect) -> Bytes {
+impl SpecBuilder {
+    fn build(dialect: Dialect) -> Bytes {
         let mut description = Self { dialect, schemas: BTreeMap::new() };
-        description.schemas.insert("Error".to_owned(), error());
+        description.schemas.insert("Error".to_owned(), error_schema());
         let mut paths = Map::new();
         for rpc in Rpc::ALL {
             let (service, method) = rpc.names();
@@ -65,15 +65,15 @@ impl Description {
                 paths.insert(format!("/v3{path}"), json!({ "post": operation }));
             }
         }
-        Bytes::from(description.whole(&Value::Object(paths)).to_string())
+        Bytes::from(description.document(&Value::Object(paths)).to_string())
     }
 
-    fn whole(&self, paths: &Value) -> Value {
+    fn document(&self, paths: &Value) -> Value {
         let info = json!({
             "title": "etcd v3 over JSON",
             "description": "Bytes are in base64, and 64-bit numbers are strings. Streams read several requests from \
                             the body, and return one line per response. /v3beta and /v3alpha are aliases of /v3.",
-            "version": api::level::SERVER,
+            "version": api::version::SERVER,
         });
         match self.dialect {
             Dialect::OpenApi => json!({
@@ -100,8 +100,8 @@ impl Description {
         if number > 0 {
             id.push_str(&(number + 1).to_string());
         }
-        let request = self.message(&method.input());
-        let mut answer = self.message(&method.output());
+        let request = self.message_schema(&method.input());
+        let mut answer = self.message_schema(&method.output());
         let error = self.dialect.reference("Error");
         if method.is_server_streaming() {
             answer = json!({ "type": "object", "properties": { "result": answer, "error": error } });
@@ -127,19 +127,19 @@ impl Description {
     }
 
     /// A reference to a message, whose schema is created at its first use.
-    fn message(&mut self, message: &MessageDescriptor) -> Value {
+    fn message_schema(&mut self, message: &MessageDescriptor) -> Value {
         let name = schema_name(message.full_name());
         if !self.schemas.contains_key(&name) {
             // A message can contain itself, like a transaction.
             self.schemas.insert(name.clone(), Value::Null);
-            let fields = message.fields().map(|field| (field.name().to_owned(), self.field(&field)));
+            let fields = message.fields().map(|field| (field.name().to_owned(), self.field_schema(&field)));
             let properties: Map<String, Value> = fields.collect();
             self.schemas.insert(name.clone(), json!({ "type": "object", "properties": properties }));
         }
         self.dialect.reference(&name)
     }
 
-    fn enumeration(&mut self, kind: &EnumDescriptor) -> Value {
+    fn enum_schema(&mut self, kind: &EnumDescriptor) -> Value {
         let name = schema_name(kind.full_name());
         let values: Vec<String> = kind.values().map(|value| value.name().to_owned()).collect();
         self.schemas
@@ -147,10 +147,10 @@ impl Description {
         self.dialect.reference(&name)
     }
 
-    fn field(&mut self, field: &FieldDescriptor) -> Value {
+    fn field_schema(&mut self, field: &FieldDescriptor) -> Value {
         let one = match field.kind() {
-            Kind::Message(message) => self.message(&message),
-            Kind::Enum(kind) => self.enumeration(&kind),
+            Kind::Message(message) => self.message_schema(&message),
+            Kind::Enum(kind) => self.enum_schema(&kind),
             Kind::Bool => json!({ "type": "boolean" }),
             Kind::String => json!({ "type": "string" }),
             Kind::Bytes => json!({ "type": "string", "format": "byte" }),
@@ -169,7 +169,7 @@ fn schema_name(full_name: &str) -> String {
     full_name.replace('.', "")
 }
 
-fn error() -> Value {
+fn error_schema() -> Value {
     json!({
         "type": "object",
         "properties": {
@@ -185,19 +185,19 @@ mod tests {
     use super::*;
 
     /// All references in a value.
-    fn references<'a>(value: &'a Value, found: &mut Vec<&'a str>) {
+    fn collect_references<'a>(value: &'a Value, found: &mut Vec<&'a str>) {
         match value {
             Value::Object(fields) => {
                 found.extend(fields.get("$ref").and_then(Value::as_str));
-                fields.values().for_each(|value| references(value, found));
+                fields.values().for_each(|value| collect_references(value, found));
             }
-            Value::Array(items) => items.iter().for_each(|item| references(item, found)),
+            Value::Array(items) => items.iter().for_each(|item| collect_references(item, found)),
             _ => {}
         }
     }
 
     #[test]
-    fn every_path_is_described_and_every_reference_leads_somewhere() {
+    fn spec_has_every_path_and_all_references_resolve() {
         for (text, prefix, schemas) in [
             (&*OPENAPI, "#/components/schemas/", "/components/schemas"),
             (&*SWAGGER, "#/definitions/", "/definitions"),
@@ -209,7 +209,7 @@ mod tests {
             }
             let known = description.pointer(schemas).and_then(Value::as_object).expect("schemas");
             let mut found = Vec::new();
-            references(&description, &mut found);
+            collect_references(&description, &mut found);
             for reference in found {
                 let name = reference.strip_prefix(prefix).expect("a reference to a schema");
                 assert!(known[name].is_object(), "{name}");

@@ -7,7 +7,7 @@ use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 
-use crate::json::websocket_frames::{Arrival, Frames, LAST, Malformed, opcode};
+use crate::json::websocket_frames::{FIN, FrameDecoder, FrameEvent, ProtocolError, opcode};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::{Buf as _, Bytes};
@@ -23,10 +23,10 @@ use sha1::{Digest as _, Sha1};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufWriter, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 
-use crate::body::request::Upload;
+use crate::body::request::RequestBody;
 use crate::body::{Body, text};
-use crate::conn::upgrade::Session;
-use crate::context::{Connection, Shared};
+use crate::conn::upgrade::WebSocketUpgrade;
+use crate::context::{Connection, GatewayState};
 use crate::json;
 use crate::rpc::Rpc;
 use crate::shutdown::{Shutdown, ShutdownSignal};
@@ -36,29 +36,29 @@ const PROTOCOL_VERSION: HeaderValue = HeaderValue::from_static("13");
 /// The protocol by which a web page sends its token, since it cannot set other headers.
 const BEARER: &str = "Bearer";
 /// Proves that the server understands the protocol (RFC 6455, section 1.3).
-const MAGIC: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+const ACCEPT_GUID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// The number of bytes that are read at once.
 const READ_BYTES: usize = 16 * 1024;
 
 /// The reasons why a connection is closed (RFC 6455, section 7.4.1).
-const DONE: u16 = 1000;
+const NORMAL_CLOSURE: u16 = 1000;
 const GOING_AWAY: u16 = 1001;
 const PROTOCOL_ERROR: u16 = 1002;
 
 /// Whether a client asks for a WebSocket.
-pub(crate) fn is_wanted<B>(request: &Request<B>) -> bool {
+pub(crate) fn is_upgrade_request<B>(request: &Request<B>) -> bool {
     let is_named = |value: &HeaderValue| value.as_bytes().eq_ignore_ascii_case(b"websocket");
     request.method() == Method::GET
         && request.version() == Version::HTTP_11
         && request.headers().get(UPGRADE).is_some_and(is_named)
 }
 
-/// Answers a request for a WebSocket. The connection then continues with the [`Session`].
+/// Answers a request for a WebSocket. The connection then continues with the [`WebSocketUpgrade`].
 pub(crate) fn accept(mut request: Request<()>, path: &str, connection: &Connection) -> Response<Body> {
     let upgrade = hyper::upgrade::on(&mut request);
     let mut headers = std::mem::take(request.headers_mut());
     let is_known = headers.get(SEC_WEBSOCKET_VERSION) == Some(&PROTOCOL_VERSION);
-    let proof = headers.get(SEC_WEBSOCKET_KEY).and_then(proof);
+    let proof = headers.get(SEC_WEBSOCKET_KEY).and_then(accept_key);
     let (Some(proof), Some(activity)) = (proof.filter(|_| is_known), &connection.activity) else {
         let mut response = text::error(StatusCode::BAD_REQUEST, "Bad Request");
         response.headers_mut().insert(SEC_WEBSOCKET_VERSION, PROTOCOL_VERSION);
@@ -69,99 +69,101 @@ pub(crate) fn accept(mut request: Request<()>, path: &str, connection: &Connecti
     response.headers_mut().insert(UPGRADE, HeaderValue::from_static("websocket"));
     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     response.headers_mut().insert(SEC_WEBSOCKET_ACCEPT, proof);
-    if let Some(token) = headers.get(SEC_WEBSOCKET_PROTOCOL).and_then(token) {
+    if let Some(token) = headers.get(SEC_WEBSOCKET_PROTOCOL).and_then(bearer_token) {
         headers.insert(AUTHORIZATION, token);
         response.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(BEARER));
     }
-    activity.hand_over(Session { path: path.to_owned(), headers, upgrade });
+    activity.set_upgrade(WebSocketUpgrade { path: path.to_owned(), headers, upgrade });
     response
 }
 
 /// The value for `Sec-WebSocket-Accept`; `None` if the key is not valid.
-fn proof(key: &HeaderValue) -> Option<HeaderValue> {
+fn accept_key(key: &HeaderValue) -> Option<HeaderValue> {
     const KEY_BYTES: usize = 16;
     BASE64_STANDARD.decode(key).ok().filter(|key| key.len() == KEY_BYTES)?;
-    let proof = Sha1::new().chain_update(key).chain_update(MAGIC).finalize();
+    let proof = Sha1::new().chain_update(key).chain_update(ACCEPT_GUID).finalize();
     HeaderValue::from_str(&BASE64_STANDARD.encode(proof)).ok()
 }
 
 /// The credentials in a list of protocols like `Bearer, abc`.
-fn token(protocols: &HeaderValue) -> Option<HeaderValue> {
+fn bearer_token(protocols: &HeaderValue) -> Option<HeaderValue> {
     let token = protocols.to_str().ok()?.strip_prefix(BEARER)?.strip_prefix(',')?;
     let mut value = HeaderValue::from_str(&format!("{BEARER} {}", token.trim())).ok()?;
     value.set_sensitive(true);
     Some(value)
 }
 
-impl Session {
+impl WebSocketUpgrade {
     /// Serves the call until it ends, or the client closes the connection.
-    pub(crate) async fn run(self, shared: &Arc<Shared>, connection: &Connection, leave: &Shutdown) {
+    pub(crate) async fn run(self, shared: &Arc<GatewayState>, connection: &Connection, leave: &Shutdown) {
         let Self { path, headers, upgrade } = self;
         let Ok(upgraded) = upgrade.await else { return };
         let (reader, writer) = tokio::io::split(TokioIo::new(upgraded));
         let (data, body) = mpsc::channel(1);
         let many = [Rpc::Watch, Rpc::LeaseKeepAlive, Rpc::Reflection, Rpc::OldReflection];
-        let mut inbound = Inbound {
+        let mut inbound = MessageReader {
             reader,
-            frames: Frames::default(),
+            frames: FrameDecoder::default(),
             next: None,
             data: Some(data),
             is_single: Rpc::at_json_path(&path).is_none_or(|rpc| !many.contains(&rpc)),
-            leaving: leave.wait(),
+            shutdown: leave.signal(),
         };
-        let mut outbound = Outbound { writer: BufWriter::new(writer), in_message: false };
-        let mut upload = Upload::of_messages(body);
+        let mut outbound = MessageWriter { writer: BufWriter::new(writer), in_message: false };
+        let mut upload = RequestBody::from_websocket(body);
         let (method, upload) = (&Method::POST, &mut upload);
         let (path, headers) = (&path, &headers);
         let request =
             json::Request { shared, method, path, headers, peer_name: None, upload, connection, leave };
         // If the connection is broken, there is nobody to tell.
-        if let Ok(reason) = converse(request, &mut inbound, &mut outbound).await
+        if let Ok(reason) = serve_call(request, &mut inbound, &mut outbound).await
             && outbound.close(reason).await.is_ok()
         {
             // The client may lose the last messages if the connection is closed before it has answered.
             inbound.data = None;
-            let ended = async { while !matches!(inbound.next().await, Control::End(_) | Control::Gone) {} };
+            let ended = async {
+                while !matches!(inbound.next().await, ControlEvent::Close(_) | ControlEvent::Disconnected) {}
+            };
             let _is_late = tokio::time::timeout(shared.limits.discard_time_max, ended).await;
         }
     }
 }
 
 /// Answers a request. Returns the reason for closing the connection.
-async fn converse(
+async fn serve_call(
     request: json::Request<'_>,
-    inbound: &mut Inbound,
-    outbound: &mut Outbound,
+    inbound: &mut MessageReader,
+    outbound: &mut MessageWriter,
 ) -> io::Result<u16> {
     let shared = request.shared;
-    let mut answering = pin!(json::answer(request));
+    let mut answering = pin!(json::handle(request));
     let mut response = loop {
         tokio::select! {
             biased;
             response = &mut answering => break response,
             control = inbound.next() => {
-                if let Some(reason) = outbound.react(control).await? {
+                if let Some(reason) = outbound.handle_control(control).await? {
                     return Ok(reason);
                 }
             }
         }
     };
     if let Some(request) = admission::Request::current() {
-        response.body_mut().count(shared, &request);
+        response.body_mut().count_sent(shared, &request);
     }
     let mut body = response.into_body();
     loop {
         tokio::select! {
             biased;
             control = inbound.next() => {
-                if let Some(reason) = outbound.react(control).await? {
+                if let Some(reason) = outbound.handle_control(control).await? {
                     return Ok(reason);
                 }
             }
             piece = body.frame() => {
-                let Some(piece) = piece else { return Ok(DONE) };
+                let Some(piece) = piece else { return Ok(NORMAL_CLOSURE) };
                 if let Ok(data) = piece.map_err(io::Error::other)?.into_data() {
-                    outbound.send(data).await?;
+                    outbound.send_lines(data).await?;
                 }
             }
         }
@@ -169,30 +171,30 @@ async fn converse(
 }
 
 /// What has to be done besides passing on data.
-enum Control {
+enum ControlEvent {
     Pong(Bytes),
     /// Close the connection for this reason.
-    End(u16),
+    Close(u16),
     /// The connection is broken.
-    Gone,
+    Disconnected,
 }
 
 /// Receives messages, and passes them on as the body of a request.
-struct Inbound {
+struct MessageReader {
     reader: ReadHalf<TokioIo<Upgraded>>,
-    frames: Frames,
+    frames: FrameDecoder,
     /// Data that is passed on next.
     next: Option<Bytes>,
     /// `None` after the last request. Further data is ignored.
     data: Option<mpsc::Sender<Bytes>>,
     /// The call has only one request.
     is_single: bool,
-    leaving: ShutdownSignal,
+    shutdown: ShutdownSignal,
 }
 
-impl Inbound {
+impl MessageReader {
     /// Passes on data until something else has to be done. Can be canceled and called again.
-    async fn next(&mut self) -> Control {
+    async fn next(&mut self) -> ControlEvent {
         loop {
             if self.next.is_some()
                 && let Some(data) = &self.data
@@ -203,23 +205,23 @@ impl Inbound {
             }
             self.next = None;
             match self.frames.next() {
-                Ok(Some(Arrival::Data(data))) => self.next = Some(data),
-                Ok(Some(Arrival::End)) if self.is_single => self.data = None,
+                Ok(Some(FrameEvent::Data(data))) => self.next = Some(data),
+                Ok(Some(FrameEvent::End)) if self.is_single => self.data = None,
                 // The values in the body of a request are separated by space.
-                Ok(Some(Arrival::End)) => self.next = Some(Bytes::from_static(b"\n")),
-                Ok(Some(Arrival::Ping(data))) => return Control::Pong(data),
-                Ok(Some(Arrival::Close)) => return Control::End(DONE),
-                Err(Malformed) => return Control::End(PROTOCOL_ERROR),
+                Ok(Some(FrameEvent::End)) => self.next = Some(Bytes::from_static(b"\n")),
+                Ok(Some(FrameEvent::Ping(data))) => return ControlEvent::Pong(data),
+                Ok(Some(FrameEvent::Close)) => return ControlEvent::Close(NORMAL_CLOSURE),
+                Err(ProtocolError) => return ControlEvent::Close(PROTOCOL_ERROR),
                 Ok(None) => {
-                    let is_silent = self.frames.is_new();
+                    let is_silent = self.frames.is_unused();
                     self.frames.bytes.reserve(READ_BYTES);
                     let read = tokio::select! {
                         read = self.reader.read_buf(&mut self.frames.bytes) => read,
                         // A client that has not asked for anything does not delay the shutdown.
-                        () = self.leaving.begun(), if is_silent => return Control::End(GOING_AWAY),
+                        () = self.shutdown.begun(), if is_silent => return ControlEvent::Close(GOING_AWAY),
                     };
                     if !matches!(read, Ok(1..)) {
-                        return Control::Gone;
+                        return ControlEvent::Disconnected;
                     }
                 }
             }
@@ -228,28 +230,28 @@ impl Inbound {
 }
 
 /// Sends messages.
-struct Outbound {
+struct MessageWriter {
     writer: BufWriter<WriteHalf<TokioIo<Upgraded>>>,
     /// The next frame continues a message.
     in_message: bool,
 }
 
-impl Outbound {
+impl MessageWriter {
     /// Returns the reason if the connection must be closed.
-    async fn react(&mut self, control: Control) -> io::Result<Option<u16>> {
+    async fn handle_control(&mut self, control: ControlEvent) -> io::Result<Option<u16>> {
         match control {
-            Control::Pong(data) => {
-                self.frame(LAST | opcode::PONG, &data).await?;
+            ControlEvent::Pong(data) => {
+                self.write_frame(FIN | opcode::PONG, &data).await?;
                 self.writer.flush().await?;
                 Ok(None)
             }
-            Control::End(reason) => Ok(Some(reason)),
-            Control::Gone => Err(io::ErrorKind::UnexpectedEof.into()),
+            ControlEvent::Close(reason) => Ok(Some(reason)),
+            ControlEvent::Disconnected => Err(io::ErrorKind::UnexpectedEof.into()),
         }
     }
 
     /// Sends lines as messages. A line that arrives in pieces is sent in as many frames.
-    async fn send(&mut self, mut data: Bytes) -> io::Result<()> {
+    async fn send_lines(&mut self, mut data: Bytes) -> io::Result<()> {
         while !data.is_empty() {
             let end = data.iter().position(|byte| *byte == b'\n');
             let line = data.split_to(end.unwrap_or(data.len()));
@@ -257,19 +259,19 @@ impl Outbound {
                 data.advance(1);
             }
             if !line.is_empty() || self.in_message {
-                self.part(&line, end.is_some()).await?;
+                self.write_fragment(&line, end.is_some()).await?;
             }
         }
         self.writer.flush().await
     }
 
-    async fn part(&mut self, data: &[u8], is_last: bool) -> io::Result<()> {
+    async fn write_fragment(&mut self, data: &[u8], is_last: bool) -> io::Result<()> {
         let kind = if self.in_message { opcode::CONTINUATION } else { opcode::TEXT };
         self.in_message = !is_last;
-        self.frame(if is_last { LAST | kind } else { kind }, data).await
+        self.write_frame(if is_last { FIN | kind } else { kind }, data).await
     }
 
-    async fn frame(&mut self, first: u8, data: &[u8]) -> io::Result<()> {
+    async fn write_frame(&mut self, first: u8, data: &[u8]) -> io::Result<()> {
         self.writer.write_u8(first).await?;
         match data.len() {
             length @ ..=125 => self.writer.write_u8(length as u8).await?,
@@ -287,9 +289,9 @@ impl Outbound {
 
     async fn close(&mut self, reason: u16) -> io::Result<()> {
         if self.in_message {
-            self.part(b"", true).await?;
+            self.write_fragment(b"", true).await?;
         }
-        self.frame(LAST | opcode::CLOSE, &reason.to_be_bytes()).await?;
+        self.write_frame(FIN | opcode::CLOSE, &reason.to_be_bytes()).await?;
         self.writer.flush().await
     }
 }

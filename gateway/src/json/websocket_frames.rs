@@ -18,7 +18,7 @@ pub(crate) mod opcode {
 }
 
 /// The last frame of a message.
-pub(crate) const LAST: u8 = 0x80;
+pub(crate) const FIN: u8 = 0x80;
 const RESERVED: u8 = 0x70;
 const MASKED: u8 = 0x80;
 /// The maximum payload of a control frame.
@@ -26,7 +26,7 @@ const CONTROL_BYTES_MAX: usize = 125;
 
 /// Something that has arrived.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Arrival {
+pub(crate) enum FrameEvent {
     /// A part of a message.
     Data(Bytes),
     /// The message is complete.
@@ -39,11 +39,11 @@ pub(crate) enum Arrival {
 
 /// A frame violates the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Malformed;
+pub(crate) struct ProtocolError;
 
 /// Decodes frames.
 #[derive(Debug, Default)]
-pub(crate) struct Frames {
+pub(crate) struct FrameDecoder {
     /// Bytes that were received and not decoded yet.
     pub(crate) bytes: BytesMut,
     payload: Option<Payload>,
@@ -62,21 +62,21 @@ struct Payload {
 }
 
 /// The first bytes of a frame.
-struct Head {
+struct FrameHeader {
     opcode: u8,
     is_last: bool,
     payload_bytes: u64,
     mask: [u8; 4],
 }
 
-impl Frames {
+impl FrameDecoder {
     /// Whether no message has begun to arrive.
-    pub(crate) fn is_new(&self) -> bool {
+    pub(crate) fn is_unused(&self) -> bool {
         self.bytes.is_empty() && !self.has_message
     }
 
     /// The next arrival; `None` if more bytes are needed.
-    pub(crate) fn next(&mut self) -> Result<Option<Arrival>, Malformed> {
+    pub(crate) fn next(&mut self) -> Result<Option<FrameEvent>, ProtocolError> {
         loop {
             if let Some(payload) = &mut self.payload {
                 if payload.left == 0 {
@@ -85,7 +85,7 @@ impl Frames {
                     if self.in_message {
                         continue;
                     }
-                    return Ok(Some(Arrival::End));
+                    return Ok(Some(FrameEvent::End));
                 }
                 let here = usize::try_from(payload.left).unwrap_or(usize::MAX).min(self.bytes.len());
                 if here == 0 {
@@ -94,17 +94,17 @@ impl Frames {
                 let mut data = self.bytes.split_to(here);
                 payload.left -= here as u64;
                 unmask(&mut data, &mut payload.mask);
-                return Ok(Some(Arrival::Data(data.freeze())));
+                return Ok(Some(FrameEvent::Data(data.freeze())));
             }
-            let Some((head, head_bytes)) = head(&self.bytes)? else { return Ok(None) };
-            let Head { opcode, is_last, payload_bytes, mut mask } = head;
+            let Some((head, head_bytes)) = parse_header(&self.bytes)? else { return Ok(None) };
+            let FrameHeader { opcode, is_last, payload_bytes, mut mask } = head;
             match opcode {
                 opcode::CONTINUATION if self.in_message => {}
                 opcode::TEXT | opcode::BINARY if !self.in_message => {}
                 opcode::CLOSE | opcode::PING | opcode::PONG => {
-                    let length = usize::try_from(payload_bytes).map_err(|_| Malformed)?;
+                    let length = usize::try_from(payload_bytes).map_err(|_| ProtocolError)?;
                     if !is_last || length > CONTROL_BYTES_MAX {
-                        return Err(Malformed);
+                        return Err(ProtocolError);
                     }
                     if self.bytes.len() < head_bytes + length {
                         return Ok(None);
@@ -113,13 +113,13 @@ impl Frames {
                     let mut data = self.bytes.split_to(length);
                     unmask(&mut data, &mut mask);
                     match opcode {
-                        opcode::CLOSE => return Ok(Some(Arrival::Close)),
-                        opcode::PING => return Ok(Some(Arrival::Ping(data.freeze()))),
+                        opcode::CLOSE => return Ok(Some(FrameEvent::Close)),
+                        opcode::PING => return Ok(Some(FrameEvent::Ping(data.freeze()))),
                         // Nothing waits for a pong.
                         _ => continue,
                     }
                 }
-                _ => return Err(Malformed),
+                _ => return Err(ProtocolError),
             }
             self.bytes.advance(head_bytes);
             self.has_message = true;
@@ -129,11 +129,11 @@ impl Frames {
 }
 
 /// Decodes the head of a frame, and returns its length. `None` if more bytes are needed.
-fn head(bytes: &[u8]) -> Result<Option<(Head, usize)>, Malformed> {
+fn parse_header(bytes: &[u8]) -> Result<Option<(FrameHeader, usize)>, ProtocolError> {
     let [first, second, rest @ ..] = bytes else { return Ok(None) };
     // Extensions are never agreed on, and a client must mask its frames.
     if first & RESERVED != 0 || second & MASKED == 0 {
-        return Err(Malformed);
+        return Err(ProtocolError);
     }
     let length_bytes = match second & !MASKED {
         126 => 2,
@@ -147,9 +147,9 @@ fn head(bytes: &[u8]) -> Result<Option<(Head, usize)>, Malformed> {
         _ => length.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte)),
     };
     if i64::try_from(payload_bytes).is_err() {
-        return Err(Malformed);
+        return Err(ProtocolError);
     }
-    let head = Head { opcode: first & 0xf, is_last: first & LAST != 0, payload_bytes, mask: *mask };
+    let head = FrameHeader { opcode: first & 0xf, is_last: first & FIN != 0, payload_bytes, mask: *mask };
     Ok(Some((head, 2 + length_bytes + mask.len())))
 }
 
@@ -170,7 +170,7 @@ mod tests {
 
     const MASK: [u8; 4] = [1, 2, 3, 250];
 
-    fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
+    fn masked_frame(first: u8, payload: &[u8]) -> Vec<u8> {
         let mut frame = vec![first];
         match payload.len() {
             length @ ..126 => frame.push(MASKED | length as u8),
@@ -191,22 +191,22 @@ mod tests {
     }
 
     /// Everything that arrives, with the data of each message joined.
-    fn read(bytes: &[u8], size: usize) -> (Vec<String>, bool) {
-        let (mut frames, mut told, mut message) = (Frames::default(), Vec::new(), Vec::new());
+    fn decode_frames(bytes: &[u8], size: usize) -> (Vec<String>, bool) {
+        let (mut frames, mut told, mut message) = (FrameDecoder::default(), Vec::new(), Vec::new());
         for piece in bytes.chunks(size) {
             frames.bytes.extend_from_slice(piece);
             loop {
                 match frames.next() {
-                    Ok(Some(Arrival::Data(data))) => message.extend_from_slice(&data),
-                    Ok(Some(Arrival::End)) => {
+                    Ok(Some(FrameEvent::Data(data))) => message.extend_from_slice(&data),
+                    Ok(Some(FrameEvent::End)) => {
                         let start = message.iter().take(9).map(|byte| char::from(*byte)).collect::<String>();
                         told.push(format!("{} bytes: {start}", message.len()));
                         message.clear();
                     }
-                    Ok(Some(Arrival::Ping(data))) => told.push(format!("ping {}", data.escape_ascii())),
-                    Ok(Some(Arrival::Close)) => told.push("close".to_owned()),
+                    Ok(Some(FrameEvent::Ping(data))) => told.push(format!("ping {}", data.escape_ascii())),
+                    Ok(Some(FrameEvent::Close)) => told.push("close".to_owned()),
                     Ok(None) => break,
-                    Err(Malformed) => return (told, true),
+                    Err(ProtocolError) => return (told, true),
                 }
             }
         }
@@ -214,19 +214,19 @@ mod tests {
     }
 
     #[test]
-    fn messages_arrive_in_any_pieces() {
+    fn decoder_yields_messages_for_any_chunking() {
         let long = "l".repeat(70_000);
         let bytes = [
-            frame(LAST | opcode::TEXT, b"one"),
-            frame(opcode::TEXT, b"t"),
-            frame(LAST | opcode::PING, b"in between"),
-            frame(opcode::CONTINUATION, b""),
-            frame(LAST | opcode::CONTINUATION, b"wo"),
-            frame(LAST | opcode::PONG, b""),
-            frame(LAST | opcode::BINARY, &long.as_bytes()[..300]),
-            frame(LAST | opcode::TEXT, long.as_bytes()),
-            frame(LAST | opcode::TEXT, b""),
-            frame(LAST | opcode::CLOSE, &[3, 232]),
+            masked_frame(FIN | opcode::TEXT, b"one"),
+            masked_frame(opcode::TEXT, b"t"),
+            masked_frame(FIN | opcode::PING, b"in between"),
+            masked_frame(opcode::CONTINUATION, b""),
+            masked_frame(FIN | opcode::CONTINUATION, b"wo"),
+            masked_frame(FIN | opcode::PONG, b""),
+            masked_frame(FIN | opcode::BINARY, &long.as_bytes()[..300]),
+            masked_frame(FIN | opcode::TEXT, long.as_bytes()),
+            masked_frame(FIN | opcode::TEXT, b""),
+            masked_frame(FIN | opcode::CLOSE, &[3, 232]),
         ]
         .concat();
         let expect = [
@@ -239,26 +239,29 @@ mod tests {
             "close",
         ];
         for size in [1, 2, 3, 5, 7, 11, 4096, bytes.len()] {
-            assert_eq!(read(&bytes, size), (expect.map(str::to_owned).to_vec(), false), "{size}");
+            assert_eq!(decode_frames(&bytes, size), (expect.map(str::to_owned).to_vec(), false), "{size}");
         }
     }
 
     #[test]
     fn malformed_frames_are_refused() {
-        let unmasked = vec![LAST | opcode::TEXT, 1, b'a'];
-        let endless = [&[LAST | opcode::TEXT, MASKED | 127][..], &[255; 8], &MASK].concat();
+        let unmasked = vec![FIN | opcode::TEXT, 1, b'a'];
+        let endless = [&[FIN | opcode::TEXT, MASKED | 127][..], &[255; 8], &MASK].concat();
         for (name, bytes) in [
             ("not masked", unmasked),
             ("a length above 2^63", endless),
-            ("a reserved bit", frame(LAST | 0x40 | opcode::TEXT, b"a")),
-            ("an unknown kind", frame(LAST | 3, b"a")),
-            ("a continuation of nothing", frame(LAST | opcode::CONTINUATION, b"a")),
-            ("a message in a message", [frame(opcode::TEXT, b"a"), frame(opcode::TEXT, b"b")].concat()),
-            ("a ping in parts", frame(opcode::PING, b"a")),
-            ("a long ping", frame(LAST | opcode::PING, &[0; 126])),
+            ("a reserved bit", masked_frame(FIN | 0x40 | opcode::TEXT, b"a")),
+            ("an unknown kind", masked_frame(FIN | 3, b"a")),
+            ("a continuation of nothing", masked_frame(FIN | opcode::CONTINUATION, b"a")),
+            (
+                "a message in a message",
+                [masked_frame(opcode::TEXT, b"a"), masked_frame(opcode::TEXT, b"b")].concat(),
+            ),
+            ("a ping in parts", masked_frame(opcode::PING, b"a")),
+            ("a long ping", masked_frame(FIN | opcode::PING, &[0; 126])),
         ] {
             for size in [1, bytes.len()] {
-                assert_eq!(read(&bytes, size), (vec![], true), "{name}");
+                assert_eq!(decode_frames(&bytes, size), (vec![], true), "{name}");
             }
         }
     }

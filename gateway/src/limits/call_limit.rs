@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 /// The number of stripes. If there are more threads, they share stripes, which only costs time.
 const STRIPES: usize = 8;
 /// The maximum number of places that a stripe reserves at once.
-const STRIDE_MAX: i64 = 256;
+const BATCH_MAX: i64 = 256;
 
 /// A connection may have this many calls, even if fewer are left for others.
-const FEW_CALLS: u32 = 100;
+const GUARANTEED_CALLS: u32 = 100;
 
 /// A limit for calls in progress.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub(crate) struct CallLimit {
     left: AtomicI64,
     /// The reserved but unused places of each stripe.
     spare: [Stripe; STRIPES],
-    stride: i64,
+    batch: i64,
 }
 
 /// Has a cache line of its own, which avoids false sharing.
@@ -43,39 +43,39 @@ impl CallLimit {
     pub(crate) fn new(calls_max: usize) -> Self {
         let calls_max = i64::try_from(calls_max).unwrap_or(i64::MAX);
         // Stripes reserve at most an eighth of all places without using them.
-        let stride = (calls_max / (8 * 2 * STRIPES as i64)).clamp(1, STRIDE_MAX);
-        Self { left: AtomicI64::new(calls_max), spare: Default::default(), stride }
+        let batch = (calls_max / (8 * 2 * STRIPES as i64)).clamp(1, BATCH_MAX);
+        Self { left: AtomicI64::new(calls_max), spare: Default::default(), batch }
     }
 
     /// Whether more calls are free than one connection has already. So it never takes the last ones from the others.
-    pub(crate) fn has_left(&self, calls: u32) -> bool {
-        calls <= FEW_CALLS || i64::from(calls) <= self.left.load(Ordering::Relaxed)
+    pub(crate) fn has_capacity_for(&self, calls: u32) -> bool {
+        calls <= GUARANTEED_CALLS || i64::from(calls) <= self.left.load(Ordering::Relaxed)
     }
 
     /// Takes a place. Returns false if there is none.
-    pub(crate) fn enter(&self) -> bool {
+    pub(crate) fn try_acquire(&self) -> bool {
         let spare = self.stripe();
         if spare.fetch_sub(1, Ordering::Relaxed) > 0 {
             return true;
         }
-        let taken = if self.take(self.stride) { self.stride } else { i64::from(self.take(1)) };
+        let taken = if self.reserve(self.batch) { self.batch } else { i64::from(self.reserve(1)) };
         // The call uses one of the reserved places, which was subtracted above.
         spare.fetch_add(taken.max(1), Ordering::Relaxed);
         taken > 0
     }
 
     /// Returns a place.
-    pub(crate) fn leave(&self) {
+    pub(crate) fn release(&self) {
         let spare = self.stripe();
-        let returned = spare.fetch_add(1, Ordering::Relaxed) >= 2 * self.stride;
+        let returned = spare.fetch_add(1, Ordering::Relaxed) >= 2 * self.batch;
         // Other threads may have used the places in the meantime.
-        let less = |places: i64| (places >= self.stride).then(|| places - self.stride);
+        let less = |places: i64| (places >= self.batch).then(|| places - self.batch);
         if returned && spare.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok() {
-            self.left.fetch_add(self.stride, Ordering::Relaxed);
+            self.left.fetch_add(self.batch, Ordering::Relaxed);
         }
     }
 
-    fn take(&self, calls: i64) -> bool {
+    fn reserve(&self, calls: i64) -> bool {
         let less = |left: i64| (left >= calls).then(|| left - calls);
         self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
     }
@@ -95,20 +95,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_is_room_for_so_many_and_no_more() {
+    fn limit_admits_exactly_calls_max() {
         for calls_max in [0, 1, 5, 1000, 100_000] {
             let call_limit = CallLimit::new(calls_max);
             for _ in 0..2 {
-                let entered = (0..calls_max + 10).filter(|_| call_limit.enter()).count();
+                let entered = (0..calls_max + 10).filter(|_| call_limit.try_acquire()).count();
                 assert_eq!(entered, calls_max, "one thread can use all places");
-                assert!(!call_limit.enter(), "a rejected call takes no place");
-                (0..entered).for_each(|_| call_limit.leave());
+                assert!(!call_limit.try_acquire(), "a rejected call takes no place");
+                (0..entered).for_each(|_| call_limit.release());
             }
         }
     }
 
     #[test]
-    fn threads_that_come_and_go_never_are_too_many() {
+    fn concurrent_threads_never_exceed_limit() {
         const CALLS_MAX: usize = 64;
         let (call_limit, inside, most) =
             (CallLimit::new(CALLS_MAX), AtomicUsize::new(0), AtomicUsize::new(0));
@@ -117,13 +117,13 @@ mod tests {
             for _ in 0..12 {
                 scope.spawn(|| {
                     for _ in 0..500 {
-                        let entered = (0..10).filter(|_| call_limit.enter()).count();
+                        let entered = (0..10).filter(|_| call_limit.try_acquire()).count();
                         refused.fetch_or(entered < 10, Ordering::Relaxed);
                         let now = inside.fetch_add(entered, Ordering::Relaxed) + entered;
                         most.fetch_max(now, Ordering::Relaxed);
                         std::thread::yield_now();
                         inside.fetch_sub(entered, Ordering::Relaxed);
-                        (0..entered).for_each(|_| call_limit.leave());
+                        (0..entered).for_each(|_| call_limit.release());
                     }
                 });
             }

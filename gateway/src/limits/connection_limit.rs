@@ -21,7 +21,7 @@ pub(crate) struct ConnectionLimit {
 }
 
 /// The place of one connection.
-pub(crate) struct Slot {
+pub(crate) struct ConnectionSlot {
     _permit: OwnedSemaphorePermit,
     open: Gauge,
 }
@@ -47,7 +47,7 @@ impl ConnectionLimit {
     }
 
     /// Waits until another connection may be accepted.
-    pub(crate) async fn permit(&self) -> OwnedSemaphorePermit {
+    pub(crate) async fn acquire(&self) -> OwnedSemaphorePermit {
         if self.slots.available_permits() == 0 {
             self.reached.increment(1);
             let mut warned = self.warned.lock();
@@ -64,13 +64,13 @@ impl ConnectionLimit {
     }
 
     /// Counts an accepted connection until the result is dropped.
-    pub(crate) fn occupy(&self, permit: OwnedSemaphorePermit) -> Slot {
+    pub(crate) fn count_open(&self, permit: OwnedSemaphorePermit) -> ConnectionSlot {
         self.open.increment(1.0);
-        Slot { _permit: permit, open: self.open.clone() }
+        ConnectionSlot { _permit: permit, open: self.open.clone() }
     }
 }
 
-impl Drop for Slot {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.open.decrement(1.0);
     }

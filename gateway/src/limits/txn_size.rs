@@ -1,7 +1,7 @@
 //! Limits the number of operations in a transaction, and of values in JSON, before they are decoded. Decoded, an operation
 //! needs a hundred times more memory than the two bytes of an empty one.
 
-use api::{Code, Fault};
+use api::{ApiError, Code};
 use types::{Limits, TXN_DEPTH_MAX};
 
 use crate::rpc::Rpc;
@@ -18,7 +18,11 @@ const NESTED: u64 = 4;
 /// Checks an encoded `TxnRequest`. If it is malformed, decoding it reports that.
 pub(crate) fn check(txn: &[u8], limits: Limits) -> Result<(), RpcError> {
     let mut left = operations_max(limits);
-    if count(txn, TXN_DEPTH_MAX, &mut left).is_some() { Ok(()) } else { Err(Fault::TooManyOps.into()) }
+    if count_operations(txn, TXN_DEPTH_MAX, &mut left).is_some() {
+        Ok(())
+    } else {
+        Err(ApiError::TooManyOps.into())
+    }
 }
 
 /// Checks the JSON form of any request. In a transaction, each operation has one or two objects, and each object a few
@@ -34,7 +38,7 @@ pub(crate) fn check_json(rpc: Rpc, request: &[u8], limits: Limits) -> Result<(),
     if objects <= objects_max && fields <= objects_max * FIELDS_MAX {
         Ok(())
     } else if rpc == Rpc::Txn {
-        Err(Fault::TooManyOps.into())
+        Err(ApiError::TooManyOps.into())
     } else {
         Err(RpcError::new(Code::InvalidArgument, "too many values in the request"))
     }
@@ -46,8 +50,8 @@ fn operations_max(limits: Limits) -> usize {
 }
 
 /// Subtracts the number of compares and operations. `None` if there are more than `left`.
-fn count(mut txn: &[u8], depth_left: usize, left: &mut usize) -> Option<()> {
-    while let Some((number, field)) = next(&mut txn) {
+fn count_operations(mut txn: &[u8], depth_left: usize, left: &mut usize) -> Option<()> {
+    while let Some((number, field)) = next_field(&mut txn) {
         if !(COMPARE..=FAILURE).contains(&number) {
             continue;
         }
@@ -56,10 +60,10 @@ fn count(mut txn: &[u8], depth_left: usize, left: &mut usize) -> Option<()> {
         // The first level that is too deep is refused later.
         while number != COMPARE
             && depth_left > 0
-            && let Some((kind, nested)) = next(&mut operation)
+            && let Some((kind, nested)) = next_field(&mut operation)
         {
             if kind == NESTED {
-                count(nested, depth_left - 1, left)?;
+                count_operations(nested, depth_left - 1, left)?;
             }
         }
     }
@@ -67,16 +71,16 @@ fn count(mut txn: &[u8], depth_left: usize, left: &mut usize) -> Option<()> {
 }
 
 /// The next field with its number. `None` at the end, or if the rest is malformed. The content of a number is empty.
-fn next<'a>(message: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
+fn next_field<'a>(message: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
     const BYTES: u64 = 2;
-    let tag = varint(message)?;
+    let tag = read_varint(message)?;
     let length = match tag & 7 {
         0 => {
-            varint(message)?;
+            read_varint(message)?;
             0
         }
         1 => 8,
-        BYTES => usize::try_from(varint(message)?).ok()?,
+        BYTES => usize::try_from(read_varint(message)?).ok()?,
         5 => 4,
         _ => return None,
     };
@@ -85,7 +89,7 @@ fn next<'a>(message: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
     Some((tag >> 3, if tag & 7 == BYTES { field } else { &[] }))
 }
 
-fn varint(message: &mut &[u8]) -> Option<u64> {
+fn read_varint(message: &mut &[u8]) -> Option<u64> {
     let mut value = 0;
     for shift in (0..64).step_by(7) {
         let (byte, rest) = message.split_first()?;
@@ -129,23 +133,23 @@ mod tests {
         }
         let bytes = txn.encode_to_vec();
         let mut left = 1000;
-        assert_eq!((count(&bytes, TXN_DEPTH_MAX, &mut left), left), (Some(()), 1000 - 10 * 6));
-        assert_eq!(count(&bytes, TXN_DEPTH_MAX, &mut 59), None);
+        assert_eq!((count_operations(&bytes, TXN_DEPTH_MAX, &mut left), left), (Some(()), 1000 - 10 * 6));
+        assert_eq!(count_operations(&bytes, TXN_DEPTH_MAX, &mut 59), None);
     }
 
     #[test]
-    fn very_many_operations_are_refused_and_nonsense_is_for_the_decoder() {
+    fn check_refuses_excess_operations_and_ignores_malformed() {
         let limits = Limits::default();
         let empty = |count| [0x12, 0].repeat(count);
         assert_eq!(check(&empty(OPERATIONS_MIN), limits), Ok(()));
-        assert_eq!(check(&empty(OPERATIONS_MIN + 1), limits), Err(Fault::TooManyOps.into()));
+        assert_eq!(check(&empty(OPERATIONS_MIN + 1), limits), Err(ApiError::TooManyOps.into()));
         for nonsense in [&[0x12][..], &[0x12, 9, 1], &[255; 20], &[7]] {
             assert_eq!(check(nonsense, limits), Ok(()));
         }
         let json = |count: usize| format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(count));
         assert_eq!(check_json(Rpc::Txn, json(OPERATIONS_MIN).as_bytes(), limits), Ok(()));
         let refused = check_json(Rpc::Txn, json(2 * OPERATIONS_MIN).as_bytes(), limits);
-        assert_eq!(refused, Err(Fault::TooManyOps.into()));
+        assert_eq!(refused, Err(ApiError::TooManyOps.into()));
         let filters = format!(r#"{{"create_request":{{"filters":[{}0]}}}}"#, "0,".repeat(200_000));
         let refused = check_json(Rpc::Watch, filters.as_bytes(), limits).expect_err("too many values");
         assert_eq!(refused.text, "too many values in the request");

@@ -35,24 +35,24 @@ const CODES: [&str; 17] = [
 pub(crate) struct Metrics {
     calls: Vec<CallMetrics>,
     /// By path, for known methods that are not supported.
-    unserved: Vec<(String, CallMetrics)>,
+    unimplemented: Vec<(String, CallMetrics)>,
     received_bytes: Counter,
     sent_bytes: Counter,
-    unary_versions: Versions,
-    stream_versions: Versions,
+    unary_versions: VersionCounters,
+    stream_versions: VersionCounters,
     pub(crate) health_success: Counter,
     pub(crate) health_failures: Counter,
     pub(crate) v2: V2Metrics,
     pub(crate) limits: LimitMetrics,
-    pub(crate) checks: CheckMetrics,
+    pub(crate) checks: HealthCheckMetrics,
 }
 
 /// The results of health checks.
-pub(crate) struct CheckMetrics {
+pub(crate) struct HealthCheckMetrics {
     registry: Registry,
 }
 
-impl CheckMetrics {
+impl HealthCheckMetrics {
     /// Counts a check of `/livez` or `/readyz`. The metrics are looked up each time, because probes are rare.
     pub(crate) fn count(&self, kind: &str, name: &str, is_ok: bool) {
         let status = if is_ok { "success" } else { "error" };
@@ -72,10 +72,10 @@ pub(crate) struct LimitMetrics {
     pub(crate) idle: Counter,
     pub(crate) slow_body: Counter,
     pub(crate) large_body: Counter,
-    pub(crate) arriving_bytes: Counter,
-    pub(crate) gave_way: Counter,
+    pub(crate) upload_bytes: Counter,
+    pub(crate) evicted: Counter,
     pub(crate) calls: Counter,
-    pub(crate) leaving_bytes: Counter,
+    pub(crate) response_bytes: Counter,
     pub(crate) watches: Counter,
     pub(crate) http2: Counter,
 }
@@ -90,10 +90,10 @@ impl LimitMetrics {
             idle: counter("idle"),
             slow_body: counter("slow-body"),
             large_body: counter("large-body"),
-            arriving_bytes: counter("arriving-bytes"),
-            gave_way: counter("gave-way"),
+            upload_bytes: counter("arriving-bytes"),
+            evicted: counter("gave-way"),
             calls: counter("calls"),
-            leaving_bytes: counter("leaving-bytes"),
+            response_bytes: counter("leaving-bytes"),
             watches: counter("watches"),
             http2: counter("http2"),
         }
@@ -113,7 +113,7 @@ pub(crate) struct CallMetrics {
 
 /// Requests by the API version that clients report. Known versions have their own counters; all others share one, so
 /// that clients cannot create any number of metrics.
-struct Versions {
+struct VersionCounters {
     unknown: Counter,
     known: Vec<(&'static str, Counter)>,
     other: Counter,
@@ -121,11 +121,11 @@ struct Versions {
 
 /// The metrics of the v2 API.
 pub(crate) struct V2Metrics {
-    methods: Vec<(&'static str, V2Method)>,
+    methods: Vec<(&'static str, V2MethodMetrics)>,
     registry: Registry,
 }
 
-struct V2Method {
+struct V2MethodMetrics {
     received: Counter,
     seconds: Histogram,
 }
@@ -136,14 +136,14 @@ impl Metrics {
         let calls = Rpc::ALL.iter().map(|rpc| {
             let (service, method) = rpc.names();
             let known = proto::METHODS.iter().find(|known| known.service == service && known.name == method);
-            let kind = known.map_or("unary", kind);
+            let kind = known.map_or("unary", grpc_type);
             let metrics = CallMetrics::register(registry, service, method, kind);
-            if times_by_method { metrics.timed(registry, service, kind) } else { metrics }
+            if times_by_method { metrics.with_histogram(registry, service, kind) } else { metrics }
         });
         let network = |name, help| registry.counter(name, help, &[]);
         Self {
             calls: calls.collect(),
-            unserved: unserved(registry),
+            unimplemented: unserved(registry),
             received_bytes: network(
                 "etcd_network_client_grpc_received_bytes_total",
                 "The total number of bytes received from grpc clients.",
@@ -152,8 +152,8 @@ impl Metrics {
                 "etcd_network_client_grpc_sent_bytes_total",
                 "The total number of bytes sent to grpc clients.",
             ),
-            unary_versions: Versions::register(registry, "unary"),
-            stream_versions: Versions::register(registry, "stream"),
+            unary_versions: VersionCounters::register(registry, "unary"),
+            stream_versions: VersionCounters::register(registry, "stream"),
             health_success: network(
                 "etcd_server_health_success",
                 "The total number of successful health checks",
@@ -164,7 +164,7 @@ impl Metrics {
             ),
             v2: V2Metrics::register(registry),
             limits: LimitMetrics::register(registry),
-            checks: CheckMetrics { registry: registry.clone() },
+            checks: HealthCheckMetrics { registry: registry.clone() },
         }
     }
 
@@ -174,29 +174,29 @@ impl Metrics {
     }
 
     /// The metrics of a known method that is not supported, by its path.
-    pub(crate) fn unserved(&self, path: &str) -> Option<&CallMetrics> {
-        self.unserved.iter().find(|(known, _)| known == path).map(|(_, metrics)| metrics)
+    pub(crate) fn unimplemented(&self, path: &str) -> Option<&CallMetrics> {
+        self.unimplemented.iter().find(|(known, _)| known == path).map(|(_, metrics)| metrics)
     }
 
     /// Counts the request of a unary call. `version` is the API version that the client reports.
-    pub(crate) fn received(&self, call: &CallMetrics, bytes: usize, version: Option<&HeaderValue>) {
-        self.received_message(call, bytes);
+    pub(crate) fn count_request(&self, call: &CallMetrics, bytes: usize, version: Option<&HeaderValue>) {
+        self.count_received(call, bytes);
         self.unary_versions.counter(version).increment(1);
     }
 
     /// Counts the start of a streaming call. `version` is the API version that the client reports.
-    pub(crate) fn opened(&self, version: Option<&HeaderValue>) {
+    pub(crate) fn count_stream(&self, version: Option<&HeaderValue>) {
         self.stream_versions.counter(version).increment(1);
     }
 
     /// Counts a received message.
-    pub(crate) fn received_message(&self, call: &CallMetrics, bytes: usize) {
+    pub(crate) fn count_received(&self, call: &CallMetrics, bytes: usize) {
         call.received.increment(1);
         self.received_bytes.increment(bytes as u64);
     }
 
     /// Counts sent responses and their total size.
-    pub(crate) fn sent(&self, call: &CallMetrics, answers: u64, bytes: u64) {
+    pub(crate) fn count_sent(&self, call: &CallMetrics, answers: u64, bytes: u64) {
         call.sent.increment(answers);
         self.sent_bytes.increment(bytes);
     }
@@ -208,12 +208,12 @@ fn unserved(registry: &Registry) -> Vec<(String, CallMetrics)> {
         .map(|method| (format!("/{}/{}", method.service, method.name), method))
         .filter(|(path, _)| Rpc::at_path(path).is_none())
         .map(|(path, method)| {
-            (path, CallMetrics::register(registry, method.service, method.name, kind(method)))
+            (path, CallMetrics::register(registry, method.service, method.name, grpc_type(method)))
         })
         .collect()
 }
 
-fn kind(method: &Method) -> &'static str {
+fn grpc_type(method: &Method) -> &'static str {
     match (method.streams_in, method.streams_out) {
         (false, false) => "unary",
         (false, true) => "server_stream",
@@ -243,7 +243,7 @@ impl CallMetrics {
     }
 
     /// Adds a histogram of the call durations.
-    fn timed(mut self, registry: &Registry, service: &str, kind: &str) -> Self {
+    fn with_histogram(mut self, registry: &Registry, service: &str, kind: &str) -> Self {
         let labels = [("grpc_method", self.method.as_str()), ("grpc_service", service), ("grpc_type", kind)];
         self.seconds = (kind == "unary").then(|| {
             registry.histogram(
@@ -257,19 +257,19 @@ impl CallMetrics {
     }
 
     /// Records the duration of a call.
-    pub(crate) fn took(&self, took: Duration) {
+    pub(crate) fn record_duration(&self, took: Duration) {
         if let Some(seconds) = &self.seconds {
             seconds.record(took);
         }
     }
 
-    /// Counts the start of a call. Its end is reported with [`CallMetrics::finish`].
-    pub(crate) fn begin(&self) {
+    /// Counts the start of a call. Its end is reported with [`CallMetrics::count_handled`].
+    pub(crate) fn count_started(&self) {
         self.started.increment(1);
     }
 
     /// Counts the end of a call with the gRPC code of this number.
-    pub(crate) fn finish(&self, code: usize) {
+    pub(crate) fn count_handled(&self, code: usize) {
         if let Some(counter) = self.handled.get(code) {
             counter.increment(1);
         }
@@ -282,7 +282,7 @@ fn handled(registry: &Registry, code: &str, labels: &[(&'static str, &str); 3]) 
     registry.counter("grpc_server_handled_total", HELP, &[("grpc_code", code), method, service, kind])
 }
 
-impl Versions {
+impl VersionCounters {
     const KNOWN: [&'static str; 4] = ["3.4", "3.5", "3.6", "3.7"];
 
     fn register(registry: &Registry, kind: &str) -> Self {
@@ -326,12 +326,12 @@ impl V2Metrics {
                 &labels,
                 buckets,
             );
-            (method, V2Method { received, seconds })
+            (method, V2MethodMetrics { received, seconds })
         };
         Self { methods: Self::METHODS.map(method).into(), registry: registry.clone() }
     }
 
-    fn method(&self, method: &str) -> Option<&V2Method> {
+    fn method(&self, method: &str) -> Option<&V2MethodMetrics> {
         self.methods.iter().find(|(known, _)| *known == method).map(|(_, metrics)| metrics)
     }
 
@@ -343,14 +343,14 @@ impl V2Metrics {
     }
 
     /// Records the duration of a successful request.
-    pub(crate) fn succeeded(&self, method: &str, seconds: f64) {
+    pub(crate) fn record_success(&self, method: &str, seconds: f64) {
         if let Some(metrics) = self.method(method) {
             metrics.seconds.record(seconds);
         }
     }
 
     /// Counts a failed request. The metric is looked up each time, because failures are rare.
-    pub(crate) fn failed(&self, method: &str, status: http::StatusCode) {
+    pub(crate) fn count_failure(&self, method: &str, status: http::StatusCode) {
         let help = "Counter of handle failures of requests (non-watches), by method (GET/PUT etc.) and code \
                     (400, 500 etc.).";
         let labels = [("code", status.as_str()), ("method", method)];

@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use api::{Member, Stages};
+use api::{Member, StageLatencies};
 use parking_lot::Mutex;
 use tracing::warn;
 
@@ -13,33 +13,33 @@ const LINES_MAX: u32 = 20;
 /// Calls that take long by design.
 const LONG_RUNNING_METHODS: [&str; 3] = ["Lock", "Campaign", "Defragment"];
 /// Calls that can read any number of keys.
-const READING: [&str; 4] = ["Range", "Txn", "Hash", "HashKV"];
+const READ_METHODS: [&str; 4] = ["Range", "Txn", "Hash", "HashKV"];
 
 /// A log of slow requests with a rate limit.
 #[derive(Default)]
 pub(crate) struct SlowLog {
-    now: Mutex<Second>,
+    window: Mutex<RateWindow>,
 }
 
 #[derive(Default)]
-struct Second {
+struct RateWindow {
     began: Option<Instant>,
     lines: u32,
-    untold: u64,
+    suppressed: u64,
 }
 
 impl SlowLog {
     /// Logs a slow request.
-    pub(crate) fn tell(&self, member: &dyn Member, what: &str, took: Duration) {
+    pub(crate) fn log(&self, member: &dyn Member, what: &str, took: Duration) {
         if LONG_RUNNING_METHODS.contains(&what) {
             return;
         }
         let Some(untold) = self.admit(Instant::now()) else { return };
-        let Stages { log_sync, apply, log_sync_p99 } = member.stages(took);
+        let StageLatencies { log_sync, apply, log_sync_p99 } = member.stages(took);
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let rest = took.saturating_sub(log_sync).saturating_sub(apply);
         let request = admission::Request::current();
-        let queued = request.as_ref().map_or(Duration::ZERO, |request| request.waited());
+        let queued = request.as_ref().map_or(Duration::ZERO, |request| request.wait_time());
         warn!(
             request = what,
             client = request.map(|request| request.client().to_string()),
@@ -63,16 +63,16 @@ impl SlowLog {
 
     /// Whether another line can be logged now. Returns the number of requests that were not logged since the last one.
     fn admit(&self, now: Instant) -> Option<u64> {
-        let mut second = self.now.lock();
+        let mut second = self.window.lock();
         if second.began.is_none_or(|began| now.saturating_duration_since(began) >= Duration::from_secs(1)) {
             (second.began, second.lines) = (Some(now), 0);
         }
         if second.lines == LINES_MAX {
-            second.untold += 1;
+            second.suppressed += 1;
             return None;
         }
         second.lines += 1;
-        Some(std::mem::take(&mut second.untold))
+        Some(std::mem::take(&mut second.suppressed))
     }
 }
 
@@ -84,7 +84,7 @@ fn hint(what: &str, took: Duration, queued: Duration, log_sync: Duration, apply:
         "the disk with this member's log is slow: use a faster disk, or a separate one with --wal-dir"
     } else if apply * 2 >= took {
         "applying took long: check for large transactions and ranges, and for other load on this machine's CPUs"
-    } else if READING.contains(&what) {
+    } else if READ_METHODS.contains(&what) {
         "it may have read many keys or large values; if not, check the other members' disks, the network between the \
          members (etcd_network_peer_round_trip_time_seconds) and the load of this machine"
     } else {
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_is_counted_and_not_written() {
+    fn lines_above_rate_limit_are_counted_not_logged() {
         let (log, now) = (SlowLog::default(), Instant::now());
         let told = (0..100).filter(|_| log.admit(now).is_some()).count();
         assert_eq!(told, LINES_MAX as usize);
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hint_is_about_what_took_most() {
+    fn hint_names_slowest_stage() {
         let ms = Duration::from_millis;
         assert!(hint("Put", ms(412), ms(0), ms(398), ms(3)).starts_with("the disk with this member's log"));
         assert!(hint("Put", ms(412), ms(0), ms(3), ms(398)).starts_with("applying took long"));

@@ -15,10 +15,10 @@ use http::header::{
 use http::{Method, Request, Response, StatusCode};
 use serde_json::{Value, json};
 
-use crate::body::request::Upload;
+use crate::body::request::RequestBody;
 use crate::body::{Body, text};
 use crate::codec::metadata::Metadata;
-use crate::context::{Connection, Shared};
+use crate::context::{Connection, GatewayState};
 use crate::cors::is_same_origin;
 use crate::json;
 use crate::shutdown::Shutdown;
@@ -34,11 +34,11 @@ const FILES: &[(&str, &str)] = files!(
     "views/keys.js" "views/leases.js" "views/live.js" "views/load.js" "views/maintenance.js" "views/v2.js"
 );
 
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
-const HEADERS: [(HeaderName, &str); 5] = [
-    (CONTENT_SECURITY_POLICY, POLICY),
+const SECURITY_HEADERS: [(HeaderName, &str); 5] = [
+    (CONTENT_SECURITY_POLICY, CSP),
     (X_FRAME_OPTIONS, "DENY"),
     (X_CONTENT_TYPE_OPTIONS, "nosniff"),
     (REFERRER_POLICY, "same-origin"),
@@ -61,45 +61,45 @@ pub(super) fn is_link_to_start_page(request: &Request<()>) -> bool {
 }
 
 /// Whether the request is for the console, or a browser's for the root.
-pub(super) fn is_wanted(path: &str, request: &Request<()>) -> bool {
+pub(super) fn is_console_request(path: &str, request: &Request<()>) -> bool {
     let accept = || request.headers().get(ACCEPT).and_then(|accept| accept.to_str().ok());
     let is_browser =
         || request.method() == Method::GET && accept().is_some_and(|all| all.contains("text/html"));
     has_path(path.as_bytes()) || path == "/" && is_browser()
 }
 
-pub(super) async fn answer(
-    shared: &Arc<Shared>,
+pub(super) async fn handle(
+    shared: &Arc<GatewayState>,
     path: &str,
     request: Request<()>,
-    upload: &mut Upload,
+    upload: &mut RequestBody,
     connection: &Connection,
     leave: &Shutdown,
 ) -> Response<Body> {
     let name = connection.peer_name.as_deref().filter(|name| !name.is_empty());
-    let unlisted = name.filter(|name| !shared.browsers.is_certificate_user(name));
+    let unlisted = name.filter(|name| !shared.cors.is_certificate_user(name));
     let peer_name = name.filter(|_| unlisted.is_none()).map(Arc::from);
     let connection = &Connection { peer_name, ..connection.clone() };
     let mut response = match path.strip_prefix("/ui/api").filter(|rest| rest.starts_with('/')) {
-        Some("/session") => session(shared, connection, unlisted),
+        Some("/session") => session_info(shared, connection, unlisted),
         Some(path) if path.starts_with("/v2/") => {
             super::route_v2(shared, path, request, upload, connection, leave).await
         }
-        Some(_) if !is_same_origin(&request) => json::failure(&RpcError::new(
+        Some(_) if !is_same_origin(&request) => json::error_response(&RpcError::new(
             Code::PermissionDenied,
             "kvorum: this route is only for the console's own pages",
         )),
         Some(path) if unlisted.is_some() && lacks_token(shared, path, &request) => {
-            json::failure(&RpcError::new(Code::Unauthenticated, CERTIFICATE_NOT_LISTED))
+            json::error_response(&RpcError::new(Code::Unauthenticated, CERTIFICATE_NOT_LISTED))
         }
-        Some("/v3/cluster/reports") => {
-            reports(shared, &request, connection).await.unwrap_or_else(|error| json::failure(&error))
-        }
+        Some("/v3/cluster/reports") => member_reports(shared, &request, connection)
+            .await
+            .unwrap_or_else(|error| json::error_response(&error)),
         Some(path) => {
             let (method, headers, peer_name) =
                 (request.method(), request.headers(), connection.peer_name.as_ref());
             let path = path.strip_prefix("/v3").unwrap_or_default();
-            json::answer(json::Request {
+            json::handle(json::Request {
                 shared,
                 method,
                 path,
@@ -112,20 +112,22 @@ pub(super) async fn answer(
             .await
         }
         None if !matches!(*request.method(), Method::GET | Method::HEAD) => text::method_not_allowed("GET"),
-        None => path.strip_prefix("/ui/").map_or_else(redirect, file),
+        None => path.strip_prefix("/ui/").map_or_else(redirect, serve_file),
     };
     // The browser would ask for the password itself, and then send it with the requests of any page.
     response.headers_mut().remove(WWW_AUTHENTICATE);
-    response.headers_mut().extend(HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))));
+    response
+        .headers_mut()
+        .extend(SECURITY_HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))));
     response
 }
 
 /// Whether a v3 call needs a user, and has no token.
-fn lacks_token(shared: &Shared, path: &str, request: &Request<()>) -> bool {
+fn lacks_token(shared: &GatewayState, path: &str, request: &Request<()>) -> bool {
     let is_anonymous = |metadata: Metadata| metadata.caller(None, None).token.is_none();
-    shared.member.guards()
+    shared.member.auth_enabled()
         && path != "/v3/auth/authenticate"
-        && Metadata::of_json(request.headers()).is_ok_and(is_anonymous)
+        && Metadata::from_json(request.headers()).is_ok_and(is_anonymous)
 }
 
 /// The target is relative, so that it also works behind a proxy with a path.
@@ -136,7 +138,7 @@ fn redirect() -> Response<Body> {
     response
 }
 
-fn file(name: &str) -> Response<Body> {
+fn serve_file(name: &str) -> Response<Body> {
     let name = if name.is_empty() { "index.html" } else { name };
     let Some((_, content)) = FILES.iter().find(|(known, _)| *known == name) else { return text::not_found() };
     let kind = match name.rsplit('.').next() {
@@ -145,35 +147,35 @@ fn file(name: &str) -> Response<Body> {
         Some("svg") => "image/svg+xml",
         _ => "text/javascript; charset=utf-8",
     };
-    typed(Body::of(*content), kind)
+    with_content_type(Body::from_bytes(*content), kind)
 }
 
 /// What the console must know before a login.
-fn session(shared: &Shared, connection: &Connection, unlisted: Option<&str>) -> Response<Body> {
+fn session_info(shared: &GatewayState, connection: &Connection, unlisted: Option<&str>) -> Response<Body> {
     let session = json!({
         "v2": shared.member.v2_enabled(),
-        "auth": shared.member.guards(),
+        "auth": shared.member.auth_enabled(),
         "certificate": connection.peer_name.as_deref(),
         "unlistedCertificate": unlisted,
     });
-    typed(Body::of(session.to_string()), "application/json")
+    with_content_type(Body::from_bytes(session.to_string()), "application/json")
 }
 
 /// For everybody who may list the members.
-async fn reports(
-    shared: &Shared,
+async fn member_reports(
+    shared: &GatewayState,
     request: &Request<()>,
     connection: &Connection,
 ) -> Result<Response<Body>, RpcError> {
     let caller =
-        Metadata::of_json(request.headers())?.caller(connection.peer_name.as_ref(), connection.address);
-    shared.authenticated(caller).members(Consistency::Serializable).await?;
-    let one = |report: api::Report| json!({ "id": report.id.0.to_string(), "version": report.version, "applied": report.applied.map(|index| index.0) });
+        Metadata::from_json(request.headers())?.caller(connection.peer_name.as_ref(), connection.address);
+    shared.authenticated_member(caller).members(Consistency::Serializable).await?;
+    let one = |report: api::MemberReport| json!({ "id": report.id.0.to_string(), "version": report.version, "applied": report.applied.map(|index| index.0) });
     let all: Value = shared.member.reports().await.into_iter().map(one).collect();
-    Ok(typed(Body::of(all.to_string()), "application/json"))
+    Ok(with_content_type(Body::from_bytes(all.to_string()), "application/json"))
 }
 
-fn typed(body: Body, kind: &'static str) -> Response<Body> {
+fn with_content_type(body: Body, kind: &'static str) -> Response<Body> {
     let mut response = Response::new(body);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
     response

@@ -4,45 +4,47 @@
 
 use std::fmt::Write as _;
 
-use api::{Feed, Member, RaftStats, Stand};
+use api::{Member, ProgressState, RaftRole, RaftStats};
 use http::Response;
 use http::header::{CONTENT_TYPE, HeaderValue};
-use telemetry::ProcessFacts;
+use telemetry::ProcessStats;
 
 use crate::body::Body;
-use crate::v2::response::string;
+use crate::v2::response::write_string;
 
 /// Shown instead of a password.
-const HIDDEN: &str = "(not shown)";
+const REDACTED: &str = "(not shown)";
 
 /// The ends of the flags whose values can have a password.
-const SECRETS: [&str; 3] = ["password", "discovery-user", "discovery-proxy"];
+const SECRET_FLAG_SUFFIXES: [&str; 3] = ["password", "discovery-user", "discovery-proxy"];
 
 /// Returns the current values.
-pub(crate) fn answer(member: &dyn Member) -> Response<Body> {
-    let mut response = Response::new(Body::of(text(&ProcessFacts::look(), member.raft_stats().as_ref())));
+pub(crate) fn handle(member: &dyn Member) -> Response<Body> {
+    let mut response =
+        Response::new(Body::from_bytes(render(&ProcessStats::read(), member.raft_stats().as_ref())));
     let json = HeaderValue::from_static("application/json; charset=utf-8");
     response.headers_mut().insert(CONTENT_TYPE, json);
     response
 }
 
-fn text(process: &ProcessFacts, raft: Option<&RaftStats>) -> String {
+fn render(process: &ProcessStats, raft: Option<&RaftStats>) -> String {
     let mut out = "{\n\"cmdline\": [".to_owned();
     let mut is_secret = false;
     for (at, argument) in process.command_line.iter().enumerate() {
         out.push_str(if at == 0 { "" } else { "," });
         let (name, value) =
             argument.split_once('=').map_or((&**argument, None), |(name, value)| (name, Some(value)));
-        let names_secret = name.starts_with('-') && SECRETS.iter().any(|secret| name.ends_with(secret));
+        let names_secret =
+            name.starts_with('-') && SECRET_FLAG_SUFFIXES.iter().any(|secret| name.ends_with(secret));
         let shown = match value {
-            _ if is_secret => HIDDEN.to_owned(),
-            Some(_) if names_secret => format!("{name}={HIDDEN}"),
+            _ if is_secret => REDACTED.to_owned(),
+            Some(_) if names_secret => format!("{name}={REDACTED}"),
             _ => argument.clone(),
         };
         is_secret = names_secret && value.is_none();
-        string(&mut out, shown.as_bytes());
+        write_string(&mut out, shown.as_bytes());
     }
-    let ProcessFacts { descriptors_max, heap_bytes, resident_bytes, .. } = process;
+    let ProcessStats { descriptors_max, heap_bytes, resident_bytes, .. } = process;
     // Writing to a string cannot fail.
     let _ = write!(
         out,
@@ -60,9 +62,9 @@ fn text(process: &ProcessFacts, raft: Option<&RaftStats>) -> String {
 fn write_raft(out: &mut String, raft: &RaftStats) {
     let RaftStats { id, term, vote, commit, leader, applied, transferee, .. } = raft;
     let stand = match raft.stand {
-        Stand::Follower => "StateFollower",
-        Stand::Candidate => "StateCandidate",
-        Stand::Leader => "StateLeader",
+        RaftRole::Follower => "StateFollower",
+        RaftRole::Candidate => "StateCandidate",
+        RaftRole::Leader => "StateLeader",
     };
     let _ = write!(
         out,
@@ -72,9 +74,9 @@ fn write_raft(out: &mut String, raft: &RaftStats) {
     );
     for (at, member) in raft.progress.iter().enumerate() {
         let feed = match member.feed {
-            Feed::Probe => "StateProbe",
-            Feed::Replicate => "StateReplicate",
-            Feed::Snapshot => "StateSnapshot",
+            ProgressState::Probe => "StateProbe",
+            ProgressState::Replicate => "StateReplicate",
+            ProgressState::Snapshot => "StateSnapshot",
         };
         let _ = write!(
             out,
@@ -96,21 +98,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_form_is_that_of_etcd() {
+    fn debug_vars_format_matches_etcd() {
         let member = MemberId(0x1421_b042_1f67_d864);
-        let progress = Progress { id: member, matched: Index(4), next: Index(5), feed: Feed::Replicate };
+        let progress =
+            Progress { id: member, matched: Index(4), next: Index(5), feed: ProgressState::Replicate };
         let raft = RaftStats {
             id: member,
             term: Term(2),
             vote: member,
             commit: Index(4),
             leader: member,
-            stand: Stand::Leader,
+            stand: RaftRole::Leader,
             applied: Index(4),
             progress: vec![progress],
             transferee: MemberId(0),
         };
-        let process = ProcessFacts {
+        let process = ProcessStats {
             command_line: [
                 "kvorum",
                 "--name",
@@ -127,7 +130,7 @@ mod tests {
             resident_bytes: 20,
         };
         assert_eq!(
-            text(&process, Some(&raft)),
+            render(&process, Some(&raft)),
             "{\n\"cmdline\": [\"kvorum\",\"--name\",\"a\\\"b\",\"--x-password\",\"(not shown)\",\
              \"-discovery-user=(not shown)\",\"password\"],\n\"file_descriptor_limit\": 20000,\n\
              \"memstats\": {\"Alloc\":10,\"Sys\":20,\"HeapAlloc\":10,\"HeapSys\":10,\"NumGC\":0,\"PauseTotalNs\":0},\n\

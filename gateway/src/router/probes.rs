@@ -2,15 +2,15 @@
 
 use std::sync::LazyLock;
 
-use api::{Consistency, Fault, Member, Reply, Status};
+use api::{ApiError, Consistency, Member, Reply, Status};
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use tracing::{error, warn};
 
-use crate::body::text::TEXT;
+use crate::body::text::TEXT_PLAIN;
 use crate::body::{Body, text};
-use crate::context::Shared;
+use crate::context::GatewayState;
 use crate::json::openapi;
 use crate::router::expvar;
 use crate::v2::form::Form;
@@ -18,33 +18,33 @@ use crate::v2::form::Form;
 const HEALTHY: &str = r#"{"health":"true","reason":""}"#;
 
 /// Answers a request whose path belongs to no API.
-pub(crate) async fn answer(shared: &Shared, path: &str, request: &Request<()>) -> Response<Body> {
-    let Some(endpoint) = Endpoint::find(path) else { return text::not_found() };
-    if request.method() != Method::GET && !matches!(endpoint, Endpoint::Metrics) {
+pub(crate) async fn handle(shared: &GatewayState, path: &str, request: &Request<()>) -> Response<Body> {
+    let Some(endpoint) = Route::find(path) else { return text::not_found() };
+    if request.method() != Method::GET && !matches!(endpoint, Route::Metrics) {
         return text::method_not_allowed("GET");
     }
-    let query = Form::of_query(request.uri());
+    let query = Form::from_query(request.uri());
     match endpoint {
-        Endpoint::Metrics => {
+        Route::Metrics => {
             shared.monitored.get().unwrap_or(&shared.scheduler).update_metrics();
             metrics(shared.member.metrics())
         }
-        Endpoint::Version => version(),
-        Endpoint::Variables => expvar::answer(shared.member.as_ref()),
-        Endpoint::Health => health(shared, &query).await,
-        Endpoint::Description(text) => description(text),
-        Endpoint::Probe(probe) => probe.answer(shared, &query).await,
+        Route::Version => version(),
+        Route::DebugVars => expvar::handle(shared.member.as_ref()),
+        Route::Health => health(shared, &query).await,
+        Route::ApiSpec(text) => api_spec(text),
+        Route::Probe(probe) => probe.handle(shared, &query).await,
     }
 }
 
 /// Answers before the member exists. The process is alive, so no liveness probe fails: a restart would only begin a long
 /// conversion or replay again. Older manifests use `/health?serializable=true` for that.
-pub(crate) fn while_starting<B>(shared: &Shared, request: &Request<B>) -> Response<Body> {
-    match Endpoint::find(request.uri().path()) {
-        Some(Endpoint::Metrics) => metrics(shared.registry.render()),
-        Some(Endpoint::Probe(Probe { kind: "livez", .. })) => plain("ok\n"),
-        Some(Endpoint::Health) if is_serializable(&Form::of_query(request.uri())) => plain(HEALTHY),
-        Some(Endpoint::Health) => {
+pub(crate) fn handle_while_starting<B>(shared: &GatewayState, request: &Request<B>) -> Response<Body> {
+    match Route::find(request.uri().path()) {
+        Some(Route::Metrics) => metrics(shared.registry.render()),
+        Some(Route::Probe(Probe { kind: "livez", .. })) => text_response("ok\n"),
+        Some(Route::Health) if is_serializable(&Form::from_query(request.uri())) => text_response(HEALTHY),
+        Some(Route::Health) => {
             text::error(StatusCode::SERVICE_UNAVAILABLE, r#"{"health":"false","reason":"STARTING"}"#)
         }
         _ => text::error(StatusCode::SERVICE_UNAVAILABLE, "this member is starting"),
@@ -55,69 +55,69 @@ fn is_serializable(query: &Form) -> bool {
     query.first("serializable").is_some_and(|value| value == "true")
 }
 
-fn plain(text: &'static str) -> Response<Body> {
-    let mut response = Response::new(Body::of(text));
-    response.headers_mut().insert(CONTENT_TYPE, TEXT);
+fn text_response(text: &'static str) -> Response<Body> {
+    let mut response = Response::new(Body::from_bytes(text));
+    response.headers_mut().insert(CONTENT_TYPE, TEXT_PLAIN);
     response
 }
 
 #[derive(Clone, Copy)]
-enum Endpoint {
+enum Route {
     Metrics,
     Version,
-    Variables,
+    DebugVars,
     Health,
-    Description(&'static LazyLock<Bytes>),
+    ApiSpec(&'static LazyLock<Bytes>),
     Probe(Probe),
 }
 
-impl Endpoint {
+impl Route {
     fn find(path: &str) -> Option<Self> {
         Some(match path {
             "/metrics" => Self::Metrics,
             "/version" => Self::Version,
-            "/debug/vars" => Self::Variables,
+            "/debug/vars" => Self::DebugVars,
             "/health" => Self::Health,
-            "/openapi.json" => Self::Description(&openapi::OPENAPI),
-            "/swagger.json" => Self::Description(&openapi::SWAGGER),
+            "/openapi.json" => Self::ApiSpec(&openapi::OPENAPI),
+            "/swagger.json" => Self::ApiSpec(&openapi::SWAGGER),
             _ => return Probe::find(path).map(Self::Probe),
         })
     }
 }
 
 fn metrics(text: String) -> Response<Body> {
-    let mut response = Response::new(Body::of(text));
+    let mut response = Response::new(Body::from_bytes(text));
     let text = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
     response.headers_mut().insert(CONTENT_TYPE, text);
     response
 }
 
 fn version() -> Response<Body> {
-    let (server, cluster, storage) = (api::level::SERVER, api::level::CLUSTER, api::level::STORAGE);
+    let (server, cluster, storage) = (api::version::SERVER, api::version::CLUSTER, api::version::STORAGE);
     let body = format!(r#"{{"etcdserver":"{server}","etcdcluster":"{cluster}","storage":"{storage}"}}"#);
-    let mut response = Response::new(Body::of(body));
+    let mut response = Response::new(Body::from_bytes(body));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }
 
-fn description(text: &Bytes) -> Response<Body> {
-    let mut response = Response::new(Body::of(text.clone()));
+fn api_spec(text: &Bytes) -> Response<Body> {
+    let mut response = Response::new(Body::from_bytes(text.clone()));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }
 
 /// `/health`: checks the alarms that the query does not exclude, then the member itself.
-async fn health(shared: &Shared, query: &Form) -> Response<Body> {
+async fn health(shared: &GatewayState, query: &Form) -> Response<Body> {
     let consistency =
         if is_serializable(query) { Consistency::Serializable } else { Consistency::Linearizable };
-    let result = match alarm(shared.member.as_ref(), query).await {
+    let result = match first_active_alarm(shared.member.as_ref(), query).await {
         Some(reason) => Err(reason),
         None => shared.member.health(consistency).await,
     };
     match result {
         Ok(()) => {
             shared.metrics.health_success.increment(1);
-            plain(HEALTHY)
+            text_response(HEALTHY)
         }
         Err(reason) => {
             shared.metrics.health_failures.increment(1);
@@ -130,9 +130,10 @@ async fn health(shared: &Shared, query: &Form) -> Response<Body> {
 }
 
 /// The first active alarm that is not excluded, in the format of `/health`.
-async fn alarm(member: &dyn Member, query: &Form) -> Option<String> {
+async fn first_active_alarm(member: &dyn Member, query: &Form) -> Option<String> {
     let status = member.status().await.ok()?;
-    let mut raised = alarms(&status).filter(|alarm| !query.all("exclude").any(|excluded| excluded == *alarm));
+    let mut raised =
+        member_alarms(&status).filter(|alarm| !query.all("exclude").any(|excluded| excluded == *alarm));
     raised.next().map(|alarm| match alarm {
         "NOSPACE" | "CORRUPT" => format!("ALARM {alarm}"),
         _ => "ALARM UNKNOWN".to_owned(),
@@ -142,7 +143,7 @@ async fn alarm(member: &dyn Member, query: &Form) -> Option<String> {
 /// The alarms that concern a member. They are listed in the errors of its status, in the form
 /// `memberID:1 alarm:NOSPACE `. Unlike in etcd, a CORRUPT alarm takes only the named member out of service. If all of them
 /// were unhealthy, Kubernetes would send the clients to none.
-fn alarms(status: &Reply<Status>) -> impl Iterator<Item = &str> {
+fn member_alarms(status: &Reply<Status>) -> impl Iterator<Item = &str> {
     let own = format!("memberID:{}", status.header.member.0);
     let alarms = status.body.errors.iter().filter_map(|error| error.split_once("alarm:"));
     let alarms = alarms.map(|(member, alarm)| (member.trim(), alarm.trim()));
@@ -154,7 +155,7 @@ fn alarms(status: &Reply<Status>) -> impl Iterator<Item = &str> {
 struct Probe {
     kind: &'static str,
     checks: &'static [Check],
-    is_whole: bool,
+    runs_all: bool,
 }
 
 /// A check of `/livez` and `/readyz`.
@@ -167,9 +168,9 @@ enum Check {
 }
 
 /// The checks of `/livez`. If one fails, the process should be restarted.
-const LIVE: &[Check] = &[Check::SerializableRead];
+const LIVEZ_CHECKS: &[Check] = &[Check::SerializableRead];
 /// The checks of `/readyz`. If one fails, clients should use another member. etcd's order is arbitrary.
-const READY: &[Check] =
+const READYZ_CHECKS: &[Check] =
     &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
 
 impl Check {
@@ -187,7 +188,7 @@ impl Check {
             // `/health` has different texts for some errors.
             member.health(consistency).await.map_err(|reason| match reason.strip_prefix("RANGE ERROR:") {
                 Some(error) => error.to_owned(),
-                None if reason == "RAFT NO LEADER" => Fault::NoLeader.to_string(),
+                None if reason == "RAFT NO LEADER" => ApiError::NoLeader.to_string(),
                 None => reason,
             })
         };
@@ -196,7 +197,7 @@ impl Check {
             Self::LinearizableRead => read(Consistency::Linearizable).await,
             Self::DataCorruption => {
                 let status = member.status().await.map_err(|fault| fault.to_string())?;
-                if alarms(&status).any(|alarm| alarm == "CORRUPT") {
+                if member_alarms(&status).any(|alarm| alarm == "CORRUPT") {
                     Err("alarm activated: CORRUPT".to_owned())
                 } else {
                     Ok(())
@@ -215,22 +216,22 @@ impl Probe {
         let path = path.strip_prefix('/')?;
         let (kind, name) = path.split_once('/').map_or((path, None), |(kind, name)| (kind, Some(name)));
         let (kind, checks) = match kind {
-            "livez" => ("livez", LIVE),
-            "readyz" => ("readyz", READY),
+            "livez" => ("livez", LIVEZ_CHECKS),
+            "readyz" => ("readyz", READYZ_CHECKS),
             _ => return None,
         };
-        let Some(name) = name else { return Some(Self { kind, checks, is_whole: true }) };
+        let Some(name) = name else { return Some(Self { kind, checks, runs_all: true }) };
         let check = checks.iter().find(|check| check.name() == name)?;
-        Some(Self { kind, checks: std::slice::from_ref(check), is_whole: false })
+        Some(Self { kind, checks: std::slice::from_ref(check), runs_all: false })
     }
 
     /// Runs the checks. `exclude` skips some of them, and ignores unknown names; `verbose` shows all results.
-    async fn answer(self, shared: &Shared, query: &Form) -> Response<Body> {
+    async fn handle(self, shared: &GatewayState, query: &Form) -> Response<Body> {
         let mut lines = String::new();
         let mut failed = false;
         for check in self.checks {
             let name = check.name();
-            if self.is_whole && query.all("exclude").any(|excluded| excluded == name) {
+            if self.runs_all && query.all("exclude").any(|excluded| excluded == name) {
                 continue;
             }
             let result = check.run(shared.member.as_ref()).await;
@@ -250,8 +251,8 @@ impl Probe {
             return text::error(StatusCode::SERVICE_UNAVAILABLE, &lines);
         }
         let shown = if query.first("verbose").is_some() { lines } else { String::new() };
-        let mut response = Response::new(Body::of(shown + "ok\n"));
-        response.headers_mut().insert(CONTENT_TYPE, TEXT);
+        let mut response = Response::new(Body::from_bytes(shown + "ok\n"));
+        response.headers_mut().insert(CONTENT_TYPE, TEXT_PLAIN);
         let nosniff = HeaderValue::from_static("nosniff");
         response.headers_mut().insert(HeaderName::from_static("x-content-type-options"), nosniff);
         response

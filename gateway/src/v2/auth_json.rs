@@ -5,11 +5,11 @@ use serde_json::Value;
 use types::Secret;
 use types::v2auth::{Rights, Role, User};
 
-use crate::v2::response::string;
+use crate::v2::response::write_string;
 
 /// A user in a request.
 #[derive(Debug, Default)]
-pub(crate) struct UserWish {
+pub(crate) struct UserRequest {
     pub(crate) user: String,
     pub(crate) password: Option<Secret>,
     pub(crate) roles: Option<Vec<String>>,
@@ -19,24 +19,24 @@ pub(crate) struct UserWish {
 
 /// A role in a request.
 #[derive(Debug, Default)]
-pub(crate) struct RoleWish {
+pub(crate) struct RoleRequest {
     pub(crate) role: String,
     pub(crate) permissions: Rights,
     pub(crate) grant: Option<Rights>,
     pub(crate) revoke: Option<Rights>,
 }
 
-impl UserWish {
+impl UserRequest {
     /// `None` if Go would reject the body.
     pub(crate) fn parse(body: &[u8]) -> Option<Self> {
         let mut wish = Self::default();
-        for (name, value) in fields(first(body)?)? {
+        for (name, value) in lowercase_fields(first_value(body)?)? {
             match name.as_str() {
-                "user" => wish.user = text(value)?.unwrap_or(wish.user),
-                "password" => wish.password = text(value)?.map(Secret::new).or(wish.password),
-                "roles" => wish.roles = texts(value)?,
-                "grant" => wish.grant = texts(value)?.unwrap_or_default(),
-                "revoke" => wish.revoke = texts(value)?.unwrap_or_default(),
+                "user" => wish.user = parse_string(value)?.unwrap_or(wish.user),
+                "password" => wish.password = parse_string(value)?.map(Secret::new).or(wish.password),
+                "roles" => wish.roles = parse_strings(value)?,
+                "grant" => wish.grant = parse_strings(value)?.unwrap_or_default(),
+                "revoke" => wish.revoke = parse_strings(value)?.unwrap_or_default(),
                 _ => {}
             }
         }
@@ -44,16 +44,16 @@ impl UserWish {
     }
 }
 
-impl RoleWish {
+impl RoleRequest {
     /// `None` if Go would reject the body.
     pub(crate) fn parse(body: &[u8]) -> Option<Self> {
         let mut wish = Self::default();
-        for (name, value) in fields(first(body)?)? {
+        for (name, value) in lowercase_fields(first_value(body)?)? {
             match name.as_str() {
-                "role" => wish.role = text(value)?.unwrap_or(wish.role),
-                "permissions" => wish.permissions = rights(value)?.unwrap_or(wish.permissions),
-                "grant" => wish.grant = rights(value)?,
-                "revoke" => wish.revoke = rights(value)?,
+                "role" => wish.role = parse_string(value)?.unwrap_or(wish.role),
+                "permissions" => wish.permissions = parse_rights(value)?.unwrap_or(wish.permissions),
+                "grant" => wish.grant = parse_rights(value)?,
+                "revoke" => wish.revoke = parse_rights(value)?,
                 _ => {}
             }
         }
@@ -62,55 +62,55 @@ impl RoleWish {
 }
 
 /// Encodes a user after a change.
-pub(crate) fn user_text(out: &mut String, user: &User) {
+pub(crate) fn write_user(out: &mut String, user: &User) {
     out.push_str("{\"user\":");
-    string(out, user.name.as_bytes());
+    write_string(out, user.name.as_bytes());
     out.push_str(",\"roles\":");
-    list_text(out, user.roles.as_deref());
+    write_list(out, user.roles.as_deref());
     out.push('}');
 }
 
 /// Encodes a user with the permissions of the roles.
-pub(crate) fn view_text(out: &mut String, name: &str, roles: &[Role]) {
+pub(crate) fn write_user_with_roles(out: &mut String, name: &str, roles: &[Role]) {
     out.push_str("{\"user\":");
-    string(out, name.as_bytes());
+    write_string(out, name.as_bytes());
     for (at, role) in roles.iter().enumerate() {
         out.push_str(if at == 0 { ",\"roles\":[" } else { "," });
-        role_text(out, role);
+        write_role(out, role);
     }
     out.push_str(if roles.is_empty() { "}" } else { "]}" });
 }
 
 /// Encodes a role.
-pub(crate) fn role_text(out: &mut String, role: &Role) {
+pub(crate) fn write_role(out: &mut String, role: &Role) {
     out.push_str("{\"role\":");
-    string(out, role.name.as_bytes());
+    write_string(out, role.name.as_bytes());
     out.push_str(",\"permissions\":{\"kv\":{\"read\":");
-    list_text(out, role.rights.read.as_deref());
+    write_list(out, role.rights.read.as_deref());
     out.push_str(",\"write\":");
-    list_text(out, role.rights.write.as_deref());
+    write_list(out, role.rights.write.as_deref());
     out.push_str("}}}");
 }
 
-fn list_text(out: &mut String, list: Option<&[String]>) {
+fn write_list(out: &mut String, list: Option<&[String]>) {
     let Some(list) = list else { return out.push_str("null") };
     out.push('[');
     for (at, text) in list.iter().enumerate() {
         if at > 0 {
             out.push(',');
         }
-        string(out, text.as_bytes());
+        write_string(out, text.as_bytes());
     }
     out.push(']');
 }
 
 /// The first value in a body.
-fn first(body: &[u8]) -> Option<Value> {
+fn first_value(body: &[u8]) -> Option<Value> {
     serde_json::Deserializer::from_slice(body).into_iter().next()?.ok()
 }
 
 /// The fields of an object, with lower-case names. `null` is an object without fields.
-fn fields(value: Value) -> Option<Vec<(String, Value)>> {
+fn lowercase_fields(value: Value) -> Option<Vec<(String, Value)>> {
     match value {
         Value::Object(fields) => {
             Some(fields.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), value)).collect())
@@ -122,7 +122,7 @@ fn fields(value: Value) -> Option<Vec<(String, Value)>> {
 
 /// A text; `Some(None)` for `null`.
 #[expect(clippy::option_option, reason = "distinguishes invalid and missing values")]
-fn text(value: Value) -> Option<Option<String>> {
+fn parse_string(value: Value) -> Option<Option<String>> {
     match value {
         Value::String(text) => Some(Some(text)),
         Value::Null => Some(None),
@@ -131,10 +131,10 @@ fn text(value: Value) -> Option<Option<String>> {
 }
 
 #[expect(clippy::option_option, reason = "distinguishes invalid and missing values")]
-fn texts(value: Value) -> Option<Option<Vec<String>>> {
+fn parse_strings(value: Value) -> Option<Option<Vec<String>>> {
     match value {
         Value::Array(items) => {
-            let texts = items.into_iter().map(|item| text(item).map(Option::unwrap_or_default));
+            let texts = items.into_iter().map(|item| parse_string(item).map(Option::unwrap_or_default));
             texts.collect::<Option<_>>().map(Some)
         }
         Value::Null => Some(None),
@@ -144,16 +144,16 @@ fn texts(value: Value) -> Option<Option<Vec<String>>> {
 
 /// Rights; `Some(None)` for `null`.
 #[expect(clippy::option_option, reason = "distinguishes invalid and missing values")]
-fn rights(value: Value) -> Option<Option<Rights>> {
+fn parse_rights(value: Value) -> Option<Option<Rights>> {
     if value.is_null() {
         return Some(None);
     }
     let mut rights = Rights::default();
-    for (_, value) in fields(value)?.into_iter().filter(|(name, _)| name == "kv") {
-        for (name, value) in fields(value)? {
+    for (_, value) in lowercase_fields(value)?.into_iter().filter(|(name, _)| name == "kv") {
+        for (name, value) in lowercase_fields(value)? {
             match name.as_str() {
-                "read" => rights.read = texts(value)?,
-                "write" => rights.write = texts(value)?,
+                "read" => rights.read = parse_strings(value)?,
+                "write" => rights.write = parse_strings(value)?,
                 _ => {}
             }
         }
@@ -166,8 +166,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn users_are_read_as_go_reads_them() {
-        let wish = |body: &str| UserWish::parse(body.as_bytes());
+    fn user_json_is_parsed_like_go() {
+        let wish = |body: &str| UserRequest::parse(body.as_bytes());
         let ann =
             wish(r#"{"USER":"ann","password":"pw","Roles":["a",null],"other":1} rest"#).expect("a user");
         assert_eq!((ann.user.as_str(), ann.roles), ("ann", Some(vec!["a".to_owned(), String::new()])));
@@ -179,13 +179,13 @@ mod tests {
     }
 
     #[test]
-    fn roles_are_read_and_written_as_go_does() {
-        let wish = |body: &str| RoleWish::parse(body.as_bytes());
+    fn role_json_is_parsed_and_written_like_go() {
+        let wish = |body: &str| RoleRequest::parse(body.as_bytes());
         let role = wish(r#"{"role":"<r>","permissions":{"kv":{"read":["/a"],"write":null}},"grant":{}}"#);
         let role = role.expect("a role");
         assert_eq!(role.grant, Some(Rights::default()));
         let mut text = String::new();
-        role_text(&mut text, &Role { name: role.role, rights: role.permissions });
+        write_role(&mut text, &Role { name: role.role, rights: role.permissions });
         assert_eq!(text, r#"{"role":"\u003cr\u003e","permissions":{"kv":{"read":["/a"],"write":null}}}"#);
         for bad in [r#"{"permissions":1}"#, r#"{"grant":{"kv":[]}}"#, r#"{"revoke":{"kv":{"read":"/a"}}}"#] {
             assert!(wish(bad).is_none(), "{bad}");

@@ -4,7 +4,7 @@
 
 use std::net::IpAddr;
 
-use api::{Fault, V2Caller};
+use api::{ApiError, V2Caller};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::HeaderMap;
@@ -12,22 +12,22 @@ use http::header::AUTHORIZATION;
 use types::Secret;
 use types::v2auth::Access;
 
-use crate::context::{Connection, Shared};
+use crate::context::{Connection, GatewayState};
 
 /// The credentials and the requested access of a request that runs for a long time.
-pub(crate) struct Claim {
+pub(crate) struct AccessCheck {
     caller: V2Caller,
     access: Access,
 }
 
-impl Claim {
+impl AccessCheck {
     /// Creates the claim of a request with these headers on this connection.
     pub(crate) fn new(headers: &HeaderMap, connection: &Connection, access: Access) -> Self {
         Self { caller: caller(headers, connection), access }
     }
 
     /// Whether the access is currently allowed.
-    pub(crate) async fn holds(&self, shared: &Shared) -> bool {
+    pub(crate) async fn is_allowed(&self, shared: &GatewayState) -> bool {
         match shared.member.v2_auth() {
             Some(auth) if auth.is_enabled() => {
                 auth.permits(self.caller.clone(), self.access.clone()).await.unwrap_or(false)
@@ -40,11 +40,11 @@ impl Claim {
 /// Whether a request with these headers is allowed on this connection. `access` is only called if authentication is
 /// enabled.
 pub(crate) async fn permits(
-    shared: &Shared,
+    shared: &GatewayState,
     headers: &HeaderMap,
     connection: &Connection,
     access: impl FnOnce() -> Access,
-) -> Result<bool, Fault> {
+) -> Result<bool, ApiError> {
     match shared.member.v2_auth() {
         Some(auth) if auth.is_enabled() => auth.permits(caller(headers, connection), access()).await,
         _ => Ok(true),
@@ -54,13 +54,13 @@ pub(crate) async fn permits(
 fn caller(headers: &HeaderMap, connection: &Connection) -> V2Caller {
     let header = headers.get(AUTHORIZATION).map(|value| value.as_bytes().trim_ascii());
     if let Some(header) = header.filter(|header| !header.is_empty()) {
-        return basic(header, connection.address).unwrap_or(V2Caller::Unreadable);
+        return parse_basic(header, connection.address).unwrap_or(V2Caller::Unreadable);
     }
     let certified = connection.peer_name.as_deref();
     certified.map_or(V2Caller::Guest, |name| V2Caller::Certificate(name.to_owned()))
 }
 
-fn basic(header: &[u8], address: Option<IpAddr>) -> Option<V2Caller> {
+fn parse_basic(header: &[u8], address: Option<IpAddr>) -> Option<V2Caller> {
     let (scheme, encoded) = header.split_at_checked(b"Basic ".len())?;
     if !scheme.eq_ignore_ascii_case(b"Basic ") {
         return None;
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn credentials_are_read_as_go_reads_them() {
+    fn basic_credentials_are_parsed_like_go() {
         let check = |header: &[u8], expect: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(AUTHORIZATION, HeaderValue::from_bytes(header).expect("a header"));

@@ -1,46 +1,46 @@
 //! Errors of `/v2/members` and `/v2/auth`: a status and a message in JSON.
 
-use api::Fault;
+use api::ApiError;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Response, StatusCode};
 
 use crate::body::Body;
-use crate::v2::response::string;
+use crate::v2::response::write_string;
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// An error with its HTTP status.
-pub(super) struct Refused {
+pub(super) struct HttpError {
     status: StatusCode,
     message: String,
 }
 
-impl Refused {
+impl HttpError {
     pub(super) fn new(status: StatusCode, message: impl Into<String>) -> Self {
         Self { status, message: message.into() }
     }
 
     /// Internal errors are hidden from the client, except for "too many requests" and "request is too large".
-    pub(super) fn internal(fault: &Fault) -> Self {
+    pub(super) fn internal(fault: &ApiError) -> Self {
         tracing::debug!(%fault, "a request for v2 failed");
         let message = match fault {
-            Fault::RequestTooLarge => return Self::new(StatusCode::BAD_REQUEST, fault.text()),
-            Fault::TooManyRequests => fault.text(),
+            ApiError::RequestTooLarge => return Self::new(StatusCode::BAD_REQUEST, fault.text()),
+            ApiError::TooManyRequests => fault.text(),
             _ => "Internal Server Error",
         };
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, message)
     }
 
-    pub(super) fn answer(self) -> Response<Body> {
+    pub(super) fn into_response(self) -> Response<Body> {
         let mut text = String::from("{\"message\":");
-        string(&mut text, self.message.as_bytes());
-        json(self.status, text + "}")
+        write_string(&mut text, self.message.as_bytes());
+        json_response(self.status, text + "}")
     }
 }
 
 /// A response with this JSON body.
-pub(super) fn json(status: StatusCode, text: String) -> Response<Body> {
-    let mut response = Response::new(Body::of(text));
+pub(super) fn json_response(status: StatusCode, text: String) -> Response<Body> {
+    let mut response = Response::new(Body::from_bytes(text));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, JSON);
     response

@@ -13,7 +13,7 @@ pub(crate) struct Form(Vec<(Bytes, Bytes)>);
 
 impl Form {
     /// Parses the query of a URL, ignoring errors.
-    pub(crate) fn of_query(uri: &Uri) -> Self {
+    pub(crate) fn from_query(uri: &Uri) -> Self {
         Self::parse(uri.query().unwrap_or_default().as_bytes()).0
     }
 
@@ -89,7 +89,7 @@ fn invalid_escape(rest: &[u8]) -> String {
     format!("invalid URL escape {:?}", format!("%{}", String::from_utf8_lossy(shown)))
 }
 
-const FORM: &[u8] = b"application/x-www-form-urlencoded";
+const FORM_MEDIA_TYPE: &[u8] = b"application/x-www-form-urlencoded";
 
 /// The type of a request's body.
 #[derive(Debug, PartialEq, Eq)]
@@ -106,16 +106,16 @@ impl MediaType {
     pub(crate) fn parse(header: Option<&[u8]>) -> (Self, Option<&'static str>) {
         let header = header.filter(|header| !header.is_empty()).unwrap_or(b"application/octet-stream");
         // The usual spelling.
-        if header == FORM {
+        if header == FORM_MEDIA_TYPE {
             return (Self::Form, None);
         }
         let mut parts = header.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
         let media_type = parts.next().unwrap_or_default().to_ascii_lowercase();
-        if let Some(wrong) = wrong_with(&media_type) {
+        if let Some(wrong) = media_type_error(&media_type) {
             return (Self::Other, Some(wrong));
         }
         let kind = match media_type.as_slice() {
-            FORM => Self::Form,
+            FORM_MEDIA_TYPE => Self::Form,
             _ => Self::Other,
         };
         let mut parameters = parts.peekable();
@@ -129,7 +129,7 @@ impl MediaType {
     }
 }
 
-fn wrong_with(media_type: &[u8]) -> Option<&'static str> {
+fn media_type_error(media_type: &[u8]) -> Option<&'static str> {
     let length = |text: &[u8]| text.iter().take_while(|byte| is_token(**byte)).count();
     let first = length(media_type);
     if first == 0 {
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_thing_that_is_wrong_is_told_and_the_rest_is_read() {
+    fn form_reports_first_error_and_parses_rest() {
         let check = |text: &str, expected: &str| {
             let (form, wrong) = Form::parse(text.as_bytes());
             assert_eq!(wrong.as_deref(), Some(expected), "{text}");
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn content_types_are_judged_as_go_does() {
+    fn content_types_are_parsed_like_go() {
         let check = |header: &str, expected: (MediaType, Option<&'static str>)| {
             assert_eq!(MediaType::parse(Some(header.as_bytes())), expected, "{header}");
         };

@@ -1,31 +1,31 @@
 //! The cluster's members in v2: `/v2/members` and `/v2/machines`, with etcd's error texts.
 
-use api::{Consistency, Fault};
+use api::{ApiError, Consistency};
 use http::header::{ALLOW, CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use serde_json::Value;
 use types::v2auth::Access;
 use types::{MemberId, MemberRecord, MemberUrl, parse_urls};
 
-use crate::body::intake::BodyError;
-use crate::body::request::Upload;
-use crate::body::text::TEXT;
+use crate::body::receive::BodyError;
+use crate::body::request::RequestBody;
+use crate::body::text::TEXT_PLAIN;
 use crate::body::{Body, text};
-use crate::context::{Connection, Shared};
-use crate::v2::error::{Refused, json};
-use crate::v2::response::string;
+use crate::context::{Connection, GatewayState};
+use crate::v2::error::{HttpError, json_response};
+use crate::v2::response::write_string;
 use crate::v2::{JSON_BYTES_MAX, basic_auth, users};
 
-fn no_such(id: &str) -> Refused {
-    Refused::new(StatusCode::NOT_FOUND, format!("No such member: {id}"))
+fn no_such_member(id: &str) -> HttpError {
+    HttpError::new(StatusCode::NOT_FOUND, format!("No such member: {id}"))
 }
 
 /// Answers a request below `/v2/members`.
-pub(crate) async fn answer(
-    shared: &Shared,
+pub(crate) async fn handle(
+    shared: &GatewayState,
     rest: &str,
     request: Request<()>,
-    upload: &mut Upload,
+    upload: &mut RequestBody,
     connection: &Connection,
 ) -> Response<Body> {
     if !shared.member.v2_enabled() {
@@ -37,23 +37,25 @@ pub(crate) async fn answer(
     if *request.method() != Method::GET {
         match basic_auth::permits(shared, request.headers(), connection, || Access::Root).await {
             Ok(true) => {}
-            Ok(false) => return users::insufficient(),
-            Err(fault) => return Refused::internal(&fault).answer(),
+            Ok(false) => return users::insufficient_credentials(),
+            Err(fault) => return HttpError::internal(&fault).into_response(),
         }
     }
     let rest = rest.strip_prefix('/').unwrap_or(rest);
     let (head, ()) = request.into_parts();
     let mut response = match head.method {
-        Method::GET => get(shared, rest).await.unwrap_or_else(Refused::answer),
-        Method::POST => add(shared, &head.headers, upload).await.unwrap_or_else(Refused::answer),
+        Method::GET => get(shared, rest).await.unwrap_or_else(HttpError::into_response),
+        Method::POST => add(shared, &head.headers, upload).await.unwrap_or_else(HttpError::into_response),
         // Without an id, methods that need one are not allowed.
         _ if rest.is_empty() => {
             let mut response = text::method_not_allowed("");
             response.headers_mut().remove(ALLOW);
             response
         }
-        Method::PUT => update(shared, rest, &head.headers, upload).await.unwrap_or_else(Refused::answer),
-        _ => remove(shared, rest).await.unwrap_or_else(Refused::answer),
+        Method::PUT => {
+            update(shared, rest, &head.headers, upload).await.unwrap_or_else(HttpError::into_response)
+        }
+        _ => remove(shared, rest).await.unwrap_or_else(HttpError::into_response),
     };
     let id = HeaderValue::from_str(&shared.member.header().cluster.to_string())
         .expect("hexadecimal digits are visible ASCII");
@@ -62,7 +64,7 @@ pub(crate) async fn answer(
 }
 
 /// Answers `/v2/machines`: the client URLs of all members.
-pub(crate) async fn machines(shared: &Shared, method: &Method) -> Response<Body> {
+pub(crate) async fn handle_machines(shared: &GatewayState, method: &Method) -> Response<Body> {
     if !shared.member.v2_enabled() {
         return text::not_found();
     }
@@ -76,91 +78,101 @@ pub(crate) async fn machines(shared: &Shared, method: &Method) -> Response<Body>
         |reply| reply.body.into_iter().flat_map(|member| member.client_urls).collect(),
     );
     urls.sort_unstable();
-    let mut response = Response::new(Body::of(urls.join(", ")));
-    response.headers_mut().insert(CONTENT_TYPE, TEXT);
+    let mut response = Response::new(Body::from_bytes(urls.join(", ")));
+    response.headers_mut().insert(CONTENT_TYPE, TEXT_PLAIN);
     response
 }
 
-async fn get(shared: &Shared, rest: &str) -> Result<Response<Body>, Refused> {
+async fn get(shared: &GatewayState, rest: &str) -> Result<Response<Body>, HttpError> {
     if !matches!(rest, "" | "leader") {
-        return Err(Refused::new(StatusCode::NOT_FOUND, "Not found"));
+        return Err(HttpError::new(StatusCode::NOT_FOUND, "Not found"));
     }
-    let internal = |fault: Fault| Refused::internal(&fault);
+    let internal = |fault: ApiError| HttpError::internal(&fault);
     let members = shared.member.members(Consistency::Serializable).await.map_err(internal)?.body;
     let mut text = String::new();
     if rest.is_empty() {
         text.push_str("{\"members\":");
-        list(&mut text, &members, member);
+        write_list(&mut text, &members, write_member);
         text.push('}');
     } else {
         let leader = shared.member.status().await.map_err(internal)?.body.leader;
         let leader = members.iter().find(|member| member.id == leader);
-        let election = || Refused::new(StatusCode::SERVICE_UNAVAILABLE, "During election");
-        member(&mut text, leader.ok_or_else(election)?);
+        let election = || HttpError::new(StatusCode::SERVICE_UNAVAILABLE, "During election");
+        write_member(&mut text, leader.ok_or_else(election)?);
     }
-    Ok(json(StatusCode::OK, text + "\n"))
+    Ok(json_response(StatusCode::OK, text + "\n"))
 }
 
-async fn add(shared: &Shared, headers: &HeaderMap, upload: &mut Upload) -> Result<Response<Body>, Refused> {
-    let peer_urls = read(shared, headers, upload).await?;
-    let conflict = |message| Refused::new(StatusCode::CONFLICT, message);
+async fn add(
+    shared: &GatewayState,
+    headers: &HeaderMap,
+    upload: &mut RequestBody,
+) -> Result<Response<Body>, HttpError> {
+    let peer_urls = read_peer_urls(shared, headers, upload).await?;
+    let conflict = |message| HttpError::new(StatusCode::CONFLICT, message);
     let added = shared.member.member_add(peer_urls, false).await.map_err(|fault| match fault {
-        Fault::MemberExists => conflict("membership: ID exists"),
-        Fault::PeerUrlExists => conflict("membership: peerURL exists"),
-        fault => Refused::internal(&fault),
+        ApiError::MemberExists => conflict("membership: ID exists"),
+        ApiError::PeerUrlExists => conflict("membership: peerURL exists"),
+        fault => HttpError::internal(&fault),
     })?;
     let mut text = String::new();
-    member(&mut text, &added.body.member);
-    Ok(json(StatusCode::CREATED, text + "\n"))
+    write_member(&mut text, &added.body.member);
+    Ok(json_response(StatusCode::CREATED, text + "\n"))
 }
 
 async fn update(
-    shared: &Shared,
+    shared: &GatewayState,
     id: &str,
     headers: &HeaderMap,
-    upload: &mut Upload,
-) -> Result<Response<Body>, Refused> {
+    upload: &mut RequestBody,
+) -> Result<Response<Body>, HttpError> {
     let known = parse_id(id)?;
-    let peer_urls = read(shared, headers, upload).await?;
+    let peer_urls = read_peer_urls(shared, headers, upload).await?;
     shared.member.member_update(known, peer_urls).await.map_err(|fault| match fault {
-        Fault::PeerUrlExists => Refused::new(StatusCode::CONFLICT, "membership: peerURL exists"),
-        Fault::MemberNotFound => no_such(id),
-        fault => Refused::internal(&fault),
+        ApiError::PeerUrlExists => HttpError::new(StatusCode::CONFLICT, "membership: peerURL exists"),
+        ApiError::MemberNotFound => no_such_member(id),
+        fault => HttpError::internal(&fault),
     })?;
     Ok(no_content())
 }
 
-async fn remove(shared: &Shared, id: &str) -> Result<Response<Body>, Refused> {
+async fn remove(shared: &GatewayState, id: &str) -> Result<Response<Body>, HttpError> {
     shared.member.member_remove(parse_id(id)?).await.map_err(|fault| match fault {
-        Fault::MemberRemoved => Refused::new(StatusCode::GONE, format!("Member permanently removed: {id}")),
-        Fault::MemberNotFound => no_such(id),
-        fault => Refused::internal(&fault),
+        ApiError::MemberRemoved => {
+            HttpError::new(StatusCode::GONE, format!("Member permanently removed: {id}"))
+        }
+        ApiError::MemberNotFound => no_such_member(id),
+        fault => HttpError::internal(&fault),
     })?;
     Ok(no_content())
 }
 
-fn parse_id(id: &str) -> Result<MemberId, Refused> {
+fn parse_id(id: &str) -> Result<MemberId, HttpError> {
     // Go does not accept a sign.
     let digits = id.chars().all(|char| char.is_ascii_hexdigit());
     let number = u64::from_str_radix(id, 16).ok().filter(|_| digits);
-    number.map(MemberId).ok_or_else(|| no_such(id))
+    number.map(MemberId).ok_or_else(|| no_such_member(id))
 }
 
 /// The peer URLs in a request's body.
-async fn read(shared: &Shared, headers: &HeaderMap, upload: &mut Upload) -> Result<Vec<MemberUrl>, Refused> {
+async fn read_peer_urls(
+    shared: &GatewayState,
+    headers: &HeaderMap,
+    upload: &mut RequestBody,
+) -> Result<Vec<MemberUrl>, HttpError> {
     let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let content_type = content_type.split(';').next().unwrap_or_default();
     if content_type != "application/json" {
         let message = format!("Bad Content-Type {content_type}, accept application/json");
-        return Err(Refused::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
+        return Err(HttpError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
     }
-    let wrong = |message: String| Refused::new(StatusCode::BAD_REQUEST, message);
+    let wrong = |message: String| HttpError::new(StatusCode::BAD_REQUEST, message);
     let body = upload.collect(JSON_BYTES_MAX, shared, || ()).await;
     let body = body.map_err(|error| {
         wrong(match error {
             BodyError::TooLarge => "http: request body too large".to_owned(),
             BodyError::TooSlow => "the body did not arrive in time".to_owned(),
-            BodyError::TooMany => Fault::TooManyRequests.text().to_owned(),
+            BodyError::TooMany => ApiError::TooManyRequests.text().to_owned(),
             BodyError::Broken => "unexpected EOF".to_owned(),
         })
     })?;
@@ -176,12 +188,18 @@ fn peer_urls(value: Value) -> Result<Vec<String>, String> {
         Value::Object(fields) => fields,
         Value::Null => return Ok(Vec::new()),
         other => {
-            return Err(format!("json: cannot unmarshal {} into Go value of type {OBJECT}", kind(&other)));
+            return Err(format!(
+                "json: cannot unmarshal {} into Go value of type {OBJECT}",
+                json_type_name(&other)
+            ));
         }
     };
     let mut named = fields.into_iter().filter(|(name, _)| name.eq_ignore_ascii_case("peerURLs"));
     let of_field = |value: &Value, wanted: &str| {
-        format!("json: cannot unmarshal {} into Go struct field .peerURLs of type {wanted}", kind(value))
+        format!(
+            "json: cannot unmarshal {} into Go struct field .peerURLs of type {wanted}",
+            json_type_name(value)
+        )
     };
     match named.next_back().map(|(_, value)| value) {
         None | Some(Value::Null) => Ok(Vec::new()),
@@ -197,7 +215,7 @@ fn peer_urls(value: Value) -> Result<Vec<String>, String> {
     }
 }
 
-fn kind(value: &Value) -> &'static str {
+fn json_type_name(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Bool(_) => "bool",
@@ -208,19 +226,19 @@ fn kind(value: &Value) -> &'static str {
     }
 }
 
-fn member(out: &mut String, member: &MemberRecord) {
+fn write_member(out: &mut String, member: &MemberRecord) {
     out.push_str("{\"id\":\"");
     out.push_str(&member.id.to_string());
     out.push_str("\",\"name\":");
-    string(out, member.name.as_bytes());
+    write_string(out, member.name.as_bytes());
     out.push_str(",\"peerURLs\":");
-    list(out, &member.peer_urls, |out, url| string(out, url.as_bytes()));
+    write_list(out, &member.peer_urls, |out, url| write_string(out, url.as_bytes()));
     out.push_str(",\"clientURLs\":");
-    list(out, &member.client_urls, |out, url| string(out, url.as_bytes()));
+    write_list(out, &member.client_urls, |out, url| write_string(out, url.as_bytes()));
     out.push('}');
 }
 
-fn list<T>(out: &mut String, items: &[T], write: impl Fn(&mut String, &T)) {
+fn write_list<T>(out: &mut String, items: &[T], write: impl Fn(&mut String, &T)) {
     out.push('[');
     for (at, item) in items.iter().enumerate() {
         if at > 0 {
@@ -242,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bodies_are_read_as_go_reads_them() {
+    fn peer_urls_body_is_parsed_like_go() {
         let check = |text: &str, expect: Result<&[&str], &str>| {
             let value = serde_json::from_str(text).expect("JSON");
             let urls = peer_urls(value);
@@ -264,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_hexadecimal_and_nothing_else() {
+    fn member_id_must_be_hexadecimal() {
         let id = |text| parse_id(text).map(|id| id.0).ok();
         assert_eq!(id("8e9e05c52164694d"), Some(0x8e9e_05c5_2164_694d));
         assert_eq!(id("00A"), Some(10));

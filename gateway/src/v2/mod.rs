@@ -13,33 +13,33 @@ pub(crate) mod watch;
 
 use std::sync::Arc;
 
-use api::{Consistency, Fault, V2Reply};
+use api::{ApiError, Consistency, V2Reply};
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, Response, request};
-use types::v2::{Refusal, Watch};
+use types::v2::{V2Error, Watch};
 use types::v2auth::Access;
 
-use crate::body::intake::BodyError;
-use crate::body::request::Upload;
+use crate::body::receive::BodyError;
+use crate::body::request::RequestBody;
 use crate::body::{Body, text};
 use crate::context::measured_call::MeasuredV2Call;
-use crate::context::{Connection, Shared};
+use crate::context::{Connection, GatewayState};
 use crate::shutdown::Shutdown;
 
-use basic_auth::Claim;
+use basic_auth::AccessCheck;
 use form::{Form, MediaType};
-use params::{Operation, Wrong};
-use watch::Reader;
+use params::{Operation, RequestError};
+use watch::Watcher;
 
 /// The maximum size of a JSON body. Parsed, it needs up to seventy times as much memory.
 const JSON_BYTES_MAX: usize = 256 * 1024;
 
 /// Answers a request for `key`, which is the path below `/v2/keys`.
-pub(crate) async fn answer(
-    shared: &Arc<Shared>,
+pub(crate) async fn handle_keys(
+    shared: &Arc<GatewayState>,
     key: &str,
     request: Request<()>,
-    upload: &mut Upload,
+    upload: &mut RequestBody,
     connection: &Connection,
     leave: &Shutdown,
 ) -> Response<Body> {
@@ -52,13 +52,13 @@ pub(crate) async fn answer(
         return text::method_not_allowed("HEAD,GET,PUT,POST,DELETE");
     }
     // Errors in the request are reported before missing permissions.
-    let parsed = match read(shared, &head, upload).await {
+    let parsed = match read_form(shared, &head, upload).await {
         Ok(form) => params::parse(method, key, &form).map(|operation| (operation, form)),
         Err(wrong) => Err(wrong),
     };
     let (operation, form) = match parsed {
         Ok(parsed) => parsed,
-        Err(wrong) => return refuse(shared, wrong),
+        Err(wrong) => return error_response(shared, wrong),
     };
     let access = || Access::Key {
         path: key.to_owned(),
@@ -67,26 +67,32 @@ pub(crate) async fn answer(
     };
     match basic_auth::permits(shared, &head.headers, connection, access).await {
         Ok(true) => {}
-        Ok(false) => return refuse(shared, Wrong::new(110, "Insufficient credentials")),
-        Err(fault) => return refuse(shared, Wrong::new(300, fault.text())),
+        Ok(false) => return error_response(shared, RequestError::new(110, "Insufficient credentials")),
+        Err(fault) => return error_response(shared, RequestError::new(300, fault.text())),
     }
-    admission::Request::with_current(|request| request.set_prefix(admission::Prefix::of_v2(key)));
-    let reader =
-        || Reader { shared: Arc::clone(shared), claim: Claim::new(&head.headers, connection, access()) };
-    run(shared, method, operation, reader, leave).await
+    admission::Request::with_current(|request| request.set_prefix(admission::KeyPrefix::from_v2_path(key)));
+    let reader = || Watcher {
+        shared: Arc::clone(shared),
+        access: AccessCheck::new(&head.headers, connection, access()),
+    };
+    execute(shared, method, operation, reader, leave).await
 }
 
 /// Answers a request whose path is not UTF-8. Keys are text here; etcd accepts any bytes, but returns them incorrectly.
-pub(crate) fn or_not_found(shared: &Shared, path: &[u8]) -> Response<Body> {
+pub(crate) fn handle_non_utf8_path(shared: &GatewayState, path: &[u8]) -> Response<Body> {
     if path.starts_with(b"/v2/keys/") && shared.member.v2_enabled() {
-        refuse(shared, Wrong::new(209, "the key is not UTF-8"))
+        error_response(shared, RequestError::new(209, "the key is not UTF-8"))
     } else {
         text::not_found()
     }
 }
 
 /// The parameters: those in the body, if the method has one, before those in the query.
-async fn read(shared: &Shared, head: &request::Parts, upload: &mut Upload) -> Result<Form, Wrong> {
+async fn read_form(
+    shared: &GatewayState,
+    head: &request::Parts,
+    upload: &mut RequestBody,
+) -> Result<Form, RequestError> {
     let (mut form, mut wrong) = (Form::default(), None);
     if matches!(head.method, Method::PUT | Method::POST) {
         let header = head.headers.get(CONTENT_TYPE).map(http::HeaderValue::as_bytes);
@@ -101,35 +107,35 @@ async fn read(shared: &Shared, head: &request::Parts, upload: &mut Upload) -> Re
     let (of_query, bad_query) = Form::parse(head.uri.query().unwrap_or_default().as_bytes());
     form.append(of_query);
     match wrong.or(bad_query) {
-        Some(cause) => Err(Wrong::new(210, cause)),
+        Some(cause) => Err(RequestError::new(210, cause)),
         None => Ok(form),
     }
 }
 
-async fn read_body(shared: &Shared, upload: &mut Upload) -> (Form, Option<String>) {
+async fn read_body(shared: &GatewayState, upload: &mut RequestBody) -> (Form, Option<String>) {
     let cause = match upload.collect(shared.limits.body_bytes_max, shared, || ()).await {
         Ok(body) => return Form::parse(&body),
         Err(BodyError::TooLarge) => "http: POST too large",
         Err(BodyError::TooSlow) => "the body did not arrive in time",
-        Err(BodyError::TooMany) => Fault::TooManyRequests.text(),
+        Err(BodyError::TooMany) => ApiError::TooManyRequests.text(),
         Err(BodyError::Broken) => "unexpected EOF",
     };
     (Form::default(), Some(cause.to_owned()))
 }
 
 /// `reader` is only called for watches.
-async fn run(
-    shared: &Shared,
+async fn execute(
+    shared: &GatewayState,
     method: &Method,
     operation: Operation,
-    reader: impl FnOnce() -> Reader,
+    reader: impl FnOnce() -> Watcher,
     leave: &Shutdown,
 ) -> Response<Body> {
-    let name = operation.name(method);
+    let name = operation.metric_label(method);
     shared.metrics.v2.received(name);
     let measured;
     let (result, quiet) = match operation {
-        Operation::Watch(watch) => return begin_wait(shared, watch, reader(), leave).await,
+        Operation::Watch(watch) => return start_watch(shared, watch, reader(), leave).await,
         Operation::Get { get, quorum } => {
             measured = MeasuredV2Call::start(shared, name);
             let consistency = if quorum { Consistency::Linearizable } else { Consistency::Serializable };
@@ -145,25 +151,30 @@ async fn run(
     response
 }
 
-async fn respond(shared: &Shared, result: Result<V2Reply, Fault>, quiet: bool) -> Response<Body> {
-    let response = async { response::reply(shared, result?, quiet).await };
+async fn respond(shared: &GatewayState, result: Result<V2Reply, ApiError>, quiet: bool) -> Response<Body> {
+    let response = async { response::event_response(shared, result?, quiet).await };
     response.await.unwrap_or_else(|fault| {
         // Clients repeat a request with code 300 on other members, which cannot help one that is too large.
-        let code = if fault == Fault::RequestTooLarge { 210 } else { 300 };
-        refuse(shared, Wrong::new(code, fault.text()))
+        let code = if fault == ApiError::RequestTooLarge { 210 } else { 300 };
+        error_response(shared, RequestError::new(code, fault.text()))
     })
 }
 
-fn refuse(shared: &Shared, Wrong { code, cause }: Wrong) -> Response<Body> {
-    response::refusal(shared.member.header().cluster, &Refusal { code, cause, index: 0 })
+fn error_response(shared: &GatewayState, RequestError { code, cause }: RequestError) -> Response<Body> {
+    response::error_response(shared.member.header().cluster, &V2Error { code, cause, index: 0 })
 }
 
-async fn begin_wait(shared: &Shared, watch: Watch, reader: Reader, leave: &Shutdown) -> Response<Body> {
+async fn start_watch(
+    shared: &GatewayState,
+    watch: Watch,
+    reader: Watcher,
+    leave: &Shutdown,
+) -> Response<Body> {
     let cluster = shared.member.header().cluster;
     let is_stream = watch.stream;
     match shared.member.v2_watch(watch).await {
         Ok(Ok(watching)) => watch::respond(cluster, watching, is_stream, reader, leave),
-        Ok(Err(refusal)) => response::refusal(cluster, &refusal),
-        Err(fault) => refuse(shared, Wrong::new(300, fault.text())),
+        Ok(Err(refusal)) => response::error_response(cluster, &refusal),
+        Err(fault) => error_response(shared, RequestError::new(300, fault.text())),
     }
 }

@@ -9,12 +9,12 @@ use crate::v2::form::Form;
 
 /// An error in a request: a v2 error code and its cause.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Wrong {
+pub(crate) struct RequestError {
     pub(crate) code: u16,
     pub(crate) cause: String,
 }
 
-impl Wrong {
+impl RequestError {
     pub(crate) fn new(code: u16, cause: impl Into<String>) -> Self {
         Self { code, cause: cause.into() }
     }
@@ -33,7 +33,7 @@ pub(crate) enum Operation {
 
 impl Operation {
     /// The method's name in metrics.
-    pub(crate) fn name(&self, method: &Method) -> &'static str {
+    pub(crate) fn metric_label(&self, method: &Method) -> &'static str {
         match (self, method.as_str()) {
             (Self::Get { quorum: true, .. }, _) => "QGET",
             (_, "PUT") => "PUT",
@@ -65,8 +65,8 @@ struct Params {
 }
 
 /// Parses a request for `key`.
-pub(crate) fn parse(method: &Method, key: &str, form: &Form) -> Result<Operation, Wrong> {
-    let params = check(method, form)?;
+pub(crate) fn parse(method: &Method, key: &str, form: &Form) -> Result<Operation, RequestError> {
+    let params = validate(method, form)?;
     let path = Path::clean(key);
     Ok(match method.as_str() {
         "PUT" => write(&params, |params| put(path, params)),
@@ -85,41 +85,41 @@ pub(crate) fn parse(method: &Method, key: &str, form: &Form) -> Result<Operation
 }
 
 /// The checks are in etcd's order, because only the first error is reported.
-fn check(method: &Method, form: &Form) -> Result<Params, Wrong> {
+fn validate(method: &Method, form: &Form) -> Result<Params, RequestError> {
     let value = form.first("value").cloned().unwrap_or_default();
-    let prev_index = number(form, "prevIndex", 203)?.unwrap_or(0);
+    let prev_index = parse_number(form, "prevIndex", 203)?.unwrap_or(0);
     // Zero means that there is no index.
-    let wait_index = number(form, "waitIndex", 203)?.filter(|index| *index > 0);
-    let recursive = flag(form, "recursive")?;
-    let sorted = flag(form, "sorted")?;
-    let wait = flag(form, "wait")?;
-    let dir = flag(form, "dir")?;
-    let quorum = flag(form, "quorum")?;
-    let stream = flag(form, "stream")?;
+    let wait_index = parse_number(form, "waitIndex", 203)?.filter(|index| *index > 0);
+    let recursive = parse_flag(form, "recursive")?;
+    let sorted = parse_flag(form, "sorted")?;
+    let wait = parse_flag(form, "wait")?;
+    let dir = parse_flag(form, "dir")?;
+    let quorum = parse_flag(form, "quorum")?;
+    let stream = parse_flag(form, "stream")?;
     if wait && method != Method::GET {
-        return Err(Wrong::new(209, "\"wait\" can only be used with GET requests"));
+        return Err(RequestError::new(209, "\"wait\" can only be used with GET requests"));
     }
     let prev_value = form.first("prevValue").cloned();
     if prev_value.as_ref().is_some_and(Bytes::is_empty) {
-        return Err(Wrong::new(201, "\"prevValue\" cannot be empty"));
+        return Err(RequestError::new(201, "\"prevValue\" cannot be empty"));
     }
-    let quiet = flag(form, "noValueOnSuccess")?;
+    let quiet = parse_flag(form, "noValueOnSuccess")?;
     let seconds = match form.first("ttl") {
-        Some(text) if !text.is_empty() => number(form, "ttl", 202)?,
+        Some(text) if !text.is_empty() => parse_number(form, "ttl", 202)?,
         _ => None,
     };
-    let invalid = |name: &str| Wrong::new(209, format!("invalid value for {name}"));
+    let invalid = |name: &str| RequestError::new(209, format!("invalid value for {name}"));
     let optional = |name: &str| match form.first(name) {
         None => Ok(None),
-        Some(text) => boolean(text).map(Some).ok_or_else(|| invalid(name)),
+        Some(text) => parse_go_bool(text).map(Some).ok_or_else(|| invalid(name)),
     };
     let prev_exist = optional("prevExist")?;
     let refresh = optional("refresh")?.unwrap_or(false);
     if refresh && !value.is_empty() {
-        return Err(Wrong::new(211, "A value was provided on a refresh"));
+        return Err(RequestError::new(211, "A value was provided on a refresh"));
     }
     if refresh && seconds.is_none() {
-        return Err(Wrong::new(212, "No TTL value set"));
+        return Err(RequestError::new(212, "No TTL value set"));
     }
     let prev_value = prev_value.unwrap_or_default();
     let ttl = seconds.map_or(V2Ttl::Never, V2Ttl::Seconds);
@@ -143,24 +143,24 @@ fn check(method: &Method, form: &Form) -> Result<Params, Wrong> {
 
 /// Whether a valid request includes everything below its key.
 pub(crate) fn is_recursive(form: &Form) -> bool {
-    flag(form, "recursive").unwrap_or(false)
+    parse_flag(form, "recursive").unwrap_or(false)
 }
 
-fn number(form: &Form, name: &str, code: u16) -> Result<Option<u64>, Wrong> {
+fn parse_number(form: &Form, name: &str, code: u16) -> Result<Option<u64>, RequestError> {
     let Some(text) = form.first(name) else { return Ok(None) };
     // Go accepts no sign here, but Rust accepts a plus.
     let digits = std::str::from_utf8(text).ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
     let number = digits.and_then(|digits| digits.parse().ok());
-    number.map(Some).ok_or_else(|| Wrong::new(code, format!("invalid value for \"{name}\"")))
+    number.map(Some).ok_or_else(|| RequestError::new(code, format!("invalid value for \"{name}\"")))
 }
 
-fn flag(form: &Form, name: &str) -> Result<bool, Wrong> {
+fn parse_flag(form: &Form, name: &str) -> Result<bool, RequestError> {
     let Some(text) = form.first(name) else { return Ok(false) };
-    boolean(text).ok_or_else(|| Wrong::new(209, format!("invalid value for \"{name}\"")))
+    parse_go_bool(text).ok_or_else(|| RequestError::new(209, format!("invalid value for \"{name}\"")))
 }
 
 /// The booleans that Go accepts.
-fn boolean(text: &[u8]) -> Option<bool> {
+fn parse_go_bool(text: &[u8]) -> Option<bool> {
     match text {
         b"1" | b"t" | b"T" | b"TRUE" | b"true" | b"True" => Some(true),
         b"0" | b"f" | b"F" | b"FALSE" | b"false" | b"False" => Some(false),

@@ -2,22 +2,22 @@
 
 use super::*;
 
-fn parse_on(method: &str, query: &str) -> Result<Operation, Wrong> {
+fn parse_request(method: &str, query: &str) -> Result<Operation, RequestError> {
     let method = Method::from_bytes(method.as_bytes()).expect("a method");
     parse(&method, "/k", &Form::parse(query.as_bytes()).0)
 }
 
-fn written(method: &str, query: &str) -> Write {
-    match parse_on(method, query) {
+fn parse_write(method: &str, query: &str) -> Write {
+    match parse_request(method, query) {
         Ok(Operation::Write { write, .. }) => write,
         other => panic!("{method} {query}: {other:?}"),
     }
 }
 
 #[test]
-fn parameters_select_the_write() {
+fn parameters_select_write_operation() {
     let check = |method, query, expected: &str| {
-        let write = format!("{:?}", written(method, query));
+        let write = format!("{:?}", parse_write(method, query));
         assert!(write.starts_with(expected), "{method} {query}: {write}");
     };
     check("PUT", "value=1", "Set");
@@ -32,13 +32,13 @@ fn parameters_select_the_write() {
 }
 
 #[test]
-fn only_posts_are_named_in_order() {
-    assert!(matches!(written("POST", "dir=1"), Write::Create { in_order: true, dir: true, .. }));
-    assert!(matches!(written("PUT", "prevExist=f"), Write::Create { in_order: false, dir: false, .. }));
+fn only_post_creates_in_order_keys() {
+    assert!(matches!(parse_write("POST", "dir=1"), Write::Create { in_order: true, dir: true, .. }));
+    assert!(matches!(parse_write("PUT", "prevExist=f"), Write::Create { in_order: false, dir: false, .. }));
 }
 
 #[test]
-fn the_first_check_that_fails_is_told() {
+fn parameter_errors_are_reported_in_etcd_order() {
     // Each query has one error less than the previous one: the first error is removed.
     let mut query = "prevIndex=&waitIndex=x&recursive=&sorted=2&wait=y&dir=&quorum=&stream=&prevValue=\
                      &noValueOnSuccess=&ttl=-1&prevExist=maybe&refresh="
@@ -58,7 +58,7 @@ fn the_first_check_that_fails_is_told() {
         ("prevExist", 209, "invalid value for prevExist"),
         ("refresh", 209, "invalid value for refresh"),
     ] {
-        assert_eq!(parse_on("PUT", &query), Err(Wrong::new(code, cause)), "{query}");
+        assert_eq!(parse_request("PUT", &query), Err(RequestError::new(code, cause)), "{query}");
         let rest: Vec<&str> =
             query.split('&').filter(|pair| !pair.starts_with(&format!("{name}="))).collect();
         query = rest.join("&");
@@ -67,13 +67,13 @@ fn the_first_check_that_fails_is_told() {
 }
 
 #[test]
-fn a_refresh_brings_a_time_and_no_value() {
+fn refresh_requires_ttl_and_no_value() {
     assert_eq!(
-        parse_on("PUT", "refresh=true&value=1"),
-        Err(Wrong::new(211, "A value was provided on a refresh"))
+        parse_request("PUT", "refresh=true&value=1"),
+        Err(RequestError::new(211, "A value was provided on a refresh"))
     );
-    assert_eq!(parse_on("PUT", "refresh=true&ttl="), Err(Wrong::new(212, "No TTL value set")));
-    let Ok(Operation::Write { write, ttl, .. }) = parse_on("PUT", "refresh=true&value=&ttl=5") else {
+    assert_eq!(parse_request("PUT", "refresh=true&ttl="), Err(RequestError::new(212, "No TTL value set")));
+    let Ok(Operation::Write { write, ttl, .. }) = parse_request("PUT", "refresh=true&value=&ttl=5") else {
         panic!("it is well-formed")
     };
     assert_eq!(ttl, V2Ttl::Seconds(5));
@@ -81,26 +81,26 @@ fn a_refresh_brings_a_time_and_no_value() {
 }
 
 #[test]
-fn waiting_is_for_reads_without_quorum() {
-    let refused = Err(Wrong::new(209, "\"wait\" can only be used with GET requests"));
-    assert_eq!(parse_on("HEAD", "wait=true"), refused);
-    assert_eq!(parse_on("PUT", "wait=true"), refused);
+fn wait_applies_only_to_get_without_quorum() {
+    let refused = Err(RequestError::new(209, "\"wait\" can only be used with GET requests"));
+    assert_eq!(parse_request("HEAD", "wait=true"), refused);
+    assert_eq!(parse_request("PUT", "wait=true"), refused);
     let watch = |stream, since| {
         Ok(Operation::Watch(Watch { path: Path::clean("/k"), recursive: stream, stream, since }))
     };
-    assert_eq!(parse_on("GET", "wait=true&waitIndex=0"), watch(false, None));
-    assert_eq!(parse_on("GET", "wait=true&recursive=1&stream=1&waitIndex=7"), watch(true, Some(7)));
-    assert!(matches!(parse_on("GET", "wait=true&quorum=true"), Ok(Operation::Get { quorum: true, .. })));
+    assert_eq!(parse_request("GET", "wait=true&waitIndex=0"), watch(false, None));
+    assert_eq!(parse_request("GET", "wait=true&recursive=1&stream=1&waitIndex=7"), watch(true, Some(7)));
+    assert!(matches!(parse_request("GET", "wait=true&quorum=true"), Ok(Operation::Get { quorum: true, .. })));
     // HEAD is always a local read.
-    assert!(matches!(parse_on("HEAD", "quorum=true"), Ok(Operation::Get { quorum: false, .. })));
+    assert!(matches!(parse_request("HEAD", "quorum=true"), Ok(Operation::Get { quorum: false, .. })));
 }
 
 #[test]
 fn numbers_are_unsigned_and_decimal() {
     for text in ["+1", "-1", "0x1", "1.0", "18446744073709551616", "%ff"] {
-        assert!(parse_on("GET", &format!("prevIndex={text}")).is_err(), "{text}");
+        assert!(parse_request("GET", &format!("prevIndex={text}")).is_err(), "{text}");
     }
-    let greatest = written("PUT", "prevIndex=18446744073709551615");
+    let greatest = parse_write("PUT", "prevIndex=18446744073709551615");
     let Write::CompareAndSwap { condition, .. } = greatest else { panic!("it has a condition") };
     assert_eq!(condition.prev_index, Some(u64::MAX));
 }

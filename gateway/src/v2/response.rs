@@ -3,23 +3,23 @@
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use api::{Fault, V2Reply};
+use api::{ApiError, V2Reply};
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use http::{Response, StatusCode};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-use types::v2::{Action, Event, Node, Refusal, Timestamp};
+use types::v2::{Action, Event, Node, Timestamp, V2Error};
 use types::{ClusterId, Index, Term};
 
 use crate::body::{Body, offload};
-use crate::context::Shared;
+use crate::context::GatewayState;
 
 /// Larger listings are encoded on another thread.
 const LARGE_BYTES_MIN: usize = 256 * 1024;
 
 /// The capacity for the headers of a response, including those of CORS and HTTP.
-const HEADERS: usize = 12;
+const HEADERS_CAPACITY: usize = 12;
 
 // Constants, so that the names are not parsed for each response.
 const X_RAFT_INDEX: HeaderName = HeaderName::from_static("x-raft-index");
@@ -28,67 +28,71 @@ const X_ETCD_CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id
 const X_ETCD_INDEX: HeaderName = HeaderName::from_static("x-etcd-index");
 
 /// A response of the keyspace. Fails if a listing is above the maximum size.
-pub(crate) async fn reply(shared: &Shared, reply: V2Reply, quiet: bool) -> Result<Response<Body>, Fault> {
+pub(crate) async fn event_response(
+    shared: &GatewayState,
+    reply: V2Reply,
+    quiet: bool,
+) -> Result<Response<Body>, ApiError> {
     let cluster = shared.member.header().cluster;
     let event = match reply.result {
         Ok(event) => event,
-        Err(refused) => return Ok(refusal(cluster, &refused)),
+        Err(refused) => return Ok(error_response(cluster, &refused)),
     };
     let text = if event.node.nodes.is_empty() {
-        text(&event, quiet)
+        encode_event(&event, quiet)
     } else {
-        listing(shared, Arc::clone(&event)).await?
+        encode_listing(shared, Arc::clone(&event)).await?
     };
-    let mut response = Response::new(Body::of(text));
-    *response.headers_mut() = HeaderMap::with_capacity(HEADERS);
-    if created(&event) {
+    let mut response = Response::new(Body::from_bytes(text));
+    *response.headers_mut() = HeaderMap::with_capacity(HEADERS_CAPACITY);
+    if is_created(&event) {
         *response.status_mut() = StatusCode::CREATED;
     }
-    heads(response.headers_mut(), cluster, event.index, reply.raft_index, reply.raft_term);
+    add_headers(response.headers_mut(), cluster, event.index, reply.raft_index, reply.raft_term);
     Ok(response)
 }
 
 /// Encodes a directory with its children. Escapes can make it six times as large as its data.
-async fn listing(shared: &Shared, event: Arc<Event>) -> Result<String, Fault> {
+async fn encode_listing(shared: &GatewayState, event: Arc<Event>) -> Result<String, ApiError> {
     let (bytes, bytes_max) = (event.node.memory_bytes(), shared.limits.leaving_bytes_max);
     let encoding = offload::run(bytes, LARGE_BYTES_MIN, move || {
-        Some(text_up_to(&event, false, bytes_max)).filter(|text| text.len() <= bytes_max)
+        Some(encode_event_up_to(&event, false, bytes_max)).filter(|text| text.len() <= bytes_max)
     });
-    encoding.await.map_err(|_| Fault::Unsent)?.ok_or_else(|| {
-        shared.metrics.limits.leaving_bytes.increment(1);
-        Fault::Unsent
+    encoding.await.map_err(|_| ApiError::Unsent)?.ok_or_else(|| {
+        shared.metrics.limits.response_bytes.increment(1);
+        ApiError::Unsent
     })
 }
 
 /// The headers of all responses of the keyspace except errors.
-pub(crate) fn heads(
+pub(crate) fn add_headers(
     headers: &mut HeaderMap,
     cluster: ClusterId,
     index: u64,
     raft_index: Index,
     raft_term: Term,
 ) {
-    common(headers, cluster, index);
+    add_common_headers(headers, cluster, index);
     headers.insert(X_RAFT_INDEX, HeaderValue::from(raft_index.0));
     headers.insert(X_RAFT_TERM, HeaderValue::from(raft_term.0));
 }
 
 /// An error response, of the keyspace or of the gateway.
-pub(crate) fn refusal(cluster: ClusterId, refusal: &Refusal) -> Response<Body> {
-    let mut body = format!(r#"{{"errorCode":{},"message":"{}""#, refusal.code, message(refusal.code));
+pub(crate) fn error_response(cluster: ClusterId, refusal: &V2Error) -> Response<Body> {
+    let mut body = format!(r#"{{"errorCode":{},"message":"{}""#, refusal.code, error_message(refusal.code));
     if !refusal.cause.is_empty() {
         body.push_str(",\"cause\":");
-        string(&mut body, refusal.cause.as_bytes());
+        write_string(&mut body, refusal.cause.as_bytes());
     }
     let _ = write!(body, ",\"index\":{}}}", refusal.index);
     body.push('\n');
-    let mut response = Response::new(Body::of(body));
-    *response.status_mut() = status(refusal.code);
-    common(response.headers_mut(), cluster, refusal.index);
+    let mut response = Response::new(Body::from_bytes(body));
+    *response.status_mut() = http_status(refusal.code);
+    add_common_headers(response.headers_mut(), cluster, refusal.index);
     response
 }
 
-fn common(headers: &mut HeaderMap, cluster: ClusterId, index: u64) {
+fn add_common_headers(headers: &mut HeaderMap, cluster: ClusterId, index: u64) {
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     let id = HeaderValue::from_str(&cluster.to_string()).expect("hexadecimal digits are visible ASCII");
     headers.insert(X_ETCD_CLUSTER_ID, id);
@@ -96,7 +100,7 @@ fn common(headers: &mut HeaderMap, cluster: ClusterId, index: u64) {
 }
 
 /// Whether the node was created: always for `create`, and for a `set` that replaced nothing.
-fn created(event: &Event) -> bool {
+fn is_created(event: &Event) -> bool {
     match event.action {
         Action::Create => true,
         Action::Set => event.prev_node.is_none(),
@@ -105,30 +109,33 @@ fn created(event: &Event) -> bool {
 }
 
 /// The capacity for a node's JSON besides its key and value.
-const TEXT_BYTES: usize = 256;
+const NODE_OVERHEAD_BYTES: usize = 256;
 
-fn length(node: &Node) -> usize {
-    node.key.len() + node.value.as_ref().map_or(0, Bytes::len) + TEXT_BYTES
+fn estimate_length(node: &Node) -> usize {
+    node.key.len() + node.value.as_ref().map_or(0, Bytes::len) + NODE_OVERHEAD_BYTES
 }
 
 /// Encodes an event as JSON; `quiet` omits what the writer already knows.
-pub(crate) fn text(event: &Event, quiet: bool) -> String {
-    text_up_to(event, quiet, usize::MAX)
+pub(crate) fn encode_event(event: &Event, quiet: bool) -> String {
+    encode_event_up_to(event, quiet, usize::MAX)
 }
 
 /// Gives up after `bytes_max`, so a longer result is incomplete.
-fn text_up_to(event: &Event, quiet: bool, bytes_max: usize) -> String {
-    let mut out =
-        String::with_capacity(TEXT_BYTES + length(&event.node) + event.prev_node.as_ref().map_or(0, length));
+fn encode_event_up_to(event: &Event, quiet: bool, bytes_max: usize) -> String {
+    let mut out = String::with_capacity(
+        NODE_OVERHEAD_BYTES
+            + estimate_length(&event.node)
+            + event.prev_node.as_ref().map_or(0, estimate_length),
+    );
     out.push_str("{\"action\":\"");
     out.push_str(event.action.as_str());
     out.push('"');
     if !quiet || matches!(event.action, Action::Get | Action::Delete | Action::CompareAndDelete) {
         out.push_str(",\"node\":");
-        node(&mut out, &event.node, bytes_max);
+        write_node(&mut out, &event.node, bytes_max);
         if let Some(before) = &event.prev_node {
             out.push_str(",\"prevNode\":");
-            node(&mut out, before, bytes_max);
+            write_node(&mut out, before, bytes_max);
         }
     }
     out.push_str("}\n");
@@ -136,33 +143,33 @@ fn text_up_to(event: &Event, quiet: bool, bytes_max: usize) -> String {
 }
 
 /// Fields are in etcd's order, without zeros. The recursion is limited, because the depth of the tree is.
-fn node(out: &mut String, node: &Node, bytes_max: usize) {
-    let mut fields = Fields::open(out);
+fn write_node(out: &mut String, node: &Node, bytes_max: usize) {
+    let mut fields = JsonObject::open(out);
     if !node.key.is_empty() {
-        string(fields.name("key"), node.key.as_bytes());
+        write_string(fields.field("key"), node.key.as_bytes());
     }
     if let Some(value) = &node.value {
-        string(fields.name("value"), value);
+        write_string(fields.field("value"), value);
     }
     if node.dir {
-        fields.name("dir").push_str("true");
+        fields.field("dir").push_str("true");
     }
-    if let Some(time) = node.expiration.and_then(timestamp) {
-        let _ = write!(fields.name("expiration"), "\"{time}\"");
+    if let Some(time) = node.expiration.and_then(format_timestamp) {
+        let _ = write!(fields.field("expiration"), "\"{time}\"");
     }
     fields.number("ttl", node.ttl);
     if !node.nodes.is_empty() {
-        nodes(fields.name("nodes"), &node.nodes, bytes_max);
+        write_nodes(fields.field("nodes"), &node.nodes, bytes_max);
     }
     fields.number("modifiedIndex", node.modified_index);
     fields.number("createdIndex", node.created_index);
     out.push('}');
 }
 
-fn nodes(out: &mut String, nodes: &[Node], bytes_max: usize) {
+fn write_nodes(out: &mut String, nodes: &[Node], bytes_max: usize) {
     for (at, child) in nodes.iter().enumerate() {
         out.push(if at == 0 { '[' } else { ',' });
-        node(out, child, bytes_max);
+        write_node(out, child, bytes_max);
         if out.len() > bytes_max {
             break;
         }
@@ -171,18 +178,18 @@ fn nodes(out: &mut String, nodes: &[Node], bytes_max: usize) {
 }
 
 /// Writes a JSON object.
-struct Fields<'a> {
+struct JsonObject<'a> {
     out: &'a mut String,
     empty: bool,
 }
 
-impl<'a> Fields<'a> {
+impl<'a> JsonObject<'a> {
     fn open(out: &'a mut String) -> Self {
         out.push('{');
         Self { out, empty: true }
     }
 
-    fn name(&mut self, name: &str) -> &mut String {
+    fn field(&mut self, name: &str) -> &mut String {
         if !self.empty {
             self.out.push(',');
         }
@@ -195,19 +202,19 @@ impl<'a> Fields<'a> {
 
     fn number<N: Copy + Default + PartialEq + std::fmt::Display>(&mut self, name: &str, number: N) {
         if number != N::default() {
-            let _ = write!(self.name(name), "{number}");
+            let _ = write!(self.field(name), "{number}");
         }
     }
 }
 
 /// With nanoseconds, without trailing zeros, in UTC. `None` for years that the text format does not support.
-pub(super) fn timestamp(time: Timestamp) -> Option<String> {
+pub(super) fn format_timestamp(time: Timestamp) -> Option<String> {
     let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(time.0)).ok()?;
     time.format(&Rfc3339).ok()
 }
 
 /// Writes a string with the escapes of Go's encoder. Each byte that is not valid UTF-8 becomes U+FFFD.
-pub(crate) fn string(out: &mut String, text: &[u8]) {
+pub(crate) fn write_string(out: &mut String, text: &[u8]) {
     out.push('"');
     match std::str::from_utf8(text) {
         Ok(text) => escape(out, text),
@@ -225,19 +232,19 @@ pub(crate) fn string(out: &mut String, text: &[u8]) {
 fn escape(out: &mut String, text: &str) {
     let mut plain = 0;
     for (at, byte) in text.bytes().enumerate() {
-        if !ESCAPED[usize::from(byte)] {
+        if !NEEDS_ESCAPE[usize::from(byte)] {
             continue;
         }
         let Some(char) = text.get(at..).and_then(|rest| rest.chars().next()) else { continue };
         out.push_str(text.get(plain..at).unwrap_or_default());
-        escaped(out, char);
+        escape_char(out, char);
         plain = at + char.len_utf8();
     }
     out.push_str(text.get(plain..).unwrap_or_default());
 }
 
 /// The first bytes of all characters that may need an escape.
-const ESCAPED: [bool; 256] = {
+const NEEDS_ESCAPE: [bool; 256] = {
     let mut escaped = [false; 256];
     let mut byte = 0;
     while byte < 0x20 {
@@ -254,7 +261,7 @@ const ESCAPED: [bool; 256] = {
     escaped
 };
 
-fn escaped(out: &mut String, char: char) {
+fn escape_char(out: &mut String, char: char) {
     match char {
         '"' => out.push_str("\\\""),
         '\\' => out.push_str("\\\\"),
@@ -268,7 +275,7 @@ fn escaped(out: &mut String, char: char) {
     }
 }
 
-fn status(code: u16) -> StatusCode {
+fn http_status(code: u16) -> StatusCode {
     match code {
         100 => StatusCode::NOT_FOUND,
         102 | 108 => StatusCode::FORBIDDEN,
@@ -279,7 +286,7 @@ fn status(code: u16) -> StatusCode {
     }
 }
 
-fn message(code: u16) -> &'static str {
+fn error_message(code: u16) -> &'static str {
     match code {
         100 => "Key not found",
         101 => "Compare failed",
@@ -311,10 +318,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strings_are_escaped_as_go_does() {
+    fn strings_are_escaped_like_go() {
         let check = |text: &[u8], expected: &str| {
             let mut out = String::new();
-            string(&mut out, text);
+            write_string(&mut out, text);
             assert_eq!(out, format!("\"{expected}\""));
         };
         check(b"<a>&\"\\", r#"\u003ca\u003e\u0026\"\\"#);
@@ -324,8 +331,9 @@ mod tests {
     }
 
     #[test]
-    fn times_lose_the_zeros_at_their_end() {
-        let check = |nanos, expected| assert_eq!(timestamp(Timestamp(nanos)).as_deref(), Some(expected));
+    fn timestamps_omit_trailing_zeros() {
+        let check =
+            |nanos, expected| assert_eq!(format_timestamp(Timestamp(nanos)).as_deref(), Some(expected));
         check(1_795_195_094_009_237_070, "2026-11-20T17:18:14.00923707Z");
         check(0, "1970-01-01T00:00:00Z");
     }

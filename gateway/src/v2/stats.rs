@@ -3,18 +3,18 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use api::{AppendRates, KeyspaceStats, PeerStats, Stand, Stats, Tally};
+use api::{AppendRates, KeyspaceStats, OpCounts, PeerStats, RaftRole, Stats};
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Response, StatusCode};
 use types::MemberId;
 use types::v2::Timestamp;
 
 use crate::body::{Body, text};
-use crate::context::Shared;
-use crate::v2::response::{string, timestamp};
+use crate::context::GatewayState;
+use crate::v2::response::{format_timestamp, write_string};
 
 /// Answers a request below `/v2/stats/`.
-pub(crate) fn answer(shared: &Shared, which: &str, method: &Method) -> Response<Body> {
+pub(crate) fn handle(shared: &GatewayState, which: &str, method: &Method) -> Response<Body> {
     if !shared.member.v2_enabled() || !matches!(which, "self" | "leader" | "store") {
         return text::not_found();
     }
@@ -23,27 +23,27 @@ pub(crate) fn answer(shared: &Shared, which: &str, method: &Method) -> Response<
     }
     let Some(stats) = shared.member.stats() else { return text::not_found() };
     let (status, text) = match which {
-        "self" => (StatusCode::OK, of_self(&stats, shared.member.append_rates())),
-        "store" => (StatusCode::OK, of_keyspace(&stats.keyspace)),
-        _ if stats.stand == Stand::Leader => (StatusCode::OK, of_leader(stats.id, &stats.peers)),
+        "self" => (StatusCode::OK, self_json(&stats, shared.member.append_rates())),
+        "store" => (StatusCode::OK, store_json(&stats.keyspace)),
+        _ if stats.stand == RaftRole::Leader => (StatusCode::OK, leader_json(stats.id, &stats.peers)),
         _ => (StatusCode::FORBIDDEN, r#"{"message":"not current leader"}"#.to_owned()),
     };
-    let mut response = Response::new(Body::of(text));
+    let mut response = Response::new(Body::from_bytes(text));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }
 
-fn of_self(stats: &Stats, (sent, received): (AppendRates, AppendRates)) -> String {
+fn self_json(stats: &Stats, (sent, received): (AppendRates, AppendRates)) -> String {
     let mut out = "{\"name\":".to_owned();
-    string(&mut out, stats.name.as_bytes());
+    write_string(&mut out, stats.name.as_bytes());
     let stand = match stats.stand {
-        Stand::Follower => "StateFollower",
-        Stand::Candidate => "StateCandidate",
-        Stand::Leader => "StateLeader",
+        RaftRole::Follower => "StateFollower",
+        RaftRole::Candidate => "StateCandidate",
+        RaftRole::Leader => "StateLeader",
     };
     // Go's zero time.
-    let time = |time: Timestamp| timestamp(time).unwrap_or_else(|| "0001-01-01T00:00:00Z".to_owned());
+    let time = |time: Timestamp| format_timestamp(time).unwrap_or_else(|| "0001-01-01T00:00:00Z".to_owned());
     let uptime = i64::try_from(stats.leader_uptime.as_nanos()).unwrap_or(i64::MAX);
     let (leader, since) = if stats.leader == MemberId(0) {
         (String::new(), "0001-01-01T00:00:00Z".to_owned())
@@ -60,22 +60,22 @@ fn of_self(stats: &Stats, (sent, received): (AppendRates, AppendRates)) -> Strin
         time(stats.started),
         duration(stats.leader_uptime),
         stats.appends_received,
-        rates("recv", received),
+        rates_json("recv", received),
         stats.appends_sent,
-        rates("send", sent),
+        rates_json("send", sent),
     );
     out
 }
 
 /// As in etcd, rates of zero are left out.
-fn rates(direction: &str, rates: AppendRates) -> String {
+fn rates_json(direction: &str, rates: AppendRates) -> String {
     if rates.messages <= 0.0 {
         return String::new();
     }
     format!(",\"{direction}PkgRate\":{},\"{direction}BandwidthRate\":{}", rates.messages, rates.bytes)
 }
 
-fn of_leader(leader: MemberId, peers: &[PeerStats]) -> String {
+fn leader_json(leader: MemberId, peers: &[PeerStats]) -> String {
     let mut out = format!("{{\"leader\":\"{leader}\",\"followers\":{{");
     for (at, peer) in peers.iter().enumerate() {
         let latency = &peer.latency;
@@ -98,9 +98,9 @@ fn of_leader(leader: MemberId, peers: &[PeerStats]) -> String {
     out
 }
 
-fn of_keyspace(stats: &KeyspaceStats) -> String {
+fn store_json(stats: &KeyspaceStats) -> String {
     let mut out = "{".to_owned();
-    let tallies: [(&str, Tally); 7] = [
+    let tallies: [(&str, OpCounts); 7] = [
         ("gets", stats.gets),
         ("sets", stats.sets),
         ("delete", stats.deletes),
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn the_forms_are_those_of_etcd() {
+    fn stats_json_matches_etcd() {
         let latency = Latency {
             count: 8,
             current_ms: 0.00156,
@@ -173,23 +173,23 @@ mod tests {
         };
         let peer = PeerStats { id: MemberId(0x6883_8bb3_5ba7_239b), latency, failures: 0 };
         assert_eq!(
-            of_leader(MemberId(0x317f_db0c_1d17_2233), &[peer]),
+            leader_json(MemberId(0x317f_db0c_1d17_2233), &[peer]),
             r#"{"leader":"317fdb0c1d172233","followers":{"68838bb35ba7239b":{"latency":{"current":0.00156,"average":0.00212875,"standardDeviation":0.5,"minimum":0.000085,"maximum":0.005903},"counts":{"fail":0,"success":8}}}}"#
         );
         let stats = KeyspaceStats {
-            gets: Tally { done: 2, refused: 4 },
-            sets: Tally { done: 5, refused: 0 },
-            creates: Tally { done: 3, refused: 0 },
+            gets: OpCounts { done: 2, refused: 4 },
+            sets: OpCounts { done: 5, refused: 0 },
+            creates: OpCounts { done: 3, refused: 0 },
             ..KeyspaceStats::default()
         };
         assert_eq!(
-            of_keyspace(&stats),
+            store_json(&stats),
             r#"{"getsSuccess":2,"getsFail":4,"setsSuccess":5,"setsFail":0,"deleteSuccess":0,"deleteFail":0,"updateSuccess":0,"updateFail":0,"createSuccess":3,"createFail":0,"compareAndSwapSuccess":0,"compareAndSwapFail":0,"compareAndDeleteSuccess":0,"compareAndDeleteFail":0,"expireCount":0,"watchers":0}"#
         );
         let stats = Stats {
             name: "m0".to_owned(),
             id: MemberId(0xa06b_4788_89da_ff24),
-            stand: Stand::Follower,
+            stand: RaftRole::Follower,
             started: Timestamp(1_795_276_450_681_303_173),
             now: Timestamp(1_795_276_457_634_196_244),
             leader: MemberId(0x317f_db0c_1d17_2233),
@@ -200,7 +200,7 @@ mod tests {
             keyspace: stats,
         };
         assert_eq!(
-            of_self(&stats, Default::default()),
+            self_json(&stats, Default::default()),
             r#"{"name":"m0","id":"a06b478889daff24","state":"StateFollower","startTime":"2026-11-21T15:54:10.681303173Z","leaderInfo":{"leader":"317fdb0c1d172233","uptime":"6.281581274s","startTime":"2026-11-21T15:54:11.35261497Z"},"recvAppendRequestCnt":9,"sendAppendRequestCnt":0}"#
         );
     }

@@ -4,35 +4,35 @@ use api::V2Auth;
 use http::header::{HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use types::Secret;
-use types::v2auth::{Access, Change, Changed, Refusal, Role, User};
+use types::v2auth::{Access, Change, ChangeResult, Role, User, V2AuthError};
 
-use crate::body::request::Upload;
+use crate::body::request::RequestBody;
 use crate::body::{Body, text};
-use crate::context::{Connection, Shared};
-use crate::v2::auth_json::{RoleWish, UserWish, role_text, user_text, view_text};
-use crate::v2::error::{Refused, json};
+use crate::context::{Connection, GatewayState};
+use crate::v2::auth_json::{RoleRequest, UserRequest, write_role, write_user, write_user_with_roles};
+use crate::v2::error::{HttpError, json_response};
 use crate::v2::{JSON_BYTES_MAX, basic_auth};
 
 /// The subject of a request.
-enum Subject {
+enum Resource {
     Enabled,
     Users,
     User(String),
     Roles,
     Role(String),
     /// A path with too many components.
-    Nothing,
+    Invalid,
 }
 
 /// Answers a request below `/v2/auth/`.
-pub(crate) async fn answer(
-    shared: &Shared,
+pub(crate) async fn handle(
+    shared: &GatewayState,
     rest: &str,
     request: Request<()>,
-    upload: &mut Upload,
+    upload: &mut RequestBody,
     connection: &Connection,
 ) -> Response<Body> {
-    let (Some(subject), Some(auth)) = (subject(rest), shared.member.v2_auth()) else {
+    let (Some(subject), Some(auth)) = (parse_resource(rest), shared.member.v2_auth()) else {
         return text::not_found();
     };
     if !shared.member.v2_enabled() {
@@ -40,28 +40,28 @@ pub(crate) async fn answer(
     }
     let method = request.method();
     let allowed = match subject {
-        Subject::Nothing => return bad("Invalid path").answer(),
-        Subject::Users | Subject::Roles => "GET",
-        Subject::Enabled | Subject::User(_) | Subject::Role(_) => "GET,PUT,DELETE",
+        Resource::Invalid => return bad_request("Invalid path").into_response(),
+        Resource::Users | Resource::Roles => "GET",
+        Resource::Enabled | Resource::User(_) | Resource::Role(_) => "GET,PUT,DELETE",
     };
     if !allowed.split(',').any(|allowed| method == allowed) {
         return text::method_not_allowed(allowed);
     }
     // Everybody can check whether authentication is enabled.
-    let is_open = matches!(subject, Subject::Enabled) && method == Method::GET;
+    let is_open = matches!(subject, Resource::Enabled) && method == Method::GET;
     if !is_open {
         match basic_auth::permits(shared, request.headers(), connection, || Access::Root).await {
             Ok(true) => {}
-            Ok(false) => return insufficient(),
-            Err(fault) => return Refused::internal(&fault).answer(),
+            Ok(false) => return insufficient_credentials(),
+            Err(fault) => return HttpError::internal(&fault).into_response(),
         }
     }
     let done = match *method {
-        Method::GET => show(auth, &subject),
+        Method::GET => get(auth, &subject),
         Method::PUT => put(shared, auth, subject, upload).await,
         _ => remove(auth, subject).await,
     };
-    let mut response = done.unwrap_or_else(Refused::answer);
+    let mut response = done.unwrap_or_else(HttpError::into_response);
     let id = HeaderValue::from_str(&shared.member.header().cluster.to_string())
         .expect("hexadecimal digits are visible ASCII");
     response.headers_mut().insert(HeaderName::from_static("x-etcd-cluster-id"), id);
@@ -69,105 +69,107 @@ pub(crate) async fn answer(
 }
 
 /// The caller is not authenticated, or does not have the permission.
-pub(crate) fn insufficient() -> Response<Body> {
-    Refused::new(StatusCode::UNAUTHORIZED, "Insufficient credentials").answer()
+pub(crate) fn insufficient_credentials() -> Response<Body> {
+    HttpError::new(StatusCode::UNAUTHORIZED, "Insufficient credentials").into_response()
 }
 
-fn subject(rest: &str) -> Option<Subject> {
+fn parse_resource(rest: &str) -> Option<Resource> {
     if rest == "enable" {
-        return Some(Subject::Enabled);
+        return Some(Resource::Enabled);
     }
     let mut pieces = rest.split('/');
     let (kind, name, more) = (pieces.next()?, pieces.next().unwrap_or_default(), pieces.next());
     // A trailing slash is ignored.
     let is_deeper = more.is_some_and(|more| !more.is_empty()) || pieces.next().is_some();
     Some(match (kind, name) {
-        ("users" | "roles", _) if is_deeper => Subject::Nothing,
-        ("users", "") => Subject::Users,
-        ("users", name) => Subject::User(name.to_owned()),
-        ("roles", "") => Subject::Roles,
-        ("roles", name) => Subject::Role(name.to_owned()),
+        ("users" | "roles", _) if is_deeper => Resource::Invalid,
+        ("users", "") => Resource::Users,
+        ("users", name) => Resource::User(name.to_owned()),
+        ("roles", "") => Resource::Roles,
+        ("roles", name) => Resource::Role(name.to_owned()),
         _ => return None,
     })
 }
 
-fn show(auth: &dyn V2Auth, subject: &Subject) -> Result<Response<Body>, Refused> {
+fn get(auth: &dyn V2Auth, subject: &Resource) -> Result<Response<Body>, HttpError> {
     let missing = |what: &str, name: &str| {
-        Refused::new(StatusCode::NOT_FOUND, format!("auth: {what} {name} does not exist."))
+        HttpError::new(StatusCode::NOT_FOUND, format!("auth: {what} {name} does not exist."))
     };
     let mut text = String::new();
     match subject {
-        Subject::Enabled => text = format!("{{\"enabled\":{}}}", auth.is_enabled()),
-        Subject::Users => {
+        Resource::Enabled => text = format!("{{\"enabled\":{}}}", auth.is_enabled()),
+        Resource::Users => {
             text.push_str("{\"users\":");
-            list(&mut text, &auth.users(), |out, user| view(out, auth, user));
+            write_list(&mut text, &auth.users(), |out, user| write_user_view(out, auth, user));
             text.push('}');
         }
-        Subject::User(name) => {
+        Resource::User(name) => {
             let user = auth.user(name).ok_or_else(|| missing("User", name))?;
             // For a single user, all roles must exist. In the list of users, missing roles are omitted.
             let gone = user.roles.iter().flatten().find(|role| auth.role(role).is_none());
             if let Some(role) = gone {
                 return Err(missing("Role", role));
             }
-            view(&mut text, auth, &user);
+            write_user_view(&mut text, auth, &user);
         }
-        Subject::Roles => {
+        Resource::Roles => {
             text.push_str("{\"roles\":");
-            list(&mut text, &auth.roles(), role_text);
+            write_list(&mut text, &auth.roles(), write_role);
             text.push('}');
         }
-        Subject::Role(name) => {
-            role_text(&mut text, &auth.role(name).ok_or_else(|| missing("Role", name))?);
+        Resource::Role(name) => {
+            write_role(&mut text, &auth.role(name).ok_or_else(|| missing("Role", name))?);
         }
-        Subject::Nothing => {}
+        Resource::Invalid => {}
     }
-    Ok(json(StatusCode::OK, text + "\n"))
+    Ok(json_response(StatusCode::OK, text + "\n"))
 }
 
 async fn put(
-    shared: &Shared,
+    shared: &GatewayState,
     auth: &dyn V2Auth,
-    subject: Subject,
-    upload: &mut Upload,
-) -> Result<Response<Body>, Refused> {
+    subject: Resource,
+    upload: &mut RequestBody,
+) -> Result<Response<Body>, HttpError> {
     let mut read = async || {
         let body = upload.collect(JSON_BYTES_MAX, shared, || ()).await;
-        body.map_err(|_| bad("Invalid JSON in request body."))
+        body.map_err(|_| bad_request("Invalid JSON in request body."))
     };
     let (change, password, status) = match subject {
-        Subject::User(name) => {
-            let wish = UserWish::parse(&read().await?).ok_or_else(|| bad("Invalid JSON in request body."))?;
+        Resource::User(name) => {
+            let wish = UserRequest::parse(&read().await?)
+                .ok_or_else(|| bad_request("Invalid JSON in request body."))?;
             let (change, password) = user_change(&name, wish)?;
             (change, password, StatusCode::OK)
         }
-        Subject::Role(name) => {
-            let wish = RoleWish::parse(&read().await?).ok_or_else(|| bad("Invalid JSON in request body."))?;
+        Resource::Role(name) => {
+            let wish = RoleRequest::parse(&read().await?)
+                .ok_or_else(|| bad_request("Invalid JSON in request body."))?;
             let change = role_change(&name, wish)?;
             let creates = matches!(change, Change::CreateRole(_));
             (change, None, if creates { StatusCode::CREATED } else { StatusCode::OK })
         }
         _ => (Change::Enable, None, StatusCode::OK),
     };
-    let changed = change_by(auth, change, password).await?;
+    let changed = apply_change(auth, change, password).await?;
     let mut text = String::new();
     Ok(match changed {
-        Changed::User { user, created } => {
-            user_text(&mut text, &user);
-            json(if created { StatusCode::CREATED } else { status }, text + "\n")
+        ChangeResult::User { user, created } => {
+            write_user(&mut text, &user);
+            json_response(if created { StatusCode::CREATED } else { status }, text + "\n")
         }
-        Changed::Role(role) => {
-            role_text(&mut text, &role);
-            json(status, text + "\n")
+        ChangeResult::Role(role) => {
+            write_role(&mut text, &role);
+            json_response(status, text + "\n")
         }
-        Changed::Done => json(status, text),
+        ChangeResult::Done => json_response(status, text),
     })
 }
 
-fn user_change(name: &str, wish: UserWish) -> Result<(Change, Option<Secret>), Refused> {
-    let UserWish { user, password, roles, grant, revoke } = wish;
+fn user_change(name: &str, wish: UserRequest) -> Result<(Change, Option<Secret>), HttpError> {
+    let UserRequest { user, password, roles, grant, revoke } = wish;
     if user != name {
-        return Err(bad("User JSON name does not match the name in the URL"));
+        return Err(bad_request("User JSON name does not match the name in the URL"));
     }
     let (name, hash) = (user, None);
     let listed = roles.is_some();
@@ -176,15 +178,15 @@ fn user_change(name: &str, wish: UserWish) -> Result<(Change, Option<Secret>), R
         (true, true) => Change::PutUser { name, hash, listed },
         (false, true) => Change::CreateUser { name, hash, roles },
         (true, false) => Change::UpdateUser { name, hash, grant, revoke },
-        (false, false) => return Err(bad("User JSON contains both roles and grant/revoke")),
+        (false, false) => return Err(bad_request("User JSON contains both roles and grant/revoke")),
     };
     Ok((change, password))
 }
 
-fn role_change(name: &str, wish: RoleWish) -> Result<Change, Refused> {
-    let RoleWish { role, permissions, grant, revoke } = wish;
+fn role_change(name: &str, wish: RoleRequest) -> Result<Change, HttpError> {
+    let RoleRequest { role, permissions, grant, revoke } = wish;
     if role != name {
-        return Err(bad("Role JSON name does not match the name in the URL"));
+        return Err(bad_request("Role JSON name does not match the name in the URL"));
     }
     let changes =
         |rights: &Option<_>| rights.as_ref().is_some_and(|rights| !types::v2auth::Rights::is_empty(rights));
@@ -192,46 +194,50 @@ fn role_change(name: &str, wish: RoleWish) -> Result<Change, Refused> {
         return Ok(Change::CreateRole(Role { name: role, rights: permissions }));
     }
     if !permissions.is_empty() {
-        return Err(bad("Role JSON contains both permissions and grant/revoke"));
+        return Err(bad_request("Role JSON contains both permissions and grant/revoke"));
     }
     Ok(Change::UpdateRole { name: role, grant, revoke })
 }
 
-async fn remove(auth: &dyn V2Auth, subject: Subject) -> Result<Response<Body>, Refused> {
+async fn remove(auth: &dyn V2Auth, subject: Resource) -> Result<Response<Body>, HttpError> {
     let change = match subject {
-        Subject::User(name) => Change::DeleteUser(name),
-        Subject::Role(name) => Change::DeleteRole(name),
+        Resource::User(name) => Change::DeleteUser(name),
+        Resource::Role(name) => Change::DeleteRole(name),
         _ => Change::Disable,
     };
-    change_by(auth, change, None).await?;
-    Ok(json(StatusCode::OK, String::new()))
+    apply_change(auth, change, None).await?;
+    Ok(json_response(StatusCode::OK, String::new()))
 }
 
-async fn change_by(auth: &dyn V2Auth, change: Change, password: Option<Secret>) -> Result<Changed, Refused> {
-    let done = auth.change(change, password).await.map_err(|fault| Refused::internal(&fault))?;
-    done.map_err(|refusal| Refused::new(status(&refusal), refusal.to_string()))
+async fn apply_change(
+    auth: &dyn V2Auth,
+    change: Change,
+    password: Option<Secret>,
+) -> Result<ChangeResult, HttpError> {
+    let done = auth.change(change, password).await.map_err(|fault| HttpError::internal(&fault))?;
+    done.map_err(|refusal| HttpError::new(http_status(&refusal), refusal.to_string()))
 }
 
-fn status(refusal: &Refusal) -> StatusCode {
+fn http_status(refusal: &V2AuthError) -> StatusCode {
     match refusal {
-        Refusal::NoUserToUpdate(_)
-        | Refusal::NoUserToDelete(_)
-        | Refusal::NoRoleToUpdate(_)
-        | Refusal::NoRoleToDelete(_) => StatusCode::NOT_FOUND,
-        Refusal::NoPassword(_) | Refusal::SameUser | Refusal::SameRole => StatusCode::BAD_REQUEST,
-        Refusal::RootStays | Refusal::RootRole | Refusal::TooMany => StatusCode::FORBIDDEN,
+        V2AuthError::NoUserToUpdate(_)
+        | V2AuthError::NoUserToDelete(_)
+        | V2AuthError::NoRoleToUpdate(_)
+        | V2AuthError::NoRoleToDelete(_) => StatusCode::NOT_FOUND,
+        V2AuthError::NoPassword(_) | V2AuthError::SameUser | V2AuthError::SameRole => StatusCode::BAD_REQUEST,
+        V2AuthError::RootStays | V2AuthError::RootRole | V2AuthError::TooMany => StatusCode::FORBIDDEN,
         _ => StatusCode::CONFLICT,
     }
 }
 
 /// Encodes a user with the permissions of those roles that exist.
-fn view(out: &mut String, auth: &dyn V2Auth, user: &User) {
+fn write_user_view(out: &mut String, auth: &dyn V2Auth, user: &User) {
     let roles: Vec<Role> = user.roles.iter().flatten().filter_map(|role| auth.role(role)).collect();
-    view_text(out, &user.name, &roles);
+    write_user_with_roles(out, &user.name, &roles);
 }
 
 /// Go encodes an empty list as `null`.
-fn list<T>(out: &mut String, items: &[T], write: impl Fn(&mut String, &T)) {
+fn write_list<T>(out: &mut String, items: &[T], write: impl Fn(&mut String, &T)) {
     if items.is_empty() {
         return out.push_str("null");
     }
@@ -242,6 +248,6 @@ fn list<T>(out: &mut String, items: &[T], write: impl Fn(&mut String, &T)) {
     out.push(']');
 }
 
-fn bad(message: &str) -> Refused {
-    Refused::new(StatusCode::BAD_REQUEST, message)
+fn bad_request(message: &str) -> HttpError {
+    HttpError::new(StatusCode::BAD_REQUEST, message)
 }

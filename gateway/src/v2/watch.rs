@@ -9,42 +9,42 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use api::{V2Events, V2News, V2Watching};
+use api::{V2Events, V2SharedEvent, V2Watcher};
 use bytes::Bytes;
 use http::Response;
 use hyper::body::Frame;
 
 use types::ClusterId;
 
-use crate::body::{Body, BodyStream, CutShort};
+use crate::body::{Body, BodyStream, TruncatedError};
 use crate::conn::activity;
-use crate::context::Shared;
+use crate::context::GatewayState;
 use crate::shutdown::{Shutdown, ShutdownSignal};
-use crate::v2::basic_auth::Claim;
+use crate::v2::basic_auth::AccessCheck;
 use crate::v2::response;
 
-type Next = Pin<Box<dyn Future<Output = (Option<Arc<V2News>>, Box<dyn V2Events>)> + Send>>;
+type NextEventFuture = Pin<Box<dyn Future<Output = (Option<Arc<V2SharedEvent>>, Box<dyn V2Events>)> + Send>>;
 
 /// The client of a watch, whose permission is checked for each event.
-pub(crate) struct Reader {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) claim: Claim,
+pub(crate) struct Watcher {
+    pub(crate) shared: Arc<GatewayState>,
+    pub(crate) access: AccessCheck,
 }
 
 /// The body of a watch's response. Dropping it ends the watch.
-pub(crate) struct Waiting {
+pub(crate) struct WatchBody {
     /// `None` when the watch has ended.
-    next: Option<Next>,
+    next: Option<NextEventFuture>,
     is_stream: bool,
     /// The watch has ended early, and the next poll breaks the transfer.
-    is_cut_short: bool,
-    reader: Arc<Reader>,
-    leave: ShutdownSignal,
+    is_truncated: bool,
+    watcher: Arc<Watcher>,
+    shutdown: ShutdownSignal,
     /// Marks the request as in progress while it exists.
-    busy: Option<activity::Call>,
+    guard: Option<activity::CallGuard>,
 }
 
-impl std::fmt::Debug for Waiting {
+impl std::fmt::Debug for WatchBody {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Waiting").field("over", &self.next.is_none()).finish_non_exhaustive()
     }
@@ -53,66 +53,66 @@ impl std::fmt::Debug for Waiting {
 /// The response to a new watch. It ends with the watch, and at shutdown.
 pub(crate) fn respond(
     cluster: ClusterId,
-    watching: V2Watching,
+    watching: V2Watcher,
     is_stream: bool,
-    reader: Reader,
-    leave: &Shutdown,
+    watcher: Watcher,
+    shutdown: &Shutdown,
 ) -> Response<Body> {
-    let V2Watching { index, raft_index, raft_term, events } = watching;
-    let (leave, reader) = (leave.wait(), Arc::new(reader));
-    let waiting = Waiting {
-        next: Some(next(events, Arc::clone(&reader))),
+    let V2Watcher { index, raft_index, raft_term, events } = watching;
+    let (shutdown, watcher) = (shutdown.signal(), Arc::new(watcher));
+    let waiting = WatchBody {
+        next: Some(next(events, Arc::clone(&watcher))),
         is_stream,
-        is_cut_short: false,
-        reader,
-        leave,
-        busy: None,
+        is_truncated: false,
+        watcher,
+        shutdown,
+        guard: None,
     };
     let mut response = Response::new(Body::streamed(waiting));
-    response::heads(response.headers_mut(), cluster, index, raft_index, raft_term);
+    response::add_headers(response.headers_mut(), cluster, index, raft_index, raft_term);
     response
 }
 
-fn next(mut events: Box<dyn V2Events>, reader: Arc<Reader>) -> Next {
+fn next(mut events: Box<dyn V2Events>, reader: Arc<Watcher>) -> NextEventFuture {
     Box::pin(async move {
         let news = events.next().await;
-        let may = news.is_some() && reader.claim.holds(&reader.shared).await;
+        let may = news.is_some() && reader.access.is_allowed(&reader.shared).await;
         (news.filter(|_| may), events)
     })
 }
 
-fn encoded(news: &V2News) -> Bytes {
-    news.wire.get_or_init(|| response::text(&news.event, false).into()).clone()
+fn event_json(news: &V2SharedEvent) -> Bytes {
+    news.wire.get_or_init(|| response::encode_event(&news.event, false).into()).clone()
 }
 
-impl BodyStream for Waiting {
-    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, CutShort>>> {
-        if self.is_cut_short {
-            return Poll::Ready(Some(Err(CutShort)));
+impl BodyStream for WatchBody {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, TruncatedError>>> {
+        if self.is_truncated {
+            return Poll::Ready(Some(Err(TruncatedError)));
         }
         let Some(waiting) = &mut self.next else { return Poll::Ready(None) };
         let news = match waiting.as_mut().poll(cx) {
             Poll::Ready((news, events)) => {
                 self.next =
-                    (self.is_stream || news.is_none()).then(|| next(events, Arc::clone(&self.reader)));
+                    (self.is_stream || news.is_none()).then(|| next(events, Arc::clone(&self.watcher)));
                 news
             }
-            Poll::Pending => ready!(self.leave.poll(cx).map(|()| None)),
+            Poll::Pending => ready!(self.shutdown.poll(cx).map(|()| None)),
         };
         let Some(news) = news else {
             // The connection drops what it has not sent when it gets the error, so it gets a turn first.
-            self.is_cut_short = true;
+            self.is_truncated = true;
             cx.waker().wake_by_ref();
             return Poll::Pending;
         };
-        Poll::Ready(Some(Ok(Frame::data(encoded(&news)))))
+        Poll::Ready(Some(Ok(Frame::data(event_json(&news)))))
     }
 
-    fn is_over(&self) -> bool {
+    fn is_done(&self) -> bool {
         self.next.is_none()
     }
 
-    fn hold(&mut self, busy: activity::Call) {
-        self.busy = Some(busy);
+    fn hold_call(&mut self, busy: activity::CallGuard) {
+        self.guard = Some(busy);
     }
 }

@@ -10,13 +10,13 @@ use types::{Access, Permission};
 
 use crate::status::RpcError;
 use crate::v3::convert;
-use crate::v3::unary::voting;
+use crate::v3::unary::require_voter;
 
 pub(crate) async fn enable(
     member: &Arc<dyn Member>,
     _request: pb::AuthEnableRequest,
 ) -> Result<pb::AuthEnableResponse, RpcError> {
-    let (header, _) = ask(member, AuthRequest::Enable).await?;
+    let (header, _) = execute(member, AuthRequest::Enable).await?;
     Ok(pb::AuthEnableResponse { header })
 }
 
@@ -24,7 +24,7 @@ pub(crate) async fn disable(
     member: &Arc<dyn Member>,
     _request: pb::AuthDisableRequest,
 ) -> Result<pb::AuthDisableResponse, RpcError> {
-    let (header, _) = ask(member, AuthRequest::Disable).await?;
+    let (header, _) = execute(member, AuthRequest::Disable).await?;
     Ok(pb::AuthDisableResponse { header })
 }
 
@@ -32,7 +32,7 @@ pub(crate) async fn user_delete(
     member: &Arc<dyn Member>,
     request: pb::AuthUserDeleteRequest,
 ) -> Result<pb::AuthUserDeleteResponse, RpcError> {
-    let (header, _) = ask(member, AuthRequest::UserDelete { name: request.name }).await?;
+    let (header, _) = execute(member, AuthRequest::UserDelete { name: request.name }).await?;
     Ok(pb::AuthUserDeleteResponse { header })
 }
 
@@ -52,7 +52,7 @@ pub(crate) async fn user_grant_role(
     request: pb::AuthUserGrantRoleRequest,
 ) -> Result<pb::AuthUserGrantRoleResponse, RpcError> {
     let (header, _) =
-        ask(member, AuthRequest::UserGrantRole { user: request.user, role: request.role }).await?;
+        execute(member, AuthRequest::UserGrantRole { user: request.user, role: request.role }).await?;
     Ok(pb::AuthUserGrantRoleResponse { header })
 }
 
@@ -61,7 +61,7 @@ pub(crate) async fn user_revoke_role(
     request: pb::AuthUserRevokeRoleRequest,
 ) -> Result<pb::AuthUserRevokeRoleResponse, RpcError> {
     let (header, _) =
-        ask(member, AuthRequest::UserRevokeRole { user: request.name, role: request.role }).await?;
+        execute(member, AuthRequest::UserRevokeRole { user: request.name, role: request.role }).await?;
     Ok(pb::AuthUserRevokeRoleResponse { header })
 }
 
@@ -69,7 +69,7 @@ pub(crate) async fn role_add(
     member: &Arc<dyn Member>,
     request: pb::AuthRoleAddRequest,
 ) -> Result<pb::AuthRoleAddResponse, RpcError> {
-    let (header, _) = ask(member, AuthRequest::RoleAdd { name: request.name }).await?;
+    let (header, _) = execute(member, AuthRequest::RoleAdd { name: request.name }).await?;
     Ok(pb::AuthRoleAddResponse { header })
 }
 
@@ -77,7 +77,7 @@ pub(crate) async fn role_delete(
     member: &Arc<dyn Member>,
     request: pb::AuthRoleDeleteRequest,
 ) -> Result<pb::AuthRoleDeleteResponse, RpcError> {
-    let (header, _) = ask(member, AuthRequest::RoleDelete { role: request.role }).await?;
+    let (header, _) = execute(member, AuthRequest::RoleDelete { role: request.role }).await?;
     Ok(pb::AuthRoleDeleteResponse { header })
 }
 
@@ -85,7 +85,7 @@ pub(crate) async fn role_revoke_permission(
     member: &Arc<dyn Member>,
     request: pb::AuthRoleRevokePermissionRequest,
 ) -> Result<pb::AuthRoleRevokePermissionResponse, RpcError> {
-    let (header, _) = ask(
+    let (header, _) = execute(
         member,
         AuthRequest::RoleRevokePermission {
             role: request.role,
@@ -101,8 +101,8 @@ pub(crate) async fn status(
     member: &Arc<dyn Member>,
     _request: pb::AuthStatusRequest,
 ) -> Result<pb::AuthStatusResponse, RpcError> {
-    let (header, reply) = ask(member, AuthRequest::Status).await?;
-    let AuthReply::Status { enabled, revision } = reply else { return Err(odd()) };
+    let (header, reply) = execute(member, AuthRequest::Status).await?;
+    let AuthReply::Status { enabled, revision } = reply else { return Err(unexpected_reply()) };
     Ok(pb::AuthStatusResponse { header, enabled, auth_revision: revision })
 }
 
@@ -111,8 +111,8 @@ pub(crate) async fn authenticate(
     request: pb::AuthenticateRequest,
 ) -> Result<pb::AuthenticateResponse, RpcError> {
     let password = Secret::new(request.password);
-    let (header, reply) = ask(member, AuthRequest::Authenticate { name: request.name, password }).await?;
-    let AuthReply::Token(token) = reply else { return Err(odd()) };
+    let (header, reply) = execute(member, AuthRequest::Authenticate { name: request.name, password }).await?;
+    let AuthReply::Token(token) = reply else { return Err(unexpected_reply()) };
     Ok(pb::AuthenticateResponse { header, token })
 }
 
@@ -133,33 +133,33 @@ pub(crate) async fn user_get(
     member: &Arc<dyn Member>,
     request: pb::AuthUserGetRequest,
 ) -> Result<pb::AuthUserGetResponse, RpcError> {
-    let (header, reply) = ask(member, AuthRequest::UserGet { name: request.name }).await?;
-    Ok(pb::AuthUserGetResponse { header, roles: names(reply)? })
+    let (header, reply) = execute(member, AuthRequest::UserGet { name: request.name }).await?;
+    Ok(pb::AuthUserGetResponse { header, roles: expect_names(reply)? })
 }
 
 pub(crate) async fn user_list(
     member: &Arc<dyn Member>,
     _request: pb::AuthUserListRequest,
 ) -> Result<pb::AuthUserListResponse, RpcError> {
-    let (header, reply) = ask(member, AuthRequest::UserList).await?;
-    Ok(pb::AuthUserListResponse { header, users: names(reply)? })
+    let (header, reply) = execute(member, AuthRequest::UserList).await?;
+    Ok(pb::AuthUserListResponse { header, users: expect_names(reply)? })
 }
 
 pub(crate) async fn role_list(
     member: &Arc<dyn Member>,
     _request: pb::AuthRoleListRequest,
 ) -> Result<pb::AuthRoleListResponse, RpcError> {
-    let (header, reply) = ask(member, AuthRequest::RoleList).await?;
-    Ok(pb::AuthRoleListResponse { header, roles: names(reply)? })
+    let (header, reply) = execute(member, AuthRequest::RoleList).await?;
+    Ok(pb::AuthRoleListResponse { header, roles: expect_names(reply)? })
 }
 
 pub(crate) async fn role_get(
     member: &Arc<dyn Member>,
     request: pb::AuthRoleGetRequest,
 ) -> Result<pb::AuthRoleGetResponse, RpcError> {
-    let (header, reply) = ask(member, AuthRequest::RoleGet { role: request.role }).await?;
-    let AuthReply::Permissions(permissions) = reply else { return Err(odd()) };
-    Ok(pb::AuthRoleGetResponse { header, perm: permissions.into_iter().map(wire).collect() })
+    let (header, reply) = execute(member, AuthRequest::RoleGet { role: request.role }).await?;
+    let AuthReply::Permissions(permissions) = reply else { return Err(unexpected_reply()) };
+    Ok(pb::AuthRoleGetResponse { header, perm: permissions.into_iter().map(permission_to_proto).collect() })
 }
 
 pub(crate) async fn role_grant_permission(
@@ -168,15 +168,15 @@ pub(crate) async fn role_grant_permission(
 ) -> Result<pb::AuthRoleGrantPermissionResponse, RpcError> {
     let permission = request.perm.map(permission).transpose()?;
     let grant = AuthRequest::RoleGrantPermission { role: request.name, permission };
-    let (header, _) = ask(member, grant).await?;
+    let (header, _) = execute(member, grant).await?;
     Ok(pb::AuthRoleGrantPermissionResponse { header })
 }
 
-async fn ask(
+async fn execute(
     member: &Arc<dyn Member>,
     request: AuthRequest,
 ) -> Result<(Option<pb::ResponseHeader>, AuthReply), RpcError> {
-    voting(member)?;
+    require_voter(member)?;
     let reply = member.auth(request).await?;
     Ok((Some(convert::header(reply.header)), reply.body))
 }
@@ -188,9 +188,9 @@ async fn set_password(
     hashed: &str,
 ) -> Result<Option<pb::ResponseHeader>, RpcError> {
     if hashed.is_empty() {
-        return Ok(ask(member, request).await?.0);
+        return Ok(execute(member, request).await?.0);
     }
-    voting(member)?;
+    require_voter(member)?;
     // Anything else would match no password, and lock the user out.
     let hash =
         STANDARD.decode(hashed.replace(['\r', '\n'], "")).ok().and_then(|hash| String::from_utf8(hash).ok());
@@ -209,10 +209,10 @@ fn is_bcrypt(hash: &str) -> bool {
         && rest.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'/'))
 }
 
-fn names(reply: AuthReply) -> Result<Vec<String>, RpcError> {
+fn expect_names(reply: AuthReply) -> Result<Vec<String>, RpcError> {
     match reply {
         AuthReply::Names(names) => Ok(names),
-        _ => Err(odd()),
+        _ => Err(unexpected_reply()),
     }
 }
 
@@ -223,12 +223,12 @@ fn permission(wire: authpb::Permission) -> Result<Permission, RpcError> {
         Ok(Type::Read) => Access::Read,
         Ok(Type::Write) => Access::Write,
         Ok(Type::Readwrite) => Access::ReadWrite,
-        Err(_) => return Err(api::Fault::InvalidAuthManagement.into()),
+        Err(_) => return Err(api::ApiError::InvalidAuthManagement.into()),
     };
     Ok(Permission { access, key: wire.key, range_end: wire.range_end })
 }
 
-fn wire(permission: Permission) -> authpb::Permission {
+fn permission_to_proto(permission: Permission) -> authpb::Permission {
     use authpb::permission::Type;
     let kind = match permission.access {
         Access::Read => Type::Read,
@@ -238,6 +238,6 @@ fn wire(permission: Permission) -> authpb::Permission {
     authpb::Permission { perm_type: kind.into(), key: permission.key, range_end: permission.range_end }
 }
 
-fn odd() -> RpcError {
+fn unexpected_reply() -> RpcError {
     RpcError::new(api::Code::Internal, "kvorum: unexpected type of response")
 }

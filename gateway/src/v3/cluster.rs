@@ -2,34 +2,34 @@
 
 use std::sync::Arc;
 
-use api::{AlarmAction, Code, Fault, Header, Member};
+use api::{AlarmAction, ApiError, Code, Header, Member};
 use proto::etcdserverpb as pb;
 use types::{Alarm, AlarmKind, MemberId, MemberRecord, MemberUrl, parse_urls};
 
 use crate::status::RpcError;
 use crate::v3::convert;
-use crate::v3::unary::{consistency, voting};
+use crate::v3::unary::{consistency, require_voter};
 
 pub(crate) async fn member_list(
     member: &Arc<dyn Member>,
     request: pb::MemberListRequest,
 ) -> Result<pb::MemberListResponse, RpcError> {
-    voting(member)?;
+    require_voter(member)?;
     let reply = member.members(consistency(!request.linearizable)).await?;
-    Ok(pb::MemberListResponse { header: header(reply.header), members: wire(reply.body) })
+    Ok(pb::MemberListResponse { header: header(reply.header), members: members_to_proto(reply.body) })
 }
 
 pub(crate) async fn member_add(
     member: &Arc<dyn Member>,
     request: pb::MemberAddRequest,
 ) -> Result<pb::MemberAddResponse, RpcError> {
-    voting(member)?;
+    require_voter(member)?;
     let urls = parse_urls(request.peer_ur_ls.iter().map(String::as_str));
-    let reply = member.member_add(urls.map_err(|_| Fault::BadMemberUrls)?, request.is_learner).await?;
+    let reply = member.member_add(urls.map_err(|_| ApiError::BadMemberUrls)?, request.is_learner).await?;
     Ok(pb::MemberAddResponse {
         header: header(reply.header),
         member: Some(convert::member(reply.body.member)),
-        members: wire(reply.body.members),
+        members: members_to_proto(reply.body.members),
     })
 }
 
@@ -37,40 +37,40 @@ pub(crate) async fn member_remove(
     member: &Arc<dyn Member>,
     request: pb::MemberRemoveRequest,
 ) -> Result<pb::MemberRemoveResponse, RpcError> {
-    voting(member)?;
+    require_voter(member)?;
     let reply = member.member_remove(MemberId(request.id)).await?;
-    Ok(pb::MemberRemoveResponse { header: header(reply.header), members: wire(reply.body) })
+    Ok(pb::MemberRemoveResponse { header: header(reply.header), members: members_to_proto(reply.body) })
 }
 
 pub(crate) async fn member_update(
     member: &Arc<dyn Member>,
     request: pb::MemberUpdateRequest,
 ) -> Result<pb::MemberUpdateResponse, RpcError> {
-    voting(member)?;
+    require_voter(member)?;
     // Unlike those of a new member, these URLs are not sorted.
     let urls = request.peer_ur_ls.iter().map(|text| MemberUrl::parse(text));
-    let urls: Vec<MemberUrl> = urls.collect::<Result<_, _>>().map_err(|_| Fault::BadMemberUrls)?;
+    let urls: Vec<MemberUrl> = urls.collect::<Result<_, _>>().map_err(|_| ApiError::BadMemberUrls)?;
     if urls.is_empty() {
-        return Err(Fault::BadMemberUrls.into());
+        return Err(ApiError::BadMemberUrls.into());
     }
     let reply = member.member_update(MemberId(request.id), urls).await?;
-    Ok(pb::MemberUpdateResponse { header: header(reply.header), members: wire(reply.body) })
+    Ok(pb::MemberUpdateResponse { header: header(reply.header), members: members_to_proto(reply.body) })
 }
 
 pub(crate) async fn member_promote(
     member: &Arc<dyn Member>,
     request: pb::MemberPromoteRequest,
 ) -> Result<pb::MemberPromoteResponse, RpcError> {
-    voting(member)?;
+    require_voter(member)?;
     let reply = member.member_promote(MemberId(request.id)).await?;
-    Ok(pb::MemberPromoteResponse { header: header(reply.header), members: wire(reply.body) })
+    Ok(pb::MemberPromoteResponse { header: header(reply.header), members: members_to_proto(reply.body) })
 }
 
 pub(crate) async fn move_leader(
     member: &Arc<dyn Member>,
     request: pb::MoveLeaderRequest,
 ) -> Result<pb::MoveLeaderResponse, RpcError> {
-    voting(member)?;
+    require_voter(member)?;
     member.move_leader(MemberId(request.target_id)).await?;
     // This response has no header in any version of etcd.
     Ok(pb::MoveLeaderResponse::default())
@@ -81,14 +81,14 @@ pub(crate) async fn alarm(
     request: pb::AlarmRequest,
 ) -> Result<pb::AlarmResponse, RpcError> {
     use pb::alarm_request::AlarmAction as Wire;
-    voting(member)?;
-    let kind = kind(request.alarm)?;
+    require_voter(member)?;
+    let kind = parse_alarm_kind(request.alarm)?;
     let one = |kind| Alarm { member: MemberId(request.member_id), kind };
     let action = match (Wire::try_from(request.action), kind) {
         (Ok(Wire::Get), kind) => AlarmAction::Get(kind),
         (Ok(Wire::Activate), Some(kind)) => AlarmAction::Raise(one(kind)),
         (Ok(Wire::Deactivate), Some(kind)) => AlarmAction::Lower(one(kind)),
-        (Err(_), _) => return Err(no_such("alarm")),
+        (Err(_), _) => return Err(unknown_value("alarm")),
         (Ok(Wire::Activate | Wire::Deactivate), None) => {
             // Every alarm has a kind, so nothing changes. The read refuses a caller without a valid token.
             let header = convert::header(member.alarm(AlarmAction::Get(None)).await?.header);
@@ -100,12 +100,12 @@ pub(crate) async fn alarm(
     Ok(pb::AlarmResponse { header: Some(convert::header(reply.header)), alarms })
 }
 
-fn kind(number: i32) -> Result<Option<AlarmKind>, RpcError> {
+fn parse_alarm_kind(number: i32) -> Result<Option<AlarmKind>, RpcError> {
     match pb::AlarmType::try_from(number) {
         Ok(pb::AlarmType::None) => Ok(None),
         Ok(pb::AlarmType::Nospace) => Ok(Some(AlarmKind::NoSpace)),
         Ok(pb::AlarmType::Corrupt) => Ok(Some(AlarmKind::Corrupt)),
-        Err(_) => Err(no_such("alarm")),
+        Err(_) => Err(unknown_value("alarm")),
     }
 }
 
@@ -117,7 +117,7 @@ fn alarm_member(alarm: Alarm) -> pb::AlarmMember {
     pb::AlarmMember { member_id: alarm.member.0, alarm: kind.into() }
 }
 
-fn no_such(what: &str) -> RpcError {
+fn unknown_value(what: &str) -> RpcError {
     RpcError::new(Code::InvalidArgument, format!("kvorum: unknown {what}"))
 }
 
@@ -127,6 +127,6 @@ fn header(header: Header) -> Option<pb::ResponseHeader> {
     Some(convert::header(Header { revision: types::Revision::default(), ..header }))
 }
 
-fn wire(members: Vec<MemberRecord>) -> Vec<pb::Member> {
+fn members_to_proto(members: Vec<MemberRecord>) -> Vec<pb::Member> {
     members.into_iter().map(convert::member).collect()
 }

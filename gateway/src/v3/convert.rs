@@ -2,7 +2,7 @@
 //!
 //! INVARIANT: a converted request is well-formed, and needs no further validation.
 
-use api::{Fault, Header};
+use api::{ApiError, Header};
 use bytes::Bytes;
 use proto::{etcdserverpb as pb, mvccpb};
 use types::{
@@ -13,16 +13,16 @@ use types::{
 
 use crate::v3::txn_check;
 
-fn key(bytes: Bytes) -> Result<Key, Fault> {
-    Key::new(bytes).ok_or(Fault::EmptyKey)
+fn key(bytes: Bytes) -> Result<Key, ApiError> {
+    Key::new(bytes).ok_or(ApiError::EmptyKey)
 }
 
 /// A range request, also within a transaction.
-pub(crate) fn range(request: pb::RangeRequest) -> Result<RangeQuery, Fault> {
+pub(crate) fn range(request: pb::RangeRequest) -> Result<RangeQuery, ApiError> {
     use pb::range_request::{SortOrder as WireOrder, SortTarget as WireTarget};
     let key = key(request.key)?;
-    let order = WireOrder::try_from(request.sort_order).map_err(|_| Fault::InvalidSortOption)?;
-    let target = WireTarget::try_from(request.sort_target).map_err(|_| Fault::InvalidSortOption)?;
+    let order = WireOrder::try_from(request.sort_order).map_err(|_| ApiError::InvalidSortOption)?;
+    let target = WireTarget::try_from(request.sort_target).map_err(|_| ApiError::InvalidSortOption)?;
     Ok(RangeQuery {
         range: KeyRange::from_wire(key, request.range_end),
         // A negative limit means no limit.
@@ -42,26 +42,26 @@ pub(crate) fn range(request: pb::RangeRequest) -> Result<RangeQuery, Fault> {
         },
         keys_only: request.keys_only,
         count_only: request.count_only,
-        mod_bounds: bounds(request.min_mod_revision, request.max_mod_revision),
-        create_bounds: bounds(request.min_create_revision, request.max_create_revision),
+        mod_bounds: revision_bounds(request.min_mod_revision, request.max_mod_revision),
+        create_bounds: revision_bounds(request.min_create_revision, request.max_create_revision),
     })
 }
 
 /// Zero means no bound. A negative bound is below all keys, like the revision of the empty keyspace. It is replaced by
 /// that one, because the log cannot tell revision 0 from no bound.
-fn bounds(min: i64, max: i64) -> RevisionBounds {
+fn revision_bounds(min: i64, max: i64) -> RevisionBounds {
     let bound = |wire| (wire != 0).then(|| Revision::from_wire(wire).unwrap_or(Revision::FIRST));
     RevisionBounds { min: bound(min), max: bound(max) }
 }
 
 /// A put request, also within a transaction.
-pub(crate) fn put(request: pb::PutRequest) -> Result<Put, Fault> {
+pub(crate) fn put(request: pb::PutRequest) -> Result<Put, ApiError> {
     let key = key(request.key)?;
     if request.ignore_value && !request.value.is_empty() {
-        return Err(Fault::ValueProvided);
+        return Err(ApiError::ValueProvided);
     }
     if request.ignore_lease && request.lease != 0 {
-        return Err(Fault::LeaseProvided);
+        return Err(ApiError::LeaseProvided);
     }
     Ok(Put {
         key,
@@ -74,31 +74,31 @@ pub(crate) fn put(request: pb::PutRequest) -> Result<Put, Fault> {
 }
 
 /// A delete request, also within a transaction.
-pub(crate) fn delete_range(request: pb::DeleteRangeRequest) -> Result<DeleteRange, Fault> {
+pub(crate) fn delete_range(request: pb::DeleteRangeRequest) -> Result<DeleteRange, ApiError> {
     let range = KeyRange::from_wire(key(request.key)?, request.range_end);
     Ok(DeleteRange { range, prev_kv: request.prev_kv })
 }
 
 /// A transaction, and whether all of its ranges are serializable reads.
-pub(crate) fn txn(request: pb::TxnRequest, ops_max: usize) -> Result<(Txn, bool), Fault> {
+pub(crate) fn txn(request: pb::TxnRequest, ops_max: usize) -> Result<(Txn, bool), ApiError> {
     let mut serializable = true;
-    let txn = nested(request, ops_max, TXN_DEPTH_MAX, &mut serializable)?;
+    let txn = nested_txn(request, ops_max, TXN_DEPTH_MAX, &mut serializable)?;
     txn_check::check(&txn)?;
     Ok((txn, serializable))
 }
 
 /// A nested transaction can have as many operations as its parent leaves.
-fn nested(
+fn nested_txn(
     request: pb::TxnRequest,
     ops_max: usize,
     depth_max: usize,
     serializable: &mut bool,
-) -> Result<Txn, Fault> {
-    let Some(depth_left) = depth_max.checked_sub(1) else { return Err(Fault::TooManyOps) };
+) -> Result<Txn, ApiError> {
+    let Some(depth_left) = depth_max.checked_sub(1) else { return Err(ApiError::TooManyOps) };
     let longest = request.compare.len().max(request.success.len()).max(request.failure.len());
-    let Some(ops_left) = ops_max.checked_sub(longest) else { return Err(Fault::TooManyOps) };
+    let Some(ops_left) = ops_max.checked_sub(longest) else { return Err(ApiError::TooManyOps) };
     let compare = request.compare.into_iter().map(self::compare).collect::<Result<_, _>>()?;
-    let mut branch = |ops: Vec<pb::RequestOp>| -> Result<Vec<TxnOp>, Fault> {
+    let mut branch = |ops: Vec<pb::RequestOp>| -> Result<Vec<TxnOp>, ApiError> {
         ops.into_iter().map(|op| txn_op(op, ops_left, depth_left, serializable)).collect()
     };
     Ok(Txn { compare, success: branch(request.success)?, failure: branch(request.failure)? })
@@ -109,7 +109,7 @@ fn txn_op(
     ops_max: usize,
     depth_max: usize,
     serializable: &mut bool,
-) -> Result<TxnOp, Fault> {
+) -> Result<TxnOp, ApiError> {
     use pb::request_op::Request;
     Ok(match op.request {
         Some(Request::RequestRange(request)) => {
@@ -118,13 +118,15 @@ fn txn_op(
         }
         Some(Request::RequestPut(request)) => TxnOp::Put(put(request)?),
         Some(Request::RequestDeleteRange(request)) => TxnOp::Delete(delete_range(request)?),
-        Some(Request::RequestTxn(request)) => TxnOp::Txn(nested(request, ops_max, depth_max, serializable)?),
-        None => return Err(Fault::KeyNotFound),
+        Some(Request::RequestTxn(request)) => {
+            TxnOp::Txn(nested_txn(request, ops_max, depth_max, serializable)?)
+        }
+        None => return Err(ApiError::KeyNotFound),
     })
 }
 
 /// A missing value, or one for another target, counts as zero or empty.
-fn compare(compare: pb::Compare) -> Result<Compare, Fault> {
+fn compare(compare: pb::Compare) -> Result<Compare, ApiError> {
     use pb::compare::{CompareResult as WireResult, CompareTarget as WireTarget, TargetUnion as Union};
     let range = KeyRange::from_wire(key(compare.key)?, compare.range_end);
     let result = match WireResult::try_from(compare.result) {
@@ -151,22 +153,22 @@ fn compare(compare: pb::Compare) -> Result<Compare, Fault> {
         Ok(WireTarget::Lease) => {
             CompareTarget::Lease(if let Some(Union::Lease(lease)) = union { lease } else { 0 })
         }
-        Err(_) => return Ok(of_unknown_target(range, result)),
+        Err(_) => return Ok(unknown_target_compare(range, result)),
     };
     Ok(match result {
         Some(result) => Compare { range, result, target },
-        None => of_unknown_result(range, &target),
+        None => unknown_result_compare(range, &target),
     })
 }
 
 /// In etcd, an unknown comparison is true, except for the value of a missing key.
-fn of_unknown_result(range: KeyRange, target: &CompareTarget) -> Compare {
+fn unknown_result_compare(range: KeyRange, target: &CompareTarget) -> Compare {
     let version = if matches!(target, CompareTarget::Value(_)) { 0 } else { -1 };
     Compare { range, result: CompareResult::Greater, target: CompareTarget::Version(version) }
 }
 
 /// In etcd, an unknown target is equal to the given value.
-fn of_unknown_target(range: KeyRange, result: Option<CompareResult>) -> Compare {
+fn unknown_target_compare(range: KeyRange, result: Option<CompareResult>) -> Compare {
     let holds = matches!(result, None | Some(CompareResult::Equal));
     let result = if holds { CompareResult::Greater } else { CompareResult::Less };
     Compare { range, result, target: CompareTarget::Version(-1) }
@@ -187,7 +189,7 @@ fn nested_header(revision: Revision) -> pb::ResponseHeader {
     pb::ResponseHeader { revision: revision.to_wire(), ..Default::default() }
 }
 
-fn count(count: u64) -> i64 {
+fn saturating_i64(count: u64) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }
 
@@ -197,7 +199,7 @@ pub(crate) fn key_value(kv: KeyValue) -> mvccpb::KeyValue {
         key: kv.key,
         create_revision: kv.create_revision.to_wire(),
         mod_revision: kv.mod_revision.to_wire(),
-        version: count(kv.version),
+        version: saturating_i64(kv.version),
         value: kv.value,
         lease: kv.lease.0,
     }
@@ -209,7 +211,7 @@ pub(crate) fn range_reply(header: pb::ResponseHeader, reply: RangeReply) -> pb::
         header: Some(header),
         kvs: reply.kvs.into_iter().map(key_value).collect(),
         more: reply.more,
-        count: count(reply.count),
+        count: saturating_i64(reply.count),
     }
 }
 
@@ -222,7 +224,7 @@ pub(crate) fn put_reply(header: pb::ResponseHeader, reply: PutReply) -> pb::PutR
 pub(crate) fn delete_reply(header: pb::ResponseHeader, reply: DeleteReply) -> pb::DeleteRangeResponse {
     pb::DeleteRangeResponse {
         header: Some(header),
-        deleted: count(reply.deleted),
+        deleted: saturating_i64(reply.deleted),
         prev_kvs: reply.prev_kvs.into_iter().map(key_value).collect(),
     }
 }

@@ -3,146 +3,156 @@
 use super::*;
 use CompareResult::{Equal, Greater, Less};
 
-fn text(text: &'static str) -> Bytes {
+fn static_bytes(text: &'static str) -> Bytes {
     Bytes::from_static(text.as_bytes())
 }
 
-fn put_of(key: &'static str) -> pb::RequestOp {
-    let put = pb::PutRequest { key: text(key), ..Default::default() };
+fn put_op(key: &'static str) -> pb::RequestOp {
+    let put = pb::PutRequest { key: static_bytes(key), ..Default::default() };
     pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
 }
 
-fn delete_of(key: &'static str, range_end: &'static str) -> pb::RequestOp {
-    let delete = pb::DeleteRangeRequest { key: text(key), range_end: text(range_end), prev_kv: false };
+fn delete_op(key: &'static str, range_end: &'static str) -> pb::RequestOp {
+    let delete =
+        pb::DeleteRangeRequest { key: static_bytes(key), range_end: static_bytes(range_end), prev_kv: false };
     pb::RequestOp { request: Some(pb::request_op::Request::RequestDeleteRange(delete)) }
 }
 
-fn range_of(key: &'static str, serializable: bool) -> pb::RequestOp {
-    let range = pb::RangeRequest { key: text(key), serializable, ..Default::default() };
+fn range_op(key: &'static str, serializable: bool) -> pb::RequestOp {
+    let range = pb::RangeRequest { key: static_bytes(key), serializable, ..Default::default() };
     pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(range)) }
 }
 
-fn txn_of(success: Vec<pb::RequestOp>, failure: Vec<pb::RequestOp>) -> pb::RequestOp {
+fn txn_op_with(success: Vec<pb::RequestOp>, failure: Vec<pb::RequestOp>) -> pb::RequestOp {
     let txn = pb::TxnRequest { compare: Vec::new(), success, failure };
     pb::RequestOp { request: Some(pb::request_op::Request::RequestTxn(txn)) }
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "makes the tests shorter")]
-fn check(success: Vec<pb::RequestOp>, expected: Result<(), Fault>) {
+fn check(success: Vec<pb::RequestOp>, expected: Result<(), ApiError>) {
     let request = pb::TxnRequest { success, ..Default::default() };
     assert_eq!(txn(request.clone(), 128).map(|_| ()), expected, "{request:?}");
 }
 
 #[test]
-fn a_branch_writes_a_key_once() {
-    let duplicate = || Err(Fault::DuplicateKey);
-    check(vec![put_of("a"), put_of("b")], Ok(()));
-    check(vec![put_of("a"), put_of("a")], duplicate());
-    check(vec![delete_of("a", ""), put_of("a")], duplicate());
-    check(vec![put_of("b"), delete_of("a", "c")], duplicate());
-    check(vec![put_of("c"), delete_of("a", "c")], Ok(()));
-    check(vec![delete_of("a", ""), delete_of("a", "z")], Ok(()));
+fn txn_branch_rejects_duplicate_key() {
+    let duplicate = || Err(ApiError::DuplicateKey);
+    check(vec![put_op("a"), put_op("b")], Ok(()));
+    check(vec![put_op("a"), put_op("a")], duplicate());
+    check(vec![delete_op("a", ""), put_op("a")], duplicate());
+    check(vec![put_op("b"), delete_op("a", "c")], duplicate());
+    check(vec![put_op("c"), delete_op("a", "c")], Ok(()));
+    check(vec![delete_op("a", ""), delete_op("a", "z")], Ok(()));
     // Observed in etcd 3.4 and 3.5: a deletion whose end is not greater than its start conflicts with no put.
-    check(vec![delete_of("a", "\0"), put_of("b"), put_of("a")], Ok(()));
-    check(vec![delete_of("c", "a"), put_of("c")], Ok(()));
+    check(vec![delete_op("a", "\0"), put_op("b"), put_op("a")], Ok(()));
+    check(vec![delete_op("c", "a"), put_op("c")], Ok(()));
 }
 
 #[test]
-fn nested_branches_count_for_the_branch_that_holds_them() {
-    let duplicate = || Err(Fault::DuplicateKey);
-    check(vec![txn_of(vec![put_of("a")], vec![put_of("a")])], Ok(()));
-    check(vec![txn_of(vec![put_of("a")], vec![]), put_of("a")], duplicate());
-    check(vec![put_of("a"), txn_of(vec![], vec![put_of("a")])], duplicate());
-    check(vec![delete_of("a", "c"), txn_of(vec![], vec![put_of("b")])], duplicate());
-    check(vec![txn_of(vec![delete_of("a", "c")], vec![]), put_of("b")], duplicate());
-    check(vec![txn_of(vec![put_of("a")], vec![]), txn_of(vec![], vec![put_of("a")])], duplicate());
+fn nested_txn_writes_conflict_with_parent_branch() {
+    let duplicate = || Err(ApiError::DuplicateKey);
+    check(vec![txn_op_with(vec![put_op("a")], vec![put_op("a")])], Ok(()));
+    check(vec![txn_op_with(vec![put_op("a")], vec![]), put_op("a")], duplicate());
+    check(vec![put_op("a"), txn_op_with(vec![], vec![put_op("a")])], duplicate());
+    check(vec![delete_op("a", "c"), txn_op_with(vec![], vec![put_op("b")])], duplicate());
+    check(vec![txn_op_with(vec![delete_op("a", "c")], vec![]), put_op("b")], duplicate());
+    check(vec![txn_op_with(vec![put_op("a")], vec![]), txn_op_with(vec![], vec![put_op("a")])], duplicate());
     // A deletion in a later nested transaction does not conflict with a put in an earlier one.
-    check(vec![txn_of(vec![put_of("b")], vec![]), txn_of(vec![delete_of("a", "c")], vec![])], Ok(()));
-    check(vec![txn_of(vec![delete_of("a", "c")], vec![]), txn_of(vec![put_of("b")], vec![])], duplicate());
+    check(
+        vec![txn_op_with(vec![put_op("b")], vec![]), txn_op_with(vec![delete_op("a", "c")], vec![])],
+        Ok(()),
+    );
+    check(
+        vec![txn_op_with(vec![delete_op("a", "c")], vec![]), txn_op_with(vec![put_op("b")], vec![])],
+        duplicate(),
+    );
 }
 
 #[test]
-fn merged_deletes_hide_what_each_of_them_hid() {
-    let deletes = || vec![delete_of("c", "e"), delete_of("a", "c"), delete_of("x", "y"), delete_of("b", "d")];
+fn put_conflicts_with_merged_delete_ranges() {
+    let deletes = || vec![delete_op("c", "e"), delete_op("a", "c"), delete_op("x", "y"), delete_op("b", "d")];
     for (key, hidden) in
         [("a", true), ("c", true), ("d", true), ("e", false), ("w", false), ("x", true), ("y", false)]
     {
         let mut ops = deletes();
-        ops.push(put_of(key));
-        check(ops, if hidden { Err(Fault::DuplicateKey) } else { Ok(()) });
+        ops.push(put_op(key));
+        check(ops, if hidden { Err(ApiError::DuplicateKey) } else { Ok(()) });
     }
 }
 
 #[test]
-fn a_nested_transaction_has_the_room_that_its_parent_leaves() {
+fn nested_txn_shares_op_limit_with_parent() {
     let of = |outer: usize, inner: usize| {
-        let inner = vec![range_of("k", false); inner];
-        let mut success = vec![range_of("k", false); outer - 1];
-        success.push(txn_of(vec![], inner));
+        let inner = vec![range_op("k", false); inner];
+        let mut success = vec![range_op("k", false); outer - 1];
+        success.push(txn_op_with(vec![], inner));
         txn(pb::TxnRequest { success, ..Default::default() }, 128).map(|_| ())
     };
     assert_eq!(of(64, 64), Ok(()));
-    assert_eq!(of(64, 65), Err(Fault::TooManyOps));
+    assert_eq!(of(64, 65), Err(ApiError::TooManyOps));
     assert_eq!(of(128, 0), Ok(()));
-    assert_eq!(of(129, 0), Err(Fault::TooManyOps));
+    assert_eq!(of(129, 0), Err(ApiError::TooManyOps));
 }
 
 #[test]
 fn transactions_nest_up_to_a_limit() {
     let of = |depth: usize| {
-        let innermost = pb::TxnRequest { success: vec![put_of("k")], ..Default::default() };
+        let innermost = pb::TxnRequest { success: vec![put_op("k")], ..Default::default() };
         let request = (1..depth).fold(innermost, |inner, _| pb::TxnRequest {
-            success: vec![txn_of(inner.success, vec![])],
+            success: vec![txn_op_with(inner.success, vec![])],
             ..Default::default()
         });
         txn(request, 128).map(|_| ())
     };
     assert_eq!(of(types::TXN_DEPTH_MAX), Ok(()));
-    assert_eq!(of(types::TXN_DEPTH_MAX + 1), Err(Fault::TooManyOps));
+    assert_eq!(of(types::TXN_DEPTH_MAX + 1), Err(ApiError::TooManyOps));
 }
 
 #[test]
-fn the_first_check_that_fails_is_told() {
+fn txn_errors_are_reported_in_etcd_order() {
     let empty = pb::RequestOp { request: None };
     // The number of operations is checked before their contents.
     let many = pb::TxnRequest { success: vec![empty.clone(); 129], ..Default::default() };
-    assert_eq!(txn(many, 128).map(|_| ()), Err(Fault::TooManyOps));
+    assert_eq!(txn(many, 128).map(|_| ()), Err(ApiError::TooManyOps));
     // Compares are checked before operations, success before failure, and fields before duplicates.
     let compares = pb::TxnRequest {
         compare: vec![pb::Compare::default()],
         success: vec![empty.clone()],
         ..Default::default()
     };
-    assert_eq!(txn(compares, 128).map(|_| ()), Err(Fault::EmptyKey));
-    check(vec![put_of("a"), put_of("a"), empty], Err(Fault::KeyNotFound));
+    assert_eq!(txn(compares, 128).map(|_| ()), Err(ApiError::EmptyKey));
+    check(vec![put_op("a"), put_op("a"), empty], Err(ApiError::KeyNotFound));
     let branches = pb::TxnRequest {
-        success: vec![put_of("a"), put_of("a")],
-        failure: vec![put_of("")],
+        success: vec![put_op("a"), put_op("a")],
+        failure: vec![put_op("")],
         ..Default::default()
     };
-    assert_eq!(txn(branches, 128).map(|_| ()), Err(Fault::EmptyKey));
+    assert_eq!(txn(branches, 128).map(|_| ()), Err(ApiError::EmptyKey));
 }
 
 #[test]
-fn puts_that_ignore_what_they_bring_are_refused() {
+fn put_with_ignored_value_or_lease_is_refused() {
     let check = |request: pb::PutRequest, expected| assert_eq!(put(request).map(|_| ()), expected);
     let bad = pb::PutRequest {
-        value: text("v"),
+        value: static_bytes("v"),
         lease: 1,
         ignore_value: true,
         ignore_lease: true,
         ..Default::default()
     };
-    check(bad.clone(), Err(Fault::EmptyKey));
-    check(pb::PutRequest { key: text("k"), ..bad.clone() }, Err(Fault::ValueProvided));
-    check(pb::PutRequest { key: text("k"), value: text(""), ..bad.clone() }, Err(Fault::LeaseProvided));
-    check(pb::PutRequest { key: text("k"), value: text(""), lease: 0, ..bad }, Ok(()));
+    check(bad.clone(), Err(ApiError::EmptyKey));
+    check(pb::PutRequest { key: static_bytes("k"), ..bad.clone() }, Err(ApiError::ValueProvided));
+    check(
+        pb::PutRequest { key: static_bytes("k"), value: static_bytes(""), ..bad.clone() },
+        Err(ApiError::LeaseProvided),
+    );
+    check(pb::PutRequest { key: static_bytes("k"), value: static_bytes(""), lease: 0, ..bad }, Ok(()));
 }
 
 #[test]
-fn numbers_that_name_nothing_are_left_out() {
+fn range_normalizes_negative_numbers_and_rejects_bad_sort() {
     let request = pb::RangeRequest {
-        key: text("k"),
+        key: static_bytes("k"),
         limit: -1,
         revision: -7,
         min_mod_revision: -3,
@@ -156,24 +166,24 @@ fn numbers_that_name_nothing_are_left_out() {
     assert_eq!(query.create_bounds, RevisionBounds { min: None, max: Some(Revision(9)) });
     for (sort_order, sort_target) in [(3, 0), (0, 5), (-1, 0)] {
         let request = pb::RangeRequest { sort_order, sort_target, ..request.clone() };
-        assert_eq!(range(request), Err(Fault::InvalidSortOption));
+        assert_eq!(range(request), Err(ApiError::InvalidSortOption));
     }
 }
 
 #[test]
-fn a_transaction_is_serializable_when_all_its_ranges_are() {
+fn txn_is_serializable_only_if_all_ranges_are() {
     let of = |ops: Vec<pb::RequestOp>| {
         let request = pb::TxnRequest { success: ops, ..Default::default() };
         txn(request, 128).expect("a valid transaction").1
     };
-    assert!(of(vec![range_of("a", true), txn_of(vec![], vec![range_of("b", true)])]));
-    assert!(!of(vec![range_of("a", true), txn_of(vec![], vec![range_of("b", false)])]));
+    assert!(of(vec![range_op("a", true), txn_op_with(vec![], vec![range_op("b", true)])]));
+    assert!(!of(vec![range_op("a", true), txn_op_with(vec![], vec![range_op("b", false)])]));
 }
 
 #[test]
-fn compares_with_what_is_not_known_hold_or_not_as_in_etcd() {
+fn unknown_compare_target_or_result_matches_etcd() {
     let of = |result: i32, target: i32| {
-        let request = pb::Compare { result, target, key: text("k"), ..Default::default() };
+        let request = pb::Compare { result, target, key: static_bytes("k"), ..Default::default() };
         let compare = compare(request).expect("it has a key");
         (compare.result, compare.target)
     };
@@ -185,7 +195,7 @@ fn compares_with_what_is_not_known_hold_or_not_as_in_etcd() {
     // A value for another target counts as zero.
     let request = pb::Compare {
         target: 2,
-        key: text("k"),
+        key: static_bytes("k"),
         target_union: Some(pb::compare::TargetUnion::Version(7)),
         ..Default::default()
     };

@@ -8,14 +8,14 @@ use proto::health as pb;
 use proto::health::health_check_response::ServingStatus;
 
 use crate::status::RpcError;
-use crate::stream::Call;
-use crate::v3::unary::voting;
+use crate::stream::StreamCall;
+use crate::v3::unary::require_voter;
 
 pub(crate) async fn check(
     member: &Arc<dyn Member>,
     request: pb::HealthCheckRequest,
 ) -> Result<pb::HealthCheckResponse, RpcError> {
-    voting(member)?;
+    require_voter(member)?;
     match status(&request) {
         ServingStatus::ServiceUnknown => Err(RpcError::new(Code::NotFound, "unknown service")),
         status => Ok(pb::HealthCheckResponse { status: status.into() }),
@@ -23,11 +23,11 @@ pub(crate) async fn check(
 }
 
 /// Sends the status, which never changes, and waits until the client disconnects.
-pub(crate) async fn watch(mut call: Call) -> Result<(), RpcError> {
+pub(crate) async fn watch(mut call: StreamCall) -> Result<(), RpcError> {
     call.admit().await?;
-    let request: pb::HealthCheckRequest = call.only_request().await?;
-    call.outlet.put(&pb::HealthCheckResponse { status: status(&request).into() })?;
-    call.outlet.flush().await;
+    let request: pb::HealthCheckRequest = call.single_request().await?;
+    call.responses.write(&pb::HealthCheckResponse { status: status(&request).into() })?;
+    call.responses.flush().await;
     std::future::pending().await
 }
 

@@ -4,20 +4,20 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
 
-use api::{Fault, Member, Reply};
+use api::{ApiError, Member, Reply};
 use proto::etcdserverpb as pb;
 use types::LeaseId;
 
 use crate::status::RpcError;
-use crate::stream::{Call, Inlet};
+use crate::stream::{RequestReader, StreamCall};
 use crate::v3::convert;
-use crate::v3::unary::voting;
+use crate::v3::unary::require_voter;
 
 pub(crate) async fn grant(
     member: &Arc<dyn Member>,
     request: pb::LeaseGrantRequest,
 ) -> Result<pb::LeaseGrantResponse, RpcError> {
-    voting(member)?;
+    require_voter(member)?;
     let reply = member.lease_grant(LeaseId(request.id), request.ttl).await?;
     let header = Some(convert::header(reply.header));
     Ok(pb::LeaseGrantResponse { header, id: reply.body.id.0, ttl: reply.body.ttl, error: String::new() })
@@ -27,7 +27,7 @@ pub(crate) async fn revoke(
     member: &Arc<dyn Member>,
     request: pb::LeaseRevokeRequest,
 ) -> Result<pb::LeaseRevokeResponse, RpcError> {
-    voting(member)?;
+    require_voter(member)?;
     let reply = member.lease_revoke(LeaseId(request.id)).await?;
     Ok(pb::LeaseRevokeResponse { header: Some(convert::header(reply.header)) })
 }
@@ -36,7 +36,7 @@ pub(crate) async fn time_to_live(
     member: &Arc<dyn Member>,
     request: pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse, RpcError> {
-    voting(member)?;
+    require_voter(member)?;
     let reply = member.lease_time_to_live(LeaseId(request.id), request.keys).await?;
     Ok(pb::LeaseTimeToLiveResponse {
         header: Some(convert::header(reply.header)),
@@ -51,7 +51,7 @@ pub(crate) async fn list(
     member: &Arc<dyn Member>,
     _request: pb::LeaseLeasesRequest,
 ) -> Result<pb::LeaseLeasesResponse, RpcError> {
-    voting(member)?;
+    require_voter(member)?;
     let reply = member.leases().await?;
     let leases = reply.body.into_iter().map(|id| pb::LeaseStatus { id: id.0 }).collect();
     Ok(pb::LeaseLeasesResponse { header: Some(convert::header(reply.header)), leases })
@@ -62,51 +62,54 @@ const KEEP_ALIVE_BATCH_MAX: usize = 1024;
 
 /// Renews leases as long as the client sends requests. All requests that have arrived are forwarded together, and
 /// answered in order. The TTL of a missing lease is 0.
-pub(crate) async fn keep_alive(mut call: Call) -> Result<(), RpcError> {
+pub(crate) async fn keep_alive(mut call: StreamCall) -> Result<(), RpcError> {
     call.admit().await?;
     let member = Arc::clone(&call.member);
     let mut is_denied = false;
     loop {
         let mut ids = Vec::new();
         if !is_denied {
-            let Some(first) = call.inlet.next::<pb::LeaseKeepAliveRequest>().await? else { return Ok(()) };
+            let Some(first) = call.requests.next::<pb::LeaseKeepAliveRequest>().await? else { return Ok(()) };
             ids.push(LeaseId(first.id));
         }
-        let end = gather(&mut call.inlet, &mut ids).await;
+        let end = collect_ready_ids(&mut call.requests, &mut ids).await;
         // After a refusal, only the requests that have already arrived are served.
         if ids.is_empty() {
-            return Err(Fault::PermissionDenied.into());
+            return Err(ApiError::PermissionDenied.into());
         }
         match member.lease_keep_alive(ids.clone()).await {
             // One of them has a key that the user may not write. The stream ends, but the others must not end with it.
-            Err(Fault::PermissionDenied) => {
+            Err(ApiError::PermissionDenied) => {
                 for id in ids.iter().filter(|_| ids.len() > 1) {
                     match member.lease_keep_alive(vec![*id]).await {
-                        Err(Fault::PermissionDenied) => {}
-                        reply => answer(&mut call, &[*id], reply?)?,
+                        Err(ApiError::PermissionDenied) => {}
+                        reply => write_responses(&mut call, &[*id], reply?)?,
                     }
                 }
                 is_denied = true;
             }
-            reply => answer(&mut call, &ids, reply?)?,
+            reply => write_responses(&mut call, &ids, reply?)?,
         }
-        call.outlet.flush().await;
+        call.responses.flush().await;
         if let Some(end) = end {
-            return if is_denied { Err(Fault::PermissionDenied.into()) } else { end };
+            return if is_denied { Err(ApiError::PermissionDenied.into()) } else { end };
         }
     }
 }
 
-fn answer(call: &mut Call, ids: &[LeaseId], reply: Reply<Vec<i64>>) -> Result<(), RpcError> {
+fn write_responses(call: &mut StreamCall, ids: &[LeaseId], reply: Reply<Vec<i64>>) -> Result<(), RpcError> {
     let header = convert::header(reply.header);
     for (id, ttl) in ids.iter().zip(reply.body) {
-        call.outlet.put(&pb::LeaseKeepAliveResponse { header: Some(header), id: id.0, ttl })?;
+        call.responses.write(&pb::LeaseKeepAliveResponse { header: Some(header), id: id.0, ttl })?;
     }
     Ok(())
 }
 
 /// Adds the requests that have already arrived. Returns the end of the stream, if it was reached.
-async fn gather(inlet: &mut Inlet, ids: &mut Vec<LeaseId>) -> Option<Result<(), RpcError>> {
+async fn collect_ready_ids(
+    inlet: &mut RequestReader,
+    ids: &mut Vec<LeaseId>,
+) -> Option<Result<(), RpcError>> {
     poll_fn(|cx| {
         while ids.len() < KEEP_ALIVE_BATCH_MAX {
             match inlet.poll_next::<pb::LeaseKeepAliveRequest>(cx) {

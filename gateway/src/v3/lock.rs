@@ -8,15 +8,15 @@ use proto::{v3electionpb as election, v3lockpb as pb};
 use types::{LeaseId, Revision};
 
 use crate::status::RpcError;
-use crate::stream::Call;
+use crate::stream::StreamCall;
 use crate::v3::convert;
-use crate::v3::unary::voting;
+use crate::v3::unary::require_voter;
 
 pub(crate) async fn lock(
     member: &Arc<dyn Member>,
     request: pb::LockRequest,
 ) -> Result<pb::LockResponse, RpcError> {
-    voting(member)?;
+    require_voter(member)?;
     set_blocking();
     let held = concurrency::lock(member, request.name, LeaseId(request.lease)).await?;
     Ok(pb::LockResponse { header: Some(convert::header(held.header)), key: held.key })
@@ -26,7 +26,7 @@ pub(crate) async fn unlock(
     member: &Arc<dyn Member>,
     request: pb::UnlockRequest,
 ) -> Result<pb::UnlockResponse, RpcError> {
-    voting(member)?;
+    require_voter(member)?;
     let header = concurrency::unlock(member, request.key).await?;
     Ok(pb::UnlockResponse { header: Some(convert::header(header)) })
 }
@@ -35,7 +35,7 @@ pub(crate) async fn campaign(
     member: &Arc<dyn Member>,
     request: election::CampaignRequest,
 ) -> Result<election::CampaignResponse, RpcError> {
-    voting(member)?;
+    require_voter(member)?;
     let lease = LeaseId(request.lease);
     set_blocking();
     let elected = concurrency::campaign(member, request.name, lease, request.value).await?;
@@ -48,7 +48,7 @@ pub(crate) async fn proclaim(
     member: &Arc<dyn Member>,
     request: election::ProclaimRequest,
 ) -> Result<election::ProclaimResponse, RpcError> {
-    voting(member)?;
+    require_voter(member)?;
     let header = concurrency::proclaim(member, &leader_key(request.leader)?, request.value).await?;
     Ok(election::ProclaimResponse { header: Some(convert::header(header)) })
 }
@@ -57,7 +57,7 @@ pub(crate) async fn leader(
     member: &Arc<dyn Member>,
     request: election::LeaderRequest,
 ) -> Result<election::LeaderResponse, RpcError> {
-    voting(member)?;
+    require_voter(member)?;
     let (header, kv) = concurrency::leader(member, request.name).await?;
     Ok(election::LeaderResponse { header: Some(convert::header(header)), kv: Some(convert::key_value(kv)) })
 }
@@ -66,22 +66,22 @@ pub(crate) async fn resign(
     member: &Arc<dyn Member>,
     request: election::ResignRequest,
 ) -> Result<election::ResignResponse, RpcError> {
-    voting(member)?;
+    require_voter(member)?;
     let header = concurrency::resign(member, &leader_key(request.leader)?).await?;
     Ok(election::ResignResponse { header: Some(convert::header(header)) })
 }
 
 /// Sends the leader and its value, and every change, until the client disconnects.
-pub(crate) async fn observe(mut call: Call) -> Result<(), RpcError> {
+pub(crate) async fn observe(mut call: StreamCall) -> Result<(), RpcError> {
     call.admit().await?;
-    let request: election::LeaderRequest = call.only_request().await?;
+    let request: election::LeaderRequest = call.single_request().await?;
     set_blocking();
     let mut observer = concurrency::observe(Arc::clone(&call.member), request.name);
     loop {
         let (header, kv) = observer.next().await?;
         let header = Some(convert::header(header));
-        call.outlet.put(&election::LeaderResponse { header, kv: Some(convert::key_value(kv)) })?;
-        call.outlet.flush().await;
+        call.responses.write(&election::LeaderResponse { header, kv: Some(convert::key_value(kv)) })?;
+        call.responses.flush().await;
     }
 }
 

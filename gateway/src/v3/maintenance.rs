@@ -3,32 +3,34 @@
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
 
-use crate::body::transfer::Transfer;
+use crate::body::transfer::ResponseTransfer;
 use crate::status::RpcError;
-use crate::stream::Call;
+use crate::stream::StreamCall;
 use crate::v3::{convert, unary};
 
 /// The field number of the data in a response.
 const BLOB: u32 = 3;
 
 /// Sends a range in parts, all of the same revision.
-pub(crate) async fn range_stream(mut call: Call) -> Result<(), RpcError> {
+pub(crate) async fn range_stream(mut call: StreamCall) -> Result<(), RpcError> {
     call.admit().await?;
-    let request: pb::RangeRequest = call.only_request().await?;
+    let request: pb::RangeRequest = call.single_request().await?;
     let consistency = unary::consistency(request.serializable);
     let mut parts = call.member.range_stream(convert::range(request)?, consistency).await?;
-    let transfer = Transfer::of_current(&call.shared);
+    let transfer = ResponseTransfer::for_current_request(&call.shared);
     while let Some(part) = parts.next().await? {
         let range = convert::range_reply(convert::header(part.header), part.body);
-        call.outlet.send(&transfer, pb::RangeStreamResponse { range_response: Some(range) }).await?;
+        call.responses
+            .send_chunked(&transfer, pb::RangeStreamResponse { range_response: Some(range) })
+            .await?;
     }
     Ok(())
 }
 
 /// Sends a snapshot of all data of this member.
-pub(crate) async fn snapshot(mut call: Call) -> Result<(), RpcError> {
+pub(crate) async fn snapshot(mut call: StreamCall) -> Result<(), RpcError> {
     call.admit().await?;
-    let _request: pb::SnapshotRequest = call.only_request().await?;
+    let _request: pb::SnapshotRequest = call.single_request().await?;
     let mut pieces = call.member.snapshot().await?;
     while let Some(piece) = pieces.next().await? {
         let answer = pb::SnapshotResponse {
@@ -38,8 +40,8 @@ pub(crate) async fn snapshot(mut call: Call) -> Result<(), RpcError> {
             blob: Bytes::new(),
             version: types::SNAPSHOT_STORAGE_VERSION.to_owned(),
         };
-        call.outlet.put_with(answer, BLOB, piece.body.bytes, |answer, blob| answer.blob = blob)?;
-        call.outlet.flush().await;
+        call.responses.write_with_field(answer, BLOB, piece.body.bytes, |answer, blob| answer.blob = blob)?;
+        call.responses.flush().await;
     }
     Ok(())
 }

@@ -10,26 +10,26 @@ use api::Code;
 
 use crate::descriptors::POOL;
 use crate::status::RpcError;
-use crate::stream::Call;
+use crate::stream::StreamCall;
 
 /// Answers the requests of a stream in order.
-pub(crate) async fn serve(mut call: Call) -> Result<(), RpcError> {
-    while let Some(request) = call.inlet.next::<pb::ServerReflectionRequest>().await? {
-        let answer = answer(&request);
-        call.outlet.put(&pb::ServerReflectionResponse {
+pub(crate) async fn serve(mut call: StreamCall) -> Result<(), RpcError> {
+    while let Some(request) = call.requests.next::<pb::ServerReflectionRequest>().await? {
+        let answer = handle_request(&request);
+        call.responses.write(&pb::ServerReflectionResponse {
             valid_host: request.host.clone(),
             original_request: Some(request),
             message_response: Some(answer),
         })?;
-        call.outlet.flush().await;
+        call.responses.flush().await;
     }
     Ok(())
 }
 
-fn answer(request: &pb::ServerReflectionRequest) -> Answer {
+fn handle_request(request: &pb::ServerReflectionRequest) -> Answer {
     let files = match &request.message_request {
         Some(Question::FileByFilename(name)) => POOL.get_file_by_name(name),
-        Some(Question::FileContainingSymbol(name)) => file_of(name),
+        Some(Question::FileContainingSymbol(name)) => file_containing_symbol(name),
         Some(Question::FileContainingExtension(_)) => None,
         Some(Question::AllExtensionNumbersOfType(name)) => match POOL.get_message_by_name(name) {
             Some(_) => {
@@ -40,16 +40,16 @@ fn answer(request: &pb::ServerReflectionRequest) -> Answer {
             }
             None => None,
         },
-        Some(Question::ListServices(_)) => return services(),
-        None => return error(Code::InvalidArgument, "the request is empty"),
+        Some(Question::ListServices(_)) => return list_services(),
+        None => return error_response(Code::InvalidArgument, "the request is empty"),
     };
     match files {
         Some(file) => Answer::FileDescriptorResponse(with_imports(&file)),
-        None => error(Code::NotFound, "unknown file or symbol"),
+        None => error_response(Code::NotFound, "unknown file or symbol"),
     }
 }
 
-fn services() -> Answer {
+fn list_services() -> Answer {
     let mut service: Vec<pb::ServiceResponse> =
         POOL.services().map(|service| pb::ServiceResponse { name: service.full_name().to_owned() }).collect();
     service.sort_by(|one, other| one.name.cmp(&other.name));
@@ -57,7 +57,7 @@ fn services() -> Answer {
 }
 
 /// The file that defines a service or its method, a message or its field, or an enumeration or its value.
-fn file_of(name: &str) -> Option<FileDescriptor> {
+fn file_containing_symbol(name: &str) -> Option<FileDescriptor> {
     let whole = |name: &str| {
         POOL.get_service_by_name(name)
             .map(|service| service.parent_file())
@@ -83,6 +83,6 @@ fn with_imports(file: &FileDescriptor) -> pb::FileDescriptorResponse {
     pb::FileDescriptorResponse { file_descriptor_proto: encoded.collect() }
 }
 
-fn error(code: Code, text: &str) -> Answer {
+fn error_response(code: Code, text: &str) -> Answer {
     Answer::ErrorResponse(pb::ErrorResponse { error_code: code as i32, error_message: text.to_owned() })
 }

@@ -3,38 +3,38 @@
 use std::sync::Arc;
 
 use admission::Request;
-use api::{Code, Fault, WatchStream};
+use api::{ApiError, Code, WatchStream};
 use prost::Message;
 
 use crate::rpc::Rpc;
 use crate::status::RpcError;
-use crate::stream::{Call, Running};
+use crate::stream::{CallFuture, StreamCall};
 use crate::v3::{health, lease, lock, maintenance, reflection, watch};
 
 /// The future that runs a call.
-pub(crate) fn begin(call: Call) -> Running {
+pub(crate) fn start_call(call: StreamCall) -> CallFuture {
     // Watches check for a leader themselves.
     if call.metadata.requires_leader() && call.rpc != Rpc::Watch {
-        return with_leader(call);
+        return require_leader(call);
     }
-    future(call)
+    call_future(call)
 }
 
 /// Ends the call if there is no leader. A watch stream without watches reports this.
-fn with_leader(call: Call) -> Running {
+fn require_leader(call: StreamCall) -> CallFuture {
     let shared = Arc::clone(&call.shared);
-    let running = future(call);
+    let running = call_future(call);
     Box::pin(async move {
         let mut leader = shared.member.watch(true)?;
         tokio::select! {
             biased;
             outcome = running => outcome,
-            lost = lost(leader.as_mut()) => Err(lost.into()),
+            lost = wait_leader_lost(leader.as_mut()) => Err(lost.into()),
         }
     })
 }
 
-async fn lost(leader: &mut dyn WatchStream) -> Fault {
+async fn wait_leader_lost(leader: &mut dyn WatchStream) -> ApiError {
     loop {
         if let Err(fault) = leader.next().await {
             return fault;
@@ -43,13 +43,13 @@ async fn lost(leader: &mut dyn WatchStream) -> Fault {
 }
 
 /// Each future has a box of its own size, because there can be very many calls of one kind.
-fn future(call: Call) -> Running {
+fn call_future(call: StreamCall) -> CallFuture {
     match call.rpc {
         Rpc::Watch => Box::pin(watch::serve(call)),
         Rpc::LeaseKeepAlive => Box::pin(lease::keep_alive(call)),
-        Rpc::Observe => scheduled(lock::observe(call)),
-        Rpc::RangeStream => scheduled(maintenance::range_stream(call)),
-        Rpc::Snapshot => scheduled(maintenance::snapshot(call)),
+        Rpc::Observe => in_request_scope(lock::observe(call)),
+        Rpc::RangeStream => in_request_scope(maintenance::range_stream(call)),
+        Rpc::Snapshot => in_request_scope(maintenance::snapshot(call)),
         Rpc::HealthWatch => Box::pin(health::watch(call)),
         Rpc::Reflection | Rpc::OldReflection => Box::pin(reflection::serve(call)),
         other => Box::pin(async move { Err(RpcError::unimplemented(other.names().1)) }),
@@ -57,29 +57,29 @@ fn future(call: Call) -> Running {
 }
 
 /// Keeps a call that needs the scheduler within its request, after the head of its response has been sent.
-fn scheduled(call: impl Future<Output = Result<(), RpcError>> + Send + 'static) -> Running {
+fn in_request_scope(call: impl Future<Output = Result<(), RpcError>> + Send + 'static) -> CallFuture {
     match Request::current() {
         Some(request) => Box::pin(request.scope(call)),
         None => Box::pin(call),
     }
 }
 
-impl Call {
+impl StreamCall {
     /// Checks whether the call can start. Drops its metadata, since a stream lives long and needs little of it.
     pub(crate) async fn admit(&mut self) -> Result<(), RpcError> {
         let metadata = std::mem::take(&mut self.metadata);
         let member = self.shared.member.as_ref();
         // A learner only supports snapshots.
         if member.is_learner() && self.rpc != Rpc::Snapshot {
-            return Err(Fault::LearnerUnsupported.into());
+            return Err(ApiError::LearnerUnsupported.into());
         }
-        self.shared.metrics.opened(metadata.version());
-        self.member.greet().await;
+        self.shared.metrics.count_stream(metadata.api_version());
+        self.member.wait_for_token().await;
         metadata.check(member)
     }
 
     /// The request of a call that has exactly one.
-    pub(crate) async fn only_request<Q: Message + Default>(&mut self) -> Result<Q, RpcError> {
-        self.inlet.next().await?.ok_or_else(|| RpcError::new(Code::Internal, "EOF"))
+    pub(crate) async fn single_request<Q: Message + Default>(&mut self) -> Result<Q, RpcError> {
+        self.requests.next().await?.ok_or_else(|| RpcError::new(Code::Internal, "EOF"))
     }
 }

@@ -10,12 +10,12 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use api::Fault;
+use api::ApiError;
 use types::{KeyRange, RangeEnd, Txn, TxnOp};
 
 /// The writes of a branch.
 #[derive(Default)]
-struct Writes<'a> {
+struct WriteSet<'a> {
     puts: HashSet<&'a [u8]>,
     single_deletes: HashSet<&'a [u8]>,
     /// Range ends by their starts. Ranges are merged, so they neither overlap nor touch.
@@ -23,14 +23,14 @@ struct Writes<'a> {
 }
 
 /// Rejects a transaction that writes a key twice.
-pub(crate) fn check(txn: &Txn) -> Result<(), Fault> {
-    writes(&txn.success)?;
-    writes(&txn.failure)?;
+pub(crate) fn check(txn: &Txn) -> Result<(), ApiError> {
+    collect_writes(&txn.success)?;
+    collect_writes(&txn.failure)?;
     Ok(())
 }
 
-fn writes(ops: &[TxnOp]) -> Result<Writes<'_>, Fault> {
-    let mut all = Writes::default();
+fn collect_writes(ops: &[TxnOp]) -> Result<WriteSet<'_>, ApiError> {
+    let mut all = WriteSet::default();
     for op in ops {
         if let TxnOp::Delete(delete) = op {
             all.delete(&delete.range);
@@ -38,7 +38,7 @@ fn writes(ops: &[TxnOp]) -> Result<Writes<'_>, Fault> {
     }
     for op in ops {
         if let TxnOp::Txn(txn) = op {
-            all.take_in(writes(&txn.success)?, writes(&txn.failure)?)?;
+            all.merge_nested(collect_writes(&txn.success)?, collect_writes(&txn.failure)?)?;
         }
     }
     for op in ops {
@@ -49,7 +49,7 @@ fn writes(ops: &[TxnOp]) -> Result<Writes<'_>, Fault> {
     Ok(all)
 }
 
-impl<'a> Writes<'a> {
+impl<'a> WriteSet<'a> {
     fn delete(&mut self, range: &'a KeyRange) {
         match &range.end {
             RangeEnd::Single => drop(self.single_deletes.insert(&range.start)),
@@ -72,23 +72,23 @@ impl<'a> Writes<'a> {
         self.range_deletes.insert(start, end);
     }
 
-    fn deletes(&self, key: &[u8]) -> bool {
+    fn is_deleted(&self, key: &[u8]) -> bool {
         self.single_deletes.contains(key)
             || self.range_deletes.range(..=key).next_back().is_some_and(|(_, &end)| key < end)
     }
 
-    fn put(&mut self, key: &'a [u8]) -> Result<(), Fault> {
-        if self.deletes(key) || !self.puts.insert(key) { Err(Fault::DuplicateKey) } else { Ok(()) }
+    fn put(&mut self, key: &'a [u8]) -> Result<(), ApiError> {
+        if self.is_deleted(key) || !self.puts.insert(key) { Err(ApiError::DuplicateKey) } else { Ok(()) }
     }
 
     /// Adds the writes of both branches of a nested transaction.
-    fn take_in(&mut self, then: Self, otherwise: Self) -> Result<(), Fault> {
+    fn merge_nested(&mut self, then: Self, otherwise: Self) -> Result<(), ApiError> {
         for &key in &then.puts {
             self.put(key)?;
         }
         for key in otherwise.puts {
-            if self.deletes(key) || (!self.puts.insert(key) && !then.puts.contains(key)) {
-                return Err(Fault::DuplicateKey);
+            if self.is_deleted(key) || (!self.puts.insert(key) && !then.puts.contains(key)) {
+                return Err(ApiError::DuplicateKey);
             }
         }
         for deletes in [then.single_deletes, otherwise.single_deletes] {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{Code, Compact, Consistency, Downgrade, Fault, KvHash, Member};
+use api::{ApiError, Code, Compact, Consistency, Downgrade, KvHash, Member};
 use proto::etcdserverpb as pb;
 use types::Revision;
 
@@ -11,7 +11,7 @@ use crate::v3::convert;
 
 /// A future that is compiled as a function of its own. One that awaits every call directly has 400 KB of code, and takes
 /// minutes to optimize, again in each crate that serves a connection.
-pub(crate) type Boxed<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+pub(crate) type BoxFuture<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Executes `$run` with `$act` as the function of a unary call. Streaming calls have separate arms.
 macro_rules! with_unary {
@@ -70,8 +70,8 @@ macro_rules! with_unary {
 pub(crate) use with_unary;
 
 /// Rejects calls that a learner does not support.
-pub(crate) fn voting(member: &Arc<dyn Member>) -> Result<(), Fault> {
-    if member.is_learner() { Err(Fault::LearnerUnsupported) } else { Ok(()) }
+pub(crate) fn require_voter(member: &Arc<dyn Member>) -> Result<(), ApiError> {
+    if member.is_learner() { Err(ApiError::LearnerUnsupported) } else { Ok(()) }
 }
 
 /// The consistency of a read, according to the request's `serializable` flag.
@@ -85,7 +85,7 @@ pub(crate) async fn range(
 ) -> Result<pb::RangeResponse, RpcError> {
     let consistency = consistency(request.serializable);
     if consistency == Consistency::Linearizable {
-        voting(member)?;
+        require_voter(member)?;
     }
     let reply = member.range(convert::range(request)?, consistency).await?;
     Ok(convert::range_reply(convert::header(reply.header), reply.body))
@@ -95,7 +95,7 @@ pub(crate) async fn put(
     member: &Arc<dyn Member>,
     request: pb::PutRequest,
 ) -> Result<pb::PutResponse, RpcError> {
-    voting(member)?;
+    require_voter(member)?;
     let reply = member.put(convert::put(request)?).await?;
     Ok(convert::put_reply(convert::header(reply.header), reply.body))
 }
@@ -104,7 +104,7 @@ pub(crate) async fn delete_range(
     member: &Arc<dyn Member>,
     request: pb::DeleteRangeRequest,
 ) -> Result<pb::DeleteRangeResponse, RpcError> {
-    voting(member)?;
+    require_voter(member)?;
     let reply = member.delete_range(convert::delete_range(request)?).await?;
     Ok(convert::delete_reply(convert::header(reply.header), reply.body))
 }
@@ -113,7 +113,7 @@ pub(crate) async fn txn(
     member: &Arc<dyn Member>,
     request: pb::TxnRequest,
 ) -> Result<pb::TxnResponse, RpcError> {
-    voting(member)?;
+    require_voter(member)?;
     let (txn, serializable) = convert::txn(request, member.limits().txn_ops_max)?;
     let reply = member.txn(txn, serializable).await?;
     Ok(convert::txn_reply(convert::header(reply.header), reply.body))
@@ -123,7 +123,7 @@ pub(crate) async fn compact(
     member: &Arc<dyn Member>,
     request: pb::CompactionRequest,
 ) -> Result<pb::CompactionResponse, RpcError> {
-    voting(member)?;
+    require_voter(member)?;
     let compact = Compact { revision: request.revision, physical: request.physical };
     let reply = member.compact(compact).await?;
     Ok(pb::CompactionResponse { header: Some(convert::header(reply.header)) })
@@ -138,7 +138,7 @@ pub(crate) async fn status(
     let status = reply.body;
     Ok(pb::StatusResponse {
         header: Some(convert::header(reply.header)),
-        version: api::level::SERVER.to_owned(),
+        version: api::version::SERVER.to_owned(),
         db_size: bytes(status.db_bytes),
         leader: status.leader.0,
         raft_index: status.raft_index.0,
@@ -147,7 +147,7 @@ pub(crate) async fn status(
         errors: status.errors,
         db_size_in_use: bytes(status.db_bytes_in_use),
         is_learner: status.learner,
-        storage_version: api::level::STORAGE.to_owned(),
+        storage_version: api::version::STORAGE.to_owned(),
         db_size_quota: bytes(status.db_bytes_quota),
         downgrade_info: Some(pb::DowngradeInfo::default()),
     })
@@ -157,7 +157,7 @@ pub(crate) async fn hash(
     member: &Arc<dyn Member>,
     _request: pb::HashRequest,
 ) -> Result<pb::HashResponse, RpcError> {
-    voting(member)?;
+    require_voter(member)?;
     let reply = member.hash().await?;
     Ok(pb::HashResponse { header: Some(convert::header(reply.header)), hash: reply.body })
 }
@@ -166,7 +166,7 @@ pub(crate) async fn hash_kv(
     member: &Arc<dyn Member>,
     request: pb::HashKvRequest,
 ) -> Result<pb::HashKvResponse, RpcError> {
-    voting(member)?;
+    require_voter(member)?;
     let reply = member.hash_kv(Revision::from_wire(request.revision)).await?;
     let KvHash { hash, compacted, revision } = reply.body;
     // etcd returns -1 before the first compaction.
@@ -179,7 +179,7 @@ pub(crate) async fn defragment(
     member: &Arc<dyn Member>,
     _request: pb::DefragmentRequest,
 ) -> Result<pb::DefragmentResponse, RpcError> {
-    voting(member)?;
+    require_voter(member)?;
     member.defragment().await?;
     // This response has no header in any version of etcd.
     Ok(pb::DefragmentResponse::default())
@@ -190,7 +190,7 @@ pub(crate) async fn downgrade(
     request: pb::DowngradeRequest,
 ) -> Result<pb::DowngradeResponse, RpcError> {
     use pb::downgrade_request::DowngradeAction as Wire;
-    voting(member)?;
+    require_voter(member)?;
     let action = match Wire::try_from(request.action) {
         Ok(Wire::Validate) => Downgrade::Validate(request.version),
         Ok(Wire::Enable) => Downgrade::Enable(request.version),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admission::{Client, Request, Usage};
-use api::{Fault, Member, Secret, V2Caller};
+use api::{ApiError, Member, Secret, V2Caller};
 use bytes::Bytes;
 use proto::kvorumpb::{self as pb, client_usage::Kind};
 use types::v2auth::Access;
@@ -23,28 +23,33 @@ pub(crate) async fn usage(
     request: pb::UsageRequest,
 ) -> Result<pb::UsageResponse, RpcError> {
     // Root was only checked if authentication was enabled before and after.
-    let has_v3_auth = member.guards();
-    member.admit_root().await?;
-    let call = Request::current().ok_or(Fault::Unserved)?;
-    let shows_v2 = has_v3_auth && member.guards() || may_see_v2(member.as_ref(), request, &call).await?;
-    let heaviest = call.scheduler().heaviest(usize::MAX);
+    let has_v3_auth = member.auth_enabled();
+    member.require_root().await?;
+    let call = Request::current().ok_or(ApiError::Unserved)?;
+    let shows_v2 =
+        has_v3_auth && member.auth_enabled() || may_see_v2(member.as_ref(), request, &call).await?;
+    let heaviest = call.scheduler().top_usage(usize::MAX);
     let clients = heaviest.clients.iter().filter(|(who, _)| shows_v2 || !matches!(who, Client::V2User(_)));
     let prefixes = heaviest.prefixes.iter().filter(|(prefix, _)| shows_v2 || !prefix.is_v2());
     let prefixes = prefixes.map(|(prefix, usage)| pb::PrefixUsage {
         prefix: Bytes::copy_from_slice(prefix.as_bytes()),
         v2: prefix.is_v2(),
-        usage: Some(counts(usage)),
+        usage: Some(usage_to_proto(usage)),
     });
     Ok(pb::UsageResponse {
         header: Some(convert::header(member.header())),
         period_micros: micros(heaviest.period),
-        clients: clients.map(client).take(ROWS_MAX).collect(),
+        clients: clients.map(client_to_proto).take(ROWS_MAX).collect(),
         prefixes: prefixes.take(ROWS_MAX).collect(),
         v2_hidden: !shows_v2 && member.v2_enabled(),
     })
 }
 
-async fn may_see_v2(member: &dyn Member, request: pb::UsageRequest, call: &Request) -> Result<bool, Fault> {
+async fn may_see_v2(
+    member: &dyn Member,
+    request: pb::UsageRequest,
+    call: &Request,
+) -> Result<bool, ApiError> {
     let Some(auth) = member.v2_auth().filter(|auth| auth.is_enabled()) else { return Ok(true) };
     let name = String::from_utf8(request.v2_user.into()).ok();
     // Without the v2 API, this call must not become a way to try its passwords.
@@ -53,17 +58,17 @@ async fn may_see_v2(member: &dyn Member, request: pb::UsageRequest, call: &Reque
     auth.permits(V2Caller::Password { name, password, address: call.address() }, Access::Root).await
 }
 
-fn client((client, usage): &(Client, Usage)) -> pb::ClientUsage {
+fn client_to_proto((client, usage): &(Client, Usage)) -> pb::ClientUsage {
     let (kind, name) = match client {
         Client::User(name) => (Kind::User, name.to_string()),
         Client::V2User(name) => (Kind::V2User, name.to_string()),
         Client::Address(address) => (Kind::Address, address.to_string()),
         other => (Kind::Local, other.to_string()),
     };
-    pb::ClientUsage { kind: kind.into(), name, usage: Some(counts(usage)) }
+    pb::ClientUsage { kind: kind.into(), name, usage: Some(usage_to_proto(usage)) }
 }
 
-fn counts(usage: &Usage) -> pb::Usage {
+fn usage_to_proto(usage: &Usage) -> pb::Usage {
     pb::Usage {
         requests: usage.requests,
         received_bytes: usage.received_bytes,

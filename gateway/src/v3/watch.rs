@@ -8,16 +8,16 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
-use api::{Fault, SharedEvent, WatchBody, WatchId, WatchReply, WatchSpec, WatchStream};
+use api::{ApiError, SharedEvent, WatchBody, WatchId, WatchReply, WatchSpec, WatchStream};
 use bytes::Bytes;
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 use proto::{etcdserverpb as pb, mvccpb};
 use types::{Event, EventKind, Key, KeyRange, Revision};
 
-use crate::context::Shared;
+use crate::context::GatewayState;
 use crate::status::RpcError;
-use crate::stream::{Call, Outlet};
+use crate::stream::{ResponseWriter, StreamCall};
 use crate::v3::convert;
 
 /// The field number of the events in a response.
@@ -33,19 +33,20 @@ const NO_WATCH: i64 = -1;
 /// memory for their keys: a stream should never need more memory than later, when it is idle.
 const PENDING_CREATES_MAX: usize = 256;
 /// Revisions share a response only below this size: half of what gRPC clients accept by default.
-const JOINED_BYTES_MAX: usize = 2 << 20;
+const BATCH_BYTES_MAX: usize = 2 << 20;
 
 /// Serves the watches of one stream until the client disconnects, the member stops or the leader is lost.
-pub(crate) async fn serve(mut call: Call) -> Result<(), RpcError> {
+pub(crate) async fn serve(mut call: StreamCall) -> Result<(), RpcError> {
     let requires_leader = call.metadata.requires_leader();
     call.admit().await?;
     let mut watches = call.member.watch(requires_leader)?;
     let message_bytes_max = call.shared.message_bytes_max;
     let shared = Arc::clone(&call.shared);
-    let Call { mut inlet, mut outlet, .. } = call;
+    let StreamCall { mut requests, mut responses, .. } = call;
     // A client that sends no more requests still gets events.
     let mut asks = true;
-    let mut tally = Tally { owed: 0, living: 0, living_max: shared.limits.watches_max, refusal: None };
+    let mut tally =
+        WatchCounts { pending: 0, active: 0, active_max: shared.limits.watches_max, rejected: None };
     // The number of responses since the last check for requests.
     let mut unheard = 0;
     loop {
@@ -53,61 +54,61 @@ pub(crate) async fn serve(mut call: Call) -> Result<(), RpcError> {
             // Responses first, so that requests cannot delay them; but see below.
             if let Poll::Ready(reply) = watches.poll_next(cx) {
                 unheard += 1;
-                return Poll::Ready(reply.map(Next::Reply).map_err(RpcError::from));
+                return Poll::Ready(reply.map(StreamInput::Reply).map_err(RpcError::from));
             }
             unheard = 0;
-            if asks && tally.takes_requests() {
-                return inlet.poll_next(cx).map(|request| request.map(Next::Request));
+            if asks && tally.accepts_requests() {
+                return requests.poll_next(cx).map(|request| request.map(StreamInput::Request));
             }
             Poll::Pending
         });
         let mut is_heard = false;
         match next.await? {
-            Next::Request(request) => {
+            StreamInput::Request(request) => {
                 is_heard = true;
-                asks = take(watches.as_mut(), request, &mut tally);
+                asks = handle_request(watches.as_mut(), request, &mut tally);
             }
-            Next::Reply(reply) => {
+            StreamInput::Reply(reply) => {
                 let mut reply = Some(reply);
                 while let Some(answer) = reply.take() {
-                    tally.note(&answer.body);
-                    let flushes = outlet.flushes();
-                    put(&mut outlet, &answer, message_bytes_max).await?;
+                    tally.record(&answer.body);
+                    let flushes = responses.flushes();
+                    write_reply(&mut responses, &answer, message_bytes_max).await?;
                     // Permissions may have changed while it waited for the client, which only polling finds out.
-                    if !outlet.is_full() && outlet.flushes() == flushes {
-                        reply = watches.at_hand();
+                    if !responses.is_full() && responses.flushes() == flushes {
+                        reply = watches.next_buffered();
                     }
                 }
-                outlet.flush().await;
+                responses.flush().await;
             }
         }
         // Process requests that arrived together, and check for requests even if there are always events.
         for _ in 0..REQUESTS_MAX {
-            if !asks || !tally.takes_requests() || !(is_heard || unheard > 1) {
+            if !asks || !tally.accepts_requests() || !(is_heard || unheard > 1) {
                 break;
             }
-            match now(inlet.next()).await {
-                Some(request) => asks = take(watches.as_mut(), request?, &mut tally),
+            match poll_once(requests.next()).await {
+                Some(request) => asks = handle_request(watches.as_mut(), request?, &mut tally),
                 None => break,
             }
         }
         // Clients match answers to requests by their order.
-        if let Some(refusal) = tally.refusal.take_if(|_| tally.owed == 0) {
-            refuse(&shared, &mut outlet, refusal)?;
-            outlet.flush().await;
+        if let Some(refusal) = tally.rejected.take_if(|_| tally.pending == 0) {
+            reject_create(&shared, &mut responses, refusal)?;
+            responses.flush().await;
         }
     }
 }
 
 /// The number of watches on a stream.
-struct Tally {
+struct WatchCounts {
     /// Requested, but not answered.
-    owed: usize,
+    pending: usize,
     /// Created and still active.
-    living: usize,
-    living_max: usize,
+    active: usize,
+    active_max: usize,
     /// The last request is refused, and not answered yet.
-    refusal: Option<CreateError>,
+    rejected: Option<CreateError>,
 }
 
 /// Why a creation is not passed to the member.
@@ -117,33 +118,33 @@ enum CreateError {
     NegativeRevision,
 }
 
-impl Tally {
-    fn takes_requests(&self) -> bool {
-        self.owed < PENDING_CREATES_MAX && self.refusal.is_none()
+impl WatchCounts {
+    fn accepts_requests(&self) -> bool {
+        self.pending < PENDING_CREATES_MAX && self.rejected.is_none()
     }
 
-    fn note(&mut self, body: &WatchBody) {
+    fn record(&mut self, body: &WatchBody) {
         match body {
             WatchBody::Created => {
-                self.owed = self.owed.saturating_sub(1);
-                self.living += 1;
+                self.pending = self.pending.saturating_sub(1);
+                self.active += 1;
             }
-            WatchBody::Refused { .. } => self.owed = self.owed.saturating_sub(1),
-            WatchBody::Canceled { .. } => self.living = self.living.saturating_sub(1),
+            WatchBody::Refused { .. } => self.pending = self.pending.saturating_sub(1),
+            WatchBody::Canceled { .. } => self.active = self.active.saturating_sub(1),
             WatchBody::Progress | WatchBody::Events { .. } => {}
         }
     }
 }
 
 /// The next input of a stream.
-enum Next {
+enum StreamInput {
     Reply(WatchReply),
     /// `None` after the last request.
     Request(Option<pb::WatchRequest>),
 }
 
 /// The output of a future, if it is ready immediately.
-async fn now<T>(future: impl Future<Output = T>) -> Option<T> {
+async fn poll_once<T>(future: impl Future<Output = T>) -> Option<T> {
     let mut future = pin!(future);
     poll_fn(|cx| match future.as_mut().poll(cx) {
         Poll::Ready(value) => Poll::Ready(Some(value)),
@@ -153,19 +154,23 @@ async fn now<T>(future: impl Future<Output = T>) -> Option<T> {
 }
 
 /// Executes a request. Returns `false` after the last one.
-fn take(watches: &mut dyn WatchStream, request: Option<pb::WatchRequest>, tally: &mut Tally) -> bool {
+fn handle_request(
+    watches: &mut dyn WatchStream,
+    request: Option<pb::WatchRequest>,
+    tally: &mut WatchCounts,
+) -> bool {
     use pb::watch_request::RequestUnion as Wish;
     let Some(request) = request else { return false };
     match request.request_union {
-        Some(Wish::CreateRequest(_)) if tally.owed + tally.living >= tally.living_max => {
-            tally.refusal = Some(CreateError::TooMany);
+        Some(Wish::CreateRequest(_)) if tally.pending + tally.active >= tally.active_max => {
+            tally.rejected = Some(CreateError::TooMany);
         }
         Some(Wish::CreateRequest(create)) if create.start_revision < 0 => {
-            tally.refusal = Some(CreateError::NegativeRevision);
+            tally.rejected = Some(CreateError::NegativeRevision);
         }
         Some(Wish::CreateRequest(create)) => {
-            tally.owed += 1;
-            watches.create(spec(&create));
+            tally.pending += 1;
+            watches.create(watch_spec(&create));
         }
         Some(Wish::CancelRequest(cancel)) => watches.cancel(WatchId(cancel.watch_id)),
         Some(Wish::ProgressRequest(_)) => watches.progress(),
@@ -175,15 +180,19 @@ fn take(watches: &mut dyn WatchStream, request: Option<pb::WatchRequest>, tally:
 }
 
 /// Reports a refused watch, like other watches that cannot be created.
-fn refuse(shared: &Shared, outlet: &mut Outlet, error: CreateError) -> Result<(), RpcError> {
+fn reject_create(
+    shared: &GatewayState,
+    outlet: &mut ResponseWriter,
+    error: CreateError,
+) -> Result<(), RpcError> {
     let reason = match error {
         CreateError::TooMany => {
             shared.metrics.limits.watches.increment(1);
             "kvorum: too many watches on this stream"
         }
-        CreateError::NegativeRevision => Fault::Compacted.text(),
+        CreateError::NegativeRevision => ApiError::Compacted.text(),
     };
-    outlet.put(&pb::WatchResponse {
+    outlet.write(&pb::WatchResponse {
         header: Some(convert::header(shared.member.header())),
         watch_id: NO_WATCH,
         created: true,
@@ -193,7 +202,7 @@ fn refuse(shared: &Shared, outlet: &mut Outlet, error: CreateError) -> Result<()
     })
 }
 
-fn spec(create: &pb::WatchCreateRequest) -> WatchSpec {
+fn watch_spec(create: &pb::WatchCreateRequest) -> WatchSpec {
     use pb::watch_create_request::FilterType as Filter;
     // Copied, because a watch lives long, and would otherwise keep the buffer of its request in memory.
     let own = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
@@ -216,7 +225,11 @@ fn spec(create: &pb::WatchCreateRequest) -> WatchSpec {
     }
 }
 
-async fn put(outlet: &mut Outlet, reply: &WatchReply, message_bytes_max: usize) -> Result<(), RpcError> {
+async fn write_reply(
+    outlet: &mut ResponseWriter,
+    reply: &WatchReply,
+    message_bytes_max: usize,
+) -> Result<(), RpcError> {
     let mut head = pb::WatchResponse {
         header: Some(convert::header(reply.header)),
         watch_id: reply.id.0,
@@ -237,16 +250,16 @@ async fn put(outlet: &mut Outlet, reply: &WatchReply, message_bytes_max: usize) 
         }
         WatchBody::Progress => {}
         WatchBody::Events { events, fragment } => {
-            return put_events(outlet, head, events, fragment.then_some(message_bytes_max)).await;
+            return write_events(outlet, head, events, fragment.then_some(message_bytes_max)).await;
         }
     }
-    outlet.put(&head)
+    outlet.write(&head)
 }
 
 /// Writes events. With `fragment_bytes`, they are split into fragments of less than that size, but a single event never is.
 /// Otherwise they are split between revisions.
-async fn put_events(
-    outlet: &mut Outlet,
+async fn write_events(
+    outlet: &mut ResponseWriter,
     mut head: pb::WatchResponse,
     mut events: &[Arc<SharedEvent>],
     fragment_bytes: Option<usize>,
@@ -254,12 +267,12 @@ async fn put_events(
     loop {
         head.fragment = true;
         let (count, bytes) = match fragment_bytes {
-            Some(bytes_max) => fitting(events.chunks(1), bytes_max.saturating_sub(head.encoded_len())),
-            None => fitting(events.chunk_by(is_one_revision), JOINED_BYTES_MAX),
+            Some(bytes_max) => count_fitting(events.chunks(1), bytes_max.saturating_sub(head.encoded_len())),
+            None => count_fitting(events.chunk_by(is_same_revision), BATCH_BYTES_MAX),
         };
         let (now, later) = events.split_at(count);
         head.fragment = fragment_bytes.is_some() && !later.is_empty();
-        put_message(outlet, &head, now, bytes).await?;
+        write_message(outlet, &head, now, bytes).await?;
         events = later;
         if events.is_empty() {
             return Ok(());
@@ -268,14 +281,17 @@ async fn put_events(
     }
 }
 
-fn is_one_revision(one: &Arc<SharedEvent>, other: &Arc<SharedEvent>) -> bool {
+fn is_same_revision(one: &Arc<SharedEvent>, other: &Arc<SharedEvent>) -> bool {
     one.event.kv.mod_revision == other.event.kv.mod_revision
 }
 
 /// The number and the size of the events in as many of `groups` as stay below `bytes_max`, but in one at least.
-fn fitting<'e>(groups: impl Iterator<Item = &'e [Arc<SharedEvent>]>, bytes_max: usize) -> (usize, usize) {
+fn count_fitting<'e>(
+    groups: impl Iterator<Item = &'e [Arc<SharedEvent>]>,
+    bytes_max: usize,
+) -> (usize, usize) {
     let size = |event: &Arc<SharedEvent>| {
-        let length = wire(event).len();
+        let length = encoded_event(event).len();
         key_len(EVENTS) + encoded_len_varint(length as u64) + length
     };
     let (mut count, mut bytes) = (0, 0);
@@ -289,36 +305,36 @@ fn fitting<'e>(groups: impl Iterator<Item = &'e [Arc<SharedEvent>]>, bytes_max: 
     (count, bytes)
 }
 
-async fn put_message(
-    outlet: &mut Outlet,
+async fn write_message(
+    outlet: &mut ResponseWriter,
     head: &pb::WatchResponse,
     events: &[Arc<SharedEvent>],
     bytes: usize,
 ) -> Result<(), RpcError> {
-    if !outlet.takes_pieces() {
-        let events = events.iter().map(|event| of_event(&event.event)).collect();
-        return outlet.put(&pb::WatchResponse { events, ..head.clone() });
+    if !outlet.accepts_chunks() {
+        let events = events.iter().map(|event| event_to_proto(&event.event)).collect();
+        return outlet.write(&pb::WatchResponse { events, ..head.clone() });
     }
-    outlet.begin(head.encoded_len() + bytes);
+    outlet.begin_message(head.encoded_len() + bytes);
     head.encode_raw(outlet.buffer());
     for event in events {
         // A revision can have millions of events. Each stream copies only as many as its client is ready for.
         if outlet.is_full() {
             outlet.flush().await;
         }
-        let event = wire(event);
+        let event = encoded_event(event);
         encode_key(EVENTS, WireType::LengthDelimited, outlet.buffer());
         encode_varint(event.len() as u64, outlet.buffer());
-        outlet.piece(event);
+        outlet.write_chunk(event);
     }
     Ok(())
 }
 
-fn wire(event: &SharedEvent) -> &Bytes {
-    event.wire.get_or_init(|| of_event(&event.event).encode_to_vec().into())
+fn encoded_event(event: &SharedEvent) -> &Bytes {
+    event.wire.get_or_init(|| event_to_proto(&event.event).encode_to_vec().into())
 }
 
-fn of_event(event: &Event) -> mvccpb::Event {
+fn event_to_proto(event: &Event) -> mvccpb::Event {
     use mvccpb::event::EventType;
     let kind = match event.kind {
         EventKind::Put => EventType::Put,

@@ -7,28 +7,28 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
-use api::{Fault, SharedEvent, WatchBody, WatchId, WatchReply, WatchSpec, WatchStream};
+use api::{ApiError, SharedEvent, WatchBody, WatchId, WatchReply, WatchSpec, WatchStream};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use types::{Event, EventKind, KeyValue, LeaseId, Revision};
 
-use crate::fake::{Fake, HEADER};
+use crate::fake::{FakeMember, HEADER};
 
 /// The responses that the test provides for a stream.
-pub(crate) type Feed = mpsc::Receiver<Result<WatchReply, Fault>>;
+pub(crate) type ReplyReceiver = mpsc::Receiver<Result<WatchReply, ApiError>>;
 
 /// The watches of one stream.
 pub(crate) struct FakeWatches {
-    fake: Arc<Fake>,
-    feed: Option<Feed>,
+    fake: Arc<FakeMember>,
+    injected: Option<ReplyReceiver>,
     replies: VecDeque<WatchReply>,
     ids: Vec<WatchId>,
 }
 
 impl FakeWatches {
-    pub(crate) fn new(fake: Arc<Fake>, feed: Option<Feed>) -> Self {
+    pub(crate) fn new(fake: Arc<FakeMember>, injected: Option<ReplyReceiver>) -> Self {
         fake.streams.fetch_add(1, Ordering::Relaxed);
-        Self { fake, feed, replies: VecDeque::new(), ids: Vec::new() }
+        Self { fake, injected, replies: VecDeque::new(), ids: Vec::new() }
     }
 
     fn reply(&mut self, id: WatchId, body: WatchBody) {
@@ -44,7 +44,7 @@ impl Drop for FakeWatches {
 
 impl WatchStream for FakeWatches {
     fn create(&mut self, spec: WatchSpec) {
-        self.fake.see(format!(
+        self.fake.record_call(format!(
             "watch {:?} start={:?} id={:?} flags={}{}{}{}{}",
             spec.range,
             spec.start.map(|start| start.0),
@@ -66,40 +66,40 @@ impl WatchStream for FakeWatches {
             let compacted = Some(Revision(5));
             self.reply(id, WatchBody::Canceled { compacted, reason: String::new() });
         } else if spec.range.start == "event" {
-            let events = vec![put(b"event", 3, Bytes::from_static(b"bar")), removal(b"event", 4)];
+            let events = vec![put_event(b"event", 3, Bytes::from_static(b"bar")), delete_event(b"event", 4)];
             self.reply(id, WatchBody::Events { events: events.into(), fragment: spec.fragment });
         }
     }
 
     fn cancel(&mut self, id: WatchId) {
-        self.fake.see(format!("cancel {}", id.0));
+        self.fake.record_call(format!("cancel {}", id.0));
         if self.ids.contains(&id) {
             self.reply(id, WatchBody::Canceled { compacted: None, reason: String::new() });
         }
     }
 
     fn progress(&mut self) {
-        self.fake.see("progress".to_owned());
+        self.fake.record_call("progress".to_owned());
         self.reply(WatchId::NONE, WatchBody::Progress);
     }
 
-    fn at_hand(&mut self) -> Option<WatchReply> {
+    fn next_buffered(&mut self) -> Option<WatchReply> {
         self.replies.pop_front()
     }
 
-    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<WatchReply, Fault>> {
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<WatchReply, ApiError>> {
         if let Some(reply) = self.replies.pop_front() {
             return Poll::Ready(Ok(reply));
         }
-        match &mut self.feed {
-            Some(feed) => feed.poll_recv(context).map(|fed| fed.unwrap_or(Err(Fault::NoLeader))),
+        match &mut self.injected {
+            Some(feed) => feed.poll_recv(context).map(|fed| fed.unwrap_or(Err(ApiError::NoLeader))),
             None => Poll::Pending,
         }
     }
 }
 
 /// The event for a put.
-pub(crate) fn put(key: &'static [u8], revision: u64, value: Bytes) -> Arc<SharedEvent> {
+pub(crate) fn put_event(key: &'static [u8], revision: u64, value: Bytes) -> Arc<SharedEvent> {
     let kv = KeyValue {
         key: Bytes::from_static(key),
         value,
@@ -111,7 +111,7 @@ pub(crate) fn put(key: &'static [u8], revision: u64, value: Bytes) -> Arc<Shared
     Arc::new(SharedEvent { event: Event { kind: EventKind::Put, kv, prev: None }, wire: OnceLock::new() })
 }
 
-fn removal(key: &'static [u8], revision: u64) -> Arc<SharedEvent> {
+fn delete_event(key: &'static [u8], revision: u64) -> Arc<SharedEvent> {
     let kv = KeyValue {
         key: Bytes::from_static(key),
         value: Bytes::new(),

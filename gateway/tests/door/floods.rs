@@ -5,7 +5,7 @@ use gateway::Limits;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::Door;
+use crate::TestGateway;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEADERS: u8 = 1;
@@ -21,7 +21,7 @@ const HEALTH: &[u8] = b"\x82\x86\x44\x07/health\x41\x01x";
 /// The reason in a GOAWAY frame for excessive load.
 const ENHANCE_YOUR_CALM: u32 = 11;
 /// The number of frames in a flood.
-const FLOOD: u32 = 20_000;
+const FLOOD_FRAMES: u32 = 20_000;
 
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).expect("a small frame").to_be_bytes();
@@ -30,7 +30,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 
 /// Sends `bytes`, and returns the payload of the first received frame of the wanted kind, or `None` if the connection
 /// ends before.
-async fn exchange(door: &Door, bytes: Vec<u8>, wanted: u8) -> Option<Vec<u8>> {
+async fn send_and_find_frame(door: &TestGateway, bytes: Vec<u8>, wanted: u8) -> Option<Vec<u8>> {
     let (mut reader, mut writer) = door.connect().await.into_split();
     let sending = tokio::spawn(async move {
         // The gateway may close the connection before the end.
@@ -53,61 +53,64 @@ async fn exchange(door: &Door, bytes: Vec<u8>, wanted: u8) -> Option<Vec<u8>> {
     found
 }
 
-fn greeting() -> Vec<u8> {
+fn client_preface() -> Vec<u8> {
     [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat()
 }
 
-fn reason(goaway: &[u8]) -> Option<u32> {
+fn goaway_error_code(goaway: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(*goaway.get(4..)?.first_chunk()?))
 }
 
 #[tokio::test]
 async fn cve_2023_44487_streams_that_are_cancelled_at_once_end_the_connection() {
-    let door = Door::open(Limits { pending_resets_max: 100, ..Limits::default() }).await;
-    let mut flood = greeting();
-    for number in 0..FLOOD {
+    let door = TestGateway::start(Limits { pending_resets_max: 100, ..Limits::default() }).await;
+    let mut flood = client_preface();
+    for number in 0..FLOOD_FRAMES {
         let stream = number * 2 + 1;
         flood.extend(frame(HEADERS, END_HEADERS | END_STREAM, stream, HEALTH));
         flood.extend(frame(RESET, 0, stream, &8_u32.to_be_bytes()));
     }
-    let goaway = exchange(&door, flood, GOAWAY).await.expect("a GOAWAY frame");
-    assert_eq!(reason(&goaway), Some(ENHANCE_YOUR_CALM));
-    still_serves(&door).await;
+    let goaway = send_and_find_frame(&door, flood, GOAWAY).await.expect("a GOAWAY frame");
+    assert_eq!(goaway_error_code(&goaway), Some(ENHANCE_YOUR_CALM));
+    assert_still_serves(&door).await;
     let metrics = door.registry.render();
     assert!(metrics.contains("kvorum_gateway_limits_total{limit=\"http2\"} 1"), "{metrics}");
-    door.close().await;
+    door.stop().await;
 }
 
 #[tokio::test]
-async fn heads_that_go_on_end_the_connection() {
-    let door = Door::open(Limits::default()).await;
-    let mut flood = greeting();
+async fn continuation_flood_closes_connection() {
+    let door = TestGateway::start(Limits::default()).await;
+    let mut flood = client_preface();
     flood.extend(frame(HEADERS, END_STREAM, 1, HEALTH));
-    for _ in 0..FLOOD {
+    for _ in 0..FLOOD_FRAMES {
         flood.extend(frame(CONTINUATION, 0, 1, b"\x40\x01a\x01b"));
     }
-    let goaway = exchange(&door, flood, GOAWAY).await.expect("a GOAWAY frame");
-    assert_eq!(reason(&goaway), Some(ENHANCE_YOUR_CALM));
-    still_serves(&door).await;
-    door.close().await;
+    let goaway = send_and_find_frame(&door, flood, GOAWAY).await.expect("a GOAWAY frame");
+    assert_eq!(goaway_error_code(&goaway), Some(ENHANCE_YOUR_CALM));
+    assert_still_serves(&door).await;
+    door.stop().await;
 }
 
 #[tokio::test]
-async fn pings_and_settings_cost_no_more_than_their_answers() {
-    let door = Door::open(Limits::default()).await;
+async fn request_is_served_after_ping_or_settings_flood() {
+    let door = TestGateway::start(Limits::default()).await;
     for flood in [frame(PING, 0, 0, &[0; 8]), frame(SETTINGS, 0, 0, &[])] {
-        let mut bytes = greeting();
-        bytes.extend(flood.repeat(FLOOD as usize));
+        let mut bytes = client_preface();
+        bytes.extend(flood.repeat(FLOOD_FRAMES as usize));
         bytes.extend(frame(HEADERS, END_HEADERS | END_STREAM, 1, HEALTH));
-        assert!(exchange(&door, bytes, HEADERS).await.is_some(), "the request after the flood is answered");
+        assert!(
+            send_and_find_frame(&door, bytes, HEADERS).await.is_some(),
+            "the request after the flood is answered"
+        );
     }
-    still_serves(&door).await;
-    door.close().await;
+    assert_still_serves(&door).await;
+    door.stop().await;
 }
 
 /// Checks that other clients are not affected.
-async fn still_serves(door: &Door) {
-    let answer = door.exchange(b"GET /health HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await;
+async fn assert_still_serves(door: &TestGateway) {
+    let answer = door.send_raw(b"GET /health HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await;
     assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
     drop(TcpStream::connect(door.address).await.expect("the gateway listens"));
 }

@@ -12,87 +12,87 @@ use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 
-use crate::Door;
+use crate::TestGateway;
 use gateway::Limits;
 use types::MemberId;
 
 #[tokio::test]
-async fn plain_http() {
+async fn plain_http_matches_golden_file() {
     check(include_str!("golden/plain.txt")).await;
 }
 
 #[tokio::test]
-async fn v2_keys() {
+async fn v2_keys_match_golden_file() {
     check(include_str!("golden/v2.txt")).await;
 }
 
 #[tokio::test]
-async fn v3_json() {
+async fn v3_json_matches_golden_file() {
     check(include_str!("golden/json.txt")).await;
 }
 
 #[tokio::test]
-async fn members() {
+async fn member_calls_match_golden_file() {
     check(include_str!("golden/members.txt")).await;
 }
 
 #[tokio::test]
-async fn leases_and_upkeep() {
+async fn lease_and_maintenance_calls_match_golden_file() {
     check(include_str!("golden/leases.txt")).await;
 }
 
 #[tokio::test]
-async fn json_streams() {
+async fn json_streams_match_golden_file() {
     check(include_str!("golden/streams.txt")).await;
 }
 
 /// A learner without a leader, with all kinds of alarms.
 #[tokio::test]
-async fn plain_http_of_a_member_that_is_unwell() {
-    let door = Door::open(Limits::default()).await;
+async fn probes_of_unhealthy_member_match_golden_file() {
+    let door = TestGateway::start(Limits::default()).await;
     door.fake.learner.store(true, Ordering::Relaxed);
     *door.fake.leader.lock() = MemberId(0);
     let errors = ["etcdserver: no leader", "memberID:2 alarm:CORRUPT ", "memberID:1 alarm:NOSPACE "];
     *door.fake.errors.lock() = errors.map(str::to_owned).to_vec();
-    check_at(door, include_str!("golden/unwell.txt")).await;
+    check_with(door, include_str!("golden/unwell.txt")).await;
 }
 
 /// Only the member that an alarm names is out of service.
 #[tokio::test]
-async fn the_wrong_data_of_another_member_makes_nobody_unwell() {
-    let door = Door::open(Limits::default()).await;
+async fn corrupt_alarm_of_other_member_keeps_probes_healthy() {
+    let door = TestGateway::start(Limits::default()).await;
     *door.fake.errors.lock() = vec!["memberID:1 alarm:CORRUPT ".to_owned()];
     let text = "content-type: text/plain; charset=utf-8";
     let nosniff = "x-content-type-options: nosniff";
     let health =
         format!("GET /health\n----\n200\n{text}\n\n{{\"health\":\"true\",\"reason\":\"\"}}\\\n====\n");
     let ready = format!("GET /readyz\n----\n200\n{text}\n{nosniff}\n\nok\n====\n");
-    check_at(door, &(health + &ready)).await;
+    check_with(door, &(health + &ready)).await;
 }
 
 async fn check(file: &str) {
-    check_at(Door::open(Limits::default()).await, file).await;
+    check_with(TestGateway::start(Limits::default()).await, file).await;
 }
 
-async fn check_at(door: Door, file: &str) {
+async fn check_with(door: TestGateway, file: &str) {
     let mut actual = String::new();
     for case in file.split_inclusive("====\n") {
         let (request, _) = case.split_once("----\n").expect("a request and an answer");
         let comments: String = request.split_inclusive('\n').filter(|line| line.starts_with('#')).collect();
         let request = request.strip_prefix(comments.as_str()).unwrap_or(request);
-        let over_http1 = http1(&door, request).await;
-        let over_http2 = http2(&door, request).await;
+        let over_http1 = send_http1(&door, request).await;
+        let over_http2 = send_http2(&door, request).await;
         assert_eq!(over_http1, over_http2, "HTTP/1.1 and HTTP/2 differ for {request}");
         write!(actual, "{comments}{request}----\n{over_http1}====\n").expect("formatted");
     }
-    door.close().await;
+    door.stop().await;
     let differs = actual.lines().zip(file.lines()).position(|(got, expected)| got != expected);
     assert!(differs.is_none(), "line {} differs; the actual text is:\n{actual}", differs.unwrap_or(0) + 1);
     assert_eq!(actual, file);
 }
 
 /// Method, target, headers, and the body without the final line break of the file.
-fn parts(request: &str) -> (&str, &str, Vec<(&str, &str)>, &str) {
+fn parse_request(request: &str) -> (&str, &str, Vec<(&str, &str)>, &str) {
     let (head, body) = request.split_once("\n\n").unwrap_or((request.trim_end_matches('\n'), ""));
     let mut lines = head.lines();
     let (method, target) = lines.next().and_then(|line| line.split_once(' ')).expect("method and target");
@@ -100,14 +100,14 @@ fn parts(request: &str) -> (&str, &str, Vec<(&str, &str)>, &str) {
     (method, target, headers, body.trim_end_matches('\n'))
 }
 
-async fn http1(door: &Door, request: &str) -> String {
-    let (method, target, headers, body) = parts(request);
+async fn send_http1(door: &TestGateway, request: &str) -> String {
+    let (method, target, headers, body) = parse_request(request);
     let mut text = format!("{method} {target} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n");
     for (name, value) in headers {
         write!(text, "{name}: {value}\r\n").expect("formatted");
     }
     write!(text, "Content-Length: {}\r\n\r\n{body}", body.len()).expect("formatted");
-    let answer = door.exchange(text.as_bytes()).await;
+    let answer = door.send_raw(text.as_bytes()).await;
     let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
     let mut lines = head.split("\r\n");
     let status = lines.next().and_then(|line| line.split(' ').nth(1)).expect("a status").to_owned();
@@ -120,7 +120,7 @@ async fn http1(door: &Door, request: &str) -> String {
         Some(_) => unchunk(body),
         None => body.to_owned(),
     };
-    show(door, &status, headers, &body, method)
+    format_response(door, &status, headers, &body, method)
 }
 
 fn unchunk(mut rest: &str) -> String {
@@ -133,8 +133,8 @@ fn unchunk(mut rest: &str) -> String {
     body
 }
 
-async fn http2(door: &Door, request: &str) -> String {
-    let (method, target, headers, body) = parts(request);
+async fn send_http2(door: &TestGateway, request: &str) -> String {
+    let (method, target, headers, body) = parse_request(request);
     let io = TokioIo::new(door.connect().await);
     let (mut sender, connection) =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), io).await.expect("connected");
@@ -162,10 +162,16 @@ async fn http2(door: &Door, request: &str) -> String {
         .iter()
         .map(|(name, value)| (name.as_str().to_owned(), value.to_str().expect("visible ASCII").to_owned()));
     let body = String::from_utf8_lossy(&body);
-    show(door, head.status.as_str(), headers.collect(), &body, method)
+    format_response(door, head.status.as_str(), headers.collect(), &body, method)
 }
 
-fn show(door: &Door, status: &str, mut headers: Vec<(String, String)>, body: &str, method: &str) -> String {
+fn format_response(
+    door: &TestGateway,
+    status: &str,
+    mut headers: Vec<(String, String)>,
+    body: &str,
+    method: &str,
+) -> String {
     let mut take = |name: &str| {
         let at = headers.iter().position(|(known, _)| known == name);
         headers.remove(at.unwrap_or_else(|| panic!("{name} is missing"))).1
@@ -185,7 +191,7 @@ fn show(door: &Door, status: &str, mut headers: Vec<(String, String)>, body: &st
     }
     headers.sort_unstable();
     let mut shown = String::new();
-    for seen in door.fake.take_seen() {
+    for seen in door.fake.take_calls() {
         writeln!(shown, "> {seen}").expect("formatted");
     }
     writeln!(shown, "{status}").expect("formatted");

@@ -13,10 +13,10 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 use types::MemberId;
 
-use crate::Door;
+use crate::TestGateway;
 use gateway::Limits;
 
-async fn channel(door: &Door) -> Channel {
+async fn channel(door: &TestGateway) -> Channel {
     let endpoint = Endpoint::from_shared(format!("http://{}", door.address)).expect("an address");
     endpoint.connect().await.expect("connected")
 }
@@ -30,8 +30,8 @@ fn code_and_text(status: &Status) -> (Code, &str) {
 }
 
 #[tokio::test]
-async fn calls_arrive_typed_and_answers_come_back() {
-    let door = Door::open(Limits::default()).await;
+async fn unary_calls_reach_member_and_return_responses() {
+    let door = TestGateway::start(Limits::default()).await;
     let channel = channel(&door).await;
     let mut kv = KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
     let header = Some(pb::ResponseHeader { cluster_id: 0xc1, member_id: 2, revision: 7, raft_term: 3 });
@@ -64,7 +64,7 @@ async fn calls_arrive_typed_and_answers_come_back() {
     assert_eq!(list.members[0].client_ur_ls, ["http://127.0.0.1:2379"]);
 
     assert_eq!(
-        door.fake.take_seen(),
+        door.fake.take_calls(),
         [
             "put b\"foo\"=3 bytes lease=0",
             "range KeyRange { start: b\"foo\", end: Before(b\"fop\") } Linearizable limit=0",
@@ -75,20 +75,20 @@ async fn calls_arrive_typed_and_answers_come_back() {
             "members Linearizable",
         ]
     );
-    door.close().await;
+    door.stop().await;
 }
 
 #[tokio::test]
-async fn calls_under_way_have_a_limit_and_each_connection_gets_one() {
+async fn call_limit_rejects_excess_but_allows_one_per_connection() {
     const CALLS_MAX: usize = 3;
-    let door = Door::open(Limits { calls_max: CALLS_MAX, ..Limits::default() }).await;
+    let door = TestGateway::start(Limits { calls_max: CALLS_MAX, ..Limits::default() }).await;
     let crowded = KvClient::new(channel(&door).await);
     let mut waiting = tokio::task::JoinSet::new();
     for _ in 0..=CALLS_MAX {
         let mut kv = crowded.clone();
         waiting.spawn(async move { kv.put(put("gate", 1)).await });
     }
-    let is_full = || door.fake.seen.lock().len() > CALLS_MAX;
+    let is_full = || door.fake.calls.lock().len() > CALLS_MAX;
     while !is_full() {
         tokio::task::yield_now().await;
     }
@@ -98,7 +98,7 @@ async fn calls_under_way_have_a_limit_and_each_connection_gets_one() {
     KvClient::new(channel(&door).await).put(put("other", 1)).await.expect("a response");
     let request =
         "POST /v3/kv/put HTTP/1.1\r\nConnection: close\r\nContent-Length: 14\r\n\r\n{\"key\":\"YQ==\"}";
-    let answer = door.exchange(request.as_bytes()).await;
+    let answer = door.send_raw(request.as_bytes()).await;
     assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
     door.fake.gate.add_permits(waiting.len());
     while let Some(answer) = waiting.join_next().await {
@@ -107,12 +107,12 @@ async fn calls_under_way_have_a_limit_and_each_connection_gets_one() {
     crowded.clone().put(put("one more", 1)).await.expect("below the limit again");
     let metrics = door.registry.render();
     assert!(metrics.contains("kvorum_gateway_limits_total{limit=\"calls\"} 1"), "{metrics}");
-    door.close().await;
+    door.stop().await;
 }
 
 #[tokio::test]
-async fn refusals_have_etcds_codes_and_texts() {
-    let door = Door::open(Limits::default()).await;
+async fn errors_have_etcd_codes_and_texts() {
+    let door = TestGateway::start(Limits::default()).await;
     let channel = channel(&door).await;
     let mut kv = KvClient::new(channel.clone());
     for (key, code, text) in [
@@ -137,12 +137,12 @@ async fn refusals_have_etcds_codes_and_texts() {
     let refusal =
         AuthClient::new(channel).auth_enable(pb::AuthEnableRequest {}).await.expect_err("not supported");
     assert_eq!(code_and_text(&refusal), (Code::Unimplemented, "kvorum: not supported"));
-    door.close().await;
+    door.stop().await;
 }
 
 #[tokio::test]
-async fn metadata_is_checked_before_the_member_is_asked() {
-    let door = Door::open(Limits::default()).await;
+async fn metadata_is_checked_before_calling_member() {
+    let door = TestGateway::start(Limits::default()).await;
     let mut kv = KvClient::new(channel(&door).await);
     let with = |name: &'static str, value: &'static str| {
         let mut request = Request::new(put("k", 1));
@@ -154,18 +154,18 @@ async fn metadata_is_checked_before_the_member_is_asked() {
     let refusal = kv.put(with("hasleader", "true")).await.expect_err("there is no leader");
     assert_eq!(code_and_text(&refusal), (Code::Unavailable, "etcdserver: no leader"));
     kv.put(with("client-api-version", "3.5")).await.expect("any version is accepted");
-    assert_eq!(door.fake.take_seen().len(), 2);
+    assert_eq!(door.fake.take_calls().len(), 2);
 
     let mut request = Request::new(put("gate", 1));
     request.set_timeout(Duration::from_millis(20));
     let refusal = kv.put(request).await.expect_err("the put never finishes");
     assert!(matches!(refusal.code(), Code::DeadlineExceeded | Code::Cancelled), "{refusal}");
-    door.close().await;
+    door.stop().await;
 }
 
 #[tokio::test]
-async fn a_learner_answers_its_status_and_serializable_reads() {
-    let door = Door::open(Limits::default()).await;
+async fn learner_serves_only_status_and_serializable_reads() {
+    let door = TestGateway::start(Limits::default()).await;
     door.fake.learner.store(true, Ordering::Relaxed);
     let channel = channel(&door).await;
     let (mut kv, mut maintenance) = (KvClient::new(channel.clone()), MaintenanceClient::new(channel.clone()));
@@ -188,13 +188,13 @@ async fn a_learner_answers_its_status_and_serializable_reads() {
         let text = "etcdserver: rpc not supported for learner";
         assert_eq!(code_and_text(&refusal), (Code::FailedPrecondition, text));
     }
-    assert_eq!(door.fake.take_seen().len(), 1);
-    door.close().await;
+    assert_eq!(door.fake.take_calls().len(), 1);
+    door.stop().await;
 }
 
 #[tokio::test]
-async fn calls_are_counted() {
-    let door = Door::open(Limits::default()).await;
+async fn calls_are_counted_in_grpc_metrics() {
+    let door = TestGateway::start(Limits::default()).await;
     let mut kv = KvClient::new(channel(&door).await);
     kv.put(put("k", 1)).await.expect("a response");
     kv.put(put("", 1)).await.expect_err("an empty key");
@@ -214,14 +214,14 @@ async fn calls_are_counted() {
     ] {
         assert!(metrics.lines().any(|have| have == line), "{line} is missing in\n{metrics}");
     }
-    door.close().await;
+    door.stop().await;
 }
 
 /// By default, h2 closes the connection after twenty canceled calls that were not accepted yet, with ENHANCE_YOUR_CALM
 /// for all other calls on it.
 #[tokio::test]
-async fn a_thousand_cancelled_calls_do_not_end_the_connection() {
-    let door = Door::open(Limits::default()).await;
+async fn thousand_cancelled_calls_keep_connection_open() {
+    let door = TestGateway::start(Limits::default()).await;
     let channel = channel(&door).await;
     let mut innocent = KvClient::new(channel.clone());
     for _ in 0..3 {
@@ -239,5 +239,5 @@ async fn a_thousand_cancelled_calls_do_not_end_the_connection() {
         }
     }
     innocent.put(put("k", 1)).await.expect("the connection is open");
-    door.close().await;
+    door.stop().await;
 }

@@ -6,12 +6,12 @@ use gateway::Limits;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::Door;
+use crate::TestGateway;
 
 const HEALTH: &[u8] = b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n";
 
 /// Reads one response, up to the end of the body of `/health`.
-async fn healthy(stream: &mut TcpStream) {
+async fn read_health_response(stream: &mut TcpStream) {
     let mut answer = Vec::new();
     while !answer.ends_with(b"\"reason\":\"\"}") {
         let mut part = [0; 1024];
@@ -21,16 +21,17 @@ async fn healthy(stream: &mut TcpStream) {
     }
 }
 
-async fn closed(stream: &mut TcpStream) {
+async fn wait_closed(stream: &mut TcpStream) {
     let mut rest = Vec::new();
     drop(stream.read_to_end(&mut rest).await);
 }
 
 #[tokio::test]
-async fn what_is_no_request_is_refused() {
-    let door = Door::open(Limits { header_time_max: Duration::from_millis(100), ..Limits::default() }).await;
+async fn malformed_http_never_reaches_member() {
+    let door =
+        TestGateway::start(Limits { header_time_max: Duration::from_millis(100), ..Limits::default() }).await;
     let check = async |bytes: &[u8], expected: &str| {
-        let answer = door.exchange(bytes).await;
+        let answer = door.send_raw(bytes).await;
         assert!(answer.starts_with(expected), "{:?}: {answer:?}", String::from_utf8_lossy(bytes));
     };
     check(b"hello\r\n\r\n", "HTTP/1.1 400 ").await;
@@ -41,14 +42,14 @@ async fn what_is_no_request_is_refused() {
     // An incomplete head, and an incomplete HTTP/2 preface.
     check(b"GET / HTTP/1.1\r\n", "").await;
     check(b"PRI * HT", "").await;
-    assert!(door.fake.take_seen().is_empty(), "invalid requests never reach the member");
-    door.close().await;
+    assert!(door.fake.take_calls().is_empty(), "invalid requests never reach the member");
+    door.stop().await;
 }
 
 #[tokio::test]
-async fn heads_and_bodies_have_limits() {
+async fn oversized_headers_and_bodies_are_refused() {
     let limits = Limits { header_bytes_max: 16 * 1024, body_bytes_max: 4096, ..Limits::default() };
-    let door = Door::open(limits).await;
+    let door = TestGateway::start(limits).await;
     let request = |filler: usize, body: usize| {
         let filler = "f".repeat(filler);
         let form = format!("value={}", "v".repeat(body));
@@ -58,39 +59,39 @@ async fn heads_and_bodies_have_limits() {
             form.len()
         )
     };
-    let answer = door.exchange(request(8000, 4090).as_bytes()).await;
+    let answer = door.send_raw(request(8000, 4090).as_bytes()).await;
     assert!(answer.starts_with("HTTP/1.1 201 "), "{answer}");
-    let answer = door.exchange(request(20_000, 10).as_bytes()).await;
+    let answer = door.send_raw(request(20_000, 10).as_bytes()).await;
     assert!(answer.starts_with("HTTP/1.1 431 "), "{answer}");
-    let answer = door.exchange(request(10, 4091).as_bytes()).await;
+    let answer = door.send_raw(request(10, 4091).as_bytes()).await;
     assert!(answer.starts_with("HTTP/1.1 400 ") && answer.contains("\"http: POST too large\""), "{answer}");
-    assert_eq!(door.fake.take_seen().len(), 1);
-    door.close().await;
+    assert_eq!(door.fake.take_calls().len(), 1);
+    door.stop().await;
 }
 
 #[tokio::test]
-async fn a_connection_too_many_waits_for_its_turn() {
-    let door = Door::open(Limits { connections_max: 2, ..Limits::default() }).await;
+async fn connection_above_limit_waits_for_free_slot() {
+    let door = TestGateway::start(Limits { connections_max: 2, ..Limits::default() }).await;
     let (mut first, mut second, mut third) =
         (door.connect().await, door.connect().await, door.connect().await);
     for stream in [&mut first, &mut second, &mut third] {
         stream.write_all(HEALTH).await.expect("sent");
     }
-    healthy(&mut first).await;
-    healthy(&mut second).await;
+    read_health_response(&mut first).await;
+    read_health_response(&mut second).await;
     let waits = tokio::time::timeout(Duration::from_millis(100), third.readable()).await;
     assert!(waits.is_err(), "the third connection was served despite the limit");
     drop(first);
-    healthy(&mut third).await;
+    read_health_response(&mut third).await;
     drop((second, third));
-    door.close().await;
+    door.stop().await;
 }
 
 /// As `nc -N`, `socat` and busybox do.
 #[tokio::test]
-async fn a_client_that_has_ended_its_side_is_answered() {
+async fn half_closed_client_gets_response() {
     let limits = Limits { half_closed_time_max: Duration::from_millis(200), ..Limits::default() };
-    let door = Door::open(limits).await;
+    let door = TestGateway::start(limits).await;
     for body in [r#"{"key":"YQ=="}"#, r#"{"key":"Z2F0ZQ=="}"#] {
         let mut stream = door.connect().await;
         let request = format!("POST /v3/kv/put HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
@@ -101,26 +102,28 @@ async fn a_client_that_has_ended_its_side_is_answered() {
         // The second request would wait for a permit. The client may have left, so it does not wait for ever.
         assert_eq!(answer.starts_with("HTTP/1.0 200 "), body.contains("YQ=="), "{answer}");
     }
-    assert_eq!(door.fake.take_seen().len(), 2);
-    door.close().await;
+    assert_eq!(door.fake.take_calls().len(), 2);
+    door.stop().await;
 }
 
 /// Some clients send a line break after their request.
 #[tokio::test]
-async fn a_client_that_sent_more_than_its_request_is_noticed_when_it_leaves() {
+async fn disconnect_is_noticed_after_trailing_bytes() {
     let limits =
         Limits { connections_max: 1, idle_time_max: Duration::from_millis(100), ..Limits::default() };
-    let door = Door::open(limits).await;
+    let door = TestGateway::start(limits).await;
     let mut gone = door.connect().await;
     gone.write_all(b"POST /v3/watch HTTP/1.1\r\nHost: x\r\n\r\n\r\n").await.expect("sent");
-    let still = tokio::time::timeout(Duration::from_millis(300), closed(&mut gone)).await;
+    let still = tokio::time::timeout(Duration::from_millis(300), wait_closed(&mut gone)).await;
     assert!(still.is_err(), "a watch was ended");
     drop(gone);
     let mut next = door.connect().await;
     next.write_all(HEALTH).await.expect("sent");
-    tokio::time::timeout(Duration::from_secs(10), healthy(&mut next)).await.expect("the slot is free again");
+    tokio::time::timeout(Duration::from_secs(10), read_health_response(&mut next))
+        .await
+        .expect("the slot is free again");
     drop(next);
-    door.close().await;
+    door.stop().await;
 }
 
 #[tokio::test]
@@ -131,7 +134,7 @@ async fn slow_and_idle_connections_are_closed_and_busy_ones_are_not() {
         body_time_max: Duration::from_millis(200),
         ..Limits::default()
     };
-    let door = Door::open(limits).await;
+    let door = TestGateway::start(limits).await;
     let mut busy = door.connect().await;
     busy.write_all(b"POST /v3/kv/put HTTP/1.1\r\nContent-Length: 18\r\n\r\n{\"key\":\"Z2F0ZQ==\"}")
         .await
@@ -145,10 +148,10 @@ async fn slow_and_idle_connections_are_closed_and_busy_ones_are_not() {
     slow.write_all(b"GET /health HTTP/1.1\r\nHost:").await.expect("sent");
     let mut idle = door.connect().await;
     idle.write_all(HEALTH).await.expect("sent");
-    healthy(&mut idle).await;
+    read_health_response(&mut idle).await;
 
-    closed(&mut slow).await;
-    closed(&mut idle).await;
+    wait_closed(&mut slow).await;
+    wait_closed(&mut idle).await;
     let mut answer = String::new();
     slow_body.read_to_string(&mut answer).await.expect("text");
     assert!(answer.starts_with("HTTP/1.1 504 "), "{answer}");
@@ -157,25 +160,25 @@ async fn slow_and_idle_connections_are_closed_and_busy_ones_are_not() {
     let mut part = [0; 15];
     busy.read_exact(&mut part).await.expect("the connection is open");
     assert_eq!(&part, b"HTTP/1.1 200 OK");
-    door.close().await;
+    door.stop().await;
 }
 
 #[tokio::test]
-async fn at_shutdown_requests_in_flight_are_answered() {
-    let door = Door::open(Limits::default()).await;
+async fn shutdown_answers_requests_in_flight() {
+    let door = TestGateway::start(Limits::default()).await;
     let mut busy = door.connect().await;
     busy.write_all(b"POST /v3/kv/put HTTP/1.1\r\nContent-Length: 18\r\n\r\n{\"key\":\"Z2F0ZQ==\"}")
         .await
         .expect("sent");
     let mut idle = door.connect().await;
     idle.write_all(HEALTH).await.expect("sent");
-    healthy(&mut idle).await;
-    while door.fake.seen.lock().is_empty() {
+    read_health_response(&mut idle).await;
+    while door.fake.calls.lock().is_empty() {
         tokio::task::yield_now().await;
     }
     let (address, fake) = (door.address, door.fake.clone());
-    let closing = tokio::spawn(door.close());
-    closed(&mut idle).await;
+    let closing = tokio::spawn(door.stop());
+    wait_closed(&mut idle).await;
     while TcpStream::connect(address).await.is_ok() {
         tokio::task::yield_now().await;
     }
@@ -187,24 +190,25 @@ async fn at_shutdown_requests_in_flight_are_answered() {
 }
 
 #[tokio::test]
-async fn at_shutdown_requests_that_do_not_end_are_cut() {
-    let door = Door::open(Limits { drain_time_max: Duration::from_millis(50), ..Limits::default() }).await;
+async fn shutdown_aborts_requests_after_drain_timeout() {
+    let door =
+        TestGateway::start(Limits { drain_time_max: Duration::from_millis(50), ..Limits::default() }).await;
     let mut stuck = door.connect().await;
     stuck
         .write_all(b"POST /v3/kv/put HTTP/1.1\r\nContent-Length: 18\r\n\r\n{\"key\":\"Z2F0ZQ==\"}")
         .await
         .expect("sent");
-    while door.fake.seen.lock().is_empty() {
+    while door.fake.calls.lock().is_empty() {
         tokio::task::yield_now().await;
     }
-    door.close().await;
-    closed(&mut stuck).await;
+    door.stop().await;
+    wait_closed(&mut stuck).await;
 }
 
 #[tokio::test]
-async fn a_v2_listing_above_the_limit_is_refused_and_never_cut() {
-    let door = Door::open(Limits { leaving_bytes_max: 50, ..Limits::default() }).await;
-    let refused = door.exchange(b"GET /v2/keys/ HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await;
+async fn oversized_v2_listing_is_refused_not_truncated() {
+    let door = TestGateway::start(Limits { leaving_bytes_max: 50, ..Limits::default() }).await;
+    let refused = door.send_raw(b"GET /v2/keys/ HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await;
     assert!(refused.contains(r#"{"errorCode":300,"#) && refused.contains("no memory"), "{refused}");
-    door.close().await;
+    door.stop().await;
 }

@@ -15,30 +15,30 @@ mod websockets;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use gateway::{Browsers, Gateway, Limits};
+use gateway::{CorsConfig, Gateway, Limits};
 use telemetry::Registry;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use fake::Fake;
+use fake::FakeMember;
 
 /// A running gateway with its fake member.
-struct Door {
+struct TestGateway {
     address: SocketAddr,
-    fake: Arc<Fake>,
+    fake: Arc<FakeMember>,
     registry: Registry,
     shutdown: oneshot::Sender<()>,
     serving: JoinHandle<()>,
 }
 
-impl Door {
+impl TestGateway {
     #[allow(clippy::large_types_passed_by_value, reason = "every test creates its own limits")]
-    async fn open(limits: Limits) -> Self {
-        let (fake, registry) = (Fake::new(), Registry::new());
+    async fn start(limits: Limits) -> Self {
+        let (fake, registry) = (FakeMember::new(), Registry::new());
         let member: Arc<dyn api::Member> = fake.clone();
-        let gateway = Gateway::new(member, &registry, limits, Browsers::default(), &[]);
+        let gateway = Gateway::new(member, &registry, limits, CorsConfig::default(), &[]);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("a bound listener");
         let (shutdown, asked) = oneshot::channel::<()>();
@@ -52,7 +52,7 @@ impl Door {
     }
 
     /// Sends bytes and reads until the gateway closes the connection.
-    async fn exchange(&self, bytes: &[u8]) -> String {
+    async fn send_raw(&self, bytes: &[u8]) -> String {
         let mut stream = self.connect().await;
         // The gateway may close the connection before it has read everything.
         drop(stream.write_all(bytes).await);
@@ -61,23 +61,23 @@ impl Door {
         String::from_utf8_lossy(&answer).into_owned()
     }
 
-    async fn close(self) {
+    async fn stop(self) {
         drop(self.shutdown);
         self.serving.await.expect("serving does not panic");
     }
 }
 
 #[tokio::test]
-async fn a_token_reaches_the_member_with_and_without_bearer() {
-    let door = Door::open(Limits::default()).await;
-    door.fake.guards.store(true, std::sync::atomic::Ordering::Relaxed);
+async fn token_reaches_member_with_and_without_bearer() {
+    let door = TestGateway::start(Limits::default()).await;
+    door.fake.auth_enabled.store(true, std::sync::atomic::Ordering::Relaxed);
     for header in ["Authorization: abc", "Authorization: Bearer abc", "Grpc-Metadata-Token: abc"] {
         let body = r#"{"key":"YQ=="}"#;
         let head = format!("POST /v3/kv/range HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{header}\r\n");
         let request = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
-        door.exchange(request.as_bytes()).await;
-        let seen = door.fake.take_seen();
+        door.send_raw(request.as_bytes()).await;
+        let seen = door.fake.take_calls();
         assert_eq!(seen.first().map(String::as_str), Some("called with abc"), "{header}: {seen:?}");
     }
-    door.close().await;
+    door.stop().await;
 }

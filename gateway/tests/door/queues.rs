@@ -6,22 +6,22 @@ use gateway::Limits;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::Door;
+use crate::TestGateway;
 
 const UPLOAD_BYTES: usize = 200_000;
 /// More than a body may have before it needs a permit.
 const BEGINNING_BYTES: usize = 70_000;
 const PUT: &[u8] = br#"{"key":"YQ=="}"#;
-const LARGE: &[u8] =
+const LARGE_RANGE: &[u8] =
     b"POST /v3/kv/range HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 18\r\n\r\n\
     {\"key\":\"bGFyZ2U=\"}";
-const END: &str = r#""count":"12"}"#;
+const RESPONSE_END: &str = r#""count":"12"}"#;
 
 /// Waits until a series has this value.
-async fn metric(door: &Door, series: &str, value: usize) {
+async fn wait_for_metric(door: &TestGateway, series: &str, value: usize) {
     let line = format!("\n{series} {value}\n");
     let reached = async {
-        while !door.exchange(b"GET /metrics HTTP/1.1\r\nConnection: close\r\n\r\n").await.contains("200 OK")
+        while !door.send_raw(b"GET /metrics HTTP/1.1\r\nConnection: close\r\n\r\n").await.contains("200 OK")
             || !door.registry.render().contains(&line)
         {
             tokio::task::yield_now().await;
@@ -30,14 +30,14 @@ async fn metric(door: &Door, series: &str, value: usize) {
     assert!(tokio::time::timeout(Duration::from_mins(1), reached).await.is_ok(), "never seen: {line}");
 }
 
-async fn answer(stream: &mut TcpStream) -> String {
+async fn read_response(stream: &mut TcpStream) -> String {
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await.expect("text");
     answer
 }
 
 /// Sends the first `bytes` of a large put.
-async fn begin_upload(door: &Door, bytes: usize) -> TcpStream {
+async fn begin_upload(door: &TestGateway, bytes: usize) -> TcpStream {
     let head =
         format!("POST /v3/kv/put HTTP/1.1\r\nContent-Length: {UPLOAD_BYTES}\r\nConnection: close\r\n\r\n");
     let mut stream = door.connect().await;
@@ -48,11 +48,11 @@ async fn begin_upload(door: &Door, bytes: usize) -> TcpStream {
 async fn finish_upload(mut stream: TcpStream) {
     let rest = [PUT, &vec![b' '; UPLOAD_BYTES - BEGINNING_BYTES - PUT.len()]].concat();
     stream.write_all(&rest).await.expect("sent");
-    let answer = answer(&mut stream).await;
+    let answer = read_response(&mut stream).await;
     assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
 }
 
-fn one_upload() -> Limits {
+fn limits_for_one_upload() -> Limits {
     Limits {
         arriving_bytes_max: UPLOAD_BYTES,
         discard_time_max: Duration::from_millis(50),
@@ -61,59 +61,66 @@ fn one_upload() -> Limits {
 }
 
 #[tokio::test]
-async fn uploads_wait_for_memory_and_an_announced_one_takes_none() {
-    let door = Door::open(Limits { arriving_patience: Duration::from_mins(5), ..one_upload() }).await;
+async fn uploads_wait_for_memory_and_content_length_reserves_none() {
+    let door =
+        TestGateway::start(Limits { arriving_patience: Duration::from_mins(5), ..limits_for_one_upload() })
+            .await;
     let announced = begin_upload(&door, 1000).await;
     let mut uploads = Vec::new();
     for waiting in 0..3 {
         uploads.push(begin_upload(&door, BEGINNING_BYTES).await);
-        metric(&door, r#"kvorum_queue_used{queue="uploads"}"#, UPLOAD_BYTES).await;
-        metric(&door, r#"kvorum_queue_length{queue="uploads"}"#, waiting).await;
+        wait_for_metric(&door, r#"kvorum_queue_used{queue="uploads"}"#, UPLOAD_BYTES).await;
+        wait_for_metric(&door, r#"kvorum_queue_length{queue="uploads"}"#, waiting).await;
     }
     for upload in uploads {
         finish_upload(upload).await;
     }
-    metric(&door, r#"kvorum_queue_used{queue="uploads"}"#, 0).await;
+    wait_for_metric(&door, r#"kvorum_queue_used{queue="uploads"}"#, 0).await;
     drop(announced);
-    door.close().await;
+    door.stop().await;
 }
 
 #[tokio::test]
-async fn a_stalled_upload_is_ended_when_another_waits() {
-    let door = Door::open(Limits { arriving_patience: Duration::ZERO, ..one_upload() }).await;
+async fn stalled_upload_is_aborted_when_another_waits() {
+    let door =
+        TestGateway::start(Limits { arriving_patience: Duration::ZERO, ..limits_for_one_upload() }).await;
     let mut stalled = begin_upload(&door, BEGINNING_BYTES).await;
-    metric(&door, r#"kvorum_queue_used{queue="uploads"}"#, UPLOAD_BYTES).await;
+    wait_for_metric(&door, r#"kvorum_queue_used{queue="uploads"}"#, UPLOAD_BYTES).await;
     finish_upload(begin_upload(&door, BEGINNING_BYTES).await).await;
-    let answer = answer(&mut stalled).await;
+    let answer = read_response(&mut stalled).await;
     assert!(answer.starts_with("HTTP/1.1 429 ") && answer.contains("too many requests"), "{answer}");
-    metric(&door, r#"kvorum_gateway_limits_total{limit="gave-way"}"#, 1).await;
-    door.close().await;
+    wait_for_metric(&door, r#"kvorum_gateway_limits_total{limit="gave-way"}"#, 1).await;
+    door.stop().await;
 }
 
 #[tokio::test]
-async fn an_upload_is_refused_when_the_queue_is_full() {
+async fn upload_is_refused_when_queue_is_full() {
     // The queue has room for one and a half times this.
-    let door = Door::open(Limits { connection_window_bytes: UPLOAD_BYTES as u32, ..one_upload() }).await;
+    let door = TestGateway::start(Limits {
+        connection_window_bytes: UPLOAD_BYTES as u32,
+        ..limits_for_one_upload()
+    })
+    .await;
     let first = begin_upload(&door, BEGINNING_BYTES).await;
-    metric(&door, r#"kvorum_queue_used{queue="uploads"}"#, UPLOAD_BYTES).await;
+    wait_for_metric(&door, r#"kvorum_queue_used{queue="uploads"}"#, UPLOAD_BYTES).await;
     let second = begin_upload(&door, BEGINNING_BYTES).await;
-    metric(&door, r#"kvorum_queue_length{queue="uploads"}"#, 1).await;
-    let answer = answer(&mut begin_upload(&door, BEGINNING_BYTES).await).await;
+    wait_for_metric(&door, r#"kvorum_queue_length{queue="uploads"}"#, 1).await;
+    let answer = read_response(&mut begin_upload(&door, BEGINNING_BYTES).await).await;
     assert!(
         answer.starts_with("HTTP/1.1 429 ") && answer.contains("etcdserver: too many requests"),
         "{answer}"
     );
-    metric(&door, r#"kvorum_gateway_limits_total{limit="arriving-bytes"}"#, 1).await;
+    wait_for_metric(&door, r#"kvorum_gateway_limits_total{limit="arriving-bytes"}"#, 1).await;
     finish_upload(first).await;
     finish_upload(second).await;
-    assert_eq!(door.fake.take_seen().len(), 2, "the refused one was not executed");
-    door.close().await;
+    assert_eq!(door.fake.take_calls().len(), 2, "the refused one was not executed");
+    door.stop().await;
 }
 
 /// Asks for a large response, and reads only its status.
-async fn stalled_reader(door: &Door) -> TcpStream {
+async fn stalled_reader(door: &TestGateway) -> TcpStream {
     let mut stream = door.connect().await;
-    stream.write_all(LARGE).await.expect("sent");
+    stream.write_all(LARGE_RANGE).await.expect("sent");
     let mut head = [0; 12];
     stream.read_exact(&mut head).await.expect("an answer");
     assert_eq!(&head, b"HTTP/1.1 200");
@@ -121,31 +128,31 @@ async fn stalled_reader(door: &Door) -> TcpStream {
 }
 
 #[tokio::test]
-async fn a_stalled_response_is_cut_short_when_another_waits() {
+async fn stalled_response_is_truncated_when_another_waits() {
     let limits =
         Limits { leaving_bytes_max: 30 << 20, leaving_patience: Duration::ZERO, ..Limits::default() };
-    let door = Door::open(limits).await;
+    let door = TestGateway::start(limits).await;
     let mut stalled = stalled_reader(&door).await;
-    assert!(door.exchange(LARGE).await.ends_with(END));
-    let cut = answer(&mut stalled).await;
-    assert!(cut.len() < 16 << 20 && !cut.ends_with(END), "{} bytes", cut.len());
-    metric(&door, r#"kvorum_gateway_limits_total{limit="gave-way"}"#, 1).await;
-    door.close().await;
+    assert!(door.send_raw(LARGE_RANGE).await.ends_with(RESPONSE_END));
+    let cut = read_response(&mut stalled).await;
+    assert!(cut.len() < 16 << 20 && !cut.ends_with(RESPONSE_END), "{} bytes", cut.len());
+    wait_for_metric(&door, r#"kvorum_gateway_limits_total{limit="gave-way"}"#, 1).await;
+    door.stop().await;
 }
 
 #[tokio::test]
-async fn a_response_holds_its_memory_until_the_client_has_it() {
+async fn response_holds_memory_until_client_has_read_it() {
     let limits =
         Limits { leaving_bytes_max: 30 << 20, leaving_patience: Duration::from_mins(5), ..Limits::default() };
-    let door = Door::open(limits).await;
+    let door = TestGateway::start(limits).await;
     let mut stalled = stalled_reader(&door).await;
     let mut waiting = door.connect().await;
-    waiting.write_all(LARGE).await.expect("sent");
-    metric(&door, r#"kvorum_queue_length{queue="large-responses"}"#, 1).await;
+    waiting.write_all(LARGE_RANGE).await.expect("sent");
+    wait_for_metric(&door, r#"kvorum_queue_length{queue="large-responses"}"#, 1).await;
     for stream in [&mut stalled, &mut waiting] {
-        let answer = answer(stream).await;
-        assert!(answer.len() > 16 << 20 && answer.ends_with(END), "{} bytes", answer.len());
+        let answer = read_response(stream).await;
+        assert!(answer.len() > 16 << 20 && answer.ends_with(RESPONSE_END), "{} bytes", answer.len());
     }
-    metric(&door, r#"kvorum_queue_used{queue="large-responses"}"#, 0).await;
-    door.close().await;
+    wait_for_metric(&door, r#"kvorum_queue_used{queue="large-responses"}"#, 0).await;
+    door.stop().await;
 }

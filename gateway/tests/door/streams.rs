@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use api::{Fault, WatchBody, WatchId, WatchReply};
+use api::{ApiError, WatchBody, WatchId, WatchReply};
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::kv_client::KvClient;
@@ -24,12 +24,12 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status, Streaming};
 use types::MemberId;
 
-use crate::Door;
+use crate::TestGateway;
 use crate::fake::HEADER;
-use crate::fake_watches::put;
+use crate::fake_watches::put_event;
 use gateway::Limits;
 
-async fn channel(door: &Door) -> Channel {
+async fn channel(door: &TestGateway) -> Channel {
     let endpoint = Endpoint::from_shared(format!("http://{}", door.address)).expect("an address");
     endpoint.connect().await.expect("connected")
 }
@@ -38,12 +38,12 @@ fn create(key: &str) -> pb::WatchCreateRequest {
     pb::WatchCreateRequest { key: key.to_owned().into(), ..Default::default() }
 }
 
-fn ask(create: pb::WatchCreateRequest) -> pb::WatchRequest {
+fn watch_request(create: pb::WatchCreateRequest) -> pb::WatchRequest {
     pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) }
 }
 
 /// Opens a watch stream. Returns the sender of requests and the stream of responses.
-async fn watch(
+async fn open_watch(
     client: &mut WatchClient<Channel>,
 ) -> (mpsc::Sender<pb::WatchRequest>, Streaming<pb::WatchResponse>) {
     let (sender, receiver) = mpsc::channel(16);
@@ -51,11 +51,11 @@ async fn watch(
     (sender, answers)
 }
 
-async fn next<T>(answers: &mut Streaming<T>) -> T {
+async fn next_message<T>(answers: &mut Streaming<T>) -> T {
     answers.message().await.expect("no error").expect("a message")
 }
 
-async fn end<T: std::fmt::Debug>(answers: &mut Streaming<T>) -> Status {
+async fn final_status<T: std::fmt::Debug>(answers: &mut Streaming<T>) -> Status {
     answers.message().await.expect_err("an error")
 }
 
@@ -65,25 +65,25 @@ fn code_and_text(status: &Status) -> (Code, &str) {
 
 fn events(id: i64, count: usize, bytes: usize, fragment: bool) -> WatchReply {
     let value = Bytes::from(vec![b'v'; bytes]);
-    let events = (0..count).map(|at| put(b"k", at as u64 + 2, value.clone())).collect();
+    let events = (0..count).map(|at| put_event(b"k", at as u64 + 2, value.clone())).collect();
     WatchReply { header: HEADER, id: WatchId(id), body: WatchBody::Events { events, fragment } }
 }
 
 #[tokio::test]
-async fn a_stream_of_watches_asks_and_is_answered() {
-    let door = Door::open(Limits::default()).await;
+async fn watch_requests_reach_member_and_get_responses() {
+    let door = TestGateway::start(Limits::default()).await;
     let mut client = WatchClient::new(channel(&door).await);
-    let (asks, mut answers) = watch(&mut client).await;
-    asks.send(ask(create("event"))).await.expect("sent");
+    let (asks, mut answers) = open_watch(&mut client).await;
+    asks.send(watch_request(create("event"))).await.expect("sent");
     assert_eq!(
-        next(&mut answers).await,
+        next_message(&mut answers).await,
         pb::WatchResponse { header: header(), created: true, ..Default::default() }
     );
-    let told = next(&mut answers).await;
+    let told = next_message(&mut answers).await;
     let kinds: Vec<i32> = told.events.iter().map(|event| event.r#type).collect();
     assert_eq!((told.watch_id, kinds), (0, vec![0, 1]));
     assert_eq!(told.events[1].prev_kv.as_ref().map(|kv| kv.value.as_ref()), Some(&b"bar"[..]));
-    asks.send(ask(pb::WatchCreateRequest {
+    asks.send(watch_request(pb::WatchCreateRequest {
         range_end: "\0".into(),
         start_revision: 9,
         progress_notify: true,
@@ -95,19 +95,23 @@ async fn a_stream_of_watches_asks_and_is_answered() {
     }))
     .await
     .expect("sent");
-    assert_eq!(next(&mut answers).await.watch_id, -4);
-    asks.send(ask(pb::WatchCreateRequest { range_end: "a".into(), ..create("b") })).await.expect("sent");
-    let refused = next(&mut answers).await;
+    assert_eq!(next_message(&mut answers).await.watch_id, -4);
+    asks.send(watch_request(pb::WatchCreateRequest { range_end: "a".into(), ..create("b") }))
+        .await
+        .expect("sent");
+    let refused = next_message(&mut answers).await;
     assert_eq!((refused.watch_id, refused.created, refused.canceled), (-1, true, true));
     assert_eq!(refused.cancel_reason, "mvcc: watcher range is empty");
-    asks.send(ask(pb::WatchCreateRequest { start_revision: 1, ..create("a") })).await.expect("sent");
-    assert!(next(&mut answers).await.created);
-    let canceled = next(&mut answers).await;
+    asks.send(watch_request(pb::WatchCreateRequest { start_revision: 1, ..create("a") }))
+        .await
+        .expect("sent");
+    assert!(next_message(&mut answers).await.created);
+    let canceled = next_message(&mut answers).await;
     assert_eq!((canceled.canceled, canceled.compact_revision), (true, 5));
     // A client that sends no more requests still gets responses.
     drop(asks);
     assert_eq!(
-        door.fake.take_seen(),
+        door.fake.take_calls(),
         [
             r#"watch KeyRange { start: b"event", end: Single } start=None id=None flags=00000"#,
             r#"watch KeyRange { start: b"\0", end: Unbounded } start=Some(9) id=Some(-4) flags=11111"#,
@@ -115,8 +119,8 @@ async fn a_stream_of_watches_asks_and_is_answered() {
             r#"watch KeyRange { start: b"a", end: Single } start=Some(1) id=None flags=00000"#,
         ]
     );
-    door.close().await;
-    let refusal = end(&mut answers).await;
+    door.stop().await;
+    let refusal = final_status(&mut answers).await;
     assert_eq!(code_and_text(&refusal), (Code::Unavailable, "etcdserver: server stopped"));
 }
 
@@ -128,12 +132,12 @@ fn header() -> Option<pb::ResponseHeader> {
 const MIB: usize = 1024 * 1024;
 
 #[tokio::test]
-async fn large_and_many_events_arrive_whole_and_in_pieces_where_that_is_allowed() {
-    let door = Door::open(Limits::default()).await;
+async fn large_event_batches_are_split_or_fragmented_intact() {
+    let door = TestGateway::start(Limits::default()).await;
     let mut client = WatchClient::new(channel(&door).await).max_decoding_message_size(usize::MAX);
     let (feed, fed) = mpsc::channel(16);
-    *door.fake.feed.lock() = Some(fed);
-    let (_asks, mut answers) = watch(&mut client).await;
+    *door.fake.watch_replies.lock() = Some(fed);
+    let (_asks, mut answers) = open_watch(&mut client).await;
     for (count, bytes, fragment, expect) in [
         (1, 0, false, &[1][..]),
         (300, 10, true, &[300]),
@@ -147,7 +151,7 @@ async fn large_and_many_events_arrive_whole_and_in_pieces_where_that_is_allowed(
         feed.send(Ok(events(1, count, bytes, fragment))).await.expect("sent");
         let mut revisions = Vec::new();
         for (at, expect_count) in expect.iter().enumerate() {
-            let answer = next(&mut answers).await;
+            let answer = next_message(&mut answers).await;
             assert_eq!((answer.watch_id, answer.events.len()), (1, *expect_count));
             assert_eq!(answer.fragment, fragment && at + 1 < expect.len());
             for event in answer.events {
@@ -158,42 +162,42 @@ async fn large_and_many_events_arrive_whole_and_in_pieces_where_that_is_allowed(
         }
         assert_eq!(revisions, (2..count as i64 + 2).collect::<Vec<_>>());
     }
-    let one_revision = (0..3).map(|_| put(b"k", 2, vec![b'v'; MIB].into())).collect();
+    let one_revision = (0..3).map(|_| put_event(b"k", 2, vec![b'v'; MIB].into())).collect();
     let body = WatchBody::Events { events: one_revision, fragment: false };
     feed.send(Ok(WatchReply { header: HEADER, id: WatchId(1), body })).await.expect("sent");
-    assert_eq!(next(&mut answers).await.events.len(), 3);
-    door.close().await;
+    assert_eq!(next_message(&mut answers).await.events.len(), 3);
+    door.stop().await;
 }
 
 #[tokio::test]
 async fn revisions_larger_than_the_backlog_reach_all_streams_of_a_connection() {
-    let door = Door::open(Limits { backlog_bytes_max: 4 * MIB, ..Limits::default() }).await;
+    let door = TestGateway::start(Limits { backlog_bytes_max: 4 * MIB, ..Limits::default() }).await;
     let mut client = WatchClient::new(channel(&door).await).max_decoding_message_size(usize::MAX);
     let mut streams = Vec::new();
     for _ in 0..4 {
         let (feed, fed) = mpsc::channel(1);
-        *door.fake.feed.lock() = Some(fed);
-        streams.push((feed, watch(&mut client).await));
+        *door.fake.watch_replies.lock() = Some(fed);
+        streams.push((feed, open_watch(&mut client).await));
     }
     let mut readers = tokio::task::JoinSet::new();
     for (feed, (_, mut answers)) in streams {
-        let events = (0..8000).map(|_| put(b"k", 2, vec![b'v'; 1000].into())).collect();
+        let events = (0..8000).map(|_| put_event(b"k", 2, vec![b'v'; 1000].into())).collect();
         let body = WatchBody::Events { events, fragment: false };
         feed.send(Ok(WatchReply { header: HEADER, id: WatchId(1), body })).await.expect("sent");
-        readers.spawn(async move { (next(&mut answers).await.events.len(), feed) });
+        readers.spawn(async move { (next_message(&mut answers).await.events.len(), feed) });
     }
     assert!(readers.join_all().await.iter().all(|(count, _)| *count == 8000));
-    door.close().await;
+    door.stop().await;
 }
 
 #[tokio::test]
-async fn a_client_that_does_not_read_holds_up_only_its_own_stream() {
-    let door = Door::open(Limits::default()).await;
+async fn stalled_client_blocks_only_its_own_stream() {
+    let door = TestGateway::start(Limits::default()).await;
     let channel = channel(&door).await;
     let (feed, fed) = mpsc::channel(1);
-    *door.fake.feed.lock() = Some(fed);
+    *door.fake.watch_replies.lock() = Some(fed);
     let mut client = WatchClient::new(channel.clone());
-    let (_asks, mut answers) = watch(&mut client).await;
+    let (_asks, mut answers) = open_watch(&mut client).await;
     // Windows and buffers take some of the data; then the member's stream is not polled any more.
     let mut sent = 0;
     while tokio::time::timeout(Duration::from_millis(300), feed.reserve()).await.is_ok_and(|permit| {
@@ -208,18 +212,18 @@ async fn a_client_that_does_not_read_holds_up_only_its_own_stream() {
         .await
         .expect("served");
     for _ in 0..sent {
-        assert_eq!(next(&mut answers).await.events.len(), 100);
+        assert_eq!(next_message(&mut answers).await.events.len(), 100);
     }
-    door.close().await;
+    door.stop().await;
 }
 
 #[tokio::test]
-async fn a_client_that_goes_ends_its_watches() {
-    let door = Door::open(Limits::default()).await;
+async fn client_disconnect_ends_its_watches() {
+    let door = TestGateway::start(Limits::default()).await;
     let mut client = WatchClient::new(channel(&door).await);
-    let (asks, mut answers) = watch(&mut client).await;
-    asks.send(ask(create("k"))).await.expect("sent");
-    next(&mut answers).await;
+    let (asks, mut answers) = open_watch(&mut client).await;
+    asks.send(watch_request(create("k"))).await.expect("sent");
+    next_message(&mut answers).await;
     assert_eq!(door.fake.streams.load(Ordering::Relaxed), 1);
     drop((asks, answers));
     while door.fake.streams.load(Ordering::Relaxed) > 0 {
@@ -236,31 +240,34 @@ async fn a_client_that_goes_ends_its_watches() {
     ] {
         assert!(metrics.lines().any(|have| have == line), "{line} is missing in\n{metrics}");
     }
-    door.close().await;
+    door.stop().await;
 }
 
 #[tokio::test]
-async fn streams_end_with_the_leader_the_time_and_what_is_wrong() {
-    let door = Door::open(Limits::default()).await;
+async fn streams_end_on_leader_loss_timeout_or_oversized_request() {
+    let door = TestGateway::start(Limits::default()).await;
     let mut client = WatchClient::new(channel(&door).await);
     let (feed, fed) = mpsc::channel(1);
-    *door.fake.feed.lock() = Some(fed);
-    let (asks, mut answers) = watch(&mut client).await;
-    asks.send(ask(create("k"))).await.expect("sent");
-    next(&mut answers).await;
-    feed.send(Err(Fault::NoLeader)).await.expect("sent");
-    assert_eq!(code_and_text(&end(&mut answers).await), (Code::Unavailable, "etcdserver: no leader"));
+    *door.fake.watch_replies.lock() = Some(fed);
+    let (asks, mut answers) = open_watch(&mut client).await;
+    asks.send(watch_request(create("k"))).await.expect("sent");
+    next_message(&mut answers).await;
+    feed.send(Err(ApiError::NoLeader)).await.expect("sent");
+    assert_eq!(
+        code_and_text(&final_status(&mut answers).await),
+        (Code::Unavailable, "etcdserver: no leader")
+    );
 
-    let (asks, mut answers) = watch(&mut client).await;
-    asks.send(ask(create(&"k".repeat(2 * 1024 * 1024)))).await.expect("sent");
-    let refusal = end(&mut answers).await;
+    let (asks, mut answers) = open_watch(&mut client).await;
+    asks.send(watch_request(create(&"k".repeat(2 * 1024 * 1024)))).await.expect("sent");
+    let refusal = final_status(&mut answers).await;
     let text = "grpc: received message larger than max (2097162 vs. 2097152)";
     assert_eq!(code_and_text(&refusal), (Code::ResourceExhausted, text));
 
     let mut request = Request::new(tokio_stream::pending::<pb::WatchRequest>());
     request.set_timeout(Duration::from_millis(50));
     let refusal = match client.watch(request).await {
-        Ok(answers) => end(&mut answers.into_inner()).await,
+        Ok(answers) => final_status(&mut answers.into_inner()).await,
         Err(refusal) => refusal,
     };
     assert!(matches!(refusal.code(), Code::DeadlineExceeded | Code::Cancelled), "{refusal}");
@@ -271,70 +278,76 @@ async fn streams_end_with_the_leader_the_time_and_what_is_wrong() {
         request
     };
     client.watch(with_leader()).await.expect("there is a leader");
-    assert!(door.fake.take_seen().contains(&"watch with a leader".to_owned()));
+    assert!(door.fake.take_calls().contains(&"watch with a leader".to_owned()));
     *door.fake.leader.lock() = MemberId(0);
     let refusal = client.watch(with_leader()).await.expect_err("there is no leader");
     assert_eq!(code_and_text(&refusal), (Code::Unavailable, "etcdserver: no leader"));
-    door.close().await;
+    door.stop().await;
 }
 
 #[tokio::test]
-async fn leases_that_are_asked_for_together_are_kept_alive_together() {
-    let door = Door::open(Limits::default()).await;
+async fn keep_alives_are_batched_and_answered_in_order() {
+    let door = TestGateway::start(Limits::default()).await;
     let mut client = LeaseClient::new(channel(&door).await);
     let ids = [1, 404, 1, 7];
     let requests = tokio_stream::iter(ids.map(|id| pb::LeaseKeepAliveRequest { id }));
     let mut answers = client.lease_keep_alive(requests).await.expect("a response").into_inner();
     for id in ids {
         let ttl = if id == 404 { 0 } else { 10 };
-        assert_eq!(next(&mut answers).await, pb::LeaseKeepAliveResponse { header: header(), id, ttl });
+        assert_eq!(
+            next_message(&mut answers).await,
+            pb::LeaseKeepAliveResponse { header: header(), id, ttl }
+        );
     }
     assert_eq!(answers.message().await.expect("no error"), None);
     // Requests that arrive together are forwarded together, which depends on the network.
-    let calls = door.fake.take_seen();
+    let calls = door.fake.take_calls();
     assert!(
         calls.len() <= 4 && calls.iter().flat_map(|call| call.matches("LeaseId")).count() == 4,
         "{calls:?}"
     );
     let (feed, fed) = mpsc::channel(1);
-    *door.fake.feed.lock() = Some(fed);
+    *door.fake.watch_replies.lock() = Some(fed);
     let (asks, requests) = mpsc::channel(1);
     let mut request = Request::new(ReceiverStream::new(requests));
     request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
     let mut answers = client.lease_keep_alive(request).await.expect("there is a leader").into_inner();
     asks.send(pb::LeaseKeepAliveRequest { id: 1 }).await.expect("sent");
-    assert_eq!(next(&mut answers).await.ttl, 10);
-    feed.send(Err(Fault::NoLeader)).await.expect("sent");
-    assert_eq!(code_and_text(&end(&mut answers).await), (Code::Unavailable, "etcdserver: no leader"));
+    assert_eq!(next_message(&mut answers).await.ttl, 10);
+    feed.send(Err(ApiError::NoLeader)).await.expect("sent");
+    assert_eq!(
+        code_and_text(&final_status(&mut answers).await),
+        (Code::Unavailable, "etcdserver: no leader")
+    );
 
     let requests = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: 500 }]);
     let refusal = match client.lease_keep_alive(requests).await {
-        Ok(answers) => end(&mut answers.into_inner()).await,
+        Ok(answers) => final_status(&mut answers.into_inner()).await,
         Err(refusal) => refusal,
     };
     assert_eq!(code_and_text(&refusal), (Code::Unavailable, "etcdserver: request timed out"));
-    door.close().await;
+    door.stop().await;
 }
 
 #[tokio::test]
-async fn a_lease_that_the_user_may_not_renew_does_not_end_the_others() {
-    let door = Door::open(Limits::default()).await;
+async fn denied_keep_alive_does_not_block_other_leases() {
+    let door = TestGateway::start(Limits::default()).await;
     let requests = tokio_stream::iter([1, 403, 7].map(|id| pb::LeaseKeepAliveRequest { id }));
     let mut leases = LeaseClient::new(channel(&door).await);
     let mut answers = leases.lease_keep_alive(requests).await.expect("a response").into_inner();
     for id in [1, 7] {
-        assert_eq!(next(&mut answers).await.id, id);
+        assert_eq!(next_message(&mut answers).await.id, id);
     }
-    let refusal = end(&mut answers).await;
+    let refusal = final_status(&mut answers).await;
     assert_eq!(code_and_text(&refusal), (Code::PermissionDenied, "etcdserver: permission denied"));
-    door.close().await;
+    door.stop().await;
 }
 
 /// Without a leader, the keep-alives of thousands of leases accumulate.
 #[tokio::test]
-async fn keep_alives_that_wait_do_not_cost_the_connection() {
+async fn queued_keep_alives_keep_connection_usable() {
     const COUNT: i64 = 40_000;
-    let door = Door::open(Limits::default()).await;
+    let door = TestGateway::start(Limits::default()).await;
     let channel = channel(&door).await;
     // Each request gets a frame of its own.
     let requests = tokio_stream::iter(0..COUNT).then(|number| async move {
@@ -343,7 +356,7 @@ async fn keep_alives_that_wait_do_not_cost_the_connection() {
     });
     let mut leases = LeaseClient::new(channel.clone());
     let mut answers = leases.lease_keep_alive(requests).await.expect("a response").into_inner();
-    while door.fake.seen.lock().is_empty() {
+    while door.fake.calls.lock().is_empty() {
         tokio::task::yield_now().await;
     }
     // This needs the same connection.
@@ -352,21 +365,21 @@ async fn keep_alives_that_wait_do_not_cost_the_connection() {
     }
     door.fake.gate.add_permits(1);
     for number in 0..COUNT {
-        assert_eq!(next(&mut answers).await.id, 600 + number);
+        assert_eq!(next_message(&mut answers).await.id, 600 + number);
     }
     assert_eq!(answers.message().await.expect("no error"), None);
-    door.close().await;
+    door.stop().await;
 }
 
 #[tokio::test]
-async fn snapshots_and_ranges_come_in_parts() {
-    let door = Door::open(Limits::default()).await;
+async fn snapshots_and_ranges_are_streamed_in_chunks() {
+    let door = TestGateway::start(Limits::default()).await;
     let channel = channel(&door).await;
     let mut kv = KvClient::new(channel.clone());
     let range = |key: &str| pb::RangeRequest { key: key.to_owned().into(), ..Default::default() };
     let mut parts = kv.range_stream(range("foo")).await.expect("a response").into_inner();
     for more in [true, false] {
-        let part = next(&mut parts).await.range_response.expect("there is one");
+        let part = next_message(&mut parts).await.range_response.expect("there is one");
         assert_eq!((part.header, part.kvs.len(), part.more, part.count), (header(), 1, more, 2));
     }
     assert_eq!(parts.message().await.expect("no error"), None);
@@ -379,7 +392,7 @@ async fn snapshots_and_ranges_come_in_parts() {
     let mut maintenance = MaintenanceClient::new(channel.clone());
     let mut pieces = maintenance.snapshot(pb::SnapshotRequest {}).await.expect("a response").into_inner();
     for (remaining, length) in [(100, 5), (32, 68), (0, 32)] {
-        let piece = next(&mut pieces).await;
+        let piece = next_message(&mut pieces).await;
         assert_eq!((piece.remaining_bytes, piece.blob.as_ref()), (remaining, &vec![7; length][..]));
         assert_eq!((piece.header, piece.version.as_str()), (None, "3.6.0"));
     }
@@ -387,12 +400,12 @@ async fn snapshots_and_ranges_come_in_parts() {
     let refusal = WatchClient::new(channel).watch(tokio_stream::empty()).await;
     let text = "etcdserver: rpc not supported for learner";
     assert_eq!(code_and_text(&refusal.expect_err("an error")), (Code::FailedPrecondition, text));
-    door.close().await;
+    door.stop().await;
 }
 
 #[tokio::test]
-async fn health_and_reflection_answer_tools() {
-    let door = Door::open(Limits::default()).await;
+async fn grpc_health_and_reflection_services_respond() {
+    let door = TestGateway::start(Limits::default()).await;
     let channel = channel(&door).await;
     let mut health = HealthClient::new(channel.clone());
     let of = |service: &str| HealthCheckRequest { service: service.to_owned() };
@@ -401,7 +414,7 @@ async fn health_and_reflection_answer_tools() {
     let refusal = health.check(of("nobody")).await.expect_err("an unknown service");
     assert_eq!(code_and_text(&refusal), (Code::NotFound, "unknown service"));
     let mut told = health.watch(of("nobody")).await.expect("a response").into_inner();
-    assert_eq!(next(&mut told).await.status(), ServingStatus::ServiceUnknown);
+    assert_eq!(next_message(&mut told).await.status(), ServingStatus::ServiceUnknown);
 
     let mut reflection = ServerReflectionClient::new(channel);
     let question =
@@ -412,18 +425,19 @@ async fn health_and_reflection_answer_tools() {
         question(Question::FileContainingSymbol("nobody.Knows".to_owned())),
     ]);
     let mut answers = reflection.server_reflection_info(requests).await.expect("served").into_inner();
-    let Some(Answer::ListServicesResponse(list)) = next(&mut answers).await.message_response else {
+    let Some(Answer::ListServicesResponse(list)) = next_message(&mut answers).await.message_response else {
         panic!("no list")
     };
     let names: Vec<&str> = list.service.iter().map(|service| service.name.as_str()).collect();
     assert!(names.contains(&"etcdserverpb.KV") && names.contains(&"grpc.health.v1.Health"), "{names:?}");
-    let Some(Answer::FileDescriptorResponse(files)) = next(&mut answers).await.message_response else {
+    let Some(Answer::FileDescriptorResponse(files)) = next_message(&mut answers).await.message_response
+    else {
         panic!("no files")
     };
     assert_eq!(files.file_descriptor_proto.len(), 3, "watch.proto and its imports");
-    let Some(Answer::ErrorResponse(error)) = next(&mut answers).await.message_response else {
+    let Some(Answer::ErrorResponse(error)) = next_message(&mut answers).await.message_response else {
         panic!("no error")
     };
     assert_eq!(error.error_code, 5);
-    door.close().await;
+    door.stop().await;
 }

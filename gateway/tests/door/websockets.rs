@@ -7,21 +7,21 @@ use gateway::Limits;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-use crate::Door;
+use crate::TestGateway;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const TEXT: u8 = 1;
 const CLOSE: u8 = 8;
 const PING: u8 = 9;
 const PONG: u8 = 10;
-const LAST: u8 = 0x80;
+const FIN: u8 = 0x80;
 
 /// A client whose connection has become a WebSocket.
-struct Socket(BufReader<TcpStream>);
+struct WebSocketClient(BufReader<TcpStream>);
 
-impl Socket {
+impl WebSocketClient {
     /// Also returns the head of the response, in lowercase.
-    async fn open(door: &Door, path: &str, headers: &str) -> (Self, String) {
+    async fn open(door: &TestGateway, path: &str, headers: &str) -> (Self, String) {
         let mut stream = door.connect().await;
         let request = format!(
             "GET {path} HTTP/1.1\r\nHost: a\r\nConnection: keep-alive, Upgrade\r\nUpgrade: websocket\r\n\
@@ -36,19 +36,19 @@ impl Socket {
     }
 
     /// Sends a frame with up to 125 bytes. With this mask, it contains bytes that are not allowed in a URL.
-    async fn say(&mut self, first: u8, text: &str) {
+    async fn send_frame(&mut self, first: u8, text: &str) {
         const MASK: u8 = b'#';
-        let head = [first, LAST | u8::try_from(text.len()).expect("a short text"), MASK, MASK, MASK, MASK];
+        let head = [first, FIN | u8::try_from(text.len()).expect("a short text"), MASK, MASK, MASK, MASK];
         let masked: Vec<u8> = text.bytes().map(|byte| byte ^ MASK).collect();
         self.0.write_all(&[&head, masked.as_slice()].concat()).await.expect("sent");
     }
 
     /// The kind and the data of the next message or control frame.
-    async fn next(&mut self) -> (u8, String) {
+    async fn next_message(&mut self) -> (u8, String) {
         let (mut kind, mut data) = (0, Vec::new());
         loop {
             let first =
-                tokio::time::timeout(PATIENCE, self.0.read_u8()).await.expect("in time").expect("a frame");
+                tokio::time::timeout(TIMEOUT, self.0.read_u8()).await.expect("in time").expect("a frame");
             let length = match self.0.read_u8().await.expect("a length") {
                 126 => usize::from(self.0.read_u16().await.expect("a length")),
                 length => usize::from(length),
@@ -57,89 +57,89 @@ impl Socket {
             data.resize(before + length, 0);
             self.0.read_exact(&mut data[before..]).await.expect("a payload");
             kind |= first & 0xf;
-            if first & LAST != 0 {
+            if first & FIN != 0 {
                 return (kind, String::from_utf8_lossy(&data).into_owned());
             }
         }
     }
 
     /// Waits until the member closes the connection.
-    async fn end(mut self) {
-        let more = tokio::time::timeout(PATIENCE, self.0.read_u8()).await.expect("in time");
+    async fn wait_closed(mut self) {
+        let more = tokio::time::timeout(TIMEOUT, self.0.read_u8()).await.expect("in time");
         assert!(more.is_err(), "{more:?}");
     }
 }
 
 #[tokio::test]
-async fn a_watch_takes_messages_and_answers_with_messages() {
-    let door = Door::open(Limits::default()).await;
-    door.fake.guards.store(true, Ordering::Relaxed);
+async fn watch_works_over_websocket() {
+    let door = TestGateway::start(Limits::default()).await;
+    door.fake.auth_enabled.store(true, Ordering::Relaxed);
     let (mut socket, head) =
-        Socket::open(&door, "/v3/watch", "Sec-WebSocket-Protocol: Bearer, abc\r\n").await;
+        WebSocketClient::open(&door, "/v3/watch", "Sec-WebSocket-Protocol: Bearer, abc\r\n").await;
     assert!(head.starts_with("http/1.1 101 "), "{head}");
     // The example of RFC 6455.
     assert!(head.contains("\r\nsec-websocket-accept: s3pplmbitxaq9kygzzhzrbk+xoo=\r\n"), "{head}");
     assert!(head.contains("\r\nsec-websocket-protocol: bearer\r\n"), "{head}");
-    socket.say(TEXT, r#"{"create_request":"#).await;
-    socket.say(LAST | PING, "are you there").await;
-    assert_eq!(socket.next().await, (PONG, "are you there".to_owned()));
-    socket.say(LAST, r#"{"key":"ZXZlbnQ=","watch_id":"3"}}"#).await;
-    let (kind, created) = socket.next().await;
+    socket.send_frame(TEXT, r#"{"create_request":"#).await;
+    socket.send_frame(FIN | PING, "are you there").await;
+    assert_eq!(socket.next_message().await, (PONG, "are you there".to_owned()));
+    socket.send_frame(FIN, r#"{"key":"ZXZlbnQ=","watch_id":"3"}}"#).await;
+    let (kind, created) = socket.next_message().await;
     assert!(kind == TEXT && created.contains(r#""watch_id":"3","created":true"#), "{created}");
-    assert!(socket.next().await.1.contains(r#""events":["#));
-    socket.say(LAST | TEXT, r#"{"cancel_request":{"watch_id":3}}"#).await;
-    assert!(socket.next().await.1.contains(r#""canceled":true"#));
-    let seen = door.fake.take_seen();
+    assert!(socket.next_message().await.1.contains(r#""events":["#));
+    socket.send_frame(FIN | TEXT, r#"{"cancel_request":{"watch_id":3}}"#).await;
+    assert!(socket.next_message().await.1.contains(r#""canceled":true"#));
+    let seen = door.fake.take_calls();
     assert!(seen.contains(&"called with abc".to_owned()), "{seen:?}");
-    socket.say(LAST | CLOSE, "").await;
-    assert_eq!(socket.next().await.0, CLOSE);
+    socket.send_frame(FIN | CLOSE, "").await;
+    assert_eq!(socket.next_message().await.0, CLOSE);
     while door.fake.streams.load(Ordering::Relaxed) > 0 {
         tokio::task::yield_now().await;
     }
     drop(socket);
-    door.close().await;
+    door.stop().await;
 }
 
 #[tokio::test]
-async fn a_call_with_one_request_ends_with_its_response() {
-    let door = Door::open(Limits::default()).await;
-    let (mut socket, _) = Socket::open(&door, "/v3beta/kv/range", "").await;
-    socket.say(LAST | TEXT, r#"{"key":"YQ=="}"#).await;
-    let (kind, answer) = socket.next().await;
+async fn unary_call_closes_websocket_after_response() {
+    let door = TestGateway::start(Limits::default()).await;
+    let (mut socket, _) = WebSocketClient::open(&door, "/v3beta/kv/range", "").await;
+    socket.send_frame(FIN | TEXT, r#"{"key":"YQ=="}"#).await;
+    let (kind, answer) = socket.next_message().await;
     assert!(kind == TEXT && answer.contains(r#""header":{"#), "{answer}");
-    assert_eq!(socket.next().await, (CLOSE, "\u{3}\u{fffd}".to_owned()));
-    socket.say(LAST | CLOSE, "").await;
-    socket.end().await;
-    door.close().await;
+    assert_eq!(socket.next_message().await, (CLOSE, "\u{3}\u{fffd}".to_owned()));
+    socket.send_frame(FIN | CLOSE, "").await;
+    socket.wait_closed().await;
+    door.stop().await;
 }
 
 #[tokio::test]
-async fn a_call_in_progress_is_answered_at_shutdown_and_further_requests_are_ignored() {
-    let door = Door::open(Limits::default()).await;
-    let (mut socket, _) = Socket::open(&door, "/v3/kv/put", "").await;
+async fn shutdown_answers_running_call_and_ignores_further_requests() {
+    let door = TestGateway::start(Limits::default()).await;
+    let (mut socket, _) = WebSocketClient::open(&door, "/v3/kv/put", "").await;
     // "gate" waits for a permit.
-    socket.say(LAST | TEXT, r#"{"key":"Z2F0ZQ=="}"#).await;
-    while door.fake.seen.lock().is_empty() {
+    socket.send_frame(FIN | TEXT, r#"{"key":"Z2F0ZQ=="}"#).await;
+    while door.fake.calls.lock().is_empty() {
         tokio::task::yield_now().await;
     }
     for _ in 0..4 {
-        socket.say(LAST | TEXT, r#"{"key":"YQ=="}"#).await;
+        socket.send_frame(FIN | TEXT, r#"{"key":"YQ=="}"#).await;
     }
-    socket.say(LAST | PING, "").await;
-    assert_eq!(socket.next().await.0, PONG);
+    socket.send_frame(FIN | PING, "").await;
+    assert_eq!(socket.next_message().await.0, PONG);
     let fake = std::sync::Arc::clone(&door.fake);
-    let closing = tokio::spawn(door.close());
+    let closing = tokio::spawn(door.stop());
     tokio::task::yield_now().await;
     fake.gate.add_permits(1);
-    assert!(socket.next().await.1.contains(r#""header":{"#));
-    assert_eq!(socket.next().await.0, CLOSE);
+    assert!(socket.next_message().await.1.contains(r#""header":{"#));
+    assert_eq!(socket.next_message().await.0, CLOSE);
     drop(socket);
     closing.await.expect("closed");
 }
 
 #[tokio::test]
-async fn a_client_that_resets_the_connection_before_the_websocket_begins_leaves_nothing_behind() {
-    let door = Door::open(Limits { connections_max: 1, ..Limits::default() }).await;
+async fn reset_before_upgrade_frees_connection_slot() {
+    let door = TestGateway::start(Limits { connections_max: 1, ..Limits::default() }).await;
     for _ in 0..3 {
         let mut stream = door.connect().await;
         let request = "GET /v3/watch HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nContent-Length: 1\r\n\
@@ -149,26 +149,26 @@ async fn a_client_that_resets_the_connection_before_the_websocket_begins_leaves_
         tokio::time::sleep(Duration::from_millis(50)).await;
         stream.set_zero_linger().expect("an open socket");
     }
-    let health = tokio::time::timeout(PATIENCE, door.exchange(b"GET /health HTTP/1.0\r\n\r\n"));
+    let health = tokio::time::timeout(TIMEOUT, door.send_raw(b"GET /health HTTP/1.0\r\n\r\n"));
     assert!(health.await.expect("the slot is free again").starts_with("HTTP/1.0 200 "));
-    door.close().await;
+    door.stop().await;
 }
 
 #[tokio::test]
-async fn what_is_no_websocket_is_refused() {
-    let door = Door::open(Limits::default()).await;
+async fn bad_handshake_and_malformed_frame_are_refused() {
+    let door = TestGateway::start(Limits::default()).await;
     let old = "GET /v3/watch HTTP/1.1\r\nHost: a\r\nConnection: Upgrade, close\r\nUpgrade: websocket\r\n\
                Sec-WebSocket-Version: 8\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
-    let answer = door.exchange(old.as_bytes()).await;
+    let answer = door.send_raw(old.as_bytes()).await;
     assert!(answer.starts_with("HTTP/1.1 400 ") && answer.contains("Sec-Websocket-Version: 13"), "{answer}");
-    let (mut socket, _) = Socket::open(&door, "/v3/watch", "").await;
-    socket.say(LAST, "a continuation of nothing").await;
-    assert_eq!(socket.next().await, (CLOSE, "\u{3}\u{fffd}".to_owned()));
+    let (mut socket, _) = WebSocketClient::open(&door, "/v3/watch", "").await;
+    socket.send_frame(FIN, "a continuation of nothing").await;
+    assert_eq!(socket.next_message().await, (CLOSE, "\u{3}\u{fffd}".to_owned()));
     drop(socket);
     // A client that has not asked for anything does not delay the shutdown.
-    let (mut socket, _) = Socket::open(&door, "/v3/watch", "").await;
-    let closing = tokio::spawn(door.close());
-    assert_eq!(socket.next().await.0, CLOSE);
+    let (mut socket, _) = WebSocketClient::open(&door, "/v3/watch", "").await;
+    let closing = tokio::spawn(door.stop());
+    assert_eq!(socket.next_message().await.0, CLOSE);
     drop(socket);
     closing.await.expect("closed");
 }

@@ -17,12 +17,12 @@ use base64::engine::general_purpose::STANDARD;
 use rcgen::{BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, KeyPair, SigningKey as _};
 use rustix::fs::{MemfdFlags, Mode, fchmod, memfd_create};
 use telemetry::Registry;
-use tls::{Allowed, Pair, Protocol, Rules, Server, ServerSettings, Side, Trust};
+use tls::{AllowedNames, CertPair, ClientCertPolicy, PortKind, Protocol, Server, ServerSettings, Trust};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 use tokio::runtime::{Builder, Runtime};
 
 /// Buffer size in each direction: enough for all data of an input and its responses.
-const UNDER_WAY_BYTES_MAX: usize = 1 << 20;
+const BUFFER_BYTES: usize = 1 << 20;
 /// Everything runs in one thread without waiting for anything else.
 const TIME_MAX: Duration = Duration::from_secs(30);
 const RECORD_BYTES_MAX: usize = 16 << 10;
@@ -35,18 +35,18 @@ const CERTIFICATE: u8 = 11;
 /// ECDSA with SHA-256, as encoded in a certificate.
 const ALGORITHM: &[u8] = &[0x30, 0x0a, 6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 2];
 
-static STAND: LazyLock<Stand> = LazyLock::new(Stand::new);
+static SERVER: LazyLock<TlsServer> = LazyLock::new(TlsServer::new);
 
 /// An in-memory file that has a path while it is open.
-struct Paper(File);
+struct MemFile(File);
 
 /// A server that requires client certificates from a CA whose key is known.
-struct Stand {
+struct TlsServer {
     runtime: Runtime,
     server: Arc<Server>,
     key: KeyPair,
-    authority: Paper,
-    pair: (Paper, Paper),
+    ca: MemFile,
+    pair: (MemFile, MemFile),
 }
 
 /// The first byte determines how the rest is used: as raw data; as a certificate chain in the format of TLS 1.2, each
@@ -55,10 +55,10 @@ pub(crate) fn handshake(input: &[u8]) {
     let Some((form, rest)) = input.split_first() else { return };
     let said = match form % 3 {
         0 => rest.to_vec(),
-        1 => presented(&chain(rest)),
-        _ => presented(&[STAND.sign(rest)]),
+        1 => certificate_flight(&parse_chain(rest)),
+        _ => certificate_flight(&[SERVER.sign(rest)]),
     };
-    assert!(!STAND.lets_in(&said), "a client without a key is accepted");
+    assert!(!SERVER.accepts(&said), "a client without a key is accepted");
 }
 
 /// A file from the configuration. The first byte determines the kind of file, and whether the rest is the PEM file or
@@ -67,19 +67,19 @@ pub(crate) fn pem(input: &[u8]) {
     let Some((form, rest)) = input.split_first() else { return };
     let paper = |label: &str| {
         let text = format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", STANDARD.encode(rest));
-        Paper::with(text.as_bytes())
+        MemFile::new(text.as_bytes())
     };
-    let as_it_is = Paper::with(rest);
-    let (mut settings, file) = (STAND.settings(), as_it_is.path());
+    let as_it_is = MemFile::new(rest);
+    let (mut settings, file) = (SERVER.settings(), as_it_is.path());
     let wrapped;
     match form % 8 {
-        0 => settings.rules = Some(rules(file, None)),
-        1 => settings.rules = Some(rules(STAND.authority.path(), Some(file))),
+        0 => settings.rules = Some(client_rules(file, None)),
+        1 => settings.rules = Some(client_rules(SERVER.ca.path(), Some(file))),
         2 => settings.pair.cert = file,
         3 => settings.pair.key = file,
         4 => {
             wrapped = paper("CERTIFICATE");
-            settings.rules = Some(rules(wrapped.path(), None));
+            settings.rules = Some(client_rules(wrapped.path(), None));
         }
         5 => {
             wrapped = paper("CERTIFICATE");
@@ -97,18 +97,18 @@ pub(crate) fn pem(input: &[u8]) {
     let _ = Server::new(settings, &Registry::new());
 }
 
-fn rules(authority: PathBuf, crl: Option<PathBuf>) -> Rules {
-    Rules {
+fn client_rules(authority: PathBuf, crl: Option<PathBuf>) -> ClientCertPolicy {
+    ClientCertPolicy {
         trust: Trust::File(authority),
         crl,
-        allowed: Allowed::Hosts(vec![HOST.to_owned(), "127.0.0.1".to_owned()]),
+        allowed: AllowedNames::Hosts(vec![HOST.to_owned(), "127.0.0.1".to_owned()]),
         from_own_address: true,
         names_callers: true,
     }
 }
 
-impl Paper {
-    fn with(bytes: &[u8]) -> Self {
+impl MemFile {
+    fn new(bytes: &[u8]) -> Self {
         let file = memfd_create("fuzz", MemfdFlags::CLOEXEC).expect("memory for a file");
         fchmod(&file, Mode::RUSR | Mode::WUSR).expect("it is one's own");
         let mut file = File::from(file);
@@ -121,7 +121,7 @@ impl Paper {
     }
 }
 
-impl Stand {
+impl TlsServer {
     fn new() -> Self {
         let runtime = Builder::new_current_thread().enable_time().build().expect("a runtime");
         let (key, own) = (KeyPair::generate().expect("a key"), KeyPair::generate().expect("a key"));
@@ -133,14 +133,14 @@ impl Stand {
         };
         let mut of_authority = params("fuzz");
         of_authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let authority = of_authority.self_signed(&key).expect("it signs");
+        let ca = of_authority.self_signed(&key).expect("it signs");
         let certificate = params("server").self_signed(&own).expect("it signs");
-        let authority = Paper::with(authority.pem().as_bytes());
-        let pair = (Paper::with(certificate.pem().as_bytes()), Paper::with(own.serialize_pem().as_bytes()));
+        let ca = MemFile::new(ca.pem().as_bytes());
+        let pair = (MemFile::new(certificate.pem().as_bytes()), MemFile::new(own.serialize_pem().as_bytes()));
         let mut settings = settings(&pair);
-        settings.rules = Some(rules(authority.path(), None));
+        settings.rules = Some(client_rules(ca.path(), None));
         let server = Server::new(settings, &Registry::new()).expect("its files are good");
-        Self { runtime, server, key, authority, pair }
+        Self { runtime, server, key, ca, pair }
     }
 
     fn settings(&self) -> ServerSettings {
@@ -155,8 +155,8 @@ impl Stand {
         der(0x30, &[content, ALGORITHM, &der(3, &bits)].concat())
     }
 
-    fn lets_in(&self, said: &[u8]) -> bool {
-        let (mut near, far) = duplex(UNDER_WAY_BYTES_MAX);
+    fn accepts(&self, said: &[u8]) -> bool {
+        let (mut near, far) = duplex(BUFFER_BYTES);
         let remote = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
         let speaking = async {
             // The server may have closed the connection already.
@@ -172,10 +172,10 @@ impl Stand {
     }
 }
 
-fn settings(pair: &(Paper, Paper)) -> ServerSettings {
+fn settings(pair: &(MemFile, MemFile)) -> ServerSettings {
     ServerSettings {
-        side: Side::Client,
-        pair: Pair { cert: pair.0.path(), key: pair.1.path() },
+        side: PortKind::Client,
+        pair: CertPair { cert: pair.0.path(), key: pair.1.path() },
         rules: None,
         protocol: Protocol::default(),
         inside: vec!["h2", "http/1.1"],
@@ -186,18 +186,18 @@ fn settings(pair: &(Paper, Paper)) -> ServerSettings {
 
 fn der(tag: u8, content: &[u8]) -> Vec<u8> {
     let mut out = vec![tag, 0x83];
-    out.extend(length(content));
+    out.extend(u24_length(content));
     out.extend(content);
     out
 }
 
 /// Encodes the length in three bytes.
-fn length(content: &[u8]) -> [u8; 3] {
+fn u24_length(content: &[u8]) -> [u8; 3] {
     let [_, length @ ..] = (content.len() as u32).to_be_bytes();
     length
 }
 
-fn chain(mut rest: &[u8]) -> Vec<Vec<u8>> {
+fn parse_chain(mut rest: &[u8]) -> Vec<Vec<u8>> {
     let mut chain = Vec::new();
     while let Some((&size, behind)) = rest.split_first_chunk::<2>() {
         let (certificate, behind) = behind.split_at(usize::from(u16::from_be_bytes(size)).min(behind.len()));
@@ -208,14 +208,14 @@ fn chain(mut rest: &[u8]) -> Vec<Vec<u8>> {
 }
 
 /// The start of a TLS 1.2 handshake, followed by a message with these certificates.
-fn presented(chain: &[Vec<u8>]) -> Vec<u8> {
-    let list = chain.iter().flat_map(|one| [&length(one)[..], one].concat()).collect::<Vec<u8>>();
-    let mut out = records(CLIENT_HELLO, &hello());
-    out.extend(records(CERTIFICATE, &[&length(&list)[..], &list].concat()));
+fn certificate_flight(chain: &[Vec<u8>]) -> Vec<u8> {
+    let list = chain.iter().flat_map(|one| [&u24_length(one)[..], one].concat()).collect::<Vec<u8>>();
+    let mut out = records(CLIENT_HELLO, &client_hello());
+    out.extend(records(CERTIFICATE, &[&u24_length(&list)[..], &list].concat()));
     out
 }
 
-fn hello() -> Vec<u8> {
+fn client_hello() -> Vec<u8> {
     let mut hello = vec![3, 3];
     hello.extend([7; 32]);
     // No session; ECDHE with ECDSA or RSA and AES-128-GCM; no compression.
@@ -230,7 +230,7 @@ fn hello() -> Vec<u8> {
 }
 
 fn records(kind: u8, content: &[u8]) -> Vec<u8> {
-    let message = [&[kind][..], &length(content), content].concat();
+    let message = [&[kind][..], &u24_length(content), content].concat();
     let mut out = Vec::new();
     for piece in message.chunks(RECORD_BYTES_MAX) {
         out.extend([0x16, 3, 3]);

@@ -11,7 +11,7 @@ use bytes::Buf;
 use sha2::{Digest, Sha256};
 use snap::{Manifest, SnapshotId};
 use types::{ClusterId, Index, Term};
-use wal::double::DoubleDisk;
+use wal::sim::SimDisk;
 use wal::{Batch, Config, Disk, Durability, Identity, Wal};
 
 /// A snapshot file; if the first byte is odd, without its checksums.
@@ -20,15 +20,15 @@ pub(crate) fn archive(input: &[u8]) {
     if form % 2 == 0 {
         let _ = snap::verify(bytes);
     } else {
-        let _ = snap::verify(&sealed_archive(bytes)[..]);
+        let _ = snap::verify(&checksummed_archive(bytes)[..]);
     }
 }
 
 /// Inserts the checksums, and pads a short end.
-fn sealed_archive(bytes: &[u8]) -> Vec<u8> {
-    const COUNT_AT: usize = 12;
+fn checksummed_archive(bytes: &[u8]) -> Vec<u8> {
+    const COUNT_OFFSET: usize = 12;
     const HEAD_BYTES: usize = 56;
-    const GRAIN_BYTES: usize = 512;
+    const PADDING_BYTES: usize = 512;
     let mut rest = bytes;
     let mut out = Vec::new();
     let mut sizes = Vec::new();
@@ -36,7 +36,7 @@ fn sealed_archive(bytes: &[u8]) -> Vec<u8> {
         rest.split_off(..length.min(rest.len())).unwrap_or_default().to_vec()
     };
     out.extend(take(&mut rest, HEAD_BYTES));
-    let count = out.get(COUNT_AT..).and_then(|mut count| count.try_get_u32_le().ok()).unwrap_or(0);
+    let count = out.get(COUNT_OFFSET..).and_then(|mut count| count.try_get_u32_le().ok()).unwrap_or(0);
     for _ in 0..count {
         let Some(length) = rest.first().map(|length| usize::from(*length)) else { break };
         let entry = take(&mut rest, 1 + length + 8);
@@ -51,7 +51,7 @@ fn sealed_archive(bytes: &[u8]) -> Vec<u8> {
             out.extend(crc32c::crc32c(chunk).to_le_bytes());
         }
     }
-    out.resize(out.len().next_multiple_of(GRAIN_BYTES), 0);
+    out.resize(out.len().next_multiple_of(PADDING_BYTES), 0);
     let sum = Sha256::digest(&out);
     out.extend(sum);
     out.extend(rest);
@@ -76,9 +76,9 @@ pub(crate) fn manifest(input: &[u8]) {
 /// then the pages from the third on, each with a length of two bytes and without its number.
 pub(crate) fn bolt(input: &[u8]) {
     let Some((form, bytes)) = input.split_first() else { return };
-    let file = if form % 2 == 0 { bytes.to_vec() } else { sealed_pages(bytes) };
+    let file = if form % 2 == 0 { bytes.to_vec() } else { checksummed_pages(bytes) };
     let Ok(reader) = Reader::open(file) else { return };
-    let Ok(names) = reader.names() else { return };
+    let Ok(names) = reader.bucket_names() else { return };
     for name in names.iter().take(BUCKETS_MAX) {
         let Ok(Some(mut rows)) = reader.bucket(name) else { continue };
         let mut last: Option<Vec<u8>> = None;
@@ -92,14 +92,14 @@ pub(crate) fn bolt(input: &[u8]) {
 /// To find a bucket, all buckets before it are read.
 const BUCKETS_MAX: usize = 64;
 /// Maximum input for generated pages, because two bytes can become a whole page.
-const SEALED_BYTES_MAX: usize = 256 << 10;
+const GENERATED_BYTES_MAX: usize = 256 << 10;
 
-fn sealed_pages(bytes: &[u8]) -> Vec<u8> {
+fn checksummed_pages(bytes: &[u8]) -> Vec<u8> {
     const PAGE_BYTES: usize = 1024;
     let Some((root, mut rest)) = bytes.split_first() else { return Vec::new() };
     let mut out = vec![0; 2 * PAGE_BYTES];
     while let Some((&length, behind)) = rest.split_first_chunk::<2>()
-        && out.len() < SEALED_BYTES_MAX
+        && out.len() < GENERATED_BYTES_MAX
     {
         let (page, behind) = behind.split_at(usize::from(u16::from_le_bytes(length)).min(behind.len()));
         let number = (out.len() / PAGE_BYTES) as u64;
@@ -133,12 +133,12 @@ const HEAD_BYTES: usize = 24;
 
 /// A segment of a log. If the first byte is odd, only its records are given, without checksums: kind, length in two
 /// bytes, payload.
-pub(crate) fn log(input: &[u8]) {
+pub(crate) fn wal_segment(input: &[u8]) {
     let Some((form, bytes)) = input.split_first() else { return };
-    let disk = DoubleDisk::default();
+    let disk = SimDisk::default();
     let config = Config { segment_bytes: 4096, background: false, ..Config::new(IDENTITY) };
     drop(Wal::open(Arc::new(disk.clone()), &config).expect("a new log opens"));
-    let segment = if form % 2 == 0 { bytes.to_vec() } else { sealed_segment(bytes) };
+    let segment = if form % 2 == 0 { bytes.to_vec() } else { checksummed_segment(bytes) };
     let file = disk.open(SEGMENT).expect("it was made");
     let length = file.len().expect("it is in memory");
     file.zero_fill(0, length).and_then(|()| file.pwrite(0, &segment)).expect("memory takes it");
@@ -166,7 +166,7 @@ pub(crate) fn log(input: &[u8]) {
 }
 
 /// Records with valid heads and checksums, as an attacker who knows the salt would write them.
-fn sealed_segment(mut bytes: &[u8]) -> Vec<u8> {
+fn checksummed_segment(mut bytes: &[u8]) -> Vec<u8> {
     let mut seed = crc32c::crc32c(&IDENTITY.salt.to_le_bytes());
     for number in [IDENTITY.cluster, IDENTITY.member] {
         seed = crc32c::crc32c_append(seed, &number.to_le_bytes());

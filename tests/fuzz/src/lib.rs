@@ -7,7 +7,7 @@
 //! INVARIANT: a target is deterministic, regardless of earlier inputs.
 
 mod certificates;
-mod door;
+mod connections;
 mod files;
 mod member;
 mod peers;

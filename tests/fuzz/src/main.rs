@@ -5,14 +5,14 @@ use std::sync::LazyLock;
 
 use fuzz::{TARGETS, Target};
 
-static CHOSEN: LazyLock<&'static Target> = LazyLock::new(|| {
+static TARGET: LazyLock<&'static Target> = LazyLock::new(|| {
     let name = std::env::var("KVORUM_FUZZ").unwrap_or_default();
-    let target = Target::named(&name).unwrap_or_else(|| {
+    let target = Target::by_name(&name).unwrap_or_else(|| {
         let names: Vec<_> = TARGETS.iter().map(|target| target.name).collect();
         panic!("KVORUM_FUZZ={name:?} is not a target; use one of {}", names.join(", "))
     });
-    target.warm();
+    target.warm_up();
     target
 });
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| CHOSEN.run(input));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| TARGET.run(input));

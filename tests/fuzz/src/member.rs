@@ -6,27 +6,27 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use api::{
-    Added, AlarmAction, Caller, Compact, Consistency, Downgrade, Fault, Grant, Header, KvHash, LeaseStatus,
-    Member, RangeStream, Reply, SnapshotStream, Status, V2Auth, V2Caller, V2Reply, V2Ttl, WatchBody, WatchId,
-    WatchReply, WatchSpec, WatchStream,
+    AddedMember, AlarmAction, ApiError, Caller, Compact, Consistency, Downgrade, GrantedLease, Header,
+    KvHash, LeaseStatus, Member, RangeStream, Reply, SnapshotStream, Status, V2Auth, V2Caller, V2Reply,
+    V2Ttl, WatchBody, WatchId, WatchReply, WatchSpec, WatchStream,
 };
 use async_trait::async_trait;
 use types::v2::{Get, Write};
-use types::v2auth::{Access, Change, Changed, Refusal, Role, User};
+use types::v2auth::{Access, Change, ChangeResult, Role, User, V2AuthError};
 use types::{
     Alarm, DeleteRange, DeleteReply, KeyValue, LeaseId, Limits, MemberId, MemberRecord, MemberUrl, OpReply,
     Put, PutReply, RangeQuery, RangeReply, Revision, Secret, Txn, TxnOp, TxnReply, TxnResponse,
 };
 
 /// The member; see the module documentation.
-pub(crate) struct Deaf;
+pub(crate) struct FakeMember;
 
 thread_local! {
     /// The caller of the last v2 request, as passed to the member.
-    pub(crate) static ASKED: RefCell<Option<V2Caller>> = const { RefCell::new(None) };
+    pub(crate) static LAST_V2_CALLER: RefCell<Option<V2Caller>> = const { RefCell::new(None) };
 }
 
-type Answer<T> = Result<Reply<T>, Fault>;
+type ApiResult<T> = Result<Reply<T>, ApiError>;
 
 fn reply<T>(body: T) -> Reply<T> {
     Reply { header: Header::default(), body }
@@ -58,7 +58,7 @@ fn txn(txn: &Txn) -> TxnReply {
 }
 
 #[async_trait]
-impl Member for Deaf {
+impl Member for FakeMember {
     fn header(&self) -> Header {
         Header::default()
     }
@@ -79,7 +79,7 @@ impl Member for Deaf {
         false
     }
 
-    fn guards(&self) -> bool {
+    fn auth_enabled(&self) -> bool {
         true
     }
 
@@ -87,116 +87,116 @@ impl Member for Deaf {
         self
     }
 
-    async fn range(&self, query: RangeQuery, _consistency: Consistency) -> Answer<RangeReply> {
+    async fn range(&self, query: RangeQuery, _consistency: Consistency) -> ApiResult<RangeReply> {
         Ok(reply(range(&query)))
     }
 
-    async fn put(&self, _put: Put) -> Answer<PutReply> {
+    async fn put(&self, _put: Put) -> ApiResult<PutReply> {
         Ok(reply(PutReply::default()))
     }
 
-    async fn delete_range(&self, _delete: DeleteRange) -> Answer<DeleteReply> {
+    async fn delete_range(&self, _delete: DeleteRange) -> ApiResult<DeleteReply> {
         Ok(reply(DeleteReply { deleted: 1, prev_kvs: Vec::new() }))
     }
 
-    async fn txn(&self, txn: Txn, _serializable_reads: bool) -> Answer<TxnReply> {
+    async fn txn(&self, txn: Txn, _serializable_reads: bool) -> ApiResult<TxnReply> {
         Ok(reply(self::txn(&txn)))
     }
 
-    async fn compact(&self, _compact: Compact) -> Answer<()> {
-        Err(Fault::Unserved)
+    async fn compact(&self, _compact: Compact) -> ApiResult<()> {
+        Err(ApiError::Unserved)
     }
 
-    async fn hash(&self) -> Answer<u32> {
-        Err(Fault::Unserved)
+    async fn hash(&self) -> ApiResult<u32> {
+        Err(ApiError::Unserved)
     }
 
-    async fn hash_kv(&self, _revision: Option<Revision>) -> Answer<KvHash> {
-        Err(Fault::Unserved)
+    async fn hash_kv(&self, _revision: Option<Revision>) -> ApiResult<KvHash> {
+        Err(ApiError::Unserved)
     }
 
-    async fn status(&self) -> Answer<Status> {
-        Err(Fault::Unserved)
+    async fn status(&self) -> ApiResult<Status> {
+        Err(ApiError::Unserved)
     }
 
-    async fn members(&self, _consistency: Consistency) -> Answer<Vec<MemberRecord>> {
+    async fn members(&self, _consistency: Consistency) -> ApiResult<Vec<MemberRecord>> {
         Ok(reply(Vec::new()))
     }
 
-    async fn member_add(&self, _peer_urls: Vec<MemberUrl>, _learner: bool) -> Answer<Added> {
-        Err(Fault::Unserved)
+    async fn member_add(&self, _peer_urls: Vec<MemberUrl>, _learner: bool) -> ApiResult<AddedMember> {
+        Err(ApiError::Unserved)
     }
 
-    async fn member_remove(&self, _id: MemberId) -> Answer<Vec<MemberRecord>> {
-        Err(Fault::Unserved)
+    async fn member_remove(&self, _id: MemberId) -> ApiResult<Vec<MemberRecord>> {
+        Err(ApiError::Unserved)
     }
 
-    async fn member_update(&self, _id: MemberId, _peer_urls: Vec<MemberUrl>) -> Answer<Vec<MemberRecord>> {
-        Err(Fault::Unserved)
+    async fn member_update(&self, _id: MemberId, _peer_urls: Vec<MemberUrl>) -> ApiResult<Vec<MemberRecord>> {
+        Err(ApiError::Unserved)
     }
 
-    async fn member_promote(&self, _id: MemberId) -> Answer<Vec<MemberRecord>> {
-        Err(Fault::Unserved)
+    async fn member_promote(&self, _id: MemberId) -> ApiResult<Vec<MemberRecord>> {
+        Err(ApiError::Unserved)
     }
 
-    async fn move_leader(&self, _target: MemberId) -> Result<(), Fault> {
-        Err(Fault::Unserved)
+    async fn move_leader(&self, _target: MemberId) -> Result<(), ApiError> {
+        Err(ApiError::Unserved)
     }
 
-    async fn alarm(&self, _action: AlarmAction) -> Answer<Vec<Alarm>> {
-        Err(Fault::Unserved)
+    async fn alarm(&self, _action: AlarmAction) -> ApiResult<Vec<Alarm>> {
+        Err(ApiError::Unserved)
     }
 
-    fn watch(&self, _requires_leader: bool) -> Result<Box<dyn WatchStream>, Fault> {
-        Ok(Box::new(Silent::default()))
+    fn watch(&self, _requires_leader: bool) -> Result<Box<dyn WatchStream>, ApiError> {
+        Ok(Box::new(EmptyWatchStream::default()))
     }
 
-    async fn lease_grant(&self, _id: LeaseId, _ttl: i64) -> Answer<Grant> {
-        Err(Fault::Unserved)
+    async fn lease_grant(&self, _id: LeaseId, _ttl: i64) -> ApiResult<GrantedLease> {
+        Err(ApiError::Unserved)
     }
 
-    async fn lease_revoke(&self, _id: LeaseId) -> Answer<()> {
-        Err(Fault::Unserved)
+    async fn lease_revoke(&self, _id: LeaseId) -> ApiResult<()> {
+        Err(ApiError::Unserved)
     }
 
-    async fn lease_keep_alive(&self, ids: Vec<LeaseId>) -> Answer<Vec<i64>> {
+    async fn lease_keep_alive(&self, ids: Vec<LeaseId>) -> ApiResult<Vec<i64>> {
         Ok(reply(vec![10; ids.len()]))
     }
 
-    async fn lease_time_to_live(&self, _id: LeaseId, _keys: bool) -> Answer<LeaseStatus> {
-        Err(Fault::Unserved)
+    async fn lease_time_to_live(&self, _id: LeaseId, _keys: bool) -> ApiResult<LeaseStatus> {
+        Err(ApiError::Unserved)
     }
 
-    async fn leases(&self) -> Answer<Vec<LeaseId>> {
-        Err(Fault::Unserved)
+    async fn leases(&self) -> ApiResult<Vec<LeaseId>> {
+        Err(ApiError::Unserved)
     }
 
     async fn range_stream(
         &self,
         _query: RangeQuery,
         _consistency: Consistency,
-    ) -> Result<Box<dyn RangeStream>, Fault> {
-        Err(Fault::Unserved)
+    ) -> Result<Box<dyn RangeStream>, ApiError> {
+        Err(ApiError::Unserved)
     }
 
-    async fn snapshot(&self) -> Result<Box<dyn SnapshotStream>, Fault> {
-        Err(Fault::Unserved)
+    async fn snapshot(&self) -> Result<Box<dyn SnapshotStream>, ApiError> {
+        Err(ApiError::Unserved)
     }
 
-    async fn defragment(&self) -> Result<(), Fault> {
-        Err(Fault::Unserved)
+    async fn defragment(&self) -> Result<(), ApiError> {
+        Err(ApiError::Unserved)
     }
 
-    async fn downgrade(&self, _action: Downgrade) -> Answer<String> {
-        Err(Fault::Unserved)
+    async fn downgrade(&self, _action: Downgrade) -> ApiResult<String> {
+        Err(ApiError::Unserved)
     }
 
-    async fn v2_get(&self, _get: Get, _consistency: Consistency) -> Result<V2Reply, Fault> {
-        Err(Fault::Unserved)
+    async fn v2_get(&self, _get: Get, _consistency: Consistency) -> Result<V2Reply, ApiError> {
+        Err(ApiError::Unserved)
     }
 
-    async fn v2_write(&self, _write: Write, _ttl: V2Ttl) -> Result<V2Reply, Fault> {
-        Err(Fault::Unserved)
+    async fn v2_write(&self, _write: Write, _ttl: V2Ttl) -> Result<V2Reply, ApiError> {
+        Err(ApiError::Unserved)
     }
 
     fn v2_auth(&self) -> Option<&dyn V2Auth> {
@@ -213,13 +213,13 @@ impl Member for Deaf {
 }
 
 #[async_trait]
-impl V2Auth for Deaf {
+impl V2Auth for FakeMember {
     fn is_enabled(&self) -> bool {
         true
     }
 
-    async fn permits(&self, caller: V2Caller, _access: Access) -> Result<bool, Fault> {
-        ASKED.set(Some(caller));
+    async fn permits(&self, caller: V2Caller, _access: Access) -> Result<bool, ApiError> {
+        LAST_V2_CALLER.set(Some(caller));
         Ok(true)
     }
 
@@ -243,25 +243,25 @@ impl V2Auth for Deaf {
         &self,
         _change: Change,
         _password: Option<Secret>,
-    ) -> Result<Result<Changed, Refusal>, Fault> {
-        Ok(Ok(Changed::Done))
+    ) -> Result<Result<ChangeResult, V2AuthError>, ApiError> {
+        Ok(Ok(ChangeResult::Done))
     }
 }
 
 /// Watches without events.
 #[derive(Default)]
-struct Silent {
+struct EmptyWatchStream {
     // At most one per request.
     replies: VecDeque<WatchReply>,
 }
 
-impl Silent {
+impl EmptyWatchStream {
     fn reply(&mut self, id: WatchId, body: WatchBody) {
         self.replies.push_back(WatchReply { header: Header::default(), id, body });
     }
 }
 
-impl WatchStream for Silent {
+impl WatchStream for EmptyWatchStream {
     fn create(&mut self, spec: WatchSpec) {
         self.reply(spec.id.unwrap_or(WatchId(0)), WatchBody::Created);
     }
@@ -274,7 +274,7 @@ impl WatchStream for Silent {
         self.reply(WatchId::NONE, WatchBody::Progress);
     }
 
-    fn poll_next(&mut self, _context: &mut Context<'_>) -> Poll<Result<WatchReply, Fault>> {
+    fn poll_next(&mut self, _context: &mut Context<'_>) -> Poll<Result<WatchReply, ApiError>> {
         self.replies.pop_front().map_or(Poll::Pending, |reply| Poll::Ready(Ok(reply)))
     }
 }

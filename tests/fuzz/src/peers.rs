@@ -1,9 +1,9 @@
 //! Data that members exchange: frames, the messages in them, and the commands that they add to the log.
 
 use bytes::Bytes;
-use command::decode_signed;
+use command::decode_authored;
 use consensus::Envelope;
-use transport::{Packer, Unpacker};
+use transport::{FrameDecoder, FrameEncoder};
 use types::MemberId;
 
 /// A stream of frames. The first byte is the size of the chunks in which it arrives. If the second is odd, the rest
@@ -23,18 +23,18 @@ pub(crate) fn frames(input: &[u8]) {
         payloads.push(Bytes::copy_from_slice(payload));
         rest = behind;
     }
-    let mut packer = Packer::default();
+    let mut packer = FrameEncoder::default();
     payloads.iter().cloned().for_each(|payload| packer.push(payload));
-    let stream: Vec<u8> = packer.pieces().flat_map(|piece| piece.to_vec()).collect();
+    let stream: Vec<u8> = packer.chunks().flat_map(|piece| piece.to_vec()).collect();
     assert_eq!(unpack(&stream, size).as_ref(), Some(&payloads), "unpacking changes the payloads");
 }
 
 fn unpack(stream: &[u8], size: usize) -> Option<Vec<Bytes>> {
-    let (mut unpacker, mut ready) = (Unpacker::default(), Vec::new());
+    let (mut unpacker, mut ready) = (FrameDecoder::default(), Vec::new());
     for piece in stream.chunks(size) {
         unpacker.push(Bytes::copy_from_slice(piece), &mut ready).ok()?;
     }
-    (!unpacker.is_amid_frame()).then_some(ready)
+    (!unpacker.has_partial_frame()).then_some(ready)
 }
 
 /// A message from member 1 to member 2.
@@ -43,18 +43,21 @@ pub(crate) fn envelope(input: &[u8]) {
     let Ok(envelope) = Envelope::decode(from, to, Bytes::copy_from_slice(input)) else { return };
     let (told, encoded) = (envelope.describe(), envelope.encode());
     let again = Envelope::decode(from, to, encoded.clone()).expect("what was encoded is decoded");
-    assert_eq!((again.describe(), again.lane(), again.bytes()), (told, envelope.lane(), envelope.bytes()));
+    assert_eq!(
+        (again.describe(), again.channel(), again.bytes()),
+        (told, envelope.channel(), envelope.bytes())
+    );
     // The order of unknown fields can change.
     assert_eq!(again.encode().len(), encoded.len(), "encoding a decoded message changes its length");
 }
 
 /// The data of a log entry.
 pub(crate) fn command(input: &[u8]) {
-    let Ok(signed) = decode_signed(Bytes::copy_from_slice(input)) else { return };
+    let Ok(signed) = decode_authored(Bytes::copy_from_slice(input)) else { return };
     let mut encoded = Vec::new();
     for one in &signed {
         encoded.extend_from_slice(&one.command.encode_by(&one.author));
     }
-    let again = decode_signed(encoded.into()).expect("what was encoded is decoded");
+    let again = decode_authored(encoded.into()).expect("what was encoded is decoded");
     assert_eq!(again, signed, "encoding decoded commands changes them");
 }

@@ -21,22 +21,22 @@ type Buckets<'a> = BTreeMap<&'a [u8], BTreeMap<&'a [u8], &'a [u8]>>;
 
 /// Rows, each with its bucket, the key length in one byte, and the value length in two.
 pub(crate) fn rows(input: &[u8]) {
-    let buckets = sorted(input);
+    let buckets = parse_buckets(input);
     let written = write(Writer::measure(), &buckets)
         .and_then(|(_, measured)| write(Writer::begin(Vec::new(), measured)?, &buckets));
     let (file, _) = written.expect("rows in their order are written");
     let reader = Reader::open(file).expect("what was written is opened");
     let _ = etcdfile::digest(&reader);
     let _ = etcdfile::hash_etcd(&reader, None);
-    let _ = etcdfile::index_in(&reader);
+    let _ = etcdfile::consistent_index(&reader);
     let store = Store::open(Path::new("/rows"), &Options::in_memory()).expect("memory takes it");
-    if matches!(etcdfile::head(&reader), Ok(Some(_))) {
-        let taken = etcdfile::take_sealed(&reader, &store);
+    if matches!(etcdfile::read_header(&reader), Ok(Some(_))) {
+        let taken = etcdfile::import_kvorum(&reader, &store);
         // A damaged database with valid checksums is detected when it is opened.
         let _ = taken.map(|()| Mvcc::open(Arc::new(store)).map(drop));
         return;
     }
-    if etcdfile::take_etcd(&reader, &store).is_err() {
+    if etcdfile::import_etcd(&reader, &store).is_err() {
         return;
     }
     Leases::open(&store).expect("the leases that were taken are opened");
@@ -45,7 +45,7 @@ pub(crate) fn rows(input: &[u8]) {
     Mvcc::open(Arc::new(store)).expect("the keys that were taken are opened");
 }
 
-fn sorted(mut input: &[u8]) -> Buckets<'_> {
+fn parse_buckets(mut input: &[u8]) -> Buckets<'_> {
     // Without these buckets, the rest is not read.
     let mut buckets = Buckets::from([(BUCKETS[4], BTreeMap::new()), (BUCKETS[8], BTreeMap::new())]);
     while let Some((&[bucket, key_length, low, high], rest)) = input.split_first_chunk::<4>() {
@@ -63,7 +63,7 @@ fn sorted(mut input: &[u8]) -> Buckets<'_> {
 fn write<W: std::io::Write>(
     mut file: Writer<W>,
     buckets: &Buckets<'_>,
-) -> Result<(W, bolt::Measured), WriteError> {
+) -> Result<(W, bolt::FileLayout), WriteError> {
     for (name, rows) in buckets {
         file.bucket(name)?;
         for (key, value) in rows {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use peak_alloc::PeakAlloc;
 
-use crate::{certificates, door, files, peers, rows, tokens};
+use crate::{certificates, connections, files, peers, rows, tokens};
 
 #[global_allocator]
 static MEMORY: PeakAlloc = PeakAlloc;
@@ -26,7 +26,7 @@ const CHUNK_BYTES_MAX: usize = snap::CHUNK_BYTES;
 /// A log is read with a copy of each segment in memory.
 const SEGMENT_BYTES_MAX: usize = 1 << 20;
 /// Memory that the transport allocates for a frame before it has arrived.
-const FRAME_BYTES_AHEAD: usize = 4 << 20;
+const FRAME_PREALLOC_BYTES: usize = 4 << 20;
 
 /// A decoder for untrusted data.
 #[derive(Clone, Copy, Debug)]
@@ -35,47 +35,47 @@ pub struct Target {
     pub name: &'static str,
     /// The decoder's limit for its input in bytes. An input may use twice as much memory.
     pub limit_bytes: usize,
-    act: fn(&[u8]),
+    decode: fn(&[u8]),
 }
 
 /// All targets.
 pub const TARGETS: &[Target] = &[
-    Target { name: "http", limit_bytes: MESSAGE_BYTES_MAX, act: door::http },
-    Target { name: "v2", limit_bytes: MESSAGE_BYTES_MAX, act: door::v2 },
-    Target { name: "json", limit_bytes: MESSAGE_BYTES_MAX, act: door::json },
-    Target { name: "grpc", limit_bytes: MESSAGE_BYTES_MAX, act: door::grpc },
-    Target { name: "basic", limit_bytes: MESSAGE_BYTES_MAX, act: door::basic },
-    Target { name: "handshake", limit_bytes: HANDSHAKE_BYTES_MAX, act: certificates::handshake },
-    Target { name: "pem", limit_bytes: HANDSHAKE_BYTES_MAX, act: certificates::pem },
-    Target { name: "token", limit_bytes: 128 << 10, act: tokens::token },
-    Target { name: "frames", limit_bytes: FRAME_BYTES_AHEAD, act: peers::frames },
-    Target { name: "envelope", limit_bytes: MESSAGE_BYTES_MAX, act: peers::envelope },
-    Target { name: "command", limit_bytes: MESSAGE_BYTES_MAX, act: peers::command },
-    Target { name: "archive", limit_bytes: CHUNK_BYTES_MAX, act: files::archive },
-    Target { name: "manifest", limit_bytes: CHUNK_BYTES_MAX, act: files::manifest },
-    Target { name: "bolt", limit_bytes: BOLT_BYTES_MAX, act: files::bolt },
-    Target { name: "rows", limit_bytes: BOLT_BYTES_MAX, act: rows::rows },
-    Target { name: "log", limit_bytes: SEGMENT_BYTES_MAX, act: files::log },
+    Target { name: "http", limit_bytes: MESSAGE_BYTES_MAX, decode: connections::http },
+    Target { name: "v2", limit_bytes: MESSAGE_BYTES_MAX, decode: connections::v2 },
+    Target { name: "json", limit_bytes: MESSAGE_BYTES_MAX, decode: connections::json },
+    Target { name: "grpc", limit_bytes: MESSAGE_BYTES_MAX, decode: connections::grpc },
+    Target { name: "basic", limit_bytes: MESSAGE_BYTES_MAX, decode: connections::basic_auth },
+    Target { name: "handshake", limit_bytes: HANDSHAKE_BYTES_MAX, decode: certificates::handshake },
+    Target { name: "pem", limit_bytes: HANDSHAKE_BYTES_MAX, decode: certificates::pem },
+    Target { name: "token", limit_bytes: 128 << 10, decode: tokens::token },
+    Target { name: "frames", limit_bytes: FRAME_PREALLOC_BYTES, decode: peers::frames },
+    Target { name: "envelope", limit_bytes: MESSAGE_BYTES_MAX, decode: peers::envelope },
+    Target { name: "command", limit_bytes: MESSAGE_BYTES_MAX, decode: peers::command },
+    Target { name: "archive", limit_bytes: CHUNK_BYTES_MAX, decode: files::archive },
+    Target { name: "manifest", limit_bytes: CHUNK_BYTES_MAX, decode: files::manifest },
+    Target { name: "bolt", limit_bytes: BOLT_BYTES_MAX, decode: files::bolt },
+    Target { name: "rows", limit_bytes: BOLT_BYTES_MAX, decode: rows::rows },
+    Target { name: "log", limit_bytes: SEGMENT_BYTES_MAX, decode: files::wal_segment },
 ];
 
 /// Memory is measured for the whole process, so inputs run one after the other.
-static TURN: Mutex<()> = Mutex::new(());
+static RUN_LOCK: Mutex<()> = Mutex::new(());
 
 impl Target {
     /// A decoder that is not in [`TARGETS`].
-    pub const fn new(name: &'static str, limit_bytes: usize, act: fn(&[u8])) -> Self {
-        Self { name, limit_bytes, act }
+    pub const fn new(name: &'static str, limit_bytes: usize, decode: fn(&[u8])) -> Self {
+        Self { name, limit_bytes, decode }
     }
 
     /// The target with this name.
-    pub fn named(name: &str) -> Option<&'static Self> {
+    pub fn by_name(name: &str) -> Option<&'static Self> {
         TARGETS.iter().find(|target| target.name == name)
     }
 
     /// Runs the decoder once without checks, so that one-time allocations do not count for an input.
-    pub fn warm(&self) {
-        (self.act)(&[]);
-        (self.act)(b"/etcdserverpb.KV/Range\n\0\0\0\0\0");
+    pub fn warm_up(&self) {
+        (self.decode)(&[]);
+        (self.decode)(b"/etcdserverpb.KV/Range\n\0\0\0\0\0");
     }
 
     /// Runs `input` through the decoder.
@@ -84,10 +84,10 @@ impl Target {
     /// If the decoder does not handle the input correctly.
     pub fn run(&self, input: &[u8]) {
         // An earlier panic is expected here, and leaves no state behind.
-        let turn = TURN.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let turn = RUN_LOCK.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         MEMORY.reset_peak_usage();
         let (before, began) = (MEMORY.current_usage(), Instant::now());
-        (self.act)(input);
+        (self.decode)(input);
         let (taken, time) = (MEMORY.peak_usage().saturating_sub(before), began.elapsed());
         drop(turn);
         assert!(time < TIME_MAX, "{}: {} bytes took {time:?}", self.name, input.len());

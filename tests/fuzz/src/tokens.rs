@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use auth::tokens::{Method, Signer, Simple};
+use auth::tokens::{Method, Signer, SimpleTokens};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hmac::{Hmac, Mac};
@@ -31,35 +31,38 @@ IwIDAQAB
 -----END PUBLIC KEY-----
 ";
 
-static SECRETS: LazyLock<Signer> =
+static HMAC_SIGNER: LazyLock<Signer> =
     LazyLock::new(|| Signer::new(Method::Hs256, TTL, None, Some(SECRET)).expect("a secret"));
-static CURVES: LazyLock<Signer> =
+static ECDSA_SIGNER: LazyLock<Signer> =
     LazyLock::new(|| Signer::new(Method::Es512, TTL, Some(P521), None).expect("a key"));
-static FACTORS: LazyLock<Signer> =
+static RSA_SIGNER: LazyLock<Signer> =
     LazyLock::new(|| Signer::new(Method::Ps256, TTL, Some(RSA), None).expect("a key"));
-static SIMPLE: LazyLock<Simple> = LazyLock::new(|| Simple::new(TTL));
+static SIMPLE: LazyLock<SimpleTokens> = LazyLock::new(|| SimpleTokens::new(TTL));
 
 /// A token. If the input has no full stop, it contains the claims of a token that is signed with the correct secret.
 pub(crate) fn token(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     assert_eq!(SIMPLE.owner_of(&text, Instant::now()), None, "an unknown token is accepted");
-    assert!(CURVES.verify(&text, 0).is_none() && FACTORS.verify(&text, 0).is_none(), "an invalid signature");
+    assert!(
+        ECDSA_SIGNER.verify(&text, 0).is_none() && RSA_SIGNER.verify(&text, 0).is_none(),
+        "an invalid signature"
+    );
     if text.contains('.') {
         if let Some((head_and_claims, _)) = text.rsplit_once('.')
-            && SECRETS.verify(&text, 0).is_some()
+            && HMAC_SIGNER.verify(&text, 0).is_some()
         {
-            assert_eq!(sealed(head_and_claims), text, "a wrong signature is accepted");
+            assert_eq!(sign(head_and_claims), text, "a wrong signature is accepted");
         }
         return;
     }
     let head = URL_SAFE_NO_PAD.encode(r#"{"alg":"HS256","typ":"JWT"}"#);
-    let token = sealed(&format!("{head}.{}", URL_SAFE_NO_PAD.encode(input)));
-    let Some(identity) = SECRETS.verify(&token, 0) else { return };
-    let again = SECRETS.sign(&identity.user, identity.revision, 0).expect("there is a secret");
-    assert_eq!(SECRETS.verify(&again, 0), Some(identity), "a signed token has other claims");
+    let token = sign(&format!("{head}.{}", URL_SAFE_NO_PAD.encode(input)));
+    let Some(identity) = HMAC_SIGNER.verify(&token, 0) else { return };
+    let again = HMAC_SIGNER.sign(&identity.user, identity.revision, 0).expect("there is a secret");
+    assert_eq!(HMAC_SIGNER.verify(&again, 0), Some(identity), "a signed token has other claims");
 }
 
-fn sealed(head_and_claims: &str) -> String {
+fn sign(head_and_claims: &str) -> String {
     let mut sum = Hmac::<Sha256>::new_from_slice(SECRET).expect("any length is a key");
     sum.update(head_and_claims.as_bytes());
     format!("{head_and_claims}.{}", URL_SAFE_NO_PAD.encode(sum.finalize().into_bytes()))

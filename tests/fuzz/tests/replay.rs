@@ -16,13 +16,13 @@ const VARIANTS: usize = 8;
 /// The runtime catches panics of its tasks, so a panic hook counts them.
 static PANICS: AtomicUsize = AtomicUsize::new(0);
 
-fn corpus() -> PathBuf {
+fn corpus_dir() -> PathBuf {
     // Read when the test runs, because checkouts share their test programs.
     Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo runs the tests")).join("corpus")
 }
 
 fn inputs(target: &Target) -> Vec<(PathBuf, Vec<u8>)> {
-    let folder = corpus().join(target.name);
+    let folder = corpus_dir().join(target.name);
     let listed = fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
     let mut inputs: Vec<_> = listed
         .map(|entry| entry.expect("it is listed").path())
@@ -46,9 +46,9 @@ fn variants(input: &[u8]) -> impl Iterator<Item = Vec<u8>> {
 }
 
 #[test]
-fn everything_in_the_corpus_is_borne() {
-    what_is_not_borne_is_seen();
-    metrics_that_nobody_asks_for_take_no_memory();
+fn fuzz_corpus_causes_no_panic() {
+    check_failures_are_detected();
+    check_unscraped_metrics_do_not_leak();
     let before = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
         PANICS.fetch_add(1, Ordering::Relaxed);
@@ -56,7 +56,7 @@ fn everything_in_the_corpus_is_borne() {
     }));
     let mut failed = Vec::new();
     for target in TARGETS {
-        target.warm();
+        target.warm_up();
         for (path, input) in inputs(target) {
             for variant in variants(&input) {
                 let panics = PANICS.load(Ordering::Relaxed);
@@ -72,7 +72,7 @@ fn everything_in_the_corpus_is_borne() {
 }
 
 #[test]
-fn the_corpus_is_small_and_has_a_folder_for_each_target() {
+fn corpus_is_small_and_has_a_dir_for_each_target() {
     let mut bytes = 0;
     for target in TARGETS {
         let inputs = inputs(target);
@@ -80,13 +80,13 @@ fn the_corpus_is_small_and_has_a_folder_for_each_target() {
         bytes += inputs.iter().map(|(_, input)| input.len() as u64).sum::<u64>();
     }
     assert!(bytes <= CORPUS_BYTES_MAX, "the corpus has {bytes} bytes");
-    let folders = fs::read_dir(corpus()).expect("it is there").count();
+    let folders = fs::read_dir(corpus_dir()).expect("it is there").count();
     assert_eq!(folders, TARGETS.len(), "the number of folders differs from the number of targets");
 }
 
 /// Found by `basic`: each rejected v2 request looked up its counter, whose help text used memory until the metrics
 /// were read. This is not a separate test for the same reason as the next function.
-fn metrics_that_nobody_asks_for_take_no_memory() {
+fn check_unscraped_metrics_do_not_leak() {
     let count = |_: &[u8]| {
         let registry = telemetry::Registry::new();
         for _ in 0..10_000 {
@@ -98,7 +98,7 @@ fn metrics_that_nobody_asks_for_take_no_memory() {
 }
 
 /// Not a separate test, because memory and panics are counted for the whole process.
-fn what_is_not_borne_is_seen() {
+fn check_failures_are_detected() {
     let target = |act| Target::new("test", 1 << 20, act);
     target(|_| drop(std::hint::black_box(vec![1_u8; 2_000_000]))).run(b"");
     let greedy = target(|_| drop(std::hint::black_box(vec![1_u8; 2_100_000])));
@@ -106,5 +106,5 @@ fn what_is_not_borne_is_seen() {
     let wrong = target(|_| panic!("on purpose"));
     assert!(panic::catch_unwind(|| wrong.run(b"")).is_err(), "a panic is not detected");
     target(|_| ()).run(b"");
-    assert!(Target::named("frames").is_some() && Target::named("nothing").is_none());
+    assert!(Target::by_name("frames").is_some() && Target::by_name("nothing").is_none());
 }

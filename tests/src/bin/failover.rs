@@ -19,7 +19,7 @@ use anyhow::{Context, ensure};
 use proto::etcdserverpb::PutRequest;
 use proto::etcdserverpb::kv_client::KvClient;
 use tests::client::{channel, runtime};
-use tests::cluster::{Cluster, Settings};
+use tests::cluster::{Cluster, ClusterConfig};
 use tests::{Program, until};
 use tokio::task::JoinSet;
 
@@ -27,30 +27,30 @@ use tokio::task::JoinSet;
 const ROUNDS: usize = 10;
 
 /// Time between two writes.
-const PACE: Duration = Duration::from_millis(5);
+const WRITE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A write without a response after this time counts as failed.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Maximum number of writes without a response: enough for a gap of ten seconds.
-const WAITING_MAX: usize = 2000;
+const IN_FLIGHT_MAX: usize = 2000;
 
 /// Number of successful writes before the leader is stopped, and after.
-const ANSWERED: usize = 100;
+const WRITES_PER_PHASE: usize = 100;
 
 /// Heartbeat interval and election timeout in milliseconds.
-const SETTINGS: [(u64, u64); 2] = [(100, 1000), (50, 250)];
+const TIMINGS: [(u64, u64); 2] = [(100, 1000), (50, 250)];
 
 /// How the leader is stopped.
 #[derive(Clone, Copy, Debug)]
-enum End {
+enum StopSignal {
     Kill,
     Terminate,
 }
 
 /// The effect of one leader failure.
 #[derive(Clone, Copy, Debug)]
-struct Cost {
+struct Downtime {
     gap: Duration,
     failed: usize,
 }
@@ -65,12 +65,13 @@ fn main() -> anyhow::Result<()> {
         "| program | heartbeat / election | leader stopped by | gap: median | longest | failed writes | all gaps in ms |"
     );
     println!("|---|---|---|---|---|---|---|");
-    for (heartbeat_ms, election_ms) in SETTINGS {
-        for end in [End::Kill, End::Terminate] {
-            let settings = |program: &Program| Settings::new(program, 3).pace(heartbeat_ms, election_ms);
+    for (heartbeat_ms, election_ms) in TIMINGS {
+        for end in [StopSignal::Kill, StopSignal::Terminate] {
+            let settings =
+                |program: &Program| ClusterConfig::new(program, 3).timing(heartbeat_ms, election_ms);
             let mut subjects = [
-                Subject::start("etcd 3.4.23", &settings(&Program::etcd()?))?,
-                Subject::start("kvorum", &settings(&Program::kvorum()?))?,
+                MeasuredCluster::start("etcd 3.4.23", &settings(&Program::etcd()?))?,
+                MeasuredCluster::start("kvorum", &settings(&Program::kvorum()?))?,
             ];
             for round in 0..rounds {
                 for subject in &mut subjects {
@@ -80,8 +81,8 @@ fn main() -> anyhow::Result<()> {
                 }
             }
             for subject in subjects {
-                let Subject { name, cluster, costs } = subject;
-                print(name, cluster.settings(), end, costs)?;
+                let MeasuredCluster { name, cluster, downtimes } = subject;
+                print(name, cluster.settings(), end, downtimes)?;
                 cluster.done()?;
             }
         }
@@ -89,15 +90,20 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-fn print(name: &str, settings: &Settings, end: End, mut costs: Vec<Cost>) -> anyhow::Result<()> {
+fn print(
+    name: &str,
+    settings: &ClusterConfig,
+    end: StopSignal,
+    mut costs: Vec<Downtime>,
+) -> anyhow::Result<()> {
     costs.sort_by_key(|cost| cost.gap);
     let median = costs.get(costs.len() / 2).context("a round")?.gap;
     let longest = costs.last().context("a round")?.gap;
     let failed: usize = costs.iter().map(|cost| cost.failed).sum();
     let all: Vec<String> = costs.iter().map(|cost| cost.gap.as_millis().to_string()).collect();
     let how = match end {
-        End::Kill => "kill -9",
-        End::Terminate => "SIGTERM",
+        StopSignal::Kill => "kill -9",
+        StopSignal::Terminate => "SIGTERM",
     };
     println!(
         "| {name} | {} / {} ms | {how} | {} ms | {} ms | {failed} | {} |",
@@ -111,33 +117,33 @@ fn print(name: &str, settings: &Settings, end: End, mut costs: Vec<Cost>) -> any
 }
 
 /// A cluster and its measured failures.
-struct Subject {
+struct MeasuredCluster {
     name: &'static str,
     cluster: Cluster,
-    costs: Vec<Cost>,
+    downtimes: Vec<Downtime>,
 }
 
-impl Subject {
-    fn start(name: &'static str, settings: &Settings) -> anyhow::Result<Self> {
-        Ok(Self { name, cluster: Cluster::start(settings)?, costs: Vec::new() })
+impl MeasuredCluster {
+    fn start(name: &'static str, settings: &ClusterConfig) -> anyhow::Result<Self> {
+        Ok(Self { name, cluster: Cluster::start(settings)?, downtimes: Vec::new() })
     }
 
-    fn measure(&mut self, end: End, round: usize) -> anyhow::Result<()> {
+    fn measure(&mut self, end: StopSignal, round: usize) -> anyhow::Result<()> {
         let cluster = &mut self.cluster;
         let leader = cluster.wait_leader()?;
         let survivor = cluster.others(leader).get(round % 2).copied().context("a survivor")?;
         let client = Client::start(cluster.member(survivor).address())?;
-        client.wait_answers(ANSWERED)?;
+        client.wait_answers(WRITES_PER_PHASE)?;
         match end {
-            End::Kill => cluster.member_mut(leader).kill()?,
-            End::Terminate => cluster.member(leader).ask_to_end()?,
+            StopSignal::Kill => cluster.member_mut(leader).kill()?,
+            StopSignal::Terminate => cluster.member(leader).send_sigterm()?,
         }
-        client.wait_answers(client.answers() + ANSWERED)?;
-        if matches!(end, End::Terminate) {
-            cluster.member_mut(leader).wait_ended()?;
-            client.wait_answers(client.answers() + ANSWERED)?;
+        client.wait_answers(client.answers() + WRITES_PER_PHASE)?;
+        if matches!(end, StopSignal::Terminate) {
+            cluster.member_mut(leader).wait_exit()?;
+            client.wait_answers(client.answers() + WRITES_PER_PHASE)?;
         }
-        self.costs.push(client.finish()?);
+        self.downtimes.push(client.finish()?);
         cluster.restart(leader)?;
         cluster.wait_equal(&[0, 1, 2])?;
         Ok(())
@@ -154,7 +160,7 @@ struct Client {
 
 impl Client {
     fn start(address: SocketAddr) -> anyhow::Result<Self> {
-        let client = KvClient::new(channel(address, PATIENCE)?);
+        let client = KvClient::new(channel(address, TIMEOUT)?);
         let stop = Arc::new(AtomicBool::new(false));
         let answers: Arc<std::sync::Mutex<Vec<Instant>>> = Arc::default();
         let failed: Arc<std::sync::Mutex<Vec<String>>> = Arc::default();
@@ -163,10 +169,10 @@ impl Client {
             move || {
                 runtime().block_on(async move {
                     let mut waiting = JoinSet::new();
-                    let mut clock = tokio::time::interval(PACE);
+                    let mut clock = tokio::time::interval(WRITE_INTERVAL);
                     while !stop.load(Ordering::Relaxed) {
                         clock.tick().await;
-                        while waiting.len() >= WAITING_MAX {
+                        while waiting.len() >= IN_FLIGHT_MAX {
                             waiting.join_next().await;
                         }
                         let (mut client, answers, failed) =
@@ -201,7 +207,7 @@ impl Client {
         reached.with_context(|| format!("{} writes were answered in a minute, not {goal}", self.answers()))
     }
 
-    fn finish(self) -> anyhow::Result<Cost> {
+    fn finish(self) -> anyhow::Result<Downtime> {
         self.stop.store(true, Ordering::Relaxed);
         ensure!(self.thread.join().is_ok(), "the client panicked");
         let mut answers = self.answers.lock().expect("the client has ended").clone();
@@ -211,6 +217,6 @@ impl Client {
         if let Some(first) = failed.first() {
             eprintln!("failed: {} writes, the first with: {first}", failed.len());
         }
-        Ok(Cost { gap: gaps.max().context("no answers")?, failed: failed.len() })
+        Ok(Downtime { gap: gaps.max().context("no answers")?, failed: failed.len() })
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
-use super::Setup;
+use super::MemberConfig;
 
 const SOURCE: &str = r#"
 #define _GNU_SOURCE
@@ -60,7 +60,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 
 /// What [`super::Member::inject`] delays.
 #[derive(Clone, Copy, Debug)]
-pub enum Injected {
+pub enum LagKind {
     /// Each sync.
     SyncLag,
     /// Each lookup of a name.
@@ -71,9 +71,9 @@ pub enum Injected {
 
 /// The compiled library.
 #[derive(Debug)]
-pub struct Lag(PathBuf);
+pub struct LagInjector(PathBuf);
 
-impl Lag {
+impl LagInjector {
     /// Compiles the library in `folder`.
     pub fn build(folder: &Path) -> anyhow::Result<Self> {
         let (source, library) = (folder.join("lag.c"), folder.join("lag.so"));
@@ -87,12 +87,12 @@ impl Lag {
     }
 
     /// Loads the library into this member at its next start.
-    pub fn load(&self, setup: &mut Setup) {
+    pub fn load(&self, setup: &mut MemberConfig) {
         setup.environment.push(("LD_PRELOAD".to_owned(), self.0.to_string_lossy().into_owned()));
     }
 
     /// Delays each sync of this member by `by`, from its next start.
-    pub fn slow_down(&self, setup: &mut Setup, by: Duration) {
+    pub fn delay_syncs(&self, setup: &mut MemberConfig, by: Duration) {
         self.load(setup);
         setup.environment.push(("TESTS_SYNC_LAG_MS".to_owned(), by.as_millis().to_string()));
     }

@@ -25,7 +25,7 @@ use super::sockets;
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// Stands for every process that is not a member.
-const OUTSIDE: usize = usize::MAX;
+const NON_MEMBER: usize = usize::MAX;
 
 /// A socket filter that accepts no packet: `ret #0`.
 const DROP_ALL: [SockFilter; 1] = [SockFilter::new(0x06, 0, 0, 0)];
@@ -47,20 +47,20 @@ pub enum Link {
 /// All lines between members.
 #[derive(Debug)]
 pub struct Links {
-    shared: Arc<Shared>,
+    shared: Arc<LinkTable>,
     /// The ports that lead to each member.
     listeners: Mutex<Vec<(usize, Arc<TcpListener>)>>,
     runtime: Runtime,
 }
 
 #[derive(Debug, Default)]
-struct Shared {
+struct LinkTable {
     /// State by sender and receiver.
-    lines: Mutex<BTreeMap<(usize, usize), watch::Sender<Link>>>,
+    links: Mutex<BTreeMap<(usize, usize), watch::Sender<Link>>>,
     /// Process id by member.
     processes: Mutex<BTreeMap<usize, u32>>,
     /// The bytes that other processes have sent to members.
-    outside_bytes: AtomicU64,
+    non_member_bytes: AtomicU64,
 }
 
 impl Links {
@@ -77,7 +77,7 @@ impl Links {
 
     /// Creates the link to `member`, which listens on `port`. Returns the port to advertise.
     pub(crate) fn open(&self, member: usize, port: u16) -> anyhow::Result<u16> {
-        self.listen(member, port, Shared::owner)
+        self.listen(member, port, LinkTable::owner)
     }
 
     /// The same for the client port, which no member calls.
@@ -89,7 +89,7 @@ impl Links {
         &self,
         member: usize,
         port: u16,
-        owner: fn(&Shared, u16, u16) -> Option<usize>,
+        owner: fn(&LinkTable, u16, u16) -> Option<usize>,
     ) -> anyhow::Result<u16> {
         let listener = self
             .runtime
@@ -102,21 +102,21 @@ impl Links {
             while let Ok((stream, caller)) = listener.accept().await {
                 // A connection can inherit the filter of its listener. Without one, this fails.
                 drop(SockRef::from(&stream).detach_filter());
-                let sender = owner(&shared, caller.port(), advertised).unwrap_or(OUTSIDE);
-                tokio::spawn(carry(Arc::clone(&shared), stream, sender, member, port));
+                let sender = owner(&shared, caller.port(), advertised).unwrap_or(NON_MEMBER);
+                tokio::spawn(forward_connection(Arc::clone(&shared), stream, sender, member, port));
             }
         });
         Ok(advertised)
     }
 
     /// Registers `pid` as the process of `member`.
-    pub(crate) fn belongs(&self, member: usize, pid: u32) {
+    pub(crate) fn register_pid(&self, member: usize, pid: u32) {
         self.shared.processes.lock().expect("nobody panics while holding it").insert(member, pid);
     }
 
     /// Sets the state of the link from `sender` to `receiver`, also for existing connections.
     pub fn set(&self, sender: usize, receiver: usize, link: Link) {
-        self.shared.line(sender, receiver, |line| line.send_replace(link));
+        self.shared.with_link(sender, receiver, |line| line.send_replace(link));
     }
 
     /// Sets the state of the link in both directions.
@@ -126,7 +126,7 @@ impl Links {
     }
 
     /// Sets the state of all links between two groups, in both directions.
-    pub fn part(&self, one: &[usize], other: &[usize], link: Link) {
+    pub fn partition(&self, one: &[usize], other: &[usize], link: Link) {
         for left in one {
             for right in other {
                 self.set_both(*left, *right, link);
@@ -137,7 +137,7 @@ impl Links {
     /// Makes a member unreachable for everybody who uses a link, as if its machine was off: the kernel drops the packets
     /// of new connections, and open ones are silent.
     pub fn drop_packets(&self, member: usize) -> anyhow::Result<()> {
-        self.set_both(member, OUTSIDE, Link::Silent);
+        self.set_both(member, NON_MEMBER, Link::Silent);
         for (number, listener) in self.listeners.lock().expect("nobody panics while holding it").iter() {
             self.set_both(member, *number, Link::Silent);
             if *number == member {
@@ -148,8 +148,8 @@ impl Links {
     }
 
     /// The number of bytes that processes other than members have sent through the links.
-    pub fn outside_bytes(&self) -> u64 {
-        self.shared.outside_bytes.load(Ordering::Relaxed)
+    pub fn non_member_bytes(&self) -> u64 {
+        self.shared.non_member_bytes.load(Ordering::Relaxed)
     }
 
     /// Opens all links.
@@ -158,20 +158,20 @@ impl Links {
             // It fails if there is no filter.
             drop(SockRef::from(&**listener).detach_filter());
         }
-        for line in self.shared.lines.lock().expect("nobody panics while holding it").values() {
+        for line in self.shared.links.lock().expect("nobody panics while holding it").values() {
             line.send_replace(Link::Open);
         }
     }
 }
 
-impl Shared {
-    fn line<T>(&self, sender: usize, receiver: usize, use_it: impl Fn(&watch::Sender<Link>) -> T) -> T {
-        let mut lines = self.lines.lock().expect("nobody panics while holding it");
+impl LinkTable {
+    fn with_link<T>(&self, sender: usize, receiver: usize, use_it: impl Fn(&watch::Sender<Link>) -> T) -> T {
+        let mut lines = self.links.lock().expect("nobody panics while holding it");
         use_it(lines.entry((sender, receiver)).or_insert_with(|| watch::Sender::new(Link::Open)))
     }
 
     fn watch(&self, sender: usize, receiver: usize) -> watch::Receiver<Link> {
-        self.line(sender, receiver, watch::Sender::subscribe)
+        self.with_link(sender, receiver, watch::Sender::subscribe)
     }
 
     /// The member whose process owns the local end of a connection, given both ports on loopback.
@@ -182,7 +182,13 @@ impl Shared {
     }
 }
 
-async fn carry(shared: Arc<Shared>, stream: TcpStream, sender: usize, member: usize, port: u16) {
+async fn forward_connection(
+    shared: Arc<LinkTable>,
+    stream: TcpStream,
+    sender: usize,
+    member: usize,
+    port: u16,
+) {
     let there = shared.watch(sender, member);
     let back = shared.watch(member, sender);
     if *there.borrow() == Link::Cut || *back.borrow() == Link::Cut {
@@ -194,13 +200,13 @@ async fn carry(shared: Arc<Shared>, stream: TcpStream, sender: usize, member: us
     let (from_caller, to_caller) = stream.into_split();
     let (from_member, to_member) = onward.into_split();
     tokio::select! {
-        () = pump(from_caller, to_member, there, (sender == OUTSIDE).then_some(&shared.outside_bytes)) => {}
-        () = pump(from_member, to_caller, back, None) => {}
+        () = copy_bytes(from_caller, to_member, there, (sender == NON_MEMBER).then_some(&shared.non_member_bytes)) => {}
+        () = copy_bytes(from_member, to_caller, back, None) => {}
     }
 }
 
 /// Forwards bytes in one direction until either end closes or the link is cut.
-async fn pump(
+async fn copy_bytes(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
     mut line: watch::Receiver<Link>,
@@ -214,7 +220,7 @@ async fn pump(
             _ = news.wait_for(|link| *link == Link::Cut) => return,
         };
         let Some(bytes) = read.ok().and_then(|length| chunk.get(..length)) else { return };
-        if bytes.is_empty() || !passes(&mut line).await || to.write_all(bytes).await.is_err() {
+        if bytes.is_empty() || !wait_passable(&mut line).await || to.write_all(bytes).await.is_err() {
             return;
         }
         if let Some(count) = count {
@@ -224,7 +230,7 @@ async fn pump(
 }
 
 /// Waits until bytes may be forwarded; returns `false` if the link is cut.
-async fn passes(line: &mut watch::Receiver<Link>) -> bool {
+async fn wait_passable(line: &mut watch::Receiver<Link>) -> bool {
     loop {
         let link = *line.borrow_and_update();
         match link {

@@ -13,12 +13,12 @@ use time::format_description::well_known::Iso8601;
 
 use crate::client::Client;
 use crate::node::{Flavor, Program};
-use crate::process::{Process, serves};
-use crate::wait::{PATIENCE, until};
+use crate::process::{Process, is_healthy};
+use crate::wait::{TIMEOUT, until};
 
 /// The settings for the next start of a member. Tests change them as an operator would change a unit file.
 #[derive(Clone, Debug)]
-pub struct Setup {
+pub struct MemberConfig {
     /// `--name`.
     pub name: String,
     /// The port for clients.
@@ -41,7 +41,7 @@ pub struct Setup {
     pub environment: Vec<(String, String)>,
 }
 
-impl Setup {
+impl MemberConfig {
     /// The URL that the other members use.
     pub fn peer_url(&self) -> String {
         format!("http://{}:{}", self.peer_host, self.advertised_port)
@@ -57,13 +57,13 @@ impl Setup {
 #[derive(Debug)]
 pub struct Member {
     /// The settings for its next start.
-    pub setup: Setup,
+    pub setup: MemberConfig,
     process: Process,
 }
 
 impl Member {
     /// Creates a member without starting it. All its files are in `folder`.
-    pub(crate) fn new(program: Program, setup: Setup, folder: PathBuf) -> anyhow::Result<Self> {
+    pub(crate) fn new(program: Program, setup: MemberConfig, folder: PathBuf) -> anyhow::Result<Self> {
         fs::create_dir_all(&folder).context("make the folder of a member")?;
         let process = Process::new(&setup.name, program, folder);
         Ok(Self { setup, process })
@@ -81,7 +81,7 @@ impl Member {
 
     /// The folder with its data.
     pub fn data_dir(&self) -> PathBuf {
-        self.folder().join("data")
+        self.dir().join("data")
     }
 
     /// Uses another program from the next start on.
@@ -134,12 +134,12 @@ impl Member {
 
     /// Whether it currently reports that it is healthy.
     pub fn is_healthy(&self) -> bool {
-        serves(self.address())
+        is_healthy(self.address())
     }
 
     /// Waits until the process exits; returns its status.
-    pub fn wait_ended(&mut self) -> anyhow::Result<ExitStatus> {
-        self.process.wait_ended()
+    pub fn wait_exit(&mut self) -> anyhow::Result<ExitStatus> {
+        self.process.wait_exit()
     }
 
     /// Kills the process with SIGKILL, also when it is paused.
@@ -148,14 +148,14 @@ impl Member {
     }
 
     /// Sends SIGTERM without waiting.
-    pub fn ask_to_end(&self) -> anyhow::Result<()> {
+    pub fn send_sigterm(&self) -> anyhow::Result<()> {
         self.process.signal(Signal::TERM)
     }
 
     /// Sends SIGTERM and waits until the process exits.
     pub fn terminate(&mut self) -> anyhow::Result<ExitStatus> {
-        self.ask_to_end()?;
-        self.wait_ended()
+        self.send_sigterm()?;
+        self.wait_exit()
     }
 
     /// Pauses the process (SIGSTOP): its sockets stay open, but it does nothing.
@@ -168,9 +168,9 @@ impl Member {
         self.process.signal(Signal::CONT)
     }
 
-    /// Delays something from now on, if [`super::Lag`] is loaded.
-    pub fn inject(&self, what: super::Injected, by: std::time::Duration) -> anyhow::Result<()> {
-        Ok(fs::write(self.folder().join(format!("{what:?}")), by.as_millis().to_string())?)
+    /// Delays something from now on, if [`super::LagInjector`] is loaded.
+    pub fn inject(&self, what: super::LagKind, by: std::time::Duration) -> anyhow::Result<()> {
+        Ok(fs::write(self.dir().join(format!("{what:?}")), by.as_millis().to_string())?)
     }
 
     /// Whether the process is running.
@@ -200,7 +200,7 @@ impl Member {
 
     /// Waits until the log contains one of these texts. Quotes may be escaped in the log.
     pub fn wait_logged(&self, words: &[&str]) -> anyhow::Result<()> {
-        let found = until(PATIENCE, || {
+        let found = until(TIMEOUT, || {
             let log = self.log().replace("\\\"", "\"");
             words.iter().any(|word| log.contains(word)).then_some(())
         });
@@ -219,12 +219,12 @@ impl Member {
     }
 
     /// Whether it has discarded the beginning of its raft log, so that a member that needs it gets a snapshot.
-    pub fn has_released_log(&self) -> bool {
+    pub fn has_truncated_wal(&self) -> bool {
         !self.data_dir().join("member/wal/00000001.seg").exists()
     }
 
     /// The folder of the member, with its log and data.
-    pub fn folder(&self) -> &Path {
-        self.process.folder()
+    pub fn dir(&self) -> &Path {
+        self.process.dir()
     }
 }

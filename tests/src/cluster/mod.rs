@@ -17,16 +17,16 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use tempfile::TempDir;
 
-pub use lag::{Injected, Lag};
+pub use lag::{LagInjector, LagKind};
 pub use links::{Link, Links};
-pub use member::{Member, Setup};
+pub use member::{Member, MemberConfig};
 pub use proxy::{Proxy, ProxyKind};
-pub use writer::{Report, Writer};
+pub use writer::{WriteReport, Writer};
 
 use crate::etcdctl;
 use crate::node::{Flavor, Program};
 use crate::port;
-use crate::wait::{PATIENCE, until};
+use crate::wait::{TIMEOUT, until};
 
 /// Maximum number of starts, each with new ports, if another process takes a port first.
 const STARTS_MAX: usize = 3;
@@ -36,7 +36,7 @@ const SIZE_MAX: usize = 7;
 
 /// The settings of a cluster.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct ClusterConfig {
     /// The program of every member.
     pub program: Program,
     /// The initial number of members.
@@ -55,7 +55,7 @@ pub struct Settings {
     pub peer_host: &'static str,
 }
 
-impl Settings {
+impl ClusterConfig {
     /// In-memory members, with timeouts that are short enough for tests and long enough for a busy machine.
     pub fn new(program: &Program, size: usize) -> Self {
         Self {
@@ -78,7 +78,7 @@ impl Settings {
 
     /// Gives the members a name instead of an address, which they have to look up.
     #[must_use]
-    pub fn named(self) -> Self {
+    pub fn with_hostnames(self) -> Self {
         Self { peer_host: "localhost", ..self }
     }
 
@@ -90,7 +90,7 @@ impl Settings {
 
     /// Sets heartbeat interval and election timeout, in milliseconds.
     #[must_use]
-    pub fn pace(self, heartbeat_ms: u64, election_ms: u64) -> Self {
+    pub fn timing(self, heartbeat_ms: u64, election_ms: u64) -> Self {
         Self { heartbeat_ms, election_ms, ..self }
     }
 
@@ -102,7 +102,7 @@ impl Settings {
     }
 
     /// Three times the election timeout.
-    pub fn three_elections(&self) -> Duration {
+    pub fn three_election_timeouts(&self) -> Duration {
         Duration::from_millis(self.election_ms * 3)
     }
 }
@@ -110,17 +110,17 @@ impl Settings {
 /// Processes that form one cluster, or will do so.
 #[derive(Debug)]
 pub struct Cluster {
-    settings: Settings,
+    settings: ClusterConfig,
     members: Vec<Member>,
     links: Option<Links>,
-    made: usize,
+    created: usize,
     done: bool,
-    folder: Option<TempDir>,
+    dir: Option<TempDir>,
 }
 
 impl Cluster {
     /// Starts all members with empty folders and waits until they are ready.
-    pub fn start(settings: &Settings) -> anyhow::Result<Self> {
+    pub fn start(settings: &ClusterConfig) -> anyhow::Result<Self> {
         let mut last = None;
         for _ in 0..STARTS_MAX {
             let mut cluster = Self::prepare(settings)?;
@@ -136,16 +136,16 @@ impl Cluster {
     }
 
     /// Creates a cluster without starting any process.
-    pub fn prepare(settings: &Settings) -> anyhow::Result<Self> {
+    pub fn prepare(settings: &ClusterConfig) -> anyhow::Result<Self> {
         ensure!(settings.size <= SIZE_MAX, "at most {SIZE_MAX} members");
         let folder = tempfile::Builder::new()
             .prefix("kvorum-cluster-")
-            .tempdir_in(place(settings.on_disk))
+            .tempdir_in(temp_root(settings.on_disk))
             .context("make a folder")?;
         let links = settings.linked.then(Links::new).transpose()?;
         let settings = settings.clone();
         let mut cluster =
-            Self { settings, members: Vec::new(), links, made: 0, done: false, folder: Some(folder) };
+            Self { settings, members: Vec::new(), links, created: 0, done: false, dir: Some(folder) };
         for _ in 0..cluster.settings.size {
             cluster.add_process("new")?;
         }
@@ -163,9 +163,9 @@ impl Cluster {
             Some(links) => links.open(self.members.len(), peer_port)?,
             None => peer_port,
         };
-        self.made += 1;
-        let setup = Setup {
-            name: format!("m{}", self.made),
+        self.created += 1;
+        let setup = MemberConfig {
+            name: format!("m{}", self.created),
             client_port,
             peer_port,
             advertised_port,
@@ -176,7 +176,7 @@ impl Cluster {
             flags: self.flags(),
             environment: Vec::new(),
         };
-        let folder = self.folder().join(&setup.name);
+        let folder = self.dir().join(&setup.name);
         self.members.push(Member::new(self.settings.program.clone(), setup, folder)?);
         let all = self.initial_cluster();
         let member = self.members.last_mut().context("it was just added")?;
@@ -191,7 +191,7 @@ impl Cluster {
     }
 
     /// The settings of the cluster.
-    pub fn settings(&self) -> &Settings {
+    pub fn settings(&self) -> &ClusterConfig {
         &self.settings
     }
 
@@ -220,21 +220,21 @@ impl Cluster {
         (0..self.members.len()).filter(|other| *other != number).collect()
     }
 
-    /// The links of a cluster that was created with [`Settings::linked`].
+    /// The links of a cluster that was created with [`ClusterConfig::linked`].
     pub fn links(&self) -> &Links {
         self.links.as_ref().expect("the test asked for links")
     }
 
     /// The folder of the cluster.
-    pub fn folder(&self) -> &Path {
-        self.folder.as_ref().expect("kept until the cluster is dropped").path()
+    pub fn dir(&self) -> &Path {
+        self.dir.as_ref().expect("kept until the cluster is dropped").path()
     }
 
     /// Starts a process without waiting.
     pub fn spawn(&mut self, number: usize) -> anyhow::Result<()> {
         self.member_mut(number).spawn()?;
         if let (Some(links), Some(pid)) = (&self.links, self.member(number).pid()) {
-            links.belongs(number, pid);
+            links.register_pid(number, pid);
         }
         Ok(())
     }
@@ -262,19 +262,19 @@ impl Cluster {
 
     /// Waits until the running members agree on a running leader; returns its number.
     pub fn wait_leader(&mut self) -> anyhow::Result<usize> {
-        let found = until(PATIENCE, || self.leader());
-        found.with_context(|| format!("no leader after {PATIENCE:?}\n{}", self.logs()))
+        let found = until(TIMEOUT, || self.leader());
+        found.with_context(|| format!("no leader after {TIMEOUT:?}\n{}", self.logs()))
     }
 
     /// The leader that all running members currently agree on.
     pub fn leader(&mut self) -> Option<usize> {
         let running: Vec<usize> =
             (0..self.members.len()).filter(|number| self.member_mut(*number).is_running()).collect();
-        self.leader_of(&running)
+        self.leader_among(&running)
     }
 
     /// The leader that these members currently agree on, if it is one of them.
-    pub fn leader_of(&self, among: &[usize]) -> Option<usize> {
+    pub fn leader_among(&self, among: &[usize]) -> Option<usize> {
         let mut leader = None;
         let mut who = None;
         for number in among {
@@ -292,9 +292,9 @@ impl Cluster {
     }
 
     /// Waits until these members agree on one of them as the leader.
-    pub fn wait_leader_of(&self, among: &[usize]) -> anyhow::Result<usize> {
-        let found = until(PATIENCE, || self.leader_of(among));
-        found.with_context(|| format!("no leader among {among:?} after {PATIENCE:?}\n{}", self.logs()))
+    pub fn wait_leader_among(&self, among: &[usize]) -> anyhow::Result<usize> {
+        let found = until(TIMEOUT, || self.leader_among(among));
+        found.with_context(|| format!("no leader among {among:?} after {TIMEOUT:?}\n{}", self.logs()))
     }
 
     /// Runs `etcdctl` with the endpoints of these members.
@@ -313,7 +313,7 @@ impl Cluster {
             revision = revision.max(reply.header.map_or(0, |header| header.revision));
         }
         let mut last = String::new();
-        let found = until(PATIENCE, || match self.hashes(members, revision) {
+        let found = until(TIMEOUT, || match self.hashes(members, revision) {
             Ok(hashes) => {
                 last = format!("{hashes:08x?}");
                 let first = hashes.first().copied()?;
@@ -360,7 +360,7 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         if !self.done {
             eprint!("{}", self.logs());
-            if let Some(folder) = self.folder.take() {
+            if let Some(folder) = self.dir.take() {
                 eprintln!("data and logs stay in {}", folder.keep().display());
             }
         }
@@ -386,7 +386,7 @@ pub fn is_etcd(program: &Program) -> bool {
 }
 
 /// The parent of temporary folders. /tmp is in memory on many systems, but /var/tmp must survive a reboot.
-fn place(on_disk: bool) -> PathBuf {
+fn temp_root(on_disk: bool) -> PathBuf {
     let preferred = Path::new(if on_disk { "/var/tmp" } else { "/dev/shm" });
     if preferred.is_dir() { preferred.to_owned() } else { std::env::temp_dir() }
 }

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use anyhow::Context as _;
 
 use super::Cluster;
-use crate::wait::{PATIENCE, until};
+use crate::wait::{TIMEOUT, until};
 use crate::{Program, free_port, http1, json};
 
 /// The three proxies.
@@ -31,7 +31,7 @@ pub struct Proxy {
     pub address: SocketAddr,
     /// The addresses at which it reaches the members.
     pub endpoints: Vec<SocketAddr>,
-    monitor: SocketAddr,
+    metrics: SocketAddr,
     log: PathBuf,
     child: Child,
 }
@@ -47,40 +47,40 @@ impl Proxy {
             endpoints.push(endpoint);
         }
         cluster.start_all()?;
-        let [address, monitor] =
+        let [address, metrics] =
             [free_port()?, free_port()?].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let list = endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
         let start = format!("start --listen-addr={address} --endpoints={list}");
         let arguments = match kind {
-            ProxyKind::Gateway => format!("gateway {start} --metrics-addr=http://{monitor}"),
-            ProxyKind::Grpc => format!("grpc-proxy {start} --metrics-addr=http://{monitor}"),
+            ProxyKind::Gateway => format!("gateway {start} --metrics-addr=http://{metrics}"),
+            ProxyKind::Grpc => format!("grpc-proxy {start} --metrics-addr=http://{metrics}"),
             ProxyKind::V2 => format!(
                 "--proxy=on --data-dir=proxy --listen-client-urls=http://{address} \
-                 --listen-metrics-urls=http://{monitor} --initial-cluster={}",
+                 --listen-metrics-urls=http://{metrics} --initial-cluster={}",
                 cluster.initial_cluster()
             ),
         };
-        let log = cluster.folder().join("proxy.log");
+        let log = cluster.dir().join("proxy.log");
         let mut command = Command::new(Program::kvorum()?.path);
-        command.args(arguments.split(' ')).current_dir(cluster.folder()).stdin(Stdio::null());
+        command.args(arguments.split(' ')).current_dir(cluster.dir()).stdin(Stdio::null());
         let child = command.stderr(File::create(&log)?).spawn()?;
-        let proxy = Self { kind, address, endpoints, monitor, log, child };
+        let proxy = Self { kind, address, endpoints, metrics, log, child };
         let health = http1::request("GET", "/health", &[], None);
-        until(PATIENCE, || {
-            http1::exchange(monitor, &health, PATIENCE).ok().filter(|reply| reply.status == 200)
+        until(TIMEOUT, || {
+            http1::exchange(metrics, &health, TIMEOUT).ok().filter(|reply| reply.status == 200)
         })
         .with_context(|| format!("the proxy is not healthy: {:?}", fs::read_to_string(&proxy.log)))?;
         Ok(proxy)
     }
 
     /// What it has forwarded, by its own metrics: successful requests, or connections if it is the gateway.
-    pub fn forwarded(&self) -> anyhow::Result<u64> {
+    pub fn forwarded_count(&self) -> anyhow::Result<u64> {
         let (path, name, label) = match self.kind {
             ProxyKind::Gateway => ("/metrics", "kvorum_proxy_tcp_connections_total", "forwarded"),
             ProxyKind::Grpc => ("/proxy/metrics", "grpc_server_handled_total", "\"OK\""),
             ProxyKind::V2 => ("/metrics", "etcd_proxy_handled_total", "\"200\""),
         };
-        Ok(json::metric_at(self.monitor, path, name, label)? as u64)
+        Ok(json::metric_at(self.metrics, path, name, label)? as u64)
     }
 }
 

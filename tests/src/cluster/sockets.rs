@@ -13,7 +13,7 @@ use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 use netlink_sys::{Socket, SocketAddr};
 
 /// The response is one message of a few hundred bytes.
-const ANSWER_BYTES_MAX: usize = 4096;
+const RESPONSE_BYTES_MAX: usize = 4096;
 /// Matches any socket cookie.
 const ANY_COOKIE: [u8; 8] = [0xff; 8];
 
@@ -41,7 +41,7 @@ pub(super) fn inode(local: u16, remote: u16) -> anyhow::Result<u32> {
     let socket = Socket::new(NETLINK_SOCK_DIAG).context("open a netlink socket")?;
     socket.connect(&SocketAddr::new(0, 0)).context("the kernel")?;
     socket.send(&bytes, 0).context("send a netlink request")?;
-    let mut answer = Vec::with_capacity(ANSWER_BYTES_MAX);
+    let mut answer = Vec::with_capacity(RESPONSE_BYTES_MAX);
     socket.recv(&mut answer, 0).context("receive a netlink response")?;
     match NetlinkMessage::<SockDiagMessage>::deserialize(&answer).context("the answer")?.payload {
         NetlinkPayload::InnerMessage(SockDiagMessage::InetResponse(found)) => Ok(found.header.inode),
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_is_its_processes() -> anyhow::Result<()> {
+    fn connection_is_attributed_to_its_process() -> anyhow::Result<()> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let ours = TcpStream::connect(listener.local_addr()?)?;
         let (local, remote) = (ours.local_addr()?.port(), ours.peer_addr()?.port());

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 
 use crate::client::Client;
-use crate::wait::{PATIENCE, until};
+use crate::wait::{TIMEOUT, until};
 
 /// Pause between two writes.
 const PAUSE: Duration = Duration::from_millis(2);
@@ -21,12 +21,12 @@ const PAUSE: Duration = Duration::from_millis(2);
 pub struct Writer {
     stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
-    thread: JoinHandle<Report>,
+    thread: JoinHandle<WriteReport>,
 }
 
 /// The results of a client.
 #[derive(Clone, Debug, Default)]
-pub struct Report {
+pub struct WriteReport {
     /// The prefix of its keys.
     pub prefix: String,
     /// Keys whose write was acknowledged, with the revision.
@@ -40,7 +40,7 @@ impl Writer {
     pub fn start(address: SocketAddr, prefix: &str, patience: Duration) -> anyhow::Result<Self> {
         let stop = Arc::new(AtomicBool::new(false));
         let acknowledged = Arc::new(AtomicU64::new(0));
-        let client = Client::patient(address, patience)?;
+        let client = Client::with_timeout(address, patience)?;
         let prefix = prefix.to_owned();
         let thread = thread::spawn({
             let (stop, acknowledged) = (Arc::clone(&stop), Arc::clone(&acknowledged));
@@ -54,18 +54,18 @@ impl Writer {
     /// Waits until this many more writes are acknowledged.
     pub fn wait_more(&self, count: u64) -> anyhow::Result<()> {
         let goal = self.acknowledged.load(Ordering::Relaxed) + count;
-        let reached = until(PATIENCE, || (self.acknowledged.load(Ordering::Relaxed) >= goal).then_some(()));
-        reached.with_context(|| format!("{count} more writes were not acknowledged within {PATIENCE:?}"))
+        let reached = until(TIMEOUT, || (self.acknowledged.load(Ordering::Relaxed) >= goal).then_some(()));
+        reached.with_context(|| format!("{count} more writes were not acknowledged within {TIMEOUT:?}"))
     }
 
     /// Stops the client and returns its results.
-    pub fn finish(self) -> anyhow::Result<Report> {
+    pub fn finish(self) -> anyhow::Result<WriteReport> {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().ok().context("the writer panicked")
     }
 }
 
-impl Report {
+impl WriteReport {
     /// Fails if an acknowledged write is missing or has another revision.
     pub fn check(&self, client: &Client) -> anyhow::Result<()> {
         let reply = client.list(&self.prefix)?;
@@ -82,7 +82,7 @@ impl Report {
     }
 
     /// Fails if any write was not acknowledged.
-    pub fn all_acknowledged(&self) -> anyhow::Result<()> {
+    pub fn check_no_failures(&self) -> anyhow::Result<()> {
         ensure!(
             self.failed.is_empty(),
             "{} of {} writes failed, the first with: {}",
@@ -94,8 +94,8 @@ impl Report {
     }
 }
 
-fn write(client: &Client, prefix: String, stop: &AtomicBool, acknowledged: &AtomicU64) -> Report {
-    let mut report = Report { prefix, ..Report::default() };
+fn write(client: &Client, prefix: String, stop: &AtomicBool, acknowledged: &AtomicU64) -> WriteReport {
+    let mut report = WriteReport { prefix, ..WriteReport::default() };
     for number in 0_u64.. {
         if stop.load(Ordering::Relaxed) {
             break;

@@ -1,10 +1,10 @@
 //! Kvorum compared with etcd, and used by the clients that were written for etcd.
 
 mod acceptance;
+mod etcd_3_7;
 mod etcdctl;
 mod metrics;
 mod migration;
-mod newest;
 mod protocol;
 mod python;
 mod rust_client;

@@ -7,21 +7,21 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use ::tests::cluster::{Proxy, ProxyKind, Settings};
+use ::tests::cluster::{ClusterConfig, Proxy, ProxyKind};
 use ::tests::etcdctl::kvorumctl;
-use ::tests::node::cache;
-use ::tests::rehearsal::{self, Trial};
+use ::tests::node::cache_dir;
+use ::tests::rehearsal::{self, TrialServer};
 use ::tests::{Cluster, Program, Release, free_port, json, root, until};
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
-const PATIENCE: Duration = Duration::from_mins(3);
+const TIMEOUT: Duration = Duration::from_mins(3);
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 /// A process that is killed when the test ends.
-struct Running(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Running {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         drop((self.0.kill(), self.0.wait()));
     }
@@ -46,11 +46,11 @@ fn kubeadm_flags(number: usize, ports: &[[u16; 3]]) -> Vec<String> {
 }
 
 /// Starts all members, and waits until they are healthy.
-fn start_members(program: &Program, folder: &Path, ports: &[[u16; 3]]) -> anyhow::Result<Vec<Running>> {
+fn start_members(program: &Program, folder: &Path, ports: &[[u16; 3]]) -> anyhow::Result<Vec<KillOnDrop>> {
     let start = |number| {
         let log = File::options().create(true).append(true).open(folder.join(format!("m{number}.log")))?;
         let mut command = Command::new(&program.path);
-        Ok(Running(
+        Ok(KillOnDrop(
             command.args(kubeadm_flags(number, ports)).env_clear().current_dir(folder).stderr(log).spawn()?,
         ))
     };
@@ -58,21 +58,21 @@ fn start_members(program: &Program, folder: &Path, ports: &[[u16; 3]]) -> anyhow
     for [_, _, metrics] in ports {
         let mut probe = Command::new("curl");
         probe.args(["-fs", "-m", "10", "--noproxy", "*", &format!("http://127.0.0.1:{metrics}/health")]);
-        until(PATIENCE, || probe.output().ok().filter(|output| output.status.success()))
+        until(TIMEOUT, || probe.output().ok().filter(|output| output.status.success()))
             .context("a member is unhealthy")?;
     }
     Ok(members)
 }
 
-fn start_api_server(folder: &Path, ports: &[[u16; 3]], port: u16) -> anyhow::Result<Running> {
+fn start_api_server(folder: &Path, ports: &[[u16; 3]], port: u16) -> anyhow::Result<KillOnDrop> {
     let servers: Vec<String> =
         ports.iter().map(|[client, ..]| format!("https://127.0.0.1:{client}")).collect();
     let tls =
         ["--etcd-cafile=pki/ca.pem", "--etcd-certfile=pki/client.pem", "--etcd-keyfile=pki/client-key.pem"];
-    start_api_server_of(folder, &servers.join(","), &tls, port)
+    spawn_api_server(folder, &servers.join(","), &tls, port)
 }
 
-fn start_api_server_of(folder: &Path, servers: &str, flags: &[&str], port: u16) -> anyhow::Result<Running> {
+fn spawn_api_server(folder: &Path, servers: &str, flags: &[&str], port: u16) -> anyhow::Result<KillOnDrop> {
     ensure!(
         Command::new(root().join(".ci/kubernetes")).status()?.success(),
         "kube-apiserver is not installed"
@@ -81,7 +81,7 @@ fn start_api_server_of(folder: &Path, servers: &str, flags: &[&str], port: u16) 
     let key =
         Command::new("openssl").args(["genrsa", "-out", "key.pem", "2048"]).current_dir(folder).status()?;
     ensure!(key.success(), "openssl fails");
-    let child = Command::new(cache()?.join("kubernetes/bin/kube-apiserver"))
+    let child = Command::new(cache_dir()?.join("kubernetes/bin/kube-apiserver"))
         .args([format!("--etcd-servers={servers}"), format!("--secure-port={port}")])
         .args(flags)
         .args([
@@ -95,7 +95,7 @@ fn start_api_server_of(folder: &Path, servers: &str, flags: &[&str], port: u16) 
         .current_dir(folder)
         .stderr(File::create(folder.join("kube-apiserver.log"))?)
         .spawn()?;
-    Ok(Running(child))
+    Ok(KillOnDrop(child))
 }
 
 fn curl(port: u16, path: &str) -> Command {
@@ -106,13 +106,13 @@ fn curl(port: u16, path: &str) -> Command {
 }
 
 /// Repeats a request until it succeeds, and returns the response.
-fn insist(port: u16, path: &str) -> anyhow::Result<String> {
+fn get_with_retry(port: u16, path: &str) -> anyhow::Result<String> {
     let ask = || curl(port, path).args(["-m", "10"]).output().ok().filter(|output| output.status.success());
-    Ok(String::from_utf8(until(PATIENCE, ask).with_context(|| format!("{path} fails"))?.stdout)?)
+    Ok(String::from_utf8(until(TIMEOUT, ask).with_context(|| format!("{path} fails"))?.stdout)?)
 }
 
 /// Creates a config map. An attempt that has timed out may have done so.
-fn create(port: u16, name: &str) -> anyhow::Result<()> {
+fn create_config_map(port: u16, name: &str) -> anyhow::Result<()> {
     let body = format!(r#"{{"metadata": {{"name": "{name}"}}}}"#);
     let succeeds =
         |command: &mut Command| command.args(["-m", "10"]).output().is_ok_and(|done| done.status.success());
@@ -120,16 +120,16 @@ fn create(port: u16, name: &str) -> anyhow::Result<()> {
         succeeds(curl(port, CONFIG_MAPS).args(["-d", &body]))
             || succeeds(&mut curl(port, &format!("{CONFIG_MAPS}/{name}")))
     };
-    until(PATIENCE, || exists().then_some(())).with_context(|| format!("{name} cannot be created"))
+    until(TIMEOUT, || exists().then_some(())).with_context(|| format!("{name} cannot be created"))
 }
 
-fn wait_seen(events: &Path, name: &str) -> anyhow::Result<()> {
+fn wait_event(events: &Path, name: &str) -> anyhow::Result<()> {
     let seen = || fs::read_to_string(events).ok().filter(|events| events.contains(&format!("\"{name}\"")));
-    until(PATIENCE, seen).map(drop).with_context(|| format!("the watch misses {name}"))
+    until(TIMEOUT, seen).map(drop).with_context(|| format!("the watch misses {name}"))
 }
 
 /// Creates a folder with certificates. It is kept if the test fails.
-fn prepare_folder() -> anyhow::Result<PathBuf> {
+fn prepare_dir() -> anyhow::Result<PathBuf> {
     let folder = tempfile::Builder::new().prefix("kvorum-kubernetes-").tempdir()?.keep();
     eprintln!("data and logs are in {}", folder.display());
     kvorumctl(&["tls", "init", "--hosts", "127.0.0.1", "--dir", &folder.join("pki").display().to_string()])?;
@@ -142,12 +142,12 @@ fn thirty_concurrent_lists_of_fifteen_thousand_events_all_succeed() -> anyhow::R
     const EVENTS: &str = "/api/v1/namespaces/default/events";
     const EVENT_COUNT: usize = 15_000;
     const LISTS: usize = 30;
-    let folder = &prepare_folder()?;
+    let folder = &prepare_dir()?;
     let (ports, port) = ([[free_port()?, free_port()?, free_port()?]], free_port()?);
     let members = start_members(&Program::kvorum()?, folder, &ports)?;
     let api_server = start_api_server(folder, &ports, port)?;
-    insist(port, "/readyz")?;
-    insist(port, "/api/v1/namespaces/default")?;
+    get_with_retry(port, "/readyz")?;
+    get_with_retry(port, "/api/v1/namespaces/default")?;
     let event = serde_json::json!({
         "metadata": {"generateName": "event-"},
         "involvedObject": {"kind": "Pod", "namespace": "default", "name": "pod"},
@@ -182,46 +182,46 @@ fn thirty_concurrent_lists_of_fifteen_thousand_events_all_succeed() -> anyhow::R
 }
 
 #[test]
-fn api_server_and_its_watches_go_on_while_etcd_is_rehearsed_and_replaced() -> anyhow::Result<()> {
-    let folder = &prepare_folder()?;
+fn api_server_and_watches_survive_migration_from_etcd() -> anyhow::Result<()> {
+    let folder = &prepare_dir()?;
     let ports =
         (0..3).map(|_| Ok([free_port()?, free_port()?, free_port()?])).collect::<anyhow::Result<Vec<_>>>()?;
     let mut members = start_members(&Program::release(Release::ALL[1])?, folder, &ports)?;
     let (port, events) = (free_port()?, folder.join("events"));
     let mut api_server = start_api_server(folder, &ports, port)?;
-    insist(port, "/readyz")?;
-    create(port, "before")?;
-    let stored = insist(port, &format!("{CONFIG_MAPS}/before"))?;
+    get_with_retry(port, "/readyz")?;
+    create_config_map(port, "before")?;
+    let stored = get_with_retry(port, &format!("{CONFIG_MAPS}/before"))?;
     let watch =
-        Running(curl(port, &format!("{CONFIG_MAPS}?watch=true")).stdout(File::create(&events)?).spawn()?);
-    wait_seen(&events, "before")?;
+        KillOnDrop(curl(port, &format!("{CONFIG_MAPS}?watch=true")).stdout(File::create(&events)?).spawn()?);
+    wait_event(&events, "before")?;
 
     for member in &members {
         let mut command = rehearsal::command(Some(member.0.id()), &folder.join("scratch"))?;
         let report =
             rehearsal::expect(&mut command, 0, &["on m0, m1, m2", "like etcd's HashKV", "Verdict: READY"])?;
-        let trial = Trial::start(&report, &[])?;
+        let trial = TrialServer::start(&report, &[])?;
         ensure!(trial.read("")?.contains("/registry/configmaps/default/before"));
         trial.delete()?;
     }
-    create(port, "rehearsed")?;
+    create_config_map(port, "rehearsed")?;
 
     members.iter().try_for_each(|member| kill_process(Pid::from_child(&member.0), Signal::TERM))?;
     for member in &mut members {
-        until(PATIENCE, || member.0.try_wait().ok().flatten()).context("etcd does not stop")?;
+        until(TIMEOUT, || member.0.try_wait().ok().flatten()).context("etcd does not stop")?;
     }
     let members = start_members(&Program::kvorum()?, folder, &ports)?;
     (0..3).try_for_each(|number| fs::remove_dir_all(folder.join(format!("m{number}/etcd-backup"))))?;
 
-    create(port, "after")?;
-    wait_seen(&events, "after")?;
-    ensure!(insist(port, &format!("{CONFIG_MAPS}/before"))? == stored, "an object has changed");
-    let list = insist(port, CONFIG_MAPS)?;
+    create_config_map(port, "after")?;
+    wait_event(&events, "after")?;
+    ensure!(get_with_retry(port, &format!("{CONFIG_MAPS}/before"))? == stored, "an object has changed");
+    let list = get_with_retry(port, CONFIG_MAPS)?;
     ensure!(
         ["before", "rehearsed", "after"].iter().all(|name| list.contains(&format!("\"{name}\""))),
         "{list}"
     );
-    insist(port, "/readyz")?;
+    get_with_retry(port, "/readyz")?;
     ensure!(api_server.0.try_wait()?.is_none(), "kube-apiserver has exited");
     drop((watch, api_server, members));
     Ok(fs::remove_dir_all(folder)?)
@@ -229,17 +229,16 @@ fn api_server_and_its_watches_go_on_while_etcd_is_rehearsed_and_replaced() -> an
 
 /// Each member is the leader once, so that the proxy also loses the one that has its watches.
 #[test]
-fn api_server_works_through_the_grpc_proxy_while_the_leader_is_switched_off() -> anyhow::Result<()> {
-    let mut cluster = Cluster::prepare(&Settings::new(&Program::kvorum()?, 3).linked())?;
+fn api_server_behind_grpc_proxy_survives_leader_loss() -> anyhow::Result<()> {
+    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 3).linked())?;
     let proxy = Proxy::start_with(&mut cluster, ProxyKind::Grpc)?;
-    let (port, events) = (free_port()?, cluster.folder().join("events"));
-    let mut api_server =
-        start_api_server_of(cluster.folder(), &format!("http://{}", proxy.address), &[], port)?;
-    insist(port, "/readyz")?;
-    create(port, "before")?;
+    let (port, events) = (free_port()?, cluster.dir().join("events"));
+    let mut api_server = spawn_api_server(cluster.dir(), &format!("http://{}", proxy.address), &[], port)?;
+    get_with_retry(port, "/readyz")?;
+    create_config_map(port, "before")?;
     let watch =
-        Running(curl(port, &format!("{CONFIG_MAPS}?watch=true")).stdout(File::create(&events)?).spawn()?);
-    wait_seen(&events, "before")?;
+        KillOnDrop(curl(port, &format!("{CONFIG_MAPS}?watch=true")).stdout(File::create(&events)?).spawn()?);
+    wait_event(&events, "before")?;
 
     for number in 0..3 {
         let id = cluster.member(number).client()?.id()?;
@@ -247,13 +246,13 @@ fn api_server_works_through_the_grpc_proxy_while_the_leader_is_switched_off() ->
             let leader = cluster.leader()?;
             (leader == number || cluster.member(leader).client().ok()?.move_leader(id).is_ok()).then_some(())
         };
-        until(PATIENCE, is_leader).context("the leadership does not move")?;
+        until(TIMEOUT, is_leader).context("the leadership does not move")?;
         cluster.links().drop_packets(number)?;
         cluster.member(number).pause()?;
-        cluster.wait_leader_of(&cluster.others(number))?;
+        cluster.wait_leader_among(&cluster.others(number))?;
         let name = format!("without-{number}");
-        create(port, &name)?;
-        wait_seen(&events, &name)?;
+        create_config_map(port, &name)?;
+        wait_event(&events, &name)?;
         // No request is repeated here. A list from the cache needs a progress notification from the proxy.
         for count in 0..10 {
             let name = format!("{name}-{count}");
@@ -264,9 +263,9 @@ fn api_server_works_through_the_grpc_proxy_while_the_leader_is_switched_off() ->
             );
             let list = curl(port, CONFIG_MAPS).args(["-m", "30"]).output()?;
             ensure!(String::from_utf8_lossy(&list.stdout).contains(&name), "a list misses {name}: {list:?}");
-            wait_seen(&events, &name)?;
+            wait_event(&events, &name)?;
         }
-        insist(port, "/readyz")?;
+        get_with_retry(port, "/readyz")?;
         cluster.member_mut(number).kill()?;
         cluster.links().heal();
         cluster.restart(number)?;

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use ::tests::cluster::Settings;
+use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::kvorumctl;
 use ::tests::node::Flavor;
 use ::tests::{Cluster, Program, root, until};
@@ -12,11 +12,11 @@ use anyhow::{Context, ensure};
 
 use crate::torture::storage::load::Load;
 
-const LONG: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 /// Checked operations between two steps.
 const OPERATIONS: u64 = 2_000;
 
-fn released(commit: &str) -> anyhow::Result<Program> {
+fn build_release(commit: &str) -> anyhow::Result<Program> {
     let built = Command::new(root().join(".ci/released")).arg(commit).output()?;
     ensure!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
     Ok(Program { path: String::from_utf8(built.stdout)?.trim().into(), flavor: Flavor::Kvorum })
@@ -33,18 +33,21 @@ fn rolling_upgrade_from_0_2_with_a_rollback_loses_nothing() -> anyhow::Result<()
 }
 
 fn upgrade_from(commit: &str, old_format: &str) -> anyhow::Result<()> {
-    let (old, new) = (released(commit)?, Program::kvorum()?);
+    let (old, new) = (build_release(commit)?, Program::kvorum()?);
     let backups = tempfile::tempdir()?;
     let archive = format!("--archive-dir={}", backups.path().join("archive").display());
-    let settings =
-        Settings::new(&old, 3).on_disk().flags(&["--bcrypt-cost=4", "--corrupt-check-time=1s", &archive]);
+    let settings = ClusterConfig::new(&old, 3).on_disk().flags(&[
+        "--bcrypt-cost=4",
+        "--corrupt-check-time=1s",
+        &archive,
+    ]);
     let mut cluster = Cluster::start(&settings)?;
     let format = |cluster: &Cluster, number| {
         fs::read_to_string(cluster.member(number).data_dir().join("member/format"))
     };
     let wait_for_format = |cluster: &Cluster, wanted: &str| {
         let has_it = |number| format(cluster, number).is_ok_and(|format| format == wanted);
-        until(LONG, || (0..3).all(has_it).then_some(())).context("the level is not raised")
+        until(TIMEOUT, || (0..3).all(has_it).then_some(())).context("the level is not raised")
     };
     // Restores what the members have archived, whichever versions they run. It must reach a write from before.
     let ensure_restorable = |cluster: &Cluster| {
@@ -53,7 +56,7 @@ fn upgrade_from(commit: &str, old_format: &str) -> anyhow::Result<()> {
         let target = format!("--data-dir={}", backups.path().join(wanted.to_string()).display());
         let restore =
             || kvorumctl(&["snapshot", "restore", &archive, &format!("--to-revision={wanted}"), &target]);
-        until(LONG, || restore().ok()).map_or_else(restore, Ok)
+        until(TIMEOUT, || restore().ok()).map_or_else(restore, Ok)
     };
     wait_for_format(&cluster, old_format)?;
     // The old version can answer from an old state after its start, so nobody reads at single members.

@@ -16,7 +16,7 @@ pub(crate) fn findings(document: &str, sources: &[Source]) -> Vec<Finding> {
     let Some(Table { rows }) = table_after(document, "## Advisories") else {
         return vec![Finding::new(DOCUMENT, 0, "has no table below `## Advisories`")];
     };
-    let tests: BTreeSet<&str> = sources.iter().flat_map(|source| functions(&source.text)).collect();
+    let tests: BTreeSet<&str> = sources.iter().flat_map(|source| function_names(&source.text)).collect();
     let mut findings = Vec::new();
     if rows.len() < ADVISORIES_MIN {
         findings.push(Finding::new(DOCUMENT, 0, format!("has {} advisories; there were more", rows.len())));
@@ -37,14 +37,14 @@ pub(crate) fn findings(document: &str, sources: &[Source]) -> Vec<Finding> {
 }
 
 /// The names of all functions.
-fn functions(text: &str) -> impl Iterator<Item = &str> {
+fn function_names(text: &str) -> impl Iterator<Item = &str> {
     let after =
         text.lines().filter_map(|line| line.trim_start().trim_start_matches("async ").strip_prefix("fn "));
     after.filter_map(|rest| rest.split(['(', '<']).next())
 }
 
 #[test]
-fn a_test_that_is_not_there_is_seen() {
+fn missing_advisory_test_is_reported() {
     let row = |tests: &str| {
         format!("## Advisories\n\n| a | b | c | tests |\n|---|---|---|---|\n| A-1 | x | y | {tests} |\n")
     };

@@ -9,25 +9,25 @@ use crate::tree::{Finding, Source};
 
 const DOCUMENT: &str = "docs/ERRORS.md";
 /// Stands for a placeholder.
-const GAP: char = '…';
+const PLACEHOLDER: char = '…';
 /// Minimum number of texts, to detect that the search no longer works.
 pub(crate) const TEXTS_MIN: usize = 400;
 
 /// Code that precedes a message.
-const MARKS: [&str; 5] = ["#[error(", "warn!(", "error!(", ".fail(format!(", "Refusal::new("];
+const MESSAGE_MARKERS: [&str; 5] = ["#[error(", "warn!(", "error!(", ".fail(format!(", "Refusal::new("];
 
 /// Finds texts that are not listed, and listed texts that are not in the code.
 pub(crate) fn findings(document: &str, sources: &[Source], texts_min: usize) -> Vec<Finding> {
     let mut said = BTreeMap::new();
     let mut everything = String::new();
-    for Source { path, text } in sources.iter().filter(|source| is_ours(&source.path)) {
+    for Source { path, text } in sources.iter().filter(|source| is_product_source(&source.path)) {
         let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-        for found in texts(path, text) {
+        for found in messages_in_source(path, text) {
             said.entry(found).or_insert_with(|| path.clone());
         }
-        everything.push_str(&plain(text).replace("\\\"", "\""));
+        everything.push_str(&replace_placeholders(text).replace("\\\"", "\""));
     }
-    let listed = listed(document);
+    let listed = documented_messages(document);
     let mut findings = Vec::new();
     if said.len() < texts_min {
         let what = format!("only {} texts were found in the sources", said.len());
@@ -38,7 +38,7 @@ pub(crate) fn findings(document: &str, sources: &[Source], texts_min: usize) -> 
         Finding::new(path, 0, format!("contains the message {text:?}, which is missing in {DOCUMENT}"))
     }));
     for text in listed.iter().filter(|text| !said.contains_key(*text)) {
-        let longest = text.split(GAP).max_by_key(|part| part.len()).unwrap_or_default();
+        let longest = text.split(PLACEHOLDER).max_by_key(|part| part.len()).unwrap_or_default();
         if !everything.contains(longest) {
             findings.push(Finding::new(DOCUMENT, 0, format!("lists {text:?}, which is not in the code")));
         }
@@ -47,32 +47,32 @@ pub(crate) fn findings(document: &str, sources: &[Source], texts_min: usize) -> 
 }
 
 /// Whether a file belongs to kvorum or kvorumctl, and is not a test.
-fn is_ours(path: &str) -> bool {
+fn is_product_source(path: &str) -> bool {
     let is_test = path.contains("/tests") || path.ends_with("_tests.rs") || path.contains("double");
     !is_test && (path.starts_with("gateway/src/") || path.starts_with("crates/") && path.contains("/src/"))
 }
 
 /// The messages in the first cells of all tables.
-fn listed(document: &str) -> BTreeSet<String> {
+fn documented_messages(document: &str) -> BTreeSet<String> {
     let rows = document.lines().filter_map(|line| line.strip_prefix("| "));
     let cells = rows.filter_map(|row| row.split(" | ").next());
     cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).map(str::to_owned).collect()
 }
 
 /// The messages in a file.
-fn texts(path: &str, text: &str) -> Vec<String> {
+fn messages_in_source(path: &str, text: &str) -> Vec<String> {
     let mut found = Vec::new();
-    for mark in MARKS {
+    for mark in MESSAGE_MARKERS {
         for (at, _) in text.match_indices(mark) {
             let before = text[..at].chars().next_back();
             if !before.is_some_and(|c| c.is_alphanumeric() || c == '_') {
-                found.extend(argument(&text[at + mark.len()..]));
+                found.extend(first_string_argument(&text[at + mark.len()..]));
             }
         }
     }
     // The tables of errors of v3 and v2.
     let (mark, is_table) = match path {
-        "crates/api/src/fault.rs" => (" = ", true),
+        "crates/api/src/error.rs" => (" = ", true),
         "gateway/src/v2/response.rs" => (" => \"", true),
         _ => ("", false),
     };
@@ -83,22 +83,22 @@ fn texts(path: &str, text: &str) -> Vec<String> {
                 let word = rest[..*start].trim();
                 word.is_empty() || word.ends_with(',') && !word.contains([' ', '('])
             });
-            found.extend(start.map(|start| literal(&rest[start + 1..]).0));
+            found.extend(start.map(|start| parse_string_literal(&rest[start + 1..]).0));
         }
     }
-    let mut texts: Vec<String> = found.iter().map(|text| shape(text)).collect();
+    let mut texts: Vec<String> = found.iter().map(|text| normalize_message(text)).collect();
     texts.retain(|text| text.chars().filter(char::is_ascii_alphabetic).count() > 2);
     texts
 }
 
 /// The first literal that is a separate argument, not the name or value of a field.
-fn argument(text: &str) -> Option<String> {
+fn first_string_argument(text: &str) -> Option<String> {
     let (mut rest, mut depth, mut previous) = (text, 0_u32, '(');
     while let Some(c) = rest.chars().next() {
         rest = &rest[c.len_utf8()..];
         match c {
             '"' => {
-                let (found, bytes) = literal(rest);
+                let (found, bytes) = parse_string_literal(rest);
                 if depth == 0 && (previous == '(' || previous == ',') {
                     return Some(found);
                 }
@@ -117,7 +117,7 @@ fn argument(text: &str) -> Option<String> {
 }
 
 /// The content of a literal that starts after its opening quote, and its length in bytes including the closing quote.
-fn literal(text: &str) -> (String, usize) {
+fn parse_string_literal(text: &str) -> (String, usize) {
     let mut end = 0;
     let mut is_escaped = false;
     for c in text.chars() {
@@ -129,11 +129,11 @@ fn literal(text: &str) -> (String, usize) {
         }
     }
     let inner = text.get(..end.saturating_sub(1)).unwrap_or_default();
-    (plain(inner).replace("\\\"", "\"").replace("\\n", " "), end)
+    (replace_placeholders(inner).replace("\\\"", "\"").replace("\\n", " "), end)
 }
 
 /// Joins the lines of a literal, and replaces backticks by `'`.
-fn plain(text: &str) -> String {
+fn replace_placeholders(text: &str) -> String {
     let mut lines = text.lines();
     let mut plain = lines.next().unwrap_or_default().to_owned();
     for line in lines {
@@ -149,7 +149,7 @@ fn plain(text: &str) -> String {
 }
 
 /// Replaces each placeholder by a gap.
-fn shape(text: &str) -> String {
+fn normalize_message(text: &str) -> String {
     let (mut shape, mut depth) = (String::new(), 0_u32);
     let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
@@ -158,8 +158,8 @@ fn shape(text: &str) -> String {
             '{' => depth += 1,
             '}' => {
                 depth = depth.saturating_sub(1);
-                if !shape.ends_with(GAP) {
-                    shape.push(GAP);
+                if !shape.ends_with(PLACEHOLDER) {
+                    shape.push(PLACEHOLDER);
                 }
             }
             _ if depth == 0 => shape.push(c),
@@ -170,7 +170,7 @@ fn shape(text: &str) -> String {
 }
 
 #[test]
-fn what_is_not_listed_and_what_is_not_said_are_seen() {
+fn undocumented_and_obsolete_messages_are_reported() {
     let source = |text: &str| Source { path: "crates/a/src/lib.rs".to_owned(), text: text.to_owned() };
     let sources = [source(concat!(
         "#[error(\"cannot read {path}: \\\n   `{why}`\")]\nwarn!({ \"a-b\" } = 1, c = \"d\", \"it \\\"is\\\" slow\"); ",

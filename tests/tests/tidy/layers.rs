@@ -12,7 +12,7 @@ use crate::tree::{Finding, Source};
 const HEADING: &str = "## The crates";
 
 /// Packages outside of the layers. They may use every crate, and no crate may use them.
-const BESIDE: [&str; 4] = ["tests", "sim", "fuzz", "bench"];
+const UNLAYERED_PACKAGES: [&str; 4] = ["tests", "sim", "fuzz", "bench"];
 
 /// The file that contains the table.
 const DOCUMENT: &str = "docs/ARCHITECTURE.md";
@@ -43,7 +43,7 @@ impl CrateTable {
             };
             let layer: u8 = layer.parse().with_context(|| format!("`{layer}` is not a layer number"))?;
             let name = name.trim_matches(['`', '/']).to_owned();
-            let rules = rules(layer, uses)?;
+            let rules = parse_rules(layer, uses)?;
             ensure!(crate_table.by_name.insert(name.clone(), rules).is_none(), "{name} is there twice");
         }
         ensure!(!crate_table.by_name.is_empty(), "the table is empty");
@@ -59,7 +59,7 @@ impl CrateTable {
                 findings.push(Finding::new(&package.path, 0, "has no name"));
                 continue;
             };
-            if BESIDE.contains(&name) {
+            if UNLAYERED_PACKAGES.contains(&name) {
                 continue;
             }
             seen.push(name);
@@ -69,7 +69,7 @@ impl CrateTable {
                     0,
                     format!("`{name}` is not in the table of {DOCUMENT}"),
                 )),
-                Some(rules) => findings.extend(self.reaches_too_far(package, name, rules)),
+                Some(rules) => findings.extend(self.forbidden_dependencies(package, name, rules)),
             }
         }
         let missing = self.by_name.keys().filter(|name| !seen.contains(&name.as_str()));
@@ -77,9 +77,9 @@ impl CrateTable {
         findings
     }
 
-    fn reaches_too_far(&self, package: &Source, name: &str, rules: &CrateRules) -> Vec<Finding> {
+    fn forbidden_dependencies(&self, package: &Source, name: &str, rules: &CrateRules) -> Vec<Finding> {
         let forbidden = |used: &str| match self.by_name.get(used) {
-            None => BESIDE.contains(&used),
+            None => UNLAYERED_PACKAGES.contains(&used),
             Some(target) => {
                 let allowed = rules.layers.contains(&target.layer)
                     || rules.crates.iter().any(|allowed| allowed == used);
@@ -98,7 +98,7 @@ impl CrateTable {
     }
 }
 
-fn rules(layer: u8, uses: &str) -> anyhow::Result<CrateRules> {
+fn parse_rules(layer: u8, uses: &str) -> anyhow::Result<CrateRules> {
     let mut rules = CrateRules { layer, layers: Vec::new(), crates: Vec::new() };
     for word in uses.split([',', ';']).map(|word| word.trim().trim_matches('`')) {
         match word {
@@ -128,7 +128,7 @@ mod tests {
         | 0 | `types` | nouns | – |\n| 1 | `store` | rows | 0 |\n| 2 | `mvcc` | keys | 0, store |\n\
         | 3 | `watch` | events | mvcc, 0 |\n| 5 | `gateway/` | door | types |\n";
 
-    fn found(packages: &[(&str, &str)]) -> Vec<String> {
+    fn check_packages(packages: &[(&str, &str)]) -> Vec<String> {
         let crate_table = CrateTable::read(TABLE).expect("well-formed");
         let mut all = vec![
             ("types", ""),
@@ -155,13 +155,13 @@ mod tests {
     }
 
     #[test]
-    fn what_the_table_allows_passes() {
-        assert_eq!(found(&[]), Vec::<String>::new());
-        assert_eq!(found(&[("tests", "types store mvcc watch gateway")]), Vec::<String>::new());
+    fn allowed_dependencies_pass() {
+        assert_eq!(check_packages(&[]), Vec::<String>::new());
+        assert_eq!(check_packages(&[("tests", "types store mvcc watch gateway")]), Vec::<String>::new());
     }
 
     #[test]
-    fn each_way_to_break_it_is_seen() {
+    fn each_layer_violation_is_reported() {
         for (package, what) in [
             (("store", "mvcc"), "`store` may not use `mvcc`"),
             (("types", "store"), "`types` may not use `store`"),
@@ -171,15 +171,15 @@ mod tests {
             (("stray", ""), "`stray` is not in the table"),
             (("watch", "removed"), "`watch` does not exist"),
         ] {
-            let found = found(&[package]);
+            let found = check_packages(&[package]);
             assert!(found.len() == 1 && found[0].contains(what), "{what}: {found:?}");
         }
     }
 
     #[test]
-    fn the_cell_of_uses_is_read() {
-        assert_eq!(rules(4, "api, 0–3").expect("well-formed").layers, [0, 1, 2, 3]);
-        assert_eq!(rules(2, "all").expect("well-formed").layers, [0, 1]);
+    fn may_use_column_is_parsed() {
+        assert_eq!(parse_rules(4, "api, 0–3").expect("well-formed").layers, [0, 1, 2, 3]);
+        assert_eq!(parse_rules(2, "all").expect("well-formed").layers, [0, 1]);
         assert!(CrateTable::read("## The crates\n\n| a |\n|---|\n| x |\n").is_err());
     }
 }

@@ -14,53 +14,53 @@ mod tree;
 
 use tree::{Finding, Tree};
 
-fn check(findings: &[Finding]) {
+fn assert_no_findings(findings: &[Finding]) {
     let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
     assert!(lines.is_empty(), "\n{}\n", lines.join("\n"));
 }
 
-fn tree() -> Tree {
+fn read_tree() -> Tree {
     Tree::read(&::tests::root()).expect("the work tree can be read")
 }
 
 #[test]
-fn crates_use_only_lower_floors_and_the_table_names_them_all() {
+fn crate_dependencies_match_the_layer_table() {
     let document =
         std::fs::read_to_string(::tests::root().join("docs/ARCHITECTURE.md")).expect("it can be read");
     let crate_table = layers::CrateTable::read(&document).expect("the table of crates can be read");
-    check(&crate_table.findings(&tree().packages));
+    assert_no_findings(&crate_table.findings(&read_tree().packages));
 }
 
 #[test]
-fn manifests_inherit_what_the_workspace_says() {
-    check(&manifests::findings(&tree().packages));
+fn manifests_inherit_workspace_settings() {
+    assert_no_findings(&manifests::findings(&read_tree().packages));
 }
 
 #[test]
-fn sources_keep_the_rules() {
-    check(&sources::findings(&tree().sources));
+fn source_files_follow_the_style_rules() {
+    assert_no_findings(&sources::findings(&read_tree().sources));
 }
 
 #[test]
-fn every_advisory_has_tests_that_are_there() {
+fn every_advisory_names_existing_tests() {
     let document = std::fs::read_to_string(::tests::root().join("docs/SECURITY.md")).expect("it can be read");
-    check(&advisories::findings(&document, &tree().sources));
+    assert_no_findings(&advisories::findings(&document, &read_tree().sources));
 }
 
 #[test]
 fn every_message_is_in_the_list_of_errors() {
     let document = std::fs::read_to_string(::tests::root().join("docs/ERRORS.md")).expect("it can be read");
-    check(&errors::findings(&document, &tree().sources, errors::TEXTS_MIN));
+    assert_no_findings(&errors::findings(&document, &read_tree().sources, errors::TEXTS_MIN));
 }
 
 #[test]
 fn subsystems_import_only_lower_ones() {
-    check(&imports::findings(&tree().sources));
+    assert_no_findings(&imports::findings(&read_tree().sources));
 }
 
 #[test]
 fn every_name_in_the_architecture_exists() {
     let document =
         std::fs::read_to_string(::tests::root().join("docs/ARCHITECTURE.md")).expect("it can be read");
-    check(&names::findings(&document, &tree().sources));
+    assert_no_findings(&names::findings(&document, &read_tree().sources));
 }

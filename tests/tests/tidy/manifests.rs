@@ -52,10 +52,10 @@ pub(crate) fn name(manifest: &str) -> Option<&str> {
 
 /// Finds all violations in manifests.
 pub(crate) fn findings(packages: &[Source]) -> Vec<Finding> {
-    packages.iter().flat_map(of_one).collect()
+    packages.iter().flat_map(check_manifest).collect()
 }
 
-fn of_one(package: &Source) -> Vec<Finding> {
+fn check_manifest(package: &Source) -> Vec<Finding> {
     let entries = entries(&package.text);
     let says = |section: &str, key: &str, value: &str| {
         entries.iter().any(|entry| (entry.section, entry.key, entry.value) == (section, key, value))
@@ -92,7 +92,7 @@ fn of_one(package: &Source) -> Vec<Finding> {
 mod tests {
     use super::*;
 
-    fn found(text: &str) -> Vec<String> {
+    fn check_text(text: &str) -> Vec<String> {
         let package = Source { path: "x/Cargo.toml".to_owned(), text: text.to_owned() };
         findings(&[package]).iter().map(ToString::to_string).collect()
     }
@@ -101,13 +101,13 @@ mod tests {
         [dependencies]\nbytes.workspace = true\ntokio = { workspace = true, features = [\"fs\"] }\n";
 
     #[test]
-    fn a_good_manifest_passes() {
-        assert_eq!(found(GOOD), Vec::<String>::new());
+    fn valid_manifest_passes() {
+        assert_eq!(check_text(GOOD), Vec::<String>::new());
         assert_eq!(name(GOOD), Some("x"));
     }
 
     #[test]
-    fn each_omission_is_seen() {
+    fn each_missing_manifest_setting_is_reported() {
         for (good, bad, what) in [
             ("[lints]\nworkspace = true", "", "lints"),
             ("publish.workspace = true", "publish = true", "published"),
@@ -116,7 +116,7 @@ mod tests {
             ("[dependencies]", "[dev-dependencies]\nrand = \"1\"\n[dependencies]", "`rand` is not inherited"),
             ("[dependencies]", "[dependencies.rand]\nversion = \"1\"\n[dependencies]", "hides a dependency"),
         ] {
-            let found = found(&GOOD.replace(good, bad));
+            let found = check_text(&GOOD.replace(good, bad));
             assert!(found.len() == 1 && found[0].contains(what), "{what}: {found:?}");
         }
     }

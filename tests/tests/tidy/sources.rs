@@ -19,19 +19,26 @@ const FORBIDDEN: [(&str, &str); 6] = [
 pub(crate) fn findings(sources: &[Source]) -> Vec<Finding> {
     sources
         .iter()
-        .flat_map(|source| [opening(source), words(source), queues(source), pauses(source)])
+        .flat_map(|source| {
+            [
+                check_module_doc(source),
+                check_forbidden_words(source),
+                check_unbounded_queues(source),
+                check_sleeps(source),
+            ]
+        })
         .flatten()
         .collect()
 }
 
-fn opening(source: &Source) -> Vec<Finding> {
+fn check_module_doc(source: &Source) -> Vec<Finding> {
     if source.text.starts_with("//! ") {
         return Vec::new();
     }
     vec![Finding::new(&source.path, 1, "does not start with `//!`: describe its purpose and invariants")]
 }
 
-fn words(source: &Source) -> Vec<Finding> {
+fn check_forbidden_words(source: &Source) -> Vec<Finding> {
     lines(source)
         .flat_map(|(line, text)| {
             FORBIDDEN
@@ -42,7 +49,7 @@ fn words(source: &Source) -> Vec<Finding> {
         .collect()
 }
 
-fn queues(source: &Source) -> Vec<Finding> {
+fn check_unbounded_queues(source: &Source) -> Vec<Finding> {
     lines(source)
         .filter(|(_, text)| !text.trim_start().starts_with("//") && makes_unbounded_queue(text))
         .map(|(line, _)| Finding::new(&source.path, line, "a queue without a limit; add a named limit"))
@@ -66,7 +73,7 @@ fn makes_unbounded_queue(text: &str) -> bool {
 }
 
 /// Sleeping in a test relies on timing. Where it is necessary, a comment above must explain it.
-fn pauses(source: &Source) -> Vec<Finding> {
+fn check_sleeps(source: &Source) -> Vec<Finding> {
     let all: Vec<(usize, &str)> = lines(source).collect();
     let tests_from = if is_test(&source.path) {
         Some(0)
@@ -102,24 +109,24 @@ fn lines(source: &Source) -> impl Iterator<Item = (usize, &str)> {
 mod tests {
     use super::*;
 
-    fn found(path: &str, text: &str) -> Vec<String> {
+    fn check_text(path: &str, text: &str) -> Vec<String> {
         let source = Source { path: path.to_owned(), text: text.to_owned() };
         findings(&[source]).iter().map(ToString::to_string).collect()
     }
 
     #[test]
-    fn a_good_file_passes() {
+    fn valid_source_file_passes() {
         let text = "//! What it is.\n\nfn f() {\n    let (a, b) = tokio::sync::mpsc::channel(1);\n    let end = Bound::Unbounded;\n}\n";
-        assert_eq!(found("crates/x/src/lib.rs", text), Vec::<String>::new());
+        assert_eq!(check_text("crates/x/src/lib.rs", text), Vec::<String>::new());
         let text =
             concat!("//! What it is.\n\n// Reason to sleep: there is no event.\nthread::sl", "eep(pause);\n");
-        assert_eq!(found("tests/tests/x.rs", text), Vec::<String>::new());
+        assert_eq!(check_text("tests/tests/x.rs", text), Vec::<String>::new());
         let text = concat!("//! What it is.\n\nthread::sl", "eep(pause);\n");
-        assert_eq!(found("crates/x/src/lib.rs", text), Vec::<String>::new(), "the server may sleep");
+        assert_eq!(check_text("crates/x/src/lib.rs", text), Vec::<String>::new(), "the server may sleep");
     }
 
     #[test]
-    fn each_way_to_break_a_rule_is_seen() {
+    fn each_style_violation_is_reported() {
         for (path, text, what) in [
             ("a.rs", concat!("#[", "ignore]\nfn f() {}"), "does not run"),
             ("a.rs", concat!("#[", "ignore = \"slow\"]\nfn f() {}"), "does not run"),
@@ -139,9 +146,9 @@ mod tests {
             ("crates/a/src/tests.rs", concat!("thread::sl", "eep(x);"), "wait for a condition"),
             ("tests/a.rs", concat!("tokio::time::sl", "eep(x).await;"), "wait for a condition"),
         ] {
-            let found = found(path, &format!("//! What it is.\n{text}\n"));
+            let found = check_text(path, &format!("//! What it is.\n{text}\n"));
             assert!(found.len() == 1 && found[0].contains(what), "{what}: {found:?}");
         }
-        assert_eq!(found("a.rs", "use std::fs;\n").len(), 1);
+        assert_eq!(check_text("a.rs", "use std::fs;\n").len(), 1);
     }
 }

@@ -154,19 +154,19 @@ pub(super) fn revision_of(header: Option<ResponseHeader>) -> Result<i64> {
 }
 
 /// The first key and the end of the range of all keys under `folder`, which has no slash at its end.
-pub(super) fn prefix(folder: &str) -> (Bytes, Bytes) {
+pub(super) fn prefix_range(folder: &str) -> (Bytes, Bytes) {
     (format!("{folder}/").into(), format!("{folder}0").into())
 }
 
 /// A request for all keys under `folder`.
-pub(super) fn range_of(folder: &str) -> RangeRequest {
-    let (key, range_end) = prefix(folder);
+pub(super) fn prefix_get(folder: &str) -> RangeRequest {
+    let (key, range_end) = prefix_range(folder);
     RangeRequest { key, range_end, ..RangeRequest::default() }
 }
 
 /// A request to watch all keys under `folder` with their previous values.
-pub(super) fn watch_of(folder: &str) -> WatchCreateRequest {
-    let (key, range_end) = prefix(folder);
+pub(super) fn prefix_watch(folder: &str) -> WatchCreateRequest {
+    let (key, range_end) = prefix_range(folder);
     WatchCreateRequest { key, range_end, prev_kv: true, ..WatchCreateRequest::default() }
 }
 

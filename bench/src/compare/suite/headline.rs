@@ -8,18 +8,20 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use tokio::time::sleep;
 
-use super::{flow, medium};
+use super::{medium, scenario_run};
+use crate::compare::cases::{LoadCase, Routing, system_order};
 use crate::compare::cluster::Cluster;
-use crate::compare::points::{Place, Point, order};
-use crate::compare::streams::Flow;
+use crate::compare::streams::ScenarioRun;
 use crate::compare::systems::System;
-use crate::compare::table::{Grid, Results, median, mib, names, short, spread, times};
-use crate::compare::{Settings, measure_point, note, server, shape};
+use crate::compare::table::{
+    Results, TextTable, format_number, format_ratio, format_spread, median, mib, to_strings,
+};
+use crate::compare::{Settings, measure_case, record_failure, server, workload_spec};
 use crate::load;
 use crate::stream::{
-    EVENT_P99, EVENTS_PER_CPU_SECOND, EVENTS_PER_SECOND, Fanout, Figure, OTHERS, Scenario, Target, Wanted,
+    EVENT_P99, EVENTS_PER_CPU_SECOND, EVENTS_PER_SECOND, Fanout, Figure, Goal, OTHER_CPU, Scenario, Target,
 };
-use crate::workload::Kind;
+use crate::workload::LoadKind;
 
 const WARM_UP: Duration = Duration::from_millis(500);
 /// Time for followers to apply the prepared keys: v2 reads are not linearizable.
@@ -39,7 +41,7 @@ const ANON: &str = "anon MiB";
 /// What a line measures.
 enum Load {
     Idle,
-    Requests(Point),
+    Requests(LoadCase),
     Watches,
 }
 
@@ -50,59 +52,61 @@ struct Group {
 }
 
 fn groups(scale: u64) -> Vec<Group> {
-    let one = |kind, clients| Load::Requests(Point::new(kind, clients));
+    let one = |kind, clients| Load::Requests(LoadCase::new(kind, clients));
     let large = |kind, clients| {
-        Load::Requests(Point {
+        Load::Requests(LoadCase {
             keys: 100_000 / scale,
             value_bytes: LARGE_VALUE_BYTES,
-            ..Point::new(kind, clients)
+            ..LoadCase::new(kind, clients)
         })
     };
-    let three = |kind, clients| Load::Requests(Point::at(kind, clients, Place::Spread));
-    let v2 = |kind, clients| Load::Requests(Point { keys: 250, ..Point::at(kind, clients, Place::Spread) });
+    let three = |kind, clients| Load::Requests(LoadCase::for_cluster(kind, clients, Routing::Spread));
+    let v2 = |kind, clients| {
+        Load::Requests(LoadCase { keys: 250, ..LoadCase::for_cluster(kind, clients, Routing::Spread) })
+    };
     let group = |members, lines| Group { members, lines };
     vec![
         group(
             1,
             vec![
                 ("idle member", Load::Idle),
-                ("put, 1 client", one(Kind::Put, 1)),
-                ("put, 64 clients", one(Kind::Put, 64)),
-                ("compare-and-swap", one(Kind::Cas, 64)),
+                ("put, 1 client", one(LoadKind::Put, 1)),
+                ("put, 64 clients", one(LoadKind::Put, 64)),
+                ("compare-and-swap", one(LoadKind::Cas, 64)),
             ],
         ),
-        group(3, vec![("put, 64 clients, three members", three(Kind::Put, 64))]),
+        group(3, vec![("put, 64 clients, three members", three(LoadKind::Put, 64))]),
         group(1, vec![("put with a watch on each of 1,000 keys", Load::Watches)]),
         group(
             1,
             vec![
-                ("linearizable get", one(Kind::Get, 64)),
-                ("range of 500 keys", one(Kind::Page, LIST_CLIENTS)),
+                ("linearizable get", one(LoadKind::Get, 64)),
+                ("range of 500 keys", one(LoadKind::Page, LIST_CLIENTS)),
             ],
         ),
         group(
             1,
             vec![
-                ("values of 6 KB: range of 500", large(Kind::Page, LIST_CLIENTS)),
-                ("values of 6 KB: put", large(Kind::Put, 64)),
+                ("values of 6 KB: range of 500", large(LoadKind::Page, LIST_CLIENTS)),
+                ("values of 6 KB: put", large(LoadKind::Put, 64)),
             ],
         ),
         group(
             3,
             vec![
-                ("three members: v2 get", v2(Kind::V2Get, 64)),
-                ("three members: v2 recursive list of 250", v2(Kind::V2List, LIST_CLIENTS)),
-                ("three members: v2 put", v2(Kind::V2Put, 64)),
-                ("three members: v2 put with TTL and prevExist", v2(Kind::V2PutTtl, 64)),
-                ("three members: v2 in-order POST", v2(Kind::V2Post, 64)),
+                ("three members: v2 get", v2(LoadKind::V2Get, 64)),
+                ("three members: v2 recursive list of 250", v2(LoadKind::V2List, LIST_CLIENTS)),
+                ("three members: v2 put", v2(LoadKind::V2Put, 64)),
+                ("three members: v2 put with TTL and prevExist", v2(LoadKind::V2PutTtl, 64)),
+                ("three members: v2 in-order POST", v2(LoadKind::V2Post, 64)),
             ],
         ),
         group(
             3,
             vec![
-                ("three members: JSON get", three(Kind::JsonRange, 64)),
-                ("three members: JSON range of 500", three(Kind::JsonPage, LIST_CLIENTS)),
-                ("three members: JSON put", three(Kind::JsonPut, 64)),
+                ("three members: JSON get", three(LoadKind::JsonRange, 64)),
+                ("three members: JSON range of 500", three(LoadKind::JsonPage, LIST_CLIENTS)),
+                ("three members: JSON put", three(LoadKind::JsonPut, 64)),
             ],
         ),
     ]
@@ -112,10 +116,10 @@ fn groups(scale: u64) -> Vec<Group> {
 pub(super) async fn measure(settings: &Settings, systems: &[System], results: &mut Results) {
     for round in 1..=settings.rounds {
         for (at, group) in groups(settings.scale).iter().enumerate() {
-            for turn in order(systems.len(), round as usize + at) {
+            for turn in system_order(systems.len(), round as usize + at) {
                 let system = &systems[turn];
                 if let Err(error) = measure_group(settings, system, round, group, &mut results.flows).await {
-                    note(results, medium(settings), "headline", system, &error);
+                    record_failure(results, medium(settings), "headline", system, &error);
                 }
             }
         }
@@ -127,13 +131,13 @@ async fn measure_group(
     system: &System,
     round: u64,
     group: &Group,
-    flows: &mut Vec<Flow>,
+    flows: &mut Vec<ScenarioRun>,
 ) -> Result<()> {
     // Dropped last: the servers must have exited before their folder is deleted.
-    let folder = settings.folder(medium(settings))?;
+    let folder = settings.temp_dir(medium(settings))?;
     let mut cluster = Cluster::start(system, folder.path(), group.members).await?;
     if let Some((_, Load::Requests(first))) = group.lines.first()
-        && first.kind.needs().is_some()
+        && first.kind.prerequisite().is_some()
     {
         prepare(system, &mut cluster, first, round).await?;
     }
@@ -141,16 +145,17 @@ async fn measure_group(
         eprintln!("bench: round {round}, {}, {title}", system.name);
         let mut figures = measure_line(settings, &cluster, load, round).await.context(*title)?;
         let memory = cluster.memory()?;
-        figures.push(Figure::new(RSS, mib(memory.rss_kib), Wanted::Less));
-        figures.push(Figure::new(ANON, mib(memory.anon_kib), Wanted::Less));
-        flows.push(flow(settings, system, round, title, figures));
+        figures.push(Figure::new(RSS, mib(memory.rss_kib), Goal::Less));
+        figures.push(Figure::new(ANON, mib(memory.anon_kib), Goal::Less));
+        flows.push(scenario_run(settings, system, round, title, figures));
     }
     Ok(())
 }
 
-async fn prepare(system: &System, cluster: &mut Cluster, reader: &Point, round: u64) -> Result<()> {
-    let leader = cluster.leader().await?.at;
-    load::prepare(&shape(reader, round, cluster.endpoints(Place::Leader, leader, None)), false).await?;
+async fn prepare(system: &System, cluster: &mut Cluster, reader: &LoadCase, round: u64) -> Result<()> {
+    let leader = cluster.leader().await?.index;
+    load::prepare(&workload_spec(reader, round, cluster.endpoints(Routing::Leader, leader, None)), false)
+        .await?;
     sleep(REPLICATION_PAUSE).await;
     // After a burst of writes, etcd 3.4 copies a buffer of that size for every read until it is restarted.
     if system.version.starts_with("etcd 3.4.") {
@@ -158,7 +163,7 @@ async fn prepare(system: &System, cluster: &mut Cluster, reader: &Point, round: 
         cluster.restart(system).await?;
     }
     if reader.value_bytes == LARGE_VALUE_BYTES {
-        server::settle(cluster.servers()).await?;
+        server::wait_until_idle(cluster.servers()).await?;
     }
     Ok(())
 }
@@ -175,7 +180,7 @@ async fn measure_line(
             return Ok(Vec::new());
         }
         Load::Requests(point) => {
-            let (report, elections) = measure_point(settings, cluster, point, round, WARM_UP).await?;
+            let (report, elections) = measure_case(settings, cluster, point, round, WARM_UP).await?;
             ensure!(report.failures == 0, "calls failed: {:?}", report.failure_texts);
             ensure!(elections == 0, "the leader was lost");
             let cpu_us = report.server_cpu_us.context("no CPU time")?;
@@ -198,15 +203,15 @@ async fn measure_line(
                 1e6 / value(EVENTS_PER_CPU_SECOND)?,
                 value(EVENTS_PER_SECOND)?,
                 value(EVENT_P99)?,
-                value(OTHERS)?,
+                value(OTHER_CPU)?,
             )
         }
     };
     Ok(vec![
-        Figure::new(CPU, cpu_us, Wanted::Less),
-        Figure::new(THROUGHPUT, throughput, Wanted::More),
-        Figure::new(P99, p99_ms, Wanted::Less),
-        Figure::new(OTHERS, others, Wanted::Less),
+        Figure::new(CPU, cpu_us, Goal::Less),
+        Figure::new(THROUGHPUT, throughput, Goal::More),
+        Figure::new(P99, p99_ms, Goal::Less),
+        Figure::new(OTHER_CPU, others, Goal::Less),
     ])
 }
 
@@ -220,27 +225,27 @@ pub(super) fn render(results: &Results, out: &mut String) {
         first.medium, results.seconds
     );
     let head = ["load", "system", CPU, "advantage", THROUGHPUT, P99, RSS, ANON, "others %"];
-    let mut grid = Grid { head: names(&head), rows: Vec::new() };
-    for Flow { scenario, .. } in results.scenarios() {
+    let mut grid = TextTable { head: to_strings(&head), rows: Vec::new() };
+    for ScenarioRun { scenario, .. } in results.scenarios() {
         let our_cpu = median(&results.values(scenario, ours, CPU));
         for (system, _) in &results.systems {
             let values = |figure| results.values(scenario, system, figure);
             let middle = |figure| match values(figure).as_slice() {
                 [] => "-".to_owned(),
-                found => short(median(found)),
+                found => format_number(median(found)),
             };
             let cpu = values(CPU);
             let compared = system != ours && !cpu.is_empty();
             grid.rows.push(vec![
                 if system == ours { scenario.clone() } else { String::new() },
                 system.clone(),
-                spread(&cpu),
-                if compared { times(median(&cpu), our_cpu) } else { String::new() },
-                spread(&values(THROUGHPUT)),
-                spread(&values(P99)),
+                format_spread(&cpu),
+                if compared { format_ratio(median(&cpu), our_cpu) } else { String::new() },
+                format_spread(&values(THROUGHPUT)),
+                format_spread(&values(P99)),
                 middle(RSS),
                 middle(ANON),
-                middle(OTHERS),
+                middle(OTHER_CPU),
             ]);
         }
     }

@@ -1,6 +1,6 @@
 //! Suites: fixed sets of measurements with a table of their own, for `compare --suite` and `overload`.
 //!
-//! A suite records its figures as [`Flow`]s. If a system fails, the error is noted, and the others are still measured.
+//! A suite records its figures as [`ScenarioRun`]s. If a system fails, the error is noted, and the others are still measured.
 
 mod client;
 mod growth;
@@ -13,7 +13,7 @@ use tokio::task::LocalSet;
 
 pub(crate) use self::overload::load_names;
 use super::Settings;
-use super::streams::{self, Flow};
+use super::streams::{self, ScenarioRun};
 use super::systems::System;
 use super::table::Results;
 use crate::stream::Figure;
@@ -72,8 +72,14 @@ fn medium(settings: &Settings) -> &str {
     settings.media.first().map_or("disk", String::as_str)
 }
 
-fn flow(settings: &Settings, system: &System, round: u64, title: &str, figures: Vec<Figure>) -> Flow {
-    Flow {
+fn scenario_run(
+    settings: &Settings,
+    system: &System,
+    round: u64,
+    title: &str,
+    figures: Vec<Figure>,
+) -> ScenarioRun {
+    ScenarioRun {
         medium: medium(settings).to_owned(),
         scenario: title.to_owned(),
         title: title.to_owned(),

@@ -14,13 +14,13 @@ fn take_all<W>(queue: &mut FairQueue<W>, flow: &Flow) -> usize {
 }
 
 #[test]
-fn a_connection_and_a_client_leave_a_part_for_the_next() {
+fn connection_and_client_shares_leave_capacity_free() {
     let mut queue = FairQueue::<()>::new(256, 0);
     assert_eq!(take_all(&mut queue, &flow(1, 0)), 128);
     assert_eq!((1..100).map(|connection| take_all(&mut queue, &flow(1, connection))).sum::<usize>(), 64);
     assert_eq!((0..100).map(|connection| take_all(&mut queue, &flow(2, connection))).sum::<usize>(), 48);
     assert!(queue.try_take(&flow(3, 0), 16));
-    assert_eq!(queue.heaviest(), Some(&flow(1, 0).client));
+    assert_eq!(queue.heaviest_client(), Some(&flow(1, 0).client));
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn smaller_requests_pass_a_larger_one_a_limited_number_of_times() {
 }
 
 #[test]
-fn a_smaller_request_passes_a_herd_whose_first_have_been_served() {
+fn small_request_overtakes_many_large_waiters() {
     let mut queue = FairQueue::new(30, 1000);
     for client in 0..20 {
         queue.push(&flow(client, 0), 15, 1, "large").expect("the queue is short");
@@ -75,7 +75,7 @@ fn a_smaller_request_passes_a_herd_whose_first_have_been_served() {
 }
 
 #[test]
-fn a_request_above_the_capacity_is_served_alone() {
+fn request_above_capacity_is_served_alone() {
     let mut queue = FairQueue::new(100, 1000);
     assert!(queue.try_take(&flow(1, 1), 10));
     queue.push(&flow(2, 2), 500, 1, "large").expect("the queue is short");
@@ -85,7 +85,7 @@ fn a_request_above_the_capacity_is_served_alone() {
 }
 
 #[test]
-fn waiters_beyond_their_share_delay_nobody_else() {
+fn waiters_over_their_share_do_not_block_other_flows() {
     let mut queue = FairQueue::new(100, 1000);
     assert!(queue.try_take(&flow(1, 1), 50));
     queue.push(&flow(1, 1), 25, 1, ()).expect("the queue is short");
@@ -95,7 +95,7 @@ fn waiters_beyond_their_share_delay_nobody_else() {
 }
 
 #[test]
-fn a_full_queue_refuses_only_who_has_filled_it() {
+fn full_queue_refuses_only_the_flow_that_filled_it() {
     let mut queue = FairQueue::new(1, 100);
     assert!(queue.try_take(&flow(1, 1), 1));
     assert_eq!((0..200).filter_map(|_| queue.push(&flow(1, 1), 1, 1, ())).count(), 50);
@@ -106,7 +106,7 @@ proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn every_waiter_is_served_within_the_capacity_and_nothing_is_left(
+    fn random_steps_serve_all_waiters_within_capacity(
         steps in prop::collection::vec((0..4_u8, 0..3_u8, 0..3_u64, 1..120_usize), 0..200),
     ) {
         let mut queue = FairQueue::new(100, usize::MAX);

@@ -1,20 +1,20 @@
 //! Tests authorization against a model without intervals, which checks every possible key.
 
 use ::auth::Auth;
-use command::Signed;
+use command::AuthoredCommand;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 use types::{
-    Access, AuthChange, AuthRefusal, Author, Compare, CompareResult, CompareTarget, Identity, Permission,
+    Access, AuthChange, AuthOpError, Author, Compare, CompareResult, CompareTarget, Identity, Permission,
     RangeEnd, RangeQuery,
 };
 
 use super::*;
-use crate::guard;
+use crate::authorize;
 
 /// Combinations of author, command and permissions.
 const COMBINATIONS: usize = 120_000;
 /// Combinations for each set of permissions.
-const EACH: usize = 400;
+const COMBINATIONS_PER_SETUP: usize = 400;
 
 const USERS: [&str; 4] = ["alice", "bob", "carol", "dave"];
 const ROLES: [&str; 4] = ["r1", "r2", "r3", "r4"];
@@ -72,13 +72,13 @@ fn all_keys() -> Vec<Vec<u8>> {
 
 /// What the model knows about a user.
 #[derive(Default)]
-struct Known {
+struct ModelUser {
     is_root: bool,
     permissions: Vec<Permission>,
 }
 
 struct Model {
-    users: Vec<(String, Known)>,
+    users: Vec<(String, ModelUser)>,
     revision: u64,
     keys: Vec<Vec<u8>>,
     /// The attached keys of each lease.
@@ -86,7 +86,7 @@ struct Model {
 }
 
 impl Model {
-    fn may_key(known: &Known, write: bool, key: &[u8]) -> bool {
+    fn permits_key(known: &ModelUser, write: bool, key: &[u8]) -> bool {
         known.permissions.iter().any(|permission| {
             let fits = match permission.access {
                 Access::Read => !write,
@@ -103,40 +103,41 @@ impl Model {
         })
     }
 
-    fn may(&self, known: &Known, write: bool, range: &KeyRange) -> bool {
+    fn permits_range(&self, known: &ModelUser, write: bool, range: &KeyRange) -> bool {
         let single = |range: &KeyRange| matches!(range.end, RangeEnd::Single);
         if single(range) || range.is_empty() {
-            return Self::may_key(known, write, &range.start);
+            return Self::permits_key(known, write, &range.start);
         }
-        self.keys.iter().filter(|key| range.contains(key)).all(|key| Self::may_key(known, write, key))
+        self.keys.iter().filter(|key| range.contains(key)).all(|key| Self::permits_key(known, write, key))
     }
 
     fn attached(&self, id: LeaseId) -> &[Vec<u8>] {
         self.leases.iter().find(|(known, _)| *known == id).map_or(&[], |(_, keys)| keys)
     }
 
-    fn may_put(&self, known: &Known, put: &Put) -> bool {
+    fn permits_put(&self, known: &ModelUser, put: &Put) -> bool {
         let own = KeyRange::single(put.key.clone());
-        self.may(known, true, &own)
-            && self.attached(put.lease).iter().all(|key| Self::may_key(known, true, key))
-            && (!put.prev_kv || self.may(known, false, &own))
+        self.permits_range(known, true, &own)
+            && self.attached(put.lease).iter().all(|key| Self::permits_key(known, true, key))
+            && (!put.prev_kv || self.permits_range(known, false, &own))
     }
 
-    fn may_delete(&self, known: &Known, delete: &DeleteRange) -> bool {
-        self.may(known, true, &delete.range) && (!delete.prev_kv || self.may(known, false, &delete.range))
+    fn permits_delete(&self, known: &ModelUser, delete: &DeleteRange) -> bool {
+        self.permits_range(known, true, &delete.range)
+            && (!delete.prev_kv || self.permits_range(known, false, &delete.range))
     }
 
-    fn may_txn(&self, known: &Known, txn: &Txn) -> bool {
-        txn.compare.iter().all(|compare| self.may(known, false, &compare.range))
+    fn permits_txn(&self, known: &ModelUser, txn: &Txn) -> bool {
+        txn.compare.iter().all(|compare| self.permits_range(known, false, &compare.range))
             && txn.success.iter().chain(&txn.failure).all(|op| match op {
-                TxnOp::Range(query) => self.may(known, false, &query.range),
-                TxnOp::Put(put) => self.may_put(known, put),
-                TxnOp::Delete(delete) => self.may_delete(known, delete),
-                TxnOp::Txn(inner) => self.may_txn(known, inner),
+                TxnOp::Range(query) => self.permits_range(known, false, &query.range),
+                TxnOp::Put(put) => self.permits_put(known, put),
+                TxnOp::Delete(delete) => self.permits_delete(known, delete),
+                TxnOp::Txn(inner) => self.permits_txn(known, inner),
             })
     }
 
-    fn judge(&self, author: &Author, command: &Command) -> bool {
+    fn permits(&self, author: &Author, command: &Command) -> bool {
         let identity = match author {
             Author::Member => return true,
             Author::Nobody => return matches!(command, Command::Auth(AuthChange::Authenticate { .. })),
@@ -146,24 +147,24 @@ impl Model {
         let is_root = known.is_some_and(|known| known.is_root);
         let fresh = identity.revision >= self.revision;
         let of_keys =
-            |may: &dyn Fn(&Known) -> bool| fresh && known.is_some_and(|known| is_root || may(known));
+            |may: &dyn Fn(&ModelUser) -> bool| fresh && known.is_some_and(|known| is_root || may(known));
         match command {
-            Command::Put(put) => of_keys(&|known| self.may_put(known, put)),
-            Command::DeleteRange(delete) => of_keys(&|known| self.may_delete(known, delete)),
-            Command::Txn(txn) => of_keys(&|known| self.may_txn(known, txn)),
+            Command::Put(put) => of_keys(&|known| self.permits_put(known, put)),
+            Command::DeleteRange(delete) => of_keys(&|known| self.permits_delete(known, delete)),
+            Command::Txn(txn) => of_keys(&|known| self.permits_txn(known, txn)),
             Command::GrantLease { .. } | Command::Auth(AuthChange::Authenticate { .. }) => true,
             Command::RevokeLeases(leases) => leases.iter().all(|lease| {
                 let keys = self.attached(lease.id);
                 keys.is_empty()
                     || is_root
-                    || of_keys(&|known| keys.iter().all(|key| Self::may_key(known, true, key)))
+                    || of_keys(&|known| keys.iter().all(|key| Self::permits_key(known, true, key)))
             }),
             _ => is_root,
         }
     }
 }
 
-fn some_put(chance: &mut Chance, lease: LeaseId) -> Put {
+fn random_put(chance: &mut Chance, lease: LeaseId) -> Put {
     Put {
         key: Key::new(chance.name()).expect("not empty"),
         value: Bytes::new(),
@@ -174,7 +175,7 @@ fn some_put(chance: &mut Chance, lease: LeaseId) -> Put {
     }
 }
 
-fn some_txn(chance: &mut Chance, depth: usize) -> Txn {
+fn random_txn(chance: &mut Chance, depth: usize) -> Txn {
     let compares = chance.below(2);
     let compare = (0..compares).map(|_| Compare {
         range: chance.range(),
@@ -185,27 +186,27 @@ fn some_txn(chance: &mut Chance, depth: usize) -> Txn {
     let mut branch = || -> Vec<TxnOp> {
         let count = chance.below(3);
         let mut op = || match chance.below(if depth == 0 { 3 } else { 4 }) {
-            0 => TxnOp::Range(RangeQuery::of(chance.range())),
+            0 => TxnOp::Range(RangeQuery::new(chance.range())),
             1 => {
                 let lease = LeaseId(chance.below(4) as i64);
-                TxnOp::Put(some_put(chance, lease))
+                TxnOp::Put(random_put(chance, lease))
             }
             2 => TxnOp::Delete(DeleteRange { range: chance.range(), prev_kv: chance.happens(2) }),
-            _ => TxnOp::Txn(some_txn(chance, depth - 1)),
+            _ => TxnOp::Txn(random_txn(chance, depth - 1)),
         };
         (0..count).map(|_| op()).collect()
     };
     Txn { compare, success: branch(), failure: branch() }
 }
 
-fn some_command(chance: &mut Chance) -> Command {
+fn random_command(chance: &mut Chance) -> Command {
     match chance.below(14) {
         0..=3 => {
             let lease = LeaseId(chance.below(4) as i64);
-            Command::Put(some_put(chance, lease))
+            Command::Put(random_put(chance, lease))
         }
         4..=6 => Command::DeleteRange(DeleteRange { range: chance.range(), prev_kv: chance.happens(2) }),
-        7..=8 => Command::Txn(some_txn(chance, 2)),
+        7..=8 => Command::Txn(random_txn(chance, 2)),
         9 => {
             let revoke = |id: usize| Revocation { id: LeaseId(id as i64), born: None };
             let count = 1 + chance.below(2);
@@ -228,7 +229,7 @@ fn some_command(chance: &mut Chance) -> Command {
     }
 }
 
-fn some_author(chance: &mut Chance, revision: u64) -> Author {
+fn random_author(chance: &mut Chance, revision: u64) -> Author {
     match chance.below(10) {
         0 => Author::Nobody,
         1 => Author::Member,
@@ -241,8 +242,8 @@ fn some_author(chance: &mut Chance, revision: u64) -> Author {
     }
 }
 
-fn change(machine: &mut Machine, change: AuthChange) -> Result<Effect, Refused> {
-    let signed = Signed { author: Author::Member, command: Command::Auth(change) };
+fn change_auth(machine: &mut StateMachine, change: AuthChange) -> Result<Effect, CommandError> {
+    let signed = AuthoredCommand { author: Author::Member, command: Command::Auth(change) };
     let entry = Entry {
         index: Index(machine.position().index.0 + 1),
         term: Term(2),
@@ -254,52 +255,57 @@ fn change(machine: &mut Machine, change: AuthChange) -> Result<Effect, Refused> 
 }
 
 /// A machine with random users, roles, permissions and leases, and the corresponding model.
-fn some_rights(chance: &mut Chance, machine: &mut Machine) -> Model {
-    let mut users: Vec<(String, Known)> = vec![("root".into(), Known { is_root: true, ..Known::default() })];
+fn random_accounts(chance: &mut Chance, machine: &mut StateMachine) -> Model {
+    let mut users: Vec<(String, ModelUser)> =
+        vec![("root".into(), ModelUser { is_root: true, ..ModelUser::default() })];
     let mut roles: Vec<(&str, Vec<Permission>)> = ROLES.iter().map(|role| (*role, Vec::new())).collect();
     for (role, permissions) in &mut roles {
-        change(machine, AuthChange::AddRole { name: (*role).into() }).expect("new");
+        change_auth(machine, AuthChange::AddRole { name: (*role).into() }).expect("new");
         for _ in 0..chance.below(4) {
             let (key, range_end) = chance.wire_range();
             let access = *chance.one(&[Access::Read, Access::Write, Access::ReadWrite]);
             let permission = Permission { access, key, range_end };
             let role = (*role).to_owned();
             let granted =
-                change(machine, AuthChange::GrantPermission { role, permission: permission.clone() });
+                change_auth(machine, AuthChange::GrantPermission { role, permission: permission.clone() });
             if granted.is_ok() {
                 permissions.retain(|old| old.key != permission.key || old.range_end != permission.range_end);
                 permissions.push(permission);
             } else {
-                assert_eq!(granted, Err(Refused::Auth(AuthRefusal::InvalidManagement)), "{permission:?}");
+                assert_eq!(
+                    granted,
+                    Err(CommandError::Auth(AuthOpError::InvalidManagement)),
+                    "{permission:?}"
+                );
             }
         }
     }
     for user in USERS {
-        change(machine, AuthChange::AddUser { name: user.into(), hash: None }).expect("new");
-        let mut known = Known::default();
+        change_auth(machine, AuthChange::AddUser { name: user.into(), hash: None }).expect("new");
+        let mut known = ModelUser::default();
         for (role, permissions) in &roles {
             if chance.happens(2) {
-                change(machine, AuthChange::GrantRole { user: user.into(), role: (*role).into() })
+                change_auth(machine, AuthChange::GrantRole { user: user.into(), role: (*role).into() })
                     .expect("both exist");
                 known.permissions.extend(permissions.iter().cloned());
             }
         }
         users.push((user.to_owned(), known));
     }
-    change(machine, AuthChange::AddUser { name: "root".into(), hash: None }).expect("new");
-    change(machine, AuthChange::GrantRole { user: "root".into(), role: "root".into() })
+    change_auth(machine, AuthChange::AddUser { name: "root".into(), hash: None }).expect("new");
+    change_auth(machine, AuthChange::GrantRole { user: "root".into(), role: "root".into() })
         .expect("the root role exists");
-    change(machine, AuthChange::Enable).expect("there is a root user");
+    change_auth(machine, AuthChange::Enable).expect("there is a root user");
     Model { users, revision: machine.auth().revision(), keys: all_keys(), leases: Vec::new() }
 }
 
-fn attach(machine: &mut Machine, chance: &mut Chance) -> Vec<(LeaseId, Vec<Vec<u8>>)> {
+fn attach_random_keys(machine: &mut StateMachine, chance: &mut Chance) -> Vec<(LeaseId, Vec<Vec<u8>>)> {
     let mut leases = Vec::new();
     for id in 1..4 {
         let mut commands = vec![Command::GrantLease { id: LeaseId(id), ttl: 9 }];
         let mut keys: Vec<Vec<u8>> = Vec::new();
         for _ in 0..chance.below(3) {
-            let put = some_put(chance, LeaseId(id));
+            let put = random_put(chance, LeaseId(id));
             let key = put.key.as_bytes().to_vec();
             // A key is attached to one lease only.
             let taken = leases.iter().any(|(_, keys): &(LeaseId, Vec<Vec<u8>>)| keys.contains(&key));
@@ -315,20 +321,20 @@ fn attach(machine: &mut Machine, chance: &mut Chance) -> Vec<(LeaseId, Vec<Vec<u
 }
 
 #[test]
-fn nobody_gets_more_or_less_than_a_model_that_looks_at_each_key() {
+fn authorization_agrees_with_per_key_model() {
     let mut chance = Chance(TestRng::deterministic_rng(RngAlgorithm::ChaCha));
     let (mut allowed, mut refused) = (0, 0);
     while allowed + refused < COMBINATIONS {
         let options = Options::in_memory();
-        let mut machine = founded("/guarded", &options);
-        let leases = attach(&mut machine, &mut chance);
-        let model = Model { leases, ..some_rights(&mut chance, &mut machine) };
+        let mut machine = bootstrapped("/guarded", &options);
+        let leases = attach_random_keys(&mut machine, &mut chance);
+        let model = Model { leases, ..random_accounts(&mut chance, &mut machine) };
         let auth: &Auth = machine.auth();
-        for _ in 0..EACH {
-            let command = some_command(&mut chance);
-            let author = some_author(&mut chance, model.revision);
-            let expect = model.judge(&author, &command);
-            let got = guard::may(auth, machine.leases(), &author, &command);
+        for _ in 0..COMBINATIONS_PER_SETUP {
+            let command = random_command(&mut chance);
+            let author = random_author(&mut chance, model.revision);
+            let expect = model.permits(&author, &command);
+            let got = authorize::authorize(auth, machine.leases(), &author, &command);
             assert_eq!(got.is_ok(), expect, "{author:?} sends {command:?}: {got:?}");
             if expect { allowed += 1 } else { refused += 1 }
         }
@@ -337,15 +343,15 @@ fn nobody_gets_more_or_less_than_a_model_that_looks_at_each_key() {
 }
 
 #[test]
-fn users_and_roles_are_there_again_after_a_start() {
+fn users_and_roles_survive_restart() {
     let options = Options::in_memory();
-    let mut machine = founded("/kept", &options);
-    let model = some_rights(&mut Chance(TestRng::deterministic_rng(RngAlgorithm::ChaCha)), &mut machine);
-    let kept = |machine: &Machine| {
+    let mut machine = bootstrapped("/kept", &options);
+    let model = random_accounts(&mut Chance(TestRng::deterministic_rng(RngAlgorithm::ChaCha)), &mut machine);
+    let kept = |machine: &StateMachine| {
         let auth = machine.auth();
         let rights = ["root", "alice", "bob", "carol", "dave"].map(|user| auth.rights(user));
         let permissions = ROLES.map(|role| auth.permissions(role).expect("the role exists"));
-        (auth.stamp(), auth.users(), auth.roles(), rights, permissions)
+        (auth.enabled_revision(), auth.users(), auth.roles(), rights, permissions)
     };
     let before = kept(&machine);
     assert_eq!(before.0, Some(model.revision));
@@ -356,7 +362,7 @@ fn users_and_roles_are_there_again_after_a_start() {
 
 // CVE-2026-33343: nested operations are checked like all others.
 #[test]
-fn cve_2026_33343_nested_transactions_are_judged() {
+fn cve_2026_33343_nested_transactions_need_permissions() {
     let secret = || KeyRange::single(key("secret"));
     let nested = |op: TxnOp| Txn {
         success: vec![TxnOp::Txn(Txn { failure: vec![op], ..Txn::default() })],
@@ -364,36 +370,43 @@ fn cve_2026_33343_nested_transactions_are_judged() {
     };
     let put = Put { key: key("secret"), ..put_of("k") };
     for op in [
-        TxnOp::Range(RangeQuery::of(secret())),
+        TxnOp::Range(RangeQuery::new(secret())),
         TxnOp::Put(put),
         TxnOp::Delete(DeleteRange { range: secret(), prev_kv: false }),
     ] {
-        assert_eq!(asked(&Command::Txn(nested(op))), Err(AuthRefusal::Denied));
+        assert_eq!(authorize_alice(&Command::Txn(nested(op))), Err(AuthOpError::Denied));
     }
-    assert_eq!(asked(&Command::Txn(nested(TxnOp::Put(put_of("k"))))), Ok(()));
+    assert_eq!(authorize_alice(&Command::Txn(nested(TxnOp::Put(put_of("k"))))), Ok(()));
 }
 
 // CVE-2026-44283: a transaction must not reveal previous values, or attach a key to somebody else's lease.
 #[test]
-fn cve_2026_44283_previous_values_and_leases_in_transactions_are_judged() {
+fn cve_2026_44283_prev_kv_and_lease_in_txn_need_permissions() {
     let txn = |put: Put| Command::Txn(Txn { success: vec![TxnOp::Put(put)], ..Txn::default() });
     for make in [Command::Put as fn(Put) -> Command, |put| {
         Command::Txn(Txn { success: vec![TxnOp::Put(put)], ..Txn::default() })
     }] {
-        assert_eq!(asked(&make(put_of("k"))), Ok(()), "alice may write it");
-        assert_eq!(asked(&make(Put { prev_kv: true, ..put_of("k") })), Err(AuthRefusal::Denied));
-        assert_eq!(asked(&make(Put { lease: LeaseId(1), ..put_of("k") })), Err(AuthRefusal::Denied));
-        assert_eq!(asked(&make(Put { lease: LeaseId(2), ..put_of("k") })), Ok(()), "the lease has no keys");
+        assert_eq!(authorize_alice(&make(put_of("k"))), Ok(()), "alice may write it");
+        assert_eq!(authorize_alice(&make(Put { prev_kv: true, ..put_of("k") })), Err(AuthOpError::Denied));
+        assert_eq!(
+            authorize_alice(&make(Put { lease: LeaseId(1), ..put_of("k") })),
+            Err(AuthOpError::Denied)
+        );
+        assert_eq!(
+            authorize_alice(&make(Put { lease: LeaseId(2), ..put_of("k") })),
+            Ok(()),
+            "the lease has no keys"
+        );
     }
-    assert_eq!(asked(&txn(Put { lease: LeaseId(1), ..put_of("k") })), Err(AuthRefusal::Denied));
+    assert_eq!(authorize_alice(&txn(Put { lease: LeaseId(1), ..put_of("k") })), Err(AuthOpError::Denied));
 }
 
 // CVE-2026-33413: compactions, alarms and leases require permissions.
 #[test]
-fn cve_2026_33413_what_had_no_guard_has_one() {
+fn cve_2026_33413_compact_alarm_and_lease_need_permissions() {
     let nobody = |command: &Command| {
-        let machine = guarded();
-        guard::may(machine.auth(), machine.leases(), &Author::Nobody, command)
+        let machine = machine_with_auth();
+        authorize::authorize(machine.auth(), machine.leases(), &Author::Nobody, command)
     };
     let of_lease = |id| Command::RevokeLeases(vec![Revocation { id: LeaseId(id), born: None }]);
     for command in [
@@ -403,23 +416,23 @@ fn cve_2026_33413_what_had_no_guard_has_one() {
         of_lease(2),
         Command::AddMember(member(7, "x")),
     ] {
-        assert_eq!(nobody(&command), Err(AuthRefusal::UserEmpty), "{command:?}");
+        assert_eq!(nobody(&command), Err(AuthOpError::UserEmpty), "{command:?}");
     }
     for command in [Command::Compact(1), alarm(true, 1, AlarmKind::NoSpace), of_lease(1)] {
-        assert_eq!(asked(&command), Err(AuthRefusal::Denied), "{command:?}");
+        assert_eq!(authorize_alice(&command), Err(AuthOpError::Denied), "{command:?}");
     }
-    assert_eq!(asked(&of_lease(2)), Ok(()));
+    assert_eq!(authorize_alice(&of_lease(2)), Ok(()));
 }
 
 // Passwords are changed when others know them: their old authentication then becomes invalid, even that of root.
 #[test]
-fn no_proof_outlives_the_password_that_it_came_from() {
-    let mut machine = guarded();
-    let of_then = |user: &str, machine: &Machine| {
+fn password_change_invalidates_earlier_authentication() {
+    let mut machine = machine_with_auth();
+    let of_then = |user: &str, machine: &StateMachine| {
         Author::User(Identity { user: user.into(), revision: machine.auth().revision() })
     };
-    let may = |machine: &Machine, author: &Author, command: &Command| {
-        guard::may(machine.auth(), machine.leases(), author, command)
+    let may = |machine: &StateMachine, author: &Author, command: &Command| {
+        authorize::authorize(machine.auth(), machine.leases(), author, command)
     };
     let (root, alice) = (of_then("root", &machine), of_then("alice", &machine));
     let of_root = [
@@ -430,42 +443,46 @@ fn no_proof_outlives_the_password_that_it_came_from() {
         Command::GrantLease { id: LeaseId(5), ttl: 9 },
         Command::RevokeLeases(vec![Revocation { id: LeaseId(1), born: None }]),
     ];
-    change(&mut machine, AuthChange::AddRole { name: "other".into() }).expect("new");
+    change_auth(&mut machine, AuthChange::AddRole { name: "other".into() }).expect("new");
     for command in &of_root {
         assert_eq!(may(&machine, &root, command), Ok(()), "other changes do not matter: {command:?}");
     }
-    change(&mut machine, AuthChange::SetPassword { name: "root".into(), hash: "x".into() }).expect("known");
+    change_auth(&mut machine, AuthChange::SetPassword { name: "root".into(), hash: "x".into() })
+        .expect("known");
     for command in &of_root {
-        assert_eq!(may(&machine, &root, command), Err(AuthRefusal::OldRevision), "{command:?}");
+        assert_eq!(may(&machine, &root, command), Err(AuthOpError::OldRevision), "{command:?}");
         assert_eq!(may(&machine, &of_then("root", &machine), command), Ok(()), "{command:?}");
     }
     assert_eq!(may(&machine, &alice, &Command::GrantLease { id: LeaseId(5), ttl: 9 }), Ok(()));
     // A new user with the same name is another user.
-    change(&mut machine, AuthChange::DeleteUser { name: "alice".into() }).expect("known");
-    change(&mut machine, AuthChange::AddUser { name: "alice".into(), hash: None }).expect("new");
-    change(&mut machine, AuthChange::GrantRole { user: "alice".into(), role: "root".into() }).expect("known");
-    assert_eq!(may(&machine, &alice, &Command::Compact(1)), Err(AuthRefusal::OldRevision));
+    change_auth(&mut machine, AuthChange::DeleteUser { name: "alice".into() }).expect("known");
+    change_auth(&mut machine, AuthChange::AddUser { name: "alice".into(), hash: None }).expect("new");
+    change_auth(&mut machine, AuthChange::GrantRole { user: "alice".into(), role: "root".into() })
+        .expect("known");
+    assert_eq!(may(&machine, &alice, &Command::Compact(1)), Err(AuthOpError::OldRevision));
 }
 
 // etcd 3.5 checked nothing while there was no space: anybody could disable authentication (etcd-io/etcd#22386).
 #[test]
-fn rights_hold_while_there_is_no_room() {
-    let mut machine = guarded();
-    let raise = Signed { author: Author::Member, command: alarm(true, 1, AlarmKind::NoSpace) };
+fn permissions_are_enforced_during_nospace_alarm() {
+    let mut machine = machine_with_auth();
+    let raise = AuthoredCommand { author: Author::Member, command: alarm(true, 1, AlarmKind::NoSpace) };
     let revision = machine.auth().revision();
-    let by_alice =
-        |command| Signed { author: Author::User(Identity { user: "alice".into(), revision }), command };
+    let by_alice = |command| AuthoredCommand {
+        author: Author::User(Identity { user: "alice".into(), revision }),
+        command,
+    };
     let secret = KeyRange::single(key("secret"));
     let steps = [
         (raise, None),
-        (by_alice(Command::Auth(AuthChange::Disable)), Some(AuthRefusal::Denied)),
+        (by_alice(Command::Auth(AuthChange::Disable)), Some(AuthOpError::Denied)),
         (
             by_alice(Command::DeleteRange(DeleteRange { range: secret, prev_kv: false })),
-            Some(AuthRefusal::Denied),
+            Some(AuthOpError::Denied),
         ),
         (
             by_alice(Command::RevokeLeases(vec![Revocation { id: LeaseId(1), born: None }])),
-            Some(AuthRefusal::Denied),
+            Some(AuthOpError::Denied),
         ),
     ];
     for (signed, refusal) in steps {
@@ -474,7 +491,7 @@ fn rights_hold_while_there_is_no_room() {
         let entry = Entry { index, term: Term(2), data, awaited: vec![0] };
         let outcomes = machine.apply(&[entry]).expect("well-formed").outcomes;
         let outcome = outcomes.into_iter().flatten().next().expect("one").result;
-        assert_eq!(outcome.err(), refusal.map(Refused::Auth), "{signed:?}");
+        assert_eq!(outcome.err(), refusal.map(CommandError::Auth), "{signed:?}");
     }
 }
 
@@ -490,9 +507,9 @@ fn put_of(text: &'static str) -> Put {
 }
 
 /// alice may only write `k`. The key `secret` is attached to lease 1, and lease 2 has no keys.
-fn guarded() -> Machine {
+fn machine_with_auth() -> StateMachine {
     let options = Options::in_memory();
-    let mut machine = founded("/alice", &options);
+    let mut machine = bootstrapped("/alice", &options);
     let secret = Put { key: key("secret"), lease: LeaseId(1), ..put_of("k") };
     let commands = [
         Command::GrantLease { id: LeaseId(1), ttl: 9 },
@@ -511,14 +528,14 @@ fn guarded() -> Machine {
         AuthChange::GrantRole { user: "alice".into(), role: "r".into() },
         AuthChange::Enable,
     ] {
-        change(&mut machine, step).expect("legal");
+        change_auth(&mut machine, step).expect("legal");
     }
     machine
 }
 
-fn asked(command: &Command) -> Result<(), AuthRefusal> {
-    let machine = guarded();
+fn authorize_alice(command: &Command) -> Result<(), AuthOpError> {
+    let machine = machine_with_auth();
     let revision = machine.auth().revision();
     let author = Author::User(Identity { user: "alice".into(), revision });
-    guard::may(machine.auth(), machine.leases(), &author, command)
+    authorize::authorize(machine.auth(), machine.leases(), &author, command)
 }

@@ -5,7 +5,7 @@ use types::{History, HistoryId};
 
 use super::*;
 
-fn apply_encoded(machine: &mut Machine, steps: &[Bytes]) {
+fn apply_encoded(machine: &mut StateMachine, steps: &[Bytes]) {
     let entry = |(index, data): (u64, &Bytes)| Entry {
         index: Index(index),
         term: Term(2),
@@ -17,8 +17,8 @@ fn apply_encoded(machine: &mut Machine, steps: &[Bytes]) {
 }
 
 #[test]
-fn first_id_counts_even_in_one_run() {
-    let mut machine = founded("/history", &Options::in_memory());
+fn first_history_id_wins_even_in_one_batch() {
+    let mut machine = bootstrapped("/history", &Options::in_memory());
     apply_encoded(&mut machine, &[7, 8].map(|id| command::encode_history(HistoryId(id))));
     assert_eq!(history(machine.store()).expect("read"), Some(History::new(HistoryId(7), Index(2), None)));
     assert_eq!(cluster_level(machine.store()).expect("read"), 3);
@@ -28,16 +28,16 @@ fn first_id_counts_even_in_one_run() {
 fn restored_members_agree_whatever_the_indexes_and_checkpoints_of_their_leases() {
     let (id, position) = (LeaseId(5), Position { index: Index(2), term: Term(9) });
     let restored = |commands: &[Command]| {
-        let mut machine = founded("/rebase", &Options::in_memory());
+        let mut machine = bootstrapped("/rebase", &Options::in_memory());
         apply(&mut machine, commands);
         apply_encoded(&mut machine, &[command::encode_history(HistoryId(7))]);
         let store = Arc::clone(machine.store());
         machine.rebase(position).expect("written");
-        let mut machine = Machine::open(Arc::clone(&store)).expect("open");
+        let mut machine = StateMachine::open(Arc::clone(&store)).expect("open");
         assert_eq!((machine.position(), history(&store).expect("read")), (position, None));
         let remaining = machine.leases().get(id).expect("kept").remaining;
         apply_encoded(&mut machine, &[command::encode_level(3)]);
-        let content = content_hash(&store.moment(), &mut || true).expect("read");
+        let content = content_hash(&store.snapshot(), &mut || true).expect("read");
         (remaining, (restore_hash(&store).expect("read"), content, machine.fingerprints().newest()))
     };
     let grant = |ttl| Command::GrantLease { id, ttl };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use command::{Checkpoint, Command, Effect, Outcome, Refused, Revocation};
+use command::{Checkpoint, Command, CommandError, Effect, Outcome, Revocation};
 use proptest::prelude::*;
 use store::Options;
 use types::{
@@ -10,11 +10,11 @@ use types::{
     TxnOp,
 };
 
-use super::{entries, founded, open};
+use super::{bootstrapped, entries, open};
 use crate::*;
 
 #[derive(Clone, Debug)]
-enum Step {
+enum LeaseOp {
     Grant {
         id: i64,
         ttl: i64,
@@ -47,21 +47,21 @@ enum Step {
     Restart,
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
+fn arb_ops() -> impl Strategy<Value = Vec<LeaseOp>> {
     let id = 0..5i64;
     let key = 0..6u8;
     let step = prop_oneof![
-        3 => (id.clone(), 1..20i64).prop_map(|(id, ttl)| Step::Grant { id, ttl }),
+        3 => (id.clone(), 1..20i64).prop_map(|(id, ttl)| LeaseOp::Grant { id, ttl }),
         2 => prop::collection::vec((id.clone(), prop::option::of(any::<bool>())), 1..3)
-            .prop_map(|ids| Step::Revoke { ids }),
+            .prop_map(|ids| LeaseOp::Revoke { ids }),
         1 => (id.clone(), any::<bool>(), 0..20i64)
-            .prop_map(|(id, current, remaining)| Step::Checkpoint { id, current, remaining }),
+            .prop_map(|(id, current, remaining)| LeaseOp::Checkpoint { id, current, remaining }),
         8 => (key.clone(), id.clone(), prop::bool::weighted(0.2))
-            .prop_map(|(key, lease, ignore_lease)| Step::Put { key, lease, ignore_lease }),
-        2 => (key.clone(), key.clone()).prop_map(|(from, to)| Step::Delete { from, to }),
+            .prop_map(|(key, lease, ignore_lease)| LeaseOp::Put { key, lease, ignore_lease }),
+        2 => (key.clone(), key.clone()).prop_map(|(from, to)| LeaseOp::Delete { from, to }),
         3 => (key.clone(), id, key, any::<bool>())
-            .prop_map(|(key, lease, delete, there)| Step::Txn { key, lease, delete, there }),
-        1 => Just(Step::Restart),
+            .prop_map(|(key, lease, delete, there)| LeaseOp::Txn { key, lease, delete, there }),
+        1 => Just(LeaseOp::Restart),
     ];
     prop::collection::vec(step, 1..60)
 }
@@ -70,20 +70,20 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 struct Model {
     revision: u64,
     /// The leases with their terms.
-    leases: BTreeMap<i64, Terms>,
+    leases: BTreeMap<i64, LeaseInfo>,
     keys: BTreeMap<u8, i64>,
 }
 
 impl Model {
-    fn apply(&mut self, command: &Step, index: Index) -> Result<Effect, Refused> {
+    fn apply(&mut self, command: &LeaseOp, index: Index) -> Result<Effect, CommandError> {
         match command {
-            Step::Grant { id: 0, .. } => Err(Refused::LeaseNotFound),
-            Step::Grant { id, .. } if self.leases.contains_key(id) => Err(Refused::LeaseExists),
-            Step::Grant { id, ttl } => {
-                self.leases.insert(*id, Terms { ttl: *ttl, remaining: 0, born: index, deadline: None });
+            LeaseOp::Grant { id: 0, .. } => Err(CommandError::LeaseNotFound),
+            LeaseOp::Grant { id, .. } if self.leases.contains_key(id) => Err(CommandError::LeaseExists),
+            LeaseOp::Grant { id, ttl } => {
+                self.leases.insert(*id, LeaseInfo { ttl: *ttl, remaining: 0, born: index, deadline: None });
                 Ok(Effect::Granted { id: LeaseId(*id), ttl: *ttl, born: index })
             }
-            Step::Revoke { ids } => {
+            LeaseOp::Revoke { ids } => {
                 let mut revoked = Vec::new();
                 for (id, current) in ids {
                     if *current == Some(false) {
@@ -95,9 +95,13 @@ impl Model {
                     self.keys.retain(|_, lease| lease != id);
                     self.revision += u64::from(self.keys.len() < before);
                 }
-                if revoked.is_empty() { Err(Refused::LeaseNotFound) } else { Ok(Effect::Revoked(revoked)) }
+                if revoked.is_empty() {
+                    Err(CommandError::LeaseNotFound)
+                } else {
+                    Ok(Effect::Revoked(revoked))
+                }
             }
-            Step::Checkpoint { id, current, remaining } => {
+            LeaseOp::Checkpoint { id, current, remaining } => {
                 let mut told = Vec::new();
                 if let Some(terms) = self.leases.get_mut(id).filter(|_| *current) {
                     terms.remaining = *remaining;
@@ -105,19 +109,19 @@ impl Model {
                 }
                 Ok(Effect::Checkpointed(told))
             }
-            Step::Put { key, lease, ignore_lease } => {
+            LeaseOp::Put { key, lease, ignore_lease } => {
                 self.put(*key, *lease, *ignore_lease)?;
                 self.revision += 1;
                 Ok(Effect::Put(types::PutReply::default()))
             }
-            Step::Delete { from, to } => {
+            LeaseOp::Delete { from, to } => {
                 let before = self.keys.len();
                 self.keys.retain(|key, _| !(from..to).contains(&key));
                 self.revision += u64::from(self.keys.len() < before);
                 let deleted = (before - self.keys.len()) as u64;
                 Ok(Effect::DeleteRange(types::DeleteReply { deleted, prev_kvs: vec![] }))
             }
-            Step::Txn { key, lease, delete, there } => {
+            LeaseOp::Txn { key, lease, delete, there } => {
                 let succeeded = self.keys.contains_key(key) == *there;
                 if succeeded {
                     self.put(*key, *lease, false)?;
@@ -128,30 +132,30 @@ impl Model {
                 }
                 Ok(Effect::Txn(types::TxnReply { succeeded, responses: vec![] }))
             }
-            Step::Restart => unreachable!("not a command"),
+            LeaseOp::Restart => unreachable!("not a command"),
         }
     }
 
-    fn put(&mut self, key: u8, lease: i64, ignore_lease: bool) -> Result<(), Refused> {
+    fn put(&mut self, key: u8, lease: i64, ignore_lease: bool) -> Result<(), CommandError> {
         let kept = self.keys.get(&key).copied();
         if ignore_lease {
-            return kept.map(|_| ()).ok_or(Refused::KeyNotFound);
+            return kept.map(|_| ()).ok_or(CommandError::KeyNotFound);
         }
         if lease != 0 && !self.leases.contains_key(&lease) {
-            return Err(Refused::LeaseNotFound);
+            return Err(CommandError::LeaseNotFound);
         }
         self.keys.insert(key, lease);
         Ok(())
     }
 
-    fn command(&self, step: &Step) -> Command {
+    fn command(&self, step: &LeaseOp) -> Command {
         let born = |id: &i64, current: bool| {
             let born = self.leases.get(id).map_or(Index(1), |terms| terms.born);
             if current { born } else { Index(born.0 + 1) }
         };
         match step {
-            Step::Grant { id, ttl } => Command::GrantLease { id: LeaseId(*id), ttl: *ttl },
-            Step::Revoke { ids } => Command::RevokeLeases(
+            LeaseOp::Grant { id, ttl } => Command::GrantLease { id: LeaseId(*id), ttl: *ttl },
+            LeaseOp::Revoke { ids } => Command::RevokeLeases(
                 ids.iter()
                     .map(|(id, current)| Revocation {
                         id: LeaseId(*id),
@@ -159,15 +163,15 @@ impl Model {
                     })
                     .collect(),
             ),
-            Step::Checkpoint { id, current, remaining } => Command::CheckpointLeases(vec![Checkpoint {
+            LeaseOp::Checkpoint { id, current, remaining } => Command::CheckpointLeases(vec![Checkpoint {
                 id: LeaseId(*id),
                 born: born(id, *current),
                 remaining: *remaining,
             }]),
-            Step::Put { key, lease, ignore_lease } => Command::Put(put(*key, *lease, *ignore_lease)),
-            Step::Delete { from, to } => Command::DeleteRange(delete(*from, *to)),
-            Step::Txn { key, lease, delete, there } => Command::Txn(txn(*key, *lease, *delete, *there)),
-            Step::Restart => unreachable!("not a command"),
+            LeaseOp::Put { key, lease, ignore_lease } => Command::Put(put(*key, *lease, *ignore_lease)),
+            LeaseOp::Delete { from, to } => Command::DeleteRange(delete(*from, *to)),
+            LeaseOp::Txn { key, lease, delete, there } => Command::Txn(txn(*key, *lease, *delete, *there)),
+            LeaseOp::Restart => unreachable!("not a command"),
         }
     }
 }
@@ -197,7 +201,7 @@ fn txn(number: u8, lease: i64, doomed: u8, there: bool) -> Txn {
 }
 
 /// Compares the outcome of a command, and the whole state.
-fn check(machine: &Machine, outcome: &Outcome, model: &Model, expect: &Result<Effect, Refused>) {
+fn check(machine: &StateMachine, outcome: &Outcome, model: &Model, expect: &Result<Effect, CommandError>) {
     match (&outcome.result, expect) {
         (Ok(Effect::Txn(got)), Ok(Effect::Txn(expect))) => assert_eq!(got.succeeded, expect.succeeded),
         (got, expect) => assert_eq!(got, expect),
@@ -206,7 +210,7 @@ fn check(machine: &Machine, outcome: &Outcome, model: &Model, expect: &Result<Ef
     check_state(machine, model);
 }
 
-fn check_state(machine: &Machine, model: &Model) {
+fn check_state(machine: &StateMachine, model: &Model) {
     let leases: Vec<_> = model.leases.iter().map(|(id, terms)| (LeaseId(*id), *terms)).collect();
     assert_eq!(machine.leases().list(), leases);
     for id in 0..5 {
@@ -214,7 +218,7 @@ fn check_state(machine: &Machine, model: &Model) {
         let keys: Vec<Bytes> = keys.map(|(number, _)| key(*number).into_bytes()).collect();
         assert_eq!(machine.leases().keys(LeaseId(id)), keys, "of lease {id}");
     }
-    let (_, all) = machine.mvcc().range(&RangeQuery::of(KeyRange::all())).expect("readable");
+    let (_, all) = machine.mvcc().range(&RangeQuery::new(KeyRange::all())).expect("readable");
     let got: Vec<_> = all.kvs.iter().map(|kv| (kv.key.clone(), kv.lease.0)).collect();
     let expect: Vec<_> =
         model.keys.iter().map(|(number, lease)| (key(*number).into_bytes(), *lease)).collect();
@@ -225,24 +229,24 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
 
     #[test]
-    fn leases_do_what_the_model_does(steps in steps(), run_length in 1..8usize) {
+    fn leases_agree_with_the_model(steps in arb_ops(), run_length in 1..8usize) {
         let options = Options::in_memory();
-        let mut machine = founded("/model", &options);
+        let mut machine = bootstrapped("/model", &options);
         let mut model = Model::default();
-        let mut run: Vec<(Step, Command)> = Vec::new();
-        for step in steps.into_iter().chain([Step::Restart]) {
-            let restart = matches!(step, Step::Restart);
+        let mut run: Vec<(LeaseOp, Command)> = Vec::new();
+        for step in steps.into_iter().chain([LeaseOp::Restart]) {
+            let restart = matches!(step, LeaseOp::Restart);
             if !restart {
                 // These commands refer to the current state of the model, so earlier ones must be applied first.
-                let alone = matches!(step, Step::Revoke { .. } | Step::Checkpoint { .. });
+                let alone = matches!(step, LeaseOp::Revoke { .. } | LeaseOp::Checkpoint { .. });
                 if alone {
-                    flush(&mut machine, &mut model, &mut run);
+                    apply_and_check(&mut machine, &mut model, &mut run);
                 }
                 let command = model.command(&step);
                 run.push((step, command));
             }
             if restart || run.len() >= run_length {
-                flush(&mut machine, &mut model, &mut run);
+                apply_and_check(&mut machine, &mut model, &mut run);
             }
             if restart {
                 machine.store().flush().expect("flush");
@@ -255,7 +259,7 @@ proptest! {
 }
 
 /// Applies a run as one batch, with an entry for each command, and compares the results.
-fn flush(machine: &mut Machine, model: &mut Model, run: &mut Vec<(Step, Command)>) {
+fn apply_and_check(machine: &mut StateMachine, model: &mut Model, run: &mut Vec<(LeaseOp, Command)>) {
     let before = machine.position().index.0;
     let commands: Vec<Command> = run.iter().map(|(_, command)| command.clone()).collect();
     let outcomes = machine.apply(&entries(before, &commands)).expect("well-formed").outcomes;
@@ -271,10 +275,10 @@ fn flush(machine: &mut Machine, model: &mut Model, run: &mut Vec<(Step, Command)
 }
 
 #[test]
-fn a_lease_with_very_many_keys_goes_in_one_revision() {
+fn revoke_deletes_many_keys_in_one_revision() {
     const KEYS: u32 = 100_000;
     let options = Options::in_memory();
-    let mut machine = founded("/many", &options);
+    let mut machine = bootstrapped("/many", &options);
     let put = |number: u32| {
         let key = Key::new(number.to_be_bytes().to_vec().into()).expect("not empty");
         Command::Put(Put { key, lease: LeaseId(7), ..put(0, 7, false) })

@@ -13,20 +13,20 @@ use x509_parser::x509::SubjectPublicKeyInfo;
 use super::Method;
 
 /// A signing key with its public key.
-pub(super) enum Private {
+pub(super) enum PrivateKey {
     Rsa { pkcs1: Vec<u8>, public_pkcs1: Vec<u8> },
     Ecdsa { pkcs8: Vec<u8>, point: Vec<u8> },
     Ed25519 { pkcs8: Vec<u8>, point: Vec<u8> },
 }
 
 /// The first PEM block, except for curve parameters.
-pub(super) fn block(text: &[u8]) -> Option<Pem> {
+pub(super) fn first_pem_block(text: &[u8]) -> Option<Pem> {
     // OpenSSL writes the curve parameters before the key.
     pem::parse_many(text).ok()?.into_iter().find(|block| block.tag() != "EC PARAMETERS")
 }
 
 /// The signing key; `None` if it does not fit the method.
-pub(super) fn private(method: Method, block: &Pem) -> Option<Private> {
+pub(super) fn parse_private(method: Method, block: &Pem) -> Option<PrivateKey> {
     match method {
         Method::Hs256 | Method::Hs384 | Method::Hs512 => None,
         Method::Rs256 | Method::Rs384 | Method::Rs512 | Method::Ps256 | Method::Ps384 | Method::Ps512 => {
@@ -41,17 +41,17 @@ pub(super) fn private(method: Method, block: &Pem) -> Option<Private> {
             } else {
                 pkcs1_of(block.contents())?
             };
-            Some(Private::Rsa { pkcs1, public_pkcs1 })
+            Some(PrivateKey::Rsa { pkcs1, public_pkcs1 })
         }
         Method::Es256 | Method::Es384 | Method::Es512 => {
-            let pair = ecdsa(method, block)?;
+            let pair = parse_ecdsa(method, block)?;
             let point = pair.public_key().as_ref().to_vec();
             let pkcs8 = pair.to_pkcs8v1().ok()?.as_ref().to_vec();
-            Some(Private::Ecdsa { pkcs8, point })
+            Some(PrivateKey::Ecdsa { pkcs8, point })
         }
         Method::EdDsa => {
             let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(block.contents()).ok()?;
-            Some(Private::Ed25519 {
+            Some(PrivateKey::Ed25519 {
                 point: pair.public_key().as_ref().to_vec(),
                 pkcs8: block.contents().to_vec(),
             })
@@ -69,7 +69,7 @@ pub(super) fn curve(method: Method) -> Option<&'static EcdsaSigningAlgorithm> {
     }
 }
 
-fn ecdsa(method: Method, block: &Pem) -> Option<EcdsaKeyPair> {
+fn parse_ecdsa(method: Method, block: &Pem) -> Option<EcdsaKeyPair> {
     let curve = curve(method)?;
     match block.tag() {
         "EC PRIVATE KEY" => EcdsaKeyPair::from_private_key_der(curve, block.contents()).ok(),
@@ -78,7 +78,7 @@ fn ecdsa(method: Method, block: &Pem) -> Option<EcdsaKeyPair> {
 }
 
 /// The bytes of a public key: PKCS#1 for RSA, the point for elliptic curves.
-pub(super) fn public(block: &Pem) -> Option<Vec<u8>> {
+pub(super) fn parse_public(block: &Pem) -> Option<Vec<u8>> {
     match block.tag() {
         "RSA PUBLIC KEY" => Some(block.contents().to_vec()),
         "PUBLIC KEY" => Some(key_bits(&SubjectPublicKeyInfo::from_der(block.contents()).ok()?.1)),

@@ -70,7 +70,7 @@ pub enum OptionsError {
 }
 
 /// etcd's default TTL for signed tokens.
-const TTL: Duration = Duration::from_mins(5);
+const DEFAULT_TTL: Duration = Duration::from_mins(5);
 
 impl Method {
     const ALL: [(&'static str, Self); 13] = [
@@ -114,19 +114,22 @@ impl Options {
         }
         match kind {
             "simple" => Ok(Self::Simple),
-            "jwt" => Ok(Self::Signed(SignedOptions::of(&pairs, duration)?)),
+            "jwt" => Ok(Self::Signed(SignedOptions::from_pairs(&pairs, duration)?)),
             other => Err(OptionsError::Type(other.to_owned())),
         }
     }
 }
 
 impl SignedOptions {
-    fn of(pairs: &[(&str, &str)], duration: impl Fn(&str) -> Option<Duration>) -> Result<Self, OptionsError> {
+    fn from_pairs(
+        pairs: &[(&str, &str)],
+        duration: impl Fn(&str) -> Option<Duration>,
+    ) -> Result<Self, OptionsError> {
         const KNOWN: [&str; 4] = ["sign-method", "pub-key", "priv-key", "ttl"];
         let of = |name: &str| pairs.iter().find(|(known, _)| *known == name).map_or("", |(_, value)| *value);
         let file = |name: &str| Some(of(name)).filter(|path| !path.is_empty()).map(PathBuf::from);
         let ttl = match of("ttl") {
-            "" => TTL,
+            "" => DEFAULT_TTL,
             text => duration(text).ok_or_else(|| OptionsError::Ttl(text.to_owned()))?,
         };
         let method = of("sign-method");
@@ -146,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_are_read_in_any_order_and_mistakes_are_named() {
+    fn token_options_parse_in_any_order_and_errors_are_named() {
         let seconds = |text: &str| text.strip_suffix('s')?.parse().ok().map(Duration::from_secs);
         let parse = |text: &str| Options::parse(text, seconds);
         assert_eq!(parse("simple"), Ok(Options::Simple));

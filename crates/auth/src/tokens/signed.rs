@@ -14,23 +14,23 @@ use serde_json::Number;
 use types::Identity;
 
 use super::Method;
-use super::keys::{self, Private};
+use super::keys::{self, PrivateKey};
 
 /// Signs and verifies tokens.
 pub struct Signer {
     method: Method,
     ttl: Duration,
-    signing: Option<Signing>,
-    verifying: Verifying,
+    signing_key: Option<SigningKey>,
+    verifying_key: VerifyingKey,
 }
 
-enum Signing {
+enum SigningKey {
     Library(EncodingKey),
     // `jsonwebtoken` does not support this curve.
     P521(EcdsaKeyPair),
 }
 
-enum Verifying {
+enum VerifyingKey {
     Library(DecodingKey),
     P521(Vec<u8>),
 }
@@ -73,7 +73,7 @@ struct Claims<'a> {
 /// The claims that matter in a received token. Others are skipped, because a parsed value can need much more memory than
 /// its text.
 #[derive(Clone, Deserialize)]
-struct Received {
+struct ReceivedClaims {
     username: String,
     revision: Number,
     #[serde(default, deserialize_with = "number")]
@@ -84,7 +84,7 @@ struct Received {
 
 /// The header of a token, which anybody can write.
 #[derive(Deserialize)]
-struct Head {
+struct JwtHeader {
     alg: String,
 }
 
@@ -103,22 +103,22 @@ impl Signer {
     ) -> Result<Self, SetUpError> {
         if matches!(method, Method::Hs256 | Method::Hs384 | Method::Hs512) {
             let secret = private.filter(|secret| !secret.is_empty()).ok_or(SetUpError::MissingKey)?;
-            let signing = Some(Signing::Library(EncodingKey::from_secret(secret)));
-            let verifying = Verifying::Library(DecodingKey::from_secret(secret));
-            return Ok(Self { method, ttl, signing, verifying });
+            let signing_key = Some(SigningKey::Library(EncodingKey::from_secret(secret)));
+            let verifying_key = VerifyingKey::Library(DecodingKey::from_secret(secret));
+            return Ok(Self { method, ttl, signing_key, verifying_key });
         }
         let private = private.map(|text| {
-            let key = keys::block(text).and_then(|block| keys::private(method, &block));
+            let key = keys::first_pem_block(text).and_then(|block| keys::parse_private(method, &block));
             key.ok_or(SetUpError::BadPrivateKey)
         });
         let public = public.map(|text| {
-            let key = keys::block(text).and_then(|block| keys::public(&block));
+            let key = keys::first_pem_block(text).and_then(|block| keys::parse_public(&block));
             key.ok_or(SetUpError::BadPublicKey)
         });
         let (private, public) = (private.transpose()?, public.transpose()?);
         let known = match &private {
-            Some(Private::Rsa { public_pkcs1, .. }) => Some(public_pkcs1.clone()),
-            Some(Private::Ecdsa { point, .. } | Private::Ed25519 { point, .. }) => Some(point.clone()),
+            Some(PrivateKey::Rsa { public_pkcs1, .. }) => Some(public_pkcs1.clone()),
+            Some(PrivateKey::Ecdsa { point, .. } | PrivateKey::Ed25519 { point, .. }) => Some(point.clone()),
             None => None,
         };
         if let (Some(known), Some(public)) = (&known, &public)
@@ -127,35 +127,35 @@ impl Signer {
             return Err(SetUpError::Mismatch);
         }
         let public = known.or(public).ok_or(SetUpError::MissingKey)?;
-        let signing = private.map(|private| signing(method, &private)).transpose()?;
-        Ok(Self { method, ttl, signing, verifying: verifying(method, public) })
+        let signing_key = private.map(|private| signing_key(method, &private)).transpose()?;
+        Ok(Self { method, ttl, signing_key, verifying_key: verifying_key(method, public) })
     }
 
     /// Issues a token for a user, valid for an auth revision. `now_s` is the current time in seconds since 1970.
     pub fn sign(&self, user: &str, revision: u64, now_s: i64) -> Result<String, SignError> {
         let ttl = i64::try_from(self.ttl.as_secs()).unwrap_or(i64::MAX);
         let claims = Claims { username: user, revision, exp: now_s.saturating_add(ttl) };
-        match self.signing.as_ref().ok_or(SignError::VerifyOnly)? {
-            Signing::Library(key) => {
+        match self.signing_key.as_ref().ok_or(SignError::VerifyOnly)? {
+            SigningKey::Library(key) => {
                 let algorithm = algorithm(self.method).ok_or(SignError::Failed)?;
                 jsonwebtoken::encode(&Header::new(algorithm), &claims, key).map_err(|_| SignError::Failed)
             }
-            Signing::P521(pair) => sign_p521(pair, &claims),
+            SigningKey::P521(pair) => sign_p521(pair, &claims),
         }
     }
 
     /// The user and revision of a token; `None` if the token is invalid at `now_s`.
     pub fn verify(&self, token: &str, now_s: i64) -> Option<Identity> {
-        let claims = match &self.verifying {
-            Verifying::Library(key) => {
+        let claims = match &self.verifying_key {
+            VerifyingKey::Library(key) => {
                 let mut validation = Validation::new(algorithm(self.method)?);
                 // The times are checked below, with the given clock.
                 validation.validate_exp = false;
                 validation.validate_aud = false;
                 validation.required_spec_claims.clear();
-                jsonwebtoken::decode::<Received>(token, key, &validation).ok()?.claims
+                jsonwebtoken::decode::<ReceivedClaims>(token, key, &validation).ok()?.claims
             }
-            Verifying::P521(point) => verify_p521(point, token)?,
+            VerifyingKey::P521(point) => verify_p521(point, token)?,
         };
         let time = |number: Option<Number>| match number {
             None => Some(None),
@@ -173,25 +173,25 @@ impl Signer {
     }
 }
 
-fn signing(method: Method, private: &Private) -> Result<Signing, SetUpError> {
+fn signing_key(method: Method, private: &PrivateKey) -> Result<SigningKey, SetUpError> {
     Ok(match private {
-        Private::Rsa { pkcs1, .. } => Signing::Library(EncodingKey::from_rsa_der(pkcs1)),
-        Private::Ed25519 { pkcs8, .. } => Signing::Library(EncodingKey::from_ed_der(pkcs8)),
-        Private::Ecdsa { pkcs8, .. } if method == Method::Es512 => {
+        PrivateKey::Rsa { pkcs1, .. } => SigningKey::Library(EncodingKey::from_rsa_der(pkcs1)),
+        PrivateKey::Ed25519 { pkcs8, .. } => SigningKey::Library(EncodingKey::from_ed_der(pkcs8)),
+        PrivateKey::Ecdsa { pkcs8, .. } if method == Method::Es512 => {
             let curve = keys::curve(method).ok_or(SetUpError::BadPrivateKey)?;
             let pair = EcdsaKeyPair::from_pkcs8(curve, pkcs8).map_err(|_| SetUpError::BadPrivateKey)?;
-            Signing::P521(pair)
+            SigningKey::P521(pair)
         }
-        Private::Ecdsa { pkcs8, .. } => Signing::Library(EncodingKey::from_ec_der(pkcs8)),
+        PrivateKey::Ecdsa { pkcs8, .. } => SigningKey::Library(EncodingKey::from_ec_der(pkcs8)),
     })
 }
 
-fn verifying(method: Method, public: Vec<u8>) -> Verifying {
+fn verifying_key(method: Method, public: Vec<u8>) -> VerifyingKey {
     match method {
-        Method::Es512 => Verifying::P521(public),
-        Method::Es256 | Method::Es384 => Verifying::Library(DecodingKey::from_ec_der(&public)),
-        Method::EdDsa => Verifying::Library(DecodingKey::from_ed_der(&public)),
-        _ => Verifying::Library(DecodingKey::from_rsa_der(&public)),
+        Method::Es512 => VerifyingKey::P521(public),
+        Method::Es256 | Method::Es384 => VerifyingKey::Library(DecodingKey::from_ec_der(&public)),
+        Method::EdDsa => VerifyingKey::Library(DecodingKey::from_ed_der(&public)),
+        _ => VerifyingKey::Library(DecodingKey::from_rsa_der(&public)),
     }
 }
 
@@ -222,10 +222,10 @@ fn sign_p521(pair: &EcdsaKeyPair, claims: &Claims<'_>) -> Result<String, SignErr
     Ok(format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature)))
 }
 
-fn verify_p521(point: &[u8], token: &str) -> Option<Received> {
+fn verify_p521(point: &[u8], token: &str) -> Option<ReceivedClaims> {
     let (message, signature) = token.rsplit_once('.')?;
     let (head, claims) = message.split_once('.')?;
-    let head: Head = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(head).ok()?).ok()?;
+    let head: JwtHeader = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(head).ok()?).ok()?;
     if head.alg != "ES512" {
         return None;
     }

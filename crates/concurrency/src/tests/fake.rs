@@ -6,9 +6,9 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
 use api::{
-    Added, AlarmAction, Compact, Consistency, Downgrade, Fault, Grant, Header, KvHash, LeaseStatus, Member,
-    RangeStream, Reply, SharedEvent, SnapshotStream, Status, V2Reply, V2Ttl, WatchBody, WatchId, WatchReply,
-    WatchSpec, WatchStream,
+    AddedMember, AlarmAction, ApiError, Compact, Consistency, Downgrade, GrantedLease, Header, KvHash,
+    LeaseStatus, Member, RangeStream, Reply, SharedEvent, SnapshotStream, Status, V2Reply, V2Ttl, WatchBody,
+    WatchId, WatchReply, WatchSpec, WatchStream,
 };
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -21,15 +21,15 @@ use types::{
 };
 
 /// The fake member.
-pub(crate) struct Fake {
-    state: Mutex<State>,
+pub(crate) struct FakeStore {
+    state: Mutex<Keyspace>,
     changed: watch::Sender<u64>,
     /// Each transaction takes a permit.
-    pub(crate) gate: Semaphore,
+    pub(crate) txn_permits: Semaphore,
 }
 
 #[derive(Default)]
-struct State {
+struct Keyspace {
     revision: u64,
     compacted: u64,
     leases: Vec<LeaseId>,
@@ -38,13 +38,13 @@ struct State {
     watches: usize,
 }
 
-impl Fake {
+impl FakeStore {
     pub(crate) fn new() -> Arc<Self> {
-        let state = State { revision: 1, ..State::default() };
+        let state = Keyspace { revision: 1, ..Keyspace::default() };
         Arc::new(Self {
             state: Mutex::new(state),
             changed: watch::Sender::new(1),
-            gate: Semaphore::new(1_000),
+            txn_permits: Semaphore::new(1_000),
         })
     }
 
@@ -56,7 +56,7 @@ impl Fake {
     }
 
     /// Waits until `is_so` is true for the keys.
-    pub(crate) async fn until(&self, is_so: impl Fn(&[String]) -> bool) {
+    pub(crate) async fn until_keys(&self, is_so: impl Fn(&[String]) -> bool) {
         let mut changes = self.changed.subscribe();
         while !is_so(&self.keys()) {
             changes.changed().await.expect("the fake exists");
@@ -72,8 +72,8 @@ impl Fake {
     }
 
     /// Ends a lease.
-    pub(crate) fn expire(&self, lease: LeaseId) {
-        self.change(|state| {
+    pub(crate) fn expire_lease(&self, lease: LeaseId) {
+        self.mutate(|state| {
             state.leases.retain(|known| *known != lease);
             let bound: Vec<Bytes> =
                 state.keys.values().filter(|kv| kv.lease == lease).map(|kv| kv.key.clone()).collect();
@@ -81,11 +81,11 @@ impl Fake {
         });
     }
 
-    pub(crate) fn forget(&self) {
-        self.change(|state| state.compacted = state.revision);
+    pub(crate) fn compact(&self) {
+        self.mutate(|state| state.compacted = state.revision);
     }
 
-    fn change<T>(&self, act: impl FnOnce(&mut State) -> T) -> T {
+    fn mutate<T>(&self, act: impl FnOnce(&mut Keyspace) -> T) -> T {
         let done = act(&mut self.state.lock());
         self.changed.send_modify(|turn| *turn += 1);
         done
@@ -96,7 +96,7 @@ impl Fake {
     }
 }
 
-impl State {
+impl Keyspace {
     fn delete(&mut self, keys: &[Bytes]) -> u64 {
         if !keys.is_empty() {
             self.revision += 1;
@@ -109,9 +109,9 @@ impl State {
         keys.len() as u64
     }
 
-    fn put(&mut self, put: &Put) -> Result<(), Fault> {
+    fn put(&mut self, put: &Put) -> Result<(), ApiError> {
         if put.lease.is_some() && !self.leases.contains(&put.lease) {
-            return Err(Fault::LeaseNotFound);
+            return Err(ApiError::LeaseNotFound);
         }
         self.revision += 1;
         let revision = Revision(self.revision);
@@ -133,7 +133,7 @@ impl State {
         let mut kvs: Vec<KeyValue> =
             self.keys.values().filter(|kv| query.range.contains(&kv.key)).cloned().collect();
         let count = kvs.len() as u64;
-        kvs.retain(|kv| query.create_bounds.admit(kv.create_revision));
+        kvs.retain(|kv| query.create_bounds.contains(kv.create_revision));
         kvs.sort_by_key(|kv| kv.create_revision);
         if query.order == SortOrder::Descend {
             kvs.reverse();
@@ -143,7 +143,7 @@ impl State {
         RangeReply { kvs, more: false, count }
     }
 
-    fn txn(&mut self, txn: &Txn) -> Result<TxnReply, Fault> {
+    fn txn(&mut self, txn: &Txn) -> Result<TxnReply, ApiError> {
         let holds = |compare: &types::Compare| {
             assert_eq!(compare.result, CompareResult::Equal);
             let kv = self.keys.get(&compare.range.start);
@@ -176,23 +176,23 @@ impl State {
 }
 
 /// A watch stream: for each watch its specification and its position in the history.
-struct Stream {
-    member: Arc<Fake>,
+struct FakeWatchStream {
+    member: Arc<FakeStore>,
     watches: Vec<(WatchSpec, usize)>,
     // Completes when something has changed since the last check.
-    news: Option<News>,
+    changed: Option<ChangeFuture>,
 }
 
-type News = Pin<Box<dyn Future<Output = Result<(), Fault>> + Send>>;
+type ChangeFuture = Pin<Box<dyn Future<Output = Result<(), ApiError>> + Send>>;
 
-impl Drop for Stream {
+impl Drop for FakeWatchStream {
     fn drop(&mut self) {
-        self.member.change(|state| state.watches -= 1);
+        self.member.mutate(|state| state.watches -= 1);
     }
 }
 
-impl Stream {
-    fn due(&mut self) -> Option<(WatchId, WatchBody)> {
+impl FakeWatchStream {
+    fn next_reply(&mut self) -> Option<(WatchId, WatchBody)> {
         let state = self.member.state.lock();
         for (spec, next) in &mut self.watches {
             let id = spec.id.unwrap_or_default();
@@ -220,46 +220,46 @@ impl Stream {
     }
 }
 
-impl WatchStream for Stream {
+impl WatchStream for FakeWatchStream {
     fn create(&mut self, spec: WatchSpec) {
         self.watches.push((spec, 0));
-        self.news = None;
+        self.changed = None;
     }
 
     fn cancel(&mut self, _: WatchId) {}
 
     fn progress(&mut self) {}
 
-    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<WatchReply, Fault>> {
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<WatchReply, ApiError>> {
         loop {
-            if self.news.is_none() {
+            if self.changed.is_none() {
                 // Subscribe before checking, so that no change is missed.
                 let mut changes = self.member.changed.subscribe();
-                if let Some((id, body)) = self.due() {
+                if let Some((id, body)) = self.next_reply() {
                     return Poll::Ready(Ok(WatchReply { header: self.member.header(), id, body }));
                 }
-                let news = async move { changes.changed().await.map_err(|_| Fault::Stopped) };
-                self.news = Some(Box::pin(news));
+                let news = async move { changes.changed().await.map_err(|_| ApiError::Stopped) };
+                self.changed = Some(Box::pin(news));
             }
-            if let Some(news) = &mut self.news {
+            if let Some(news) = &mut self.changed {
                 ready!(news.as_mut().poll(context))?;
             }
-            self.news = None;
+            self.changed = None;
         }
     }
 }
 
-/// The API of a [`Fake`], which is shared with its watch streams.
-pub(crate) struct Door(pub(crate) Arc<Fake>);
+/// The API of a [`FakeStore`], which is shared with its watch streams.
+pub(crate) struct FakeMember(pub(crate) Arc<FakeStore>);
 
-impl Fake {
+impl FakeStore {
     fn header(&self) -> Header {
         Header { revision: Revision(self.state.lock().revision), ..Header::default() }
     }
 }
 
 #[async_trait]
-impl Member for Door {
+impl Member for FakeMember {
     fn for_caller(self: Arc<Self>, _caller: api::Caller) -> Arc<dyn Member> {
         self
     }
@@ -284,18 +284,18 @@ impl Member for Door {
         false
     }
 
-    async fn range(&self, query: RangeQuery, _: Consistency) -> Result<Reply<RangeReply>, Fault> {
+    async fn range(&self, query: RangeQuery, _: Consistency) -> Result<Reply<RangeReply>, ApiError> {
         let found = self.0.state.lock().range(&query);
         Ok(self.0.reply(found))
     }
 
-    async fn put(&self, put: Put) -> Result<Reply<PutReply>, Fault> {
-        self.0.change(|state| state.put(&put))?;
+    async fn put(&self, put: Put) -> Result<Reply<PutReply>, ApiError> {
+        self.0.mutate(|state| state.put(&put))?;
         Ok(self.0.reply(PutReply::default()))
     }
 
-    async fn delete_range(&self, delete: DeleteRange) -> Result<Reply<DeleteReply>, Fault> {
-        let deleted = self.0.change(|state| {
+    async fn delete_range(&self, delete: DeleteRange) -> Result<Reply<DeleteReply>, ApiError> {
+        let deleted = self.0.mutate(|state| {
             let keys: Vec<Bytes> =
                 state.keys.keys().filter(|key| delete.range.contains(key)).cloned().collect();
             state.delete(&keys)
@@ -303,105 +303,109 @@ impl Member for Door {
         Ok(self.0.reply(DeleteReply { deleted, prev_kvs: Vec::new() }))
     }
 
-    async fn txn(&self, txn: Txn, _: bool) -> Result<Reply<TxnReply>, Fault> {
-        self.0.gate.acquire().await.map_err(|_| Fault::Stopped)?.forget();
-        let done = self.0.change(|state| state.txn(&txn))?;
+    async fn txn(&self, txn: Txn, _: bool) -> Result<Reply<TxnReply>, ApiError> {
+        self.0.txn_permits.acquire().await.map_err(|_| ApiError::Stopped)?.forget();
+        let done = self.0.mutate(|state| state.txn(&txn))?;
         Ok(self.0.reply(done))
     }
 
-    fn watch(&self, _: bool) -> Result<Box<dyn WatchStream>, Fault> {
-        self.0.change(|state| state.watches += 1);
-        Ok(Box::new(Stream { member: Arc::clone(&self.0), watches: Vec::new(), news: None }))
+    fn watch(&self, _: bool) -> Result<Box<dyn WatchStream>, ApiError> {
+        self.0.mutate(|state| state.watches += 1);
+        Ok(Box::new(FakeWatchStream { member: Arc::clone(&self.0), watches: Vec::new(), changed: None }))
     }
 
-    async fn lease_grant(&self, id: LeaseId, ttl: i64) -> Result<Reply<Grant>, Fault> {
+    async fn lease_grant(&self, id: LeaseId, ttl: i64) -> Result<Reply<GrantedLease>, ApiError> {
         let id = if id.is_some() { id } else { LeaseId(0x77) };
-        self.0.change(|state| state.leases.push(id));
-        Ok(self.0.reply(Grant { id, ttl }))
+        self.0.mutate(|state| state.leases.push(id));
+        Ok(self.0.reply(GrantedLease { id, ttl }))
     }
 
-    async fn lease_revoke(&self, _: LeaseId) -> Result<Reply<()>, Fault> {
-        Err(Fault::Unserved)
+    async fn lease_revoke(&self, _: LeaseId) -> Result<Reply<()>, ApiError> {
+        Err(ApiError::Unserved)
     }
 
-    async fn lease_keep_alive(&self, _: Vec<LeaseId>) -> Result<Reply<Vec<i64>>, Fault> {
-        Err(Fault::Unserved)
+    async fn lease_keep_alive(&self, _: Vec<LeaseId>) -> Result<Reply<Vec<i64>>, ApiError> {
+        Err(ApiError::Unserved)
     }
 
-    async fn lease_time_to_live(&self, _: LeaseId, _: bool) -> Result<Reply<LeaseStatus>, Fault> {
-        Err(Fault::Unserved)
+    async fn lease_time_to_live(&self, _: LeaseId, _: bool) -> Result<Reply<LeaseStatus>, ApiError> {
+        Err(ApiError::Unserved)
     }
 
-    async fn leases(&self) -> Result<Reply<Vec<LeaseId>>, Fault> {
-        Err(Fault::Unserved)
+    async fn leases(&self) -> Result<Reply<Vec<LeaseId>>, ApiError> {
+        Err(ApiError::Unserved)
     }
 
-    async fn range_stream(&self, _: RangeQuery, _: Consistency) -> Result<Box<dyn RangeStream>, Fault> {
-        Err(Fault::Unserved)
+    async fn range_stream(&self, _: RangeQuery, _: Consistency) -> Result<Box<dyn RangeStream>, ApiError> {
+        Err(ApiError::Unserved)
     }
 
-    async fn snapshot(&self) -> Result<Box<dyn SnapshotStream>, Fault> {
-        Err(Fault::Unserved)
+    async fn snapshot(&self) -> Result<Box<dyn SnapshotStream>, ApiError> {
+        Err(ApiError::Unserved)
     }
 
-    async fn defragment(&self) -> Result<(), Fault> {
-        Err(Fault::Unserved)
+    async fn defragment(&self) -> Result<(), ApiError> {
+        Err(ApiError::Unserved)
     }
 
-    async fn downgrade(&self, _: Downgrade) -> Result<Reply<String>, Fault> {
-        Err(Fault::Unserved)
+    async fn downgrade(&self, _: Downgrade) -> Result<Reply<String>, ApiError> {
+        Err(ApiError::Unserved)
     }
 
-    async fn compact(&self, _: Compact) -> Result<Reply<()>, Fault> {
-        Err(Fault::Unserved)
+    async fn compact(&self, _: Compact) -> Result<Reply<()>, ApiError> {
+        Err(ApiError::Unserved)
     }
 
-    async fn hash(&self) -> Result<Reply<u32>, Fault> {
-        Err(Fault::Unserved)
+    async fn hash(&self) -> Result<Reply<u32>, ApiError> {
+        Err(ApiError::Unserved)
     }
 
-    async fn hash_kv(&self, _: Option<Revision>) -> Result<Reply<KvHash>, Fault> {
-        Err(Fault::Unserved)
+    async fn hash_kv(&self, _: Option<Revision>) -> Result<Reply<KvHash>, ApiError> {
+        Err(ApiError::Unserved)
     }
 
-    async fn status(&self) -> Result<Reply<Status>, Fault> {
-        Err(Fault::Unserved)
+    async fn status(&self) -> Result<Reply<Status>, ApiError> {
+        Err(ApiError::Unserved)
     }
 
-    async fn members(&self, _: Consistency) -> Result<Reply<Vec<MemberRecord>>, Fault> {
-        Err(Fault::Unserved)
+    async fn members(&self, _: Consistency) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
+        Err(ApiError::Unserved)
     }
 
-    async fn member_add(&self, _: Vec<MemberUrl>, _: bool) -> Result<Reply<Added>, Fault> {
-        Err(Fault::Unserved)
+    async fn member_add(&self, _: Vec<MemberUrl>, _: bool) -> Result<Reply<AddedMember>, ApiError> {
+        Err(ApiError::Unserved)
     }
 
-    async fn member_remove(&self, _: MemberId) -> Result<Reply<Vec<MemberRecord>>, Fault> {
-        Err(Fault::Unserved)
+    async fn member_remove(&self, _: MemberId) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
+        Err(ApiError::Unserved)
     }
 
-    async fn member_update(&self, _: MemberId, _: Vec<MemberUrl>) -> Result<Reply<Vec<MemberRecord>>, Fault> {
-        Err(Fault::Unserved)
+    async fn member_update(
+        &self,
+        _: MemberId,
+        _: Vec<MemberUrl>,
+    ) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
+        Err(ApiError::Unserved)
     }
 
-    async fn member_promote(&self, _: MemberId) -> Result<Reply<Vec<MemberRecord>>, Fault> {
-        Err(Fault::Unserved)
+    async fn member_promote(&self, _: MemberId) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
+        Err(ApiError::Unserved)
     }
 
-    async fn move_leader(&self, _: MemberId) -> Result<(), Fault> {
-        Err(Fault::Unserved)
+    async fn move_leader(&self, _: MemberId) -> Result<(), ApiError> {
+        Err(ApiError::Unserved)
     }
 
-    async fn alarm(&self, _: AlarmAction) -> Result<Reply<Vec<Alarm>>, Fault> {
-        Err(Fault::Unserved)
+    async fn alarm(&self, _: AlarmAction) -> Result<Reply<Vec<Alarm>>, ApiError> {
+        Err(ApiError::Unserved)
     }
 
-    async fn v2_get(&self, _: v2::Get, _: Consistency) -> Result<V2Reply, Fault> {
-        Err(Fault::Unserved)
+    async fn v2_get(&self, _: v2::Get, _: Consistency) -> Result<V2Reply, ApiError> {
+        Err(ApiError::Unserved)
     }
 
-    async fn v2_write(&self, _: v2::Write, _: V2Ttl) -> Result<V2Reply, Fault> {
-        Err(Fault::Unserved)
+    async fn v2_write(&self, _: v2::Write, _: V2Ttl) -> Result<V2Reply, ApiError> {
+        Err(ApiError::Unserved)
     }
 
     async fn health(&self, _: Consistency) -> Result<(), String> {

@@ -14,16 +14,16 @@ use parking_lot::Mutex;
 use types::{Index, MemberId};
 use wal::{AppendError, Wal};
 
-use crate::driver::stepper::{Input, Step, Stepper};
-use crate::driver::wal_writer::{Job, LogWriter};
+use crate::driver::stepper::{DynStepper, Input, Stepper};
+use crate::driver::wal_writer::{WalJob, WalWriter};
 use crate::mailbox::Mailbox;
 use crate::message::Envelope;
-use crate::proposal::{Change, Committed, Kind, Proposal, ProposeError, Readable};
+use crate::proposal::{Change, CommittedEntry, Proposal, ProposalKind, ProposeError, ReadyReads};
 use crate::replica::Replica;
-use crate::snapshot::{SnapshotMark, SnapshotOffer};
+use crate::snapshot::{SnapshotMeta, SnapshotOffer};
 use crate::status::{RaftState, ReplicaStatus};
 use crate::storage::LogError;
-use crate::storage::fetch::Fetch;
+use crate::storage::fetch::EntryFetch;
 
 /// The configuration of a driver.
 #[derive(Clone, Copy, Debug)]
@@ -40,25 +40,25 @@ pub trait Sink<W, R>: Send + Sync + 'static {
     /// Sends messages to other members. Messages that cannot be sent immediately are dropped.
     fn messages(&self, messages: Vec<Envelope>);
     /// Accepts committed entries, in order and exactly once. They may wait until one of the next two methods is called.
-    fn committed(&self, entries: Vec<Committed<W>>);
+    fn committed(&self, entries: Vec<CommittedEntry<W>>);
     /// Entries are ready to be applied by another thread.
-    fn rouse(&self);
+    fn wake_applier(&self);
     /// Entries are ready to be applied, and the caller has no more log writes to do. It can apply them itself, which
     /// avoids waking another thread, or leave them to one. Called outside of replica steps.
     fn apply_here(&self);
     /// Reads that can be answered once their index has been applied.
-    fn readable(&self, reads: Vec<Readable<R>>);
+    fn readable(&self, reads: Vec<ReadyReads<R>>);
     /// Proposals that have certainly not been executed.
     fn refused(&self, tickets: Vec<(W, ProposeError)>);
     /// The term, leader, role, membership or commit index has changed.
-    fn standing(&self, standing: RaftState);
+    fn raft_state_changed(&self, standing: RaftState);
     /// A snapshot has to be fetched. It replaces any earlier offer. The result is reported through the
     /// [`ReplicaHandle`].
     fn offer(&self, offer: SnapshotOffer);
     /// Replaces the state machine's data with the fetched snapshot, durably and for all readers, before it returns.
     /// Called by the thread that writes the log, outside of replica steps and before the log is emptied. Committed
     /// entries that were handed out earlier must not be applied afterwards. An error ends the member.
-    fn install(&self, mark: &SnapshotMark) -> Result<(), String>;
+    fn install(&self, mark: &SnapshotMeta) -> Result<(), String>;
     /// The member must stop: nothing more will be committed here.
     fn failed(&self, failure: DriverError);
 }
@@ -117,44 +117,44 @@ impl<W: Send + 'static, R: Send + 'static> ReplicaHandle<W, R> {
 
     /// The state machine has accepted a membership change. Must be called before the entry is reported as applied.
     pub fn change_applied(&self, change: Change) {
-        self.bring(Input::Changed(change));
+        self.submit(Input::ConfChanged(change));
     }
 
     /// An offered snapshot has been fetched completely.
     pub fn snapshot_fetched(&self, offer: SnapshotOffer) {
-        self.bring(Input::Fetched(offer));
+        self.submit(Input::SnapshotFetched(offer));
     }
 
     /// An offered snapshot cannot be fetched.
     pub fn snapshot_failed(&self, offer: SnapshotOffer) {
-        self.bring(Input::FetchFailed(offer));
+        self.submit(Input::SnapshotFailed(offer));
     }
 
     /// Messages to a member were lost.
     pub fn unreachable(&self, member: MemberId) {
-        self.bring(Input::Unreachable(member));
+        self.submit(Input::Unreachable(member));
     }
 
     /// The process of a member seems to have ended. This may be wrong.
-    pub fn gone(&self, member: MemberId) {
-        self.bring(Input::Gone(member));
+    pub fn report_peer_down(&self, member: MemberId) {
+        self.submit(Input::PeerDown(member));
     }
 
     /// A member is waiting for a heartbeat, because it can be reached again, or because its snapshot is ready.
-    pub fn reach_out(&self) {
-        self.bring(Input::ReachOut);
+    pub fn broadcast_heartbeat(&self) {
+        self.submit(Input::BroadcastHeartbeat);
     }
 
     /// See [`Driver::step`].
     pub fn step(&self) {
         if let Some(stepper) = self.0.upgrade() {
-            stepper.step_and_continue();
+            stepper.step_and_write();
         }
     }
 
-    fn bring(&self, input: Input<W, R>) {
+    fn submit(&self, input: Input<W, R>) {
         if let Some(stepper) = self.0.upgrade() {
-            stepper.bring(input);
+            stepper.submit(input);
         }
     }
 }
@@ -162,10 +162,10 @@ impl<W: Send + 'static, R: Send + 'static> ReplicaHandle<W, R> {
 /// A running replica. It is stopped on drop.
 pub struct Driver<W, R> {
     stepper: Arc<Stepper<W, R>>,
-    jobs: Arc<Mailbox<Job>>,
-    fetches: Arc<Mailbox<Fetch>>,
+    jobs: Arc<Mailbox<WalJob>>,
+    fetches: Arc<Mailbox<EntryFetch>>,
     // Any item wakes the clock thread to step the replica. Closing the mailbox ends the thread.
-    time: Arc<Mailbox<()>>,
+    tick_wakeups: Arc<Mailbox<()>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -180,15 +180,15 @@ impl<W: Send + 'static, R: Send + 'static> Driver<W, R> {
         applied: Arc<AtomicU64>,
     ) -> std::io::Result<Self> {
         // Bounded by the replica, which outputs entries only as fast as proposals are accepted.
-        let (jobs, time) = (Arc::new(Mailbox::new()), Arc::new(Mailbox::new()));
+        let (jobs, tick_wakeups) = (Arc::new(Mailbox::new()), Arc::new(Mailbox::new()));
         let fetches = Arc::new(Mailbox::new());
-        let (work, readings, relief) = (Arc::clone(&jobs), Arc::clone(&fetches), Arc::clone(&time));
-        replica.read_aside();
+        let (work, readings, relief) = (Arc::clone(&jobs), Arc::clone(&fetches), Arc::clone(&tick_wakeups));
+        replica.enable_async_fetch();
         let stepper = Arc::new_cyclic(|stepper| {
             let sink = sink(ReplicaHandle(Weak::clone(stepper)));
             Stepper::new(
                 replica,
-                LogWriter::new(wal),
+                WalWriter::new(wal),
                 sink,
                 work,
                 readings,
@@ -197,8 +197,8 @@ impl<W: Send + 'static, R: Send + 'static> Driver<W, R> {
                 config.waiting_max,
             )
         });
-        let driver = Self { stepper, jobs, fetches, time, threads: Mutex::new(Vec::new()) };
-        let (stepper, jobs, time) = (&driver.stepper, &driver.jobs, &driver.time);
+        let driver = Self { stepper, jobs, fetches, tick_wakeups, threads: Mutex::new(Vec::new()) };
+        let (stepper, jobs, tick_wakeups) = (&driver.stepper, &driver.jobs, &driver.tick_wakeups);
         let log = thread::Builder::new().name("wal".into()).spawn({
             let (jobs, stepper) = (Arc::clone(jobs), Arc::clone(stepper));
             move || wal_writer::run(&jobs, &*stepper)
@@ -206,12 +206,12 @@ impl<W: Send + 'static, R: Send + 'static> Driver<W, R> {
         driver.threads.lock().push(log);
         let readings = thread::Builder::new().name("wal-readings".into()).spawn({
             let (fetches, stepper) = (Arc::clone(&driver.fetches), Arc::clone(stepper));
-            move || run_readings(&fetches, &stepper)
+            move || run_wal_reader(&fetches, &stepper)
         })?;
         driver.threads.lock().push(readings);
         let clock = thread::Builder::new().name("ticks".into()).spawn({
-            let (time, stepper) = (Arc::clone(time), Arc::clone(stepper));
-            move || run_time(&time, &stepper, config.tick)
+            let (tick_wakeups, stepper) = (Arc::clone(tick_wakeups), Arc::clone(stepper));
+            move || run_ticker(&tick_wakeups, &stepper, config.tick)
         })?;
         driver.threads.lock().push(clock);
         Ok(driver)
@@ -225,39 +225,39 @@ impl<W: Send + 'static, R: Send + 'static> Driver<W, R> {
     /// Queues an encoded command, which is forwarded if another member is the leader. The ticket is returned through the
     /// sink, or dropped if the result is unknown. With `true`, the caller has to call [`Driver::step`] soon; whatever is
     /// queued until then shares that step.
-    pub fn queue_proposal(&self, data: Bytes, kind: Kind, ticket: W) -> Result<bool, QueueError> {
-        self.stepper.offer(Input::Propose(Proposal { data, ticket, kind }))
+    pub fn queue_proposal(&self, data: Bytes, kind: ProposalKind, ticket: W) -> Result<bool, QueueError> {
+        self.stepper.queue_request(Input::Propose(Proposal { data, ticket, kind }))
     }
 
     /// Queues a linearizable read. The ticket is returned through the sink. The result is as for a proposal.
     pub fn queue_read(&self, ticket: R) -> Result<bool, QueueError> {
-        self.stepper.offer(Input::Read(ticket))
+        self.stepper.queue_request(Input::Read(ticket))
     }
 
     /// Steps the replica for the queued requests. On a single voter with a fast disk, this also writes and applies them.
     pub fn step(&self) {
-        self.stepper.step_and_continue();
+        self.stepper.step_and_write();
     }
 
     /// What a `Nudge` steps.
-    pub(crate) fn steps(&self) -> Arc<dyn Step> {
+    pub(crate) fn stepper(&self) -> Arc<dyn DynStepper> {
         self.stepper.clone()
     }
 
     /// Transfers the leadership to another voter, if this member is the leader. [`ReplicaStatus::transferee`] and
     /// [`RaftState`] show the progress.
-    pub fn transfer(&self, member: MemberId) {
-        self.stepper.bring(Input::Transfer(member));
+    pub fn transfer_leadership(&self, member: MemberId) {
+        self.stepper.submit(Input::Transfer(member));
     }
 
     /// See [`Replica::set_disk_full`].
     pub fn set_disk_full(&self, full: bool) {
-        self.stepper.bring(Input::DiskFull(full));
+        self.stepper.submit(Input::DiskFull(full));
     }
 
     /// See [`Replica::set_full_disk_allowance`].
     pub fn set_full_disk_allowance(&self, bytes: usize) {
-        self.stepper.bring(Input::FullDiskAllowance(bytes));
+        self.stepper.submit(Input::FullDiskAllowance(bytes));
     }
 
     /// Returns the full status of the replica. Waits for the current step, so it must not be called from a sink.
@@ -268,14 +268,14 @@ impl<W: Send + 'static, R: Send + 'static> Driver<W, R> {
     /// Entries up to `index` are no longer needed here, because their effects are on disk.
     pub fn release(&self, index: Index) {
         // If the log has stopped, there is nothing to release.
-        let _ = self.jobs.put(Job::Release(index.0));
+        let _ = self.jobs.put(WalJob::Release(index.0));
     }
 }
 
 impl<W, R> Driver<W, R> {
     /// Stops the threads and waits for them. Queued log writes are completed first.
     pub fn stop(&self) {
-        self.time.close();
+        self.tick_wakeups.close();
         self.jobs.close();
         self.fetches.close();
         for thread in self.threads.lock().drain(..) {
@@ -292,17 +292,20 @@ impl<W, R> Drop for Driver<W, R> {
 }
 
 /// Reads entries for lagging members until the mailbox is closed.
-fn run_readings<W: Send + 'static, R: Send + 'static>(fetches: &Mailbox<Fetch>, stepper: &Stepper<W, R>) {
+fn run_wal_reader<W: Send + 'static, R: Send + 'static>(
+    fetches: &Mailbox<EntryFetch>,
+    stepper: &Stepper<W, R>,
+) {
     let mut taken = Vec::new();
     while fetches.take(&mut taken, None) {
         for fetch in taken.drain(..) {
-            stepper.bring(Input::ReadBack(fetch.run()));
+            stepper.submit(Input::EntriesFetched(fetch.run()));
         }
     }
 }
 
 /// Drives the clock, and steps the replica for threads that have other work to do, until the mailbox is closed.
-fn run_time<W: Send + 'static, R: Send + 'static>(
+fn run_ticker<W: Send + 'static, R: Send + 'static>(
     time: &Mailbox<()>,
     stepper: &Stepper<W, R>,
     tick: Duration,

@@ -22,7 +22,7 @@ use parking_lot::{Mutex, MutexGuard};
 use stdx::panic_text;
 use types::{Index, MemberId};
 
-use crate::driver::wal_writer::{Job, LogWriter, Pace};
+use crate::driver::wal_writer::{SyncLatency, WalJob, WalWriter};
 use crate::driver::{DriverError, QueueError, Sink};
 use crate::mailbox::{Closed, Mailbox};
 use crate::message::Envelope;
@@ -30,20 +30,20 @@ use crate::proposal::{Change, Proposal};
 use crate::replica::{Append, Output, Replica};
 use crate::snapshot::SnapshotOffer;
 use crate::status::{RaftState, ReplicaStatus};
-use crate::storage::fetch::{Fetch, Fetched};
+use crate::storage::fetch::{EntryFetch, FetchedEntries};
 
 /// An event for the replica.
 pub(crate) enum Input<W, R> {
     Propose(Proposal<W>),
     Read(R),
     Receive(Vec<Envelope>),
-    Changed(Change),
-    Fetched(SnapshotOffer),
-    FetchFailed(SnapshotOffer),
-    ReadBack(Fetched),
+    ConfChanged(Change),
+    SnapshotFetched(SnapshotOffer),
+    SnapshotFailed(SnapshotOffer),
+    EntriesFetched(FetchedEntries),
     Unreachable(MemberId),
-    Gone(MemberId),
-    ReachOut,
+    PeerDown(MemberId),
+    BroadcastHeartbeat,
     Transfer(MemberId),
     DiskFull(bool),
     FullDiskAllowance(usize),
@@ -55,53 +55,53 @@ pub(crate) enum Input<W, R> {
 pub(crate) struct Stepper<W, R> {
     input_queue: Mutex<InputQueue<W, R>>,
     step_state: Mutex<StepState<W, R>>,
-    log_writer: Mutex<LogWriter>,
-    pace: Pace,
-    jobs: Arc<Mailbox<Job>>,
+    wal_writer: Mutex<WalWriter>,
+    sync_latency: SyncLatency,
+    jobs: Arc<Mailbox<WalJob>>,
     sink: Arc<dyn Sink<W, R>>,
     // Wakes the clock thread, which continues when a client's thread has done enough work for others.
-    relief: Arc<Mailbox<()>>,
+    tick_wakeups: Arc<Mailbox<()>>,
     waiting_max: usize,
     // The log thread applies entries, which can take long, and writes nothing meanwhile.
-    log_thread_applies: AtomicBool,
+    wal_thread_applies: AtomicBool,
 }
 
 /// The maximum size of queued messages from peers. More are dropped, like on an unreliable network.
 const RECEIVED_BYTES_MAX: usize = 64 << 20;
 /// The maximum number of steps that one thread does when other threads keep adding events.
-const ROUNDS_MAX: usize = 8;
+const STEPS_MAX: usize = 8;
 /// The maximum number of log writes that one thread does when other threads keep adding proposals.
-const WRITES_MAX: usize = 2;
+const INLINE_WRITES_MAX: usize = 2;
 /// Writes with more proposals are left to the log thread, which can continue to write while they are applied.
 const INLINE_PROPOSALS_MAX: usize = 8;
 /// The same for writes with more bytes.
 const INLINE_WRITE_BYTES_MAX: usize = 32 << 10;
 
 /// The result of writing all queued appends.
-pub(crate) enum Wrote {
-    Nothing,
-    Something,
+pub(crate) enum WriteOutcome {
+    Empty,
+    Persisted,
     /// The log has failed, and everyone has been notified.
     Failed,
 }
 
 /// The remaining work after some steps.
 #[derive(Clone, Copy, Default)]
-struct Done {
+struct StepResult {
     // There are entries to apply.
     committed: bool,
     // There are log writes for which no thread was woken.
-    left: bool,
+    has_appends: bool,
     // The number of proposals in these steps.
     proposals: usize,
     bytes: usize,
 }
 
-impl Done {
-    fn and(self, more: Self) -> Self {
+impl StepResult {
+    fn merge(self, more: Self) -> Self {
         Self {
             committed: self.committed || more.committed,
-            left: self.left || more.left,
+            has_appends: self.has_appends || more.has_appends,
             proposals: self.proposals + more.proposals,
             bytes: self.bytes + more.bytes,
         }
@@ -119,14 +119,14 @@ struct InputQueue<W, R> {
     // One of the inputs must be processed immediately.
     urgent: bool,
     // A tick is due. At most one is queued: after a stall, many ticks at once would only cause elections.
-    ticked: bool,
+    is_tick_due: bool,
     // The number of bytes of proposals that may be queued without a step. They could only wait for earlier work anyway,
     // so they are collected until this size is reached or something else happens (a completed write, a response from a
     // peer, or the next tick), and then share one entry.
-    patience_bytes: usize,
+    batch_threshold_bytes: usize,
     waiting_bytes: usize,
     // Whether this is the only voter.
-    alone: bool,
+    is_single_voter: bool,
     // Whether a caller was told to step the replica.
     is_step_owed: bool,
     closed: bool,
@@ -134,40 +134,40 @@ struct InputQueue<W, R> {
 
 impl<W, R> InputQueue<W, R> {
     /// Whether a step is necessary now.
-    fn calls(&self) -> bool {
-        self.urgent || !(self.inputs.is_empty() || self.is_patient())
+    fn needs_step(&self) -> bool {
+        self.urgent || !(self.inputs.is_empty() || self.is_batching())
     }
 
-    fn is_patient(&self) -> bool {
-        self.waiting_bytes < self.patience_bytes
+    fn is_batching(&self) -> bool {
+        self.waiting_bytes < self.batch_threshold_bytes
     }
 }
 
 /// A step for clients' requests, whatever their tickets are.
-pub(crate) trait Step: Send + Sync {
-    fn step_and_continue(&self);
+pub(crate) trait DynStepper: Send + Sync {
+    fn step_and_write(&self);
 }
 
 impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
     #[allow(clippy::too_many_arguments, reason = "they are separate components")]
     pub(crate) fn new(
         replica: Replica<W, R>,
-        log_writer: LogWriter,
+        log_writer: WalWriter,
         sink: Arc<dyn Sink<W, R>>,
-        jobs: Arc<Mailbox<Job>>,
-        fetches: Arc<Mailbox<Fetch>>,
+        jobs: Arc<Mailbox<WalJob>>,
+        fetches: Arc<Mailbox<EntryFetch>>,
         applied: Arc<AtomicU64>,
-        relief: Arc<Mailbox<()>>,
+        tick_wakeups: Arc<Mailbox<()>>,
         waiting_max: usize,
     ) -> Self {
         let input_queue = InputQueue {
             inputs: Vec::new(),
             received_bytes: 0,
             urgent: false,
-            ticked: false,
-            patience_bytes: 0,
+            is_tick_due: false,
+            batch_threshold_bytes: 0,
             waiting_bytes: 0,
-            alone: false,
+            is_single_voter: false,
             is_step_owed: false,
             closed: false,
         };
@@ -177,8 +177,8 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
             jobs: Arc::clone(&jobs),
             fetches,
             applied,
-            standing: RaftState::default(),
-            done: Done::default(),
+            raft_state: RaftState::default(),
+            result: StepResult::default(),
             inputs: Vec::new(),
             proposals: Vec::new(),
             reads: Vec::new(),
@@ -186,18 +186,18 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
         Self {
             input_queue: Mutex::new(input_queue),
             step_state: Mutex::new(step_state),
-            log_writer: Mutex::new(log_writer),
-            pace: Pace::default(),
+            wal_writer: Mutex::new(log_writer),
+            sync_latency: SyncLatency::default(),
             jobs,
             sink,
-            relief,
+            tick_wakeups,
             waiting_max,
-            log_thread_applies: AtomicBool::new(false),
+            wal_thread_applies: AtomicBool::new(false),
         }
     }
 
     /// Queues a client's request, unless too many are waiting. Returns whether the caller has to step the replica.
-    pub(crate) fn offer(&self, input: Input<W, R>) -> Result<bool, QueueError> {
+    pub(crate) fn queue_request(&self, input: Input<W, R>) -> Result<bool, QueueError> {
         let (can_wait, bytes) = match &input {
             Input::Propose(proposal) => (true, proposal.data.len()),
             _ => (false, 0),
@@ -211,7 +211,7 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
         }
         input_queue.inputs.push(input);
         input_queue.waiting_bytes += bytes;
-        if can_wait && input_queue.is_patient() {
+        if can_wait && input_queue.is_batching() {
             return Ok(false);
         }
         input_queue.urgent |= !can_wait;
@@ -234,12 +234,12 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
     }
 
     /// Queues an event that must not be lost, and steps the replica.
-    pub(crate) fn bring(&self, input: Input<W, R>) {
-        self.leave(input);
+    pub(crate) fn submit(&self, input: Input<W, R>) {
+        self.push_no_wake(input);
         self.step_and_wake();
     }
 
-    fn leave(&self, input: Input<W, R>) {
+    fn push_no_wake(&self, input: Input<W, R>) {
         let mut input_queue = self.input_queue.lock();
         if !input_queue.closed {
             input_queue.inputs.push(input);
@@ -248,12 +248,12 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
     }
 
     /// Acquires the right to write the log.
-    pub(crate) fn log_writer(&self) -> MutexGuard<'_, LogWriter> {
-        self.log_writer.lock()
+    pub(crate) fn wal_writer(&self) -> MutexGuard<'_, WalWriter> {
+        self.wal_writer.lock()
     }
 
     /// Writes everything that is queued for the log. The caller has to step the replica afterwards.
-    pub(crate) fn write(&self, mut log_writer: MutexGuard<'_, LogWriter>) -> Wrote {
+    pub(crate) fn write(&self, mut log_writer: MutexGuard<'_, WalWriter>) -> WriteOutcome {
         let began = Instant::now();
         // A bug while writing must stop the member too: a leader without a log would keep its followers, but commit
         // nothing.
@@ -261,15 +261,15 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
         let written = catch_unwind(AssertUnwindSafe(write))
             .unwrap_or_else(|panic| Err(DriverError::Writing(panic_text(&*panic))));
         let (news, wrote) = match written {
-            Ok(Some(durable)) => (Input::Persisted(durable), Wrote::Something),
-            Ok(None) => return Wrote::Nothing,
-            Err(error) => (Input::Failed(error), Wrote::Failed),
+            Ok(Some(durable)) => (Input::Persisted(durable), WriteOutcome::Persisted),
+            Ok(None) => return WriteOutcome::Empty,
+            Err(error) => (Input::Failed(error), WriteOutcome::Failed),
         };
-        self.pace.note(began.elapsed());
+        self.sync_latency.record(began.elapsed());
         // Before another thread can write, so that the events are in order.
-        self.leave(news);
+        self.push_no_wake(news);
         drop(log_writer);
-        if matches!(wrote, Wrote::Failed) {
+        if matches!(wrote, WriteOutcome::Failed) {
             // First report the failure, then close the mailbox: a step that finds it closed does not ask for the
             // reason.
             self.step_all();
@@ -279,34 +279,34 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
     }
 
     /// Whether the next write is expected to be fast.
-    pub(crate) fn is_quick(&self) -> bool {
-        self.pace.is_quick()
+    pub(crate) fn is_sync_fast(&self) -> bool {
+        self.sync_latency.is_fast()
     }
 
     /// Whether this is the only voter.
-    pub(crate) fn is_alone(&self) -> bool {
-        self.input_queue.lock().alone
+    pub(crate) fn is_single_voter(&self) -> bool {
+        self.input_queue.lock().is_single_voter
     }
 
     /// The full status of the replica.
     pub(crate) fn status(&self) -> ReplicaStatus {
         let status = self.step_state.lock().replica.status();
         // Another thread may have queued an event in the meantime, assuming that this one would process it.
-        if self.input_queue.lock().calls() {
+        if self.input_queue.lock().needs_step() {
             self.step_and_wake();
         }
         status
     }
 
     /// Steps the replica after a log write, on the log thread.
-    pub(crate) fn tell_written(&self) {
+    pub(crate) fn step_after_write(&self) {
         if self.step_all().committed {
             if self.jobs.is_empty() {
-                self.log_thread_applies.store(true, Ordering::Relaxed);
+                self.wal_thread_applies.store(true, Ordering::Relaxed);
                 self.sink.apply_here();
-                self.log_thread_applies.store(false, Ordering::Relaxed);
+                self.wal_thread_applies.store(false, Ordering::Relaxed);
             } else {
-                self.sink.rouse();
+                self.sink.wake_applier();
             }
         }
     }
@@ -315,7 +315,7 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
     pub(crate) fn tick(&self) {
         {
             let mut input_queue = self.input_queue.lock();
-            input_queue.ticked = true;
+            input_queue.is_tick_due = true;
             input_queue.urgent = true;
         }
         self.step_and_wake();
@@ -333,7 +333,7 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
                 self.sink.failed(failure);
             }
         }
-        self.step_state.lock().replica.forget_tickets();
+        self.step_state.lock().replica.drop_tickets();
     }
 }
 
@@ -341,22 +341,22 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
     /// Steps the replica, and wakes the threads that have to continue.
     pub(crate) fn step_and_wake(&self) {
         let done = self.step_all();
-        self.rouse(done);
+        self.wake(done);
     }
 
-    fn rouse(&self, done: Done) {
-        if done.left {
-            self.jobs.rouse();
+    fn wake(&self, done: StepResult) {
+        if done.has_appends {
+            self.jobs.wake();
         }
         if done.committed {
-            self.sink.rouse();
+            self.sink.wake_applier();
         }
     }
 
     /// Steps the replica until no events are queued.
-    fn step_all(&self) -> Done {
-        let mut done = Done::default();
-        for _ in 0..ROUNDS_MAX {
+    fn step_all(&self) -> StepResult {
+        let mut done = StepResult::default();
+        for _ in 0..STEPS_MAX {
             // The thread that is stepping checks for new events after it has released the lock.
             let Some(mut step_state) = self.step_state.try_lock() else { return done };
             let (ticked, applied) = {
@@ -370,18 +370,18 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
                 std::mem::swap(&mut input_queue.inputs, &mut step_state.inputs);
                 (input_queue.urgent, input_queue.is_step_owed) = (false, false);
                 (input_queue.received_bytes, input_queue.waiting_bytes) = (0, 0);
-                (std::mem::take(&mut input_queue.ticked), applied)
+                (std::mem::take(&mut input_queue.is_tick_due), applied)
             };
-            if self.log_thread_applies.load(Ordering::Relaxed) {
-                step_state.replica.excuse_disk();
+            if self.wal_thread_applies.load(Ordering::Relaxed) {
+                step_state.replica.reset_disk_stall();
             }
             let goes_on = step_state.step(ticked, applied);
-            done = done.and(std::mem::take(&mut step_state.done));
+            done = done.merge(std::mem::take(&mut step_state.result));
             let (patience_bytes, alone) =
-                (step_state.replica.patience_bytes(), step_state.replica.is_alone());
+                (step_state.replica.batch_threshold_bytes(), step_state.replica.is_single_voter());
             {
                 let mut input_queue = self.input_queue.lock();
-                (input_queue.patience_bytes, input_queue.alone) = (patience_bytes, alone);
+                (input_queue.batch_threshold_bytes, input_queue.is_single_voter) = (patience_bytes, alone);
             }
             drop(step_state);
             if !goes_on {
@@ -389,54 +389,54 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
                 return done;
             }
             let mut input_queue = self.input_queue.lock();
-            if !input_queue.calls() {
+            if !input_queue.needs_step() {
                 // A step that was asked for during this one did nothing, so the next caller owes a new one.
                 input_queue.is_step_owed = false;
                 return done;
             }
         }
         // It is closed only when the member stops.
-        let _ = self.relief.put(());
+        let _ = self.tick_wakeups.put(());
         done
     }
 }
 
-impl<W: Send + 'static, R: Send + 'static> Step for Stepper<W, R> {
+impl<W: Send + 'static, R: Send + 'static> DynStepper for Stepper<W, R> {
     /// Steps the replica, and does the resulting work as far as it is fast.
-    fn step_and_continue(&self) {
+    fn step_and_write(&self) {
         let mut done = self.step_all();
         let mut wrote = false;
-        for _ in 0..WRITES_MAX {
-            if !(done.left && done.is_small() && self.is_quick()) {
+        for _ in 0..INLINE_WRITES_MAX {
+            if !(done.has_appends && done.is_small() && self.is_sync_fast()) {
                 break;
             }
             // The thread that is writing may not have seen the newest appends.
-            let Some(log_writer) = self.log_writer.try_lock() else { break };
+            let Some(log_writer) = self.wal_writer.try_lock() else { break };
             match self.write(log_writer) {
-                Wrote::Something => wrote = true,
-                Wrote::Nothing => {}
-                Wrote::Failed => return,
+                WriteOutcome::Persisted => wrote = true,
+                WriteOutcome::Empty => {}
+                WriteOutcome::Failed => return,
             }
             let committed = done.committed;
             done = self.step_all();
             done.committed |= committed;
         }
-        if wrote && !done.left && done.committed {
+        if wrote && !done.has_appends && done.committed {
             return self.sink.apply_here();
         }
-        self.rouse(done);
+        self.wake(done);
     }
 }
 
 struct StepState<W, R> {
     replica: Replica<W, R>,
     sink: Arc<dyn Sink<W, R>>,
-    jobs: Arc<Mailbox<Job>>,
-    fetches: Arc<Mailbox<Fetch>>,
+    jobs: Arc<Mailbox<WalJob>>,
+    fetches: Arc<Mailbox<EntryFetch>>,
     applied: Arc<AtomicU64>,
-    standing: RaftState,
+    raft_state: RaftState,
     // Accumulated since it was last taken.
-    done: Done,
+    result: StepResult,
     // Reused buffers.
     inputs: Vec<Input<W, R>>,
     proposals: Vec<Proposal<W>>,
@@ -470,14 +470,14 @@ impl<W: 'static, R: 'static> StepState<W, R> {
                         self.replica.receive(message);
                     }
                 }
-                Input::Changed(change) => self.replica.change_applied(change),
-                Input::Fetched(offer) => self.replica.snapshot_fetched(offer),
-                Input::FetchFailed(offer) => self.replica.snapshot_failed(offer),
-                Input::ReadBack(fetched) => self.replica.fetched(fetched),
+                Input::ConfChanged(change) => self.replica.change_applied(change),
+                Input::SnapshotFetched(offer) => self.replica.snapshot_fetched(offer),
+                Input::SnapshotFailed(offer) => self.replica.snapshot_failed(offer),
+                Input::EntriesFetched(fetched) => self.replica.fetched(fetched),
                 Input::Unreachable(member) => self.replica.unreachable(member),
-                Input::Gone(member) => self.replica.gone(member),
-                Input::ReachOut => self.replica.reach_out(),
-                Input::Transfer(member) => self.replica.transfer(member),
+                Input::PeerDown(member) => self.replica.report_peer_down(member),
+                Input::BroadcastHeartbeat => self.replica.broadcast_heartbeat(),
+                Input::Transfer(member) => self.replica.transfer_leadership(member),
                 Input::DiskFull(full) => self.replica.set_disk_full(full),
                 Input::FullDiskAllowance(bytes) => self.replica.set_full_disk_allowance(bytes),
                 Input::Persisted(number) => self.replica.persisted(number),
@@ -487,20 +487,20 @@ impl<W: 'static, R: 'static> StepState<W, R> {
                 }
             }
         }
-        if let Some(error) = self.replica.broken() {
+        if let Some(error) = self.replica.fatal_error() {
             self.sink.failed(error.into());
             return false;
         }
         self.replica.applied(applied);
         if !self.proposals.is_empty() {
-            self.done.proposals += self.proposals.len();
+            self.result.proposals += self.proposals.len();
             self.replica.propose(&mut self.proposals);
         }
         if !self.reads.is_empty() {
             self.replica.read(&mut self.reads);
         }
         while let Some(output) = self.replica.output() {
-            if !self.hand_on(output) {
+            if !self.handle_ready(output) {
                 return false;
             }
         }
@@ -508,19 +508,19 @@ impl<W: 'static, R: 'static> StepState<W, R> {
             // It is closed only when the member stops.
             let _ = self.fetches.put(fetch);
         }
-        self.tell_standing();
+        self.notify_raft_state();
         true
     }
 
-    fn hand_on(&mut self, output: Output<W, R>) -> bool {
+    fn handle_ready(&mut self, output: Output<W, R>) -> bool {
         // Report the leader first: a response must not have an older term than its entry.
-        self.tell_standing();
+        self.notify_raft_state();
         if !output.messages.is_empty() {
             // Send the messages before the log is written, so that the other members write at the same time.
             self.sink.messages(output.messages);
         }
         if let Some(append) = output.append
-            && self.hand_to_log(append).is_err()
+            && self.queue_append(append).is_err()
         {
             // The log has failed and reported it, or the member is stopping.
             return false;
@@ -529,33 +529,33 @@ impl<W: 'static, R: 'static> StepState<W, R> {
             self.sink.refused(output.refused);
         }
         if !output.committed.is_empty() {
-            self.done.committed = true;
+            self.result.committed = true;
             self.sink.committed(output.committed);
         }
         if !output.readable.is_empty() {
             // They may have to wait for entries that are not applied yet.
-            self.done.committed = true;
+            self.result.committed = true;
             self.sink.readable(output.readable);
         }
         output.offers.into_iter().for_each(|offer| self.sink.offer(offer));
         true
     }
 
-    fn hand_to_log(&mut self, append: Append) -> Result<(), Closed> {
-        if !self.replica.is_alone() {
-            return self.jobs.put(Job::Append(append));
+    fn queue_append(&mut self, append: Append) -> Result<(), Closed> {
+        if !self.replica.is_single_voter() {
+            return self.jobs.put(WalJob::Append(append));
         }
         // No other member has to confirm it, so the thread that steps the replica may also write it.
-        self.done.left = true;
-        self.done.bytes += append.entries.iter().map(|entry| entry.data.len()).sum::<usize>();
-        self.jobs.leave(Job::Append(append))
+        self.result.has_appends = true;
+        self.result.bytes += append.entries.iter().map(|entry| entry.data.len()).sum::<usize>();
+        self.jobs.push_no_wake(WalJob::Append(append))
     }
 
-    fn tell_standing(&mut self) {
-        let standing = self.replica.standing();
-        if standing != self.standing {
-            self.standing = standing;
-            self.sink.standing(standing);
+    fn notify_raft_state(&mut self) {
+        let standing = self.replica.raft_state();
+        if standing != self.raft_state {
+            self.raft_state = standing;
+            self.sink.raft_state_changed(standing);
         }
     }
 }

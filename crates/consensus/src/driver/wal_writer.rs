@@ -3,7 +3,7 @@
 //! There is a thread for this. If the disk is fast and there is little to write, the thread that proposed it writes
 //! instead ([`crate::driver::stepper`]), because waking another one would take longer.
 //!
-//! INVARIANT: only the holder of the [`LogWriter`] takes jobs from the queue, so they are written in order.
+//! INVARIANT: only the holder of the [`WalWriter`] takes jobs from the queue, so they are written in order.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
@@ -12,13 +12,13 @@ use types::Index;
 use wal::{AppendError, Batch, Durability, HardState, Wal};
 
 use crate::driver::DriverError;
-use crate::driver::stepper::{Stepper, Wrote};
+use crate::driver::stepper::{Stepper, WriteOutcome};
 use crate::mailbox::Mailbox;
 use crate::replica::Append;
-use crate::snapshot::SnapshotMark;
+use crate::snapshot::SnapshotMeta;
 
 /// A job for the log.
-pub(crate) enum Job {
+pub(crate) enum WalJob {
     /// Write this and make it durable.
     Append(Append),
     /// Entries up to this index are no longer needed.
@@ -32,9 +32,9 @@ const POLL_TIME_MAX: Duration = Duration::from_micros(100);
 /// The value of finding work while polling: it avoids waking a sleeping thread.
 const POLL_HIT_CREDIT: Duration = Duration::from_micros(150);
 /// The limit of the credit for polling.
-const CREDIT_MAX: Duration = Duration::from_millis(1);
+const POLL_CREDIT_MAX: Duration = Duration::from_millis(1);
 /// If polling does not pay off, it is tried again after this many writes.
-const WRITES_BETWEEN_TRIES: u32 = 64;
+const POLL_RETRY_WRITES: u32 = 64;
 /// A write with sync that takes no longer is done by the calling thread: waking another one would take as long.
 const FAST_SYNC: Duration = Duration::from_micros(40);
 /// The maximum number of fast writes that are counted. Each slow write halves the count.
@@ -43,13 +43,13 @@ const FAST_SYNCS_MAX: u32 = 64;
 const FAST_SYNCS_MIN: u32 = 16;
 
 /// The log files. Whoever holds its lock may write.
-pub(crate) struct LogWriter {
+pub(crate) struct WalWriter {
     wal: Wal,
     batch: Batch,
-    taken: Vec<Job>,
+    taken: Vec<WalJob>,
 }
 
-impl LogWriter {
+impl WalWriter {
     pub(crate) fn new(wal: Wal) -> Self {
         Self { wal, batch: Batch::new(), taken: Vec::new() }
     }
@@ -58,11 +58,11 @@ impl LogWriter {
     /// content of the disk is unknown then, so nothing more may be acknowledged.
     pub(crate) fn write(
         &mut self,
-        jobs: &Mailbox<Job>,
-        install: impl FnMut(&SnapshotMark) -> Result<(), String>,
+        jobs: &Mailbox<WalJob>,
+        install: impl FnMut(&SnapshotMeta) -> Result<(), String>,
     ) -> Result<Option<u64>, DriverError> {
         jobs.take_now(&mut self.taken);
-        work(&mut self.wal, &mut self.batch, self.taken.drain(..), install)
+        run_jobs(&mut self.wal, &mut self.batch, self.taken.drain(..), install)
     }
 
     /// Ends the log with an extra record, so that the next start can distinguish damage in the last acknowledged record
@@ -78,65 +78,65 @@ impl LogWriter {
 
 /// Estimates the speed of the disk from the last writes.
 #[derive(Default)]
-pub(crate) struct Pace(AtomicU32);
+pub(crate) struct SyncLatency(AtomicU32);
 
-impl Pace {
+impl SyncLatency {
     /// Records the duration of a write, including the sync. Called by the holder of the log writer.
-    pub(crate) fn note(&self, took: Duration) {
+    pub(crate) fn record(&self, took: Duration) {
         let quick = self.0.load(Ordering::Relaxed);
         let quick = if took <= FAST_SYNC { (quick + 1).min(FAST_SYNCS_MAX) } else { quick / 2 };
         self.0.store(quick, Ordering::Relaxed);
     }
 
     /// Whether the next write is expected to be fast.
-    pub(crate) fn is_quick(&self) -> bool {
+    pub(crate) fn is_fast(&self) -> bool {
         self.0.load(Ordering::Relaxed) >= FAST_SYNCS_MIN
     }
 }
 
 /// Runs until the mailbox is closed or the log has failed.
-pub(crate) fn run<W: Send + 'static, R: Send + 'static>(jobs: &Mailbox<Job>, stepper: &Stepper<W, R>) {
-    let mut poller = Poller::default();
+pub(crate) fn run<W: Send + 'static, R: Send + 'static>(jobs: &Mailbox<WalJob>, stepper: &Stepper<W, R>) {
+    let mut poller = AdaptiveSpinner::default();
     while jobs.wait(None) {
-        match stepper.write(stepper.log_writer()) {
+        match stepper.write(stepper.wal_writer()) {
             // This thread steps the replica with the result, so that waiting proposals become the next job.
-            Wrote::Something => {
-                stepper.tell_written();
+            WriteOutcome::Persisted => {
+                stepper.step_after_write();
                 // If writes are fast, they are not left to this thread, so polling is useless.
-                if stepper.is_alone() && !stepper.is_quick() {
-                    poller.look_out(jobs);
+                if stepper.is_single_voter() && !stepper.is_sync_fast() {
+                    poller.spin_wait(jobs);
                 }
             }
-            Wrote::Nothing => {}
-            Wrote::Failed => return,
+            WriteOutcome::Empty => {}
+            WriteOutcome::Failed => return,
         }
     }
-    stepper.log_writer().seal();
+    stepper.wal_writer().seal();
 }
 
 /// Polls for work as long as that pays off.
-struct Poller {
+struct AdaptiveSpinner {
     // The balance of polling in nanoseconds: the value of the work found, minus the time spent.
     credit_ns: i64,
     skipped: u32,
 }
 
-impl Default for Poller {
+impl Default for AdaptiveSpinner {
     fn default() -> Self {
-        Self { credit_ns: nanoseconds(CREDIT_MAX), skipped: 0 }
+        Self { credit_ns: nanoseconds(POLL_CREDIT_MAX), skipped: 0 }
     }
 }
 
-impl Poller {
-    fn look_out(&mut self, jobs: &Mailbox<Job>) {
-        if self.credit_ns <= 0 && self.skipped < WRITES_BETWEEN_TRIES {
+impl AdaptiveSpinner {
+    fn spin_wait(&mut self, jobs: &Mailbox<WalJob>) {
+        if self.credit_ns <= 0 && self.skipped < POLL_RETRY_WRITES {
             self.skipped += 1;
             return;
         }
         self.skipped = 0;
         let began = Instant::now();
-        let value = if jobs.look_out(POLL_TIME_MAX) { POLL_HIT_CREDIT } else { Duration::ZERO };
-        let most = nanoseconds(CREDIT_MAX);
+        let value = if jobs.spin_wait(POLL_TIME_MAX) { POLL_HIT_CREDIT } else { Duration::ZERO };
+        let most = nanoseconds(POLL_CREDIT_MAX);
         let won = nanoseconds(value) - nanoseconds(began.elapsed());
         self.credit_ns = (self.credit_ns + won).clamp(-nanoseconds(POLL_TIME_MAX), most);
     }
@@ -147,21 +147,21 @@ fn nanoseconds(span: Duration) -> i64 {
 }
 
 /// Executes all jobs. Returns the number of the last append that is durable.
-fn work(
+fn run_jobs(
     wal: &mut Wal,
     batch: &mut Batch,
-    jobs: impl Iterator<Item = Job>,
-    install: impl FnMut(&SnapshotMark) -> Result<(), String>,
+    jobs: impl Iterator<Item = WalJob>,
+    install: impl FnMut(&SnapshotMeta) -> Result<(), String>,
 ) -> Result<Option<u64>, DriverError> {
     let mut release = None;
     let appends = jobs.filter_map(|job| match job {
-        Job::Append(append) => Some(append),
-        Job::Release(index) => {
+        WalJob::Append(append) => Some(append),
+        WalJob::Release(index) => {
             release = Some(index);
             None
         }
     });
-    let durable = write_down(wal, batch, appends, install)?;
+    let durable = persist(wal, batch, appends, install)?;
     if let Some(index) = release {
         wal.release(index)?;
     }
@@ -172,11 +172,11 @@ fn work(
 /// durably activates the state of a snapshot; it is called before the log is reset to the snapshot.
 ///
 /// Used by both the log thread and the simulator.
-pub fn write_down(
+pub fn persist(
     wal: &mut Wal,
     batch: &mut Batch,
     appends: impl Iterator<Item = Append>,
-    mut install: impl FnMut(&SnapshotMark) -> Result<(), String>,
+    mut install: impl FnMut(&SnapshotMeta) -> Result<(), String>,
 ) -> Result<Option<u64>, DriverError> {
     let mut durable = None;
     let mut hard_state = None;
@@ -191,7 +191,7 @@ pub fn write_down(
             batch.clear();
             last = None;
             install(mark).map_err(|reason| DriverError::Install { index: mark.index, reason })?;
-            begin_anew(wal, mark, hard_state)?;
+            reset_to_snapshot(wal, mark, hard_state)?;
         }
         let first = append.entries.first().map(|entry| entry.index);
         if first.zip(last).is_some_and(|(first, last)| first <= last) {
@@ -209,9 +209,9 @@ pub fn write_down(
 }
 
 /// Empties the log, which continues after an installed snapshot.
-pub(crate) fn begin_anew(
+pub(crate) fn reset_to_snapshot(
     wal: &mut Wal,
-    mark: &SnapshotMark,
+    mark: &SnapshotMeta,
     hard_state: Option<HardState>,
 ) -> Result<(), AppendError> {
     let Index(index) = mark.index;
@@ -228,14 +228,14 @@ mod tests {
     use raft::eraftpb::{Entry, HardState};
     use types::Term;
     use wal::Identity;
-    use wal::double::DoubleDisk;
+    use wal::sim::SimDisk;
 
     use super::*;
 
-    fn log() -> Wal {
+    fn open_wal() -> Wal {
         let identity = Identity { cluster: 1, member: 7, salt: 3 };
         let config = wal::Config { background: false, ..wal::Config::new(identity) };
-        Wal::open(Arc::new(DoubleDisk::default()), &config).expect("the log opens").0
+        Wal::open(Arc::new(SimDisk::default()), &config).expect("the log opens").0
     }
 
     fn append(number: u64, term: u64, indexes: std::ops::RangeInclusive<u64>) -> Append {
@@ -244,20 +244,20 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_and_its_replacement_may_wait_for_the_disk_together() {
-        let mut wal = log();
+    fn persist_writes_entry_and_its_replacement_in_one_call() {
+        let mut wal = open_wal();
         let appends = [append(1, 1, 1..=4), append(2, 1, 5..=5), append(3, 2, 3..=3)];
         let durable =
-            write_down(&mut wal, &mut Batch::new(), appends.into_iter(), |_| Ok(())).expect("the disk works");
+            persist(&mut wal, &mut Batch::new(), appends.into_iter(), |_| Ok(())).expect("the disk works");
         assert_eq!(durable, Some(3));
         assert_eq!((wal.last_index(), wal.reader().term(2), wal.reader().term(3)), (3, Some(1), Some(2)));
     }
 
     #[test]
-    fn a_vote_that_waits_before_a_snapshot_is_kept() {
-        let mut wal = log();
+    fn persist_keeps_vote_queued_before_snapshot() {
+        let mut wal = open_wal();
         let vote = HardState { term: 5, vote: 2, ..HardState::default() };
-        let mark = SnapshotMark {
+        let mark = SnapshotMeta {
             index: Index(9),
             term: Term(4),
             voters: Vec::new(),
@@ -268,7 +268,7 @@ mod tests {
             Append { hard_state: Some(vote), ..append(1, 1, 1..=2) },
             Append { snapshot: Some(mark), ..append(2, 5, 10..=10) },
         ];
-        write_down(&mut wal, &mut Batch::new(), appends.into_iter(), |_| Ok(())).expect("the disk works");
+        persist(&mut wal, &mut Batch::new(), appends.into_iter(), |_| Ok(())).expect("the disk works");
         let kept = wal.hard_state();
         assert_eq!((kept.term, kept.vote, kept.commit), (5, 2, 9));
         assert_eq!((wal.first_index(), wal.last_index()), (10, 10));

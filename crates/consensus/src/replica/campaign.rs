@@ -5,7 +5,7 @@ use raft::StateRole;
 use crate::replica::Replica;
 
 /// The number of election timeouts after which a disk that completes no write counts as hanging.
-const HANG_ELECTIONS: u64 = 3;
+const DISK_HANG_ELECTIONS: u64 = 3;
 /// The number of election timeouts after which a state machine that applies nothing counts as hanging. This is longer than
 /// any single command should take, because all members execute the same one at about the same time.
 const APPLY_HANG_ELECTIONS: u64 = 10;
@@ -14,8 +14,8 @@ impl<W, R> Replica<W, R> {
     /// Makes another member lead if a disk hangs. The followers' disks are enough to commit entries, but a leader only
     /// applies what is on its own disk, and until then nobody gets an answer from it. The database can be on another disk
     /// than the log.
-    pub(crate) fn give_way_in_time(&mut self) {
-        if self.leads() && !self.is_alone() && (self.disk_hangs() || self.applying_hangs()) {
+    pub(crate) fn step_down_if_stalled(&mut self) {
+        if self.is_leader() && !self.is_single_voter() && (self.disk_hangs() || self.applying_hangs()) {
             let disk = if self.disk_hangs() { "log" } else { "database" };
             tracing::warn!("the disk of the {disk} does not respond; this member gives up the leadership");
             let term = self.node.raft.term;
@@ -24,20 +24,20 @@ impl<W, R> Replica<W, R> {
     }
 
     /// Starts an election if the leader has been silent for too long.
-    pub(crate) fn campaign_in_time(&mut self) {
+    pub(crate) fn campaign_if_due(&mut self) {
         let raft = &self.node.raft;
         if raft.state == StateRole::Leader {
             return;
         }
         let situation = (raft.term, raft.leader_id, raft.state as u8);
-        if !self.election.is_over(raft.election_elapsed, situation)
+        if !self.election.has_expired(raft.election_elapsed, situation)
             || !raft.promotable()
             || !self.can_campaign()
         {
             return;
         }
         self.node.raft.election_elapsed = 0;
-        self.election.draw();
+        self.election.randomize();
         if let Err(error) = self.node.campaign() {
             tracing::warn!(%error, "raft refused to start an election");
         }
@@ -48,12 +48,12 @@ impl<W, R> Replica<W, R> {
     pub(crate) fn can_campaign(&self) -> bool {
         let log = &self.node.raft.raft_log;
         let is_replaced = log.applied + 1 < log.first_index();
-        let lacks_entries = self.is_alone() && log.persisted != log.last_index();
+        let lacks_entries = self.is_single_voter() && log.persisted != log.last_index();
         !(is_replaced || lacks_entries || self.disk_hangs() || self.applying_hangs())
     }
 
     fn disk_hangs(&self) -> bool {
-        self.disk_silence() > HANG_ELECTIONS * self.election_ticks
+        self.disk_stall_ticks() > DISK_HANG_ELECTIONS * self.election_ticks
     }
 
     fn applying_hangs(&self) -> bool {

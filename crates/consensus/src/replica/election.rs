@@ -7,61 +7,67 @@ pub(crate) const NEVER_TICKS: usize = 1 << 40;
 /// The minimum range of timeouts. With fewer values, members would too often start elections at the same time.
 const SPREAD_TICKS_MIN: usize = 10;
 /// The same for short timeouts.
-const SOON_TICKS_MIN: usize = 4;
+const FAST_TICKS_MIN: usize = 4;
 /// The number of short timeouts after the leader's process has ended. Other members may notice it a little later, and
 /// do not vote before that.
 const FAST_CAMPAIGNS_MAX: u32 = 8;
 
 /// The current election timeout.
 pub(crate) struct ElectionTimer {
-    state: u64,
+    rng_state: u64,
     ticks_min: usize,
-    ticks_soon: usize,
+    fast_ticks_max: usize,
     ticks: usize,
     // The term, leader and role for which the timeout was chosen.
-    drawn_for: (u64, u64, u8),
+    chosen_for: (u64, u64, u8),
     // The number of short timeouts left.
-    hurries: u32,
+    fast_campaigns_left: u32,
 }
 
 impl ElectionTimer {
     /// Chooses timeouts from [min, 1.5 min). The range is half as wide as usual, since ticks are shorter than
     /// heartbeats. Short timeouts are from [1, soon].
-    pub(crate) fn new(seed: u64, ticks_min: usize, ticks_soon: usize) -> Self {
-        let mut timer =
-            Self { state: seed, ticks_min, ticks_soon, ticks: ticks_min, drawn_for: (0, 0, 0), hurries: 0 };
-        timer.draw();
+    pub(crate) fn new(seed: u64, ticks_min: usize, fast_ticks_max: usize) -> Self {
+        let mut timer = Self {
+            rng_state: seed,
+            ticks_min,
+            fast_ticks_max,
+            ticks: ticks_min,
+            chosen_for: (0, 0, 0),
+            fast_campaigns_left: 0,
+        };
+        timer.randomize();
         timer
     }
 
     /// Uses short timeouts, because the leader has failed.
-    pub(crate) fn hurry(&mut self) {
-        self.hurries = FAST_CAMPAIGNS_MAX;
+    pub(crate) fn use_fast_timeouts(&mut self) {
+        self.fast_campaigns_left = FAST_CAMPAIGNS_MAX;
     }
 
     /// Whether the timeout has expired after `elapsed` ticks. A new term, leader or role gets a new timeout.
-    pub(crate) fn is_over(&mut self, elapsed: usize, situation: (u64, u64, u8)) -> bool {
-        if self.drawn_for != situation {
-            self.drawn_for = situation;
+    pub(crate) fn has_expired(&mut self, elapsed: usize, situation: (u64, u64, u8)) -> bool {
+        if self.chosen_for != situation {
+            self.chosen_for = situation;
             if situation.1 != raft::INVALID_ID {
-                self.hurries = 0;
+                self.fast_campaigns_left = 0;
             }
-            self.draw();
+            self.randomize();
         }
         elapsed >= self.ticks
     }
 
     /// Chooses a new timeout.
-    pub(crate) fn draw(&mut self) {
+    pub(crate) fn randomize(&mut self) {
         // splitmix64: short, and random enough to separate the members.
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.state;
+        self.rng_state = self.rng_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut mixed = self.rng_state;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^= mixed >> 31;
-        let (least, spread) = if self.hurries > 0 {
-            self.hurries -= 1;
-            (1, self.ticks_soon.max(SOON_TICKS_MIN))
+        let (least, spread) = if self.fast_campaigns_left > 0 {
+            self.fast_campaigns_left -= 1;
+            (1, self.fast_ticks_max.max(FAST_TICKS_MIN))
         } else {
             (self.ticks_min, (self.ticks_min / 2).max(SPREAD_TICKS_MIN.min(self.ticks_min)))
         };

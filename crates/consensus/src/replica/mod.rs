@@ -25,14 +25,14 @@ use wal::WalReader;
 use crate::entry_context;
 use crate::logger::logger;
 use crate::message::{Body, Envelope};
-use crate::proposal::{Change, Committed, ProposeError, Readable};
+use crate::proposal::{Change, CommittedEntry, ProposeError, ReadyReads};
 use crate::replica::backpressure::Backpressure;
 use crate::replica::election::{ElectionTimer, NEVER_TICKS};
 use crate::replica::proposal_queue::ProposalQueue;
-use crate::replica::read_index::Reads;
-use crate::snapshot::{SnapshotMark, SnapshotOffer, SnapshotSource, conf_state};
+use crate::replica::read_index::ReadQueue;
+use crate::snapshot::{SnapshotMeta, SnapshotOffer, SnapshotSource, conf_state};
 use crate::status::Role;
-use crate::storage::{LogError, LogView, kind};
+use crate::storage::{LogError, RaftStorage, wal_entry_kind};
 
 /// The maximum size of the committed entries in one output.
 const COMMITTED_BYTES_MAX: u64 = 8 << 20;
@@ -74,7 +74,7 @@ pub struct Append {
     /// Must be passed to [`Replica::persisted`] when the data is durable.
     pub number: u64,
     /// If present, this snapshot first replaces the whole state machine and the whole log.
-    pub snapshot: Option<SnapshotMark>,
+    pub snapshot: Option<SnapshotMeta>,
     /// Entries, in order. They may replace existing ones.
     pub entries: Vec<Entry>,
     /// Term, vote and commit index, if they have changed. A changed commit index alone does not cause an append,
@@ -86,7 +86,7 @@ impl Append {
     /// Adds the entries and the hard state to a batch.
     pub fn write_into(&self, batch: &mut wal::Batch) {
         for entry in &self.entries {
-            batch.entry(entry.index, entry.term, kind(entry), &entry.context, &entry.data);
+            batch.entry(entry.index, entry.term, wal_entry_kind(entry), &entry.context, &entry.data);
         }
         if let Some(state) = self.hard_state() {
             batch.hard_state(state);
@@ -107,9 +107,9 @@ pub struct Output<W, R> {
     /// Messages to other members. They can be sent immediately, and any of them may be lost.
     pub messages: Vec<Envelope>,
     /// Entries for the state machine.
-    pub committed: Vec<Committed<W>>,
+    pub committed: Vec<CommittedEntry<W>>,
     /// Reads to release.
-    pub readable: Vec<Readable<R>>,
+    pub readable: Vec<ReadyReads<R>>,
     /// Proposals that have certainly not been executed.
     pub refused: Vec<(W, ProposeError)>,
     /// Snapshots to fetch. A later one replaces earlier ones.
@@ -119,7 +119,7 @@ pub struct Output<W, R> {
 /// A raft node without I/O. `W` and `R` are the tickets of writes and reads.
 pub struct Replica<W, R> {
     // The tests of this crate change raft's timers and progress.
-    pub(crate) node: RawNode<LogView>,
+    pub(crate) node: RawNode<RaftStorage>,
     id: MemberId,
     boot_nonce: u64,
     voters: Vec<MemberId>,
@@ -131,23 +131,23 @@ pub struct Replica<W, R> {
     queue: ProposalQueue<W>,
     // The last term in which this leader proposed a membership change itself.
     change_term: u64,
-    reads: Reads<R>,
-    catching_up: CatchingUp,
+    reads: ReadQueue<R>,
+    snapshots: SnapshotTransfers,
     backpressure: Backpressure,
     // The tick at which an entry was last applied, or none was left to apply.
     applied_at: u64,
     weigh: fn(&[u8]) -> usize,
-    writes: Writes,
+    writes: WriteProgress,
     // Messages that can be sent now.
     outbox: Vec<Envelope>,
     // The last response to an append: its receiver, term and index, and the current tick.
-    acknowledged: Option<(u64, u64, u64, u64)>,
-    broken: Option<LogError>,
+    last_append_response: Option<(u64, u64, u64, u64)>,
+    fatal_error: Option<LogError>,
 }
 
 /// Which writes are durable on this member's disk.
 #[derive(Default)]
-struct Writes {
+struct WriteProgress {
     // A commit index that does not justify a separate write. The next append includes it.
     deferred: Option<HardState>,
     // The numbers of raft's last `Ready`, and of the last ones with data to write, with a new term or vote, and with a
@@ -159,20 +159,20 @@ struct Writes {
     last_persisted: u64,
     last_confirmed: u64,
     // The tick at which a write last became durable, or nothing was left to write.
-    moved_at: u64,
+    progressed_at: u64,
     // The last term and vote that were passed to the log.
     vote: (u64, u64),
     // Messages to be sent when the write with this number is durable.
-    held_back: VecDeque<(u64, Vec<Envelope>)>,
+    after_persist: VecDeque<(u64, Vec<Envelope>)>,
 }
 
 /// Snapshots that are being sent or received.
 #[derive(Default)]
-pub(crate) struct CatchingUp {
+pub(crate) struct SnapshotTransfers {
     /// Offers to be handed out.
     pub(crate) offers: Vec<SnapshotOffer>,
     /// The snapshot that is being fetched.
-    pub(crate) fetching: Option<SnapshotMark>,
+    pub(crate) fetching: Option<SnapshotMeta>,
     /// The fetched snapshot, until there is a leader in whose name it can be passed to raft.
     pub(crate) fetched: Option<SnapshotOffer>,
     /// The snapshots that this leader has offered, and the ticks since then. An offer may get lost.
@@ -203,7 +203,7 @@ impl<W, R> Replica<W, R> {
             ..HardState::default()
         };
         let conf_state = conf_state(&config.voters, &config.learners);
-        let view = LogView::new(reader, hard_state, conf_state, source);
+        let view = RaftStorage::new(reader, hard_state, conf_state, source);
         let mut node = RawNode::new(&raft_config(config), view, &logger()).map_err(LogError::Raft)?;
         if config.voters == [config.member] {
             // The only voter always wins, so it does not have to wait for a timeout.
@@ -220,17 +220,17 @@ impl<W, R> Replica<W, R> {
             now: 0,
             queue: ProposalQueue::default(),
             change_term: 0,
-            reads: Reads::default(),
-            catching_up: CatchingUp::default(),
+            reads: ReadQueue::default(),
+            snapshots: SnapshotTransfers::default(),
             backpressure: Backpressure::default(),
             applied_at: 0,
             weigh: config.weigh,
-            writes: Writes { vote: (saved.term, saved.vote), ..Writes::default() },
+            writes: WriteProgress { vote: (saved.term, saved.vote), ..WriteProgress::default() },
             outbox: Vec::new(),
-            acknowledged: None,
-            broken: None,
+            last_append_response: None,
+            fatal_error: None,
         };
-        replica.look_at_members();
+        replica.refresh_members();
         Ok(replica)
     }
 
@@ -238,16 +238,16 @@ impl<W, R> Replica<W, R> {
     pub fn tick(&mut self) {
         self.now += 1;
         if self.writes.last_persisted >= self.writes.last_append {
-            self.writes.moved_at = self.now;
+            self.writes.progressed_at = self.now;
         }
         if self.backpressure.is_applied() {
             self.applied_at = self.now;
         }
         self.node.tick();
         self.queue.withdraw_abandoned();
-        self.give_way_in_time();
-        self.campaign_in_time();
-        self.offer_again(self.election_ticks);
+        self.step_down_if_stalled();
+        self.campaign_if_due();
+        self.resend_snapshot_offers(self.election_ticks);
         if let Some(oldest) = self.now.checked_sub(REQUEST_TIMEOUT_ELECTIONS * self.election_ticks) {
             self.queue.expire(oldest);
             self.reads.expire(oldest);
@@ -263,7 +263,7 @@ impl<W, R> Replica<W, R> {
         match envelope.body {
             Body::Raft(message) => self.step(message),
             Body::Forward(forward) => self.receive_forward(from, forward),
-            Body::ForwardRefused(refused) => self.receive_refusal(&refused),
+            Body::ForwardRefused(refused) => self.receive_forward_refused(&refused),
             Body::SnapshotFailed { index } => self.receive_snapshot_failed(from, index),
         }
     }
@@ -277,15 +277,15 @@ impl<W, R> Replica<W, R> {
             MessageType::MsgAppend if !self.backpressure.admit(&message.entries) => return,
             MessageType::MsgSnapshot => return self.receive_snapshot(message),
             // Entries are always acknowledged, even if this repeats the last response.
-            MessageType::MsgAppend if !message.entries.is_empty() => self.acknowledged = None,
+            MessageType::MsgAppend if !message.entries.is_empty() => self.last_append_response = None,
             MessageType::MsgTimeoutNow if !self.can_campaign() => return,
             // raft would forward it in the name of the sender. The sender repeats it when it knows the new leader.
-            MessageType::MsgReadIndex if !self.leads() => return,
+            MessageType::MsgReadIndex if !self.is_leader() => return,
             MessageType::MsgHeartbeat if message.term >= self.node.raft.term => {
                 let (commit, last) = (message.commit, self.node.raft.raft_log.last_index());
                 if commit > last {
                     // This member had acknowledged these entries, and others may have relied on that.
-                    return self.break_with(LogError::Forgotten { commit, last });
+                    return self.set_fatal_error(LogError::Forgotten { commit, last });
                 }
             }
             _ => {}
@@ -308,25 +308,25 @@ impl<W, R> Replica<W, R> {
     /// The process of `member` seems to have ended. If it was the leader, this member starts an election soon instead
     /// of waiting for the timeout. If the assumption was wrong, the other members ignore the election, because they
     /// still hear from the leader, and the leader's next heartbeat restores the normal state.
-    pub fn gone(&mut self, member: MemberId) {
+    pub fn report_peer_down(&mut self, member: MemberId) {
         self.unreachable(member);
         let raft = &mut self.node.raft;
         if raft.state == StateRole::Follower && raft.leader_id == member.0 {
             let term = raft.term;
             raft.become_follower(term, raft::INVALID_ID);
-            self.election.hurry();
+            self.election.use_fast_timeouts();
         }
     }
 
     /// Sends heartbeats now if this member is the leader. The responses let it continue with members that were waiting.
-    pub fn reach_out(&mut self) {
+    pub fn broadcast_heartbeat(&mut self) {
         self.node.ping();
     }
 
     /// Everything up to this append is durable.
     pub fn persisted(&mut self, number: u64) {
         let writes = &mut self.writes;
-        (writes.last_persisted, writes.moved_at) = (writes.last_persisted.max(number), self.now);
+        (writes.last_persisted, writes.progressed_at) = (writes.last_persisted.max(number), self.now);
         if writes.last_snapshot != 0 && writes.last_persisted >= writes.last_snapshot {
             writes.last_snapshot = 0;
             self.node.mut_store().end_install();
@@ -334,23 +334,23 @@ impl<W, R> Replica<W, R> {
         // Later work had nothing to write, so it is durable too.
         let writes = &self.writes;
         let number = if writes.last_persisted >= writes.last_append { writes.last_number } else { number };
-        self.confirm(number);
+        self.confirm_persisted(number);
     }
 
     /// The log has been busy with other work since the last tick, so the disk is not to blame for its silence.
-    pub(crate) fn excuse_disk(&mut self) {
-        self.writes.moved_at = self.now;
+    pub(crate) fn reset_disk_stall(&mut self) {
+        self.writes.progressed_at = self.now;
     }
 
     /// The number of ticks for which the disk has not completed any write, although there are some.
-    pub(crate) fn disk_silence(&self) -> u64 {
-        self.now - self.writes.moved_at
+    pub(crate) fn disk_stall_ticks(&self) -> u64 {
+        self.now - self.writes.progressed_at
     }
 
-    fn confirm(&mut self, number: u64) {
+    fn confirm_persisted(&mut self, number: u64) {
         self.writes.last_confirmed = self.writes.last_confirmed.max(number);
         self.node.on_persist_ready(number);
-        while let Some((_, messages)) = self.writes.held_back.pop_front_if(|(held, _)| *held <= number) {
+        while let Some((_, messages)) = self.writes.after_persist.pop_front_if(|(held, _)| *held <= number) {
             self.outbox.extend(messages);
         }
     }
@@ -379,8 +379,8 @@ impl<W, R> Replica<W, R> {
         if let Err(error) = self.node.apply_conf_change(&entry_context::to_raft(change)) {
             tracing::error!(%change, %error, "raft rejected a membership change");
         }
-        self.look_at_members();
-        if self.leads() && !self.voters.contains(&self.id) {
+        self.refresh_members();
+        if self.is_leader() && !self.voters.contains(&self.id) {
             // raft cannot handle a leader that is not a voter.
             let term = self.node.raft.term;
             self.node.raft.become_follower(term, raft::INVALID_ID);
@@ -388,19 +388,19 @@ impl<W, R> Replica<W, R> {
     }
 
     /// Transfers the leadership if this member is the leader. Proposals wait until that has succeeded or failed.
-    pub fn transfer(&mut self, member: MemberId) {
-        if self.leads() && self.voters.contains(&member) {
+    pub fn transfer_leadership(&mut self, member: MemberId) {
+        if self.is_leader() && self.voters.contains(&member) {
             self.node.transfer_leader(member.0);
         }
     }
 
     /// Sets whether a leader reports commits to followers only with the next append or heartbeat. This saves messages,
     /// but delays responses at followers. Disabled except for measurements.
-    pub fn tell_commits_later(&mut self, later: bool) {
+    pub fn skip_commit_broadcast(&mut self, later: bool) {
         self.node.skip_bcast_commit(later);
     }
 
-    pub(crate) fn look_at_members(&mut self) {
+    pub(crate) fn refresh_members(&mut self) {
         let state = self.node.raft.prs().conf().to_conf_state();
         let sorted = |ids: &[u64]| {
             let mut members: Vec<_> = ids.iter().copied().map(MemberId).collect();
@@ -412,19 +412,19 @@ impl<W, R> Replica<W, R> {
     }
 
     /// The reason why this replica cannot continue, if any.
-    pub fn broken(&mut self) -> Option<LogError> {
-        self.broken.take()
+    pub fn fatal_error(&mut self) -> Option<LogError> {
+        self.fatal_error.take()
     }
 
-    pub(crate) fn break_with(&mut self, error: LogError) {
-        self.broken.get_or_insert(error);
+    pub(crate) fn set_fatal_error(&mut self, error: LogError) {
+        self.fatal_error.get_or_insert(error);
     }
 
     /// Returns the work to be done now. Call it until it returns `None`.
     pub fn output(&mut self) -> Option<Output<W, R>> {
-        self.take_fetched();
-        self.release_proposals();
-        self.release_reads();
+        self.step_fetched_snapshot();
+        self.flush_proposals();
+        self.flush_reads();
         let mut output = Output {
             append: None,
             messages: Vec::new(),
@@ -437,20 +437,20 @@ impl<W, R> Replica<W, R> {
         if ready {
             self.take_ready(&mut output);
         }
-        let idle = self.outbox.is_empty() && !self.queue.has_refused() && self.catching_up.offers.is_empty();
+        let idle = self.outbox.is_empty() && !self.queue.has_refused() && self.snapshots.offers.is_empty();
         if !ready && idle {
             return None;
         }
         output.messages = std::mem::take(&mut self.outbox);
         output.refused = self.queue.take_refused();
-        output.offers = std::mem::take(&mut self.catching_up.offers);
+        output.offers = std::mem::take(&mut self.snapshots.offers);
         Some(output)
     }
 
     fn take_ready(&mut self, output: &mut Output<W, R>) {
         let mut ready = self.node.ready();
         let (number, must_sync, entries) = (ready.number(), ready.must_sync(), ready.take_entries());
-        let snapshot = (!ready.snapshot().is_empty()).then(|| SnapshotMark::from_raft(ready.snapshot()));
+        let snapshot = (!ready.snapshot().is_empty()).then(|| SnapshotMeta::from_raft(ready.snapshot()));
         let mut held_back = ready.take_persisted_messages();
         let at_once = ready.take_messages();
         let (read_states, committed) = (ready.take_read_states(), ready.take_committed_entries());
@@ -471,16 +471,16 @@ impl<W, R> Replica<W, R> {
         self.node.advance_append_async(ready);
 
         if self.writes.last_persisted >= self.writes.last_vote {
-            let envelopes = self.pack(at_once);
+            let envelopes = self.build_envelopes(at_once);
             self.outbox.extend(envelopes);
         } else {
             // In a cluster with learners, the only voter becomes leader before its vote for itself is on disk.
             held_back.extend(at_once);
         }
-        held_back.retain(|message| !self.says_nothing_new(message));
+        held_back.retain(|message| !self.is_duplicate_ack(message));
         if !held_back.is_empty() {
-            let envelopes = self.pack(held_back);
-            self.writes.held_back.push_back((number, envelopes));
+            let envelopes = self.build_envelopes(held_back);
+            self.writes.after_persist.push_back((number, envelopes));
         }
         // Write the commit index of a membership change now: after a crash, this member must know that it is committed,
         // even if the members that voted for it are permanently gone.
@@ -490,21 +490,21 @@ impl<W, R> Replica<W, R> {
             output.append = Some(Append { number, snapshot, entries, hard_state });
             self.writes.last_append = number;
         } else if self.writes.last_persisted >= self.writes.last_append {
-            self.confirm(number);
+            self.confirm_persisted(number);
         }
         self.backpressure.add(&committed);
         output.committed = committed.into_iter().map(|entry| self.with_tickets(entry)).collect();
         output.readable = read_states
             .into_iter()
-            .filter_map(|state| self.answered(state.index, &state.request_ctx))
+            .filter_map(|state| self.handle_read_state(state.index, &state.request_ctx))
             .collect();
     }
 
-    fn pack(&mut self, mut messages: Vec<Message>) -> Vec<Envelope> {
-        drop_needless(&mut messages);
+    fn build_envelopes(&mut self, mut messages: Vec<Message>) -> Vec<Envelope> {
+        drop_redundant_appends(&mut messages);
         let pack = |message: Message| {
             if message.get_msg_type() == MessageType::MsgSnapshot {
-                self.catching_up.offered.insert(message.to, (message.clone(), 0));
+                self.snapshots.offered.insert(message.to, (message.clone(), 0));
             }
             Envelope { from: self.id, to: MemberId(message.to), body: Body::Raft(message) }
         };
@@ -513,38 +513,38 @@ impl<W, R> Replica<W, R> {
 
     /// An append without entries only reports a commit, and raft responds by repeating its last acknowledgement. Once
     /// per tick is enough; it is repeated in the next tick in case it was lost.
-    fn says_nothing_new(&mut self, message: &Message) -> bool {
+    fn is_duplicate_ack(&mut self, message: &Message) -> bool {
         if message.get_msg_type() != MessageType::MsgAppendResponse || message.reject {
             return false;
         }
         let answer = (message.to, message.term, message.index, self.now);
-        self.acknowledged.replace(answer) == Some(answer)
+        self.last_append_response.replace(answer) == Some(answer)
     }
 
-    fn with_tickets(&mut self, entry: Entry) -> Committed<W> {
+    fn with_tickets(&mut self, entry: Entry) -> CommittedEntry<W> {
         let (index, term) = (entry.index, entry.term);
         let (data, change, runs) = entry_context::read(entry);
         let tickets = self.queue.commit((index, term), &runs, (self.id.0, self.boot_nonce));
-        Committed { index: Index(index), term: Term(term), data, change, tickets }
+        CommittedEntry { index: Index(index), term: Term(term), data, change, tickets }
     }
 
     /// Whether an append is being written, and only the disk of this single voter can commit it.
-    pub(crate) fn waits_for_disk_alone(&self) -> bool {
-        self.writes.last_persisted < self.writes.last_append && self.is_alone()
+    pub(crate) fn is_single_voter_writing(&self) -> bool {
+        self.writes.last_persisted < self.writes.last_append && self.is_single_voter()
     }
 
     /// Whether this is the only voter.
-    pub(crate) fn is_alone(&self) -> bool {
+    pub(crate) fn is_single_voter(&self) -> bool {
         self.voters == [self.id]
     }
 
     /// Drops the tickets of everything in flight, because this replica has stopped.
-    pub fn forget_tickets(&mut self) {
+    pub fn drop_tickets(&mut self) {
         self.queue.clear();
         self.reads.clear();
     }
 
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.node.raft.state == StateRole::Leader
     }
 
@@ -569,13 +569,13 @@ impl<W, R> Replica<W, R> {
 
     /// The number of `Ready`s for which raft still keeps a record: at most those that are not durable.
     #[cfg(test)]
-    pub(crate) fn work_unconfirmed(&self) -> u64 {
+    pub(crate) fn unconfirmed_readies(&self) -> u64 {
         self.writes.last_number - self.writes.last_confirmed
     }
 }
 
 /// Removes appends without entries if another append to the same member follows, which reports the commit too.
-fn drop_needless(messages: &mut Vec<Message>) {
+fn drop_redundant_appends(messages: &mut Vec<Message>) {
     let is_append = |message: &Message| message.get_msg_type() == MessageType::MsgAppend;
     for at in (0..messages.len()).rev() {
         let (to, index) = (messages[at].to, messages[at].index);

@@ -10,62 +10,62 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use types::MemberId;
 
-use crate::entry_context::Run;
+use crate::entry_context::ForwardedRun;
 use crate::message::{Body, Envelope, ForwardRefused};
-use crate::proposal::{Kind, Proposal, ProposeError};
+use crate::proposal::{Proposal, ProposalKind, ProposeError};
 
 /// The maximum number of proposals that wait for a leader. More are refused.
-const HELD_MAX: usize = 131_072;
+const PENDING_MAX: usize = 131_072;
 /// The maximum size of proposals that wait for a leader, in bytes. More are refused.
-const HELD_BYTES_MAX: usize = 128 << 20;
+const PENDING_BYTES_MAX: usize = 128 << 20;
 /// The maximum number of forwarded proposals without a result. More have to wait.
 const FORWARDED_MAX: usize = 131_072;
 
 /// The queue of proposals. `W` is the ticket of a proposal.
 pub(crate) struct ProposalQueue<W> {
-    held: VecDeque<Held<W>>,
-    held_bytes: usize,
+    pending: VecDeque<PendingProposal<W>>,
+    pending_bytes: usize,
     // Proposals in entries of this leader that are not committed yet, with term and index. After a change of leaders,
     // an entry of an earlier term can have a higher index than later ones. It is no longer in this log, but maybe in
     // another one.
-    awaited: VecDeque<Awaited<W>>,
+    uncommitted: VecDeque<UncommittedEntry<W>>,
     // By sequence number. They are also ordered by term.
-    forwarded: BTreeMap<u64, Forwarded<W>>,
+    forwarded: BTreeMap<u64, ForwardedProposal<W>>,
     next_sequence: u64,
     // For every message with forwarded proposals: the sequence number after its last one, and the time it was sent.
     messages: VecDeque<(u64, u64)>,
     // For every process of every member, the next sequence number that this leader expects in its term. A duplicate
     // message must be ignored, not refused: a refusal would mean that the original was not accepted.
-    taken: BTreeMap<(u64, u64), u64>,
-    taken_term: u64,
+    expected_sequences: BTreeMap<(u64, u64), u64>,
+    expected_term: u64,
     refused: Vec<(W, ProposeError)>,
     /// Whether the caller of a proposal has left, or has got an error.
     pub(crate) is_abandoned: fn(&W) -> bool,
 }
 
 /// A waiting proposal.
-pub(crate) struct Held<W> {
+pub(crate) struct PendingProposal<W> {
     pub(crate) data: Bytes,
-    pub(crate) kind: Kind,
-    pub(crate) owner: Owner<W>,
+    pub(crate) kind: ProposalKind,
+    pub(crate) owner: Proposer<W>,
     pub(crate) since: u64,
 }
 
 /// The origin of a proposal, which gets the result.
-pub(crate) enum Owner<W> {
-    Here(W),
-    There { origin: u64, nonce: u64, sequence: u64 },
+pub(crate) enum Proposer<W> {
+    Local(W),
+    Remote { origin: u64, nonce: u64, sequence: u64 },
 }
 
-struct Awaited<W> {
+struct UncommittedEntry<W> {
     index: u64,
     term: u64,
     tickets: Vec<(usize, W)>,
 }
 
-struct Forwarded<W> {
+struct ForwardedProposal<W> {
     data: Bytes,
-    kind: Kind,
+    kind: ProposalKind,
     ticket: W,
     term: u64,
     since: u64,
@@ -74,14 +74,14 @@ struct Forwarded<W> {
 impl<W> Default for ProposalQueue<W> {
     fn default() -> Self {
         Self {
-            held: VecDeque::new(),
-            held_bytes: 0,
-            awaited: VecDeque::new(),
+            pending: VecDeque::new(),
+            pending_bytes: 0,
+            uncommitted: VecDeque::new(),
             forwarded: BTreeMap::new(),
             next_sequence: 0,
             messages: VecDeque::new(),
-            taken: BTreeMap::new(),
-            taken_term: 0,
+            expected_sequences: BTreeMap::new(),
+            expected_term: 0,
             refused: Vec::new(),
             is_abandoned: |_| false,
         }
@@ -90,72 +90,78 @@ impl<W> Default for ProposalQueue<W> {
 
 impl<W> ProposalQueue<W> {
     /// Queues a proposal until there is a leader. `now` is in ticks.
-    pub(crate) fn hold(&mut self, proposal: Proposal<W>, now: u64) {
+    pub(crate) fn push_local(&mut self, proposal: Proposal<W>, now: u64) {
         let Proposal { data, ticket, kind } = proposal;
         if self.is_full() {
             self.refused.push((ticket, ProposeError::NoRoom));
         } else {
-            self.hold_back(Held { data, kind, owner: Owner::Here(ticket), since: now });
+            self.push_back(PendingProposal { data, kind, owner: Proposer::Local(ticket), since: now });
         }
     }
 
     /// Returns a proposal to the end of the queue.
-    pub(crate) fn hold_back(&mut self, held: Held<W>) {
-        self.held_bytes += held.data.len();
-        self.held.push_back(held);
+    pub(crate) fn push_back(&mut self, held: PendingProposal<W>) {
+        self.pending_bytes += held.data.len();
+        self.pending.push_back(held);
     }
 
     /// Queues a proposal that another member forwarded. Returns `false` if the queue is full.
-    pub(crate) fn hold_for(&mut self, data: Bytes, kind: Kind, owner: Owner<W>, now: u64) -> bool {
+    pub(crate) fn push_remote(
+        &mut self,
+        data: Bytes,
+        kind: ProposalKind,
+        owner: Proposer<W>,
+        now: u64,
+    ) -> bool {
         let room = !self.is_full();
         if room {
-            self.hold_back(Held { data, kind, owner, since: now });
+            self.push_back(PendingProposal { data, kind, owner, since: now });
         }
         room
     }
 
     fn is_full(&self) -> bool {
-        self.held.len() >= HELD_MAX || self.held_bytes >= HELD_BYTES_MAX
+        self.pending.len() >= PENDING_MAX || self.pending_bytes >= PENDING_BYTES_MAX
     }
 
     /// The first waiting proposal.
-    pub(crate) fn first_held(&self) -> Option<&Held<W>> {
-        self.held.front()
+    pub(crate) fn first_pending(&self) -> Option<&PendingProposal<W>> {
+        self.pending.front()
     }
 
     /// Whether a condition is true for all waiting proposals.
-    pub(crate) fn all_held(&self, is_such: impl Fn(&Held<W>) -> bool) -> bool {
-        self.held.iter().all(is_such)
+    pub(crate) fn all_pending(&self, is_such: impl Fn(&PendingProposal<W>) -> bool) -> bool {
+        self.pending.iter().all(is_such)
     }
 
     /// Drops the waiting proposals whose callers have left. They are in no log.
     pub(crate) fn withdraw_abandoned(&mut self) {
-        self.held.retain(|held| {
-            let is_abandoned = matches!(&held.owner, Owner::Here(ticket) if (self.is_abandoned)(ticket));
-            self.held_bytes -= if is_abandoned { held.data.len() } else { 0 };
+        self.pending.retain(|held| {
+            let is_abandoned = matches!(&held.owner, Proposer::Local(ticket) if (self.is_abandoned)(ticket));
+            self.pending_bytes -= if is_abandoned { held.data.len() } else { 0 };
             !is_abandoned
         });
     }
 
     /// Removes all waiting proposals, and returns those whose callers have not left.
-    pub(crate) fn take_held(&mut self) -> VecDeque<Held<W>> {
+    pub(crate) fn take_pending(&mut self) -> VecDeque<PendingProposal<W>> {
         self.withdraw_abandoned();
-        self.held_bytes = 0;
-        std::mem::take(&mut self.held)
+        self.pending_bytes = 0;
+        std::mem::take(&mut self.pending)
     }
 
     /// Reports that a proposal has certainly not been executed. The caller has to send a refusal for another member.
     pub(crate) fn refuse(
         &mut self,
-        owner: Owner<W>,
+        owner: Proposer<W>,
         why: ProposeError,
     ) -> Option<(MemberId, ForwardRefused)> {
         match owner {
-            Owner::Here(ticket) => {
+            Proposer::Local(ticket) => {
                 self.refused.push((ticket, why));
                 None
             }
-            Owner::There { origin, nonce, sequence } => {
+            Proposer::Remote { origin, nonce, sequence } => {
                 Some((MemberId(origin), ForwardRefused { nonce, sequences: vec![sequence], why }))
             }
         }
@@ -171,9 +177,9 @@ impl<W> ProposalQueue<W> {
     }
 
     /// Stores the tickets of an entry in this leader's log.
-    pub(crate) fn await_entry(&mut self, index: u64, term: u64, tickets: Vec<(usize, W)>) {
+    pub(crate) fn track_entry(&mut self, index: u64, term: u64, tickets: Vec<(usize, W)>) {
         if !tickets.is_empty() {
-            self.awaited.push_back(Awaited { index, term, tickets });
+            self.uncommitted.push_back(UncommittedEntry { index, term, tickets });
         }
     }
 
@@ -182,32 +188,32 @@ impl<W> ProposalQueue<W> {
     }
 
     /// Records that a message with forwarded proposals was sent.
-    pub(crate) fn forward_ends(&mut self, now: u64) {
+    pub(crate) fn record_forward_sent(&mut self, now: u64) {
         self.messages.push_back((self.next_sequence, now));
     }
 
     /// The number of messages sent since `since` that contain proposals without a result.
-    pub(crate) fn messages_open(&mut self, since: u64) -> usize {
+    pub(crate) fn forwards_in_flight(&mut self, since: u64) -> usize {
         let oldest = self.forwarded.first_key_value().map_or(self.next_sequence, |(sequence, _)| *sequence);
         while self.messages.pop_front_if(|(end, left)| *end <= oldest || *left < since).is_some() {}
         self.messages.len()
     }
 
     /// Stores a proposal that is sent to the leader of `term`. Returns its sequence number.
-    pub(crate) fn forward(&mut self, data: Bytes, kind: Kind, ticket: W, term: u64, now: u64) -> u64 {
+    pub(crate) fn forward(&mut self, data: Bytes, kind: ProposalKind, ticket: W, term: u64, now: u64) -> u64 {
         let sequence = self.next_sequence;
         self.next_sequence += 1;
-        self.forwarded.insert(sequence, Forwarded { data, kind, ticket, term, since: now });
+        self.forwarded.insert(sequence, ForwardedProposal { data, kind, ticket, term, since: now });
         sequence
     }
 
     /// Checks whether `count` forwarded proposals, starting at `first`, are new to the leader of `term`.
-    pub(crate) fn take_in(&mut self, term: u64, life: (u64, u64), first: u64, count: u64) -> bool {
-        if self.taken_term != term {
-            self.taken.clear();
-            self.taken_term = term;
+    pub(crate) fn accept_forward(&mut self, term: u64, life: (u64, u64), first: u64, count: u64) -> bool {
+        if self.expected_term != term {
+            self.expected_sequences.clear();
+            self.expected_term = term;
         }
-        let next = self.taken.entry(life).or_default();
+        let next = self.expected_sequences.entry(life).or_default();
         let new = first >= *next;
         if new {
             *next = first + count;
@@ -223,12 +229,17 @@ impl<W> ProposalQueue<W> {
     }
 
     /// Processes a committed entry: returns its tickets, and resolves the proposals that can no longer be committed.
-    pub(crate) fn commit(&mut self, entry: (u64, u64), runs: &[Run], life: (u64, u64)) -> Vec<(usize, W)> {
+    pub(crate) fn commit(
+        &mut self,
+        entry: (u64, u64),
+        runs: &[ForwardedRun],
+        life: (u64, u64),
+    ) -> Vec<(usize, W)> {
         let (index, term) = entry;
         let mut tickets = Vec::new();
         // The index has been used, or the term is over: all following entries are of this term or a later one.
-        let is_settled = |awaited: &mut Awaited<W>| awaited.index <= index || awaited.term < term;
-        while let Some(awaited) = self.awaited.pop_front_if(is_settled) {
+        let is_settled = |awaited: &mut UncommittedEntry<W>| awaited.index <= index || awaited.term < term;
+        while let Some(awaited) = self.uncommitted.pop_front_if(is_settled) {
             if (awaited.index, awaited.term) == (index, term) {
                 tickets = awaited.tickets;
             } else {
@@ -243,19 +254,20 @@ impl<W> ProposalQueue<W> {
                 }
             }
         }
-        self.overtake(term);
+        self.requeue_stale_forwards(term);
         tickets
     }
 
     // Terms never decrease in a log. So a proposal that was forwarded in an earlier term and is not in the log by now
     // will never be in it. It has certainly not been executed, and can be forwarded again.
-    fn overtake(&mut self, term: u64) {
+    fn requeue_stale_forwards(&mut self, term: u64) {
         while self.forwarded.first_key_value().is_some_and(|(_, forwarded)| forwarded.term < term) {
-            let Some((_, Forwarded { data, kind, ticket, since, .. })) = self.forwarded.pop_first() else {
+            let Some((_, ForwardedProposal { data, kind, ticket, since, .. })) = self.forwarded.pop_first()
+            else {
                 return;
             };
-            if kind == Kind::Normal {
-                self.hold_back(Held { data, kind, owner: Owner::Here(ticket), since });
+            if kind == ProposalKind::Normal {
+                self.push_back(PendingProposal { data, kind, owner: Proposer::Local(ticket), since });
             } else {
                 self.refused.push((ticket, ProposeError::Overtaken));
             }
@@ -264,15 +276,15 @@ impl<W> ProposalQueue<W> {
 
     /// A snapshot has replaced the log up to an entry. The results of earlier proposals are unknown.
     pub(crate) fn skip_to(&mut self, index: u64, term: u64) {
-        self.awaited.retain(|awaited| awaited.index > index);
+        self.uncommitted.retain(|awaited| awaited.index > index);
         self.forwarded.retain(|_, forwarded| forwarded.term > term);
     }
 
     /// Gives up on proposals from before `oldest`, because their clients have timed out.
     pub(crate) fn expire(&mut self, oldest: u64) {
-        while self.held.front().is_some_and(|held| held.since < oldest) {
-            let Some(held) = self.held.pop_front() else { break };
-            self.held_bytes -= held.data.len();
+        while self.pending.front().is_some_and(|held| held.since < oldest) {
+            let Some(held) = self.pending.pop_front() else { break };
+            self.pending_bytes -= held.data.len();
             // Other members have their own timeout.
             let _ = self.refuse(held.owner, ProposeError::NoRoom);
         }
@@ -290,36 +302,36 @@ impl<W> ProposalQueue<W> {
 }
 
 /// An entry that is being assembled.
-pub(crate) struct Draft<W> {
+pub(crate) struct EntryBuilder<W> {
     pub(crate) bytes: usize,
     /// The size of its effect, see [`crate::ReplicaConfig::weigh`].
     pub(crate) weight: usize,
-    pieces: Vec<Bytes>,
-    pub(crate) runs: Vec<Run>,
+    commands: Vec<Bytes>,
+    pub(crate) runs: Vec<ForwardedRun>,
     pub(crate) tickets: Vec<(usize, W)>,
 }
 
-impl<W> Default for Draft<W> {
+impl<W> Default for EntryBuilder<W> {
     fn default() -> Self {
-        Self { bytes: 0, weight: 0, pieces: Vec::new(), runs: Vec::new(), tickets: Vec::new() }
+        Self { bytes: 0, weight: 0, commands: Vec::new(), runs: Vec::new(), tickets: Vec::new() }
     }
 }
 
-impl<W> Draft<W> {
+impl<W> EntryBuilder<W> {
     pub(crate) fn is_empty(&self) -> bool {
-        self.pieces.is_empty()
+        self.commands.is_empty()
     }
 
-    pub(crate) fn push(&mut self, held: Held<W>, weight: usize) {
-        let position = self.pieces.len();
+    pub(crate) fn push(&mut self, held: PendingProposal<W>, weight: usize) {
+        let position = self.commands.len();
         self.weight = self.weight.saturating_add(weight);
         self.bytes += held.data.len();
-        self.pieces.push(held.data);
+        self.commands.push(held.data);
         match held.owner {
-            Owner::Here(ticket) => self.tickets.push((position, ticket)),
-            Owner::There { origin, nonce, sequence } => {
+            Proposer::Local(ticket) => self.tickets.push((position, ticket)),
+            Proposer::Remote { origin, nonce, sequence } => {
                 let position = position as u32;
-                let follows = |run: &Run| {
+                let follows = |run: &ForwardedRun| {
                     (run.origin, run.nonce) == (origin, nonce)
                         && run.first + u64::from(run.count) == sequence
                         && run.position + run.count == position
@@ -327,7 +339,7 @@ impl<W> Draft<W> {
                 if let Some(run) = self.runs.last_mut().filter(|run| follows(run)) {
                     run.count += 1;
                 } else {
-                    self.runs.push(Run { origin, nonce, first: sequence, position, count: 1 });
+                    self.runs.push(ForwardedRun { origin, nonce, first: sequence, position, count: 1 });
                 }
             }
         }
@@ -335,13 +347,17 @@ impl<W> Draft<W> {
 
     pub(crate) fn data(&self) -> Vec<u8> {
         let mut data = Vec::with_capacity(self.bytes);
-        self.pieces.iter().for_each(|piece| data.extend_from_slice(piece));
+        self.commands.iter().for_each(|piece| data.extend_from_slice(piece));
         data
     }
 }
 
 /// Refuses all forwarded proposals in a draft.
-pub(crate) fn refusals(from: MemberId, runs: &[Run], why: ProposeError) -> impl Iterator<Item = Envelope> {
+pub(crate) fn refusals(
+    from: MemberId,
+    runs: &[ForwardedRun],
+    why: ProposeError,
+) -> impl Iterator<Item = Envelope> {
     runs.iter().map(move |run| {
         let sequences = (0..u64::from(run.count)).map(|number| run.first + number).collect();
         let body = Body::ForwardRefused(ForwardRefused { nonce: run.nonce, sequences, why });
@@ -354,11 +370,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_of_an_earlier_lead_at_a_later_index_hides_no_newer_one() {
+    fn stale_entry_at_higher_index_does_not_block_newer_entry() {
         let mut queue = ProposalQueue::default();
-        queue.await_entry(12, 4, vec![(0, "old")]);
+        queue.track_entry(12, 4, vec![(0, "old")]);
         // Another member was leader, and then this one again, starting at a lower index.
-        queue.await_entry(10, 5, vec![(0, "new")]);
+        queue.track_entry(10, 5, vec![(0, "new")]);
         assert_eq!(queue.commit((9, 4), &[], (1, 1)), []);
         assert_eq!(queue.commit((10, 5), &[], (1, 1)), [(0, "new")]);
         assert_eq!(queue.take_refused(), [("old", ProposeError::Overtaken)]);

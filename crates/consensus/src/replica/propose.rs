@@ -6,10 +6,10 @@ use raft::StateRole;
 use types::MemberId;
 
 use crate::entry_context;
-use crate::entry_context::Run;
-use crate::message::{Body, Envelope, Forward, ForwardRefused, change_of};
-use crate::proposal::{Change, Kind, Proposal, ProposeError};
-use crate::replica::proposal_queue::{Draft, Held, Owner, refusals};
+use crate::entry_context::ForwardedRun;
+use crate::message::{Body, Envelope, Forward, ForwardRefused, conf_change_of};
+use crate::proposal::{Change, Proposal, ProposalKind, ProposeError};
+use crate::replica::proposal_queue::{EntryBuilder, PendingProposal, Proposer, refusals};
 use crate::replica::{Replica, UNCOMMITTED_BYTES_MAX};
 
 /// The maximum size of an entry with several proposals, and of its effect, so that a large batch blocks neither the log
@@ -29,9 +29,9 @@ impl<W, R> Replica<W, R> {
     /// leadership transfer, they are queued. The caller limits the number of its proposals in flight.
     pub fn propose(&mut self, proposals: &mut Vec<Proposal<W>>) {
         for proposal in proposals.drain(..) {
-            self.queue.hold(proposal, self.now);
+            self.queue.push_local(proposal, self.now);
         }
-        self.release_proposals();
+        self.flush_proposals();
     }
 
     /// Sets the test for proposals whose callers have left. They are dropped unless they are in the log or forwarded.
@@ -40,52 +40,53 @@ impl<W, R> Replica<W, R> {
     }
 
     /// Processes queued proposals as soon as there is a leader.
-    pub(crate) fn release_proposals(&mut self) {
-        if self.queue.first_held().is_none() {
+    pub(crate) fn flush_proposals(&mut self) {
+        if self.queue.first_pending().is_none() {
             return;
         }
-        if self.leads() {
-            if self.node.raft.lead_transferee.is_none() && self.front_has_room() {
-                self.propose_held();
+        if self.is_leader() {
+            if self.node.raft.lead_transferee.is_none() && self.can_propose_first() {
+                self.propose_pending();
             }
             return;
         }
-        self.turn_away();
+        self.refuse_leader_only();
         if self.leader() != MemberId(0) && self.node.raft.state == StateRole::Follower {
-            self.forward_held();
+            self.forward_pending();
         }
     }
 
     // Checks only the first proposal, so that a busy leader does not go through the whole queue each time. The others may
     // commit and apply faster than this member applies, so that its own clients' limits do not protect its memory.
-    fn front_has_room(&self) -> bool {
-        let has_room = self.queue.first_held().is_some_and(|held| self.has_room(held.data.len()));
+    fn can_propose_first(&self) -> bool {
+        let has_room =
+            self.queue.first_pending().is_some_and(|held| self.fits_uncommitted_limit(held.data.len()));
         has_room && !self.backpressure.is_behind()
     }
 
-    fn has_room(&self, bytes: usize) -> bool {
+    fn fits_uncommitted_limit(&self, bytes: usize) -> bool {
         let uncommitted = self.node.raft.uncommitted_size();
         uncommitted == 0 || uncommitted + bytes <= UNCOMMITTED_BYTES_MAX
     }
 
-    fn propose_held(&mut self) {
-        let mut draft = Draft::default();
+    fn propose_pending(&mut self) {
+        let mut draft = EntryBuilder::default();
         let mut kept = VecDeque::new();
-        for held in self.queue.take_held() {
+        for held in self.queue.take_pending() {
             match held.kind {
-                Kind::Chore(term) if term.0 != self.node.raft.term => {
+                ProposalKind::Chore(term) if term.0 != self.node.raft.term => {
                     self.refuse(held.owner, ProposeError::NotLeader);
                 }
-                Kind::Change(change) => {
+                ProposalKind::Change(change) => {
                     self.propose_entry(std::mem::take(&mut draft));
                     kept.extend(self.propose_change(held, change));
                 }
-                Kind::Normal | Kind::Chore(_) => {
+                ProposalKind::Normal | ProposalKind::Chore(_) => {
                     let weight = (self.weigh)(&held.data);
                     if !draft.is_empty() && draft.weight.saturating_add(weight) > ENTRY_BYTES_MAX {
                         self.propose_entry(std::mem::take(&mut draft));
                     }
-                    if kept.is_empty() && self.has_room(draft.bytes + held.data.len()) {
+                    if kept.is_empty() && self.fits_uncommitted_limit(draft.bytes + held.data.len()) {
                         draft.push(held, weight);
                     } else {
                         kept.push_back(held);
@@ -95,31 +96,31 @@ impl<W, R> Replica<W, R> {
         }
         self.propose_entry(draft);
         for held in kept {
-            self.queue.hold_back(held);
+            self.queue.push_back(held);
         }
     }
 
-    fn propose_entry(&mut self, draft: Draft<W>) {
+    fn propose_entry(&mut self, draft: EntryBuilder<W>) {
         if draft.is_empty() {
             return;
         }
         let before = self.node.raft.raft_log.last_index();
-        let proposed = self.node.propose(entry_context::context(&draft.runs), draft.data());
+        let proposed = self.node.propose(entry_context::encode(&draft.runs), draft.data());
         let index = self.node.raft.raft_log.last_index();
         if proposed.is_ok() && index == before + 1 {
-            self.queue.await_entry(index, self.node.raft.term, draft.tickets);
+            self.queue.track_entry(index, self.node.raft.term, draft.tickets);
         } else {
             // raft rejects it only if the leader is overloaded or is stepping down. The data is not in the log.
             tracing::warn!(error = proposed.err().map(|error| error.to_string()), "raft refused a proposal");
             self.outbox.extend(refusals(self.id, &draft.runs, ProposeError::NoRoom));
             for (_, ticket) in draft.tickets {
-                self.refuse(Owner::Here(ticket), ProposeError::NoRoom);
+                self.refuse(Proposer::Local(ticket), ProposeError::NoRoom);
             }
         }
     }
 
     /// Proposes a membership change, or returns it to be queued.
-    fn propose_change(&mut self, held: Held<W>, change: Change) -> Option<Held<W>> {
+    fn propose_change(&mut self, held: PendingProposal<W>, change: Change) -> Option<PendingProposal<W>> {
         if self.node.raft.has_pending_conf() {
             // A committed change only has to be applied here. The caller may know it already, from a faster member.
             let is_made = self.node.raft.pending_conf_index <= self.node.raft.raft_log.committed;
@@ -137,12 +138,12 @@ impl<W, R> Replica<W, R> {
             return None;
         }
         let run = match &held.owner {
-            Owner::Here(_) => None,
-            Owner::There { origin, nonce, sequence } => {
-                Some(Run { origin: *origin, nonce: *nonce, first: *sequence, position: 0, count: 1 })
+            Proposer::Local(_) => None,
+            Proposer::Remote { origin, nonce, sequence } => {
+                Some(ForwardedRun { origin: *origin, nonce: *nonce, first: *sequence, position: 0, count: 1 })
             }
         };
-        let (context, raft_change) = entry_context::change_entry(&held.data, change, run);
+        let (context, raft_change) = entry_context::encode_conf_change(&held.data, change, run);
         let before = self.node.raft.raft_log.last_index();
         let proposed = self.node.propose_conf_change(context, raft_change);
         let index = self.node.raft.raft_log.last_index();
@@ -151,8 +152,8 @@ impl<W, R> Replica<W, R> {
             return None;
         }
         self.change_term = self.node.raft.term;
-        if let Owner::Here(ticket) = held.owner {
-            self.queue.await_entry(index, self.node.raft.term, vec![(0, ticket)]);
+        if let Proposer::Local(ticket) = held.owner {
+            self.queue.track_entry(index, self.node.raft.term, vec![(0, ticket)]);
         }
         None
     }
@@ -168,28 +169,30 @@ impl<W, R> Replica<W, R> {
 
     /// Called if this member is not the leader. Refuses internal tasks. Drops proposals that others forwarded, because
     /// the term for which they were sent is over; the other members learn this from the log.
-    fn turn_away(&mut self) {
-        let is_here = |held: &Held<W>| matches!((&held.owner, held.kind), (Owner::Here(_), Kind::Normal));
-        if self.queue.all_held(is_here) {
+    fn refuse_leader_only(&mut self) {
+        let is_here = |held: &PendingProposal<W>| {
+            matches!((&held.owner, held.kind), (Proposer::Local(_), ProposalKind::Normal))
+        };
+        if self.queue.all_pending(is_here) {
             return;
         }
-        for held in self.queue.take_held() {
+        for held in self.queue.take_pending() {
             match (held.kind, held.owner) {
-                (_, Owner::There { .. }) => {}
-                (Kind::Chore(_), owner) => self.refuse(owner, ProposeError::NotLeader),
-                (kind, owner) => self.queue.hold_back(Held { kind, owner, ..held }),
+                (_, Proposer::Remote { .. }) => {}
+                (ProposalKind::Chore(_), owner) => self.refuse(owner, ProposeError::NotLeader),
+                (kind, owner) => self.queue.push_back(PendingProposal { kind, owner, ..held }),
             }
         }
     }
 
-    fn forward_held(&mut self) {
+    fn forward_pending(&mut self) {
         let (term, leader) = (self.node.raft.term, self.leader());
         let mut message = Forward { term, nonce: self.boot_nonce, first: 0, proposals: Vec::new() };
         let mut bytes = 0;
-        for held in self.queue.take_held() {
-            let Owner::Here(ticket) = held.owner else { continue };
+        for held in self.queue.take_pending() {
+            let Proposer::Local(ticket) = held.owner else { continue };
             if !self.queue.can_forward() {
-                self.queue.hold_back(Held { owner: Owner::Here(ticket), ..held });
+                self.queue.push_back(PendingProposal { owner: Proposer::Local(ticket), ..held });
                 continue;
             }
             if bytes > 0 && bytes + held.data.len() > FORWARD_BYTES_MAX {
@@ -198,7 +201,7 @@ impl<W, R> Replica<W, R> {
                 bytes = 0;
             }
             bytes += held.data.len();
-            let proposal = (change_of(held.kind), held.data.clone());
+            let proposal = (conf_change_of(held.kind), held.data.clone());
             let sequence = self.queue.forward(held.data, held.kind, ticket, term, self.now);
             if message.proposals.is_empty() {
                 message.first = sequence;
@@ -211,23 +214,23 @@ impl<W, R> Replica<W, R> {
     }
 
     fn send_forward(&mut self, leader: MemberId, message: Forward) {
-        self.queue.forward_ends(self.now);
+        self.queue.record_forward_sent(self.now);
         self.send(leader, Body::Forward(message));
     }
 
     /// The number of bytes of proposals that may be collected while earlier work is in flight. They would have to wait
     /// for that anyway, and need fewer entries if they are combined. Zero if a proposal should be processed
     /// immediately.
-    pub fn patience_bytes(&mut self) -> usize {
+    pub fn batch_threshold_bytes(&mut self) -> usize {
         let log = &self.node.raft.raft_log;
-        let under_way = if self.leads() {
-            if self.waits_for_disk_alone() {
+        let under_way = if self.is_leader() {
+            if self.is_single_voter_writing() {
                 return usize::MAX;
             }
             (log.last_index() - log.committed) as usize
         } else {
             // A message without a response for more than a tick may be lost, so nothing waits for it.
-            self.queue.messages_open(self.now.saturating_sub(1))
+            self.queue.forwards_in_flight(self.now.saturating_sub(1))
         };
         if under_way >= IN_FLIGHT_MAX { BATCH_BYTES_MAX } else { 0 }
     }
@@ -236,17 +239,17 @@ impl<W, R> Replica<W, R> {
     /// only once.
     pub(crate) fn receive_forward(&mut self, from: MemberId, forward: Forward) {
         let Forward { term, nonce, first, proposals } = forward;
-        if !self.leads() || term != self.node.raft.term {
+        if !self.is_leader() || term != self.node.raft.term {
             return;
         }
-        if !self.queue.take_in(term, (from.0, nonce), first, proposals.len() as u64) {
+        if !self.queue.accept_forward(term, (from.0, nonce), first, proposals.len() as u64) {
             return;
         }
         let mut refused = Vec::new();
         for ((change, data), sequence) in proposals.into_iter().zip(first..) {
-            let kind = change.map_or(Kind::Normal, Kind::Change);
-            let owner = Owner::There { origin: from.0, nonce, sequence };
-            if !self.queue.hold_for(data, kind, owner, self.now) {
+            let kind = change.map_or(ProposalKind::Normal, ProposalKind::Change);
+            let owner = Proposer::Remote { origin: from.0, nonce, sequence };
+            if !self.queue.push_remote(data, kind, owner, self.now) {
                 refused.push(sequence);
             }
         }
@@ -257,7 +260,7 @@ impl<W, R> Replica<W, R> {
     }
 
     /// The leader has refused some of this member's proposals.
-    pub(crate) fn receive_refusal(&mut self, refused: &ForwardRefused) {
+    pub(crate) fn receive_forward_refused(&mut self, refused: &ForwardRefused) {
         if refused.nonce == self.boot_nonce {
             for sequence in &refused.sequences {
                 self.queue.forward_refused(*sequence, refused.why);
@@ -265,7 +268,7 @@ impl<W, R> Replica<W, R> {
         }
     }
 
-    fn refuse(&mut self, owner: Owner<W>, why: ProposeError) {
+    fn refuse(&mut self, owner: Proposer<W>, why: ProposeError) {
         if let Some((to, refused)) = self.queue.refuse(owner, why) {
             self.send(to, Body::ForwardRefused(refused));
         }

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use types::{Index, MemberId, Term};
 
-use crate::proposal::Readable;
+use crate::proposal::ReadyReads;
 use crate::replica::Replica;
 
 /// The maximum number of requests in flight. Reads that arrive in the meantime share the next one.
@@ -15,98 +15,105 @@ const READ_INDEXES_IN_FLIGHT_MAX: usize = 4;
 const RETRY_TICKS: u64 = 3;
 
 /// Waiting reads.
-pub(crate) struct Reads<R> {
+pub(crate) struct ReadQueue<R> {
     // Reads that arrived in the same tick are grouped.
-    held: Vec<Held<R>>,
+    pending: Vec<PendingReads<R>>,
     // Oldest first.
-    asked: VecDeque<Asked<R>>,
+    in_flight: VecDeque<ReadIndexRequest<R>>,
     sequence: u64,
 }
 
 /// Reads for which no request has been made yet.
-struct Held<R> {
+struct PendingReads<R> {
     since: u64,
     tickets: Vec<R>,
 }
 
-struct Asked<R> {
+struct ReadIndexRequest<R> {
     // Any of them can be answered, because each was made after the reads had arrived.
     sequences: Vec<u64>,
     term: Term,
     leader: MemberId,
     since: u64,
-    again_at: u64,
+    retry_at: u64,
     tickets: Vec<R>,
 }
 
-impl<R> Default for Reads<R> {
+impl<R> Default for ReadQueue<R> {
     fn default() -> Self {
-        Self { held: Vec::new(), asked: VecDeque::new(), sequence: 0 }
+        Self { pending: Vec::new(), in_flight: VecDeque::new(), sequence: 0 }
     }
 }
 
-impl<R> Reads<R> {
+impl<R> ReadQueue<R> {
     pub(crate) fn clear(&mut self) {
-        self.held.clear();
-        self.asked.clear();
+        self.pending.clear();
+        self.in_flight.clear();
     }
 
-    fn hold(&mut self, since: u64, tickets: &mut Vec<R>) {
-        match self.held.iter_mut().find(|held| held.since == since) {
+    fn push(&mut self, since: u64, tickets: &mut Vec<R>) {
+        match self.pending.iter_mut().find(|held| held.since == since) {
             Some(held) => held.tickets.append(tickets),
-            None => self.held.push(Held { since, tickets: std::mem::take(tickets) }),
+            None => self.pending.push(PendingReads { since, tickets: std::mem::take(tickets) }),
         }
     }
 
     /// Gives up on reads from before `oldest`, because their clients have timed out.
     pub(crate) fn expire(&mut self, oldest: u64) {
-        self.held.retain(|held| held.since >= oldest);
-        self.asked.retain(|asked| asked.since >= oldest);
+        self.pending.retain(|held| held.since >= oldest);
+        self.in_flight.retain(|asked| asked.since >= oldest);
     }
 }
 
 impl<W, R> Replica<W, R> {
     /// Requests an index at which these reads are linearizable.
     pub fn read(&mut self, reads: &mut Vec<R>) {
-        self.reads.hold(self.now, reads);
-        self.release_reads();
+        self.reads.push(self.now, reads);
+        self.flush_reads();
     }
 
     /// Processes queued reads as soon as there is a leader, and repeats requests that raft has dropped.
-    pub(crate) fn release_reads(&mut self) {
+    pub(crate) fn flush_reads(&mut self) {
         let (term, leader) = (Term(self.node.raft.term), self.leader());
-        while self.reads.asked.front().is_some_and(|asked| (asked.term, asked.leader) != (term, leader)) {
+        while self.reads.in_flight.front().is_some_and(|asked| (asked.term, asked.leader) != (term, leader)) {
             // raft drops read requests when their term ends.
-            if let Some(mut asked) = self.reads.asked.pop_front() {
-                self.reads.hold(asked.since, &mut asked.tickets);
+            if let Some(mut asked) = self.reads.in_flight.pop_front() {
+                self.reads.push(asked.since, &mut asked.tickets);
             }
         }
         // raft would silently drop a request before the first commit of the term.
         if leader == MemberId(0) || !self.node.raft.commit_to_current_term() {
             return;
         }
-        for at in 0..self.reads.asked.len() {
-            if self.reads.asked[at].again_at <= self.now {
-                let sequence = self.ask();
-                let asked = &mut self.reads.asked[at];
-                asked.again_at = self.now + 2 * (self.now - asked.since).max(RETRY_TICKS);
+        for at in 0..self.reads.in_flight.len() {
+            if self.reads.in_flight[at].retry_at <= self.now {
+                let sequence = self.request_read_index();
+                let asked = &mut self.reads.in_flight[at];
+                asked.retry_at = self.now + 2 * (self.now - asked.since).max(RETRY_TICKS);
                 asked.sequences.push(sequence);
             }
         }
-        if self.reads.held.is_empty() || self.reads.asked.len() >= READ_INDEXES_IN_FLIGHT_MAX {
+        if self.reads.pending.is_empty() || self.reads.in_flight.len() >= READ_INDEXES_IN_FLIGHT_MAX {
             return;
         }
-        let mut held = self.reads.held.drain(..);
+        let mut held = self.reads.pending.drain(..);
         let mut tickets = held.next().map_or_else(Vec::new, |first| first.tickets);
         for more in held {
             tickets.extend(more.tickets);
         }
-        let sequences = vec![self.ask()];
-        let (since, again_at) = (self.now, self.now + RETRY_TICKS);
-        self.reads.asked.push_back(Asked { sequences, term, leader, since, again_at, tickets });
+        let sequences = vec![self.request_read_index()];
+        let (since, retry_at) = (self.now, self.now + RETRY_TICKS);
+        self.reads.in_flight.push_back(ReadIndexRequest {
+            sequences,
+            term,
+            leader,
+            since,
+            retry_at,
+            tickets,
+        });
     }
 
-    fn ask(&mut self) -> u64 {
+    fn request_read_index(&mut self) -> u64 {
         self.reads.sequence += 1;
         // raft matches responses to requests by this context, so it must be unique.
         let mut context = Vec::with_capacity(32);
@@ -119,19 +126,19 @@ impl<W, R> Replica<W, R> {
     }
 
     /// Processes a response from raft.
-    pub(crate) fn answered(&mut self, index: u64, context: &[u8]) -> Option<Readable<R>> {
+    pub(crate) fn handle_read_state(&mut self, index: u64, context: &[u8]) -> Option<ReadyReads<R>> {
         let nonce = u64::from_be_bytes(context.get(8..16)?.try_into().ok()?);
         let sequence = u64::from_be_bytes(context.get(24..32)?.try_into().ok()?);
         if nonce != self.boot_nonce {
             return None;
         }
-        let position = self.reads.asked.iter().position(|asked| asked.sequences.contains(&sequence))?;
-        let mut asked = self.reads.asked.remove(position)?;
+        let position = self.reads.in_flight.iter().position(|asked| asked.sequences.contains(&sequence))?;
+        let mut asked = self.reads.in_flight.remove(position)?;
         if asked.term.0 != self.node.raft.term {
-            self.reads.hold(asked.since, &mut asked.tickets);
+            self.reads.push(asked.since, &mut asked.tickets);
             return None;
         }
-        Some(Readable { index: Index(index), leader: (asked.term, asked.leader), tickets: asked.tickets })
+        Some(ReadyReads { index: Index(index), leader: (asked.term, asked.leader), tickets: asked.tickets })
     }
 }
 
@@ -140,13 +147,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_read_that_came_a_moment_ago_outlives_one_that_has_waited_for_long() {
-        let mut reads = Reads::default();
-        reads.hold(1, &mut vec!["old"]);
-        reads.hold(9, &mut vec!["young"]);
-        reads.hold(9, &mut vec!["as young"]);
+    fn expire_drops_only_old_reads() {
+        let mut reads = ReadQueue::default();
+        reads.push(1, &mut vec!["old"]);
+        reads.push(9, &mut vec!["young"]);
+        reads.push(9, &mut vec!["as young"]);
         reads.expire(5);
-        let left: Vec<_> = reads.held.iter().flat_map(|held| &held.tickets).copied().collect();
+        let left: Vec<_> = reads.pending.iter().flat_map(|held| &held.tickets).copied().collect();
         assert_eq!(left, ["young", "as young"]);
     }
 }

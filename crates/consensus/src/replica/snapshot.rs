@@ -9,13 +9,13 @@ use types::MemberId;
 
 use crate::message::{Body, Envelope};
 use crate::replica::Replica;
-use crate::snapshot::{SnapshotMark, SnapshotOffer};
-use crate::storage::fetch::{Fetch, Fetched};
+use crate::snapshot::{SnapshotMeta, SnapshotOffer};
+use crate::storage::fetch::{EntryFetch, FetchedEntries};
 
 impl<W, R> Replica<W, R> {
     /// A snapshot has been fetched and can be installed.
     pub fn snapshot_fetched(&mut self, offer: SnapshotOffer) {
-        let catching_up = &mut self.catching_up;
+        let catching_up = &mut self.snapshots;
         if catching_up.fetching.as_ref() == Some(&offer.mark) {
             catching_up.fetching = None;
         }
@@ -27,8 +27,8 @@ impl<W, R> Replica<W, R> {
     /// A snapshot cannot be fetched. Tells the leader to offer another one.
     #[allow(clippy::needless_pass_by_value, reason = "the caller returns the offer that it was given")]
     pub fn snapshot_failed(&mut self, offer: SnapshotOffer) {
-        if self.catching_up.fetching.as_ref() == Some(&offer.mark) {
-            self.catching_up.fetching = None;
+        if self.snapshots.fetching.as_ref() == Some(&offer.mark) {
+            self.snapshots.fetching = None;
         }
         let index = offer.mark.index.0;
         self.send(offer.from, Body::SnapshotFailed { index });
@@ -38,7 +38,7 @@ impl<W, R> Replica<W, R> {
         if message.term < self.node.raft.term {
             return;
         }
-        let mark = SnapshotMark::from_raft(message.get_snapshot());
+        let mark = SnapshotMeta::from_raft(message.get_snapshot());
         let mut heartbeat =
             Message { from: message.from, to: message.to, term: message.term, ..Message::default() };
         heartbeat.set_msg_type(MessageType::MsgHeartbeat);
@@ -48,12 +48,12 @@ impl<W, R> Replica<W, R> {
             // The log already contains the snapshot, so raft only acknowledges it.
             return self.step_raft(message);
         }
-        if !mark.suits(self.id) {
+        if !mark.is_valid_for(self.id) {
             tracing::warn!(from = %MemberId(message.from), "ignored a snapshot that excludes this member");
             return;
         }
-        let is_known = |known: &SnapshotMark| *known == mark;
-        let catching_up = &mut self.catching_up;
+        let is_known = |known: &SnapshotMeta| *known == mark;
+        let catching_up = &mut self.snapshots;
         if catching_up.fetching.as_ref().is_some_and(is_known)
             || catching_up.fetched.as_ref().is_some_and(|fetched| is_known(&fetched.mark))
         {
@@ -65,7 +65,7 @@ impl<W, R> Replica<W, R> {
 
     /// Sets whether the disk is full. If it is, this member ignores entries and snapshots as if they had been lost on
     /// the network, until there is free space again. It still follows, votes and answers reads, but it should not be
-    /// the leader: see [`Driver::transfer`](crate::Driver::transfer).
+    /// the leader: see [`Driver::transfer_leadership`](crate::Driver::transfer).
     pub fn set_disk_full(&mut self, full: bool) {
         self.backpressure.set_disk_full(full);
     }
@@ -81,9 +81,9 @@ impl<W, R> Replica<W, R> {
     /// entries, so any leader could have. Waits until all committed entries that were handed out have been applied.
     /// Otherwise, a later membership change from one of them would be applied to the members of the snapshot, which
     /// already include it.
-    pub(crate) fn take_fetched(&mut self) {
+    pub(crate) fn step_fetched_snapshot(&mut self) {
         let raft = &self.node.raft;
-        if self.catching_up.fetched.is_none()
+        if self.snapshots.fetched.is_none()
             || raft.state != StateRole::Follower
             || self.leader() == MemberId(0)
             || !self.backpressure.is_applied()
@@ -91,13 +91,13 @@ impl<W, R> Replica<W, R> {
         {
             return;
         }
-        let Some(offer) = self.catching_up.fetched.take() else { return };
+        let Some(offer) = self.snapshots.fetched.take() else { return };
         let mut message =
             Message { from: raft.leader_id, to: self.id.0, term: raft.term, ..Message::default() };
         message.set_msg_type(MessageType::MsgSnapshot);
         message.set_snapshot(offer.mark.to_raft());
         self.step_raft(message);
-        self.look_at_members();
+        self.refresh_members();
     }
 
     /// A follower could not fetch a snapshot from this leader.
@@ -105,20 +105,20 @@ impl<W, R> Replica<W, R> {
         let offered = self.node.raft.prs().get(from.0).is_some_and(|progress| {
             progress.state == ProgressState::Snapshot && progress.pending_snapshot == index
         });
-        if self.leads() && offered {
-            self.catching_up.offered.remove(&from.0);
+        if self.is_leader() && offered {
+            self.snapshots.offered.remove(&from.0);
             self.node.report_snapshot(from.0, SnapshotStatus::Failure);
         }
     }
 
     /// raft sends an offer only once and waits forever. But it can get lost, or the receiver may have restarted.
-    pub(crate) fn offer_again(&mut self, every_ticks: u64) {
-        if self.catching_up.offered.is_empty() {
+    pub(crate) fn resend_snapshot_offers(&mut self, every_ticks: u64) {
+        if self.snapshots.offered.is_empty() {
             return;
         }
-        let (raft, leads) = (&self.node.raft, self.leads());
+        let (raft, leads) = (&self.node.raft, self.is_leader());
         let (mut again, mut needless) = (Vec::new(), Vec::new());
-        self.catching_up.offered.retain(|to, (message, ticks)| {
+        self.snapshots.offered.retain(|to, (message, ticks)| {
             let index = message.get_snapshot().get_metadata().index;
             let progress = raft.prs().get(*to).filter(|progress| {
                 progress.state == ProgressState::Snapshot && progress.pending_snapshot == index
@@ -151,22 +151,22 @@ impl<W, R> Replica<W, R> {
 
 impl<W, R> Replica<W, R> {
     /// From now on, entries for other members are read through [`Replica::fetches`].
-    pub fn read_aside(&mut self) {
-        self.node.mut_store().log_reads.allow();
+    pub fn enable_async_fetch(&mut self) {
+        self.node.mut_store().async_reads.enable();
     }
 
     /// Returns the reads to be done. Each result must be passed to [`Replica::fetched`].
-    pub fn fetches(&mut self) -> Vec<Fetch> {
+    pub fn fetches(&mut self) -> Vec<EntryFetch> {
         let view = self.node.mut_store();
         let reader = view.reader().clone();
-        view.log_reads.take_fetches(&reader)
+        view.async_reads.take_fetches(&reader)
     }
 
     /// Accepts the result of a read.
-    pub fn fetched(&mut self, fetched: Fetched) {
-        let (error, waiting) = self.node.mut_store().log_reads.accept(fetched);
+    pub fn fetched(&mut self, fetched: FetchedEntries) {
+        let (error, waiting) = self.node.mut_store().async_reads.accept(fetched);
         if let Some(error) = error {
-            self.break_with(error);
+            self.set_fatal_error(error);
         }
         for context in waiting {
             self.node.on_entries_fetched(context);

@@ -8,7 +8,7 @@ use crate::status::{Membership, PeerProgress, PeerState, RaftState, ReplicaStatu
 
 impl<W, R> Replica<W, R> {
     /// The current leader and the role of this member.
-    pub fn standing(&self) -> RaftState {
+    pub fn raft_state(&self) -> RaftState {
         let raft = &self.node.raft;
         RaftState {
             term: Term(raft.term),
@@ -16,14 +16,14 @@ impl<W, R> Replica<W, R> {
             role: self.role(),
             membership: self.membership(),
             commit: Index(raft.raft_log.committed),
-            confirmed: self.leads() && raft.commit_to_current_term(),
+            confirmed: self.is_leader() && raft.commit_to_current_term(),
         }
     }
 
     /// The full status. Copies lists, so it should not be called in every step.
     pub fn status(&self) -> ReplicaStatus {
         let raft = &self.node.raft;
-        let peers = raft.prs().iter().filter(|(id, _)| self.leads() && **id != self.id.0);
+        let peers = raft.prs().iter().filter(|(id, _)| self.is_leader() && **id != self.id.0);
         let mut peers: Vec<_> = peers
             .map(|(id, progress)| PeerProgress {
                 id: MemberId(*id),
@@ -61,7 +61,7 @@ impl<W, R> Replica<W, R> {
     }
 
     fn known_leader(&self) -> MemberId {
-        if self.leads() && self.role() != Role::Leader { MemberId(0) } else { self.leader() }
+        if self.is_leader() && self.role() != Role::Leader { MemberId(0) } else { self.leader() }
     }
 
     fn membership(&self) -> Membership {

@@ -8,7 +8,7 @@ use raft::GetEntriesContext;
 use raft::eraftpb::Entry;
 use wal::{ReadError, WalReader};
 
-use crate::storage::{LogError, from_wal, within};
+use crate::storage::{LogError, from_wal, limit_size};
 
 /// The maximum size of one read: enough for a few messages.
 const FETCH_BYTES_MAX: u64 = 2 << 20;
@@ -18,7 +18,7 @@ const BLOCKS_MAX: usize = 6;
 const WAITERS_MAX: usize = 8;
 
 /// A read to be done on a thread that may wait for the disk.
-pub struct Fetch {
+pub struct EntryFetch {
     reader: WalReader,
     low: u64,
     high: u64,
@@ -26,56 +26,56 @@ pub struct Fetch {
 }
 
 /// The result of a read.
-pub struct Fetched {
+pub struct FetchedEntries {
     low: u64,
     generation: u64,
     entries: Result<Vec<Entry>, ReadError>,
 }
 
-impl Fetch {
+impl EntryFetch {
     /// Does the read. Waits for the disk.
-    pub fn run(self) -> Fetched {
+    pub fn run(self) -> FetchedEntries {
         let read = self.reader.entries(self.low, self.high, FETCH_BYTES_MAX);
         let entries = read.map(|entries| entries.into_iter().map(from_wal).collect());
-        Fetched { low: self.low, generation: self.generation, entries }
+        FetchedEntries { low: self.low, generation: self.generation, entries }
     }
 }
 
 /// Pending and completed reads.
 #[derive(Default)]
-pub(crate) struct LogReads {
-    allowed: bool,
+pub(crate) struct AsyncReads {
+    enabled: bool,
     // Incremented when entries are replaced, because older reads are then invalid.
     generation: u64,
     blocks: VecDeque<Vec<Entry>>,
     // A `RefCell`, because raft requests entries through a shared reference.
-    asked: RefCell<Asked>,
+    requests: RefCell<FetchRequests>,
 }
 
 #[derive(Default)]
-struct Asked {
-    wanted: Vec<(u64, u64)>,
-    questions: BTreeMap<u64, Vec<GetEntriesContext>>,
+struct FetchRequests {
+    ranges: Vec<(u64, u64)>,
+    waiters: BTreeMap<u64, Vec<GetEntriesContext>>,
 }
 
-impl LogReads {
+impl AsyncReads {
     /// From now on, entries may be read by another thread.
-    pub(crate) fn allow(&mut self) {
-        self.allowed = true;
+    pub(crate) fn enable(&mut self) {
+        self.enabled = true;
     }
 
     /// Returns the reads that raft has asked for.
-    pub(crate) fn take_fetches(&mut self, reader: &WalReader) -> Vec<Fetch> {
-        let (wanted, generation) = (std::mem::take(&mut self.asked.get_mut().wanted), self.generation);
+    pub(crate) fn take_fetches(&mut self, reader: &WalReader) -> Vec<EntryFetch> {
+        let (wanted, generation) = (std::mem::take(&mut self.requests.get_mut().ranges), self.generation);
         wanted
             .into_iter()
-            .map(|(low, high)| Fetch { reader: reader.clone(), low, high, generation })
+            .map(|(low, high)| EntryFetch { reader: reader.clone(), low, high, generation })
             .collect()
     }
 
     /// Keeps the result of a read. Returns its error, and raft's requests that wait for it.
-    pub(crate) fn accept(&mut self, fetched: Fetched) -> (Option<LogError>, Vec<GetEntriesContext>) {
-        let Fetched { low, generation, entries } = fetched;
+    pub(crate) fn accept(&mut self, fetched: FetchedEntries) -> (Option<LogError>, Vec<GetEntriesContext>) {
+        let FetchedEntries { low, generation, entries } = fetched;
         let error = match entries {
             Ok(entries) if generation == self.generation => {
                 self.blocks.push_front(entries);
@@ -86,7 +86,7 @@ impl LogReads {
             Ok(_) | Err(ReadError::Released { .. } | ReadError::Unwritten { .. }) => None,
             Err(error) => Some(LogError::Unreadable(error)),
         };
-        (error, self.asked.get_mut().questions.remove(&low).unwrap_or_default())
+        (error, self.requests.get_mut().waiters.remove(&low).unwrap_or_default())
     }
 
     /// Returns entries from `low` on if they have been read. If not, schedules the read.
@@ -102,16 +102,19 @@ impl LogReads {
             first.is_some_and(|first| first.index <= low) && last.is_some_and(|last| low <= last.index)
         });
         if let Some(block) = block {
-            return Some(within(block.iter().filter(|entry| (low..high).contains(&entry.index)), bytes_max));
+            return Some(limit_size(
+                block.iter().filter(|entry| (low..high).contains(&entry.index)),
+                bytes_max,
+            ));
         }
-        let mut asked = self.asked.borrow_mut();
-        let known = asked.questions.contains_key(&low);
-        let questions = asked.questions.entry(low).or_default();
+        let mut asked = self.requests.borrow_mut();
+        let known = asked.waiters.contains_key(&low);
+        let questions = asked.waiters.entry(low).or_default();
         if questions.len() < WAITERS_MAX {
             questions.push(context);
         }
         if !known {
-            asked.wanted.push((low, high));
+            asked.ranges.push((low, high));
         }
         None
     }
@@ -121,12 +124,12 @@ impl LogReads {
         self.blocks.iter()
     }
 
-    pub(crate) fn is_allowed(&self) -> bool {
-        self.allowed
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.enabled
     }
 
     /// Discards all reads, because entries were replaced.
-    pub(crate) fn forget(&mut self) {
+    pub(crate) fn invalidate(&mut self) {
         self.generation += 1;
         self.blocks.clear();
     }

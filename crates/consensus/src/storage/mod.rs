@@ -13,12 +13,12 @@ use types::{Index, MemberId};
 use wal::{ReadError, WalReader};
 
 use crate::snapshot::SnapshotSource;
-use crate::storage::fetch::LogReads;
+use crate::storage::fetch::AsyncReads;
 
 /// The maximum size of applied entries that stay in memory, because raft may need them for peers that are behind.
 const CACHE_BYTES_MAX: usize = 16 << 20;
 /// The same without any peers.
-const CACHE_BYTES_MAX_ALONE: usize = 256 << 10;
+const CACHE_BYTES_MAX_NO_PEERS: usize = 256 << 10;
 
 /// The log and the database do not fit together, or cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -64,7 +64,7 @@ pub enum LogError {
     Raft(#[source] raft::Error),
 }
 
-pub(crate) struct LogView {
+pub(crate) struct RaftStorage {
     reader: WalReader,
     hard_state: HardState,
     conf_state: ConfState,
@@ -75,10 +75,10 @@ pub(crate) struct LogView {
     // The index and term of a snapshot that replaces the log, until the log files have been reset.
     base: Option<(u64, u64)>,
     source: Arc<dyn SnapshotSource>,
-    pub(crate) log_reads: LogReads,
+    pub(crate) async_reads: AsyncReads,
 }
 
-impl LogView {
+impl RaftStorage {
     pub(crate) fn new(
         reader: WalReader,
         hard_state: HardState,
@@ -95,7 +95,7 @@ impl LogView {
             last_on_disk_at_start,
             base: None,
             source,
-            log_reads: LogReads::default(),
+            async_reads: AsyncReads::default(),
         }
     }
 
@@ -105,7 +105,7 @@ impl LogView {
         self.cache_bytes = 0;
         self.last_on_disk_at_start = index;
         self.base = Some((index, term));
-        self.log_reads.forget();
+        self.async_reads.invalidate();
     }
 
     pub(crate) fn reader(&self) -> WalReader {
@@ -122,28 +122,28 @@ impl LogView {
         let Some(first) = entries.first() else { return };
         let last = self.cache.back().map_or(self.last_on_disk_at_start, |entry| entry.index);
         if first.index <= last {
-            self.log_reads.forget();
+            self.async_reads.invalidate();
         }
         while self.cache.back().is_some_and(|last| last.index >= first.index) {
             if let Some(entry) = self.cache.pop_back() {
-                self.cache_bytes -= size(&entry);
+                self.cache_bytes -= entry_bytes(&entry);
             }
         }
         if self.cache.is_empty() {
             self.last_on_disk_at_start = first.index - 1;
         }
         for entry in entries {
-            self.cache_bytes += size(entry);
+            self.cache_bytes += entry_bytes(entry);
             self.cache.push_back(entry.clone());
         }
     }
 
     /// Removes applied entries that are on disk from memory, oldest first, down to the limit.
     pub(crate) fn trim(&mut self, applied: u64, is_alone: bool) {
-        let bytes_max = if is_alone { CACHE_BYTES_MAX_ALONE } else { CACHE_BYTES_MAX };
+        let bytes_max = if is_alone { CACHE_BYTES_MAX_NO_PEERS } else { CACHE_BYTES_MAX };
         while self.cache_bytes > bytes_max && self.cache.front().is_some_and(|entry| entry.index <= applied) {
             if let Some(entry) = self.cache.pop_front() {
-                self.cache_bytes -= size(&entry);
+                self.cache_bytes -= entry_bytes(&entry);
                 self.last_on_disk_at_start = self.last_on_disk_at_start.max(entry.index);
             }
         }
@@ -152,17 +152,21 @@ impl LogView {
     /// The size of all entries in memory, including those that were read for lagging members.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.cache_bytes
-            + self.log_reads.blocks().map(|block| block.iter().map(size).sum::<usize>()).sum::<usize>()
+            + self
+                .async_reads
+                .blocks()
+                .map(|block| block.iter().map(entry_bytes).sum::<usize>())
+                .sum::<usize>()
     }
 
     /// All entries of the range, however many there are. Before an election, raft searches the committed entries for
     /// membership changes that are not applied yet, and must not miss any.
-    fn all(&self, low: u64, high: u64) -> Result<Vec<Entry>> {
+    fn all_entries(&self, low: u64, high: u64) -> Result<Vec<Entry>> {
         let cache_first = self.cache.front().map_or(high, |entry| entry.index).min(high);
         let mut entries = Vec::new();
         let mut next = low;
         while next < cache_first {
-            let read = self.read_back(next, cache_first, None)?;
+            let read = self.read_from_wal(next, cache_first, None)?;
             let last = read.last().ok_or(Error::Store(StorageError::Unavailable))?;
             next = last.index + 1;
             entries.extend(read);
@@ -171,7 +175,7 @@ impl LogView {
         Ok(entries)
     }
 
-    fn read_back(&self, low: u64, high: u64, max_bytes: Option<u64>) -> Result<Vec<Entry>> {
+    fn read_from_wal(&self, low: u64, high: u64, max_bytes: Option<u64>) -> Result<Vec<Entry>> {
         let entries =
             self.reader.entries(low, high, max_bytes.unwrap_or(u64::MAX)).map_err(|error| match error {
                 // Released in the meantime: raft continues with a snapshot.
@@ -182,16 +186,16 @@ impl LogView {
     }
 }
 
-fn size(entry: &Entry) -> usize {
+fn entry_bytes(entry: &Entry) -> usize {
     entry.data.len() + entry.context.len() + std::mem::size_of::<Entry>()
 }
 
 /// As many of the entries as fit, but at least one.
-pub(crate) fn within<'e>(entries: impl Iterator<Item = &'e Entry>, bytes_max: Option<u64>) -> Vec<Entry> {
+pub(crate) fn limit_size<'e>(entries: impl Iterator<Item = &'e Entry>, bytes_max: Option<u64>) -> Vec<Entry> {
     let mut bytes = 0;
     let mut taken: Vec<Entry> = Vec::new();
     for entry in entries {
-        bytes += size(entry) as u64;
+        bytes += entry_bytes(entry) as u64;
         if bytes > bytes_max.unwrap_or(u64::MAX) && !taken.is_empty() {
             break;
         }
@@ -223,7 +227,7 @@ pub fn commands_in(entry: wal::Entry) -> bytes::Bytes {
 }
 
 /// The entry type, as stored in the log files.
-pub(crate) fn kind(entry: &Entry) -> u8 {
+pub(crate) fn wal_entry_kind(entry: &Entry) -> u8 {
     match entry.get_entry_type() {
         EntryType::EntryNormal => 0,
         EntryType::EntryConfChange => 1,
@@ -231,7 +235,7 @@ pub(crate) fn kind(entry: &Entry) -> u8 {
     }
 }
 
-impl Storage for LogView {
+impl Storage for RaftStorage {
     fn initial_state(&self) -> Result<RaftState> {
         Ok(RaftState::new(self.hard_state.clone(), self.conf_state.clone()))
     }
@@ -249,22 +253,22 @@ impl Storage for LogView {
         let max_size = max_size.into();
         let cache_first = self.cache.front().map_or(high, |entry| entry.index);
         if max_size.is_none() && !context.can_async() {
-            return self.all(low, high);
+            return self.all_entries(low, high);
         }
         if low < cache_first {
             // If the result is incomplete, raft requests the rest separately.
             let high = high.min(cache_first);
-            if context.can_async() && self.log_reads.is_allowed() {
+            if context.can_async() && self.async_reads.is_enabled() {
                 return self
-                    .log_reads
+                    .async_reads
                     .entries(low, high, max_size, context)
                     .ok_or(Error::Store(StorageError::LogTemporarilyUnavailable));
             }
-            return self.read_back(low, high, max_size);
+            return self.read_from_wal(low, high, max_size);
         }
         let from = usize::try_from(low - cache_first).unwrap_or(usize::MAX);
         let many = usize::try_from(high - low).unwrap_or(usize::MAX);
-        Ok(within(self.cache.iter().skip(from).take(many), max_size))
+        Ok(limit_size(self.cache.iter().skip(from).take(many), max_size))
     }
 
     fn term(&self, index: u64) -> Result<u64> {
@@ -305,7 +309,7 @@ impl Storage for LogView {
         let at_least = Index(request_index.max(self.first_index()? - 1));
         self.source
             .latest(at_least, MemberId(to))
-            .filter(|mark| mark.index >= at_least && mark.index.0 > 0 && mark.suits(MemberId(to)))
+            .filter(|mark| mark.index >= at_least && mark.index.0 > 0 && mark.is_valid_for(MemberId(to)))
             .map(|mark| mark.to_raft())
             .ok_or(Error::Store(StorageError::SnapshotTemporarilyUnavailable))
     }

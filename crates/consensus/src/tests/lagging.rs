@@ -24,13 +24,13 @@ fn append(replica: &mut TestReplica, index: u64, data: Vec<u8>) {
 }
 
 #[test]
-fn a_snapshot_waits_until_what_was_handed_out_is_applied() {
-    let (mut wal, hard_state) = open(&DoubleDisk::default());
+fn snapshot_waits_until_committed_entries_are_applied() {
+    let (mut wal, hard_state) = open(&SimDisk::default());
     let mut replica = follower(&wal, hard_state);
     append(&mut replica, 2, Vec::new());
-    assert_eq!(work(&mut replica, &mut wal), ["2@2  []"]);
+    assert_eq!(drain_outputs(&mut replica, &mut wal), ["2@2  []"]);
     let (voters, id) = (vec![ME, LEADER], Bytes::from_static(b"s"));
-    let mark = SnapshotMark { index: Index(9), term: Term(2), voters, learners: Vec::new(), id };
+    let mark = SnapshotMeta { index: Index(9), term: Term(2), voters, learners: Vec::new(), id };
     replica.snapshot_fetched(SnapshotOffer { from: LEADER, mark: mark.clone() });
     // Entry 2 could contain a membership change, which is reported when it is applied.
     assert!(replica.output().is_none());
@@ -40,39 +40,39 @@ fn a_snapshot_waits_until_what_was_handed_out_is_applied() {
 }
 
 #[test]
-fn what_waits_to_be_applied_is_bounded() {
-    let (mut wal, hard_state) = open(&DoubleDisk::default());
+fn follower_limits_unapplied_entries() {
+    let (mut wal, hard_state) = open(&SimDisk::default());
     let mut replica = follower(&wal, hard_state);
     let mut last = BOOTSTRAP_INDEX;
     while replica.last_index().0 == last {
         last += 1;
         assert!(last < 200, "it accepts entries without a limit");
         append(&mut replica, last, vec![0; 1 << 20]);
-        work(&mut replica, &mut wal);
+        drain_outputs(&mut replica, &mut wal);
     }
     replica.applied(Index(last - 1));
     append(&mut replica, last, Vec::new());
-    assert_eq!(work(&mut replica, &mut wal), [format!("{last}@2  []")]);
+    assert_eq!(drain_outputs(&mut replica, &mut wal), [format!("{last}@2  []")]);
 }
 
 #[test]
-fn nothing_is_taken_in_without_room_for_it() {
-    let (mut wal, hard_state) = open(&DoubleDisk::default());
+fn follower_rejects_entries_while_disk_is_full() {
+    let (mut wal, hard_state) = open(&SimDisk::default());
     let mut replica = follower(&wal, hard_state);
     append(&mut replica, 2, Vec::new());
-    assert_eq!(work(&mut replica, &mut wal), ["2@2  []"]);
+    assert_eq!(drain_outputs(&mut replica, &mut wal), ["2@2  []"]);
     replica.applied(Index(2));
     replica.set_disk_full(true);
     append(&mut replica, 3, Vec::new());
-    assert!(work(&mut replica, &mut wal).is_empty());
+    assert!(drain_outputs(&mut replica, &mut wal).is_empty());
     replica.set_disk_full(false);
     append(&mut replica, 3, Vec::new());
-    assert_eq!(work(&mut replica, &mut wal), ["3@2  []"]);
+    assert_eq!(drain_outputs(&mut replica, &mut wal), ["3@2  []"]);
 }
 
 #[test]
 fn full_disk_accepts_entries_up_to_its_allowance() {
-    let (mut wal, hard_state) = open(&DoubleDisk::default());
+    let (mut wal, hard_state) = open(&SimDisk::default());
     let mut replica = follower(&wal, hard_state);
     replica.set_disk_full(true);
     replica.set_full_disk_allowance(1500);
@@ -80,16 +80,16 @@ fn full_disk_accepts_entries_up_to_its_allowance() {
     // The first entry is not written, so this figure is out of date.
     replica.set_full_disk_allowance(1500);
     append(&mut replica, 3, vec![0; 1000]);
-    work(&mut replica, &mut wal);
+    drain_outputs(&mut replica, &mut wal);
     assert_eq!(wal.last_index(), 2);
     replica.set_full_disk_allowance(1500);
     append(&mut replica, 3, vec![0; 1000]);
-    work(&mut replica, &mut wal);
+    drain_outputs(&mut replica, &mut wal);
     assert_eq!(wal.last_index(), 3);
 }
 
 #[test]
-fn a_read_request_without_a_context_is_none() {
+fn read_index_without_context_is_malformed() {
     let mut message = Message { from: LEADER.0, to: ME.0, ..Message::default() };
     message.set_msg_type(MessageType::MsgReadIndex);
     let check = |message: &Message| {
@@ -102,10 +102,10 @@ fn a_read_request_without_a_context_is_none() {
 }
 
 #[test]
-fn a_membership_change_behind_many_entries_delays_the_election_of_the_only_voter() {
+fn unapplied_conf_change_delays_single_voter_election() {
     const MANY: u64 = 70_000;
     let restart = |kind: u8| {
-        let (mut wal, _) = open(&DoubleDisk::default());
+        let (mut wal, _) = open(&SimDisk::default());
         let mut batch = Batch::new();
         let last = BOOTSTRAP_INDEX + MANY;
         for index in BOOTSTRAP_INDEX + 1..=last {
@@ -114,7 +114,7 @@ fn a_membership_change_behind_many_entries_delays_the_election_of_the_only_voter
         let hard_state = HardState { term: 2, vote: 0, commit: last };
         batch.hard_state(hard_state);
         wal.append(&mut batch, Durability::Synced).expect("the disk works");
-        replica(&wal, hard_state, BOOTSTRAP_INDEX).standing().role
+        replica(&wal, hard_state, BOOTSTRAP_INDEX).raft_state().role
     };
     assert_eq!([restart(0), restart(1)], [Role::Candidate, Role::Follower]);
 }

@@ -8,21 +8,21 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use types::{Index, MemberId, Term};
-use wal::double::DoubleDisk;
+use wal::sim::SimDisk;
 use wal::{HardState, Identity, Wal};
 
 use crate::{
-    BOOTSTRAP_INDEX, BOOTSTRAP_TERM, Change, Committed, Driver, DriverConfig, DriverError, Envelope, Kind,
-    Mailbox, ProposeError, QueueError, RaftState, Readable, Replica, ReplicaConfig, ReplicaHandle, Role,
-    Sink, SnapshotMark, SnapshotOffer, SnapshotSource,
+    BOOTSTRAP_INDEX, BOOTSTRAP_TERM, Change, CommittedEntry, Driver, DriverConfig, DriverError, Envelope,
+    Mailbox, ProposalKind, ProposeError, QueueError, RaftState, ReadyReads, Replica, ReplicaConfig,
+    ReplicaHandle, Role, Sink, SnapshotMeta, SnapshotOffer, SnapshotSource,
 };
 
-type Lines = Arc<Vec<Mailbox<Envelope>>>;
+type Inboxes = Arc<Vec<Mailbox<Envelope>>>;
 
 /// A state machine that only counts the entries.
-struct CountingMachine {
+struct CountingSink {
     id: MemberId,
-    lines: Lines,
+    inboxes: Inboxes,
     applied: Arc<AtomicU64>,
     term: AtomicU64,
     answered: AtomicU64,
@@ -32,13 +32,13 @@ struct CountingMachine {
     replica_handle: ReplicaHandle<(), ()>,
 }
 
-impl Sink<(), ()> for CountingMachine {
+impl Sink<(), ()> for CountingSink {
     fn messages(&self, messages: Vec<Envelope>) {
         for message in messages {
-            let _ = self.lines[message.to.0 as usize].put(message);
+            let _ = self.inboxes[message.to.0 as usize].put(message);
         }
     }
-    fn committed(&self, entries: Vec<Committed<()>>) {
+    fn committed(&self, entries: Vec<CommittedEntry<()>>) {
         for entry in entries {
             assert_eq!(self.applied.load(Ordering::Relaxed) + 1, entry.index.0, "a gap");
             if let Some(change) = entry.change {
@@ -49,20 +49,20 @@ impl Sink<(), ()> for CountingMachine {
             self.answered.fetch_add(entry.tickets.len() as u64, Ordering::Relaxed);
         }
     }
-    fn rouse(&self) {}
+    fn wake_applier(&self) {}
     fn apply_here(&self) {}
-    fn readable(&self, reads: Vec<Readable<()>>) {
+    fn readable(&self, reads: Vec<ReadyReads<()>>) {
         let many: usize = reads.iter().map(|read| read.tickets.len()).sum();
         self.answered.fetch_add(many as u64, Ordering::Relaxed);
     }
     fn refused(&self, tickets: Vec<((), ProposeError)>) {
         self.refused.fetch_add(tickets.len() as u64, Ordering::Relaxed);
     }
-    fn standing(&self, _standing: RaftState) {}
+    fn raft_state_changed(&self, _standing: RaftState) {}
     fn offer(&self, offer: SnapshotOffer) {
         self.replica_handle.snapshot_fetched(offer);
     }
-    fn install(&self, mark: &SnapshotMark) -> Result<(), String> {
+    fn install(&self, mark: &SnapshotMeta) -> Result<(), String> {
         // Reason to sleep: a real installation takes time, and the replica is stepped in the meantime.
         thread::sleep(Duration::from_millis(30));
         self.term.store(mark.term.0, Ordering::Relaxed);
@@ -76,16 +76,16 @@ impl Sink<(), ()> for CountingMachine {
 }
 
 /// Snapshots of a state machine without data.
-struct Counts {
+struct EmptySnapshots {
     applied: Arc<AtomicU64>,
     reader: wal::WalReader,
 }
 
-impl SnapshotSource for Counts {
-    fn latest(&self, at_least: Index, to: MemberId) -> Option<SnapshotMark> {
+impl SnapshotSource for EmptySnapshots {
+    fn latest(&self, at_least: Index, to: MemberId) -> Option<SnapshotMeta> {
         let index = self.applied.load(Ordering::Acquire);
         let term = self.reader.term(index)?;
-        (index >= at_least.0).then(|| SnapshotMark {
+        (index >= at_least.0).then(|| SnapshotMeta {
             index: Index(index),
             term: Term(term),
             voters: [1, 2, 3].map(MemberId).to_vec(),
@@ -97,14 +97,14 @@ impl SnapshotSource for Counts {
 
 struct Member {
     driver: Arc<Driver<(), ()>>,
-    machine: Arc<CountingMachine>,
-    line: Option<JoinHandle<()>>,
+    sink: Arc<CountingSink>,
+    receiver: Option<JoinHandle<()>>,
 }
 
-fn start(id: u64, lines: &Lines, founder: bool) -> Member {
+fn start(id: u64, lines: &Inboxes, founder: bool) -> Member {
     let identity = Identity { cluster: 1, member: id, salt: 3 };
     let (mut wal, recovered) =
-        Wal::open(Arc::new(DoubleDisk::default()), &wal::Config::new(identity)).expect("opens");
+        Wal::open(Arc::new(SimDisk::default()), &wal::Config::new(identity)).expect("opens");
     let mut hard_state = recovered.hard_state;
     if founder {
         hard_state = HardState { term: BOOTSTRAP_TERM, vote: 0, commit: BOOTSTRAP_INDEX };
@@ -123,16 +123,16 @@ fn start(id: u64, lines: &Lines, founder: bool) -> Member {
         weigh: <[u8]>::len,
     };
     let applied = Arc::new(AtomicU64::new(first));
-    let source = Arc::new(Counts { applied: Arc::clone(&applied), reader: wal.reader() });
+    let source = Arc::new(EmptySnapshots { applied: Arc::clone(&applied), reader: wal.reader() });
     let replica = Replica::new(&config, wal.reader(), hard_state, source).expect("starts");
     // An election takes half a second, and requests time out after five: a busy machine delays threads for less than
     // that.
     let driver_config = DriverConfig { tick: Duration::from_millis(50), waiting_max: 4096 };
     let mut machine = None;
     let sink = |replica_handle: ReplicaHandle<(), ()>| {
-        let made = Arc::new(CountingMachine {
+        let made = Arc::new(CountingSink {
             id: MemberId(id),
-            lines: Arc::clone(lines),
+            inboxes: Arc::clone(lines),
             applied: Arc::clone(&applied),
             term: AtomicU64::new(0),
             answered: AtomicU64::new(0),
@@ -156,14 +156,14 @@ fn start(id: u64, lines: &Lines, founder: bool) -> Member {
             }
         }
     });
-    Member { driver: Arc::new(driver), machine, line: Some(line) }
+    Member { driver: Arc::new(driver), sink: machine, receiver: Some(line) }
 }
 
 impl Drop for Member {
     fn drop(&mut self) {
         self.driver.stop();
-        self.machine.lines[self.machine.id.0 as usize].close();
-        if let Some(line) = self.line.take() {
+        self.sink.inboxes[self.sink.id.0 as usize].close();
+        if let Some(line) = self.receiver.take() {
             line.join().expect("no panic");
         }
     }
@@ -173,19 +173,19 @@ fn wait(what: &str, members: &[Member], until: impl Fn() -> bool) {
     let began = Instant::now();
     while !until() {
         for member in members {
-            assert_eq!(*member.machine.failure.lock(), None, "{} failed", member.machine.id);
+            assert_eq!(*member.sink.failure.lock(), None, "{} failed", member.sink.id);
         }
         assert!(began.elapsed() < Duration::from_mins(1), "timed out waiting for {what}");
         thread::yield_now();
     }
 }
 
-fn bring(driver: &Driver<(), ()>, number: u64) {
+fn send_request(driver: &Driver<(), ()>, number: u64) {
     loop {
         let taken = if number.is_multiple_of(4) {
             driver.read(())
         } else {
-            driver.propose(Bytes::from_static(b"command"), Kind::Normal, ())
+            driver.propose(Bytes::from_static(b"command"), ProposalKind::Normal, ())
         };
         match taken {
             Ok(nudge) => return drop(nudge),
@@ -196,8 +196,8 @@ fn bring(driver: &Driver<(), ()>, number: u64) {
 }
 
 #[test]
-fn writes_and_reads_at_every_member_are_all_answered_and_a_new_member_catches_up() {
-    let lines: Lines = Arc::new((0..=4).map(|_| Mailbox::new()).collect());
+fn threaded_cluster_answers_all_requests_and_adds_learner() {
+    let lines: Inboxes = Arc::new((0..=4).map(|_| Mailbox::new()).collect());
     let mut members: Vec<_> = (1..=3).map(|id| start(id, &lines, true)).collect();
     let leads = |member: &Member| member.driver.status().role == Role::Leader;
     wait("a leader", &members, || members.iter().any(leads));
@@ -206,32 +206,32 @@ fn writes_and_reads_at_every_member_are_all_answered_and_a_new_member_catches_up
         for member in &members {
             for _ in 0..2 {
                 let driver = &member.driver;
-                scope.spawn(move || (0..each).for_each(|number| bring(driver, number)));
+                scope.spawn(move || (0..each).for_each(|number| send_request(driver, number)));
             }
         }
     });
-    let done = |member: &Member| member.machine.answered.load(Ordering::Relaxed) == 2 * each;
+    let done = |member: &Member| member.sink.answered.load(Ordering::Relaxed) == 2 * each;
     wait("all answers", &members, || members.iter().all(done));
-    assert!(members.iter().all(|member| member.machine.refused.load(Ordering::Relaxed) == 0));
+    assert!(members.iter().all(|member| member.sink.refused.load(Ordering::Relaxed) == 0));
 
     wait("a leader", &members, || members.iter().any(leads));
     let Some(leader) = members.iter().position(leads) else { panic!("the leader has changed") };
     // A fast member puts thousands of commands into a few entries.
-    let applied = members[leader].machine.applied.load(Ordering::Acquire);
+    let applied = members[leader].sink.applied.load(Ordering::Acquire);
     members[leader].driver.release(Index(applied.saturating_sub(10)));
     members.push(start(4, &lines, false));
-    let add = Kind::Change(Change::AddLearner(MemberId(4)));
+    let add = ProposalKind::Change(Change::AddLearner(MemberId(4)));
     drop(members[leader].driver.propose(Bytes::from_static(b"add"), add, ()).expect("taken"));
-    wait("the snapshot", &members, || members[3].machine.installed.load(Ordering::Acquire) > 0);
-    (0..100).for_each(|number| bring(&members[3].driver, number));
-    wait("its own", &members, || members[3].machine.answered.load(Ordering::Relaxed) == 100);
+    wait("the snapshot", &members, || members[3].sink.installed.load(Ordering::Acquire) > 0);
+    (0..100).for_each(|number| send_request(&members[3].driver, number));
+    wait("its own", &members, || members[3].sink.answered.load(Ordering::Relaxed) == 100);
 
     let next = MemberId(u64::from(leader == 0) + 1);
-    members[leader].driver.transfer(next);
-    (0..100).for_each(|number| bring(&members[leader].driver, number));
+    members[leader].driver.transfer_leadership(next);
+    (0..100).for_each(|number| send_request(&members[leader].driver, number));
     wait("the new leader", &members, || leads(&members[next.0 as usize - 1]));
     let all = 2 * each + 100;
-    let answered = |at: usize| members[at].machine.answered.load(Ordering::Relaxed);
+    let answered = |at: usize| members[at].sink.answered.load(Ordering::Relaxed);
     // Plus the request to add the new member.
     wait("the requests during the transfer", &members, || answered(leader) == all + 1);
 }

@@ -7,17 +7,17 @@ use std::fmt::Write as _;
 
 use crate::config::discovery::Discovery;
 use crate::config::{Config, traces};
-use crate::flags::parse::{Wish, parse};
+use crate::flags::parse::{ParsedArgs, parse};
 use crate::flags::settings::{Notice, Origin, Settings};
 use crate::flags::{Effect, Flag};
-use crate::runtime::launch::check_keys;
+use crate::runtime::launch::check_tls_files;
 
 /// The usage.
 const USAGE: &str = "usage: kvorum config show [--origin] [flags of a member]\n       kvorum config check [flags of a member]\n";
 
 /// The result of a subcommand.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct CommandOutput {
     /// The text for standard output.
     pub text: String,
     /// The text for standard error.
@@ -26,47 +26,49 @@ pub struct Answer {
     pub status: u8,
 }
 
-impl Answer {
-    fn refused(status: u8, complaint: impl std::fmt::Display) -> Self {
+impl CommandOutput {
+    fn error(status: u8, complaint: impl std::fmt::Display) -> Self {
         Self { text: String::new(), complaint: format!("{complaint}\n"), status }
     }
 }
 
 /// Runs the subcommand with the arguments after `config`.
-pub fn run(words: &[String], environment: &[(String, String)]) -> Answer {
+pub fn run(words: &[String], environment: &[(String, String)]) -> CommandOutput {
     let (verb, words) = match words.split_first() {
         Some((verb, words)) if verb == "show" || verb == "check" => (verb.as_str(), words),
-        _ => return Answer { text: String::new(), complaint: USAGE.to_owned(), status: 2 },
+        _ => return CommandOutput { text: String::new(), complaint: USAGE.to_owned(), status: 2 },
     };
     let is_origin = |word: &&String| verb == "show" && (*word == "--origin" || *word == "-origin");
     let with_origin = words.iter().any(|word| is_origin(&word));
     let words: Vec<String> = words.iter().filter(|word| !is_origin(word)).cloned().collect();
     let mut settings = match parse(words, environment.iter().cloned()) {
-        Ok(Wish::Run(settings)) => settings,
-        Ok(Wish::Help | Wish::Version) => {
-            return Answer { text: USAGE.to_owned(), complaint: String::new(), status: 0 };
+        Ok(ParsedArgs::Run(settings)) => settings,
+        Ok(ParsedArgs::Help | ParsedArgs::Version) => {
+            return CommandOutput { text: USAGE.to_owned(), complaint: String::new(), status: 0 };
         }
-        Err(refused) => return Answer::refused(2, refused),
+        Err(refused) => return CommandOutput::error(2, refused),
     };
     if let Err(refused) = settings.read_file() {
-        return Answer::refused(1, refused);
+        return CommandOutput::error(1, refused);
     }
     if verb == "show" {
-        return Answer { text: show(&settings, with_origin), complaint: String::new(), status: 0 };
+        return CommandOutput { text: show(&settings, with_origin), complaint: String::new(), status: 0 };
     }
     match validate(&mut settings, environment) {
-        Ok(config) => Answer { text: praise(&config, &settings), complaint: String::new(), status: 0 },
-        Err(refused) => Answer::refused(1, refused),
+        Ok(config) => {
+            CommandOutput { text: valid_config_text(&config, &settings), complaint: String::new(), status: 0 }
+        }
+        Err(refused) => CommandOutput::error(1, refused),
     }
 }
 
 /// Checks the settings as a start does, and reads the TLS files.
 pub(super) fn validate(settings: &mut Settings, environment: &[(String, String)]) -> Result<Config, String> {
     crate::proxy::v2::Role::choose(settings).map_err(|refused| refused.to_string())?;
-    traces::wanted(settings, environment).map_err(|refused| refused.to_string())?;
+    traces::read_settings(settings, environment).map_err(|refused| refused.to_string())?;
     let config = Config::read(settings).map_err(|refused| refused.to_string())?;
     Discovery::read(settings).map_err(|refused| refused.to_string())?;
-    check_keys(&config).map_err(|refused| {
+    check_tls_files(&config).map_err(|refused| {
         let cause = refused.source().map(|cause| format!(": {cause}")).unwrap_or_default();
         format!("{refused}{cause}")
     })?;
@@ -110,7 +112,7 @@ pub(super) fn notices(settings: &Settings) -> Vec<(bool, String)> {
     settings.notices.iter().filter_map(text).collect()
 }
 
-fn praise(config: &Config, settings: &Settings) -> String {
+fn valid_config_text(config: &Config, settings: &Settings) -> String {
     let mut text = String::new();
     for (is_warning, notice) in notices(settings) {
         let _ = writeln!(text, "{}: {notice}", if is_warning { "warning" } else { "note" });

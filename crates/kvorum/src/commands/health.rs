@@ -8,18 +8,18 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use stdx::chain;
+use stdx::error_chain;
 use telemetry::Registry;
-use tls::{Allowed, Client, ClientSettings, Pair, Protocol, Side, Trust};
+use tls::{AllowedNames, CertPair, Client, ClientSettings, PortKind, Protocol, Trust};
 
 /// The default endpoint.
-const ENDPOINT: &str = "http://127.0.0.1:2379";
+const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:2379";
 /// Without an answer within this time, a member is unhealthy.
-const TIME_MAX: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The parsed arguments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Question {
+struct HealthArgs {
     endpoint: Option<String>,
     /// The trusted CAs. Default: those of the system.
     cacert: Option<PathBuf>,
@@ -29,30 +29,32 @@ struct Question {
 
 /// Runs the subcommand with the arguments after `health`.
 pub fn run(words: &[String]) -> ExitCode {
-    let question = match Question::read(words) {
+    let question = match HealthArgs::parse(words) {
         Ok(question) => question,
         Err(text) => {
-            tell(&mut std::io::stderr(), &text);
+            print_line(&mut std::io::stderr(), &text);
             return ExitCode::from(2);
         }
     };
-    let endpoint = question.endpoint.as_deref().unwrap_or(ENDPOINT);
-    match question.ask(endpoint) {
+    let endpoint = question.endpoint.as_deref().unwrap_or(DEFAULT_ENDPOINT);
+    match question.check(endpoint) {
         Ok(()) => {
-            tell(&mut std::io::stdout(), &format!("{endpoint} is healthy"));
+            print_line(&mut std::io::stdout(), &format!("{endpoint} is healthy"));
             ExitCode::SUCCESS
         }
         Err(reason) => {
-            tell(&mut std::io::stderr(), &format!("{endpoint} is unhealthy: {reason}"));
+            print_line(&mut std::io::stderr(), &format!("{endpoint} is unhealthy: {reason}"));
             ExitCode::FAILURE
         }
     }
 }
 
-impl Question {
-    fn read(words: &[String]) -> Result<Self, String> {
+impl HealthArgs {
+    fn parse(words: &[String]) -> Result<Self, String> {
         let usage = || {
-            format!("usage: kvorum health [--endpoint {ENDPOINT}] [--cacert FILE] [--cert FILE --key FILE]")
+            format!(
+                "usage: kvorum health [--endpoint {DEFAULT_ENDPOINT}] [--cacert FILE] [--cert FILE --key FILE]"
+            )
         };
         let mut question = Self::default();
         let mut words = words.iter();
@@ -75,34 +77,34 @@ impl Question {
         Ok(question)
     }
 
-    fn ask(&self, endpoint: &str) -> Result<(), String> {
+    fn check(&self, endpoint: &str) -> Result<(), String> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| error.to_string())?;
-        let tls = if endpoint.starts_with("https://") { Some(self.tls()?) } else { None };
-        let answer = runtime.block_on(transport::ask(endpoint, "/health", tls.as_deref(), TIME_MAX));
+        let tls = if endpoint.starts_with("https://") { Some(self.tls_client()?) } else { None };
+        let answer = runtime.block_on(transport::get_url(endpoint, "/health", tls.as_deref(), TIMEOUT));
         match answer {
             Ok(answer) if answer.status == 200 => Ok(()),
             Ok(answer) => Err(String::from_utf8_lossy(&answer.body).trim().to_owned()),
-            Err(error) => Err(chain(&error)),
+            Err(error) => Err(error_chain(&error)),
         }
     }
 
-    fn tls(&self) -> Result<Arc<Client>, String> {
-        let pair = self.cert.clone().zip(self.key.clone()).map(|(cert, key)| Pair { cert, key });
+    fn tls_client(&self) -> Result<Arc<Client>, String> {
+        let pair = self.cert.clone().zip(self.key.clone()).map(|(cert, key)| CertPair { cert, key });
         let settings = ClientSettings {
-            side: Side::Client,
+            side: PortKind::Client,
             pair,
             trust: self.cacert.clone().map_or(Trust::System, Trust::File),
-            allowed: Allowed::All,
+            allowed: AllowedNames::All,
             server_name: None,
             protocol: Protocol::default(),
             inside: Vec::new(),
         };
-        Client::new(settings, &Registry::new()).map_err(|error| chain(&error))
+        Client::new(settings, &Registry::new()).map_err(|error| error_chain(&error))
     }
 }
 
-fn tell(to: &mut impl Write, line: &str) {
+fn print_line(to: &mut impl Write, line: &str) {
     // This fails if the pipe is closed; then nobody reads the output.
     drop(writeln!(to, "{line}"));
 }
@@ -112,17 +114,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_words_are_few() {
-        let check = |words: &[&str], expect: Option<Question>| {
+    fn health_accepts_only_its_four_flags() {
+        let check = |words: &[&str], expect: Option<HealthArgs>| {
             let words: Vec<String> = words.iter().map(ToString::to_string).collect();
-            assert_eq!(Question::read(&words).ok(), expect, "{words:?}");
+            assert_eq!(HealthArgs::parse(&words).ok(), expect, "{words:?}");
         };
-        let at = |endpoint: &str| Question { endpoint: Some(endpoint.to_owned()), ..Question::default() };
-        check(&[], Some(Question::default()));
+        let at = |endpoint: &str| HealthArgs { endpoint: Some(endpoint.to_owned()), ..HealthArgs::default() };
+        check(&[], Some(HealthArgs::default()));
         check(&["--endpoint", "http://a:1"], Some(at("http://a:1")));
         check(&["--endpoint=http://a:1"], Some(at("http://a:1")));
         let (cacert, cert, key) = (Some("ca".into()), Some("c".into()), Some("k".into()));
-        let all = Question { cacert, cert, key, ..at("https://a:1") };
+        let all = HealthArgs { cacert, cert, key, ..at("https://a:1") };
         check(&["--endpoint=https://a:1", "--cacert", "ca", "--cert=c", "--key", "k"], Some(all));
         check(&["--cert", "c"], None);
         check(&["http://a:1"], None);

@@ -18,27 +18,27 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use server::End;
+use server::StopReason;
 use telemetry::{FATAL, LogSettings, flush_log, init_log, init_queued_log, init_terminal_log};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{error, info, warn};
 
-use crate::commands::config::Answer;
+use crate::commands::config::CommandOutput;
 use crate::config::discovery::Discovery;
 use crate::config::{Config, traces};
 use crate::flags::help;
-use crate::flags::parse::{CommandLineError, Wish, parse};
-use crate::flags::precedence::overlooked_etcd;
+use crate::flags::parse::{CommandLineError, ParsedArgs, parse};
+use crate::flags::precedence::ignored_etcd_dir;
 use crate::flags::settings::{Notice, Settings};
 use crate::proxy::flags::Command;
 use crate::proxy::v2::{self, Role};
-use crate::runtime::launch::Running;
+use crate::runtime::launch::RunningMember;
 use crate::runtime::rlimit;
 use crate::runtime::systemd::Manager;
 
 /// The arguments and the environment of the process.
 #[derive(Clone, Debug)]
-pub struct World {
+pub struct Invocation {
     /// The name by which the program was called, without its directory.
     pub name: String,
     /// The arguments after the program name.
@@ -49,23 +49,23 @@ pub struct World {
 
 /// Names of this program. Users of etcd's container image pass one of them as the first argument, because that image
 /// has no entry point.
-const SERVERS: [&str; 2] = ["etcd", "kvorum"];
+const SERVER_NAMES: [&str; 2] = ["etcd", "kvorum"];
 /// Names of the command-line client, which is in the same directory.
-const CLIENTS: [&str; 3] = ["etcdctl", "etcdutl", "kvorumctl"];
+const CLIENT_NAMES: [&str; 3] = ["etcdctl", "etcdutl", "kvorumctl"];
 
-impl World {
+impl Invocation {
     /// Removes the first argument if it is the name of a program, such as `etcd` or `/usr/local/bin/etcd`.
-    fn take_program(&mut self) -> Option<String> {
+    fn take_program_name(&mut self) -> Option<String> {
         // `--data-dir=/var/lib/etcd` ends like one, and must not be lost.
         let path = self.arguments.first().filter(|word| !word.starts_with('-'))?;
         let name = path.rsplit('/').next()?.to_owned();
-        let is_one = SERVERS.contains(&name.as_str()) || CLIENTS.contains(&name.as_str());
+        let is_one = SERVER_NAMES.contains(&name.as_str()) || CLIENT_NAMES.contains(&name.as_str());
         is_one.then(|| self.arguments.remove(0)).map(|_| name)
     }
 }
 
 /// Replaces this process by the command-line client.
-fn become_client(world: &World, name: &str) -> ExitCode {
+fn exec_client(world: &Invocation, name: &str) -> ExitCode {
     let beside = std::env::current_exe().map(|own| own.with_file_name(name));
     let error = match beside {
         Ok(path) => std::process::Command::new(path).args(&world.arguments).exec(),
@@ -76,9 +76,9 @@ fn become_client(world: &World, name: &str) -> ExitCode {
 }
 
 /// Runs the program to its end.
-pub fn run(mut world: World) -> ExitCode {
-    match world.take_program() {
-        Some(name) if CLIENTS.contains(&name.as_str()) => return become_client(&world, &name),
+pub fn run(mut world: Invocation) -> ExitCode {
+    match world.take_program_name() {
+        Some(name) if CLIENT_NAMES.contains(&name.as_str()) => return exec_client(&world, &name),
         Some(name) => world.name = name,
         None => {}
     }
@@ -88,10 +88,10 @@ pub fn run(mut world: World) -> ExitCode {
     }
     match world.arguments.first().map(String::as_str) {
         Some("config") => {
-            return give(&config::run(&world.arguments[1..], &world.environment));
+            return print_output(&config::run(&world.arguments[1..], &world.environment));
         }
         Some("verify") => {
-            return give(&verify::run(&world.arguments[1..], &world.environment));
+            return print_output(&verify::run(&world.arguments[1..], &world.environment));
         }
         Some("rehearse") => {
             world.arguments.remove(0);
@@ -101,30 +101,34 @@ pub fn run(mut world: World) -> ExitCode {
             let complaint =
                 crate::demo::run(&world.arguments[1..]).err().map(|error| format!("kvorum: {error}\n"));
             let status = u8::from(complaint.is_some());
-            return give(&Answer { text: String::new(), complaint: complaint.unwrap_or_default(), status });
+            return print_output(&CommandOutput {
+                text: String::new(),
+                complaint: complaint.unwrap_or_default(),
+                status,
+            });
         }
-        Some("version") => return tell(&help::version(&world.name)),
-        Some("man") => return tell(&help::manual()),
-        Some("completion") => return tell(&help::completion()),
+        Some("version") => return print_stdout(&help::version(&world.name)),
+        Some("man") => return print_stdout(&help::manual()),
+        Some("completion") => return print_stdout(&help::completion()),
         Some("gateway") => return proxy::run(Command::Gateway, &world),
         Some("grpc-proxy") => return proxy::run(Command::GrpcProxy, &world),
         _ => {}
     }
     match parse(world.arguments.iter().cloned(), world.environment.iter().cloned()) {
-        Ok(Wish::Help) => {
+        Ok(ParsedArgs::Help) => {
             write(&mut std::io::stderr(), &help::usage());
             write(&mut std::io::stdout(), &help::flags());
             ExitCode::SUCCESS
         }
-        Ok(Wish::Version) => {
+        Ok(ParsedArgs::Version) => {
             write(&mut std::io::stdout(), &help::version(&world.name));
             ExitCode::SUCCESS
         }
-        Ok(Wish::Run(mut settings)) => match settings.read_file() {
+        Ok(ParsedArgs::Run(mut settings)) => match settings.read_file() {
             Ok(()) => run_member(settings, world),
             Err(refused) => {
                 log_to_stderr();
-                give_up("failed to verify flags", &refused)
+                log_fatal("failed to verify flags", &refused)
             }
         },
         Err(CommandLineError::Usage { text, advice }) => {
@@ -135,17 +139,17 @@ pub fn run(mut world: World) -> ExitCode {
         }
         Err(refused @ CommandLineError::Verify(_)) => {
             log_to_stderr();
-            give_up("failed to verify flags", &refused)
+            log_fatal("failed to verify flags", &refused)
         }
     }
 }
 
-fn tell(text: &str) -> ExitCode {
+fn print_stdout(text: &str) -> ExitCode {
     write(&mut std::io::stdout(), text);
     ExitCode::SUCCESS
 }
 
-fn give(answer: &Answer) -> ExitCode {
+fn print_output(answer: &CommandOutput) -> ExitCode {
     write(&mut std::io::stdout(), &answer.text);
     write(&mut std::io::stderr(), &answer.complaint);
     ExitCode::from(answer.status)
@@ -154,10 +158,10 @@ fn give(answer: &Answer) -> ExitCode {
 /// A member would start empty beside the data that it should take over.
 #[derive(Debug, thiserror::Error)]
 #[error("there is data of etcd in {}, but the default data directory is another, empty one: choose with --data-dir", .0.display())]
-struct OverlookedEtcd(std::path::PathBuf);
+struct IgnoredEtcdDataError(std::path::PathBuf);
 
 /// The settings that [`Config`] has no place for.
-struct Options {
+struct MemberOptions {
     discovery: Discovery,
     compact_hash_check: Option<Duration>,
     has_console: bool,
@@ -165,17 +169,17 @@ struct Options {
     has_summary: bool,
 }
 
-fn run_member(mut settings: Settings, world: World) -> ExitCode {
+fn run_member(mut settings: Settings, world: Invocation) -> ExitCode {
     let role = match Role::choose(&mut settings) {
         Ok(role) => role,
         Err(error) => {
             log_to_stderr();
-            return give_up("failed to verify flags", &error);
+            return log_fatal("failed to verify flags", &error);
         }
     };
     let read = || {
-        if let Some(path) = overlooked_etcd(&settings) {
-            return Err(OverlookedEtcd(path).into());
+        if let Some(path) = ignored_etcd_dir(&settings) {
+            return Err(IgnoredEtcdDataError(path).into());
         }
         Ok::<_, Box<dyn Error>>((Config::read(&settings)?, Discovery::read(&settings)?))
     };
@@ -183,28 +187,28 @@ fn run_member(mut settings: Settings, world: World) -> ExitCode {
         Ok(read) => read,
         Err(error) => {
             log_to_stderr();
-            return give_up("failed to verify flags", error.as_ref());
+            return log_fatal("failed to verify flags", error.as_ref());
         }
     };
-    let config = match traces::wanted(&settings, &world.environment) {
+    let config = match traces::read_settings(&settings, &world.environment) {
         Ok(traces) => Config { traces, ..config },
         Err(error) => {
             log_to_stderr();
-            return give_up("failed to verify flags", &error);
+            return log_fatal("failed to verify flags", &error);
         }
     };
-    let options = Options {
+    let options = MemberOptions {
         discovery,
         compact_hash_check: crate::flags::feature_gates::compact_hash_check(&settings, &config.gates),
-        has_console: crate::config::yes(&settings, "enable-ui"),
-        has_summary: summary::is_wanted(&world.name, &settings),
+        has_console: crate::config::bool_flag(&settings, "enable-ui"),
+        has_summary: summary::is_enabled(&world.name, &settings),
     };
     let init = if options.has_summary { init_terminal_log } else { init_queued_log };
     let log = match init(&config.log) {
         Ok(log) => log,
         Err(error) => {
             log_to_stderr();
-            return give_up("failed to verify flags", &error);
+            return log_fatal("failed to verify flags", &error);
         }
     };
     // The default hook writes to stderr, which may block before the member learns of the panic.
@@ -212,31 +216,31 @@ fn run_member(mut settings: Settings, world: World) -> ExitCode {
         |panic| error!(%panic, thread = std::thread::current().name(), "a thread has panicked"),
     ));
     for notice in &settings.notices {
-        mention(notice);
+        log_notice(notice);
     }
     if !settings.is_given("data-dir") {
         warn!({ "data-dir" } = %config.data_dir.display(), "'data-dir' was empty; using default");
     }
-    rlimit::ask_for_all();
+    rlimit::raise_to_max();
     crate::runtime::failpoint::arm(&world.environment);
     // This runtime accepts connections and waits for signals. Clients are served on lanes.
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return give_up("failed to start", &error),
+        Err(error) => return log_fatal("failed to start", &error),
     };
-    let manager = Manager::named(&world.environment);
-    runtime.spawn(reload::serve(world, settings, log));
+    let manager = Manager::from_env(&world.environment);
+    runtime.spawn(reload::reload_on_sighup(world, settings, log));
     let living = AssertUnwindSafe(|| runtime.block_on(serve(&role, &config, &options, &manager)));
     let ending = catch_unwind(living).unwrap_or_else(|panic| Err(stdx::panic_text(&*panic).into()));
     // The member is already stopped, so the remaining tasks do not affect the data.
     runtime.shutdown_background();
     match ending {
-        Ok(Some(signal)) => die_by(signal),
+        Ok(Some(signal)) => exit_by_signal(signal),
         Ok(None) => {
             flush_log();
             ExitCode::SUCCESS
         }
-        Err(error) => give_up("failed to serve", error.as_ref()),
+        Err(error) => log_fatal("failed to serve", error.as_ref()),
     }
 }
 
@@ -244,12 +248,12 @@ fn run_member(mut settings: Settings, world: World) -> ExitCode {
 async fn serve(
     role: &Role,
     config: &Config,
-    options: &Options,
+    options: &MemberOptions,
     manager: &Manager,
 ) -> Result<Option<i32>, Box<dyn Error>> {
     let proxy_options = match role {
         Role::Proxy(options) => options,
-        role => match (live(config, options, manager).await, role) {
+        role => match (serve_member(config, options, manager).await, role) {
             (Err(error), Role::Fallback(options)) if v2::is_cluster_full(error.as_ref()) => {
                 warn!("discovery cluster is full, falling back to proxy");
                 options
@@ -262,10 +266,14 @@ async fn serve(
 
 /// Runs the member until a signal arrives, until it is removed from the cluster, or until it fails. Returns the number
 /// of the signal, if there was one.
-async fn live(config: &Config, options: &Options, manager: &Manager) -> Result<Option<i32>, Box<dyn Error>> {
+async fn serve_member(
+    config: &Config,
+    options: &MemberOptions,
+    manager: &Manager,
+) -> Result<Option<i32>, Box<dyn Error>> {
     let mut signals = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     info!(
-        { "server-version" } = api::level::SERVER, { "kvorum-version" } = help::VERSION, name = config.name,
+        { "server-version" } = api::version::SERVER, { "kvorum-version" } = help::VERSION, name = config.name,
         { "data-dir" } = %config.data_dir.display(), { "max-request-bytes" } = config.limits.request_bytes_max,
         { "max-txn-ops" } = config.limits.txn_ops_max, { "enable-v2" } = config.enable_v2,
         "starting an etcd server"
@@ -273,23 +281,23 @@ async fn live(config: &Config, options: &Options, manager: &Manager) -> Result<O
     manager.status("opening the data, or waiting for other members to bootstrap");
     let is_conversion = folder::is_etcd(&config.data_dir, config.wal_dir.as_deref());
     let mut running = tokio::select! {
-        running = Running::launch_with(config, &options.discovery, options.has_console) => running?,
+        running = RunningMember::launch_with(config, &options.discovery, options.has_console) => running?,
         // etcd's units may have a time limit for the start, which a conversion would exceed again and again.
         () = manager.extend_start(), if is_conversion => unreachable!("it never completes"),
         // Bootstrapping waits for the other initial members without a time limit.
-        signal = asked(&mut signals) => return Ok(Some(signal)),
+        signal = wait_for_signal(&mut signals) => return Ok(Some(signal)),
     };
     let member = running.member().clone();
     if let Some(every) = options.compact_hash_check {
         member.check_after_compactions(every);
     }
     if !options.has_summary {
-        present(config, &member);
+        log_urls(config, &member);
     }
     manager.status("waiting for a leader, and catching up with the log");
     let ended = tokio::select! {
         () = member.ready() => None,
-        ended = end(&member, &mut signals) => Some(ended),
+        ended = wait_for_end(&member, &mut signals) => Some(ended),
     };
     let ended = if let Some(ended) = ended {
         ended
@@ -297,14 +305,14 @@ async fn live(config: &Config, options: &Options, manager: &Manager) -> Result<O
         running.serve_clients();
         if options.has_summary {
             flush_log();
-            write(&mut std::io::stderr(), &summary::text(config, &member, options.has_console));
+            write(&mut std::io::stderr(), &summary::ready_text(config, &member, options.has_console));
         } else {
-            announce(config, &member);
+            log_ready(config, &member);
         }
         let urls: Vec<String> = config.listen_client_urls.iter().map(ToString::to_string).collect();
         manager.ready(&format!("serving clients at {}", urls.join(", ")));
-        let pulse = tokio::spawn(beat(manager.clone(), Arc::clone(&member)));
-        let ended = end(&member, &mut signals).await;
+        let pulse = tokio::spawn(ping_watchdog(manager.clone(), Arc::clone(&member)));
+        let ended = wait_for_end(&member, &mut signals).await;
         pulse.abort();
         ended
     };
@@ -312,17 +320,17 @@ async fn live(config: &Config, options: &Options, manager: &Manager) -> Result<O
     let stopping = async {
         if matches!(ended, Ok(Some(_))) {
             // Clients are still served, so that they do not notice the change of the leader.
-            member.retire().await;
+            member.step_down().await;
         }
         running.stop().await;
     };
     tokio::select! {
         () = stopping => {}
-        signal = asked(&mut signals) => {
+        signal = wait_for_signal(&mut signals) => {
             // All acknowledged writes are in the log, and the next start replays them.
             warn!("received a second signal; exiting immediately");
             // As process 1 of a container, it returns from this call.
-            let _: ExitCode = die_by(signal);
+            let _: ExitCode = exit_by_signal(signal);
             std::process::exit(0);
         }
     }
@@ -334,12 +342,15 @@ async fn live(config: &Config, options: &Options, manager: &Manager) -> Result<O
 
 /// Waits for the end of the member: the number of a signal, `None` if it was removed from the cluster, or the reason of
 /// its failure.
-async fn end(member: &server::Member, signals: &mut (Signal, Signal)) -> Result<Option<i32>, String> {
+async fn wait_for_end(
+    member: &server::Member,
+    signals: &mut (Signal, Signal),
+) -> Result<Option<i32>, String> {
     tokio::select! {
-        signal = asked(signals) => Ok(Some(signal)),
+        signal = wait_for_signal(signals) => Ok(Some(signal)),
         end = member.ended() => match end {
-            End::Failed(reason) => Err(reason),
-            End::Removed => {
+            StopReason::Failed(reason) => Err(reason),
+            StopReason::Removed => {
                 warn!("data-dir used by this member must be removed");
                 Ok(None)
             }
@@ -348,7 +359,7 @@ async fn end(member: &server::Member, signals: &mut (Signal, Signal)) -> Result<
 }
 
 /// Waits for SIGINT or SIGTERM, and returns its number.
-async fn asked((interrupt, terminate): &mut (Signal, Signal)) -> i32 {
+async fn wait_for_signal((interrupt, terminate): &mut (Signal, Signal)) -> i32 {
     let (kind, name) = tokio::select! {
         _ = interrupt.recv() => (SignalKind::interrupt(), "interrupt"),
         _ = terminate.recv() => (SignalKind::terminate(), "terminated"),
@@ -358,7 +369,7 @@ async fn asked((interrupt, terminate): &mut (Signal, Signal)) -> i32 {
 }
 
 /// Logs the URLs of the member, in etcd's words.
-fn present(config: &Config, member: &server::Member) {
+fn log_urls(config: &Config, member: &server::Member) {
     let list =
         |urls: &[members::MemberUrl]| urls.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     info!(
@@ -376,9 +387,9 @@ fn present(config: &Config, member: &server::Member) {
 }
 
 /// Logs that clients are served, with the lines that other software waits for.
-fn announce(config: &Config, member: &server::Member) {
+fn log_ready(config: &Config, member: &server::Member) {
     let urls: Vec<String> = config.advertise_client_urls.iter().map(ToString::to_string).collect();
-    let version = api::level::CLUSTER;
+    let version = api::version::CLUSTER;
     let version = version.rsplit_once('.').map_or(version, |(minor, _)| minor);
     info!(
         { "cluster-id" } = %member.cluster(), { "local-member-id" } = %member.id(), { "cluster-version" } = version,
@@ -410,17 +421,17 @@ fn announce(config: &Config, member: &server::Member) {
 
 /// Sends watchdog messages as long as the member answers. A missing leader does not matter, because a restart would not
 /// help.
-async fn beat(manager: Manager, member: Arc<server::Member>) {
-    let Some(pulse) = manager.pulse() else { return };
+async fn ping_watchdog(manager: Manager, member: Arc<server::Member>) {
+    let Some(pulse) = manager.ping_interval() else { return };
     let mut rounds = tokio::time::interval(pulse);
     loop {
         rounds.tick().await;
         drop(api::Member::health(member.as_ref(), api::Consistency::Serializable).await);
-        manager.alive();
+        manager.ping_watchdog();
     }
 }
 
-fn mention(notice: &Notice) {
+fn log_notice(notice: &Notice) {
     match notice {
         Notice::VariableUsed { name, value } => {
             info!(
@@ -454,7 +465,7 @@ fn log_to_stderr() {
 }
 
 /// Logs the fatal error. In a terminal, also prints it as plain text.
-fn give_up(what: &str, error: &dyn Error) -> ExitCode {
+fn log_fatal(what: &str, error: &dyn Error) -> ExitCode {
     error!(target: FATAL, error = %error, "{what}");
     flush_log();
     let mut stderr = std::io::stderr();
@@ -466,7 +477,7 @@ fn give_up(what: &str, error: &dyn Error) -> ExitCode {
 
 /// Terminates the process by the signal, so that its parent sees the cause. Process 1 of a container cannot terminate
 /// this way.
-fn die_by(signal: i32) -> ExitCode {
+fn exit_by_signal(signal: i32) -> ExitCode {
     flush_log();
     if std::process::id() != 1 {
         drop(signal_hook::low_level::emulate_default_handler(signal));
@@ -484,7 +495,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_name_of_a_program_is_taken_from_the_arguments() {
+    fn first_argument_is_removed_only_if_it_names_a_program() {
         for (first, taken) in [
             ("etcd", Some("etcd")),
             ("/usr/local/bin/etcdctl", Some("etcdctl")),
@@ -492,8 +503,8 @@ mod tests {
             ("health", None),
         ] {
             let arguments = vec![first.to_owned(), "--name=a".to_owned()];
-            let mut world = World { name: "kvorum".to_owned(), arguments, environment: Vec::new() };
-            assert_eq!(world.take_program().as_deref(), taken);
+            let mut world = Invocation { name: "kvorum".to_owned(), arguments, environment: Vec::new() };
+            assert_eq!(world.take_program_name().as_deref(), taken);
             assert_eq!(world.arguments.len(), if taken.is_some() { 1 } else { 2 }, "{first}");
         }
     }

@@ -6,71 +6,73 @@ use std::process::ExitCode;
 use telemetry::{LogLevel, LogSettings, init_queued_log};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::commands::{World, asked, die_by, give_up, log_to_stderr, tell, write};
+use crate::commands::{
+    Invocation, exit_by_signal, log_fatal, log_to_stderr, print_stdout, wait_for_signal, write,
+};
 use crate::proxy::flags::Command;
-use crate::proxy::{Running, StartError, grpc, tcp};
+use crate::proxy::{RunningProxy, StartError, grpc, tcp};
 use crate::runtime::rlimit;
 use crate::runtime::systemd::Manager;
 
 /// Runs `gateway` or `grpc-proxy` to its end.
-pub(super) fn run(command: Command, world: &World) -> ExitCode {
+pub(super) fn run(command: Command, world: &Invocation) -> ExitCode {
     let options = match command.parse(&world.arguments[1..]) {
         Ok(Some(options)) => options,
-        Ok(None) => return tell(&command.help()),
+        Ok(None) => return print_stdout(&command.help()),
         Err(error) => {
             write(&mut std::io::stderr(), &format!("Error: {error}\n"));
             return ExitCode::FAILURE;
         }
     };
-    let level = if options.yes("debug") { LogLevel::Debug } else { LogLevel::default() };
+    let level = if options.is_true("debug") { LogLevel::Debug } else { LogLevel::default() };
     let _log = match init_queued_log(&LogSettings { level, ..LogSettings::default() }) {
         Ok(log) => log,
         Err(error) => {
             log_to_stderr();
-            return give_up("failed to start", &error);
+            return log_fatal("failed to start", &error);
         }
     };
     options.warn_of_ignored();
-    rlimit::ask_for_all();
+    rlimit::raise_to_max();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return give_up("failed to start", &error),
+        Err(error) => return log_fatal("failed to start", &error),
     };
-    let manager = Manager::named(&world.environment);
+    let manager = Manager::from_env(&world.environment);
     let ending = match command {
         Command::Gateway => runtime.block_on(serve(tcp::start(&options), &manager)),
         Command::GrpcProxy => runtime.block_on(serve(grpc::start(&options), &manager)),
     };
     runtime.shutdown_background();
-    ending.map_or_else(|error| give_up("failed to start", error.as_ref()), die_by)
+    ending.map_or_else(|error| log_fatal("failed to start", error.as_ref()), exit_by_signal)
 }
 
 /// Serves until a signal arrives, and returns its number.
 pub(super) async fn serve(
-    starting: impl Future<Output = Result<Running, StartError>>,
+    starting: impl Future<Output = Result<RunningProxy, StartError>>,
     manager: &Manager,
 ) -> Result<i32, Box<dyn Error>> {
     let mut signals = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let running = tokio::select! {
         running = Box::pin(starting) => running?,
-        signal = asked(&mut signals) => return Ok(signal),
+        signal = wait_for_signal(&mut signals) => return Ok(signal),
     };
     manager.ready("forwarding the requests of clients");
     let beat = async {
-        while let Some(pulse) = manager.pulse() {
-            manager.alive();
+        while let Some(pulse) = manager.ping_interval() {
+            manager.ping_watchdog();
             tokio::time::sleep(pulse).await;
         }
         std::future::pending().await
     };
     let signal = tokio::select! {
-        signal = asked(&mut signals) => signal,
+        signal = wait_for_signal(&mut signals) => signal,
         never = beat => never,
     };
     manager.stopping("finishing open requests");
     tokio::select! {
         () = running.server.stop() => {}
-        _ = asked(&mut signals) => {}
+        _ = wait_for_signal(&mut signals) => {}
     }
     Ok(signal)
 }

@@ -6,9 +6,9 @@ use telemetry::Log;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{error, info, warn};
 
-use crate::commands::World;
+use crate::commands::Invocation;
 use crate::config::Config;
-use crate::flags::parse::{Wish, parse};
+use crate::flags::parse::{ParsedArgs, parse};
 use crate::flags::settings::Settings;
 use crate::flags::{Effect, Flag};
 
@@ -16,7 +16,7 @@ use crate::flags::{Effect, Flag};
 const RELOADABLE_FLAGS: [&str; 2] = ["log-level", "debug"];
 
 /// Waits for SIGHUP forever. `world` is the input of the process, and `known` are the current settings.
-pub(crate) async fn serve(world: World, mut known: Settings, log: Log) {
+pub(crate) async fn reload_on_sighup(world: Invocation, mut known: Settings, log: Log) {
     let mut hangup = match signal(SignalKind::hangup()) {
         Ok(hangup) => hangup,
         Err(error) => return error!(%error, "cannot handle SIGHUP; the configuration will not be reloaded"),
@@ -26,10 +26,10 @@ pub(crate) async fn serve(world: World, mut known: Settings, log: Log) {
         if let Err(error) = log.reopen() {
             error!(%error, "cannot reopen the log files");
         }
-        match read(&world) {
+        match read_config(&world) {
             Ok((settings, config)) => {
                 log.set_level(config.log.level);
-                tell(&known, &settings);
+                log_changes(&known, &settings);
                 known = settings;
             }
             Err(reason) => {
@@ -39,9 +39,9 @@ pub(crate) async fn serve(world: World, mut known: Settings, log: Log) {
     }
 }
 
-fn read(world: &World) -> Result<(Settings, Config), String> {
+fn read_config(world: &Invocation) -> Result<(Settings, Config), String> {
     let wish = parse(world.arguments.iter().cloned(), world.environment.iter().cloned());
-    let Wish::Run(mut settings) = wish.map_err(|error| error.to_string())? else {
+    let ParsedArgs::Run(mut settings) = wish.map_err(|error| error.to_string())? else {
         return Err("the command line does not start a member".to_owned());
     };
     settings.read_file().map_err(|error| error.to_string())?;
@@ -51,7 +51,7 @@ fn read(world: &World) -> Result<(Settings, Config), String> {
 }
 
 /// Logs which settings have changed, and whether they need a restart.
-fn tell(known: &Settings, now: &Settings) {
+fn log_changes(known: &Settings, now: &Settings) {
     let changed = |flag: &&Flag| {
         matches!(flag.effect, Effect::Honoured) && known.value(flag.name) != now.value(flag.name)
     };

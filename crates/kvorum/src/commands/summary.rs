@@ -9,7 +9,7 @@ use crate::flags::settings::Settings;
 use crate::flags::{Flag, help};
 
 /// Whether a person reads the log, and has not asked for etcd's.
-pub(super) fn is_wanted(program: &str, settings: &Settings) -> bool {
+pub(super) fn is_enabled(program: &str, settings: &Settings) -> bool {
     let is_log_flag = |flag: &Flag| flag.name.starts_with("log") || flag.name == "debug";
     program != "etcd"
         && std::io::stderr().is_terminal()
@@ -17,7 +17,7 @@ pub(super) fn is_wanted(program: &str, settings: &Settings) -> bool {
 }
 
 /// The version, the URLs, the data directory and what protects the member.
-pub(super) fn text(config: &Config, member: &server::Member, has_console: bool) -> String {
+pub(super) fn ready_text(config: &Config, member: &server::Member, has_console: bool) -> String {
     let list = |urls: &[MemberUrl]| urls.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let tls = |urls: &[MemberUrl]| match urls.iter().filter(|url| url.scheme().is_tls()).count() {
         0 => "no TLS",
@@ -40,7 +40,7 @@ pub(super) fn text(config: &Config, member: &server::Member, has_console: bool) 
         list(&config.listen_peer_urls),
         tls(&config.listen_peer_urls),
         std::path::absolute(&config.data_dir).as_ref().unwrap_or(&config.data_dir).display(),
-        on(api::Member::guards(member)),
+        on(api::Member::auth_enabled(member)),
         web.map(|url| format!("  Console   {url}/ui/\n")).unwrap_or_default(),
     )
 }

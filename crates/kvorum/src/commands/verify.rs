@@ -7,20 +7,20 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use serde_json::{Value, json};
-use survey::{Damage, Stop, Survey, WayOut, survey_with_log};
+use survey::{CancelFlag, Damage, Remedy, VerifyReport, verify_with_wal};
 
-use crate::commands::config::Answer;
-use crate::runtime::data_check::described;
+use crate::commands::config::CommandOutput;
+use crate::runtime::data_check::describe_damage;
 
 /// The usage.
 const USAGE: &str = "usage: kvorum verify [--data-dir DIR] [--wal-dir DIR] [--write-out text|json]\n\n\
     Checks the log and the database of a stopped member. Changes nothing. Exit status 0: intact, 1: damaged, 2: not \
         checked.\n";
 const DAMAGED: u8 = 1;
-const REFUSED: u8 = 2;
+const NOT_CHECKED: u8 = 2;
 
 /// Runs the subcommand with the arguments after `verify`.
-pub fn run(words: &[String], environment: &[(String, String)]) -> Answer {
+pub fn run(words: &[String], environment: &[(String, String)]) -> CommandOutput {
     let variable = |name: &str| environment.iter().find(|(known, _)| known == name);
     let folder = variable("ETCD_DATA_DIR").or_else(|| variable("KVORUM_DEFAULT_DATA_DIR"));
     let mut folder = folder.map(|(_, value)| value.clone());
@@ -34,41 +34,45 @@ pub fn run(words: &[String], environment: &[(String, String)]) -> Answer {
         match name {
             "--data-dir" | "-data-dir" => match value() {
                 Some(value) => folder = Some(value.to_owned()),
-                None => return refused(&format!("{name} needs a value")),
+                None => return usage_error(&format!("{name} needs a value")),
             },
             "--wal-dir" | "-wal-dir" => match value() {
                 Some(value) => log = Some(value),
-                None => return refused(&format!("{name} needs a value")),
+                None => return usage_error(&format!("{name} needs a value")),
             },
             "--write-out" | "-w" => match value() {
                 Some("json") => is_json = true,
                 Some("text" | "simple") => is_json = false,
-                _ => return refused(&format!("{name} must be text or json")),
+                _ => return usage_error(&format!("{name} must be text or json")),
             },
-            "--help" | "-h" => return Answer { text: USAGE.to_owned(), complaint: String::new(), status: 0 },
+            "--help" | "-h" => {
+                return CommandOutput { text: USAGE.to_owned(), complaint: String::new(), status: 0 };
+            }
             _ if !name.starts_with('-') && folder.is_none() => folder = Some(word.clone()),
-            _ => return refused(&format!("{word:?} is not a flag of verify")),
+            _ => return usage_error(&format!("{word:?} is not a flag of verify")),
         }
     }
     let folder = folder.filter(|folder| !folder.is_empty()).unwrap_or_else(|| "default.etcd".to_owned());
-    match survey_with_log(Path::new(&folder), log.map(Path::new), &Stop::default()) {
-        Ok(found) => told(&found, is_json),
-        Err(error) => {
-            Answer { text: String::new(), complaint: format!("kvorum: {error}\n"), status: REFUSED }
-        }
+    match verify_with_wal(Path::new(&folder), log.map(Path::new), &CancelFlag::default()) {
+        Ok(found) => report_output(&found, is_json),
+        Err(error) => CommandOutput {
+            text: String::new(),
+            complaint: format!("kvorum: {error}\n"),
+            status: NOT_CHECKED,
+        },
     }
 }
 
-pub(crate) fn refused(why: &str) -> Answer {
-    Answer { text: String::new(), complaint: format!("kvorum: {why}\n{USAGE}"), status: REFUSED }
+pub(crate) fn usage_error(why: &str) -> CommandOutput {
+    CommandOutput { text: String::new(), complaint: format!("kvorum: {why}\n{USAGE}"), status: NOT_CHECKED }
 }
 
-fn told(found: &Survey, is_json: bool) -> Answer {
-    let text = if is_json { format!("{}\n", in_json(found)) } else { in_words(found) };
-    Answer { text, complaint: String::new(), status: if found.is_whole() { 0 } else { DAMAGED } }
+fn report_output(found: &VerifyReport, is_json: bool) -> CommandOutput {
+    let text = if is_json { format!("{}\n", json_report(found)) } else { text_report(found) };
+    CommandOutput { text, complaint: String::new(), status: if found.is_intact() { 0 } else { DAMAGED } }
 }
 
-fn in_words(found: &Survey) -> String {
+fn text_report(found: &VerifyReport) -> String {
     let mut text = format!("directory {}\n", found.folder.display());
     match &found.log {
         Some(log) => {
@@ -105,29 +109,29 @@ fn in_words(found: &Survey) -> String {
         let _ = writeln!(text, "note      {note}");
     }
     for damage in &found.damages {
-        let _ = writeln!(text, "DAMAGED   {}: {}", damage.part.word(), described(damage));
+        let _ = writeln!(text, "DAMAGED   {}: {}", damage.part.name(), describe_damage(damage));
     }
     if found.is_more {
         let _ = writeln!(text, "          and more; only the first {} are listed", found.damages.len());
     }
-    if found.is_whole() {
+    if found.is_intact() {
         text.push_str("\nNo damage found.\n");
     } else {
         text.push_str("\nDo not start a member with this data. Nothing was changed. Possible repairs:\n");
     }
-    for (number, WayOut { when, command, then }) in (1..).zip(found.ways_out()) {
-        let _ = writeln!(text, "\n{number}. If {when}:\n     {command}\n   {}", sentence(&then));
+    for (number, Remedy { when, command, then }) in (1..).zip(found.remedies()) {
+        let _ = writeln!(text, "\n{number}. If {when}:\n     {command}\n   {}", to_sentence(&then));
     }
     text
 }
 
-fn sentence(text: &str) -> String {
+fn to_sentence(text: &str) -> String {
     let mut letters = text.chars();
     let first = letters.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();
     format!("{first}{}.", letters.as_str())
 }
 
-fn in_json(found: &Survey) -> Value {
+fn json_report(found: &VerifyReport) -> Value {
     let log = found.log.map(|log| {
         json!({
             "cluster": log.owner.map(|(cluster, _)| cluster.to_string()),
@@ -143,11 +147,11 @@ fn in_json(found: &Survey) -> Value {
             "keys": database.keys,
         })
     });
-    let damage = |damage: &Damage| json!({ "part": damage.part.word(), "file": damage.file, "offset": damage.offset, "what": damage.what });
-    let way = |way: WayOut| json!({ "when": way.when, "command": way.command, "then": way.then });
+    let damage = |damage: &Damage| json!({ "part": damage.part.name(), "file": damage.file, "offset": damage.offset, "what": damage.what });
+    let way = |way: Remedy| json!({ "when": way.when, "command": way.command, "then": way.then });
     json!({
-        "folder": found.folder, "whole": found.is_whole(), "log": log, "database": database, "notes": found.notes,
+        "folder": found.folder, "whole": found.is_intact(), "log": log, "database": database, "notes": found.notes,
         "damages": found.damages.iter().map(damage).collect::<Vec<_>>(), "more": found.is_more,
-        "waysOut": found.ways_out().into_iter().map(way).collect::<Vec<_>>(),
+        "waysOut": found.remedies().into_iter().map(way).collect::<Vec<_>>(),
     })
 }

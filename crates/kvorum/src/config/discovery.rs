@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use client::{Credentials, Endpoint, TlsFiles};
 
-use crate::config::{time, yes};
+use crate::config::{bool_flag, duration_flag};
 use crate::flags::settings::Settings;
 
 /// See the module documentation.
@@ -43,8 +43,8 @@ impl Discovery {
         let (token, endpoints) = match (text("discovery-token"), text("discovery-endpoints")) {
             (None, None) => return Ok(Self { v3: None, proxy }),
             (Some(token), Some(endpoints)) => (token, endpoints),
-            (None, Some(_)) => return Err(refused("discovery-endpoints", BOTH)),
-            (Some(_), None) => return Err(refused("discovery-token", BOTH)),
+            (None, Some(_)) => return Err(refused("discovery-endpoints", BOTH_FLAGS_REQUIRED)),
+            (Some(_), None) => return Err(refused("discovery-token", BOTH_FLAGS_REQUIRED)),
         };
         if ["initial-cluster", "discovery", "discovery-srv"].into_iter().any(|flag| text(flag).is_some()) {
             return Err(refused(
@@ -62,7 +62,7 @@ impl Discovery {
                 Some(cert.zip(key).ok_or(refused("discovery-cert", "set it with --discovery-key"))?)
             }
         };
-        let blindly = yes(settings, "discovery-insecure-skip-tls-verify");
+        let blindly = bool_flag(settings, "discovery-insecure-skip-tls-verify");
         let tls = TlsFiles { cacert: path("discovery-cacert"), pair, blindly, server_name: None };
         let credentials =
             text("discovery-user").map(|user| match (text("discovery-password"), user.split_once(':')) {
@@ -73,18 +73,18 @@ impl Discovery {
             });
         let client = client::Config {
             endpoints,
-            dial_timeout: time(settings, "discovery-dial-timeout"),
-            keepalive_time: time(settings, "discovery-keepalive-time"),
-            keepalive_timeout: time(settings, "discovery-keepalive-timeout"),
+            dial_timeout: duration_flag(settings, "discovery-dial-timeout"),
+            keepalive_time: duration_flag(settings, "discovery-keepalive-time"),
+            keepalive_timeout: duration_flag(settings, "discovery-keepalive-timeout"),
             prefers_tls: tls.cacert.is_some()
                 || tls.pair.is_some()
-                || !yes(settings, "discovery-insecure-transport"),
+                || !bool_flag(settings, "discovery-insecure-transport"),
             credentials,
             ..client::Config::default()
         };
-        let request_timeout = time(settings, "discovery-request-timeout");
+        let request_timeout = duration_flag(settings, "discovery-request-timeout");
         Ok(Self { v3: Some(V3Discovery { token, client, tls, request_timeout }), proxy })
     }
 }
 
-const BOTH: &str = "both --discovery-token and --discovery-endpoints must be set";
+const BOTH_FLAGS_REQUIRED: &str = "both --discovery-token and --discovery-endpoints must be set";

@@ -13,14 +13,14 @@ pub(crate) mod urls;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bootstrap::Source;
+use bootstrap::ClusterSource;
 use members::{MemberUrl, UrlError};
 use server::Retention;
 use telemetry::{LogFormat, LogLevel, LogOutput, LogSettings, Rotation, TraceSettings};
 use types::Limits;
 
-use crate::config::tls::{BadFlags, Security};
-use crate::config::urls::advertised;
+use crate::config::tls::{Security, TlsFlagError};
+use crate::config::urls::advertised_urls;
 use crate::flags::feature_gates::Gates;
 use crate::flags::settings::{Origin, Settings};
 use crate::flags::values::{parse_bool, parse_bytes, parse_count_of, parse_time, parse_unsigned, parse_urls};
@@ -57,7 +57,7 @@ pub struct Config {
     /// Whether these were given, and are not the default.
     pub peer_urls_are_given: bool,
     /// Where the list of initial members comes from.
-    pub initial: Source,
+    pub initial: ClusterSource,
     /// Whether to bootstrap a cluster or join one.
     pub initial_state: InitialState,
     /// The token from which the cluster and member ids are derived.
@@ -71,7 +71,7 @@ pub struct Config {
     /// The prefix of the v3 keys that v2 serves, if the v2 bridge is enabled.
     pub v2_bridge_prefix: Option<String>,
     /// Automatic snapshots and the archive.
-    pub backups: Option<server::Backups>,
+    pub backups: Option<server::BackupConfig>,
     /// The quota of the database, in bytes.
     pub quota_bytes: Option<u64>,
     /// Memory for the memtables, caches and filters of the database together, in bytes.
@@ -105,7 +105,7 @@ pub struct Config {
     /// Limits of a client connection.
     pub gateway_limits: gateway::Limits,
     /// Allowed hosts and origins, for web browsers.
-    pub browsers: gateway::Browsers,
+    pub browsers: gateway::CorsConfig,
     /// Whether the leader records the remaining TTL of leases.
     pub lease_checkpoints: bool,
     /// The feature gates, for the metric that reports them.
@@ -166,7 +166,7 @@ pub enum ConfigError {
     },
     /// The TLS settings.
     #[error(transparent)]
-    Security(#[from] BadFlags),
+    Security(#[from] TlsFlagError),
     /// A heartbeat interval or an election timeout of zero.
     #[error("--{flag} must be >0 (set to {value}ms)")]
     NotPositive {
@@ -281,13 +281,14 @@ pub enum ConfigError {
 impl Config {
     /// Converts settings whose values have already been checked one by one.
     pub fn read(settings: &Settings) -> Result<Self, ConfigError> {
-        refuse_contradictions(settings)?;
+        check_conflicts(settings)?;
         let name = settings.value("name").to_owned();
         let data_dir = crate::flags::precedence::data_dir(settings);
-        let (heartbeat, election) = ticks(settings)?;
+        let (heartbeat, election) = raft_timeouts(settings)?;
         let limits = Limits {
-            request_bytes_max: usize::try_from(bytes(settings, "max-request-bytes")).unwrap_or(usize::MAX),
-            txn_ops_max: size(settings, "max-txn-ops"),
+            request_bytes_max: usize::try_from(bytes_flag(settings, "max-request-bytes"))
+                .unwrap_or(usize::MAX),
+            txn_ops_max: usize_flag(settings, "max-txn-ops"),
             response_bytes_max: storage::response_max(settings),
         };
         let state = settings.value("initial-cluster-state");
@@ -295,32 +296,36 @@ impl Config {
         Ok(Self {
             data_dir,
             wal_dir: Some(settings.value("wal-dir")).filter(|path| !path.is_empty()).map(PathBuf::from),
-            listen_client_urls: listened(settings, "listen-client-urls")?,
-            listen_client_http_urls: listened(settings, "listen-client-http-urls")?,
-            listen_metrics_urls: listened(settings, "listen-metrics-urls")?,
-            advertise_client_urls: advertised(settings, "advertise-client-urls", "listen-client-urls")?,
-            listen_peer_urls: listened(settings, "listen-peer-urls")?,
-            advertise_peer_urls: advertised(settings, "initial-advertise-peer-urls", "listen-peer-urls")?,
+            listen_client_urls: listen_urls(settings, "listen-client-urls")?,
+            listen_client_http_urls: listen_urls(settings, "listen-client-http-urls")?,
+            listen_metrics_urls: listen_urls(settings, "listen-metrics-urls")?,
+            advertise_client_urls: advertised_urls(settings, "advertise-client-urls", "listen-client-urls")?,
+            listen_peer_urls: listen_urls(settings, "listen-peer-urls")?,
+            advertise_peer_urls: advertised_urls(
+                settings,
+                "initial-advertise-peer-urls",
+                "listen-peer-urls",
+            )?,
             peer_urls_are_given: settings.is_given("initial-advertise-peer-urls"),
             initial: initial_source(settings)?,
             initial_state: if state == "existing" { InitialState::Existing } else { InitialState::New },
             token: settings.value("initial-cluster-token").to_owned(),
-            reuse_port: yes(settings, "socket-reuse-port"),
-            json_is_served: yes(settings, "enable-grpc-gateway"),
-            enable_v2: yes(settings, "enable-v2"),
+            reuse_port: bool_flag(settings, "socket-reuse-port"),
+            json_is_served: bool_flag(settings, "enable-grpc-gateway"),
+            enable_v2: bool_flag(settings, "enable-v2"),
             v2_bridge_prefix: v2_bridge_prefix(settings)?,
             backups: backups(settings)?,
             quota_bytes: storage::quota(settings),
             database_memory_bytes: storage::database_memory(settings),
-            auto_disarm: yes(settings, "auto-disarm"),
+            auto_disarm: bool_flag(settings, "auto-disarm"),
             retention: storage::retention(settings)?,
             limits,
             heartbeat: Duration::from_millis(heartbeat),
             election: Duration::from_millis(election),
-            pre_vote: yes(settings, "pre-vote"),
-            strict_reconfiguration: yes(settings, "strict-reconfig-check"),
-            learners_max: size(settings, "max-learners"),
-            corrupt_check_at_start: feature(
+            pre_vote: bool_flag(settings, "pre-vote"),
+            strict_reconfiguration: bool_flag(settings, "strict-reconfig-check"),
+            learners_max: usize_flag(settings, "max-learners"),
+            corrupt_check_at_start: is_feature_enabled(
                 settings,
                 &gates,
                 "InitialCorruptCheck",
@@ -328,18 +333,18 @@ impl Config {
             )?,
             corrupt_check_every: corrupt_check_every(settings),
             watch_progress_every: watch_progress_every(settings),
-            client_security: Security::of_clients(settings)?,
-            peer_security: Security::of_peers(settings)?,
+            client_security: Security::for_clients(settings)?,
+            peer_security: Security::for_peers(settings)?,
             gateway_limits: gateway_limits(settings),
             browsers: browsers(settings)?,
             lease_checkpoints: lease_checkpoints(settings, &gates)?,
             gates,
             auth_tokens: auth_tokens(settings)?,
-            auth_token_ttl: time(settings, "auth-token-ttl"),
-            bcrypt_cost: number(settings, "bcrypt-cost"),
-            force_new_cluster: yes(settings, "force-new-cluster"),
+            auth_token_ttl: duration_flag(settings, "auth-token-ttl"),
+            bcrypt_cost: u64_flag(settings, "bcrypt-cost"),
+            force_new_cluster: bool_flag(settings, "force-new-cluster"),
             log: log(settings)?,
-            slow_apply: time(settings, "warning-apply-duration"),
+            slow_apply: duration_flag(settings, "warning-apply-duration"),
             traces: None,
             name,
         })
@@ -352,23 +357,23 @@ fn gates(settings: &Settings) -> Gates {
 
 fn gateway_limits(settings: &Settings) -> gateway::Limits {
     const NEVER: Duration = Duration::from_hours(24 * 3650);
-    let positive = |flag| Some(time(settings, flag)).filter(|time| !time.is_zero());
+    let positive = |flag| Some(duration_flag(settings, flag)).filter(|time| !time.is_zero());
     // As in etcd, the two only count together.
     let pings = positive("grpc-keepalive-interval").zip(positive("grpc-keepalive-timeout"));
     let (ping_after, ping_time_max) = pings.unwrap_or((NEVER, NEVER));
     gateway::Limits {
-        streams_max: u32::try_from(size(settings, "max-concurrent-streams")).unwrap_or(u32::MAX),
+        streams_max: u32::try_from(usize_flag(settings, "max-concurrent-streams")).unwrap_or(u32::MAX),
         leaving_bytes_max: storage::response_memory(settings),
         backlog_bytes_max: storage::response_memory(settings),
         ping_after,
         ping_time_max,
-        slow_after: time(settings, "warning-unary-request-duration"),
+        slow_after: duration_flag(settings, "warning-unary-request-duration"),
         times_by_method: settings.value("metrics") == "extensive",
         ..gateway::Limits::default()
     }
 }
 
-fn backups(settings: &Settings) -> Result<Option<server::Backups>, ConfigError> {
+fn backups(settings: &Settings) -> Result<Option<server::BackupConfig>, ConfigError> {
     let folder = |flag| Some(settings.value(flag)).filter(|path| !path.is_empty()).map(PathBuf::from);
     let archive = folder("archive-dir");
     let Some(snapshots) = folder("snapshot-dir").or_else(|| archive.clone()) else {
@@ -376,16 +381,16 @@ fn backups(settings: &Settings) -> Result<Option<server::Backups>, ConfigError> 
         return alone.map_or(Ok(None), |flag| Err(ConfigError::NoBackupFolder(flag)));
     };
     let every = parse_time(settings.value("snapshot-every")).expect(CHECKED);
-    let keep = size(settings, "snapshot-keep");
+    let keep = usize_flag(settings, "snapshot-keep");
     if every < Duration::from_secs(1) || keep == 0 {
         return Err(ConfigError::BackupsTooFew);
     }
-    Ok(Some(server::Backups { snapshots, every, keep, archive }))
+    Ok(Some(server::BackupConfig { snapshots, every, keep, archive }))
 }
 
 fn v2_bridge_prefix(settings: &Settings) -> Result<Option<String>, ConfigError> {
     let prefix = Some(settings.value("v2-bridge-prefix")).filter(|prefix| !prefix.is_empty());
-    if prefix.is_some() && !yes(settings, "enable-v2") {
+    if prefix.is_some() && !bool_flag(settings, "enable-v2") {
         return Err(ConfigError::BridgeWithoutV2);
     }
     Ok(prefix.map(str::to_owned))
@@ -394,10 +399,10 @@ fn v2_bridge_prefix(settings: &Settings) -> Result<Option<String>, ConfigError> 
 /// Whether the leader records the remaining TTL of leases. Unlike in etcd, these records are always persisted.
 fn lease_checkpoints(settings: &Settings, gates: &Gates) -> Result<bool, ConfigError> {
     let flag = "experimental-enable-lease-checkpoint";
-    let enabled = feature(settings, gates, "LeaseCheckpoint", flag)?;
+    let enabled = is_feature_enabled(settings, gates, "LeaseCheckpoint", flag)?;
     let flag = "experimental-enable-lease-checkpoint-persist";
-    if feature(settings, gates, "LeaseCheckpointPersist", flag)? && !enabled {
-        let by_gate = gates.is_open("LeaseCheckpointPersist");
+    if is_feature_enabled(settings, gates, "LeaseCheckpointPersist", flag)? && !enabled {
+        let by_gate = gates.is_enabled("LeaseCheckpointPersist");
         return Err(if by_gate {
             ConfigError::CheckpointGateShut
         } else {
@@ -408,20 +413,20 @@ fn lease_checkpoints(settings: &Settings, gates: &Gates) -> Result<bool, ConfigE
 }
 
 /// Whether a feature is enabled, by its gate or by the older flag.
-fn feature(
+fn is_feature_enabled(
     settings: &Settings,
     gates: &Gates,
     gate: &'static str,
     flag: &'static str,
 ) -> Result<bool, ConfigError> {
-    let (is_open, set) = (gates.is_open(gate), yes(settings, flag));
+    let (is_open, set) = (gates.is_enabled(gate), bool_flag(settings, flag));
     if gates.is_given(gate) && settings.is_given(flag) {
         return Err(ConfigError::FlagAndGate { flag, set, gate, is_open });
     }
     Ok(is_open || set)
 }
 
-fn browsers(settings: &Settings) -> Result<gateway::Browsers, ConfigError> {
+fn browsers(settings: &Settings) -> Result<gateway::CorsConfig, ConfigError> {
     let words = |flag| -> Vec<String> {
         let words = settings.value(flag).split(',').map(str::trim).filter(|word| !word.is_empty());
         words.map(str::to_owned).collect()
@@ -433,7 +438,7 @@ fn browsers(settings: &Settings) -> Result<gateway::Browsers, ConfigError> {
     };
     match origins.iter().find(|word| !is_origin(word)) {
         Some(word) => Err(ConfigError::Origin(word.clone())),
-        None => Ok(gateway::Browsers::new(words("host-whitelist"), origins)
+        None => Ok(gateway::CorsConfig::new(words("host-whitelist"), origins)
             .with_certificate_users(words("ui-cert-users"))),
     }
 }
@@ -443,8 +448,8 @@ fn auth_tokens(settings: &Settings) -> Result<auth::tokens::Options, ConfigError
 }
 
 /// The heartbeat interval and the election timeout, in ms.
-fn ticks(settings: &Settings) -> Result<(u64, u64), ConfigError> {
-    let positive = |flag| match milliseconds(settings, flag) {
+fn raft_timeouts(settings: &Settings) -> Result<(u64, u64), ConfigError> {
+    let positive = |flag| match millis_flag(settings, flag) {
         0 => Err(ConfigError::NotPositive { flag, value: 0 }),
         value => Ok(value),
     };
@@ -458,42 +463,42 @@ fn ticks(settings: &Settings) -> Result<(u64, u64), ConfigError> {
     Ok((heartbeat, election))
 }
 
-fn initial_source(settings: &Settings) -> Result<Source, ConfigError> {
+fn initial_source(settings: &Settings) -> Result<ClusterSource, ConfigError> {
     match settings.value("proxy") {
         "off" => {}
         other => return Err(ConfigError::Proxy(other.to_owned())),
     }
     let value = |flag| Some(settings.value(flag).to_owned()).filter(|value| !value.is_empty());
     match (value("initial-cluster"), value("discovery"), value("discovery-srv")) {
-        (None, None, None) => Ok(Source::Alone),
-        (Some(list), None, None) => Ok(Source::List(list)),
-        (None, Some(url), None) => Ok(Source::Discovery(url)),
+        (None, None, None) => Ok(ClusterSource::Alone),
+        (Some(list), None, None) => Ok(ClusterSource::List(list)),
+        (None, Some(url), None) => Ok(ClusterSource::Discovery(url)),
         (None, None, Some(domain)) => {
-            Ok(Source::Srv { domain, suffix: settings.value("discovery-srv-name").to_owned() })
+            Ok(ClusterSource::Srv { domain, suffix: settings.value("discovery-srv-name").to_owned() })
         }
         _ => Err(ConfigError::ManySources),
     }
 }
 
 fn corrupt_check_every(settings: &Settings) -> Option<Duration> {
-    Some(time(settings, "corrupt-check-time")).filter(|every| !every.is_zero())
+    Some(duration_flag(settings, "corrupt-check-time")).filter(|every| !every.is_zero())
 }
 
 /// As in etcd, the minimum is 100 ms, and 0 means the default.
 fn watch_progress_every(settings: &Settings) -> Duration {
-    let every = time(settings, "watch-progress-notify-interval");
+    let every = duration_flag(settings, "watch-progress-notify-interval");
     let every = if every.is_zero() { Duration::from_mins(10) } else { every };
     every.max(Duration::from_millis(100))
 }
 
 /// Rejects settings that are invalid only in combination, and unsupported flags.
-fn refuse_contradictions(settings: &Settings) -> Result<(), ConfigError> {
+fn check_conflicts(settings: &Settings) -> Result<(), ConfigError> {
     // etcd does not check this for settings from a file.
     let is_said = matches!(settings.origin("listen-client-urls"), Origin::Flag | Origin::Variable(_));
     if is_said && !settings.is_given("advertise-client-urls") {
         return Err(ConfigError::AdvertiseMissing);
     }
-    if let Some((older, newer)) = settings.twice() {
+    if let Some((older, newer)) = settings.duplicate_names() {
         return Err(ConfigError::TwoNames { older, newer });
     }
     for flag in Flag::all() {
@@ -523,7 +528,7 @@ pub(crate) fn urls(settings: &Settings, flag: &'static str) -> Result<Vec<Member
     }
 }
 
-fn listened(settings: &Settings, flag: &'static str) -> Result<Vec<MemberUrl>, ConfigError> {
+fn listen_urls(settings: &Settings, flag: &'static str) -> Result<Vec<MemberUrl>, ConfigError> {
     let urls = urls(settings, flag)?;
     urls.iter()
         .try_for_each(MemberUrl::check_bindable)
@@ -531,24 +536,24 @@ fn listened(settings: &Settings, flag: &'static str) -> Result<Vec<MemberUrl>, C
     Ok(urls)
 }
 
-pub(crate) fn bytes(settings: &Settings, flag: &str) -> u64 {
+pub(crate) fn bytes_flag(settings: &Settings, flag: &str) -> u64 {
     parse_bytes(settings.value(flag)).expect(CHECKED)
 }
 
-pub(crate) fn yes(settings: &Settings, flag: &str) -> bool {
+pub(crate) fn bool_flag(settings: &Settings, flag: &str) -> bool {
     parse_bool(settings.value(flag)).expect(CHECKED)
 }
 
-pub(crate) fn number(settings: &Settings, flag: &str) -> u64 {
+pub(crate) fn u64_flag(settings: &Settings, flag: &str) -> u64 {
     parse_unsigned(settings.value(flag)).expect(CHECKED)
 }
 
-fn size(settings: &Settings, flag: &str) -> usize {
-    usize::try_from(number(settings, flag)).unwrap_or(usize::MAX)
+fn usize_flag(settings: &Settings, flag: &str) -> usize {
+    usize::try_from(u64_flag(settings, flag)).unwrap_or(usize::MAX)
 }
 
 /// A duration, or a number in the flag's unit.
-pub(crate) fn time(settings: &Settings, flag: &str) -> Duration {
+pub(crate) fn duration_flag(settings: &Settings, flag: &str) -> Duration {
     let value = settings.value(flag);
     match Flag::named(flag).map(|flag| flag.kind) {
         Some(Kind::CountOf(unit)) => {
@@ -559,16 +564,17 @@ pub(crate) fn time(settings: &Settings, flag: &str) -> Duration {
     }
 }
 
-fn milliseconds(settings: &Settings, flag: &str) -> u64 {
-    u64::try_from(time(settings, flag).as_millis()).unwrap_or(u64::MAX)
+fn millis_flag(settings: &Settings, flag: &str) -> u64 {
+    u64::try_from(duration_flag(settings, flag).as_millis()).unwrap_or(u64::MAX)
 }
 
 fn log(settings: &Settings) -> Result<LogSettings, ConfigError> {
     let outputs = log_outputs(settings.value("log-outputs"))?;
     let level = settings.value("log-level").parse().unwrap_or_default();
     // The old flag applies only if the new one is not set.
-    let debug = yes(settings, "debug") && !settings.is_given("log-level");
-    let rotation = yes(settings, "enable-log-rotation").then(|| settings.value("log-rotation-config-json"));
+    let debug = bool_flag(settings, "debug") && !settings.is_given("log-level");
+    let rotation =
+        bool_flag(settings, "enable-log-rotation").then(|| settings.value("log-rotation-config-json"));
     let rotation = rotation.map(Rotation::parse).transpose().map_err(ConfigError::Rotation)?;
     // etcd also starts without a file, unless the only output is stderr or stdout.
     let files = outputs.iter().filter(|output| matches!(output, LogOutput::File(_))).count();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use server::Retention;
 
-use crate::config::{CHECKED, ConfigError, bytes};
+use crate::config::{CHECKED, ConfigError, bytes_flag};
 use crate::flags::settings::Settings;
 use crate::flags::values::{parse_signed_bytes, parse_time};
 
@@ -22,7 +22,7 @@ const RESPONSE_BYTES_MAX: usize = (2 << 30) - 1;
 
 /// Memory for responses that clients have not read yet, in bytes.
 pub(crate) fn response_memory(settings: &Settings) -> usize {
-    let bytes = bytes(settings, "response-memory").max(RESPONSE_MEMORY_BYTES_MIN);
+    let bytes = bytes_flag(settings, "response-memory").max(RESPONSE_MEMORY_BYTES_MIN);
     usize::try_from(bytes).unwrap_or(usize::MAX)
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn response_max(settings: &Settings) -> usize {
 
 /// Memory for the memtables, caches and filters of the database together, in bytes.
 pub(crate) fn database_memory(settings: &Settings) -> usize {
-    let bytes = bytes(settings, "database-memory").max(DATABASE_MEMORY_BYTES_MIN);
+    let bytes = bytes_flag(settings, "database-memory").max(DATABASE_MEMORY_BYTES_MIN);
     usize::try_from(bytes).unwrap_or(usize::MAX)
 }
 

@@ -9,12 +9,12 @@ use std::time::Duration;
 use members::{MemberUrl, Scheme};
 use telemetry::Registry;
 use tls::{
-    Allowed, Client, ClientSettings, Pair, Protocol, ProtocolError, Rules, Server, ServerSettings, Side,
-    TlsError, Trust, Version,
+    AllowedNames, CertPair, Client, ClientCertPolicy, ClientSettings, PortKind, Protocol, ProtocolError,
+    Server, ServerSettings, TlsError, Trust, Version,
 };
 use tracing::{info, warn};
 
-use crate::config::{number, yes};
+use crate::config::{bool_flag, u64_flag};
 use crate::flags::settings::Settings;
 
 /// Maximum number of concurrent client handshakes. Above it, the oldest one is dropped.
@@ -60,7 +60,7 @@ pub enum SecurityError {
 
 /// Flags that contradict each other.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BadFlags {
+pub enum TlsFlagError {
     /// TLS versions and cipher suites.
     #[error(transparent)]
     Protocol(#[from] ProtocolError),
@@ -80,61 +80,64 @@ pub enum BadFlags {
 /// The TLS settings of one side: clients or members.
 #[derive(Clone, Debug)]
 pub struct Security {
-    side: Side,
+    side: PortKind,
     cert: Option<PathBuf>,
     key: Option<PathBuf>,
-    calling: (Option<PathBuf>, Option<PathBuf>),
+    client_pair: (Option<PathBuf>, Option<PathBuf>),
     trusted_ca: Option<PathBuf>,
     crl: Option<PathBuf>,
     client_cert_auth: bool,
-    allowed: Allowed,
+    allowed: AllowedNames,
     auto: bool,
     from_own_address: bool,
-    validity: Duration,
+    cert_validity: Duration,
     protocol: Protocol,
 }
 
 impl Security {
     /// The settings for clients.
-    pub(crate) fn of_clients(settings: &Settings) -> Result<Self, BadFlags> {
-        let allowed = allowed(settings, "client-cert-allowed-cn", "client-cert-allowed-hostname")?;
+    pub(crate) fn for_clients(settings: &Settings) -> Result<Self, TlsFlagError> {
+        let allowed = allowed_names(settings, "client-cert-allowed-cn", "client-cert-allowed-hostname")?;
         Ok(Self {
-            side: Side::Client,
-            cert: path(settings, "cert-file"),
-            key: path(settings, "key-file"),
-            calling: (None, None),
-            trusted_ca: path(settings, "trusted-ca-file"),
-            crl: path(settings, "client-crl-file"),
-            client_cert_auth: yes(settings, "client-cert-auth"),
+            side: PortKind::Client,
+            cert: path_flag(settings, "cert-file"),
+            key: path_flag(settings, "key-file"),
+            client_pair: (None, None),
+            trusted_ca: path_flag(settings, "trusted-ca-file"),
+            crl: path_flag(settings, "client-crl-file"),
+            client_cert_auth: bool_flag(settings, "client-cert-auth"),
             allowed,
-            auto: yes(settings, "auto-tls"),
+            auto: bool_flag(settings, "auto-tls"),
             from_own_address: false,
-            validity: validity(settings)?,
+            cert_validity: cert_validity(settings)?,
             protocol: protocol(settings)?,
         })
     }
 
     /// The settings for members.
-    pub(crate) fn of_peers(settings: &Settings) -> Result<Self, BadFlags> {
-        let allowed = allowed(settings, "peer-cert-allowed-cn", "peer-cert-allowed-hostname")?;
+    pub(crate) fn for_peers(settings: &Settings) -> Result<Self, TlsFlagError> {
+        let allowed = allowed_names(settings, "peer-cert-allowed-cn", "peer-cert-allowed-hostname")?;
         Ok(Self {
-            side: Side::Peer,
-            cert: path(settings, "peer-cert-file"),
-            key: path(settings, "peer-key-file"),
-            calling: (path(settings, "peer-client-cert-file"), path(settings, "peer-client-key-file")),
-            trusted_ca: path(settings, "peer-trusted-ca-file"),
-            crl: path(settings, "peer-crl-file"),
-            client_cert_auth: yes(settings, "peer-client-cert-auth"),
+            side: PortKind::Peer,
+            cert: path_flag(settings, "peer-cert-file"),
+            key: path_flag(settings, "peer-key-file"),
+            client_pair: (
+                path_flag(settings, "peer-client-cert-file"),
+                path_flag(settings, "peer-client-key-file"),
+            ),
+            trusted_ca: path_flag(settings, "peer-trusted-ca-file"),
+            crl: path_flag(settings, "peer-crl-file"),
+            client_cert_auth: bool_flag(settings, "peer-client-cert-auth"),
             allowed,
-            auto: yes(settings, "peer-auto-tls"),
-            from_own_address: !yes(settings, "peer-skip-client-san-verification"),
-            validity: validity(settings)?,
+            auto: bool_flag(settings, "peer-auto-tls"),
+            from_own_address: !bool_flag(settings, "peer-skip-client-san-verification"),
+            cert_validity: cert_validity(settings)?,
             protocol: protocol(settings)?,
         })
     }
 
     /// Whether a certificate has to be generated in the data directory.
-    pub(crate) fn makes_its_own(&self) -> bool {
+    pub(crate) fn uses_auto_tls(&self) -> bool {
         self.auto && self.is_empty()
     }
 
@@ -147,12 +150,12 @@ impl Security {
     ) -> Result<Option<Arc<Server>>, SecurityError> {
         let Some(url) = urls.iter().find(|url| url.scheme().is_tls()) else { return Ok(None) };
         let missing = || match self.side {
-            Side::Client => SecurityError::NothingForClients(url.clone()),
-            Side::Peer => SecurityError::NothingForPeers(url.clone()),
+            PortKind::Client => SecurityError::NothingForClients(url.clone()),
+            PortKind::Peer => SecurityError::NothingForPeers(url.clone()),
         };
-        let pair = self.pair(urls, data_dir)?.ok_or_else(missing)?;
+        let pair = self.key_pair(urls, data_dir)?.ok_or_else(missing)?;
         let asks = self.client_cert_auth || self.trusted_ca.is_some();
-        if !asks && (self.allowed != Allowed::All || self.crl.is_some()) {
+        if !asks && (self.allowed != AllowedNames::All || self.crl.is_some()) {
             warn!(
                 listener = ?self.side,
                 "client certificates are not required, so the allowed names and the CRL have no effect; set \
@@ -160,23 +163,23 @@ impl Security {
             );
         }
         let (handshakes_max, handshake_time_max, inside) = match self.side {
-            Side::Client => (CLIENT_HANDSHAKES_MAX, HANDSHAKE_TIME_MAX, vec!["h2", "http/1.1"]),
-            Side::Peer => (PEER_HANDSHAKES_MAX, PEER_HANDSHAKE_TIME_MAX, Vec::new()),
+            PortKind::Client => (CLIENT_HANDSHAKES_MAX, HANDSHAKE_TIME_MAX, vec!["h2", "http/1.1"]),
+            PortKind::Peer => (PEER_HANDSHAKES_MAX, PEER_HANDSHAKE_TIME_MAX, Vec::new()),
         };
         let settings = ServerSettings {
             side: self.side,
             pair,
-            rules: asks.then(|| self.rules()),
+            rules: asks.then(|| self.verify_rules()),
             protocol: self.protocol.clone(),
             inside,
             handshakes_max,
             handshake_time_max,
         };
-        let server = Server::new(settings, registry).map_err(|source| self.in_files(source))?;
+        let server = Server::new(settings, registry).map_err(|source| self.files_error(source))?;
         info!(
-            listener = ?self.side, { "cert-file" } = text(self.cert.as_ref()),
-            { "trusted-ca-file" } = text(self.trusted_ca.as_ref()), { "client-cert-auth" } = asks,
-            { "crl-file" } = text(self.crl.as_ref()), "TLS is set up"
+            listener = ?self.side, { "cert-file" } = path_text(self.cert.as_ref()),
+            { "trusted-ca-file" } = path_text(self.trusted_ca.as_ref()), { "client-cert-auth" } = asks,
+            { "crl-file" } = path_text(self.crl.as_ref()), "TLS is set up"
         );
         Ok(Some(server))
     }
@@ -190,12 +193,12 @@ impl Security {
         server_name: Option<String>,
         registry: &Registry,
     ) -> Result<Option<Arc<Client>>, SecurityError> {
-        let own = match &self.calling {
-            (None, None) => self.pair(urls, data_dir)?,
-            (cert, key) => both(cert.as_ref(), key.as_ref())?,
+        let own = match &self.client_pair {
+            (None, None) => self.key_pair(urls, data_dir)?,
+            (cert, key) => require_pair(cert.as_ref(), key.as_ref())?,
         };
         let trust = match &self.trusted_ca {
-            _ if self.makes_its_own() => Trust::Blindly,
+            _ if self.uses_auto_tls() => Trust::Blindly,
             Some(path) => Trust::File(path.clone()),
             None => Trust::System,
         };
@@ -213,17 +216,17 @@ impl Security {
             Ok(client) => Ok(Some(client)),
             // This is an error only if a member uses https, and then the check of its URL reports what is missing.
             Err(TlsError::SystemRoots(_)) if self.is_empty() => Ok(None),
-            Err(source) => Err(self.in_files(source)),
+            Err(source) => Err(self.files_error(source)),
         }
     }
 
-    fn rules(&self) -> Rules {
-        Rules {
+    fn verify_rules(&self) -> ClientCertPolicy {
+        ClientCertPolicy {
             trust: self.trusted_ca.clone().map_or(Trust::System, Trust::File),
             crl: self.crl.clone(),
             allowed: self.allowed.clone(),
             from_own_address: self.from_own_address,
-            names_callers: self.side == Side::Client && self.client_cert_auth,
+            names_callers: self.side == PortKind::Client && self.client_cert_auth,
         }
     }
 
@@ -231,30 +234,30 @@ impl Security {
         self.cert.is_none() && self.key.is_none()
     }
 
-    fn pair(&self, urls: &[MemberUrl], data_dir: &Path) -> Result<Option<Pair>, SecurityError> {
-        if !self.makes_its_own() {
-            return both(self.cert.as_ref(), self.key.as_ref());
+    fn key_pair(&self, urls: &[MemberUrl], data_dir: &Path) -> Result<Option<CertPair>, SecurityError> {
+        if !self.uses_auto_tls() {
+            return require_pair(self.cert.as_ref(), self.key.as_ref());
         }
         let hosts: Vec<String> = urls.iter().map(host_of).collect();
         let folder = match self.side {
-            Side::Client => "client",
-            Side::Peer => "peer",
+            PortKind::Client => "client",
+            PortKind::Peer => "peer",
         };
         let folder = data_dir.join("fixtures").join(folder);
-        let made = tls::self_signed(&folder, &hosts, self.validity);
-        made.map(Some).map_err(|source| self.in_files(source))
+        let made = tls::self_signed(&folder, &hosts, self.cert_validity);
+        made.map(Some).map_err(|source| self.files_error(source))
     }
 
-    fn in_files(&self, source: TlsError) -> SecurityError {
+    fn files_error(&self, source: TlsError) -> SecurityError {
         let flags = match self.side {
-            Side::Client => "TLS for clients",
-            Side::Peer => "TLS between members",
+            PortKind::Client => "TLS for clients",
+            PortKind::Peer => "TLS between members",
         };
         SecurityError::Files { flags, source }
     }
 
     /// Warns about settings that have no effect on `urls`.
-    pub(crate) fn tell_of_what_is_ignored(&self, urls: &[MemberUrl]) {
+    pub(crate) fn warn_of_ignored(&self, urls: &[MemberUrl]) {
         if self.auto && !self.is_empty() {
             warn!(listener = ?self.side, "ignoring auto TLS since certs given");
         }
@@ -264,8 +267,8 @@ impl Security {
             }
             if self.client_cert_auth {
                 let flag = match self.side {
-                    Side::Client => "--client-cert-auth",
-                    Side::Peer => "--peer-client-cert-auth",
+                    PortKind::Client => "--client-cert-auth",
+                    PortKind::Peer => "--peer-client-cert-auth",
                 };
                 warn!(%url, "scheme is HTTP while {flag} is enabled; ignoring client cert auth for this URL");
             }
@@ -279,54 +282,58 @@ fn host_of(url: &MemberUrl) -> String {
     file.unwrap_or(url.host()).to_owned()
 }
 
-fn text(path: Option<&PathBuf>) -> String {
+fn path_text(path: Option<&PathBuf>) -> String {
     path.map(|path| path.display().to_string()).unwrap_or_default()
 }
 
-fn both(cert: Option<&PathBuf>, key: Option<&PathBuf>) -> Result<Option<Pair>, SecurityError> {
+fn require_pair(cert: Option<&PathBuf>, key: Option<&PathBuf>) -> Result<Option<CertPair>, SecurityError> {
     match (cert, key) {
         (None, None) => Ok(None),
-        (Some(cert), Some(key)) => Ok(Some(Pair { cert: cert.clone(), key: key.clone() })),
-        (cert, key) => Err(SecurityError::Half { key: text(key), cert: text(cert) }),
+        (Some(cert), Some(key)) => Ok(Some(CertPair { cert: cert.clone(), key: key.clone() })),
+        (cert, key) => Err(SecurityError::Half { key: path_text(key), cert: path_text(cert) }),
     }
 }
 
-fn path(settings: &Settings, flag: &str) -> Option<PathBuf> {
+fn path_flag(settings: &Settings, flag: &str) -> Option<PathBuf> {
     Some(settings.value(flag)).filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
-fn list(settings: &Settings, flag: &str) -> Vec<String> {
+fn list_flag(settings: &Settings, flag: &str) -> Vec<String> {
     let words = settings.value(flag).split(',').map(str::trim).filter(|word| !word.is_empty());
     words.map(str::to_owned).collect()
 }
 
-fn allowed(settings: &Settings, names_flag: &str, hosts_flag: &str) -> Result<Allowed, BadFlags> {
-    let (names, hosts) = (list(settings, names_flag), list(settings, hosts_flag));
+fn allowed_names(
+    settings: &Settings,
+    names_flag: &str,
+    hosts_flag: &str,
+) -> Result<AllowedNames, TlsFlagError> {
+    let (names, hosts) = (list_flag(settings, names_flag), list_flag(settings, hosts_flag));
     match (names.is_empty(), hosts.is_empty()) {
-        (true, true) => Ok(Allowed::All),
-        (false, true) => Ok(Allowed::CommonNames(names)),
-        (true, false) => Ok(Allowed::Hosts(hosts)),
-        (false, false) => Err(BadFlags::TwoRules { cn: names.join(","), hostname: hosts.join(",") }),
+        (true, true) => Ok(AllowedNames::All),
+        (false, true) => Ok(AllowedNames::CommonNames(names)),
+        (true, false) => Ok(AllowedNames::Hosts(hosts)),
+        (false, false) => Err(TlsFlagError::TwoRules { cn: names.join(","), hostname: hosts.join(",") }),
     }
 }
 
-fn validity(settings: &Settings) -> Result<Duration, BadFlags> {
+fn cert_validity(settings: &Settings) -> Result<Duration, TlsFlagError> {
     // The year of a certificate's dates has four digits.
     const YEARS_MAX: u64 = 1000;
-    match number(settings, "self-signed-cert-validity") {
-        0 => Err(BadFlags::NoValidity),
+    match u64_flag(settings, "self-signed-cert-validity") {
+        0 => Err(TlsFlagError::NoValidity),
         years => Ok(YEAR * years.min(YEARS_MAX) as u32),
     }
 }
 
-fn protocol(settings: &Settings) -> Result<Protocol, BadFlags> {
+fn protocol(settings: &Settings) -> Result<Protocol, TlsFlagError> {
     let version = |flag, default| match settings.value(flag) {
         "" => Ok(default),
         word => word.parse::<Version>(),
     };
     let (min, max) =
         (version("tls-min-version", Version::Tls12)?, version("tls-max-version", Version::Tls13)?);
-    let suites = list(settings, "cipher-suites");
+    let suites = list_flag(settings, "cipher-suites");
     let suites: Vec<&str> = suites.iter().map(String::as_str).collect();
     Ok(Protocol::new(min, max, &suites)?)
 }

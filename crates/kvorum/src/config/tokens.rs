@@ -4,13 +4,13 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use auth::tokens::{Method, Options, SetUpError, Signer, Simple, Tokens};
+use auth::tokens::{Method, Options, SetUpError, Signer, SimpleTokens, Tokens};
 
 use crate::config::Config;
 
 /// The valid costs of bcrypt, as powers of two, and etcd's default.
-const COSTS: std::ops::RangeInclusive<u64> = 4..=31;
-const COST: u32 = 10;
+const BCRYPT_COSTS: std::ops::RangeInclusive<u64> = 4..=31;
+const DEFAULT_COST: u32 = 10;
 
 /// Why tokens cannot be set up.
 #[derive(Debug, thiserror::Error)]
@@ -29,11 +29,11 @@ pub enum AuthError {
 }
 
 /// Creates the component that issues and verifies tokens.
-pub(crate) fn tokens(config: &Config) -> Result<Tokens, AuthError> {
+pub(crate) fn token_provider(config: &Config) -> Result<Tokens, AuthError> {
     let options = match &config.auth_tokens {
         Options::Simple => {
             tracing::warn!("simple token is not cryptographically signed");
-            return Ok(Tokens::Simple(Simple::new(config.auth_token_ttl)));
+            return Ok(Tokens::Simple(SimpleTokens::new(config.auth_token_ttl)));
         }
         Options::Signed(options) => options,
     };
@@ -43,14 +43,14 @@ pub(crate) fn tokens(config: &Config) -> Result<Tokens, AuthError> {
     let is_secret = matches!(options.method, Method::Hs256 | Method::Hs384 | Method::Hs512);
     // Every byte of a shared secret counts. The other keys are PEM.
     let read = |path| {
-        read(path).map(|bytes| {
+        read_key_file(path).map(|bytes| {
             if is_secret { bytes } else { stdx::decode_text(&bytes).map_or(bytes, String::into_bytes) }
         })
     };
     let public = options.public_key.as_deref().map(read).transpose()?;
     let private = options.private_key.as_deref().map(read).transpose()?;
     if let Some(path) = &options.private_key {
-        look_who_may_read(path);
+        warn_if_others_can_read(path);
     }
     let signer = Signer::new(options.method, options.ttl, public.as_deref(), private.as_deref())?;
     Ok(Tokens::Signed(Box::new(signer)))
@@ -58,24 +58,24 @@ pub(crate) fn tokens(config: &Config) -> Result<Tokens, AuthError> {
 
 /// The bcrypt cost of password hashes. An invalid value is replaced by etcd's default.
 pub(crate) fn bcrypt_cost(config: &Config) -> u32 {
-    if COSTS.contains(&config.bcrypt_cost) {
+    if BCRYPT_COSTS.contains(&config.bcrypt_cost) {
         return config.bcrypt_cost as u32;
     }
     tracing::warn!(
-        { "min-cost" } = COSTS.start(),
-        { "max-cost" } = COSTS.end(),
-        { "default-cost" } = COST,
+        { "min-cost" } = BCRYPT_COSTS.start(),
+        { "max-cost" } = BCRYPT_COSTS.end(),
+        { "default-cost" } = DEFAULT_COST,
         { "given-cost" } = config.bcrypt_cost,
         "use default bcrypt cost instead of the invalid given cost"
     );
-    COST
+    DEFAULT_COST
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, AuthError> {
+fn read_key_file(path: &Path) -> Result<Vec<u8>, AuthError> {
     fs::read(path).map_err(|source| AuthError::File { path: path.to_owned(), source })
 }
 
-fn look_who_may_read(path: &Path) {
+fn warn_if_others_can_read(path: &Path) {
     let others = fs::metadata(path).is_ok_and(|file| file.permissions().mode() & 0o077 != 0);
     if others {
         tracing::warn!(path = %path.display(), "other users can read the private key of --auth-token; restrict its \

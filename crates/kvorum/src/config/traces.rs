@@ -5,7 +5,7 @@
 
 use telemetry::TraceSettings;
 
-use crate::config::yes;
+use crate::config::bool_flag;
 use crate::flags::settings::Settings;
 
 /// Variables with the address of the collector.
@@ -17,7 +17,7 @@ const PROTOCOLS: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORT
 
 /// Why the settings for traces are rejected.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TracesRefused {
+pub enum TraceConfigError {
     /// The collector would need TLS.
     #[error(
         "{0} requires TLS to the trace collector, which is not supported; use http://HOST:PORT, for example of a \
@@ -34,23 +34,23 @@ pub enum TracesRefused {
 }
 
 /// The settings for traces, or `None` if they are not enabled. Flags override variables.
-pub fn wanted(
+pub fn read_settings(
     settings: &Settings,
     environment: &[(String, String)],
-) -> Result<Option<TraceSettings>, TracesRefused> {
+) -> Result<Option<TraceSettings>, TraceConfigError> {
     let variable = |name: &str| {
         let found = environment.iter().find(|(known, _)| known == name);
         found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
     };
-    if yes(settings, "enable-distributed-tracing") {
+    if bool_flag(settings, "enable-distributed-tracing") {
         let given = |flag: &str| Some(settings.value(flag)).filter(|value| !value.is_empty());
         let text = |flag: &str| given(flag).map(str::to_owned);
         let address = given("distributed-tracing-address");
         if let Some(address) = address.filter(|address| is_tls(address)) {
-            return Err(TracesRefused::Tls(format!("--distributed-tracing-address={address}")));
+            return Err(TraceConfigError::Tls(format!("--distributed-tracing-address={address}")));
         }
         return Ok(Some(TraceSettings {
-            endpoint: address.map(endpoint),
+            endpoint: address.map(with_scheme),
             service: text("distributed-tracing-service-name"),
             instance: text("distributed-tracing-instance-id"),
             per_million: settings.value("distributed-tracing-sampling-rate").parse().ok(),
@@ -63,10 +63,10 @@ pub fn wanted(
     // OpenTelemetry uses TLS for an address without a scheme, unless a variable disables it.
     let is_insecure = first(&INSECURE).is_some_and(|(_, value)| value.eq_ignore_ascii_case("true"));
     if is_tls(address) || !(address.contains("://") || is_insecure) {
-        return Err(TracesRefused::Tls(format!("{name}={address}")));
+        return Err(TraceConfigError::Tls(format!("{name}={address}")));
     }
     if let Some((name, protocol)) = first(&PROTOCOLS).filter(|(_, protocol)| *protocol != "grpc") {
-        return Err(TracesRefused::Protocol(format!("{name}={protocol}")));
+        return Err(TraceConfigError::Protocol(format!("{name}={protocol}")));
     }
     Ok(Some(TraceSettings {
         service: variable("OTEL_SERVICE_NAME").is_none().then(|| "kvorum".to_owned()),
@@ -79,33 +79,36 @@ fn is_tls(address: &str) -> bool {
 }
 
 /// The address in etcd's flag has no scheme.
-fn endpoint(address: &str) -> String {
+fn with_scheme(address: &str) -> String {
     if address.contains("://") { address.to_owned() } else { format!("http://{address}") }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::flags::parse::{Wish, parse};
+    use crate::flags::parse::{ParsedArgs, parse};
 
-    fn check(words: &[&str], environment: &[(&str, &str)]) -> Option<TraceSettings> {
-        ask(words, environment).expect("supported")
+    fn read_valid_traces(words: &[&str], environment: &[(&str, &str)]) -> Option<TraceSettings> {
+        read_traces(words, environment).expect("supported")
     }
 
-    fn ask(words: &[&str], environment: &[(&str, &str)]) -> Result<Option<TraceSettings>, TracesRefused> {
+    fn read_traces(
+        words: &[&str],
+        environment: &[(&str, &str)],
+    ) -> Result<Option<TraceSettings>, TraceConfigError> {
         let environment: Vec<(String, String)> =
             environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let words = words.iter().map(ToString::to_string);
-        let Ok(Wish::Run(settings)) = parse(words, environment.iter().cloned()) else {
+        let Ok(ParsedArgs::Run(settings)) = parse(words, environment.iter().cloned()) else {
             panic!("invalid flags")
         };
-        wanted(&settings, &environment)
+        read_settings(&settings, &environment)
     }
 
     #[test]
-    fn etcds_flags_and_their_older_names_ask() {
-        assert_eq!(check(&[], &[]), None);
-        let found = check(
+    fn etcd_flags_and_their_old_names_enable_tracing() {
+        assert_eq!(read_valid_traces(&[], &[]), None);
+        let found = read_valid_traces(
             &[
                 "--experimental-enable-distributed-tracing",
                 "--experimental-distributed-tracing-sampling-rate=100",
@@ -123,38 +126,41 @@ mod tests {
     }
 
     #[test]
-    fn variables_of_open_telemetry_ask_by_themselves() {
+    fn otel_variables_alone_enable_tracing() {
         let endpoint = ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://collector:4317");
-        let found = check(&[], &[endpoint]);
+        let found = read_valid_traces(&[], &[endpoint]);
         let expect = TraceSettings { service: Some("kvorum".to_owned()), ..TraceSettings::default() };
         assert_eq!(found, Some(expect));
-        let named = check(&[], &[endpoint, ("OTEL_SERVICE_NAME", "kv")]);
+        let named = read_valid_traces(&[], &[endpoint, ("OTEL_SERVICE_NAME", "kv")]);
         assert_eq!(named, Some(TraceSettings::default()));
-        assert_eq!(check(&[], &[endpoint, ("OTEL_TRACES_EXPORTER", "none")]), None);
-        assert_eq!(check(&[], &[endpoint, ("OTEL_SDK_DISABLED", "true")]), None);
-        assert_eq!(check(&[], &[("OTEL_EXPORTER_OTLP_ENDPOINT", "")]), None);
+        assert_eq!(read_valid_traces(&[], &[endpoint, ("OTEL_TRACES_EXPORTER", "none")]), None);
+        assert_eq!(read_valid_traces(&[], &[endpoint, ("OTEL_SDK_DISABLED", "true")]), None);
+        assert_eq!(read_valid_traces(&[], &[("OTEL_EXPORTER_OTLP_ENDPOINT", "")]), None);
     }
 
     #[test]
-    fn what_the_collector_cannot_be_given_is_refused() {
-        let tls = |what: &str| Err(TracesRefused::Tls(what.to_owned()));
+    fn collector_over_tls_or_http_is_refused() {
+        let tls = |what: &str| Err(TraceConfigError::Tls(what.to_owned()));
         let flags = ["--enable-distributed-tracing", "--distributed-tracing-address=https://collector:4317"];
-        assert_eq!(ask(&flags, &[]), tls("--distributed-tracing-address=https://collector:4317"));
+        assert_eq!(read_traces(&flags, &[]), tls("--distributed-tracing-address=https://collector:4317"));
         let endpoint = |value| ("OTEL_EXPORTER_OTLP_ENDPOINT", value);
         for address in ["https://collector:4317", "HTTPS://collector", "collector:4317"] {
             let expect = tls(&format!("OTEL_EXPORTER_OTLP_ENDPOINT={address}"));
-            assert_eq!(ask(&[], &[endpoint(address)]), expect);
+            assert_eq!(read_traces(&[], &[endpoint(address)]), expect);
         }
         let insecure = ("OTEL_EXPORTER_OTLP_INSECURE", "true");
-        assert!(check(&[], &[endpoint("collector:4317"), insecure]).is_some());
+        assert!(read_valid_traces(&[], &[endpoint("collector:4317"), insecure]).is_some());
         let collector = endpoint("http://collector:4318");
         let http = ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf");
-        let refused = ask(&[], &[collector, http]).expect_err("OTLP over HTTP is rejected");
+        let refused = read_traces(&[], &[collector, http]).expect_err("OTLP over HTTP is rejected");
         let text = "OTEL_EXPORTER_OTLP_PROTOCOL=http/protobuf is not supported: traces are sent over gRPC only; set \
             OTEL_EXPORTER_OTLP_PROTOCOL=grpc and use the gRPC port of the collector (usually 4317)";
         assert_eq!(refused.to_string(), text);
-        assert!(check(&[], &[collector, http, ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "grpc")]).is_some());
+        assert!(
+            read_valid_traces(&[], &[collector, http, ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "grpc")])
+                .is_some()
+        );
         // A protocol alone does not enable traces, so it does not prevent the start.
-        assert_eq!(check(&[], &[http]), None);
+        assert_eq!(read_valid_traces(&[], &[http]), None);
     }
 }

@@ -10,7 +10,7 @@ use crate::flags::settings::Settings;
 use crate::flags::values::parse_urls;
 
 /// The URLs in `flag`. As in etcd, the default is the address of the default route, if the member listens on all addresses.
-pub(crate) fn advertised(
+pub(crate) fn advertised_urls(
     settings: &Settings,
     flag: &'static str,
     listen_flag: &'static str,
@@ -22,7 +22,7 @@ pub(crate) fn advertised(
     }
     let is_default = Flag::named(flag).is_some_and(|flag| settings.value(flag.name) == flag.default);
     let listened = crate::config::urls(settings, listen_flag)?;
-    let Some(listened) = listened.first().filter(|url| is_default && url.host() == ALL) else {
+    let Some(listened) = listened.first().filter(|url| is_default && url.host() == ANY_ADDRESS) else {
         return Ok(urls);
     };
     let port = listened.address().rsplit(':').next().unwrap_or_default();
@@ -31,7 +31,7 @@ pub(crate) fn advertised(
 }
 
 /// All addresses of IPv4.
-const ALL: &str = "0.0.0.0";
+const ANY_ADDRESS: &str = "0.0.0.0";
 
 /// This machine's address on its default route, if it has one. Nothing is sent.
 fn default_address() -> Option<IpAddr> {

@@ -15,7 +15,7 @@ use proto::etcdserverpb::StatusRequest;
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 
 /// The word after `demo` with which a member is started.
-pub(super) const MEMBER_WORD: &str = "member";
+pub(super) const MEMBER_ARGUMENT: &str = "member";
 /// The client ports of compose.yaml. A peer port is the next one.
 const PORTS: [u16; 3] = [2379, 22379, 32379];
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -28,7 +28,7 @@ pub(super) struct Member {
 }
 
 pub(super) struct Cluster {
-    folder: PathBuf,
+    dir: PathBuf,
     pub(super) members: Vec<Member>,
 }
 
@@ -56,11 +56,11 @@ impl Cluster {
                 process: None,
             });
         }
-        Ok(Self { folder: folder.to_owned(), members })
+        Ok(Self { dir: folder.to_owned(), members })
     }
 
-    pub(super) fn log(&self, number: usize) -> PathBuf {
-        self.folder.join(format!("{}.log", self.members[number].name))
+    pub(super) fn log_path(&self, number: usize) -> PathBuf {
+        self.dir.join(format!("{}.log", self.members[number].name))
     }
 
     pub(super) fn is_running(&mut self, number: usize) -> bool {
@@ -70,12 +70,12 @@ impl Cluster {
     pub(super) fn start(&mut self, number: usize) -> io::Result<()> {
         let all: Vec<String> =
             self.members.iter().map(|one| format!("{}={}", one.name, one.peer_url)).collect();
-        let log = File::options().create(true).append(true).open(self.log(number))?;
+        let log = File::options().create(true).append(true).open(self.log_path(number))?;
         let member = &mut self.members[number];
         let (client, peer) = (member.client.as_str(), member.peer_url.as_str());
         let process = Command::new(std::env::current_exe()?)
-            .args(["demo", MEMBER_WORD, "--name", &member.name, "--data-dir"])
-            .arg(self.folder.join(&member.name))
+            .args(["demo", MEMBER_ARGUMENT, "--name", &member.name, "--data-dir"])
+            .arg(self.dir.join(&member.name))
             .args(["--listen-client-urls", client, "--advertise-client-urls", client])
             .args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer])
             .args(["--initial-cluster", &all.join(","), "--initial-cluster-token", "kvorum-cluster"])
@@ -103,8 +103,8 @@ impl Cluster {
     }
 
     /// Whether a member leads. `None` if it does not answer, or knows no leader.
-    pub(super) async fn leads(&self, client: &Client, number: usize) -> Option<bool> {
-        let member = client.only(&self.members[number].client);
+    pub(super) async fn is_leader(&self, client: &Client, number: usize) -> Option<bool> {
+        let member = client.for_endpoint(&self.members[number].client);
         let status = member.call(StatusRequest {}, Some(STATUS_TIMEOUT)).await.ok()?;
         (status.leader != 0).then_some(status.leader == status.header?.member_id)
     }
@@ -120,7 +120,7 @@ impl Drop for Cluster {
 }
 
 /// Runs in the child: becomes a member that is killed when its parent ends. Returns only if that fails.
-pub(super) fn become_member(flags: &[String]) -> io::Error {
+pub(super) fn exec_member(flags: &[String]) -> io::Error {
     let program = set_parent_process_death_signal(Some(Signal::KILL)).map_err(io::Error::from);
     program
         .and_then(|()| std::env::current_exe())

@@ -13,7 +13,7 @@ use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use crate::demo::cluster::{Cluster, MEMBER_WORD};
+use crate::demo::cluster::{Cluster, MEMBER_ARGUMENT};
 
 const USAGE: &str =
     "usage: kvorum demo [--data-dir DIR]\nWith --data-dir, the data is kept there, and there are no samples.";
@@ -26,7 +26,7 @@ const START_TIMEOUT: Duration = Duration::from_mins(1);
 pub(crate) fn run(words: &[String]) -> Result<(), Box<dyn Error>> {
     let kept = match words {
         [] => None,
-        [word, flags @ ..] if word == MEMBER_WORD => return Err(cluster::become_member(flags).into()),
+        [word, flags @ ..] if word == MEMBER_ARGUMENT => return Err(cluster::exec_member(flags).into()),
         [flag] if flag == "--help" || flag == "-h" => return Ok(writeln!(io::stdout(), "{USAGE}")?),
         [flag, folder] if flag == "--data-dir" => Some(folder.as_str()),
         [flag] => Some(flag.strip_prefix("--data-dir=").ok_or(USAGE)?),
@@ -59,25 +59,27 @@ async fn serve(cluster: &mut Cluster, folder: &Path, has_samples: bool) -> Resul
             .map_err(|_| "no leader was elected")??;
     }
     if has_samples {
-        sample::fill(&client).await?;
-        tokio::spawn(sample::traffic(client.clone()));
+        sample::write_samples(&client).await?;
+        tokio::spawn(sample::generate_traffic(client.clone()));
     }
     let fate = if has_samples { "deleted at the end" } else { "kept" };
-    say(&format!(
+    print_line(&format!(
         "Three members are ready.\n\n  Console    {}/ui/\n  Endpoints  {}\n  Data, logs {} ({fate})\n\nTry in another \
          terminal:\n\n  kvorumctl --endpoints={0} status\n  curl {0}/v2/keys/message -X PUT -d value=hello\n\n{COMMANDS}",
         urls[0],
         urls.join(","),
         folder.display()
     ));
-    let mut lines = typed_lines();
+    let mut lines = stdin_lines();
     while let Some(line) = lines.recv().await {
         match line.split_whitespace().collect::<Vec<_>>()[..] {
             ["quit" | "q" | "exit"] => return Ok(()),
             ["status"] => show_status(cluster, &client).await,
-            [action @ ("stop" | "kill" | "start"), name] => act(cluster, &client, action, name).await?,
+            [action @ ("stop" | "kill" | "start"), name] => {
+                run_action(cluster, &client, action, name).await?;
+            }
             [] => {}
-            _ => say(COMMANDS),
+            _ => print_line(COMMANDS),
         }
     }
     // Without a terminal, only a signal ends it.
@@ -87,10 +89,12 @@ async fn serve(cluster: &mut Cluster, folder: &Path, has_samples: bool) -> Resul
 /// Waits until a member serves, which it does once there is a leader.
 async fn wait_ready(cluster: &mut Cluster, number: usize) -> Result<(), String> {
     let url = cluster.members[number].client.to_string();
-    while !transport::ask(&url, "/health", None, START_TIMEOUT).await.is_ok_and(|answer| answer.status == 200)
+    while !transport::get_url(&url, "/health", None, START_TIMEOUT)
+        .await
+        .is_ok_and(|answer| answer.status == 200)
     {
         if let Some(ended) = (0..cluster.members.len()).find(|number| !cluster.is_running(*number)) {
-            let log = std::fs::read_to_string(cluster.log(ended)).unwrap_or_default();
+            let log = std::fs::read_to_string(cluster.log_path(ended)).unwrap_or_default();
             return Err(format!(
                 "{} has exited: {}",
                 cluster.members[ended].name,
@@ -102,16 +106,16 @@ async fn wait_ready(cluster: &mut Cluster, number: usize) -> Result<(), String> 
     Ok(())
 }
 
-async fn act(cluster: &mut Cluster, client: &Client, action: &str, name: &str) -> io::Result<()> {
+async fn run_action(cluster: &mut Cluster, client: &Client, action: &str, name: &str) -> io::Result<()> {
     let mut meant =
         name.trim_start_matches("infra").parse().ok().filter(|number| *number < cluster.members.len());
     for number in (0..cluster.members.len()).filter(|_| name == "leader") {
-        if cluster.is_running(number) && cluster.leads(client, number).await == Some(true) {
+        if cluster.is_running(number) && cluster.is_leader(client, number).await == Some(true) {
             meant = Some(number);
         }
     }
     let Some(number) = meant else {
-        say(if name == "leader" { "There is no leader." } else { COMMANDS });
+        print_line(if name == "leader" { "There is no leader." } else { COMMANDS });
         return Ok(());
     };
     match action {
@@ -124,7 +128,7 @@ async fn act(cluster: &mut Cluster, client: &Client, action: &str, name: &str) -
     } else {
         format!("is down; `start {number}` brings it back")
     };
-    say(&format!("infra{number} {outcome}."));
+    print_line(&format!("infra{number} {outcome}."));
     Ok(())
 }
 
@@ -132,17 +136,17 @@ async fn show_status(cluster: &mut Cluster, client: &Client) {
     for number in 0..cluster.members.len() {
         let state = if cluster.is_running(number) {
             cluster
-                .leads(client, number)
+                .is_leader(client, number)
                 .await
                 .map_or("no leader", |leads| if leads { "leader" } else { "follower" })
         } else {
             "down"
         };
-        say(&format!("infra{number}  {state:<9}  {}/ui/", cluster.members[number].client));
+        print_line(&format!("infra{number}  {state:<9}  {}/ui/", cluster.members[number].client));
     }
 }
 
-fn typed_lines() -> mpsc::Receiver<String> {
+fn stdin_lines() -> mpsc::Receiver<String> {
     let (sender, receiver) = mpsc::channel(1);
     std::thread::spawn(move || {
         io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.blocking_send(line))
@@ -150,7 +154,7 @@ fn typed_lines() -> mpsc::Receiver<String> {
     receiver
 }
 
-fn say(text: &str) {
+fn print_line(text: &str) {
     // This fails if the pipe is closed; then nobody reads the output.
     drop(writeln!(io::stdout(), "{text}"));
 }

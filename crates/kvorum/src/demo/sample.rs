@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use client::{Client, Fault, Method, PageRequest, keep_once};
+use client::{Client, ClientError, HttpRequest, Method, keep_alive_once};
 use proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutRequest, RangeRequest};
 
 const TIMEOUT: Option<Duration> = Some(Duration::from_secs(3));
-const ROUND: Duration = Duration::from_millis(500);
+const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 const LEASE_SECONDS: i64 = 60;
 /// The history is compacted whenever it has grown by this many revisions, which takes about three hours.
 const HISTORY_REVISIONS: i64 = 20_000;
@@ -29,42 +29,47 @@ const V2_KEYS: [(&str, &str); 3] = [
     ("message", "value=Hello+world"),
 ];
 
-async fn put(client: &Client, key: String, value: String, lease: i64) -> Result<i64, Fault> {
+async fn put(client: &Client, key: String, value: String, lease: i64) -> Result<i64, ClientError> {
     let request = PutRequest { key: key.into(), value: value.into(), lease, ..PutRequest::default() };
     Ok(client.call(request, TIMEOUT).await?.header.unwrap_or_default().revision)
 }
 
 /// Writes the keys that stay.
-pub(super) async fn fill(client: &Client) -> Result<(), Fault> {
+pub(super) async fn write_samples(client: &Client) -> Result<(), ClientError> {
     for (key, value) in KEYS {
         put(client, key.to_owned(), value.to_owned(), 0).await?;
     }
     for (key, form) in V2_KEYS {
-        let request = PageRequest {
+        let request = HttpRequest {
             method: Method::PUT,
             content_type: Some("application/x-www-form-urlencoded"),
             body: form.into(),
-            ..PageRequest::get(&format!("/v2/keys/{key}"))
+            ..HttpRequest::get(&format!("/v2/keys/{key}"))
         };
-        client.exchange(&request, TIMEOUT).await?;
+        client.http_request(&request, TIMEOUT).await?;
     }
     Ok(())
 }
 
 /// Never returns. Requests fail while there is no leader, and then the round is repeated.
-pub(super) async fn traffic(client: Client) {
+pub(super) async fn generate_traffic(client: Client) {
     let mut leases = [0; 3];
     for round in 0.. {
         for (number, lease) in (1..).zip(&mut leases) {
-            drop(server(&client, number, lease, round).await);
+            drop(simulate_web_server(&client, number, lease, round).await);
         }
-        tokio::time::sleep(ROUND).await;
+        tokio::time::sleep(ROUND_INTERVAL).await;
     }
 }
 
 /// One round of a web server that registers itself, queues for a lock and an election, and reports its load.
-async fn server(client: &Client, number: u64, lease: &mut i64, round: u64) -> Result<(), Fault> {
-    if *lease == 0 || !keep_once(client, *lease, TIMEOUT).await.is_ok_and(|kept| kept.ttl > 0) {
+async fn simulate_web_server(
+    client: &Client,
+    number: u64,
+    lease: &mut i64,
+    round: u64,
+) -> Result<(), ClientError> {
+    if *lease == 0 || !keep_alive_once(client, *lease, TIMEOUT).await.is_ok_and(|kept| kept.ttl > 0) {
         let id = client.call(LeaseGrantRequest { ttl: LEASE_SECONDS, id: 0 }, TIMEOUT).await?.id;
         put(client, format!("services/web/web-{number}"), format!("192.0.2.1{number}:8080"), id).await?;
         put(client, format!("locks/nightly-report/{id:x}"), String::new(), id).await?;

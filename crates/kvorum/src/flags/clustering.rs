@@ -2,7 +2,7 @@
 
 use crate::flags::Kind::{Bool, Choice, Duration, Gates, Text, Unsigned, Urls};
 use crate::flags::Section::Clustering;
-use crate::flags::{Flag, flag, ignored, older};
+use crate::flags::{Flag, flag, ignored, old_name};
 
 const BBOLT: &str = "it configures bbolt, which is not used here";
 
@@ -111,7 +111,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "members always run a pre-vote, so that one that reconnects does not disrupt the cluster",
     ),
     flag(Clustering, "max-learners", Unsigned, "1", "Maximum number of learners in the cluster."),
-    older(Clustering, "experimental-max-learners", Unsigned, "1", "max-learners"),
+    old_name(Clustering, "experimental-max-learners", Unsigned, "1", "max-learners"),
     flag(
         Clustering,
         "auto-compaction-mode",
@@ -134,7 +134,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "0",
         "compactions run in steps that are limited by data size",
     ),
-    older(Clustering, "experimental-compaction-batch-limit", Unsigned, "0", "compaction-batch-limit"),
+    old_name(Clustering, "experimental-compaction-batch-limit", Unsigned, "0", "compaction-batch-limit"),
     ignored(
         Clustering,
         "compaction-sleep-interval",
@@ -142,7 +142,13 @@ pub(super) static FLAGS: &[Flag] = &[
         "0s",
         "compactions give way to requests automatically",
     ),
-    older(Clustering, "experimental-compaction-sleep-interval", Duration, "0s", "compaction-sleep-interval"),
+    old_name(
+        Clustering,
+        "experimental-compaction-sleep-interval",
+        Duration,
+        "0s",
+        "compaction-sleep-interval",
+    ),
     flag(
         Clustering,
         "feature-gates",
@@ -178,7 +184,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "0s",
         "Interval at which all members hash and compare their stored data. 0s means one hour.",
     ),
-    older(Clustering, "experimental-corrupt-check-time", Duration, "0s", "corrupt-check-time"),
+    old_name(Clustering, "experimental-corrupt-check-time", Duration, "0s", "corrupt-check-time"),
     flag(
         Clustering,
         "experimental-compact-hash-check-enabled",
@@ -193,7 +199,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "1m0s",
         "Shortest time between two such comparisons.",
     ),
-    older(Clustering, "experimental-compact-hash-check-time", Duration, "1m0s", "compact-hash-check-time"),
+    old_name(Clustering, "experimental-compact-hash-check-time", Duration, "1m0s", "compact-hash-check-time"),
     flag(
         Clustering,
         "watch-progress-notify-interval",
@@ -201,7 +207,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "10m0s",
         "Interval of progress notifications for idle watches that request them.",
     ),
-    older(
+    old_name(
         Clustering,
         "experimental-watch-progress-notify-interval",
         Duration,
@@ -209,7 +215,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "watch-progress-notify-interval",
     ),
     ignored(Clustering, "downgrade-check-time", Duration, "5s", "there is no older version to downgrade to"),
-    older(Clustering, "experimental-downgrade-check-time", Duration, "5s", "downgrade-check-time"),
+    old_name(Clustering, "experimental-downgrade-check-time", Duration, "5s", "downgrade-check-time"),
     ignored(
         Clustering,
         "next-cluster-version-compatible",

@@ -7,7 +7,7 @@
 use serde_norway::Value;
 
 use crate::flags::settings::{Origin, Settings};
-use crate::flags::values::{check, nearest, wanted};
+use crate::flags::values::{check, describe_kind, nearest_name};
 use crate::flags::{Flag, Kind};
 
 /// Maximum size of a configuration file, in bytes.
@@ -137,32 +137,33 @@ impl Settings {
         if path.is_empty() {
             return Ok(());
         }
-        let refused = |error: std::io::Error| FileError::Open { path: path.clone(), reason: said(&error) };
+        let refused =
+            |error: std::io::Error| FileError::Open { path: path.clone(), reason: go_error_text(&error) };
         let length = std::fs::metadata(&path).map_err(refused)?.len();
         if length > FILE_BYTES_MAX {
             return Err(FileError::TooLarge(path));
         }
         let text = stdx::decode_text(&std::fs::read(&path).map_err(refused)?).map_err(refused)?;
-        self.take_file(&path, &text)
+        self.apply_file(&path, &text)
     }
 
     /// Like [`Self::read_file`], with the text of the file.
-    pub fn take_file(&mut self, path: &str, text: &str) -> Result<(), FileError> {
+    pub fn apply_file(&mut self, path: &str, text: &str) -> Result<(), FileError> {
         let mut without_variables = self.without_variables();
-        without_variables.take_keys(path, text)?;
-        self.take_keys(path, text)?;
+        without_variables.apply_keys(path, text)?;
+        self.apply_keys(path, text)?;
         self.drop_unsafe_variables(&without_variables, path);
         Ok(())
     }
 
-    fn take_keys(&mut self, path: &str, text: &str) -> Result<(), FileError> {
-        let Some(map) = tree(path, text)? else { return Ok(()) };
+    fn apply_keys(&mut self, path: &str, text: &str) -> Result<(), FileError> {
+        let Some(map) = parse_file(path, text)? else { return Ok(()) };
         for (key, value) in &map {
-            let key = plain(key).unwrap_or_default();
+            let key = scalar_text(key).unwrap_or_default();
             let block = BLOCKS.iter().find(|(name, _)| *name == key);
             match (block, value) {
                 (Some((name, keys)), Value::Mapping(inner)) => {
-                    for (key, value) in leaves(inner) {
+                    for (key, value) in flatten_block(inner) {
                         // etcd ignores this key, so it must not switch off what another one asks for.
                         if key == PEER_AUTH_OF_3_3 && *value == Value::Bool(false) {
                             continue;
@@ -176,10 +177,10 @@ impl Settings {
                         });
                         let full = format!("{name}.{key}");
                         let flag = flag.and_then(Flag::named).ok_or_else(|| {
-                            let near = nearest(&key, keys.iter().map(|(known, _)| *known));
-                            unknown(path, &full, near)
+                            let near = nearest_name(&key, keys.iter().map(|(known, _)| *known));
+                            unknown_key_error(path, &full, near)
                         })?;
-                        self.take(path, &full, flag, value)?;
+                        self.apply_value(path, &full, flag, value)?;
                     }
                 }
                 (Some(_), Value::Null) => {}
@@ -188,16 +189,26 @@ impl Settings {
                 _ => {
                     let flag = Flag::named(&key).ok_or_else(|| {
                         let blocks = BLOCKS.iter().map(|(name, _)| *name);
-                        unknown(path, &key, nearest(&key, Flag::all().map(|flag| flag.name).chain(blocks)))
+                        unknown_key_error(
+                            path,
+                            &key,
+                            nearest_name(&key, Flag::all().map(|flag| flag.name).chain(blocks)),
+                        )
                     })?;
-                    self.take(path, &key, flag, value)?;
+                    self.apply_value(path, &key, flag, value)?;
                 }
             }
         }
         Ok(())
     }
 
-    fn take(&mut self, path: &str, key: &str, flag: &'static Flag, value: &Value) -> Result<(), FileError> {
+    fn apply_value(
+        &mut self,
+        path: &str,
+        key: &str,
+        flag: &'static Flag,
+        value: &Value,
+    ) -> Result<(), FileError> {
         let refused = |value: String, reason: String| {
             let value = if flag.is_secret() { "(not shown)".to_owned() } else { value };
             FileError::Value { path: path.to_owned(), key: key.to_owned(), value, reason }
@@ -206,7 +217,7 @@ impl Settings {
             // As in etcd, a key without a value has no effect.
             (Value::Null, _) => return Ok(()),
             // In Go, a duration without a unit is in nanoseconds.
-            (Value::Number(_), Kind::Duration) => format!("{}ns", plain(value).unwrap_or_default()),
+            (Value::Number(_), Kind::Duration) => format!("{}ns", scalar_text(value).unwrap_or_default()),
             // YAML 1.1, which etcd reads, has more words for booleans.
             (Value::String(word), Kind::Bool) => match word.to_ascii_lowercase().as_str() {
                 "y" | "yes" | "on" => "true".to_owned(),
@@ -214,20 +225,20 @@ impl Settings {
                 _ => word.clone(),
             },
             (Value::Sequence(list), _) => {
-                let words: Option<Vec<String>> = list.iter().map(plain).collect();
+                let words: Option<Vec<String>> = list.iter().map(scalar_text).collect();
                 words
                     .ok_or_else(|| refused(format!("{value:?}"), "not a list of plain values".to_owned()))?
                     .join(",")
             }
-            _ => {
-                plain(value).ok_or_else(|| refused(format!("{value:?}"), "not a single value".to_owned()))?
-            }
+            _ => scalar_text(value)
+                .ok_or_else(|| refused(format!("{value:?}"), "not a single value".to_owned()))?,
         };
         if text.is_empty() {
             return Ok(());
         }
-        check(flag, &text)
-            .map_err(|reason| refused(text.clone(), format!("{reason}; expected {}", wanted(flag.kind))))?;
+        check(flag, &text).map_err(|reason| {
+            refused(text.clone(), format!("{reason}; expected {}", describe_kind(flag.kind)))
+        })?;
         let origin = Origin::File { path: path.to_owned(), key: key.to_owned() };
         self.set(flag, text, origin);
         Ok(())
@@ -235,14 +246,14 @@ impl Settings {
 }
 
 /// Parses a file. `None` if it is empty.
-fn tree(path: &str, text: &str) -> Result<Option<serde_norway::Mapping>, FileError> {
+fn parse_file(path: &str, text: &str) -> Result<Option<serde_norway::Mapping>, FileError> {
     let refused = |form, reason: String| {
         Err(FileError::Form { path: path.to_owned(), form, reason: reason.trim_end().replace('\n', " ") })
     };
     let is_named = |ending: &str| path.to_ascii_lowercase().ends_with(ending);
     let text = text.trim_start_matches('\u{feff}');
     let toml = || toml::from_str::<Value>(text);
-    let yaml = yaml(text);
+    let yaml = parse_yaml(text);
     match yaml {
         _ if is_named(".toml") => match toml() {
             Ok(Value::Mapping(map)) => Ok(Some(map)),
@@ -261,7 +272,7 @@ fn tree(path: &str, text: &str) -> Result<Option<serde_norway::Mapping>, FileErr
 }
 
 /// Parses YAML as etcd does: with merge keys and a closing `---`, and of two equal keys the last one counts.
-fn yaml(text: &str) -> Result<Value, serde_norway::Error> {
+fn parse_yaml(text: &str) -> Result<Value, serde_norway::Error> {
     let is_filler =
         |line: &&str| matches!(line.split('#').next().map(str::trim_end), Some("" | "---" | "..."));
     let filler: usize = text.split_inclusive(LINE_BREAKS).rev().take_while(is_filler).map(str::len).sum();
@@ -272,13 +283,14 @@ fn yaml(text: &str) -> Result<Value, serde_norway::Error> {
 }
 
 /// The values in a block, with the keys of nested blocks joined by dots.
-fn leaves(block: &serde_norway::Mapping) -> Vec<(String, &Value)> {
+fn flatten_block(block: &serde_norway::Mapping) -> Vec<(String, &Value)> {
     let mut found = Vec::new();
     for (key, value) in block {
-        let key = plain(key).unwrap_or_default();
+        let key = scalar_text(key).unwrap_or_default();
         match value {
-            Value::Mapping(inner) => found
-                .extend(leaves(inner).into_iter().map(|(below, value)| (format!("{key}.{below}"), value))),
+            Value::Mapping(inner) => found.extend(
+                flatten_block(inner).into_iter().map(|(below, value)| (format!("{key}.{below}"), value)),
+            ),
             _ => found.push((key, value)),
         }
     }
@@ -286,7 +298,7 @@ fn leaves(block: &serde_norway::Mapping) -> Vec<(String, &Value)> {
 }
 
 /// A scalar value.
-fn plain(value: &Value) -> Option<String> {
+fn scalar_text(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
         Value::Bool(yes) => Some(yes.to_string()),
@@ -301,13 +313,13 @@ fn plain(value: &Value) -> Option<String> {
     }
 }
 
-fn unknown(path: &str, key: &str, near: Option<&str>) -> FileError {
+fn unknown_key_error(path: &str, key: &str, near: Option<&str>) -> FileError {
     let hint = near.map(|near| format!(": did you mean {near:?}?")).unwrap_or_default();
     FileError::Unknown { path: path.to_owned(), key: key.to_owned(), hint }
 }
 
 /// The error text that Go prints.
-fn said(error: &std::io::Error) -> String {
+fn go_error_text(error: &std::io::Error) -> String {
     match error.kind() {
         std::io::ErrorKind::NotFound => "no such file or directory".to_owned(),
         std::io::ErrorKind::PermissionDenied => "permission denied".to_owned(),

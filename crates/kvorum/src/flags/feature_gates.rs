@@ -20,29 +20,29 @@ struct Gate {
     default: bool,
 }
 
-const fn alpha(name: &'static str) -> Gate {
+const fn alpha_gate(name: &'static str) -> Gate {
     Gate { name, stage: Stage::Alpha, default: false }
 }
 
-const fn beta(name: &'static str) -> Gate {
+const fn beta_gate(name: &'static str) -> Gate {
     Gate { name, stage: Stage::Beta, default: true }
 }
 
 /// The gates of etcd 3.6 and 3.7, sorted by name.
 const GATES: [Gate; 9] = [
-    alpha("CompactHashCheck"),
-    beta("FastLeaseKeepAlive"),
-    alpha("InitialCorruptCheck"),
-    alpha("LeaseCheckpoint"),
-    alpha("LeaseCheckpointPersist"),
-    alpha("PriorityRequest"),
-    alpha("SetMemberLocalAddr"),
-    alpha("StopGRPCServiceOnDefrag"),
-    beta("TxnModeWriteWithSharedBuffer"),
+    alpha_gate("CompactHashCheck"),
+    beta_gate("FastLeaseKeepAlive"),
+    alpha_gate("InitialCorruptCheck"),
+    alpha_gate("LeaseCheckpoint"),
+    alpha_gate("LeaseCheckpointPersist"),
+    alpha_gate("PriorityRequest"),
+    alpha_gate("SetMemberLocalAddr"),
+    alpha_gate("StopGRPCServiceOnDefrag"),
+    beta_gate("TxnModeWriteWithSharedBuffer"),
 ];
 
 /// Names that stand for all gates of a stage.
-const OF_STAGE: [(&str, Stage); 2] = [("AllAlpha", Stage::Alpha), ("AllBeta", Stage::Beta)];
+const STAGE_NAMES: [(&str, Stage); 2] = [("AllAlpha", Stage::Alpha), ("AllBeta", Stage::Beta)];
 
 /// The state of a gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +58,7 @@ pub struct GateState {
 /// The shortest time between two corruption checks that follow a compaction, if those are enabled.
 pub(crate) fn compact_hash_check(settings: &Settings, gates: &Gates) -> Option<Duration> {
     let flag = parse_bool(settings.value("experimental-compact-hash-check-enabled"));
-    let is_enabled = gates.is_open("CompactHashCheck") || flag == Some(true);
+    let is_enabled = gates.is_enabled("CompactHashCheck") || flag == Some(true);
     parse_time(settings.value("compact-hash-check-time")).filter(|_| is_enabled)
 }
 
@@ -80,7 +80,7 @@ impl Gates {
                 format!("invalid value of {name}={value}, err: strconv.ParseBool: parsing {value:?}: invalid syntax")
             })?;
             let is_known = GATES.iter().any(|gate| gate.name == name)
-                || OF_STAGE.iter().any(|(of_stage, _)| *of_stage == name);
+                || STAGE_NAMES.iter().any(|(of_stage, _)| *of_stage == name);
             if !is_known {
                 return Err(format!("unrecognized feature gate: {name}"));
             }
@@ -95,8 +95,8 @@ impl Gates {
     }
 
     /// Whether a feature is enabled.
-    pub fn is_open(&self, name: &str) -> bool {
-        GATES.iter().find(|gate| gate.name == name).is_some_and(|gate| self.stands(gate))
+    pub fn is_enabled(&self, name: &str) -> bool {
+        GATES.iter().find(|gate| gate.name == name).is_some_and(|gate| self.resolve(gate))
     }
 
     /// The states of all gates.
@@ -104,7 +104,7 @@ impl Gates {
         GATES.iter().map(|gate| GateState {
             name: gate.name,
             stage: if gate.stage == Stage::Alpha { "ALPHA" } else { "BETA" },
-            is_open: self.stands(gate),
+            is_open: self.resolve(gate),
         })
     }
 
@@ -118,12 +118,12 @@ impl Gates {
         ];
         GATES
             .iter()
-            .filter(|gate| UNUSED.contains(&gate.name) && self.stands(gate) != gate.default)
+            .filter(|gate| UNUSED.contains(&gate.name) && self.resolve(gate) != gate.default)
             .map(|gate| gate.name)
     }
 
-    fn stands(&self, gate: &Gate) -> bool {
-        let of_stage = OF_STAGE.iter().filter(|(_, stage)| *stage == gate.stage).map(|(name, _)| *name);
+    fn resolve(&self, gate: &Gate) -> bool {
+        let of_stage = STAGE_NAMES.iter().filter(|(_, stage)| *stage == gate.stage).map(|(name, _)| *name);
         let named = [gate.name].into_iter().chain(of_stage).find_map(|name| self.given.get(name));
         named.copied().unwrap_or(gate.default)
     }
@@ -133,25 +133,25 @@ impl Gates {
 mod tests {
     use super::*;
 
-    fn refusal(value: &str) -> String {
+    fn parse_error(value: &str) -> String {
         Gates::read(value).expect_err("invalid")
     }
 
     #[test]
-    fn a_gate_is_as_it_was_set_or_as_its_stage_was_or_as_it_always_is() {
+    fn gate_takes_own_value_then_its_stage_then_default() {
         let gates = Gates::read("LeaseCheckpoint=true, FastLeaseKeepAlive=false").expect("valid");
-        assert!(gates.is_open("LeaseCheckpoint") && !gates.is_open("LeaseCheckpointPersist"));
-        assert!(!gates.is_open("FastLeaseKeepAlive") && gates.is_open("TxnModeWriteWithSharedBuffer"));
+        assert!(gates.is_enabled("LeaseCheckpoint") && !gates.is_enabled("LeaseCheckpointPersist"));
+        assert!(!gates.is_enabled("FastLeaseKeepAlive") && gates.is_enabled("TxnModeWriteWithSharedBuffer"));
         let gates = Gates::read("LeaseCheckpoint=false,AllAlpha=true,AllBeta=f").expect("valid");
-        assert!(!gates.is_open("LeaseCheckpoint") && gates.is_open("InitialCorruptCheck"));
-        assert!(!gates.is_open("FastLeaseKeepAlive"));
+        assert!(!gates.is_enabled("LeaseCheckpoint") && gates.is_enabled("InitialCorruptCheck"));
+        assert!(!gates.is_enabled("FastLeaseKeepAlive"));
         assert_eq!(Gates::read("").expect("an empty value is valid"), Gates::default());
     }
 
     #[test]
-    fn what_is_no_gate_is_refused() {
-        assert_eq!(refusal("Nope=true"), "unrecognized feature gate: Nope");
-        assert_eq!(refusal("LeaseCheckpoint"), "missing bool value for LeaseCheckpoint");
-        assert!(refusal("LeaseCheckpoint=maybe").starts_with("invalid value of LeaseCheckpoint=maybe"));
+    fn unknown_gate_or_bad_value_is_refused() {
+        assert_eq!(parse_error("Nope=true"), "unrecognized feature gate: Nope");
+        assert_eq!(parse_error("LeaseCheckpoint"), "missing bool value for LeaseCheckpoint");
+        assert!(parse_error("LeaseCheckpoint=maybe").starts_with("invalid value of LeaseCheckpoint=maybe"));
     }
 }

@@ -43,7 +43,7 @@ pub fn version(name: &str) -> String {
         "aarch64" => "arm64",
         other => other,
     };
-    let (server, system) = (api::level::SERVER, std::env::consts::OS);
+    let (server, system) = (api::version::SERVER, std::env::consts::OS);
     if name == "etcd" {
         return format!(
             "etcd Version: {server}\nGit SHA: {commit}\nGo Version: none (Kvorum {VERSION})\nGo OS/Arch: {system}/{arch}\n"

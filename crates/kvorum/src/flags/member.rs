@@ -2,7 +2,7 @@
 
 use crate::flags::Kind::{Bool, Bytes, Choice, Duration, Signed, SignedBytes, Text, Unsigned, Urls};
 use crate::flags::Section::Member;
-use crate::flags::{Flag, MILLISECONDS, flag, ignored, older, refused};
+use crate::flags::{Flag, MILLISECONDS, flag, ignored, old_name, unsupported};
 
 const BBOLT: &str = "it configures bbolt, which is not used here";
 const RAFT: &str = "lost connections between members are detected by missing heartbeats";
@@ -39,8 +39,8 @@ pub(super) static FLAGS: &[Flag] = &[
         "5000",
         "the log that is kept for slow members is limited by size, not by entries",
     ),
-    older(Member, "experimental-snapshot-catchup-entries", Unsigned, "5000", "snapshot-catchup-entries"),
-    older(Member, "experimental-snapshot-catch-up-entries", Unsigned, "5000", "snapshot-catchup-entries"),
+    old_name(Member, "experimental-snapshot-catchup-entries", Unsigned, "5000", "snapshot-catchup-entries"),
+    old_name(Member, "experimental-snapshot-catch-up-entries", Unsigned, "5000", "snapshot-catchup-entries"),
     flag(Member, "heartbeat-interval", MILLISECONDS, "100", "Interval of the leader's heartbeats, in ms."),
     flag(
         Member,
@@ -109,7 +109,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "Memory for unread responses above 32MiB; as much again for smaller ones, and for streams; at least 256MiB.",
     ),
     ignored(Member, "backend-bbolt-freelist-type", Choice(&["array", "map", ""]), "map", BBOLT),
-    older(
+    old_name(
         Member,
         "experimental-backend-bbolt-freelist-type",
         Choice(&["array", "map", ""]),
@@ -125,7 +125,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "0",
         "free space is reclaimed without a defragmentation",
     ),
-    older(
+    old_name(
         Member,
         "experimental-bootstrap-defrag-threshold-megabytes",
         Unsigned,
@@ -139,7 +139,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "false",
         "the database uses its own caches and does not map files into memory",
     ),
-    older(Member, "experimental-memory-mlock", Bool, "false", "memory-mlock"),
+    old_name(Member, "experimental-memory-mlock", Bool, "false", "memory-mlock"),
     flag(
         Member,
         "max-txn-ops",
@@ -208,7 +208,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "Make v2 read and write the v3 keys with this prefix, instead of separate v2 keys.\n\
          Must be the same on all members.",
     ),
-    refused(
+    unsupported(
         Member,
         "experimental-enable-v2v3",
         Text,

@@ -191,7 +191,7 @@ const fn ignored(
     }
 }
 
-const fn refused(
+const fn unsupported(
     section: Section,
     name: &'static str,
     kind: Kind,
@@ -201,7 +201,7 @@ const fn refused(
     Flag { effect: Effect::Refused(reason), ..flag(section, name, kind, default, "Not supported.") }
 }
 
-const fn older(
+const fn old_name(
     section: Section,
     name: &'static str,
     kind: Kind,

@@ -2,7 +2,7 @@
 
 use crate::flags::Kind::{Bool, Choice, Duration, Text, Unsigned};
 use crate::flags::Section::{Logging, Observing, Unsafe};
-use crate::flags::{Flag, flag, ignored, older};
+use crate::flags::{Flag, flag, ignored, old_name};
 
 pub(super) static FLAGS: &[Flag] = &[
     ignored(
@@ -19,7 +19,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "default",
         "Log destinations: stderr (default), stdout, systemd/journal, or file paths.",
     ),
-    older(Logging, "log-output", Text, "default", "log-outputs"),
+    old_name(Logging, "log-output", Text, "default", "log-outputs"),
     flag(
         Logging,
         "log-level",
@@ -68,7 +68,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "100ms",
         "Report requests that take longer than this to apply.",
     ),
-    older(Observing, "experimental-warning-apply-duration", Duration, "100ms", "warning-apply-duration"),
+    old_name(Observing, "experimental-warning-apply-duration", Duration, "100ms", "warning-apply-duration"),
     flag(
         Observing,
         "warning-unary-request-duration",
@@ -76,7 +76,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "300ms",
         "Log requests that take longer than this, with the time spent in each stage.",
     ),
-    older(
+    old_name(
         Observing,
         "experimental-warning-unary-request-duration",
         Duration,
@@ -91,7 +91,13 @@ pub(super) static FLAGS: &[Flag] = &[
         "false",
         "Send traces over OTLP (gRPC). OTEL_EXPORTER_OTLP_ENDPOINT also enables it.",
     ),
-    older(Observing, "experimental-enable-distributed-tracing", Bool, "false", "enable-distributed-tracing"),
+    old_name(
+        Observing,
+        "experimental-enable-distributed-tracing",
+        Bool,
+        "false",
+        "enable-distributed-tracing",
+    ),
     flag(
         Observing,
         "distributed-tracing-address",
@@ -99,7 +105,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "localhost:4317",
         "HOST:PORT of the trace collector.",
     ),
-    older(
+    old_name(
         Observing,
         "experimental-distributed-tracing-address",
         Text,
@@ -113,7 +119,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "etcd",
         "Service name in traces. The same for all members.",
     ),
-    older(
+    old_name(
         Observing,
         "experimental-distributed-tracing-service-name",
         Text,
@@ -127,7 +133,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "",
         "Instance ID in traces. Different for each member.",
     ),
-    older(
+    old_name(
         Observing,
         "experimental-distributed-tracing-instance-id",
         Text,
@@ -141,7 +147,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "0",
         "Number of requests per million to trace. Requests that clients trace are always included.",
     ),
-    older(
+    old_name(
         Observing,
         "experimental-distributed-tracing-sampling-rate",
         Unsigned,

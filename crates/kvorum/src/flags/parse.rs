@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 
 use crate::flags::settings::{Notice, Origin, Settings};
-use crate::flags::values::{check, nearest, parse_bool, wanted};
+use crate::flags::values::{check, describe_kind, nearest_name, parse_bool};
 use crate::flags::{Flag, Kind, OBSOLETE_FLAGS};
 
 /// What the command line asks for.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Wish {
+pub enum ParsedArgs {
     /// Print the help.
     Help,
     /// Print the version.
@@ -40,65 +40,65 @@ pub enum CommandLineError {
 pub fn parse(
     arguments: impl IntoIterator<Item = String>,
     environment: impl IntoIterator<Item = (String, String)>,
-) -> Result<Wish, CommandLineError> {
+) -> Result<ParsedArgs, CommandLineError> {
     let mut settings = Settings::default();
     let mut version = false;
     let mut words = arguments.into_iter();
     while let Some(word) = words.next() {
-        let (name, attached) = match split(&word)? {
-            Word::Flag { name, attached } => (name, attached),
-            Word::End => match words.next() {
-                Some(word) => return Err(not_a_flag(&word)),
+        let (name, attached) = match parse_argument(&word)? {
+            Argument::Flag { name, attached } => (name, attached),
+            Argument::End => match words.next() {
+                Some(word) => return Err(not_a_flag_error(&word)),
                 None => break,
             },
-            Word::Other => return Err(not_a_flag(&word)),
+            Argument::Other => return Err(not_a_flag_error(&word)),
         };
         match (name, Flag::named(name)) {
             ("version", _) => {
-                version =
-                    parse_bool(attached.unwrap_or("true")).ok_or_else(|| bad_bool("version", attached))?;
+                version = parse_bool(attached.unwrap_or("true"))
+                    .ok_or_else(|| bad_bool_error("version", attached))?;
             }
             (_, Some(flag)) => {
-                let value = value(flag, attached, &mut words)?;
+                let value = read_flag_value(flag, attached, &mut words)?;
                 settings.set(flag, value, Origin::Flag);
             }
-            ("h" | "help", None) => return Ok(Wish::Help),
-            (name, None) => match forgotten(name) {
+            ("h" | "help", None) => return Ok(ParsedArgs::Help),
+            (name, None) => match obsolete_flag(name) {
                 Some(name) => settings.notices.push(Notice::FlagForgotten { name }),
-                None => return Err(not_defined(name)),
+                None => return Err(unknown_flag_error(name)),
             },
         }
     }
     if version {
-        return Ok(Wish::Version);
+        return Ok(ParsedArgs::Version);
     }
     read_environment(&mut settings, environment.into_iter().collect())?;
-    Ok(Wish::Run(settings))
+    Ok(ParsedArgs::Run(settings))
 }
 
-enum Word<'a> {
+enum Argument<'a> {
     Flag { name: &'a str, attached: Option<&'a str> },
     End,
     Other,
 }
 
-fn split(word: &str) -> Result<Word<'_>, CommandLineError> {
+fn parse_argument(word: &str) -> Result<Argument<'_>, CommandLineError> {
     let body = match word {
-        "--" => return Ok(Word::End),
-        "-" => return Ok(Word::Other),
+        "--" => return Ok(Argument::End),
+        "-" => return Ok(Argument::Other),
         _ => match word.strip_prefix("--").or_else(|| word.strip_prefix('-')) {
             Some(body) => body,
-            None => return Ok(Word::Other),
+            None => return Ok(Argument::Other),
         },
     };
     if body.starts_with(['-', '=']) {
-        return Err(usage(format!("bad flag syntax: {word}")));
+        return Err(usage_error(format!("bad flag syntax: {word}")));
     }
     let (name, attached) = body.split_once('=').map_or((body, None), |(name, value)| (name, Some(value)));
-    Ok(Word::Flag { name, attached })
+    Ok(Argument::Flag { name, attached })
 }
 
-fn value(
+fn read_flag_value(
     flag: &Flag,
     attached: Option<&str>,
     words: &mut impl Iterator<Item = String>,
@@ -106,14 +106,16 @@ fn value(
     let value = match (flag.kind, attached) {
         (_, Some(value)) => value.to_owned(),
         (Kind::Bool, None) => "true".to_owned(),
-        (_, None) => words.next().ok_or_else(|| usage(format!("flag needs an argument: -{}", flag.name)))?,
+        (_, None) => {
+            words.next().ok_or_else(|| usage_error(format!("flag needs an argument: -{}", flag.name)))?
+        }
     };
     match check(flag, &value) {
         Ok(()) => Ok(value),
-        Err(_) if flag.kind == Kind::Bool => Err(bad_bool(flag.name, Some(&value))),
+        Err(_) if flag.kind == Kind::Bool => Err(bad_bool_error(flag.name, Some(&value))),
         Err(reason) => Err(CommandLineError::Usage {
             text: format!("invalid value {value:?} for flag -{}: {reason}", flag.name),
-            advice: Some(format!("--{} takes {}.", flag.name, wanted(flag.kind))),
+            advice: Some(format!("--{} takes {}.", flag.name, describe_kind(flag.kind))),
         }),
     }
 }
@@ -129,7 +131,7 @@ fn take_variable(
 ) -> Result<Option<String>, CommandLineError> {
     let Some(value) = variables.remove(name).filter(|value| !value.is_empty()) else { return Ok(None) };
     check(flag, &value).map_err(|reason| {
-        let wanted = wanted(flag.kind);
+        let wanted = describe_kind(flag.kind);
         CommandLineError::Verify(format!("invalid value {value:?} for {name}: {reason}; expected {wanted}"))
     })?;
     Ok(Some(value))
@@ -154,7 +156,7 @@ fn read_environment(
     }
     for name in variables.into_keys().filter(|name| name.starts_with("ETCD_")) {
         let word = name["ETCD_".len()..].to_ascii_lowercase().replace('_', "-");
-        settings.notices.push(match forgotten(&word) {
+        settings.notices.push(match obsolete_flag(&word) {
             Some(name) => Notice::FlagForgotten { name },
             None => Notice::VariableUnknown { name },
         });
@@ -162,26 +164,26 @@ fn read_environment(
     Ok(())
 }
 
-fn forgotten(name: &str) -> Option<&'static str> {
+fn obsolete_flag(name: &str) -> Option<&'static str> {
     OBSOLETE_FLAGS.into_iter().find(|forgotten| *forgotten == name)
 }
 
-fn usage(text: String) -> CommandLineError {
+fn usage_error(text: String) -> CommandLineError {
     CommandLineError::Usage { text, advice: None }
 }
 
-fn not_defined(name: &str) -> CommandLineError {
-    let near = nearest(name, Flag::all().map(|flag| flag.name));
+fn unknown_flag_error(name: &str) -> CommandLineError {
+    let near = nearest_name(name, Flag::all().map(|flag| flag.name));
     CommandLineError::Usage {
         text: format!("flag provided but not defined: -{name}"),
         advice: near.map(|near| format!("Did you mean --{near}?")),
     }
 }
 
-fn not_a_flag(word: &str) -> CommandLineError {
+fn not_a_flag_error(word: &str) -> CommandLineError {
     CommandLineError::Verify(format!("{word:?} is not a valid flag"))
 }
 
-fn bad_bool(name: &str, value: Option<&str>) -> CommandLineError {
-    usage(format!("invalid boolean value {:?} for -{name}: parse error", value.unwrap_or_default()))
+fn bad_bool_error(name: &str, value: Option<&str>) -> CommandLineError {
+    usage_error(format!("invalid boolean value {:?} for -{name}: parse error", value.unwrap_or_default()))
 }

@@ -22,7 +22,9 @@ pub(crate) fn file_wins(name: &str, file: &Settings, all: &Settings) -> bool {
     match name {
         "data-dir" => hides_data(),
         "name" => !file.is_given("data-dir") && hides_data(),
-        "wal-dir" => data_dir(file).join("member").exists() && is_empty(value) && !data_elsewhere(file, all),
+        "wal-dir" => {
+            data_dir(file).join("member").exists() && is_empty_dir(value) && !has_other_data_dir(file, all)
+        }
         "listen-client-urls" | "advertise-client-urls" | "listen-client-http-urls" => {
             has_tls("") && adds_plain_url(wanted, value)
         }
@@ -73,7 +75,7 @@ pub(crate) fn data_dir(settings: &Settings) -> PathBuf {
 
 /// etcd's data in one of its default places, if only the default of our package or image leads away from it, to a directory
 /// without data. `/var/lib/etcd` is the working directory of etcd's image.
-pub(crate) fn overlooked_etcd(settings: &Settings) -> Option<PathBuf> {
+pub(crate) fn ignored_etcd_dir(settings: &Settings) -> Option<PathBuf> {
     if !matches!(settings.origin("data-dir"), Origin::Package(_))
         || data_dir(settings).join("member").exists()
     {
@@ -87,12 +89,12 @@ pub(crate) fn overlooked_etcd(settings: &Settings) -> Option<PathBuf> {
 }
 
 /// Whether the variables name other data that exists, and so stay in force.
-fn data_elsewhere(file: &Settings, all: &Settings) -> bool {
+fn has_other_data_dir(file: &Settings, all: &Settings) -> bool {
     data_dir(all) != data_dir(file) && data_dir(all).join("member").exists()
 }
 
-fn is_empty(folder: &str) -> bool {
-    folder::is_free(Path::new(folder)).unwrap_or(true)
+fn is_empty_dir(folder: &str) -> bool {
+    folder::is_empty_dir(Path::new(folder)).unwrap_or(true)
 }
 
 /// Whether `urls` has a URL without TLS that `known` lacks.

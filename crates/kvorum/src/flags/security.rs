@@ -2,7 +2,7 @@
 
 use crate::flags::Kind::{Bool, Text, Unsigned};
 use crate::flags::Section::Security;
-use crate::flags::{Flag, SECONDS, flag, ignored, older};
+use crate::flags::{Flag, SECONDS, flag, ignored, old_name};
 
 pub(super) static FLAGS: &[Flag] = &[
     flag(
@@ -150,7 +150,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "false",
         "Do not check that the certificate of a member matches the address that it connects from.",
     ),
-    older(
+    old_name(
         Security,
         "experimental-peer-skip-client-san-verification",
         Bool,
@@ -179,6 +179,6 @@ pub(super) static FLAGS: &[Flag] = &[
         "",
         "Maximum TLS version: TLS1.2 or TLS1.3. Default: the newest.",
     ),
-    older(Security, "ca-file", Text, "", "trusted-ca-file"),
-    older(Security, "peer-ca-file", Text, "", "peer-trusted-ca-file"),
+    old_name(Security, "ca-file", Text, "", "trusted-ca-file"),
+    old_name(Security, "peer-ca-file", Text, "", "peer-trusted-ca-file"),
 ];

@@ -124,7 +124,7 @@ impl Settings {
     }
 
     /// A setting that is given under two names by the same kind of source: the old name and the new one.
-    pub fn twice(&self) -> Option<(&'static str, &'static str)> {
+    pub fn duplicate_names(&self) -> Option<(&'static str, &'static str)> {
         self.given.iter().find_map(|(older, (value, origin))| match Flag::named(older)?.effect {
             Effect::Older(newer) => {
                 let (other_value, other) = self.given.get(newer)?;

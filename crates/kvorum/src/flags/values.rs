@@ -12,7 +12,7 @@ use crate::flags::{Flag, Kind};
 /// Minimum similarity, from 0 to 1, for suggesting a known name.
 const SIMILARITY_MIN: f64 = 0.75;
 /// Units of sizes, in bytes: `KB` is 1000, `KiB` is 1024, and `K` is the same as `KiB`.
-const SIZES: [(&str, u64); 17] = [
+const SIZE_UNITS: [(&str, u64); 17] = [
     ("B", 1),
     ("K", 1 << 10),
     ("Ki", 1 << 10),
@@ -70,7 +70,7 @@ pub(crate) fn parse_bytes(word: &str) -> Option<u64> {
     }
     let split = word.find(|c: char| !c.is_ascii_digit() && c != '.')?;
     let (number, unit) = word.split_at(split);
-    let (_, scale) = SIZES.iter().find(|(name, _)| *name == unit.trim_start())?;
+    let (_, scale) = SIZE_UNITS.iter().find(|(name, _)| *name == unit.trim_start())?;
     if let Ok(number) = number.parse::<u64>() {
         return number.checked_mul(*scale);
     }
@@ -134,7 +134,7 @@ pub(crate) fn parse_urls(list: &str) -> Result<Vec<MemberUrl>, UrlError> {
 }
 
 /// The known name that is most similar to `word`.
-pub(crate) fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub(crate) fn nearest_name<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let word = word.to_ascii_lowercase().replace('_', "-");
     let likeness = |name: &'a str| (strsim::jaro_winkler(&word, name), name);
     let best = known.map(likeness).max_by(|one, other| one.0.total_cmp(&other.0))?;
@@ -142,7 +142,7 @@ pub(crate) fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> O
 }
 
 /// Describes the valid values of a kind, for error messages.
-pub(crate) fn wanted(kind: Kind) -> String {
+pub(crate) fn describe_kind(kind: Kind) -> String {
     match kind {
         Kind::Text => "a string".to_owned(),
         Kind::Bool => "true or false".to_owned(),
@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_have_units_or_not() {
+    fn sizes_parse_with_and_without_units() {
         for (word, expect) in [
             ("8589934592", Some(8 << 30)),
             ("8GiB", Some(8 << 30)),
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn times_have_days_and_weeks_beside_what_go_has() {
+    fn durations_accept_go_units_days_and_weeks() {
         for (word, expect_s) in [
             ("1d", Some(86_400)),
             ("1w", Some(604_800)),

@@ -13,11 +13,11 @@ use tracing::warn;
 use crate::config::CHECKED;
 use crate::flags::Kind::{self, Bool, SignedBytes, Text, Unsigned};
 use crate::flags::values::{
-    check, nearest, parse_bool, parse_signed_bytes, parse_time, parse_unsigned, wanted,
+    check, describe_kind, nearest_name, parse_bool, parse_signed_bytes, parse_time, parse_unsigned,
 };
 use crate::flags::{Effect, Flag, Section};
 
-const LISTS: [&str; 2] = ["endpoints", "listen-cipher-suites"];
+const LIST_FLAGS: [&str; 2] = ["endpoints", "listen-cipher-suites"];
 
 const fn flag(name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
     Flag { name, section: Section::Clustering, kind, default, help, effect: Effect::Honoured }
@@ -27,7 +27,7 @@ const fn without_effect(name: &'static str, kind: Kind, default: &'static str, e
     Flag { effect, ..flag(name, kind, default, "") }
 }
 
-const COMMON: &[Flag] = &[
+const COMMON_FLAGS: &[Flag] = &[
     flag("listen-addr", Text, "127.0.0.1:23790", "Address for clients."),
     flag("endpoints", Text, "127.0.0.1:2379", "Comma-separated client endpoints of the members."),
     flag("discovery-srv", Text, "", "Domain whose SRV records name the endpoints."),
@@ -36,7 +36,7 @@ const COMMON: &[Flag] = &[
     flag("metrics-addr", Text, "", "URL of a port for metrics and health."),
 ];
 
-const GATEWAY: &[Flag] = &[
+const GATEWAY_FLAGS: &[Flag] = &[
     flag("trusted-ca-file", Text, "", "CA that must have signed the certificates of discovered endpoints."),
     flag(
         "retry-delay",
@@ -46,7 +46,7 @@ const GATEWAY: &[Flag] = &[
     ),
 ];
 
-const GRPC_PROXY: &[Flag] = &[
+const GRPC_PROXY_FLAGS: &[Flag] = &[
     flag(
         "endpoints-auto-sync-interval",
         Kind::Duration,
@@ -153,7 +153,7 @@ pub(crate) enum ArgumentError {
 
 impl Command {
     fn flags(self) -> impl Iterator<Item = &'static Flag> {
-        COMMON.iter().chain(if self == Self::Gateway { GATEWAY } else { GRPC_PROXY })
+        COMMON_FLAGS.iter().chain(if self == Self::Gateway { GATEWAY_FLAGS } else { GRPC_PROXY_FLAGS })
     }
 
     pub(crate) fn help(self) -> String {
@@ -185,7 +185,7 @@ impl Command {
                 word => word.split_once('=').map_or((word, None), |(name, value)| (name, Some(value))),
             };
             let Some(flag) = self.flags().find(|flag| Some(flag.name) == name.strip_prefix("--")) else {
-                let near = nearest(name.trim_start_matches('-'), self.flags().map(|flag| flag.name));
+                let near = nearest_name(name.trim_start_matches('-'), self.flags().map(|flag| flag.name));
                 let advice = near.map(|near| format!("; did you mean --{near}?")).unwrap_or_default();
                 return Err(ArgumentError::Unknown(name.to_owned(), advice));
             };
@@ -195,10 +195,10 @@ impl Command {
                 None => words.next().ok_or(ArgumentError::NoValue(flag.name))?,
             };
             if check(flag, value).is_err() {
-                let (value, wanted) = (value.to_owned(), wanted(flag.kind));
+                let (value, wanted) = (value.to_owned(), describe_kind(flag.kind));
                 return Err(ArgumentError::Value { flag: flag.name, value, wanted });
             }
-            let earlier = given.remove(flag.name).filter(|_| LISTS.contains(&flag.name));
+            let earlier = given.remove(flag.name).filter(|_| LIST_FLAGS.contains(&flag.name));
             given.insert(
                 flag.name,
                 earlier.map_or_else(|| value.to_owned(), |earlier| format!("{earlier},{value}")),
@@ -206,7 +206,7 @@ impl Command {
         }
         let options = Options { command: self, given };
         for flag in self.flags() {
-            if let (Effect::Refused(reason), true) = (flag.effect, options.differs(flag)) {
+            if let (Effect::Refused(reason), true) = (flag.effect, options.is_changed(flag)) {
                 return Err(ArgumentError::Refused(flag.name, reason));
             }
         }
@@ -236,7 +236,7 @@ impl Options {
         Some(self.text(name)).filter(|path| !path.is_empty()).map(PathBuf::from)
     }
 
-    pub(crate) fn yes(&self, name: &str) -> bool {
+    pub(crate) fn is_true(&self, name: &str) -> bool {
         parse_bool(self.text(name)) == Some(true)
     }
 
@@ -250,7 +250,7 @@ impl Options {
     }
 
     /// `None` if it is zero.
-    pub(super) fn time(&self, name: &str) -> Option<Duration> {
+    pub(super) fn duration(&self, name: &str) -> Option<Duration> {
         Some(parse_time(self.text(name)).expect(CHECKED)).filter(|time| !time.is_zero())
     }
 
@@ -264,13 +264,13 @@ impl Options {
     }
 
     pub(super) fn warn_if_given(&self, names: &[&str], reason: &str) {
-        for flag in self.command.flags().filter(|flag| names.contains(&flag.name) && self.differs(flag)) {
+        for flag in self.command.flags().filter(|flag| names.contains(&flag.name) && self.is_changed(flag)) {
             warn!({ "flag-name" } = flag.name, reason, "flag has no effect");
         }
     }
 
-    fn differs(&self, flag: &Flag) -> bool {
-        if flag.kind == Bool { self.yes(flag.name) } else { self.text(flag.name) != flag.default }
+    fn is_changed(&self, flag: &Flag) -> bool {
+        if flag.kind == Bool { self.is_true(flag.name) } else { self.text(flag.name) != flag.default }
     }
 }
 
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_are_valid() {
+    fn proxy_flag_defaults_are_valid() {
         for flag in Command::Gateway.flags().chain(Command::GrpcProxy.flags()) {
             assert_eq!(check(flag, flag.default), Ok(()), "{}", flag.name);
         }
@@ -295,12 +295,12 @@ mod tests {
         let words = "--namespace a start --endpoints=a:1,b:1 --debug --endpoints c:1 --namespace=b --dial-keepalive-time 0";
         let options = parse(words).expect("valid").expect("it starts");
         assert_eq!(options.list("endpoints").collect::<Vec<_>>(), ["a:1", "b:1", "c:1"]);
-        assert_eq!((options.text("namespace"), options.yes("debug")), ("b", true));
-        assert_eq!(options.time("dial-keepalive-time"), None);
+        assert_eq!((options.text("namespace"), options.is_true("debug")), ("b", true));
+        assert_eq!(options.duration("dial-keepalive-time"), None);
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn errors_name_the_invalid_argument() {
         for (words, expect) in [
             ("start --endpoint=a", "unknown flag: --endpoint; did you mean --endpoints?"),
             ("start --debug false", "unexpected argument \"false\""),

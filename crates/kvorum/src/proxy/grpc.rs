@@ -7,12 +7,12 @@ use std::time::Duration;
 use ::proxy::{GrpcProxy, Port, Registration};
 use client::{Tls, TlsFiles};
 use telemetry::Registry;
-use tls::{Allowed, Pair, Protocol, Rules, ServerSettings, Side, Trust, Version};
+use tls::{AllowedNames, CertPair, ClientCertPolicy, PortKind, Protocol, ServerSettings, Trust, Version};
 use tracing::{info, warn};
 
-use crate::config::tls::{BadFlags, SecurityError};
+use crate::config::tls::{SecurityError, TlsFlagError};
 use crate::proxy::flags::Options;
-use crate::proxy::{Running, StartError, common_name, keep_current};
+use crate::proxy::{RunningProxy, StartError, common_name, spawn_tls_reload};
 
 /// The limits of TLS handshakes, as in a member.
 const HANDSHAKES_MAX: usize = 2048;
@@ -21,31 +21,31 @@ const YEAR: Duration = Duration::from_hours(365 * 24);
 /// The year of a certificate's dates has four digits.
 const VALIDITY_YEARS_MAX: u64 = 1000;
 
-pub(crate) async fn start(options: &Options) -> Result<Running, StartError> {
+pub(crate) async fn start(options: &Options) -> Result<RunningProxy, StartError> {
     let (registry, address) = (Registry::new(), options.text("listen-addr"));
     let listener = options.bind("listen-addr", address).await?;
     let mut proxy = GrpcProxy::new(options.endpoints(listener.local_addr()?)?);
     proxy.client = client_config(options)?;
     proxy.has_certificate = options.path("cert").is_some();
-    proxy.pings_when_idle = options.yes("permit-without-stream");
-    proxy.sync_interval = options.time("endpoints-auto-sync-interval");
+    proxy.pings_when_idle = options.is_true("permit-without-stream");
+    proxy.sync_interval = options.duration("endpoints-auto-sync-interval");
     options.text("namespace").clone_into(&mut proxy.namespace);
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let url = Some(options.text("advertise-client-url")).filter(|url| !url.is_empty());
     proxy.advertised = url.map(|url| (host.trim().to_owned(), url.to_owned()));
     proxy.registration = registration(options)?;
     let tls = server_tls(options, &registry)?;
-    keep_current(tls.as_ref());
+    spawn_tls_reload(tls.as_ref());
     let defaults = gateway::Limits::default();
     let streams_max = u32::try_from(options.number("max-concurrent-streams")).unwrap_or(u32::MAX);
     let limits = gateway::Limits {
         streams_max: if streams_max == 0 { defaults.streams_max } else { streams_max },
-        ping_after: options.time("grpc-keepalive-interval").unwrap_or(YEAR),
-        ping_time_max: options.time("grpc-keepalive-timeout").unwrap_or(defaults.ping_time_max),
+        ping_after: options.duration("grpc-keepalive-interval").unwrap_or(YEAR),
+        ping_time_max: options.duration("grpc-keepalive-timeout").unwrap_or(defaults.ping_time_max),
         ..defaults
     };
-    let running = Running::new(&registry, &limits)?;
-    let monitor = options.monitor(tls.as_ref()).await?;
+    let running = RunningProxy::new(&registry, &limits)?;
+    let monitor = options.metrics_port(tls.as_ref()).await?;
     proxy.start(&running.server, Port::new(listener, tls), monitor).await?;
     info!(address, "listening for gRPC proxy client requests");
     info!(address, "started gRPC proxy");
@@ -55,18 +55,18 @@ pub(crate) async fn start(options: &Options) -> Result<Running, StartError> {
 fn registration(options: &Options) -> Result<Option<Registration>, StartError> {
     match (options.text("resolver-prefix"), options.number("resolver-ttl")) {
         ("", 0) => Ok(None),
-        ("", _) => Err(options.invalid("resolver-prefix", "--resolver-ttl requires it")),
-        (_, 0) => Err(options.invalid("resolver-ttl", "--resolver-prefix requires at least 1")),
+        ("", _) => Err(options.value_error("resolver-prefix", "--resolver-ttl requires it")),
+        (_, 0) => Err(options.value_error("resolver-ttl", "--resolver-prefix requires at least 1")),
         _ if options.text("advertise-client-url").is_empty() => {
-            Err(options.invalid("advertise-client-url", "--resolver-prefix requires it"))
+            Err(options.value_error("advertise-client-url", "--resolver-prefix requires it"))
         }
         (prefix, ttl) => Ok(Some(Registration::new(prefix.to_owned(), Duration::from_secs(ttl)))),
     }
 }
 
 fn client_config(options: &Options) -> Result<client::Config, StartError> {
-    let (pair, blindly) = (pair(options, "cert", "key")?, options.yes("insecure-skip-tls-verify"));
-    if let Some(Pair { cert, .. }) = &pair
+    let (pair, blindly) = (key_pair(options, "cert", "key")?, options.is_true("insecure-skip-tls-verify"));
+    if let Some(CertPair { cert, .. }) = &pair
         && let Some(name) = common_name(cert)?
     {
         return Err(StartError::CommonName { name, file: cert.clone() });
@@ -74,7 +74,7 @@ fn client_config(options: &Options) -> Result<client::Config, StartError> {
     if blindly {
         warn!("--insecure-skip-tls-verify was given; the certificates of members are not verified");
     }
-    let pair = pair.map(|Pair { cert, key }| (cert, key));
+    let pair = pair.map(|CertPair { cert, key }| (cert, key));
     let files = TlsFiles { cacert: options.path("cacert"), pair, blindly, server_name: None };
     let prefers_tls = files != TlsFiles::default();
     let tls = match Tls::new(&files) {
@@ -86,8 +86,8 @@ fn client_config(options: &Options) -> Result<client::Config, StartError> {
     Ok(client::Config {
         tls,
         prefers_tls,
-        keepalive_time: options.time("dial-keepalive-time").unwrap_or_default(),
-        keepalive_timeout: options.time("dial-keepalive-timeout").unwrap_or(defaults.keepalive_timeout),
+        keepalive_time: options.duration("dial-keepalive-time").unwrap_or_default(),
+        keepalive_timeout: options.duration("dial-keepalive-timeout").unwrap_or(defaults.keepalive_timeout),
         request_bytes_max: options.bytes("max-send-bytes").unwrap_or(defaults.request_bytes_max),
         reply_bytes_max: options.bytes("max-recv-bytes").unwrap_or(defaults.reply_bytes_max),
         ..defaults
@@ -95,8 +95,8 @@ fn client_config(options: &Options) -> Result<client::Config, StartError> {
 }
 
 fn server_tls(options: &Options, registry: &Registry) -> Result<Option<Arc<tls::Server>>, StartError> {
-    let (given, trusted) = (pair(options, "cert-file", "key-file")?, options.path("trusted-ca-file"));
-    if given.is_some() || !options.yes("auto-tls") {
+    let (given, trusted) = (key_pair(options, "cert-file", "key-file")?, options.path("trusted-ca-file"));
+    if given.is_some() || !options.is_true("auto-tls") {
         options.warn_if_given(
             &["auto-tls", "self-signed-cert-validity", "data-dir"],
             "no certificate is generated",
@@ -105,12 +105,12 @@ fn server_tls(options: &Options, registry: &Registry) -> Result<Option<Arc<tls::
     if trusted.is_none() {
         options.warn_if_given(&["client-crl-file"], "--trusted-ca-file is not set");
     }
-    let protocol = protocol(options).map_err(BadFlags::from)?;
+    let protocol = tls_protocol(options).map_err(TlsFlagError::from)?;
     let pair = match given {
         Some(pair) => pair,
-        None if options.yes("auto-tls") => generate(options)?,
+        None if options.is_true("auto-tls") => generate_cert(options)?,
         None if trusted.is_some() => {
-            return Err(options.invalid("cert-file", "--trusted-ca-file requires it"));
+            return Err(options.value_error("cert-file", "--trusted-ca-file requires it"));
         }
         None => {
             let flags = ["listen-cipher-suites", "tls-min-version", "tls-max-version"];
@@ -118,15 +118,15 @@ fn server_tls(options: &Options, registry: &Registry) -> Result<Option<Arc<tls::
             return Ok(None);
         }
     };
-    let rules = trusted.map(|file| Rules {
+    let rules = trusted.map(|file| ClientCertPolicy {
         trust: Trust::File(file),
         crl: options.path("client-crl-file"),
-        allowed: Allowed::All,
+        allowed: AllowedNames::All,
         from_own_address: false,
         names_callers: false,
     });
     let settings = ServerSettings {
-        side: Side::Client,
+        side: PortKind::Client,
         pair,
         rules,
         protocol,
@@ -137,10 +137,10 @@ fn server_tls(options: &Options, registry: &Registry) -> Result<Option<Arc<tls::
     Ok(Some(tls::Server::new(settings, registry)?))
 }
 
-fn generate(options: &Options) -> Result<Pair, StartError> {
+fn generate_cert(options: &Options) -> Result<CertPair, StartError> {
     let years = options.number("self-signed-cert-validity").min(VALIDITY_YEARS_MAX);
     if years == 0 {
-        return Err(BadFlags::NoValidity.into());
+        return Err(TlsFlagError::NoValidity.into());
     }
     let host =
         options.text("listen-addr").rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']));
@@ -149,7 +149,7 @@ fn generate(options: &Options) -> Result<Pair, StartError> {
     Ok(tls::self_signed(&folder, &hosts, YEAR * years as u32)?)
 }
 
-fn protocol(options: &Options) -> Result<Protocol, tls::ProtocolError> {
+fn tls_protocol(options: &Options) -> Result<Protocol, tls::ProtocolError> {
     let version = |flag, default| match options.text(flag) {
         "" => Ok(default),
         word => word.parse::<Version>(),
@@ -159,10 +159,10 @@ fn protocol(options: &Options) -> Result<Protocol, tls::ProtocolError> {
     Protocol::new(min, max, &options.list("listen-cipher-suites").collect::<Vec<_>>())
 }
 
-fn pair(options: &Options, cert: &str, key: &str) -> Result<Option<Pair>, SecurityError> {
+fn key_pair(options: &Options, cert: &str, key: &str) -> Result<Option<CertPair>, SecurityError> {
     match (options.path(cert), options.path(key)) {
         (None, None) => Ok(None),
-        (Some(cert), Some(key)) => Ok(Some(Pair { cert, key })),
+        (Some(cert), Some(key)) => Ok(Some(CertPair { cert, key })),
         _ => Err(SecurityError::Half {
             key: options.text(key).to_owned(),
             cert: options.text(cert).to_owned(),

@@ -16,18 +16,18 @@ use client::{Endpoint, EndpointError};
 use telemetry::Registry;
 use tokio::net::TcpListener;
 
-use crate::config::tls::{BadFlags, SecurityError};
+use crate::config::tls::{SecurityError, TlsFlagError};
 use crate::flags::values::parse_urls;
 use crate::proxy::flags::Options;
 use crate::runtime::listen::{ListenError, listen};
 use crate::runtime::rlimit;
-use crate::runtime::workers::Lanes;
+use crate::runtime::workers::Workers;
 
 /// Maximum number of threads that serve clients.
-const LANES_MAX: usize = 8;
+const WORKERS_MAX: usize = 8;
 /// How often changed certificates are read without a handshake, and how often their expiry is checked.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
-const INSPECT_INTERVAL: Duration = Duration::from_hours(24);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_hours(24);
 
 /// Why a proxy does not start.
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +58,7 @@ pub(crate) enum StartError {
     #[error(transparent)]
     Security(#[from] SecurityError),
     #[error(transparent)]
-    SecurityFlags(#[from] BadFlags),
+    SecurityFlags(#[from] TlsFlagError),
     #[error(transparent)]
     Tls(#[from] tls::TlsError),
     #[error(transparent)]
@@ -66,28 +66,28 @@ pub(crate) enum StartError {
 }
 
 /// A proxy with its threads. Dropping it closes its connections.
-pub(crate) struct Running {
+pub(crate) struct RunningProxy {
     pub(crate) server: Server,
-    _lanes: Lanes,
+    _workers: Workers,
 }
 
-impl Running {
+impl RunningProxy {
     fn new(registry: &Registry, limits: &gateway::Limits) -> io::Result<Self> {
-        let count = thread::available_parallelism().map_or(2, usize::from).min(LANES_MAX);
-        let lanes = Lanes::start((0..count).map(|number| format!("lane-{number}")))?;
+        let count = thread::available_parallelism().map_or(2, usize::from).min(WORKERS_MAX);
+        let lanes = Workers::start((0..count).map(|number| format!("lane-{number}")))?;
         // A client may need a second descriptor, for its connection to a member.
-        let connections_max = limits.connections_max.min(rlimit::for_clients() / 2);
+        let connections_max = limits.connections_max.min(rlimit::client_files_max() / 2);
         // A member's windows are made for its queue of uploads, which a proxy does not have.
         let (stream_window_bytes, connection_window_bytes) = (1 << 20, 16 << 20);
         let limits =
             gateway::Limits { connections_max, stream_window_bytes, connection_window_bytes, ..*limits };
         let server = Server::new(lanes.handles(), registry, limits);
-        Ok(Self { server, _lanes: lanes })
+        Ok(Self { server, _workers: lanes })
     }
 }
 
 impl Options {
-    fn invalid(&self, flag: &'static str, reason: &(impl ToString + ?Sized)) -> StartError {
+    fn value_error(&self, flag: &'static str, reason: &(impl ToString + ?Sized)) -> StartError {
         StartError::Value { flag, value: self.text(flag).to_owned(), reason: reason.to_string() }
     }
 
@@ -95,20 +95,20 @@ impl Options {
     async fn bind(&self, flag: &'static str, address: &str) -> Result<TcpListener, StartError> {
         let all = if address.starts_with(':') { "0.0.0.0" } else { "" };
         let urls =
-            parse_urls(&format!("http://{all}{address}")).map_err(|error| self.invalid(flag, &error))?;
+            parse_urls(&format!("http://{all}{address}")).map_err(|error| self.value_error(flag, &error))?;
         let mut listening = listen(&urls, flag, false).await?;
-        Ok(listening.pop().ok_or_else(|| self.invalid(flag, "it must be host:port"))?.listener)
+        Ok(listening.pop().ok_or_else(|| self.value_error(flag, "it must be host:port"))?.listener)
     }
 
     /// The port of `--metrics-addr`, if it is set.
-    async fn monitor(&self, tls: Option<&Arc<tls::Server>>) -> Result<Option<Port>, StartError> {
+    async fn metrics_port(&self, tls: Option<&Arc<tls::Server>>) -> Result<Option<Port>, StartError> {
         const FLAG: &str = "metrics-addr";
         let (tls, address) = match (self.text(FLAG).split_once("://"), tls) {
             _ if self.text(FLAG).is_empty() => return Ok(None),
             (Some(("http", address)), _) => (None, address),
             (Some(("https", address)), Some(tls)) => (Some(Arc::clone(tls)), address),
             _ => {
-                return Err(self.invalid(
+                return Err(self.value_error(
                     FLAG,
                     "it must be an http URL, or an https URL if the proxy has a certificate",
                 ));
@@ -122,7 +122,7 @@ impl Options {
         let mut endpoints = Endpoints::new(given, own);
         let (domain, suffix) = (self.text("discovery-srv"), self.text("discovery-srv-name"));
         endpoints.srv = (!domain.is_empty()).then(|| (domain.to_owned(), suffix.to_owned()));
-        endpoints.accepts_insecure = self.yes("insecure-discovery");
+        endpoints.accepts_insecure = self.is_true("insecure-discovery");
         if domain.is_empty() {
             self.warn_if_given(&["discovery-srv-name", "insecure-discovery"], "--discovery-srv is not set");
         }
@@ -138,16 +138,16 @@ fn common_name(file: &Path) -> Result<Option<String>, tls::TlsError> {
 }
 
 /// Applies revocation lists to open connections, and warns before the certificate expires.
-fn keep_current(tls: Option<&Arc<tls::Server>>) {
+fn spawn_tls_reload(tls: Option<&Arc<tls::Server>>) {
     let Some(tls) = tls.cloned() else { return };
     tokio::spawn(async move {
         let mut inspected = tokio::time::Instant::now();
         loop {
             tokio::time::sleep(RELOAD_INTERVAL).await;
             tls.reload();
-            if inspected.elapsed() >= INSPECT_INTERVAL {
+            if inspected.elapsed() >= EXPIRY_CHECK_INTERVAL {
                 inspected = tokio::time::Instant::now();
-                tls.inspect();
+                tls.check_expiry();
             }
         }
     });

@@ -2,13 +2,13 @@
 
 use ::proxy::{Port, TcpProxy};
 use telemetry::Registry;
-use tls::{Allowed, ClientSettings, Protocol, Side, Trust};
+use tls::{AllowedNames, ClientSettings, PortKind, Protocol, Trust};
 use tracing::info;
 
 use crate::proxy::flags::Options;
-use crate::proxy::{Running, StartError};
+use crate::proxy::{RunningProxy, StartError};
 
-pub(crate) async fn start(options: &Options) -> Result<Running, StartError> {
+pub(crate) async fn start(options: &Options) -> Result<RunningProxy, StartError> {
     let (registry, address) = (Registry::new(), options.text("listen-addr"));
     let listener = options.bind("listen-addr", address).await?;
     let mut endpoints = options.endpoints(listener.local_addr()?)?;
@@ -19,19 +19,19 @@ pub(crate) async fn start(options: &Options) -> Result<Running, StartError> {
         );
     } else if let Some(file) = options.path("trusted-ca-file") {
         let settings = ClientSettings {
-            side: Side::Client,
+            side: PortKind::Client,
             pair: None,
             trust: Trust::File(file),
-            allowed: Allowed::All,
+            allowed: AllowedNames::All,
             server_name: None,
             protocol: Protocol::default(),
             inside: Vec::new(),
         };
         endpoints.verifier = Some(tls::Client::new(settings, &registry)?);
     }
-    let running = Running::new(&registry, &gateway::Limits::default())?;
-    let proxy = TcpProxy::new(endpoints, options.time("retry-delay").unwrap_or_default());
-    proxy.start(&running.server, Port::new(listener, None), options.monitor(None).await?).await?;
+    let running = RunningProxy::new(&registry, &gateway::Limits::default())?;
+    let proxy = TcpProxy::new(endpoints, options.duration("retry-delay").unwrap_or_default());
+    proxy.start(&running.server, Port::new(listener, None), options.metrics_port(None).await?).await?;
     info!(address, "ready to proxy client requests");
     Ok(running)
 }

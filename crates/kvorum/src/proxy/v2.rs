@@ -6,21 +6,21 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ::proxy::{ClusterFile, Port, V2Proxy};
-use bootstrap::{BootstrapError, DiscoveryError, Source};
+use bootstrap::{BootstrapError, ClusterSource, DiscoveryError};
 use members::InitialCluster;
 use telemetry::Registry;
 use tracing::{info, warn};
 
 use crate::config::discovery::Discovery;
-use crate::config::{Config, time, yes};
+use crate::config::{Config, bool_flag, duration_flag};
 use crate::flags::settings::{Notice, Origin, Settings};
 use crate::flags::{Effect, Flag};
-use crate::proxy::{Running, StartError, common_name, keep_current};
+use crate::proxy::{RunningProxy, StartError, common_name, spawn_tls_reload};
 use crate::runtime::launch::LaunchError;
 use crate::runtime::listen::{listen_to_clients, ports};
 
 /// The flags that a proxy uses, and the beginnings of the names of others.
-const USED: [&str; 26] = [
+const USED_FLAGS: [&str; 26] = [
     "auto-tls",
     "cert-file",
     "cipher-suites",
@@ -80,7 +80,7 @@ impl Role {
         let log = Some(settings.value("wal-dir")).filter(|path| !path.is_empty());
         let log = log.map_or_else(|| data_dir.join("member/wal"), PathBuf::from);
         let was_member = log.read_dir().is_ok_and(|mut files| files.next().is_some());
-        let was_proxy = ClusterFile::of(&data_dir).exists();
+        let was_proxy = ClusterFile::in_data_dir(&data_dir).exists();
         let is_wanted = settings.value("proxy") != "off";
         let falls_back =
             settings.value("discovery-fallback") == "proxy" && !settings.value("discovery").is_empty();
@@ -115,20 +115,21 @@ impl Options {
         let peer_certificate = path("peer-client-cert-file").or_else(|| path("peer-cert-file"));
         let has_peer_tls = peer_certificate.is_some()
             || path("peer-trusted-ca-file").is_some()
-            || yes(settings, "peer-auto-tls");
-        let uses_peer_tls = has_peer_tls && path("cert-file").is_none() && !yes(settings, "auto-tls");
-        let is_used =
-            |name: &str| USED.contains(&name) || USED_PREFIXES.iter().any(|start| name.starts_with(start));
+            || bool_flag(settings, "peer-auto-tls");
+        let uses_peer_tls = has_peer_tls && path("cert-file").is_none() && !bool_flag(settings, "auto-tls");
+        let is_used = |name: &str| {
+            USED_FLAGS.contains(&name) || USED_PREFIXES.iter().any(|start| name.starts_with(start))
+        };
         let honoured = Flag::all().filter(|flag| matches!(flag.effect, Effect::Honoured));
         let given = honoured
             .filter(|flag| !matches!(settings.origin(flag.name), Origin::Default | Origin::Package(_)));
         Self {
             is_readonly: settings.value("proxy") == "readonly",
-            failure_wait: time(settings, "proxy-failure-wait"),
-            refresh_interval: time(settings, "proxy-refresh-interval"),
-            dial_timeout: time(settings, "proxy-dial-timeout"),
-            write_timeout: time(settings, "proxy-write-timeout"),
-            read_timeout: time(settings, "proxy-read-timeout"),
+            failure_wait: duration_flag(settings, "proxy-failure-wait"),
+            refresh_interval: duration_flag(settings, "proxy-refresh-interval"),
+            dial_timeout: duration_flag(settings, "proxy-dial-timeout"),
+            write_timeout: duration_flag(settings, "proxy-write-timeout"),
+            read_timeout: duration_flag(settings, "proxy-read-timeout"),
             uses_peer_tls,
             certificate: if uses_peer_tls { peer_certificate } else { path("cert-file") },
             unused: given.map(|flag| flag.name).filter(|name| !is_used(name)).collect(),
@@ -148,19 +149,19 @@ pub(crate) async fn start(
     options: &Options,
     config: &Config,
     discovery: &Discovery,
-) -> Result<Running, StartError> {
+) -> Result<RunningProxy, StartError> {
     info!({ "data-dir" } = %config.data_dir.display(), readonly = options.is_readonly, "v2 API proxy starting");
     for name in &options.unused {
         warn!({ "flag-name" } = name, reason = "this is a proxy", "flag has no effect");
     }
     let (registry, folder) = (Registry::new(), config.data_dir.join("proxy"));
-    let file = ClusterFile::of(&config.data_dir);
+    let file = ClusterFile::in_data_dir(&config.data_dir);
     let known = file.open()?;
     let urls = [&config.listen_client_urls[..], &config.listen_client_http_urls].concat();
     let all_urls = [&urls[..], &config.listen_metrics_urls].concat();
-    config.client_security.tell_of_what_is_ignored(&urls);
+    config.client_security.warn_of_ignored(&urls);
     let tls = config.client_security.server(&all_urls, &folder, &registry)?;
-    keep_current(tls.as_ref());
+    spawn_tls_reload(tls.as_ref());
     let bind = async |urls, flag| {
         let listening = ports(listen_to_clients(urls, flag, config.reuse_port).await?, tls.as_ref());
         Ok::<_, StartError>(
@@ -191,7 +192,7 @@ pub(crate) async fn start(
         config.client_security.client(&all_urls, &folder, None, &registry)?
     };
     options.certificate.as_deref().map(warn_of_common_name).transpose()?;
-    let running = Running::new(&registry, &config.gateway_limits)?;
+    let running = RunningProxy::new(&registry, &config.gateway_limits)?;
     proxy.start(&running.server, clients, monitors).await;
     for url in &urls {
         info!(host = %url, "v2 proxy started listening on client requests");
@@ -211,15 +212,17 @@ fn warn_of_common_name(file: &Path) -> Result<(), tls::TlsError> {
     Ok(())
 }
 
-async fn initial_peer_urls(source: &Source, discovery: &Discovery) -> Result<Vec<String>, StartError> {
+async fn initial_peer_urls(source: &ClusterSource, discovery: &Discovery) -> Result<Vec<String>, StartError> {
     let list = match source {
-        Source::List(list) => list.clone(),
-        Source::Discovery(url) => bootstrap::registered(url, discovery.proxy.as_deref()).await?,
-        Source::Srv { domain, suffix } => {
+        ClusterSource::List(list) => list.clone(),
+        ClusterSource::Discovery(url) => {
+            bootstrap::discovered_members(url, discovery.proxy.as_deref()).await?
+        }
+        ClusterSource::Srv { domain, suffix } => {
             let records = client::srv_records("etcd-server", domain, suffix).await?;
             return Ok(records.into_iter().map(|record| record.url).collect());
         }
-        Source::Alone => return Err(StartError::NoMembers),
+        ClusterSource::Alone => return Err(StartError::NoMembers),
     };
     let cluster = InitialCluster::parse(&list).map_err(|error| StartError::Value {
         flag: "initial-cluster",

@@ -35,10 +35,10 @@ const CONNECTION_TIME_MAX: Duration = Duration::from_secs(5);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Further responses by their path.
-pub(crate) type Pages = Arc<dyn Fn(&str) -> Option<Page> + Send + Sync>;
+pub(crate) type Routes = Arc<dyn Fn(&str) -> Option<RouteResponse> + Send + Sync>;
 
 /// A successful response.
-pub(crate) struct Page {
+pub(crate) struct RouteResponse {
     pub(crate) cluster: ClusterId,
     pub(crate) content_type: &'static str,
     pub(crate) body: Bytes,
@@ -76,7 +76,7 @@ pub async fn serve(ports: &[Port]) {
 }
 
 /// Like [`serve`], with further pages.
-pub(crate) async fn serve_with(ports: &[Port<impl Accept>], pages: Pages) {
+pub(crate) async fn serve_with(ports: &[Port<impl Accept>], pages: Routes) {
     let mut tasks = JoinSet::new();
     loop {
         let accepted = accept_any(ports).await;
@@ -84,7 +84,7 @@ pub(crate) async fn serve_with(ports: &[Port<impl Accept>], pages: Pages) {
         while tasks.try_join_next().is_some() {}
         match accepted {
             Ok((stream, tls)) if tasks.len() < CONNECTIONS_MAX => {
-                tasks.spawn(timeout(CONNECTION_TIME_MAX, connection(stream, tls, Arc::clone(&pages))));
+                tasks.spawn(timeout(CONNECTION_TIME_MAX, serve_connection(stream, tls, Arc::clone(&pages))));
             }
             Ok((stream, _)) => drop(stream),
             Err(error) => {
@@ -105,26 +105,28 @@ async fn accept_any(ports: &[Port<impl Accept>]) -> io::Result<(Stream, Option<A
     .await
 }
 
-async fn connection(stream: Stream, tls: Option<Arc<Server>>, pages: Pages) -> Option<()> {
+async fn serve_connection(stream: Stream, tls: Option<Arc<Server>>, pages: Routes) -> Option<()> {
     match (stream, tls) {
-        (Stream::Tcp(stream), None) => speak(stream, &pages).await,
-        (Stream::Unix(stream), None) => speak(stream, &pages).await,
-        (Stream::Tcp(stream), Some(tls)) => speak(tls.accept(stream).await?.stream, &pages).await,
+        (Stream::Tcp(stream), None) => serve_http(stream, &pages).await,
+        (Stream::Unix(stream), None) => serve_http(stream, &pages).await,
+        (Stream::Tcp(stream), Some(tls)) => serve_http(tls.accept(stream).await?.stream, &pages).await,
         (Stream::Unix(stream), Some(tls)) => {
-            speak(tls.accept_stream(stream, (Ipv4Addr::LOCALHOST, 0).into()).await?.stream, &pages).await;
+            serve_http(tls.accept_stream(stream, (Ipv4Addr::LOCALHOST, 0).into()).await?.stream, &pages)
+                .await;
         }
     }
     Some(())
 }
 
-async fn speak(stream: impl AsyncRead + AsyncWrite + Unpin, pages: &Pages) {
+async fn serve_http(stream: impl AsyncRead + AsyncWrite + Unpin, pages: &Routes) {
     let page = |request: &Request<Incoming>| {
-        let Page { cluster, content_type, body } = pages(request.uri().path())?;
+        let RouteResponse { cluster, content_type, body } = pages(request.uri().path())?;
         let response = Response::builder().header(CONTENT_TYPE, content_type);
         response.header("x-etcd-cluster-id", cluster.to_string()).body(Full::new(body)).ok()
     };
-    let service =
-        service_fn(|request| ready(Ok::<_, Infallible>(page(&request).unwrap_or_else(|| answer(&request)))));
+    let service = service_fn(|request| {
+        ready(Ok::<_, Infallible>(page(&request).unwrap_or_else(|| default_response(&request))))
+    });
     let mut server = http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(CONNECTION_TIME_MAX).keep_alive(false);
     if let Err(error) = server.serve_connection(TokioIo::new(stream), service).await {
@@ -132,9 +134,9 @@ async fn speak(stream: impl AsyncRead + AsyncWrite + Unpin, pages: &Pages) {
     }
 }
 
-fn answer<B>(request: &Request<B>) -> Response<Full<Bytes>> {
+fn default_response<B>(request: &Request<B>) -> Response<Full<Bytes>> {
     let (status, kind, text) = match (request.uri().path(), request.method()) {
-        ("/version", &Method::GET) => (StatusCode::OK, "application/json", version()),
+        ("/version", &Method::GET) => (StatusCode::OK, "application/json", version_json()),
         ("/version", _) => {
             (StatusCode::METHOD_NOT_ALLOWED, "text/plain; charset=utf-8", "Method Not Allowed\n".into())
         }
@@ -148,7 +150,7 @@ fn answer<B>(request: &Request<B>) -> Response<Full<Bytes>> {
     response
 }
 
-fn version() -> String {
-    let (server, cluster, storage) = (api::level::SERVER, api::level::CLUSTER, api::level::STORAGE);
+fn version_json() -> String {
+    let (server, cluster, storage) = (api::version::SERVER, api::version::CLUSTER, api::version::STORAGE);
     format!("{{\"etcdserver\":\"{server}\",\"etcdcluster\":\"{cluster}\",\"storage\":\"{storage}\"}}")
 }

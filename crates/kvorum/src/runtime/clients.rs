@@ -13,10 +13,10 @@ use tokio::task::JoinSet;
 use crate::config::Config;
 use crate::runtime::listen::Port;
 use crate::runtime::rlimit;
-use crate::runtime::workers::Lanes;
+use crate::runtime::workers::Workers;
 
 /// Maximum number of threads for client connections. There is one per core.
-const LANES_MAX: usize = 8;
+const WORKERS_MAX: usize = 8;
 
 /// See the module documentation.
 pub(crate) struct ClientPorts {
@@ -25,7 +25,7 @@ pub(crate) struct ClientPorts {
     listeners: JoinSet<()>,
     is_open: watch::Sender<bool>,
     stop: watch::Sender<bool>,
-    _lanes: Lanes,
+    _workers: Workers,
 }
 
 impl ClientPorts {
@@ -36,11 +36,11 @@ impl ClientPorts {
         registry: &Registry,
         tracer: Option<Tracer>,
     ) -> std::io::Result<Self> {
-        let lanes = thread::available_parallelism().map_or(2, usize::from).min(LANES_MAX);
-        let lanes = Lanes::start((0..lanes).map(|number| format!("lane-{number}")))?;
+        let lanes = thread::available_parallelism().map_or(2, usize::from).min(WORKERS_MAX);
+        let lanes = Workers::start((0..lanes).map(|number| format!("lane-{number}")))?;
         let (limits, is_open) = (limits(config), watch::Sender::new(false));
         let gateway = || {
-            Gateway::starting(
+            Gateway::without_member(
                 config.limits.request_bytes_max,
                 registry,
                 limits,
@@ -48,17 +48,17 @@ impl ClientPorts {
                 lanes.handles(),
             )
         };
-        let clients = gateway().traced(tracer).held_until(is_open.subscribe());
+        let clients = gateway().with_tracer(tracer).with_readiness_gate(is_open.subscribe());
         let clients = if config.json_is_served { clients } else { clients.without_json() };
         let clients = if has_console { clients.with_console() } else { clients };
-        let monitors = gateway().for_metrics().monitoring(&clients);
+        let monitors = gateway().for_metrics().with_metrics_of(&clients);
         let gateways = [clients, monitors];
         Ok(Self {
             gateways,
             listeners: JoinSet::new(),
             is_open,
             stop: watch::Sender::new(false),
-            _lanes: lanes,
+            _workers: lanes,
         })
     }
 
@@ -70,7 +70,7 @@ impl ClientPorts {
     ) {
         let [for_clients, for_monitors] = &self.gateways;
         let clients = clients.map(|(port, also_plain)| {
-            (port, if also_plain { for_clients.clone().also_plain() } else { for_clients.clone() })
+            (port, if also_plain { for_clients.clone().with_plaintext() } else { for_clients.clone() })
         });
         let monitors = monitors.into_iter().map(|port| (port, for_monitors.clone()));
         for (Port { listener, tls }, gateway) in clients.chain(monitors) {
@@ -108,7 +108,7 @@ impl ClientPorts {
 
 /// The limits for clients, which also depend on the limit of open files.
 fn limits(config: &Config) -> gateway::Limits {
-    let (limits, descriptors) = (config.gateway_limits, rlimit::for_clients());
+    let (limits, descriptors) = (config.gateway_limits, rlimit::client_files_max());
     let monitors_max = gateway::Limits { connections_max: descriptors, ..limits }.monitors_max();
     let connections_max = limits.connections_max.min(descriptors.saturating_sub(monitors_max).max(1));
     gateway::Limits { connections_max, ..limits }

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use api::Consistency;
 use auth::tokens::Tokens;
-use bootstrap::{Beginning, BootstrapError, Neighbour, Plan, Source};
-use folder::{Folder, FolderError};
+use bootstrap::{BootstrapConfig, BootstrapError, BootstrapParams, ClusterSource, ReachablePeer};
+use folder::{DataDir, DataDirError};
 use gateway::Listener;
 use members::{MemberUrl, Scheme};
 use server::{Member, StartError};
-use stdx::{SystemClock, chain};
+use stdx::{SystemClock, error_chain};
 use telemetry::{Registry, TraceError, Tracer};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -26,8 +26,8 @@ use crate::config::{Config, InitialState};
 use crate::flags::feature_gates::Gates;
 use crate::runtime::clients::ClientPorts;
 use crate::runtime::data_check::check_before_start;
-use crate::runtime::listen::{ListenError, Listening, Port, file_of, listen_to_clients, ports};
-use crate::runtime::workers::Lanes;
+use crate::runtime::listen::{BoundListener, ListenError, Port, listen_to_clients, ports, socket_path};
+use crate::runtime::workers::Workers;
 use crate::runtime::{bootstrap_peer, conversion, v3_discovery};
 
 /// The interval at which the remaining TTL of leases is recorded, as in etcd.
@@ -40,15 +40,15 @@ const REPLAY_BYTES_MAX: u64 = 64 << 20;
 /// within half a second.
 const INVENTORY_BYTES_MIN: u64 = 1 << 30;
 /// A member that lags by more than this many bytes of log gets a snapshot instead.
-const LOG_BYTES_KEPT: u64 = 64 << 20;
+const WAL_BYTES_KEPT: u64 = 64 << 20;
 /// The interval at which TLS files are checked for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The interval at which certificates are checked for expiry.
-const INSPECTION: Duration = Duration::from_hours(24);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_hours(24);
 
 /// The interval at which a new member checks whether the cluster in its way has ended.
-const REFOUND_INTERVAL: Duration = Duration::from_secs(1);
+const BOOTSTRAP_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a member did not start, as one sentence for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -61,7 +61,7 @@ pub enum LaunchError {
     Security(#[from] SecurityError),
     /// The data directory.
     #[error(transparent)]
-    Folder(#[from] FolderError),
+    Folder(#[from] DataDirError),
     /// Bootstrapping or joining a cluster.
     #[error(transparent)]
     Bootstrap(#[from] BootstrapError),
@@ -69,7 +69,7 @@ pub enum LaunchError {
     #[error(transparent)]
     Auth(#[from] crate::config::tokens::AuthError),
     /// The member itself.
-    #[error("{}{}", chain(.0), way_out(.0))]
+    #[error("{}{}", error_chain(.0), hint(.0))]
     Start(#[from] StartError),
     /// Traces.
     #[error(transparent)]
@@ -83,10 +83,10 @@ pub enum LaunchError {
 }
 
 /// The next step if the data cannot be opened.
-fn way_out(error: &StartError) -> &'static str {
+fn hint(error: &StartError) -> &'static str {
     match error {
         // RocksDB only reports this as text.
-        _ if chain(error).contains("No space left on device") => {
+        _ if error_chain(error).contains("No space left on device") => {
             "; free some space on the disk, and start again"
         }
         StartError::Log(_) | StartError::Store(_) | StartError::State(_) | StartError::Mixed(_) => {
@@ -97,19 +97,19 @@ fn way_out(error: &StartError) -> &'static str {
 }
 
 /// A running member with its listeners.
-pub struct Running {
+pub struct RunningMember {
     member: Arc<Member>,
     ports: ClientPorts,
     /// Unix socket files, which are removed at the end.
-    files: Vec<PathBuf>,
+    socket_files: Vec<PathBuf>,
     tracer: Option<Tracer>,
-    chores: Vec<JoinHandle<()>>,
-    _peer_lane: Lanes,
+    tasks: Vec<JoinHandle<()>>,
+    _peer_worker: Workers,
     /// Keeps the data directory locked until everything else is dropped.
-    _folder: Folder,
+    _data_dir: DataDir,
 }
 
-impl Running {
+impl RunningMember {
     /// Binds the ports, locks the data directory, bootstraps or joins a cluster if there is no data, and starts the
     /// member. From now on, clients can connect, but only probes are answered.
     pub async fn launch(config: &Config) -> Result<Self, LaunchError> {
@@ -122,36 +122,36 @@ impl Running {
         discovery: &Discovery,
         has_console: bool,
     ) -> Result<Self, LaunchError> {
-        let tokens = Arc::new(crate::config::tokens::tokens(config)?);
+        let tokens = Arc::new(crate::config::tokens::token_provider(config)?);
         let registry = Registry::new();
         // Existing certificate files are read before anything is changed. Others are generated in the data directory.
-        let are_made = config.client_security.makes_its_own() || config.peer_security.makes_its_own();
-        let early = if are_made { None } else { Some(Keys::read(config, &registry)?) };
+        let are_made = config.client_security.uses_auto_tls() || config.peer_security.uses_auto_tls();
+        let early = if are_made { None } else { Some(TlsConfigs::read(config, &registry)?) };
         // An etcd that still runs here also has the ports, which would be the less helpful error.
-        let draft = conversion::find(config)?;
+        let draft = conversion::find_etcd_data(config)?;
         // The ports are bound first, so that a second start with the same settings fails before it touches the data.
         let Sockets { peers, clients, also_plain, monitors } = Sockets::open(config).await?;
         use_local_address(config);
-        let mut plan = plan(config);
+        let mut plan = bootstrap_params(config);
         let mut folder = None;
         if early.is_none() && draft.is_none() {
             bootstrap::align_own_urls(&mut plan).await;
-            folder = Some(open_folder(config, &plan).await?);
+            folder = Some(open_data_dir(config, &plan).await?);
         }
         let keys = match early {
             Some(keys) => keys,
-            None => Keys::read(config, &registry)?,
+            None => TlsConfigs::read(config, &registry)?,
         };
         let tracer = config.traces.as_ref().map(Tracer::start).transpose()?;
         let mut client_ports = ClientPorts::new(config, has_console, &registry, tracer.clone())?;
         let clients = ports(clients, keys.clients.as_ref()).into_iter().zip(also_plain);
         client_ports.accept(clients, ports(monitors, keys.clients.as_ref()));
         bootstrap::align_own_urls(&mut plan).await;
-        plan.tls.clone_from(&keys.calling);
+        plan.tls.clone_from(&keys.peer_client);
         let peers = ports(peers, keys.peers.as_ref());
-        let peer_lane = Lanes::start(["peers".to_owned()])?;
+        let peer_lane = Workers::start(["peers".to_owned()])?;
         let [peer_runtime] = peer_lane.handles() else { unreachable!("one name, one thread") };
-        tell_gates(&registry, &config.gates);
+        report_feature_gates(&registry, &config.gates);
         let (is_conversion, (published, pages)) = (draft.is_some(), watch::channel(None));
         let start = async {
             if let Some(draft) = draft {
@@ -159,34 +159,34 @@ impl Running {
             }
             let folder = match folder {
                 Some(folder) => folder,
-                None => open_folder(config, &plan).await?,
+                None => open_data_dir(config, &plan).await?,
             };
-            let has_data = folder::has_log(&config.data_dir);
+            let has_data = folder::has_wal(&config.data_dir);
             let beginning = if has_data {
                 // As in etcd, the bootstrap flags are used only at the first start.
-                bootstrap::guess(&plan)
+                bootstrap::config_from_flags(&plan)
             } else {
                 tokio::select! {
-                    beginning = begin(&mut plan, discovery) => beginning?,
+                    beginning = bootstrap_with_retry(&mut plan, discovery) => beginning?,
                     () = bootstrap_peer::serve_with(&peers, Arc::new(|_| None)) => unreachable!("it never completes"),
                 }
             };
             let mut settings =
                 server_config(config, beginning, registry.clone(), peer_runtime.clone(), tokens);
-            settings.peer_tls.clone_from(&keys.calling);
+            settings.peer_tls.clone_from(&keys.peer_client);
             let start = move || Member::start(&settings, &folder).map(|member| (member, folder));
             let started = tokio::task::spawn_blocking(start);
             // The other members are asked while the data is opened. Nothing is sent to them before they have answered.
             let neighbours =
-                if has_data && !is_conversion { bootstrap::neighbours(&plan).await } else { Vec::new() };
+                if has_data && !is_conversion { bootstrap::reachable_peers(&plan).await } else { Vec::new() };
             let (member, folder) = started.await??;
-            check_neighbours(neighbours, &plan, &member).await?;
+            check_cluster_id(neighbours, &plan, &member).await?;
             Ok::<_, LaunchError>((member, folder, has_data))
         };
         let started = tokio::select! {
             started = start => started,
             // Until the member answers itself, the others must see that it has the result.
-            () = bootstrap_peer::serve_with(&peers, conversion::pages(pages)), if is_conversion => unreachable!("it never completes"),
+            () = bootstrap_peer::serve_with(&peers, conversion::routes(pages)), if is_conversion => unreachable!("it never completes"),
         };
         if started.is_err() {
             // A surplus member of a discovery binds the same ports again, as a proxy.
@@ -201,17 +201,17 @@ impl Running {
             }
         }
         if has_data {
-            compare_flags(config, &plan, &member).await;
+            warn_if_peer_urls_differ(config, &plan, &member).await;
         }
-        let chores = vec![tokio::spawn(inspect(keys))];
+        let tasks = vec![tokio::spawn(reload_tls(keys))];
         Ok(Self {
             member,
             ports: client_ports,
-            files: files(config),
+            socket_files: socket_files(config),
             tracer,
-            chores,
-            _peer_lane: peer_lane,
-            _folder: folder,
+            tasks,
+            _peer_worker: peer_lane,
+            _data_dir: folder,
         })
     }
 
@@ -233,10 +233,10 @@ impl Running {
     pub async fn stop(mut self) {
         self.member.drain();
         self.ports.close().await;
-        for chore in &self.chores {
+        for chore in &self.tasks {
             chore.abort();
         }
-        for file in &self.files {
+        for file in &self.socket_files {
             // The file may already be gone.
             drop(std::fs::remove_file(file));
         }
@@ -253,10 +253,10 @@ impl Running {
 
 /// The bound listeners.
 struct Sockets {
-    peers: Vec<Listening<Listener>>,
-    clients: Vec<Listening<Listener>>,
+    peers: Vec<BoundListener<Listener>>,
+    clients: Vec<BoundListener<Listener>>,
     also_plain: Vec<bool>,
-    monitors: Vec<Listening<Listener>>,
+    monitors: Vec<BoundListener<Listener>>,
 }
 
 impl Sockets {
@@ -285,13 +285,16 @@ impl Sockets {
 }
 
 /// Bootstraps or joins a cluster. While the other members still belong to a former cluster, it waits for them.
-async fn begin(plan: &mut Plan, discovery: &Discovery) -> Result<Beginning, BootstrapError> {
+async fn bootstrap_with_retry(
+    plan: &mut BootstrapParams,
+    discovery: &Discovery,
+) -> Result<BootstrapConfig, BootstrapError> {
     if let Some(v3) = &discovery.v3 {
-        v3_discovery::complete(plan, v3).await?;
+        v3_discovery::discover_members(plan, v3).await?;
     }
     let mut logged = String::new();
     loop {
-        let begun = bootstrap::begin_with_proxy(plan, discovery.proxy.as_deref()).await;
+        let begun = bootstrap::create_or_join_with_proxy(plan, discovery.proxy.as_deref()).await;
         if let Err(
             BootstrapError::AlreadyBootstrapped(_)
             | BootstrapError::ClusterRuns { .. }
@@ -312,13 +315,13 @@ async fn begin(plan: &mut Plan, discovery: &Discovery) -> Result<Beginning, Boot
             }
             begun => return begun,
         }
-        tokio::time::sleep(REFOUND_INTERVAL).await;
+        tokio::time::sleep(BOOTSTRAP_RETRY_INTERVAL).await;
     }
 }
 
 /// With etcd's feature gate, connections to peers come from the first advertised address that is not a loopback address.
 fn use_local_address(config: &Config) {
-    if config.gates.is_open("SetMemberLocalAddr") {
+    if config.gates.is_enabled("SetMemberLocalAddr") {
         let mut addresses =
             config.advertise_peer_urls.iter().filter_map(|url| url.host().parse::<IpAddr>().ok());
         if let Some(address) = addresses.find(|address| !address.is_loopback() && !address.is_unspecified()) {
@@ -330,29 +333,29 @@ fn use_local_address(config: &Config) {
 }
 
 /// Locks the data directory, after the checks that can refuse a start without changing a file.
-async fn open_folder(config: &Config, plan: &Plan) -> Result<Folder, LaunchError> {
+async fn open_data_dir(config: &Config, plan: &BootstrapParams) -> Result<DataDir, LaunchError> {
     let (data_dir, wal_dir) = (config.data_dir.clone(), config.wal_dir.clone());
     let has_log =
         tokio::task::spawn_blocking(move || check_before_start(&data_dir, wal_dir.as_deref())).await??;
     if !has_log {
         bootstrap::check(plan)?;
     }
-    Ok(folder::open_with_log(&config.data_dir, config.wal_dir.as_deref())?)
+    Ok(folder::open_with_wal(&config.data_dir, config.wal_dir.as_deref())?)
 }
 
 /// The Unix socket files.
-fn files(config: &Config) -> Vec<PathBuf> {
+fn socket_files(config: &Config) -> Vec<PathBuf> {
     let urls = [
         &config.listen_client_urls,
         &config.listen_client_http_urls,
         &config.listen_metrics_urls,
         &config.listen_peer_urls,
     ];
-    urls.into_iter().flatten().filter(|url| url.scheme().is_file()).map(file_of).collect()
+    urls.into_iter().flatten().filter(|url| url.scheme().is_file()).map(socket_path).collect()
 }
 
 /// Reports the enabled features as a metric, as etcd does since 3.6.
-fn tell_gates(registry: &Registry, gates: &Gates) {
+fn report_feature_gates(registry: &Registry, gates: &Gates) {
     for name in gates.without_effect() {
         warn!(
             { "flag-name" } = format!("feature-gates={name}"),
@@ -368,8 +371,8 @@ fn tell_gates(registry: &Registry, gates: &Gates) {
 }
 
 /// The settings for bootstrapping.
-fn plan(config: &Config) -> Plan {
-    Plan {
+fn bootstrap_params(config: &Config) -> BootstrapParams {
+    BootstrapParams {
         name: config.name.clone(),
         peer_urls: config.advertise_peer_urls.clone(),
         token: config.token.clone(),
@@ -381,61 +384,61 @@ fn plan(config: &Config) -> Plan {
 }
 
 /// Reads all files that the TLS flags name, and discards the result. Nothing is generated.
-pub(crate) fn check_keys(config: &Config) -> Result<(), SecurityError> {
-    let are_made = config.client_security.makes_its_own() || config.peer_security.makes_its_own();
-    if are_made { Ok(()) } else { Keys::read(config, &Registry::new()).map(drop) }
+pub(crate) fn check_tls_files(config: &Config) -> Result<(), SecurityError> {
+    let are_made = config.client_security.uses_auto_tls() || config.peer_security.uses_auto_tls();
+    if are_made { Ok(()) } else { TlsConfigs::read(config, &Registry::new()).map(drop) }
 }
 
 /// The TLS configurations that result from the flags.
-struct Keys {
+struct TlsConfigs {
     clients: Option<Arc<tls::Server>>,
     peers: Option<Arc<tls::Server>>,
-    calling: Option<Arc<tls::Client>>,
+    peer_client: Option<Arc<tls::Client>>,
 }
 
-impl Keys {
+impl TlsConfigs {
     fn read(config: &Config, registry: &Registry) -> Result<Self, SecurityError> {
         let (of_clients, of_peers) = (&config.client_security, &config.peer_security);
         let domain = match &config.initial {
-            Source::Srv { domain, .. } => Some(domain.clone()),
+            ClusterSource::Srv { domain, .. } => Some(domain.clone()),
             _ => None,
         };
         let folder = &config.data_dir;
         let (clients, http) = (&config.listen_client_urls[..], &config.listen_client_http_urls[..]);
         // No warning for metrics URLs: they serve no keys, and kubeadm always has one without TLS for its probes.
-        of_clients.tell_of_what_is_ignored(&[clients, http].concat());
-        of_peers.tell_of_what_is_ignored(&config.listen_peer_urls);
+        of_clients.warn_of_ignored(&[clients, http].concat());
+        of_peers.warn_of_ignored(&config.listen_peer_urls);
         let listened = [clients, http, &config.listen_metrics_urls[..]].concat();
         Ok(Self {
             clients: of_clients.server(&listened, folder, registry)?,
             peers: of_peers.server(&config.listen_peer_urls, folder, registry)?,
-            calling: of_peers.client(&config.listen_peer_urls, folder, domain, registry)?,
+            peer_client: of_peers.client(&config.listen_peer_urls, folder, domain, registry)?,
         })
     }
 }
 
 /// Reloads changed TLS files, and warns once a day about certificates that expire soon.
-async fn inspect(keys: Keys) {
+async fn reload_tls(keys: TlsConfigs) {
     // The certificates were checked at the start.
     let mut inspected = Instant::now();
     loop {
         tokio::time::sleep(RELOAD_INTERVAL).await;
         let servers = || keys.clients.iter().chain(&keys.peers);
         servers().for_each(|server| server.reload());
-        keys.calling.iter().for_each(|client| client.reload());
-        let client = keys.calling.iter().filter(|_| keys.peers.is_none());
-        client.clone().for_each(|client| client.show_expiry());
-        if inspected.elapsed() > INSPECTION {
+        keys.peer_client.iter().for_each(|client| client.reload());
+        let client = keys.peer_client.iter().filter(|_| keys.peers.is_none());
+        client.clone().for_each(|client| client.update_expiry_metric());
+        if inspected.elapsed() > EXPIRY_CHECK_INTERVAL {
             inspected = Instant::now();
-            servers().for_each(|server| server.inspect());
-            client.for_each(|client| client.inspect());
+            servers().for_each(|server| server.check_expiry());
+            client.for_each(|client| client.check_expiry());
         }
     }
 }
 
 fn server_config(
     config: &Config,
-    beginning: Beginning,
+    beginning: BootstrapConfig,
     registry: Registry,
     peers: Handle,
     tokens: Arc<Tokens>,
@@ -444,7 +447,11 @@ fn server_config(
         name: config.name.clone(),
         member: beginning.member,
         cluster: beginning.cluster,
-        beginning: if beginning.joins { server::Beginning::Join } else { server::Beginning::Found },
+        beginning: if beginning.joins {
+            server::InitialClusterState::Join
+        } else {
+            server::InitialClusterState::Found
+        },
         founders: beginning.members,
         force_alone: config.force_new_cluster,
         pre_vote: config.pre_vote,
@@ -470,7 +477,7 @@ fn server_config(
         segment_bytes: SEGMENT_BYTES,
         replay_bytes_max: REPLAY_BYTES_MAX,
         inventory_bytes_min: INVENTORY_BYTES_MIN,
-        log_bytes_kept: LOG_BYTES_KEPT,
+        log_bytes_kept: WAL_BYTES_KEPT,
         tokens,
         bcrypt_cost: crate::config::tokens::bcrypt_cost(config),
         backups: config.backups.clone(),
@@ -482,9 +489,9 @@ fn server_config(
 /// Fails if the other members in the flags belong to another cluster. If the data directory certainly is this member's own,
 /// only those count that know this member, or that it knows: the list may be outdated, and another cluster may use the
 /// addresses of members that were removed.
-async fn check_neighbours(
-    mut neighbours: Vec<Neighbour>,
-    plan: &Plan,
+async fn check_cluster_id(
+    mut neighbours: Vec<ReachablePeer>,
+    plan: &BootstrapParams,
     member: &Member,
 ) -> Result<(), BootstrapError> {
     let known = api::Member::members(member, Consistency::Serializable).await;
@@ -496,11 +503,11 @@ async fn check_neighbours(
             other.knows_this_member || known.iter().any(|one| one.peer_urls.contains(&other.url))
         });
     }
-    bootstrap::check_neighbours(&neighbours, member.cluster())
+    bootstrap::check_cluster_id(&neighbours, member.cluster())
 }
 
 /// Warns if the data directory and the flags have different peer URLs. The data directory takes precedence.
-async fn compare_flags(config: &Config, plan: &Plan, member: &Member) {
+async fn warn_if_peer_urls_differ(config: &Config, plan: &BootstrapParams, member: &Member) {
     if !config.peer_urls_are_given {
         return;
     }

@@ -25,7 +25,7 @@ const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// A listener could not be bound.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {url} (--{flag}): {source}; {}", way_out(source))]
+#[error("cannot listen on {url} (--{flag}): {source}; {}", hint(source))]
 pub struct ListenError {
     url: String,
     flag: &'static str,
@@ -33,7 +33,7 @@ pub struct ListenError {
     source: io::Error,
 }
 
-fn way_out(error: &io::Error) -> &'static str {
+fn hint(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::AddrInUse => {
             "stop the process that uses this port (`ss -ltnp` shows it), or use another URL"
@@ -50,7 +50,7 @@ fn way_out(error: &io::Error) -> &'static str {
 
 /// A bound socket.
 #[derive(Debug)]
-pub struct Listening<L = TcpListener> {
+pub struct BoundListener<L = TcpListener> {
     /// The socket.
     pub listener: L,
     /// Whether its URL is https.
@@ -71,12 +71,12 @@ pub async fn listen(
     urls: &[MemberUrl],
     flag: &'static str,
     reuse_port: bool,
-) -> Result<Vec<Listening>, ListenError> {
+) -> Result<Vec<BoundListener>, ListenError> {
     let mut listeners = Vec::with_capacity(urls.len());
     for url in urls {
         let bound = bind(url.address(), reuse_port).await;
         let listener = bound.map_err(|source| ListenError { url: url.to_string(), flag, source })?;
-        listeners.push(Listening { listener, is_tls: url.scheme().is_tls() });
+        listeners.push(BoundListener { listener, is_tls: url.scheme().is_tls() });
     }
     Ok(listeners)
 }
@@ -87,22 +87,22 @@ pub async fn listen_to_clients(
     urls: &[MemberUrl],
     flag: &'static str,
     reuse_port: bool,
-) -> Result<Vec<Listening<Listener>>, ListenError> {
+) -> Result<Vec<BoundListener<Listener>>, ListenError> {
     let mut listeners = Vec::with_capacity(urls.len());
     for url in urls {
         let bound = if url.scheme().is_file() {
-            bind_file(&file_of(url)).map(Listener::Unix)
+            bind_unix(&socket_path(url)).map(Listener::Unix)
         } else {
             bind(url.address(), reuse_port).await.map(Listener::Tcp)
         };
         let listener = bound.map_err(|source| ListenError { url: url.to_string(), flag, source })?;
-        listeners.push(Listening { listener, is_tls: url.scheme().is_tls() });
+        listeners.push(BoundListener { listener, is_tls: url.scheme().is_tls() });
     }
     Ok(listeners)
 }
 
 /// The socket file of a `unix` URL: as in etcd, everything after the scheme.
-pub fn file_of(url: &MemberUrl) -> PathBuf {
+pub fn socket_path(url: &MemberUrl) -> PathBuf {
     let text = url.to_string();
     PathBuf::from(text.split_once("://").map_or(text.as_str(), |(_, file)| file))
 }
@@ -111,8 +111,8 @@ pub fn file_of(url: &MemberUrl) -> PathBuf {
 ///
 /// # Panics
 /// If there is an https listener and no TLS configuration. That is a bug: https URLs are rejected earlier without one.
-pub fn ports<L>(listening: Vec<Listening<L>>, tls: Option<&Arc<Server>>) -> Vec<Port<L>> {
-    let port = |Listening { listener, is_tls }| {
+pub fn ports<L>(listening: Vec<BoundListener<L>>, tls: Option<&Arc<Server>>) -> Vec<Port<L>> {
+    let port = |BoundListener { listener, is_tls }| {
         let tls = tls.filter(|_| is_tls).cloned();
         assert!(tls.is_some() == is_tls, "an https listener without TLS");
         Port { listener, tls }
@@ -120,7 +120,7 @@ pub fn ports<L>(listening: Vec<Listening<L>>, tls: Option<&Arc<Server>>) -> Vec<
     listening.into_iter().map(port).collect()
 }
 
-fn bind_file(path: &Path) -> io::Result<UnixListener> {
+fn bind_unix(path: &Path) -> io::Result<UnixListener> {
     // A member that was killed leaves its socket file behind, which would prevent binding.
     let is_socket = path.symlink_metadata().is_ok_and(|found| found.file_type().is_socket());
     if is_socket && std::os::unix::net::UnixStream::connect(path).is_err() {
@@ -133,7 +133,7 @@ fn bind_file(path: &Path) -> io::Result<UnixListener> {
 }
 
 /// Resolves `localhost` on systems without an entry for it in `/etc/hosts`, such as minimal Debian images.
-fn loopback(address: &str) -> Option<SocketAddr> {
+fn resolve_localhost(address: &str) -> Option<SocketAddr> {
     let port = address.strip_prefix("localhost:")?.parse().ok()?;
     Some((Ipv4Addr::LOCALHOST, port).into())
 }
@@ -143,7 +143,7 @@ fn loopback(address: &str) -> Option<SocketAddr> {
 async fn bind(address: &str, reuse_port: bool) -> io::Result<TcpListener> {
     let addresses = match lookup_host(address).await {
         Ok(found) => found.collect(),
-        Err(error) => vec![loopback(address).ok_or(error)?],
+        Err(error) => vec![resolve_localhost(address).ok_or(error)?],
     };
     let address = addresses.iter().find(|address| address.is_ipv4()).or(addresses.first());
     let address =
@@ -179,13 +179,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn localhost_needs_no_file_of_hosts() {
-        assert_eq!(loopback("localhost:2379"), Some(([127, 0, 0, 1], 2379).into()));
-        assert_eq!([loopback("example.com:2379"), loopback("localhost:x")], [None, None]);
+    fn localhost_resolves_without_etc_hosts() {
+        assert_eq!(resolve_localhost("localhost:2379"), Some(([127, 0, 0, 1], 2379).into()));
+        assert_eq!([resolve_localhost("example.com:2379"), resolve_localhost("localhost:x")], [None, None]);
     }
 
     #[tokio::test]
-    async fn all_addresses_include_those_of_ipv6() {
+    async fn wildcard_address_also_accepts_ipv6() {
         let listener = bind("0.0.0.0:0", false).await.expect("a free port");
         let port = listener.local_addr().expect("bound").port();
         let has_ipv6 = std::net::TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok();
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_vanished_is_noticed() {
+    async fn accepted_connections_have_tcp_keepalive() {
         let listener = bind("127.0.0.1:0", false).await.expect("a free port");
         let address = listener.local_addr().expect("bound");
         let (client, accepted) = tokio::join!(tokio::net::TcpStream::connect(address), listener.accept());

@@ -7,16 +7,16 @@ use tracing::warn;
 const OPEN_FILES_MIN: u64 = 1024;
 
 /// The files that the member needs for itself: databases, logs, snapshots, and connections to other members.
-const OWN: u64 = 1000;
+const RESERVED_FILES: u64 = 1000;
 
 /// How many connections the client and metrics ports may have, so that the member can still open its own files. At least half of the limit.
-pub(crate) fn for_clients() -> usize {
+pub(crate) fn client_files_max() -> usize {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    usize::try_from(limit.saturating_sub(OWN).max(limit / 2)).unwrap_or(usize::MAX)
+    usize::try_from(limit.saturating_sub(RESERVED_FILES).max(limit / 2)).unwrap_or(usize::MAX)
 }
 
 /// Raises the soft limit to the hard limit, and warns if that is still low.
-pub(crate) fn ask_for_all() {
+pub(crate) fn raise_to_max() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     // If this fails, the member continues with the current limit.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });

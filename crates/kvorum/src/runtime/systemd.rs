@@ -23,7 +23,7 @@ pub struct Manager {
 impl Manager {
     /// Reads the environment variables: `$NOTIFY_SOCKET`, where a leading `@` means an abstract socket, and
     /// `$WATCHDOG_USEC`, if it is meant for this process.
-    pub fn named(environment: &[(String, String)]) -> Self {
+    pub fn from_env(environment: &[(String, String)]) -> Self {
         let value = |name: &str| {
             let found = environment.iter().find(|(known, _)| known == name).map(|(_, value)| value.clone());
             found.filter(|value| !value.is_empty())
@@ -35,41 +35,41 @@ impl Manager {
         Self { watchdog: watchdog.filter(|_| socket.is_some()), socket }
     }
 
-    /// The interval for [`Self::alive`]: half of the watchdog interval.
-    pub fn pulse(&self) -> Option<Duration> {
+    /// The interval for [`Self::ping_watchdog`]: half of the watchdog interval.
+    pub fn ping_interval(&self) -> Option<Duration> {
         self.watchdog.map(|watchdog| watchdog / 2)
     }
 
     /// Sets the status text that `systemctl status` shows.
     pub fn status(&self, text: &str) {
-        self.tell(&format!("STATUS={text}"));
+        self.notify(&format!("STATUS={text}"));
     }
 
     /// Keeps the time limit for the start from expiring. Never returns.
     pub(crate) async fn extend_start(&self) {
         const EXTENSION: Duration = Duration::from_secs(90);
         loop {
-            self.tell(&format!("EXTEND_TIMEOUT_USEC={}", EXTENSION.as_micros()));
+            self.notify(&format!("EXTEND_TIMEOUT_USEC={}", EXTENSION.as_micros()));
             tokio::time::sleep(EXTENSION / 9).await;
         }
     }
 
     /// Reports that the member serves.
     pub fn ready(&self, text: &str) {
-        self.tell(&format!("READY=1\nSTATUS={text}"));
+        self.notify(&format!("READY=1\nSTATUS={text}"));
     }
 
     /// Reports that the member stops.
     pub fn stopping(&self, text: &str) {
-        self.tell(&format!("STOPPING=1\nSTATUS={text}"));
+        self.notify(&format!("STOPPING=1\nSTATUS={text}"));
     }
 
     /// Reports that the process is alive.
-    pub fn alive(&self) {
-        self.tell("WATCHDOG=1");
+    pub fn ping_watchdog(&self) {
+        self.notify("WATCHDOG=1");
     }
 
-    fn tell(&self, message: &str) {
+    fn notify(&self, message: &str) {
         if let Some(path) = &self.socket
             && let Err(error) = send(path, message)
         {
@@ -93,13 +93,13 @@ fn send(path: &str, message: &str) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn named(pairs: &[(&str, &str)]) -> Manager {
+    fn manager_with_env(pairs: &[(&str, &str)]) -> Manager {
         let pairs: Vec<_> = pairs.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
-        Manager::named(&pairs)
+        Manager::from_env(&pairs)
     }
 
     #[test]
-    fn both_kinds_of_socket_hear_it() {
+    fn path_and_abstract_sockets_receive_notifications() {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("notify").display().to_string();
         let abstract_path = format!("@kvorum-test-{}", std::process::id());
@@ -109,12 +109,12 @@ mod tests {
             (abstract_path.clone(), UnixDatagram::bind_addr(&name).expect("bound")),
         ];
         for (path, socket) in sockets {
-            let manager = named(&[("NOTIFY_SOCKET", &path)]);
+            let manager = manager_with_env(&[("NOTIFY_SOCKET", &path)]);
             for (act, expect) in [
                 (Manager::ready as fn(&Manager, &str), "READY=1\nSTATUS=x"),
                 (Manager::status, "STATUS=x"),
                 (Manager::stopping, "STOPPING=1\nSTATUS=x"),
-                (|manager, _| manager.alive(), "WATCHDOG=1"),
+                (|manager, _| manager.ping_watchdog(), "WATCHDOG=1"),
             ] {
                 act(&manager, "x");
                 let mut heard = [0; 64];
@@ -123,12 +123,12 @@ mod tests {
             }
         }
         assert!(send("/nowhere/notify", "x").is_err());
-        named(&[("NOTIFY_SOCKET", "/nowhere/notify")]).alive();
-        named(&[]).alive();
+        manager_with_env(&[("NOTIFY_SOCKET", "/nowhere/notify")]).ping_watchdog();
+        manager_with_env(&[]).ping_watchdog();
     }
 
     #[test]
-    fn the_watchdog_is_for_the_process_that_it_names() {
+    fn watchdog_applies_only_to_the_named_pid() {
         let own = std::process::id().to_string();
         let socket = ("NOTIFY_SOCKET", "/x");
         for (pairs, expect_ms) in [
@@ -139,7 +139,11 @@ mod tests {
             (vec![("WATCHDOG_USEC", "30000000")], None),
             (vec![socket], None),
         ] {
-            assert_eq!(named(&pairs).pulse().map(|pulse| pulse.as_millis()), expect_ms, "{pairs:?}");
+            assert_eq!(
+                manager_with_env(&pairs).ping_interval().map(|pulse| pulse.as_millis()),
+                expect_ms,
+                "{pairs:?}"
+            );
         }
     }
 }

@@ -9,8 +9,8 @@
 
 use std::time::Duration;
 
-use bootstrap::{BootstrapError, DiscoveryError, Plan, Source};
-use client::{Call, Client, Code, Fault, Tls};
+use bootstrap::{BootstrapError, BootstrapParams, ClusterSource, DiscoveryError};
+use client::{Call, Client, ClientError, Code, Tls};
 use members::{InitialCluster, member_id};
 use proto::etcdserverpb::{PutRequest, RangeRequest};
 use proto::mvccpb::KeyValue;
@@ -28,7 +28,10 @@ struct Service {
 }
 
 /// Completes `plan` with the initial members. Waits for them, and for the service, without a time limit.
-pub(crate) async fn complete(plan: &mut Plan, discovery: &V3Discovery) -> Result<(), BootstrapError> {
+pub(crate) async fn discover_members(
+    plan: &mut BootstrapParams,
+    discovery: &V3Discovery,
+) -> Result<(), BootstrapError> {
     if plan.joins {
         return Err(BootstrapError::DiscoveryJoins);
     }
@@ -36,14 +39,14 @@ pub(crate) async fn complete(plan: &mut Plan, discovery: &V3Discovery) -> Result
     let urls: Vec<String> = plan.peer_urls.iter().map(ToString::to_string).collect();
     let own = format!("{}/members/{}", service.prefix, member_id(&urls, &discovery.token));
     let pairs: Vec<String> = urls.iter().map(|url| format!("{}={url}", plan.name)).collect();
-    let size = service.size().await?;
-    service.founders(size, &own).await?;
+    let size = service.cluster_size().await?;
+    service.registered_members(size, &own).await?;
     service
         .call(PutRequest { key: own.clone().into(), value: pairs.join(",").into(), ..PutRequest::default() })
         .await?;
     tracing::info!(key = own, size, "registered with the discovery service; waiting for the other members");
     let founders = loop {
-        let founders = service.founders(size, &own).await?;
+        let founders = service.registered_members(size, &own).await?;
         if founders.len() == size {
             break founders;
         }
@@ -56,7 +59,7 @@ pub(crate) async fn complete(plan: &mut Plan, discovery: &V3Discovery) -> Result
         return Err(DiscoveryError::DuplicateName.into());
     }
     tracing::info!(cluster = list, "found all needed peers from discovery service");
-    (plan.source, plan.token) = (Source::List(list), discovery.token.clone());
+    (plan.source, plan.token) = (ClusterSource::List(list), discovery.token.clone());
     Ok(())
 }
 
@@ -74,7 +77,7 @@ impl Service {
         })
     }
 
-    async fn size(&self) -> Result<usize, DiscoveryError> {
+    async fn cluster_size(&self) -> Result<usize, DiscoveryError> {
         let key = format!("{}/_config/size", self.prefix);
         let found = self.call(RangeRequest { key: key.clone().into(), ..RangeRequest::default() }).await?.kvs;
         let size = found.first().map(|kv| String::from_utf8_lossy(&kv.value).trim().parse::<usize>());
@@ -89,7 +92,7 @@ impl Service {
     }
 
     /// The first `size` members that have registered. Fails if they are complete without the key `own`.
-    async fn founders(&self, size: usize, own: &str) -> Result<Vec<KeyValue>, DiscoveryError> {
+    async fn registered_members(&self, size: usize, own: &str) -> Result<Vec<KeyValue>, DiscoveryError> {
         let (key, range_end) =
             (format!("{}/members/", self.prefix).into(), format!("{}/members0", self.prefix).into());
         let mut founders = self.call(RangeRequest { key, range_end, ..RangeRequest::default() }).await?.kvs;
@@ -117,7 +120,7 @@ impl Service {
 }
 
 /// Whether the service has refused this member's credentials or its request.
-fn is_final(fault: &Fault) -> bool {
+fn is_final(fault: &ClientError) -> bool {
     matches!(
         fault.code(),
         Some(Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated | Code::Unimplemented)

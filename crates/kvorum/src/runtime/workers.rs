@@ -9,26 +9,26 @@ use std::io;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use stdx::Bell;
+use stdx::LocalWaker;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
 
 /// The time that a stop waits for blocking work, such as a name lookup or reading a large snapshot. Longer, systemd or
 /// Kubernetes would kill the process.
-const BLOCKING_MAX: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Blocking work gets a third of the processor time of the lanes, Raft and the log, if they compete. With much less, a
 /// large read would delay the writer whenever it is preempted with the index locked.
 const BLOCKING_NICENESS: i32 = 5;
 
 /// The threads. Dropping this value stops them and closes their connections.
-pub struct Lanes {
+pub struct Workers {
     handles: Vec<Handle>,
     stop: watch::Sender<bool>,
     threads: Vec<JoinHandle<()>>,
 }
 
-impl Lanes {
+impl Workers {
     /// Starts one thread for each name.
     pub fn start(names: impl IntoIterator<Item = String>) -> io::Result<Self> {
         let mut lanes = Self { handles: Vec::new(), stop: watch::channel(false).0, threads: Vec::new() };
@@ -46,12 +46,12 @@ impl Lanes {
                 runtime.block_on(async {
                     tokio::select! {
                         // Wakes many watches at once.
-                        () = Bell::put_up() => {}
-                        () = tick() => {}
+                        () = LocalWaker::install() => {}
+                        () = keep_timer_pending() => {}
                         _ = stop.wait_for(|stop| *stop) => {}
                     }
                 });
-                runtime.shutdown_timeout(BLOCKING_MAX);
+                runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
             })?);
         }
         Ok(lanes)
@@ -65,7 +65,7 @@ impl Lanes {
 
 /// Keeps a timer in the runtime that expires soon. Registering a timer that expires before all others makes the runtime
 /// wake itself and poll again; without this one, every request with a deadline would do so. Never returns.
-async fn tick() {
+async fn keep_timer_pending() {
     // Shorter than the deadlines of requests. Waking an idle lane twice a second has no measurable cost.
     const PERIOD: Duration = Duration::from_millis(500);
     loop {
@@ -80,7 +80,7 @@ fn lower_priority() {
     }
 }
 
-impl Drop for Lanes {
+impl Drop for Workers {
     fn drop(&mut self) {
         self.stop.send_replace(true);
         for thread in self.threads.drain(..) {

@@ -1,19 +1,19 @@
 //! Table tests of the command line through the public API: arguments and variables in, settings or an error out.
 
-use bootstrap::Source;
+use bootstrap::ClusterSource;
 use kvorum::config::{Config, InitialState};
-use kvorum::flags::parse::{CommandLineError, Wish, parse};
+use kvorum::flags::parse::{CommandLineError, ParsedArgs, parse};
 use kvorum::flags::settings::{Notice, Origin, Settings};
 use kvorum::flags::{Effect, Flag};
 
-fn read(line: &str, environment: &[(&str, &str)]) -> Result<Wish, CommandLineError> {
+fn parse_line(line: &str, environment: &[(&str, &str)]) -> Result<ParsedArgs, CommandLineError> {
     let variables = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
     parse(line.split_whitespace().map(str::to_owned), variables)
 }
 
 fn settings(line: &str, environment: &[(&str, &str)]) -> Settings {
-    match read(line, environment) {
-        Ok(Wish::Run(settings)) => settings,
+    match parse_line(line, environment) {
+        Ok(ParsedArgs::Run(settings)) => settings,
         other => panic!("{line}: {other:?}"),
     }
 }
@@ -23,7 +23,7 @@ fn config(line: &str) -> Result<Config, String> {
 }
 
 #[test]
-fn one_dash_or_two_attached_or_not() {
+fn flags_take_one_or_two_dashes_and_optional_equals() {
     for line in ["-name x", "--name x", "-name=x", "--name=x", "--name a --name x", "--name x --"] {
         assert_eq!(settings(line, &[]).value("name"), "x", "{line}");
     }
@@ -32,7 +32,7 @@ fn one_dash_or_two_attached_or_not() {
 }
 
 #[test]
-fn bools_never_take_the_next_word() {
+fn bool_flags_never_consume_the_next_argument() {
     for (word, expect) in
         [("1", true), ("t", true), ("TRUE", true), ("0", false), ("f", false), ("False", false)]
     {
@@ -45,11 +45,11 @@ fn bools_never_take_the_next_word() {
     let refused = bridged("--v2-bridge-prefix /v2/ --enable-v2=false");
     assert!(refused.is_err_and(|error| error.contains("--v2-bridge-prefix requires --enable-v2")));
     assert!(config("").expect("the default").enable_v2);
-    check_verify("--enable-v2 false", &[], "\"false\" is not a valid flag");
+    assert_verify_error("--enable-v2 false", &[], "\"false\" is not a valid flag");
 }
 
 #[test]
-fn numbers_are_gos() {
+fn numbers_parse_as_in_go() {
     for (word, expect) in [("7", 7), ("0x10", 16), ("0b11", 3), ("0o17", 15), ("017", 15), ("0", 0)] {
         assert_eq!(
             config(&format!("--max-txn-ops={word}")).expect(word).limits.txn_ops_max,
@@ -59,13 +59,13 @@ fn numbers_are_gos() {
     }
     for word in ["x", "-1", "+1", "1.5", "", "0x", "99999999999999999999"] {
         let text = format!("invalid value {word:?} for flag -max-txn-ops: parse error");
-        check_usage(&format!("--max-txn-ops={word}"), &text);
+        assert_usage_error(&format!("--max-txn-ops={word}"), &text);
     }
     assert_eq!(settings("--quota-backend-bytes=-1", &[]).value("quota-backend-bytes"), "-1");
 }
 
 #[test]
-fn responses_have_the_memory_they_are_given() {
+fn response_memory_flag_sets_response_limits() {
     for (flags, all, one) in [
         ("", 256 << 20, 256 << 20),
         ("--response-memory=1MiB", 256 << 20, 256 << 20),
@@ -79,7 +79,7 @@ fn responses_have_the_memory_they_are_given() {
 }
 
 #[test]
-fn the_database_has_the_memory_it_is_given() {
+fn database_memory_flag_sets_memory_with_a_minimum() {
     for (flags, expect) in
         [("", 128 << 20), ("--database-memory=8GiB", 8 << 30), ("--database-memory=1MiB", 32 << 20)]
     {
@@ -88,7 +88,7 @@ fn the_database_has_the_memory_it_is_given() {
 }
 
 #[test]
-fn room_and_history_in_all_spellings() {
+fn quota_and_retention_parse_in_all_notations() {
     use std::time::Duration;
 
     use server::Retention::{self, All, Revisions, Time};
@@ -151,14 +151,14 @@ fn room_and_history_in_all_spellings() {
     ] {
         assert_eq!(retention(mode, word), Err(expect.to_owned()), "{mode} {word}");
     }
-    check_usage(
+    assert_usage_error(
         "--auto-compaction-mode=x",
         "invalid value \"x\" for flag -auto-compaction-mode: invalid value",
     );
 }
 
 #[test]
-fn ghsa_pm3m_32r3_7mfh_a_negative_retention_is_refused() {
+fn ghsa_pm3m_32r3_7mfh_negative_retention_is_refused() {
     for word in ["-1", "-5m", "-1h30m"] {
         let line = format!("--auto-compaction-retention={word}");
         assert!(config(&line).is_err_and(|said| said.contains("CompactionRetention")), "{word}");
@@ -167,42 +167,42 @@ fn ghsa_pm3m_32r3_7mfh_a_negative_retention_is_refused() {
 }
 
 #[test]
-fn wishes() {
-    assert_eq!(read("--version", &[]), Ok(Wish::Version));
-    assert_eq!(read("-version=true --name x", &[("ETCD_NAME", "conflict")]), Ok(Wish::Version));
-    assert!(matches!(read("--version=false", &[]), Ok(Wish::Run(_))));
+fn help_and_version_flags_are_recognized() {
+    assert_eq!(parse_line("--version", &[]), Ok(ParsedArgs::Version));
+    assert_eq!(parse_line("-version=true --name x", &[("ETCD_NAME", "conflict")]), Ok(ParsedArgs::Version));
+    assert!(matches!(parse_line("--version=false", &[]), Ok(ParsedArgs::Run(_))));
     for line in ["--help", "-h", "-help", "--name x -h --nosuch"] {
-        assert_eq!(read(line, &[]), Ok(Wish::Help), "{line}");
+        assert_eq!(parse_line(line, &[]), Ok(ParsedArgs::Help), "{line}");
     }
-    check_verify("--version foo", &[], "\"foo\" is not a valid flag");
+    assert_verify_error("--version foo", &[], "\"foo\" is not a valid flag");
 }
 
 #[test]
-fn wrong_words_are_refused_in_gos_text() {
-    check_usage("--nosuch", "flag provided but not defined: -nosuch");
-    check_usage("--nosuch=1 --version", "flag provided but not defined: -nosuch");
-    check_usage("--name", "flag needs an argument: -name");
-    check_usage("---x", "bad flag syntax: ---x");
-    check_usage("--=x", "bad flag syntax: --=x");
-    check_usage("--enable-v2=maybe", "invalid boolean value \"maybe\" for -enable-v2: parse error");
-    check_usage(
+fn invalid_arguments_get_go_error_texts() {
+    assert_usage_error("--nosuch", "flag provided but not defined: -nosuch");
+    assert_usage_error("--nosuch=1 --version", "flag provided but not defined: -nosuch");
+    assert_usage_error("--name", "flag needs an argument: -name");
+    assert_usage_error("---x", "bad flag syntax: ---x");
+    assert_usage_error("--=x", "bad flag syntax: --=x");
+    assert_usage_error("--enable-v2=maybe", "invalid boolean value \"maybe\" for -enable-v2: parse error");
+    assert_usage_error(
         "--initial-cluster-state=x",
         "invalid value \"x\" for flag -initial-cluster-state: invalid value",
     );
-    check_usage("--log-level=trace", "invalid value \"trace\" for flag -log-level: invalid value");
-    check_usage(
+    assert_usage_error("--log-level=trace", "invalid value \"trace\" for flag -log-level: invalid value");
+    assert_usage_error(
         "--listen-client-urls=ftp://1.1.1.1:1",
         "invalid value \"ftp://1.1.1.1:1\" for flag -listen-client-urls: \
          URL scheme must be http, https, unix, or unixs: ftp://1.1.1.1:1",
     );
     for word in ["foo", "-", "-- --name"] {
         let last = word.rsplit(' ').next().unwrap_or_default();
-        check_verify(word, &[], &format!("{last:?} is not a valid flag"));
+        assert_verify_error(word, &[], &format!("{last:?} is not a valid flag"));
     }
 }
 
 #[test]
-fn who_is_wrong_is_told_what_is_right() {
+fn usage_errors_suggest_a_correction() {
     for (line, expect) in [
         ("--data-dri=x", Some("Did you mean --data-dir?")),
         ("--zzz", None),
@@ -216,7 +216,7 @@ fn who_is_wrong_is_told_what_is_right() {
             Some("--election-timeout takes a multiple of 1ms: a number, or a duration such as 2s."),
         ),
     ] {
-        let Err(CommandLineError::Usage { advice, .. }) = read(line, &[]) else {
+        let Err(CommandLineError::Usage { advice, .. }) = parse_line(line, &[]) else {
             panic!("{line} is accepted")
         };
         assert_eq!(advice.as_deref(), expect, "{line}");
@@ -224,7 +224,7 @@ fn who_is_wrong_is_told_what_is_right() {
 }
 
 #[test]
-fn variables_set_what_flags_do_not() {
+fn variables_set_flags_that_are_not_given() {
     let read =
         settings("--name x", &[("ETCD_DATA_DIR", "/d"), ("ETCD_ENABLE_V2", "false"), ("ETCD_LOG_LEVEL", "")]);
     assert_eq!(
@@ -236,7 +236,7 @@ fn variables_set_what_flags_do_not() {
 }
 
 #[test]
-fn everything_overrides_what_a_package_sets() {
+fn flags_and_variables_override_package_defaults() {
     let package = ("KVORUM_DEFAULT_DATA_DIR", "/package");
     assert_eq!(settings("", &[package]).value("data-dir"), "/package");
     for (line, variables) in
@@ -249,7 +249,7 @@ fn everything_overrides_what_a_package_sets() {
 }
 
 #[test]
-fn every_flag_has_a_variable_and_a_default_that_it_accepts() {
+fn every_flag_has_a_variable_and_a_valid_default() {
     for flag in Flag::all() {
         let variable = flag.variable();
         assert!(variable.starts_with("ETCD_") && !variable.contains(['-', ' ']), "{variable}");
@@ -265,7 +265,7 @@ fn every_flag_has_a_variable_and_a_default_that_it_accepts() {
 }
 
 #[test]
-fn a_flag_counts_before_its_variable_and_says_so_where_they_differ() {
+fn flag_overrides_its_variable_with_a_notice() {
     for (value, notices) in [("x", 0), ("", 0), ("y", 1)] {
         let read = settings("--name x", &[("ETCD_NAME", value)]);
         assert_eq!((read.value("name"), read.notices.len()), ("x", notices), "{value}");
@@ -273,7 +273,7 @@ fn a_flag_counts_before_its_variable_and_says_so_where_they_differ() {
     let loser = Origin::Variable("ETCD_NAME".to_owned());
     let overruled = Notice::Overruled { name: "name", loser, winner: Origin::Flag };
     assert_eq!(settings("--name x", &[("ETCD_NAME", "y")]).notices, [overruled]);
-    check_verify(
+    assert_verify_error(
         "",
         &[("ETCD_HEARTBEAT_INTERVAL", "x")],
         "invalid value \"x\" for ETCD_HEARTBEAT_INTERVAL: parse error; expected a multiple of 1ms: a number, or a \
@@ -282,7 +282,7 @@ fn a_flag_counts_before_its_variable_and_says_so_where_they_differ() {
 }
 
 #[test]
-fn older_names_are_the_newer_ones() {
+fn old_flag_names_set_the_new_flags() {
     let read = settings("--experimental-corrupt-check-time 1m", &[]);
     assert_eq!(read.value("corrupt-check-time"), "1m");
     let (name, newer) = ("experimental-corrupt-check-time", "corrupt-check-time");
@@ -302,7 +302,7 @@ fn older_names_are_the_newer_ones() {
 }
 
 #[test]
-fn what_could_do_harm_in_silence_is_refused() {
+fn unsupported_v2v3_flag_is_refused() {
     let refused = config("--experimental-enable-v2v3=/v2").expect_err("it is refused");
     assert!(
         refused.starts_with("--experimental-enable-v2v3 is not supported: use --v2-bridge-prefix"),
@@ -324,7 +324,7 @@ fn sizes_and_times_may_have_units() {
 }
 
 #[test]
-fn the_log_is_what_the_flags_say() {
+fn log_flags_set_format_outputs_and_rotation() {
     let read = config("--log-format=console --log-outputs=stdout,systemd/journal").expect("valid").log;
     assert_eq!(read.format, telemetry::LogFormat::Console);
     assert_eq!(read.outputs, [telemetry::LogOutput::Stdout, telemetry::LogOutput::Journal]);
@@ -345,7 +345,7 @@ fn the_log_is_what_the_flags_say() {
 }
 
 #[test]
-fn what_has_no_effect_is_told() {
+fn ignored_flags_and_unknown_variables_cause_notices() {
     let read = settings(
         "--snapshot-count 5 --snapshot-count 6 --v=2 -force",
         &[("ETCD_NOSUCH", "1"), ("OTHER", "2")],
@@ -358,19 +358,19 @@ fn what_has_no_effect_is_told() {
 }
 
 #[test]
-fn defaults_make_etcds_single_member() {
+fn defaults_equal_those_of_a_single_etcd_member() {
     let config = config("").expect("the defaults are valid");
     assert_eq!((config.name.as_str(), config.data_dir.to_str()), ("default", Some("default.etcd")));
     assert_eq!((config.limits.request_bytes_max, config.limits.txn_ops_max), (1_572_864, 128));
     assert_eq!((config.heartbeat.as_millis(), config.election.as_millis()), (100, 1000));
     assert_eq!((config.token.as_str(), config.initial_state), ("etcd-cluster", InitialState::New));
     assert_eq!(config.listen_client_urls[0].to_string(), "http://localhost:2379");
-    assert_eq!(config.initial, Source::Alone);
+    assert_eq!(config.initial, ClusterSource::Alone);
     assert!(config.pre_vote && config.strict_reconfiguration && !config.force_new_cluster);
 }
 
 #[test]
-fn settings_that_do_not_go_together_are_refused_in_etcds_text() {
+fn conflicting_settings_get_etcd_error_texts() {
     let table = [
         (
             "--listen-client-urls=http://127.0.0.1:1",
@@ -420,14 +420,14 @@ fn settings_that_do_not_go_together_are_refused_in_etcds_text() {
 }
 
 #[test]
-fn the_first_members_are_written_down_in_one_place() {
+fn initial_cluster_comes_from_exactly_one_source() {
     let table = [
-        ("", Ok(Source::Alone)),
-        ("--initial-cluster a=http://h:1", Ok(Source::List("a=http://h:1".to_owned()))),
-        ("--discovery http://h:1/x", Ok(Source::Discovery("http://h:1/x".to_owned()))),
+        ("", Ok(ClusterSource::Alone)),
+        ("--initial-cluster a=http://h:1", Ok(ClusterSource::List("a=http://h:1".to_owned()))),
+        ("--discovery http://h:1/x", Ok(ClusterSource::Discovery("http://h:1/x".to_owned()))),
         (
             "--discovery-srv example.com --discovery-srv-name blue",
-            Ok(Source::Srv { domain: "example.com".to_owned(), suffix: "blue".to_owned() }),
+            Ok(ClusterSource::Srv { domain: "example.com".to_owned(), suffix: "blue".to_owned() }),
         ),
         (
             "--discovery-srv example.com --initial-cluster a=http://h:1",
@@ -438,7 +438,7 @@ fn the_first_members_are_written_down_in_one_place() {
         ),
         (
             "--discovery http://h:1/x --discovery-proxy http://h:2 --initial-cluster=",
-            Ok(Source::Discovery("http://h:1/x".to_owned())),
+            Ok(ClusterSource::Discovery("http://h:1/x".to_owned())),
         ),
         ("--proxy on", Err("--proxy=on starts a v2 proxy, which has no member configuration")),
     ];
@@ -449,7 +449,7 @@ fn the_first_members_are_written_down_in_one_place() {
 }
 
 #[test]
-fn times_are_gos() {
+fn durations_parse_as_in_go() {
     for (word, expect_ms) in [
         ("0", None),
         ("0s", None),
@@ -463,7 +463,7 @@ fn times_are_gos() {
     }
     for word in ["x", "5", "-1s", "", "s"] {
         let text = format!("invalid value {word:?} for flag -corrupt-check-time: parse error");
-        check_usage(&format!("--corrupt-check-time={word}"), &text);
+        assert_usage_error(&format!("--corrupt-check-time={word}"), &text);
     }
     let both = config("--corrupt-check-time 1s --experimental-corrupt-check-time 1s")
         .expect_err("both names are set");
@@ -473,17 +473,19 @@ fn times_are_gos() {
     );
 }
 
-fn check_usage(line: &str, text: &str) {
-    let Err(refused @ CommandLineError::Usage { .. }) = read(line, &[]) else { panic!("{line} is accepted") };
+fn assert_usage_error(line: &str, text: &str) {
+    let Err(refused @ CommandLineError::Usage { .. }) = parse_line(line, &[]) else {
+        panic!("{line} is accepted")
+    };
     assert_eq!(refused.to_string(), text, "{line}");
 }
 
-fn check_verify(line: &str, environment: &[(&str, &str)], text: &str) {
-    assert_eq!(read(line, environment), Err(CommandLineError::Verify(text.to_owned())), "{line}");
+fn assert_verify_error(line: &str, environment: &[(&str, &str)], text: &str) {
+    assert_eq!(parse_line(line, environment), Err(CommandLineError::Verify(text.to_owned())), "{line}");
 }
 
 #[test]
-fn feature_gates_are_the_newer_names_of_flags() {
+fn feature_gates_replace_experimental_flags() {
     let gated = |gates: &str| config(&format!("--feature-gates={gates}"));
     assert!(gated("LeaseCheckpoint=true,LeaseCheckpointPersist=true").expect("both").lease_checkpoints);
     assert!(!gated("LeaseCheckpoint=false").expect("disabled").lease_checkpoints);
@@ -499,13 +501,13 @@ fn feature_gates_are_the_newer_names_of_flags() {
          --feature-gates=LeaseCheckpoint=true at the same time, please just use --feature-gates=LeaseCheckpoint=true"
     );
     let text = "invalid value \"Nope=true\" for flag -feature-gates: unrecognized feature gate: Nope";
-    check_usage("--feature-gates=Nope=true", text);
+    assert_usage_error("--feature-gates=Nope=true", text);
     let given = settings("", &[("ETCD_FEATURE_GATES", "LeaseCheckpoint=true")]);
     assert!(Config::read(&given).expect("a variable").lease_checkpoints);
 }
 
 #[test]
-fn zero_empty_and_repeated_values_mean_what_they_do_in_etcd() {
+fn zero_empty_and_repeated_values_behave_as_in_etcd() {
     for (line, same_as) in [
         ("--max-concurrent-streams=0 --auth-token-ttl=0 --warning-unary-request-duration=0s", ""),
         ("--auto-compaction-mode= --log-level= --log-outputs= --logger= --metrics= --initial-cluster=", ""),

@@ -1,8 +1,8 @@
 //! Table tests of `--config-file` and `kvorum config`: file contents in, settings, output or errors out.
 
-use kvorum::commands::config::{Answer, run};
+use kvorum::commands::config::{CommandOutput, run};
 use kvorum::config::Config;
-use kvorum::flags::parse::{Wish, parse};
+use kvorum::flags::parse::{ParsedArgs, parse};
 use kvorum::flags::settings::{Origin, Settings};
 
 /// etcd's sample file of 3.4, with the values of a member.
@@ -10,16 +10,16 @@ const SAMPLE: &str = include_str!("../etcd.conf.yml");
 
 fn settings(line: &str, path: &str, text: &str) -> Result<Settings, String> {
     let words = line.split_whitespace().map(str::to_owned);
-    let Ok(Wish::Run(mut settings)) = parse(words, []) else { panic!("{line} is not a member") };
-    settings.take_file(path, text).map_err(|error| error.to_string()).map(|()| settings)
+    let Ok(ParsedArgs::Run(mut settings)) = parse(words, []) else { panic!("{line} is not a member") };
+    settings.apply_file(path, text).map_err(|error| error.to_string()).map(|()| settings)
 }
 
-fn refusal(text: &str) -> String {
+fn file_error(text: &str) -> String {
     settings("", "a.yml", text).expect_err("invalid")
 }
 
 #[test]
-fn etcds_sample_makes_a_member() {
+fn etcd_sample_file_is_a_valid_config() {
     let read = settings("", "etcd.conf.yml", SAMPLE).expect("valid");
     let config = Config::read(&read).expect("a valid configuration");
     assert_eq!((config.name.as_str(), config.data_dir.to_str()), ("infra0", Some("/var/lib/etcd")));
@@ -44,7 +44,7 @@ fn clients_can_be_limited_to_common_names() {
 }
 
 #[test]
-fn numbers_for_times_are_nanoseconds_and_words_have_units() {
+fn durations_without_a_unit_are_nanoseconds() {
     for (value, expect_s) in [("7200000000000", 7200), ("2h", 7200), ("'1d'", 86_400)] {
         let read = settings("", "a.yml", &format!("grpc-keepalive-interval: {value}")).expect("valid");
         assert_eq!(
@@ -56,7 +56,7 @@ fn numbers_for_times_are_nanoseconds_and_words_have_units() {
 }
 
 #[test]
-fn toml_says_the_same() {
+fn toml_file_sets_the_same_keys_as_yaml() {
     let text = "name = \"a\"\nheartbeat-interval = 50\nlisten-client-urls = [\"http://127.0.0.1:1\", \"http://127.0.0.1:2\"]\n\
                 max-request-bytes = \"2MiB\"\n[client-transport-security]\nclient-cert-auth = true\n";
     // Recognized by the file name, and by the content.
@@ -69,12 +69,12 @@ fn toml_says_the_same() {
 }
 
 #[test]
-fn flags_and_variables_count_before_the_file() {
+fn flags_and_variables_override_the_file() {
     let words = ["--name=flag".to_owned()];
     let variables = [("ETCD_DATA_DIR", "/variable"), ("KVORUM_DEFAULT_INITIAL_CLUSTER_TOKEN", "package")]
         .map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let Ok(Wish::Run(mut read)) = parse(words, variables) else { panic!("not a member") };
-    read.take_file("a.yml", "name: file\ndata-dir: /file\ninitial-cluster-token: file\n").expect("valid");
+    let Ok(ParsedArgs::Run(mut read)) = parse(words, variables) else { panic!("not a member") };
+    read.apply_file("a.yml", "name: file\ndata-dir: /file\ninitial-cluster-token: file\n").expect("valid");
     let values = ["name", "data-dir", "initial-cluster-token", "log-level"].map(|name| read.value(name));
     assert_eq!(values, ["flag", "/variable", "file", "info"]);
     // Unlike a flag, `listen-client-urls` in a file does not require `advertise-client-urls`, as in etcd.
@@ -83,7 +83,7 @@ fn flags_and_variables_count_before_the_file() {
 }
 
 #[test]
-fn an_unknown_key_is_refused_with_the_nearest_one() {
+fn unknown_key_is_refused_with_a_suggestion() {
     for (text, expect) in [
         (
             "listen-clients-urls: x",
@@ -106,23 +106,23 @@ fn an_unknown_key_is_refused_with_the_nearest_one() {
         ),
         ("- a\n- b", "cannot read a.yml as YAML: it is not a mapping of keys to values"),
     ] {
-        assert_eq!(refusal(text), expect);
+        assert_eq!(file_error(text), expect);
     }
-    assert!(refusal("a: [").starts_with("cannot read a.yml as YAML: "));
+    assert!(file_error("a: [").starts_with("cannot read a.yml as YAML: "));
     assert!(
         settings("", "a.toml", "a = ").is_err_and(|error| error.starts_with("cannot read a.toml as TOML: "))
     );
     for nothing in ["", "# nothing\n", "name:\n"] {
         settings("", "a.yml", nothing).expect("an empty value is valid");
     }
-    let Ok(Wish::Run(mut read)) = parse(["--config-file=/nope.yml".to_owned()], []) else {
+    let Ok(ParsedArgs::Run(mut read)) = parse(["--config-file=/nope.yml".to_owned()], []) else {
         panic!("not a member")
     };
     let refused = read.read_file().expect_err("the file does not exist").to_string();
     assert_eq!(refused, "open /nope.yml: no such file or directory");
 }
 
-fn config_command(line: &str, variables: &[(&str, &str)]) -> Answer {
+fn config_command(line: &str, variables: &[(&str, &str)]) -> CommandOutput {
     let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
     let variables: Vec<(String, String)> =
         variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
@@ -130,12 +130,12 @@ fn config_command(line: &str, variables: &[(&str, &str)]) -> Answer {
 }
 
 #[test]
-fn config_show_says_where_each_value_comes_from() {
+fn config_show_prints_the_origin_of_each_value() {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let path = folder.path().join("a.yml");
     std::fs::write(&path, "initial-cluster-token: t\nheartbeat-interval: 50\n").expect("written");
     let line = format!("show --origin --name=a --config-file={}", path.display());
-    let Answer { text, complaint, status } = config_command(&line, &[("ETCD_DATA_DIR", "/d")]);
+    let CommandOutput { text, complaint, status } = config_command(&line, &[("ETCD_DATA_DIR", "/d")]);
     assert_eq!((complaint.as_str(), status), ("", 0));
     let origin = |name: &str| {
         let line = text.lines().find(|line| line.starts_with(&format!("{name}: "))).expect(name);
@@ -151,8 +151,8 @@ fn config_show_says_where_each_value_comes_from() {
 }
 
 #[test]
-fn config_check_says_what_is_wrong_and_what_has_no_effect() {
-    let Answer { text, complaint, status } =
+fn config_check_reports_errors_and_ignored_flags() {
+    let CommandOutput { text, complaint, status } =
         config_command("check --snapshot-count=5", &[("ETCD_NOSUCH", "1")]);
     assert_eq!((complaint.as_str(), status), ("", 0));
     let lines: Vec<&str> = text.lines().collect();
@@ -177,10 +177,10 @@ fn config_check_says_what_is_wrong_and_what_has_no_effect() {
 }
 
 /// The settings from one variable and a file.
-fn with_variable(name: &str, value: &str, file: &str) -> kvorum::flags::settings::Settings {
+fn settings_with_variable(name: &str, value: &str, file: &str) -> kvorum::flags::settings::Settings {
     let wish = kvorum::flags::parse::parse(Vec::new(), vec![(name.to_owned(), value.to_owned())]);
-    let Ok(kvorum::flags::parse::Wish::Run(mut settings)) = wish else { panic!("{name} is valid") };
-    settings.take_file("etcd.yml", file).expect("the file is valid");
+    let Ok(kvorum::flags::parse::ParsedArgs::Run(mut settings)) = wish else { panic!("{name} is valid") };
+    settings.apply_file("etcd.yml", file).expect("the file is valid");
     settings
 }
 
@@ -203,7 +203,7 @@ fn variable_cannot_weaken_the_security_of_the_file() {
         ("log-level", "debug", "debug"),
     ] {
         let variable = kvorum::flags::Flag::named(flag).expect("a flag").variable();
-        let settings = with_variable(&variable, value, file);
+        let settings = settings_with_variable(&variable, value, file);
         assert_eq!(settings.value(flag), result, "{variable}={value}");
         let loser = format!("loser: Variable({variable:?})");
         assert_eq!(format!("{:?}", settings.notices).contains(&loser), result != value, "{variable}");
@@ -215,17 +215,18 @@ fn variable_cannot_replace_existing_data_by_an_empty_directory() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = |name: &str| folder.path().join(name).display().to_string();
     let file = format!("data-dir: {}", path("file"));
-    let used = || with_variable("ETCD_DATA_DIR", &path("variable"), &file).value("data-dir").to_owned();
+    let used =
+        || settings_with_variable("ETCD_DATA_DIR", &path("variable"), &file).value("data-dir").to_owned();
     assert_eq!(used(), path("variable"), "neither has data");
     std::fs::create_dir_all(path("file/member")).expect("created");
     assert_eq!(used(), path("file"));
-    assert_eq!(with_variable("ETCD_WAL_DIR", &path("log"), &file).value("wal-dir"), "");
+    assert_eq!(settings_with_variable("ETCD_WAL_DIR", &path("log"), &file).value("wal-dir"), "");
     std::fs::create_dir_all(path("variable/member")).expect("created");
     assert_eq!(used(), path("variable"), "both have data");
 }
 
 #[test]
-fn yaml_is_read_as_people_and_templates_write_it() {
+fn yaml_with_bom_anchors_and_duplicate_keys_is_accepted() {
     for text in [
         "\u{feff}name: a\nquota-backend-bytes: 8000000000",
         "# first\rname: a\rquota-backend-bytes: 8000000000\r---\r",
@@ -240,7 +241,7 @@ fn yaml_is_read_as_people_and_templates_write_it() {
         let [read, plain] = [read, plain].map(|one| format!("{:?}", Config::read(&one).expect(text)));
         assert_eq!(read, plain, "{text:?}");
     }
-    assert!(refusal("name: a\n---\nname: b").contains("more than one document"));
+    assert!(file_error("name: a\n---\nname: b").contains("more than one document"));
 }
 
 #[test]
@@ -250,7 +251,7 @@ fn encoding_and_line_ends_of_a_file_do_not_matter() {
         let path = folder.path().join(name);
         std::fs::write(&path, bytes).expect("written");
         let words = [format!("--config-file={}", path.display())];
-        let Ok(Wish::Run(mut settings)) = parse(words, []) else { panic!("not a member") };
+        let Ok(ParsedArgs::Run(mut settings)) = parse(words, []) else { panic!("not a member") };
         settings.read_file().map(|()| settings.value("name").to_owned()).map_err(|error| error.to_string())
     };
     for (name, clean) in [("a.yml", "# first\nname: ä\n"), ("a.toml", "# first\nname = 'ä'\n")] {

@@ -10,30 +10,31 @@ use std::process::{Child, ChildStderr, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
-fn kvorum() -> Command {
+fn kvorum_command() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kvorum"));
     command.env_clear().stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
 
 /// Runs the program to its end, for starts that fail.
-fn refused(flags: &[&str]) -> (Option<i32>, String, String) {
-    let Output { status, stdout, stderr } = kvorum().args(flags).output().expect("the program starts");
+fn run_to_exit(flags: &[&str]) -> (Option<i32>, String, String) {
+    let Output { status, stdout, stderr } =
+        kvorum_command().args(flags).output().expect("the program starts");
     (status.code(), String::from_utf8_lossy(&stdout).into(), String::from_utf8_lossy(&stderr).into())
 }
 
 /// A loopback address that no other test uses: the IP address is made from the id of this process, and the port is below
 /// those that the kernel hands out.
-fn free() -> SocketAddr {
+fn free_address() -> SocketAddr {
     static PORT: AtomicU16 = AtomicU16::new(9000);
     let [_, high, middle, low] = std::process::id().to_be_bytes();
     (Ipv4Addr::new(127, 64 + high, middle, low), PORT.fetch_add(1, Ordering::Relaxed)).into()
 }
 
 /// The flags of a member with its own data and ports.
-fn flags(folder: &Path, client: SocketAddr, peer: SocketAddr) -> Vec<String> {
+fn member_flags(folder: &Path, client: SocketAddr, peer: SocketAddr) -> Vec<String> {
     vec![
         format!("--data-dir={}", folder.display()),
         format!("--listen-client-urls=http://{client}"),
@@ -44,12 +45,12 @@ fn flags(folder: &Path, client: SocketAddr, peer: SocketAddr) -> Vec<String> {
 }
 
 /// A process that is killed when the test ends, also if it fails.
-struct Running {
+struct Process {
     child: Child,
     log: BufReader<ChildStderr>,
 }
 
-impl Running {
+impl Process {
     fn start(command: &mut Command) -> Self {
         let mut child = command.spawn().expect("the program starts");
         let log = BufReader::new(child.stderr.take().expect("stderr is piped"));
@@ -57,7 +58,7 @@ impl Running {
     }
 
     /// Reads the log up to a line that contains `words`.
-    fn says(&mut self, words: &str) {
+    fn wait_for_log(&mut self, words: &str) {
         let mut before = String::new();
         loop {
             let mut line = String::new();
@@ -71,16 +72,16 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for Process {
     fn drop(&mut self) {
         drop(self.child.kill());
         drop(self.child.wait());
     }
 }
 
-fn get(address: SocketAddr, path: &str) -> String {
+fn http_get(address: SocketAddr, path: &str) -> String {
     let mut stream = TcpStream::connect(address).expect("the server listens");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a valid timeout");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a valid timeout");
     write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").expect("the server reads");
     let mut answer = String::new();
     stream.read_to_string(&mut answer).expect("a text response");
@@ -88,27 +89,27 @@ fn get(address: SocketAddr, path: &str) -> String {
 }
 
 #[test]
-fn help_and_version_are_told_on_standard_output() {
-    let (code, stdout, stderr) = refused(&["--version"]);
+fn help_and_version_print_to_stdout() {
+    let (code, stdout, stderr) = run_to_exit(&["--version"]);
     assert_eq!((code, stderr.as_str()), (Some(0), ""));
     let lines: Vec<&str> = stdout.lines().collect();
     assert_eq!((lines.len(), lines[0]), (4, "etcd Version: 3.7.1"));
     assert_eq!(lines[1], concat!("Kvorum Version: ", env!("CARGO_PKG_VERSION")));
 
-    let (code, stdout, stderr) = refused(&["-h"]);
+    let (code, stdout, stderr) = run_to_exit(&["-h"]);
     assert_eq!(code, Some(0));
     assert!(stderr.starts_with("Usage:\n") && stdout.contains("\nMember:\n  --name 'default'\n"));
 }
 
 #[test]
-fn a_wrong_word_ends_with_2_and_the_short_help() {
-    let (code, stdout, stderr) = refused(&["--nosuch"]);
+fn unknown_flag_exits_with_2_and_prints_usage() {
+    let (code, stdout, stderr) = run_to_exit(&["--nosuch"]);
     assert_eq!((code, stdout.as_str()), (Some(2), ""));
     assert!(stderr.starts_with("flag provided but not defined: -nosuch\nUsage:\n"), "{stderr}");
 }
 
 #[test]
-fn settings_that_do_not_go_together_end_with_1_and_one_line() {
+fn invalid_settings_exit_with_1_and_one_log_line() {
     for (flags, text) in [
         (vec!["word"], r#""msg":"failed to verify flags","error":"\"word\" is not a valid flag"}"#),
         (
@@ -117,26 +118,26 @@ fn settings_that_do_not_go_together_end_with_1_and_one_line() {
         ),
         (vec!["--log-outputs=/nowhere/at/all"], r#""error":"cannot write the log to /nowhere/at/all: "#),
     ] {
-        let (code, _, stderr) = refused(&flags);
+        let (code, _, stderr) = run_to_exit(&flags);
         assert_eq!((code, stderr.lines().count()), (Some(1), 1), "{stderr}");
         assert!(stderr.starts_with(r#"{"level":"fatal","ts":""#) && stderr.contains(text), "{stderr}");
     }
 }
 
 #[test]
-fn a_member_serves_and_dies_by_the_signal_that_it_got() {
+fn member_serves_notifies_systemd_and_exits_by_sigterm() {
     let folder = tempfile::tempdir().expect("a temporary directory");
-    let (client, peer) = (free(), free());
+    let (client, peer) = (free_address(), free_address());
     let notify = folder.path().join("notify");
     let manager = UnixDatagram::bind(&notify).expect("bound");
-    manager.set_read_timeout(Some(PATIENCE)).expect("a valid timeout");
+    manager.set_read_timeout(Some(TIMEOUT)).expect("a valid timeout");
     for round in ["first", "again"] {
-        let mut command = kvorum();
+        let mut command = kvorum_command();
         command
-            .args(flags(&folder.path().join("data"), client, peer))
+            .args(member_flags(&folder.path().join("data"), client, peer))
             .env("NOTIFY_SOCKET", &notify)
             .env("WATCHDOG_USEC", "3600000000");
-        let mut running = Running::start(&mut command);
+        let mut running = Process::start(&mut command);
         for words in [
             "now serving peer/client/metrics",
             "serving peer traffic",
@@ -144,9 +145,9 @@ fn a_member_serves_and_dies_by_the_signal_that_it_got() {
             "published local member to cluster through raft",
             "ready to serve client requests",
         ] {
-            running.says(&format!("\"msg\":\"{words}\""));
+            running.wait_for_log(&format!("\"msg\":\"{words}\""));
         }
-        running.says("serving client traffic insecurely; this is strongly discouraged!");
+        running.wait_for_log("serving client traffic insecurely; this is strongly discouraged!");
         let hears = || {
             let mut heard = [0; 256];
             let length = manager.recv(&mut heard).expect("a message for the manager");
@@ -157,12 +158,12 @@ fn a_member_serves_and_dies_by_the_signal_that_it_got() {
         assert!(hears().starts_with("STATUS=waiting for a leader"), "{round}");
         assert_eq!(hears(), format!("READY=1\nSTATUS=serving clients at http://{client}"), "{round}");
         assert_eq!(hears(), "WATCHDOG=1", "{round}");
-        assert!(get(client, "/health").starts_with("HTTP/1.1 200 OK\r\n"), "{round}");
-        assert!(get(peer, "/version").contains("\"etcdserver\":\"3.7.1\""), "{round}");
-        assert!(!get(peer, "/v2/keys").starts_with("HTTP/1.1 200 "), "{round}");
+        assert!(http_get(client, "/health").starts_with("HTTP/1.1 200 OK\r\n"), "{round}");
+        assert!(http_get(peer, "/version").contains("\"etcdserver\":\"3.7.1\""), "{round}");
+        assert!(!http_get(peer, "/v2/keys").starts_with("HTTP/1.1 200 "), "{round}");
 
         let endpoint = format!("http://{client}");
-        let (code, stdout, stderr) = refused(&["health", "--endpoint", &endpoint]);
+        let (code, stdout, stderr) = run_to_exit(&["health", "--endpoint", &endpoint]);
         assert_eq!(
             (code, stdout, stderr),
             (Some(0), format!("{endpoint} is healthy\n"), String::new()),
@@ -170,65 +171,66 @@ fn a_member_serves_and_dies_by_the_signal_that_it_got() {
         );
 
         // A second process with the same data directory is rejected, and does not affect the first.
-        let others = flags(&folder.path().join("data"), free(), free());
-        let (code, _, stderr) = refused(&others.iter().map(String::as_str).collect::<Vec<_>>());
+        let others = member_flags(&folder.path().join("data"), free_address(), free_address());
+        let (code, _, stderr) = run_to_exit(&others.iter().map(String::as_str).collect::<Vec<_>>());
         let sentence = format!(" is in use by another Kvorum process (pid {}): ", running.child.id());
         assert_eq!(code, Some(1));
         assert!(stderr.contains(&sentence), "{stderr}");
 
-        terminate(running.child.id());
-        running.says("received signal; shutting down");
-        running.says("closed etcd server");
+        send_sigterm(running.child.id());
+        running.wait_for_log("received signal; shutting down");
+        running.wait_for_log("closed etcd server");
         assert_eq!(running.child.wait().expect("the process exits").signal(), Some(15), "{round}");
         assert!(hears().starts_with("STOPPING=1\nSTATUS=transferring leadership"), "{round}");
     }
 }
 
 #[test]
-fn a_second_signal_ends_it_at_once() {
+fn second_signal_ends_the_member_at_once() {
     let folder = tempfile::tempdir().expect("a temporary directory");
-    let client = free();
-    let mut command = kvorum();
-    let mut running = Running::start(command.args(flags(&folder.path().join("data"), client, free())));
-    running.says("ready to serve client requests");
+    let client = free_address();
+    let mut command = kvorum_command();
+    let mut running =
+        Process::start(command.args(member_flags(&folder.path().join("data"), client, free_address())));
+    running.wait_for_log("ready to serve client requests");
     // An incomplete request delays the shutdown for five seconds.
     let mut stream = TcpStream::connect(client).expect("the server listens");
     let head = "POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nContent-Length: 100\r\nExpect: 100-continue\r\n\r\n";
     stream.write_all(head.as_bytes()).expect("the server reads");
     let mut begun = [0; 12];
-    stream.set_read_timeout(Some(PATIENCE)).expect("a valid timeout");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a valid timeout");
     stream.read_exact(&mut begun).expect("the server asks for the body");
     assert_eq!(&begun, b"HTTP/1.1 100");
-    terminate(running.child.id());
-    running.says("received signal; shutting down");
-    terminate(running.child.id());
-    running.says("received a second signal; exiting immediately");
+    send_sigterm(running.child.id());
+    running.wait_for_log("received signal; shutting down");
+    send_sigterm(running.child.id());
+    running.wait_for_log("received a second signal; exiting immediately");
     assert_eq!(running.child.wait().expect("the process exits").signal(), Some(15));
 }
 
 #[test]
-fn sighup_reads_what_can_be_read_again_and_names_what_cannot() {
+fn sighup_reloads_log_level_and_reports_other_changes() {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let file = folder.path().join("kvorum.yml");
     let write = |text: &str| fs::write(&file, text).expect("written");
     write("log-level: info\nmax-txn-ops: 128\n");
-    let mut command = kvorum();
-    command.args(flags(&folder.path().join("data"), free(), free()));
-    let mut running = Running::start(command.arg(format!("--config-file={}", file.display())));
-    running.says("ready to serve client requests");
+    let mut command = kvorum_command();
+    command.args(member_flags(&folder.path().join("data"), free_address(), free_address()));
+    let mut running = Process::start(command.arg(format!("--config-file={}", file.display())));
+    running.wait_for_log("ready to serve client requests");
     write("log-level: warn\nmax-txn-ops: 256\n");
-    hang_up(running.child.id());
-    running.says("\"flag-name\":\"max-txn-ops\",\"old\":\"128\",\"new\":\"256\"");
+    send_sighup(running.child.id());
+    running.wait_for_log("\"flag-name\":\"max-txn-ops\",\"old\":\"128\",\"new\":\"256\"");
     write("log-levels: debug\n");
-    hang_up(running.child.id());
-    running.says("did you mean \\\"log-level\\\"?");
+    send_sighup(running.child.id());
+    running.wait_for_log("did you mean \\\"log-level\\\"?");
     write("log-level: info\nmax-txn-ops: 256\n");
-    hang_up(running.child.id());
-    running.says("\"flag-name\":\"log-level\",\"old\":\"warn\",\"new\":\"info\"");
+    send_sighup(running.child.id());
+    running.wait_for_log("\"flag-name\":\"log-level\",\"old\":\"warn\",\"new\":\"info\"");
 }
 
 #[test]
-fn called_by_the_name_of_etcd_it_answers_as_etcd() {
+fn program_named_etcd_prints_etcd_version_format() {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let etcd = folder.path().join("etcd");
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_kvorum"), &etcd).expect("a link");
@@ -241,55 +243,55 @@ fn called_by_the_name_of_etcd_it_answers_as_etcd() {
 }
 
 #[test]
-fn a_slow_request_is_told_with_what_took_how_long() {
+fn slow_request_is_logged() {
     let folder = tempfile::tempdir().expect("a temporary directory");
-    let client = free();
-    let mut command = kvorum();
-    command.args(flags(&folder.path().join("data"), client, free()));
+    let client = free_address();
+    let mut command = kvorum_command();
+    command.args(member_flags(&folder.path().join("data"), client, free_address()));
     // With this limit, every request is slow.
-    let mut running = Running::start(command.arg("--warning-unary-request-duration=1ns"));
-    running.says("ready to serve client requests");
+    let mut running = Process::start(command.arg("--warning-unary-request-duration=1ns"));
+    running.wait_for_log("ready to serve client requests");
     let body = r#"{"key":"YQ==","value":"YQ=="}"#;
     let mut stream = TcpStream::connect(client).expect("the server listens");
     let head = format!("POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     stream.write_all(head.as_bytes()).expect("the server reads");
-    running.says("\"msg\":\"slow request: Put ");
+    running.wait_for_log("\"msg\":\"slow request: Put ");
 }
 
 #[test]
-fn health_of_nobody_ends_with_1_and_a_line() {
-    let endpoint = format!("http://{}", free());
-    let (code, stdout, stderr) = refused(&["health", &format!("--endpoint={endpoint}")]);
+fn health_of_unreachable_endpoint_exits_with_1() {
+    let endpoint = format!("http://{}", free_address());
+    let (code, stdout, stderr) = run_to_exit(&["health", &format!("--endpoint={endpoint}")]);
     assert_eq!((code, stdout.as_str(), stderr.lines().count()), (Some(1), "", 1), "{stderr}");
     assert!(stderr.starts_with(&format!("{endpoint} is unhealthy: cannot reach {endpoint}: ")), "{stderr}");
-    let (code, _, stderr) = refused(&["health", "nonsense"]);
+    let (code, _, stderr) = run_to_exit(&["health", "nonsense"]);
     assert_eq!(code, Some(2));
     assert!(stderr.starts_with("usage: kvorum health [--endpoint "), "{stderr}");
 }
 
 #[test]
-fn a_founder_that_waits_for_others_ends_when_it_is_asked_to() {
+fn sigterm_ends_a_member_that_waits_for_discovery() {
     let folder = tempfile::tempdir().expect("a temporary directory");
-    let mut command = kvorum();
-    command.args(flags(&folder.path().join("data"), free(), free()));
-    let mut running = Running::start(command.arg(format!("--discovery=http://{}/x", free())));
-    running.says("failed to get from discovery server");
-    terminate(running.child.id());
-    running.says("received signal; shutting down");
+    let mut command = kvorum_command();
+    command.args(member_flags(&folder.path().join("data"), free_address(), free_address()));
+    let mut running = Process::start(command.arg(format!("--discovery=http://{}/x", free_address())));
+    running.wait_for_log("failed to get from discovery server");
+    send_sigterm(running.child.id());
+    running.wait_for_log("received signal; shutting down");
     assert_eq!(running.child.wait().expect("the process exits").signal(), Some(15));
 }
 
 #[test]
-fn a_taken_port_is_told_before_the_folder_is_touched() {
+fn port_in_use_fails_before_the_data_dir_is_created() {
     let parent = tempfile::tempdir().expect("a temporary directory");
     let folder = parent.path().join("data");
     let holder = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
     let taken = holder.local_addr().expect("the listener is bound");
     for (client, peer, flag) in
-        [(taken, free(), "--listen-client-urls"), (free(), taken, "--listen-peer-urls")]
+        [(taken, free_address(), "--listen-client-urls"), (free_address(), taken, "--listen-peer-urls")]
     {
-        let flags = flags(&folder, client, peer);
-        let (code, _, stderr) = refused(&flags.iter().map(String::as_str).collect::<Vec<_>>());
+        let flags = member_flags(&folder, client, peer);
+        let (code, _, stderr) = run_to_exit(&flags.iter().map(String::as_str).collect::<Vec<_>>());
         let sentence = format!("cannot listen on http://{taken} ({flag}): Address already in use");
         assert_eq!(code, Some(1));
         assert!(stderr.contains(&sentence), "{stderr}");
@@ -299,26 +301,26 @@ fn a_taken_port_is_told_before_the_folder_is_touched() {
 }
 
 #[test]
-fn an_incomplete_folder_of_etcd_is_left_alone() {
+fn incomplete_etcd_data_dir_is_refused_unchanged() {
     let parent = tempfile::tempdir().expect("a temporary directory");
     let database = parent.path().join("member/snap/db");
     fs::create_dir_all(database.parent().expect("a parent directory")).expect("created");
     fs::write(&database, "bbolt").expect("written");
-    let flags = flags(parent.path(), free(), free());
-    let (code, _, stderr) = refused(&flags.iter().map(String::as_str).collect::<Vec<_>>());
+    let flags = member_flags(parent.path(), free_address(), free_address());
+    let (code, _, stderr) = run_to_exit(&flags.iter().map(String::as_str).collect::<Vec<_>>());
     assert_eq!(code, Some(1));
     assert!(stderr.contains("there is no etcd log in "), "{stderr}");
     let entries = fs::read_dir(parent.path().join("member")).expect("exists").count();
     assert_eq!(entries, 1, "nothing was added");
 }
 
-fn hang_up(pid: u32) {
+fn send_sighup(pid: u32) {
     let status = Command::new("sh").arg("-c").arg(format!("kill -HUP {pid}")).status().expect("sh runs");
     assert!(status.success());
 }
 
 /// Sends SIGTERM with the shell's `kill`, because the standard library can only send SIGKILL.
-fn terminate(pid: u32) {
+fn send_sigterm(pid: u32) {
     let status = Command::new("sh").arg("-c").arg(format!("kill -TERM {pid}")).status().expect("sh runs");
     assert!(status.success());
 }

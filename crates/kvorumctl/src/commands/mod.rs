@@ -19,14 +19,14 @@ use self::local::{completion, context, man, options, tls, version};
 use self::maintenance::{alarm, backup, defrag, hashkv, snapshot};
 use self::status::{check, doctor, endpoint, overview, top};
 use crate::command_line::command;
-use crate::failure::{Done, Failure};
+use crate::error::{CliError, CliResult};
 use crate::session::Session;
 
-pub(crate) use support::work::{look_into, watched};
+pub(crate) use support::blocking::{inspect_snapshot, with_progress};
 
 /// The commands.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Action {
+pub(crate) enum CliCommand {
     /// Write a key.
     Put(put::Put),
     /// Read a key or a range of keys.
@@ -41,32 +41,32 @@ pub(crate) enum Action {
     Watch(watch::WatchArgs),
     /// Count keys and their sizes by prefix.
     #[command(subcommand)]
-    Keys(keys::Keys),
+    Keys(keys::KeysCommand),
     /// Discard the history before a revision.
     Compaction(compaction::Compaction),
     /// Manage leases: keys that expire.
     #[command(subcommand)]
-    Lease(lease::Lease),
+    Lease(lease::LeaseCommand),
     /// Take a named lock, and run a command under it.
     Lock(lock::Lock),
     /// Take part in an election, or watch its leaders.
     Elect(elect::Elect),
     /// List, add, replace and remove members.
     #[command(subcommand)]
-    Member(member::MemberAction),
+    Member(member::MemberCommand),
     /// Show health, status and hashes of each member.
     Endpoint(endpoint::EndpointArgs),
     /// Transfer leadership to another member.
     MoveLeader(move_leader::MoveLeader),
     /// List and disarm alarms.
     #[command(subcommand)]
-    Alarm(alarm::Alarm),
+    Alarm(alarm::AlarmCommand),
     /// Return free space of the database to the disk.
     Defrag(defrag::Defrag),
     /// Save, check and restore snapshots.
     // As in etcdctl, where no other command begins with that letter.
     #[command(subcommand, alias = "s")]
-    Snapshot(snapshot::Snapshot),
+    Snapshot(snapshot::SnapshotCommand),
     /// Copy the data folder of a member.
     Backup(backup::Backup),
     /// Print the hash of the keys in a snapshot.
@@ -84,13 +84,13 @@ pub(crate) enum Action {
     Downgrade(downgrade::Downgrade),
     /// Turn authentication on or off.
     #[command(subcommand)]
-    Auth(enable::Auth),
+    Auth(enable::AuthCommand),
     /// Manage users, passwords and their roles.
     #[command(subcommand)]
-    User(user::User),
+    User(user::UserCommand),
     /// Manage roles and their permissions.
     #[command(subcommand)]
-    Role(role::Role),
+    Role(role::RoleCommand),
     /// Show each member in one line.
     Status(overview::Status),
     /// Check the cluster for problems.
@@ -99,10 +99,10 @@ pub(crate) enum Action {
     Top(top::Top),
     /// Measure performance, or memory use.
     #[command(subcommand)]
-    Check(check::Check),
+    Check(check::CheckCommand),
     /// Create a CA and certificates.
     #[command(subcommand)]
-    Tls(tls::Tls),
+    Tls(tls::TlsCommand),
     /// Print the version.
     Version(version::Version),
     /// Print a completion script for a shell.
@@ -113,15 +113,15 @@ pub(crate) enum Action {
     Options(options::Options),
     /// Save connection flags under a name.
     #[command(subcommand)]
-    Context(context::ContextAction),
+    Context(context::ContextCommand),
 }
 
-impl Action {
+impl CliCommand {
     /// Whether the command connects to members.
     pub(crate) fn needs_cluster(&self) -> bool {
         !matches!(
             self,
-            Self::Snapshot(snapshot::Snapshot::Status(_) | snapshot::Snapshot::Restore(_))
+            Self::Snapshot(snapshot::SnapshotCommand::Status(_) | snapshot::SnapshotCommand::Restore(_))
                 | Self::Backup(_)
                 | Self::Hashkv(_)
                 | Self::Tls(_)
@@ -133,7 +133,7 @@ impl Action {
         )
     }
 
-    pub(crate) async fn run(self, session: &Session) -> Done {
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
         match self {
             Self::Put(action) => action.run(session).await,
             Self::Get(action) => action.run(session).await,
@@ -177,10 +177,10 @@ impl Action {
 }
 
 /// The only argument, or an error with the text `otherwise`.
-fn one(args: &[String], otherwise: &str) -> Result<String, Failure> {
+fn single_arg(args: &[String], otherwise: &str) -> Result<String, CliError> {
     match args {
         [word] => Ok(word.clone()),
-        _ => Err(Failure::arguments(otherwise)),
+        _ => Err(CliError::arguments(otherwise)),
     }
 }
 

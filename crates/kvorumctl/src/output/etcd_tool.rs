@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::output::say;
+use crate::output::eprint_line;
 
 /// Like stdout and stderr, this belongs to the process.
 static IS_ACTIVE: AtomicBool = AtomicBool::new(false);
@@ -26,14 +26,16 @@ pub(crate) fn is_active() -> bool {
 pub(crate) fn log_json(message: &str, fields: &[(&str, &str)]) {
     if is_active() {
         let now = now();
-        say(&object(&[&[("level", "info"), ("ts", &now), ("msg", message)], fields].concat()).to_string());
+        eprint_line(
+            &object(&[&[("level", "info"), ("ts", &now), ("msg", message)], fields].concat()).to_string(),
+        );
     }
 }
 
 /// Writes a log line of etcdutl, which has columns.
 pub(crate) fn log_columns(message: &str, fields: &[(&str, &str)]) {
     if is_active() {
-        say(&format!("{}\tinfo\tsnapshot\t{message}\t{}", now(), object(fields)));
+        eprint_line(&format!("{}\tinfo\tsnapshot\t{message}\t{}", now(), object(fields)));
     }
 }
 

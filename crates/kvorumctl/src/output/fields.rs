@@ -17,7 +17,7 @@ pub(crate) struct Fields {
 
 impl Fields {
     /// Starts with the fields of the response header.
-    pub(crate) fn of(header: Option<&ResponseHeader>) -> Self {
+    pub(crate) fn from_header(header: Option<&ResponseHeader>) -> Self {
         let mut fields = Self::default();
         fields.header(header);
         fields
@@ -33,20 +33,20 @@ impl Fields {
 
     /// Adds a value without quotes.
     pub(crate) fn value(&mut self, name: &str, value: impl Display) {
-        self.put(name, &value, &value);
+        self.push_line(name, &value, &value);
     }
 
     /// Adds the ID of a member or a cluster.
     pub(crate) fn member_id(&mut self, name: &str, id: u64) {
-        self.put(name, id, format_args!("{id:x}"));
+        self.push_line(name, id, format_args!("{id:x}"));
     }
 
     /// Adds the ID of a lease.
     pub(crate) fn lease_id(&mut self, name: &str, id: i64) {
-        self.put(name, id, format_args!("{id:016x}"));
+        self.push_line(name, id, format_args!("{id:016x}"));
     }
 
-    fn put(&mut self, name: &str, decimal: impl Display, hex: impl Display) {
+    fn push_line(&mut self, name: &str, decimal: impl Display, hex: impl Display) {
         let _ = writeln!(self.decimal, "\"{name}\" : {decimal}");
         let _ = writeln!(self.hex, "\"{name}\" : {hex}");
     }
@@ -62,7 +62,7 @@ impl Fields {
         let line = std::iter::once(format!("\"{name}\" :")).chain(words).collect::<Vec<_>>().join(" ");
         self.decimal.push_str(&line);
         self.hex.push_str(&line);
-        self.gap();
+        self.blank_line();
     }
 
     /// Adds all fields of a key; `prefix` is prepended to their names.
@@ -76,7 +76,7 @@ impl Fields {
     }
 
     /// Adds an empty line.
-    pub(crate) fn gap(&mut self) {
+    pub(crate) fn blank_line(&mut self) {
         self.decimal.push('\n');
         self.hex.push('\n');
     }

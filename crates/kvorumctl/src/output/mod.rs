@@ -5,8 +5,8 @@
 pub(crate) mod etcd_tool;
 mod fields;
 mod json;
-mod lines;
 mod table;
+mod text;
 
 use std::io::{self, IsTerminal as _, Write as _};
 
@@ -14,14 +14,14 @@ use serde_json::Value;
 
 pub(crate) use fields::Fields;
 pub(crate) use json::{base64, line as json_line, message};
-pub(crate) use lines::{columns, counted, wrapped};
 pub(crate) use table::Table;
+pub(crate) use text::{columns, pluralize, wrap_words};
 
-use crate::failure::{Done, Failure, exit};
+use crate::error::{CliError, CliResult, exit};
 
 /// An output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Form {
+pub(crate) enum Format {
     Simple,
     Fields,
     Json,
@@ -34,12 +34,12 @@ pub(crate) enum Form {
 /// The settings for output.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Output {
-    pub(crate) form: Form,
+    pub(crate) format: Format,
     pub(crate) hex: bool,
 }
 
 /// A result that can be printed.
-pub(crate) trait Shown {
+pub(crate) trait Printable {
     /// The format `simple`, including newlines.
     fn simple(&self, output: Output) -> Vec<u8>;
 
@@ -60,41 +60,43 @@ pub(crate) trait Shown {
     }
 
     /// The values for the format `jsonl`, one per line.
-    fn lines(&self, output: Output) -> Vec<Value> {
+    fn json_lines(&self, output: Output) -> Vec<Value> {
         vec![self.json(output)]
     }
 }
 
 impl Output {
     /// Parses the name of a format.
-    pub(crate) fn new(form: &str, hex: bool) -> Result<Self, Failure> {
-        let form = match form {
-            "simple" => Form::Simple,
-            "fields" => Form::Fields,
-            "json" => Form::Json,
-            "jsonl" => Form::JsonLines,
-            "yaml" => Form::Yaml,
-            "protobuf" => Form::Protobuf,
-            "table" => Form::Table,
-            _ => return Err(Failure::new(exit::BAD_FEATURE, "unsupported output format")),
+    pub(crate) fn new(format: &str, hex: bool) -> Result<Self, CliError> {
+        let format = match format {
+            "simple" => Format::Simple,
+            "fields" => Format::Fields,
+            "json" => Format::Json,
+            "jsonl" => Format::JsonLines,
+            "yaml" => Format::Yaml,
+            "protobuf" => Format::Protobuf,
+            "table" => Format::Table,
+            _ => return Err(CliError::new(exit::BAD_FEATURE, "unsupported output format")),
         };
-        Ok(Self { form, hex })
+        Ok(Self { format, hex })
     }
 
     /// Prints a result to stdout.
-    pub(crate) fn show(self, shown: &dyn Shown) -> Done {
+    pub(crate) fn show(self, shown: &dyn Printable) -> CliResult {
         let unsupported =
-            |form: &str| Failure::new(exit::BAD_FEATURE, format!("{form} not supported as output format"));
-        let text = match self.form {
-            Form::Simple => shown.simple(self),
-            Form::Fields => shown.fields(self).into_text(self.hex).into_bytes(),
-            Form::Json => json::line(&shown.json(self)).into_bytes(),
-            Form::JsonLines => shown.lines(self).iter().map(json::line).collect::<String>().into_bytes(),
-            Form::Yaml => serde_norway::to_string(&shown.json(self))
-                .map_err(|error| Failure::io(error.to_string()))?
+            |form: &str| CliError::new(exit::BAD_FEATURE, format!("{form} not supported as output format"));
+        let text = match self.format {
+            Format::Simple => shown.simple(self),
+            Format::Fields => shown.fields(self).into_text(self.hex).into_bytes(),
+            Format::Json => json::line(&shown.json(self)).into_bytes(),
+            Format::JsonLines => {
+                shown.json_lines(self).iter().map(json::line).collect::<String>().into_bytes()
+            }
+            Format::Yaml => serde_norway::to_string(&shown.json(self))
+                .map_err(|error| CliError::io(error.to_string()))?
                 .into_bytes(),
-            Form::Protobuf => shown.protobuf().ok_or_else(|| unsupported("protobuf"))?,
-            Form::Table => {
+            Format::Protobuf => shown.protobuf().ok_or_else(|| unsupported("protobuf"))?,
+            Format::Table => {
                 let seen = io::stdout().is_terminal() && !etcd_tool::is_active();
                 let columns = seen.then(|| columns(std::env::var("COLUMNS").ok().as_deref(), io::stdout()));
                 shown.table(self).ok_or_else(|| unsupported("table"))?.into_text(columns).into_bytes()
@@ -114,30 +116,30 @@ impl Output {
 }
 
 /// Writes to stdout. If the reader has closed the pipe, the program ends like etcdctl.
-pub(crate) fn print(bytes: &[u8]) -> Done {
+pub(crate) fn print(bytes: &[u8]) -> CliResult {
     let mut stdout = io::stdout().lock();
     stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(|error| {
         if error.kind() == io::ErrorKind::BrokenPipe {
-            Failure::silent(141)
+            CliError::silent(141)
         } else {
-            Failure::io(format!("stdout: {error}"))
+            CliError::io(format!("stdout: {error}"))
         }
     })
 }
 
 /// Writes a line to stdout.
-pub(crate) fn print_line(line: &str) -> Done {
+pub(crate) fn print_line(line: &str) -> CliResult {
     print(format!("{line}\n").as_bytes())
 }
 
 /// Writes a message line to stderr.
-pub(crate) fn say(line: &str) {
+pub(crate) fn eprint_line(line: &str) {
     // Ignore errors: if stderr is closed, they cannot be reported.
     let _gone = writeln!(io::stderr(), "{line}");
 }
 
 /// Writes a prompt to stderr, without a newline.
-pub(crate) fn say_without_end(words: &str) {
+pub(crate) fn eprint_text(words: &str) {
     // Ignore errors: if stderr is closed, they cannot be reported.
     let _gone = write!(io::stderr(), "{words}");
 }

@@ -26,16 +26,16 @@ impl Table {
 
     /// Formats the table with borders. If it is wider than the terminal, formats it transposed.
     pub(crate) fn into_text(self, columns: Option<usize>) -> String {
-        let text = self.boxed();
+        let text = self.with_borders();
         let width = text.lines().next().map_or(0, str::len);
         match columns {
-            Some(columns) if width > columns => self.turned(columns),
+            Some(columns) if width > columns => self.transposed(columns),
             _ => text,
         }
     }
 
     /// Transposed, without borders: one line per column title, one column per row. Rows that do not fit continue below.
-    fn turned(&self, columns: usize) -> String {
+    fn transposed(&self, columns: usize) -> String {
         let width = |row: &[String]| row.iter().map(|cell| cell.chars().count()).max().unwrap_or(0);
         let (titles, mut text, mut rest) = (width(&self.head), String::new(), self.rows.as_slice());
         while !rest.is_empty() {
@@ -62,7 +62,7 @@ impl Table {
     }
 
     /// With borders, centered titles and right-aligned cells.
-    fn boxed(&self) -> String {
+    fn with_borders(&self) -> String {
         let head_rule = HorizontalLine::inherit(Style::ascii());
         let mut table = std::iter::once(&self.head).chain(&self.rows).cloned().collect::<Builder>().build();
         table
@@ -81,17 +81,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn borders_are_those_of_etcdctl() {
+    fn table_borders_match_etcdctl() {
         let mut table = Table::new(&["ID"]);
-        assert_eq!(table.boxed(), "+----+\n| ID |\n+----+\n+----+\n");
+        assert_eq!(table.with_borders(), "+----+\n| ID |\n+----+\n+----+\n");
         table.row(vec!["東京 1".to_owned()]);
         table.row(vec!["1234567".to_owned()]);
         let rule = "+---------+\n";
-        assert_eq!(table.boxed(), format!("{rule}|   ID    |\n{rule}|  東京 1 |\n| 1234567 |\n{rule}"));
+        assert_eq!(
+            table.with_borders(),
+            format!("{rule}|   ID    |\n{rule}|  東京 1 |\n| 1234567 |\n{rule}")
+        );
     }
 
     #[test]
-    fn what_is_too_wide_is_turned() {
+    fn too_wide_table_is_transposed() {
         let table = || {
             let mut table = Table::new(&["ID", "Name"]);
             table.row(vec!["1".to_owned(), "one".to_owned()]);

@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use clap::Args;
-use client::{Endpoint, PageRequest};
+use client::{Endpoint, HttpRequest};
 use serde_json::Value;
 
-use super::failure::{HEALTH, SERVER};
-use super::shown::text;
-use super::wire::{Wire, texts};
-use crate::failure::{Done, Failure};
-use crate::output::{print_line, say};
+use super::error::{EXIT_SERVER, EXIT_UNHEALTHY};
+use super::output::str_field;
+use super::session::{V2Session, string_list};
+use crate::error::{CliError, CliResult};
+use crate::output::{eprint_line, print_line};
 
 /// The timeout for one member.
-const PATIENCE: Duration = Duration::from_secs(2);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two checks.
-const PAUSE: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Args)]
 pub(super) struct ClusterHealth {
@@ -25,18 +25,18 @@ pub(super) struct ClusterHealth {
 }
 
 impl ClusterHealth {
-    pub(super) async fn run(self, wire: &Wire) -> Done {
+    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
         let members = match wire.members().await {
             Ok(members) if !members.is_empty() => members,
             _ => {
-                say("cluster may be unhealthy: failed to list members");
-                return Err(Failure::silent(SERVER));
+                eprint_line("cluster may be unhealthy: failed to list members");
+                return Err(CliError::silent(EXIT_SERVER));
             }
         };
         loop {
             let mut healthy = 0;
             for member in &members {
-                healthy += usize::from(look(wire, member).await?);
+                healthy += usize::from(check_member(wire, member).await?);
             }
             match healthy {
                 0 => print_line("cluster is unavailable")?,
@@ -44,17 +44,17 @@ impl ClusterHealth {
                 _ => print_line("cluster is degraded")?,
             }
             if !self.forever {
-                return if healthy == members.len() { Ok(()) } else { Err(Failure::silent(HEALTH)) };
+                return if healthy == members.len() { Ok(()) } else { Err(CliError::silent(EXIT_UNHEALTHY)) };
             }
             print_line("\nnext check after 10 second...\n")?;
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 }
 
 /// Checks one member and prints the result. Returns whether it is healthy.
-async fn look(wire: &Wire, member: &Value) -> Result<bool, Failure> {
-    let (id, urls) = (text(member, "id"), texts(&member["clientURLs"]));
+async fn check_member(wire: &V2Session, member: &Value) -> Result<bool, CliError> {
+    let (id, urls) = (str_field(member, "id"), string_list(&member["clientURLs"]));
     if urls.is_empty() {
         print_line(&format!("member {id} is unreachable: no available published client urls"))?;
         return Ok(false);
@@ -70,11 +70,11 @@ async fn look(wire: &Wire, member: &Value) -> Result<bool, Failure> {
                 continue;
             }
         };
-        let only = wire.client.only(&endpoint);
-        match only.exchange(&PageRequest::get("/health"), Some(PATIENCE)).await {
+        let only = wire.client.for_endpoint(&endpoint);
+        match only.http_request(&HttpRequest::get("/health"), Some(HEALTH_TIMEOUT)).await {
             Ok(page) => {
                 let health: Value = serde_json::from_slice(&page.body).unwrap_or_default();
-                let is_healthy = text(&health, "health") == "true";
+                let is_healthy = str_field(&health, "health") == "true";
                 let word = if is_healthy { "healthy" } else { "unhealthy" };
                 print_line(&format!("member {id} is {word}: got {word} result from {url}"))?;
                 return Ok(is_healthy);

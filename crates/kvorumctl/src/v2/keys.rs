@@ -7,17 +7,17 @@ use clap::Args;
 use client::Method;
 use serde_json::Value;
 
-use super::failure::{arguments, refusal};
-use super::shown::{Form, text};
-use super::wire::{Body, Reply, Wire, key_path};
-use crate::failure::{Done, Failure, exit};
+use super::error::{key_error, usage_error};
+use super::output::{Format, str_field};
+use super::session::{Body, Reply, V2Session, key_path};
+use crate::error::{CliError, CliResult, exit};
 use crate::output::print;
 
 /// The maximum size of a value from stdin, in bytes.
 const VALUE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// The fields of a query or a form.
-pub(super) type Fields = Vec<(&'static str, String)>;
+pub(super) type Params = Vec<(&'static str, String)>;
 
 #[derive(Debug, Args)]
 pub(super) struct Get {
@@ -52,7 +52,7 @@ pub(super) struct Ls {
 
 /// A key and a value. Without a value, it is read from stdin.
 #[derive(Debug, Args)]
-struct Pair {
+struct KeyValueArgs {
     #[arg(value_name = "KEY")]
     key: Option<String>,
     #[arg(value_name = "VALUE", allow_negative_numbers = true)]
@@ -64,7 +64,7 @@ struct Pair {
 
 /// The TTL of a key or directory.
 #[derive(Debug, Args)]
-struct Stay {
+struct TtlArg {
     /// Seconds until it expires; 0 means never.
     #[arg(long, default_value_t = 0, allow_negative_numbers = true, value_name = "SECONDS")]
     ttl: i64,
@@ -73,9 +73,9 @@ struct Stay {
 #[derive(Debug, Args)]
 pub(super) struct Set {
     #[command(flatten)]
-    pair: Pair,
+    pair: KeyValueArgs,
     #[command(flatten)]
-    stay: Stay,
+    stay: TtlArg,
     /// Only if this is its current value.
     #[arg(
         long,
@@ -93,20 +93,20 @@ pub(super) struct Set {
 #[derive(Debug, Args)]
 pub(super) struct Mk {
     #[command(flatten)]
-    pair: Pair,
+    pair: KeyValueArgs,
     /// Create it in this directory, under a name that sorts after all others.
     #[arg(long)]
     in_order: bool,
     #[command(flatten)]
-    stay: Stay,
+    stay: TtlArg,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct Update {
     #[command(flatten)]
-    pair: Pair,
+    pair: KeyValueArgs,
     #[command(flatten)]
-    stay: Stay,
+    stay: TtlArg,
 }
 
 #[derive(Debug, Args)]
@@ -134,78 +134,78 @@ pub(super) struct Rm {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Folder {
+pub(super) struct DirArgs {
     #[arg(value_name = "KEY")]
     args: Vec<String>,
     #[command(flatten)]
-    stay: Stay,
+    stay: TtlArg,
 }
 
-impl Wire {
+impl V2Session {
     /// Sends a request for a key. An error response is returned as a failure.
-    pub(super) async fn key(
+    pub(super) async fn request_key(
         &self,
         method: Method,
         key: &str,
-        query: Fields,
+        query: Params,
         body: Body,
-    ) -> Result<Reply, Failure> {
-        judged(self.ask(method, &key_path(key, &query), body).await?)
+    ) -> Result<Reply, CliError> {
+        check_reply(self.send(method, &key_path(key, &query), body).await?)
     }
 
-    async fn put(&self, key: &str, query: Fields, body: Fields) -> Result<Reply, Failure> {
-        self.key(Method::PUT, key, query, Body::Form(body)).await
+    async fn put(&self, key: &str, query: Params, body: Params) -> Result<Reply, CliError> {
+        self.request_key(Method::PUT, key, query, Body::Form(body)).await
     }
 
     /// Prints the result for a key. For a directory, only in formats that show more than the value.
-    fn show_unless_folder(&self, reply: &Reply) -> Done {
+    fn show_unless_dir(&self, reply: &Reply) -> CliResult {
         let is_folder = reply.body["node"]["dir"].as_bool().unwrap_or(false);
-        if is_folder && self.form == Form::Simple { Ok(()) } else { self.form.show(reply) }
+        if is_folder && self.format == Format::Simple { Ok(()) } else { self.format.show(reply) }
     }
 }
 
 /// Returns the response, or a failure if it is an error.
-pub(super) fn judged(reply: Reply) -> Result<Reply, Failure> {
+pub(super) fn check_reply(reply: Reply) -> Result<Reply, CliError> {
     if reply.body["errorCode"].is_number() {
-        return Err(refusal(&reply.body));
+        return Err(key_error(&reply.body));
     }
     if reply.status >= 300 || reply.body["node"].is_null() {
-        return Err(Failure::new(
-            super::failure::SERVER,
+        return Err(CliError::new(
+            super::error::EXIT_SERVER,
             format!(" unexpected status code {}", reply.status),
         ));
     }
     Ok(reply)
 }
 
-fn key_of(args: &[String]) -> Result<&str, Failure> {
-    args.first().map(String::as_str).ok_or_else(|| arguments("key required"))
+fn key_arg(args: &[String]) -> Result<&str, CliError> {
+    args.first().map(String::as_str).ok_or_else(|| usage_error("key required"))
 }
 
-impl Pair {
-    fn read(self) -> Result<(String, String), Failure> {
-        let key = self.key.ok_or_else(|| arguments("key required"))?;
+impl KeyValueArgs {
+    fn read(self) -> Result<(String, String), CliError> {
+        let key = self.key.ok_or_else(|| usage_error("key required"))?;
         if let Some(value) = self.value {
             return Ok((key, value));
         }
         let mut bytes = Vec::new();
         let read = io::stdin().take(VALUE_BYTES_MAX).read_to_end(&mut bytes);
-        read.map_err(|error| arguments(&format!("stdin: {error}")))?;
+        read.map_err(|error| usage_error(&format!("stdin: {error}")))?;
         if bytes.is_empty() {
-            return Err(arguments("value required"));
+            return Err(usage_error("value required"));
         }
         let value = String::from_utf8(bytes);
-        value.map(|value| (key, value)).map_err(|_| arguments("the value from stdin is not valid UTF-8"))
+        value.map(|value| (key, value)).map_err(|_| usage_error("the value from stdin is not valid UTF-8"))
     }
 }
 
-fn lifetime(ttl: i64) -> Option<(&'static str, String)> {
+fn ttl_param(ttl: i64) -> Option<(&'static str, String)> {
     (ttl > 0).then(|| ("ttl", ttl.to_string()))
 }
 
 /// The conditions that were given.
-fn conditions(value: &str, index: u64) -> Fields {
-    let mut fields = Fields::new();
+fn conditions(value: &str, index: u64) -> Params {
+    let mut fields = Params::new();
     if !value.is_empty() {
         fields.push(("prevValue", value.to_owned()));
     }
@@ -215,36 +215,36 @@ fn conditions(value: &str, index: u64) -> Fields {
     fields
 }
 
-fn reading(quorum: bool, recursive: bool, sorted: bool) -> Fields {
+fn read_params(quorum: bool, recursive: bool, sorted: bool) -> Params {
     vec![("quorum", quorum.to_string()), ("recursive", recursive.to_string()), ("sorted", sorted.to_string())]
 }
 
 impl Get {
-    pub(super) async fn run(self, wire: &Wire) -> Done {
-        let key = key_of(&self.args)?;
-        let query = reading(self.quorum, false, self.sort);
-        let reply = wire.key(Method::GET, key, query, Body::Nothing).await?;
+    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
+        let key = key_arg(&self.args)?;
+        let query = read_params(self.quorum, false, self.sort);
+        let reply = wire.request_key(Method::GET, key, query, Body::Empty).await?;
         let node = &reply.body["node"];
         if node["dir"].as_bool().unwrap_or(false) {
-            let sentence = format!("{}: is a directory", text(node, "key"));
-            return Err(Failure { status: exit::ERROR, text: None, details: vec![sentence] });
+            let sentence = format!("{}: is a directory", str_field(node, "key"));
+            return Err(CliError { status: exit::ERROR, text: None, details: vec![sentence] });
         }
-        wire.form.show(&reply)
+        wire.format.show(&reply)
     }
 }
 
 impl Ls {
-    pub(super) async fn run(self, wire: &Wire) -> Done {
+    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
         let key = self.args.first().map_or("/", String::as_str);
-        let query = reading(self.quorum, self.recursive, self.sort);
-        let reply = wire.key(Method::GET, key, query, Body::Nothing).await?;
-        if wire.form != Form::Simple {
-            return wire.form.show(&reply);
+        let query = read_params(self.quorum, self.recursive, self.sort);
+        let reply = wire.request_key(Method::GET, key, query, Body::Empty).await?;
+        if wire.format != Format::Simple {
+            return wire.format.show(&reply);
         }
         let mut lines = String::new();
         let node = &reply.body["node"];
         if !node["dir"].as_bool().unwrap_or(false) {
-            lines = format!("{}\n", text(node, "key"));
+            lines = format!("{}\n", str_field(node, "key"));
         }
         self.list(node, &mut lines);
         print(lines.as_bytes())
@@ -254,7 +254,7 @@ impl Ls {
     fn list(&self, node: &Value, lines: &mut String) {
         for node in node["nodes"].as_array().into_iter().flatten() {
             let slash = if self.slash && node["dir"].as_bool().unwrap_or(false) { "/" } else { "" };
-            let _ = writeln!(lines, "{}{slash}", text(node, "key"));
+            let _ = writeln!(lines, "{}{slash}", str_field(node, "key"));
             if self.recursive {
                 self.list(node, lines);
             }
@@ -263,64 +263,64 @@ impl Ls {
 }
 
 impl Set {
-    pub(super) async fn run(self, wire: &Wire) -> Done {
+    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
         let (key, value) = self.pair.read()?;
         let mut body = vec![("value", value)];
-        body.extend(lifetime(self.stay.ttl));
+        body.extend(ttl_param(self.stay.ttl));
         let conditions = conditions(&self.swap_with_value, self.swap_with_index);
-        wire.form.show(&wire.put(&key, conditions, body).await?)
+        wire.format.show(&wire.put(&key, conditions, body).await?)
     }
 }
 
 impl Mk {
-    pub(super) async fn run(self, wire: &Wire) -> Done {
+    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
         let (key, value) = self.pair.read()?;
         let mut body = vec![("value", value)];
-        body.extend(lifetime(self.stay.ttl));
+        body.extend(ttl_param(self.stay.ttl));
         let reply = if self.in_order {
-            wire.key(Method::POST, &key, Fields::new(), Body::Form(body)).await?
+            wire.request_key(Method::POST, &key, Params::new(), Body::Form(body)).await?
         } else {
             wire.put(&key, vec![("prevExist", "false".to_owned())], body).await?
         };
-        wire.form.show(&reply)
+        wire.format.show(&reply)
     }
 }
 
 impl Update {
-    pub(super) async fn run(self, wire: &Wire) -> Done {
+    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
         let (key, value) = self.pair.read()?;
         let mut body = vec![("value", value)];
-        body.extend(lifetime(self.stay.ttl));
-        wire.form.show(&wire.put(&key, vec![("prevExist", "true".to_owned())], body).await?)
+        body.extend(ttl_param(self.stay.ttl));
+        wire.format.show(&wire.put(&key, vec![("prevExist", "true".to_owned())], body).await?)
     }
 }
 
 impl Rm {
-    pub(super) async fn run(self, wire: &Wire) -> Done {
-        let key = key_of(&self.args)?;
+    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
+        let key = key_arg(&self.args)?;
         let mut query = conditions(&self.with_value, self.with_index);
         for (name, is_set) in [("recursive", self.recursive), ("dir", self.dir)] {
             if is_set {
                 query.push((name, "true".to_owned()));
             }
         }
-        wire.show_unless_folder(&wire.key(Method::DELETE, key, query, Body::Nothing).await?)
+        wire.show_unless_dir(&wire.request_key(Method::DELETE, key, query, Body::Empty).await?)
     }
 }
 
-impl Folder {
+impl DirArgs {
     /// Creates or changes a directory. `exists` is the required `prevExist`, if any.
-    pub(super) async fn write(self, wire: &Wire, exists: Option<bool>) -> Done {
-        let key = key_of(&self.args)?;
+    pub(super) async fn write(self, wire: &V2Session, exists: Option<bool>) -> CliResult {
+        let key = key_arg(&self.args)?;
         let mut query = vec![("dir", "true".to_owned())];
         query.extend(exists.map(|exists| ("prevExist", exists.to_string())));
-        let body = lifetime(self.stay.ttl).into_iter().collect();
-        wire.show_unless_folder(&wire.put(key, query, body).await?)
+        let body = ttl_param(self.stay.ttl).into_iter().collect();
+        wire.show_unless_dir(&wire.put(key, query, body).await?)
     }
 
-    pub(super) async fn remove(self, wire: &Wire) -> Done {
-        let key = key_of(&self.args)?;
+    pub(super) async fn remove(self, wire: &V2Session) -> CliResult {
+        let key = key_arg(&self.args)?;
         let query = vec![("dir", "true".to_owned())];
-        wire.show_unless_folder(&wire.key(Method::DELETE, key, query, Body::Nothing).await?)
+        wire.show_unless_dir(&wire.request_key(Method::DELETE, key, query, Body::Empty).await?)
     }
 }

@@ -6,34 +6,34 @@ use clap::{Args, Subcommand};
 use client::Method;
 use serde_json::{Value, json};
 
-use super::failure::said;
-use super::shown::text;
-use super::wire::{Body, Reply, Wire, named_path, texts};
-use crate::failure::{Done, Failure};
+use super::error::plain_error;
+use super::output::str_field;
+use super::session::{Body, Reply, V2Session, named_path, string_list};
+use crate::error::{CliError, CliResult};
 use crate::output::{print, print_line};
 
-const FOLDER: &str = "/v2/members";
+const MEMBERS_PATH: &str = "/v2/members";
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Member {
+pub(super) enum MemberCommand {
     /// List all members.
     List,
     /// Add a member, and print how to start it.
-    Add(Words),
+    Add(MemberArgs),
     /// Remove a member.
-    Remove(Words),
+    Remove(MemberArgs),
     /// Change the peer URLs of a member.
-    Update(Words),
+    Update(MemberArgs),
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Words {
+pub(super) struct MemberArgs {
     #[arg(value_name = "WORDS")]
     args: Vec<String>,
 }
 
-impl Member {
-    pub(super) async fn run(self, wire: &Wire) -> Done {
+impl MemberCommand {
+    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
         match self {
             Self::List => list(wire).await,
             Self::Add(words) => add(wire, &words.args).await,
@@ -43,38 +43,40 @@ impl Member {
     }
 }
 
-async fn all(wire: &Wire) -> Result<Vec<Value>, Failure> {
-    let reply = judged(wire.ask(Method::GET, FOLDER, Body::Nothing).await?)?;
+async fn fetch_members(wire: &V2Session) -> Result<Vec<Value>, CliError> {
+    let reply = check_reply(wire.send(Method::GET, MEMBERS_PATH, Body::Empty).await?)?;
     Ok(reply.body["members"].as_array().cloned().unwrap_or_default())
 }
 
 /// Returns the response, or a failure if it is an error. Like etcdctl, shows the message of the member only for some
 /// status codes.
-fn judged(reply: Reply) -> Result<Reply, Failure> {
+fn check_reply(reply: Reply) -> Result<Reply, CliError> {
     match reply.status {
         200..300 => Ok(reply),
-        409 | 410 | 500 if reply.body["message"].is_string() => Err(said(text(&reply.body, "message"))),
-        status => Err(said(format!("unexpected status code {status}"))),
+        409 | 410 | 500 if reply.body["message"].is_string() => {
+            Err(plain_error(str_field(&reply.body, "message")))
+        }
+        status => Err(plain_error(format!("unexpected status code {status}"))),
     }
 }
 
 /// Checks a peer URL.
-fn check(url: &str) -> Done {
+fn check_peer_url(url: &str) -> CliResult {
     let scheme = url.split_once("://").map_or("", |(scheme, _)| scheme);
     if ["http", "https", "unix", "unixs"].contains(&scheme) {
         return Ok(());
     }
-    Err(said(format!("URL scheme must be http, https, unix, or unixs: {url}")))
+    Err(plain_error(format!("URL scheme must be http, https, unix, or unixs: {url}")))
 }
 
-async fn list(wire: &Wire) -> Done {
-    let members = all(wire).await?;
-    let leader = judged(wire.ask(Method::GET, "/v2/members/leader", Body::Nothing).await?);
-    let leader = leader.map(|reply| text(&reply.body, "id").to_owned()).unwrap_or_default();
+async fn list(wire: &V2Session) -> CliResult {
+    let members = fetch_members(wire).await?;
+    let leader = check_reply(wire.send(Method::GET, "/v2/members/leader", Body::Empty).await?);
+    let leader = leader.map(|reply| str_field(&reply.body, "id").to_owned()).unwrap_or_default();
     let mut lines = String::new();
     for member in &members {
-        let (id, name) = (text(member, "id"), text(member, "name"));
-        let joined = |field: &str| texts(&member[field]).join(",");
+        let (id, name) = (str_field(member, "id"), str_field(member, "name"));
+        let joined = |field: &str| string_list(&member[field]).join(",");
         let _ = if name.is_empty() {
             writeln!(lines, "{id}[unstarted]: peerURLs={}", joined("peerURLs"))
         } else {
@@ -89,17 +91,17 @@ async fn list(wire: &Wire) -> Done {
     print(lines.as_bytes())
 }
 
-async fn add(wire: &Wire, args: &[String]) -> Done {
-    let [name, url] = args else { return Err(said("Provide a name and a single member peerURL")) };
-    check(url)?;
+async fn add(wire: &V2Session, args: &[String]) -> CliResult {
+    let [name, url] = args else { return Err(plain_error("Provide a name and a single member peerURL")) };
+    check_peer_url(url)?;
     let body = Body::Json(json!({"peerURLs": [url]}));
-    let added = judged(wire.ask(Method::POST, FOLDER, body).await?)?;
-    let id = text(&added.body, "id").to_owned();
+    let added = check_reply(wire.send(Method::POST, MEMBERS_PATH, body).await?)?;
+    let id = str_field(&added.body, "id").to_owned();
     let mut cluster = Vec::new();
-    for member in all(wire).await? {
-        let is_new = text(&member, "id") == id;
-        let called = if is_new { name.as_str() } else { text(&member, "name") };
-        cluster.extend(texts(&member["peerURLs"]).iter().map(|url| format!("{called}={url}")));
+    for member in fetch_members(wire).await? {
+        let is_new = str_field(&member, "id") == id;
+        let called = if is_new { name.as_str() } else { str_field(&member, "name") };
+        cluster.extend(string_list(&member["peerURLs"]).iter().map(|url| format!("{called}={url}")));
     }
     print_line(&format!(
         "Added member named {name} with ID {id} to cluster\n\nETCD_NAME={name:?}\nETCD_INITIAL_CLUSTER=\"{}\"\n\
@@ -108,26 +110,26 @@ async fn add(wire: &Wire, args: &[String]) -> Done {
     ))
 }
 
-async fn remove(wire: &Wire, args: &[String]) -> Done {
-    let [id] = args else { return Err(said("Provide a single member ID")) };
-    if !all(wire).await?.iter().any(|member| text(member, "id") == id) {
-        return Err(said(format!("Couldn't find a member in the cluster with an ID of {id}.")));
+async fn remove(wire: &V2Session, args: &[String]) -> CliResult {
+    let [id] = args else { return Err(plain_error("Provide a single member ID")) };
+    if !fetch_members(wire).await?.iter().any(|member| str_field(member, "id") == id) {
+        return Err(plain_error(format!("Couldn't find a member in the cluster with an ID of {id}.")));
     }
-    judged(wire.ask(Method::DELETE, &named_path(FOLDER, id), Body::Nothing).await?)?;
+    check_reply(wire.send(Method::DELETE, &named_path(MEMBERS_PATH, id), Body::Empty).await?)?;
     print_line(&format!("Removed member {id} from cluster"))
 }
 
-async fn update(wire: &Wire, args: &[String]) -> Done {
+async fn update(wire: &V2Session, args: &[String]) -> CliResult {
     let [id, urls] = args else {
         let text = "Provide an ID and a list of comma separated peerURL (0xabcd http://example.com,http://example1.com)";
-        return Err(said(text));
+        return Err(plain_error(text));
     };
     let urls: Vec<&str> = urls.split(',').collect();
-    if !all(wire).await?.iter().any(|member| text(member, "id") == id) {
-        return Err(said(format!("No such member: {id}")));
+    if !fetch_members(wire).await?.iter().any(|member| str_field(member, "id") == id) {
+        return Err(plain_error(format!("No such member: {id}")));
     }
-    urls.iter().try_for_each(|url| check(url))?;
+    urls.iter().try_for_each(|url| check_peer_url(url))?;
     let body = Body::Json(json!({"peerURLs": urls}));
-    judged(wire.ask(Method::PUT, &named_path(FOLDER, id), body).await?)?;
+    check_reply(wire.send(Method::PUT, &named_path(MEMBERS_PATH, id), body).await?)?;
     print_line(&format!("Updated member with ID {id} in cluster"))
 }

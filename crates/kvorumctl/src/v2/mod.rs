@@ -2,15 +2,15 @@
 //!
 //! It is a separate command line that uses the same client library.
 
-mod failure;
+mod error;
 mod health;
 mod keys;
 mod members;
+mod output;
 mod roles;
-mod shown;
+mod session;
 mod users;
 mod watch;
-mod wire;
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -18,15 +18,15 @@ use std::ffi::OsString;
 use clap::error::ErrorKind;
 use clap::{Args, Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-use crate::command_line::{duration, with_go_flags};
+use crate::command_line::{parse_duration, with_go_flags};
 use crate::commands::local::version;
 use crate::commands::maintenance::backup;
-use crate::failure::{Done, Failure, exit};
-use crate::help::{plain, shown, with_help};
-use crate::output::{print, print_line, say};
-use crate::program::{World, run_to_end};
+use crate::error::{CliError, CliResult, exit};
+use crate::help::{print_if_help, strip_bool_values, with_help};
+use crate::output::{eprint_line, print, print_line};
+use crate::program::{Invocation, block_on};
 
-use wire::Wire;
+use session::V2Session;
 
 /// The command line for `ETCDCTL_API=2`.
 #[derive(Debug, Parser)]
@@ -43,7 +43,7 @@ struct CommandLine {
     #[command(flatten)]
     globals: Globals,
     #[command(subcommand)]
-    verb: Option<Action>,
+    verb: Option<V2Command>,
 }
 
 /// The flags that all commands share.
@@ -84,10 +84,10 @@ pub(crate) struct Globals {
     #[arg(long, value_name = "PASSWORD")]
     password: Option<String>,
     /// Timeout of one request.
-    #[arg(long, default_value = "2s", value_parser = duration, value_name = "TIME")]
+    #[arg(long, default_value = "2s", value_parser = parse_duration, value_name = "TIME")]
     timeout: std::time::Duration,
     /// Timeout of a command, except for watches.
-    #[arg(long, default_value = "5s", value_parser = duration, value_name = "TIME")]
+    #[arg(long, default_value = "5s", value_parser = parse_duration, value_name = "TIME")]
     total_timeout: std::time::Duration,
     /// Print the version.
     #[arg(short = 'v', long)]
@@ -96,7 +96,7 @@ pub(crate) struct Globals {
 
 /// The commands.
 #[derive(Debug, Subcommand)]
-enum Action {
+enum V2Command {
     /// Read a key.
     Get(keys::Get),
     /// List a directory.
@@ -110,13 +110,13 @@ enum Action {
     /// Remove a key or a directory.
     Rm(keys::Rm),
     /// Create a directory that does not exist.
-    Mkdir(keys::Folder),
+    Mkdir(keys::DirArgs),
     /// Create a directory, or change its TTL.
-    Setdir(keys::Folder),
+    Setdir(keys::DirArgs),
     /// Change the TTL of an existing directory.
-    Updatedir(keys::Folder),
+    Updatedir(keys::DirArgs),
     /// Remove an empty directory, or a key.
-    Rmdir(keys::Folder),
+    Rmdir(keys::DirArgs),
     /// Wait for a change of a key and print it.
     Watch(watch::Watch),
     /// Run a command for each change of a key.
@@ -125,32 +125,32 @@ enum Action {
     ClusterHealth(health::ClusterHealth),
     /// List, add and remove members.
     #[command(subcommand)]
-    Member(members::Member),
+    Member(members::MemberCommand),
     /// Manage users and their roles.
     #[command(subcommand)]
-    User(users::User),
+    User(users::UserCommand),
     /// Manage roles and their permissions.
     #[command(subcommand)]
-    Role(roles::Role),
+    Role(roles::RoleCommand),
     /// Turn authentication on or off.
     #[command(subcommand)]
-    Auth(roles::Auth),
+    Auth(roles::AuthCommand),
     /// Copy the data folder of a stopped member.
     Backup(backup::Backup),
 }
 
 /// The names of all long flags.
-fn long_names(table: &Command, names: &mut BTreeSet<String>) {
+fn collect_long_flags(table: &Command, names: &mut BTreeSet<String>) {
     for arg in table.get_arguments() {
         names.extend(arg.get_long().map(str::to_owned));
         names.extend(arg.get_all_aliases().into_iter().flatten().map(str::to_owned));
     }
-    table.get_subcommands().for_each(|verb| long_names(verb, names));
+    table.get_subcommands().for_each(|verb| collect_long_flags(verb, names));
 }
 
 /// Go's flags may have one dash or two: `-peers` is `--peers`. A certificate is not a flag, although it begins with dashes, so
 /// it is moved to the end, behind `--`.
-fn with_two_dashes(words: impl Iterator<Item = OsString>, names: &BTreeSet<String>) -> Vec<OsString> {
+fn normalize_dashes(words: impl Iterator<Item = OsString>, names: &BTreeSet<String>) -> Vec<OsString> {
     const WITH_CERTIFICATES: [&str; 2] = ["--swap-with-value", "--with-value"];
     let (mut flags, mut certificate, mut are_flags) = (Vec::<OsString>::new(), None, true);
     for word in words {
@@ -174,7 +174,7 @@ fn with_two_dashes(words: impl Iterator<Item = OsString>, names: &BTreeSet<Strin
 }
 
 /// Runs a v2 command.
-pub(crate) fn act(name: &'static str, world: &World) -> Done {
+pub(crate) fn run(name: &'static str, world: &Invocation) -> CliResult {
     let mut table = with_go_flags(CommandLine::command().name(name).bin_name(name))
         .infer_subcommands(false)
         .args_override_self(true)
@@ -183,32 +183,32 @@ pub(crate) fn act(name: &'static str, world: &World) -> Done {
             with_help(verb, &path, &format!("`{name} --help` lists the flags that stand before the command."))
         });
     let mut names = BTreeSet::new();
-    long_names(&table, &mut names);
-    let words = with_two_dashes(world.arguments.iter().skip(1).cloned(), &names);
+    collect_long_flags(&table, &mut names);
+    let words = normalize_dashes(world.arguments.iter().skip(1).cloned(), &names);
     let words = std::iter::once(OsString::from(name)).chain(words);
     let parsed =
         table.try_get_matches_from_mut(words).and_then(|matches| CommandLine::from_arg_matches(&matches));
     let parsed = match parsed {
         Ok(parsed) => parsed,
-        Err(error) => return refused(&table, &error),
+        Err(error) => return help_or_error(&table, &error),
     };
     if parsed.globals.version {
-        print_line(&format!("{name} version: {}\nAPI version: 2", version::of(name)))?;
+        print_line(&format!("{name} version: {}\nAPI version: 2", version::for_program(name)))?;
         return Ok(());
     }
     let Some(verb) = parsed.verb else {
         let mut help = CommandLine::command().name(name).bin_name(name);
-        return print(plain(&help.render_help().to_string()).as_bytes());
+        return print(strip_bool_values(&help.render_help().to_string()).as_bytes());
     };
-    if let Action::Backup(verb) = verb {
-        return run_to_end(async { verb.run().await.map_err(failure::plain) });
+    if let V2Command::Backup(verb) = verb {
+        return block_on(async { verb.run().await.map_err(error::without_prefix) });
     }
-    run_to_end(async {
-        let is_health = matches!(verb, Action::ClusterHealth(_));
-        let wire = match Wire::open(&parsed.globals, &world.environment).await {
+    block_on(async {
+        let is_health = matches!(verb, V2Command::ClusterHealth(_));
+        let wire = match V2Session::open(&parsed.globals, &world.environment).await {
             Err(_) if is_health => {
-                say("cluster may be unhealthy: failed to list members");
-                return Err(Failure::silent(failure::SERVER));
+                eprint_line("cluster may be unhealthy: failed to list members");
+                return Err(CliError::silent(error::EXIT_SERVER));
             }
             wire => wire?,
         };
@@ -216,8 +216,8 @@ pub(crate) fn act(name: &'static str, world: &World) -> Done {
     })
 }
 
-impl Action {
-    async fn run(self, wire: &Wire) -> Done {
+impl V2Command {
+    async fn run(self, wire: &V2Session) -> CliResult {
         match self {
             Self::Get(verb) => verb.run(wire).await,
             Self::Ls(verb) => verb.run(wire).await,
@@ -243,23 +243,23 @@ impl Action {
 }
 
 /// Prints help if it was requested; otherwise prints etcdctl's message.
-fn refused(table: &Command, error: &clap::Error) -> Done {
-    if let Some(done) = shown(error) {
+fn help_or_error(table: &Command, error: &clap::Error) -> CliResult {
+    if let Some(done) = print_if_help(error) {
         return done;
     }
     if error.kind() == ErrorKind::InvalidSubcommand {
         let word = error.get(clap::error::ContextKind::InvalidSubcommand);
         let word = word.map(ToString::to_string).unwrap_or_default();
-        return Err(Failure {
+        return Err(CliError {
             status: exit::INVALID_INPUT,
             text: None,
             details: vec![format!("No help topic for '{word}'")],
         });
     }
-    let refusal = crate::program::refusal(table, error);
+    let refusal = crate::program::usage_error(table, error);
     let text = refusal.text.unwrap_or_default();
     let details = std::iter::once(text).chain(refusal.details).collect();
-    Err(Failure { status: exit::ERROR, text: None, details })
+    Err(CliError { status: exit::ERROR, text: None, details })
 }
 
 #[cfg(test)]
@@ -267,12 +267,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_and_certificates_are_told_apart() {
+    fn single_dash_flags_are_normalized_but_not_pem_values() {
         const PEM: &str = "-----BEGIN CERTIFICATE-----";
         let names = ["peers", "ttl", "swap-with-value"].map(str::to_owned).into_iter().collect();
         let said = |words: &[&str]| {
             let words = words.iter().map(OsString::from);
-            with_two_dashes(words, &names)
+            normalize_dashes(words, &names)
                 .into_iter()
                 .map(|word| word.into_string().expect("text"))
                 .collect::<Vec<_>>()

@@ -4,25 +4,25 @@ use clap::{Args, Subcommand};
 use client::Method;
 use serde_json::{Value, json};
 
-use super::failure::said;
-use super::shown::text;
-use super::users::{Words, judged};
-use super::wire::{Body, Wire, named_path, texts};
-use crate::failure::{Done, Failure};
+use super::error::plain_error;
+use super::output::str_field;
+use super::session::{Body, V2Session, named_path, string_list};
+use super::users::{NameArgs, check_reply};
+use crate::error::{CliError, CliResult};
 use crate::output::{print, print_line};
 
-const FOLDER: &str = "/v2/auth/roles";
+const ROLES_PATH: &str = "/v2/auth/roles";
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Role {
+pub(super) enum RoleCommand {
     /// Add a role.
-    Add(Words),
+    Add(NameArgs),
     /// Show the permissions of a role.
-    Get(Words),
+    Get(NameArgs),
     /// List all roles.
     List,
     /// Remove a role.
-    Remove(Words),
+    Remove(NameArgs),
     /// Grant permissions on a path.
     Grant(Permission),
     /// Revoke permissions on a path.
@@ -49,52 +49,57 @@ pub(super) struct Permission {
 
 /// Whether authentication is required.
 #[derive(Debug, Subcommand)]
-pub(super) enum Auth {
+pub(super) enum AuthCommand {
     /// Require users to authenticate.
     Enable,
     /// Allow everything without authentication.
     Disable,
 }
 
-impl Role {
-    pub(super) async fn run(self, wire: &Wire) -> Done {
+impl RoleCommand {
+    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
         match self {
             Self::Add(words) => {
-                let name = role_of(&words.args)?;
-                let path = named_path(FOLDER, &name);
-                if wire.ask(Method::GET, &path, Body::Nothing).await?.status == 200 {
-                    return Err(said(format!("Role {name} already exists")));
+                let name = role_arg(&words.args)?;
+                let path = named_path(ROLES_PATH, &name);
+                if wire.send(Method::GET, &path, Body::Empty).await?.status == 200 {
+                    return Err(plain_error(format!("Role {name} already exists")));
                 }
                 let nothing = json!({"kv": {"read": null, "write": null}});
                 let body = Body::Json(json!({"role": name, "permissions": nothing}));
-                judged(wire.ask(Method::PUT, &path, body).await?)?;
+                check_reply(wire.send(Method::PUT, &path, body).await?)?;
                 print_line(&format!("Role {name} created"))
             }
             Self::Get(words) => {
-                let name = role_of(&words.args)?;
-                let reply = judged(wire.ask(Method::GET, &named_path(FOLDER, &name), Body::Nothing).await?)?;
+                let name = role_arg(&words.args)?;
+                let reply =
+                    check_reply(wire.send(Method::GET, &named_path(ROLES_PATH, &name), Body::Empty).await?)?;
                 let kv = &reply.body["permissions"]["kv"];
                 let paths = |field: &str| -> String {
-                    texts(&kv[field]).iter().map(|path| format!("\t{path}\n")).collect::<Vec<_>>().concat()
+                    string_list(&kv[field])
+                        .iter()
+                        .map(|path| format!("\t{path}\n"))
+                        .collect::<Vec<_>>()
+                        .concat()
                 };
-                let role = text(&reply.body, "role");
+                let role = str_field(&reply.body, "role");
                 let text = format!("Role: {role}\nKV Read:\n{}KV Write:\n{}", paths("read"), paths("write"));
                 print(text.as_bytes())
             }
             Self::List => {
-                let reply = wire.ask(Method::GET, FOLDER, Body::Nothing).await?;
+                let reply = wire.send(Method::GET, ROLES_PATH, Body::Empty).await?;
                 if reply.status != 200 {
-                    return Err(said(format!("unexpected status code {}", reply.status)));
+                    return Err(plain_error(format!("unexpected status code {}", reply.status)));
                 }
                 let roles = reply.body["roles"].as_array().cloned().unwrap_or_default();
                 let lines = roles
                     .iter()
-                    .map(|role| format!("{}\n", role.as_str().unwrap_or_else(|| text(role, "role"))));
+                    .map(|role| format!("{}\n", role.as_str().unwrap_or_else(|| str_field(role, "role"))));
                 print(lines.collect::<String>().as_bytes())
             }
             Self::Remove(words) => {
-                let name = role_of(&words.args)?;
-                judged(wire.ask(Method::DELETE, &named_path(FOLDER, &name), Body::Nothing).await?)?;
+                let name = role_arg(&words.args)?;
+                check_reply(wire.send(Method::DELETE, &named_path(ROLES_PATH, &name), Body::Empty).await?)?;
                 print_line(&format!("Role {name} removed"))
             }
             Self::Grant(verb) => verb.change(wire, "grant").await,
@@ -104,37 +109,37 @@ impl Role {
 }
 
 impl Permission {
-    async fn change(self, wire: &Wire, how: &str) -> Done {
-        let name = role_of(&self.args)?;
+    async fn change(self, wire: &V2Session, how: &str) -> CliResult {
+        let name = role_arg(&self.args)?;
         if self.path.is_empty() {
-            return Err(said("No path specified; please use `--path`"));
+            return Err(plain_error("No path specified; please use `--path`"));
         }
         let paths = |is_meant: bool| if is_meant { json!([self.path]) } else { Value::Null };
         let (read, write) = match (self.read, self.write, self.readwrite) {
             (true, false, false) => (true, false),
             (false, true, false) => (false, true),
             (false, false, true) => (true, true),
-            _ => return Err(said("Please specify exactly one of --read, --write or --readwrite")),
+            _ => return Err(plain_error("Please specify exactly one of --read, --write or --readwrite")),
         };
         let kv = json!({"kv": {"read": paths(read), "write": paths(write)}});
         let nothing = json!({"kv": {"read": null, "write": null}});
         let body = Body::Json(json!({"role": name, "permissions": nothing, how: kv}));
-        judged(wire.ask(Method::PUT, &named_path(FOLDER, &name), body).await?)?;
+        check_reply(wire.send(Method::PUT, &named_path(ROLES_PATH, &name), body).await?)?;
         print_line(&format!("Role {name} updated"))
     }
 }
 
-fn role_of(args: &[String]) -> Result<String, Failure> {
-    args.first().cloned().ok_or_else(|| said("Please provide a role name"))
+fn role_arg(args: &[String]) -> Result<String, CliError> {
+    args.first().cloned().ok_or_else(|| plain_error("Please provide a role name"))
 }
 
-impl Auth {
-    pub(super) async fn run(self, wire: &Wire) -> Done {
+impl AuthCommand {
+    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
         let (method, sentence) = match self {
             Self::Enable => (Method::PUT, "Authentication Enabled"),
             Self::Disable => (Method::DELETE, "Authentication Disabled"),
         };
-        judged(wire.ask(method, "/v2/auth/enable", Body::Nothing).await?)?;
+        check_reply(wire.send(method, "/v2/auth/enable", Body::Empty).await?)?;
         print_line(sentence)
     }
 }

@@ -4,41 +4,41 @@ use clap::{Args, Subcommand};
 use client::Method;
 use serde_json::{Value, json};
 
-use super::failure::said;
-use super::shown::text;
-use super::wire::{Body, Reply, Wire, named_path, texts};
+use super::error::plain_error;
+use super::output::str_field;
+use super::session::{Body, Reply, V2Session, named_path, string_list};
 use crate::commands::support::password;
-use crate::failure::{Done, Failure};
+use crate::error::{CliError, CliResult};
 use crate::output::{print, print_line};
 
-const FOLDER: &str = "/v2/auth/users";
+const USERS_PATH: &str = "/v2/auth/users";
 
 #[derive(Debug, Subcommand)]
-pub(super) enum User {
+pub(super) enum UserCommand {
     /// Add a user.
-    Add(Words),
+    Add(NameArgs),
     /// Show the roles of a user.
-    Get(Words),
+    Get(NameArgs),
     /// List all users.
     List,
     /// Remove a user.
-    Remove(Words),
+    Remove(NameArgs),
     /// Grant roles to a user.
-    Grant(Roles),
+    Grant(UserRolesArgs),
     /// Revoke roles from a user.
-    Revoke(Roles),
+    Revoke(UserRolesArgs),
     /// Change the password of a user.
-    Passwd(Words),
+    Passwd(NameArgs),
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Words {
+pub(super) struct NameArgs {
     #[arg(value_name = "NAME")]
     pub(super) args: Vec<String>,
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Roles {
+pub(super) struct UserRolesArgs {
     #[arg(value_name = "NAME")]
     args: Vec<String>,
     /// Names of the roles.
@@ -46,48 +46,49 @@ pub(super) struct Roles {
     roles: Vec<String>,
 }
 
-impl User {
-    pub(super) async fn run(self, wire: &Wire) -> Done {
+impl UserCommand {
+    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
         match self {
             Self::Add(words) => {
-                let given = user_of(&words.args)?;
+                let given = user_arg(&words.args)?;
                 let (name, password) = match given.split_once(':') {
                     Some((name, password)) => (name.to_owned(), password.to_owned()),
-                    None => (given.clone(), password::ask("New password: ")?),
+                    None => (given.clone(), password::prompt("New password: ")?),
                 };
                 put(wire, &name, json!({"user": name, "password": password})).await?;
                 print_line(&format!("User {name} created"))
             }
             Self::Get(words) => {
-                let name = user_of(&words.args)?;
-                let reply = judged(wire.ask(Method::GET, &named_path(FOLDER, &name), Body::Nothing).await?)?;
-                let roles: String = names(&reply.body["roles"])
+                let name = user_arg(&words.args)?;
+                let reply =
+                    check_reply(wire.send(Method::GET, &named_path(USERS_PATH, &name), Body::Empty).await?)?;
+                let roles: String = role_names(&reply.body["roles"])
                     .iter()
                     .map(|role| format!(" {role}"))
                     .collect::<Vec<_>>()
                     .concat();
-                print_line(&format!("User: {}\nRoles: {roles}", text(&reply.body, "user")))
+                print_line(&format!("User: {}\nRoles: {roles}", str_field(&reply.body, "user")))
             }
             Self::List => {
-                let reply = judged(wire.ask(Method::GET, FOLDER, Body::Nothing).await?)?;
+                let reply = check_reply(wire.send(Method::GET, USERS_PATH, Body::Empty).await?)?;
                 let users = reply.body["users"].as_array().cloned().unwrap_or_default();
                 let lines = users
                     .iter()
-                    .map(|user| format!("{}\n", user.as_str().unwrap_or_else(|| text(user, "user"))));
+                    .map(|user| format!("{}\n", user.as_str().unwrap_or_else(|| str_field(user, "user"))));
                 print(lines.collect::<String>().as_bytes())
             }
             Self::Remove(words) => {
-                let name = user_of(&words.args)?;
-                judged(wire.ask(Method::DELETE, &named_path(FOLDER, &name), Body::Nothing).await?)?;
+                let name = user_arg(&words.args)?;
+                check_reply(wire.send(Method::DELETE, &named_path(USERS_PATH, &name), Body::Empty).await?)?;
                 print_line(&format!("User {name} removed"))
             }
             Self::Grant(verb) => verb.change(wire, "grant").await,
             Self::Revoke(verb) => verb.change(wire, "revoke").await,
             Self::Passwd(words) => {
-                let name = user_of(&words.args)?;
-                let reply = wire.ask(Method::GET, &named_path(FOLDER, &name), Body::Nothing).await?;
-                judged(reply)?;
-                let password = password::ask("New password: ")?;
+                let name = user_arg(&words.args)?;
+                let reply = wire.send(Method::GET, &named_path(USERS_PATH, &name), Body::Empty).await?;
+                check_reply(reply)?;
+                let password = password::prompt("New password: ")?;
                 put(wire, &name, json!({"user": name, "password": password})).await?;
                 print_line("Password updated")
             }
@@ -95,38 +96,38 @@ impl User {
     }
 }
 
-impl Roles {
-    async fn change(self, wire: &Wire, how: &str) -> Done {
-        let name = user_of(&self.args)?;
+impl UserRolesArgs {
+    async fn change(self, wire: &V2Session, how: &str) -> CliResult {
+        let name = user_arg(&self.args)?;
         if self.roles.is_empty() {
-            return Err(said("No roles specified; please use `--roles`"));
+            return Err(plain_error("No roles specified; please use `--roles`"));
         }
         put(wire, &name, json!({"user": name, how: self.roles})).await?;
         print_line(&format!("User {name} updated"))
     }
 }
 
-fn user_of(args: &[String]) -> Result<String, Failure> {
-    args.first().cloned().ok_or_else(|| said("Please provide a username"))
+fn user_arg(args: &[String]) -> Result<String, CliError> {
+    args.first().cloned().ok_or_else(|| plain_error("Please provide a username"))
 }
 
-async fn put(wire: &Wire, name: &str, body: Value) -> Result<Reply, Failure> {
-    judged(wire.ask(Method::PUT, &named_path(FOLDER, name), Body::Json(body)).await?)
+async fn put(wire: &V2Session, name: &str, body: Value) -> Result<Reply, CliError> {
+    check_reply(wire.send(Method::PUT, &named_path(USERS_PATH, name), Body::Json(body)).await?)
 }
 
 /// Returns the response, or a failure with the message of the member.
-pub(super) fn judged(reply: Reply) -> Result<Reply, Failure> {
+pub(super) fn check_reply(reply: Reply) -> Result<Reply, CliError> {
     match (reply.status, reply.body["message"].as_str()) {
         (200..300, _) => Ok(reply),
-        (_, Some(message)) => Err(said(message)),
-        (status, None) => Err(said(format!("unexpected status code {status}"))),
+        (_, Some(message)) => Err(plain_error(message)),
+        (status, None) => Err(plain_error(format!("unexpected status code {status}"))),
     }
 }
 
 /// The names in a list, which contains either names or objects.
-fn names(list: &Value) -> Vec<String> {
+fn role_names(list: &Value) -> Vec<String> {
     let of_objects = list.as_array().into_iter().flatten().filter_map(|one| one["role"].as_str());
-    let mut names = texts(list);
+    let mut names = string_list(list);
     names.extend(of_objects.map(str::to_owned));
     names
 }

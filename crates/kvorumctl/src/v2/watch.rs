@@ -6,14 +6,14 @@ use std::ffi::OsString;
 use std::pin::pin;
 use tokio::task::JoinSet;
 
-use super::failure::arguments;
-use super::keys::judged;
-use super::shown::text;
-use super::wire::{Body, Reply, Wire, key_path};
+use super::error::usage_error;
+use super::keys::check_reply;
+use super::output::str_field;
+use super::session::{Body, Reply, V2Session, key_path};
 use crate::commands::concurrency::lock::execute;
-use crate::commands::support::signal::Stop;
-use crate::failure::{Done, Failure, exit};
-use crate::output::{print_line, say};
+use crate::commands::support::signal::StopSignal;
+use crate::error::{CliError, CliResult, exit};
+use crate::output::{eprint_line, print_line};
 
 /// The maximum number of commands that run at the same time. Further changes wait.
 const RUNNING_MAX: usize = 256;
@@ -49,33 +49,35 @@ pub(super) struct ExecWatch {
 }
 
 /// The state of a watch.
-struct Waiting<'a> {
-    wire: &'a Wire,
+struct Watcher<'a> {
+    wire: &'a V2Session,
     key: &'a str,
     recursive: bool,
     /// The next index to wait for; 0 means the next change from now on.
     next: u64,
 }
 
-impl<'a> Waiting<'a> {
-    fn new(wire: &'a Wire, key: &'a str, recursive: bool, after: u64) -> Self {
+impl<'a> Watcher<'a> {
+    fn new(wire: &'a V2Session, key: &'a str, recursive: bool, after: u64) -> Self {
         Self { wire, key, recursive, next: if after > 0 { after + 1 } else { 0 } }
     }
 
     /// The next change of a file.
-    async fn next(&mut self) -> Result<Reply, Failure> {
+    async fn next(&mut self) -> Result<Reply, CliError> {
         loop {
             let mut query = vec![("wait", "true".to_owned()), ("recursive", self.recursive.to_string())];
             if self.next > 0 {
                 query.push(("waitIndex", self.next.to_string()));
             }
-            let reply =
-                self.wire.ask_within(Method::GET, &key_path(self.key, &query), Body::Nothing, None).await?;
+            let reply = self
+                .wire
+                .send_with_timeout(Method::GET, &key_path(self.key, &query), Body::Empty, None)
+                .await?;
             // A member that shuts down sends the header without a body.
             if reply.status == 200 && reply.body.is_null() {
                 continue;
             }
-            let reply = judged(reply)?;
+            let reply = check_reply(reply)?;
             self.next = reply.body["node"]["modifiedIndex"].as_u64().unwrap_or(self.next) + 1;
             if !reply.body["node"]["dir"].as_bool().unwrap_or(false) {
                 return Ok(reply);
@@ -85,20 +87,20 @@ impl<'a> Waiting<'a> {
 }
 
 impl Watch {
-    pub(super) async fn run(self, wire: &Wire) -> Done {
-        let key = self.args.first().ok_or_else(|| arguments("key required"))?;
-        let mut waiting = Waiting::new(wire, key, self.recursive, self.after_index);
-        let mut stop = Stop::listen()?;
+    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
+        let key = self.args.first().ok_or_else(|| usage_error("key required"))?;
+        let mut waiting = Watcher::new(wire, key, self.recursive, self.after_index);
+        let mut stop = StopSignal::listen()?;
         loop {
             let reply = tokio::select! {
                 reply = waiting.next() => reply?,
-                () = stop.heard() => return Ok(()),
+                () = stop.recv() => return Ok(()),
             };
             if self.recursive {
-                let (action, node) = (text(&reply.body, "action"), &reply.body["node"]);
-                print_line(&format!("[{action}] {}", text(node, "key")))?;
+                let (action, node) = (str_field(&reply.body, "action"), &reply.body["node"]);
+                print_line(&format!("[{action}] {}", str_field(node, "key")))?;
             }
-            wire.form.show(&reply)?;
+            wire.format.show(&reply)?;
             if !self.forever {
                 return Ok(());
             }
@@ -107,15 +109,15 @@ impl Watch {
 }
 
 impl ExecWatch {
-    pub(super) async fn run(self, wire: &Wire) -> Done {
+    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
         let mut words = self.args.into_iter();
         let key = words.next();
         let command: Vec<String> = words.skip_while(|word| word == "--").collect();
         let Some(key) = key.filter(|_| !command.is_empty()) else {
-            return Err(arguments("key and command to exec required"));
+            return Err(usage_error("key and command to exec required"));
         };
-        let mut waiting = Waiting::new(wire, &key, self.recursive, self.after_index);
-        let mut stop = Stop::listen()?;
+        let mut waiting = Watcher::new(wire, &key, self.recursive, self.after_index);
+        let mut stop = StopSignal::listen()?;
         // As in etcdctl, a change does not wait until the command for the last one has ended.
         let mut running = JoinSet::new();
         loop {
@@ -128,33 +130,33 @@ impl ExecWatch {
                             return Err(failure);
                         }
                     }
-                    () = stop.heard() => return Ok(()),
+                    () = stop.recv() => return Ok(()),
                 }
             };
             let node = &reply.body["node"];
             let variables = [
-                ("ETCD_WATCH_ACTION", text(&reply.body, "action").to_owned()),
-                ("ETCD_WATCH_KEY", text(node, "key").to_owned()),
-                ("ETCD_WATCH_VALUE", text(node, "value").to_owned()),
+                ("ETCD_WATCH_ACTION", str_field(&reply.body, "action").to_owned()),
+                ("ETCD_WATCH_KEY", str_field(node, "key").to_owned()),
+                ("ETCD_WATCH_VALUE", str_field(node, "value").to_owned()),
                 ("ETCD_WATCH_MODIFIED_INDEX", node["modifiedIndex"].to_string()),
             ];
-            running.spawn(react(command.clone(), variables));
+            running.spawn(run_for_event(command.clone(), variables));
         }
     }
 }
 
 /// Runs the command for a change. Fails if it cannot be started.
-async fn react(command: Vec<String>, variables: [(&'static str, String); 4]) -> Done {
+async fn run_for_event(command: Vec<String>, variables: [(&'static str, String); 4]) -> CliResult {
     let words: Vec<OsString> = command.iter().map(OsString::from).collect();
     match execute(&words, &variables).await {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => {
-            say(&format!("{}: {status}", command.join(" ")));
+            eprint_line(&format!("{}: {status}", command.join(" ")));
             Ok(())
         }
         Err(reason) => {
             let sentence = format!("{}: {reason}", command.join(" "));
-            Err(Failure { status: exit::ERROR, text: None, details: vec![sentence] })
+            Err(CliError { status: exit::ERROR, text: None, details: vec![sentence] })
         }
     }
 }

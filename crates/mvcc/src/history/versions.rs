@@ -5,7 +5,7 @@
 
 use std::ops::ControlFlow;
 
-use store::{Cursor, Direction, Family, Moment, Span};
+use store::{Cursor, Direction, Family, ReadSnapshot, Span};
 
 use crate::ReadError;
 use crate::row::{self, Position, Record};
@@ -14,23 +14,23 @@ use crate::row::{self, Position, Record};
 pub(super) const STEPS_MAX: usize = 4;
 /// The number of consecutive removed rows, not yet dropped by RocksDB, that a cursor steps over before it gives up. All
 /// removed rows of a key are older than its live ones, so seeking to the next key never skips a live row.
-const DEAD_MAX: u64 = 16;
+const TOMBSTONES_MAX: u64 = 16;
 /// The minimum and maximum number of rows that are looked up one by one before a cursor is tried again.
 const LOOKUPS: (usize, usize) = (8, 256);
 /// The number of rows that are looked up at once, as in RocksDB. Together they may be large.
 const BATCH_MAX: usize = 32;
 
 /// The key and the position of the version that an item stands for.
-type Locate<T> = fn(&T) -> (&[u8], Position);
+type LocateFn<T> = fn(&T) -> (&[u8], Position);
 /// Receives an item with its record, or `None` if it has no row.
-type Take<'a, T> = dyn FnMut(&mut T, Option<&Record<'_>>) -> Result<ControlFlow<()>, ReadError> + 'a;
+type RecordVisitor<'a, T> = dyn FnMut(&mut T, Option<&Record<'_>>) -> Result<ControlFlow<()>, ReadError> + 'a;
 
 /// Passes each item to `take`, until that breaks. Items must be in the order of their rows: by key, and newest first.
 pub(crate) fn read<T>(
-    moment: &Moment<'_>,
+    moment: &ReadSnapshot<'_>,
     mut rest: &mut [T],
-    locate: Locate<T>,
-    take: &mut Take<'_, T>,
+    locate: LocateFn<T>,
+    take: &mut RecordVisitor<'_, T>,
 ) -> Result<(), ReadError> {
     let mut lookups = LOOKUPS.0;
     let mut cursor = None;
@@ -39,17 +39,17 @@ pub(crate) fn read<T>(
             lower: Some(row_key(locate(first))),
             upper: Some(row_key((locate(last).0, Position::default()))),
         };
-        cursor = Some(moment.scan_within(Family::Keys, &span, Direction::Forward, DEAD_MAX));
+        cursor = Some(moment.scan_within(Family::Keys, &span, Direction::Forward, TOMBSTONES_MAX));
     }
     while !rest.is_empty() {
         if let Some(cursor) = &mut cursor {
-            let Some(stepped) = step_through(cursor, rest, locate, take)? else { return Ok(()) };
+            let Some(stepped) = read_by_cursor(cursor, rest, locate, take)? else { return Ok(()) };
             rest = rest.get_mut(stepped..).unwrap_or_default();
             lookups = if stepped > LOOKUPS.0 { LOOKUPS.0 } else { LOOKUPS.1.min(lookups * 2) };
         }
         let (now, later) = rest.split_at_mut(lookups.min(rest.len()));
         for batch in now.chunks_mut(BATCH_MAX) {
-            if look_up(moment, batch, locate, take)?.is_break() {
+            if read_by_lookups(moment, batch, locate, take)?.is_break() {
                 return Ok(());
             }
         }
@@ -59,11 +59,11 @@ pub(crate) fn read<T>(
 }
 
 /// Reads the first items with a cursor, as long as it reaches them by steps. Returns how many, or `None` if `take` broke.
-fn step_through<T>(
+fn read_by_cursor<T>(
     cursor: &mut Cursor<'_>,
     items: &mut [T],
-    locate: Locate<T>,
-    take: &mut Take<'_, T>,
+    locate: LocateFn<T>,
+    take: &mut RecordVisitor<'_, T>,
 ) -> Result<Option<usize>, ReadError> {
     let mut wanted = Vec::new();
     for (at, item) in items.iter_mut().enumerate() {
@@ -73,7 +73,7 @@ fn step_through<T>(
             cursor.seek(&wanted);
         }
         if !step_to(cursor, &wanted) {
-            if !cursor.gave_up() {
+            if !cursor.hit_skip_limit() {
                 cursor.finish()?;
             }
             return Ok(Some(at));
@@ -98,11 +98,11 @@ fn step_to(cursor: &mut Cursor<'_>, wanted: &[u8]) -> bool {
 }
 
 /// Reads items by single lookups.
-fn look_up<T>(
-    moment: &Moment<'_>,
+fn read_by_lookups<T>(
+    moment: &ReadSnapshot<'_>,
     items: &mut [T],
-    locate: Locate<T>,
-    take: &mut Take<'_, T>,
+    locate: LocateFn<T>,
+    take: &mut RecordVisitor<'_, T>,
 ) -> Result<ControlFlow<()>, ReadError> {
     let wanted: Vec<Vec<u8>> = items.iter().map(|item| row_key(locate(item))).collect();
     let records = moment.get_many(Family::Keys, &wanted)?;

@@ -4,7 +4,7 @@
 //! and the create revision, the version, and the lease. Numbers are stored with seven bits per byte. So a new key with
 //! a short name needs about twenty bytes, without an allocation of its own.
 
-use crate::row::{Meta, Position};
+use crate::row::{KeyMeta, Position};
 
 /// A leaf with more entries than this is split.
 pub(super) const ENTRIES_MAX: usize = 64;
@@ -13,9 +13,9 @@ const BYTES_MAX: usize = 8 << 10;
 /// A leaf with fewer entries than this is merged with a neighbour if possible.
 const ENTRIES_MIN: usize = 16;
 /// The maximum encoded length of a number.
-const NUMBER_BYTES_MAX: usize = 10;
+const VARINT_BYTES_MAX: usize = 10;
 /// The maximum encoded length of the numbers of an entry.
-const META_BYTES_MAX: usize = 5 * NUMBER_BYTES_MAX;
+const META_BYTES_MAX: usize = 5 * VARINT_BYTES_MAX;
 
 /// Entries in key order.
 #[derive(Default)]
@@ -76,16 +76,16 @@ impl Leaf {
     }
 
     pub(super) fn key(&self, at: usize) -> &[u8] {
-        split_key(self.raw(at)).0
+        split_key(self.bytes_from(at)).0
     }
 
-    pub(super) fn entry(&self, at: usize) -> (&[u8], Meta) {
-        let (key, mut rest) = split_key(self.raw(at));
+    pub(super) fn entry(&self, at: usize) -> (&[u8], KeyMeta) {
+        let (key, mut rest) = split_key(self.bytes_from(at));
         (key, take_meta(&mut rest))
     }
 
     /// Inserts an entry at the position returned by `find`.
-    pub(super) fn insert(&mut self, at: usize, key: &[u8], meta: &Meta) {
+    pub(super) fn insert(&mut self, at: usize, key: &[u8], meta: &KeyMeta) {
         let start = self.start(at);
         if self.starts.len() == self.starts.capacity() {
             self.starts.reserve_exact(8);
@@ -95,7 +95,7 @@ impl Leaf {
     }
 
     /// Replaces the entry with the same key.
-    pub(super) fn replace(&mut self, at: usize, key: &[u8], meta: &Meta) {
+    pub(super) fn replace(&mut self, at: usize, key: &[u8], meta: &KeyMeta) {
         self.splice(at, self.start(at), self.start(at + 1), key, meta);
     }
 
@@ -103,7 +103,7 @@ impl Leaf {
         let (start, end) = (self.start(at), self.start(at + 1));
         self.bytes.drain(start..end);
         self.starts.remove(at);
-        self.shift(at, start, end, 0);
+        self.shift_offsets(at, start, end, 0);
     }
 
     /// Splits off all entries from `at` on.
@@ -126,8 +126,8 @@ impl Leaf {
     }
 
     /// Replaces the bytes from `start` to `end` with an entry, and moves the following bytes.
-    fn splice(&mut self, at: usize, start: usize, end: usize, key: &[u8], meta: &Meta) {
-        let (mut length, mut numbers) = ([0; NUMBER_BYTES_MAX], [0; META_BYTES_MAX]);
+    fn splice(&mut self, at: usize, start: usize, end: usize, key: &[u8], meta: &KeyMeta) {
+        let (mut length, mut numbers) = ([0; VARINT_BYTES_MAX], [0; META_BYTES_MAX]);
         let (length, numbers) = (put_length(key, &mut length), put_meta(meta, &mut numbers));
         let new = length.len() + key.len() + numbers.len();
         let grown = self.bytes.len() - (end - start) + new;
@@ -144,11 +144,11 @@ impl Leaf {
             self.bytes[into..into + part.len()].copy_from_slice(part);
             into += part.len();
         }
-        self.shift(at + 1, start, end, new);
+        self.shift_offsets(at + 1, start, end, new);
     }
 
     /// Adjusts the starts of the entries from `at` on, after `end - start` bytes were replaced by `new` bytes.
-    fn shift(&mut self, at: usize, start: usize, end: usize, new: usize) {
+    fn shift_offsets(&mut self, at: usize, start: usize, end: usize, new: usize) {
         let (old, new) = ((end - start) as u32, new as u32);
         if old != new {
             for start in self.starts.iter_mut().skip(at) {
@@ -161,33 +161,33 @@ impl Leaf {
         self.starts.get(at).map_or(self.bytes.len(), |start| *start as usize)
     }
 
-    fn raw(&self, at: usize) -> &[u8] {
+    fn bytes_from(&self, at: usize) -> &[u8] {
         self.bytes.get(self.start(at)..).unwrap_or_default()
     }
 }
 
 /// Appends an entry in the encoding of a leaf.
-pub(crate) fn put_entry(key: &[u8], meta: &Meta, into: &mut Vec<u8>) {
-    let (mut length, mut numbers) = ([0; NUMBER_BYTES_MAX], [0; META_BYTES_MAX]);
+pub(crate) fn put_entry(key: &[u8], meta: &KeyMeta, into: &mut Vec<u8>) {
+    let (mut length, mut numbers) = ([0; VARINT_BYTES_MAX], [0; META_BYTES_MAX]);
     for part in [put_length(key, &mut length), key, put_meta(meta, &mut numbers)] {
         into.extend_from_slice(part);
     }
 }
 
 /// Removes the first of several encoded entries. Returns `None` if there is no complete key.
-pub(crate) fn take_entry<'r>(run: &mut &'r [u8]) -> Option<(&'r [u8], Meta)> {
-    let length = usize::try_from(take_number(run)).ok()?;
+pub(crate) fn take_entry<'r>(run: &mut &'r [u8]) -> Option<(&'r [u8], KeyMeta)> {
+    let length = usize::try_from(take_varint(run)).ok()?;
     let (key, rest) = run.split_at_checked(length)?;
     *run = rest;
     Some((key, take_meta(run)))
 }
 
-fn put_length<'r>(key: &[u8], room: &'r mut [u8; NUMBER_BYTES_MAX]) -> &'r [u8] {
-    let used = put_number(room, 0, key.len() as u64).unwrap_or(0);
+fn put_length<'r>(key: &[u8], room: &'r mut [u8; VARINT_BYTES_MAX]) -> &'r [u8] {
+    let used = put_varint(room, 0, key.len() as u64).unwrap_or(0);
     &room[..used]
 }
 
-fn put_meta<'r>(meta: &Meta, room: &'r mut [u8; META_BYTES_MAX]) -> &'r [u8] {
+fn put_meta<'r>(meta: &KeyMeta, room: &'r mut [u8; META_BYTES_MAX]) -> &'r [u8] {
     let fields = [
         meta.modified.main,
         u64::from(meta.modified.sub),
@@ -195,26 +195,26 @@ fn put_meta<'r>(meta: &Meta, room: &'r mut [u8; META_BYTES_MAX]) -> &'r [u8] {
         meta.version,
         meta.lease as u64,
     ];
-    let used = fields.into_iter().try_fold(0, |used, field| put_number(room, used, field)).unwrap_or(0);
+    let used = fields.into_iter().try_fold(0, |used, field| put_varint(room, used, field)).unwrap_or(0);
     &room[..used]
 }
 
-fn take_meta(from: &mut &[u8]) -> Meta {
-    let main = take_number(from);
-    let sub = take_number(from) as u32;
-    let create = main.wrapping_sub(take_number(from));
-    let version = take_number(from);
-    let lease = take_number(from) as i64;
-    Meta { modified: Position::new(main, sub), create, version, lease }
+fn take_meta(from: &mut &[u8]) -> KeyMeta {
+    let main = take_varint(from);
+    let sub = take_varint(from) as u32;
+    let create = main.wrapping_sub(take_varint(from));
+    let version = take_varint(from);
+    let lease = take_varint(from) as i64;
+    KeyMeta { modified: Position::new(main, sub), create, version, lease }
 }
 
 fn split_key(mut raw: &[u8]) -> (&[u8], &[u8]) {
-    let length = take_number(&mut raw) as usize;
+    let length = take_varint(&mut raw) as usize;
     debug_assert!(length <= raw.len(), "an entry is longer than its leaf");
     raw.split_at(length.min(raw.len()))
 }
 
-fn put_number(into: &mut [u8], at: usize, mut number: u64) -> Option<usize> {
+fn put_varint(into: &mut [u8], at: usize, mut number: u64) -> Option<usize> {
     let mut at = at;
     while number >= 0x80 {
         *into.get_mut(at)? = number as u8 | 0x80;
@@ -225,7 +225,7 @@ fn put_number(into: &mut [u8], at: usize, mut number: u64) -> Option<usize> {
     Some(at + 1)
 }
 
-fn take_number(from: &mut &[u8]) -> u64 {
+fn take_varint(from: &mut &[u8]) -> u64 {
     let mut number = 0;
     let mut shift = 0;
     while let Some((byte, rest)) = from.split_first() {

@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use super::leaf::Leaf;
-use crate::row::Meta;
+use crate::row::KeyMeta;
 
 /// An inner node with more children than this is split.
 const CHILDREN_MAX: usize = 64;
@@ -12,12 +12,12 @@ const CHILDREN_MIN: usize = 16;
 
 pub(super) enum Node {
     Leaf(Leaf),
-    Inner(Box<Inner>),
+    InnerNode(Box<InnerNode>),
 }
 
 /// Children in key order.
 #[derive(Default)]
-pub(super) struct Inner {
+pub(super) struct InnerNode {
     children: Vec<Node>,
     /// The number of keys below each child.
     counts: Vec<u64>,
@@ -35,7 +35,7 @@ impl Node {
     pub(super) fn memory_bytes(&self) -> usize {
         match self {
             Self::Leaf(leaf) => leaf.memory_bytes(),
-            Self::Inner(inner) => inner.memory_bytes(),
+            Self::InnerNode(inner) => inner.memory_bytes(),
         }
     }
 
@@ -44,16 +44,16 @@ impl Node {
         match self {
             Self::Leaf(leaf) if leaf.len() == 0 => {}
             Self::Leaf(leaf) => leaves.push(leaf),
-            Self::Inner(inner) => inner.children.into_iter().for_each(|child| child.into_leaves(leaves)),
+            Self::InnerNode(inner) => inner.children.into_iter().for_each(|child| child.into_leaves(leaves)),
         }
     }
 
     /// Builds a tree from non-empty leaves in key order.
-    pub(super) fn over(leaves: Vec<Leaf>) -> Self {
+    pub(super) fn from_leaves(leaves: Vec<Leaf>) -> Self {
         let mut dividers = Vec::with_capacity(leaves.len());
         dividers.push(Box::default());
         for pair in leaves.windows(2) {
-            dividers.push(separate(pair[0].key(pair[0].len() - 1), pair[1].key(0)));
+            dividers.push(shortest_separator(pair[0].key(pair[0].len() - 1), pair[1].key(0)));
         }
         let mut level: Vec<(Box<[u8]>, Self)> =
             dividers.into_iter().zip(leaves.into_iter().map(Self::Leaf)).collect();
@@ -64,7 +64,7 @@ impl Node {
             level = (0..nodes)
                 .map(|at| {
                     let share = rest.len().div_ceil(nodes - at);
-                    inner_over(rest.by_ref().take(share))
+                    inner_from_children(rest.by_ref().take(share))
                 })
                 .collect();
         }
@@ -76,14 +76,14 @@ impl Node {
         loop {
             match node {
                 Self::Leaf(leaf) => return leaf,
-                Self::Inner(inner) => node = &inner.children[inner.child_of(key)],
+                Self::InnerNode(inner) => node = &inner.children[inner.child_of(key)],
             }
         }
     }
 
     /// Returns whether the key is new. `last` means that there are no keys after this node. Keys that are appended in
     /// order then leave full nodes behind instead of half-full ones.
-    pub(super) fn insert(&mut self, key: &[u8], meta: &Meta, last: bool) -> (bool, Option<Split>) {
+    pub(super) fn insert(&mut self, key: &[u8], meta: &KeyMeta, last: bool) -> (bool, Option<Split>) {
         match self {
             Self::Leaf(leaf) => match if last { leaf.find_from_end(key) } else { leaf.find(key) } {
                 Ok(at) => {
@@ -96,7 +96,7 @@ impl Node {
                     (true, leaf.is_too_large().then(|| split_leaf(leaf, append)))
                 }
             },
-            Self::Inner(inner) => inner.insert(key, meta, last),
+            Self::InnerNode(inner) => inner.insert(key, meta, last),
         }
     }
 
@@ -110,7 +110,7 @@ impl Node {
                 }
                 found.is_ok()
             }
-            Self::Inner(inner) => inner.remove(key),
+            Self::InnerNode(inner) => inner.remove(key),
         }
     }
 
@@ -118,8 +118,9 @@ impl Node {
     pub(super) fn grow(&mut self, split: Split) {
         let left = std::mem::replace(self, Self::Leaf(Leaf::default()));
         let counts = vec![left.count(), split.right.count()];
-        let inner = Inner { children: vec![left, split.right], counts, separators: vec![split.separator] };
-        *self = Self::Inner(Box::new(inner));
+        let inner =
+            InnerNode { children: vec![left, split.right], counts, separators: vec![split.separator] };
+        *self = Self::InnerNode(Box::new(inner));
     }
 
     /// Removes levels with a single child.
@@ -127,7 +128,7 @@ impl Node {
         if count == 0 {
             *self = Self::Leaf(Leaf::default());
         }
-        while let Self::Inner(inner) = self
+        while let Self::InnerNode(inner) = self
             && inner.children.len() == 1
             && let Some(child) = inner.children.pop()
         {
@@ -141,7 +142,7 @@ impl Node {
         loop {
             match node {
                 Self::Leaf(leaf) => return below + leaf.lower_bound(key) as u64,
-                Self::Inner(inner) => {
+                Self::InnerNode(inner) => {
                     let at = inner.child_of(key);
                     below += inner.counts[..at].iter().sum::<u64>();
                     node = &inner.children[at];
@@ -150,10 +151,10 @@ impl Node {
         }
     }
 
-    pub(super) fn select(&self, mut rank: u64) -> Option<(&[u8], Meta)> {
+    pub(super) fn select(&self, mut rank: u64) -> Option<(&[u8], KeyMeta)> {
         match self {
             Self::Leaf(leaf) => (rank < leaf.len() as u64).then(|| leaf.entry(rank as usize)),
-            Self::Inner(inner) => {
+            Self::InnerNode(inner) => {
                 for (child, count) in inner.children.iter().zip(&inner.counts) {
                     let Some(later) = rank.checked_sub(*count) else { return child.select(rank) };
                     rank = later;
@@ -166,7 +167,7 @@ impl Node {
     pub(super) fn ascend(
         &self,
         from: Option<&[u8]>,
-        visit: &mut dyn FnMut(&[u8], Meta) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
         match self {
             Self::Leaf(leaf) => {
@@ -175,7 +176,7 @@ impl Node {
                     visit(key, meta)?;
                 }
             }
-            Self::Inner(inner) => {
+            Self::InnerNode(inner) => {
                 let first = from.map_or(0, |from| inner.child_of(from));
                 let mut from = from;
                 for child in &inner.children[first..] {
@@ -189,7 +190,7 @@ impl Node {
     pub(super) fn descend(
         &self,
         before: Option<&[u8]>,
-        visit: &mut dyn FnMut(&[u8], Meta) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
         match self {
             Self::Leaf(leaf) => {
@@ -198,7 +199,7 @@ impl Node {
                     visit(key, meta)?;
                 }
             }
-            Self::Inner(inner) => {
+            Self::InnerNode(inner) => {
                 let last = before.map_or(inner.children.len() - 1, |before| inner.child_of(before));
                 let mut before = before;
                 for child in inner.children[..=last].iter().rev() {
@@ -212,21 +213,21 @@ impl Node {
     fn count(&self) -> u64 {
         match self {
             Self::Leaf(leaf) => leaf.len() as u64,
-            Self::Inner(inner) => inner.counts.iter().sum(),
+            Self::InnerNode(inner) => inner.counts.iter().sum(),
         }
     }
 
     fn is_small(&self) -> bool {
         match self {
             Self::Leaf(leaf) => leaf.is_small(),
-            Self::Inner(inner) => inner.children.len() < CHILDREN_MIN,
+            Self::InnerNode(inner) => inner.children.len() < CHILDREN_MIN,
         }
     }
 
     fn can_merge(&self, right: &Self) -> bool {
         match (self, right) {
             (Self::Leaf(left), Self::Leaf(right)) => left.can_merge(right),
-            (Self::Inner(left), Self::Inner(right)) => {
+            (Self::InnerNode(left), Self::InnerNode(right)) => {
                 left.children.len() + right.children.len() <= CHILDREN_MAX * 3 / 4
             }
             // All leaves have the same depth.
@@ -238,7 +239,7 @@ impl Node {
     fn merge(&mut self, separator: Box<[u8]>, right: Self) {
         match (self, right) {
             (Self::Leaf(left), Self::Leaf(right)) => left.append(&right),
-            (Self::Inner(left), Self::Inner(right)) => {
+            (Self::InnerNode(left), Self::InnerNode(right)) => {
                 left.separators.push(separator);
                 left.separators.extend(right.separators);
                 left.counts.extend(right.counts);
@@ -250,7 +251,7 @@ impl Node {
 
     #[cfg(test)]
     pub(super) fn check(&self) -> u64 {
-        let Self::Inner(inner) = self else { return self.count() };
+        let Self::InnerNode(inner) = self else { return self.count() };
         assert_eq!(inner.children.len(), inner.counts.len());
         assert_eq!(inner.children.len(), inner.separators.len() + 1);
         assert!(inner.children.len() <= CHILDREN_MAX);
@@ -262,12 +263,12 @@ impl Node {
     }
 }
 
-impl Inner {
+impl InnerNode {
     fn child_of(&self, key: &[u8]) -> usize {
         self.separators.partition_point(|separator| separator.as_ref() <= key)
     }
 
-    fn insert(&mut self, key: &[u8], meta: &Meta, last: bool) -> (bool, Option<Split>) {
+    fn insert(&mut self, key: &[u8], meta: &KeyMeta, last: bool) -> (bool, Option<Split>) {
         // Keys that are inserted in order, as at start, do not need a search.
         let append = last && self.separators.last().is_some_and(|separator| **separator <= *key);
         let at = if append { self.children.len() - 1 } else { self.child_of(key) };
@@ -291,7 +292,7 @@ impl Inner {
             separators: self.separators.split_off(at),
         };
         let separator = self.separators.pop().expect("a node that is split has at least two children");
-        Split { separator, right: Node::Inner(Box::new(right)) }
+        Split { separator, right: Node::InnerNode(Box::new(right)) }
     }
 
     fn remove(&mut self, key: &[u8]) -> bool {
@@ -341,8 +342,8 @@ impl Inner {
 }
 
 /// Builds a node from children with their left separators. The first separator becomes that of the node itself.
-fn inner_over(children: impl Iterator<Item = (Box<[u8]>, Node)>) -> (Box<[u8]>, Node) {
-    let (mut divider, mut inner) = (None, Inner::default());
+fn inner_from_children(children: impl Iterator<Item = (Box<[u8]>, Node)>) -> (Box<[u8]>, Node) {
+    let (mut divider, mut inner) = (None, InnerNode::default());
     for (separator, child) in children {
         match divider {
             None => divider = Some(separator),
@@ -351,18 +352,18 @@ fn inner_over(children: impl Iterator<Item = (Box<[u8]>, Node)>) -> (Box<[u8]>, 
         inner.counts.push(child.count());
         inner.children.push(child);
     }
-    (divider.unwrap_or_default(), Node::Inner(Box::new(inner)))
+    (divider.unwrap_or_default(), Node::InnerNode(Box::new(inner)))
 }
 
 fn split_leaf(leaf: &mut Leaf, append: bool) -> Split {
     let at = if append { leaf.len() - 1 } else { leaf.len() / 2 };
     let right = leaf.split_off(at);
-    let separator = separate(leaf.key(at - 1), right.key(0));
+    let separator = shortest_separator(leaf.key(at - 1), right.key(0));
     Split { separator, right: Node::Leaf(right) }
 }
 
 /// The shortest key that is greater than `left` and not greater than `right`.
-fn separate(left: &[u8], right: &[u8]) -> Box<[u8]> {
+fn shortest_separator(left: &[u8], right: &[u8]) -> Box<[u8]> {
     let common = left.iter().zip(right).take_while(|(left, right)| left == right).count();
     right.get(..=common).unwrap_or(right).into()
 }

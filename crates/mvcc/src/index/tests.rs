@@ -9,14 +9,14 @@ use super::*;
 use crate::row::Position;
 
 #[derive(Clone, Debug)]
-enum Step {
-    Insert(Vec<u8>, Meta),
+enum IndexOp {
+    Insert(Vec<u8>, KeyMeta),
     Remove(Vec<u8>),
     /// Removes this many keys, starting at this key.
     Clear(Vec<u8>, usize),
 }
 
-fn key() -> impl Strategy<Value = Vec<u8>> {
+fn arb_key() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         8 => (0..4000_u16).prop_map(|number| number.to_be_bytes().to_vec()),
         2 => prop::collection::vec(0..3_u8, 1..12),
@@ -24,9 +24,9 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
     ]
 }
 
-fn meta() -> impl Strategy<Value = Meta> {
+fn arb_meta() -> impl Strategy<Value = KeyMeta> {
     (any::<u64>(), any::<u32>(), any::<u64>(), any::<u64>(), any::<i64>(), 0..64_u32).prop_map(
-        |(main, sub, create, version, lease, shift)| Meta {
+        |(main, sub, create, version, lease, shift)| KeyMeta {
             modified: Position::new(main >> shift, sub),
             create: create >> shift,
             version: version >> shift,
@@ -35,15 +35,15 @@ fn meta() -> impl Strategy<Value = Meta> {
     )
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn arb_op() -> impl Strategy<Value = IndexOp> {
     prop_oneof![
-        12 => (key(), meta()).prop_map(|(key, meta)| Step::Insert(key, meta)),
-        4 => key().prop_map(Step::Remove),
-        1 => (key(), 0..200_usize).prop_map(|(key, count)| Step::Clear(key, count)),
+        12 => (arb_key(), arb_meta()).prop_map(|(key, meta)| IndexOp::Insert(key, meta)),
+        4 => arb_key().prop_map(IndexOp::Remove),
+        1 => (arb_key(), 0..200_usize).prop_map(|(key, count)| IndexOp::Clear(key, count)),
     ]
 }
 
-fn compare(index: &Index, model: &BTreeMap<Vec<u8>, Meta>, probe: &[u8], end: &[u8]) {
+fn assert_matches_model(index: &Index, model: &BTreeMap<Vec<u8>, KeyMeta>, probe: &[u8], end: &[u8]) {
     assert_eq!(index.root.check(), index.len());
     assert_eq!(index.len(), model.len() as u64);
     assert_eq!(index.get(probe), model.get(probe).copied());
@@ -72,25 +72,25 @@ fn compare(index: &Index, model: &BTreeMap<Vec<u8>, Meta>, probe: &[u8], end: &[
 proptest! {
     #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
-    fn it_agrees_with_the_standard_map(
+    fn index_agrees_with_btree_map(
         appended in 0..3000_u16,
-        steps in prop::collection::vec(step(), 1..2500),
-        probes in prop::collection::vec((key(), key()), 24),
+        steps in prop::collection::vec(arb_op(), 1..2500),
+        probes in prop::collection::vec((arb_key(), arb_key()), 24),
     ) {
         let mut index = Index::new();
         let mut model = BTreeMap::new();
         for number in 0..appended {
-            let (key, meta) = (number.to_be_bytes(), Meta { version: u64::from(number), ..Meta::default() });
+            let (key, meta) = (number.to_be_bytes(), KeyMeta { version: u64::from(number), ..KeyMeta::default() });
             prop_assert!(index.insert(&key, &meta));
             model.insert(key.to_vec(), meta);
         }
         for (number, step) in steps.iter().enumerate() {
             match step {
-                Step::Insert(key, meta) => {
+                IndexOp::Insert(key, meta) => {
                     prop_assert_eq!(index.insert(key, meta), model.insert(key.clone(), *meta).is_none());
                 }
-                Step::Remove(key) => prop_assert_eq!(index.remove(key), model.remove(key).is_some()),
-                Step::Clear(from, count) => {
+                IndexOp::Remove(key) => prop_assert_eq!(index.remove(key), model.remove(key).is_some()),
+                IndexOp::Clear(from, count) => {
                     let doomed: Vec<_> = model.range(from.clone()..).take(*count).map(|(key, _)| key.clone()).collect();
                     for key in doomed {
                         model.remove(&key);
@@ -99,11 +99,11 @@ proptest! {
                 }
             }
             if number % 500 == 0 {
-                compare(&index, &model, &probes[0].0, &probes[0].1);
+                assert_matches_model(&index, &model, &probes[0].0, &probes[0].1);
             }
         }
         for (probe, end) in &probes {
-            compare(&index, &model, probe, end);
+            assert_matches_model(&index, &model, probe, end);
         }
         while let Some((key, _)) = model.pop_last() {
             prop_assert!(index.remove(&key));
@@ -115,14 +115,14 @@ proptest! {
 
 /// A million keys of eight bytes must need far less than 120 MB. A tenth of them is enough for the test.
 #[test]
-fn a_key_costs_few_bytes() {
+fn index_needs_few_bytes_per_key() {
     const KEYS: u64 = 100_000;
     for (order, bytes_max) in [("in order", 32), ("scattered", 48)] {
         let mut index = Index::new();
         for number in 0..KEYS {
             // Multiplying by an odd number visits all numbers in a different order.
             let key = if order == "in order" { number } else { number.wrapping_mul(0x9e37_79b9_7f4a_7c15) };
-            let meta = Meta {
+            let meta = KeyMeta {
                 modified: Position::new(900_000 + number, 0),
                 create: 800_000,
                 version: 300,
@@ -137,11 +137,11 @@ fn a_key_costs_few_bytes() {
 
 proptest! {
     #[test]
-    fn parts_that_follow_one_another_become_one(
-        rows in prop::collection::btree_map(key(), meta(), 0..6000),
+    fn joined_index_parts_equal_one_index(
+        rows in prop::collection::btree_map(arb_key(), arb_meta(), 0..6000),
         cuts in prop::collection::vec(0..6000_usize, 0..4),
-        probe in key(),
-        end in key(),
+        probe in arb_key(),
+        end in arb_key(),
     ) {
         let mut parts: Vec<Index> = (0..=cuts.len()).map(|_| Index::new()).collect();
         for (at, (key, meta)) in rows.iter().enumerate() {
@@ -150,15 +150,15 @@ proptest! {
         }
         let mut joined = Index::join(parts);
         let mut model = rows;
-        compare(&joined, &model, &probe, &end);
+        assert_matches_model(&joined, &model, &probe, &end);
         // A joined index can be changed like any other.
         for key in [&probe, &end] {
-            joined.insert(key, &Meta { modified: Position::new(1, 0), create: 1, version: 1, lease: 0 });
-            model.insert(key.clone(), Meta { modified: Position::new(1, 0), create: 1, version: 1, lease: 0 });
+            joined.insert(key, &KeyMeta { modified: Position::new(1, 0), create: 1, version: 1, lease: 0 });
+            model.insert(key.clone(), KeyMeta { modified: Position::new(1, 0), create: 1, version: 1, lease: 0 });
         }
-        compare(&joined, &model, &probe, &end);
+        assert_matches_model(&joined, &model, &probe, &end);
         joined.remove(&probe);
         model.remove(&probe);
-        compare(&joined, &model, &probe, &end);
+        assert_matches_model(&joined, &model, &probe, &end);
     }
 }

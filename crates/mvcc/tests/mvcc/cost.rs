@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mvcc::{Change, Mvcc};
-use store::{Effort, Options, Store};
+use store::{Options, ReadStats, Store};
 use types::{DeleteRange, Key, KeyRange, LeaseId, Put, RangeEnd, RangeQuery, Revision, SortOrder};
 
 const PAGE_KEYS: u64 = 50;
@@ -55,19 +55,19 @@ impl Keyspace {
     }
 
     fn range(&self, query: &RangeQuery) -> (types::RangeReply, u64) {
-        let (reply, effort) = Effort::of(|| self.mvcc.range(query).expect("range").1);
+        let (reply, effort) = ReadStats::measure(|| self.mvcc.range(query).expect("range").1);
         (reply, effort.total())
     }
 }
 
-fn name(number: u64) -> String {
+fn key_name(number: u64) -> String {
     format!("key-{number:08}")
 }
 
 /// Reads all keys page by page. Returns the minimum and maximum cost of a page.
-fn walk(keyspace: &Keyspace, at: Option<Revision>, keys: u64) -> (u64, u64) {
+fn page_cost_range(keyspace: &Keyspace, at: Option<Revision>, keys: u64) -> (u64, u64) {
     let (mut least, mut most) = (u64::MAX, 0);
-    let mut query = RangeQuery::of(KeyRange::all());
+    let mut query = RangeQuery::new(KeyRange::all());
     query.at = at;
     query.limit = PAGE_KEYS;
     let mut seen = 0;
@@ -87,42 +87,42 @@ fn walk(keyspace: &Keyspace, at: Option<Revision>, keys: u64) -> (u64, u64) {
 }
 
 #[test]
-fn a_page_costs_the_same_from_first_to_last() {
+fn page_cost_is_constant_from_first_to_last() {
     const KEYS: u64 = 10_000;
     let keyspace = Keyspace::new();
-    keyspace.put((0..KEYS).map(name));
-    let (least, most) = walk(&keyspace, None, KEYS);
+    keyspace.put((0..KEYS).map(key_name));
+    let (least, most) = page_cost_range(&keyspace, None, KEYS);
     assert!(most <= PAGE_KEYS + 10 && most - least <= 10, "now: {least} to {most}");
     let pinned = keyspace.mvcc.revision();
     // Other keys are written in the meantime: pages at the pinned revision have to check these changes, but not the
     // following keys.
-    keyspace.put((KEYS..KEYS + 100).map(name));
-    let (least, most) = walk(&keyspace, Some(pinned), KEYS);
+    keyspace.put((KEYS..KEYS + 100).map(key_name));
+    let (least, most) = page_cost_range(&keyspace, Some(pinned), KEYS);
     assert!(most <= PAGE_KEYS + 120 && most - least <= PAGE_KEYS + 10, "pinned: {least} to {most}");
 }
 
 #[test]
-fn a_count_visits_no_key() {
+fn count_only_range_reads_no_rows() {
     let keyspace = Keyspace::new();
-    keyspace.put((0..10_000).map(name));
-    let mut query = RangeQuery::of(KeyRange::all());
+    keyspace.put((0..10_000).map(key_name));
+    let mut query = RangeQuery::new(KeyRange::all());
     query.count_only = true;
     let (reply, effort) = keyspace.range(&query);
     assert_eq!((reply.count, effort), (10_000, 0));
 }
 
 #[test]
-fn a_long_history_costs_a_read_nothing() {
+fn read_cost_is_independent_of_history_length() {
     let keyspace = Keyspace::new();
     keyspace.put(["a", "b", "c"].map(String::from).into_iter());
     let early = keyspace.mvcc.revision();
     keyspace.put((0..20_000).map(|_| String::from("b")));
     let (reply, effort) =
-        keyspace.range(&RangeQuery::of(KeyRange::single(Key::new("b".into()).expect("key"))));
+        keyspace.range(&RangeQuery::new(KeyRange::single(Key::new("b".into()).expect("key"))));
     assert_eq!((reply.kvs[0].version, effort), (20_001, 1));
     for at in [None, Some(early), Some(Revision(10_000))] {
         for order in [SortOrder::None, SortOrder::Descend] {
-            let mut query = RangeQuery::of(KeyRange::all());
+            let mut query = RangeQuery::new(KeyRange::all());
             query.at = at;
             query.order = order;
             query.keys_only = false;
@@ -132,30 +132,30 @@ fn a_long_history_costs_a_read_nothing() {
             assert!(effort <= 60, "at {at:?}, {order:?}: {effort}");
         }
     }
-    let (reopened, effort) = Effort::of(|| Mvcc::open(Arc::clone(&keyspace.store)).expect("open"));
+    let (reopened, effort) = ReadStats::measure(|| Mvcc::open(Arc::clone(&keyspace.store)).expect("open"));
     assert_eq!(reopened.key_count(), 3);
     assert!(effort.total() <= 40, "opening: {effort:?}");
 }
 
 #[test]
-fn a_sort_by_metadata_reads_only_what_it_answers() {
+fn sort_by_metadata_reads_only_returned_values() {
     let keyspace = Keyspace::new();
-    keyspace.put((0..5_000).map(name));
-    let mut query = RangeQuery::of(KeyRange::all());
+    keyspace.put((0..5_000).map(key_name));
+    let mut query = RangeQuery::new(KeyRange::all());
     query.limit = 1;
     query.target = types::SortTarget::Create;
     query.order = SortOrder::Descend;
     let (reply, effort) = keyspace.range(&query);
-    assert_eq!(reply.kvs[0].key, name(4_999));
+    assert_eq!(reply.kvs[0].key, key_name(4_999));
     assert!(effort <= 3, "{effort}");
 }
 
 #[test]
-fn rows_that_were_swept_cost_a_read_little() {
+fn compacted_rows_barely_raise_read_cost() {
     const KEYS: u64 = 100;
     let keyspace = Keyspace::new();
     for _ in 0..200 {
-        keyspace.put((0..KEYS).map(name));
+        keyspace.put((0..KEYS).map(key_name));
     }
     let revision = keyspace.mvcc.revision();
     let mut writer = keyspace.mvcc.begin();
@@ -170,24 +170,24 @@ fn rows_that_were_swept_cost_a_read_little() {
         }
     }
     assert_eq!(removed, KEYS * 199);
-    let (reply, effort) = keyspace.range(&RangeQuery::of(KeyRange::all()));
+    let (reply, effort) = keyspace.range(&RangeQuery::new(KeyRange::all()));
     assert_eq!(reply.count, KEYS);
     assert!(effort <= KEYS * 3, "19,900 dead rows, {effort} steps");
 }
 
 #[test]
-fn a_sort_that_drops_what_it_cannot_answer_keeps_the_right_ones() {
+fn sort_with_limit_equals_head_of_full_sort() {
     const KEYS: u64 = 10_000;
     let keyspace = Keyspace::new();
-    keyspace.put((0..KEYS).map(|number| name(number * 7_919 % KEYS)));
-    keyspace.put((0..KEYS).filter(|number| number % 10 == 3).map(name));
+    keyspace.put((0..KEYS).map(|number| key_name(number * 7_919 % KEYS)));
+    keyspace.put((0..KEYS).filter(|number| number % 10 == 3).map(key_name));
     for (target, order) in [
         (types::SortTarget::Create, SortOrder::Ascend),
         (types::SortTarget::Mod, SortOrder::Descend),
         (types::SortTarget::Version, SortOrder::Descend),
         (types::SortTarget::Version, SortOrder::Ascend),
     ] {
-        let mut query = RangeQuery::of(KeyRange::all());
+        let mut query = RangeQuery::new(KeyRange::all());
         (query.target, query.order) = (target, order);
         let (all, _) = keyspace.range(&query);
         query.limit = 25;
@@ -199,10 +199,10 @@ fn a_sort_that_drops_what_it_cannot_answer_keeps_the_right_ones() {
 
 /// Kubernetes reads in pages that can be larger than a response.
 #[test]
-fn a_page_that_is_too_large_ends_earlier() {
+fn oversized_page_is_truncated() {
     let keyspace = Keyspace::new();
-    keyspace.put((0..5_000).map(name));
-    let mut query = RangeQuery::of(KeyRange::all());
+    keyspace.put((0..5_000).map(key_name));
+    let mut query = RangeQuery::new(KeyRange::all());
     query.limit = 4_000;
     let bytes_max = 60_000;
     assert!(matches!(keyspace.mvcc.range_within(&query, bytes_max), Err(mvcc::ReadError::TooLarge)));
@@ -218,34 +218,34 @@ fn a_page_that_is_too_large_ends_earlier() {
         }
     }
     assert!(seen == 5_000 && pages > 2, "{seen} keys in {pages} pages");
-    query = RangeQuery::of(KeyRange::all());
+    query = RangeQuery::new(KeyRange::all());
     assert!(matches!(keyspace.mvcc.range_part(&query, bytes_max), Err(mvcc::ReadError::TooLarge)));
 }
 
 #[test]
-fn a_few_large_values_are_cut_as_well() {
+fn page_of_few_large_values_is_truncated() {
     let keyspace = Keyspace::new();
-    keyspace.put_all((0..500).map(name), &vec![b'v'; 4_000].into());
-    let mut query = RangeQuery::of(KeyRange::all());
+    keyspace.put_all((0..500).map(key_name), &vec![b'v'; 4_000].into());
+    let mut query = RangeQuery::new(KeyRange::all());
     query.limit = 400;
     let (_, part) = keyspace.mvcc.range_part(&query, 600_000).expect("it is cut");
     assert!(part.more && part.count == 500 && (100..300).contains(&part.kvs.len()), "{}", part.kvs.len());
     for (kv, number) in part.kvs.iter().zip(0..) {
-        assert_eq!((&kv.key[..], kv.value.len()), (name(number).as_bytes(), 4_000));
+        assert_eq!((&kv.key[..], kv.value.len()), (key_name(number).as_bytes(), 4_000));
     }
 }
 
 #[test]
 fn values_are_read_once_within_the_limit_of_the_cache() {
     let keyspace = Keyspace::new();
-    keyspace.put((0..500).map(name));
-    let query = RangeQuery::of(KeyRange::all());
+    keyspace.put((0..500).map(key_name));
+    let query = RangeQuery::new(KeyRange::all());
     let (first, _) = keyspace.range(&query);
     assert_eq!(keyspace.range(&query), (first, 0));
-    keyspace.put_all([name(7)].into_iter(), &Bytes::from_static(b"new"));
+    keyspace.put_all([key_name(7)].into_iter(), &Bytes::from_static(b"new"));
     let (second, effort) = keyspace.range(&query);
     assert_eq!((&second.kvs[7].value[..], &second.kvs[8].value[..], effort), (&b"new"[..], &b"value"[..], 1));
-    keyspace.put_all((0..2_000).map(name), &vec![b'v'; 4_000].into());
+    keyspace.put_all((0..2_000).map(key_name), &vec![b'v'; 4_000].into());
     assert!(keyspace.range(&query).0.kvs.iter().all(|kv| kv.value.len() == 4_000));
     assert!(
         (1_000_000..=keyspace.store.value_cache_bytes() as u64 + 8).contains(&keyspace.mvcc.cache_bytes())
@@ -255,14 +255,14 @@ fn values_are_read_once_within_the_limit_of_the_cache() {
 #[test]
 fn head_of_a_queue_at_an_old_revision_does_not_visit_the_deleted_keys() {
     let keyspace = Keyspace::new();
-    keyspace.put((0..30_000).map(name));
-    keyspace.delete((0..28_000).map(name));
+    keyspace.put((0..30_000).map(key_name));
+    keyspace.delete((0..28_000).map(key_name));
     let pinned = keyspace.mvcc.revision();
-    let query = RangeQuery { at: Some(pinned), limit: 1, ..RangeQuery::of(KeyRange::all()) };
+    let query = RangeQuery { at: Some(pinned), limit: 1, ..RangeQuery::new(KeyRange::all()) };
     for (deleted, effort_max) in [(28_000..28_010, 50), (28_010..30_000, 5_000)] {
-        keyspace.delete(deleted.map(name));
+        keyspace.delete(deleted.map(key_name));
         let (reply, effort) = keyspace.range(&query);
-        assert_eq!((&reply.kvs[0].key[..], reply.count), (name(28_000).as_bytes(), 2_000));
+        assert_eq!((&reply.kvs[0].key[..], reply.count), (key_name(28_000).as_bytes(), 2_000));
         assert!(effort <= effort_max, "{effort}");
     }
 }
@@ -271,16 +271,16 @@ fn head_of_a_queue_at_an_old_revision_does_not_visit_the_deleted_keys() {
 #[test]
 fn old_revision_reads_the_same_after_any_number_of_changes() {
     let keyspace = Keyspace::new();
-    keyspace.put((0..6_000).map(name));
-    keyspace.delete((0..6_000).filter(|number| number % 3 != 0 || *number < 900).map(name));
+    keyspace.put((0..6_000).map(key_name));
+    keyspace.delete((0..6_000).filter(|number| number % 3 != 0 || *number < 900).map(key_name));
     let at = Some(keyspace.mvcc.revision());
-    let (expected, _) = keyspace.range(&RangeQuery::of(KeyRange::all()));
+    let (expected, _) = keyspace.range(&RangeQuery::new(KeyRange::all()));
     for changes in [1, 300, 1_500, 6_000] {
-        let scattered = |step: u64| (0..changes).map(move |number| name(number * step % 6_007));
+        let scattered = |step: u64| (0..changes).map(move |number| key_name(number * step % 6_007));
         keyspace.put_all(scattered(7), &Bytes::from_static(b"later"));
         keyspace.delete(scattered(11));
         for limit in [0, 1, 700] {
-            let (reply, _) = keyspace.range(&RangeQuery { at, limit, ..RangeQuery::of(KeyRange::all()) });
+            let (reply, _) = keyspace.range(&RangeQuery { at, limit, ..RangeQuery::new(KeyRange::all()) });
             let count = if limit == 0 { expected.kvs.len() } else { limit as usize };
             assert!(
                 reply.kvs == expected.kvs[..count] && reply.count == expected.count,
@@ -294,14 +294,14 @@ fn old_revision_reads_the_same_after_any_number_of_changes() {
 fn list_at_an_old_revision_is_linear_when_all_keys_have_changed() {
     const KEYS: u64 = 20_000;
     let keyspace = Keyspace::new();
-    keyspace.put((0..KEYS).map(name));
+    keyspace.put((0..KEYS).map(key_name));
     let mut query =
-        RangeQuery { at: Some(keyspace.mvcc.revision()), limit: 500, ..RangeQuery::of(KeyRange::all()) };
-    keyspace.put((0..KEYS + 100).map(name));
+        RangeQuery { at: Some(keyspace.mvcc.revision()), limit: 500, ..RangeQuery::new(KeyRange::all()) };
+    keyspace.put((0..KEYS + 100).map(key_name));
     let mut total = 0;
     for left in (500..=KEYS).rev().step_by(500) {
         let (page, effort) = keyspace.range(&query);
-        assert_eq!((page.count, &page.kvs[0].key[..]), (left, name(KEYS - left).as_bytes()));
+        assert_eq!((page.count, &page.kvs[0].key[..]), (left, key_name(KEYS - left).as_bytes()));
         query.range.start = [&page.kvs[499].key[..], b"\0"].concat().into();
         total += effort;
     }
@@ -309,21 +309,22 @@ fn list_at_an_old_revision_is_linear_when_all_keys_have_changed() {
 }
 
 #[test]
-fn a_delete_reads_its_previous_values_in_one_pass_over_their_blocks() {
+fn delete_reads_prev_kvs_in_one_pass() {
     const KEYS: u64 = 10_000;
     let keyspace = Keyspace::new();
-    keyspace.put((0..KEYS).map(name));
+    keyspace.put((0..KEYS).map(key_name));
     keyspace.store.flush().expect("flushed");
     let mut writer = keyspace.mvcc.begin();
-    let (key, value) = (Key::new(name(5_000).into()).expect("not empty"), Bytes::from_static(b"unpublished"));
+    let (key, value) =
+        (Key::new(key_name(5_000).into()).expect("not empty"), Bytes::from_static(b"unpublished"));
     let put =
         Put { key, value, lease: LeaseId::NONE, prev_kv: false, ignore_value: false, ignore_lease: false };
     writer.put(&put).expect("put");
-    let range = KeyRange { start: name(0).into(), end: RangeEnd::Unbounded };
-    let (reply, effort) = Effort::of(|| writer.delete_range(&DeleteRange { range, prev_kv: true }));
+    let range = KeyRange { start: key_name(0).into(), end: RangeEnd::Unbounded };
+    let (reply, effort) = ReadStats::measure(|| writer.delete_range(&DeleteRange { range, prev_kv: true }));
     let previous = reply.expect("deleted").prev_kvs;
     let expected =
-        (0..KEYS).map(|number| (name(number), if number == 5_000 { "unpublished" } else { "value" }));
+        (0..KEYS).map(|number| (key_name(number), if number == 5_000 { "unpublished" } else { "value" }));
     assert!(
         previous
             .iter()
@@ -334,15 +335,15 @@ fn a_delete_reads_its_previous_values_in_one_pass_over_their_blocks() {
 }
 
 #[test]
-fn changes_that_are_read_together_equal_those_read_one_by_one() {
+fn batched_change_reads_equal_single_reads() {
     let keyspace = Keyspace::new();
     // Out of key order, with long histories, deletions, and keys in between that are not wanted.
-    keyspace.put((0..600).map(name));
+    keyspace.put((0..600).map(key_name));
     keyspace.store.flush().expect("flushed");
     let from = keyspace.mvcc.revision().next();
-    keyspace.put((0..900).map(|step| name(step * 7 % 300 * 2)));
-    keyspace.delete((100..200).rev().map(name));
-    keyspace.put((150..250).map(name));
+    keyspace.put((0..900).map(|step| key_name(step * 7 % 300 * 2)));
+    keyspace.delete((100..200).rev().map(key_name));
+    keyspace.put((150..250).map(key_name));
     let whole = keyspace.mvcc.changes(from, usize::MAX, usize::MAX, true).expect("read");
     let (mut piece, _) = keyspace.mvcc.change_keys(from, 0, usize::MAX, usize::MAX, |_| false).expect("read");
     keyspace.mvcc.load_each(piece.list.iter_mut()).expect("loaded");

@@ -25,7 +25,7 @@ fn bytes(word: &str) -> Bytes {
     Bytes::copy_from_slice(word.as_bytes())
 }
 
-fn range(words: &mut std::iter::Peekable<std::str::SplitWhitespace<'_>>) -> KeyRange {
+fn parse_range(words: &mut std::iter::Peekable<std::str::SplitWhitespace<'_>>) -> KeyRange {
     let start = bytes(words.next().expect("a key"));
     let is_option =
         |word: &&str| word.contains('=') || matches!(*word, "asc" | "desc" | "keys" | "count" | "prev");
@@ -37,14 +37,14 @@ fn range(words: &mut std::iter::Peekable<std::str::SplitWhitespace<'_>>) -> KeyR
     KeyRange { start, end }
 }
 
-fn number<T: std::str::FromStr>(word: &str) -> T {
+fn parse_number<T: std::str::FromStr>(word: &str) -> T {
     word.parse().ok().unwrap_or_else(|| panic!("{word} is not a number"))
 }
 
-fn query(mut words: std::iter::Peekable<std::str::SplitWhitespace<'_>>) -> RangeQuery {
-    let mut query = RangeQuery::of(range(&mut words));
+fn parse_query(mut words: std::iter::Peekable<std::str::SplitWhitespace<'_>>) -> RangeQuery {
+    let mut query = RangeQuery::new(parse_range(&mut words));
     for word in words {
-        let bound = |number: &str| Some(Revision(self::number(number)));
+        let bound = |number: &str| Some(Revision(self::parse_number(number)));
         match word {
             "asc" => query.order = SortOrder::Ascend,
             "desc" => query.order = SortOrder::Descend,
@@ -55,7 +55,7 @@ fn query(mut words: std::iter::Peekable<std::str::SplitWhitespace<'_>>) -> Range
             "by=mod" => query.target = SortTarget::Mod,
             "by=value" => query.target = SortTarget::Value,
             word => match word.split_once('=').expect("an option") {
-                ("limit", value) => query.limit = number(value),
+                ("limit", value) => query.limit = parse_number(value),
                 ("at", value) => query.at = bound(value),
                 ("mod>", value) => query.mod_bounds.min = bound(value),
                 ("mod<", value) => query.mod_bounds.max = bound(value),
@@ -68,12 +68,12 @@ fn query(mut words: std::iter::Peekable<std::str::SplitWhitespace<'_>>) -> Range
     query
 }
 
-fn op(text: &str) -> TxnOp {
+fn parse_op(text: &str) -> TxnOp {
     let mut words = text.split_whitespace().peekable();
     match words.next().expect("a verb") {
-        "get" => TxnOp::Range(query(words)),
+        "get" => TxnOp::Range(parse_query(words)),
         "del" => {
-            let range = range(&mut words);
+            let range = parse_range(&mut words);
             TxnOp::Delete(DeleteRange { range, prev_kv: words.any(|word| word == "prev") })
         }
         "put" => {
@@ -92,18 +92,18 @@ fn op(text: &str) -> TxnOp {
                     "prev" => put.prev_kv = true,
                     "ignore_value" => put.ignore_value = true,
                     "ignore_lease" => put.ignore_lease = true,
-                    word => put.lease = LeaseId(number(word.strip_prefix("lease=").expect("a lease"))),
+                    word => put.lease = LeaseId(parse_number(word.strip_prefix("lease=").expect("a lease"))),
                 }
             }
             TxnOp::Put(put)
         }
-        "txn" => TxnOp::Txn(txn(text.strip_prefix("txn").expect("the text starts with txn"))),
+        "txn" => TxnOp::Txn(parse_txn(text.strip_prefix("txn").expect("the text starts with txn"))),
         verb => panic!("unknown command {verb}"),
     }
 }
 
 /// Splits at semicolons outside of `( ... )`, which encloses a nested transaction.
-fn ops(text: &str) -> Vec<TxnOp> {
+fn parse_ops(text: &str) -> Vec<TxnOp> {
     let (mut depth, mut parts) = (0, vec![String::new()]);
     for letter in text.chars() {
         depth += i32::from(letter == '(') - i32::from(letter == ')');
@@ -113,10 +113,10 @@ fn ops(text: &str) -> Vec<TxnOp> {
         }
     }
     let trim = |part: &str| part.trim().trim_start_matches('(').trim_end_matches(')').trim().to_owned();
-    parts.iter().map(|part| trim(part)).filter(|part| !part.is_empty()).map(|part| op(&part)).collect()
+    parts.iter().map(|part| trim(part)).filter(|part| !part.is_empty()).map(|part| parse_op(&part)).collect()
 }
 
-fn compare(text: &str) -> Compare {
+fn parse_compare(text: &str) -> Compare {
     let (target, rest) = text.trim().split_once(':').expect("target:key");
     let mut words = rest.split_whitespace().peekable();
     let start = bytes(words.next().expect("a key"));
@@ -133,10 +133,10 @@ fn compare(text: &str) -> Compare {
     let result = words.next().and_then(result).expect("a relation");
     let given = words.next().unwrap_or_default();
     let target = match target {
-        "version" => CompareTarget::Version(number(given)),
-        "create" => CompareTarget::Create(number(given)),
-        "mod" => CompareTarget::Mod(number(given)),
-        "lease" => CompareTarget::Lease(number(given)),
+        "version" => CompareTarget::Version(parse_number(given)),
+        "create" => CompareTarget::Create(parse_number(given)),
+        "mod" => CompareTarget::Mod(parse_number(given)),
+        "lease" => CompareTarget::Lease(parse_number(given)),
         "value" => CompareTarget::Value(bytes(given)),
         target => panic!("unknown target {target}"),
     };
@@ -150,12 +150,12 @@ fn split_else(text: &str) -> (&str, &str) {
     at.map_or((text, ""), |at| (&text[..at], &text[at + " else".len()..]))
 }
 
-fn txn(text: &str) -> Txn {
+fn parse_txn(text: &str) -> Txn {
     let (head, failure) = split_else(text);
     let (compares, success) = head.split_once("then").expect("then");
     let compares = compares.trim().strip_prefix("if").unwrap_or_default();
-    let compare = compares.split(" and ").filter(|text| !text.trim().is_empty()).map(compare).collect();
-    Txn { compare, success: ops(success), failure: ops(failure) }
+    let compare = compares.split(" and ").filter(|text| !text.trim().is_empty()).map(parse_compare).collect();
+    Txn { compare, success: parse_ops(success), failure: parse_ops(failure) }
 }
 
 fn show_kv(kv: &KeyValue) -> String {
@@ -176,7 +176,7 @@ fn show_range(reply: &RangeReply) -> String {
     text
 }
 
-fn show(reply: &OpReply) -> String {
+fn show_reply(reply: &OpReply) -> String {
     match reply {
         OpReply::Range(reply) => show_range(reply),
         OpReply::Put(reply) => {
@@ -201,7 +201,7 @@ fn show_txn(reply: &TxnReply) -> String {
             text,
             "  header={} {}",
             response.revision,
-            show(&response.reply).trim_end().replace('\n', "\n  ")
+            show_reply(&response.reply).trim_end().replace('\n', "\n  ")
         );
     }
     text
@@ -216,16 +216,16 @@ fn write(writer: &mut Writer<'_>, op: &TxnOp) -> Result<OpReply, WriteError> {
     })
 }
 
-fn step(mvcc: &Mvcc, store: &Store, text: &str) -> String {
+fn run_step(mvcc: &Mvcc, store: &Store, text: &str) -> String {
     let read = |error: ReadError| format!("refused: {error}\n");
     let (verb, rest) = text.split_once(' ').unwrap_or((text, ""));
     match verb {
         "sweep" => {
-            let swept = mvcc.sweep(number(rest)).expect("sweep");
+            let swept = mvcc.sweep(parse_number(rest)).expect("sweep");
             return format!("removed={}{}\n", swept.removed, if swept.done { " done" } else { "" });
         }
         "get" => {
-            let query = query(rest.split_whitespace().peekable());
+            let query = parse_query(rest.split_whitespace().peekable());
             let show =
                 |(revision, reply): (Revision, RangeReply)| format!("rev={revision} {}", show_range(&reply));
             return mvcc.range(&query).map_or_else(read, show);
@@ -234,8 +234,8 @@ fn step(mvcc: &Mvcc, store: &Store, text: &str) -> String {
     }
     let mut writer = mvcc.begin();
     let reply = match verb {
-        "compact" => writer.compact(number(rest)).map(|()| String::from("compacted\n")),
-        _ => write(&mut writer, &op(text)).map(|reply| show(&reply)),
+        "compact" => writer.compact(parse_number(rest)).map(|()| String::from("compacted\n")),
+        _ => write(&mut writer, &parse_op(text)).map(|reply| show_reply(&reply)),
     };
     let mut batch = store.batch();
     writer.stage(&mut batch);
@@ -248,7 +248,7 @@ fn step(mvcc: &Mvcc, store: &Store, text: &str) -> String {
 }
 
 /// Runs the steps of a file, and returns it with the actual answers.
-fn tell(story: &str) -> String {
+fn run_script(story: &str) -> String {
     let store = Arc::new(Store::open(Path::new("/golden"), &Options::in_memory()).expect("open"));
     let mvcc = Mvcc::open(Arc::clone(&store)).expect("open");
     let mut told = String::new();
@@ -262,28 +262,28 @@ fn tell(story: &str) -> String {
             }
             _ if in_answer => {}
             comment if comment.starts_with('#') => drop(writeln!(told, "{comment}")),
-            text => drop(write!(told, "{text}\n----\n{}", step(&mvcc, &store, text))),
+            text => drop(write!(told, "{text}\n----\n{}", run_step(&mvcc, &store, text))),
         }
     }
     told
 }
 
 fn check(story: &str) {
-    let told = tell(story);
+    let told = run_script(story);
     assert!(told.trim_end() == story.trim_end(), "the answers differ:\n{told}");
 }
 
 #[test]
-fn ranges() {
+fn ranges_match_golden_file() {
     check(include_str!("../golden/ranges.txt"));
 }
 
 #[test]
-fn transactions() {
+fn transactions_match_golden_file() {
     check(include_str!("../golden/transactions.txt"));
 }
 
 #[test]
-fn compaction() {
+fn compaction_matches_golden_file() {
     check(include_str!("../golden/compaction.txt"));
 }

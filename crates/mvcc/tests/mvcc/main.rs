@@ -1,6 +1,6 @@
 //! The keyspace through its public interface.
 
+mod concurrency;
 mod cost;
 mod golden;
 mod histories;
-mod together;

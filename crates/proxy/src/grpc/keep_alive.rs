@@ -22,41 +22,41 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::body::{self, Body};
 use crate::grpc::pool::Pool;
-use crate::grpc::relay::{framed, with_prefix};
-use crate::grpc::upstream::{self, Messages, Reply, Upstream};
+use crate::grpc::relay::{add_frame_prefix, encode_frame};
+use crate::grpc::upstream::{self, MessageReader, Reply, Upstream};
 use crate::members::Member;
 use crate::request_body::RequestBody;
 
 /// With this many requests open, no more are read.
-const OPEN_MAX: usize = 4096;
+const PENDING_MAX: usize = 4096;
 /// Responses that the client has not taken.
 const RESPONSES_MAX: usize = 64;
 
-type Frames = mpsc::Sender<Result<Frame<Bytes>, Infallible>>;
+type FrameSender = mpsc::Sender<Result<Frame<Bytes>, Infallible>>;
 
-struct Call {
+struct KeepAliveCall {
     upstream: Arc<Upstream>,
     method: &'static Method,
     headers: HeaderMap,
-    responses: Frames,
+    responses: FrameSender,
     /// The leases of the requests without a response.
-    open: Mutex<VecDeque<i64>>,
+    pending: Mutex<VecDeque<i64>>,
     answered: Notify,
 }
 
-struct Requests {
+struct RequestReader {
     body: RequestBody,
     reader: Reader,
 }
 
 /// Why the stream at one member has ended.
-enum Stop {
+enum StreamEnd {
     /// The call ends with these trailers.
     End(HeaderMap),
     /// Another member may work. If none does, the call ends with this error.
     Failed(RpcError),
     /// Another member is healthy.
-    Left,
+    Failover,
 }
 
 pub(super) fn forward(
@@ -67,98 +67,111 @@ pub(super) fn forward(
     reader: Reader,
 ) -> Response<Body> {
     let (responses, receiver) = mpsc::channel(RESPONSES_MAX);
-    let call = Call { upstream, method, headers, responses, open: Mutex::default(), answered: Notify::new() };
+    let call = KeepAliveCall {
+        upstream,
+        method,
+        headers,
+        responses,
+        pending: Mutex::default(),
+        answered: Notify::new(),
+    };
     tokio::spawn(async move {
         tokio::select! {
-            trailers = call.run(Requests { body, reader }) => drop(call.responses.send(Ok(Frame::trailers(trailers))).await),
+            trailers = call.run(RequestReader { body, reader }) => drop(call.responses.send(Ok(Frame::trailers(trailers))).await),
             () = call.responses.closed() => {}
         }
     });
-    body::grpc(body::boxed(StreamBody::new(ReceiverStream::new(receiver))))
+    body::grpc_response(body::boxed(StreamBody::new(ReceiverStream::new(receiver))))
 }
 
-impl Call {
+impl KeepAliveCall {
     /// Returns the trailers.
-    async fn run(&self, mut requests: Requests) -> HeaderMap {
+    async fn run(&self, mut requests: RequestReader) -> HeaderMap {
         'again: loop {
             let (mut failures, mut refusal) = (Vec::new(), None);
             for member in self.upstream.members.candidates() {
                 let mut has_worked = false;
-                let (sender, receiver) = mpsc::channel(OPEN_MAX);
+                let (sender, receiver) = mpsc::channel(PENDING_MAX);
                 let stop = tokio::select! {
                     biased;
-                    trailers = self.pass_requests(&mut requests, sender) => Stop::End(trailers),
-                    stop = self.pass_responses(&member, receiver, &mut has_worked) => stop,
-                    () = self.upstream.members.left(&member) => Stop::Left,
+                    trailers = self.forward_requests(&mut requests, sender) => StreamEnd::End(trailers),
+                    stop = self.forward_responses(&member, receiver, &mut has_worked) => stop,
+                    () = self.upstream.members.wait_failover(&member) => StreamEnd::Failover,
                 };
                 match stop {
-                    Stop::End(trailers) => return trailers,
-                    Stop::Left | Stop::Failed(_) if has_worked => continue 'again,
-                    Stop::Left => failures.push(format!("{}: it is not healthy", member.endpoint())),
-                    Stop::Failed(error) if error.text == upstream::NO_LEADER => refusal = Some(error),
-                    Stop::Failed(error) => failures.push(format!("{}: {}", member.endpoint(), error.text)),
+                    StreamEnd::End(trailers) => return trailers,
+                    StreamEnd::Failover | StreamEnd::Failed(_) if has_worked => continue 'again,
+                    StreamEnd::Failover => failures.push(format!("{}: it is not healthy", member.endpoint())),
+                    StreamEnd::Failed(error) if error.text == upstream::NO_LEADER => refusal = Some(error),
+                    StreamEnd::Failed(error) => {
+                        failures.push(format!("{}: {}", member.endpoint(), error.text));
+                    }
                 }
             }
-            return wire::status(&refusal.unwrap_or_else(|| upstream::unreachable(&failures)));
+            return wire::status_headers(&refusal.unwrap_or_else(|| upstream::unreachable_error(&failures)));
         }
     }
 
     /// Sends the open requests, and then the new ones. Returns the trailers when the client has ended the call.
-    async fn pass_requests(&self, requests: &mut Requests, member: Frames) -> HeaderMap {
+    async fn forward_requests(&self, requests: &mut RequestReader, member: FrameSender) -> HeaderMap {
         // The channel has room for all that are open. If it is closed, the responses tell why.
-        let send = |id: i64| drop(member.try_send(Ok(Frame::data(framed(&LeaseKeepAliveRequest { id })))));
-        self.open.lock().iter().copied().for_each(send);
+        let send =
+            |id: i64| drop(member.try_send(Ok(Frame::data(encode_frame(&LeaseKeepAliveRequest { id })))));
+        self.pending.lock().iter().copied().for_each(send);
         loop {
-            self.wait_until_open_below(OPEN_MAX).await;
+            self.wait_until_pending_below(PENDING_MAX).await;
             match requests.next().await {
                 Ok(Some(id)) => {
-                    self.open.lock().push_back(id);
+                    self.pending.lock().push_back(id);
                     send(id);
                 }
                 Ok(None) => {
-                    self.wait_until_open_below(1).await;
+                    self.wait_until_pending_below(1).await;
                     return HeaderMap::from_iter([(wire::STATUS, HeaderValue::from(0))]);
                 }
-                Err(error) => return wire::status(&error),
+                Err(error) => return wire::status_headers(&error),
             }
         }
     }
 
-    async fn wait_until_open_below(&self, count: usize) {
-        while self.open.lock().len() >= count {
+    async fn wait_until_pending_below(&self, count: usize) {
+        while self.pending.lock().len() >= count {
             self.answered.notified().await;
         }
     }
 
-    async fn pass_responses(
+    async fn forward_responses(
         &self,
         member: &Arc<Member<Pool>>,
         requests: mpsc::Receiver<Result<Frame<Bytes>, Infallible>>,
         has_worked: &mut bool,
-    ) -> Stop {
+    ) -> StreamEnd {
         let requests = body::boxed(StreamBody::new(ReceiverStream::new(requests)));
-        let response = match self.upstream.send(member, self.method, self.headers.clone(), requests).await {
-            Ok(response) => response,
-            Err(error) => return Stop::Failed(RpcError::new(Code::Unavailable, error.reason)),
-        };
+        let response =
+            match self.upstream.open_stream(member, self.method, self.headers.clone(), requests).await {
+                Ok(response) => response,
+                Err(error) => return StreamEnd::Failed(RpcError::new(Code::Unavailable, error.reason)),
+            };
         let mut messages =
-            Messages::new(Reply { response, first: None }, self.upstream.config.reply_bytes_max);
+            MessageReader::new(Reply { response, first: None }, self.upstream.config.reply_bytes_max);
         loop {
             // First, so that a response is not lost if this is canceled.
-            let Ok(place) = self.responses.reserve().await else { return Stop::End(HeaderMap::new()) };
+            let Ok(place) = self.responses.reserve().await else { return StreamEnd::End(HeaderMap::new()) };
             match messages.next().await {
-                Ok(message) => place.send(Ok(Frame::data(with_prefix(&message)))),
-                Err(error) if upstream::is_for_another_member(&error) => return Stop::Failed(error),
-                Err(error) => return Stop::End(messages.status().unwrap_or_else(|| wire::status(&error))),
+                Ok(message) => place.send(Ok(Frame::data(add_frame_prefix(&message)))),
+                Err(error) if upstream::is_retryable(&error) => return StreamEnd::Failed(error),
+                Err(error) => {
+                    return StreamEnd::End(messages.status().unwrap_or_else(|| wire::status_headers(&error)));
+                }
             }
             *has_worked = true;
-            self.open.lock().pop_front();
+            self.pending.lock().pop_front();
             self.answered.notify_one();
         }
     }
 }
 
-impl Requests {
+impl RequestReader {
     /// The lease of the next request; `None` after the last. If this is canceled, nothing is lost.
     async fn next(&mut self) -> Result<Option<i64>, RpcError> {
         loop {

@@ -1,9 +1,9 @@
 //! The gRPC proxy. Watches are shared (`watch`), and the member list names proxies (`directory`). All other calls are
 //! forwarded with the caller's own metadata, and decoded only for a namespace.
 
-mod directory;
 mod keep_alive;
-mod measure;
+mod member_list;
+mod metrics;
 mod namespace;
 mod pool;
 mod probe;
@@ -22,24 +22,24 @@ use http::{HeaderMap, Request, Response, StatusCode};
 use proto::{Method, etcdserverpb as pb};
 use telemetry::Registry;
 
-use crate::body::{self, Body, Budget, ReadError};
+use crate::body::{self, Body, MemoryBudget, ReadError};
 use crate::discovery::{Endpoints, EndpointsError};
-use crate::grpc::directory::Directory;
-pub use crate::grpc::directory::Registration;
-use crate::grpc::measure::Measured;
+use crate::grpc::member_list::ProxyRegistry;
+pub use crate::grpc::member_list::Registration;
+use crate::grpc::metrics::MeasuredCall;
 use crate::grpc::namespace::Namespace;
-use crate::grpc::relay::Relay;
+use crate::grpc::relay::RelayBody;
 use crate::grpc::upstream::Upstream;
 use crate::grpc::watch::Hub;
-use crate::loops::LOOP;
+use crate::loop_detection::LOOP_ERROR;
 use crate::members::Health;
 use crate::request_body::RequestBody;
 use crate::server::{Port, Server};
 
 /// Time limit for a member's answer to `/health` or `/metrics`.
-const PAGE_TIME_MAX: Duration = Duration::from_secs(5);
+const HTTP_TIME_MAX: Duration = Duration::from_secs(5);
 /// Maximum size of a member's metrics.
-const PAGE_BYTES_MAX: usize = 16 << 20;
+const METRICS_BYTES_MAX: usize = 16 << 20;
 
 /// The settings of the gRPC proxy.
 #[derive(Debug)]
@@ -66,8 +66,8 @@ struct Handler {
     upstream: Arc<Upstream>,
     hub: Arc<Hub>,
     namespace: Option<Namespace>,
-    directory: Option<Arc<Directory>>,
-    budget: Budget,
+    proxies: Option<Arc<ProxyRegistry>>,
+    budget: MemoryBudget,
     registry: Registry,
 }
 
@@ -102,66 +102,69 @@ impl GrpcProxy {
                 let upstream = Arc::clone(&upstream);
                 async move { probe::probe(&upstream, &member).await }
             };
-            monitored.members.monitor(probe).await;
+            monitored.members.run_probes(probe).await;
         });
         let followed = Arc::clone(&upstream);
         tokio::spawn(async move {
             match self.sync_interval {
-                Some(interval) => directory::sync(&followed, &self.endpoints, interval).await,
-                None => self.endpoints.follow(&followed.members).await,
+                Some(interval) => member_list::sync_endpoints(&followed, &self.endpoints, interval).await,
+                None => self.endpoints.refresh_loop(&followed.members).await,
             }
         });
-        let directory = self.advertised.map(|(name, url)| {
-            Directory::start(Arc::clone(&upstream), name, url, &self.namespace, self.registration)
+        let proxies = self.advertised.map(|(name, url)| {
+            ProxyRegistry::start(Arc::clone(&upstream), name, url, &self.namespace, self.registration)
         });
         let namespace = Namespace::new(self.namespace);
         let handler = Arc::new(Handler {
             hub: Arc::new(Hub::new(Arc::clone(&upstream), namespace.clone(), server)),
             upstream,
             namespace,
-            directory,
-            budget: Budget::new(),
+            proxies,
+            budget: MemoryBudget::new(),
             registry: server.registry().clone(),
         });
         if let Some(monitor) = monitor {
             let handler = Arc::clone(&handler);
-            server.serve_monitors(monitor, move |path| Arc::clone(&handler).page(path));
+            server.serve_metrics(monitor, move |path| Arc::clone(&handler).handle_http(path));
         }
-        server.serve(port, move |request, _| Arc::clone(&handler).answer(request));
+        server.serve(port, move |request, _| Arc::clone(&handler).handle(request));
         Ok(())
     }
 }
 
 impl Handler {
-    async fn answer(self: Arc<Self>, request: Request<RequestBody>) -> Response<Body> {
+    async fn handle(self: Arc<Self>, request: Request<RequestBody>) -> Response<Body> {
         let path = request.uri().path();
         if self.upstream.via.is_in(request.headers()) {
-            return body::unavailable(request.headers(), LOOP.to_owned());
+            return body::unavailable(request.headers(), LOOP_ERROR.to_owned());
         }
         if !body::is_grpc(request.headers()) {
             let path = path.to_owned();
-            return self.page(path).await;
+            return self.handle_http(path).await;
         }
         // A method that is not known could not be kept within the namespace.
-        let Some(method) = upstream::method_at(path) else {
+        let Some(method) = upstream::find_method(path) else {
             return body::grpc_error(&RpcError::new(Code::Unimplemented, format!("unknown method {path}")));
         };
-        let measured = Measured::begin(&self.registry, method);
-        measured.finish(self.call(method, request).await.unwrap_or_else(|error| body::grpc_error(&error)))
+        let measured = MeasuredCall::begin(&self.registry, method);
+        measured
+            .finish(self.forward_call(method, request).await.unwrap_or_else(|error| body::grpc_error(&error)))
     }
 
-    async fn call(
+    async fn forward_call(
         &self,
         method: &'static Method,
         request: Request<RequestBody>,
     ) -> Result<Response<Body>, RpcError> {
         let (head, requests) = request.into_parts();
         let mut headers = head.headers;
-        let encoding = Encoding::of(headers.get("grpc-encoding"));
+        let encoding = Encoding::from_header(headers.get("grpc-encoding"));
         let client::Config { request_bytes_max, reply_bytes_max, .. } = self.upstream.config;
         if (method.service, method.name) == ("etcdserverpb.Watch", "Watch") {
             let reader = Reader::new(request_bytes_max, encoding);
-            return Ok(body::grpc(body::boxed(watch::Stream::new(&self.hub, &headers, requests, reader))));
+            return Ok(body::grpc_response(body::boxed(watch::ClientStream::new(
+                &self.hub, &headers, requests, reader,
+            ))));
         }
         if method.name == "LeaseKeepAlive" {
             remove_encoding(&mut headers);
@@ -169,17 +172,19 @@ impl Handler {
             return Ok(keep_alive::forward(Arc::clone(&self.upstream), method, headers, requests, reader));
         }
         if method.streams_in {
-            let reply = self.upstream.stream(method, &headers, body::boxed(requests)).await?;
-            return Ok(Relay::unchanged(reply));
+            let reply = self.upstream.forward_stream(method, &headers, body::boxed(requests)).await?;
+            return Ok(RelayBody::pass_through(reply));
         }
         let kept = self.budget.read(requests, request_bytes_max.saturating_add(PREFIX_BYTES)).await;
         // Clients know these errors by their texts.
         let kept = kept.map_err(|error| match error {
             ReadError::Incomplete => RpcError::new(Code::Canceled, error.to_string()),
-            ReadError::TooMany => RpcError::new(Code::ResourceExhausted, api::Fault::TooManyRequests.text()),
+            ReadError::TooMany => {
+                RpcError::new(Code::ResourceExhausted, api::ApiError::TooManyRequests.text())
+            }
             ReadError::TooLarge(_, beginning) => {
                 let [_, length @ ..] = beginning;
-                too_large(u32::from_be_bytes(length) as usize, request_bytes_max)
+                too_large_error(u32::from_be_bytes(length) as usize, request_bytes_max)
             }
         })?;
         let mut reader = Reader::new(request_bytes_max, encoding);
@@ -188,25 +193,27 @@ impl Handler {
             .next()
             .map_err(|error| match error.code {
                 // It has grown by its decompression.
-                Code::ResourceExhausted => too_large(request_bytes_max.saturating_add(1), request_bytes_max),
+                Code::ResourceExhausted => {
+                    too_large_error(request_bytes_max.saturating_add(1), request_bytes_max)
+                }
                 _ => error,
             })?
             .ok_or_else(|| RpcError::new(Code::Internal, "grpc: no request message"))?;
-        if let Some(directory) = self.directory.as_ref().filter(|_| method.name == "MemberList") {
-            return Ok(relay::single(&directory.members().await));
+        if let Some(directory) = self.proxies.as_ref().filter(|_| method.name == "MemberList") {
+            return Ok(relay::unary_response(&directory.members().await));
         }
         let mut rewrite = None;
         if let Some(namespace) = &self.namespace {
-            (message, rewrite) = namespace.enter(method, message)?;
+            (message, rewrite) = namespace.prefix_request(method, message)?;
         }
         remove_encoding(&mut headers);
-        let reply = self.upstream.call(method, &headers, &message).await?;
-        Ok(Relay::checked(reply, reply_bytes_max, rewrite))
+        let reply = self.upstream.forward_unary(method, &headers, &message).await?;
+        Ok(RelayBody::limit_and_rewrite(reply, reply_bytes_max, rewrite))
     }
 
-    async fn page(self: Arc<Self>, path: String) -> Response<Body> {
+    async fn handle_http(self: Arc<Self>, path: String) -> Response<Body> {
         match path.as_str() {
-            "/health" | "/proxy/health" => body::health(self.health().await),
+            "/health" | "/proxy/health" => body::health_response(self.health().await),
             "/proxy/metrics" => body::own_metrics(&self.registry),
             // As in etcd, these are the metrics of a member.
             "/metrics" => {
@@ -216,11 +223,11 @@ impl Handler {
                 // Always the same member, as long as it answers.
                 members.sort_by_key(|member| member.endpoint().to_string());
                 let endpoints = members.iter().map(|member| member.endpoint().clone()).collect();
-                let (config, reply_bytes_max) = (self.upstream.config.clone(), PAGE_BYTES_MAX);
+                let (config, reply_bytes_max) = (self.upstream.config.clone(), METRICS_BYTES_MAX);
                 let client = client::Client::new(client::Config { endpoints, reply_bytes_max, ..config });
-                match client.page("/metrics", None, Some(PAGE_TIME_MAX)).await {
-                    Ok(page) if page.status == 200 => body::metrics(page.body),
-                    Ok(page) => body::page(StatusCode::BAD_GATEWAY, "text/plain", page.body),
+                match client.http_get("/metrics", None, Some(HTTP_TIME_MAX)).await {
+                    Ok(page) if page.status == 200 => body::metrics_response(page.body),
+                    Ok(page) => body::text_response(StatusCode::BAD_GATEWAY, "text/plain", page.body),
                     Err(error) => body::http_error(StatusCode::BAD_GATEWAY, &error.to_string()),
                 }
             }
@@ -231,7 +238,7 @@ impl Handler {
     /// Healthy means that a linearizable read is answered, if only by a refusal of the anonymous caller.
     async fn health(&self) -> Result<(), String> {
         let read = pb::RangeRequest { key: Bytes::from_static(b"a"), count_only: true, ..Default::default() };
-        match self.upstream.ask(&read, PAGE_TIME_MAX).await {
+        match self.upstream.call(&read, HTTP_TIME_MAX).await {
             Err(error) if !matches!(error.code, Code::InvalidArgument | Code::PermissionDenied) => {
                 Err(format!("GET ERROR:{}", error.text))
             }
@@ -248,7 +255,7 @@ fn remove_encoding(headers: &mut HeaderMap) {
 }
 
 /// The error of etcd's proxy, which is grpc-go's. After it, kube-apiserver stores an object without its managed fields.
-fn too_large(bytes: usize, bytes_max: usize) -> RpcError {
+fn too_large_error(bytes: usize, bytes_max: usize) -> RpcError {
     RpcError::new(
         Code::ResourceExhausted,
         format!("trying to send message larger than max ({bytes} vs. {bytes_max})"),
@@ -256,7 +263,7 @@ fn too_large(bytes: usize, bytes_max: usize) -> RpcError {
 }
 
 /// The status in the headers or trailers that end a call: `None` if there is none, and an error unless it is OK.
-fn status_in(headers: &HeaderMap) -> Option<Result<(), RpcError>> {
+fn parse_status(headers: &HeaderMap) -> Option<Result<(), RpcError>> {
     let code = match headers.get(wire::STATUS)?.as_bytes() {
         b"0" => return Some(Ok(())),
         b"3" => Code::InvalidArgument,

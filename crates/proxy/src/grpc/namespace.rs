@@ -8,12 +8,12 @@ use gateway::wire::{self, RpcError};
 use prost::Message;
 use proto::{Method, etcdserverpb as pb, mvccpb, v3electionpb as election, v3lockpb as lock};
 
-use crate::grpc::relay::{Rewrite, framed};
+use crate::grpc::relay::{RewriteFn, encode_frame};
 
 #[derive(Clone, Debug)]
 pub(super) struct Namespace(Bytes);
 
-type Entered = Result<(Bytes, Option<Rewrite>), RpcError>;
+type PrefixedRequest = Result<(Bytes, Option<RewriteFn>), RpcError>;
 
 impl Namespace {
     pub(super) fn new(prefix: String) -> Option<Self> {
@@ -21,9 +21,9 @@ impl Namespace {
     }
 
     /// The request for the member, and the conversion of its responses.
-    pub(super) fn enter(&self, method: &Method, message: Bytes) -> Entered {
+    pub(super) fn prefix_request(&self, method: &Method, message: Bytes) -> PrefixedRequest {
         let range = |this: &Self, request: &mut pb::RangeRequest| {
-            this.range(&mut request.key, &mut request.range_end)
+            this.prefix_range_checked(&mut request.key, &mut request.range_end)
         };
         match method.name {
             "Range" => self.convert(message, range, Self::strip_range),
@@ -32,20 +32,20 @@ impl Namespace {
             }),
             "Put" => self.convert(
                 message,
-                |this, request: &mut pb::PutRequest| this.key(&mut request.key),
+                |this, request: &mut pb::PutRequest| this.prefix_key_checked(&mut request.key),
                 |this, response: &mut pb::PutResponse| this.strip_all(&mut response.prev_kv),
             ),
             "DeleteRange" => self.convert(
                 message,
                 |this, request: &mut pb::DeleteRangeRequest| {
-                    this.range(&mut request.key, &mut request.range_end)
+                    this.prefix_range_checked(&mut request.key, &mut request.range_end)
                 },
                 |this, response: &mut pb::DeleteRangeResponse| this.strip_all(&mut response.prev_kvs),
             ),
             "Txn" => self.convert(
                 message,
                 |this, txn| {
-                    this.txn(txn);
+                    this.prefix_txn(txn);
                     Ok(())
                 },
                 Self::strip_txn,
@@ -60,17 +60,17 @@ impl Namespace {
             ),
             "Lock" => self.convert(
                 message,
-                |this, request: &mut lock::LockRequest| this.key(&mut request.name),
+                |this, request: &mut lock::LockRequest| this.prefix_key_checked(&mut request.name),
                 |this, response: &mut lock::LockResponse| this.strip(&mut response.key),
             ),
             "Unlock" => self.convert(
                 message,
-                |this, request: &mut lock::UnlockRequest| this.key(&mut request.key),
+                |this, request: &mut lock::UnlockRequest| this.prefix_key_checked(&mut request.key),
                 |_, _: &mut lock::UnlockResponse| (),
             ),
             "Campaign" => self.convert(
                 message,
-                |this, request: &mut election::CampaignRequest| this.key(&mut request.name),
+                |this, request: &mut election::CampaignRequest| this.prefix_key_checked(&mut request.name),
                 |this, response: &mut election::CampaignResponse| {
                     if let Some(leader) = &mut response.leader {
                         this.strip(&mut leader.name);
@@ -80,17 +80,19 @@ impl Namespace {
             ),
             "Proclaim" => self.convert(
                 message,
-                |this, request: &mut election::ProclaimRequest| this.leader(request.leader.as_mut()),
+                |this, request: &mut election::ProclaimRequest| {
+                    this.prefix_leader_key(request.leader.as_mut())
+                },
                 |_, _: &mut election::ProclaimResponse| (),
             ),
             "Resign" => self.convert(
                 message,
-                |this, request: &mut election::ResignRequest| this.leader(request.leader.as_mut()),
+                |this, request: &mut election::ResignRequest| this.prefix_leader_key(request.leader.as_mut()),
                 |_, _: &mut election::ResignResponse| (),
             ),
             "Leader" | "Observe" => self.convert(
                 message,
-                |this, request: &mut election::LeaderRequest| this.key(&mut request.name),
+                |this, request: &mut election::LeaderRequest| this.prefix_key_checked(&mut request.name),
                 |this, response: &mut election::LeaderResponse| this.strip_all(&mut response.kv),
             ),
             // The response would name keys outside the prefix, and the clients of other namespaces.
@@ -103,8 +105,8 @@ impl Namespace {
     }
 
     /// Like [`Self::prefix_range`], but refuses an empty key.
-    pub(super) fn range(&self, key: &mut Bytes, end: &mut Bytes) -> Result<(), RpcError> {
-        require(key)?;
+    pub(super) fn prefix_range_checked(&self, key: &mut Bytes, end: &mut Bytes) -> Result<(), RpcError> {
+        require_key(key)?;
         self.prefix_range(key, end);
         Ok(())
     }
@@ -128,32 +130,32 @@ impl Namespace {
         message: Bytes,
         add: fn(&Self, &mut Q) -> Result<(), RpcError>,
         strip: fn(&Self, &mut R),
-    ) -> Entered {
+    ) -> PrefixedRequest {
         let mut request = wire::decode(message)?;
         add(self, &mut request)?;
         let this = self.clone();
         let rewrite = move |message| {
             let mut response = wire::decode(message)?;
             strip(&this, &mut response);
-            Ok(framed(&response))
+            Ok(encode_frame(&response))
         };
         Ok((request.encode_to_vec().into(), Some(Box::new(rewrite))))
     }
 
-    fn key(&self, key: &mut Bytes) -> Result<(), RpcError> {
-        require(key)?;
+    fn prefix_key_checked(&self, key: &mut Bytes) -> Result<(), RpcError> {
+        require_key(key)?;
         self.prefix(key);
         Ok(())
     }
 
-    fn leader(&self, leader: Option<&mut election::LeaderKey>) -> Result<(), RpcError> {
+    fn prefix_leader_key(&self, leader: Option<&mut election::LeaderKey>) -> Result<(), RpcError> {
         let Some(leader) = leader else { return Ok(()) };
         self.prefix(&mut leader.name);
-        self.key(&mut leader.key)
+        self.prefix_key_checked(&mut leader.key)
     }
 
     /// As in etcd, an empty key stands for the prefix itself here. The decoder limits the depth.
-    fn txn(&self, txn: &mut pb::TxnRequest) {
+    fn prefix_txn(&self, txn: &mut pb::TxnRequest) {
         use pb::request_op::Request;
         for compare in &mut txn.compare {
             self.prefix_range(&mut compare.key, &mut compare.range_end);
@@ -166,7 +168,7 @@ impl Namespace {
                 Request::RequestDeleteRange(delete) => {
                     self.prefix_range(&mut delete.key, &mut delete.range_end);
                 }
-                Request::RequestTxn(txn) => self.txn(txn),
+                Request::RequestTxn(txn) => self.prefix_txn(txn),
             }
         }
     }
@@ -198,6 +200,6 @@ impl Namespace {
     }
 }
 
-fn require(key: &[u8]) -> Result<(), RpcError> {
-    if key.is_empty() { Err(api::Fault::EmptyKey.into()) } else { Ok(()) }
+fn require_key(key: &[u8]) -> Result<(), RpcError> {
+    if key.is_empty() { Err(api::ApiError::EmptyKey.into()) } else { Ok(()) }
 }

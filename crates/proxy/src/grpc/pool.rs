@@ -22,13 +22,13 @@ pub(super) struct Pool {
 struct Connection {
     sender: SendRequest<Body>,
     /// Each call has a copy.
-    calls: Slot,
+    calls: StreamSlot,
     is_used: bool,
 }
 
 /// The place of a call on a connection.
 #[derive(Clone, Default)]
-pub(super) struct Slot(Arc<()>);
+pub(super) struct StreamSlot(Arc<()>);
 
 impl Connection {
     fn calls(&self) -> usize {
@@ -38,7 +38,7 @@ impl Connection {
 
 impl Pool {
     /// A place on the first connection that has one.
-    pub(super) fn take(&self) -> Option<(SendRequest<Body>, Slot)> {
+    pub(super) fn take_slot(&self) -> Option<(SendRequest<Body>, StreamSlot)> {
         let mut connections = self.connections.lock();
         let free =
             connections.iter_mut().find(|open| open.calls() < STREAMS_MAX && !open.sender.is_closed())?;
@@ -47,14 +47,14 @@ impl Pool {
     }
 
     /// Adds a connection, and returns a place on it.
-    pub(super) fn add(&self, sender: SendRequest<Body>) -> Slot {
-        let calls = Slot::default();
+    pub(super) fn add(&self, sender: SendRequest<Body>) -> StreamSlot {
+        let calls = StreamSlot::default();
         self.connections.lock().push(Connection { sender, calls: calls.clone(), is_used: true });
         calls
     }
 
     /// Gives the connection of `slot` no further calls. It closes after its last one.
-    pub(super) fn retire(&self, slot: &Slot) {
+    pub(super) fn retire(&self, slot: &StreamSlot) {
         self.connections.lock().retain(|open| !Arc::ptr_eq(&open.calls.0, &slot.0));
     }
 

@@ -13,12 +13,12 @@ use proto::etcdserverpb::RangeRequest;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::grpc::pool::Pool;
-use crate::grpc::relay::framed;
+use crate::grpc::relay::encode_frame;
 use crate::grpc::upstream::{self, HAS_LEADER, Upstream};
-use crate::loops::LOOP;
-use crate::members::{Health, Member, PROBE_TIME_MAX, Probed};
+use crate::loop_detection::LOOP_ERROR;
+use crate::members::{Health, Member, PROBE_TIME_MAX, ProbeResult};
 
-pub(super) async fn probe(upstream: &Upstream, member: &Arc<Member<Pool>>) -> Probed {
+pub(super) async fn probe(upstream: &Upstream, member: &Arc<Member<Pool>>) -> ProbeResult {
     member.connections.close_unused();
     // In time to tell why it has failed.
     let end = Instant::now() + PROBE_TIME_MAX * 9 / 10;
@@ -50,8 +50,8 @@ pub(super) async fn probe(upstream: &Upstream, member: &Arc<Member<Pool>>) -> Pr
     Err((Health::Unreachable, "it does not answer".to_owned()))
 }
 
-async fn read(upstream: &Upstream, member: &Arc<Member<Pool>>, serializable: bool) -> Probed {
-    let method = upstream::method_at("/etcdserverpb.KV/Range").expect("it is in the .proto files");
+async fn read(upstream: &Upstream, member: &Arc<Member<Pool>>, serializable: bool) -> ProbeResult {
+    let method = upstream::find_method("/etcdserverpb.KV/Range").expect("it is in the .proto files");
     let request =
         RangeRequest { key: Bytes::from_static(b"a"), count_only: true, serializable, ..Default::default() };
     let mut headers = HeaderMap::new();
@@ -59,10 +59,10 @@ async fn read(upstream: &Upstream, member: &Arc<Member<Pool>>, serializable: boo
         headers.insert(HAS_LEADER, HeaderValue::from_static("true"));
     }
     // Nobody sees the response, so it does not matter whom the member takes the proxy for.
-    let reply = upstream.exchange(member, method, headers, framed(&request), |_| false).await;
-    match reply.map_err(|error| (Health::Unreachable, error.reason))?.refusal() {
+    let reply = upstream.send_unary(member, method, headers, encode_frame(&request), |_| false).await;
+    match reply.map_err(|error| (Health::Unreachable, error.reason))?.error() {
         None => Ok(()),
-        Some(error) if error.text == LOOP => Err((Health::Loop, LOOP.to_owned())),
+        Some(error) if error.text == LOOP_ERROR => Err((Health::Loop, LOOP_ERROR.to_owned())),
         Some(error)
             if matches!(
                 error.code,

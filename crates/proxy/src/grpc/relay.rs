@@ -13,27 +13,31 @@ use http_body_util::StreamBody;
 use hyper::body::{Body as _, Frame};
 
 use crate::body::{self, Body};
-use crate::grpc::upstream::{Reply, ResponseBody, lost};
+use crate::grpc::upstream::{Reply, ResponseBody, connection_lost};
 
 /// Converts a message, and returns it with its prefix.
-pub(super) type Rewrite = Box<dyn Fn(Bytes) -> Result<Bytes, RpcError> + Send>;
+pub(super) type RewriteFn = Box<dyn Fn(Bytes) -> Result<Bytes, RpcError> + Send>;
 
-pub(super) struct Relay {
+pub(super) struct RelayBody {
     first: Option<Frame<Bytes>>,
     /// `None` after the end.
     rest: Option<ResponseBody>,
     /// Without it, the pieces are passed as they come.
     reader: Option<Reader>,
-    rewrite: Option<Rewrite>,
+    rewrite: Option<RewriteFn>,
 }
 
-impl Relay {
-    pub(super) fn unchanged(reply: Reply) -> Response<Body> {
+impl RelayBody {
+    pub(super) fn pass_through(reply: Reply) -> Response<Body> {
         Self::respond(reply, None, None)
     }
 
     /// Messages are collected only if they are rewritten, or can exceed `bytes_max`.
-    pub(super) fn checked(reply: Reply, bytes_max: usize, rewrite: Option<Rewrite>) -> Response<Body> {
+    pub(super) fn limit_and_rewrite(
+        reply: Reply,
+        bytes_max: usize,
+        rewrite: Option<RewriteFn>,
+    ) -> Response<Body> {
         let reads = rewrite.is_some() || bytes_max < i32::MAX as usize;
         Self::respond(reply, reads.then(|| Reader::new(bytes_max, Encoding::Identity)), rewrite)
     }
@@ -41,7 +45,7 @@ impl Relay {
     fn respond(
         Reply { mut response, first }: Reply,
         reader: Option<Reader>,
-        rewrite: Option<Rewrite>,
+        rewrite: Option<RewriteFn>,
     ) -> Response<Body> {
         response.headers_mut().remove(http::header::CONTENT_LENGTH);
         if response.headers().contains_key(wire::STATUS) {
@@ -54,15 +58,18 @@ impl Relay {
         loop {
             let Some(rest) = &mut self.rest else { return Poll::Ready(Ok(None)) };
             if let Some(message) = self.reader.as_mut().map(Reader::next).transpose()?.flatten() {
-                let framed =
-                    if let Some(rewrite) = &self.rewrite { rewrite(message)? } else { with_prefix(&message) };
+                let framed = if let Some(rewrite) = &self.rewrite {
+                    rewrite(message)?
+                } else {
+                    add_frame_prefix(&message)
+                };
                 return Poll::Ready(Ok(Some(Frame::data(framed))));
             }
             let frame = match self.first.take() {
                 Some(first) => first,
                 None => match ready!(Pin::new(rest).poll_frame(cx)) {
-                    Some(frame) => frame.map_err(|error| lost(&stdx::chain(&error)))?,
-                    None => return Poll::Ready(Err(lost("the response has ended"))),
+                    Some(frame) => frame.map_err(|error| connection_lost(&stdx::error_chain(&error)))?,
+                    None => return Poll::Ready(Err(connection_lost("the response has ended"))),
                 },
             };
             match (frame.into_data(), &mut self.reader) {
@@ -77,7 +84,7 @@ impl Relay {
     }
 }
 
-impl hyper::body::Body for Relay {
+impl hyper::body::Body for RelayBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -87,21 +94,21 @@ impl hyper::body::Body for Relay {
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let frame = ready!(self.poll_next(cx)).unwrap_or_else(|error| {
             self.rest = None;
-            Some(Frame::trailers(wire::status(&error)))
+            Some(Frame::trailers(wire::status_headers(&error)))
         });
         Poll::Ready(frame.map(Ok))
     }
 }
 
 /// A message with its prefix.
-pub(super) fn framed(message: &impl prost::Message) -> Bytes {
+pub(super) fn encode_frame(message: &impl prost::Message) -> Bytes {
     let mut framed = BytesMut::new();
-    wire::put(&mut framed, message, false);
+    wire::put_message(&mut framed, message, false);
     framed.freeze()
 }
 
 /// An encoded message with its prefix.
-pub(super) fn with_prefix(message: &[u8]) -> Bytes {
+pub(super) fn add_frame_prefix(message: &[u8]) -> Bytes {
     let mut framed = BytesMut::with_capacity(wire::PREFIX_BYTES + message.len());
     wire::put_prefix(&mut framed, message.len());
     framed.extend_from_slice(message);
@@ -109,8 +116,8 @@ pub(super) fn with_prefix(message: &[u8]) -> Bytes {
 }
 
 /// A successful response of the proxy itself.
-pub(super) fn single(message: &impl prost::Message) -> Response<Body> {
+pub(super) fn unary_response(message: &impl prost::Message) -> Response<Body> {
     let trailers = HeaderMap::from_iter([(wire::STATUS, HeaderValue::from(0))]);
-    let frames = [Frame::data(framed(message)), Frame::trailers(trailers)];
-    body::grpc(body::boxed(StreamBody::new(tokio_stream::iter(frames.map(Ok::<_, Infallible>)))))
+    let frames = [Frame::data(encode_frame(message)), Frame::trailers(trailers)];
+    body::grpc_response(body::boxed(StreamBody::new(tokio_stream::iter(frames.map(Ok::<_, Infallible>)))))
 }

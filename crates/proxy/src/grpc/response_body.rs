@@ -9,19 +9,19 @@ use bytes::Bytes;
 use hyper::body::{Frame, Incoming};
 use tokio::time::{Sleep, sleep};
 
-use crate::grpc::pool::{Pool, Slot};
+use crate::grpc::pool::{Pool, StreamSlot};
 use crate::members::{Health, Member};
 
 /// A response that gets no data for this long ends if its member is unreachable. Probes alone do not tell: they also fail
 /// on a slow link that a snapshot fills.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
+const IDLE_TIME_MAX: Duration = Duration::from_secs(5);
 
 pub(super) struct ResponseBody {
     body: Incoming,
     member: Arc<Member<Pool>>,
     /// Runs while data is awaited.
-    silence: Option<Pin<Box<Sleep>>>,
-    _slot: Slot,
+    idle_timer: Option<Pin<Box<Sleep>>>,
+    _slot: StreamSlot,
 }
 
 /// Why a response is incomplete.
@@ -34,8 +34,8 @@ pub(super) enum BodyError {
 }
 
 impl ResponseBody {
-    pub(super) fn new(body: Incoming, member: Arc<Member<Pool>>, slot: Slot) -> Self {
-        Self { body, member, silence: None, _slot: slot }
+    pub(super) fn new(body: Incoming, member: Arc<Member<Pool>>, slot: StreamSlot) -> Self {
+        Self { body, member, idle_timer: None, _slot: slot }
     }
 }
 
@@ -48,12 +48,12 @@ impl hyper::body::Body for ResponseBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) {
-            self.silence = None;
+            self.idle_timer = None;
             return Poll::Ready(frame.map(|frame| Ok(frame?)));
         }
         loop {
-            ready!(self.silence.get_or_insert_with(|| Box::pin(sleep(SILENCE_MAX))).as_mut().poll(cx));
-            self.silence = None;
+            ready!(self.idle_timer.get_or_insert_with(|| Box::pin(sleep(IDLE_TIME_MAX))).as_mut().poll(cx));
+            self.idle_timer = None;
             if self.member.health() == Health::Unreachable {
                 return Poll::Ready(Some(Err(BodyError::Silent)));
             }

@@ -20,11 +20,11 @@ use hyper::client::conn::http2::SendRequest;
 use proto::Method;
 
 use crate::body::{self, Body};
-use crate::grpc::pool::{Pool, Slot};
-use crate::grpc::relay::with_prefix;
+use crate::grpc::pool::{Pool, StreamSlot};
+use crate::grpc::relay::add_frame_prefix;
 pub(super) use crate::grpc::response_body::ResponseBody;
-use crate::grpc::{GrpcProxy, status_in};
-use crate::loops::{LOOP, Via};
+use crate::grpc::{GrpcProxy, parse_status};
+use crate::loop_detection::{LOOP_ERROR, ViaHeader};
 use crate::members::{self, Health, Member, Members};
 
 /// How long a member that is back is tried after the other healthy ones.
@@ -38,17 +38,18 @@ const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 pub(super) const HAS_LEADER: &str = "hasleader";
 pub(super) const NO_LEADER: &str = "etcdserver: no leader";
 /// Refusals after which nothing was executed, and which another member may not give.
-const NOT_HERE: [&str; 3] = ["etcdserver: rpc not supported for learner", "etcdserver: not leader", LOOP];
+const RETRY_ELSEWHERE: [&str; 3] =
+    ["etcdserver: rpc not supported for learner", "etcdserver: not leader", LOOP_ERROR];
 /// How often a request is sent to one member, if its connections end before they have processed it.
 const SENDS_MAX: usize = 4;
 /// With this header, a member does not take the common name of the certificate for the user.
-const IS_FORWARDED: &str = "grpcgateway-accept";
+const FORWARDED_HEADER: &str = "grpcgateway-accept";
 
 /// Methods with one response that may be sent again while the first attempt is still running, or has yet to begin.
 ///
 /// A first `Lock` or `Campaign` that fails deletes the key that the second one holds, and a late `Unlock` that of the next
 /// `Lock` with the same lease. `Resign` names the revision of its key.
-const IDEMPOTENT: [&str; 18] = [
+const IDEMPOTENT_METHODS: [&str; 18] = [
     "Range",
     "LeaseTimeToLive",
     "LeaseLeases",
@@ -70,13 +71,13 @@ const IDEMPOTENT: [&str; 18] = [
 ];
 
 /// The services whose calls stay with one member, so that a serializable read finds what its caller has written.
-const STICKY: [&str; 4] =
+const STICKY_SERVICES: [&str; 4] =
     ["etcdserverpb.KV", "etcdserverpb.Lease", "etcdserverpb.Auth", "etcdserverpb.Cluster"];
 
 pub(super) struct Upstream {
     pub(super) members: Members<Pool>,
     pub(super) config: client::Config,
-    pub(super) via: Via,
+    pub(super) via: ViaHeader,
     has_certificate: bool,
     pings_when_idle: bool,
     limits: Limits,
@@ -90,8 +91,8 @@ pub(super) struct Reply {
 
 impl Reply {
     /// The error, if the response consists of one.
-    pub(super) fn refusal(&self) -> Option<RpcError> {
-        status_in(self.last_headers())?.err()
+    pub(super) fn error(&self) -> Option<RpcError> {
+        parse_status(self.last_headers())?.err()
     }
 
     fn last_headers(&self) -> &HeaderMap {
@@ -102,12 +103,12 @@ impl Reply {
 /// Why a member gave no response.
 pub(super) struct SendError {
     pub(super) reason: String,
-    fate: Fate,
+    delivery: DeliveryState,
 }
 
 /// What has become of a request without a response.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum DeliveryState {
     /// There was no connection.
     Unsent,
     /// Its connection has ended, and has certainly not passed it on. A new one may work.
@@ -117,8 +118,8 @@ enum Fate {
 }
 
 /// Whether another member may answer a call that can be repeated, after this error.
-pub(super) fn is_for_another_member(error: &RpcError) -> bool {
-    error.code == Code::Unavailable || NOT_HERE.contains(&&*error.text)
+pub(super) fn is_retryable(error: &RpcError) -> bool {
+    error.code == Code::Unavailable || RETRY_ELSEWHERE.contains(&&*error.text)
 }
 
 /// Whether the server has said that it ignores a request: by GOAWAY with an earlier stream, or by refusing the stream.
@@ -129,13 +130,13 @@ fn is_unprocessed(error: &hyper::Error) -> bool {
     })
 }
 
-pub(super) fn method_at(path: &str) -> Option<&'static Method> {
+pub(super) fn find_method(path: &str) -> Option<&'static Method> {
     let (service, name) = path.strip_prefix('/')?.split_once('/')?;
     proto::METHODS.iter().find(|method| method.name == name && method.service == service)
 }
 
-pub(super) fn unreachable(failures: &[String]) -> RpcError {
-    RpcError::new(Code::Unavailable, members::unreachable(failures))
+pub(super) fn unreachable_error(failures: &[String]) -> RpcError {
+    RpcError::new(Code::Unavailable, members::unreachable_message(failures))
 }
 
 impl Upstream {
@@ -143,7 +144,7 @@ impl Upstream {
         Self {
             members: Members::new(FAILURE_WAIT),
             config: settings.client.clone(),
-            via: Via::new(),
+            via: ViaHeader::new(),
             has_certificate: settings.has_certificate,
             pings_when_idle: settings.pings_when_idle,
             limits: *limits,
@@ -151,15 +152,18 @@ impl Upstream {
     }
 
     /// Forwards a call with one request.
-    pub(super) async fn call(
+    pub(super) async fn forward_unary(
         &self,
         method: &Method,
         headers: &HeaderMap,
         message: &[u8],
     ) -> Result<Reply, RpcError> {
-        let framed = with_prefix(message);
-        let candidates =
-            if STICKY.contains(&method.service) { self.members.sticky() } else { self.members.candidates() };
+        let framed = add_frame_prefix(message);
+        let candidates = if STICKY_SERVICES.contains(&method.service) {
+            self.members.sticky_candidates()
+        } else {
+            self.members.candidates()
+        };
         // A member that is cut off from the others would let the call wait, although another one could answer. Only
         // if none has a leader is the call sent as it came.
         let is_for_one_member = matches!(method.service, "etcdserverpb.Maintenance" | "kvorumpb.Admission")
@@ -167,7 +171,7 @@ impl Upstream {
         let seeks_leader = candidates.len() > 1 && !is_for_one_member && !headers.contains_key(HAS_LEADER);
         let mut attempts: Vec<_> =
             candidates.into_iter().rev().map(|member| (member, seeks_leader)).collect();
-        let is_idempotent = method.streams_out || IDEMPOTENT.contains(&method.name);
+        let is_idempotent = method.streams_out || IDEMPOTENT_METHODS.contains(&method.name);
         let (mut failures, mut refused) = (Vec::new(), None);
         while let Some((member, adds_header)) = attempts.pop() {
             let mut headers = headers.clone();
@@ -178,16 +182,16 @@ impl Upstream {
             let is_untried = |other: &_| attempts.iter().any(|(untried, _)| Arc::ptr_eq(untried, other));
             let exchanged = tokio::select! {
                 biased;
-                exchanged = self.exchange(&member, method, headers, framed.clone(), is_untried) => exchanged,
-                () = self.members.left_for(&member, is_untried), if is_idempotent && !attempts.is_empty() => {
-                    Err(SendError { reason: "it is not healthy".to_owned(), fate: Fate::Unknown })
+                exchanged = self.send_unary(&member, method, headers, framed.clone(), is_untried) => exchanged,
+                () = self.members.wait_failover_to(&member, is_untried), if is_idempotent && !attempts.is_empty() => {
+                    Err(SendError { reason: "it is not healthy".to_owned(), delivery: DeliveryState::Unknown })
                 }
             };
             let reply = match exchanged {
                 Ok(reply) => reply,
-                Err(SendError { reason, fate }) => {
+                Err(SendError { reason, delivery }) => {
                     let failure = format!("{}: {reason}", member.endpoint());
-                    if fate == Fate::Unknown && !is_idempotent {
+                    if delivery == DeliveryState::Unknown && !is_idempotent {
                         let text = format!(
                             "proxy: no response from {failure}; the request may have been executed, and was not repeated"
                         );
@@ -197,25 +201,25 @@ impl Upstream {
                     continue;
                 }
             };
-            match reply.refusal() {
+            match reply.error() {
                 Some(refusal) if refusal.text == NO_LEADER => {
-                    member.fail_as(Health::NoLeader, NO_LEADER);
+                    member.mark_failed(Health::NoLeader, NO_LEADER);
                     if adds_header {
                         attempts.insert(0, (member, false));
                         continue;
                     }
                 }
-                Some(refusal) if NOT_HERE.contains(&&*refusal.text) => {}
+                Some(refusal) if RETRY_ELSEWHERE.contains(&&*refusal.text) => {}
                 Some(refusal) if is_idempotent && refusal.code == Code::Unavailable => {}
                 _ => return Ok(reply),
             }
             refused = Some(reply);
         }
-        refused.ok_or_else(|| unreachable(&failures))
+        refused.ok_or_else(|| unreachable_error(&failures))
     }
 
     /// Forwards a call with a stream of requests. It ends with its member.
-    pub(super) async fn stream(
+    pub(super) async fn forward_stream(
         &self,
         method: &Method,
         headers: &HeaderMap,
@@ -227,30 +231,30 @@ impl Upstream {
                 failures.push(format!("{}: {reason}", member.endpoint()));
                 continue;
             }
-            return match self.send(&member, method, headers.clone(), requests).await {
+            return match self.open_stream(&member, method, headers.clone(), requests).await {
                 Ok(response) => Ok(Reply { response, first: None }),
-                Err(error) => Err(lost(&error.reason)),
+                Err(error) => Err(connection_lost(&error.reason)),
             };
         }
-        Err(unreachable(&failures))
+        Err(unreachable_error(&failures))
     }
 
     /// A call of the proxy itself, which has no user.
-    pub(super) async fn ask<C: Call>(&self, request: &C, time_max: Duration) -> Result<C::Reply, RpcError> {
-        self.ask_at(C::PATH, request, time_max).await
+    pub(super) async fn call<C: Call>(&self, request: &C, time_max: Duration) -> Result<C::Reply, RpcError> {
+        self.call_path(C::PATH, request, time_max).await
     }
 
-    /// Like [`Self::ask`], for any method. Returns the first response.
-    pub(super) async fn ask_at<R: prost::Message + Default>(
+    /// Like [`Self::call`], for any method. Returns the first response.
+    pub(super) async fn call_path<R: prost::Message + Default>(
         &self,
         path: &str,
         request: &impl prost::Message,
         time_max: Duration,
     ) -> Result<R, RpcError> {
-        let method = method_at(path).expect("the proxy calls only known methods");
+        let method = find_method(path).expect("the proxy calls only known methods");
         let asking = async {
-            let reply = self.call(method, &HeaderMap::new(), &request.encode_to_vec()).await?;
-            Messages::new(reply, self.config.reply_bytes_max).next().await
+            let reply = self.forward_unary(method, &HeaderMap::new(), &request.encode_to_vec()).await?;
+            MessageReader::new(reply, self.config.reply_bytes_max).next().await
         };
         let late = |_| Err(RpcError::new(Code::DeadlineExceeded, "context deadline exceeded"));
         wire::decode(tokio::time::timeout(time_max, asking).await.unwrap_or_else(late)?)
@@ -258,7 +262,7 @@ impl Upstream {
 
     /// Sends a request, and waits until it is known whether the member refuses it. While it connects, it leaves for a healthy
     /// member that `is_untried`.
-    pub(super) async fn exchange(
+    pub(super) async fn send_unary(
         &self,
         member: &Arc<Member<Pool>>,
         method: &Method,
@@ -268,21 +272,24 @@ impl Upstream {
     ) -> Result<Reply, SendError> {
         let mut sends = 1..SENDS_MAX;
         let mut response = loop {
-            match self.request(member, method, headers.clone(), body::full(framed.clone()), &is_untried).await
+            match self
+                .send_request(member, method, headers.clone(), body::full(framed.clone()), &is_untried)
+                .await
             {
-                Err(error) if error.fate == Fate::Unprocessed && sends.next().is_some() => {}
+                Err(error) if error.delivery == DeliveryState::Unprocessed && sends.next().is_some() => {}
                 sent => break sent?,
             }
         };
         let first = if method.streams_out { None } else { response.body_mut().frame().await };
-        let first = first
-            .transpose()
-            .map_err(|error| SendError { reason: stdx::chain(&error), fate: Fate::Unknown })?;
+        let first = first.transpose().map_err(|error| SendError {
+            reason: stdx::error_chain(&error),
+            delivery: DeliveryState::Unknown,
+        })?;
         Ok(Reply { response, first })
     }
 
     /// Begins a caller's stream at one member.
-    pub(super) async fn send(
+    pub(super) async fn open_stream(
         &self,
         member: &Arc<Member<Pool>>,
         method: &Method,
@@ -290,17 +297,17 @@ impl Upstream {
         requests: Body,
     ) -> Result<Response<ResponseBody>, SendError> {
         self.mark_forwarded(&mut headers);
-        self.request(member, method, headers, requests, |_| false).await
+        self.send_request(member, method, headers, requests, |_| false).await
     }
 
     fn mark_forwarded(&self, headers: &mut HeaderMap) {
         if self.has_certificate {
             // The certificate was checked for a common name at the start, but its file can be replaced.
-            headers.insert(IS_FORWARDED, HeaderValue::from_static("*/*"));
+            headers.insert(FORWARDED_HEADER, HeaderValue::from_static("*/*"));
         }
     }
 
-    async fn request(
+    async fn send_request(
         &self,
         member: &Arc<Member<Pool>>,
         method: &Method,
@@ -308,17 +315,17 @@ impl Upstream {
         requests: Body,
         is_untried: impl Fn(&Arc<Member<Pool>>) -> bool,
     ) -> Result<Response<ResponseBody>, SendError> {
-        let unsent = |reason| SendError { reason, fate: Fate::Unsent };
-        let (mut sender, slot) = if let Some(open) = member.connections.take() {
+        let unsent = |reason| SendError { reason, delivery: DeliveryState::Unsent };
+        let (mut sender, slot) = if let Some(open) = member.connections.take_slot() {
             open
         } else {
             tokio::select! {
                 opened = Box::pin(self.connection(member)) => opened.map_err(unsent)?,
-                () = self.members.left_for(member, is_untried) => return Err(unsent("it is not healthy".to_owned())),
+                () = self.members.wait_failover_to(member, is_untried) => return Err(unsent("it is not healthy".to_owned())),
             }
         };
         headers.insert(TE, HeaderValue::from_static("trailers"));
-        headers.entry(CONTENT_TYPE).or_insert(body::GRPC);
+        headers.entry(CONTENT_TYPE).or_insert(body::GRPC_CONTENT_TYPE);
         self.via.add_to(&mut headers);
         let endpoint = member.endpoint();
         let uri =
@@ -332,17 +339,21 @@ impl Upstream {
                 Ok(response.map(|body| ResponseBody::new(body, Arc::clone(member), slot)))
             }
             // The answer of a load balancer.
-            Ok(response) => {
-                Err(SendError { reason: format!("status {}", response.status()), fate: Fate::Unknown })
-            }
+            Ok(response) => Err(SendError {
+                reason: format!("status {}", response.status()),
+                delivery: DeliveryState::Unknown,
+            }),
             Err(mut error) => {
                 let is_returned = error.take_message().is_some();
                 let error = error.into_error();
-                let fate =
-                    if is_returned || is_unprocessed(&error) { Fate::Unprocessed } else { Fate::Unknown };
+                let delivery = if is_returned || is_unprocessed(&error) {
+                    DeliveryState::Unprocessed
+                } else {
+                    DeliveryState::Unknown
+                };
                 // The next call opens a new connection, and so finds out whether the member is gone.
                 member.connections.retire(&slot);
-                Err(SendError { reason: stdx::chain(&error), fate })
+                Err(SendError { reason: stdx::error_chain(&error), delivery })
             }
         }
     }
@@ -351,10 +362,10 @@ impl Upstream {
     pub(super) async fn connection(
         &self,
         member: &Member<Pool>,
-    ) -> Result<(SendRequest<Body>, Slot), String> {
+    ) -> Result<(SendRequest<Body>, StreamSlot), String> {
         let since = Instant::now();
         let _dialing = member.connections.dialing.lock().await;
-        if let Some(open) = member.connections.take() {
+        if let Some(open) = member.connections.take_slot() {
             return Ok(open);
         }
         // Those who have waited for an attempt share its failure. Otherwise, each would wait for the timeout in turn.
@@ -371,23 +382,23 @@ impl Upstream {
                 .max_local_error_reset_streams(self.limits.broken_streams_max)
                 .keep_alive_while_idle(self.pings_when_idle);
         });
-        let opened = opened.await.inspect_err(|reason| drop(member.fail(reason)))?;
+        let opened = opened.await.inspect_err(|reason| drop(member.mark_unreachable(reason)))?;
         Ok((opened.clone(), member.connections.add(opened)))
     }
 }
 
 /// The end of a stream whose connection has failed. Clients open it again.
-pub(super) fn lost(reason: &str) -> RpcError {
+pub(super) fn connection_lost(reason: &str) -> RpcError {
     RpcError::new(Code::Unavailable, format!("proxy: the connection to the member was lost: {reason}"))
 }
 
 /// The messages of a response that the proxy reads itself.
-pub(super) struct Messages {
+pub(super) struct MessageReader {
     reply: Reply,
     reader: Reader,
 }
 
-impl Messages {
+impl MessageReader {
     pub(super) fn new(reply: Reply, bytes_max: usize) -> Self {
         Self { reply, reader: Reader::new(bytes_max, Encoding::Identity) }
     }
@@ -414,13 +425,16 @@ impl Messages {
                     .frame()
                     .await
                     .transpose()
-                    .map_err(|error| lost(&stdx::chain(&error)))?,
+                    .map_err(|error| connection_lost(&stdx::error_chain(&error)))?,
             };
             match frame.map(Frame::into_data) {
                 Some(Ok(piece)) => self.reader.push(piece),
                 end => {
                     self.reply.first = end.and_then(Result::err);
-                    return Err(self.reply.refusal().unwrap_or_else(|| lost("the response has ended")));
+                    return Err(self
+                        .reply
+                        .error()
+                        .unwrap_or_else(|| connection_lost("the response has ended")));
                 }
             }
         }

@@ -13,15 +13,15 @@ use tokio::time::timeout;
 
 use crate::body;
 use crate::discovery::{Endpoints, EndpointsError};
-use crate::loops;
+use crate::loop_detection;
 use crate::members::{self, Health, Member, Members, PROBE_TIME_MAX};
-use crate::server::{Accepted, Port, Server};
-use crate::tcp::probe::{Connections, Prober};
+use crate::server::{AcceptedSocket, Port, Server};
+use crate::tcp::probe::{ConnectionTracker, Prober};
 
 /// The buffer of a connection in each direction.
 const BUFFER_BYTES: usize = 16 * 1024;
 /// How long a connection without a member is answered with errors. Then the client has to connect again.
-const REFUSAL_TIME: Duration = Duration::from_secs(1);
+const UNAVAILABLE_TIME: Duration = Duration::from_secs(1);
 /// The first byte of a TLS handshake.
 const TLS_HANDSHAKE: u8 = 0x16;
 /// A fatal TLS alert, `internal_error`.
@@ -36,7 +36,7 @@ pub struct TcpProxy {
 }
 
 struct Forwarder {
-    members: Members<Connections>,
+    members: Members<ConnectionTracker>,
     prober: Prober,
     server: Server,
     forwarded: Counter,
@@ -70,27 +70,27 @@ impl TcpProxy {
         forwarder.members.set(self.endpoints.find().await?);
         if let Some(monitor) = monitor {
             let forwarder = Arc::clone(&forwarder);
-            server.serve_monitors(monitor, move |path| {
+            server.serve_metrics(monitor, move |path| {
                 let forwarder = Arc::clone(&forwarder);
                 async move {
                     match path.as_str() {
                         "/metrics" => body::own_metrics(forwarder.server.registry()),
-                        "/health" => body::health(forwarder.health().await),
+                        "/health" => body::health_response(forwarder.health().await),
                         _ => body::not_found(),
                     }
                 }
             });
         }
         let followed = Arc::clone(&forwarder);
-        tokio::spawn(async move { self.endpoints.follow(&followed.members).await });
+        tokio::spawn(async move { self.endpoints.refresh_loop(&followed.members).await });
         let probed = Arc::clone(&forwarder);
         tokio::spawn(async move {
             let forwarder = Arc::clone(&probed);
-            let probe = move |member: Arc<Member<Connections>>| {
+            let probe = move |member: Arc<Member<ConnectionTracker>>| {
                 let forwarder = Arc::clone(&forwarder);
                 async move { forwarder.prober.probe(&member).await }
             };
-            probed.members.monitor(probe).await;
+            probed.members.run_probes(probe).await;
         });
         server.accept(port, move |accepted| {
             let forwarder = Arc::clone(&forwarder);
@@ -111,18 +111,18 @@ impl Forwarder {
                 Err(error) => failures.push(format!("{}: connect: {error}", member.endpoint())),
             }
         }
-        Err(Self::unreachable(failures))
+        Err(Self::unreachable_message(failures))
     }
 
-    fn unreachable(mut failures: Vec<String>) -> String {
+    fn unreachable_message(mut failures: Vec<String>) -> String {
         // Only loops are not tried.
         if failures.is_empty() {
-            failures.push(loops::LOOP.to_owned());
+            failures.push(loop_detection::LOOP_ERROR.to_owned());
         }
-        members::unreachable(&failures)
+        members::unreachable_message(&failures)
     }
 
-    async fn connect(&self) -> Result<(Arc<Member<Connections>>, Box<dyn Transport>), String> {
+    async fn connect(&self) -> Result<(Arc<Member<ConnectionTracker>>, Box<dyn Transport>), String> {
         let (mut failures, mut untried) = (Vec::new(), self.members.candidates());
         while !untried.is_empty() {
             let member = untried.remove(0);
@@ -130,10 +130,11 @@ impl Forwarder {
                 let admitted = member.connections.admit().await;
                 admitted.map_err(|reason| format!("{}: {reason}", member.endpoint()))?;
                 let opened = client::open_socket(member.endpoint(), &client::Config::default()).await;
-                opened.map_err(|reason| member.fail(&reason))
+                opened.map_err(|reason| member.mark_unreachable(&reason))
             };
-            let left =
-                self.members.left_for(&member, |other| untried.iter().any(|one| Arc::ptr_eq(one, other)));
+            let left = self
+                .members
+                .wait_failover_to(&member, |other| untried.iter().any(|one| Arc::ptr_eq(one, other)));
             let opened = tokio::select! {
                 biased;
                 opened = opening => opened,
@@ -146,10 +147,10 @@ impl Forwarder {
             untried.retain(|member| member.health() != Health::Loop);
             untried.sort_by_cached_key(|member| member.health());
         }
-        Err(Self::unreachable(failures))
+        Err(Self::unreachable_message(failures))
     }
 
-    async fn forward(&self, accepted: Accepted) -> io::Result<()> {
+    async fn forward(&self, accepted: AcceptedSocket) -> io::Result<()> {
         let (from_client, mut to_client) = split(accepted.register()?.0);
         let mut from_client = BufReader::with_capacity(BUFFER_BYTES, from_client);
         // Clients speak first in TLS and in HTTP.
@@ -165,7 +166,9 @@ impl Forwarder {
                 if first == TLS_HANDSHAKE {
                     return to_client.write_all(&TLS_ALERT).await;
                 }
-                self.server.refuse(tokio::io::join(from_client, to_client), text, REFUSAL_TIME).await;
+                self.server
+                    .serve_unavailable(tokio::io::join(from_client, to_client), text, UNAVAILABLE_TIME)
+                    .await;
                 return Ok(());
             }
         };
@@ -186,15 +189,15 @@ impl Forwarder {
         tokio::select! {
             biased;
             copied = async { tokio::try_join!(requests, responses) } => copied.map(drop),
-            () = self.lost(&member) => Ok(()),
+            () = self.wait_until_lost(&member) => Ok(()),
         }
     }
 
     /// Returns when the connections to `member` hang, and their clients would get a healthy one.
-    async fn lost(&self, member: &Member<Connections>) {
+    async fn wait_until_lost(&self, member: &Member<ConnectionTracker>) {
         let mut are_lost = member.connections.are_lost.subscribe();
         while are_lost.wait_for(|are_lost| *are_lost).await.is_ok() {
-            self.members.left(member).await;
+            self.members.wait_failover(member).await;
             if *are_lost.borrow() {
                 return;
             }

@@ -20,28 +20,28 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::loops::{LOOP, Via};
-use crate::members::{Health, Member, PROBE_TIME_MAX, Probed};
+use crate::loop_detection::{LOOP_ERROR, ViaHeader};
+use crate::members::{Health, Member, PROBE_TIME_MAX, ProbeResult};
 
 /// After this many connections without an answer, later ones wait until the member answers one of them, or a probe.
 const UNANSWERED_MAX: usize = 8;
 /// How long they wait.
 const HOLD_TIME_MAX: Duration = Duration::from_secs(2);
 /// If the member answers a connection within this time, it needs no request.
-const ANSWER_TIME: Duration = Duration::from_millis(200);
+const REQUEST_DELAY: Duration = Duration::from_millis(200);
 /// Maximum size of the part of a response that is read.
 const RESPONSE_BYTES_MAX: u64 = 4096;
 
 /// What is known about the connections to a member.
 #[derive(Default)]
-pub(super) struct Connections {
+pub(super) struct ConnectionTracker {
     /// How many were forwarded since the member last began to answer one. Only its return to zero is announced.
     unanswered: watch::Sender<usize>,
     /// Whether they would hang. A member that only refuses new ones, as during its stop, ends them itself.
     pub(super) are_lost: watch::Sender<bool>,
 }
 
-impl Connections {
+impl ConnectionTracker {
     /// Counts a new connection, once it may be forwarded.
     pub(super) async fn admit(&self) -> Result<(), String> {
         let (mut answers, mut count) = (self.unanswered.subscribe(), 0);
@@ -61,7 +61,7 @@ impl Connections {
     }
 
     async fn are_answered(&self) -> bool {
-        timeout(ANSWER_TIME, self.unanswered.subscribe().wait_for(|count| *count == 0)).await.is_ok()
+        timeout(REQUEST_DELAY, self.unanswered.subscribe().wait_for(|count| *count == 0)).await.is_ok()
     }
 
     fn set_lost(&self, are_lost: bool) {
@@ -70,28 +70,28 @@ impl Connections {
 }
 
 pub(super) struct Prober {
-    /// The value of `Via` in its requests, and in its response to one of them.
+    /// The value of `ViaHeader` in its requests, and in its response to one of them.
     via: String,
 }
 
 impl Prober {
     pub(super) fn new() -> Self {
         let mut headers = HeaderMap::new();
-        Via::new().add_to(&mut headers);
+        ViaHeader::new().add_to(&mut headers);
         Self { via: headers.values().filter_map(|value| value.to_str().ok()).collect() }
     }
 
     /// The response to a connection that begins with `start`, if that is a probe of this gateway.
     pub(super) fn response_to(&self, start: &[u8]) -> Option<String> {
         let head = "HTTP/1.1 508 Loop Detected\r\nConnection: close\r\nContent-Length: 0";
-        self.is_named_in(start).then(|| format!("{head}\r\nVia: {}\r\n\r\n", self.via))
+        self.contains_own_via(start).then(|| format!("{head}\r\nVia: {}\r\n\r\n", self.via))
     }
 
-    fn is_named_in(&self, bytes: &[u8]) -> bool {
+    fn contains_own_via(&self, bytes: &[u8]) -> bool {
         bytes.windows(self.via.len()).any(|part| part == self.via.as_bytes())
     }
 
-    pub(super) async fn probe(&self, member: &Member<Connections>) -> Probed {
+    pub(super) async fn probe(&self, member: &Member<ConnectionTracker>) -> ProbeResult {
         let connections = &member.connections;
         if tcp_port(member.endpoint()).is_some() {
             // A slow name server is no reason to close connections.
@@ -106,7 +106,7 @@ impl Prober {
             if member.health() == Health::Healthy && connections.are_answered().await {
                 return (Ok(()), false);
             }
-            let probed = self.request(member.endpoint()).await;
+            let probed = self.request_version(member.endpoint()).await;
             if probed.is_ok() {
                 connections.record_answer();
             }
@@ -122,7 +122,7 @@ impl Prober {
         probed
     }
 
-    async fn request(&self, endpoint: &Endpoint) -> Probed {
+    async fn request_version(&self, endpoint: &Endpoint) -> ProbeResult {
         let opened = client::open_socket(endpoint, &client::Config::default()).await;
         let mut stream = opened.map_err(|reason| (Health::Unreachable, reason))?;
         let (host, via, mut response) = (endpoint.authority(), &self.via, Vec::new());
@@ -132,7 +132,7 @@ impl Prober {
         drop(stream.write_all(request.as_bytes()).await);
         drop(stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response).await);
         match response.strip_prefix(b"HTTP/1.1 ").and_then(|rest| rest.get(..3)) {
-            Some(b"508") if self.is_named_in(&response) => Err((Health::Loop, LOOP.to_owned())),
+            Some(b"508") if self.contains_own_via(&response) => Err((Health::Loop, LOOP_ERROR.to_owned())),
             Some(status @ [b'5', ..]) => Err((Health::NoLeader, format!("status {}", status.escape_ascii()))),
             _ => Ok(()),
         }
@@ -146,7 +146,8 @@ pub(super) async fn check_port(endpoint: &Endpoint) -> io::Result<()> {
         return opened.map(drop).map_err(|reason| io::Error::other(reason.trim_start_matches("connect: ")));
     };
     let addresses = dial::addresses_of(endpoint.host()).await?;
-    let mut attempts: JoinSet<_> = addresses.into_iter().map(|ip| half_open((ip, port).into())).collect();
+    let mut attempts: JoinSet<_> =
+        addresses.into_iter().map(|ip| connect_half_open((ip, port).into())).collect();
     let mut error = io::Error::new(ErrorKind::NotFound, "the host name has no address");
     while let Some(ended) = attempts.join_next().await {
         match ended? {
@@ -167,7 +168,7 @@ fn tcp_port(endpoint: &Endpoint) -> Option<u16> {
 }
 
 /// The kernel delays the last step of TCP's handshake, and sends a reset instead of it. So there is nothing to accept.
-async fn half_open(address: SocketAddr) -> io::Result<()> {
+async fn connect_half_open(address: SocketAddr) -> io::Result<()> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     SockRef::from(&socket).set_tcp_quickack(false)?;
     SockRef::from(&socket).set_linger(Some(Duration::ZERO))?;

@@ -12,7 +12,7 @@ use client::Endpoint;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use crate::members::Target;
+use crate::members::WeightedEndpoint;
 use crate::v2::upstream::Upstream;
 
 /// The time between two readings of the member list while members fail.
@@ -36,7 +36,7 @@ pub struct ClusterFileError {
 
 impl ClusterFile {
     /// The file in a data directory.
-    pub fn of(data_dir: &Path) -> Self {
+    pub fn in_data_dir(data_dir: &Path) -> Self {
         Self(data_dir.join("proxy").join("cluster"))
     }
 
@@ -71,7 +71,7 @@ impl ClusterFile {
     }
 }
 
-pub(super) struct Cluster {
+pub(super) struct MemberRefresher {
     peer_urls: Vec<String>,
     tls: Option<Arc<tls::Client>>,
     file: ClusterFile,
@@ -81,7 +81,7 @@ pub(super) struct Cluster {
     is_failing: bool,
 }
 
-impl Cluster {
+impl MemberRefresher {
     pub(super) fn new(
         peer_urls: Vec<String>,
         tls: Option<Arc<tls::Client>>,
@@ -91,11 +91,11 @@ impl Cluster {
         Self { peer_urls, tls, file, saved: Vec::new(), upstream, is_failing: false }
     }
 
-    pub(super) async fn follow(mut self, interval: Duration) {
+    pub(super) async fn run(mut self, interval: Duration) {
         let pause = interval.clamp(REFRESH_INTERVAL_MIN / 10, REFRESH_INTERVAL_MIN);
         loop {
             sleep(pause).await;
-            if !self.is_failing && !self.upstream.members.available().is_empty() {
+            if !self.is_failing && !self.upstream.members.available_endpoints().is_empty() {
                 drop(timeout(interval.saturating_sub(pause), self.upstream.failed.notified()).await);
             }
             self.refresh().await;
@@ -109,18 +109,18 @@ impl Cluster {
         let start = rand::random_range(0..self.peer_urls.len().max(1));
         self.peer_urls.rotate_left(start);
         for url in self.peer_urls.clone() {
-            let members = match transport::census(&url, self.tls.as_deref(), ANSWER_TIME_MAX).await {
+            let members = match transport::get_members(&url, self.tls.as_deref(), ANSWER_TIME_MAX).await {
                 Ok(census) if census.members.is_empty() => continue,
                 Ok(census) => census.members,
                 Err(error) => {
-                    failures.push(format!("{url}: {}", stdx::chain(&error)));
+                    failures.push(format!("{url}: {}", stdx::error_chain(&error)));
                     continue;
                 }
             };
             // A learner refuses most requests.
             let urls = members.iter().filter(|member| !member.learner).flat_map(|member| &member.client_urls);
             let endpoints = urls.filter_map(|url| Endpoint::parse(url).ok());
-            self.upstream.members.set(endpoints.map(Target::from).collect());
+            self.upstream.members.set(endpoints.map(WeightedEndpoint::from).collect());
             self.peer_urls = members.into_iter().flat_map(|member| member.peer_urls).collect();
             self.peer_urls.sort();
             self.is_failing = false;

@@ -3,9 +3,9 @@
 //! INVARIANT: no request reaches a member's console, which may take the proxy's certificate for a v3 user.
 
 mod cluster;
-mod deadlines;
 mod probe;
 mod reply;
+mod timeout_stream;
 mod upstream;
 mod wait;
 
@@ -13,21 +13,21 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use gateway::{Browsers, wire};
+use gateway::{CorsConfig, wire};
 use http::header::{self, HeaderName};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use telemetry::{Buckets, Registry};
 
-use crate::body::{self, Body, Budget, ReadError};
+use crate::body::{self, Body, MemoryBudget, ReadError};
 use crate::members::Health;
 use crate::request_body::RequestBody;
 use crate::server::{Port, Server};
-use crate::v2::cluster::Cluster;
+use crate::v2::cluster::MemberRefresher;
 pub use crate::v2::cluster::{ClusterFile, ClusterFileError};
 use crate::v2::reply::ReplyBody;
-use crate::v2::upstream::{ForwardError, Outgoing, Reply, Upstream};
-use crate::v2::wait::Wait;
+use crate::v2::upstream::{ForwardError, OutgoingRequest, Reply, Upstream};
+use crate::v2::wait::ResumableWait;
 
 /// Headers that concern a single connection, besides those that `Connection` names.
 const HOP_HEADERS: [&str; 9] = [
@@ -64,16 +64,16 @@ pub struct V2Proxy {
     /// TLS for their peer URLs.
     pub peer_tls: Option<Arc<tls::Client>>,
     /// The origins that may read responses.
-    pub browsers: Browsers,
+    pub browsers: CorsConfig,
     peer_urls: Vec<String>,
     file: ClusterFile,
 }
 
 struct Handler {
     is_readonly: bool,
-    browsers: Browsers,
+    cors: CorsConfig,
     upstream: Arc<Upstream>,
-    budget: Budget,
+    budget: MemoryBudget,
     body_bytes_max: usize,
     registry: Registry,
 }
@@ -90,7 +90,7 @@ impl V2Proxy {
             read_timeout: Duration::ZERO,
             client_tls: None,
             peer_tls: None,
-            browsers: Browsers::default(),
+            browsers: CorsConfig::default(),
             peer_urls,
             file,
         }
@@ -106,41 +106,42 @@ impl V2Proxy {
                 let upstream = Arc::clone(&upstream);
                 async move { probe::probe(&upstream, &member).await }
             };
-            probed.members.monitor(probe).await;
+            probed.members.run_probes(probe).await;
         });
-        let mut cluster = Cluster::new(self.peer_urls, self.peer_tls, self.file, Arc::clone(&upstream));
+        let mut cluster =
+            MemberRefresher::new(self.peer_urls, self.peer_tls, self.file, Arc::clone(&upstream));
         cluster.refresh().await;
-        tokio::spawn(cluster.follow(self.refresh_interval));
+        tokio::spawn(cluster.run(self.refresh_interval));
         let handler = Arc::new(Handler {
             is_readonly: self.is_readonly,
-            browsers: self.browsers,
+            cors: self.browsers,
             upstream,
-            budget: Budget::new(),
+            budget: MemoryBudget::new(),
             body_bytes_max: server.limits().body_bytes_max,
             registry: server.registry().clone(),
         });
         for port in ports {
-            let (port, handler) = (port.with_browsers(&handler.browsers), Arc::clone(&handler));
-            server.serve(port, move |request, address| Arc::clone(&handler).answer(request, address));
+            let (port, handler) = (port.with_cors(&handler.cors), Arc::clone(&handler));
+            server.serve(port, move |request, address| Arc::clone(&handler).handle(request, address));
         }
         for port in monitors {
-            let (port, handler) = (port.with_browsers(&handler.browsers), Arc::clone(&handler));
-            server.serve_monitor_requests(port, move |request| Arc::clone(&handler).answer_monitor(request));
+            let (port, handler) = (port.with_cors(&handler.cors), Arc::clone(&handler));
+            server.serve_metrics_requests(port, move |request| Arc::clone(&handler).handle_metrics(request));
         }
     }
 }
 
 impl Handler {
-    async fn answer(
+    async fn handle(
         self: Arc<Self>,
         request: Request<RequestBody>,
         address: Option<IpAddr>,
     ) -> Response<Body> {
-        if let Some(refusal) = self.upstream.refuse_loop(request.headers()) {
+        if let Some(refusal) = self.upstream.reject_loop(request.headers()) {
             return refusal;
         }
-        let origin = self.browsers.origin(&request);
-        let empty = |status| body::page(status, "text/plain; charset=utf-8", "");
+        let origin = self.cors.origin(&request);
+        let empty = |status| body::text_response(status, "text/plain; charset=utf-8", "");
         let mut response = match (request.method(), request.uri().path()) {
             (_, "/metrics") => return body::own_metrics(&self.registry),
             (_, path) if wire::is_console_path(path) => body::http_error(
@@ -151,9 +152,9 @@ impl Handler {
                 body::http_error(StatusCode::NOT_IMPLEMENTED, "httpproxy: this proxy is read-only")
             }
             (&Method::OPTIONS, _) => empty(StatusCode::OK),
-            (&Method::GET, "/v2/config/local/proxy") => body::json(
+            (&Method::GET, "/v2/config/local/proxy") => body::json_response(
                 StatusCode::OK,
-                &serde_json::json!({ "endpoints": self.upstream.members.available() }),
+                &serde_json::json!({ "endpoints": self.upstream.members.available_endpoints() }),
             ),
             (_, "/v2/config/local/proxy") => {
                 let mut response = empty(StatusCode::METHOD_NOT_ALLOWED);
@@ -166,23 +167,23 @@ impl Handler {
         };
         // The proxy's own list of origins decides.
         response.headers_mut().remove(header::ACCESS_CONTROL_ALLOW_ORIGIN);
-        self.browsers.allow(origin.as_ref(), response.headers_mut());
+        self.cors.add_headers(origin.as_ref(), response.headers_mut());
         response
     }
 
-    async fn answer_monitor(self: Arc<Self>, request: Request<RequestBody>) -> Response<Body> {
-        if let Some(refusal) = self.upstream.refuse_loop(request.headers()) {
+    async fn handle_metrics(self: Arc<Self>, request: Request<RequestBody>) -> Response<Body> {
+        if let Some(refusal) = self.upstream.reject_loop(request.headers()) {
             return refusal;
         }
         match request.uri().path() {
             "/metrics" => body::own_metrics(&self.registry),
             "/health" => {
-                let mut outgoing = Outgoing::get("/health");
+                let mut outgoing = OutgoingRequest::get("/health");
                 let earlier = request.headers().get_all(header::VIA).iter();
                 outgoing.headers.extend(earlier.map(|entry| (header::VIA, entry.clone())));
                 match self.upstream.send(&outgoing).await {
                     Ok(reply) => self.relay(reply),
-                    Err(error) => body::health(Err(error.to_string())),
+                    Err(error) => body::health_response(Err(error.to_string())),
                 }
             }
             _ => body::not_found(),
@@ -192,13 +193,13 @@ impl Handler {
     /// A response that cannot continue at another member, such as a v3 watch in JSON, breaks when its member is lost.
     fn relay(&self, Reply { response, member }: Reply) -> Response<Body> {
         let upstream = Arc::clone(&self.upstream);
-        let lost = async move { upstream.lost(&member, Health::NoLeader).await };
+        let lost = async move { upstream.wait_until_lost(&member, Health::NoLeader).await };
         response.map(|body| body::boxed(ReplyBody::new(body, lost)))
     }
 
     async fn forward(&self, request: Request<RequestBody>, address: Option<IpAddr>) -> Response<Body> {
         let (started, (mut head, body)) = (Instant::now(), request.into_parts());
-        self.browsers.remove_named_origin(&mut head.headers);
+        self.cors.remove_named_origin(&mut head.headers);
         // Clients choose the method, so others are not labels.
         let methods = ["GET", "PUT", "POST", "DELETE", "HEAD"];
         let method = ("method", methods.into_iter().find(|name| head.method == *name).unwrap_or("other"));
@@ -210,7 +211,7 @@ impl Handler {
                 let error = serde_json::json!({
                     "errorCode": 210, "message": "Invalid POST form", "cause": "http: POST too large", "index": 0,
                 });
-                return body::json(StatusCode::BAD_REQUEST, &error);
+                return body::json_response(StatusCode::BAD_REQUEST, &error);
             }
             Err(error) => {
                 let status = match error {
@@ -221,10 +222,10 @@ impl Handler {
                 return body::http_error(status, &error.to_string());
             }
         };
-        let outgoing = Outgoing {
+        let outgoing = OutgoingRequest {
             method: head.method,
             target: head.uri.path_and_query().cloned().unwrap_or(PathAndQuery::from_static("/")),
-            headers: forwarded(head.headers, address),
+            headers: forwarded_headers(head.headers, address),
             body: kept.bytes.clone(),
         };
         match self.upstream.send(&outgoing).await {
@@ -238,7 +239,9 @@ impl Handler {
                     self.registry.histogram("etcd_proxy_handling_duration_seconds", help, &[method], buckets);
                 time.record(started.elapsed());
                 remove_hop_headers(reply.response.headers_mut());
-                let Some(wait) = Wait::of(outgoing, &reply.response) else { return self.relay(reply) };
+                let Some(wait) = ResumableWait::from_response(outgoing, &reply.response) else {
+                    return self.relay(reply);
+                };
                 let headers = std::mem::take(reply.response.headers_mut());
                 let mut response = Response::new(wait.relay(Arc::clone(&self.upstream), reply));
                 *response.headers_mut() = headers;
@@ -260,7 +263,7 @@ impl Handler {
 }
 
 /// The headers of a request for the member.
-fn forwarded(mut headers: HeaderMap, address: Option<IpAddr>) -> HeaderMap {
+fn forwarded_headers(mut headers: HeaderMap, address: Option<IpAddr>) -> HeaderMap {
     remove_hop_headers(&mut headers);
     if let Some(address) = address {
         let earlier = headers.get_all(FORWARDED_FOR).iter().filter_map(|value| value.to_str().ok());

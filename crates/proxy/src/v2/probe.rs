@@ -10,17 +10,17 @@ use http::StatusCode;
 use http_body_util::{BodyExt as _, Limited};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use crate::members::{Health, Member, PROBE_TIME_MAX, Probed};
-use crate::v2::upstream::{AttemptError, Idle, Outgoing, Upstream};
+use crate::members::{Health, Member, PROBE_TIME_MAX, ProbeResult};
+use crate::v2::upstream::{AttemptError, IdleConnections, OutgoingRequest, Upstream};
 
 /// A full cluster still serves reads and deletions.
-const HEALTH: &str = "/health?exclude=NOSPACE";
+const HEALTH_PATH: &str = "/health?exclude=NOSPACE";
 /// Most answers arrive within this time, and need no second request.
-const ANSWER_TIME: Duration = Duration::from_millis(300);
+const VERSION_PROBE_DELAY: Duration = Duration::from_millis(300);
 /// Maximum size of a response.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
-pub(super) async fn probe(upstream: &Upstream, member: &Arc<Member<Idle>>) -> Probed {
+pub(super) async fn probe(upstream: &Upstream, member: &Arc<Member<IdleConnections>>) -> ProbeResult {
     let has_worked = member.health() <= Health::Unknown;
     let report_failure = || {
         if has_worked {
@@ -30,7 +30,7 @@ pub(super) async fn probe(upstream: &Upstream, member: &Arc<Member<Idle>>) -> Pr
     let late = async {
         // In time to tell why it has failed.
         let end = Instant::now() + PROBE_TIME_MAX * 9 / 10;
-        sleep(ANSWER_TIME).await;
+        sleep(VERSION_PROBE_DELAY).await;
         if let Ok(Ok(_)) = timeout_at(end, get(upstream, member, "/version")).await {
             sleep_until(end).await;
             return Err((Health::NoLeader, "it answers, but its health check does not end".to_owned()));
@@ -43,7 +43,7 @@ pub(super) async fn probe(upstream: &Upstream, member: &Arc<Member<Idle>>) -> Pr
         pending().await
     };
     let health = async {
-        let (status, text) = get(upstream, member, HEALTH).await?;
+        let (status, text) = get(upstream, member, HEALTH_PATH).await?;
         let health = match status {
             StatusCode::OK => return Ok(()),
             // From a load balancer.
@@ -63,13 +63,16 @@ pub(super) async fn probe(upstream: &Upstream, member: &Arc<Member<Idle>>) -> Pr
 
 async fn get(
     upstream: &Upstream,
-    member: &Arc<Member<Idle>>,
+    member: &Arc<Member<IdleConnections>>,
     target: &'static str,
 ) -> Result<(StatusCode, bytes::Bytes), (Health, String)> {
-    let response = upstream.send_to(member, &Outgoing::get(target)).await.map_err(|error| match error {
-        AttemptError::Unsent(health, reason) => (health, reason),
-        AttemptError::Unanswered(reason) | AttemptError::Left(reason) => (Health::Unreachable, reason),
-    })?;
+    let response =
+        upstream.send_to(member, &OutgoingRequest::get(target)).await.map_err(|error| match error {
+            AttemptError::Unsent(health, reason) => (health, reason),
+            AttemptError::Unanswered(reason) | AttemptError::Failover(reason) => {
+                (Health::Unreachable, reason)
+            }
+        })?;
     let status = response.status();
     // Only a connection whose response was read to its end can be used again.
     let text = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;

@@ -19,10 +19,10 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use crate::body::{self, Body};
-use crate::loops::{LOOP, Via};
+use crate::loop_detection::{LOOP_ERROR, ViaHeader};
 use crate::members::{Health, Member, Members};
 use crate::v2::V2Proxy;
-use crate::v2::deadlines::Deadlines;
+use crate::v2::timeout_stream::TimeoutStream;
 
 /// Maximum number of unused connections to one member. The same as in etcd.
 const IDLE_CONNECTIONS_MAX: usize = 128;
@@ -31,19 +31,19 @@ const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
 /// How long a member that was left may still answer what cannot be repeated.
 const GRACE_TIME: Duration = Duration::from_secs(1);
 /// Maximum number of times that a request leaves a member, and may return to it.
-const MOVES_MAX: usize = 3;
+const FAILOVERS_MAX: usize = 3;
 
-pub(super) type Idle = Mutex<Vec<(SendRequest<Full<Bytes>>, Instant)>>;
+pub(super) type IdleConnections = Mutex<Vec<(SendRequest<Full<Bytes>>, Instant)>>;
 
 /// A request that can be sent several times.
-pub(super) struct Outgoing {
+pub(super) struct OutgoingRequest {
     pub(super) method: Method,
     pub(super) target: PathAndQuery,
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
 }
 
-impl Outgoing {
+impl OutgoingRequest {
     pub(super) fn get(target: &'static str) -> Self {
         let target = PathAndQuery::from_static(target);
         Self { method: Method::GET, target, headers: HeaderMap::new(), body: Bytes::new() }
@@ -72,20 +72,20 @@ pub(super) enum AttemptError {
     /// It may have been received.
     Unanswered(String),
     /// A write was not sent, or a read was not answered, when another member was healthier.
-    Left(String),
+    Failover(String),
 }
 
 /// A response, and who sends it.
 pub(super) struct Reply {
     pub(super) response: Response<Incoming>,
-    pub(super) member: Arc<Member<Idle>>,
+    pub(super) member: Arc<Member<IdleConnections>>,
 }
 
 pub(super) struct Upstream {
-    pub(super) members: Members<Idle>,
+    pub(super) members: Members<IdleConnections>,
     /// A member has failed, so the member list may have changed.
     pub(super) failed: Notify,
-    via: Via,
+    via: ViaHeader,
     config: client::Config,
     read_timeout: Duration,
     write_timeout: Duration,
@@ -97,7 +97,7 @@ impl Upstream {
         Self {
             members: Members::new(settings.failure_wait),
             failed: Notify::new(),
-            via: Via::new(),
+            via: ViaHeader::new(),
             config: client::Config { dial_timeout: settings.dial_timeout, tls, ..client::Config::default() },
             read_timeout: settings.read_timeout,
             write_timeout: settings.write_timeout,
@@ -105,20 +105,20 @@ impl Upstream {
     }
 
     /// The response to a request with these headers, if this proxy has sent it.
-    pub(super) fn refuse_loop(&self, headers: &HeaderMap) -> Option<Response<Body>> {
+    pub(super) fn reject_loop(&self, headers: &HeaderMap) -> Option<Response<Body>> {
         self.via.is_in(headers).then(|| {
-            let mut response = body::http_error(StatusCode::LOOP_DETECTED, LOOP);
+            let mut response = body::http_error(StatusCode::LOOP_DETECTED, LOOP_ERROR);
             // Other proxies in the loop only pass it on.
             self.via.add_to(response.headers_mut());
             response
         })
     }
 
-    pub(super) async fn send(&self, outgoing: &Outgoing) -> Result<Reply, ForwardError> {
+    pub(super) async fn send(&self, outgoing: &OutgoingRequest) -> Result<Reply, ForwardError> {
         let (mut failed, mut failures, mut moves) = (Vec::new(), Vec::new(), 0);
         while let Some(member) = self
             .members
-            .sticky()
+            .sticky_candidates()
             .into_iter()
             .find(|member| !failed.iter().any(|one| Arc::ptr_eq(one, member)))
         {
@@ -127,31 +127,32 @@ impl Upstream {
                 Ok(response) => return Ok(Reply { response, member }),
                 Err(AttemptError::Unsent(health, reason)) => {
                     self.failed.notify_one();
-                    member.fail_as(health, &reason)
+                    member.mark_failed(health, &reason)
                 }
                 Err(AttemptError::Unanswered(reason)) if !outgoing.is_repeatable() => {
                     return Err(ForwardError::Unanswered(described(reason)));
                 }
-                Err(AttemptError::Left(_)) if moves < MOVES_MAX => {
+                Err(AttemptError::Failover(_)) if moves < FAILOVERS_MAX => {
                     moves += 1;
                     continue;
                 }
-                Err(AttemptError::Unanswered(reason) | AttemptError::Left(reason)) => described(reason),
+                Err(AttemptError::Unanswered(reason) | AttemptError::Failover(reason)) => described(reason),
             });
             failed.push(member);
         }
         // Only loops are not tried.
         if failures.is_empty() {
-            failures
-                .extend(self.members.targets().iter().map(|target| format!("{}: {LOOP}", target.endpoint)));
+            failures.extend(
+                self.members.targets().iter().map(|target| format!("{}: {LOOP_ERROR}", target.endpoint)),
+            );
         }
         Err(if failures.is_empty() { ForwardError::NoMembers } else { ForwardError::Unreachable(failures) })
     }
 
     /// Returns when `member` was left, and has the health `limit` or a worse one after [`GRACE_TIME`].
-    pub(super) async fn lost(&self, member: &Member<Idle>, limit: Health) {
+    pub(super) async fn wait_until_lost(&self, member: &Member<IdleConnections>, limit: Health) {
         loop {
-            self.members.left(member).await;
+            self.members.wait_failover(member).await;
             sleep(GRACE_TIME).await;
             if member.health() >= limit {
                 return;
@@ -162,8 +163,8 @@ impl Upstream {
     /// Sends a request to this member, whatever its health is.
     pub(super) async fn send_to(
         &self,
-        member: &Arc<Member<Idle>>,
-        outgoing: &Outgoing,
+        member: &Arc<Member<IdleConnections>>,
+        outgoing: &OutgoingRequest,
     ) -> Result<Response<Incoming>, AttemptError> {
         self.attempt(member, outgoing, None).await
     }
@@ -171,19 +172,21 @@ impl Upstream {
     /// With `failed`, it leaves `member` for a healthy one that is not among them.
     async fn attempt(
         &self,
-        member: &Arc<Member<Idle>>,
-        outgoing: &Outgoing,
-        failed: Option<&[Arc<Member<Idle>>]>,
+        member: &Arc<Member<IdleConnections>>,
+        outgoing: &OutgoingRequest,
+        failed: Option<&[Arc<Member<IdleConnections>>]>,
     ) -> Result<Response<Incoming>, AttemptError> {
         let leave = async |is_final: bool| {
             let Some(failed) = failed else { return std::future::pending().await };
             if is_final {
                 // Without a leader, the member ends the request itself.
-                self.lost(member, Health::Unreachable).await;
+                self.wait_until_lost(member, Health::Unreachable).await;
                 return AttemptError::Unanswered("it does not answer".to_owned());
             }
-            self.members.left_for(member, |other| !failed.iter().any(|one| Arc::ptr_eq(one, other))).await;
-            AttemptError::Left("it is not healthy".to_owned())
+            self.members
+                .wait_failover_to(member, |other| !failed.iter().any(|one| Arc::ptr_eq(one, other)))
+                .await;
+            AttemptError::Failover("it is not healthy".to_owned())
         };
         let mut may_reuse = true;
         loop {
@@ -200,7 +203,7 @@ impl Upstream {
                     error = leave(false) => return Err(error),
                 }
             };
-            let request = self.request(member, outgoing);
+            let request = self.build_request(member, outgoing);
             let sent = tokio::select! {
                 biased;
                 sent = sender.try_send_request(request) => sent,
@@ -211,15 +214,15 @@ impl Upstream {
                     if response.status() == StatusCode::LOOP_DETECTED
                         && self.via.is_in(response.headers()) =>
                 {
-                    return Err(AttemptError::Unsent(Health::Loop, LOOP.to_owned()));
+                    return Err(AttemptError::Unsent(Health::Loop, LOOP_ERROR.to_owned()));
                 }
                 Ok(response) => {
-                    tokio::spawn(keep(Arc::clone(member), sender));
+                    tokio::spawn(return_to_pool(Arc::clone(member), sender));
                     return Ok(response);
                 }
                 Err(error) => error,
             };
-            let (is_sent, reason) = (error.take_message().is_none(), stdx::chain(&error.into_error()));
+            let (is_sent, reason) = (error.take_message().is_none(), stdx::error_chain(&error.into_error()));
             if is_sent && (is_new || !outgoing.is_repeatable()) {
                 return Err(AttemptError::Unanswered(reason));
             }
@@ -231,7 +234,11 @@ impl Upstream {
         }
     }
 
-    fn request(&self, member: &Member<Idle>, outgoing: &Outgoing) -> Request<Full<Bytes>> {
+    fn build_request(
+        &self,
+        member: &Member<IdleConnections>,
+        outgoing: &OutgoingRequest,
+    ) -> Request<Full<Bytes>> {
         let mut request = Request::new(Full::new(outgoing.body.clone()));
         *request.method_mut() = outgoing.method.clone();
         *request.uri_mut() = outgoing.target.clone().into();
@@ -243,24 +250,25 @@ impl Upstream {
         request
     }
 
-    async fn connect(&self, member: &Member<Idle>) -> Result<SendRequest<Full<Bytes>>, String> {
+    async fn connect(&self, member: &Member<IdleConnections>) -> Result<SendRequest<Full<Bytes>>, String> {
         let stream = client::open_http1(member.endpoint(), &self.config).await?;
-        let stream = TokioIo::new(Deadlines::new(stream, self.read_timeout, self.write_timeout));
-        let (sender, connection) = http1::handshake(stream).await.map_err(|error| stdx::chain(&error))?;
+        let stream = TokioIo::new(TimeoutStream::new(stream, self.read_timeout, self.write_timeout));
+        let (sender, connection) =
+            http1::handshake(stream).await.map_err(|error| stdx::error_chain(&error))?;
         // If the connection fails, its request returns the error.
         tokio::spawn(async move { drop(connection.await) });
         Ok(sender)
     }
 }
 
-fn take_idle(member: &Member<Idle>) -> Option<SendRequest<Full<Bytes>>> {
+fn take_idle(member: &Member<IdleConnections>) -> Option<SendRequest<Full<Bytes>>> {
     let mut idle = member.connections.lock();
     idle.retain(|(sender, since)| sender.is_ready() && since.elapsed() < IDLE_TIME_MAX);
     idle.pop().map(|(sender, _)| sender)
 }
 
 /// Keeps a connection for another request, once its response is complete.
-async fn keep(member: Arc<Member<Idle>>, mut sender: SendRequest<Full<Bytes>>) {
+async fn return_to_pool(member: Arc<Member<IdleConnections>>, mut sender: SendRequest<Full<Bytes>>) {
     if sender.ready().await.is_ok() {
         let mut idle = member.connections.lock();
         if idle.len() < IDLE_CONNECTIONS_MAX {

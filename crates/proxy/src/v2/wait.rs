@@ -15,20 +15,20 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::body::{self, Body, BoxError};
 use crate::members::Health;
-use crate::v2::upstream::{Outgoing, Reply, Upstream};
+use crate::v2::upstream::{OutgoingRequest, Reply, Upstream};
 
 /// Maximum number of events that wait for the client. Later ones stay with the member.
 const QUEUED_EVENTS_MAX: usize = 1;
 /// Maximum size of an event: two values, with every byte escaped.
 const EVENT_BYTES_MAX: usize = 128 << 20;
 /// The pause before a wait continues, and the time after which it fails if no member takes it.
-const RESUME_PAUSE: Duration = Duration::from_millis(100);
+const RESUME_DELAY: Duration = Duration::from_millis(100);
 const RESUME_TIME_MAX: Duration = Duration::from_secs(3);
 
-type Events = mpsc::Sender<Result<Frame<Bytes>, BoxError>>;
+type EventSender = mpsc::Sender<Result<Frame<Bytes>, BoxError>>;
 
-pub(super) struct Wait {
-    request: Outgoing,
+pub(super) struct ResumableWait {
+    request: OutgoingRequest,
     /// The target of the request without `waitIndex`.
     target: String,
     is_stream: bool,
@@ -36,9 +36,9 @@ pub(super) struct Wait {
     next: u64,
 }
 
-impl Wait {
+impl ResumableWait {
     /// The wait that `response` has begun, if it has.
-    pub(super) fn of(request: Outgoing, response: &Response<Incoming>) -> Option<Self> {
+    pub(super) fn from_response(request: OutgoingRequest, response: &Response<Incoming>) -> Option<Self> {
         let (path, query) = (request.target.path(), request.target.query()?);
         let value = |name: &str| query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
         let is_set = |name| matches!(value(name), Some("1" | "t" | "T" | "true" | "TRUE" | "True"));
@@ -72,11 +72,17 @@ impl Wait {
         body::boxed(StreamBody::new(ReceiverStream::new(receiver)))
     }
 
-    async fn run(&mut self, upstream: &Upstream, mut reply: Reply, events: &Events) -> Result<(), BoxError> {
+    async fn run(
+        &mut self,
+        upstream: &Upstream,
+        mut reply: Reply,
+        events: &EventSender,
+    ) -> Result<(), BoxError> {
         loop {
             let (mut buffer, mut body) = (BytesMut::new(), reply.response.into_body());
-            let (mut left, mut moved) = (Box::pin(upstream.members.left(&reply.member)), None);
-            let (mut lost, mut must_stay) = (Box::pin(upstream.lost(&reply.member, Health::NoLeader)), false);
+            let (mut left, mut moved) = (Box::pin(upstream.members.wait_failover(&reply.member)), None);
+            let (mut lost, mut must_stay) =
+                (Box::pin(upstream.wait_until_lost(&reply.member, Health::NoLeader)), false);
             loop {
                 let frame = tokio::select! {
                     biased;
@@ -104,14 +110,14 @@ impl Wait {
                     }
                     let event = buffer.split().freeze();
                     if self.is_stream {
-                        self.next = index_of(&event).map_or(self.next, |index| index + 1);
+                        self.next = modified_index(&event).map_or(self.next, |index| index + 1);
                     }
                     if events.send(Ok(Frame::data(event))).await.is_err() {
                         return Ok(());
                     }
                     if !self.is_stream {
                         // Only a connection whose response was read to its end can be used again.
-                        drop(tokio::time::timeout(RESUME_PAUSE, body.frame()).await);
+                        drop(tokio::time::timeout(RESUME_DELAY, body.frame()).await);
                         return Ok(());
                     }
                 }
@@ -128,7 +134,7 @@ impl Wait {
         self.request.target = format!("{}&waitIndex={}", self.target, self.next).parse()?;
         let deadline = Instant::now() + RESUME_TIME_MAX;
         while Instant::now() < deadline {
-            sleep(RESUME_PAUSE).await;
+            sleep(RESUME_DELAY).await;
             match upstream.send(&self.request).await {
                 Ok(reply) if reply.response.status() == StatusCode::OK => return Ok(reply),
                 Ok(reply) if reply.response.status().is_client_error() => break,
@@ -139,6 +145,6 @@ impl Wait {
     }
 }
 
-fn index_of(event: &[u8]) -> Option<u64> {
+fn modified_index(event: &[u8]) -> Option<u64> {
     serde_json::from_slice::<serde_json::Value>(event).ok()?.pointer("/node/modifiedIndex")?.as_u64()
 }

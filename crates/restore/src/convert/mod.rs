@@ -1,10 +1,10 @@
 //! Replaces etcd's data in a data directory by Kvorum's, with the same cluster and member ids.
 //!
-//! A [`Placement`] says where the result goes, a [`Draft`] is the folder in which it is built, and a [`Conversion`] fills
+//! A [`DirLayout`] says where the result goes, a [`StagingDir`] is the folder in which it is built, and a [`Conversion`] fills
 //! that from etcd's files. Which member's result counts is not decided here.
 
-mod draft;
 mod placement;
+mod staging;
 
 use std::error::Error;
 use std::fs;
@@ -12,16 +12,16 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use apply::{ConversionMark, Machine};
-use etcdfolder::{Digest, EtcdFolder, Import, Summary};
+use apply::{ConversionMark, StateMachine};
+use etcdfolder::{Digest, EtcdDataDir, Import, Summary};
 use store::{Store, StoreError};
 use types::Index;
 
-pub use draft::{Draft, Owner, repair_log_link};
-pub use placement::{Placement, space_needed};
+pub use placement::{DirLayout, space_needed};
+pub use staging::{MemberIdentity, StagingDir, repair_wal_link};
 
 use crate::RestoreError;
-use crate::founding::open;
+use crate::create::open_store;
 
 /// Why a directory was not converted. etcd's files are as they were.
 #[derive(Debug, thiserror::Error)]
@@ -91,45 +91,45 @@ impl ConvertError {
     }
 }
 
-fn data(error: impl Into<RestoreError>) -> ConvertError {
+fn data_error(error: impl Into<RestoreError>) -> ConvertError {
     ConvertError::Data(Box::new(error.into()))
 }
 
 /// An import that has not reached the end of the log, and its database.
-type Unfinished = (Import, Arc<Store>);
+type PartialImport = (Import, Arc<Store>);
 
-/// The data of a stopped etcd, and its conversion into a [`Draft`].
+/// The data of a stopped etcd, and its conversion into a [`StagingDir`].
 pub struct Conversion {
-    draft: Arc<Draft>,
-    etcd: EtcdFolder,
+    staging: Arc<StagingDir>,
+    etcd: EtcdDataDir,
     summary: Summary,
-    unfinished: Mutex<Option<Unfinished>>,
+    partial_import: Mutex<Option<PartialImport>>,
 }
 
 impl std::fmt::Debug for Conversion {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Conversion").field("draft", &self.draft).finish_non_exhaustive()
+        f.debug_struct("Conversion").field("draft", &self.staging).finish_non_exhaustive()
     }
 }
 
 impl Conversion {
     /// Reads a data directory, and checks that it can be converted. `None` if it is not etcd's. Changes nothing.
     pub fn find(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Option<Self>, ConvertError> {
-        Draft::find(data_dir, wal_dir)?.map(|draft| Self::read(Arc::new(draft))).transpose()
+        StagingDir::find(data_dir, wal_dir)?.map(|draft| Self::read(Arc::new(draft))).transpose()
     }
 
     /// Reads the log in the data directory of `draft`. Changes nothing.
-    pub fn read(draft: Arc<Draft>) -> Result<Self, ConvertError> {
-        let Placement { data_dir, etcd_log, .. } = &draft.placement;
-        let etcd = EtcdFolder::open(data_dir, Some(etcd_log)).map_err(|error| match error {
-            etcdfolder::FolderError::Used(_) => ConvertError::InUse,
-            error => data(error),
+    pub fn read(staging: Arc<StagingDir>) -> Result<Self, ConvertError> {
+        let DirLayout { data_dir, etcd_wal, .. } = &staging.placement;
+        let etcd = EtcdDataDir::open(data_dir, Some(etcd_wal)).map_err(|error| match error {
+            etcdfolder::DataDirError::Used(_) => ConvertError::InUse,
+            error => data_error(error),
         })?;
-        let summary = etcdfolder::summarize(&etcd).map_err(data)?;
+        let summary = etcdfolder::summarize(&etcd).map_err(data_error)?;
         if summary.members.iter().all(|member| member.id != summary.member) {
             return Err(ConvertError::NotAMember);
         }
-        Ok(Self { draft, etcd, summary, unfinished: Mutex::default() })
+        Ok(Self { staging, etcd, summary, partial_import: Mutex::default() })
     }
 
     /// The member, its cluster and its log.
@@ -138,52 +138,52 @@ impl Conversion {
     }
 
     /// The member for which results are completed here.
-    pub fn owner(&self) -> Owner {
-        Owner { cluster: self.summary.cluster, member: self.summary.member, term: self.summary.term }
+    pub fn owner(&self) -> MemberIdentity {
+        MemberIdentity { cluster: self.summary.cluster, member: self.summary.member, term: self.summary.term }
     }
 
     /// The directory that has etcd's database afterwards.
     pub fn backup(&self) -> PathBuf {
-        self.draft.backup()
+        self.staging.backup_dir()
     }
 
     /// The size of etcd's database, and of what was written so far, in bytes.
     pub fn progress(&self) -> (u64, u64) {
-        self.draft.progress()
+        self.staging.progress()
     }
 
     /// The digest of the state after entry `index`, and that index. It is a later one if the database already has later
     /// entries, which that of etcd 3.4 does not tell beforehand. This replaces a result in the draft.
     pub fn digest_at(&self, index: Index) -> Result<(Index, Digest), ConvertError> {
         let (mut import, store) = self.import_before(index)?;
-        import.advance(index).map_err(data)?;
+        import.advance(index).map_err(data_error)?;
         fail::fail_point!("amid-comparison");
-        let digest = (import.position().index, import.digest().map_err(data)?);
-        *self.unfinished() = Some((import, store));
+        let digest = (import.position().index, import.digest().map_err(data_error)?);
+        *self.partial_import() = Some((import, store));
         Ok(digest)
     }
 
     /// Converts the database and the whole log, committed or not, into a complete result with this id.
     pub fn complete(&self, id: u64) -> Result<(), ConvertError> {
         let (import, store) = self.import_before(self.summary.last.index)?;
-        let position = import.finish().map_err(data)?;
-        let mut machine = Machine::open(Arc::clone(&store)).map_err(data)?;
+        let position = import.finish().map_err(data_error)?;
+        let mut machine = StateMachine::open(Arc::clone(&store)).map_err(data_error)?;
         let mut batch = store.batch();
         let awaited = self.summary.members.iter().map(|member| member.id).collect();
         ConversionMark::new(position.index, Some(id), awaited).stage(&mut batch);
         for id in &self.summary.removed {
             machine.members().apply_removed(*id, &mut batch);
         }
-        store.write(batch).map_err(data)?;
-        machine.bootstrap(position, &self.summary.members).map_err(data)?;
+        store.write(batch).map_err(data_error)?;
+        machine.bootstrap(position, &self.summary.members).map_err(data_error)?;
         drop((machine, store));
-        self.draft.complete(self.owner(), position)
+        self.staging.complete(self.owner(), position)
     }
 
     /// Discards what was converted.
     pub fn discard(&self) -> Result<(), ConvertError> {
-        *self.unfinished() = None;
-        self.draft.clear()
+        *self.partial_import() = None;
+        self.staging.clear()
     }
 
     /// Converts everything, and puts it in the place of etcd's data. Only one member of a cluster may do this.
@@ -195,39 +195,39 @@ impl Conversion {
     pub fn follow(&self) -> Result<(), ConvertError> {
         let Summary { cluster, member, members, .. } = &self.summary;
         self.discard()?;
-        self.replace(|| self.draft.complete_empty((*cluster, *member), members, None))
+        self.replace(|| self.staging.complete_empty((*cluster, *member), members, None))
     }
 
     fn replace(&self, complete: impl FnOnce() -> Result<(), ConvertError>) -> Result<(), ConvertError> {
         // If this fails too, the next attempt removes the draft.
         complete().inspect_err(|_| drop(self.discard()))?;
-        self.draft.activate()
+        self.staging.activate()
     }
 
     /// The import so far, or a new one if that has passed `index`.
-    fn import_before(&self, index: Index) -> Result<Unfinished, ConvertError> {
-        let unfinished = self.unfinished().take();
+    fn import_before(&self, index: Index) -> Result<PartialImport, ConvertError> {
+        let unfinished = self.partial_import().take();
         if let Some(usable) = unfinished.filter(|(import, _)| import.position().index <= index) {
             return Ok(usable);
         }
-        let store = Arc::new(open(&self.draft.begin()?).map_err(data)?);
-        Ok((Import::begin(&self.etcd, &store).map_err(data)?, store))
+        let store = Arc::new(open_store(&self.staging.begin()?).map_err(data_error)?);
+        Ok((Import::begin(&self.etcd, &store).map_err(data_error)?, store))
     }
 
-    fn unfinished(&self) -> MutexGuard<'_, Option<Unfinished>> {
-        self.unfinished.lock().unwrap_or_else(PoisonError::into_inner)
+    fn partial_import(&self) -> MutexGuard<'_, Option<PartialImport>> {
+        self.partial_import.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn failed(path: &Path) -> impl Fn(io::Error) -> ConvertError {
-    move |source| data(RestoreError::Disk { path: path.to_owned(), source })
+fn io_error(path: &Path) -> impl Fn(io::Error) -> ConvertError {
+    move |source| data_error(RestoreError::Disk { path: path.to_owned(), source })
 }
 
 /// The size of a file, or of all files below a directory. What vanishes meanwhile does not count.
-fn bytes_in(path: &Path) -> u64 {
+fn total_bytes(path: &Path) -> u64 {
     match path.symlink_metadata() {
         Ok(found) if found.is_dir() => {
-            fs::read_dir(path).into_iter().flatten().flatten().map(|entry| bytes_in(&entry.path())).sum()
+            fs::read_dir(path).into_iter().flatten().flatten().map(|entry| total_bytes(&entry.path())).sum()
         }
         found => found.map_or(0, |found| found.len()),
     }

@@ -5,21 +5,21 @@
 
 use std::sync::Arc;
 
-use api::{Caller, Fault};
+use api::{ApiError, Caller};
 use auth::Auth;
 use auth::tokens::Tokens;
 use stdx::Clock;
-use types::{AuthDone, AuthRefusal, Identity, Secret};
+use types::{AuthOpError, AuthOutcome, Identity, Secret};
 
 /// How often a request is tried if users or roles keep changing meanwhile.
-pub(crate) const ROUNDS_MAX: usize = 8;
+pub(crate) const AUTH_ATTEMPTS_MAX: usize = 8;
 
 /// The clocks of two members may differ by this many seconds, without effect on simple tokens: a wrong time zone is a common
 /// mistake.
-const CLOCKS_DIFFER_S: i64 = 24 * 3600;
+const CLOCK_SKEW_MAX_S: i64 = 24 * 3600;
 
 /// An unauthenticated caller.
-pub(crate) static NOBODY: Caller = Caller { token: None, peer_name: None, address: None };
+pub(crate) static ANONYMOUS: Caller = Caller { token: None, peer_name: None, address: None };
 
 /// Issues and verifies the tokens of this member.
 pub(crate) struct Authenticator {
@@ -44,25 +44,30 @@ impl Authenticator {
 
     /// Returns the user that a token belongs to. A simple token gives the user's permissions as of `revision`, the
     /// current one; a signed token contains its own revision.
-    pub(crate) fn owner(&self, auth: &Auth, token: &Secret, revision: u64) -> Result<Identity, Fault> {
+    pub(crate) fn verify_token(
+        &self,
+        auth: &Auth,
+        token: &Secret,
+        revision: u64,
+    ) -> Result<Identity, ApiError> {
         let text = std::str::from_utf8(token.expose()).ok();
         let proof = text.and_then(|token| match self.tokens() {
             Tokens::Simple(simple) => simple.owner_of(token, self.clock.now()),
             Tokens::Signed(signer) => signer.verify(token, self.now_s()),
         });
-        let proof = proof.ok_or(Fault::InvalidAuthToken)?;
-        let still_proves = auth.still_proves(&proof);
+        let proof = proof.ok_or(ApiError::InvalidAuthToken)?;
+        let still_proves = auth.is_still_valid(&proof);
         match self.tokens() {
             // The token is about to be removed.
-            Tokens::Simple(_) if !still_proves => Err(Fault::InvalidAuthToken),
+            Tokens::Simple(_) if !still_proves => Err(ApiError::InvalidAuthToken),
             Tokens::Simple(_) => Ok(Identity { revision, ..proof }),
-            Tokens::Signed(_) if !still_proves => Err(Fault::AuthOldRevision),
+            Tokens::Signed(_) if !still_proves => Err(ApiError::AuthOldRevision),
             Tokens::Signed(_) => Ok(proof),
         }
     }
 
     /// Whether an unknown simple token was issued by an entry that is not applied here yet.
-    pub(crate) fn given_at(&self, token: &Secret, applied: u64) -> bool {
+    pub(crate) fn is_from_unapplied_entry(&self, token: &Secret, applied: u64) -> bool {
         let Tokens::Simple(_) = self.tokens() else { return false };
         let text = std::str::from_utf8(token.expose()).ok();
         let index = text.and_then(|text| text.rsplit_once('.')?.1.parse::<u64>().ok());
@@ -70,48 +75,48 @@ impl Authenticator {
     }
 
     /// Updates the tokens after an auth command was applied.
-    pub(crate) fn learn(&self, done: &AuthDone) {
+    pub(crate) fn update_tokens(&self, done: &AuthOutcome) {
         let Tokens::Simple(simple) = self.tokens() else { return };
         match done {
-            AuthDone::Changed => {}
-            AuthDone::Ended { user } => simple.forget(user),
-            AuthDone::Disabled => simple.forget_all(),
+            AuthOutcome::Changed => {}
+            AuthOutcome::Ended { user } => simple.remove_user(user),
+            AuthOutcome::Disabled => simple.clear(),
             // A member that replays its log after a crash, or catches up, finds tokens that have ended long ago.
-            AuthDone::Token { issued_s, .. }
-                if *issued_s > 0 && self.now_s() - issued_s > simple.ttl_s() + CLOCKS_DIFFER_S => {}
-            AuthDone::Token { user, revision, token, .. } => {
+            AuthOutcome::Token { issued_s, .. }
+                if *issued_s > 0 && self.now_s() - issued_s > simple.ttl_s() + CLOCK_SKEW_MAX_S => {}
+            AuthOutcome::Token { user, revision, token, .. } => {
                 let owner = Identity { user: user.clone(), revision: *revision };
-                simple.learn(token.clone(), owner, self.clock.now());
+                simple.insert(token.clone(), owner, self.clock.now());
             }
         }
     }
 
     /// Invalidates all simple tokens.
-    pub(crate) fn forget_all(&self) {
+    pub(crate) fn invalidate_tokens(&self) {
         if let Tokens::Simple(simple) = self.tokens() {
-            simple.forget_all();
+            simple.clear();
         }
     }
 }
 
 /// Converts a refusal into the error that the client gets.
-pub(crate) fn refused(why: AuthRefusal) -> Fault {
+pub(crate) fn auth_error(why: AuthOpError) -> ApiError {
     match why {
-        AuthRefusal::RootUserMissing => Fault::RootUserMissing,
-        AuthRefusal::RootRoleMissing => Fault::RootRoleMissing,
-        AuthRefusal::UserExists => Fault::UserExists,
-        AuthRefusal::UserEmpty => Fault::UserEmpty,
-        AuthRefusal::UserNotFound => Fault::UserNotFound,
-        AuthRefusal::RoleExists => Fault::RoleExists,
-        AuthRefusal::RoleNotFound => Fault::RoleNotFound,
-        AuthRefusal::RoleEmpty => Fault::RoleEmpty,
-        AuthRefusal::RoleNotGranted => Fault::RoleNotGranted,
-        AuthRefusal::PermissionNotGranted => Fault::PermissionNotGranted,
-        AuthRefusal::InvalidManagement => Fault::InvalidAuthManagement,
-        AuthRefusal::NotEnabled => Fault::AuthNotEnabled,
-        AuthRefusal::Failed => Fault::AuthFailed,
-        AuthRefusal::OldRevision => Fault::AuthOldRevision,
-        AuthRefusal::Denied => Fault::PermissionDenied,
-        AuthRefusal::TooMany => Fault::TooManyUsers,
+        AuthOpError::RootUserMissing => ApiError::RootUserMissing,
+        AuthOpError::RootRoleMissing => ApiError::RootRoleMissing,
+        AuthOpError::UserExists => ApiError::UserExists,
+        AuthOpError::UserEmpty => ApiError::UserEmpty,
+        AuthOpError::UserNotFound => ApiError::UserNotFound,
+        AuthOpError::RoleExists => ApiError::RoleExists,
+        AuthOpError::RoleNotFound => ApiError::RoleNotFound,
+        AuthOpError::RoleEmpty => ApiError::RoleEmpty,
+        AuthOpError::RoleNotGranted => ApiError::RoleNotGranted,
+        AuthOpError::PermissionNotGranted => ApiError::PermissionNotGranted,
+        AuthOpError::InvalidManagement => ApiError::InvalidAuthManagement,
+        AuthOpError::NotEnabled => ApiError::AuthNotEnabled,
+        AuthOpError::Failed => ApiError::AuthFailed,
+        AuthOpError::OldRevision => ApiError::AuthOldRevision,
+        AuthOpError::Denied => ApiError::PermissionDenied,
+        AuthOpError::TooMany => ApiError::TooManyUsers,
     }
 }

@@ -8,7 +8,7 @@ use std::hash::Hash;
 /// Items by who has queued them.
 pub(crate) struct FairQueue<K, T> {
     /// The items of everybody who has any.
-    lines: HashMap<K, VecDeque<T>>,
+    queues: HashMap<K, VecDeque<T>>,
     /// Who is served next.
     order: VecDeque<K>,
     count: usize,
@@ -17,33 +17,33 @@ pub(crate) struct FairQueue<K, T> {
 
 /// Somebody has used up his places.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Full;
+pub(crate) struct QueueFull;
 
 impl<K: Clone + Eq + Hash, T> FairQueue<K, T> {
     pub(crate) fn new(count_max: usize) -> Self {
-        Self { lines: HashMap::new(), order: VecDeque::new(), count: 0, count_max }
+        Self { queues: HashMap::new(), order: VecDeque::new(), count: 0, count_max }
     }
 
-    pub(crate) fn push(&mut self, who: K, item: T) -> Result<(), Full> {
-        let own = self.lines.get(&who).map_or(0, VecDeque::len);
+    pub(crate) fn push(&mut self, who: K, item: T) -> Result<(), QueueFull> {
+        let own = self.queues.get(&who).map_or(0, VecDeque::len);
         if own >= self.count_max.saturating_sub(self.count) {
-            return Err(Full);
+            return Err(QueueFull);
         }
         if own == 0 {
             self.order.push_back(who.clone());
         }
-        self.lines.entry(who).or_default().push_back(item);
+        self.queues.entry(who).or_default().push_back(item);
         self.count += 1;
         Ok(())
     }
 
     pub(crate) fn pop(&mut self) -> Option<T> {
         let who = self.order.pop_front()?;
-        let line = self.lines.get_mut(&who)?;
+        let line = self.queues.get_mut(&who)?;
         let item = line.pop_front()?;
         self.count -= 1;
         if line.is_empty() {
-            self.lines.remove(&who);
+            self.queues.remove(&who);
         } else {
             self.order.push_back(who);
         }
@@ -56,13 +56,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_crowd_takes_half_and_waits_its_turn() {
+    fn flooding_key_gets_half_and_keys_are_served_in_turn() {
         let mut turns = FairQueue::new(8);
         let entered = (0..20).filter(|number| turns.push('a', *number).is_ok()).count();
         assert_eq!(entered, 4);
         assert_eq!(
             [turns.push('b', 100), turns.push('b', 101), turns.push('b', 102)],
-            [Ok(()), Ok(()), Err(Full)]
+            [Ok(()), Ok(()), Err(QueueFull)]
         );
         assert_eq!(turns.push('c', 200), Ok(()));
         let served: Vec<i32> = std::iter::from_fn(|| turns.pop()).collect();

@@ -47,12 +47,12 @@ pub const PASSWORD_BYTES_MAX: usize = 72;
 const NICENESS: i32 = 3;
 
 /// A keyed digest of a stored hash and a password.
-type Tag = [u8; 32];
+type CacheKey = [u8; 32];
 
 /// Too many passwords are waiting already.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("too many passwords are being hashed or compared")]
-pub struct Busy;
+pub struct BusyError;
 
 /// An attempt to log in.
 #[derive(Clone, Debug)]
@@ -67,58 +67,58 @@ pub struct Login {
 
 /// Hashes and compares passwords.
 pub struct Passwords {
-    desk: Arc<Desk>,
+    hash_queue: Arc<HashQueue>,
     threads: AtomicUsize,
     threads_max: usize,
-    key: Tag,
+    key: CacheKey,
 }
 
 /// What requests share with the threads.
-struct Desk {
-    state: Mutex<State>,
+struct HashQueue {
+    state: Mutex<QueueState>,
     changed: Condvar,
 }
 
 enum Job {
     Hash { password: Secret, cost: u32, reply: oneshot::Sender<String> },
-    Verify { password: Secret, hash: Arc<str>, tag: Tag },
+    Verify { password: Secret, hash: Arc<str>, tag: CacheKey },
 }
 
 /// The queue, the cached comparisons, and the requests that wait for a result.
-struct State {
+struct QueueState {
     queue: FairQueue<Option<IpAddr>, Job>,
-    verified: Verified,
-    waiting: HashMap<Tag, Vec<Waiting>>,
+    verified: VerifiedCache,
+    waiting: HashMap<CacheKey, Vec<Waiter>>,
     waiting_by_address: HashMap<Option<IpAddr>, usize>,
     waiting_count: usize,
     stopped: bool,
 }
 
-struct Waiting {
+struct Waiter {
     address: Option<IpAddr>,
     reply: oneshot::Sender<bool>,
 }
 
 /// Digests of credentials that matched, in two halves by age.
 #[derive(Default)]
-struct Verified {
-    young: HashSet<Tag>,
-    old: HashSet<Tag>,
+struct VerifiedCache {
+    young: HashSet<CacheKey>,
+    old: HashSet<CacheKey>,
 }
 
 impl Passwords {
     /// Uses up to `threads_max` threads, started on demand, and a queue of up to `queue_max` jobs.
     pub fn new(threads_max: usize, queue_max: usize) -> Self {
-        let state = State {
+        let state = QueueState {
             queue: FairQueue::new(queue_max),
-            verified: Verified::default(),
+            verified: VerifiedCache::default(),
             waiting: HashMap::new(),
             waiting_by_address: HashMap::new(),
             waiting_count: 0,
             stopped: false,
         };
         Self {
-            desk: Arc::new(Desk { state: Mutex::new(state), changed: Condvar::new() }),
+            hash_queue: Arc::new(HashQueue { state: Mutex::new(state), changed: Condvar::new() }),
             threads: AtomicUsize::new(0),
             threads_max,
             key: rand::random(),
@@ -126,61 +126,61 @@ impl Passwords {
     }
 
     /// Returns the hash under which a password is stored. The work is two to the power of `cost`.
-    pub async fn hash(&self, password: Secret, cost: u32) -> Result<String, Busy> {
+    pub async fn hash(&self, password: Secret, cost: u32) -> Result<String, BusyError> {
         let (reply, hash) = oneshot::channel();
-        self.submit(&mut self.desk.state.lock(), None, Job::Hash { password, cost, reply })?;
-        hash.await.map_err(|_| Busy)
+        self.submit(&mut self.hash_queue.state.lock(), None, Job::Hash { password, cost, reply })?;
+        hash.await.map_err(|_| BusyError)
     }
 
     /// Whether the password belongs to `stored_hash`. An invalid hash matches no password.
-    pub async fn verify(&self, login: &Login, stored_hash: Arc<str>) -> Result<bool, Busy> {
+    pub async fn verify(&self, login: &Login, stored_hash: Arc<str>) -> Result<bool, BusyError> {
         let password = login.password.expose();
         let password = password.get(..PASSWORD_BYTES_MAX).unwrap_or(password);
-        let tag = self.tag(&login.name, password, &stored_hash);
+        let tag = self.cache_key(&login.name, password, &stored_hash);
         let answer = {
-            let mut state = self.desk.state.lock();
+            let mut state = self.hash_queue.state.lock();
             if state.verified.contains(&tag) {
                 return Ok(true);
             }
             let own = state.waiting_by_address.get(&login.address).copied().unwrap_or_default();
             if own >= WAITING_MAX - state.waiting_count {
-                return Err(Busy);
+                return Err(BusyError);
             }
             // If the same comparison is already running, wait for its result.
             if !state.waiting.contains_key(&tag) {
                 let password = Secret::new(password);
                 self.submit(&mut state, login.address, Job::Verify { password, hash: stored_hash, tag })?;
             }
-            state.wait_for(tag, login.address)
+            state.add_waiter(tag, login.address)
         };
-        answer.await.map_err(|_| Busy)
+        answer.await.map_err(|_| BusyError)
     }
 
     /// Takes as long as for an existing user, so that the response time does not reveal which users exist.
-    pub async fn verify_for_nobody(&self, login: &Login, cost: u32) -> Result<(), Busy> {
+    pub async fn verify_unknown_user(&self, login: &Login, cost: u32) -> Result<(), BusyError> {
         // The hash of an unknown password.
         const SALT_AND_HASH: &str = "XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.xU1qD4aFDcga";
         self.verify(login, format!("$2a${cost:02}${SALT_AND_HASH}").into()).await.map(drop)
     }
 
-    fn submit(&self, state: &mut State, address: Option<IpAddr>, job: Job) -> Result<(), Busy> {
-        self.staff();
+    fn submit(&self, state: &mut QueueState, address: Option<IpAddr>, job: Job) -> Result<(), BusyError> {
+        self.spawn_thread();
         if self.threads.load(Ordering::Relaxed) == 0 {
-            return Err(Busy);
+            return Err(BusyError);
         }
-        state.queue.push(address, job).map_err(|_| Busy)?;
-        self.desk.changed.notify_one();
+        state.queue.push(address, job).map_err(|_| BusyError)?;
+        self.hash_queue.changed.notify_one();
         Ok(())
     }
 
     /// Starts another thread, up to the maximum.
-    fn staff(&self) {
+    fn spawn_thread(&self) {
         let more = |count| (count < self.threads_max).then_some(count + 1);
         if self.threads.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_err() {
             return;
         }
-        let desk = Arc::clone(&self.desk);
-        let begun = Builder::new().name("passwords".to_owned()).spawn(move || work(&desk));
+        let desk = Arc::clone(&self.hash_queue);
+        let begun = Builder::new().name("passwords".to_owned()).spawn(move || run_jobs(&desk));
         if let Err(error) = begun {
             self.threads.fetch_sub(1, Ordering::Relaxed);
             tracing::warn!(%error, "cannot start a thread for passwords");
@@ -189,7 +189,7 @@ impl Passwords {
 
     /// Depends on the name, since two requests that share a comparison are answered together. That would reveal whether
     /// both users do not exist.
-    fn tag(&self, name: &str, password: &[u8], hash: &str) -> Tag {
+    fn cache_key(&self, name: &str, password: &[u8], hash: &str) -> CacheKey {
         let mut digest = Hmac::<Sha256>::new_from_slice(&self.key).expect("any key length is valid");
         for part in [hash.as_bytes(), name.as_bytes()] {
             digest.update(&(part.len() as u64).to_be_bytes());
@@ -202,17 +202,17 @@ impl Passwords {
 
 impl Drop for Passwords {
     fn drop(&mut self) {
-        self.desk.state.lock().stopped = true;
-        self.desk.changed.notify_all();
+        self.hash_queue.state.lock().stopped = true;
+        self.hash_queue.changed.notify_all();
     }
 }
 
-fn work(desk: &Desk) {
+fn run_jobs(desk: &HashQueue) {
     // On Linux, this only applies to the current thread.
     if let Err(error) = rustix::process::setpriority_process(None, NICENESS) {
         tracing::debug!(%error, "the threads for passwords run at normal priority");
     }
-    while let Some(job) = desk.next() {
+    while let Some(job) = desk.next_job() {
         match job {
             // The client may be gone.
             Job::Hash { reply, .. } if reply.is_closed() => {}
@@ -223,15 +223,15 @@ fn work(desk: &Desk) {
             Job::Verify { password, hash, tag } => {
                 // This compares in constant time.
                 let matches = bcrypt::verify(password.expose(), &hash).unwrap_or(false);
-                desk.state.lock().settle(&tag, matches);
+                desk.state.lock().notify_waiters(&tag, matches);
             }
         }
     }
 }
 
-impl Desk {
+impl HashQueue {
     /// Waits for the next job; `None` if there will be none.
-    fn next(&self) -> Option<Job> {
+    fn next_job(&self) -> Option<Job> {
         let mut state = self.state.lock();
         loop {
             if state.stopped {
@@ -245,22 +245,22 @@ impl Desk {
     }
 }
 
-impl State {
-    fn wait_for(&mut self, tag: Tag, address: Option<IpAddr>) -> oneshot::Receiver<bool> {
+impl QueueState {
+    fn add_waiter(&mut self, tag: CacheKey, address: Option<IpAddr>) -> oneshot::Receiver<bool> {
         let (reply, answer) = oneshot::channel();
-        self.waiting.entry(tag).or_default().push(Waiting { address, reply });
+        self.waiting.entry(tag).or_default().push(Waiter { address, reply });
         *self.waiting_by_address.entry(address).or_default() += 1;
         self.waiting_count += 1;
         answer
     }
 
-    fn settle(&mut self, tag: &Tag, matches: bool) {
+    fn notify_waiters(&mut self, tag: &CacheKey, matches: bool) {
         if matches {
             self.verified.insert(*tag);
         }
         let waiting = self.waiting.remove(tag).unwrap_or_default();
         self.waiting_count -= waiting.len();
-        for Waiting { address, reply } in waiting {
+        for Waiter { address, reply } in waiting {
             if let Entry::Occupied(mut count) = self.waiting_by_address.entry(address) {
                 *count.get_mut() -= 1;
                 if *count.get() == 0 {
@@ -272,12 +272,12 @@ impl State {
     }
 }
 
-impl Verified {
-    fn contains(&self, tag: &Tag) -> bool {
+impl VerifiedCache {
+    fn contains(&self, tag: &CacheKey) -> bool {
         self.young.contains(tag) || self.old.contains(tag)
     }
 
-    fn insert(&mut self, tag: Tag) {
+    fn insert(&mut self, tag: CacheKey) {
         if self.young.len() >= VERIFIED_MAX / 2 {
             self.old = std::mem::take(&mut self.young);
         }
@@ -291,23 +291,23 @@ mod tests {
     use super::*;
 
     // The lowest possible cost.
-    const CHEAP: u32 = 4;
+    const MIN_COST: u32 = 4;
 
     fn login(password: &str) -> Login {
         Login { name: "ana".to_owned(), password: Secret::new(password), address: None }
     }
 
     #[tokio::test]
-    async fn a_hash_is_of_its_password_alone() {
+    async fn hash_matches_only_its_password() {
         let passwords = Passwords::new(1, 8);
-        let hash = passwords.hash(Secret::new("open"), CHEAP).await.expect("not busy");
+        let hash = passwords.hash(Secret::new("open"), MIN_COST).await.expect("not busy");
         assert!(hash.starts_with("$2a$04$"), "{hash}");
         let hash: Arc<str> = hash.into();
         for _ in 0..2 {
             assert_eq!(passwords.verify(&login("open"), Arc::clone(&hash)).await, Ok(true));
             assert_eq!(passwords.verify(&login("Open"), Arc::clone(&hash)).await, Ok(false));
         }
-        let again = passwords.hash(Secret::new("open"), CHEAP).await.expect("not busy");
+        let again = passwords.hash(Secret::new("open"), MIN_COST).await.expect("not busy");
         assert_ne!(*again, *hash, "every hash has its own salt");
         assert_eq!(passwords.verify(&login("open"), "no hash".into()).await, Ok(false));
         // Created by Go's bcrypt.
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_matched_once_is_not_computed_again() {
+    async fn successful_verification_is_cached() {
         let passwords = Passwords::new(1, 8);
         let hash: Arc<str> = passwords.hash(Secret::new("open"), COST).await.expect("not busy").into();
         assert_eq!(passwords.verify(&login("open"), Arc::clone(&hash)).await, Ok(true));
@@ -328,9 +328,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn those_who_ask_the_same_at_once_share_one_answer() {
+    async fn concurrent_identical_logins_share_one_comparison() {
         let passwords = Arc::new(Passwords::new(1, 1));
-        let hash: Arc<str> = bcrypt::hash("open", CHEAP).expect("a hash").into();
+        let hash: Arc<str> = bcrypt::hash("open", MIN_COST).expect("a hash").into();
         let ask = |_| {
             let (passwords, hash) = (Arc::clone(&passwords), Arc::clone(&hash));
             tokio::spawn(async move { passwords.verify(&login("open"), hash).await })
@@ -339,24 +339,24 @@ mod tests {
         for answer in asked {
             assert_eq!(answer.await.expect("no panic"), Ok(true));
         }
-        assert_eq!(passwords.desk.state.lock().waiting_count, 0);
+        assert_eq!(passwords.hash_queue.state.lock().waiting_count, 0);
     }
 
     /// Otherwise, a request for a known name would be answered later than one for an unknown name.
     #[tokio::test]
-    async fn names_do_not_share_a_comparison() {
+    async fn different_users_do_not_share_a_comparison() {
         let passwords = Passwords::new(1, 8);
         let other = Login { name: "ben".to_owned(), ..login("open") };
-        let hash: Arc<str> = bcrypt::hash("open", CHEAP).expect("a hash").into();
+        let hash: Arc<str> = bcrypt::hash("open", MIN_COST).expect("a hash").into();
         assert_eq!(passwords.verify(&login("open"), Arc::clone(&hash)).await, Ok(true));
-        assert_ne!(passwords.tag("ana", b"open", &hash), passwords.tag("ben", b"open", &hash));
+        assert_ne!(passwords.cache_key("ana", b"open", &hash), passwords.cache_key("ben", b"open", &hash));
         assert_eq!(passwords.verify(&other, hash).await, Ok(true));
     }
 
     #[tokio::test]
-    async fn an_address_that_floods_does_not_keep_others_out() {
+    async fn flooding_address_does_not_block_other_logins() {
         let passwords = Arc::new(Passwords::new(1, 8));
-        let hash: Arc<str> = bcrypt::hash("open", CHEAP).expect("a hash").into();
+        let hash: Arc<str> = bcrypt::hash("open", MIN_COST).expect("a hash").into();
         let slow: Arc<str> = bcrypt::hash("open", COST).expect("a hash").into();
         let flood = |number: usize| {
             let (passwords, hash) = (Arc::clone(&passwords), Arc::clone(&slow));
@@ -369,13 +369,13 @@ mod tests {
         assert_eq!(passwords.verify(&login("open"), hash).await, Ok(true));
         let mut refused = 0;
         for answer in asked {
-            refused += usize::from(answer.await.expect("no panic") == Err(Busy));
+            refused += usize::from(answer.await.expect("no panic") == Err(BusyError));
         }
         assert!(refused > 0);
     }
 
     #[tokio::test]
-    async fn a_full_queue_refuses_at_once() {
+    async fn full_hash_queue_refuses_immediately() {
         let passwords = Arc::new(Passwords::new(1, 1));
         let hash = |number: usize| {
             let passwords = Arc::clone(&passwords);
@@ -384,18 +384,18 @@ mod tests {
         let asked: Vec<_> = (0..50).map(hash).collect();
         let mut refused = 0;
         for answer in asked {
-            refused += usize::from(answer.await.expect("no panic") == Err(Busy));
+            refused += usize::from(answer.await.expect("no panic") == Err(BusyError));
         }
         // One is being hashed and one is queued; a few more get in when the first ones are done.
         assert!((40..50).contains(&refused), "{refused}");
-        assert!(passwords.hash(Secret::new("later"), CHEAP).await.is_ok(), "it works again afterwards");
+        assert!(passwords.hash(Secret::new("later"), MIN_COST).await.is_ok(), "it works again afterwards");
     }
 
     #[test]
-    fn the_oldest_credentials_are_forgotten() {
-        let mut verified = Verified::default();
-        let tag = |number: usize| -> Tag {
-            let mut tag = Tag::default();
+    fn verified_cache_evicts_oldest_entries() {
+        let mut verified = VerifiedCache::default();
+        let tag = |number: usize| -> CacheKey {
+            let mut tag = CacheKey::default();
             tag[..8].copy_from_slice(&number.to_be_bytes());
             tag
         };

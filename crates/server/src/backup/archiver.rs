@@ -16,20 +16,20 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use apply::Position;
-use chronicle::{Entry, Head, Writer, last_entry, log_files};
+use chronicle::{Entry, FileHeader, Writer, last_entry, log_files};
 use consensus::{Mailbox, commands_in};
-use stdx::{Clock, chain};
+use stdx::{Clock, error_chain};
 use telemetry::{Counter, Gauge, Registry};
 use types::{ClusterId, HistoryId, Index, MemberId, Term};
 use wal::{ReadError, WalReader};
 
-use crate::backup::owner::Owner;
-use crate::backup::schedule::Signals;
+use crate::backup::owner::BackupOwner;
+use crate::backup::schedule::BackupSignals;
 use crate::node::Node;
-use crate::tasks::disk_monitor::spare_bytes;
+use crate::tasks::disk_monitor::backup_free_bytes;
 
 /// How often new entries are archived.
-const ROUND: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How much is written at once, in bytes of log.
@@ -40,13 +40,13 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 /// Writes the archive.
 pub(crate) struct Archiver {
     pub(crate) core: Arc<Node>,
-    pub(crate) log: WalReader,
+    pub(crate) wal: WalReader,
     pub(crate) folder: PathBuf,
     pub(crate) cluster: ClusterId,
     pub(crate) member: MemberId,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) metrics: ArchiverMetrics,
-    pub(crate) signals: Arc<Signals>,
+    pub(crate) signals: Arc<BackupSignals>,
 }
 
 /// The metrics of the archive.
@@ -76,12 +76,12 @@ impl ArchiverMetrics {
 }
 
 /// The current state of the archive.
-struct Work<'a> {
+struct ArchiveState<'a> {
     archiver: &'a Archiver,
     // `None` until the directory has been read.
     next: Option<Index>,
     // The owner whose files were read for that.
-    owner: Option<Owner>,
+    owner: Option<BackupOwner>,
     writer: Option<(HistoryId, Writer)>,
     // The number of snapshots when the file was started.
     saved: u64,
@@ -90,19 +90,19 @@ struct Work<'a> {
 impl Archiver {
     /// Runs until `stop` is closed. Nothing is ever sent to it.
     pub(crate) fn run(&self, stop: &Mailbox<()>) {
-        let mut work = Work { archiver: self, next: None, owner: None, writer: None, saved: 0 };
+        let mut work = ArchiveState { archiver: self, next: None, owner: None, writer: None, saved: 0 };
         let mut nothing = Vec::new();
         let mut next = Instant::now();
         while stop.take(&mut nothing, Some(next)) {
-            let pause = work.round_and_tell();
+            let pause = work.archive_and_log();
             next = Instant::now() + pause;
         }
         // Archives what was applied since the last round.
-        work.round_and_tell();
+        work.archive_and_log();
     }
 
     /// Returns the last archived entry of this member, and its term if the entry itself is readable.
-    fn last_archived(&self, owner: Owner) -> Result<Option<(Index, Option<Term>)>, String> {
+    fn last_archived(&self, owner: BackupOwner) -> Result<Option<(Index, Option<Term>)>, String> {
         let failed = |error: io::Error| format!("{}: {error}", self.folder.display());
         DirBuilder::new().recursive(true).mode(0o700).create(&self.folder).map_err(failed)?;
         let files = log_files(&self.folder).map_err(failed)?;
@@ -111,17 +111,17 @@ impl Archiver {
     }
 }
 
-impl Work<'_> {
+impl ArchiveState<'_> {
     /// Runs a round and reports failures. Returns the pause before the next round.
-    fn round_and_tell(&mut self) -> Duration {
+    fn archive_and_log(&mut self) -> Duration {
         let Archiver { core, metrics, folder, signals, .. } = self.archiver;
         let applied_bytes = core.shared.applied_bytes();
-        let round = self.round();
-        signals.placed.store(true, Ordering::Release);
+        let round = self.archive_applied();
+        signals.archive_positioned.store(true, Ordering::Release);
         match round {
             Ok(()) => {
                 core.shared.set_archived_bytes(applied_bytes);
-                ROUND
+                POLL_INTERVAL
             }
             Err(reason) => {
                 metrics.failed.increment(1);
@@ -135,35 +135,36 @@ impl Work<'_> {
         }
     }
 
-    fn round(&mut self) -> Result<(), String> {
-        let Archiver { core, log, clock, metrics, member, .. } = self.archiver;
+    fn archive_applied(&mut self) -> Result<(), String> {
+        let Archiver { core, wal, clock, metrics, member, .. } = self.archiver;
         let store = Arc::clone(&core.state.load().store);
-        let position = Position::load(&store).map_err(|error| chain(&error))?;
+        let position = Position::load(&store).map_err(|error| error_chain(&error))?;
         // Read afterwards, so that it knows the id of all these entries.
-        let owner = Owner::load(&store, *member, core.provisional_history).map_err(|error| chain(&error))?;
+        let owner = BackupOwner::load(&store, *member, core.provisional_history)
+            .map_err(|error| error_chain(&error))?;
         drop(store);
         // Read afterwards, so that nothing is archived with a time before it was applied.
         let wall_ns = clock.wall_ns();
         let applied = position.unwrap_or_default();
-        if log.term(applied.index.0) != Some(applied.term.0) {
+        if wal.term(applied.index.0) != Some(applied.term.0) {
             // A snapshot was installed, and the log still has the old entries, which may never have been committed.
             return Ok(());
         }
         let mut next = match self.next {
             Some(next) if self.owner == Some(owner) => next,
-            _ => self.begin(owner)?,
+            _ => self.resume(owner)?,
         };
         self.owner = Some(owner);
-        let end = applied.index.0.min(log.last_index());
+        let end = applied.index.0.min(wal.last_index());
         while next.0 <= end {
             let (history, last) = owner.id_of_entries(next, Index(end));
-            let read = match log.entries(next.0, last.0 + 1, CHUNK_BYTES_MAX) {
+            let read = match wal.entries(next.0, last.0 + 1, CHUNK_BYTES_MAX) {
                 Ok(read) => read,
                 Err(ReadError::Released { .. }) => {
-                    self.begin_anew("the next entry is no longer in the log");
+                    self.restart_with_snapshot("the next entry is no longer in the log");
                     return Ok(());
                 }
-                Err(error) => return Err(chain(&error)),
+                Err(error) => return Err(error_chain(&error)),
             };
             let entry = |read: wal::Entry| Entry {
                 index: Index(read.index),
@@ -171,7 +172,7 @@ impl Work<'_> {
                 data: commands_in(read),
             };
             let entries: Vec<Entry> = read.into_iter().map(entry).collect();
-            self.write(wall_ns, history, next, &entries)?;
+            self.write_entries(wall_ns, history, next, &entries)?;
             next = Index(next.0 + entries.len() as u64);
             self.next = Some(next);
             core.shared.set_archived(Index(next.0 - 1));
@@ -183,10 +184,10 @@ impl Work<'_> {
     }
 
     /// Continues after the last archived entry, if that belongs to this log.
-    fn begin(&mut self, owner: Owner) -> Result<Index, String> {
-        let log = &self.archiver.log;
+    fn resume(&mut self, owner: BackupOwner) -> Result<Index, String> {
+        let log = &self.archiver.wal;
         let Some((last, term)) = self.archiver.last_archived(owner)? else {
-            return Ok(self.next.unwrap_or_else(|| self.begin_anew("there was no archive")));
+            return Ok(self.next.unwrap_or_else(|| self.restart_with_snapshot("there was no archive")));
         };
         let is_other = term.zip(log.term(last.0)).is_some_and(|(archived, known)| archived.0 != known);
         if last.0 > log.last_index() || is_other {
@@ -202,7 +203,7 @@ impl Work<'_> {
     }
 
     /// Continues with what is applied from now on, and requests a snapshot.
-    fn begin_anew(&mut self, reason: &str) -> Index {
+    fn restart_with_snapshot(&mut self, reason: &str) -> Index {
         let Archiver { core, signals, metrics, .. } = self.archiver;
         let applied = core.shared.applied();
         if self.next.is_some() {
@@ -216,7 +217,7 @@ impl Work<'_> {
         next
     }
 
-    fn write(
+    fn write_entries(
         &mut self,
         wall_ns: i64,
         history: HistoryId,
@@ -224,7 +225,7 @@ impl Work<'_> {
         entries: &[Entry],
     ) -> Result<(), String> {
         let Archiver { folder, cluster, member, signals, .. } = self.archiver;
-        if spare_bytes(folder).is_ok_and(|spare| spare == 0) {
+        if backup_free_bytes(folder).is_ok_and(|spare| spare == 0) {
             return Err("no space left on device".to_owned());
         }
         let saved = signals.saved.load(Ordering::Relaxed);
@@ -236,10 +237,12 @@ impl Work<'_> {
         let failed = |error: io::Error| error.to_string();
         let mut writer = match writer {
             Some((_, writer)) => writer,
-            None => {
-                Writer::create_in_history(folder, history, Head { cluster: *cluster, member: *member, first })
-                    .map_err(failed)?
-            }
+            None => Writer::create_in_history(
+                folder,
+                history,
+                FileHeader { cluster: *cluster, member: *member, first },
+            )
+            .map_err(failed)?,
         };
         writer.append(wall_ns, entries).map_err(failed)?;
         (self.writer, self.saved) = (Some((history, writer)), saved);

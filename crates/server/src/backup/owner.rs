@@ -11,7 +11,7 @@ use types::{History, HistoryId, Index, MemberId};
 
 /// A member at one point of its history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Owner {
+pub(crate) struct BackupOwner {
     pub(crate) member: MemberId,
     pub(crate) history: History,
     provisional: HistoryId,
@@ -24,13 +24,13 @@ pub(crate) fn provisional_id(salt: u64) -> HistoryId {
 }
 
 /// The history of the data in `store`.
-pub(crate) fn history_of(store: &Store, provisional: HistoryId) -> Result<History, StoreError> {
+pub(crate) fn load_history(store: &Store, provisional: HistoryId) -> Result<History, StoreError> {
     Ok(apply::history(store)?.unwrap_or(History::provisional(provisional)))
 }
 
-impl Owner {
+impl BackupOwner {
     pub(crate) fn load(store: &Store, member: MemberId, provisional: HistoryId) -> Result<Self, StoreError> {
-        Ok(Self { member, history: history_of(store, provisional)?, provisional })
+        Ok(Self { member, history: load_history(store, provisional)?, provisional })
     }
 
     /// Whether a file with these ids in its name is this member's own.

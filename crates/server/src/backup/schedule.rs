@@ -4,7 +4,7 @@
 //! a snapshot for an operator does. Failures are logged and counted, and it tries again.
 //!
 //! INVARIANT: a snapshot with its final name is complete and durable.
-//! INVARIANT: files of other histories are never deleted, not even to make room: see [`Owner`].
+//! INVARIANT: files of other histories are never deleted, not even to make room: see [`BackupOwner`].
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -16,18 +16,18 @@ use std::time::{Duration, Instant};
 
 use chronicle::{SnapshotFile, log_files, snapshot_files, sync_folder};
 use consensus::Mailbox;
-use stdx::{Clock, chain};
+use stdx::{Clock, error_chain};
 use telemetry::{Buckets, Counter, Gauge, Histogram, Registry};
 use types::{ClusterId, HistoryId, Index, MemberId};
 
-use crate::backup::owner::Owner;
+use crate::backup::owner::BackupOwner;
 use crate::backup::snapshot;
-use crate::config::Backups;
+use crate::config::BackupConfig;
 use crate::node::Node;
-use crate::tasks::disk_monitor::spare_bytes;
+use crate::tasks::disk_monitor::backup_free_bytes;
 
 /// How often it is checked whether a snapshot is due.
-const ROUND: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a single member waits for its history's id, which takes moments, rather than write its first snapshot twice.
@@ -39,15 +39,15 @@ const KEPT_MIN: usize = 2;
 /// The size of a single write, in bytes.
 const WRITE_BYTES: usize = 1 << 20;
 /// Where the database files are linked to meanwhile, next to those of snapshots for operators.
-const COPY: &str = "by-itself.operator";
+const CHECKPOINT_DIR: &str = "by-itself.operator";
 
 /// Signals between the automatic snapshots and the archive.
 #[derive(Default)]
-pub(crate) struct Signals {
+pub(crate) struct BackupSignals {
     /// The archive starts again, and needs a new snapshot.
     pub(crate) base_wanted: AtomicBool,
     /// It is known where the archive starts, or that it cannot be written.
-    pub(crate) placed: AtomicBool,
+    pub(crate) archive_positioned: AtomicBool,
     /// The number of snapshots that were written since the start.
     pub(crate) saved: AtomicU64,
 }
@@ -56,15 +56,15 @@ pub(crate) struct Signals {
 pub(crate) struct SnapshotWriter {
     pub(crate) core: Arc<Node>,
     /// The directory to which files can be linked.
-    pub(crate) snap: PathBuf,
-    pub(crate) backups: Backups,
+    pub(crate) snap_dir: PathBuf,
+    pub(crate) backups: BackupConfig,
     pub(crate) cluster: ClusterId,
     pub(crate) member: MemberId,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) metrics: SnapshotWriterMetrics,
-    pub(crate) signals: Arc<Signals>,
+    pub(crate) signals: Arc<BackupSignals>,
     /// Old snapshots were deleted for the next one, which is not written yet.
-    pub(crate) has_made_room: AtomicBool,
+    pub(crate) has_pruned_for_space: AtomicBool,
 }
 
 /// The metrics of automatic snapshots.
@@ -99,7 +99,7 @@ impl SnapshotWriterMetrics {
                 "kvorum_snapshot_save_duration_seconds",
                 "How long it took to write an automatic snapshot.",
                 &[],
-                Buckets::WALK,
+                Buckets::FULL_SCAN,
             ),
         }
     }
@@ -121,7 +121,7 @@ impl SnapshotWriter {
         let mut next = Instant::now();
         let mut last = LastSnapshot::default();
         while stop.take(&mut nothing, Some(next)) {
-            let round = self.round(&mut last);
+            let round = self.save_if_due(&mut last);
             if let Err(reason) = &round {
                 self.metrics.failed.increment(1);
                 tracing::error!(
@@ -129,37 +129,38 @@ impl SnapshotWriter {
                     "cannot write an automatic snapshot; existing ones are kept"
                 );
             }
-            next = Instant::now() + if round.is_ok() { ROUND } else { RETRY_INTERVAL };
+            next = Instant::now() + if round.is_ok() { POLL_INTERVAL } else { RETRY_INTERVAL };
         }
     }
 
-    fn round(&self, last: &mut LastSnapshot) -> Result<(), String> {
+    fn save_if_due(&self, last: &mut LastSnapshot) -> Result<(), String> {
         let shared = &self.core.shared;
         // A joining member has no data yet, and the data of a corrupt one is not worth keeping.
         if shared.applied() == Index(0) || shared.is_corrupt() {
             return Ok(());
         }
         // A snapshot from before the archive's first entry would be useless for the archive.
-        if self.backups.archive.is_some() && !self.signals.placed.load(Ordering::Acquire) {
+        if self.backups.archive.is_some() && !self.signals.archive_positioned.load(Ordering::Acquire) {
             return Ok(());
         }
         let owner = self.owner().map_err(|error| error.to_string())?;
         let is_alone = self.core.state.load().members.list().len() == 1;
-        if owner.history.is_provisional() && is_alone && shared.age() < HISTORY_WAIT_MAX {
+        if owner.history.is_provisional() && is_alone && shared.uptime() < HISTORY_WAIT_MAX {
             return Ok(());
         }
         if last.history != Some(owner.history.id) {
             *last = LastSnapshot { saved_at: None, history: Some(owner.history.id) };
-            self.remove_halves(owner);
+            self.remove_partial_files(owner);
             self.log_other_histories(owner);
         }
         let now = self.clock.now();
         let is_due = if let Some(at) = last.saved_at {
             now.saturating_duration_since(at) >= self.backups.every
         } else {
-            let own = self.own().map_err(|error| error.to_string())?;
-            let wall_s = self.seconds();
-            let newest = own.iter().rfind(|file| !is_ahead(file, wall_s) && file.history() == last.history);
+            let own = self.own_snapshots().map_err(|error| error.to_string())?;
+            let wall_s = self.now_s();
+            let newest =
+                own.iter().rfind(|file| !is_in_future(file, wall_s) && file.history() == last.history);
             newest.is_none_or(|file| wall_s.saturating_sub(file.seconds) >= self.backups.every.as_secs())
         };
         // If another snapshot is requested while this one is written, it is written next.
@@ -176,13 +177,13 @@ impl SnapshotWriter {
         self.prune(self.backups.keep).map_err(|error| format!("cannot remove old snapshots: {error}"))
     }
 
-    fn owner(&self) -> io::Result<Owner> {
-        Owner::load(&self.core.state.load().store, self.member, self.core.provisional_history)
+    fn owner(&self) -> io::Result<BackupOwner> {
+        BackupOwner::load(&self.core.state.load().store, self.member, self.core.provisional_history)
             .map_err(io::Error::other)
     }
 
     /// Tells the operator about snapshots with this member's id that only they can delete.
-    fn log_other_histories(&self, owner: Owner) {
+    fn log_other_histories(&self, owner: BackupOwner) {
         let mut files = snapshot_files(&self.backups.snapshots).unwrap_or_default();
         files.retain(|file| file.member == self.member && !owner.owns(file.member, file.history()));
         if let Some(newest) = files.iter().max_by_key(|file| file.seconds)
@@ -197,30 +198,30 @@ impl SnapshotWriter {
 
     /// The snapshots of this member and history, in the order in which they were created. Those from the future are from
     /// before the clock was corrected.
-    fn own(&self) -> io::Result<Vec<SnapshotFile>> {
+    fn own_snapshots(&self) -> io::Result<Vec<SnapshotFile>> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.backups.snapshots)?;
         let mut own = snapshot_files(&self.backups.snapshots)?;
         let owner = self.owner()?;
         own.retain(|file| owner.owns(file.member, file.history()));
-        let wall_s = self.seconds();
-        own.sort_by_key(|file| (!is_ahead(file, wall_s), file.seconds, file.index));
+        let wall_s = self.now_s();
+        own.sort_by_key(|file| (!is_in_future(file, wall_s), file.seconds, file.index));
         Ok(own)
     }
 
     fn save(&self) -> Result<(), String> {
         let began = Instant::now();
-        let copy = self.snap.join(COPY);
+        let copy = self.snap_dir.join(CHECKPOINT_DIR);
         // Left over from a failed attempt.
         let _left = fs::remove_dir_all(&copy);
         let replicated = self.core.state.load_full();
         // Also checked before the copy, which takes time.
-        self.excess(replicated.store.size_bytes())?;
+        self.count_to_prune(replicated.store.size_bytes())?;
         let ids = (self.cluster, self.member, self.core.provisional_history);
-        let copy = snapshot::make(&replicated, &self.core.write_space, copy, ids)?;
+        let copy = snapshot::copy_database(&replicated, &self.core.write_space, copy, ids)?;
         drop(replicated);
-        self.make_room(copy.bytes())?;
+        self.prune_for_space(copy.bytes())?;
         // Rounded up, so that the snapshot contains nothing from after this time.
-        let seconds = self.seconds() + 1;
+        let seconds = self.now_s() + 1;
         let (history, index) = (copy.history.id, copy.head.id.index);
         let path =
             SnapshotFile::path_in_history(&self.backups.snapshots, history, self.member, index, seconds);
@@ -230,7 +231,7 @@ impl SnapshotWriter {
             let mut options = OpenOptions::new();
             options.write(true).create(true).truncate(true).mode(0o600);
             let file = options.open(&draft).map_err(|error| error.to_string())?;
-            let buffer = io::BufWriter::with_capacity(WRITE_BYTES, Steady { file, unsynced: 0 });
+            let buffer = io::BufWriter::with_capacity(WRITE_BYTES, SyncingWriter { file, unsynced: 0 });
             let steady = copy.write_to(buffer)?.into_inner().map_err(|error| error.to_string())?;
             let bytes = steady.finish().map_err(|error| error.to_string())?;
             fs::rename(&draft, &path).map_err(|error| error.to_string())?;
@@ -238,7 +239,7 @@ impl SnapshotWriter {
             Ok(bytes)
         };
         let bytes = write().inspect_err(|_| drop(fs::remove_file(&draft)))?;
-        self.has_made_room.store(false, Ordering::Relaxed);
+        self.has_pruned_for_space.store(false, Ordering::Relaxed);
         self.metrics.saved.increment(1);
         self.metrics.last.set(seconds as f64);
         self.metrics.bytes.set(bytes as f64);
@@ -253,14 +254,14 @@ impl SnapshotWriter {
 
     /// The number of old snapshots that have to go, so that the next one fits. Fails instead of filling the disk, which may
     /// also contain the log.
-    fn excess(&self, bytes: u64) -> Result<usize, String> {
-        let spare = spare_bytes(&self.backups.snapshots).map_err(|error| error.to_string())?;
-        let own = self.own().map_err(|error| error.to_string())?;
+    fn count_to_prune(&self, bytes: u64) -> Result<usize, String> {
+        let spare = backup_free_bytes(&self.backups.snapshots).map_err(|error| error.to_string())?;
+        let own = self.own_snapshots().map_err(|error| error.to_string())?;
         let old = own.iter().take(own.len().saturating_sub(KEPT_MIN));
         let sizes = old.map(|file| fs::metadata(&file.path).map_or(0, |about| about.len()));
         let mut room = spare;
         let mut count = 0;
-        for size in sizes.take_while(|_| !self.has_made_room.load(Ordering::Relaxed)) {
+        for size in sizes.take_while(|_| !self.has_pruned_for_space.load(Ordering::Relaxed)) {
             if room >= bytes {
                 break;
             }
@@ -274,23 +275,23 @@ impl SnapshotWriter {
 
     /// Deletes old snapshots, if the next one does not fit otherwise. Only once: some file systems give the space back later,
     /// or not at all.
-    fn make_room(&self, bytes: u64) -> Result<(), String> {
-        let excess = self.excess(bytes)?;
+    fn prune_for_space(&self, bytes: u64) -> Result<(), String> {
+        let excess = self.count_to_prune(bytes)?;
         if excess == 0 {
             return Ok(());
         }
-        self.has_made_room.store(true, Ordering::Relaxed);
-        let own = self.own().map_err(|error| error.to_string())?;
+        self.has_pruned_for_space.store(true, Ordering::Relaxed);
+        let own = self.own_snapshots().map_err(|error| error.to_string())?;
         self.prune(own.len() - excess).map_err(|error| format!("cannot remove old snapshots: {error}"))?;
-        self.excess(bytes).map(drop)
+        self.count_to_prune(bytes).map(drop)
     }
 
     /// Deletes this member's snapshots except the newest ones, and archive files that end before the oldest of these.
     fn prune(&self, count: usize) -> io::Result<()> {
-        let mut own = self.own()?;
+        let mut own = self.own_snapshots()?;
         let kept = own.split_off(own.len().saturating_sub(count.max(1)));
         for file in own {
-            remove(&file.path)?;
+            remove_old_file(&file.path)?;
         }
         let oldest = kept.iter().min_by_key(|file| file.index);
         let (Some(folder), Some(oldest)) = (&self.backups.archive, oldest) else { return Ok(()) };
@@ -298,14 +299,14 @@ impl SnapshotWriter {
         logs.retain(|file| owner.owns(file.member, file.history()));
         for (file, next) in logs.iter().zip(logs.iter().skip(1)) {
             if next.first.0 <= oldest.index.0 + 1 {
-                remove(&file.path)?;
+                remove_old_file(&file.path)?;
             }
         }
         Ok(())
     }
 
     /// Deletes snapshots that were not finished before the last restart.
-    fn remove_halves(&self, owner: Owner) {
+    fn remove_partial_files(&self, owner: BackupOwner) {
         let Ok(entries) = fs::read_dir(&self.backups.snapshots) else { return };
         for entry in entries.flatten() {
             if entry.path().extension().is_some_and(|extension| extension == "tmp")
@@ -314,36 +315,36 @@ impl SnapshotWriter {
                 && let Err(error) = fs::remove_file(entry.path())
             {
                 tracing::warn!(
-                    path = %entry.path().display(), error = chain(&error),
+                    path = %entry.path().display(), error = error_chain(&error),
                     "cannot remove a partial snapshot"
                 );
             }
         }
     }
 
-    fn seconds(&self) -> u64 {
+    fn now_s(&self) -> u64 {
         u64::try_from(self.clock.wall_ns() / 1_000_000_000).unwrap_or(0)
     }
 }
 
 /// Whether a snapshot seems to be newer than now. Times are rounded up when it is saved.
-fn is_ahead(file: &SnapshotFile, wall_s: u64) -> bool {
+fn is_in_future(file: &SnapshotFile, wall_s: u64) -> bool {
     file.seconds > wall_s + 1
 }
 
-fn remove(path: &Path) -> io::Result<()> {
+fn remove_old_file(path: &Path) -> io::Result<()> {
     fs::remove_file(path)?;
     tracing::info!(path = %path.display(), "removed a file that is older than the snapshots to keep");
     Ok(())
 }
 
 /// A file that is synced regularly while it grows.
-struct Steady {
+struct SyncingWriter {
     file: File,
     unsynced: usize,
 }
 
-impl Steady {
+impl SyncingWriter {
     /// Syncs the file, and returns its length in bytes.
     fn finish(self) -> io::Result<u64> {
         self.file.sync_all()?;
@@ -351,7 +352,7 @@ impl Steady {
     }
 }
 
-impl Write for Steady {
+impl Write for SyncingWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let taken = self.file.write(bytes)?;
         self.unsynced += taken;

@@ -15,40 +15,40 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use admission::{Permit, Queue, Request};
-use api::{Fault, Header, Reply, SnapshotPiece, SnapshotStream};
+use api::{ApiError, Header, Reply, SnapshotChunk, SnapshotStream};
 use apply::Position;
 use async_trait::async_trait;
-use bolt::{Measured, Writer};
+use bolt::{FileLayout, Writer};
 use bytes::{Bytes, BytesMut};
 use sha2::{Digest, Sha256};
-use snap::{ArchiveFiles, ArchiveHead, SnapshotId};
-use stdx::chain;
+use snap::{ArchiveFiles, SnapshotHeader, SnapshotId};
+use stdx::error_chain;
 use store::{Options, Store};
 use telemetry::Histogram;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use types::{ClusterId, History, HistoryId, MemberId};
 
-use crate::backup::owner::history_of;
+use crate::backup::owner::load_history;
 use crate::node::Node;
 use crate::state::replicated::ReplicatedState;
 use crate::state::space::WriteSpace;
-use crate::tasks::disk_monitor::spare_bytes;
+use crate::tasks::disk_monitor::backup_free_bytes;
 
 /// The maximum size of a piece for the client, in bytes.
-const PIECE_BYTES_MAX: usize = 256 << 10;
+const CHUNK_BYTES_MAX: usize = 256 << 10;
 /// Pieces that wait for the client. When there are this many, reading pauses.
-const PIECES_MAX: usize = 4;
+const CHUNKS_QUEUED_MAX: usize = 4;
 
 /// Memory for reading a copy of the database, in bytes.
 const EXPORT_CACHE_BYTES: usize = 16 << 20;
 
 /// The number of the next snapshot's directory.
 #[derive(Default)]
-pub(crate) struct Exports {
+pub(crate) struct SnapshotExporter {
     next: AtomicU64,
 }
 
-impl Exports {
+impl SnapshotExporter {
     /// Starts a snapshot of the current state, whose links are made in `folder`.
     pub(crate) async fn start(
         &self,
@@ -56,21 +56,21 @@ impl Exports {
         folder: Option<&Path>,
         header: Header,
         seconds: Histogram,
-    ) -> Result<Box<dyn SnapshotStream>, Fault> {
+    ) -> Result<Box<dyn SnapshotStream>, ApiError> {
         let request = Request::current();
         let permit = match &request {
             Some(request) => {
-                Some(request.acquire(Queue::Snapshots, 1).await.map_err(|_| Fault::TooManyRequests)?)
+                Some(request.acquire(Queue::Snapshots, 1).await.map_err(|_| ApiError::TooManyRequests)?)
             }
             None => None,
         };
-        let folder = folder.ok_or_else(|| broken("the database is in memory"))?;
+        let folder = folder.ok_or_else(|| snapshot_error("the database is in memory"))?;
         let folder = folder.join(format!("{}.operator", self.next.fetch_add(1, Ordering::Relaxed)));
         let began = Instant::now();
         let replicated = node.state.load_full();
         let core = Arc::clone(node);
         let making = tokio::task::spawn_blocking(move || {
-            let copy = make(
+            let copy = copy_database(
                 &replicated,
                 &core.write_space,
                 folder,
@@ -79,12 +79,12 @@ impl Exports {
             // The permit belongs to this work, which goes on if the client leaves.
             (copy, permit)
         });
-        let (copy, mut permit) = making.await.map_err(|_| Fault::Stopped)?;
-        let copy = copy.map_err(|reason| broken(&reason))?;
+        let (copy, mut permit) = making.await.map_err(|_| ApiError::Stopped)?;
+        let copy = copy.map_err(|reason| snapshot_error(&reason))?;
         if let (Some(permit), Some(request)) = (&mut permit, request) {
             // Nothing else reaches a stream that is not polled.
-            let connection = request.charge();
-            permit.on_stall(move || connection.close());
+            let connection = request.new_charge();
+            permit.on_stall(move || connection.close_connection());
         }
         let (head, bytes) = (copy.head, copy.measured.bytes());
         tracing::info!(
@@ -93,14 +93,14 @@ impl Exports {
             bytes,
             "sending database snapshot to client"
         );
-        let (sender, pieces) = mpsc::channel(PIECES_MAX);
+        let (sender, chunks) = mpsc::channel(CHUNKS_QUEUED_MAX);
         // It ends when the client has received everything or is gone.
         tokio::task::spawn_blocking(move || copy.send(&sender));
-        Ok(Box::new(Export {
+        Ok(Box::new(ExportStream {
             core: Arc::clone(node),
             header: Header { revision: head.revision, ..header },
             remaining: bytes,
-            pieces,
+            chunks,
             began,
             seconds,
             permit,
@@ -109,10 +109,10 @@ impl Exports {
 }
 
 /// A snapshot that is being sent.
-struct Export {
+struct ExportStream {
     core: Arc<Node>,
     header: Header,
-    pieces: Receiver<Result<Bytes, String>>,
+    chunks: Receiver<Result<Bytes, String>>,
     /// Bytes that are still to be sent, without the checksum.
     remaining: u64,
     began: Instant,
@@ -121,63 +121,63 @@ struct Export {
 }
 
 /// A copy of the database, and what is known about the resulting file. The copy is deleted when this is dropped.
-pub(crate) struct Copy {
+pub(crate) struct DbCopy {
     // Must be dropped before its files.
     store: Store,
-    pub(crate) head: ArchiveHead,
+    pub(crate) head: SnapshotHeader,
     pub(crate) history: History,
-    measured: Measured,
+    measured: FileLayout,
     _files: Option<ArchiveFiles>,
 }
 
 /// Fixes the current state. If the disk has room, its files are linked into `folder`, which must not exist yet.
-pub(crate) fn make(
+pub(crate) fn copy_database(
     replicated: &ReplicatedState,
     write_space: &WriteSpace,
     folder: PathBuf,
     (cluster, member, provisional): (ClusterId, MemberId, HistoryId),
-) -> Result<Copy, String> {
+) -> Result<DbCopy, String> {
     // The last check of the disk can be too old: a flush that fails stops the member.
-    let spare = folder.parent().and_then(|parent| spare_bytes(parent).ok()).unwrap_or(0);
-    let (store, files) = if write_space.is_disk_short() || spare < replicated.store.unflushed_bytes() {
+    let spare = folder.parent().and_then(|parent| backup_free_bytes(parent).ok()).unwrap_or(0);
+    let (store, files) = if write_space.is_disk_low() || spare < replicated.store.unflushed_bytes() {
         (replicated.store.freeze(), None)
     } else {
         let (store, files) = checkpoint(&replicated.store, folder)?;
         (store, Some(files))
     };
-    let position = Position::load(&store).map_err(|error| chain(&error))?.unwrap_or_default();
-    let revision = mvcc::revision_in(&store).map_err(|error| chain(&error))?;
+    let position = Position::load(&store).map_err(|error| error_chain(&error))?.unwrap_or_default();
+    let revision = mvcc::revision_in(&store).map_err(|error| error_chain(&error))?;
     let id = SnapshotId { index: position.index, term: position.term };
-    let head = ArchiveHead { cluster, member, id, revision };
-    let history = history_of(&store, provisional).map_err(|error| chain(&error))?;
-    let (_, measured) = etcdfile::write_in_history(&store, &head, Some(history), Writer::measure())
-        .map_err(|error| chain(&error))?;
-    Ok(Copy { store, head, history, measured, _files: files })
+    let head = SnapshotHeader { cluster, member, id, revision };
+    let history = load_history(&store, provisional).map_err(|error| error_chain(&error))?;
+    let (_, measured) = etcdfile::write_with_history(&store, &head, Some(history), Writer::measure())
+        .map_err(|error| error_chain(&error))?;
+    Ok(DbCopy { store, head, history, measured, _files: files })
 }
 
 /// Flushes the database, links its files into `folder`, and opens them.
 fn checkpoint(store: &Store, folder: PathBuf) -> Result<(Store, ArchiveFiles), String> {
-    let copied = store.checkpoint(&folder).map_err(|error| chain(&error));
+    let copied = store.checkpoint(&folder).map_err(|error| error_chain(&error));
     // From here on, the folder is deleted whatever fails.
-    let files = ArchiveFiles::take(folder).map_err(|error| chain(&error));
+    let files = ArchiveFiles::take(folder).map_err(|error| error_chain(&error));
     copied?;
     let files = files?;
     let options = Options { memory_bytes: EXPORT_CACHE_BYTES, ..Options::default() };
-    let store = Store::open_to_read(files.folder(), &options).map_err(|error| chain(&error))?;
+    let store = Store::open_to_read(files.folder(), &options).map_err(|error| error_chain(&error))?;
     Ok((store, files))
 }
 
-impl Copy {
+impl DbCopy {
     fn send(self, sender: &Sender<Result<Bytes, String>>) {
-        if let Err(reason) = self.write(sender) {
+        if let Err(reason) = self.write_chunks(sender) {
             // If the client is gone, nobody needs the reason.
             let _ = sender.blocking_send(Err(reason));
         }
     }
 
-    fn write(&self, sender: &Sender<Result<Bytes, String>>) -> Result<(), String> {
-        let pieces = self.write_to(Pieces { sender, piece: BytesMut::new() })?;
-        debug_assert!(pieces.piece.is_empty(), "the last piece was sent");
+    fn write_chunks(&self, sender: &Sender<Result<Bytes, String>>) -> Result<(), String> {
+        let pieces = self.write_to(ChunkWriter { sender, chunk: BytesMut::new() })?;
+        debug_assert!(pieces.chunk.is_empty(), "the last piece was sent");
         Ok(())
     }
 
@@ -188,11 +188,11 @@ impl Copy {
 
     /// Writes the whole file, followed by its checksum.
     pub(crate) fn write_to<W: Write>(&self, sink: W) -> Result<W, String> {
-        let summed = Summed { sink, sum: Sha256::new() };
-        let file = Writer::begin(summed, self.measured).map_err(|error| chain(&error))?;
-        let (summed, _) = etcdfile::write_in_history(&self.store, &self.head, Some(self.history), file)
-            .map_err(|error| chain(&error))?;
-        let Summed { mut sink, sum } = summed;
+        let summed = HashingWriter { sink, sum: Sha256::new() };
+        let file = Writer::begin(summed, self.measured).map_err(|error| error_chain(&error))?;
+        let (summed, _) = etcdfile::write_with_history(&self.store, &self.head, Some(self.history), file)
+            .map_err(|error| error_chain(&error))?;
+        let HashingWriter { mut sink, sum } = summed;
         let wrote = sink.write_all(&sum.finalize()).and_then(|()| sink.flush());
         wrote.map_err(|error| error.to_string())?;
         Ok(sink)
@@ -200,12 +200,12 @@ impl Copy {
 }
 
 /// Passes on what is written, and adds it to the checksum.
-struct Summed<W> {
+struct HashingWriter<W> {
     sink: W,
     sum: Sha256,
 }
 
-impl<W: Write> Write for Summed<W> {
+impl<W: Write> Write for HashingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let taken = self.sink.write(bytes)?;
         self.sum.update(bytes.get(..taken).unwrap_or_default());
@@ -218,54 +218,54 @@ impl<W: Write> Write for Summed<W> {
 }
 
 /// Collects what is written into pieces, and sends them to the client.
-struct Pieces<'a> {
+struct ChunkWriter<'a> {
     sender: &'a Sender<Result<Bytes, String>>,
-    piece: BytesMut,
+    chunk: BytesMut,
 }
 
-impl Pieces<'_> {
+impl ChunkWriter<'_> {
     fn send(&self, piece: Bytes) -> io::Result<()> {
         self.sender.blocking_send(Ok(piece)).map_err(|_| io::Error::other("the client is gone"))
     }
 }
 
-impl Write for Pieces<'_> {
+impl Write for ChunkWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let room = PIECE_BYTES_MAX - self.piece.len();
+        let room = CHUNK_BYTES_MAX - self.chunk.len();
         let taken = bytes.get(..room.min(bytes.len())).unwrap_or_default();
-        self.piece.extend_from_slice(taken);
-        if self.piece.len() == PIECE_BYTES_MAX {
+        self.chunk.extend_from_slice(taken);
+        if self.chunk.len() == CHUNK_BYTES_MAX {
             self.flush()?;
         }
         Ok(taken.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        if self.piece.is_empty() {
+        if self.chunk.is_empty() {
             return Ok(());
         }
-        let piece = self.piece.split().freeze();
+        let piece = self.chunk.split().freeze();
         self.send(piece)
     }
 }
 
 #[async_trait]
-impl SnapshotStream for Export {
-    async fn next(&mut self) -> Result<Option<Reply<SnapshotPiece>>, Fault> {
-        self.permit.iter().for_each(Permit::progress);
+impl SnapshotStream for ExportStream {
+    async fn next(&mut self) -> Result<Option<Reply<SnapshotChunk>>, ApiError> {
+        self.permit.iter().for_each(Permit::record_progress);
         if self.core.shared.has_ended() {
-            return Err(Fault::Stopped);
+            return Err(ApiError::Stopped);
         }
-        let Some(piece) = self.pieces.recv().await else {
+        let Some(piece) = self.chunks.recv().await else {
             self.seconds.record(self.began.elapsed());
             return Ok(None);
         };
-        let bytes = piece.map_err(|reason| broken(&reason))?;
+        let bytes = piece.map_err(|reason| snapshot_error(&reason))?;
         self.remaining = self.remaining.saturating_sub(bytes.len() as u64);
-        Ok(Some(Reply { header: self.header, body: SnapshotPiece { remaining: self.remaining, bytes } }))
+        Ok(Some(Reply { header: self.header, body: SnapshotChunk { remaining: self.remaining, bytes } }))
     }
 }
 
-fn broken(reason: &str) -> Fault {
-    Fault::Broken(format!("kvorum: the snapshot failed: {reason}"))
+fn snapshot_error(reason: &str) -> ApiError {
+    ApiError::Broken(format!("kvorum: the snapshot failed: {reason}"))
 }

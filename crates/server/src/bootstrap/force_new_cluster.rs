@@ -6,19 +6,19 @@
 //!
 //! INVARIANT: this can be repeated safely, even after a crash in the middle.
 
-use apply::{ApplyError, Entry, ForsakeError, Machine};
+use apply::{ApplyError, Entry, ForceNewClusterError, StateMachine};
 use consensus::commands_in;
 use types::{FORCED_TERMS, HistoryId, Index, MemberId, Term};
 use wal::{AppendError, Batch, Durability, HardState, ReadError, Wal};
 
-use crate::backup::owner::history_of;
+use crate::backup::owner::load_history;
 
 /// Entries are applied in runs of up to this many bytes of log.
-const RUN_BYTES_MAX: u64 = 4 << 20;
+const BATCH_BYTES_MAX: u64 = 4 << 20;
 
 /// Why a new cluster could not be forced.
 #[derive(Debug, thiserror::Error)]
-pub enum AloneError {
+pub enum ForceClusterError {
     /// The log cannot be read.
     #[error("cannot read the log")]
     Read(#[from] ReadError),
@@ -27,23 +27,23 @@ pub enum AloneError {
     Apply(#[from] ApplyError),
     /// The other members cannot be removed.
     #[error(transparent)]
-    Forsake(#[from] ForsakeError),
+    Forsake(#[from] ForceNewClusterError),
     /// The log cannot be written.
     #[error("cannot write the log")]
     Append(#[from] AppendError),
 }
 
 /// Applies the whole log and removes the other members. Returns the resulting hard state (term, vote, commit).
-pub(crate) fn go_on_alone(
-    machine: &mut Machine,
+pub(crate) fn force_new_cluster(
+    machine: &mut StateMachine,
     wal: &mut Wal,
     member: MemberId,
     provisional: HistoryId,
-) -> Result<HardState, AloneError> {
+) -> Result<HardState, ForceClusterError> {
     let (reader, last) = (wal.reader(), wal.last_index());
     while machine.position().index.0 < last {
         let next = machine.position().index.0 + 1;
-        let run = reader.entries(next, last + 1, RUN_BYTES_MAX)?;
+        let run = reader.entries(next, last + 1, BATCH_BYTES_MAX)?;
         let entries: Vec<Entry> = run
             .into_iter()
             .map(|entry| Entry {
@@ -55,9 +55,9 @@ pub(crate) fn go_on_alone(
             .collect();
         machine.apply(&entries)?;
     }
-    let parent = history_of(machine.store(), provisional).map_err(ApplyError::from)?.id;
+    let parent = load_history(machine.store(), provisional).map_err(ApplyError::from)?.id;
     machine.fork_history(HistoryId(rand::random()), parent).map_err(ApplyError::from)?;
-    machine.forsake_others(member)?;
+    machine.force_new_cluster(member)?;
     // The lost members may have continued the history with the next terms.
     let term = wal.hard_state().term.saturating_add(FORCED_TERMS);
     let hard_state = HardState { term, vote: 0, commit: last };

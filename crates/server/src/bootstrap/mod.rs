@@ -10,11 +10,11 @@ use std::sync::atomic::AtomicBool;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use apply::{Machine, Position};
+use apply::{Position, StateMachine};
 use consensus::{Driver, DriverConfig, LogError, Mailbox, Replica, ReplicaConfig, ReplicaHandle};
-use folder::{Folder, FolderError};
+use folder::{DataDir, DataDirError};
 use parking_lot::Mutex;
-use stdx::{chain, panic_text};
+use stdx::{error_chain, panic_text};
 use store::{Store, StoreError};
 use transport::Transport;
 use types::{ClusterId, HistoryId, Index, MemberId, MemberRecord};
@@ -25,49 +25,49 @@ use crate::auth::passwords;
 use crate::auth::passwords::Passwords;
 use crate::backup::archiver::{Archiver, ArchiverMetrics};
 use crate::backup::owner::provisional_id;
-use crate::backup::schedule::{Signals, SnapshotWriter, SnapshotWriterMetrics};
-use crate::backup::snapshot::Exports;
-use crate::bootstrap::force_new_cluster::AloneError;
-use crate::bootstrap::open::{Begun, begin};
+use crate::backup::schedule::{BackupSignals, SnapshotWriter, SnapshotWriterMetrics};
+use crate::backup::snapshot::SnapshotExporter;
+use crate::bootstrap::force_new_cluster::ForceClusterError;
+use crate::bootstrap::open::{OpenedStorage, open_storage};
 use crate::config::Config;
 use crate::lease::forward::LeaseForwarder;
 use crate::lease::lessor::LeaderLeases;
 use crate::member::Member;
 use crate::metrics::{LeaseMetrics, Metrics};
 use crate::node::Node;
-use crate::raft::applier::{Applier, Parts};
+use crate::raft::applier::{Applier, ApplyContext};
 use crate::raft::content_hash::ContentHashes;
 use crate::raft::job::BackgroundJob;
 use crate::raft::messages::{RaftReceiver, RaftSender};
-use crate::raft::snapshot_recv::Fetcher;
+use crate::raft::snapshot_recv::SnapshotFetcher;
 use crate::raft::snapshot_send::OutgoingSnapshots;
 use crate::service::peer::PeerApiHandler;
 use crate::state::lock_calls::LockCalls;
 use crate::state::replicated::{CurrentState, ReplicatedState};
 use crate::state::space::WriteSpace;
-use crate::state::status::{REMOVED, Shared};
+use crate::state::status::{REMOVED_MESSAGE, SharedStatus};
 use crate::state::ticket::{ReadTicket, WriteTicket};
 use crate::storage::databases::Databases;
-use crate::storage::key_index_cache::InventoryWriter;
+use crate::storage::key_index_cache::KeyIndexCacheWriter;
 use crate::storage::load;
 use crate::tasks::defragment::Defragmenter;
-use crate::tasks::disk_monitor::Disks;
-use crate::tasks::gc::{Inherited, Space, SweepLog, Tools};
+use crate::tasks::disk_monitor::DiskMonitor;
+use crate::tasks::gc::{GcComponents, InitialWalSize, SweepMetrics, WalLimits};
+use crate::tasks::periodic::PeriodicConfig;
 use crate::tasks::quota::{SpaceMonitor, SpaceMonitorOptions};
-use crate::tasks::scheduler::Duties;
-use crate::tasks::{control, gc, lease_expiry, scheduler, worker};
+use crate::tasks::{background, control, gc, lease_expiry, periodic};
 use crate::watch::dispatcher::WatchQueue;
-use crate::watch::v2::Waits;
-use crate::watch::v2_bridge::Bridging;
+use crate::watch::v2::V2Watches;
+use crate::watch::v2_bridge::V2Bridge;
 
 /// The maximum number of proposals and reads that wait for Raft; more are rejected. One step takes all of them, so
 /// this many only accumulate when the disk is far too slow.
 const WAITING_MAX: usize = 131_072;
 
 /// The default interval at which the leader compares the members' fingerprints. It costs one small request per member.
-const COMPARE_EVERY: Duration = Duration::from_secs(30);
+const FINGERPRINT_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The same for their stored content, which every member has to read.
-const HASH_EVERY: Duration = Duration::from_hours(1);
+const CONTENT_CHECK_INTERVAL: Duration = Duration::from_hours(1);
 
 /// Why a member did not start.
 #[derive(Debug, thiserror::Error)]
@@ -80,7 +80,7 @@ pub enum StartError {
     State(#[from] apply::OpenError),
     /// The data directory cannot be used.
     #[error(transparent)]
-    DataFolder(#[from] FolderError),
+    DataFolder(#[from] DataDirError),
     /// The directory of the log cannot be read.
     #[error("cannot read the log directory, member/wal in the data directory")]
     Folder(#[source] std::io::Error),
@@ -95,7 +95,7 @@ pub enum StartError {
     Mixed(#[from] LogError),
     /// A new cluster could not be forced.
     #[error("cannot force a new cluster")]
-    Alone(#[from] AloneError),
+    Alone(#[from] ForceClusterError),
     /// This member is not in its own member list.
     #[error(
         "this member ({member}) is not in the member list of its data directory, which belongs to another member"
@@ -105,7 +105,7 @@ pub enum StartError {
         member: MemberId,
     },
     /// This member was removed from the cluster.
-    #[error("{REMOVED}: {member} cannot return; empty its data directory and add it as a new member")]
+    #[error("{REMOVED_MESSAGE}: {member} cannot return; empty its data directory and add it as a new member")]
     Removed {
         /// The removed member.
         member: MemberId,
@@ -116,7 +116,7 @@ pub enum StartError {
 }
 
 /// The parts of a member besides its state and its log.
-struct BaseParts {
+struct BaseComponents {
     cluster: ClusterId,
     id: MemberId,
     provisional_history: HistoryId,
@@ -127,7 +127,7 @@ struct BaseParts {
 }
 
 /// The parts that are created together with the Raft driver.
-struct DriverParts {
+struct DriverComponents {
     core: Arc<Node>,
     watch_queue: Arc<WatchQueue>,
     applier: Arc<Applier>,
@@ -136,27 +136,27 @@ struct DriverParts {
 impl Member {
     /// Starts the member with the data in `folder`. The caller must keep `folder` while the member runs. Returns as
     /// soon as the threads run; [`Member::ready`] waits until the member can serve.
-    pub fn start(config: &Config, folder: &Folder) -> Result<Arc<Self>, StartError> {
+    pub fn start(config: &Config, folder: &DataDir) -> Result<Arc<Self>, StartError> {
         let options =
             store::Options { memory_bytes: config.database_memory_bytes, ..store::Options::default() };
         let generations = folder.generations();
         let live = generations.clean()?;
         let store = Store::open(&live.path, &options)?;
         let databases = Databases::new(generations, options, live.path);
-        let disk = Arc::new(wal::Folder::new(folder.wal()));
-        let member = Self::start_on(config, store, Some((databases, live.snapshot)), disk)?;
-        if let Err(error) = folder.remember_log() {
+        let disk = Arc::new(wal::OsDisk::new(folder.wal()));
+        let member = Self::start_with_storage(config, store, Some((databases, live.snapshot)), disk)?;
+        if let Err(error) = folder.mark_wal_created() {
             tracing::warn!(
-                error = chain(&error),
+                error = error_chain(&error),
                 "cannot record that the log exists; the next start tries again"
             );
         }
-        member.keep_control_file(folder)?;
+        member.start_control_thread(folder)?;
         Ok(member)
     }
 
-    fn keep_control_file(&self, folder: &Folder) -> Result<(), StartError> {
-        let identity = wal::identity_in(&folder.wal()).ok_or(wal::OpenError::NoIdentity)?;
+    fn start_control_thread(&self, folder: &DataDir) -> Result<(), StartError> {
+        let identity = wal::read_identity(&folder.wal()).ok_or(wal::OpenError::NoIdentity)?;
         let work = self.metrics.work.clone();
         let file = folder.control_file(identity, work.syncs.log_end())?;
         let (core, stop_signal) = (Arc::clone(&self.core), Arc::clone(&self.stop_signal));
@@ -166,7 +166,7 @@ impl Member {
     }
 
     /// Like [`Self::start`], with a database and a log disk that are already open.
-    pub(crate) fn start_on(
+    pub(crate) fn start_with_storage(
         config: &Config,
         store: Store,
         databases: Option<(Databases, Option<Position>)>,
@@ -176,11 +176,13 @@ impl Member {
             databases.map(|(databases, snapshot)| (Arc::new(databases), snapshot)).unzip();
         let snapshot = snapshot.flatten();
         let metrics = Metrics::new(config.registry.clone(), config.slow_apply);
-        let machine =
-            load::machine(Arc::new(store), databases.as_ref().map(|databases| databases.live()).as_deref())?;
-        let begun = begin(config, machine, snapshot, disk, &metrics)?;
-        metrics.say_who_we_are(begun.id);
-        let Begun { machine, wal, recovered, cluster, id } = begun;
+        let machine = load::open_state_machine(
+            Arc::new(store),
+            databases.as_ref().map(|databases| databases.live()).as_deref(),
+        )?;
+        let begun = open_storage(config, machine, snapshot, disk, &metrics)?;
+        metrics.set_info_gauges(begun.id);
+        let OpenedStorage { machine, wal, recovered, cluster, id } = begun;
         let applied = machine.position().index;
         let mut voters = machine.members().voters();
         if applied == Index(0) {
@@ -199,7 +201,7 @@ impl Member {
             weigh: command::weight,
         };
         let background_jobs = Arc::new(Mailbox::new());
-        let snap = databases.as_deref().map(Databases::snap);
+        let snap = databases.as_deref().map(Databases::snap_dir);
         let outgoing_snapshots =
             Arc::new(OutgoingSnapshots::new(cluster, snap, Arc::clone(&background_jobs), &config.registry));
         let mut replica = Replica::new(
@@ -215,7 +217,7 @@ impl Member {
             "opened the data directory; replaying the log entries that the database does not have yet"
         );
         let provisional_history = provisional_id(recovered.identity.salt);
-        let base = BaseParts {
+        let base = BaseComponents {
             cluster,
             id,
             provisional_history,
@@ -224,29 +226,30 @@ impl Member {
             outgoing_snapshots,
             databases,
         };
-        Self::run(config, machine, wal, replica, base)
+        Self::start_raft(config, machine, wal, replica, base)
     }
 
-    fn run(
+    fn start_raft(
         config: &Config,
-        machine: Machine,
+        machine: StateMachine,
         wal: Wal,
         replica: Replica<WriteTicket, ReadTicket>,
-        base: BaseParts,
+        base: BaseComponents,
     ) -> Result<Arc<Self>, StartError> {
-        let BaseParts { cluster, id, ref metrics, .. } = base;
-        let shared = Arc::new(Shared::new(machine.position().index));
-        let state = Arc::new(CurrentState::new(ReplicatedState::of(&machine)));
+        let BaseComponents { cluster, id, ref metrics, .. } = base;
+        let shared = Arc::new(SharedStatus::new(machine.position().index));
+        let state = Arc::new(CurrentState::new(ReplicatedState::new(&machine)));
         let watch_queue =
             Arc::new(WatchQueue::new(config.watch_limits(), machine.mvcc(), &shared, config.election));
         let leader_leases = leader_leases(config);
         let log = wal.reader();
-        let inherited = Inherited::of(&log, machine.position().index, config.log_bytes_kept);
-        let bridging = Arc::new(Bridging::new(config.v2_bridge_prefix.as_deref(), Arc::clone(&config.clock)));
-        bridging.announce(&state.load());
-        let waits = Arc::new(Waits::new(Arc::clone(&bridging)));
+        let inherited = InitialWalSize::measure(&log, machine.position().index, config.log_bytes_kept);
+        let v2_bridge =
+            Arc::new(V2Bridge::new(config.v2_bridge_prefix.as_deref(), Arc::clone(&config.clock)));
+        v2_bridge.log_enabled(&state.load());
+        let v2_watches = Arc::new(V2Watches::new(Arc::clone(&v2_bridge)));
         let write_space = Arc::new(WriteSpace::new(config.quota_bytes));
-        write_space.measure(machine.store());
+        write_space.measure_v3(machine.store());
         let authenticator =
             Arc::new(Authenticator::new(Arc::clone(&config.tokens), Arc::clone(&config.clock)));
         let (peer_api, content_hashes) = peer_api(&base, &state, &shared, &write_space);
@@ -271,7 +274,7 @@ impl Member {
                     config.heartbeat,
                     &config.registry,
                 );
-                let parts = Parts {
+                let parts = ApplyContext {
                     member: id,
                     shared: Arc::clone(&shared),
                     write_space,
@@ -285,8 +288,8 @@ impl Member {
                     work: metrics.work.clone(),
                     fetcher,
                     background_jobs: Arc::clone(&base.background_jobs),
-                    waits,
-                    bridging,
+                    v2_watches,
+                    v2_bridge,
                     authenticator,
                     content_hashes,
                     databases: base.databases.clone(),
@@ -295,24 +298,28 @@ impl Member {
                 created = Some(Arc::clone(&applier));
                 applier
             },
-            shared.applied_number(),
+            shared.applied_atomic(),
         )?;
         let applier = created.expect("the driver creates its sink before it runs");
-        let core = Self::core(config, &base, driver, applier.parts());
-        peer_api.attach(&core);
-        let member =
-            Arc::new(Self::assemble(config, base, DriverParts { core, watch_queue, applier }, log.clone()));
+        let core = Self::build_node(config, &base, driver, applier.context());
+        peer_api.attach_node(&core);
+        let member = Arc::new(Self::assemble(
+            config,
+            base,
+            DriverComponents { core, watch_queue, applier },
+            log.clone(),
+        ));
         member.start_threads(config, inherited, log)?;
-        member.look_at_v2();
+        member.warn_if_v2_is_open();
         Ok(member)
     }
 
     /// Combines the driver with the parts that the applier uses as well.
-    fn core(
+    fn build_node(
         config: &Config,
-        base: &BaseParts,
+        base: &BaseComponents,
         driver: Driver<WriteTicket, ReadTicket>,
-        parts: &Parts,
+        parts: &ApplyContext,
     ) -> Arc<Node> {
         let (transport, shared) = (Arc::clone(&parts.transport), Arc::clone(&parts.shared));
         let lease_forwarder =
@@ -323,8 +330,8 @@ impl Member {
             shared,
             write_space: Arc::clone(&parts.write_space),
             transport,
-            waits: Arc::clone(&parts.waits),
-            bridging: Arc::clone(&parts.bridging),
+            v2_watches: Arc::clone(&parts.v2_watches),
+            v2_bridge: Arc::clone(&parts.v2_bridge),
             leader_leases: Arc::clone(&parts.leader_leases),
             lease_forwarder: Arc::new(lease_forwarder),
             authenticator: Arc::clone(&parts.authenticator),
@@ -334,7 +341,7 @@ impl Member {
         })
     }
 
-    fn assemble(config: &Config, base: BaseParts, made: DriverParts, log: WalReader) -> Self {
+    fn assemble(config: &Config, base: BaseComponents, made: DriverComponents, log: WalReader) -> Self {
         Self {
             core: made.core,
             watch_queue: made.watch_queue,
@@ -346,7 +353,7 @@ impl Member {
             applier: made.applier,
             outgoing_snapshots: base.outgoing_snapshots,
             databases: base.databases,
-            exports: Exports::default(),
+            exporter: SnapshotExporter::default(),
             lock_calls: LockCalls::default(),
             defragmenter: Arc::new(Defragmenter::new(log)),
             passwords: Arc::new(Passwords::new(passwords::THREADS_MAX, passwords::QUEUE_MAX)),
@@ -358,7 +365,12 @@ impl Member {
         }
     }
 
-    fn start_threads(&self, config: &Config, inherited: Inherited, log: WalReader) -> Result<(), StartError> {
+    fn start_threads(
+        &self,
+        config: &Config,
+        inherited: InitialWalSize,
+        log: WalReader,
+    ) -> Result<(), StartError> {
         self.start_backups(config, log.clone())?;
         let mut threads = self.threads.lock();
         let applier = Arc::clone(&self.applier);
@@ -368,21 +380,21 @@ impl Member {
         let watch_queue = Arc::clone(&self.watch_queue);
         threads.push(self.start_thread("watch-history", move || watch_queue.read_history())?);
         let space =
-            Space { replay_bytes_max: config.replay_bytes_max, log_bytes_kept: config.log_bytes_kept };
+            WalLimits { replay_bytes_max: config.replay_bytes_max, log_bytes_kept: config.log_bytes_kept };
         let (core, stop_signal, outgoing_snapshots) =
             (Arc::clone(&self.core), Arc::clone(&self.stop_signal), Arc::clone(&self.outgoing_snapshots));
-        let tools = Tools {
-            sweeps: SweepLog { work: self.metrics.work.clone(), clock: Arc::clone(&self.clock) },
+        let tools = GcComponents {
+            sweeps: SweepMetrics { work: self.metrics.work.clone(), clock: Arc::clone(&self.clock) },
             defragmenter: Arc::clone(&self.defragmenter),
-            defragments: self.metrics.backend_defragment.clone(),
-            inventory_writer: InventoryWriter::new(
+            defrag_seconds: self.metrics.backend_defragment.clone(),
+            inventory_writer: KeyIndexCacheWriter::new(
                 self.databases.clone(),
                 config.inventory_bytes_min,
                 &self.core.state.load().store,
             ),
             space_monitor: SpaceMonitor::new(
                 SpaceMonitorOptions { member: self.id, auto_disarm: config.auto_disarm },
-                Disks::new(self.disks(), log),
+                DiskMonitor::new(self.monitored_dirs(), log),
                 config.quota_bytes,
             ),
         };
@@ -392,15 +404,17 @@ impl Member {
         let (core, stop_signal) = (Arc::clone(&self.core), Arc::clone(&self.stop_signal));
         threads.push(self.start_thread("leases", move || lease_expiry::run(&core, &stop_signal))?);
         let (core, stop_signal) = (Arc::clone(&self.core), Arc::clone(&self.stop_signal));
-        let duties = Duties {
+        let duties = PeriodicConfig {
             clock: Arc::clone(&self.clock),
-            this_member: self.describe(config),
+            this_member: self.own_record(config),
             background_jobs: Arc::clone(&self.background_jobs),
-            compare_every: config.corrupt_check_every.map_or(COMPARE_EVERY, |every| every.min(COMPARE_EVERY)),
-            hash_every: config.corrupt_check_every.unwrap_or(HASH_EVERY),
+            compare_every: config
+                .corrupt_check_every
+                .map_or(FINGERPRINT_CHECK_INTERVAL, |every| every.min(FINGERPRINT_CHECK_INTERVAL)),
+            hash_every: config.corrupt_check_every.unwrap_or(CONTENT_CHECK_INTERVAL),
             retention: config.retention,
         };
-        threads.push(self.start_thread("timekeeper", move || scheduler::run(&core, &duties, &stop_signal))?);
+        threads.push(self.start_thread("timekeeper", move || periodic::run(&core, &duties, &stop_signal))?);
         let me = self.id;
         let (core, background_jobs, outgoing_snapshots, applier) = (
             Arc::clone(&self.core),
@@ -409,7 +423,7 @@ impl Member {
             Arc::clone(&self.applier),
         );
         threads.push(self.start_thread("errands", move || {
-            worker::run(me, &core, &outgoing_snapshots, &applier, &background_jobs);
+            background::run(me, &core, &outgoing_snapshots, &applier, &background_jobs);
         })?);
         Ok(())
     }
@@ -429,25 +443,25 @@ impl Member {
     }
 
     /// The directories of the database and of the log, which may be on different disks.
-    fn disks(&self) -> Vec<PathBuf> {
+    fn monitored_dirs(&self) -> Vec<PathBuf> {
         let Some(snap) = self.outgoing_snapshots.folder() else { return Vec::new() };
         let log = snap.parent().map(|parent| parent.join("wal"));
         [Some(snap.to_owned()), log].into_iter().flatten().collect()
     }
 
     /// Starts the automatic snapshots and the archive, if they are enabled.
-    fn start_backups(&self, config: &Config, log: WalReader) -> Result<(), StartError> {
+    fn start_backups(&self, config: &Config, wal: WalReader) -> Result<(), StartError> {
         let Some(backups) = &config.backups else { return Ok(()) };
         let Some(snap) = self.outgoing_snapshots.folder() else { return Ok(()) };
         let mut threads = self.backup_threads.lock();
         let named = |name: &str| thread::Builder::new().name(name.to_owned());
-        let signals = Arc::new(Signals::default());
+        let signals = Arc::new(BackupSignals::default());
         if let Some(folder) = &backups.archive {
             // Keeps all log entries until it is known how far the archive goes.
             self.core.shared.set_archived(Index(0));
             let archiver = Archiver {
                 core: Arc::clone(&self.core),
-                log,
+                wal,
                 folder: folder.clone(),
                 cluster: self.cluster,
                 member: self.id,
@@ -460,14 +474,14 @@ impl Member {
         }
         let snapshot_writer = SnapshotWriter {
             core: Arc::clone(&self.core),
-            snap: snap.to_owned(),
+            snap_dir: snap.to_owned(),
             backups: backups.clone(),
             cluster: self.cluster,
             member: self.id,
             clock: Arc::clone(&self.clock),
             metrics: SnapshotWriterMetrics::new(&config.registry),
             signals,
-            has_made_room: AtomicBool::new(false),
+            has_pruned_for_space: AtomicBool::new(false),
         };
         let stop_signal = Arc::clone(&self.stop_signal);
         threads.push(named("snapshots").spawn(move || snapshot_writer.run(&stop_signal))?);
@@ -476,7 +490,7 @@ impl Member {
 
     // What this member publishes about itself: its name and client URLs as configured now. Its peer URLs only change
     // by request.
-    fn describe(&self, config: &Config) -> MemberRecord {
+    fn own_record(&self, config: &Config) -> MemberRecord {
         let known = self.core.state.load().members.get(self.id);
         MemberRecord {
             id: self.id,
@@ -490,9 +504,9 @@ impl Member {
 
 /// What answers the requests of other members, and the content hashes that it tells them.
 fn peer_api(
-    base: &BaseParts,
+    base: &BaseComponents,
     state: &Arc<CurrentState>,
-    shared: &Arc<Shared>,
+    shared: &Arc<SharedStatus>,
     write_space: &Arc<WriteSpace>,
 ) -> (Arc<PeerApiHandler>, Arc<ContentHashes>) {
     let (jobs, snapshots) = (Arc::clone(&base.background_jobs), Arc::clone(&base.outgoing_snapshots));
@@ -501,13 +515,13 @@ fn peer_api(
 }
 
 fn fetcher(
-    base: &BaseParts,
+    base: &BaseComponents,
     transport: &Arc<Transport>,
     replica_handle: ReplicaHandle<WriteTicket, ReadTicket>,
-    shared: &Arc<Shared>,
-) -> Arc<Fetcher> {
+    shared: &Arc<SharedStatus>,
+) -> Arc<SnapshotFetcher> {
     let (databases, work) = (base.databases.clone(), base.metrics.work.clone());
-    Arc::new(Fetcher::new(
+    Arc::new(SnapshotFetcher::new(
         base.cluster,
         databases,
         Arc::clone(transport),
@@ -522,11 +536,16 @@ fn leader_leases(config: &Config) -> Arc<LeaderLeases> {
     Arc::new(LeaderLeases::new(Arc::clone(&config.clock), config.lease_checkpoint_every, metrics))
 }
 
-fn peer_config(config: &Config, machine: &Machine, cluster: ClusterId, id: MemberId) -> transport::Config {
+fn peer_config(
+    config: &Config,
+    machine: &StateMachine,
+    cluster: ClusterId,
+    id: MemberId,
+) -> transport::Config {
     transport::Config {
         cluster,
         member: id,
-        version: api::level::SERVER.to_owned(),
+        version: api::version::SERVER.to_owned(),
         peer_urls: machine.members().get(id).map(|member| member.peer_urls).unwrap_or_default(),
         heartbeat: config.heartbeat,
         queue_bytes_max: transport::Config::QUEUE_BYTES_MAX,

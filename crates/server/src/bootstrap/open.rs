@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use apply::{Machine, Position};
+use apply::{Position, StateMachine};
 use consensus::{BOOTSTRAP_INDEX, BOOTSTRAP_TERM};
 use parking_lot::Mutex;
 use telemetry::{Gauge, Histogram};
@@ -14,14 +14,14 @@ use wal::{Disk, HardState, Identity, Observer, Recovered, Wal};
 
 use crate::backup::owner::provisional_id;
 use crate::bootstrap::StartError;
-use crate::bootstrap::force_new_cluster::go_on_alone;
-use crate::config::{Beginning, Config};
+use crate::bootstrap::force_new_cluster::force_new_cluster;
+use crate::config::{Config, InitialClusterState};
 use crate::metrics::Metrics;
-use crate::metrics::wal_sync::{Sync, Syncs};
+use crate::metrics::wal_sync::{RecentSyncs, SyncRecord};
 
 /// The state and the log that belongs to it.
-pub(crate) struct Begun {
-    pub(crate) machine: Machine,
+pub(crate) struct OpenedStorage {
+    pub(crate) machine: StateMachine,
     pub(crate) wal: Wal,
     pub(crate) recovered: Recovered,
     pub(crate) cluster: ClusterId,
@@ -30,26 +30,28 @@ pub(crate) struct Begun {
 
 /// Opens the log, or creates it together with the initial state. `snapshot` is the position of the snapshot that the
 /// database was installed from, if any.
-pub(crate) fn begin(
+pub(crate) fn open_storage(
     config: &Config,
-    mut machine: Machine,
+    mut machine: StateMachine,
     snapshot: Option<Position>,
     disk: Arc<dyn Disk>,
     metrics: &Metrics,
-) -> Result<Begun, StartError> {
-    let has_log = wal::is_begun(&disk.list().map_err(StartError::Folder)?);
+) -> Result<OpenedStorage, StartError> {
+    let has_log = wal::is_initialized(&disk.list().map_err(StartError::Folder)?);
     if machine.position() == Position::default() && !has_log {
         let position = match config.beginning {
-            Beginning::Found => Position { index: Index(BOOTSTRAP_INDEX), term: Term(BOOTSTRAP_TERM) },
+            InitialClusterState::Found => {
+                Position { index: Index(BOOTSTRAP_INDEX), term: Term(BOOTSTRAP_TERM) }
+            }
             // It only knows the members until it receives a snapshot.
-            Beginning::Join => Position::default(),
+            InitialClusterState::Join => Position::default(),
         };
         machine.bootstrap(position, &config.founders)?;
     }
     let identity = Identity { cluster: config.cluster.0, member: config.member.0, salt: rand::random() };
     let log_config = wal::Config {
         segment_bytes: config.segment_bytes,
-        observer: Arc::new(Stopwatch::new(&metrics.wal_fsync, &metrics.wal_bytes, &metrics.work.syncs)),
+        observer: Arc::new(WalSyncObserver::new(&metrics.wal_fsync, &metrics.wal_bytes, &metrics.work.syncs)),
         ..wal::Config::new(identity)
     };
     let (mut wal, mut recovered) = Wal::open(disk, &log_config)?;
@@ -65,8 +67,8 @@ pub(crate) fn begin(
         None if machine.position() == Position::default() => Position::default(),
         None => Position { index: Index(BOOTSTRAP_INDEX), term: Term(BOOTSTRAP_TERM) },
     };
-    if !reaches(&wal, base) {
-        let hard_state = after(recovered.hard_state, base);
+    if !wal_covers(&wal, base) {
+        let hard_state = hard_state_after(recovered.hard_state, base);
         wal.reset_to(base.index.0, base.term.0, Some(hard_state))?;
         recovered.hard_state = hard_state;
         recovered.first_index = base.index.0 + 1;
@@ -75,7 +77,7 @@ pub(crate) fn begin(
     let (cluster, id) = (ClusterId(recovered.identity.cluster), MemberId(recovered.identity.member));
     if config.force_alone && has_log && machine.position() != Position::default() {
         let provisional = provisional_id(recovered.identity.salt);
-        recovered.hard_state = go_on_alone(&mut machine, &mut wal, id, provisional)?;
+        recovered.hard_state = force_new_cluster(&mut machine, &mut wal, id, provisional)?;
     } else if config.force_alone {
         // An empty member that expelled the others would take their data with them, after a mistake in --data-dir.
         tracing::warn!("--force-new-cluster has no effect: this member has no data yet; check --data-dir");
@@ -86,17 +88,17 @@ pub(crate) fn begin(
     if machine.position() != Position::default() && !machine.members().contains(id) {
         return Err(StartError::NotAMember { member: id });
     }
-    Ok(Begun { machine, wal, recovered, cluster, id })
+    Ok(OpenedStorage { machine, wal, recovered, cluster, id })
 }
 
 /// Whether the log continues from `base` or a later entry. It does not if the process ended after a snapshot's
 /// database was installed, but before the log was reset.
-fn reaches(wal: &Wal, base: Position) -> bool {
+fn wal_covers(wal: &Wal, base: Position) -> bool {
     let (first, last) = (wal.first_index(), wal.last_index());
     base.index.0 + 1 < first || base.index.0 <= last && wal.reader().term(base.index.0) == Some(base.term.0)
 }
 
-fn after(hard_state: HardState, base: Position) -> HardState {
+fn hard_state_after(hard_state: HardState, base: Position) -> HardState {
     let commit = hard_state.commit.max(base.index.0);
     if hard_state.term < base.term.0 {
         HardState { term: base.term.0, vote: 0, commit }
@@ -106,41 +108,41 @@ fn after(hard_state: HardState, base: Position) -> HardState {
 }
 
 /// Measures the log's writes and syncs, on the log's own thread.
-struct Stopwatch {
+struct WalSyncObserver {
     fsync: Histogram,
     bytes: Gauge,
-    syncs: Arc<Syncs>,
-    now: Mutex<UnderWay>,
+    syncs: Arc<RecentSyncs>,
+    times: Mutex<SyncTimes>,
 }
 
 /// The start of the running sync, and the times of the last one.
 #[derive(Default)]
-struct UnderWay {
+struct SyncTimes {
     began: Option<Instant>,
     ended: Option<(Instant, Duration)>,
 }
 
-impl Stopwatch {
-    fn new(fsync: &Histogram, bytes: &Gauge, syncs: &Arc<Syncs>) -> Self {
+impl WalSyncObserver {
+    fn new(fsync: &Histogram, bytes: &Gauge, syncs: &Arc<RecentSyncs>) -> Self {
         let (fsync, bytes, syncs) = (fsync.clone(), bytes.clone(), Arc::clone(syncs));
-        Self { fsync, bytes, syncs, now: Mutex::default() }
+        Self { fsync, bytes, syncs, times: Mutex::default() }
     }
 }
 
 /// Slower syncs are logged, as in etcd.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
 
-impl Observer for Stopwatch {
+impl Observer for WalSyncObserver {
     fn wrote(&self, bytes: u64) {
         self.bytes.increment(bytes as f64);
     }
 
     fn sync_begins(&self) {
-        self.now.lock().began = Some(Instant::now());
+        self.times.lock().began = Some(Instant::now());
     }
 
     fn sync_ends(&self) {
-        let mut now = self.now.lock();
+        let mut now = self.times.lock();
         let Some(began) = now.began.take() else { return };
         let took = began.elapsed();
         now.ended = Some((began, took));
@@ -151,14 +153,14 @@ impl Observer for Stopwatch {
         }
     }
 
-    fn synced_to(&self, end: wal::LogEnd) {
+    fn synced_to(&self, end: wal::WalEnd) {
         self.syncs.set_log_end(end);
     }
 
     fn durable(&self, index: u64) {
-        let ended = self.now.lock().ended.take();
+        let ended = self.times.lock().ended.take();
         if let Some((began, took)) = ended {
-            self.syncs.record(Sync { index: Index(index), began, took });
+            self.syncs.record(SyncRecord { index: Index(index), began, took });
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::Fault;
+use api::ApiError;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -10,8 +10,8 @@ use tokio::sync::oneshot;
 use transport::Transport;
 use types::{LeaseId, MemberId};
 
-use crate::lease::lessor::Question;
-use crate::state::status::Shared;
+use crate::lease::lessor::LeaseQuery;
+use crate::state::status::SharedStatus;
 
 /// The maximum number of leases in one question to another member.
 pub(crate) const FORWARDED_IDS_MAX: usize = 16_384;
@@ -23,55 +23,55 @@ const REQUESTS_MAX: usize = 2;
 /// Sends the questions of this member's clients to the leader.
 pub(crate) struct LeaseForwarder {
     transport: Arc<Transport>,
-    shared: Arc<Shared>,
+    shared: Arc<SharedStatus>,
     handle: Handle,
-    /// By [`Question`].
-    waiting: [Mutex<Waiting>; 2],
+    /// By [`LeaseQuery`].
+    waiting: [Mutex<PendingQueries>; 2],
 }
 
 /// The number of leases in a client's question, and where the answers go.
-type ClientQuestion = (usize, oneshot::Sender<Vec<i64>>);
+type ClientQuery = (usize, oneshot::Sender<Vec<i64>>);
 
 #[derive(Default)]
-struct Waiting {
+struct PendingQueries {
     ids: Vec<LeaseId>,
     /// The questions that they belong to, in order.
-    questions: Vec<ClientQuestion>,
+    queries: Vec<ClientQuery>,
     requests: usize,
 }
 
 impl LeaseForwarder {
-    pub(crate) fn new(transport: Arc<Transport>, shared: Arc<Shared>, handle: Handle) -> Self {
+    pub(crate) fn new(transport: Arc<Transport>, shared: Arc<SharedStatus>, handle: Handle) -> Self {
         Self { transport, shared, handle, waiting: Default::default() }
     }
 
     /// Asks the leader about up to [`FORWARDED_IDS_MAX`] leases, together with those of other clients. `None` if it did
     /// not answer; it may have renewed them nevertheless.
-    pub(crate) async fn ask(
+    pub(crate) async fn query_leader(
         self: &Arc<Self>,
-        question: Question,
+        question: LeaseQuery,
         ids: &[LeaseId],
-    ) -> Result<Option<Vec<i64>>, Fault> {
+    ) -> Result<Option<Vec<i64>>, ApiError> {
         debug_assert!(ids.len() <= FORWARDED_IDS_MAX, "the question is too long");
         let (reply, answers) = oneshot::channel();
         let starts = {
             let mut waiting = self.waiting[question as usize].lock();
             if waiting.ids.len() + ids.len() > WAITING_IDS_MAX {
-                return Err(Fault::TooManyRequests);
+                return Err(ApiError::TooManyRequests);
             }
             waiting.ids.extend_from_slice(ids);
-            waiting.questions.push((ids.len(), reply));
+            waiting.queries.push((ids.len(), reply));
             let starts = waiting.requests < REQUESTS_MAX;
             waiting.requests += usize::from(starts);
             starts
         };
         if starts {
-            self.handle.spawn(Arc::clone(self).send_waiting(question));
+            self.handle.spawn(Arc::clone(self).send_pending(question));
         }
         Ok(answers.await.ok())
     }
 
-    async fn send(&self, question: Question, ids: &[LeaseId]) -> Option<Vec<i64>> {
+    async fn send(&self, question: LeaseQuery, ids: &[LeaseId]) -> Option<Vec<i64>> {
         let leader = self.shared.leader();
         if leader == MemberId(0) {
             return None;
@@ -79,7 +79,7 @@ impl LeaseForwarder {
         let asked = self.transport.inquire(leader, encode(question, ids));
         let answer = tokio::select! {
             answer = asked => answer,
-            () = self.shared.deposed(leader) => return None,
+            () = self.shared.until_leader_changes(leader) => return None,
             _ = self.shared.ended() => return None,
         };
         match answer {
@@ -92,11 +92,11 @@ impl LeaseForwarder {
     }
 
     /// Sends questions until none are waiting.
-    async fn send_waiting(self: Arc<Self>, question: Question) {
+    async fn send_pending(self: Arc<Self>, question: LeaseQuery) {
         loop {
             let (ids, questions) = {
                 let mut waiting = self.waiting[question as usize].lock();
-                let (ids, questions) = waiting.load();
+                let (ids, questions) = waiting.take_batch();
                 if questions.is_empty() {
                     waiting.requests -= 1;
                     return;
@@ -116,16 +116,16 @@ impl LeaseForwarder {
     }
 }
 
-impl Waiting {
+impl PendingQueries {
     /// Takes as many leases as fit into one question.
-    fn load(&mut self) -> (Vec<LeaseId>, Vec<ClientQuestion>) {
+    fn take_batch(&mut self) -> (Vec<LeaseId>, Vec<ClientQuery>) {
         let mut count = 0;
         let fits = |(own, _): &&(usize, _)| {
             count += own;
             count <= FORWARDED_IDS_MAX
         };
-        let questions = self.questions.iter().take_while(fits).count();
-        let questions: Vec<_> = self.questions.drain(..questions).collect();
+        let questions = self.queries.iter().take_while(fits).count();
+        let questions: Vec<_> = self.queries.drain(..questions).collect();
         let ids: usize = questions.iter().map(|(own, _)| own).sum();
         (self.ids.drain(..ids).collect(), questions)
     }
@@ -133,11 +133,11 @@ impl Waiting {
 
 // docs/FORMATS.md describes these formats.
 
-fn encode(question: Question, ids: &[LeaseId]) -> Bytes {
+fn encode(question: LeaseQuery, ids: &[LeaseId]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(1 + 8 * ids.len());
     bytes.put_u8(match question {
-        Question::KeepAlive => 1,
-        Question::TimeLeft => 2,
+        LeaseQuery::KeepAlive => 1,
+        LeaseQuery::TimeLeft => 2,
     });
     for id in ids {
         bytes.put_i64(id.0);
@@ -145,10 +145,10 @@ fn encode(question: Question, ids: &[LeaseId]) -> Bytes {
     bytes.freeze()
 }
 
-pub(crate) fn decode(mut bytes: Bytes) -> Option<(Question, Vec<LeaseId>)> {
+pub(crate) fn decode(mut bytes: Bytes) -> Option<(LeaseQuery, Vec<LeaseId>)> {
     let question = match bytes.try_get_u8().ok()? {
-        1 => Question::KeepAlive,
-        2 => Question::TimeLeft,
+        1 => LeaseQuery::KeepAlive,
+        2 => LeaseQuery::TimeLeft,
         _ => return None,
     };
     let ids: Vec<LeaseId> = decode_answers(&bytes)?.into_iter().map(LeaseId).collect();
@@ -173,33 +173,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn questions_and_answers_come_out_as_they_went_in() {
+    fn lease_queries_and_answers_round_trip() {
         let ids = [LeaseId(1), LeaseId(i64::MIN), LeaseId(-1)];
-        for question in [Question::KeepAlive, Question::TimeLeft] {
+        for question in [LeaseQuery::KeepAlive, LeaseQuery::TimeLeft] {
             assert_eq!(decode(encode(question, &ids)), Some((question, ids.to_vec())));
         }
         let answers = [3, -1, i64::MAX];
         assert_eq!(decode_answers(&encode_answers(&answers)), Some(answers.to_vec()));
-        let good = encode(Question::KeepAlive, &ids);
+        let good = encode(LeaseQuery::KeepAlive, &ids);
         for cut in (0..good.len()).filter(|cut| cut % 8 != 1) {
             assert_eq!(decode(good.slice(..cut)), None, "cut to {cut}");
         }
         assert_eq!(decode(Bytes::from_static(&[3])), None);
         let too_many = vec![LeaseId(1); FORWARDED_IDS_MAX + 1];
-        assert_eq!(decode(encode(Question::KeepAlive, &too_many)), None);
+        assert_eq!(decode(encode(LeaseQuery::KeepAlive, &too_many)), None);
     }
 
     #[test]
-    fn what_waits_is_sent_in_whole_questions_that_fit() {
-        let mut waiting = Waiting::default();
+    fn batches_respect_limit_without_splitting_queries() {
+        let mut waiting = PendingQueries::default();
         for count in [10_000, 6_384, 1] {
             waiting.ids.extend(vec![LeaseId(count as i64); count]);
-            waiting.questions.push((count, oneshot::channel().0));
+            waiting.queries.push((count, oneshot::channel().0));
         }
-        let (ids, questions) = waiting.load();
+        let (ids, questions) = waiting.take_batch();
         assert_eq!((ids.len(), questions.len()), (FORWARDED_IDS_MAX, 2));
-        let (ids, questions) = waiting.load();
+        let (ids, questions) = waiting.take_batch();
         assert_eq!((ids, questions.len()), (vec![LeaseId(1)], 1));
-        assert_eq!(waiting.load().1.len(), 0);
+        assert_eq!(waiting.take_batch().1.len(), 0);
     }
 }

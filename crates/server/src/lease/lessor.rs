@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use command::{Effect, Granted, Outcome};
-use lease::{Ending, Lessor, Renewal, Terms};
+use lease::{LeaseInfo, LeaseRef, Lessor, Renewal};
 use parking_lot::Mutex;
 use stdx::Clock;
 use types::v2::Timestamp;
@@ -14,7 +14,7 @@ use crate::metrics::LeaseMetrics;
 
 /// A question to the leader about leases. The answer is a number for each lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Question {
+pub(crate) enum LeaseQuery {
     /// Renews the lease. The answer is its TTL in seconds.
     KeepAlive,
     /// The answer is the remaining time in seconds.
@@ -29,10 +29,10 @@ pub(crate) const RETRY: i64 = -2;
 /// What the leader knows about leases, shared by the threads that renew leases, apply entries and check the time.
 pub(crate) struct LeaderLeases {
     pub(crate) lessor: Mutex<Lessor>,
-    /// Shared by the questions that have arrived since the last [`Barrier`] and wait for a confirmation.
+    /// Shared by the questions that have arrived since the last [`KeepAliveBarrier`] and wait for a confirmation.
     pub(crate) arrivals: Mutex<Arc<()>>,
     pub(crate) clock: Arc<dyn Clock>,
-    born: Instant,
+    started: Instant,
     pub(crate) metrics: LeaseMetrics,
 }
 
@@ -42,13 +42,13 @@ impl LeaderLeases {
         checkpoint_every: Option<Duration>,
         metrics: LeaseMetrics,
     ) -> Self {
-        let born = clock.now();
+        let started = clock.now();
         let lessor = Lessor::new(checkpoint_every.map(|every| every.as_millis() as u64));
-        Self { lessor: Mutex::new(lessor), arrivals: Mutex::default(), clock, born, metrics }
+        Self { lessor: Mutex::new(lessor), arrivals: Mutex::default(), clock, started, metrics }
     }
 
     /// Receives the outcomes of applied commands, before anything else does.
-    pub(crate) fn applied(&self, outcomes: &[Vec<Outcome>]) {
+    pub(crate) fn on_applied(&self, outcomes: &[Vec<Outcome>]) {
         let effects = || outcomes.iter().flatten().filter_map(|outcome| outcome.result.as_ref().ok());
         let concerns = |effect: &Effect| match effect {
             Effect::Granted { .. } | Effect::Revoked(_) | Effect::Checkpointed(_) => true,
@@ -64,33 +64,33 @@ impl LeaderLeases {
         for effect in effects() {
             match effect {
                 Effect::Granted { id, ttl, born } => {
-                    self.metrics.granted(*ttl);
+                    self.metrics.record_grant(*ttl);
                     lessor.granted(
                         *id,
-                        &Terms { ttl: *ttl, remaining: 0, born: *born, deadline: None },
+                        &LeaseInfo { ttl: *ttl, remaining: 0, born: *born, deadline: None },
                         now_ms,
                     );
                 }
                 Effect::Revoked(leases) => {
                     self.metrics.revoked.increment(leases.len() as u64);
                     for (id, born) in leases {
-                        lessor.ended(Ending { id: *id, born: *born });
+                        lessor.ended(LeaseRef { id: *id, born: *born });
                     }
                 }
                 Effect::Bridged(bridged) => {
                     if let Some(Granted { id, ttl, born, deadline }) = bridged.granted {
-                        self.metrics.granted(ttl);
-                        let terms = Terms { ttl, remaining: 0, born, deadline: Some(deadline) };
+                        self.metrics.record_grant(ttl);
+                        let terms = LeaseInfo { ttl, remaining: 0, born, deadline: Some(deadline) };
                         lessor.granted(id, &terms, now_ms);
                     }
                     self.metrics.revoked.increment(bridged.ended.len() as u64);
                     for (id, born) in &bridged.ended {
-                        lessor.ended(Ending { id: *id, born: *born });
+                        lessor.ended(LeaseRef { id: *id, born: *born });
                     }
                 }
                 Effect::Checkpointed(leases) => {
                     for told in leases {
-                        let lease = Ending { id: told.id, born: told.born };
+                        let lease = LeaseRef { id: told.id, born: told.born };
                         lessor.checkpointed(&lease::Checkpoint { lease, remaining: told.remaining });
                     }
                 }
@@ -100,8 +100,8 @@ impl LeaderLeases {
     }
 
     /// Renews leases as their question arrives. No lease that expires later is ended before the result is dropped.
-    pub(crate) fn arrive(&self, question: Question, ids: &[LeaseId]) -> Arc<()> {
-        if question == Question::KeepAlive {
+    pub(crate) fn register_query(&self, question: LeaseQuery, ids: &[LeaseId]) -> Arc<()> {
+        if question == LeaseQuery::KeepAlive {
             let now_ms = self.now_ms();
             let mut lessor = self.lessor.lock();
             for id in ids {
@@ -113,12 +113,12 @@ impl LeaderLeases {
 
     /// Answers as the leader of `term`, confirmed after the question arrived. `None` if it does not lead in that
     /// term, or is not ready yet. The checkpoints of the leases in `checkpointed` must be reset in the log.
-    pub(crate) fn answer(
+    pub(crate) fn answer_query(
         &self,
-        question: Question,
+        question: LeaseQuery,
         term: Term,
         ids: &[LeaseId],
-        checkpointed: &mut Vec<Ending>,
+        checkpointed: &mut Vec<LeaseRef>,
     ) -> Option<Vec<i64>> {
         let now_ms = self.now_ms();
         let mut lessor = self.lessor.lock();
@@ -126,8 +126,8 @@ impl LeaderLeases {
             return None;
         }
         let mut answer = |id: &LeaseId| match question {
-            Question::TimeLeft => lessor.remaining_ms(*id, now_ms).map_or(MISSING, |ms| (ms / 1000) as i64),
-            Question::KeepAlive => match lessor.renew(*id, now_ms) {
+            LeaseQuery::TimeLeft => lessor.remaining_ms(*id, now_ms).map_or(MISSING, |ms| (ms / 1000) as i64),
+            LeaseQuery::KeepAlive => match lessor.renew(*id, now_ms) {
                 Renewal::Renewed(seconds) => seconds,
                 Renewal::Missing => MISSING,
                 Renewal::Pending => RETRY,
@@ -139,7 +139,7 @@ impl LeaderLeases {
         };
         let answers: Vec<i64> = ids.iter().map(&mut answer).collect();
         drop(lessor);
-        if question == Question::KeepAlive {
+        if question == LeaseQuery::KeepAlive {
             self.metrics.renewed.increment(answers.iter().filter(|seconds| **seconds >= 0).count() as u64);
         }
         Some(answers)
@@ -154,6 +154,6 @@ impl LeaderLeases {
     }
 
     pub(crate) fn now_ms(&self) -> u64 {
-        self.clock.now().saturating_duration_since(self.born).as_millis() as u64
+        self.clock.now().saturating_duration_since(self.started).as_millis() as u64
     }
 }

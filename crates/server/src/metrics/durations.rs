@@ -6,7 +6,7 @@
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use command::{Effect, Outcome, Refused};
+use command::{CommandError, Effect, Outcome};
 use telemetry::{Buckets, Histogram, Registry};
 
 /// The labels of requests and commands, the frequent ones first.
@@ -49,7 +49,7 @@ const LABELS: [&str; 32] = [
 type Series = [OnceLock<Histogram>; 2];
 
 /// The histograms.
-pub(crate) struct Durations {
+pub(crate) struct DurationMetrics {
     registry: Registry,
     requests: [Series; LABELS.len()],
     ranges: Series,
@@ -58,14 +58,14 @@ pub(crate) struct Durations {
 
 /// A request in progress. It is recorded when it is dropped, so also if its client gives up.
 pub(crate) struct RequestTimer<'a> {
-    durations: &'a Durations,
+    durations: &'a DurationMetrics,
     label: &'static str,
     began: Instant,
     /// When it succeeded.
     ended: Option<Instant>,
 }
 
-impl Durations {
+impl DurationMetrics {
     pub(crate) fn new(registry: Registry) -> Self {
         Self {
             registry,
@@ -76,30 +76,35 @@ impl Durations {
     }
 
     /// Starts to measure a request.
-    pub(crate) fn request(&self, label: &'static str) -> RequestTimer<'_> {
+    pub(crate) fn start_request(&self, label: &'static str) -> RequestTimer<'_> {
         RequestTimer { durations: self, label, began: Instant::now(), ended: None }
     }
 
     /// Records the read of a range, without the wait for the leader.
-    pub(crate) fn range(&self, took: Duration, success: bool) {
+    pub(crate) fn record_range(&self, took: Duration, success: bool) {
         let help = "Reads of a range, without the wait for the leader's confirmation.";
-        let labels = [("success", text(success))];
+        let labels = [("success", bool_label(success))];
         let new =
             || self.registry.histogram("etcd_server_range_duration_seconds", help, &labels, Buckets::WORK);
         self.ranges[usize::from(success)].get_or_init(new).record(took);
     }
 
     /// Records the commands of a run, with one label for each outcome.
-    pub(crate) fn applied(&self, labels: &[Option<&'static str>], outcomes: &[Vec<Outcome>], took: Duration) {
+    pub(crate) fn record_applied(
+        &self,
+        labels: &[Option<&'static str>],
+        outcomes: &[Vec<Outcome>],
+        took: Duration,
+    ) {
         let seconds = took.as_secs_f64() / labels.len() as f64;
         for (label, outcome) in labels.iter().zip(outcomes.iter().flatten()) {
             let Some(label) = *label else { continue };
-            let Some(series) = series(&self.applies, label) else { continue };
+            let Some(series) = find_series(&self.applies, label) else { continue };
             let success = is_success(outcome);
             let new = || {
                 let help = "Applied commands, each with an equal share of the time of its batch.";
                 let version = if label.contains(char::is_lowercase) { "v3" } else { "v2" };
-                let labels = [("op", label), ("success", text(success)), ("version", version)];
+                let labels = [("op", label), ("success", bool_label(success)), ("version", version)];
                 self.registry.histogram("etcd_server_apply_duration_seconds", help, &labels, Buckets::WORK)
             };
             series[usize::from(success)].get_or_init(new).record(seconds);
@@ -114,19 +119,19 @@ impl RequestTimer<'_> {
     }
 
     /// Ends a request that succeeded at this time.
-    pub(crate) fn succeed(mut self, now: Instant) {
+    pub(crate) fn record_success(mut self, now: Instant) {
         self.ended = Some(now);
     }
 }
 
 impl Drop for RequestTimer<'_> {
     fn drop(&mut self) {
-        let Durations { registry, requests, .. } = self.durations;
-        let Some(series) = series(requests, self.label) else { return };
+        let DurationMetrics { registry, requests, .. } = self.durations;
+        let Some(series) = find_series(requests, self.label) else { return };
         let success = self.ended.is_some();
         let new = || {
             let help = "v3 requests by type. A write is a success if it was applied, even with a refusal.";
-            let labels = [("success", text(success)), ("type", self.label)];
+            let labels = [("success", bool_label(success)), ("type", self.label)];
             registry.histogram("etcd_server_request_duration_seconds", help, &labels, Buckets::WAIT)
         };
         let took = self.ended.unwrap_or_else(Instant::now) - self.began;
@@ -134,7 +139,7 @@ impl Drop for RequestTimer<'_> {
     }
 }
 
-fn series<'a>(all: &'a [Series; LABELS.len()], label: &str) -> Option<&'a Series> {
+fn find_series<'a>(all: &'a [Series; LABELS.len()], label: &str) -> Option<&'a Series> {
     all.get(LABELS.iter().position(|known| *known == label)?)
 }
 
@@ -143,11 +148,11 @@ fn is_success(outcome: &Outcome) -> bool {
     match &outcome.result {
         Ok(Effect::V2(result)) => result.is_ok(),
         Ok(Effect::Bridged(bridged)) => bridged.result.is_ok(),
-        Ok(_) | Err(Refused::Compacted) => true,
+        Ok(_) | Err(CommandError::Compacted) => true,
         Err(_) => false,
     }
 }
 
-fn text(success: bool) -> &'static str {
+fn bool_label(success: bool) -> &'static str {
     if success { "true" } else { "false" }
 }

@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 use telemetry::{Buckets, Counter, Gauge, Histogram, Registry};
 use types::MemberId;
 
-use crate::metrics::durations::Durations;
-use crate::metrics::stages::StageDurations;
-use crate::metrics::wal_sync::Syncs;
+use crate::metrics::durations::DurationMetrics;
+use crate::metrics::stages::StageHistograms;
+use crate::metrics::wal_sync::RecentSyncs;
 use crate::metrics::window::RecentDurations;
 
 /// The metrics of the member's own work.
 #[derive(Clone)]
-pub(crate) struct WorkMetrics {
+pub(crate) struct MaintenanceMetrics {
     registry: Registry,
     /// Hashes of the whole keyspace.
     pub(crate) hash: Histogram,
@@ -27,11 +27,11 @@ pub(crate) struct WorkMetrics {
     slow_apply: Duration,
     applies: Arc<RecentDurations>,
     /// Syncs of the log.
-    pub(crate) syncs: Arc<Syncs>,
+    pub(crate) syncs: Arc<RecentSyncs>,
     /// Requests and applied commands, by type.
-    pub(crate) durations: Arc<Durations>,
+    pub(crate) durations: Arc<DurationMetrics>,
     /// Measured writes.
-    pub(crate) stage_durations: StageDurations,
+    pub(crate) stage_durations: StageHistograms,
     /// Linearizable reads that were not confirmed in time.
     pub(crate) slow_reads: Counter,
     /// Snapshots that are being installed.
@@ -45,19 +45,19 @@ pub(crate) struct WorkMetrics {
     sweep_last: Gauge,
 }
 
-impl WorkMetrics {
+impl MaintenanceMetrics {
     pub(crate) fn new(registry: &Registry, slow_apply: Duration) -> Self {
         let histogram = |name, help, buckets| registry.histogram(name, help, &[], buckets);
         Self {
             hash: histogram(
                 "etcd_mvcc_hash_duration_seconds",
                 "Hashes of the whole keyspace.",
-                Buckets::WALK,
+                Buckets::FULL_SCAN,
             ),
             hash_kv: histogram(
                 "etcd_mvcc_hash_rev_duration_seconds",
                 "Hashes of the history up to a revision.",
-                Buckets::WALK,
+                Buckets::FULL_SCAN,
             ),
             backend_commit: histogram(
                 "etcd_disk_backend_commit_duration_seconds",
@@ -71,9 +71,9 @@ impl WorkMetrics {
             ),
             slow_apply,
             applies: Arc::new(RecentDurations::new()),
-            syncs: Arc::new(Syncs::new()),
-            durations: Arc::new(Durations::new(registry.clone())),
-            stage_durations: StageDurations::new(registry),
+            syncs: Arc::new(RecentSyncs::new()),
+            durations: Arc::new(DurationMetrics::new(registry.clone())),
+            stage_durations: StageHistograms::new(registry),
             slow_reads: registry.counter(
                 "etcd_server_slow_read_indexes_total",
                 "Linearizable reads that were not confirmed in time.",
@@ -119,7 +119,7 @@ impl WorkMetrics {
     }
 
     /// Records that a run of entries was applied.
-    pub(crate) fn applied(&self, began: Instant, took: Duration, entries: usize) {
+    pub(crate) fn record_apply(&self, began: Instant, took: Duration, entries: usize) {
         self.applies.record(began, took);
         if took > self.slow_apply {
             self.slow_applies.increment(1);
@@ -130,9 +130,9 @@ impl WorkMetrics {
     }
 
     /// The longest delays within the last `span`, which make requests slow.
-    pub(crate) fn stages(&self, span: Duration) -> api::Stages {
+    pub(crate) fn stage_latencies(&self, span: Duration) -> api::StageLatencies {
         let now = Instant::now();
-        api::Stages {
+        api::StageLatencies {
             log_sync: self.syncs.longest(now, span),
             log_sync_p99: self.syncs.p99(),
             apply: self.applies.longest(now, span),
@@ -140,19 +140,19 @@ impl WorkMetrics {
     }
 
     /// Records that a step removed compacted versions.
-    pub(crate) fn swept_step(&self, took: Duration, versions: usize) {
+    pub(crate) fn record_sweep_step(&self, took: Duration, versions: usize) {
         self.sweep_pause.record(took.as_secs_f64() * 1e3);
         self.sweep_keys.increment(versions as u64);
     }
 
     /// Records that the removal of compacted history has ended, at `wall_ns` since 1970.
-    pub(crate) fn swept(&self, took: Duration, wall_ns: i64) {
+    pub(crate) fn record_sweep(&self, took: Duration, wall_ns: i64) {
         self.sweep_total.record(took.as_secs_f64() * 1e3);
         self.sweep_last.set((wall_ns / 1_000_000_000) as f64);
     }
 
     /// Records that a snapshot is being fetched. The result is recorded with the returned value.
-    pub(crate) fn receiving(&self, from: MemberId) -> Receiving {
+    pub(crate) fn start_snapshot_receive(&self, from: MemberId) -> SnapshotReceiveMetrics {
         let from = from.to_string();
         let gauge = self.registry.gauge(
             "etcd_network_snapshot_receive_inflights_total",
@@ -160,20 +160,20 @@ impl WorkMetrics {
             &[("From", &from)],
         );
         gauge.set(1.0);
-        Receiving { metrics: self.clone(), from, gauge }
+        SnapshotReceiveMetrics { metrics: self.clone(), from, gauge }
     }
 }
 
 /// A snapshot that is being received.
-pub(crate) struct Receiving {
-    metrics: WorkMetrics,
+pub(crate) struct SnapshotReceiveMetrics {
+    metrics: MaintenanceMetrics,
     from: String,
     gauge: Gauge,
 }
 
-impl Receiving {
+impl SnapshotReceiveMetrics {
     /// Records that the snapshot was received.
-    pub(crate) fn succeeded(&self, took: Duration) {
+    pub(crate) fn record_success(&self, took: Duration) {
         let from = [("From", self.from.as_str())];
         let registry = &self.metrics.registry;
         registry
@@ -194,14 +194,14 @@ impl Receiving {
     }
 
     /// Records that the snapshot could not be fetched.
-    pub(crate) fn failed(&self) {
+    pub(crate) fn record_failure(&self) {
         let (name, help) =
             ("etcd_network_snapshot_receive_failures", "Snapshots that could not be fetched from a member.");
         self.metrics.registry.counter(name, help, &[("From", &self.from)]).increment(1);
     }
 }
 
-impl Drop for Receiving {
+impl Drop for SnapshotReceiveMetrics {
     fn drop(&mut self) {
         self.gauge.set(0.0);
     }

@@ -17,14 +17,14 @@ use parking_lot::Mutex;
 use telemetry::{Buckets, Counter, Gauge, Histogram, Registry};
 use types::{Alarm, MemberId};
 
-use crate::metrics::maintenance::WorkMetrics;
+use crate::metrics::maintenance::MaintenanceMetrics;
 use crate::metrics::operations::OperationCounters;
 
 /// The metrics of a member.
 pub(crate) struct Metrics {
     pub(crate) registry: Registry,
     pub(crate) operations: Arc<OperationCounters>,
-    pub(crate) work: WorkMetrics,
+    pub(crate) work: MaintenanceMetrics,
     pub(crate) proposals_failed: Counter,
     pub(crate) read_indexes_failed: Counter,
     pub(crate) promoted: Counter,
@@ -43,7 +43,7 @@ pub(crate) struct Metrics {
 /// The metrics of leases.
 #[derive(Clone)]
 pub(crate) struct LeaseMetrics {
-    granted: Counter,
+    record_grant: Counter,
     pub(crate) revoked: Counter,
     pub(crate) renewed: Counter,
     pub(crate) expired: Counter,
@@ -54,7 +54,10 @@ impl LeaseMetrics {
     pub(crate) fn new(registry: &Registry) -> Self {
         let counter = |name, help| registry.counter(name, help, &[]);
         Self {
-            granted: counter("etcd_debugging_lease_granted_total", "The total number of granted leases."),
+            record_grant: counter(
+                "etcd_debugging_lease_granted_total",
+                "The total number of granted leases.",
+            ),
             revoked: counter("etcd_debugging_lease_revoked_total", "The total number of revoked leases."),
             renewed: counter(
                 "etcd_debugging_lease_renewed_total",
@@ -74,8 +77,8 @@ impl LeaseMetrics {
     }
 
     /// A lease with this TTL in seconds was granted.
-    pub(crate) fn granted(&self, ttl: i64) {
-        self.granted.increment(1);
+    pub(crate) fn record_grant(&self, ttl: i64) {
+        self.record_grant.increment(1);
         self.ttl.record(ttl as f64);
     }
 }
@@ -88,7 +91,7 @@ impl Metrics {
         let seconds = |name, help| registry.histogram(name, help, &[], Buckets::WAIT);
         Self {
             operations: Arc::new(OperationCounters::new(&registry)),
-            work: WorkMetrics::new(&registry, slow_apply),
+            work: MaintenanceMetrics::new(&registry, slow_apply),
             proposals_failed: counter(
                 "etcd_server_proposals_failed_total",
                 "The total number of failed proposals seen.",
@@ -134,21 +137,21 @@ impl Metrics {
     }
 
     /// Sets the metrics that never change.
-    pub(crate) fn say_who_we_are(&self, member: MemberId) {
-        say_who_we_are(&self.registry, member);
+    pub(crate) fn set_info_gauges(&self, member: MemberId) {
+        set_info_gauges(&self.registry, member);
     }
 }
 
 /// Gauges with the value 1, whose information is in the label.
-fn say_who_we_are(registry: &Registry, member: MemberId) {
-    let cluster = api::level::CLUSTER;
+fn set_info_gauges(registry: &Registry, member: MemberId) {
+    let cluster = api::version::CLUSTER;
     let cluster = cluster.rsplit_once('.').map_or(cluster, |(minor, _)| minor);
     let say = |name, help, label, value: &str| registry.gauge(name, help, &[(label, value)]).set(1.0);
     say(
         "etcd_server_version",
         "Which version is running. 1 for 'server_version' label with current version.",
         "server_version",
-        api::level::SERVER,
+        api::version::SERVER,
     );
     say(
         "kvorum_version",

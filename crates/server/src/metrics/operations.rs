@@ -5,14 +5,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use apply::Applied;
+use apply::AppliedBatch;
 use command::{Bridged, Effect, Outcome};
 use telemetry::{Counter, Gauge, Registry};
 use types::v2::{self, Action};
 use types::{EventKind, OpReply, TxnReply};
 
 /// The labels of v2 writes.
-const WRITES: [Action; 6] = [
+const V2_WRITE_ACTIONS: [Action; 6] = [
     Action::Set,
     Action::Create,
     Action::Update,
@@ -23,27 +23,27 @@ const WRITES: [Action; 6] = [
 
 /// The counters.
 pub(crate) struct OperationCounters {
-    ranges: Count,
-    puts: Count,
-    deletes: Count,
-    txns: Count,
+    ranges: AliasedCounter,
+    puts: AliasedCounter,
+    deletes: AliasedCounter,
+    txns: AliasedCounter,
     put_bytes: AtomicU64,
     put_bytes_gauge: Gauge,
     writes: Vec<(Action, Counter, Counter)>,
     /// Reads of one node, and recursive reads: successful and failed.
     reads: [(Counter, Counter); 2],
     expires: Counter,
-    events: Counter,
+    count_events: Counter,
     waits: Counter,
 }
 
 /// A number with several names.
-struct Count {
+struct AliasedCounter {
     number: AtomicU64,
     names: Vec<Counter>,
 }
 
-impl Count {
+impl AliasedCounter {
     fn new(registry: &Registry, help: &'static str, names: &[&'static str]) -> Self {
         let names = names.iter().map(|name| registry.counter(name, help, &[])).collect();
         Self { number: AtomicU64::new(0), names }
@@ -55,7 +55,7 @@ impl Count {
         }
     }
 
-    fn show(&self) {
+    fn publish(&self) {
         let number = self.number.load(Ordering::Relaxed);
         self.names.iter().for_each(|name| name.absolute(number));
     }
@@ -63,7 +63,7 @@ impl Count {
 
 /// The operations of one request.
 #[derive(Default)]
-struct Ops {
+struct RequestOps {
     ranges: u64,
     puts: u64,
     deletes: u64,
@@ -71,8 +71,8 @@ struct Ops {
     removed: u64,
 }
 
-impl Ops {
-    fn of(reply: &TxnReply) -> Self {
+impl RequestOps {
+    fn from_txn(reply: &TxnReply) -> Self {
         let mut ops = Self::default();
         ops.add(reply);
         ops
@@ -101,14 +101,14 @@ impl Ops {
 impl OperationCounters {
     /// Registers all metrics.
     pub(crate) fn new(registry: &Registry) -> Self {
-        let count = |help, names: &[&'static str]| Count::new(registry, help, names);
+        let count = |help, names: &[&'static str]| AliasedCounter::new(registry, help, names);
         let labelled = |name, help, action: &str| registry.counter(name, help, &[("action", action)]);
         let reads = |action| {
             let done = labelled("etcd_debugging_store_reads_total", "v2 reads that found something.", action);
             let help = "v2 reads that found nothing.";
             (done, labelled("etcd_debugging_store_reads_failed_total", help, action))
         };
-        let writes = WRITES.map(|action| {
+        let writes = V2_WRITE_ACTIONS.map(|action| {
             let label = action.as_str();
             let done = labelled("etcd_debugging_store_writes_total", "v2 writes that were applied.", label);
             let help = "v2 writes that this member received and rejected.";
@@ -138,43 +138,47 @@ impl OperationCounters {
                 "Waits for v2 events that were requested.",
                 &[],
             ),
-            events: registry.counter("etcd_debugging_mvcc_events_total", "Events sent to watchers.", &[]),
+            count_events: registry.counter(
+                "etcd_debugging_mvcc_events_total",
+                "Events sent to watchers.",
+                &[],
+            ),
             expires: registry.counter("etcd_debugging_store_expires_total", "v2 nodes that expired.", &[]),
         }
     }
 
     /// Counts a range that was read.
-    pub(crate) fn range(&self) {
+    pub(crate) fn count_range(&self) {
         self.ranges.add(1);
     }
 
     /// Counts a read-only transaction.
-    pub(crate) fn read_txn(&self, reply: &TxnReply) {
-        self.count(&Ops::of(reply));
+    pub(crate) fn count_read_txn(&self, reply: &TxnReply) {
+        self.count_ops(&RequestOps::from_txn(reply));
     }
 
     /// Counts a run of applied entries.
-    pub(crate) fn applied(&self, applied: &Applied) {
+    pub(crate) fn count_applied(&self, applied: &AppliedBatch) {
         let mut removed = 0;
         for Outcome { result, .. } in applied.outcomes.iter().flatten() {
             let ops = match result {
-                Ok(Effect::Put(_)) => Ops { puts: 1, ..Ops::default() },
+                Ok(Effect::Put(_)) => RequestOps { puts: 1, ..RequestOps::default() },
                 Ok(Effect::DeleteRange(reply)) => {
-                    Ops { deletes: 1, removed: reply.deleted, ..Ops::default() }
+                    RequestOps { deletes: 1, removed: reply.deleted, ..RequestOps::default() }
                 }
-                Ok(Effect::Txn(reply)) => Ops::of(reply),
+                Ok(Effect::Txn(reply)) => RequestOps::from_txn(reply),
                 Ok(Effect::V2(Ok(events))) => {
-                    self.v2_written(events);
+                    self.count_v2_writes(events);
                     continue;
                 }
                 Ok(Effect::Bridged(Bridged { result: Ok(event), .. })) => {
-                    self.v2_written(std::slice::from_ref(event));
+                    self.count_v2_writes(std::slice::from_ref(event));
                     continue;
                 }
                 _ => continue,
             };
             removed += ops.removed;
-            self.count(&ops);
+            self.count_ops(&ops);
         }
         let (mut put_bytes, mut gone) = (0, 0);
         for change in &applied.changes.list {
@@ -189,37 +193,37 @@ impl OperationCounters {
     }
 
     /// Counts a request to wait for v2 events.
-    pub(crate) fn v2_wait(&self) {
+    pub(crate) fn count_v2_watch(&self) {
         self.waits.increment(1);
     }
 
     /// Counts events that were sent to a watcher.
-    pub(crate) fn events(&self, count: usize) {
-        self.events.increment(count as u64);
+    pub(crate) fn count_events(&self, count: usize) {
+        self.count_events.increment(count as u64);
     }
 
     /// Counts a v2 read.
-    pub(crate) fn v2_read(&self, recursive: bool, found: bool) {
+    pub(crate) fn count_v2_read(&self, recursive: bool, found: bool) {
         let (done, failed) = &self.reads[usize::from(recursive)];
         if found { done } else { failed }.increment(1);
     }
 
     /// Counts a v2 write that was rejected.
-    pub(crate) fn v2_refused(&self, write: Action) {
+    pub(crate) fn count_v2_rejected(&self, write: Action) {
         if let Some((_, _, failed)) = self.writes.iter().find(|(action, ..)| *action == write) {
             failed.increment(1);
         }
     }
 
     /// Copies the numbers to the registry.
-    pub(crate) fn show(&self) {
+    pub(crate) fn publish(&self) {
         for count in [&self.ranges, &self.puts, &self.deletes, &self.txns] {
-            count.show();
+            count.publish();
         }
         self.put_bytes_gauge.set(self.put_bytes.load(Ordering::Relaxed) as f64);
     }
 
-    fn count(&self, ops: &Ops) {
+    fn count_ops(&self, ops: &RequestOps) {
         self.ranges.add(ops.ranges);
         self.puts.add(ops.puts);
         self.deletes.add(ops.deletes);
@@ -228,7 +232,7 @@ impl OperationCounters {
         }
     }
 
-    fn v2_written(&self, events: &[Arc<v2::Event>]) {
+    fn count_v2_writes(&self, events: &[Arc<v2::Event>]) {
         for event in events {
             if event.action == Action::Expire {
                 self.expires.increment(1);

@@ -11,42 +11,42 @@ use telemetry::{Buckets, Registry};
 use types::MemberId;
 
 /// The snapshot transfers in progress.
-pub(crate) struct Sends {
+pub(crate) struct SnapshotSendMetrics {
     registry: Registry,
-    under_way: Mutex<BTreeMap<MemberId, Sending>>,
+    transfers: Mutex<BTreeMap<MemberId, Transfer>>,
 }
 
-struct Sending {
+struct Transfer {
     id: SnapshotId,
     began: Instant,
     used: Instant,
 }
 
-impl Sends {
+impl SnapshotSendMetrics {
     pub(crate) fn new(registry: &Registry) -> Self {
-        Self { registry: registry.clone(), under_way: Mutex::default() }
+        Self { registry: registry.clone(), transfers: Mutex::default() }
     }
 
     /// A member starts to fetch a snapshot, or starts again.
-    pub(crate) fn begins(&self, to: MemberId, id: SnapshotId) {
+    pub(crate) fn record_start(&self, to: MemberId, id: SnapshotId) {
         let now = Instant::now();
-        let earlier = self.under_way.lock().insert(to, Sending { id, began: now, used: now });
+        let earlier = self.transfers.lock().insert(to, Transfer { id, began: now, used: now });
         if earlier.is_some() {
-            self.failed(to);
+            self.record_failure(to);
         }
-        self.show(to, 1.0);
+        self.set_in_flight(to, 1.0);
     }
 
     /// A member continues to fetch a snapshot.
-    pub(crate) fn goes_on(&self, to: MemberId, id: SnapshotId) {
-        if let Some(sending) = self.under_way.lock().get_mut(&to).filter(|sending| sending.id == id) {
+    pub(crate) fn record_progress(&self, to: MemberId, id: SnapshotId) {
+        if let Some(sending) = self.transfers.lock().get_mut(&to).filter(|sending| sending.id == id) {
             sending.used = Instant::now();
         }
     }
 
     /// A member has received the end of the last file.
-    pub(crate) fn ends(&self, to: MemberId, id: SnapshotId) {
-        let mut under_way = self.under_way.lock();
+    pub(crate) fn record_success(&self, to: MemberId, id: SnapshotId) {
+        let mut under_way = self.transfers.lock();
         if under_way.get(&to).is_none_or(|sending| sending.id != id) {
             return;
         }
@@ -64,26 +64,26 @@ impl Sends {
             Buckets::exponential(0.1, 2.0, 10),
         );
         seconds.record(took);
-        self.show(to, 0.0);
+        self.set_in_flight(to, 0.0);
     }
 
     /// Counts transfers as failed that made no progress for this long.
-    pub(crate) fn forget(&self, idle_max: Duration) {
-        let is_idle = |_: &MemberId, sending: &mut Sending| sending.used.elapsed() > idle_max;
-        let idle: Vec<MemberId> = self.under_way.lock().extract_if(.., is_idle).map(|(to, _)| to).collect();
+    pub(crate) fn fail_idle(&self, idle_max: Duration) {
+        let is_idle = |_: &MemberId, sending: &mut Transfer| sending.used.elapsed() > idle_max;
+        let idle: Vec<MemberId> = self.transfers.lock().extract_if(.., is_idle).map(|(to, _)| to).collect();
         for to in idle {
-            self.failed(to);
-            self.show(to, 0.0);
+            self.record_failure(to);
+            self.set_in_flight(to, 0.0);
         }
     }
 
-    fn failed(&self, to: MemberId) {
+    fn record_failure(&self, to: MemberId) {
         let (name, help) =
             ("etcd_network_snapshot_send_failures", "Snapshots that could not be sent to another member.");
         self.registry.counter(name, help, &[("To", &to.to_string())]).increment(1);
     }
 
-    fn show(&self, to: MemberId, under_way: f64) {
+    fn set_in_flight(&self, to: MemberId, under_way: f64) {
         let (name, help) = (
             "etcd_network_snapshot_send_inflights_total",
             "Snapshots that are being sent to another member.",

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use telemetry::{Buckets, Histogram, Registry, Trace};
 use types::Index;
 
-use crate::metrics::wal_sync::Syncs;
+use crate::metrics::wal_sync::RecentSyncs;
 
 /// One write in this many is measured.
 const SAMPLE_INTERVAL: u32 = 32;
@@ -27,7 +27,7 @@ thread_local! {
 /// The times of a measured write.
 #[derive(Debug)]
 pub(crate) struct RequestTimings {
-    asked: Instant,
+    requested: Instant,
     committed: Option<Instant>,
     is_counted: bool,
     trace: Option<Trace>,
@@ -35,13 +35,14 @@ pub(crate) struct RequestTimings {
 
 impl RequestTimings {
     /// For a write that is about to be proposed. `None` if it is not measured, as most are not.
-    pub(crate) fn begin() -> Option<Box<Self>> {
-        let asked = Instant::now();
+    pub(crate) fn sample() -> Option<Box<Self>> {
+        let requested = Instant::now();
         let recent =
-            SAMPLED.get().filter(|(count, at)| *count < SAMPLE_INTERVAL && asked - *at < SAMPLE_GAP_MAX);
-        SAMPLED.set(Some(recent.map_or((1, asked), |(count, at)| (count + 1, at))));
+            SAMPLED.get().filter(|(count, at)| *count < SAMPLE_INTERVAL && requested - *at < SAMPLE_GAP_MAX);
+        SAMPLED.set(Some(recent.map_or((1, requested), |(count, at)| (count + 1, at))));
         let (trace, is_counted) = (telemetry::current_trace(), recent.is_none());
-        (is_counted || trace.is_some()).then(|| Box::new(Self { asked, committed: None, is_counted, trace }))
+        (is_counted || trace.is_some())
+            .then(|| Box::new(Self { requested, committed: None, is_counted, trace }))
     }
 
     /// Records that a majority has the entry.
@@ -52,7 +53,7 @@ impl RequestTimings {
 
 /// The durations of writes by stage.
 #[derive(Clone)]
-pub(crate) struct StageDurations {
+pub(crate) struct StageHistograms {
     queue: Histogram,
     log: Histogram,
     peers: Histogram,
@@ -61,14 +62,14 @@ pub(crate) struct StageDurations {
 
 /// The durations of the four consecutive stages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Stages {
+struct StageSplit {
     queue: Duration,
     log: Duration,
     peers: Duration,
     apply: Duration,
 }
 
-impl StageDurations {
+impl StageHistograms {
     pub(crate) fn new(registry: &Registry) -> Self {
         let stage = |stage| {
             let help = "For a sample of the writes: how long it waited for this member's log (queue), for the log's disk \
@@ -81,11 +82,17 @@ impl StageDurations {
     }
 
     /// Records a write whose entry was applied at `applied`.
-    pub(crate) fn tell(&self, timings: RequestTimings, index: Index, syncs: &Syncs, applied: Instant) {
-        let RequestTimings { asked, committed, is_counted, trace } = timings;
+    pub(crate) fn record(
+        &self,
+        timings: RequestTimings,
+        index: Index,
+        syncs: &RecentSyncs,
+        applied: Instant,
+    ) {
+        let RequestTimings { requested, committed, is_counted, trace } = timings;
         let committed = committed.unwrap_or(applied);
-        let sync = syncs.of(index, asked).map(|sync| (sync.began, sync.began + sync.took));
-        let stages = split(asked, sync, committed, applied);
+        let sync = syncs.find_for_index(index, requested).map(|sync| (sync.began, sync.began + sync.took));
+        let stages = split_into_stages(requested, sync, committed, applied);
         if is_counted {
             self.queue.record(stages.queue);
             self.log.record(stages.log);
@@ -93,8 +100,8 @@ impl StageDurations {
             self.apply.record(stages.apply);
         }
         if let Some(trace) = trace {
-            let log = asked + stages.queue;
-            let consensus = trace.span("consensus", asked, committed);
+            let log = requested + stages.queue;
+            let consensus = trace.span("consensus", requested, committed);
             consensus.span("log", log, log + stages.log);
             trace.span("apply", committed, applied);
         }
@@ -102,10 +109,15 @@ impl StageDurations {
 }
 
 /// Splits the time of a write into stages. A sync only counts as far as it lies between the request and the commit.
-fn split(asked: Instant, sync: Option<(Instant, Instant)>, committed: Instant, applied: Instant) -> Stages {
+fn split_into_stages(
+    asked: Instant,
+    sync: Option<(Instant, Instant)>,
+    committed: Instant,
+    applied: Instant,
+) -> StageSplit {
     let within = |at: Instant| at.clamp(asked, committed.max(asked));
     let (began, ended) = sync.map_or((asked, asked), |(began, ended)| (within(began), within(ended)));
-    Stages {
+    StageSplit {
         queue: began - asked,
         log: ended - began,
         peers: committed.saturating_duration_since(ended),
@@ -118,14 +130,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_stages_add_up() {
+    fn stage_durations_add_up_to_total() {
         let zero = Instant::now();
         let at = |ms: u64| zero + Duration::from_millis(ms);
         let check = |sync: Option<(u64, u64)>, expect: [u64; 4]| {
             let sync = sync.map(|(began, ended)| (at(began), at(ended)));
-            let stages = split(at(10), sync, at(60), at(65));
+            let stages = split_into_stages(at(10), sync, at(60), at(65));
             let [queue, log, peers, apply] = expect.map(Duration::from_millis);
-            assert_eq!(stages, Stages { queue, log, peers, apply });
+            assert_eq!(stages, StageSplit { queue, log, peers, apply });
             assert_eq!(stages.queue + stages.log + stages.peers + stages.apply, Duration::from_millis(55));
         };
         check(Some((12, 42)), [2, 30, 18, 5]);
@@ -136,8 +148,8 @@ mod tests {
     }
 
     #[test]
-    fn one_write_in_many_is_followed() {
-        let followed = (0..SAMPLE_INTERVAL * 3).filter(|_| RequestTimings::begin().is_some()).count();
+    fn one_write_per_interval_is_sampled() {
+        let followed = (0..SAMPLE_INTERVAL * 3).filter(|_| RequestTimings::sample().is_some()).count();
         assert_eq!(followed, 3);
     }
 }

@@ -4,16 +4,16 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api::{AppendRates, KeyspaceStats, Latency, Tally};
+use api::{AppendRates, KeyspaceStats, Latency, OpCounts};
 use parking_lot::Mutex;
 use types::MemberId;
 use types::v2::{Action, Event};
 
 /// The counters.
 #[derive(Default)]
-pub(crate) struct Counts {
-    appends_received: Mutex<Appends>,
-    appends_sent: Mutex<Appends>,
+pub(crate) struct V2StatsCounters {
+    appends_received: Mutex<AppendSamples>,
+    appends_sent: Mutex<AppendSamples>,
     latencies: Mutex<Vec<(MemberId, Latency)>>,
     keyspace: Mutex<KeyspaceStats>,
 }
@@ -23,13 +23,13 @@ const SAMPLES_MAX: usize = 200;
 
 /// Messages with log entries in one direction.
 #[derive(Default)]
-struct Appends {
+struct AppendSamples {
     count: u64,
     /// Time and size of the last ones, newest first.
     samples: VecDeque<(Instant, usize)>,
 }
 
-impl Appends {
+impl AppendSamples {
     fn add(&mut self, bytes: usize) {
         self.count += 1;
         self.samples.truncate(SAMPLES_MAX - 1);
@@ -50,17 +50,17 @@ impl Appends {
     }
 }
 
-impl Counts {
-    pub(crate) fn append_received(&self, bytes: usize) {
+impl V2StatsCounters {
+    pub(crate) fn count_append_received(&self, bytes: usize) {
         self.appends_received.lock().add(bytes);
     }
 
-    pub(crate) fn append_sent(&self, bytes: usize) {
+    pub(crate) fn count_append_sent(&self, bytes: usize) {
         self.appends_sent.lock().add(bytes);
     }
 
     /// The numbers of sent and of received messages with log entries.
-    pub(crate) fn appends(&self) -> (u64, u64) {
+    pub(crate) fn append_counts(&self) -> (u64, u64) {
         let sent = self.appends_sent.lock().count;
         (sent, self.appends_received.lock().count)
     }
@@ -83,7 +83,7 @@ impl Counts {
         (sent, self.appends_received.lock().rates())
     }
 
-    pub(crate) fn answered(&self, peer: MemberId, after: Duration) {
+    pub(crate) fn record_round_trip(&self, peer: MemberId, after: Duration) {
         let mut known = self.latencies.lock();
         let at = known.iter().position(|(id, _)| *id == peer).unwrap_or_else(|| {
             known.push((peer, Latency::default()));
@@ -95,12 +95,12 @@ impl Counts {
     }
 
     /// Counts a read on this member.
-    pub(crate) fn read(&self, found: bool) {
+    pub(crate) fn count_read(&self, found: bool) {
         count(&mut self.keyspace.lock().gets, found);
     }
 
     /// Counts applied writes, whichever member received the request.
-    pub(crate) fn applied(&self, events: &[Arc<Event>]) {
+    pub(crate) fn count_applied(&self, events: &[Arc<Event>]) {
         let mut keyspace = self.keyspace.lock();
         for event in events {
             match event.action {
@@ -117,7 +117,7 @@ impl Counts {
     }
 
     /// Counts a write that this member received and the keyspace rejected.
-    pub(crate) fn refused(&self, write: Action) {
+    pub(crate) fn count_rejected(&self, write: Action) {
         let mut keyspace = self.keyspace.lock();
         let tally = match write {
             Action::Set => &mut keyspace.sets,
@@ -132,7 +132,7 @@ impl Counts {
     }
 }
 
-fn count(tally: &mut Tally, done: bool) {
+fn count(tally: &mut OpCounts, done: bool) {
     if done {
         tally.done += 1;
     } else {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use types::Index;
-use wal::LogEnd;
+use wal::WalEnd;
 
 use crate::metrics::window::RecentDurations;
 
@@ -15,37 +15,37 @@ use crate::metrics::window::RecentDurations;
 const SYNCS_MAX: usize = 512;
 
 /// The latest syncs.
-pub(crate) struct Syncs {
+pub(crate) struct RecentSyncs {
     longest: RecentDurations,
-    recent: Mutex<VecDeque<Sync>>,
-    log_end: Mutex<LogEnd>,
+    recent: Mutex<VecDeque<SyncRecord>>,
+    log_end: Mutex<WalEnd>,
 }
 
 /// A successful sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Sync {
+pub(crate) struct SyncRecord {
     /// Everything up to this entry was durable afterwards.
     pub(crate) index: Index,
     pub(crate) began: Instant,
     pub(crate) took: Duration,
 }
 
-impl Syncs {
+impl RecentSyncs {
     pub(crate) fn new() -> Self {
         Self { longest: RecentDurations::new(), recent: Mutex::default(), log_end: Mutex::default() }
     }
 
     /// How far the files of the log are durable.
-    pub(crate) fn log_end(&self) -> LogEnd {
+    pub(crate) fn log_end(&self) -> WalEnd {
         *self.log_end.lock()
     }
 
-    pub(crate) fn set_log_end(&self, end: LogEnd) {
+    pub(crate) fn set_log_end(&self, end: WalEnd) {
         *self.log_end.lock() = end;
     }
 
     /// Records a successful sync.
-    pub(crate) fn record(&self, sync: Sync) {
+    pub(crate) fn record(&self, sync: SyncRecord) {
         self.longest.record(sync.began, sync.took);
         let mut recent = self.recent.lock();
         if recent.len() == SYNCS_MAX {
@@ -60,7 +60,7 @@ impl Syncs {
     }
 
     /// The first sync that ended after `since` and made an entry durable, if it is remembered.
-    pub(crate) fn of(&self, index: Index, since: Instant) -> Option<Sync> {
+    pub(crate) fn find_for_index(&self, index: Index, since: Instant) -> Option<SyncRecord> {
         let recent = self.recent.lock();
         recent.iter().find(|sync| sync.index >= index && sync.began + sync.took >= since).copied()
     }
@@ -79,33 +79,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sync_of_an_entry_is_the_first_that_held_it() {
-        let (syncs, began) = (Syncs::new(), Instant::now());
+    fn lookup_finds_first_sync_that_covers_entry() {
+        let (syncs, began) = (RecentSyncs::new(), Instant::now());
         let at = |ms: u64| began + Duration::from_millis(ms);
-        let sync = |index, ms| Sync { index: Index(index), began: at(ms), took: Duration::from_millis(5) };
+        let sync =
+            |index, ms| SyncRecord { index: Index(index), began: at(ms), took: Duration::from_millis(5) };
         // Another leader replaced entries 8 and 9, so they were written twice.
         for sync in [sync(7, 0), sync(9, 10), sync(8, 20), sync(9, 30)] {
             syncs.record(sync);
         }
-        assert_eq!(syncs.of(Index(8), at(0)), Some(sync(9, 10)));
-        assert_eq!(syncs.of(Index(8), at(18)), Some(sync(8, 20)));
-        assert_eq!(syncs.of(Index(9), at(18)), Some(sync(9, 30)));
-        assert_eq!(syncs.of(Index(10), at(0)), None);
+        assert_eq!(syncs.find_for_index(Index(8), at(0)), Some(sync(9, 10)));
+        assert_eq!(syncs.find_for_index(Index(8), at(18)), Some(sync(8, 20)));
+        assert_eq!(syncs.find_for_index(Index(9), at(18)), Some(sync(9, 30)));
+        assert_eq!(syncs.find_for_index(Index(10), at(0)), None);
     }
 
     #[test]
-    fn one_slow_sync_in_a_hundred_is_above_p99() {
-        let syncs = Syncs::new();
+    fn p99_ignores_single_slow_sync() {
+        let syncs = RecentSyncs::new();
         assert_eq!(syncs.p99(), Duration::ZERO);
         for number in 0..1000_u64 {
             let took = Duration::from_millis(if number % 100 == 7 { 500 } else { 3 });
-            syncs.record(Sync { index: Index(number), began: Instant::now(), took });
+            syncs.record(SyncRecord { index: Index(number), began: Instant::now(), took });
         }
         let kept = syncs.recent.lock().len();
         assert_eq!(kept, SYNCS_MAX);
         // 5 or 6 of 512 are slow, which is about 1 in 100.
         assert!([3, 500].map(Duration::from_millis).contains(&syncs.p99()));
-        syncs.record(Sync { index: Index(0), began: Instant::now(), took: Duration::from_secs(9) });
+        syncs.record(SyncRecord { index: Index(0), began: Instant::now(), took: Duration::from_secs(9) });
         assert!(syncs.p99() < Duration::from_secs(9));
     }
 }

@@ -6,18 +6,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// How many seconds are remembered.
-const SECONDS: usize = 64;
+const WINDOW_SECONDS: usize = 64;
 
 /// The longest durations of the last seconds.
 pub(crate) struct RecentDurations {
     began: Instant,
     /// For each second: its number in the upper half, and the longest duration in µs in the lower half.
-    longest: [AtomicU64; SECONDS],
+    longest: [AtomicU64; WINDOW_SECONDS],
 }
 
 impl RecentDurations {
     pub(crate) fn new() -> Self {
-        Self { began: Instant::now(), longest: [const { AtomicU64::new(0) }; SECONDS] }
+        Self { began: Instant::now(), longest: [const { AtomicU64::new(0) }; WINDOW_SECONDS] }
     }
 
     /// Records that something began at this time and took this long.
@@ -31,7 +31,7 @@ impl RecentDurations {
     /// The longest duration of what ended within this span before `now`, accurate to a second.
     pub(crate) fn longest(&self, now: Instant, span: Duration) -> Duration {
         let last = self.second(now);
-        let seconds = span.as_secs().saturating_add(1).min(SECONDS as u64 - 1);
+        let seconds = span.as_secs().saturating_add(1).min(WINDOW_SECONDS as u64 - 1);
         let of = |second: u64| {
             let word = self.slot(second).load(Ordering::Relaxed);
             if word >> 32 == second { word & u64::from(u32::MAX) } else { 0 }
@@ -46,7 +46,7 @@ impl RecentDurations {
     }
 
     fn slot(&self, second: u64) -> &AtomicU64 {
-        &self.longest[second as usize % SECONDS]
+        &self.longest[second as usize % WINDOW_SECONDS]
     }
 }
 
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_of_a_span_is_told_and_what_is_older_is_not() {
+    fn longest_duration_ignores_samples_outside_span() {
         let recent = RecentDurations::new();
         let at = |second: u64| recent.began + Duration::from_secs(second);
         let ms = Duration::from_millis;

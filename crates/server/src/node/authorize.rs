@@ -1,12 +1,12 @@
 //! Identifies callers, and checks their permissions against the current users and roles.
 
 use admission::{Client, Request};
-use api::{Caller, Fault};
+use api::{ApiError, Caller};
 use auth::Permissions;
 use command::Command;
-use types::{AuthRefusal, Author, Identity};
+use types::{AuthOpError, Author, Identity};
 
-use crate::auth::authenticator::refused;
+use crate::auth::authenticator::auth_error;
 use crate::node::Node;
 
 /// The permissions of a caller, and the state of users and roles that they are based on.
@@ -18,14 +18,14 @@ pub(crate) struct Authorization {
 
 impl Node {
     /// Identifies a caller, if authentication is enabled. The scheduler then counts the current request for that user.
-    pub(crate) fn identify(&self, caller: &Caller) -> Result<Author, Fault> {
+    pub(crate) fn identify_caller(&self, caller: &Caller) -> Result<Author, ApiError> {
         let replicated = self.state.load();
         if !replicated.auth.is_enabled() {
             return Ok(Author::Nobody);
         }
         let revision = replicated.auth.revision();
         let identity = match (&caller.token, &caller.peer_name) {
-            (Some(token), _) => self.authenticator.owner(&replicated.auth, token, revision)?,
+            (Some(token), _) => self.authenticator.verify_token(&replicated.auth, token, revision)?,
             (None, Some(name)) => Identity { user: name.to_string(), revision },
             (None, None) => return Ok(Author::Nobody),
         };
@@ -34,39 +34,39 @@ impl Node {
     }
 
     /// Returns the caller's current permissions for keys.
-    pub(crate) fn authorize(&self, caller: &Caller) -> Result<Authorization, Fault> {
+    pub(crate) fn authorize(&self, caller: &Caller) -> Result<Authorization, ApiError> {
         let replicated = self.state.load();
-        let stamp = replicated.auth.stamp();
+        let stamp = replicated.auth.enabled_revision();
         if stamp.is_none() {
             return Ok(Authorization { author: Author::Nobody, permissions: Permissions::All, stamp });
         }
-        let author = self.identify(caller)?;
-        let permissions = replicated.auth.admit(&author).map_err(refused)?;
+        let author = self.identify_caller(caller)?;
+        let permissions = replicated.auth.authorize(&author).map_err(auth_error)?;
         Ok(Authorization { author, permissions, stamp })
     }
 
     /// Whether users and roles have not changed since the caller entered.
-    pub(crate) fn is_current(&self, authorization: &Authorization) -> bool {
-        self.state.load().auth.stamp() == authorization.stamp
+    pub(crate) fn is_auth_current(&self, authorization: &Authorization) -> bool {
+        self.state.load().auth.enabled_revision() == authorization.stamp
     }
 
     /// Checks a command against the local state. It is checked again when it is applied.
-    pub(crate) fn judge(&self, author: &Author, command: &Command) -> Result<(), AuthRefusal> {
+    pub(crate) fn authorize_command(&self, author: &Author, command: &Command) -> Result<(), AuthOpError> {
         let replicated = self.state.load();
-        apply::may(&replicated.auth, &replicated.leases, author, command)
+        apply::authorize(&replicated.auth, &replicated.leases, author, command)
     }
 
     /// Admits only callers with all permissions.
-    pub(crate) fn admit_root(&self, caller: &Caller) -> Result<Author, Fault> {
-        let author = self.identify(caller)?;
-        self.state.load().auth.admit_root(&author).map_err(refused)?;
+    pub(crate) fn require_root(&self, caller: &Caller) -> Result<Author, ApiError> {
+        let author = self.identify_caller(caller)?;
+        self.state.load().auth.require_root(&author).map_err(auth_error)?;
         Ok(author)
     }
 
     /// Admits only callers that are users.
-    pub(crate) fn admit_user(&self, caller: &Caller) -> Result<Author, Fault> {
-        let author = self.identify(caller)?;
-        self.state.load().auth.admit_user(&author).map_err(refused)?;
+    pub(crate) fn require_user(&self, caller: &Caller) -> Result<Author, ApiError> {
+        let author = self.identify_caller(caller)?;
+        self.state.load().auth.require_user(&author).map_err(auth_error)?;
         Ok(author)
     }
 }

@@ -6,39 +6,43 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use command::{Checkpoint, Command};
-use consensus::Kind;
-use lease::Ending;
+use consensus::ProposalKind;
+use lease::LeaseRef;
 use tokio::time::timeout;
 use types::{LeaseId, MemberId};
 
 use crate::lease::forward::{decode, encode_answers};
-use crate::lease::lessor::Question;
+use crate::lease::lessor::LeaseQuery;
 use crate::node::Node;
-use crate::state::ticket::{Led, WriteTicket};
+use crate::state::ticket::{ConfirmedLeader, WriteTicket};
 
 /// Answers as the leader `me`, once `confirmation` is ready. `None` if this member is not the leader, or not ready yet.
-pub(crate) async fn answer<E>(
+pub(crate) async fn answer_as_leader<E>(
     core: &Node,
     me: MemberId,
-    (question, ids): (Question, &[LeaseId]),
-    confirmation: impl Future<Output = Result<Led, E>>,
+    (question, ids): (LeaseQuery, &[LeaseId]),
+    confirmation: impl Future<Output = Result<ConfirmedLeader, E>>,
 ) -> Result<Option<Vec<i64>>, E> {
-    let _waiting = core.leader_leases.arrive(question, ids);
+    let _waiting = core.leader_leases.register_query(question, ids);
     let (term, leader) = confirmation.await?;
     if leader != me {
         return Ok(None);
     }
     let mut checkpointed = Vec::new();
-    let answers = core.leader_leases.answer(question, term, ids, &mut checkpointed);
+    let answers = core.leader_leases.answer_query(question, term, ids, &mut checkpointed);
     if !checkpointed.is_empty() {
-        core.propose_background(&taking_back(&checkpointed), Kind::Chore(term), WriteTicket::silent());
+        core.propose_background(
+            &reset_checkpoints(&checkpointed),
+            ProposalKind::Chore(term),
+            WriteTicket::without_reply(),
+        );
     }
     Ok(answers)
 }
 
 /// Returns the command that resets checkpoints.
-fn taking_back(leases: &[Ending]) -> Command {
-    let whole = |lease: &Ending| Checkpoint { id: lease.id, born: lease.born, remaining: 0 };
+fn reset_checkpoints(leases: &[LeaseRef]) -> Command {
+    let whole = |lease: &LeaseRef| Checkpoint { id: lease.id, born: lease.born, remaining: 0 };
     Command::CheckpointLeases(leases.iter().map(whole).collect())
 }
 
@@ -51,6 +55,6 @@ pub(crate) async fn answer_peer(core: &Node, me: MemberId, question: Bytes) -> O
     let confirmation = async {
         timeout(READ_INDEX_TIMEOUT, core.read_index()).await.ok().and_then(Result::ok).flatten().ok_or(())
     };
-    let answers = answer(core, me, (question, &ids), confirmation).await.ok()??;
+    let answers = answer_as_leader(core, me, (question, &ids), confirmation).await.ok()??;
     Some(encode_answers(&answers))
 }

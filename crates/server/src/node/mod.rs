@@ -5,11 +5,11 @@ pub(crate) mod lease;
 
 use std::sync::Arc;
 
-use api::Fault;
+use api::ApiError;
 use command::Command;
-use consensus::{Driver, Kind, QueueError};
+use consensus::{Driver, ProposalKind, QueueError};
 use mvcc::ReadError;
-use stdx::chain;
+use stdx::error_chain;
 use tokio::sync::oneshot;
 use transport::Transport;
 use types::{Author, MemberId};
@@ -18,28 +18,28 @@ use crate::auth::authenticator::Authenticator;
 use crate::lease::forward::LeaseForwarder;
 use crate::lease::lessor::LeaderLeases;
 use crate::raft::content_hash::ContentHashes;
-use crate::state::in_flight::InFlight;
+use crate::state::in_flight::InFlightRequests;
 use crate::state::replicated::CurrentState;
 use crate::state::space::WriteSpace;
-use crate::state::status::Shared;
-use crate::state::ticket::{Led, ReadTicket, WriteTicket};
-use crate::watch::v2::Waits;
-use crate::watch::v2_bridge::Bridging;
+use crate::state::status::SharedStatus;
+use crate::state::ticket::{ConfirmedLeader, ReadTicket, WriteTicket};
+use crate::watch::v2::V2Watches;
+use crate::watch::v2_bridge::V2Bridge;
 
 /// The parts of a member that requests and background tasks share: state, Raft, connections, and more.
 pub(crate) struct Node {
     pub(crate) driver: Driver<WriteTicket, ReadTicket>,
     pub(crate) state: Arc<CurrentState>,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedStatus>,
     pub(crate) write_space: Arc<WriteSpace>,
     pub(crate) transport: Arc<Transport>,
-    pub(crate) waits: Arc<Waits>,
-    pub(crate) bridging: Arc<Bridging>,
+    pub(crate) v2_watches: Arc<V2Watches>,
+    pub(crate) v2_bridge: Arc<V2Bridge>,
     pub(crate) leader_leases: Arc<LeaderLeases>,
     pub(crate) lease_forwarder: Arc<LeaseForwarder>,
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) content_hashes: Arc<ContentHashes>,
-    pub(crate) in_flight: Arc<InFlight>,
+    pub(crate) in_flight: Arc<InFlightRequests>,
     /// The id that backups have until the cluster has given its history one.
     pub(crate) provisional_history: types::HistoryId,
 }
@@ -47,7 +47,7 @@ pub(crate) struct Node {
 impl Node {
     /// Waits until this member has applied everything that was committed at the time of the call. Returns which
     /// leader was confirmed meanwhile, or `None` if none was confirmed in time.
-    pub(crate) async fn read_index(&self) -> Result<Option<Led>, QueueError> {
+    pub(crate) async fn read_index(&self) -> Result<Option<ConfirmedLeader>, QueueError> {
         let (release, released) = oneshot::channel();
         if self.driver.queue_read(ReadTicket(release))? {
             self.step_soon();
@@ -66,16 +66,16 @@ impl Node {
             { "local-member-id" } = %from, { "transferee-member-id" } = %target,
             "leadership transfer starting"
         );
-        self.driver.transfer(target);
+        self.driver.transfer_leadership(target);
         true
     }
 
     /// Proposes a command of the member's own, for which no client waits.
-    pub(crate) fn propose_background(&self, command: &Command, kind: Kind, ticket: WriteTicket) {
+    pub(crate) fn propose_background(&self, command: &Command, kind: ProposalKind, ticket: WriteTicket) {
         self.propose_now(command.encode_by(&Author::Member), kind, ticket);
     }
 
-    fn propose_now(&self, data: bytes::Bytes, kind: Kind, ticket: WriteTicket) {
+    fn propose_now(&self, data: bytes::Bytes, kind: ProposalKind, ticket: WriteTicket) {
         match self.driver.queue_proposal(data, kind, ticket) {
             Ok(true) => self.driver.step(),
             Ok(false) => {}
@@ -96,26 +96,26 @@ impl Node {
     }
 
     /// Proposes an encoded step that is no command. Its caller proposes it again if it has no effect.
-    pub(crate) fn propose_step(&self, step: bytes::Bytes) {
-        self.propose_now(step, Kind::Normal, WriteTicket::silent());
+    pub(crate) fn propose_encoded(&self, step: bytes::Bytes) {
+        self.propose_now(step, ProposalKind::Normal, WriteTicket::without_reply());
     }
 }
 
 impl Node {
     /// Converts the error of a failed read. Damage stops the member: there may be more, and others have the data.
-    pub(crate) fn unreadable(&self, error: ReadError) -> Fault {
+    pub(crate) fn read_error(&self, error: ReadError) -> ApiError {
         match error {
-            ReadError::Compacted => Fault::Compacted,
-            ReadError::FutureRevision => Fault::FutureRevision,
-            ReadError::TooLarge => Fault::Unsent,
+            ReadError::Compacted => ApiError::Compacted,
+            ReadError::FutureRevision => ApiError::FutureRevision,
+            ReadError::TooLarge => ApiError::Unsent,
             damage => {
                 self.shared.fail(format!(
                     "the database or the disk of this member is damaged: {}; check the disk, remove this member, \
                      empty its data directory and add it as a new member; if it is the only member, restore a \
                      snapshot",
-                    chain(&damage)
+                    error_chain(&damage)
                 ));
-                Fault::Stopped
+                ApiError::Stopped
             }
         }
     }

@@ -11,44 +11,44 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use apply::{Applied, ApplyError, Entry, Machine, Position};
+use apply::{AppliedBatch, ApplyError, Entry, Position, StateMachine};
 use command::{Bridged, Effect, Outcome};
 use consensus::{
-    Change, Committed, DriverError, Envelope, Mailbox, ProposeError, RaftState, Readable, ReplicaHandle,
-    Sink, SnapshotMark, SnapshotOffer,
+    Change, CommittedEntry, DriverError, Envelope, Mailbox, ProposeError, RaftState, ReadyReads,
+    ReplicaHandle, Sink, SnapshotMeta, SnapshotOffer,
 };
 use mvcc::Changes;
 use parking_lot::{Mutex, MutexGuard};
 use snap::SnapshotId;
-use stdx::{chain, panic_text};
+use stdx::{error_chain, panic_text};
 use transport::{Peer, Transport};
-use types::{Alarm, AlarmKind, AuthDone, MemberId};
+use types::{Alarm, AlarmKind, AuthOutcome, MemberId};
 
 use crate::auth::authenticator::Authenticator;
 use crate::lease::lessor::LeaderLeases;
-use crate::metrics::maintenance::WorkMetrics;
+use crate::metrics::maintenance::MaintenanceMetrics;
 use crate::metrics::operations::OperationCounters;
 use crate::raft::content_hash::ContentHashes;
 use crate::raft::job::BackgroundJob;
 use crate::raft::messages::RaftSender;
-use crate::raft::snapshot_recv::Fetcher;
+use crate::raft::snapshot_recv::SnapshotFetcher;
 use crate::state::replicated::{CurrentState, ReplicatedState};
 use crate::state::space::WriteSpace;
-use crate::state::status::Shared;
+use crate::state::status::SharedStatus;
 use crate::state::ticket::{ReadTicket, WriteTicket};
 use crate::storage::databases::Databases;
 use crate::watch::dispatcher::WatchQueue;
-use crate::watch::v2::Waits;
-use crate::watch::v2_bridge::Bridging;
+use crate::watch::v2::V2Watches;
+use crate::watch::v2_bridge::V2Bridge;
 
 /// The maximum size of a run, in bytes of entries: its database batch is held in memory, and its tickets wait for all
 /// of it.
-const RUN_BYTES_MAX: usize = 4 << 20;
+const BATCH_BYTES_MAX: usize = 4 << 20;
 
 /// What consensus delivers.
 enum Delivery {
-    Committed(Vec<Committed<WriteTicket>>),
-    Readable(Vec<Readable<ReadTicket>>),
+    Committed(Vec<CommittedEntry<WriteTicket>>),
+    Readable(Vec<ReadyReads<ReadTicket>>),
 }
 
 /// Applies committed entries.
@@ -56,13 +56,13 @@ pub(crate) struct Applier {
     apply_state: Mutex<ApplyState>,
     // Bounded by admission: consensus only delivers what was proposed and is not applied yet.
     deliveries: Mailbox<Delivery>,
-    parts: Parts,
+    context: ApplyContext,
 }
 
 /// The parts of the member that need to know what was applied.
-pub(crate) struct Parts {
+pub(crate) struct ApplyContext {
     pub(crate) member: MemberId,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedStatus>,
     pub(crate) write_space: Arc<WriteSpace>,
     pub(crate) leader_leases: Arc<LeaderLeases>,
     pub(crate) state: Arc<CurrentState>,
@@ -71,11 +71,11 @@ pub(crate) struct Parts {
     pub(crate) transport: Arc<Transport>,
     pub(crate) raft_sender: RaftSender,
     pub(crate) operations: Arc<OperationCounters>,
-    pub(crate) work: WorkMetrics,
-    pub(crate) fetcher: Arc<Fetcher>,
+    pub(crate) work: MaintenanceMetrics,
+    pub(crate) fetcher: Arc<SnapshotFetcher>,
     pub(crate) background_jobs: Arc<Mailbox<BackgroundJob>>,
-    pub(crate) waits: Arc<Waits>,
-    pub(crate) bridging: Arc<Bridging>,
+    pub(crate) v2_watches: Arc<V2Watches>,
+    pub(crate) v2_bridge: Arc<V2Bridge>,
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) content_hashes: Arc<ContentHashes>,
     // `None` if the database is in memory, as in tests.
@@ -90,23 +90,23 @@ pub(crate) struct Checkpoint {
 }
 
 struct ApplyState {
-    machine: Machine,
+    machine: StateMachine,
     // Reads whose index is committed but not yet applied.
-    waiting: Vec<Readable<ReadTicket>>,
+    waiting: Vec<ReadyReads<ReadTicket>>,
 }
 
 impl Applier {
-    pub(crate) fn new(machine: Machine, parts: Parts) -> Self {
+    pub(crate) fn new(machine: StateMachine, context: ApplyContext) -> Self {
         let apply_state = ApplyState { machine, waiting: Vec::new() };
-        let applier = Self { apply_state: Mutex::new(apply_state), deliveries: Mailbox::new(), parts };
-        applier.look_at_members();
-        applier.look_at_alarms();
+        let applier = Self { apply_state: Mutex::new(apply_state), deliveries: Mailbox::new(), context };
+        applier.update_peers();
+        applier.check_corrupt_alarm();
         applier
     }
 
     /// The parts of the member that the applier uses.
-    pub(crate) fn parts(&self) -> &Parts {
-        &self.parts
+    pub(crate) fn context(&self) -> &ApplyContext {
+        &self.context
     }
 
     /// Applies entries until the queue is closed or an entry cannot be applied. Runs on the thread `apply`.
@@ -126,15 +126,15 @@ impl Applier {
     }
 
     /// Fetches the wanted snapshot.
-    pub(crate) async fn fetch(&self) {
-        self.parts.fetcher.fetch().await;
+    pub(crate) async fn fetch_snapshot(&self) {
+        self.context.fetcher.fetch().await;
     }
 
     /// Deletes databases that have no readers any more, and snapshots that are no longer needed.
-    pub(crate) fn clean(&self) {
-        self.parts.fetcher.clean();
-        if let Some(databases) = &self.parts.databases {
-            databases.clean();
+    pub(crate) fn remove_unused_files(&self) {
+        self.context.fetcher.remove_stale();
+        if let Some(databases) = &self.context.databases {
+            databases.remove_retired();
         }
     }
 
@@ -142,18 +142,18 @@ impl Applier {
     pub(crate) fn checkpoint(&self, path: &Path) -> Result<Checkpoint, String> {
         let apply_state = self.apply_state.lock();
         let machine = &apply_state.machine;
-        let copied = machine.store().checkpoint(path).map_err(|error| chain(&error));
+        let copied = machine.store().checkpoint(path).map_err(|error| error_chain(&error));
         let (voters, learners) = (machine.members().voters(), machine.members().learners());
         let checkpoint = Checkpoint { position: machine.position(), voters, learners };
         drop(apply_state);
         // Others may have queued entries and left them to the holder of the lock.
-        self.deliveries.rouse();
+        self.deliveries.wake();
         copied.map(|()| checkpoint)
     }
 
     /// Makes this member's data differ from the others', which only a bug could do.
     #[cfg(test)]
-    pub(crate) fn disturb(&self, put: &types::Put) {
+    pub(crate) fn corrupt_with(&self, put: &types::Put) {
         let apply_state = self.apply_state.lock();
         let store = apply_state.machine.store();
         let mut batch = store.batch();
@@ -165,27 +165,27 @@ impl Applier {
     }
 
     /// Replaces the state machine with one that has the state of a snapshot.
-    fn replace(&self, databases: &Databases, id: SnapshotId) -> Result<(), String> {
-        let prepared = self.parts.fetcher.take(id).ok_or("it was not fetched")?;
+    fn install_snapshot(&self, databases: &Databases, id: SnapshotId) -> Result<(), String> {
+        let prepared = self.context.fetcher.take_prepared(id).ok_or("it was not fetched")?;
         let mut apply_state = self.apply_state.lock();
         let machine = databases.activate(prepared, apply_state.machine.store())?;
         // Everything that was read from the old state is committed, so the new state contains it.
-        let replicated = ReplicatedState::of(&machine);
+        let replicated = ReplicatedState::new(&machine);
         // Tokens that were issued or revoked meanwhile are unknown. Clients without a valid token request a new one.
         // This comes first, so that a revoked token never reads the new state.
-        self.parts.authenticator.forget_all();
-        let old = self.parts.state.replace(Arc::clone(&replicated));
-        self.parts.waits.resume(&old, &replicated);
+        self.context.authenticator.invalidate_tokens();
+        let old = self.context.state.replace(Arc::clone(&replicated));
+        self.context.v2_watches.resume(&old, &replicated);
         apply_state.machine = machine;
-        self.parts.watch_queue.replace(apply_state.machine.mvcc());
-        self.parts.write_space.measure(apply_state.machine.store());
-        self.parts.watch_queue.rouse();
-        self.look_at_members();
-        self.look_at_alarms();
-        self.parts.shared.set_applied(id.index, 0);
+        self.context.watch_queue.replace_mvcc(apply_state.machine.mvcc());
+        self.context.write_space.measure_v3(apply_state.machine.store());
+        self.context.watch_queue.wake_streams();
+        self.update_peers();
+        self.check_corrupt_alarm();
+        self.context.shared.set_applied(id.index, 0);
         Self::release_reads(&mut apply_state);
         drop(apply_state);
-        self.deliveries.rouse();
+        self.deliveries.wake();
         Ok(())
     }
 
@@ -203,13 +203,13 @@ impl Applier {
             }
             // A panic must stop the member, whichever thread it happens on: the entries are lost, and the state may be
             // half changed.
-            let applied = catch_unwind(AssertUnwindSafe(|| self.apply_in_runs(apply_state, entries)));
+            let applied = catch_unwind(AssertUnwindSafe(|| self.apply_in_batches(apply_state, entries)));
             let failure = match applied {
-                Ok(applied) => applied.err().map(|error| chain(&error)),
+                Ok(applied) => applied.err().map(|error| error_chain(&error)),
                 Err(panic) => Some(format!("applying an entry has panicked: {}", panic_text(&*panic))),
             };
             if let Some(failure) = failure {
-                self.parts.shared.fail(failure);
+                self.context.shared.fail(failure);
                 self.deliveries.close();
                 // Dropping the tickets notifies their owners.
                 apply_state.waiting.clear();
@@ -219,24 +219,24 @@ impl Applier {
         goes_on
     }
 
-    fn apply_in_runs(
+    fn apply_in_batches(
         &self,
         apply_state: &mut ApplyState,
-        entries: Vec<Committed<WriteTicket>>,
+        entries: Vec<CommittedEntry<WriteTicket>>,
     ) -> Result<(), ApplyError> {
         let mut run = Vec::new();
         let mut bytes = 0;
         // Entries that a snapshot contains are not applied again.
         let before = apply_state.machine.position().index;
         for entry in entries.into_iter().filter(|entry| entry.index > before) {
-            if bytes > 0 && bytes + entry.data.len() > RUN_BYTES_MAX {
-                self.apply_run(&mut apply_state.machine, &mut run)?;
+            if bytes > 0 && bytes + entry.data.len() > BATCH_BYTES_MAX {
+                self.apply_batch(&mut apply_state.machine, &mut run)?;
                 bytes = 0;
             }
             bytes += entry.data.len();
             run.push(entry);
         }
-        self.apply_run(&mut apply_state.machine, &mut run)?;
+        self.apply_batch(&mut apply_state.machine, &mut run)?;
         Self::release_reads(apply_state);
         Ok(())
     }
@@ -254,26 +254,26 @@ impl Applier {
         });
     }
 
-    fn apply_run(
+    fn apply_batch(
         &self,
-        machine: &mut Machine,
-        run: &mut Vec<Committed<WriteTicket>>,
+        machine: &mut StateMachine,
+        run: &mut Vec<CommittedEntry<WriteTicket>>,
     ) -> Result<(), ApplyError> {
         // Several rounds are only needed if the responses are large.
         while !run.is_empty() {
-            self.apply_first(machine, run)?;
+            self.apply_prefix(machine, run)?;
         }
         Ok(())
     }
 
     /// Applies the first entries, removes them, and answers their tickets.
-    fn apply_first(
+    fn apply_prefix(
         &self,
-        machine: &mut Machine,
-        run: &mut Vec<Committed<WriteTicket>>,
+        machine: &mut StateMachine,
+        run: &mut Vec<CommittedEntry<WriteTicket>>,
     ) -> Result<(), ApplyError> {
         let began = Instant::now();
-        let entries: Vec<Entry> = run.iter().map(entry_of).collect();
+        let entries: Vec<Entry> = run.iter().map(to_apply_entry).collect();
         fail::fail_point!("before-apply");
         let applied = machine.apply(&entries)?;
         fail::fail_point!("after-apply");
@@ -285,17 +285,17 @@ impl Applier {
             changes.extend(entry.change.map(|change| (tickets.len(), change)));
             tickets.push(entry.tickets);
         }
-        self.parts.write_space.wrote(machine.store().logical_put_bytes());
-        self.parts.operations.applied(&applied);
-        let Applied { outcomes, changes: changed } = applied;
-        self.tell_changes(&changes, &outcomes);
-        self.parts.leader_leases.applied(&outcomes);
-        self.parts.shared.set_applied(machine.position().index, bytes);
-        self.tell_waits(&changed);
-        self.parts.watch_queue.tell(changed);
+        self.context.write_space.record_written(machine.store().logical_put_bytes());
+        self.context.operations.count_applied(&applied);
+        let AppliedBatch { outcomes, changes: changed } = applied;
+        self.notify_outcomes(&changes, &outcomes);
+        self.context.leader_leases.on_applied(&outcomes);
+        self.context.shared.set_applied(machine.position().index, bytes);
+        self.notify_v2_watches(&changed);
+        self.context.watch_queue.queue_changes(changed);
         let took = began.elapsed();
-        self.parts.work.applied(began, took, entries.len());
-        self.parts.work.durations.applied(machine.labels(), &outcomes, took);
+        self.context.work.record_apply(began, took, entries.len());
+        self.context.work.durations.record_applied(machine.labels(), &outcomes, took);
         for ((tickets, outcomes), entry) in tickets.into_iter().zip(outcomes).zip(&entries) {
             let mut outcomes = outcomes.into_iter().enumerate();
             for (number, mut ticket) in tickets {
@@ -305,18 +305,18 @@ impl Applier {
                     ticket.answer(outcome);
                 }
                 if let Some(timings) = timings {
-                    self.parts.work.stage_durations.tell(
+                    self.context.work.stage_durations.record(
                         *timings,
                         entry.index,
-                        &self.parts.work.syncs,
+                        &self.context.work.syncs,
                         began + took,
                     );
                 }
             }
         }
-        self.parts.watch_queue.go();
+        self.context.watch_queue.dispatch();
         if machine.is_hash_due() {
-            self.parts.content_hashes.begin(
+            self.context.content_hashes.start(
                 machine.store(),
                 machine.position().index,
                 machine.mvcc().compacted(),
@@ -326,112 +326,114 @@ impl Applier {
     }
 
     /// Reports what was applied. Consensus must learn of a membership change before its index counts as applied.
-    fn tell_changes(&self, changes: &[(usize, Change)], outcomes: &[Vec<Outcome>]) {
+    fn notify_outcomes(&self, changes: &[(usize, Change)], outcomes: &[Vec<Outcome>]) {
         for (number, change) in changes {
             let accepted = outcomes.get(*number).and_then(|of_entry| of_entry.first());
             if accepted.is_some_and(|outcome| outcome.result.is_ok()) {
                 tracing::info!(
-                    %change, { "local-member-id" } = %self.parts.member,
+                    %change, { "local-member-id" } = %self.context.member,
                     "applied a configuration change through raft"
                 );
-                self.parts.replica_handle.change_applied(*change);
+                self.context.replica_handle.change_applied(*change);
             }
         }
         let (mut members, mut alarms) = (false, false);
         for outcome in outcomes.iter().flatten() {
             match &outcome.result {
                 // If v2 shows v3 keys, events of v2's own keyspace are not delivered.
-                Ok(Effect::V2(Ok(events))) if self.parts.bridging.layout().is_none() => {
-                    self.parts.waits.tell(events);
+                Ok(Effect::V2(Ok(events))) if self.context.v2_bridge.layout().is_none() => {
+                    self.context.v2_watches.notify(events);
                 }
                 Ok(Effect::Bridged(Bridged { result: Ok(event), .. })) => {
-                    self.parts.shared.counts.applied(std::slice::from_ref(event));
+                    self.context.shared.v2_stats.count_applied(std::slice::from_ref(event));
                 }
                 _ => {}
             }
-            self.parts.bridging.compare(outcome);
+            self.context.v2_bridge.warn_on_prefix_mismatch(outcome);
             if let Ok(Effect::Auth(done)) = &outcome.result {
-                self.parts.authenticator.learn(done);
-                if !matches!(done, AuthDone::Token { .. }) {
-                    self.parts.watch_queue.rouse();
+                self.context.authenticator.update_tokens(done);
+                if !matches!(done, AuthOutcome::Token { .. }) {
+                    self.context.watch_queue.wake_streams();
                 }
             }
             members |= matches!(outcome.result, Ok(Effect::Members(_)));
             alarms |= matches!(outcome.result, Ok(Effect::Alarms(_)));
             if let Ok(Effect::V2(Ok(events))) = &outcome.result {
-                self.parts.shared.counts.applied(events);
+                self.context.shared.v2_stats.count_applied(events);
             }
         }
         if members {
-            self.look_at_members();
+            self.update_peers();
         }
         if members || alarms {
-            self.look_at_alarms();
+            self.check_corrupt_alarm();
         }
     }
 
     /// Delivers changes of v3 keys to v2 waits, if v2 shows v3 keys.
-    fn tell_waits(&self, changes: &Changes) {
-        if changes.list.is_empty() || self.parts.bridging.layout().is_none() || self.parts.waits.count() == 0
+    fn notify_v2_watches(&self, changes: &Changes) {
+        if changes.list.is_empty()
+            || self.context.v2_bridge.layout().is_none()
+            || self.context.v2_watches.count() == 0
         {
             return;
         }
-        let waits = &self.parts.waits;
-        let told = self.parts.bridging.events(
-            &self.parts.state.load(),
+        let waits = &self.context.v2_watches;
+        let told = self.context.v2_bridge.emit_events(
+            &self.context.state.load(),
             changes,
-            &|event| waits.is_awaited(event),
-            &mut |events| waits.tell(events),
+            &|event| waits.is_watched(event),
+            &mut |events| waits.notify(events),
         );
         if let Err(error) = told {
-            self.parts.shared.fail(format!(
+            self.context.shared.fail(format!(
                 "cannot read the history for a v2 wait: {}; check the disk, remove this member, empty its data \
                  directory and add it as a new member",
-                chain(&error)
+                error_chain(&error)
             ));
         }
     }
 
-    fn look_at_members(&self) {
-        let members = &self.parts.state.load().members;
+    fn update_peers(&self) {
+        let members = &self.context.state.load().members;
         let peers = members.list().into_iter();
-        self.parts
+        self.context
             .transport
             .set_peers(peers.map(|peer| Peer { id: peer.id, urls: peer.peer_urls }).collect());
-        if members.is_removed(self.parts.member) {
-            self.parts.shared.set_departed();
+        if members.is_removed(self.context.member) {
+            self.context.shared.set_removed();
         }
     }
 
-    fn look_at_alarms(&self) {
-        let member = self.parts.member;
-        let corrupt = self.parts.state.load().alarms.contains(Alarm { member, kind: AlarmKind::Corrupt });
-        if corrupt && !self.parts.shared.is_corrupt() {
+    fn check_corrupt_alarm(&self) {
+        let member = self.context.member;
+        let corrupt = self.context.state.load().alarms.contains(Alarm { member, kind: AlarmKind::Corrupt });
+        if corrupt && !self.context.shared.is_corrupt() {
             tracing::error!(
                 "this member's data differs from the others', so it does not serve clients: remove it, empty its \
                  data directory and add it as a new member; if the others are wrong, disarm the alarm"
             );
         }
-        self.parts.shared.set_corrupt(corrupt);
+        self.context.shared.set_corrupt(corrupt);
         if corrupt {
-            self.parts.waits.end_all();
+            self.context.v2_watches.end_all();
         }
     }
 }
 
 impl Sink<WriteTicket, ReadTicket> for Applier {
-    fn committed(&self, mut entries: Vec<Committed<WriteTicket>>) {
+    fn committed(&self, mut entries: Vec<CommittedEntry<WriteTicket>>) {
         let tickets = entries.iter_mut().flat_map(|entry| &mut entry.tickets);
         let mut now = None;
         for timings in tickets.filter_map(|(_, ticket)| ticket.timings()) {
             timings.committed(*now.get_or_insert_with(Instant::now));
         }
         // The queue is closed only when the member stops. Dropping the tickets then notifies their owners.
-        let _ = self.deliveries.leave(Delivery::Committed(entries));
+        let _ = self.deliveries.push_no_wake(Delivery::Committed(entries));
     }
 
-    fn rouse(&self) {
-        self.deliveries.rouse();
+    fn wake_applier(&self) {
+        self.deliveries.wake();
     }
 
     fn apply_here(&self) {
@@ -441,21 +443,21 @@ impl Sink<WriteTicket, ReadTicket> for Applier {
             // thread `apply`.
             self.apply_queued(&mut apply_state);
             drop(apply_state);
-            self.deliveries.rouse();
+            self.deliveries.wake();
         }
     }
 
-    fn readable(&self, reads: Vec<Readable<ReadTicket>>) {
-        let applied = self.parts.shared.applied();
+    fn readable(&self, reads: Vec<ReadyReads<ReadTicket>>) {
+        let applied = self.context.shared.applied();
         let (now, later): (Vec<_>, Vec<_>) = reads.into_iter().partition(|read| read.index <= applied);
-        for Readable { leader, tickets, .. } in now {
+        for ReadyReads { leader, tickets, .. } in now {
             for ticket in tickets {
                 ticket.release(leader);
             }
         }
         if !later.is_empty() {
             // Queued after the entries that it waits for, which were delivered earlier.
-            let _ = self.deliveries.leave(Delivery::Readable(later));
+            let _ = self.deliveries.push_no_wake(Delivery::Readable(later));
         }
     }
 
@@ -466,21 +468,21 @@ impl Sink<WriteTicket, ReadTicket> for Applier {
     }
 
     fn messages(&self, messages: Vec<Envelope>) {
-        self.parts.raft_sender.send(messages);
+        self.context.raft_sender.send(messages);
     }
 
     fn offer(&self, offer: SnapshotOffer) {
-        self.parts.fetcher.want(offer);
+        self.context.fetcher.set_wanted(offer);
         // The queue is closed only when the member stops.
-        let _ = self.parts.background_jobs.put(BackgroundJob::Fetch);
+        let _ = self.context.background_jobs.put(BackgroundJob::FetchSnapshot);
     }
 
-    fn install(&self, mark: &SnapshotMark) -> Result<(), String> {
-        let databases = self.parts.databases.as_ref().ok_or("the database is in memory")?;
+    fn install(&self, mark: &SnapshotMeta) -> Result<(), String> {
+        let databases = self.context.databases.as_ref().ok_or("the database is in memory")?;
         let began = Instant::now();
-        self.parts.work.installing.set(1.0);
-        let replaced = self.replace(databases, SnapshotId { index: mark.index, term: mark.term });
-        self.parts.work.installing.set(0.0);
+        self.context.work.installing.set(1.0);
+        let replaced = self.install_snapshot(databases, SnapshotId { index: mark.index, term: mark.term });
+        self.context.work.installing.set(0.0);
         replaced?;
         tracing::info!(
             { "snapshot-index" } = mark.index.0, { "snapshot-term" } = mark.term.0, took = ?began.elapsed(),
@@ -489,19 +491,19 @@ impl Sink<WriteTicket, ReadTicket> for Applier {
         Ok(())
     }
 
-    fn standing(&self, standing: RaftState) {
-        let before = self.parts.shared.set_standing(standing);
+    fn raft_state_changed(&self, standing: RaftState) {
+        let before = self.context.shared.set_raft_state(standing);
         if before != standing.leader {
-            tell_of_leader(self.parts.member, before, standing);
+            log_leader_change(self.context.member, before, standing);
         }
     }
 
     fn failed(&self, failure: DriverError) {
-        self.parts.shared.fail(chain(&failure));
+        self.context.shared.fail(error_chain(&failure));
     }
 }
 
-fn entry_of(committed: &Committed<WriteTicket>) -> Entry {
+fn to_apply_entry(committed: &CommittedEntry<WriteTicket>) -> Entry {
     let awaited = committed.tickets.iter().filter(|(_, ticket)| ticket.is_awaited());
     Entry {
         index: committed.index,
@@ -512,7 +514,7 @@ fn entry_of(committed: &Committed<WriteTicket>) -> Entry {
 }
 
 /// Uses etcd's words, which people and programs search for.
-fn tell_of_leader(member: MemberId, before: MemberId, now: RaftState) {
+fn log_leader_change(member: MemberId, before: MemberId, now: RaftState) {
     const NOBODY: MemberId = MemberId(0);
     let RaftState { leader, term, .. } = now;
     match (before, leader) {

@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 use apply::HASH_STEP_BYTES;
 use consensus::Mailbox;
 use parking_lot::Mutex;
-use stdx::chain;
+use stdx::error_chain;
 use store::Store;
 use types::{Index, Revision};
 
 use crate::raft::job::BackgroundJob;
 use crate::state::space::WriteSpace;
-use crate::state::status::Shared;
+use crate::state::status::SharedStatus;
 
 /// The maximum rate, in bytes per second.
 const BYTES_PER_SECOND: u32 = 128 << 20;
@@ -26,16 +26,16 @@ const HASHES_MAX: usize = 8;
 
 /// The hashes of one member.
 pub(crate) struct ContentHashes {
-    shared: Arc<Shared>,
+    shared: Arc<SharedStatus>,
     write_space: Arc<WriteSpace>,
     background_jobs: Arc<Mailbox<BackgroundJob>>,
     /// The index of the newest request. A hash for another one is given up.
     wanted: AtomicU64,
-    state: Mutex<State>,
+    state: Mutex<HashState>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-struct State {
+struct HashState {
     /// Oldest first.
     hashes: VecDeque<(Index, u32)>,
     /// `None` while a hash is computed.
@@ -48,11 +48,11 @@ struct State {
 
 impl ContentHashes {
     pub(crate) fn new(
-        shared: Arc<Shared>,
+        shared: Arc<SharedStatus>,
         write_space: Arc<WriteSpace>,
         background_jobs: Arc<Mailbox<BackgroundJob>>,
     ) -> Self {
-        let state = State {
+        let state = HashState {
             hashes: VecDeque::new(),
             idle_since: Some(Instant::now()),
             compacted: Revision(0),
@@ -63,7 +63,7 @@ impl ContentHashes {
     }
 
     /// Starts to hash `store`, which has the state after entry `index`. Returns when entries may be applied again.
-    pub(crate) fn begin(self: &Arc<Self>, store: &Arc<Store>, index: Index, compacted: Revision) {
+    pub(crate) fn start(self: &Arc<Self>, store: &Arc<Store>, index: Index, compacted: Revision) {
         self.wanted.store(index.0, Ordering::Relaxed);
         self.join();
         let mut state = self.state.lock();
@@ -72,11 +72,11 @@ impl ContentHashes {
         let (this, store) = (Arc::clone(self), Arc::clone(store));
         let (taken, is_taken) = std::sync::mpsc::sync_channel::<()>(0);
         let started = thread::Builder::new().name("content-hash".to_owned()).spawn(move || {
-            let moment = store.moment();
+            let moment = store.snapshot();
             drop(taken);
-            match apply::content_hash(&moment, &mut || this.pause(index)) {
+            match apply::content_hash(&moment, &mut || this.throttle(index)) {
                 Ok(hash) => this.finish(index, hash),
-                Err(error) => this.shared.fail(chain(&error)),
+                Err(error) => this.shared.fail(error_chain(&error)),
             }
         });
         // This ends when the sender is dropped.
@@ -91,11 +91,11 @@ impl ContentHashes {
     }
 
     /// Returns whether to go on. The snapshot keeps deleted rows on the disk, so it ends if that is almost full.
-    fn pause(&self, index: Index) -> bool {
+    fn throttle(&self, index: Index) -> bool {
         thread::sleep(Duration::from_secs(HASH_STEP_BYTES as u64) / BYTES_PER_SECOND);
         self.wanted.load(Ordering::Relaxed) == index.0
             && !self.shared.is_stopping()
-            && !self.write_space.is_disk_short()
+            && !self.write_space.is_disk_low()
     }
 
     fn finish(&self, index: Index, hash: Option<u32>) {
@@ -119,12 +119,12 @@ impl ContentHashes {
     }
 
     /// The hash after entry `index`, if it is finished and still kept.
-    pub(crate) fn at(&self, index: Index) -> Option<u32> {
+    pub(crate) fn hash_at(&self, index: Index) -> Option<u32> {
         self.state.lock().hashes.iter().find(|(at, _)| *at == index).map(|(_, hash)| *hash)
     }
 
     /// The index of the newest finished hash.
-    pub(crate) fn newest(&self) -> Option<Index> {
+    pub(crate) fn newest_index(&self) -> Option<Index> {
         self.state.lock().hashes.back().map(|(index, _)| *index)
     }
 

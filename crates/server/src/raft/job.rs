@@ -5,15 +5,15 @@ use types::Index;
 /// An item of background work.
 pub(crate) enum BackgroundJob {
     /// Create a snapshot.
-    Make,
+    CreateSnapshot,
     /// Fetch the snapshot that is wanted.
-    Fetch,
+    FetchSnapshot,
     /// Compare the fingerprints of all members, and raise alarms for those that differ.
-    Compare,
+    CompareAll,
     /// Compare the fingerprints of all members, and raise an alarm only for this one.
     CompareSelf,
     /// Compare the members' content after this entry, and raise alarms for those that differ.
     CompareContent(Index),
     /// Raise the cluster's level if all members support a higher one.
-    Negotiate,
+    NegotiateLevel,
 }

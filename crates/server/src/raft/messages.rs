@@ -11,13 +11,13 @@ use telemetry::{Buckets, Counter, Histogram, Registry};
 use transport::{Inbox, Transport};
 use types::{MemberId, Term};
 
-use crate::state::status::{End, Shared};
+use crate::state::status::{SharedStatus, StopReason};
 use crate::state::ticket::{ReadTicket, WriteTicket};
 
 /// Sends messages, one frame for each.
 pub(crate) struct RaftSender {
     transport: Arc<Transport>,
-    shared: Arc<Shared>,
+    shared: Arc<SharedStatus>,
     heartbeat: Duration,
     last_heartbeat: parking_lot::Mutex<Option<(Term, Instant)>>,
     late_heartbeats: Counter,
@@ -26,7 +26,7 @@ pub(crate) struct RaftSender {
 impl RaftSender {
     pub(crate) fn new(
         transport: Arc<Transport>,
-        shared: Arc<Shared>,
+        shared: Arc<SharedStatus>,
         heartbeat: Duration,
         registry: &Registry,
     ) -> Self {
@@ -49,11 +49,11 @@ impl RaftSender {
         }
         for message in messages {
             if message.is_append() {
-                self.shared.counts.append_sent(message.bytes());
+                self.shared.v2_stats.count_append_sent(message.bytes());
             }
-            let lane = match message.lane() {
-                consensus::Lane::Vital => transport::Lane::Vital,
-                consensus::Lane::Bulk => transport::Lane::Bulk,
+            let lane = match message.channel() {
+                consensus::PeerChannel::Vital => transport::Channel::Vital,
+                consensus::PeerChannel::Bulk => transport::Channel::Bulk,
             };
             self.transport.send(message.to, lane, message.encode());
         }
@@ -64,7 +64,7 @@ impl RaftSender {
 pub(crate) struct RaftReceiver {
     me: MemberId,
     replica_handle: ReplicaHandle<WriteTicket, ReadTicket>,
-    shared: Arc<Shared>,
+    shared: Arc<SharedStatus>,
     registry: Registry,
     round_trips: parking_lot::Mutex<Vec<(MemberId, Histogram)>>,
 }
@@ -73,7 +73,7 @@ impl RaftReceiver {
     pub(crate) fn new(
         me: MemberId,
         replica_handle: ReplicaHandle<WriteTicket, ReadTicket>,
-        shared: Arc<Shared>,
+        shared: Arc<SharedStatus>,
         registry: &Registry,
     ) -> Self {
         let (registry, round_trips) = (registry.clone(), parking_lot::Mutex::default());
@@ -88,7 +88,7 @@ impl Inbox for RaftReceiver {
             match Envelope::decode(from, self.me, frame) {
                 Ok(message) => {
                     if message.is_append() {
-                        self.shared.counts.append_received(message.bytes());
+                        self.shared.v2_stats.count_append_received(message.bytes());
                     }
                     messages.push(message);
                 }
@@ -100,24 +100,24 @@ impl Inbox for RaftReceiver {
 
     fn reached(&self, _peer: MemberId) {
         // The leader's next heartbeat may be far away, and a member that has just started waits for it.
-        self.replica_handle.reach_out();
+        self.replica_handle.broadcast_heartbeat();
     }
 
     fn unreachable(&self, peer: MemberId) {
         self.replica_handle.unreachable(peer);
     }
 
-    fn gone(&self, peer: MemberId) {
-        self.replica_handle.gone(peer);
+    fn peer_down(&self, peer: MemberId) {
+        self.replica_handle.report_peer_down(peer);
     }
 
     fn removed(&self, by: MemberId) {
         tracing::warn!({ "remote-peer-id" } = %by, "a peer says that this member was removed from the cluster");
-        self.shared.end(End::Removed);
+        self.shared.end(StopReason::Removed);
     }
 
     fn round_trip(&self, peer: MemberId, time: Duration) {
-        self.shared.counts.answered(peer, time);
+        self.shared.v2_stats.record_round_trip(peer, time);
         let mut known = self.round_trips.lock();
         let at = known.iter().position(|(id, _)| *id == peer).unwrap_or_else(|| {
             let to = peer.to_string();

@@ -13,15 +13,15 @@ use std::time::{Duration, Instant};
 use consensus::{ReplicaHandle, SnapshotOffer};
 use parking_lot::Mutex;
 use snap::{Manifest, Receiver, SnapshotId, prune};
-use stdx::chain;
+use stdx::error_chain;
 use tokio::sync::watch;
 use transport::Transport;
 use types::{ClusterId, Index};
 
-use crate::metrics::maintenance::WorkMetrics;
-use crate::state::status::Shared;
+use crate::metrics::maintenance::MaintenanceMetrics;
+use crate::state::status::SharedStatus;
 use crate::state::ticket::{ReadTicket, WriteTicket};
-use crate::storage::databases::{Databases, Prepared};
+use crate::storage::databases::{Databases, PreparedDatabase};
 
 /// The maximum size of a manifest, in bytes: enough for a terabyte in chunks of a mebibyte.
 const MANIFEST_BYTES_MAX: usize = 64 << 20;
@@ -30,7 +30,7 @@ const FAILED_ATTEMPTS_MAX: u32 = 5;
 /// How much must stay free on the disk, in bytes.
 const RESERVE_BYTES: u64 = 64 << 20;
 /// The pause after a failed attempt.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How many snapshots can wait to be installed: one that Raft is about to install, and a newer one. A third is not
 /// fetched, and the leader offers one again later.
 const PREPARED_MAX: usize = 2;
@@ -39,39 +39,39 @@ const PREPARED_MAX: usize = 2;
 const IDLE_MAX: Duration = Duration::from_mins(1);
 
 /// Fetches snapshots from the leader.
-pub(crate) struct Fetcher {
+pub(crate) struct SnapshotFetcher {
     cluster: ClusterId,
     // The databases of this member; `None` if its database is in memory.
     databases: Option<Arc<Databases>>,
     transport: Arc<Transport>,
     replica_handle: ReplicaHandle<WriteTicket, ReadTicket>,
-    shared: Arc<Shared>,
-    work: WorkMetrics,
+    shared: Arc<SharedStatus>,
+    work: MaintenanceMetrics,
     wanted: watch::Sender<Option<SnapshotOffer>>,
     // Snapshots that may be installed.
-    prepared: Mutex<Vec<Prepared>>,
+    prepared: Mutex<Vec<PreparedDatabase>>,
     // When the last attempt ended.
     idle_since: Mutex<Instant>,
 }
 
 /// Why a snapshot could not be fetched.
-enum Break {
+enum FetchError {
     /// Another snapshot is wanted, or none.
     Superseded,
     /// The transfer failed.
     Failed(String),
     /// The snapshot was received, but cannot be used.
-    Unfit(String),
+    Unusable(String),
 }
 
-impl Fetcher {
+impl SnapshotFetcher {
     pub(crate) fn new(
         cluster: ClusterId,
         databases: Option<Arc<Databases>>,
         transport: Arc<Transport>,
         replica_handle: ReplicaHandle<WriteTicket, ReadTicket>,
-        shared: Arc<Shared>,
-        work: WorkMetrics,
+        shared: Arc<SharedStatus>,
+        work: MaintenanceMetrics,
     ) -> Self {
         let (wanted, prepared) = (watch::Sender::new(None), Mutex::default());
         let idle_since = Mutex::new(Instant::now());
@@ -79,12 +79,12 @@ impl Fetcher {
     }
 
     /// Sets the snapshot that is wanted, instead of any other. Returns immediately.
-    pub(crate) fn want(&self, offer: SnapshotOffer) {
+    pub(crate) fn set_wanted(&self, offer: SnapshotOffer) {
         self.wanted.send_replace(Some(offer));
     }
 
     /// Takes out a snapshot that is about to be installed, and discards older ones.
-    pub(crate) fn take(&self, id: SnapshotId) -> Option<Prepared> {
+    pub(crate) fn take_prepared(&self, id: SnapshotId) -> Option<PreparedDatabase> {
         let mut prepared = self.prepared.lock();
         let at = prepared.iter().position(|known| known.id() == id)?;
         let taken = prepared.swap_remove(at);
@@ -95,7 +95,7 @@ impl Fetcher {
 
     /// Deletes snapshots whose entries have arrived through the log, and transfers that are not being resumed. Must
     /// not be called while a snapshot is being fetched.
-    pub(crate) fn clean(&self) {
+    pub(crate) fn remove_stale(&self) {
         let applied = self.shared.applied();
         self.discard_to(applied);
         let Some(databases) = &self.databases else { return };
@@ -104,7 +104,7 @@ impl Fetcher {
             let received = name.strip_suffix(".recv").map(str::parse::<SnapshotId>);
             received.is_none_or(|id| id.is_ok_and(|id| id.index > applied && !is_idle))
         };
-        if let Err(error) = prune(&databases.snap(), is_kept) {
+        if let Err(error) = prune(&databases.snap_dir(), is_kept) {
             tracing::warn!(%error, "cannot remove an incomplete snapshot");
         }
     }
@@ -126,20 +126,20 @@ impl Fetcher {
         let id = text.parse::<SnapshotId>();
         let named = SnapshotId { index: offer.mark.index, term: offer.mark.term };
         let ended = match (&self.databases, id) {
-            (Some(databases), Ok(id)) if id == named => self.have(databases, &offer, id).await,
-            (None, _) => Err(Break::Failed("the database is in memory".to_owned())),
-            _ => Err(Break::Failed("its name is not valid".to_owned())),
+            (Some(databases), Ok(id)) if id == named => self.fetch_and_prepare(databases, &offer, id).await,
+            (None, _) => Err(FetchError::Failed("the database is in memory".to_owned())),
+            _ => Err(FetchError::Failed("its name is not valid".to_owned())),
         };
         *self.idle_since.lock() = Instant::now();
         match ended {
             Ok(()) => self.replica_handle.snapshot_fetched(offer),
-            Err(Break::Superseded) => {}
-            Err(Break::Failed(reason)) => {
+            Err(FetchError::Superseded) => {}
+            Err(FetchError::Failed(reason)) => {
                 tracing::warn!(from = %offer.from, snapshot = text, reason, "cannot fetch a snapshot");
                 self.replica_handle.snapshot_failed(offer);
             }
             // If a complete snapshot cannot be opened, this member's disk is damaged, or there is a bug.
-            Err(Break::Unfit(reason)) => {
+            Err(FetchError::Unusable(reason)) => {
                 let index = offer.mark.index;
                 self.shared.fail(format!("cannot install the snapshot of index {index}: {reason}"));
             }
@@ -147,32 +147,38 @@ impl Fetcher {
     }
 
     /// Fetches a snapshot and prepares it for installation, unless that has been done.
-    async fn have(&self, databases: &Databases, offer: &SnapshotOffer, id: SnapshotId) -> Result<(), Break> {
+    async fn fetch_and_prepare(
+        &self,
+        databases: &Databases,
+        offer: &SnapshotOffer,
+        id: SnapshotId,
+    ) -> Result<(), FetchError> {
         {
             let prepared = self.prepared.lock();
             if prepared.iter().any(|known| known.id() == id) {
                 return Ok(());
             }
             if prepared.len() >= PREPARED_MAX {
-                return Err(Break::Failed("other snapshots are waiting to be installed".to_owned()));
+                return Err(FetchError::Failed("other snapshots are waiting to be installed".to_owned()));
             }
         }
-        if databases.is_taken(id) {
-            return Err(Break::Failed("a database with this index is still in use".to_owned()));
+        if databases.exists(id) {
+            return Err(FetchError::Failed("a database with this index is still in use".to_owned()));
         }
         let began = Instant::now();
         tracing::info!(from = %offer.from, snapshot = %id, "fetching a snapshot from the leader");
-        let folder = databases.snap();
-        let receiving = self.work.receiving(offer.from);
+        let folder = databases.snap_dir();
+        let receiving = self.work.start_snapshot_receive(offer.from);
         let fetched = tokio::select! {
             fetched = self.fetch_into(&folder, offer, id) => fetched,
-            () = self.superseded(offer) => return Err(Break::Superseded),
+            () = self.until_superseded(offer) => return Err(FetchError::Superseded),
         };
-        let bytes = fetched.inspect_err(|_| receiving.failed())?;
-        receiving.succeeded(began.elapsed());
+        let bytes = fetched.inspect_err(|_| receiving.record_failure())?;
+        receiving.record_success(began.elapsed());
         tracing::info!(from = %offer.from, snapshot = %id, bytes, took = ?began.elapsed(), "fetched a snapshot");
         let began = Instant::now();
-        let prepared = databases.prepare(&folder.join(id.receive_folder()), id).map_err(Break::Unfit)?;
+        let prepared =
+            databases.prepare(&folder.join(id.receive_folder()), id).map_err(FetchError::Unusable)?;
         self.prepared.lock().push(prepared);
         tracing::info!(
             snapshot = %id, took = ?began.elapsed(),
@@ -181,95 +187,101 @@ impl Fetcher {
         Ok(())
     }
 
-    async fn fetch_into(&self, folder: &Path, offer: &SnapshotOffer, id: SnapshotId) -> Result<u64, Break> {
-        Self::make_room(folder, id)?;
+    async fn fetch_into(
+        &self,
+        folder: &Path,
+        offer: &SnapshotOffer,
+        id: SnapshotId,
+    ) -> Result<u64, FetchError> {
+        Self::remove_other_transfers(folder, id)?;
         let mut breaks = 0;
         let mut had = 0;
         loop {
-            let broken = match self.attempt(folder, offer, id, &mut had).await {
+            let broken = match self.fetch_once(folder, offer, id, &mut had).await {
                 Ok(bytes) => return Ok(bytes),
-                Err(Break::Failed(reason)) => reason,
+                Err(FetchError::Failed(reason)) => reason,
                 Err(end) => return Err(end),
             };
             let got = std::mem::take(&mut had);
             breaks = if got > 0 { 0 } else { breaks + 1 };
             if breaks >= FAILED_ATTEMPTS_MAX {
-                return Err(Break::Failed(broken));
+                return Err(FetchError::Failed(broken));
             }
             tracing::info!(reason = broken, "the transfer of the snapshot was interrupted; resuming it");
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
     /// Deletes incomplete transfers of other snapshots.
-    fn make_room(folder: &Path, id: SnapshotId) -> Result<(), Break> {
+    fn remove_other_transfers(folder: &Path, id: SnapshotId) -> Result<(), FetchError> {
         let kept = id.receive_folder();
         prune(folder, |name| name.strip_suffix(".send").is_some() || name == kept)
-            .map_err(|error| Break::Failed(error.to_string()))
+            .map_err(|error| FetchError::Failed(error.to_string()))
     }
 
     /// Fails if the rest of the snapshot does not fit on the disk.
-    fn check_room(folder: &Path, bytes: u64) -> Result<(), Break> {
-        let disk = rustix::fs::statvfs(folder).map_err(failed)?;
+    fn check_free_space(folder: &Path, bytes: u64) -> Result<(), FetchError> {
+        let disk = rustix::fs::statvfs(folder).map_err(transfer_error)?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
         let needed = bytes.saturating_add(RESERVE_BYTES);
         if free >= needed {
             return Ok(());
         }
-        Err(Break::Failed(format!(
+        Err(FetchError::Failed(format!(
             "the disk is too small for the leader's data: {needed} bytes are needed, and {free} are free; free some space, \
              and the transfer starts again"
         )))
     }
 
-    async fn attempt(
+    async fn fetch_once(
         &self,
         folder: &Path,
         offer: &SnapshotOffer,
         id: SnapshotId,
         had: &mut u64,
-    ) -> Result<u64, Break> {
+    ) -> Result<u64, FetchError> {
         let path = format!("/kvorum/snapshot/{id}");
-        let answer = self.transport.get(offer.from, &path).await.map_err(failed)?;
-        let manifest = answer.whole(MANIFEST_BYTES_MAX).await.map_err(failed)?;
-        let manifest = Manifest::decode(&manifest, self.cluster, id).map_err(failed)?;
+        let answer = self.transport.get(offer.from, &path).await.map_err(transfer_error)?;
+        let manifest = answer.read_to_end(MANIFEST_BYTES_MAX).await.map_err(transfer_error)?;
+        let manifest = Manifest::decode(&manifest, self.cluster, id).map_err(transfer_error)?;
         let bytes = manifest.bytes();
-        let mut receiver = Receiver::open(&folder.join(id.receive_folder()), manifest).map_err(failed)?;
+        let mut receiver =
+            Receiver::open(&folder.join(id.receive_folder()), manifest).map_err(transfer_error)?;
         let there = receiver.received_bytes();
-        Self::check_room(folder, bytes.saturating_sub(there)).inspect_err(|_| {
+        Self::check_free_space(folder, bytes.saturating_sub(there)).inspect_err(|_| {
             // What was received so far only takes space that others need.
             drop(fs::remove_dir_all(folder.join(id.receive_folder())));
         })?;
         if there > 0 {
             tracing::info!(snapshot = %id, there, bytes, "resuming the transfer of a snapshot");
         }
-        while let Some(wanted) = receiver.wanted() {
+        while let Some(wanted) = receiver.next_request() {
             let path = format!("{path}/{}?offset={}", wanted.file, wanted.offset);
-            let mut answer = self.transport.get(offer.from, &path).await.map_err(failed)?;
+            let mut answer = self.transport.get(offer.from, &path).await.map_err(transfer_error)?;
             let mut offset = wanted.offset;
-            while let Some(piece) = answer.piece().await.map_err(failed)? {
-                receiver.push(&wanted.file, offset, &piece).map_err(failed)?;
+            while let Some(piece) = answer.next_chunk().await.map_err(transfer_error)? {
+                receiver.push(&wanted.file, offset, &piece).map_err(transfer_error)?;
                 offset += piece.len() as u64;
                 *had += piece.len() as u64;
             }
             if offset == wanted.offset {
-                return Err(Break::Failed(format!("the file {} ends too early", wanted.file)));
+                return Err(FetchError::Failed(format!("the file {} ends too early", wanted.file)));
             }
         }
         let came = Instant::now();
-        receiver.finish().map_err(failed)?;
+        receiver.finish().map_err(transfer_error)?;
         self.work.snapshot_synced.record(came.elapsed());
         Ok(bytes)
     }
 
     /// Waits until another snapshot is wanted.
-    async fn superseded(&self, offer: &SnapshotOffer) {
+    async fn until_superseded(&self, offer: &SnapshotOffer) {
         let mut wanted = self.wanted.subscribe();
         // The sender lives as long as `self`.
         let _ = wanted.wait_for(|wanted| wanted.as_ref() != Some(offer)).await;
     }
 }
 
-fn failed(error: impl std::error::Error) -> Break {
-    Break::Failed(chain(&error))
+fn transfer_error(error: impl std::error::Error) -> FetchError {
+    FetchError::Failed(error_chain(&error))
 }

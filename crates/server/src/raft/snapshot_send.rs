@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use consensus::{Mailbox, PeerState, ReplicaStatus, SnapshotMark, SnapshotSource};
+use consensus::{Mailbox, PeerState, ReplicaStatus, SnapshotMeta, SnapshotSource};
 use parking_lot::Mutex;
-use snap::{Manifest, SnapshotId, prune, read_piece};
+use snap::{Manifest, SnapshotId, prune, read_chunk};
 use telemetry::Registry;
 use types::{ClusterId, Index, MemberId};
 
-use crate::metrics::snapshot_send::Sends;
+use crate::metrics::snapshot_send::SnapshotSendMetrics;
 use crate::raft::applier::Applier;
 use crate::raft::job::BackgroundJob;
 use crate::state::replicated::CurrentState;
@@ -29,29 +29,29 @@ const SNAPSHOT_AGE_MAX: Duration = Duration::from_mins(10);
 /// The pause after a snapshot could not be created.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The time for a member to install a snapshot after it has fetched the last piece.
-const INSTALLED_MAX: Duration = Duration::from_mins(30);
+const INSTALL_TIME_MAX: Duration = Duration::from_mins(30);
 
 /// The snapshots that this member offers to others.
 pub(crate) struct OutgoingSnapshots {
     cluster: ClusterId,
     // The directory for snapshots; `None` if the database is in memory.
     folder: Option<PathBuf>,
-    snapshots: Mutex<Snapshots>,
+    snapshots: Mutex<SnapshotList>,
     background_jobs: Arc<Mailbox<BackgroundJob>>,
-    sends: Sends,
+    metrics: SnapshotSendMetrics,
 }
 
 #[derive(Default)]
-struct Snapshots {
+struct SnapshotList {
     // Oldest first.
     items: Vec<OutgoingSnapshot>,
-    ordered: bool,
+    is_requested: bool,
     // When the last one could not be created.
     failed: Option<Instant>,
 }
 
 struct OutgoingSnapshot {
-    mark: SnapshotMark,
+    mark: SnapshotMeta,
     id: SnapshotId,
     manifest: Bytes,
     // The file that is fetched last.
@@ -69,7 +69,13 @@ impl OutgoingSnapshots {
         background_jobs: Arc<Mailbox<BackgroundJob>>,
         registry: &Registry,
     ) -> Self {
-        Self { cluster, folder, snapshots: Mutex::default(), background_jobs, sends: Sends::new(registry) }
+        Self {
+            cluster,
+            folder,
+            snapshots: Mutex::default(),
+            background_jobs,
+            metrics: SnapshotSendMetrics::new(registry),
+        }
     }
 
     /// The directory for snapshots. It is emptied at every start.
@@ -78,12 +84,12 @@ impl OutgoingSnapshots {
     }
 
     /// Creates a snapshot of the current state. Runs on the thread `errands`. Returns whether it succeeded.
-    pub(crate) fn make(&self, state: &CurrentState, applier: &Applier) -> bool {
+    pub(crate) fn create(&self, state: &CurrentState, applier: &Applier) -> bool {
         let Some(folder) = &self.folder else { return false };
         let began = Instant::now();
-        let made = self.make_in(folder, state, applier);
+        let made = self.create_in(folder, state, applier);
         let mut snapshots = self.snapshots.lock();
-        snapshots.ordered = false;
+        snapshots.is_requested = false;
         match made {
             Ok(item) => {
                 tracing::info!(
@@ -102,7 +108,7 @@ impl OutgoingSnapshots {
         }
     }
 
-    fn make_in(
+    fn create_in(
         &self,
         folder: &Path,
         state: &CurrentState,
@@ -110,8 +116,8 @@ impl OutgoingSnapshots {
     ) -> Result<OutgoingSnapshot, String> {
         // Flushed first, so that little is left to write while the state machine is blocked.
         let store = Arc::clone(&state.load_full().store);
-        applier.parts().write_space.check_flush(&store)?;
-        store.flush().map_err(|error| stdx::chain(&error))?;
+        applier.context().write_space.check_flush(&store)?;
+        store.flush().map_err(|error| stdx::error_chain(&error))?;
         let draft = folder.join("draft");
         if draft.exists() {
             fs::remove_dir_all(&draft).map_err(|error| error.to_string())?;
@@ -123,12 +129,12 @@ impl OutgoingSnapshots {
             fs::remove_dir_all(&path).map_err(|error| error.to_string())?;
         }
         fs::rename(&draft, &path).map_err(|error| error.to_string())?;
-        let manifest = Manifest::make(&path, self.cluster, id).map_err(|error| {
+        let manifest = Manifest::from_dir(&path, self.cluster, id).map_err(|error| {
             // It is not in any list, so it would otherwise stay until the next start.
             let _ = fs::remove_dir_all(&path);
-            stdx::chain(&error)
+            stdx::error_chain(&error)
         })?;
-        let mark = SnapshotMark {
+        let mark = SnapshotMeta {
             index: id.index,
             term: id.term,
             voters: taken.voters,
@@ -149,9 +155,9 @@ impl OutgoingSnapshots {
     }
 
     /// The log after this index is needed by members that fetch a snapshot, or that wait for a new one.
-    pub(crate) fn oldest(&self) -> Option<Index> {
+    pub(crate) fn oldest_needed_index(&self) -> Option<Index> {
         let snapshots = self.snapshots.lock();
-        if snapshots.ordered {
+        if snapshots.is_requested {
             return Some(Index(0));
         }
         snapshots.items.iter().map(|item| item.mark.index).min()
@@ -159,14 +165,14 @@ impl OutgoingSnapshots {
 
     /// Deletes unused snapshots, but none that a member may be installing: it still needs the log after that. A member that
     /// only asks again and again, because its disk is full, must not fill this one.
-    pub(crate) fn clean(&self, status: &ReplicaStatus) {
-        self.sends.forget(IDLE_MAX);
+    pub(crate) fn remove_unused(&self, status: &ReplicaStatus) {
+        self.metrics.fail_idle(IDLE_MAX);
         let Some(folder) = &self.folder else { return };
         let mut snapshots = self.snapshots.lock();
         if status.peers.iter().any(|peer| peer.active && peer.state == PeerState::Snapshot) {
             let now = Instant::now();
             let is_installed =
-                |item: &&mut OutgoingSnapshot| item.sent.is_some_and(|sent| now - sent < INSTALLED_MAX);
+                |item: &&mut OutgoingSnapshot| item.sent.is_some_and(|sent| now - sent < INSTALL_TIME_MAX);
             snapshots.items.iter_mut().filter(is_installed).for_each(|item| item.used = now);
         }
         let before = snapshots.items.len();
@@ -187,15 +193,15 @@ impl OutgoingSnapshots {
 
     /// Returns the manifest of a snapshot. `to` is the member that requests it, if it is one.
     pub(crate) fn manifest(&self, to: Option<MemberId>, id: &str) -> Option<Bytes> {
-        let (id, manifest) = self.with(id, |item| (item.id, item.manifest.clone()))?;
+        let (id, manifest) = self.with_snapshot(id, |item| (item.id, item.manifest.clone()))?;
         if let Some(to) = to {
-            self.sends.begins(to, id);
+            self.metrics.record_start(to, id);
         }
         Some(manifest)
     }
 
     /// Returns a piece of a snapshot's file. `to` is the member that requests it, if it is one.
-    pub(crate) fn piece(
+    pub(crate) fn read_file_chunk(
         &self,
         to: Option<MemberId>,
         id: &str,
@@ -203,22 +209,22 @@ impl OutgoingSnapshots {
         offset: u64,
         length_max: usize,
     ) -> io::Result<Option<Bytes>> {
-        let found = self.with(id, |item| {
+        let found = self.with_snapshot(id, |item| {
             (item.used, item.sent) = (Instant::now(), Some(Instant::now()));
             (item.id, item.last_file == file)
         });
         let (Some(snap), Some((id, is_last))) = (&self.folder, found) else { return Ok(None) };
-        let piece = read_piece(&snap.join(id.send_folder()), file, offset, length_max)?;
+        let piece = read_chunk(&snap.join(id.send_folder()), file, offset, length_max)?;
         if let Some(to) = to {
-            self.sends.goes_on(to, id);
+            self.metrics.record_progress(to, id);
             if is_last && piece.as_ref().is_some_and(Bytes::is_empty) {
-                self.sends.ends(to, id);
+                self.metrics.record_success(to, id);
             }
         }
         Ok(piece)
     }
 
-    fn with<T>(&self, id: &str, look: impl FnOnce(&mut OutgoingSnapshot) -> T) -> Option<T> {
+    fn with_snapshot<T>(&self, id: &str, look: impl FnOnce(&mut OutgoingSnapshot) -> T) -> Option<T> {
         let id: SnapshotId = id.parse().ok()?;
         let mut snapshots = self.snapshots.lock();
         let item = snapshots.items.iter_mut().find(|item| item.id == id)?;
@@ -227,7 +233,7 @@ impl OutgoingSnapshots {
 }
 
 impl SnapshotSource for OutgoingSnapshots {
-    fn latest(&self, at_least: Index, to: MemberId) -> Option<SnapshotMark> {
+    fn latest(&self, at_least: Index, to: MemberId) -> Option<SnapshotMeta> {
         let mut snapshots = self.snapshots.lock();
         let is_fit = |item: &&mut OutgoingSnapshot| {
             item.mark.index >= at_least && item.mark.has(to) && item.made.elapsed() < SNAPSHOT_AGE_MAX
@@ -239,9 +245,9 @@ impl SnapshotSource for OutgoingSnapshots {
         if snapshots.failed.is_some_and(|at| at.elapsed() < RETRY_INTERVAL) {
             return None;
         }
-        if self.folder.is_some() && !std::mem::replace(&mut snapshots.ordered, true) {
+        if self.folder.is_some() && !std::mem::replace(&mut snapshots.is_requested, true) {
             // The queue is closed only when the member stops.
-            let _ = self.background_jobs.put(BackgroundJob::Make);
+            let _ = self.background_jobs.put(BackgroundJob::CreateSnapshot);
         }
         None
     }

@@ -5,15 +5,15 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use admission::{Permit, Prefix, Queue, QueueFull, Request};
-use api::Fault;
+use admission::{KeyPrefix, Permit, Queue, QueueFull, Request};
+use api::ApiError;
 use command::Command;
 use mvcc::ReadError;
 use types::{MemberId, Txn, TxnOp};
 
 use crate::member::Member;
 use crate::node::Node;
-use crate::service::read_cost::{ReadCost, Rows};
+use crate::service::read_cost::{ReadCost, ResponseQueries};
 use crate::state::replicated::ReplicatedState;
 
 /// Reads of at most this many keys and bytes run on the caller's thread. Larger ones would delay its other connections.
@@ -22,7 +22,7 @@ pub(crate) const INLINE_BYTES_MAX: usize = 256 << 10;
 /// Reads of more keys are scans.
 const READ_KEYS_MAX: u64 = 4096;
 /// A read that has outgrown its memory starts again with this many times as much. So it wastes less than it costs.
-const GROWTH: usize = 4;
+const RETRY_GROWTH_FACTOR: usize = 4;
 /// A write counts for at least this many bytes, which limits their number.
 const WRITE_BYTES_MIN: usize = 1 << 10;
 /// While the backlog is below this fraction of its limit, it has room for this many bytes of responses to writes.
@@ -30,44 +30,44 @@ const UNRESERVED_BYTES_MAX: usize = 160 << 20;
 const UNRESERVED_BACKLOG_FRACTION: usize = 8;
 
 /// A read whose last argument limits its response, in bytes.
-pub(crate) type Read<Q, T> = fn(&ReplicatedState, &Q, usize) -> Result<T, ReadError>;
+pub(crate) type ReadFn<Q, T> = fn(&ReplicatedState, &Q, usize) -> Result<T, ReadError>;
 
-pub(crate) fn too_many(_: QueueFull) -> Fault {
-    Fault::TooManyRequests
+pub(crate) fn queue_full_error(_: QueueFull) -> ApiError {
+    ApiError::TooManyRequests
 }
 
 /// Tells the scheduler which key the current request is about.
 pub(crate) fn set_prefix(key: Option<&[u8]>) {
     if let Some(key) = key {
-        Request::with_current(|request| request.set_prefix(Prefix::of(key)));
+        Request::with_current(|request| request.set_prefix(KeyPrefix::from_key(key)));
     }
 }
 
 /// The first key that a command is about.
-pub(crate) fn key_of(command: &Command) -> Option<&[u8]> {
+pub(crate) fn first_key(command: &Command) -> Option<&[u8]> {
     match command {
         Command::Put(put) => Some(put.key.as_bytes()),
         Command::DeleteRange(delete) => Some(&delete.range.start),
-        Command::Txn(txn) => key_of_txn(txn),
+        Command::Txn(txn) => first_txn_key(txn),
         _ => None,
     }
 }
 
 /// The first key that a transaction is about.
-pub(crate) fn key_of_txn(txn: &Txn) -> Option<&[u8]> {
+pub(crate) fn first_txn_key(txn: &Txn) -> Option<&[u8]> {
     match txn.success.iter().chain(&txn.failure).next() {
         Some(TxnOp::Range(query)) => Some(&query.range.start),
         Some(TxnOp::Put(put)) => Some(put.key.as_bytes()),
         Some(TxnOp::Delete(delete)) => Some(&delete.range.start),
-        Some(TxnOp::Txn(txn)) => key_of_txn(txn),
+        Some(TxnOp::Txn(txn)) => first_txn_key(txn),
         None => txn.compare.first().map(|compare| &*compare.range.start),
     }
 }
 
 /// Waits for memory for a response of up to `bytes`.
-pub(crate) async fn reserve(bytes: usize) -> Result<(), Fault> {
+pub(crate) async fn reserve(bytes: usize) -> Result<(), ApiError> {
     match Request::current() {
-        Some(request) => request.reserve(bytes).await.map_err(too_many),
+        Some(request) => request.reserve(bytes).await.map_err(queue_full_error),
         None => Ok(()),
     }
 }
@@ -88,20 +88,20 @@ pub(crate) async fn read_blocking<T: Send + 'static>(
     node: &Node,
     queue: Queue,
     read: impl FnOnce(&ReplicatedState) -> T + Send + 'static,
-) -> Result<T, Fault> {
+) -> Result<T, ApiError> {
     let (state, in_flight) = (Arc::clone(&node.state), Arc::clone(&node.in_flight));
     let work = move || {
-        let _running = in_flight.read();
+        let _running = in_flight.start_read();
         read(&state.load_full())
     };
     let result = match Request::current() {
         Some(request) => {
-            let thread = request.acquire(queue, 1).await.map_err(too_many)?;
+            let thread = request.acquire(queue, 1).await.map_err(queue_full_error)?;
             request.run_blocking(thread, work).await
         }
         None => tokio::task::spawn_blocking(work).await.ok(),
     };
-    result.ok_or(Fault::Stopped)
+    result.ok_or(ApiError::Stopped)
 }
 
 impl Member {
@@ -114,9 +114,9 @@ impl Member {
         &self,
         query: &Q,
         mut cost: ReadCost,
-        read: Read<Q, T>,
+        read: ReadFn<Q, T>,
         size: fn(&T) -> usize,
-    ) -> Result<Result<T, ReadError>, Fault> {
+    ) -> Result<Result<T, ReadError>, ApiError> {
         let response_max = self.settings.limits.response_bytes_max;
         let is_scan = cost.keys > READ_KEYS_MAX;
         let unreserved_max =
@@ -138,7 +138,9 @@ impl Member {
                 Box::pin(read_blocking(&self.core, thread_queue(cost), work)).await?
             };
             cost.bytes = match found {
-                Err(ReadError::TooLarge) if bytes_max < response_max => bytes_max.saturating_mul(GROWTH),
+                Err(ReadError::TooLarge) if bytes_max < response_max => {
+                    bytes_max.saturating_mul(RETRY_GROWTH_FACTOR)
+                }
                 Ok(found) if !reserves => match size(&found) {
                     bytes if try_reserve(bytes) => return Ok(Ok(found)),
                     bytes => bytes,
@@ -150,8 +152,8 @@ impl Member {
     }
 
     /// Waits for memory for the rows that a write will return: once it is executed, its response cannot wait.
-    pub(crate) async fn reserve_rows(&self, command: &Command) -> Result<(), Fault> {
-        let rows = Rows::of_command(command);
+    pub(crate) async fn reserve_rows(&self, command: &Command) -> Result<(), ApiError> {
+        let rows = ResponseQueries::from_command(command);
         // Kubernetes sends every update with a read for the case that it fails. An estimate would read that value too.
         let has_room = |request: &Request| {
             self.core.in_flight.writes()
@@ -161,12 +163,12 @@ impl Member {
         if rows.is_empty() || rows.is_single() && Request::with_current(has_room) != Some(false) {
             return Ok(());
         }
-        let bytes = ReadCost::of_all(&self.core.state.load().mvcc, &rows).bytes;
+        let bytes = ReadCost::for_queries(&self.core.state.load().mvcc, &rows).bytes;
         Box::pin(reserve(bytes.min(apply::ROWS_BYTES_MAX))).await
     }
 
     /// Waits until a write may be proposed. Like a proposal, it times out while there is no leader.
-    pub(crate) async fn admit_write(&self, data: &[u8]) -> Result<Option<Permit>, Fault> {
+    pub(crate) async fn admit_write(&self, data: &[u8]) -> Result<Option<Permit>, ApiError> {
         let bytes = command::weight(data).max(WRITE_BYTES_MIN);
         match Request::with_current(|request| request.try_acquire(Queue::for_write(bytes), bytes)) {
             // Boxed, so that writes which do not wait need no memory for it.
@@ -175,14 +177,14 @@ impl Member {
         }
     }
 
-    async fn wait_to_write(&self, bytes: usize) -> Result<Option<Permit>, Fault> {
+    async fn wait_to_write(&self, bytes: usize) -> Result<Option<Permit>, ApiError> {
         let Some(request) = Request::current() else { return Ok(None) };
         let mut admitted = pin!(request.acquire(Queue::for_write(bytes), bytes));
         loop {
             match tokio::time::timeout(self.settings.request_timeout, &mut admitted).await {
-                Ok(permit) => return permit.map(Some).map_err(too_many),
-                Err(_) if self.core.shared.has_ended() => return Err(Fault::Stopped),
-                Err(_) if self.core.shared.leader() == MemberId(0) => return Err(self.timed_out()),
+                Ok(permit) => return permit.map(Some).map_err(queue_full_error),
+                Err(_) if self.core.shared.has_ended() => return Err(ApiError::Stopped),
+                Err(_) if self.core.shared.leader() == MemberId(0) => return Err(self.timeout_error()),
                 Err(_) => {}
             }
         }

@@ -4,26 +4,26 @@
 
 use std::time::Instant;
 
-use api::{AuthReply, AuthRequest, Caller, Consistency, Fault, Reply};
+use api::{ApiError, AuthReply, AuthRequest, Caller, Consistency, Reply};
 use auth::tokens::{PREFIX_CHARS, SignError, Tokens};
 use bytes::Bytes;
 use command::{Command, Effect};
 use rand::seq::IndexedRandom as _;
-use types::{Access, AuthChange, AuthDone, AuthRefusal, Author, Permission, ROOT, Secret};
+use types::{Access, AuthChange, AuthOpError, AuthOutcome, Author, Permission, ROOT, Secret};
 
-use crate::auth::authenticator::{NOBODY, refused};
-use crate::auth::passwords::{Busy, Login, PASSWORD_BYTES_MAX};
+use crate::auth::authenticator::{ANONYMOUS, auth_error};
+use crate::auth::passwords::{BusyError, Login, PASSWORD_BYTES_MAX};
 use crate::member::Member;
-use crate::service::error::{done, odd};
+use crate::service::error::{effect_or_error, unexpected_outcome};
 
 /// How often a password is compared again because users or roles changed meanwhile.
-const ROUNDS_MAX: usize = 8;
+const LOGIN_ATTEMPTS_MAX: usize = 8;
 
 /// Shorter passwords are accepted, as in etcd, but logged.
-const PASSWORD_BYTES_GOOD: usize = 8;
+const PASSWORD_BYTES_ADVISED: usize = 8;
 
 /// The characters of simple tokens.
-const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
+const TOKEN_ALPHABET: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 
 impl Member {
     /// Answers a request of `caller`.
@@ -31,21 +31,21 @@ impl Member {
         &self,
         caller: &Caller,
         request: AuthRequest,
-    ) -> Result<Reply<AuthReply>, Fault> {
+    ) -> Result<Reply<AuthReply>, ApiError> {
         let change = match request {
             AuthRequest::Authenticate { name, password } => {
                 return self.authenticate(Login { name, password, address: caller.address }).await;
             }
-            AuthRequest::Status => return self.look_up(caller, request, "AuthStatus").await,
-            AuthRequest::UserGet { .. } => return self.look_up(caller, request, "AuthUserGet").await,
-            AuthRequest::UserList => return self.look_up(caller, request, "AuthUserList").await,
-            AuthRequest::RoleGet { .. } => return self.look_up(caller, request, "AuthRoleGet").await,
-            AuthRequest::RoleList => return self.look_up(caller, request, "AuthRoleList").await,
+            AuthRequest::Status => return self.read_auth(caller, request, "AuthStatus").await,
+            AuthRequest::UserGet { .. } => return self.read_auth(caller, request, "AuthUserGet").await,
+            AuthRequest::UserList => return self.read_auth(caller, request, "AuthUserList").await,
+            AuthRequest::RoleGet { .. } => return self.read_auth(caller, request, "AuthRoleGet").await,
+            AuthRequest::RoleList => return self.read_auth(caller, request, "AuthRoleList").await,
             AuthRequest::Enable => AuthChange::Enable,
             AuthRequest::Disable => AuthChange::Disable,
             AuthRequest::UserAdd { name, password } => {
                 let hash = match password {
-                    Some(password) => Some(self.hash(caller, &name, password).await?),
+                    Some(password) => Some(self.hash_password(caller, &name, password).await?),
                     None => None,
                 };
                 AuthChange::AddUser { name, hash }
@@ -54,7 +54,7 @@ impl Member {
                 AuthChange::SetPassword { name, hash: String::new() }
             }
             AuthRequest::UserChangePassword { name, password } => {
-                let hash = self.hash(caller, &name, password).await?;
+                let hash = self.hash_password(caller, &name, password).await?;
                 AuthChange::SetPassword { name, hash }
             }
             AuthRequest::UserDelete { name } => AuthChange::DeleteUser { name },
@@ -63,8 +63,8 @@ impl Member {
             AuthRequest::RoleAdd { name } => AuthChange::AddRole { name },
             AuthRequest::RoleDelete { role } => AuthChange::DeleteRole { name: role },
             AuthRequest::RoleGrantPermission { role, permission } => {
-                let author = self.core.admit_root(caller);
-                let permission = author.and(permission.ok_or(Fault::PermissionNotGiven))?;
+                let author = self.core.require_root(caller);
+                let permission = author.and(permission.ok_or(ApiError::PermissionNotGiven))?;
                 AuthChange::GrantPermission { role, permission }
             }
             AuthRequest::RoleRevokePermission { role, key, range_end } => {
@@ -80,35 +80,35 @@ impl Member {
         caller: &Caller,
         request: AuthRequest,
         hash: String,
-    ) -> Result<Reply<AuthReply>, Fault> {
+    ) -> Result<Reply<AuthReply>, ApiError> {
         let change = match request {
             AuthRequest::UserAdd { name, .. } => AuthChange::AddUser { name, hash: Some(hash) },
             AuthRequest::UserChangePassword { name, .. } => AuthChange::SetPassword { name, hash },
-            _ => return Err(Fault::InvalidAuthManagement),
+            _ => return Err(ApiError::InvalidAuthManagement),
         };
         self.change_auth(caller, change).await
     }
 
-    async fn change_auth(&self, caller: &Caller, change: AuthChange) -> Result<Reply<AuthReply>, Fault> {
+    async fn change_auth(&self, caller: &Caller, change: AuthChange) -> Result<Reply<AuthReply>, ApiError> {
         let is_enabling = matches!(change, AuthChange::Enable);
         let outcome = self.write_for(caller, Command::Auth(change)).await?;
-        match done(outcome.result)? {
+        match effect_or_error(outcome.result)? {
             Effect::Auth(_) => {
                 if is_enabling {
-                    self.look_at_v2();
+                    self.warn_if_v2_is_open();
                 }
                 Ok(self.reply(outcome.revision, AuthReply::Done))
             }
-            _ => Err(odd()),
+            _ => Err(unexpected_outcome()),
         }
     }
 
     /// Warns if v3 requires authentication, but v2, which has its own users, does not.
-    pub(crate) fn look_at_v2(&self) {
+    pub(crate) fn warn_if_v2_is_open(&self) {
         let replicated = self.core.state.load();
         if self.settings.v2_enabled && replicated.auth.is_enabled() && !replicated.v2_auth.is_enabled() {
             tracing::warn!(
-                { "shows-v3-keys" } = self.core.bridging.layout().is_some(),
+                { "shows-v3-keys" } = self.core.v2_bridge.layout().is_some(),
                 "authentication is enabled for v3, but v2 is open to everybody: enable it for v2 too, or start \
                  with --enable-v2=false"
             );
@@ -116,79 +116,82 @@ impl Member {
     }
 
     /// Hashes a password if the caller may set it. Other callers must not cause this work.
-    async fn hash(&self, caller: &Caller, name: &str, password: Secret) -> Result<String, Fault> {
-        self.core.admit_root(caller)?;
+    async fn hash_password(&self, caller: &Caller, name: &str, password: Secret) -> Result<String, ApiError> {
+        self.core.require_root(caller)?;
         let bytes = password.expose().len();
         if bytes > PASSWORD_BYTES_MAX {
-            return Err(Fault::PasswordTooLong);
+            return Err(ApiError::PasswordTooLong);
         }
-        if bytes < PASSWORD_BYTES_GOOD {
+        if bytes < PASSWORD_BYTES_ADVISED {
             tracing::warn!(
                 { "user-name" } = name,
-                "a password of fewer than {PASSWORD_BYTES_GOOD} bytes was set"
+                "a password of fewer than {PASSWORD_BYTES_ADVISED} bytes was set"
             );
         }
-        self.passwords.hash(password, self.settings.bcrypt_cost).await.map_err(busy)
+        self.passwords.hash(password, self.settings.bcrypt_cost).await.map_err(busy_error)
     }
 
-    async fn authenticate(&self, login: Login) -> Result<Reply<AuthReply>, Fault> {
+    async fn authenticate(&self, login: Login) -> Result<Reply<AuthReply>, ApiError> {
         let name = &login.name;
         self.linearize(Consistency::Linearizable).await?;
-        for _ in 0..ROUNDS_MAX {
+        for _ in 0..LOGIN_ATTEMPTS_MAX {
             let known = self.core.state.load().auth.hash_of(name);
-            if matches!(known, Err(AuthRefusal::Failed)) {
-                self.passwords.verify_for_nobody(&login, self.settings.bcrypt_cost).await.map_err(busy)?;
+            if matches!(known, Err(AuthOpError::Failed)) {
+                self.passwords
+                    .verify_unknown_user(&login, self.settings.bcrypt_cost)
+                    .await
+                    .map_err(busy_error)?;
             }
-            let (hash, revision) = known.map_err(refused)?;
-            let hash = hash.ok_or(Fault::NoPasswordUser)?;
-            if !self.passwords.verify(&login, hash).await.map_err(busy)? {
+            let (hash, revision) = known.map_err(auth_error)?;
+            let hash = hash.ok_or(ApiError::NoPasswordUser)?;
+            if !self.passwords.verify(&login, hash).await.map_err(busy_error)? {
                 tracing::warn!({ "user-name" } = name.as_str(), "a wrong password was given");
-                return Err(Fault::AuthFailed);
+                return Err(ApiError::AuthFailed);
             }
             let given = match self.core.authenticator.tokens() {
-                Tokens::Simple(_) => self.give(name, revision).await,
+                Tokens::Simple(_) => self.issue_simple_token(name, revision).await,
                 Tokens::Signed(signer) => {
                     let token = signer.sign(name, revision, self.core.authenticator.now_s());
                     Ok(token.map(AuthReply::Token).map_err(|why| match why {
-                        SignError::VerifyOnly => Fault::VerifyOnly,
-                        SignError::Failed => Fault::Broken(why.to_string()),
+                        SignError::VerifyOnly => ApiError::VerifyOnly,
+                        SignError::Failed => ApiError::Broken(why.to_string()),
                     })?)
                 }
             };
             match given {
-                Err(Fault::AuthOldRevision) => {}
+                Err(ApiError::AuthOldRevision) => {}
                 given => return Ok(self.reply(self.revision(), given?)),
             }
         }
-        Err(Fault::AuthOldRevision)
+        Err(ApiError::AuthOldRevision)
     }
 
     /// Issues a token through the log, so that every member knows it.
-    async fn give(&self, name: &str, revision: u64) -> Result<AuthReply, Fault> {
-        let letter = || char::from(*LETTERS.choose(&mut rand::rng()).expect("there are letters"));
+    async fn issue_simple_token(&self, name: &str, revision: u64) -> Result<AuthReply, ApiError> {
+        let letter = || char::from(*TOKEN_ALPHABET.choose(&mut rand::rng()).expect("there are letters"));
         let token = (0..PREFIX_CHARS).map(|_| letter()).collect();
         let issued_s = self.core.authenticator.now_s();
         let change = AuthChange::Authenticate { user: name.to_owned(), token, revision, issued_s };
-        let outcome = self.write_for(&NOBODY, Command::Auth(change)).await?;
-        match done(outcome.result)? {
-            Effect::Auth(AuthDone::Token { token, .. }) => Ok(AuthReply::Token(token)),
-            _ => Err(odd()),
+        let outcome = self.write_for(&ANONYMOUS, Command::Auth(change)).await?;
+        match effect_or_error(outcome.result)? {
+            Effect::Auth(AuthOutcome::Token { token, .. }) => Ok(AuthReply::Token(token)),
+            _ => Err(unexpected_outcome()),
         }
     }
 
-    async fn look_up(
+    async fn read_auth(
         &self,
         caller: &Caller,
         request: AuthRequest,
         label: &'static str,
-    ) -> Result<Reply<AuthReply>, Fault> {
-        let timer = self.metrics.work.durations.request(label);
+    ) -> Result<Reply<AuthReply>, ApiError> {
+        let timer = self.metrics.work.durations.start_request(label);
         self.linearize(Consistency::Linearizable).await?;
-        timer.succeed(Instant::now());
-        let author = self.core.identify(caller)?;
+        timer.record_success(Instant::now());
+        let author = self.core.identify_caller(caller)?;
         let replicated = self.core.state.load_full();
         let auth = &replicated.auth;
-        let root = auth.admit_root(&author);
+        let root = auth.require_root(&author);
         let user = match &author {
             Author::User(identity) => identity.user.as_str(),
             Author::Nobody | Author::Member => "",
@@ -199,48 +202,50 @@ impl Member {
                 AuthReply::Status { enabled: auth.is_enabled(), revision: auth.revision() }
             }
             AuthRequest::UserList => {
-                root.map_err(refused)?;
+                root.map_err(auth_error)?;
                 AuthReply::Names(auth.users())
             }
             AuthRequest::RoleList => {
-                root.map_err(refused)?;
+                root.map_err(auth_error)?;
                 AuthReply::Names(auth.roles())
             }
             // Users may see their own roles and permissions.
             AuthRequest::UserGet { name } => {
-                own(root, name == user)?;
-                AuthReply::Names(auth.roles_of(&name).map_err(refused)?)
+                require_root_or_self(root, name == user)?;
+                AuthReply::Names(auth.roles_of(&name).map_err(auth_error)?)
             }
             AuthRequest::RoleGet { role } => {
-                own(root, auth.has_role(user, &role))?;
-                let granted = auth.permissions(&role).map_err(refused)?;
-                AuthReply::Permissions(if role == ROOT { vec![everything()] } else { granted })
+                require_root_or_self(root, auth.has_role(user, &role))?;
+                let granted = auth.permissions(&role).map_err(auth_error)?;
+                AuthReply::Permissions(if role == ROOT { vec![root_permission()] } else { granted })
             }
-            _ => return Err(odd()),
+            _ => return Err(unexpected_outcome()),
         };
         Ok(self.reply(self.revision(), body))
     }
 }
 
 /// What the role root permits, whatever was granted to it.
-fn everything() -> Permission {
+fn root_permission() -> Permission {
     Permission { access: Access::ReadWrite, key: Bytes::new(), range_end: Bytes::from_static(b"\0") }
 }
 
-fn own(root: Result<(), AuthRefusal>, is_own: bool) -> Result<(), Fault> {
-    if is_own { Ok(()) } else { root.map_err(refused) }
+fn require_root_or_self(root: Result<(), AuthOpError>, is_own: bool) -> Result<(), ApiError> {
+    if is_own { Ok(()) } else { root.map_err(auth_error) }
 }
 
-fn busy(_: Busy) -> Fault {
-    Fault::TooManyRequests
+fn busy_error(_: BusyError) -> ApiError {
+    ApiError::TooManyRequests
 }
 
 impl Member {
     /// If another member has just issued the caller's token, waits until it must be known here too.
-    pub(crate) async fn meet(&self, caller: &Caller) {
+    pub(crate) async fn wait_for_token_of(&self, caller: &Caller) {
         let Some(token) = &caller.token else { return };
         let applied = self.core.shared.applied().0;
-        if self.core.state.load().auth.is_enabled() && self.core.authenticator.given_at(token, applied) {
+        if self.core.state.load().auth.is_enabled()
+            && self.core.authenticator.is_from_unapplied_entry(token, applied)
+        {
             // If this fails, the caller's request fails with the right error.
             let _ = self.catch_up(Consistency::Linearizable).await;
         }

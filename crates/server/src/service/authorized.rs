@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::{
-    Added, AlarmAction, AuthReply, AuthRequest, Caller, Compact, Consistency, Downgrade, Fault, Grant,
-    Header, KvHash, LeaseStatus, RangeStream, Reply, SnapshotStream, Stats, Status, V2Auth, V2Reply, V2Ttl,
-    V2Watching, WatchStream,
+    AddedMember, AlarmAction, ApiError, AuthReply, AuthRequest, Caller, Compact, Consistency, Downgrade,
+    GrantedLease, Header, KvHash, LeaseStatus, RangeStream, Reply, SnapshotStream, Stats, Status, V2Auth,
+    V2Reply, V2Ttl, V2Watcher, WatchStream,
 };
 use async_trait::async_trait;
 use members::Change;
@@ -31,8 +31,8 @@ impl AuthenticatedMember {
         Self { member, caller }
     }
 
-    fn root(&self) -> Result<(), Fault> {
-        self.member.core.admit_root(&self.caller).map(drop)
+    fn root(&self) -> Result<(), ApiError> {
+        self.member.core.require_root(&self.caller).map(drop)
     }
 }
 
@@ -58,130 +58,138 @@ impl api::Member for AuthenticatedMember {
         self.member.is_learner()
     }
 
-    fn guards(&self) -> bool {
-        self.member.guards()
+    fn auth_enabled(&self) -> bool {
+        self.member.auth_enabled()
     }
 
     fn for_caller(self: Arc<Self>, caller: Caller) -> Arc<dyn api::Member> {
         Arc::new(Self::new(Arc::clone(&self.member), caller))
     }
 
-    async fn greet(&self) {
-        self.member.meet(&self.caller).await;
+    async fn wait_for_token(&self) {
+        self.member.wait_for_token_of(&self.caller).await;
     }
 
-    async fn admit_root(&self) -> Result<(), Fault> {
-        self.greet().await;
+    async fn require_root(&self) -> Result<(), ApiError> {
+        self.wait_for_token().await;
         self.root()
     }
 
-    async fn range(&self, query: RangeQuery, consistency: Consistency) -> Result<Reply<RangeReply>, Fault> {
-        self.greet().await;
+    async fn range(
+        &self,
+        query: RangeQuery,
+        consistency: Consistency,
+    ) -> Result<Reply<RangeReply>, ApiError> {
+        self.wait_for_token().await;
         self.member.range_for(&self.caller, query, consistency).await
     }
 
-    async fn put(&self, put: Put) -> Result<Reply<PutReply>, Fault> {
-        self.greet().await;
+    async fn put(&self, put: Put) -> Result<Reply<PutReply>, ApiError> {
+        self.wait_for_token().await;
         self.member.put_for(&self.caller, put).await
     }
 
-    async fn delete_range(&self, delete: DeleteRange) -> Result<Reply<DeleteReply>, Fault> {
-        self.greet().await;
+    async fn delete_range(&self, delete: DeleteRange) -> Result<Reply<DeleteReply>, ApiError> {
+        self.wait_for_token().await;
         self.member.delete_range_for(&self.caller, delete).await
     }
 
-    async fn txn(&self, txn: Txn, serializable_reads: bool) -> Result<Reply<TxnReply>, Fault> {
-        self.greet().await;
+    async fn txn(&self, txn: Txn, serializable_reads: bool) -> Result<Reply<TxnReply>, ApiError> {
+        self.wait_for_token().await;
         self.member.txn_for(&self.caller, txn, serializable_reads).await
     }
 
-    async fn compact(&self, compact: Compact) -> Result<Reply<()>, Fault> {
-        self.greet().await;
+    async fn compact(&self, compact: Compact) -> Result<Reply<()>, ApiError> {
+        self.wait_for_token().await;
         self.member.compact_for(&self.caller, compact).await
     }
 
-    async fn hash(&self) -> Result<Reply<u32>, Fault> {
-        self.greet().await;
+    async fn hash(&self) -> Result<Reply<u32>, ApiError> {
+        self.wait_for_token().await;
         self.root()?;
-        self.member.whole_hash().await
+        self.member.hash_keyspace().await
     }
 
-    async fn hash_kv(&self, revision: Option<Revision>) -> Result<Reply<KvHash>, Fault> {
-        self.greet().await;
+    async fn hash_kv(&self, revision: Option<Revision>) -> Result<Reply<KvHash>, ApiError> {
+        self.wait_for_token().await;
         self.root()?;
-        self.member.history_hash(revision).await
+        self.member.hash_history(revision).await
     }
 
-    async fn status(&self) -> Result<Reply<Status>, Fault> {
-        self.greet().await;
-        self.member.core.admit_user(&self.caller)?;
+    async fn status(&self) -> Result<Reply<Status>, ApiError> {
+        self.wait_for_token().await;
+        self.member.core.require_user(&self.caller)?;
         self.member.status().await
     }
 
-    async fn members(&self, consistency: Consistency) -> Result<Reply<Vec<MemberRecord>>, Fault> {
-        self.greet().await;
-        self.member.core.admit_user(&self.caller)?;
+    async fn members(&self, consistency: Consistency) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
+        self.wait_for_token().await;
+        self.member.core.require_user(&self.caller)?;
         self.member.members(consistency).await
     }
 
-    async fn member_add(&self, peer_urls: Vec<MemberUrl>, learner: bool) -> Result<Reply<Added>, Fault> {
-        self.greet().await;
-        self.member.add(&self.caller, &peer_urls, learner).await
+    async fn member_add(
+        &self,
+        peer_urls: Vec<MemberUrl>,
+        learner: bool,
+    ) -> Result<Reply<AddedMember>, ApiError> {
+        self.wait_for_token().await;
+        self.member.add_member(&self.caller, &peer_urls, learner).await
     }
 
-    async fn member_remove(&self, id: MemberId) -> Result<Reply<Vec<MemberRecord>>, Fault> {
-        self.greet().await;
-        self.member.change(&self.caller, Change::Remove(id)).await
+    async fn member_remove(&self, id: MemberId) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
+        self.wait_for_token().await;
+        self.member.change_membership(&self.caller, Change::Remove(id)).await
     }
 
     async fn member_update(
         &self,
         id: MemberId,
         peer_urls: Vec<MemberUrl>,
-    ) -> Result<Reply<Vec<MemberRecord>>, Fault> {
-        self.greet().await;
+    ) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
+        self.wait_for_token().await;
         let peer_urls = peer_urls.iter().map(ToString::to_string).collect();
-        self.member.change(&self.caller, Change::Update { id, peer_urls }).await
+        self.member.change_membership(&self.caller, Change::Update { id, peer_urls }).await
     }
 
-    async fn member_promote(&self, id: MemberId) -> Result<Reply<Vec<MemberRecord>>, Fault> {
-        self.greet().await;
-        self.member.promote(&self.caller, id).await
+    async fn member_promote(&self, id: MemberId) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
+        self.wait_for_token().await;
+        self.member.promote_member(&self.caller, id).await
     }
 
-    async fn move_leader(&self, target: MemberId) -> Result<(), Fault> {
-        self.greet().await;
+    async fn move_leader(&self, target: MemberId) -> Result<(), ApiError> {
+        self.wait_for_token().await;
         self.root()?;
-        self.member.hand_over(target).await
+        self.member.transfer_leadership(target).await
     }
 
-    async fn alarm(&self, action: AlarmAction) -> Result<Reply<Vec<Alarm>>, Fault> {
-        self.greet().await;
+    async fn alarm(&self, action: AlarmAction) -> Result<Reply<Vec<Alarm>>, ApiError> {
+        self.wait_for_token().await;
         self.member.alarm_for(&self.caller, action).await
     }
 
-    async fn lease_grant(&self, id: LeaseId, ttl: i64) -> Result<Reply<Grant>, Fault> {
-        self.greet().await;
-        self.member.grant(&self.caller, id, ttl).await
+    async fn lease_grant(&self, id: LeaseId, ttl: i64) -> Result<Reply<GrantedLease>, ApiError> {
+        self.wait_for_token().await;
+        self.member.grant_lease(&self.caller, id, ttl).await
     }
 
-    async fn lease_revoke(&self, id: LeaseId) -> Result<Reply<()>, Fault> {
-        self.greet().await;
-        self.member.revoke(&self.caller, id).await
+    async fn lease_revoke(&self, id: LeaseId) -> Result<Reply<()>, ApiError> {
+        self.wait_for_token().await;
+        self.member.revoke_lease(&self.caller, id).await
     }
 
-    async fn lease_keep_alive(&self, ids: Vec<LeaseId>) -> Result<Reply<Vec<i64>>, Fault> {
-        self.greet().await;
+    async fn lease_keep_alive(&self, ids: Vec<LeaseId>) -> Result<Reply<Vec<i64>>, ApiError> {
+        self.wait_for_token().await;
         self.member.keep_alive(&self.caller, &ids).await
     }
 
-    async fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Result<Reply<LeaseStatus>, Fault> {
-        self.greet().await;
+    async fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Result<Reply<LeaseStatus>, ApiError> {
+        self.wait_for_token().await;
         self.member.time_to_live(&self.caller, id, keys).await
     }
 
-    async fn leases(&self) -> Result<Reply<Vec<LeaseId>>, Fault> {
-        self.greet().await;
+    async fn leases(&self) -> Result<Reply<Vec<LeaseId>>, ApiError> {
+        self.wait_for_token().await;
         self.member.list_leases(&self.caller).await
     }
 
@@ -189,52 +197,52 @@ impl api::Member for AuthenticatedMember {
         &self,
         query: RangeQuery,
         consistency: Consistency,
-    ) -> Result<Box<dyn RangeStream>, Fault> {
-        self.greet().await;
-        self.member.parts(&self.caller, query, consistency).await
+    ) -> Result<Box<dyn RangeStream>, ApiError> {
+        self.wait_for_token().await;
+        self.member.range_stream_for(&self.caller, query, consistency).await
     }
 
-    async fn snapshot(&self) -> Result<Box<dyn SnapshotStream>, Fault> {
-        self.greet().await;
+    async fn snapshot(&self) -> Result<Box<dyn SnapshotStream>, ApiError> {
+        self.wait_for_token().await;
         self.root()?;
-        self.member.export().await
+        self.member.export_snapshot().await
     }
 
-    async fn defragment(&self) -> Result<(), Fault> {
-        self.greet().await;
+    async fn defragment(&self) -> Result<(), ApiError> {
+        self.wait_for_token().await;
         self.root()?;
-        self.member.give_room_back().await
+        self.member.run_defragment().await
     }
 
-    async fn downgrade(&self, action: Downgrade) -> Result<Reply<String>, Fault> {
-        self.greet().await;
+    async fn downgrade(&self, action: Downgrade) -> Result<Reply<String>, ApiError> {
+        self.wait_for_token().await;
         self.root()?;
-        self.member.judge_downgrade(&action)
+        self.member.handle_downgrade(&action)
     }
 
-    async fn auth(&self, request: AuthRequest) -> Result<Reply<AuthReply>, Fault> {
-        self.greet().await;
+    async fn auth(&self, request: AuthRequest) -> Result<Reply<AuthReply>, ApiError> {
+        self.wait_for_token().await;
         self.member.auth_for(&self.caller, request).await
     }
 
-    async fn auth_with_hash(&self, request: AuthRequest, hash: String) -> Result<Reply<AuthReply>, Fault> {
-        self.greet().await;
+    async fn auth_with_hash(&self, request: AuthRequest, hash: String) -> Result<Reply<AuthReply>, ApiError> {
+        self.wait_for_token().await;
         self.member.auth_with_hash_for(&self.caller, request, hash).await
     }
 
-    fn watch(&self, requires_leader: bool) -> Result<Box<dyn WatchStream>, Fault> {
-        Ok(Box::new(self.member.open_watches(self.caller.clone(), requires_leader)?))
+    fn watch(&self, requires_leader: bool) -> Result<Box<dyn WatchStream>, ApiError> {
+        Ok(Box::new(self.member.open_watch_stream(self.caller.clone(), requires_leader)?))
     }
 
-    async fn v2_get(&self, get: v2::Get, consistency: Consistency) -> Result<V2Reply, Fault> {
+    async fn v2_get(&self, get: v2::Get, consistency: Consistency) -> Result<V2Reply, ApiError> {
         self.member.v2_get(get, consistency).await
     }
 
-    async fn v2_write(&self, write: Write, ttl: V2Ttl) -> Result<V2Reply, Fault> {
+    async fn v2_write(&self, write: Write, ttl: V2Ttl) -> Result<V2Reply, ApiError> {
         self.member.v2_write(write, ttl).await
     }
 
-    async fn v2_watch(&self, watch: v2::Watch) -> Result<Result<V2Watching, v2::Refusal>, Fault> {
+    async fn v2_watch(&self, watch: v2::Watch) -> Result<Result<V2Watcher, v2::V2Error>, ApiError> {
         self.member.v2_watch(watch).await
     }
 
@@ -262,7 +270,7 @@ impl api::Member for AuthenticatedMember {
         self.member.health(consistency).await
     }
 
-    fn stages(&self, span: Duration) -> api::Stages {
+    fn stages(&self, span: Duration) -> api::StageLatencies {
         self.member.stages(span)
     }
 

@@ -5,14 +5,14 @@
 
 use std::time::{Duration, Instant};
 
-use api::{Added, Caller, Consistency, Fault, Reply};
+use api::{AddedMember, ApiError, Caller, Consistency, Reply};
 use command::{Command, Effect};
-use consensus::Kind;
-use members::{Change, HEALTH_INTERVAL, Reach, Risk, check_strictly, joining_id};
+use consensus::ProposalKind;
+use members::{Change, HEALTH_INTERVAL, PeerConnectivity, QuorumRisk, check_strictly, joining_id};
 use types::{MemberId, MemberRecord, MemberUrl, Revision};
 
 use crate::member::Member;
-use crate::service::error::{done, odd, refusal};
+use crate::service::error::{effect_or_error, membership_error, unexpected_outcome};
 use crate::service::read::is_connected;
 
 /// The polling interval while waiting for a new leader.
@@ -20,29 +20,29 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 impl Member {
     /// Adds a member with a new id.
-    pub(crate) async fn add(
+    pub(crate) async fn add_member(
         &self,
         caller: &Caller,
         peer_urls: &[MemberUrl],
         learner: bool,
-    ) -> Result<Reply<Added>, Fault> {
+    ) -> Result<Reply<AddedMember>, ApiError> {
         if peer_urls.is_empty() {
-            return Err(Fault::BadMemberUrls);
+            return Err(ApiError::BadMemberUrls);
         }
         let peer_urls: Vec<String> = peer_urls.iter().map(ToString::to_string).collect();
         let id = joining_id(&peer_urls, self.clock.wall_ns() / 1_000_000_000);
         let member = MemberRecord { id, name: String::new(), peer_urls, client_urls: Vec::new(), learner };
-        let reply = self.change(caller, Change::Add(member.clone())).await?;
-        Ok(Reply { header: reply.header, body: Added { member, members: reply.body } })
+        let reply = self.change_membership(caller, Change::Add(member.clone())).await?;
+        Ok(Reply { header: reply.header, body: AddedMember { member, members: reply.body } })
     }
 
     /// Promotes a learner to a voter. The leader checks whether it has caught up.
-    pub(crate) async fn promote(
+    pub(crate) async fn promote_member(
         &self,
         caller: &Caller,
         id: MemberId,
-    ) -> Result<Reply<Vec<MemberRecord>>, Fault> {
-        let reply = self.change(caller, Change::Promote(id)).await;
+    ) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
+        let reply = self.change_membership(caller, Change::Promote(id)).await;
         match &reply {
             Ok(_) => self.metrics.promoted.increment(1),
             Err(_) => self.metrics.promotions_failed.increment(1),
@@ -51,19 +51,19 @@ impl Member {
     }
 
     /// Makes a membership change if it is valid, and returns the new member list.
-    pub(crate) async fn change(
+    pub(crate) async fn change_membership(
         &self,
         caller: &Caller,
         change: Change,
-    ) -> Result<Reply<Vec<MemberRecord>>, Fault> {
-        self.core.admit_root(caller)?;
+    ) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
+        self.core.require_root(caller)?;
         // First checked on the local state, as in etcd: a cluster that waits for a member to start then reports this
         // immediately, and not a timeout.
-        self.check_strictly(&change)?;
+        self.check_strict_reconfig(&change)?;
         self.catch_up(Consistency::Linearizable).await?;
-        self.core.admit_root(caller)?;
-        self.judge(&change)?;
-        self.check_strictly(&change)?;
+        self.core.require_root(caller)?;
+        self.validate_change(&change)?;
+        self.check_strict_reconfig(&change)?;
         let (command, kind) = match change {
             Change::Add(member) => {
                 let id = member.id;
@@ -72,52 +72,58 @@ impl Member {
                 } else {
                     consensus::Change::AddVoter(id)
                 };
-                (Command::AddMember(member), Kind::Change(change))
+                (Command::AddMember(member), ProposalKind::Change(change))
             }
-            Change::Promote(id) => (Command::PromoteMember(id), Kind::Change(consensus::Change::Promote(id))),
-            Change::Remove(id) => (Command::RemoveMember(id), Kind::Change(consensus::Change::Remove(id))),
-            Change::Update { id, peer_urls } => (Command::UpdateMember { id, peer_urls }, Kind::Normal),
+            Change::Promote(id) => {
+                (Command::PromoteMember(id), ProposalKind::Change(consensus::Change::Promote(id)))
+            }
+            Change::Remove(id) => {
+                (Command::RemoveMember(id), ProposalKind::Change(consensus::Change::Remove(id)))
+            }
+            Change::Update { id, peer_urls } => {
+                (Command::UpdateMember { id, peer_urls }, ProposalKind::Normal)
+            }
         };
-        if matches!(kind, Kind::Change(consensus::Change::Remove(id)) if id == self.id) {
+        if matches!(kind, ProposalKind::Change(consensus::Change::Remove(id)) if id == self.id) {
             // The others then need not detect that their leader is gone.
-            self.retire().await;
+            self.step_down().await;
         }
         let outcome = self.propose_for(caller, command, kind, false).await?;
-        match done(outcome.result)? {
+        match effect_or_error(outcome.result)? {
             // The header of the Cluster service carries no revision.
             Effect::Members(members) => Ok(self.reply(Revision::default(), members)),
-            _ => Err(odd()),
+            _ => Err(unexpected_outcome()),
         }
     }
 
-    fn judge(&self, change: &Change) -> Result<(), Fault> {
+    fn validate_change(&self, change: &Change) -> Result<(), ApiError> {
         let replicated = self.core.state.load_full();
-        replicated.members.judge(change).map_err(refusal)?;
+        replicated.members.validate(change).map_err(membership_error)?;
         // The limit is a setting of this member, so it cannot be checked when the change is applied.
         let is_learner = matches!(change, Change::Add(member) if member.learner);
         if is_learner && replicated.members.learners().len() >= self.settings.learners_max {
-            return Err(Fault::TooManyLearners);
+            return Err(ApiError::TooManyLearners);
         }
         Ok(())
     }
 
-    fn check_strictly(&self, change: &Change) -> Result<(), Fault> {
+    fn check_strict_reconfig(&self, change: &Change) -> Result<(), ApiError> {
         if !self.settings.strict_reconfiguration {
             return Ok(());
         }
         let members = self.core.state.load_full().members.list();
-        check_strictly(&members, change, &self.reach()).map_err(|risk| match risk {
-            Risk::NotEnoughStarted => Fault::NotEnoughStarted,
-            Risk::Unhealthy => Fault::Unhealthy,
+        check_strictly(&members, change, &self.peer_connectivity()).map_err(|risk| match risk {
+            QuorumRisk::NotEnoughStarted => ApiError::NotEnoughStarted,
+            QuorumRisk::Unhealthy => ApiError::Unhealthy,
         })
     }
 
-    fn reach(&self) -> Reach {
+    fn peer_connectivity(&self) -> PeerConnectivity {
         let peers = self.core.transport.peers();
         let connected_for = |span: Duration| {
             peers.iter().filter(|peer| is_connected(peer, span)).map(|peer| peer.id).collect()
         };
-        Reach {
+        PeerConnectivity {
             local: self.id,
             connected: connected_for(Duration::ZERO),
             healthy: connected_for(HEALTH_INTERVAL),
@@ -125,26 +131,26 @@ impl Member {
     }
 
     /// Transfers the leadership to another voter, and waits until that member is the leader.
-    pub(crate) async fn hand_over(&self, target: MemberId) -> Result<(), Fault> {
+    pub(crate) async fn transfer_leadership(&self, target: MemberId) -> Result<(), ApiError> {
         let shared = &self.core.shared;
-        if !shared.leads() {
-            return Err(Fault::NotLeader);
+        if !shared.is_leader() {
+            return Err(ApiError::NotLeader);
         }
         if !self.core.state.load().members.voters().contains(&target) {
-            return Err(Fault::BadTransferee);
+            return Err(ApiError::BadTransferee);
         }
         let deadline = Instant::now() + self.settings.request_timeout;
         tracing::info!(
             { "local-member-id" } = %self.id, { "transferee-member-id" } = %target,
             "leadership transfer starting"
         );
-        self.core.driver.transfer(target);
+        self.core.driver.transfer_leadership(target);
         while shared.leader() != target {
             if shared.has_ended() {
-                return Err(Fault::Stopped);
+                return Err(ApiError::Stopped);
             }
             if Instant::now() > deadline {
-                return Err(Fault::TransferTimedOut);
+                return Err(ApiError::TransferTimedOut);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -1,23 +1,25 @@
 //! Downgrades: no version of Kvorum needs an older data format, so a downgrade never starts. Requests get etcd's
 //! responses.
 
-use api::{Downgrade, Fault, Reply};
+use api::{ApiError, Downgrade, Reply};
 
 use crate::member::Member;
 
 impl Member {
     /// Answers a downgrade request.
-    pub(crate) fn judge_downgrade(&self, action: &Downgrade) -> Result<Reply<String>, Fault> {
+    pub(crate) fn handle_downgrade(&self, action: &Downgrade) -> Result<Reply<String>, ApiError> {
         match action {
             Downgrade::Validate(version) | Downgrade::Enable(version) => {
                 if is_version(version) {
-                    Err(Fault::BadDowngrade)
+                    Err(ApiError::BadDowngrade)
                 } else {
-                    Err(Fault::BadVersion)
+                    Err(ApiError::BadVersion)
                 }
             }
             // No downgrade is running, so there is nothing to cancel.
-            Downgrade::Cancel => Ok(self.reply(self.revision(), minor_of(api::level::CLUSTER).to_owned())),
+            Downgrade::Cancel => {
+                Ok(self.reply(self.revision(), major_minor(api::version::CLUSTER).to_owned()))
+            }
         }
     }
 }
@@ -35,7 +37,7 @@ fn is_version(text: &str) -> bool {
     is_core && matches!(parts.len(), 2 | 3) && !rest.is_empty() && rest.bytes().all(is_rest)
 }
 
-fn minor_of(version: &str) -> &str {
+fn major_minor(version: &str) -> &str {
     version.rsplit_once('.').map_or(version, |(minor, _)| minor)
 }
 
@@ -44,13 +46,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions() {
+    fn version_syntax_accepts_two_or_three_numbers() {
         for text in ["3.4", "3.4.0", "3.4.0-rc.1", "4.0", "3.4.7+build"] {
             assert!(is_version(text), "{text}");
         }
         for text in ["", "3", "x", "3.", "3.4.", "3.x", "v3.4", "3.4.0-", "1.2.3.4"] {
             assert!(!is_version(text), "{text}");
         }
-        assert_eq!(minor_of("3.7.0"), "3.7");
+        assert_eq!(major_minor("3.7.0"), "3.7");
     }
 }

@@ -1,46 +1,46 @@
 //! Converts the refusals of consensus and of the state machine into the errors that clients get.
 
-use api::Fault;
-use command::{Effect, Refused};
-use types::MemberRefusal;
+use api::ApiError;
+use command::{CommandError, Effect};
+use types::MembershipError;
 
 use crate::auth::authenticator;
 
-pub(crate) fn refused(why: consensus::QueueError) -> Fault {
+pub(crate) fn queue_error(why: consensus::QueueError) -> ApiError {
     match why {
-        consensus::QueueError::Busy => Fault::TooManyRequests,
-        consensus::QueueError::Stopped => Fault::Stopped,
+        consensus::QueueError::Busy => ApiError::TooManyRequests,
+        consensus::QueueError::Stopped => ApiError::Stopped,
     }
 }
 
-pub(crate) fn done(result: Result<Effect, Refused>) -> Result<Effect, Fault> {
+pub(crate) fn effect_or_error(result: Result<Effect, CommandError>) -> Result<Effect, ApiError> {
     result.map_err(|why| match why {
-        Refused::KeyNotFound => Fault::KeyNotFound,
-        Refused::LeaseNotFound => Fault::LeaseNotFound,
-        Refused::Compacted => Fault::Compacted,
-        Refused::FutureRevision => Fault::FutureRevision,
-        Refused::NoSpace => Fault::NoSpace,
-        Refused::LeaseExists => Fault::LeaseExists,
-        Refused::LeaseTtlTooLarge => Fault::LeaseTtlTooLarge,
-        Refused::TooManyLeases => Fault::TooManyLeases,
-        Refused::Member(why) => refusal(why),
-        Refused::Auth(why) => authenticator::refused(why),
+        CommandError::KeyNotFound => ApiError::KeyNotFound,
+        CommandError::LeaseNotFound => ApiError::LeaseNotFound,
+        CommandError::Compacted => ApiError::Compacted,
+        CommandError::FutureRevision => ApiError::FutureRevision,
+        CommandError::NoSpace => ApiError::NoSpace,
+        CommandError::LeaseExists => ApiError::LeaseExists,
+        CommandError::LeaseTtlTooLarge => ApiError::LeaseTtlTooLarge,
+        CommandError::TooManyLeases => ApiError::TooManyLeases,
+        CommandError::Member(why) => membership_error(why),
+        CommandError::Auth(why) => authenticator::auth_error(why),
     })
 }
 
-pub(crate) fn refusal(why: MemberRefusal) -> Fault {
+pub(crate) fn membership_error(why: MembershipError) -> ApiError {
     match why {
-        MemberRefusal::Exists => Fault::MemberExists,
-        MemberRefusal::Removed => Fault::MemberRemoved,
-        MemberRefusal::UrlExists => Fault::PeerUrlExists,
-        MemberRefusal::NotFound => Fault::MemberNotFound,
-        MemberRefusal::NotLearner => Fault::MemberNotLearner,
-        MemberRefusal::TooManyLearners => Fault::TooManyLearners,
-        MemberRefusal::LastVoter => Fault::NotEnoughStarted,
+        MembershipError::Exists => ApiError::MemberExists,
+        MembershipError::Removed => ApiError::MemberRemoved,
+        MembershipError::UrlExists => ApiError::PeerUrlExists,
+        MembershipError::NotFound => ApiError::MemberNotFound,
+        MembershipError::NotLearner => ApiError::MemberNotLearner,
+        MembershipError::TooManyLearners => ApiError::TooManyLearners,
+        MembershipError::LastVoter => ApiError::NotEnoughStarted,
     }
 }
 
 // Cannot happen: a command determines the type of its outcome. Still, it is an error and not a panic.
-pub(crate) fn odd() -> Fault {
-    Fault::Broken("kvorum: the outcome of the request has an unexpected type".to_owned())
+pub(crate) fn unexpected_outcome() -> ApiError {
+    ApiError::Broken("kvorum: the outcome of the request has an unexpected type".to_owned())
 }

@@ -3,33 +3,33 @@
 use std::time::Instant;
 
 use admission::Queue;
-use api::{AlarmAction, Caller, Compact, Consistency, Fault, KvHash, Reply};
-use apply::may_txn;
+use api::{AlarmAction, ApiError, Caller, Compact, Consistency, KvHash, Reply};
+use apply::authorize_txn;
 use command::{Command, Effect};
-use consensus::Kind;
+use consensus::ProposalKind;
 use mvcc::ReadError;
 use types::{
     Alarm, DeleteRange, DeleteReply, Put, PutReply, RangeQuery, RangeReply, Revision, Txn, TxnReply,
 };
 
-use crate::auth::authenticator::{ROUNDS_MAX, refused};
+use crate::auth::authenticator::{AUTH_ATTEMPTS_MAX, auth_error};
 use crate::member::Member;
-use crate::service::admit::{key_of_txn, read_blocking, set_prefix};
-use crate::service::error::{done, odd};
+use crate::service::admit::{first_txn_key, read_blocking, set_prefix};
+use crate::service::error::{effect_or_error, unexpected_outcome};
 use crate::service::read_cost::{ReadCost, range_bytes, txn_bytes};
 use crate::state::replicated::ReplicatedState;
 
 /// A range with a limit returns fewer pairs than that, if they have more bytes than this. Kubernetes reads all objects of a
 /// kind in pages of 10,000, and could never load them if a page was refused.
-const PART_BYTES_MAX: usize = 128 << 20;
+const PAGE_BYTES_MAX: usize = 128 << 20;
 
 fn read_range(
     ReplicatedState { mvcc, .. }: &ReplicatedState,
     query: &RangeQuery,
     bytes_max: usize,
 ) -> Result<(Revision, RangeReply), ReadError> {
-    if query.limit > 0 && bytes_max > PART_BYTES_MAX {
-        match mvcc.range_part(query, PART_BYTES_MAX) {
+    if query.limit > 0 && bytes_max > PAGE_BYTES_MAX {
+        match mvcc.range_part(query, PAGE_BYTES_MAX) {
             Err(ReadError::TooLarge) => {}
             part => return part,
         }
@@ -44,27 +44,27 @@ impl Member {
         caller: &Caller,
         query: RangeQuery,
         consistency: Consistency,
-    ) -> Result<Reply<RangeReply>, Fault> {
+    ) -> Result<Reply<RangeReply>, ApiError> {
         let durations = &self.metrics.work.durations;
-        let timer = durations.request("Range");
+        let timer = durations.start_request("Range");
         self.linearize(consistency).await?;
-        self.metrics.operations.range();
+        self.metrics.operations.count_range();
         let began = if consistency == Consistency::Serializable { timer.began() } else { Instant::now() };
-        for _ in 0..ROUNDS_MAX {
+        for _ in 0..AUTH_ATTEMPTS_MAX {
             let authorization = self.core.authorize(caller)?;
-            authorization.permissions.read(&query.range).map_err(refused)?;
+            authorization.permissions.read(&query.range).map_err(auth_error)?;
             set_prefix(Some(&query.range.start));
             let cost = self.range_cost(&query);
             let found = self.read_admitted(&query, cost, read_range, |(_, reply)| range_bytes(reply)).await?;
-            if self.core.is_current(&authorization) {
+            if self.core.is_auth_current(&authorization) {
                 let now = Instant::now();
-                durations.range(now - began, found.is_ok());
-                let (revision, reply) = found.map_err(|error| self.unreadable(error))?;
-                timer.succeed(now);
+                durations.record_range(now - began, found.is_ok());
+                let (revision, reply) = found.map_err(|error| self.read_error(error))?;
+                timer.record_success(now);
                 return Ok(self.reply(revision, reply));
             }
         }
-        Err(Fault::AuthOldRevision)
+        Err(ApiError::AuthOldRevision)
     }
 
     fn range_cost(&self, query: &RangeQuery) -> ReadCost {
@@ -72,16 +72,16 @@ impl Member {
             // An estimate would cost as much as the read.
             return ReadCost::default();
         }
-        let cost = ReadCost::of_range(&self.core.state.load().mvcc, query);
-        if query.limit > 0 { ReadCost { bytes: cost.bytes.min(PART_BYTES_MAX + 1), ..cost } } else { cost }
+        let cost = ReadCost::for_range(&self.core.state.load().mvcc, query);
+        if query.limit > 0 { ReadCost { bytes: cost.bytes.min(PAGE_BYTES_MAX + 1), ..cost } } else { cost }
     }
 
     /// Writes a key.
-    pub(crate) async fn put_for(&self, caller: &Caller, put: Put) -> Result<Reply<PutReply>, Fault> {
+    pub(crate) async fn put_for(&self, caller: &Caller, put: Put) -> Result<Reply<PutReply>, ApiError> {
         let outcome = self.write_for(caller, Command::Put(put)).await?;
-        match done(outcome.result)? {
+        match effect_or_error(outcome.result)? {
             Effect::Put(reply) => Ok(self.reply(outcome.revision, reply)),
-            _ => Err(odd()),
+            _ => Err(unexpected_outcome()),
         }
     }
 
@@ -90,11 +90,11 @@ impl Member {
         &self,
         caller: &Caller,
         delete: DeleteRange,
-    ) -> Result<Reply<DeleteReply>, Fault> {
+    ) -> Result<Reply<DeleteReply>, ApiError> {
         let outcome = self.write_for(caller, Command::DeleteRange(delete)).await?;
-        match done(outcome.result)? {
+        match effect_or_error(outcome.result)? {
             Effect::DeleteRange(reply) => Ok(self.reply(outcome.revision, reply)),
-            _ => Err(odd()),
+            _ => Err(unexpected_outcome()),
         }
     }
 
@@ -104,68 +104,69 @@ impl Member {
         caller: &Caller,
         txn: Txn,
         serializable_reads: bool,
-    ) -> Result<Reply<TxnReply>, Fault> {
+    ) -> Result<Reply<TxnReply>, ApiError> {
         if txn.is_read_only() {
-            let timer = self.metrics.work.durations.request("ReadonlyTxn");
+            let timer = self.metrics.work.durations.start_request("ReadonlyTxn");
             let consistency =
                 if serializable_reads { Consistency::Serializable } else { Consistency::Linearizable };
             self.linearize(consistency).await?;
-            for _ in 0..ROUNDS_MAX {
+            for _ in 0..AUTH_ATTEMPTS_MAX {
                 let authorization = self.core.authorize(caller)?;
-                may_txn(&authorization.permissions, &self.core.state.load().leases, &txn).map_err(refused)?;
-                set_prefix(key_of_txn(&txn));
-                let cost = ReadCost::of_txn(&self.core.state.load().mvcc, &txn);
+                authorize_txn(&authorization.permissions, &self.core.state.load().leases, &txn)
+                    .map_err(auth_error)?;
+                set_prefix(first_txn_key(&txn));
+                let cost = ReadCost::for_txn(&self.core.state.load().mvcc, &txn);
                 let read =
                     |state: &ReplicatedState, txn: &Txn, bytes_max| state.mvcc.read_txn(txn, bytes_max);
                 let found = self.read_admitted(&txn, cost, read, |(_, reply)| txn_bytes(reply)).await?;
-                if self.core.is_current(&authorization) {
-                    let (revision, reply) = found.map_err(|error| self.unreadable(error))?;
-                    self.metrics.operations.read_txn(&reply);
-                    timer.succeed(Instant::now());
+                if self.core.is_auth_current(&authorization) {
+                    let (revision, reply) = found.map_err(|error| self.read_error(error))?;
+                    self.metrics.operations.count_read_txn(&reply);
+                    timer.record_success(Instant::now());
                     return Ok(self.reply(revision, reply));
                 }
             }
-            return Err(Fault::AuthOldRevision);
+            return Err(ApiError::AuthOldRevision);
         }
         let outcome = self.write_for(caller, Command::Txn(txn)).await?;
-        match done(outcome.result)? {
+        match effect_or_error(outcome.result)? {
             Effect::Txn(reply) => Ok(self.reply(outcome.revision, reply)),
-            _ => Err(odd()),
+            _ => Err(unexpected_outcome()),
         }
     }
 
     /// Compacts the history.
-    pub(crate) async fn compact_for(&self, caller: &Caller, compact: Compact) -> Result<Reply<()>, Fault> {
+    pub(crate) async fn compact_for(&self, caller: &Caller, compact: Compact) -> Result<Reply<()>, ApiError> {
         let outcome = self.write_for(caller, Command::Compact(compact.revision)).await?;
-        done(outcome.result)?;
+        effect_or_error(outcome.result)?;
         if compact.physical
             && let Some(revision) = Revision::from_wire(compact.revision)
         {
             tokio::select! {
                 () = self.core.shared.swept(revision) => {}
-                _ = self.core.shared.ended() => return Err(Fault::Stopped),
+                _ = self.core.shared.ended() => return Err(ApiError::Stopped),
             }
         }
         Ok(self.reply(outcome.revision, ()))
     }
 
     /// Hashes the whole keyspace.
-    pub(crate) async fn whole_hash(&self) -> Result<Reply<u32>, Fault> {
+    pub(crate) async fn hash_keyspace(&self) -> Result<Reply<u32>, ApiError> {
         let began = Instant::now();
         let hash = read_blocking(&self.core, Queue::Scans, |replicated| replicated.mvcc.hash())
             .await?
-            .map_err(|error| self.unreadable(error))?;
+            .map_err(|error| self.read_error(error))?;
         self.metrics.work.hash.record(began.elapsed());
         Ok(self.reply(self.revision(), hash))
     }
 
     /// Hashes the history up to a revision.
-    pub(crate) async fn history_hash(&self, revision: Option<Revision>) -> Result<Reply<KvHash>, Fault> {
+    pub(crate) async fn hash_history(&self, revision: Option<Revision>) -> Result<Reply<KvHash>, ApiError> {
         let began = Instant::now();
         let hash =
             read_blocking(&self.core, Queue::Scans, move |replicated| replicated.mvcc.hash_kv(revision))
                 .await?
-                .map_err(|error| self.unreadable(error))?;
+                .map_err(|error| self.read_error(error))?;
         self.metrics.work.hash_kv.record(began.elapsed());
         let body = KvHash { hash: hash.hash, compacted: hash.compacted, revision: hash.revision };
         Ok(self.reply(self.revision(), body))
@@ -176,13 +177,13 @@ impl Member {
         &self,
         caller: &Caller,
         action: AlarmAction,
-    ) -> Result<Reply<Vec<Alarm>>, Fault> {
+    ) -> Result<Reply<Vec<Alarm>>, ApiError> {
         let (raise, alarm) = match action {
             AlarmAction::Get(kind) => {
-                self.core.admit_user(caller)?;
-                let timer = self.metrics.work.durations.request("Alarm");
+                self.core.require_user(caller)?;
+                let timer = self.metrics.work.durations.start_request("Alarm");
                 self.catch_up(Consistency::Linearizable).await?;
-                timer.succeed(Instant::now());
+                timer.record_success(Instant::now());
                 let mut alarms = self.core.state.load().alarms.list();
                 alarms.retain(|alarm| kind.is_none_or(|kind| alarm.kind == kind));
                 return Ok(self.reply(self.revision(), alarms));
@@ -191,11 +192,11 @@ impl Member {
             AlarmAction::Lower(alarm) => (false, alarm),
         };
         let command = Command::Alarm { raise, member: alarm.member, kind: alarm.kind };
-        self.core.admit_root(caller)?;
-        let outcome = self.propose_for(caller, command, Kind::Normal, false).await?;
-        match done(outcome.result)? {
+        self.core.require_root(caller)?;
+        let outcome = self.propose_for(caller, command, ProposalKind::Normal, false).await?;
+        match effect_or_error(outcome.result)? {
             Effect::Alarms(alarms) => Ok(self.reply(outcome.revision, alarms)),
-            _ => Err(odd()),
+            _ => Err(unexpected_outcome()),
         }
     }
 }

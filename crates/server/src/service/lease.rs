@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::{Caller, Consistency, Fault, Grant, LeaseStatus, Reply};
+use api::{ApiError, Caller, Consistency, GrantedLease, LeaseStatus, Reply};
 use auth::Permissions;
 use command::{Command, Effect, Revocation};
 use lease::Leases;
@@ -10,46 +10,53 @@ use tokio::time::Instant;
 use types::{LeaseId, MemberId};
 
 use crate::lease::forward::FORWARDED_IDS_MAX;
-use crate::lease::lessor::{MISSING, Question, RETRY};
+use crate::lease::lessor::{LeaseQuery, MISSING, RETRY};
 use crate::member::Member;
-use crate::node::lease::answer;
+use crate::node::lease::answer_as_leader;
 use crate::service::admit::{reserve, try_reserve};
-use crate::service::error::{done, odd};
+use crate::service::error::{effect_or_error, unexpected_outcome};
 
 /// The pause before asking again if the leader had no answer yet.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 impl Member {
     /// Grants a lease.
-    pub(crate) async fn grant(&self, caller: &Caller, id: LeaseId, ttl: i64) -> Result<Reply<Grant>, Fault> {
-        let id = if id.is_some() { id } else { some_id() };
+    pub(crate) async fn grant_lease(
+        &self,
+        caller: &Caller,
+        id: LeaseId,
+        ttl: i64,
+    ) -> Result<Reply<GrantedLease>, ApiError> {
+        let id = if id.is_some() { id } else { random_lease_id() };
         let ttl = ttl.max(self.ttl_min());
         let outcome = self.write_for(caller, Command::GrantLease { id, ttl }).await?;
-        match done(outcome.result)? {
-            Effect::Granted { id, ttl, .. } => Ok(self.reply(outcome.revision, Grant { id, ttl })),
-            _ => Err(odd()),
+        match effect_or_error(outcome.result)? {
+            Effect::Granted { id, ttl, .. } => Ok(self.reply(outcome.revision, GrantedLease { id, ttl })),
+            _ => Err(unexpected_outcome()),
         }
     }
 
     /// Revokes a lease, whatever time it has left.
-    pub(crate) async fn revoke(&self, caller: &Caller, id: LeaseId) -> Result<Reply<()>, Fault> {
+    pub(crate) async fn revoke_lease(&self, caller: &Caller, id: LeaseId) -> Result<Reply<()>, ApiError> {
         let command = Command::RevokeLeases(vec![Revocation { id, born: None }]);
         let outcome = self.write_for(caller, command).await?;
-        match done(outcome.result)? {
+        match effect_or_error(outcome.result)? {
             Effect::Revoked(_) => Ok(self.reply(outcome.revision, ())),
-            _ => Err(odd()),
+            _ => Err(unexpected_outcome()),
         }
     }
 
     /// Lists all leases.
-    pub(crate) async fn list_leases(&self, caller: &Caller) -> Result<Reply<Vec<LeaseId>>, Fault> {
-        self.core.admit_user(caller)?;
+    pub(crate) async fn list_leases(&self, caller: &Caller) -> Result<Reply<Vec<LeaseId>>, ApiError> {
+        self.core.require_user(caller)?;
         self.linearize(Consistency::Linearizable).await?;
         // The id, and its encoding.
         let bytes = self.core.state.load().leases.len() * 3 * size_of::<LeaseId>();
         reserve(bytes).await?;
         // The caller must be allowed to read every key that is attached to any lease.
-        self.look_over(caller, |permissions, leases| leases.all_attached(|key| permissions.reads(key)))?;
+        self.authorize_lease_keys(caller, |permissions, leases| {
+            leases.all_attached(|key| permissions.reads(key))
+        })?;
         let mut ids = self.core.state.load().leases.ids();
         self.core.leader_leases.sort_by_time_left(&mut ids);
         Ok(self.reply(self.revision(), ids))
@@ -60,12 +67,12 @@ impl Member {
         &self,
         caller: &Caller,
         ids: &[LeaseId],
-    ) -> Result<Reply<Vec<i64>>, Fault> {
-        self.core.admit_user(caller)?;
-        self.look_over(caller, |permissions, leases| {
+    ) -> Result<Reply<Vec<i64>>, ApiError> {
+        self.core.require_user(caller)?;
+        self.authorize_lease_keys(caller, |permissions, leases| {
             ids.iter().all(|id| leases.all_keys(*id, |key| permissions.writes(key)))
         })?;
-        let mut times = self.ask_leader(Question::KeepAlive, ids).await?;
+        let mut times = self.query_leases(LeaseQuery::KeepAlive, ids).await?;
         // For a lease that does not exist, etcd returns 0.
         times.iter_mut().filter(|time| **time == MISSING).for_each(|time| *time = 0);
         Ok(self.reply(self.revision(), times))
@@ -77,18 +84,18 @@ impl Member {
         caller: &Caller,
         id: LeaseId,
         keys: bool,
-    ) -> Result<Reply<LeaseStatus>, Fault> {
-        self.core.admit_user(caller)?;
+    ) -> Result<Reply<LeaseStatus>, ApiError> {
+        self.core.require_user(caller)?;
         let leaderless = |fault| {
             // Distinguishes the same cases as etcd.
             let nobody = self.core.shared.leader() == MemberId(0);
-            if nobody && fault == Fault::TimedOut { Fault::NoLeader } else { fault }
+            if nobody && fault == ApiError::TimedOut { ApiError::NoLeader } else { fault }
         };
         self.linearize(Consistency::Linearizable).await.map_err(leaderless)?;
         let mut status = LeaseStatus { id, ttl: -1, granted_ttl: 0, keys: Vec::new() };
         let terms = self.core.state.load().leases.get(id);
         let left = match terms {
-            Some(_) => self.ask_leader(Question::TimeLeft, &[id]).await?.first().copied(),
+            Some(_) => self.query_leases(LeaseQuery::TimeLeft, &[id]).await?.first().copied(),
             None => None,
         };
         if let (Some(terms), Some(left)) = (terms, left.filter(|left| *left != MISSING)) {
@@ -99,7 +106,7 @@ impl Member {
         }
         if keys {
             // Checks the returned keys, after they were read: the attached keys may have changed.
-            self.look_over(caller, |permissions, leases| {
+            self.authorize_lease_keys(caller, |permissions, leases| {
                 leases.all_keys(id, |key| permissions.reads(key))
                     && status.keys.iter().all(|key| permissions.reads(key))
             })?;
@@ -108,7 +115,7 @@ impl Member {
     }
 
     /// The keys of a lease, as soon as there is memory for them.
-    async fn attached_keys(&self, id: LeaseId) -> Result<Vec<bytes::Bytes>, Fault> {
+    async fn attached_keys(&self, id: LeaseId) -> Result<Vec<bytes::Bytes>, ApiError> {
         let keys = self.core.state.load().leases.keys(id);
         let bytes = keys.iter().map(|key| size_of_val(key) + key.len()).sum();
         if try_reserve(bytes) {
@@ -120,38 +127,38 @@ impl Member {
     }
 
     /// Checks the caller's permissions for keys of leases. Root has all permissions, so no key is checked.
-    fn look_over(
+    fn authorize_lease_keys(
         &self,
         caller: &Caller,
         may: impl FnOnce(&Permissions, &Leases) -> bool,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ApiError> {
         let replicated = self.core.state.load();
-        if !replicated.auth.is_enabled() || self.core.admit_root(caller).is_ok() {
+        if !replicated.auth.is_enabled() || self.core.require_root(caller).is_ok() {
             return Ok(());
         }
         let authorization = self.core.authorize(caller)?;
         if may(&authorization.permissions, &replicated.leases) {
             Ok(())
         } else {
-            Err(Fault::PermissionDenied)
+            Err(ApiError::PermissionDenied)
         }
     }
 
     /// Asks the leader about leases. The answer is a number for each lease.
-    async fn ask_leader(&self, question: Question, ids: &[LeaseId]) -> Result<Vec<i64>, Fault> {
+    async fn query_leases(&self, question: LeaseQuery, ids: &[LeaseId]) -> Result<Vec<i64>, ApiError> {
         if self.core.shared.is_corrupt() {
-            return Err(Fault::Corrupt);
+            return Err(ApiError::Corrupt);
         }
         let deadline = Instant::now() + self.settings.request_timeout;
         let mut answers = Vec::with_capacity(ids.len());
         for ids in ids.chunks(FORWARDED_IDS_MAX) {
-            let mut some = self.ask_until(question, ids, deadline).await?;
+            let mut some = self.query_with_retry(question, ids, deadline).await?;
             while some.contains(&RETRY) {
                 // Rare: the lease is about to end, or its checkpoint is being reset. The others are already answered.
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_PAUSE).await;
                 let open: Vec<usize> = (0..ids.len()).filter(|at| some[*at] == RETRY).collect();
                 let again: Vec<LeaseId> = open.iter().map(|at| ids[*at]).collect();
-                let news = self.ask_until(question, &again, deadline).await?;
+                let news = self.query_with_retry(question, &again, deadline).await?;
                 open.into_iter().zip(news).for_each(|(at, answer)| some[at] = answer);
             }
             answers.append(&mut some);
@@ -160,32 +167,32 @@ impl Member {
     }
 
     /// Asks the current leader until there is an answer.
-    async fn ask_until(
+    async fn query_with_retry(
         &self,
-        question: Question,
+        question: LeaseQuery,
         ids: &[LeaseId],
         deadline: Instant,
-    ) -> Result<Vec<i64>, Fault> {
+    ) -> Result<Vec<i64>, ApiError> {
         loop {
             if self.core.shared.has_ended() {
-                return Err(Fault::Stopped);
+                return Err(ApiError::Stopped);
             }
             // Distinguishes the same cases as etcd.
             let leader = self.core.shared.leader();
             if Instant::now() > deadline {
-                return Err(if leader == MemberId(0) { Fault::NoLeader } else { Fault::TimedOut });
+                return Err(if leader == MemberId(0) { ApiError::NoLeader } else { ApiError::TimedOut });
             }
             let answers = match leader {
                 MemberId(0) => None,
                 _ if leader == self.id => {
-                    answer(&self.core, self.id, (question, ids), self.read_index()).await?
+                    answer_as_leader(&self.core, self.id, (question, ids), self.read_index()).await?
                 }
-                _ => self.core.lease_forwarder.ask(question, ids).await?,
+                _ => self.core.lease_forwarder.query_leader(question, ids).await?,
             };
             if let Some(answers) = answers {
                 return Ok(answers);
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
@@ -199,6 +206,6 @@ impl Member {
 }
 
 /// A random lease id, which is most likely unused. It is positive, as in etcd.
-pub(crate) fn some_id() -> LeaseId {
+pub(crate) fn random_lease_id() -> LeaseId {
     LeaseId((rand::random::<u64>() >> 1).max(1) as i64)
 }

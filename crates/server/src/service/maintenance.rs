@@ -1,47 +1,47 @@
 //! Requests for defragmentations and snapshots.
 
-use api::{Fault, SnapshotStream};
+use api::{ApiError, SnapshotStream};
 use types::MemberId;
 
 use crate::member::Member;
 
 impl Member {
     /// Defragments the database, and waits until that is done. It continues if the caller stops waiting.
-    pub(crate) async fn give_room_back(&self) -> Result<(), Fault> {
+    pub(crate) async fn run_defragment(&self) -> Result<(), ApiError> {
         let shared = &self.core.shared;
         if shared.has_ended() {
-            return Err(Fault::Stopped);
+            return Err(ApiError::Stopped);
         }
         // A run that is under way may have begun before the caller's last compaction.
-        drop(self.defragmenter.done().await);
-        let begun = self.defragmenter.begin(&self.core, self.metrics.backend_defragment.clone());
-        begun.map_err(|error| Fault::Broken(format!("kvorum: cannot start a thread: {error}")))?;
+        drop(self.defragmenter.wait().await);
+        let begun = self.defragmenter.start(&self.core, self.metrics.backend_defragment.clone());
+        begun.map_err(|error| ApiError::Broken(format!("kvorum: cannot start a thread: {error}")))?;
         tokio::select! {
-            result = self.defragmenter.done() => {
-                result.map_err(|reason| Fault::Broken(format!("kvorum: cannot defragment: {reason}")))
+            result = self.defragmenter.wait() => {
+                result.map_err(|reason| ApiError::Broken(format!("kvorum: cannot defragment: {reason}")))
             }
-            _ = shared.ended() => Err(Fault::Stopped),
-            () = shared.stopping() => Err(Fault::Stopped),
+            _ = shared.ended() => Err(ApiError::Stopped),
+            () = shared.stopping() => Err(ApiError::Stopped),
         }
     }
 
     /// Starts a snapshot of the current state.
-    pub(crate) async fn export(&self) -> Result<Box<dyn SnapshotStream>, Fault> {
+    pub(crate) async fn export_snapshot(&self) -> Result<Box<dyn SnapshotStream>, ApiError> {
         if self.core.shared.has_ended() {
-            return Err(Fault::Stopped);
+            return Err(ApiError::Stopped);
         }
         // With a full disk, this member may have stopped accepting entries long ago. Without a leader, there may be no
         // better copy than its own.
         let has_leader = || self.core.shared.leader() != MemberId(0);
-        if self.core.write_space.is_disk_short()
+        if self.core.write_space.is_disk_low()
             && has_leader()
             && self.read_index().await.is_err()
             && has_leader()
         {
             let reason = "kvorum: this member lacks recent writes, because its disk is full: save the snapshot from the leader";
-            return Err(Fault::Broken(reason.to_owned()));
+            return Err(ApiError::Broken(reason.to_owned()));
         }
         let (folder, header) = (self.outgoing_snapshots.folder(), self.header_at(self.revision()));
-        self.exports.start(&self.core, folder, header, self.metrics.backend_snapshot.clone()).await
+        self.exporter.start(&self.core, folder, header, self.metrics.backend_snapshot.clone()).await
     }
 }

@@ -1,13 +1,13 @@
 //! The interface to the gateway, for unauthenticated callers. Where permissions matter, requests are executed as
-//! [`NOBODY`]. [`AuthenticatedMember`] is the member as an identified caller sees it.
+//! [`ANONYMOUS`]. [`AuthenticatedMember`] is the member as an identified caller sees it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::{
-    Added, AlarmAction, AuthReply, AuthRequest, Caller, Compact, Consistency, Downgrade, Fault, Grant,
-    Header, KvHash, LeaseStatus, RaftStats, RangeStream, Reply, SnapshotStream, Stats, Status, V2Auth,
-    V2Reply, V2Ttl, V2Watching, WatchStream,
+    AddedMember, AlarmAction, ApiError, AuthReply, AuthRequest, Caller, Compact, Consistency, Downgrade,
+    GrantedLease, Header, KvHash, LeaseStatus, RaftStats, RangeStream, Reply, SnapshotStream, Stats, Status,
+    V2Auth, V2Reply, V2Ttl, V2Watcher, WatchStream,
 };
 use async_trait::async_trait;
 use command::{Command, Effect};
@@ -18,15 +18,15 @@ use types::{
     RangeQuery, RangeReply, Revision, Txn, TxnReply,
 };
 
-use crate::auth::authenticator::NOBODY;
+use crate::auth::authenticator::ANONYMOUS;
 use crate::member::Member;
 use crate::metrics::operations;
 use crate::service::authorized::AuthenticatedMember;
-use crate::service::error::{done, odd};
+use crate::service::error::{effect_or_error, unexpected_outcome};
 
 #[async_trait]
 impl api::Member for Member {
-    fn guards(&self) -> bool {
+    fn auth_enabled(&self) -> bool {
         self.core.state.load().auth.is_enabled()
     }
 
@@ -34,17 +34,17 @@ impl api::Member for Member {
         Arc::new(AuthenticatedMember::new(self, caller))
     }
 
-    fn identify(&self, caller: &Caller) {
+    fn identify_caller(&self, caller: &Caller) {
         // Invalid credentials are reported when the request is executed.
-        let _ = self.core.identify(caller);
+        let _ = self.core.identify_caller(caller);
     }
 
-    async fn auth(&self, request: AuthRequest) -> Result<Reply<AuthReply>, Fault> {
-        self.auth_for(&NOBODY, request).await
+    async fn auth(&self, request: AuthRequest) -> Result<Reply<AuthReply>, ApiError> {
+        self.auth_for(&ANONYMOUS, request).await
     }
 
-    async fn auth_with_hash(&self, request: AuthRequest, hash: String) -> Result<Reply<AuthReply>, Fault> {
-        self.auth_with_hash_for(&NOBODY, request, hash).await
+    async fn auth_with_hash(&self, request: AuthRequest, hash: String) -> Result<Reply<AuthReply>, ApiError> {
+        self.auth_with_hash_for(&ANONYMOUS, request, hash).await
     }
 
     fn header(&self) -> Header {
@@ -67,42 +67,46 @@ impl api::Member for Member {
         self.core.state.load().members.is_learner(self.id)
     }
 
-    async fn range(&self, query: RangeQuery, consistency: Consistency) -> Result<Reply<RangeReply>, Fault> {
-        self.range_for(&NOBODY, query, consistency).await
+    async fn range(
+        &self,
+        query: RangeQuery,
+        consistency: Consistency,
+    ) -> Result<Reply<RangeReply>, ApiError> {
+        self.range_for(&ANONYMOUS, query, consistency).await
     }
 
-    async fn put(&self, put: Put) -> Result<Reply<PutReply>, Fault> {
-        self.put_for(&NOBODY, put).await
+    async fn put(&self, put: Put) -> Result<Reply<PutReply>, ApiError> {
+        self.put_for(&ANONYMOUS, put).await
     }
 
-    async fn delete_range(&self, delete: DeleteRange) -> Result<Reply<DeleteReply>, Fault> {
-        self.delete_range_for(&NOBODY, delete).await
+    async fn delete_range(&self, delete: DeleteRange) -> Result<Reply<DeleteReply>, ApiError> {
+        self.delete_range_for(&ANONYMOUS, delete).await
     }
 
-    async fn txn(&self, txn: Txn, serializable_reads: bool) -> Result<Reply<TxnReply>, Fault> {
-        self.txn_for(&NOBODY, txn, serializable_reads).await
+    async fn txn(&self, txn: Txn, serializable_reads: bool) -> Result<Reply<TxnReply>, ApiError> {
+        self.txn_for(&ANONYMOUS, txn, serializable_reads).await
     }
 
-    async fn compact(&self, compact: Compact) -> Result<Reply<()>, Fault> {
-        self.compact_for(&NOBODY, compact).await
+    async fn compact(&self, compact: Compact) -> Result<Reply<()>, ApiError> {
+        self.compact_for(&ANONYMOUS, compact).await
     }
 
-    async fn hash(&self) -> Result<Reply<u32>, Fault> {
-        self.core.admit_root(&NOBODY)?;
-        self.whole_hash().await
+    async fn hash(&self) -> Result<Reply<u32>, ApiError> {
+        self.core.require_root(&ANONYMOUS)?;
+        self.hash_keyspace().await
     }
 
-    async fn hash_kv(&self, revision: Option<Revision>) -> Result<Reply<KvHash>, Fault> {
-        self.core.admit_root(&NOBODY)?;
-        self.history_hash(revision).await
+    async fn hash_kv(&self, revision: Option<Revision>) -> Result<Reply<KvHash>, ApiError> {
+        self.core.require_root(&ANONYMOUS)?;
+        self.hash_history(revision).await
     }
 
-    async fn status(&self) -> Result<Reply<Status>, Fault> {
+    async fn status(&self) -> Result<Reply<Status>, ApiError> {
         let shared = &self.core.shared;
         let leader = shared.leader();
         let mut errors = Vec::new();
         if leader == MemberId(0) {
-            errors.push(Fault::NoLeader.text().to_owned());
+            errors.push(ApiError::NoLeader.text().to_owned());
         }
         let replicated = self.core.state.load_full();
         errors.extend(replicated.alarms.list().iter().map(ToString::to_string));
@@ -120,83 +124,87 @@ impl api::Member for Member {
         Ok(self.reply(self.revision(), body))
     }
 
-    async fn members(&self, consistency: Consistency) -> Result<Reply<Vec<MemberRecord>>, Fault> {
+    async fn members(&self, consistency: Consistency) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
         self.catch_up(consistency).await?;
         // The header of the Cluster service carries no revision.
         Ok(self.reply(Revision::default(), self.core.state.load().members.list()))
     }
 
-    async fn member_add(&self, peer_urls: Vec<MemberUrl>, learner: bool) -> Result<Reply<Added>, Fault> {
-        self.add(&NOBODY, &peer_urls, learner).await
+    async fn member_add(
+        &self,
+        peer_urls: Vec<MemberUrl>,
+        learner: bool,
+    ) -> Result<Reply<AddedMember>, ApiError> {
+        self.add_member(&ANONYMOUS, &peer_urls, learner).await
     }
 
-    async fn member_remove(&self, id: MemberId) -> Result<Reply<Vec<MemberRecord>>, Fault> {
-        self.change(&NOBODY, Change::Remove(id)).await
+    async fn member_remove(&self, id: MemberId) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
+        self.change_membership(&ANONYMOUS, Change::Remove(id)).await
     }
 
     async fn member_update(
         &self,
         id: MemberId,
         peer_urls: Vec<MemberUrl>,
-    ) -> Result<Reply<Vec<MemberRecord>>, Fault> {
+    ) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
         let peer_urls = peer_urls.iter().map(ToString::to_string).collect();
-        self.change(&NOBODY, Change::Update { id, peer_urls }).await
+        self.change_membership(&ANONYMOUS, Change::Update { id, peer_urls }).await
     }
 
-    async fn member_promote(&self, id: MemberId) -> Result<Reply<Vec<MemberRecord>>, Fault> {
-        self.promote(&NOBODY, id).await
+    async fn member_promote(&self, id: MemberId) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
+        self.promote_member(&ANONYMOUS, id).await
     }
 
-    async fn move_leader(&self, target: MemberId) -> Result<(), Fault> {
-        self.core.admit_root(&NOBODY)?;
-        self.hand_over(target).await
+    async fn move_leader(&self, target: MemberId) -> Result<(), ApiError> {
+        self.core.require_root(&ANONYMOUS)?;
+        self.transfer_leadership(target).await
     }
 
-    async fn alarm(&self, action: AlarmAction) -> Result<Reply<Vec<Alarm>>, Fault> {
-        self.alarm_for(&NOBODY, action).await
+    async fn alarm(&self, action: AlarmAction) -> Result<Reply<Vec<Alarm>>, ApiError> {
+        self.alarm_for(&ANONYMOUS, action).await
     }
 
     async fn range_stream(
         &self,
         query: RangeQuery,
         consistency: Consistency,
-    ) -> Result<Box<dyn RangeStream>, Fault> {
-        self.parts(&NOBODY, query, consistency).await
+    ) -> Result<Box<dyn RangeStream>, ApiError> {
+        self.range_stream_for(&ANONYMOUS, query, consistency).await
     }
 
-    async fn snapshot(&self) -> Result<Box<dyn SnapshotStream>, Fault> {
-        self.core.admit_root(&NOBODY)?;
-        self.export().await
+    async fn snapshot(&self) -> Result<Box<dyn SnapshotStream>, ApiError> {
+        self.core.require_root(&ANONYMOUS)?;
+        self.export_snapshot().await
     }
 
-    async fn defragment(&self) -> Result<(), Fault> {
-        self.core.admit_root(&NOBODY)?;
-        self.give_room_back().await
+    async fn defragment(&self) -> Result<(), ApiError> {
+        self.core.require_root(&ANONYMOUS)?;
+        self.run_defragment().await
     }
 
-    async fn downgrade(&self, action: Downgrade) -> Result<Reply<String>, Fault> {
-        self.core.admit_root(&NOBODY)?;
-        self.judge_downgrade(&action)
+    async fn downgrade(&self, action: Downgrade) -> Result<Reply<String>, ApiError> {
+        self.core.require_root(&ANONYMOUS)?;
+        self.handle_downgrade(&action)
     }
 
-    async fn lease_grant(&self, id: LeaseId, ttl: i64) -> Result<Reply<Grant>, Fault> {
-        self.grant(&NOBODY, id, ttl).await
+    async fn lease_grant(&self, id: LeaseId, ttl: i64) -> Result<Reply<GrantedLease>, ApiError> {
+        self.grant_lease(&ANONYMOUS, id, ttl).await
     }
 
-    async fn lease_revoke(&self, id: LeaseId) -> Result<Reply<()>, Fault> {
-        self.revoke(&NOBODY, id).await
+    async fn lease_revoke(&self, id: LeaseId) -> Result<Reply<()>, ApiError> {
+        self.revoke_lease(&ANONYMOUS, id).await
     }
 
-    async fn lease_keep_alive(&self, ids: Vec<LeaseId>) -> Result<Reply<Vec<i64>>, Fault> {
-        self.keep_alive(&NOBODY, &ids).await
+    async fn lease_keep_alive(&self, ids: Vec<LeaseId>) -> Result<Reply<Vec<i64>>, ApiError> {
+        self.keep_alive(&ANONYMOUS, &ids).await
     }
 
-    async fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Result<Reply<LeaseStatus>, Fault> {
-        self.time_to_live(&NOBODY, id, keys).await
+    async fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Result<Reply<LeaseStatus>, ApiError> {
+        self.time_to_live(&ANONYMOUS, id, keys).await
     }
 
-    async fn leases(&self) -> Result<Reply<Vec<LeaseId>>, Fault> {
-        self.list_leases(&NOBODY).await
+    async fn leases(&self) -> Result<Reply<Vec<LeaseId>>, ApiError> {
+        self.list_leases(&ANONYMOUS).await
     }
 
     async fn draining(&self) {
@@ -212,33 +220,33 @@ impl api::Member for Member {
     }
 
     fn append_rates(&self) -> (api::AppendRates, api::AppendRates) {
-        self.core.shared.counts.append_rates()
+        self.core.shared.v2_stats.append_rates()
     }
 
     fn stats(&self) -> Option<Stats> {
-        Some(self.count_up())
+        Some(self.v2_stats())
     }
 
-    async fn reports(&self) -> Vec<api::Report> {
+    async fn reports(&self) -> Vec<api::MemberReport> {
         super::reports::gather(&self.core, self.id).await
     }
 
     fn raft_stats(&self) -> Option<RaftStats> {
-        Some(self.look_at_raft())
+        Some(self.collect_raft_stats())
     }
 
-    async fn v2_get(&self, get: v2::Get, consistency: Consistency) -> Result<V2Reply, Fault> {
-        if self.core.bridging.layout().is_some() {
+    async fn v2_get(&self, get: v2::Get, consistency: Consistency) -> Result<V2Reply, ApiError> {
+        if self.core.v2_bridge.layout().is_some() {
             return self.bridged_get(get, consistency).await;
         }
         self.linearize(consistency).await?;
         let result = self.v2_read(&get).await?.map(Arc::new);
-        self.core.shared.counts.read(result.is_ok());
-        self.metrics.operations.v2_read(get.recursive, result.is_ok());
+        self.core.shared.v2_stats.count_read(result.is_ok());
+        self.metrics.operations.count_v2_read(get.recursive, result.is_ok());
         Ok(self.v2_reply(result))
     }
 
-    async fn v2_write(&self, mut write: Write, ttl: V2Ttl) -> Result<V2Reply, Fault> {
+    async fn v2_write(&self, mut write: Write, ttl: V2Ttl) -> Result<V2Reply, ApiError> {
         let now = self.now();
         let expires = match ttl {
             V2Ttl::Never => Expiry::Never,
@@ -251,41 +259,44 @@ impl api::Member for Member {
             | Write::CompareAndSwap { expiry, .. } => *expiry = expires,
             Write::Delete { .. } | Write::CompareAndDelete { .. } | Write::Expire { .. } => {}
         }
-        if self.core.bridging.layout().is_some() {
+        if self.core.v2_bridge.layout().is_some() {
             return self.bridged_write(write, now).await;
         }
         if self.core.write_space.refuses_v2(&write) {
-            return Err(Fault::NoSpace);
+            return Err(ApiError::NoSpace);
         }
         let action = operations::action_of(&write);
-        let outcome = self.write(Command::V2 { write, now }).await?;
-        match done(outcome.result)? {
-            Effect::V2(Ok(events)) => Ok(self.v2_reply(Ok(events.into_iter().next().ok_or_else(odd)?))),
+        let outcome = self.write_v2(Command::V2 { write, now }).await?;
+        match effect_or_error(outcome.result)? {
+            Effect::V2(Ok(events)) => {
+                Ok(self.v2_reply(Ok(events.into_iter().next().ok_or_else(unexpected_outcome)?)))
+            }
             Effect::V2(Err(refusal)) => {
-                self.metrics.operations.v2_refused(action);
-                self.core.shared.counts.refused(action);
+                self.metrics.operations.count_v2_rejected(action);
+                self.core.shared.v2_stats.count_rejected(action);
                 Ok(self.v2_reply(Err(refusal)))
             }
-            _ => Err(odd()),
+            _ => Err(unexpected_outcome()),
         }
     }
 
-    fn watch(&self, requires_leader: bool) -> Result<Box<dyn WatchStream>, Fault> {
-        Ok(Box::new(self.open_watches(NOBODY.clone(), requires_leader)?))
+    fn watch(&self, requires_leader: bool) -> Result<Box<dyn WatchStream>, ApiError> {
+        Ok(Box::new(self.open_watch_stream(ANONYMOUS.clone(), requires_leader)?))
     }
 
     fn v2_auth(&self) -> Option<&dyn V2Auth> {
         Some(self)
     }
 
-    async fn v2_watch(&self, watch: v2::Watch) -> Result<Result<V2Watching, v2::Refusal>, Fault> {
-        self.metrics.operations.v2_wait();
+    async fn v2_watch(&self, watch: v2::Watch) -> Result<Result<V2Watcher, v2::V2Error>, ApiError> {
+        self.metrics.operations.count_v2_watch();
         let shared = &self.core.shared;
         if shared.is_corrupt() {
-            return Err(Fault::Corrupt);
+            return Err(ApiError::Corrupt);
         }
-        let begun = self.core.waits.begin(watch, &self.core.state).map_err(|error| self.unreadable(error))?;
-        Ok(begun.map(|(index, events)| V2Watching {
+        let begun =
+            self.core.v2_watches.start(watch, &self.core.state).map_err(|error| self.read_error(error))?;
+        Ok(begun.map(|(index, events)| V2Watcher {
             index,
             raft_index: shared.commit(),
             raft_term: shared.term(),
@@ -309,8 +320,8 @@ impl api::Member for Member {
         Ok(())
     }
 
-    fn stages(&self, span: Duration) -> api::Stages {
-        self.metrics.work.stages(span)
+    fn stages(&self, span: Duration) -> api::StageLatencies {
+        self.metrics.work.stage_latencies(span)
     }
 
     fn metrics(&self) -> String {

@@ -7,7 +7,7 @@ use crate::member::Member;
 use crate::metrics::Metrics;
 
 /// Reads all values, when the metrics are requested.
-pub(crate) fn show(registry: &Registry, member: &Member) {
+pub(crate) fn update_storage_gauges(registry: &Registry, member: &Member) {
     let replicated = member.core.state.load_full();
     let memory = replicated.store.memory();
     let parts = [
@@ -17,7 +17,7 @@ pub(crate) fn show(registry: &Registry, member: &Member) {
         ("value_cache", replicated.mvcc.cache_bytes()),
         ("key_index", replicated.mvcc.index_bytes() as u64),
         ("v2_tree", replicated.v2.memory_bytes() as u64),
-        ("watches", member.watch_queue.bytes() as u64),
+        ("watches", member.watch_queue.memory_bytes() as u64),
         ("log", member.core.driver.status().log_bytes as u64),
         ("requests", member.core.in_flight.write_bytes() as u64),
     ];
@@ -55,7 +55,7 @@ pub(crate) fn show(registry: &Registry, member: &Member) {
     gauge(
         "kvorum_database_pending_compaction_bytes",
         "Bytes that RocksDB has to write for outstanding compactions.",
-        replicated.store.debt_bytes() as f64,
+        replicated.store.pending_compaction_bytes() as f64,
     );
     if let Ok(left) = replicated.mvcc.sweep_left() {
         gauge(
@@ -77,9 +77,9 @@ pub(crate) fn show(registry: &Registry, member: &Member) {
 const ALARMS_SHOWN_MAX: usize = 64;
 
 /// A gauge whose value is read on request: its name, its help text, and where the value comes from.
-type Polled = (&'static str, &'static str, fn(&Member) -> f64);
+type PolledGauge = (&'static str, &'static str, fn(&Member) -> f64);
 
-const POLLED: &[Polled] = &[
+const POLLED_GAUGES: &[PolledGauge] = &[
     ("etcd_debugging_auth_revision", "The current revision of auth store.", |member| {
         member.core.state.load().auth.revision() as f64
     }),
@@ -100,23 +100,25 @@ const POLLED: &[Polled] = &[
         "1 if v2 and v3 are served, and only one of them requires authentication.",
         |member| {
             let replicated = member.core.state.load();
-            flag(
+            bool_to_gauge(
                 member.settings.v2_enabled && replicated.auth.is_enabled() != replicated.v2_auth.is_enabled(),
             )
         },
     ),
-    ("etcd_debugging_store_watchers", "Open waits for v2 events.", |member| member.core.waits.count() as f64),
+    ("etcd_debugging_store_watchers", "Open waits for v2 events.", |member| {
+        member.core.v2_watches.count() as f64
+    }),
     ("etcd_disk_defrag_inflight", "1 while the database is being defragmented, else 0.", |member| {
-        flag(member.defragmenter.is_running())
+        bool_to_gauge(member.defragmenter.is_running())
     }),
     ("etcd_server_has_leader", "Whether or not a leader exists. 1 is existence, 0 is not.", |member| {
-        flag(member.core.shared.leader() != MemberId(0))
+        bool_to_gauge(member.core.shared.leader() != MemberId(0))
     }),
     ("etcd_server_is_leader", "Whether or not this member is a leader. 1 if is, 0 otherwise.", |member| {
-        flag(member.core.shared.leads())
+        bool_to_gauge(member.core.shared.is_leader())
     }),
     ("etcd_server_is_learner", "Whether or not this member is a learner. 1 if is, 0 otherwise.", |member| {
-        flag(member.core.state.load().members.is_learner(member.id))
+        bool_to_gauge(member.core.state.load().members.is_learner(member.id))
     }),
     (
         "etcd_server_proposals_committed_total",
@@ -147,16 +149,16 @@ const POLLED: &[Polled] = &[
         member.core.state.load().mvcc.key_count() as f64
     }),
     ("etcd_debugging_mvcc_watch_stream_total", "Total number of watch streams.", |member| {
-        member.watch_queue.numbers().counts.streams as f64
+        member.watch_queue.stats().counts.streams as f64
     }),
     ("etcd_debugging_mvcc_watcher_total", "Total number of watchers.", |member| {
-        member.watch_queue.numbers().counts.watches as f64
+        member.watch_queue.stats().counts.watches as f64
     }),
     ("etcd_debugging_mvcc_pending_events_total", "Total number of pending events to be sent.", |member| {
-        member.watch_queue.numbers().pending as f64
+        member.watch_queue.stats().pending as f64
     }),
     ("etcd_debugging_mvcc_slow_watcher_total", "Total number of unsynced slow watchers.", |member| {
-        member.watch_queue.numbers().counts.lagging as f64
+        member.watch_queue.stats().counts.lagging as f64
     }),
     ("etcd_debugging_mvcc_current_revision", "The current revision of store.", |member| {
         member.core.state.load().mvcc.revision().0 as f64
@@ -170,22 +172,22 @@ impl Metrics {
     /// All metrics of this member in the Prometheus text format.
     pub(crate) fn render(&self, member: &Member) -> String {
         self.leader_changes.absolute(member.core.shared.leader_changes());
-        for (name, help, look_up) in POLLED {
+        for (name, help, look_up) in POLLED_GAUGES {
             self.registry.gauge(name, help, &[]).set(look_up(member));
         }
-        self.operations.show();
+        self.operations.publish();
         let help = "Log lines that an output did not get, because it was too slow or failed.";
         self.registry
             .counter("kvorum_log_lines_dropped_total", help, &[])
             .absolute(telemetry::dropped_log_lines());
-        show(&self.registry, member);
-        self.look_at_peers(member);
-        self.look_at_members(member);
-        self.look_at_alarms(member);
+        update_storage_gauges(&self.registry, member);
+        self.update_peer_counters(member);
+        self.update_member_gauges(member);
+        self.update_alarm_gauges(member);
         self.registry.render()
     }
 
-    fn look_at_alarms(&self, member: &Member) {
+    fn update_alarm_gauges(&self, member: &Member) {
         let raised = member.core.state.load().alarms.list();
         let mut alarms = self.alarms.lock();
         for alarm in &raised {
@@ -197,11 +199,11 @@ impl Metrics {
             let (whose, kind) = (alarm.member.to_string(), alarm.kind.to_string());
             let labels = [("server_id", whose.as_str()), ("alarm_type", kind.as_str())];
             let (name, help) = ("etcd_debugging_server_alarms", "Alarms: 1 if active, else 0.");
-            self.registry.gauge(name, help, &labels).set(flag(raised.contains(alarm)));
+            self.registry.gauge(name, help, &labels).set(bool_to_gauge(raised.contains(alarm)));
         }
     }
 
-    fn look_at_peers(&self, member: &Member) {
+    fn update_peer_counters(&self, member: &Member) {
         let local = member.id.to_string();
         for peer in member.core.transport.peers() {
             let remote = peer.id.to_string();
@@ -238,7 +240,7 @@ impl Metrics {
     }
 
     /// Shows the current members, and zeros for those that were removed.
-    fn look_at_members(&self, member: &Member) {
+    fn update_member_gauges(&self, member: &Member) {
         let (replicated, transport) = (member.core.state.load(), &member.core.transport);
         let (local, peers) = (member.id.to_string(), transport.peers());
         let mut shown = self.members.lock();
@@ -249,7 +251,7 @@ impl Metrics {
             let between = [("Local", local.as_str()), ("Remote", remote.as_str())];
             let gauge = |name, help, number| self.registry.gauge(name, help, &between).set(number);
             let is_known = replicated.members.contains(*id);
-            gauge("etcd_network_known_peers", "The current number of known peers.", flag(is_known));
+            gauge("etcd_network_known_peers", "The current number of known peers.", bool_to_gauge(is_known));
             if *id == member.id {
                 continue;
             }
@@ -257,7 +259,7 @@ impl Metrics {
             gauge(
                 "etcd_network_active_peers",
                 "The current number of active peer connections.",
-                flag(is_active),
+                bool_to_gauge(is_active),
             );
             gauge(
                 "kvorum_peer_clock_offset_seconds",
@@ -268,6 +270,6 @@ impl Metrics {
     }
 }
 
-fn flag(on: bool) -> f64 {
+fn bool_to_gauge(on: bool) -> f64 {
     if on { 1.0 } else { 0.0 }
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use apply::ConversionMark;
 use bytes::Bytes;
-use transport::{Inquired, PeerApi};
+use transport::{InquiryFuture, PeerApi};
 use types::{Index, MemberId, MemberRecord};
 
 use crate::node::{Node, lease};
@@ -34,19 +34,19 @@ impl PeerApiHandler {
     }
 
     /// From now on, questions about leases are answered.
-    pub(crate) fn attach(&self, core: &Arc<Node>) {
+    pub(crate) fn attach_node(&self, core: &Arc<Node>) {
         self.core.get_or_init(|| Arc::downgrade(core));
     }
 
     /// Returns `visitor` if it is a known member: only fetches by members are counted.
-    fn known(&self, visitor: MemberId) -> Option<MemberId> {
+    fn known_member(&self, visitor: MemberId) -> Option<MemberId> {
         self.state.load().members.contains(visitor).then_some(visitor)
     }
 }
 
 impl PeerApi for PeerApiHandler {
     fn version(&self) -> String {
-        crate::tasks::upgrade::announcement(
+        crate::tasks::upgrade::version_json(
             self.core.get().and_then(Weak::upgrade).map(|core| core.shared.applied()),
             self.restore_hash(),
         )
@@ -74,7 +74,7 @@ impl PeerApi for PeerApiHandler {
     }
 
     fn content_hash(&self, index: Index) -> Option<u64> {
-        self.content_hashes.at(index).map(u64::from)
+        self.content_hashes.hash_at(index).map(u64::from)
     }
 
     fn cluster_level(&self) -> u32 {
@@ -85,13 +85,13 @@ impl PeerApi for PeerApiHandler {
         self.state.load().restore_hash()
     }
 
-    fn inquire(&self, question: Bytes) -> Inquired {
+    fn inquire(&self, question: Bytes) -> InquiryFuture {
         let (core, me) = (self.core.get().and_then(Weak::upgrade), self.me);
         Box::pin(async move { lease::answer_peer(&*core?, me, question).await })
     }
 
     fn snapshot(&self, visitor: MemberId, id: &str) -> io::Result<Option<Bytes>> {
-        Ok(self.outgoing_snapshots.manifest(self.known(visitor), id))
+        Ok(self.outgoing_snapshots.manifest(self.known_member(visitor), id))
     }
 
     fn snapshot_piece(
@@ -102,6 +102,6 @@ impl PeerApi for PeerApiHandler {
         offset: u64,
         length_max: usize,
     ) -> io::Result<Option<Bytes>> {
-        self.outgoing_snapshots.piece(self.known(visitor), id, file, offset, length_max)
+        self.outgoing_snapshots.read_file_chunk(self.known_member(visitor), id, file, offset, length_max)
     }
 }

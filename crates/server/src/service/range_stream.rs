@@ -6,25 +6,25 @@
 use std::sync::Arc;
 
 use admission::{Queue, Request};
-use api::{Caller, Consistency, Fault, Header, RangeStream, Reply};
+use api::{ApiError, Caller, Consistency, Header, RangeStream, Reply};
 use async_trait::async_trait;
 use mvcc::PageLimits;
 use types::{KeyRange, KeyValue, RangeQuery, RangeReply, Revision, SortOrder, SortTarget};
 
-use crate::auth::authenticator::refused;
+use crate::auth::authenticator::auth_error;
 use crate::member::Member;
 use crate::node::Node;
-use crate::service::admit::{read_blocking, set_prefix, thread_queue, too_many};
+use crate::service::admit::{queue_full_error, read_blocking, set_prefix, thread_queue};
 use crate::service::read_cost::ReadCost;
 
 /// A part ends with the pair that reaches this size, in bytes.
-const PART_BYTES_MAX: usize = 512 << 10;
+const CHUNK_BYTES_MAX: usize = 512 << 10;
 
 /// The maximum number of pairs in a part.
-const PART_KEYS_MAX: usize = 16 << 10;
+const CHUNK_KEYS_MAX: usize = 16 << 10;
 
 /// A range that is being answered in parts.
-struct Parts {
+struct RangeChunks {
     core: Arc<Node>,
     caller: Caller,
     /// The requested range. The caller must be allowed to read it as long as the stream lasts.
@@ -44,32 +44,32 @@ struct Parts {
 
 impl Member {
     /// Starts to answer a range in parts.
-    pub(crate) async fn parts(
+    pub(crate) async fn range_stream_for(
         &self,
         caller: &Caller,
         query: RangeQuery,
         consistency: Consistency,
-    ) -> Result<Box<dyn RangeStream>, Fault> {
+    ) -> Result<Box<dyn RangeStream>, ApiError> {
         if !matches!((query.order, query.target), (SortOrder::None, _) | (SortOrder::Ascend, SortTarget::Key))
         {
-            return Err(Fault::StreamSorted);
+            return Err(ApiError::StreamSorted);
         }
         if query.mod_bounds.is_bounded() || query.create_bounds.is_bounded() {
-            return Err(Fault::StreamFiltered);
+            return Err(ApiError::StreamFiltered);
         }
-        let may_read = || self.core.authorize(caller)?.permissions.read(&query.range).map_err(refused);
+        let may_read = || self.core.authorize(caller)?.permissions.read(&query.range).map_err(auth_error);
         if may_read().is_err() {
             // The local state may be old.
             self.linearize(consistency).await?;
             may_read()?;
         }
         set_prefix(Some(&query.range.start));
-        let cost = ReadCost::of_range(&self.core.state.load().mvcc, &query);
+        let cost = ReadCost::for_range(&self.core.state.load().mvcc, &query);
         // Before the read index, which may release streams in another order than that in which their client reads them.
-        reserve_part(cost).await?;
+        reserve_chunk(cost).await?;
         self.linearize(consistency).await?;
         may_read()?;
-        self.metrics.operations.range();
+        self.metrics.operations.count_range();
         let (range, limit, target) = (query.range.clone(), query.limit, query.target);
         let count_first = query.count_only || limit > 0;
         let queue = if count_first && query.at.is_some() {
@@ -78,15 +78,15 @@ impl Member {
             Queue::Reads
         };
         let begin = move |replicated: &crate::state::replicated::ReplicatedState| {
-            let (at, current) = replicated.mvcc.admit(query.at)?;
+            let (at, current) = replicated.mvcc.resolve_revision(query.at)?;
             let counting = RangeQuery { count_only: true, at: Some(at), ..query };
             let count = if count_first { Some(replicated.mvcc.range(&counting)?.1.count) } else { None };
             Ok((at, current, count, query.keys_only, query.count_only))
         };
         let (at, current, count, keys_only, count_only) =
-            read_blocking(&self.core, queue, begin).await?.map_err(|error| self.unreadable(error))?;
+            read_blocking(&self.core, queue, begin).await?.map_err(|error| self.read_error(error))?;
         let left = if count_only { Some(0) } else { (limit > 0).then_some(limit) };
-        Ok(Box::new(Parts {
+        Ok(Box::new(RangeChunks {
             core: Arc::clone(&self.core),
             caller: caller.clone(),
             range: range.clone(),
@@ -104,47 +104,47 @@ impl Member {
 
 /// Waits for the memory of one part, which the stream keeps until it ends. If it had to wait again for each part, a client
 /// that reads its streams one after the other could wait for memory that its later streams hold.
-async fn reserve_part(cost: ReadCost) -> Result<(), Fault> {
+async fn reserve_chunk(cost: ReadCost) -> Result<(), ApiError> {
     let Some(request) = Request::current() else { return Ok(()) };
-    let part_bytes = PART_BYTES_MAX * 3 / 2 + cost.pair_bytes;
+    let part_bytes = CHUNK_BYTES_MAX * 3 / 2 + cost.pair_bytes;
     let reserved = if cost.bytes <= part_bytes {
         request.reserve(cost.bytes).await
     } else {
         request.reserve_in(Some(Queue::LargeResponses), part_bytes).await
     };
-    reserved.map_err(too_many)
+    reserved.map_err(queue_full_error)
 }
 
 #[async_trait]
-impl RangeStream for Parts {
-    async fn next(&mut self) -> Result<Option<Reply<RangeReply>>, Fault> {
+impl RangeStream for RangeChunks {
+    async fn next(&mut self) -> Result<Option<Reply<RangeReply>>, ApiError> {
         let Some(range) = self.rest.clone() else { return Ok(None) };
         if self.core.shared.has_ended() {
-            return Err(Fault::Stopped);
+            return Err(ApiError::Stopped);
         }
         let authorization = self.core.authorize(&self.caller)?;
-        authorization.permissions.read(&self.range).map_err(refused)?;
-        let keys_max = self.left.map_or(PART_KEYS_MAX, |left| PART_KEYS_MAX.min(left as usize));
+        authorization.permissions.read(&self.range).map_err(auth_error)?;
+        let keys_max = self.left.map_or(CHUNK_KEYS_MAX, |left| CHUNK_KEYS_MAX.min(left as usize));
         let (kvs, rest) = if keys_max == 0 {
             (Vec::new(), None)
         } else {
             let (at, target, keys_only) = (self.at, self.target, self.keys_only);
             let limits = PageLimits {
                 keys_max,
-                bytes_max: PART_BYTES_MAX,
+                bytes_max: CHUNK_BYTES_MAX,
                 keys_only: keys_only && target != SortTarget::Value,
             };
             read_blocking(&self.core, Queue::Reads, move |replicated| {
                 replicated
                     .mvcc
                     .page(&range, at, limits)
-                    .map(|page| (sorted(page.kvs, target, keys_only), page.rest))
+                    .map(|page| (sort_chunk(page.kvs, target, keys_only), page.rest))
             })
             .await?
-            .map_err(|error| self.core.unreadable(error))?
+            .map_err(|error| self.core.read_error(error))?
         };
-        if !self.core.is_current(&authorization) {
-            self.core.authorize(&self.caller)?.permissions.read(&self.range).map_err(refused)?;
+        if !self.core.is_auth_current(&authorization) {
+            self.core.authorize(&self.caller)?.permissions.read(&self.range).map_err(auth_error)?;
         }
         self.sent += kvs.len() as u64;
         self.left = self.left.map(|left| left.saturating_sub(kvs.len() as u64));
@@ -159,7 +159,7 @@ impl RangeStream for Parts {
 }
 
 /// Sorts pairs that are in key order, and drops the values that were only read for that.
-fn sorted(mut kvs: Vec<KeyValue>, target: SortTarget, keys_only: bool) -> Vec<KeyValue> {
+fn sort_chunk(mut kvs: Vec<KeyValue>, target: SortTarget, keys_only: bool) -> Vec<KeyValue> {
     match target {
         SortTarget::Key => {}
         SortTarget::Version => kvs.sort_by_key(|kv| kv.version),

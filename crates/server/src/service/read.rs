@@ -3,20 +3,20 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api::{Consistency, Fault, Header, Reply, V2Reply};
+use api::{ApiError, Consistency, Header, Reply, V2Reply};
 use mvcc::ReadError;
 use tokio::time::timeout;
 use types::v2::Timestamp;
 use types::{MemberId, Revision, v2};
 
 use crate::member::Member;
-use crate::service::error::refused;
-use crate::state::ticket::Led;
+use crate::service::error::queue_error;
+use crate::state::ticket::ConfirmedLeader;
 
 /// Counts a read index as failed if it ends without a confirmation, unless its client left within two heartbeats.
-struct Unconfirmed<'a>(Option<(&'a Member, Instant)>);
+struct FailedReadGuard<'a>(Option<(&'a Member, Instant)>);
 
-impl Drop for Unconfirmed<'_> {
+impl Drop for FailedReadGuard<'_> {
     fn drop(&mut self) {
         if let Some((member, _)) =
             self.0.filter(|(member, began)| began.elapsed() > 2 * member.settings.heartbeat)
@@ -29,17 +29,17 @@ impl Drop for Unconfirmed<'_> {
 
 impl Member {
     /// Waits until this member may answer a client's read.
-    pub(crate) async fn linearize(&self, consistency: Consistency) -> Result<(), Fault> {
+    pub(crate) async fn linearize(&self, consistency: Consistency) -> Result<(), ApiError> {
         if self.core.shared.is_corrupt() {
-            return Err(Fault::Corrupt);
+            return Err(ApiError::Corrupt);
         }
         self.catch_up(consistency).await
     }
 
     /// Waits until this member has applied everything that was committed when the read began.
-    pub(crate) async fn catch_up(&self, consistency: Consistency) -> Result<(), Fault> {
+    pub(crate) async fn catch_up(&self, consistency: Consistency) -> Result<(), ApiError> {
         if self.core.shared.has_ended() {
-            return Err(Fault::Stopped);
+            return Err(ApiError::Stopped);
         }
         if consistency == Consistency::Serializable {
             return Ok(());
@@ -48,43 +48,43 @@ impl Member {
     }
 
     /// Like a linearizable [`Self::catch_up`], and returns the leader that was confirmed meanwhile.
-    pub(crate) async fn read_index(&self) -> Result<Led, Fault> {
-        let mut unconfirmed = Unconfirmed(Some((self, Instant::now())));
+    pub(crate) async fn read_index(&self) -> Result<ConfirmedLeader, ApiError> {
+        let mut unconfirmed = FailedReadGuard(Some((self, Instant::now())));
         match timeout(self.settings.request_timeout, self.core.read_index()).await {
             Ok(Ok(Some(leader))) => {
                 unconfirmed.0 = None;
                 Ok(leader)
             }
-            Ok(Err(why)) => Err(refused(why)),
-            Ok(Ok(None)) if self.core.shared.has_ended() => Err(Fault::Stopped),
+            Ok(Err(why)) => Err(queue_error(why)),
+            Ok(Ok(None)) if self.core.shared.has_ended() => Err(ApiError::Stopped),
             // There was no leader for too long.
-            Ok(Ok(None)) | Err(_) => Err(self.timed_out()),
+            Ok(Ok(None)) | Err(_) => Err(self.timeout_error()),
         }
     }
 
-    /// Converts the error of a failed read; see [`Node::unreadable`].
-    pub(crate) fn unreadable(&self, error: ReadError) -> Fault {
-        self.core.unreadable(error)
+    /// Converts the error of a failed read; see [`Node::read_error`].
+    pub(crate) fn read_error(&self, error: ReadError) -> ApiError {
+        self.core.read_error(error)
     }
 
     // Distinguishes the same cases as etcd.
-    pub(crate) fn timed_out(&self) -> Fault {
+    pub(crate) fn timeout_error(&self) -> ApiError {
         let shared = &self.core.shared;
         let leader = shared.leader();
         if leader == MemberId(0) {
-            return Fault::TimedOut;
+            return ApiError::TimedOut;
         }
         let waited = self.settings.request_timeout;
-        let led = shared.leads_since();
+        let led = shared.leader_uptime();
         if led < waited && waited < led + 2 * self.settings.election {
-            return Fault::TimedOutLeaderFailed;
+            return ApiError::TimedOutLeaderFailed;
         }
         let is_reached = if leader == self.id {
             self.reaches_quorum(waited)
         } else {
             self.core.transport.peers().iter().any(|peer| peer.id == leader && is_connected(peer, waited))
         };
-        if is_reached { Fault::TimedOut } else { Fault::TimedOutConnectionLost }
+        if is_reached { ApiError::TimedOut } else { ApiError::TimedOutConnectionLost }
     }
 
     // Whether a majority of the voters has been connected for this long.
@@ -108,7 +108,7 @@ impl Member {
         Reply { header: self.header_at(revision), body }
     }
 
-    pub(crate) fn v2_reply(&self, result: Result<Arc<v2::Event>, v2::Refusal>) -> V2Reply {
+    pub(crate) fn v2_reply(&self, result: Result<Arc<v2::Event>, v2::V2Error>) -> V2Reply {
         let shared = &self.core.shared;
         V2Reply { result, raft_index: shared.commit(), raft_term: shared.term() }
     }

@@ -23,7 +23,7 @@ pub(crate) struct ReadCost {
 }
 
 impl ReadCost {
-    pub(crate) fn of_range(mvcc: &Mvcc, query: &RangeQuery) -> Self {
+    pub(crate) fn for_range(mvcc: &Mvcc, query: &RangeQuery) -> Self {
         let estimate = mvcc.estimate(query);
         let bytes = (estimate.pairs as usize).saturating_mul(estimate.pair_bytes + PAIR_BYTES);
         let is_costly = query.at.is_some() || query.target == types::SortTarget::Value;
@@ -36,9 +36,9 @@ impl ReadCost {
     }
 
     /// The cost of the compares, and of the more expensive branch.
-    pub(crate) fn of_txn(mvcc: &Mvcc, txn: &Txn) -> Self {
+    pub(crate) fn for_txn(mvcc: &Mvcc, txn: &Txn) -> Self {
         let [success, failure] =
-            [&txn.success, &txn.failure].map(|ops| Self::of_all(mvcc, &Rows::of_ops(ops)));
+            [&txn.success, &txn.failure].map(|ops| Self::for_queries(mvcc, &ResponseQueries::from_ops(ops)));
         let mut cost = if success.bytes > failure.bytes { success } else { failure };
         cost.keys = success.keys.max(failure.keys);
         cost.is_uncertain = success.is_uncertain || failure.is_uncertain;
@@ -50,9 +50,9 @@ impl ReadCost {
         cost
     }
 
-    pub(crate) fn of_all(mvcc: &Mvcc, rows: &Rows) -> Self {
+    pub(crate) fn for_queries(mvcc: &Mvcc, rows: &ResponseQueries) -> Self {
         let step = rows.0.len().div_ceil(RANGES_MAX).max(1);
-        rows.0.iter().step_by(step).map(|query| Self::of_range(mvcc, query)).fold(
+        rows.0.iter().step_by(step).map(|query| Self::for_range(mvcc, query)).fold(
             Self::default(),
             |sum, cost| Self {
                 keys: sum.keys.saturating_add(cost.keys.saturating_mul(step as u64)),
@@ -66,17 +66,17 @@ impl ReadCost {
 
 /// The rows that a request may return, as queries.
 #[derive(Default)]
-pub(crate) struct Rows(Vec<RangeQuery>);
+pub(crate) struct ResponseQueries(Vec<RangeQuery>);
 
-impl Rows {
-    pub(crate) fn of_command(command: &Command) -> Self {
+impl ResponseQueries {
+    pub(crate) fn from_command(command: &Command) -> Self {
         let mut rows = Self::default();
         match command {
             Command::Put(put) if put.prev_kv => {
-                rows.0.push(RangeQuery::of(KeyRange::single(put.key.clone())));
+                rows.0.push(RangeQuery::new(KeyRange::single(put.key.clone())));
             }
             Command::DeleteRange(delete) if delete.prev_kv => {
-                rows.0.push(RangeQuery::of(delete.range.clone()));
+                rows.0.push(RangeQuery::new(delete.range.clone()));
             }
             Command::Txn(txn) => rows.add(txn.success.iter().chain(&txn.failure)),
             _ => {}
@@ -84,7 +84,7 @@ impl Rows {
         rows
     }
 
-    fn of_ops(ops: &[TxnOp]) -> Self {
+    fn from_ops(ops: &[TxnOp]) -> Self {
         let mut rows = Self::default();
         rows.add(ops.iter());
         rows
@@ -95,9 +95,9 @@ impl Rows {
             match op {
                 TxnOp::Range(query) => self.0.push(query.clone()),
                 TxnOp::Put(put) if put.prev_kv => {
-                    self.0.push(RangeQuery::of(KeyRange::single(put.key.clone())));
+                    self.0.push(RangeQuery::new(KeyRange::single(put.key.clone())));
                 }
-                TxnOp::Delete(delete) if delete.prev_kv => self.0.push(RangeQuery::of(delete.range.clone())),
+                TxnOp::Delete(delete) if delete.prev_kv => self.0.push(RangeQuery::new(delete.range.clone())),
                 TxnOp::Txn(txn) => self.add(txn.success.iter().chain(&txn.failure)),
                 TxnOp::Put(_) | TxnOp::Delete(_) => {}
             }

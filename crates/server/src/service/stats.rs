@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::{Feed, KeyspaceStats, PeerStats, Progress, RaftStats, Stand, Stats};
+use api::{KeyspaceStats, PeerStats, Progress, ProgressState, RaftRole, RaftStats, Stats};
 use consensus::{PeerState, Role};
 use types::v2::Timestamp;
 use types::{Index, MemberId};
@@ -11,11 +11,11 @@ use crate::member::Member;
 
 impl Member {
     /// See [`api::Member::stats`].
-    pub(crate) fn count_up(&self) -> Stats {
-        let (shared, counts) = (&self.core.shared, &self.core.shared.counts);
+    pub(crate) fn v2_stats(&self) -> Stats {
+        let (shared, counts) = (&self.core.shared, &self.core.shared.v2_stats);
         let (leader, now) = (shared.leader(), Timestamp(self.clock.wall_ns()));
-        let age = i64::try_from(shared.age().as_nanos()).unwrap_or(i64::MAX);
-        let (appends_sent, appends_received) = counts.appends();
+        let age = i64::try_from(shared.uptime().as_nanos()).unwrap_or(i64::MAX);
+        let (appends_sent, appends_received) = counts.append_counts();
         let peers = self.core.transport.peers().into_iter();
         let mut peers: Vec<_> = peers
             .map(|peer| PeerStats { id: peer.id, latency: counts.latency(peer.id), failures: peer.losses })
@@ -26,23 +26,23 @@ impl Member {
             name: me.map(|me| me.name).unwrap_or_default(),
             id: self.id,
             stand: match leader {
-                MemberId(0) => Stand::Candidate,
-                _ if shared.leads() => Stand::Leader,
-                _ => Stand::Follower,
+                MemberId(0) => RaftRole::Candidate,
+                _ if shared.is_leader() => RaftRole::Leader,
+                _ => RaftRole::Follower,
             },
             started: Timestamp(now.0.saturating_sub(age)),
             now,
             leader,
-            leader_uptime: if leader == MemberId(0) { Duration::ZERO } else { shared.leads_since() },
+            leader_uptime: if leader == MemberId(0) { Duration::ZERO } else { shared.leader_uptime() },
             appends_received,
             appends_sent,
             peers,
-            keyspace: KeyspaceStats { watchers: self.core.waits.count() as u64, ..counts.keyspace() },
+            keyspace: KeyspaceStats { watchers: self.core.v2_watches.count() as u64, ..counts.keyspace() },
         }
     }
 
     /// See [`api::Member::raft_stats`].
-    pub(crate) fn look_at_raft(&self) -> RaftStats {
+    pub(crate) fn collect_raft_stats(&self) -> RaftStats {
         let status = self.core.driver.status();
         let mut progress: Vec<Progress> = status
             .peers
@@ -52,15 +52,15 @@ impl Member {
                 matched: peer.matched,
                 next: peer.next,
                 feed: match peer.state {
-                    PeerState::Probe => Feed::Probe,
-                    PeerState::Replicate => Feed::Replicate,
-                    PeerState::Snapshot => Feed::Snapshot,
+                    PeerState::Probe => ProgressState::Probe,
+                    PeerState::Replicate => ProgressState::Replicate,
+                    PeerState::Snapshot => ProgressState::Snapshot,
                 },
             })
             .collect();
         if status.role == Role::Leader {
             let (matched, next) = (status.last, Index(status.last.0 + 1));
-            progress.push(Progress { id: self.id, matched, next, feed: Feed::Replicate });
+            progress.push(Progress { id: self.id, matched, next, feed: ProgressState::Replicate });
             progress.sort_unstable_by_key(|member| member.id);
         }
         RaftStats {
@@ -70,9 +70,9 @@ impl Member {
             commit: status.commit,
             leader: status.leader,
             stand: match status.role {
-                Role::Follower => Stand::Follower,
-                Role::Candidate => Stand::Candidate,
-                Role::Leader => Stand::Leader,
+                Role::Follower => RaftRole::Follower,
+                Role::Candidate => RaftRole::Candidate,
+                Role::Leader => RaftRole::Leader,
             },
             applied: self.core.shared.applied(),
             progress,

@@ -1,9 +1,9 @@
 //! Reads of the v2 keyspace. A large listing waits for its memory and a thread, like a range.
 
 use admission::Queue;
-use api::Fault;
+use api::ApiError;
 use mvcc::ReadError;
-use types::v2::{Event, Get, Refusal, Timestamp};
+use types::v2::{Event, Get, Timestamp, V2Error};
 
 use crate::member::Member;
 use crate::service::admit::{INLINE_BYTES_MAX, read_blocking, try_reserve};
@@ -12,7 +12,7 @@ use crate::state::replicated::ReplicatedState;
 
 impl Member {
     /// Reads a file or lists a directory.
-    pub(crate) async fn v2_read(&self, get: &Get) -> Result<Result<Event, Refusal>, Fault> {
+    pub(crate) async fn v2_read(&self, get: &Get) -> Result<Result<Event, V2Error>, ApiError> {
         let small = self.core.state.load().v2.get_within(get, self.now(), INLINE_BYTES_MAX);
         match small.filter(|found| try_reserve(result_bytes(found))) {
             Some(found) => Ok(found),
@@ -21,7 +21,7 @@ impl Member {
         }
     }
 
-    async fn v2_read_large(&self, get: Get) -> Result<Result<Event, Refusal>, Fault> {
+    async fn v2_read_large(&self, get: Get) -> Result<Result<Event, V2Error>, ApiError> {
         let mut bytes = self.core.state.load().v2.response_bytes(&get, INLINE_BYTES_MAX);
         // Each step costs less than the read that it admits.
         for bytes_max in [Queue::MEDIUM_RESPONSE_BYTES_MAX, usize::MAX] {
@@ -37,11 +37,11 @@ impl Member {
             state.v2.get_within(get, *now, bytes_max).ok_or(ReadError::TooLarge)
         };
         let found = self.read_admitted(&(get, self.now()), cost, read, result_bytes).await?;
-        found.map_err(|error| self.unreadable(error))
+        found.map_err(|error| self.read_error(error))
     }
 }
 
 /// The memory of a response.
-pub(crate) fn result_bytes(result: &Result<Event, Refusal>) -> usize {
+pub(crate) fn result_bytes(result: &Result<Event, V2Error>) -> usize {
     result.as_ref().map_or(0, |event| event.node.memory_bytes())
 }

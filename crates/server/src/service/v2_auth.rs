@@ -2,15 +2,15 @@
 //!
 //! INVARIANT: passwords are hashed and compared on separate threads, and only hashes enter the log.
 
-use api::{Fault, V2Auth, V2Caller};
+use api::{ApiError, V2Auth, V2Caller};
 use async_trait::async_trait;
 use command::{Command, Effect};
 use types::Secret;
-use types::v2auth::{Access, Change, Changed, Refusal, Role, User};
+use types::v2auth::{Access, Change, ChangeResult, Role, User, V2AuthError};
 
-use crate::auth::passwords::{Busy, COST, Login};
+use crate::auth::passwords::{BusyError, COST, Login};
 use crate::member::Member;
-use crate::service::error::{done, odd};
+use crate::service::error::{effect_or_error, unexpected_outcome};
 
 /// Tells the scheduler whose request this is.
 fn set_user(name: &str) {
@@ -23,7 +23,7 @@ impl V2Auth for Member {
         self.core.state.load().v2_auth.is_enabled()
     }
 
-    async fn permits(&self, caller: V2Caller, access: Access) -> Result<bool, Fault> {
+    async fn permits(&self, caller: V2Caller, access: Access) -> Result<bool, ApiError> {
         let users = || self.core.state.load();
         if !users().v2_auth.is_enabled() {
             return Ok(true);
@@ -38,7 +38,7 @@ impl V2Auth for Member {
             V2Caller::Password { name, password, address } => {
                 let login = Login { name, password, address };
                 let Some(hash) = users().v2_auth.hash(&login.name) else {
-                    self.passwords.verify_for_nobody(&login, COST).await.map_err(busy)?;
+                    self.passwords.verify_unknown_user(&login, COST).await.map_err(busy)?;
                     return Ok(false);
                 };
                 let is_right = self.passwords.verify(&login, hash.clone()).await.map_err(busy)?;
@@ -70,18 +70,18 @@ impl V2Auth for Member {
         &self,
         mut change: Change,
         password: Option<Secret>,
-    ) -> Result<Result<Changed, Refusal>, Fault> {
+    ) -> Result<Result<ChangeResult, V2AuthError>, ApiError> {
         if let Some(password) = password.filter(|password| !password.is_empty()) {
             change = change.with_hash(self.passwords.hash(password, COST).await.map_err(busy)?);
         }
-        let outcome = self.write(Command::V2Auth(change)).await?;
-        match done(outcome.result)? {
+        let outcome = self.write_v2(Command::V2Auth(change)).await?;
+        match effect_or_error(outcome.result)? {
             Effect::V2Auth(result) => Ok(result),
-            _ => Err(odd()),
+            _ => Err(unexpected_outcome()),
         }
     }
 }
 
-fn busy(_: Busy) -> Fault {
-    Fault::TooManyRequests
+fn busy(_: BusyError) -> ApiError {
+    ApiError::TooManyRequests
 }

@@ -5,23 +5,23 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
-use api::{Caller, Fault, Header, WatchBody, WatchReply, WatchStream};
+use api::{ApiError, Caller, Header, WatchBody, WatchReply, WatchStream};
 use types::{ClusterId, MemberId, WatchId, WatchSpec};
-use watch::{Body, End, Reply, Taken};
+use watch::{Body, CloseReason, Reply, TakeResult};
 
 use crate::member::Member;
 use crate::metrics::operations::OperationCounters;
 use crate::node::Node;
-use crate::service::watch_auth::{Guard, reason};
+use crate::service::watch_auth::{WatchAuthorizer, cancel_reason};
 use crate::watch::dispatcher::{ClientStream, HubMessage, MESSAGES_MAX, WatchQueue};
 
 /// A stream of watches.
-pub(crate) struct Stream {
+pub(crate) struct MemberWatchStream {
     watch_queue: Arc<WatchQueue>,
     client: Arc<ClientStream>,
     // Taken from the outbox, but not returned yet.
     replies: VecDeque<Reply>,
-    guard: Guard,
+    guard: WatchAuthorizer,
     core: Arc<Node>,
     operations: Arc<OperationCounters>,
     cluster: ClusterId,
@@ -30,22 +30,26 @@ pub(crate) struct Stream {
 
 impl Member {
     /// Opens a stream of watches.
-    pub(crate) fn open_watches(&self, caller: Caller, requires_leader: bool) -> Result<Stream, Fault> {
+    pub(crate) fn open_watch_stream(
+        &self,
+        caller: Caller,
+        requires_leader: bool,
+    ) -> Result<MemberWatchStream, ApiError> {
         let shared = &self.core.shared;
         if shared.has_ended() {
-            return Err(Fault::Stopped);
+            return Err(ApiError::Stopped);
         }
         if shared.is_corrupt() {
-            return Err(Fault::Corrupt);
+            return Err(ApiError::Corrupt);
         }
         if requires_leader && shared.leader() == MemberId(0) {
-            return Err(Fault::NoLeader);
+            return Err(ApiError::NoLeader);
         }
-        Ok(Stream {
+        Ok(MemberWatchStream {
             client: self.watch_queue.open(requires_leader)?,
             watch_queue: Arc::clone(&self.watch_queue),
             replies: VecDeque::new(),
-            guard: Guard::new(caller, &self.core),
+            guard: WatchAuthorizer::new(caller, &self.core),
             core: Arc::clone(&self.core),
             operations: Arc::clone(&self.metrics.operations),
             cluster: self.cluster,
@@ -54,30 +58,30 @@ impl Member {
     }
 }
 
-impl Stream {
+impl MemberWatchStream {
     fn send(&self, message: impl FnOnce(Arc<ClientStream>) -> HubMessage) {
         if self.client.messages.fetch_add(1, Ordering::Relaxed) >= MESSAGES_MAX {
-            return self.client.outbox.end(End::Overrun);
+            return self.client.outbox.end(CloseReason::Overrun);
         }
-        self.watch_queue.put(message(Arc::clone(&self.client)));
+        self.watch_queue.send(message(Arc::clone(&self.client)));
     }
 
-    fn poll_reply(&mut self, context: &mut Context<'_>) -> Poll<Result<Reply, Fault>> {
-        for id in self.guard.look(&self.core)? {
+    fn poll_reply(&mut self, context: &mut Context<'_>) -> Poll<Result<Reply, ApiError>> {
+        for id in self.guard.recheck_permissions(&self.core)? {
             self.send(|client| HubMessage::Cancel(client, id));
         }
         loop {
-            if let Some(reply) = self.taken() {
+            if let Some(reply) = self.pop_reply() {
                 return Poll::Ready(Ok(reply));
             }
             match self.client.outbox.poll_take(context, &mut self.replies) {
                 Poll::Pending => return Poll::Pending,
-                Poll::Ready(Taken::Ended(end)) => return Poll::Ready(Err(fault(end))),
-                Poll::Ready(Taken::Replies { room }) => {
+                Poll::Ready(TakeResult::Ended(end)) => return Poll::Ready(Err(stream_error(end))),
+                Poll::Ready(TakeResult::Replies { room }) => {
                     // Counted together, because all streams share one counter.
-                    self.operations.events(self.replies.iter().map(events_in).sum());
+                    self.operations.count_events(self.replies.iter().map(event_count).sum());
                     if room {
-                        self.watch_queue.put(HubMessage::HasRoom(self.client.id));
+                        self.watch_queue.send(HubMessage::HasCapacity(self.client.id));
                     }
                 }
             }
@@ -85,27 +89,27 @@ impl Stream {
     }
 
     /// The next refusal, or the next reply that was taken from the outbox and that the client may see.
-    fn taken(&mut self) -> Option<Reply> {
+    fn pop_reply(&mut self) -> Option<Reply> {
         if let Some(refused) = self.guard.take_refused() {
             let revision = self.core.state.load().mvcc.revision();
             return Some(Reply { id: WatchId::NONE, revision, body: Body::Refused(refused) });
         }
         let Self { replies, guard, .. } = self;
-        std::iter::from_fn(|| replies.pop_front()).find(|reply| guard.lets_out(reply))
+        std::iter::from_fn(|| replies.pop_front()).find(|reply| guard.filter_reply(reply))
     }
 
-    fn answer(&mut self, reply: Reply) -> WatchReply {
+    fn finish_reply(&mut self, reply: Reply) -> WatchReply {
         let Reply { id, revision, body } = reply;
         let header =
             Header { cluster: self.cluster, member: self.member, revision, term: self.core.shared.term() };
-        let denied = matches!(body, Body::Canceled { .. }) && self.guard.forget(id);
-        WatchReply { header, id, body: told(body, denied) }
+        let denied = matches!(body, Body::Canceled { .. }) && self.guard.remove_watch(id);
+        WatchReply { header, id, body: to_watch_body(body, denied) }
     }
 }
 
-impl WatchStream for Stream {
+impl WatchStream for MemberWatchStream {
     fn create(&mut self, spec: WatchSpec) {
-        if !self.guard.admit(&self.core, &spec.range) {
+        if !self.guard.authorize_create(&self.core, &spec.range) {
             return;
         }
         self.send(|client| HubMessage::Create(client, Box::new(spec)));
@@ -119,34 +123,35 @@ impl WatchStream for Stream {
         self.send(HubMessage::Progress);
     }
 
-    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<WatchReply, Fault>> {
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<WatchReply, ApiError>> {
         let reply = ready!(self.poll_reply(context))?;
-        Poll::Ready(Ok(self.answer(reply)))
+        Poll::Ready(Ok(self.finish_reply(reply)))
     }
 
-    fn at_hand(&mut self) -> Option<WatchReply> {
-        let reply = self.taken()?;
-        Some(self.answer(reply))
+    fn next_buffered(&mut self) -> Option<WatchReply> {
+        let reply = self.pop_reply()?;
+        Some(self.finish_reply(reply))
     }
 }
 
-impl Drop for Stream {
+impl Drop for MemberWatchStream {
     fn drop(&mut self) {
         self.watch_queue.close(self.client.id);
     }
 }
 
-fn events_in(reply: &Reply) -> usize {
+fn event_count(reply: &Reply) -> usize {
     if let Body::Events { events, .. } = &reply.body { events.len() } else { 0 }
 }
 
-fn told(body: Body, denied: bool) -> WatchBody {
+fn to_watch_body(body: Body, denied: bool) -> WatchBody {
     match body {
         Body::Created => WatchBody::Created,
         Body::Refused(reason) => WatchBody::Refused { reason: reason.to_owned() },
-        Body::Canceled { .. } if denied => {
-            WatchBody::Canceled { compacted: None, reason: reason(&Fault::PermissionDenied).to_owned() }
-        }
+        Body::Canceled { .. } if denied => WatchBody::Canceled {
+            compacted: None,
+            reason: cancel_reason(&ApiError::PermissionDenied).to_owned(),
+        },
         // As in etcd, there is no reason: the revision explains it.
         Body::Canceled { compacted } => WatchBody::Canceled { compacted, reason: String::new() },
         Body::Events { events, fragment } => WatchBody::Events { events, fragment },
@@ -154,11 +159,11 @@ fn told(body: Body, denied: bool) -> WatchBody {
     }
 }
 
-fn fault(end: End) -> Fault {
+fn stream_error(end: CloseReason) -> ApiError {
     match end {
-        End::NoLeader => Fault::NoLeader,
-        End::Stopped => Fault::Stopped,
-        End::Corrupt => Fault::Corrupt,
-        End::Overrun => Fault::TooManyRequests,
+        CloseReason::NoLeader => ApiError::NoLeader,
+        CloseReason::Stopped => ApiError::Stopped,
+        CloseReason::Corrupt => ApiError::Corrupt,
+        CloseReason::Overrun => ApiError::TooManyRequests,
     }
 }

@@ -7,15 +7,15 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
-use api::{Caller, Fault};
+use api::{ApiError, Caller};
 use types::{Author, Identity, KeyRange, WatchId};
 use watch::{Body, Reply};
 
-use crate::auth::authenticator::refused;
+use crate::auth::authenticator::auth_error;
 use crate::node::Node;
 
 /// Checks the permissions of one stream.
-pub(crate) struct Guard {
+pub(crate) struct WatchAuthorizer {
     caller: Caller,
     /// The state of users and roles at the last check.
     stamp: Option<u64>,
@@ -23,39 +23,39 @@ pub(crate) struct Guard {
     untracked: bool,
     /// Creations of such watches that are not answered yet.
     untracked_pending: usize,
-    tracked: Option<Box<Tracked>>,
+    tracked: Option<Box<TrackedWatches>>,
 }
 
 #[derive(Default)]
-struct Tracked {
+struct TrackedWatches {
     /// The user that created the last watch; `None` before the first.
-    who: Option<Identity>,
+    user: Option<Identity>,
     /// Creations that are not answered yet, in order.
-    pending: VecDeque<Creation>,
+    pending: VecDeque<PendingCreate>,
     ranges: HashMap<WatchId, KeyRange>,
     /// Watches that are being canceled because they are no longer permitted.
     denied: HashSet<WatchId>,
 }
 
-enum Creation {
+enum PendingCreate {
     Untracked,
     Permitted(KeyRange),
     Refused(&'static str),
 }
 
-impl Guard {
+impl WatchAuthorizer {
     pub(crate) fn new(caller: Caller, core: &Node) -> Self {
-        let stamp = core.state.load().auth.stamp();
+        let stamp = core.state.load().auth.enabled_revision();
         Self { caller, stamp, untracked: false, untracked_pending: 0, tracked: None }
     }
 
-    /// Whether a watch may be created. A refusal is kept for [`Guard::take_refused`].
-    pub(crate) fn admit(&mut self, core: &Node, range: &KeyRange) -> bool {
+    /// Whether a watch may be created. A refusal is kept for [`WatchAuthorizer::take_refused`].
+    pub(crate) fn authorize_create(&mut self, core: &Node, range: &KeyRange) -> bool {
         if !core.state.load().auth.is_enabled() {
             self.untracked = true;
             match &mut self.tracked {
                 Some(tracked) if !tracked.pending.is_empty() => {
-                    tracked.pending.push_back(Creation::Untracked);
+                    tracked.pending.push_back(PendingCreate::Untracked);
                 }
                 _ => self.untracked_pending += 1,
             }
@@ -63,19 +63,19 @@ impl Guard {
         }
         let authorization = core.authorize(&self.caller);
         let entered = authorization.and_then(|authorization| {
-            authorization.permissions.read(range).map_err(refused).map(|()| authorization)
+            authorization.permissions.read(range).map_err(auth_error).map(|()| authorization)
         });
         let tracked = self.tracked.get_or_insert_default();
         match entered {
             Ok(authorization) => {
                 if let Author::User(identity) = authorization.author {
-                    tracked.who = Some(identity);
+                    tracked.user = Some(identity);
                 }
-                tracked.pending.push_back(Creation::Permitted(range.clone()));
+                tracked.pending.push_back(PendingCreate::Permitted(range.clone()));
                 true
             }
             Err(fault) => {
-                tracked.pending.push_back(Creation::Refused(reason(&fault)));
+                tracked.pending.push_back(PendingCreate::Refused(cancel_reason(&fault)));
                 false
             }
         }
@@ -84,15 +84,15 @@ impl Guard {
     /// The next refusal, once all earlier creations are answered: clients match answers to requests by their order.
     pub(crate) fn take_refused(&mut self) -> Option<&'static str> {
         let pending = &mut self.tracked.as_mut().filter(|_| self.untracked_pending == 0)?.pending;
-        let &Creation::Refused(reason) = pending.front()? else { return None };
+        let &PendingCreate::Refused(reason) = pending.front()? else { return None };
         pending.pop_front();
         Some(reason)
     }
 
     /// Checks for changes, and returns the watches that are no longer permitted. An error ends the stream.
-    pub(crate) fn look(&mut self, core: &Node) -> Result<Vec<WatchId>, Fault> {
+    pub(crate) fn recheck_permissions(&mut self, core: &Node) -> Result<Vec<WatchId>, ApiError> {
         let replicated = core.state.load();
-        let stamp = replicated.auth.stamp();
+        let stamp = replicated.auth.enabled_revision();
         if stamp == self.stamp {
             return Ok(Vec::new());
         }
@@ -101,12 +101,12 @@ impl Guard {
             return Ok(Vec::new());
         }
         if self.untracked {
-            return Err(Fault::UserEmpty);
+            return Err(ApiError::UserEmpty);
         }
         let Some(tracked) = &mut self.tracked else { return Ok(Vec::new()) };
         // A token becomes invalid with the user's password; a certificate stands for a name in any case.
-        let is_known = |who: &&Identity| self.caller.token.is_none() || replicated.auth.still_proves(who);
-        let rights = tracked.who.as_ref().filter(is_known).and_then(|who| replicated.auth.rights(&who.user));
+        let is_known = |who: &&Identity| self.caller.token.is_none() || replicated.auth.is_still_valid(who);
+        let rights = tracked.user.as_ref().filter(is_known).and_then(|who| replicated.auth.rights(&who.user));
         let may = |range: &KeyRange| {
             rights.as_ref().is_some_and(|rights| rights.is_root || rights.read.cover(range))
         };
@@ -114,9 +114,9 @@ impl Guard {
         if tracked
             .pending
             .iter()
-            .any(|creation| matches!(creation, Creation::Permitted(range) if !may(range)))
+            .any(|creation| matches!(creation, PendingCreate::Permitted(range) if !may(range)))
         {
-            return Err(Fault::PermissionDenied);
+            return Err(ApiError::PermissionDenied);
         }
         let denied = tracked.ranges.iter().filter(|(_, range)| !may(range)).map(|(id, _)| *id);
         let denied: Vec<WatchId> = denied.filter(|id| !tracked.denied.contains(id)).collect();
@@ -125,7 +125,7 @@ impl Guard {
     }
 
     /// Records a reply. Returns `false` if the client is no longer allowed to see it.
-    pub(crate) fn lets_out(&mut self, reply: &Reply) -> bool {
+    pub(crate) fn filter_reply(&mut self, reply: &Reply) -> bool {
         match &reply.body {
             Body::Created | Body::Refused(_) if self.untracked_pending > 0 => {
                 self.untracked_pending -= 1;
@@ -133,7 +133,7 @@ impl Guard {
             }
             Body::Created | Body::Refused(_) => {
                 let Some(tracked) = &mut self.tracked else { return true };
-                if let Some(Creation::Permitted(range)) = tracked.pending.pop_front()
+                if let Some(PendingCreate::Permitted(range)) = tracked.pending.pop_front()
                     && matches!(reply.body, Body::Created)
                 {
                     tracked.ranges.insert(reply.id, range);
@@ -148,7 +148,7 @@ impl Guard {
     }
 
     /// Forgets a watch that has ended. Returns whether it ended because it was no longer permitted.
-    pub(crate) fn forget(&mut self, id: WatchId) -> bool {
+    pub(crate) fn remove_watch(&mut self, id: WatchId) -> bool {
         let Some(tracked) = &mut self.tracked else { return false };
         tracked.ranges.remove(&id);
         tracked.denied.remove(&id)
@@ -156,11 +156,13 @@ impl Guard {
 }
 
 /// Why a watch was refused: the text of a gRPC error, as in etcd.
-pub(crate) fn reason(fault: &Fault) -> &'static str {
+pub(crate) fn cancel_reason(fault: &ApiError) -> &'static str {
     match fault {
-        Fault::UserEmpty => "rpc error: code = InvalidArgument desc = etcdserver: user name is empty",
-        Fault::InvalidAuthToken => "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token",
-        Fault::AuthOldRevision => {
+        ApiError::UserEmpty => "rpc error: code = InvalidArgument desc = etcdserver: user name is empty",
+        ApiError::InvalidAuthToken => {
+            "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token"
+        }
+        ApiError::AuthOldRevision => {
             "rpc error: code = InvalidArgument desc = etcdserver: revision of auth store is old"
         }
         _ => "rpc error: code = PermissionDenied desc = etcdserver: permission denied",

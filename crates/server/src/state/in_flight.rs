@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The counts of a member.
 #[derive(Default)]
-pub(crate) struct InFlight {
+pub(crate) struct InFlightRequests {
     writes: AtomicUsize,
     write_bytes: AtomicUsize,
     reads: AtomicUsize,
@@ -13,23 +13,23 @@ pub(crate) struct InFlight {
 
 /// A write, from its arrival to its outcome, also if its client no longer waits.
 pub(crate) struct PendingWrite {
-    in_flight: Arc<InFlight>,
+    in_flight: Arc<InFlightRequests>,
     bytes: usize,
     /// Its place on the way through Raft, once it is admitted.
     pub(crate) permit: Option<admission::Permit>,
 }
 
 /// A read on a thread of its own.
-pub(crate) struct RunningRead<'a>(&'a InFlight);
+pub(crate) struct RunningRead<'a>(&'a InFlightRequests);
 
-impl InFlight {
-    pub(crate) fn write(self: &Arc<Self>, bytes: usize) -> PendingWrite {
+impl InFlightRequests {
+    pub(crate) fn start_write(self: &Arc<Self>, bytes: usize) -> PendingWrite {
         self.writes.fetch_add(1, Ordering::Relaxed);
         self.write_bytes.fetch_add(bytes, Ordering::Relaxed);
         PendingWrite { in_flight: Arc::clone(self), bytes, permit: None }
     }
 
-    pub(crate) fn read(&self) -> RunningRead<'_> {
+    pub(crate) fn start_read(&self) -> RunningRead<'_> {
         self.reads.fetch_add(1, Ordering::Relaxed);
         RunningRead(self)
     }

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use apply::{Fingerprints, Machine};
+use apply::{Fingerprints, StateMachine};
 use arc_swap::{ArcSwap, Guard};
 use auth::Auth;
 use lease::Leases;
@@ -27,18 +27,18 @@ pub(crate) struct ReplicatedState {
     pub(crate) auth: Arc<Auth>,
     pub(crate) fingerprints: Arc<Fingerprints>,
     /// If the data came from etcd, the size of the v2 nodes when it was opened. Otherwise 0.
-    pub(crate) inherited_v2_bytes: u64,
+    pub(crate) imported_v2_bytes: u64,
 }
 
 /// The current state.
 pub(crate) struct CurrentState(ArcSwap<ReplicatedState>);
 
 impl ReplicatedState {
-    pub(crate) fn of(machine: &Machine) -> Arc<Self> {
+    pub(crate) fn new(machine: &StateMachine) -> Arc<Self> {
         // If the row cannot be read, the next read of another one reports the damage.
         let is_from_etcd = matches!(machine.store().get(Family::Meta, folder::CONVERTED_ROW), Ok(Some(_)));
         Arc::new(Self {
-            inherited_v2_bytes: if is_from_etcd { machine.v2().node_bytes() as u64 } else { 0 },
+            imported_v2_bytes: if is_from_etcd { machine.v2().node_bytes() as u64 } else { 0 },
             store: Arc::clone(machine.store()),
             mvcc: Arc::clone(machine.mvcc()),
             v2: Arc::clone(machine.v2()),

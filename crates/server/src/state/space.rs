@@ -24,7 +24,7 @@ const FLUSH_BYTES: u64 = 8 << 20;
 /// The same for a flush that frees space, which may use the last of it.
 const RECLAIM_FLUSH_BYTES: u64 = 256 << 10;
 /// v2 data from etcd raises the budget by at most this many bytes, however often the member is restarted.
-const INHERITED_V2_BYTES_MAX: u64 = 8 << 30;
+const IMPORTED_V2_BYTES_MAX: u64 = 8 << 30;
 /// A disk is being filled if it has lost this many bytes of free space between two checks.
 const FILLING_BYTES_MIN: u64 = 1 << 20;
 
@@ -34,21 +34,21 @@ pub(crate) struct WriteSpace {
     // Logical bytes put into the v3 keyspace since the database was opened, as of the last applied run.
     written: AtomicU64,
     // The value of `written` at which the quota is reached.
-    brim: AtomicU64,
+    written_max: AtomicU64,
     over_quota: AtomicBool,
     v2_full: AtomicBool,
-    disk_short: AtomicBool,
+    disk_low: AtomicBool,
     disk_filling: AtomicBool,
     // Free bytes at the last check of the disk; all ones before the first.
     disk_free: AtomicU64,
-    disk_room: AtomicU64,
+    maintenance_budget: AtomicU64,
     raising: AtomicBool,
 }
 
 /// Lets the next write raise the alarm, also if the client that caused this one has left.
-pub(crate) struct Raising<'a>(&'a AtomicBool);
+pub(crate) struct RaiseAlarmGuard<'a>(&'a AtomicBool);
 
-impl Drop for Raising<'_> {
+impl Drop for RaiseAlarmGuard<'_> {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Release);
     }
@@ -56,21 +56,21 @@ impl Drop for Raising<'_> {
 
 impl WriteSpace {
     /// Lets one write at a time raise the alarm; `None` while another one does.
-    pub(crate) fn begin_raising(&self) -> Option<Raising<'_>> {
-        (!self.raising.swap(true, Ordering::AcqRel)).then(|| Raising(&self.raising))
+    pub(crate) fn try_begin_alarm(&self) -> Option<RaiseAlarmGuard<'_>> {
+        (!self.raising.swap(true, Ordering::AcqRel)).then(|| RaiseAlarmGuard(&self.raising))
     }
 
     pub(crate) fn new(quota_bytes: Option<u64>) -> Self {
         Self {
             quota_bytes,
             written: AtomicU64::new(0),
-            brim: AtomicU64::new(u64::MAX),
+            written_max: AtomicU64::new(u64::MAX),
             over_quota: AtomicBool::new(false),
-            disk_short: AtomicBool::new(false),
+            disk_low: AtomicBool::new(false),
             disk_filling: AtomicBool::new(false),
             disk_free: AtomicU64::new(u64::MAX),
             v2_full: AtomicBool::new(false),
-            disk_room: AtomicU64::new(u64::MAX),
+            maintenance_budget: AtomicU64::new(u64::MAX),
             raising: AtomicBool::new(false),
         }
     }
@@ -81,19 +81,19 @@ impl WriteSpace {
     }
 
     /// Whether the disk is so full that only essential writes are allowed.
-    pub(crate) fn is_disk_short(&self) -> bool {
-        self.disk_short.load(Ordering::Relaxed)
+    pub(crate) fn is_disk_low(&self) -> bool {
+        self.disk_low.load(Ordering::Relaxed)
     }
 
     /// Whether the disk is almost full, and its free space can be relied on for reclaiming. While another program is still
     /// filling it, the flush of a defragmentation may find no room, which stops the member.
     pub(crate) fn may_reclaim(&self) -> bool {
-        self.is_disk_short() && !self.disk_filling.load(Ordering::Relaxed)
+        self.is_disk_low() && !self.disk_filling.load(Ordering::Relaxed)
     }
 
     /// Whether the disk is almost full, and is losing the rest of its free space.
     pub(crate) fn is_disk_filling(&self) -> bool {
-        self.is_disk_short() && self.disk_filling.load(Ordering::Relaxed)
+        self.is_disk_low() && self.disk_filling.load(Ordering::Relaxed)
     }
 
     /// Free bytes on the disk, if known.
@@ -102,13 +102,13 @@ impl WriteSpace {
     }
 
     /// How many bytes maintenance may use for a while, without causing a client's write to be refused.
-    pub(crate) fn disk_room(&self) -> u64 {
-        self.disk_room.load(Ordering::Relaxed)
+    pub(crate) fn maintenance_budget(&self) -> u64 {
+        self.maintenance_budget.load(Ordering::Relaxed)
     }
 
     /// Fails if the data that is only in memory may not fit on the disk: a flush that fails would stop the member.
     pub(crate) fn check_flush(&self, store: &Store) -> Result<(), String> {
-        check_fits(store.unflushed_bytes(), self.flush_room())
+        check_fits(store.unflushed_bytes(), self.flush_budget())
     }
 
     /// Like [`Self::check_flush`] with a closer estimate and almost no margin, for the flush before a defragmentation.
@@ -117,15 +117,15 @@ impl WriteSpace {
         let bytes = if self.check_flush(store).is_ok() {
             store.unflushed_bytes()
         } else {
-            store.flush_bytes_max().map_err(|error| stdx::chain(&error))?
+            store.flush_bytes_max().map_err(|error| stdx::error_chain(&error))?
         };
         check_fits(bytes.saturating_add(RECLAIM_FLUSH_BYTES), self.disk_free.load(Ordering::Relaxed))?;
-        self.disk_room.store(self.disk_room().saturating_sub(bytes), Ordering::Relaxed);
+        self.maintenance_budget.store(self.maintenance_budget().saturating_sub(bytes), Ordering::Relaxed);
         Ok(())
     }
 
     /// How many bytes a flush may write that can also wait. None while the last free space is still vanishing.
-    pub(crate) fn flush_room(&self) -> u64 {
+    pub(crate) fn flush_budget(&self) -> u64 {
         if self.is_disk_filling() {
             return 0;
         }
@@ -133,27 +133,27 @@ impl WriteSpace {
     }
 
     /// Records the free space of the disk, and whether it is too little.
-    pub(crate) fn saw_disk(&self, free: u64, room: u64, short: bool) {
-        self.disk_room.store(room, Ordering::Relaxed);
+    pub(crate) fn record_disk_space(&self, free: u64, room: u64, short: bool) {
+        self.maintenance_budget.store(room, Ordering::Relaxed);
         let lost = self.disk_free.swap(free, Ordering::Relaxed).saturating_sub(free);
         self.disk_filling.store(lost >= FILLING_BYTES_MIN, Ordering::Relaxed);
-        self.disk_short.store(short, Ordering::Relaxed);
+        self.disk_low.store(short, Ordering::Relaxed);
     }
 
     /// Whether writes that need space must be rejected.
     pub(crate) fn is_full(&self) -> bool {
-        self.over_quota.load(Ordering::Relaxed) || self.is_disk_short()
+        self.over_quota.load(Ordering::Relaxed) || self.is_disk_low()
     }
 
     /// Whether a rejected write raises the alarm. A disk that is or was almost full does not: it concerns one member.
     pub(crate) fn needs_alarm(&self) -> bool {
-        self.over_quota.load(Ordering::Relaxed) && !self.is_disk_short()
+        self.over_quota.load(Ordering::Relaxed) && !self.is_disk_low()
     }
 
     /// Records [`Store::logical_put_bytes`].
-    pub(crate) fn wrote(&self, bytes: u64) {
+    pub(crate) fn record_written(&self, bytes: u64) {
         self.written.store(bytes, Ordering::Relaxed);
-        if bytes >= self.brim.load(Ordering::Relaxed) {
+        if bytes >= self.written_max.load(Ordering::Relaxed) {
             self.over_quota.store(true, Ordering::Relaxed);
         }
     }
@@ -167,13 +167,13 @@ impl WriteSpace {
             Write::Create { .. } => true,
             Write::Delete { .. } | Write::CompareAndDelete { .. } | Write::Expire { .. } => false,
         };
-        grows && (self.v2_full.load(Ordering::Relaxed) || self.is_disk_short())
+        grows && (self.v2_full.load(Ordering::Relaxed) || self.is_disk_low())
     }
 
     /// Measures the size of the v2 keyspace.
     pub(crate) fn measure_v2(&self, replicated: &ReplicatedState) {
         let size = v2_bytes(replicated);
-        let inherited = replicated.inherited_v2_bytes.min(INHERITED_V2_BYTES_MAX);
+        let inherited = replicated.imported_v2_bytes.min(IMPORTED_V2_BYTES_MAX);
         let is_full = self.quota_bytes.is_some_and(|quota| size >= quota.saturating_add(inherited));
         if !self.v2_full.swap(is_full, Ordering::Relaxed) && is_full {
             tracing::error!(
@@ -185,13 +185,13 @@ impl WriteSpace {
     }
 
     /// Measures the size of the v3 keyspace.
-    pub(crate) fn measure(&self, store: &Store) -> u64 {
+    pub(crate) fn measure_v3(&self, store: &Store) -> u64 {
         // Read before the size, so that concurrent writes are counted twice rather than not at all.
         let written = store.logical_put_bytes();
         let size = store.counted_bytes();
         let brim =
             self.quota_bytes.map_or(u64::MAX, |quota| written.saturating_add(quota.saturating_sub(size)));
-        self.brim.store(brim, Ordering::Relaxed);
+        self.written_max.store(brim, Ordering::Relaxed);
         self.over_quota.store(store.logical_put_bytes() >= brim, Ordering::Relaxed);
         size
     }
@@ -208,7 +208,7 @@ pub(crate) fn v2_bytes(replicated: &ReplicatedState) -> u64 {
 }
 
 /// Returns the command that raises an alarm.
-pub(crate) fn raise(alarm: Alarm) -> Command {
+pub(crate) fn raise_alarm_command(alarm: Alarm) -> Command {
     Command::Alarm { raise: true, member: alarm.member, kind: alarm.kind }
 }
 
@@ -224,10 +224,10 @@ mod tests {
     fn disk_that_has_space_again_raises_no_alarm() {
         let store = Store::open(Path::new("/disk"), &Options::in_memory()).expect("opens");
         let write_space = WriteSpace::new(Some(1 << 20));
-        write_space.saw_disk(0, 0, true);
-        write_space.measure(&store);
+        write_space.record_disk_space(0, 0, true);
+        write_space.measure_v3(&store);
         assert!(write_space.is_full() && !write_space.needs_alarm());
-        write_space.saw_disk(1 << 30, 1 << 30, false);
+        write_space.record_disk_space(1 << 30, 1 << 30, false);
         assert!(!write_space.is_full() && !write_space.needs_alarm());
     }
 
@@ -235,25 +235,25 @@ mod tests {
     fn space_is_reclaimed_only_after_it_has_stopped_falling() {
         let write_space = WriteSpace::new(None);
         let may_reclaim = |free_mib: u64| {
-            write_space.saw_disk(free_mib << 20, 0, free_mib < 64);
+            write_space.record_disk_space(free_mib << 20, 0, free_mib < 64);
             write_space.may_reclaim()
         };
         assert_eq!([200, 200, 60, 13, 13, 40].map(may_reclaim), [false, false, false, false, true, true]);
-        assert!(write_space.flush_room() > 0);
-        assert!(!may_reclaim(30) && write_space.flush_room() == 0);
+        assert!(write_space.flush_budget() > 0);
+        assert!(!may_reclaim(30) && write_space.flush_budget() == 0);
     }
 
     #[test]
-    fn what_is_written_between_two_looks_counts() {
+    fn writes_between_measurements_count_towards_quota() {
         let store = Store::open(Path::new("/room"), &Options::in_memory()).expect("opens");
         let write_space = WriteSpace::new(Some(1 << 20));
         let write = |row: u8| {
             let mut batch = store.batch();
             batch.put(Family::Keys, &[row], &vec![row; 100 << 10]);
             store.write(batch).expect("written");
-            write_space.wrote(store.logical_put_bytes());
+            write_space.record_written(store.logical_put_bytes());
         };
-        let size = write_space.measure(&store);
+        let size = write_space.measure_v3(&store);
         assert!(size < 100 << 10 && !write_space.is_full(), "{size}");
         let mut rows = 0;
         while !write_space.is_full() {
@@ -261,10 +261,10 @@ mod tests {
             rows += 1;
         }
         assert!((9..=11).contains(&rows), "{rows} rows of 100 KiB in 1 MiB");
-        assert!(write_space.measure(&store) >= 1 << 20 || !write_space.is_full());
+        assert!(write_space.measure_v3(&store) >= 1 << 20 || !write_space.is_full());
         let unlimited = WriteSpace::new(None);
-        unlimited.measure(&store);
-        unlimited.wrote(u64::MAX - 1);
+        unlimited.measure_v3(&store);
+        unlimited.record_written(u64::MAX - 1);
         assert!(!unlimited.is_full());
     }
 }

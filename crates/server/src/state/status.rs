@@ -8,14 +8,14 @@ use consensus::{RaftState, Role};
 use tokio::sync::watch;
 use types::{Index, MemberId, Revision, Term};
 
-use crate::metrics::v2_stats::Counts;
+use crate::metrics::v2_stats::V2StatsCounters;
 
 /// The log is kept for the archive up to this many bytes. Then the archive gets a gap, and the member continues.
 const UNARCHIVED_BYTES_MAX: u64 = 1 << 30;
 
 /// Why a member no longer takes part in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum StopReason {
     /// It has failed, for this reason.
     Failed(String),
     /// It was removed from the cluster.
@@ -23,31 +23,31 @@ pub enum End {
 }
 
 /// etcd's message for a removed member.
-pub(crate) const REMOVED: &str = "the member has been permanently removed from the cluster";
+pub(crate) const REMOVED_MESSAGE: &str = "the member has been permanently removed from the cluster";
 
-impl std::fmt::Display for End {
+impl std::fmt::Display for StopReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Failed(reason) => reason,
-            Self::Removed => REMOVED,
+            Self::Removed => REMOVED_MESSAGE,
         })
     }
 }
 
 /// Values that any thread can read. Each is a copy, written by the component that owns the original.
-pub(crate) struct Shared {
+pub(crate) struct SharedStatus {
     applied: Arc<AtomicU64>,
     term: AtomicU64,
     leader: AtomicU64,
     commit: AtomicU64,
-    leads: AtomicBool,
-    confirmed: AtomicBool,
+    is_leader: AtomicBool,
+    is_confirmed_leader: AtomicBool,
     corrupt: AtomicBool,
-    compared: AtomicBool,
-    departed: AtomicBool,
+    initial_check_done: AtomicBool,
+    removed: AtomicBool,
     leader_changes: AtomicU64,
-    born: Instant,
-    // When the current leader was first known, in ms since `born`.
+    started: Instant,
+    // When the current leader was first known, in ms since `started`.
     elected_ms: AtomicU64,
     applied_bytes: AtomicU64,
     released: AtomicU64,
@@ -55,28 +55,28 @@ pub(crate) struct Shared {
     archived: AtomicU64,
     /// Bytes of log applied since the start that are certainly in the archive.
     archived_bytes: AtomicU64,
-    end: watch::Sender<Option<End>>,
+    end: watch::Sender<Option<StopReason>>,
     stopping: watch::Sender<bool>,
     // The same as `leader`, for tasks that wait for a change.
-    led: watch::Sender<MemberId>,
+    leader_watch: watch::Sender<MemberId>,
     swept: watch::Sender<Revision>,
-    pub(crate) counts: Counts,
+    pub(crate) v2_stats: V2StatsCounters,
 }
 
-impl Shared {
+impl SharedStatus {
     pub(crate) fn new(applied: Index) -> Self {
         Self {
             applied: Arc::new(AtomicU64::new(applied.0)),
             term: AtomicU64::new(0),
             leader: AtomicU64::new(0),
             commit: AtomicU64::new(applied.0),
-            leads: AtomicBool::new(false),
-            confirmed: AtomicBool::new(false),
+            is_leader: AtomicBool::new(false),
+            is_confirmed_leader: AtomicBool::new(false),
             corrupt: AtomicBool::new(false),
-            compared: AtomicBool::new(false),
-            departed: AtomicBool::new(false),
+            initial_check_done: AtomicBool::new(false),
+            removed: AtomicBool::new(false),
             leader_changes: AtomicU64::new(0),
-            born: Instant::now(),
+            started: Instant::now(),
             elected_ms: AtomicU64::new(0),
             applied_bytes: AtomicU64::new(0),
             released: AtomicU64::new(0),
@@ -84,14 +84,14 @@ impl Shared {
             archived_bytes: AtomicU64::new(0),
             end: watch::Sender::new(None),
             stopping: watch::Sender::new(false),
-            led: watch::Sender::new(MemberId(0)),
+            leader_watch: watch::Sender::new(MemberId(0)),
             swept: watch::Sender::new(Revision::default()),
-            counts: Counts::default(),
+            v2_stats: V2StatsCounters::default(),
         }
     }
 
     /// The applied index, shared with consensus.
-    pub(crate) fn applied_number(&self) -> Arc<AtomicU64> {
+    pub(crate) fn applied_atomic(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.applied)
     }
 
@@ -143,19 +143,19 @@ impl Shared {
     }
 
     /// Returns the previous leader, as far as this member knows.
-    pub(crate) fn set_standing(&self, standing: RaftState) -> MemberId {
+    pub(crate) fn set_raft_state(&self, standing: RaftState) -> MemberId {
         let before = self.leader.swap(standing.leader.0, Ordering::Relaxed);
         if before != standing.leader.0 {
-            self.led.send_replace(standing.leader);
+            self.leader_watch.send_replace(standing.leader);
         }
         if before != standing.leader.0 && standing.leader.0 != 0 {
             self.leader_changes.fetch_add(1, Ordering::Relaxed);
-            self.elected_ms.store(self.born.elapsed().as_millis() as u64, Ordering::Relaxed);
+            self.elected_ms.store(self.started.elapsed().as_millis() as u64, Ordering::Relaxed);
         }
         self.term.store(standing.term.0, Ordering::Relaxed);
         self.commit.store(standing.commit.0, Ordering::Relaxed);
-        self.leads.store(standing.role == Role::Leader, Ordering::Relaxed);
-        self.confirmed.store(standing.confirmed, Ordering::Release);
+        self.is_leader.store(standing.role == Role::Leader, Ordering::Relaxed);
+        self.is_confirmed_leader.store(standing.confirmed, Ordering::Release);
         MemberId(before)
     }
 
@@ -168,8 +168,8 @@ impl Shared {
     }
 
     /// Waits until `leader` is no longer the leader, as far as this member knows.
-    pub(crate) async fn deposed(&self, leader: MemberId) {
-        let mut led = self.led.subscribe();
+    pub(crate) async fn until_leader_changes(&self, leader: MemberId) {
+        let mut led = self.leader_watch.subscribe();
         // The sender lives as long as `self`.
         let _ = led.wait_for(|now| *now != leader).await;
     }
@@ -179,13 +179,13 @@ impl Shared {
         Index(self.commit.load(Ordering::Relaxed)).max(self.applied())
     }
 
-    pub(crate) fn leads(&self) -> bool {
-        self.leads.load(Ordering::Relaxed)
+    pub(crate) fn is_leader(&self) -> bool {
+        self.is_leader.load(Ordering::Relaxed)
     }
 
     /// Whether this member is the leader and has committed in its term, so that it may act for the cluster.
-    pub(crate) fn confirmed(&self) -> bool {
-        self.confirmed.load(Ordering::Acquire)
+    pub(crate) fn is_confirmed_leader(&self) -> bool {
+        self.is_confirmed_leader.load(Ordering::Acquire)
     }
 
     pub(crate) fn leader_changes(&self) -> u64 {
@@ -193,14 +193,14 @@ impl Shared {
     }
 
     /// The time since the start.
-    pub(crate) fn age(&self) -> Duration {
-        self.born.elapsed()
+    pub(crate) fn uptime(&self) -> Duration {
+        self.started.elapsed()
     }
 
     /// How long the current leader has been known to this member.
-    pub(crate) fn leads_since(&self) -> Duration {
+    pub(crate) fn leader_uptime(&self) -> Duration {
         let elected = Duration::from_millis(self.elected_ms.load(Ordering::Relaxed));
-        self.born.elapsed().saturating_sub(elected)
+        self.started.elapsed().saturating_sub(elected)
     }
 
     /// Whether the cluster has found that this member's data differs from the others'.
@@ -213,39 +213,39 @@ impl Shared {
     }
 
     /// Whether this member has applied its own removal. It runs on for a moment, so that the others learn of it.
-    pub(crate) fn has_departed(&self) -> bool {
-        self.departed.load(Ordering::Acquire)
+    pub(crate) fn is_removed(&self) -> bool {
+        self.removed.load(Ordering::Acquire)
     }
 
-    pub(crate) fn set_departed(&self) {
-        self.departed.store(true, Ordering::Release);
+    pub(crate) fn set_removed(&self) {
+        self.removed.store(true, Ordering::Release);
     }
 
     /// Whether this member was compared with the others since it started.
-    pub(crate) fn was_compared(&self) -> bool {
-        self.compared.load(Ordering::Acquire)
+    pub(crate) fn is_initial_check_done(&self) -> bool {
+        self.initial_check_done.load(Ordering::Acquire)
     }
 
-    pub(crate) fn set_compared(&self) {
-        self.compared.store(true, Ordering::Release);
+    pub(crate) fn set_initial_check_done(&self) {
+        self.initial_check_done.store(true, Ordering::Release);
     }
 
     /// Stops the member because of a failure.
     pub(crate) fn fail(&self, reason: String) {
-        self.end(End::Failed(reason));
+        self.end(StopReason::Failed(reason));
     }
 
     /// Stops the member. Only the first reason counts.
-    pub(crate) fn end(&self, reason: End) {
+    pub(crate) fn end(&self, reason: StopReason) {
         self.end.send_if_modified(|end| {
             let first = end.is_none();
             if first {
                 match &reason {
-                    End::Failed(reason) => tracing::error!(
+                    StopReason::Failed(reason) => tracing::error!(
                         reason,
                         "the member has failed and stops; no acknowledged write is lost"
                     ),
-                    End::Removed => tracing::error!(error = REMOVED, "server error"),
+                    StopReason::Removed => tracing::error!(error = REMOVED_MESSAGE, "server error"),
                 }
                 *end = Some(reason);
             }
@@ -277,16 +277,16 @@ impl Shared {
 
     /// Whether the member has failed, so that its files may be inconsistent.
     pub(crate) fn has_failed(&self) -> bool {
-        matches!(*self.end.borrow(), Some(End::Failed(_)))
+        matches!(*self.end.borrow(), Some(StopReason::Failed(_)))
     }
 
     /// Waits until the member fails or is removed, and returns the reason.
-    pub(crate) async fn ended(&self) -> End {
+    pub(crate) async fn ended(&self) -> StopReason {
         let mut end = self.end.subscribe();
         match end.wait_for(Option::is_some).await {
-            Ok(reason) => reason.clone().unwrap_or(End::Removed),
+            Ok(reason) => reason.clone().unwrap_or(StopReason::Removed),
             // The sender lives as long as `self`.
-            Err(_) => End::Removed,
+            Err(_) => StopReason::Removed,
         }
     }
 

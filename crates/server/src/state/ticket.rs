@@ -17,20 +17,20 @@ pub(crate) struct WriteTicket {
 
 impl WriteTicket {
     /// For a client that waits.
-    pub(crate) fn waited_for(
+    pub(crate) fn for_client(
         reply: oneshot::Sender<Result<Outcome, ProposeError>>,
         pending: PendingWrite,
     ) -> Self {
-        Self { reply: Some(reply), pending: Some(pending), timings: RequestTimings::begin() }
+        Self { reply: Some(reply), pending: Some(pending), timings: RequestTimings::sample() }
     }
 
     /// For a command of the member's own whose outcome does not matter.
-    pub(crate) fn silent() -> Self {
+    pub(crate) fn without_reply() -> Self {
         Self { reply: None, pending: None, timings: None }
     }
 
     /// For a command of the member's own whose outcome matters.
-    pub(crate) fn watched(reply: oneshot::Sender<Result<Outcome, ProposeError>>) -> Self {
+    pub(crate) fn with_reply(reply: oneshot::Sender<Result<Outcome, ProposeError>>) -> Self {
         Self { reply: Some(reply), pending: None, timings: None }
     }
 
@@ -56,15 +56,15 @@ impl WriteTicket {
 
     /// Sends the outcome, if the client is still waiting.
     pub(crate) fn answer(self, outcome: Outcome) {
-        self.end(Ok(outcome));
+        self.complete(Ok(outcome));
     }
 
     /// Reports that the write was certainly not executed.
     pub(crate) fn refuse(self, why: ProposeError) {
-        self.end(Err(why));
+        self.complete(Err(why));
     }
 
-    fn end(self, result: Result<Outcome, ProposeError>) {
+    fn complete(self, result: Result<Outcome, ProposeError>) {
         // This comes first: a client that has its answer must not wait for the same write.
         drop(self.pending);
         if let Some(reply) = self.reply {
@@ -75,10 +75,10 @@ impl WriteTicket {
 }
 
 /// The leader that was confirmed after a read had arrived, and its term.
-pub(crate) type Led = (Term, MemberId);
+pub(crate) type ConfirmedLeader = (Term, MemberId);
 
 /// The ticket of a read, which waits until it is released.
-pub(crate) struct ReadTicket(pub(crate) oneshot::Sender<Led>);
+pub(crate) struct ReadTicket(pub(crate) oneshot::Sender<ConfirmedLeader>);
 
 impl ReadTicket {
     /// Whether somebody still waits for the release.
@@ -87,7 +87,7 @@ impl ReadTicket {
     }
 
     /// Lets the read continue.
-    pub(crate) fn release(self, leader: Led) {
+    pub(crate) fn release(self, leader: ConfirmedLeader) {
         // The client may be gone.
         let _ = self.0.send(leader);
     }

@@ -10,19 +10,19 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-use apply::{Machine, Position};
+use apply::{Position, StateMachine};
 use folder::Generations;
 use parking_lot::Mutex;
 use snap::SnapshotId;
-use stdx::chain;
+use stdx::error_chain;
 use store::{Options, Store};
 
 use crate::storage::load;
 
 /// A database that can become the live one.
-pub(crate) struct Prepared {
+pub(crate) struct PreparedDatabase {
     id: SnapshotId,
-    machine: Machine,
+    machine: StateMachine,
     path: PathBuf,
 }
 
@@ -35,7 +35,7 @@ pub(crate) struct Databases {
     retired: Mutex<Vec<(Weak<Store>, PathBuf)>>,
 }
 
-impl Prepared {
+impl PreparedDatabase {
     /// The snapshot that it was created from.
     pub(crate) fn id(&self) -> SnapshotId {
         self.id
@@ -48,7 +48,7 @@ impl Databases {
     }
 
     /// The directory for snapshots.
-    pub(crate) fn snap(&self) -> PathBuf {
+    pub(crate) fn snap_dir(&self) -> PathBuf {
         self.generations.snap()
     }
 
@@ -58,23 +58,27 @@ impl Databases {
     }
 
     /// Opens a received snapshot next to the live database. Takes as long as a start.
-    pub(crate) fn prepare(&self, received: &Path, id: SnapshotId) -> Result<Prepared, String> {
-        let path = self.generations.adopt(received, id.index).map_err(|error| chain(&error))?;
-        let store = Store::open(&path, &self.options).map_err(|error| chain(&error))?;
-        let machine = load::machine(Arc::new(store), None).map_err(|error| chain(&error))?;
+    pub(crate) fn prepare(&self, received: &Path, id: SnapshotId) -> Result<PreparedDatabase, String> {
+        let path = self.generations.adopt(received, id.index).map_err(|error| error_chain(&error))?;
+        let store = Store::open(&path, &self.options).map_err(|error| error_chain(&error))?;
+        let machine = load::open_state_machine(Arc::new(store), None).map_err(|error| error_chain(&error))?;
         let position = Position { index: id.index, term: id.term };
         if machine.position() != position {
             return Err(format!("it contains the state after index {}", machine.position().index));
         }
-        Ok(Prepared { id, machine, path })
+        Ok(PreparedDatabase { id, machine, path })
     }
 
     /// Durably makes a database the live one. The old one is deleted when it has no readers any more.
-    pub(crate) fn activate(&self, prepared: Prepared, old: &Arc<Store>) -> Result<Machine, String> {
-        let Prepared { id, machine, path } = prepared;
+    pub(crate) fn activate(
+        &self,
+        prepared: PreparedDatabase,
+        old: &Arc<Store>,
+    ) -> Result<StateMachine, String> {
+        let PreparedDatabase { id, machine, path } = prepared;
         let position = Position { index: id.index, term: id.term };
         fail::fail_point!("before-snapshot-install");
-        self.generations.activate(position).map_err(|error| chain(&error))?;
+        self.generations.activate(position).map_err(|error| error_chain(&error))?;
         fail::fail_point!("after-snapshot-install");
         let folder = std::mem::replace(&mut *self.live.lock(), path);
         self.retire(old, folder);
@@ -82,12 +86,12 @@ impl Databases {
     }
 
     /// Discards a prepared database.
-    pub(crate) fn discard(&self, prepared: Prepared) {
+    pub(crate) fn discard(&self, prepared: PreparedDatabase) {
         self.retire(prepared.machine.store(), prepared.path);
     }
 
     /// Whether there is already a database with the state after this entry: live, prepared, or not deleted yet.
-    pub(crate) fn is_taken(&self, id: SnapshotId) -> bool {
+    pub(crate) fn exists(&self, id: SnapshotId) -> bool {
         self.generations.path_of(id.index).exists()
     }
 
@@ -96,7 +100,7 @@ impl Databases {
     }
 
     /// Deletes databases that have no readers any more.
-    pub(crate) fn clean(&self) {
+    pub(crate) fn remove_retired(&self) {
         self.retired.lock().retain(|(store, path)| {
             if store.strong_count() > 0 {
                 return true;

@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
-use mvcc::{Inventory, Mvcc, OpenError};
-use stdx::chain;
+use mvcc::{KeyInventory, Mvcc, OpenError};
+use stdx::error_chain;
 use store::Store;
 use types::Revision;
 
@@ -22,16 +22,16 @@ use crate::state::replicated::ReplicatedState;
 use crate::state::space::WriteSpace;
 use crate::storage::databases::Databases;
 
-const NAME: &str = "inventory";
+const FILE_NAME: &str = "inventory";
 /// The name of an incomplete file.
-const UNFINISHED: &str = "inventory.tmp";
+const TEMP_FILE_NAME: &str = "inventory.tmp";
 const MAGIC: [u8; 8] = *b"KVORUMIN";
 const FORMAT: u32 = 1;
 const HEADER_BYTES: usize = 48;
 /// Keys that are listed at once, while writers wait.
 const KEYS_PER_BATCH: usize = 1024;
 /// The minimum size of a piece. Each one is synced, so that the disk never has much to write at once.
-const PIECE_BYTES_MIN: usize = 256 << 10;
+const CHUNK_BYTES_MIN: usize = 256 << 10;
 /// After this many changes, the file is written again, because a start has to look up each change.
 const CHANGES_MAX: u64 = 50_000;
 /// After writing, the pause is this many times as long.
@@ -42,7 +42,7 @@ const PAUSE_FACTOR: u32 = 20;
 struct Header {
     after: Revision,
     until: Revision,
-    pieces: u64,
+    chunks: u64,
 }
 
 impl Header {
@@ -50,7 +50,7 @@ impl Header {
         let mut header = [0; HEADER_BYTES];
         header[..8].copy_from_slice(&MAGIC);
         header[8..12].copy_from_slice(&FORMAT.to_le_bytes());
-        for (at, number) in [(16, self.after.0), (24, self.until.0), (32, self.pieces)] {
+        for (at, number) in [(16, self.after.0), (24, self.until.0), (32, self.chunks)] {
             header[at..at + 8].copy_from_slice(&number.to_le_bytes());
         }
         let checksum = crc32c::crc32c(&header[..40]);
@@ -60,30 +60,30 @@ impl Header {
 
     fn decode(header: &[u8; HEADER_BYTES]) -> Option<Self> {
         let number = |at: usize| Some(u64::from_le_bytes(header.get(at..at + 8)?.try_into().ok()?));
-        let found = Self { after: Revision(number(16)?), until: Revision(number(24)?), pieces: number(32)? };
+        let found = Self { after: Revision(number(16)?), until: Revision(number(24)?), chunks: number(32)? };
         (found.encode() == *header).then_some(found)
     }
 
     fn read(file: &mut File) -> io::Result<Self> {
         let mut header = [0; HEADER_BYTES];
         file.read_exact(&mut header)?;
-        Self::decode(&header).ok_or_else(damaged)
+        Self::decode(&header).ok_or_else(damaged_error)
     }
 }
 
-fn damaged() -> io::Error {
+fn damaged_error() -> io::Error {
     io::Error::new(ErrorKind::InvalidData, "the file is damaged")
 }
 
 /// Loads the inventory next to the database in `folder`, if it is usable. Otherwise it is deleted, so that it cannot
 /// outlive a database that is replaced by an older one.
-pub(crate) fn read(folder: &Path, store: &Store) -> Result<Option<Inventory>, OpenError> {
-    let path = folder.join(NAME);
+pub(crate) fn read(folder: &Path, store: &Store) -> Result<Option<KeyInventory>, OpenError> {
+    let path = folder.join(FILE_NAME);
     let opened = File::open(&path).and_then(|mut file| Ok((Header::read(&mut file)?, file)));
     let found = match opened {
-        Ok((header, file)) => match Inventory::begin(store, header.after, header.until)? {
+        Ok((header, file)) => match KeyInventory::begin(store, header.after, header.until)? {
             Some(mut inventory) => {
-                read_pieces(&file, header.pieces, &mut inventory).map(|()| Some(inventory))
+                read_chunks(&file, header.chunks, &mut inventory).map(|()| Some(inventory))
             }
             None => Ok(None),
         },
@@ -105,145 +105,145 @@ pub(crate) fn read(folder: &Path, store: &Store) -> Result<Option<Inventory>, Op
     Ok(None)
 }
 
-fn read_pieces(file: &File, pieces: u64, inventory: &mut Inventory) -> io::Result<()> {
+fn read_chunks(file: &File, pieces: u64, inventory: &mut KeyInventory) -> io::Result<()> {
     let mut piece = Vec::new();
     for _ in 0..pieces {
-        let [length, checksum] = [read_number(file)?, read_number(file)?];
+        let [length, checksum] = [read_u32(file)?, read_u32(file)?];
         piece.clear();
         file.take(u64::from(length)).read_to_end(&mut piece)?;
         if piece.len() as u64 != u64::from(length)
             || crc32c::crc32c(&piece) != checksum
-            || !inventory.take(&piece)
+            || !inventory.add_keys(&piece)
         {
-            return Err(damaged());
+            return Err(damaged_error());
         }
     }
     Ok(())
 }
 
-fn read_number(mut file: &File) -> io::Result<u32> {
+fn read_u32(mut file: &File) -> io::Result<u32> {
     let mut number = [0; 4];
     file.read_exact(&mut number)?;
     Ok(u32::from_le_bytes(number))
 }
 
 /// A file that is being written.
-struct Listing {
+struct PartialFile {
     file: File,
     folder: PathBuf,
     after: Revision,
-    pieces: u64,
+    chunks: u64,
     // The key to continue from; `None` after the last one.
     next: Option<Vec<u8>>,
-    piece: Vec<u8>,
+    chunk: Vec<u8>,
 }
 
-impl Listing {
-    fn begin(folder: PathBuf, mvcc: &Mvcc) -> io::Result<Self> {
+impl PartialFile {
+    fn create(folder: PathBuf, mvcc: &Mvcc) -> io::Result<Self> {
         let after = mvcc.revision();
-        let mut file = File::create(folder.join(UNFINISHED))?;
+        let mut file = File::create(folder.join(TEMP_FILE_NAME))?;
         file.write_all(&[0; HEADER_BYTES])?;
-        Ok(Self { file, folder, after, pieces: 0, next: Some(Vec::new()), piece: Vec::new() })
+        Ok(Self { file, folder, after, chunks: 0, next: Some(Vec::new()), chunk: Vec::new() })
     }
 
     /// Writes one piece. Returns whether there are more.
-    fn step(&mut self, mvcc: &Mvcc) -> io::Result<bool> {
-        self.piece.clear();
+    fn write_chunk(&mut self, mvcc: &Mvcc) -> io::Result<bool> {
+        self.chunk.clear();
         while let Some(from) = self.next.take() {
-            self.next = mvcc.list_keys(&from, KEYS_PER_BATCH, &mut self.piece);
-            if self.piece.len() >= PIECE_BYTES_MIN {
+            self.next = mvcc.list_keys(&from, KEYS_PER_BATCH, &mut self.chunk);
+            if self.chunk.len() >= CHUNK_BYTES_MIN {
                 break;
             }
         }
-        let length = u32::try_from(self.piece.len()).map_err(|_| damaged())?;
-        for number in [length, crc32c::crc32c(&self.piece)] {
+        let length = u32::try_from(self.chunk.len()).map_err(|_| damaged_error())?;
+        for number in [length, crc32c::crc32c(&self.chunk)] {
             self.file.write_all(&number.to_le_bytes())?;
         }
-        self.file.write_all(&self.piece)?;
-        self.pieces += 1;
+        self.file.write_all(&self.chunk)?;
+        self.chunks += 1;
         Ok(self.next.is_some())
     }
 
     /// Gives the file its final name, after the database has been flushed.
     fn finish(self, replicated: &ReplicatedState) -> io::Result<()> {
-        let header = Header { after: self.after, until: replicated.mvcc.revision(), pieces: self.pieces };
+        let header = Header { after: self.after, until: replicated.mvcc.revision(), chunks: self.chunks };
         // A failed flush makes the database unusable, and the next write reports that.
         replicated.store.flush().map_err(io::Error::other)?;
         self.file.write_all_at(&header.encode(), 0)?;
         self.file.sync_all()?;
-        fs::rename(self.folder.join(UNFINISHED), self.folder.join(NAME))?;
+        fs::rename(self.folder.join(TEMP_FILE_NAME), self.folder.join(FILE_NAME))?;
         File::open(&self.folder)?.sync_all()
     }
 }
 
 /// The revision up to which the inventory in a directory is complete.
-fn known_in(folder: &Path) -> Option<Revision> {
-    let header = File::open(folder.join(NAME)).and_then(|mut file| Header::read(&mut file));
+fn cached_revision(folder: &Path) -> Option<Revision> {
+    let header = File::open(folder.join(FILE_NAME)).and_then(|mut file| Header::read(&mut file));
     header.ok().map(|header| header.after)
 }
 
 /// Writes the whole file, unless nothing has changed since the last time. For a member that stops.
-pub(crate) fn write_at_once(folder: PathBuf, replicated: &ReplicatedState) {
-    if known_in(&folder) == Some(replicated.mvcc.revision()) {
+pub(crate) fn write_all(folder: PathBuf, replicated: &ReplicatedState) {
+    if cached_revision(&folder) == Some(replicated.mvcc.revision()) {
         return;
     }
     let write = || {
-        let mut listing = Listing::begin(folder, &replicated.mvcc)?;
-        while listing.step(&replicated.mvcc)? {}
+        let mut listing = PartialFile::create(folder, &replicated.mvcc)?;
+        while listing.write_chunk(&replicated.mvcc)? {}
         listing.finish(replicated)
     };
-    write().unwrap_or_else(|error| complain(&error));
+    write().unwrap_or_else(|error| warn_not_written(&error));
 }
 
-fn complain(error: &io::Error) {
+fn warn_not_written(error: &io::Error) {
     tracing::warn!(
-        error = chain(error),
+        error = error_chain(error),
         "the inventory of keys was not written; the next start may take longer"
     );
 }
 
 /// Keeps the inventory up to date.
-pub(crate) struct InventoryWriter {
+pub(crate) struct KeyIndexCacheWriter {
     databases: Option<Arc<Databases>>,
     // Smaller databases are read quickly enough without one.
     database_bytes_min: u64,
     // The database that the existing inventory belongs to, and the revision up to which it is complete.
     known: Option<(Weak<Store>, Revision)>,
-    listing: Option<(Weak<Store>, Listing)>,
+    partial: Option<(Weak<Store>, PartialFile)>,
     began: Instant,
-    rests_until: Instant,
+    not_before: Instant,
 }
 
-impl InventoryWriter {
+impl KeyIndexCacheWriter {
     /// Without a directory for the database, there is nothing to do.
     pub(crate) fn new(
         databases: Option<Arc<Databases>>,
         database_bytes_min: u64,
         store: &Arc<Store>,
     ) -> Self {
-        let found = databases.as_deref().and_then(|databases| known_in(&databases.live()));
+        let found = databases.as_deref().and_then(|databases| cached_revision(&databases.live()));
         let known = found.map(|after| (Arc::downgrade(store), after));
         let now = Instant::now();
-        Self { databases, database_bytes_min, known, listing: None, began: now, rests_until: now }
+        Self { databases, database_bytes_min, known, partial: None, began: now, not_before: now }
     }
 
     /// Writes a piece if one is due. Returns whether there are more.
-    pub(crate) fn round(&mut self, replicated: &ReplicatedState, write_space: &WriteSpace) -> bool {
+    pub(crate) fn write_if_due(&mut self, replicated: &ReplicatedState, write_space: &WriteSpace) -> bool {
         // Installing a snapshot replaces the database.
         let is_other = |store: &Weak<Store>| !std::ptr::eq(store.as_ptr(), Arc::as_ptr(&replicated.store));
-        self.listing.take_if(|(store, _)| is_other(store));
+        self.partial.take_if(|(store, _)| is_other(store));
         self.known.take_if(|(store, _)| is_other(store));
-        if self.listing.is_none() && !self.is_due(replicated, write_space) {
+        if self.partial.is_none() && !self.is_due(replicated, write_space) {
             return false;
         }
-        let outcome = self.work(replicated);
+        let outcome = self.write_next_chunk(replicated);
         if matches!(outcome, Ok(true)) {
             return true;
         }
-        self.listing = None;
-        self.rests_until = Instant::now() + self.began.elapsed() * PAUSE_FACTOR;
+        self.partial = None;
+        self.not_before = Instant::now() + self.began.elapsed() * PAUSE_FACTOR;
         outcome.unwrap_or_else(|error| {
-            complain(&error);
+            warn_not_written(&error);
             false
         })
     }
@@ -255,23 +255,23 @@ impl InventoryWriter {
             || replicated.mvcc.compacted() > known;
         is_old
             && self.databases.is_some()
-            && Instant::now() >= self.rests_until
+            && Instant::now() >= self.not_before
             && replicated.store.size_bytes() >= self.database_bytes_min
-            && !write_space.is_disk_short()
+            && !write_space.is_disk_low()
     }
 
-    fn work(&mut self, replicated: &ReplicatedState) -> io::Result<bool> {
-        let (store, mut listing) = match (self.listing.take(), &self.databases) {
+    fn write_next_chunk(&mut self, replicated: &ReplicatedState) -> io::Result<bool> {
+        let (store, mut listing) = match (self.partial.take(), &self.databases) {
             (Some(listing), _) => listing,
             (None, None) => return Ok(false),
             (None, Some(databases)) => {
                 self.began = Instant::now();
-                (Arc::downgrade(&replicated.store), Listing::begin(databases.live(), &replicated.mvcc)?)
+                (Arc::downgrade(&replicated.store), PartialFile::create(databases.live(), &replicated.mvcc)?)
             }
         };
-        if listing.step(&replicated.mvcc)? {
+        if listing.write_chunk(&replicated.mvcc)? {
             listing.file.sync_data()?;
-            self.listing = Some((store, listing));
+            self.partial = Some((store, listing));
             return Ok(true);
         }
         let after = listing.after;

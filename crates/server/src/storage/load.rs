@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 
-use apply::{IndexPart, Machine, OpenError};
+use apply::{IndexPart, OpenError, StateMachine};
 use store::Store;
 
 use crate::storage::key_index_cache;
@@ -14,11 +14,14 @@ use crate::storage::key_index_cache;
 const READERS_MAX: usize = 4;
 
 /// Opens the state machine of a database. If the database has a directory, there may be an inventory in it.
-pub(crate) fn machine(store: Arc<Store>, folder: Option<&Path>) -> Result<Machine, OpenError> {
+pub(crate) fn open_state_machine(
+    store: Arc<Store>,
+    folder: Option<&Path>,
+) -> Result<StateMachine, OpenError> {
     let inventory =
         folder.map(|folder| key_index_cache::read(folder, &store)).transpose().map_err(OpenError::Mvcc)?;
     let parts_max = thread::available_parallelism().map_or(1, usize::from).min(READERS_MAX);
-    Machine::open_by(store, inventory.flatten(), parts_max, |parts| {
+    StateMachine::open_with(store, inventory.flatten(), parts_max, |parts| {
         thread::scope(|scope| {
             let mut parts = parts.into_iter();
             let first = parts.next();

@@ -4,23 +4,23 @@ use std::time::{Duration, Instant};
 
 use consensus::Mailbox;
 use folder::ControlFile;
-use stdx::chain;
+use stdx::error_chain;
 
-use crate::metrics::maintenance::WorkMetrics;
+use crate::metrics::maintenance::MaintenanceMetrics;
 use crate::node::Node;
 
 /// If the end of the log is damaged after a crash, the writes of about this much time can be lost without notice.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs until `stop` is closed. Nothing is ever sent to it.
-pub(crate) fn run(core: &Node, work: &WorkMetrics, mut control: ControlFile, stop: &Mailbox<()>) {
+pub(crate) fn run(core: &Node, work: &MaintenanceMetrics, mut control: ControlFile, stop: &Mailbox<()>) {
     let mut is_running = true;
     let mut recorded = work.syncs.log_end();
     while is_running {
         is_running = stop.take(&mut Vec::new(), Some(Instant::now() + UPDATE_INTERVAL));
         let (end, began) = (work.syncs.log_end(), Instant::now());
         if let Err(error) = control.advance(end) {
-            return core.shared.fail(chain(&error));
+            return core.shared.fail(error_chain(&error));
         }
         if std::mem::replace(&mut recorded, end) != end {
             work.backend_commit.record(began.elapsed());

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use command::Command;
-use consensus::Kind;
+use consensus::ProposalKind;
 use tokio::sync::oneshot;
 use types::{Alarm, AlarmKind, Index, MemberId, Revision};
 
@@ -21,7 +21,7 @@ pub(crate) const HASH_LEVEL: u32 = 2;
 /// How often a peer is asked if it has not applied the index yet.
 const TRIES_MAX: usize = 10;
 /// The pause before it is asked again.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The maximum length of an answer, which is a number.
 const ANSWER_BYTES_MAX: usize = 64;
 /// The time limit for asking one peer.
@@ -29,75 +29,77 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of a comparison.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum HashVerdict {
     /// There is no known difference.
     Agreed,
     /// These members differ from the majority.
-    Wrong(Vec<MemberId>),
+    Diverged(Vec<MemberId>),
     /// All members have answered, and there is no majority.
     Split,
 }
 
 /// Compares the answers of some of `count` members.
-pub(crate) fn judge(answers: &[(MemberId, u64)], count: usize) -> Verdict {
+pub(crate) fn majority_verdict(answers: &[(MemberId, u64)], count: usize) -> HashVerdict {
     let mut tally: BTreeMap<u64, usize> = BTreeMap::new();
     for (_, fingerprint) in answers {
         *tally.entry(*fingerprint).or_default() += 1;
     }
     if tally.len() <= 1 {
-        return Verdict::Agreed;
+        return HashVerdict::Agreed;
     }
     match tally.into_iter().find(|(_, votes)| *votes > count / 2) {
         Some((right, _)) => {
             let is_wrong = |answer: &&(MemberId, u64)| answer.1 != right;
-            Verdict::Wrong(answers.iter().filter(is_wrong).map(|(member, _)| *member).collect())
+            HashVerdict::Diverged(answers.iter().filter(is_wrong).map(|(member, _)| *member).collect())
         }
-        None if answers.len() == count => Verdict::Split,
-        None => Verdict::Agreed,
+        None if answers.len() == count => HashVerdict::Split,
+        None => HashVerdict::Agreed,
     }
 }
 
 /// The initial check: returns when this member's content was compared, and a resulting alarm is in force.
-pub(crate) async fn check_self(core: &Node, me: MemberId) {
+pub(crate) async fn initial_check(core: &Node, me: MemberId) {
     let (before, hashes) = (core.shared.applied(), &core.content_hashes);
     let mut proposed: Option<Instant> = None;
     // On an almost full disk, no hash is finished.
-    while core.state.load().level() >= HASH_LEVEL && !core.write_space.is_disk_short() {
-        if let Some(index) = hashes.newest().filter(|index| *index > before) {
+    while core.state.load().level() >= HASH_LEVEL && !core.write_space.is_disk_low() {
+        if let Some(index) = hashes.newest_index().filter(|index| *index > before) {
             compare_content(core, me, index).await;
             break;
         }
         if proposed.is_none_or(|at| at.elapsed() > PEER_TIMEOUT) && hashes.is_due(Duration::ZERO, Revision(0))
         {
-            core.propose_step(command::encode_hash_check());
+            core.propose_encoded(command::encode_hash_check());
             proposed = Some(Instant::now());
         }
-        tokio::time::sleep(PAUSE / 10).await;
+        tokio::time::sleep(RETRY_PAUSE / 10).await;
     }
-    compare(core, me, Some(me)).await;
+    compare_fingerprints(core, me, Some(me)).await;
 }
 
 /// Compares the fingerprints at this member's newest index, and raises alarms for those that differ. With `only`, an
 /// alarm is raised for that member alone.
-pub(crate) async fn compare(core: &Node, me: MemberId, only: Option<MemberId>) {
+pub(crate) async fn compare_fingerprints(core: &Node, me: MemberId, only: Option<MemberId>) {
     let Some((index, own)) = core.state.load().fingerprints.newest() else { return };
-    let verdict = ask_all(core, (me, own.0), &format!("/kvorum/fingerprint?index={}", index.0)).await;
-    accuse(core, index, verdict, only).await;
+    let verdict =
+        compare_with_peers(core, (me, own.0), &format!("/kvorum/fingerprint?index={}", index.0)).await;
+    raise_corrupt_alarms(core, index, verdict, only).await;
 }
 
 /// Compares the content hashes after entry `index`, and raises alarms for the members that differ.
 pub(crate) async fn compare_content(core: &Node, me: MemberId, index: Index) {
-    let Some(own) = core.content_hashes.at(index) else { return };
-    let verdict = ask_all(core, (me, own.into()), &format!("/kvorum/hash?index={}", index.0)).await;
-    accuse(core, index, verdict, None).await;
+    let Some(own) = core.content_hashes.hash_at(index) else { return };
+    let verdict =
+        compare_with_peers(core, (me, own.into()), &format!("/kvorum/hash?index={}", index.0)).await;
+    raise_corrupt_alarms(core, index, verdict, None).await;
 }
 
-async fn accuse(core: &Node, index: Index, verdict: Verdict, only: Option<MemberId>) {
+async fn raise_corrupt_alarms(core: &Node, index: Index, verdict: HashVerdict, only: Option<MemberId>) {
     let accused = match verdict {
-        Verdict::Agreed => return,
-        Verdict::Wrong(members) => members,
+        HashVerdict::Agreed => return,
+        HashVerdict::Diverged(members) => members,
         // No member has this id: the alarm informs operators, and takes no member out of service.
-        Verdict::Split => vec![MemberId(0)],
+        HashVerdict::Split => vec![MemberId(0)],
     };
     for member in accused.into_iter().filter(|member| only.is_none_or(|only| only == *member)) {
         let alarm = Alarm { member, kind: AlarmKind::Corrupt };
@@ -110,33 +112,33 @@ async fn accuse(core: &Node, index: Index, verdict: Verdict, only: Option<Member
         );
         let command = Command::Alarm { raise: true, member, kind: AlarmKind::Corrupt };
         let (reply, outcome) = oneshot::channel();
-        core.propose_background(&command, Kind::Normal, WriteTicket::watched(reply));
+        core.propose_background(&command, ProposalKind::Normal, WriteTicket::with_reply(reply));
         // If it is not raised, the next comparison tries again.
         drop(tokio::time::timeout(PEER_TIMEOUT, outcome).await);
     }
 }
 
-async fn ask_all(core: &Node, own: (MemberId, u64), path: &str) -> Verdict {
+async fn compare_with_peers(core: &Node, own: (MemberId, u64), path: &str) -> HashVerdict {
     let members: Vec<MemberId> =
         core.state.load().members.list().into_iter().map(|member| member.id).collect();
     let mut answers = vec![own];
     for peer in members.iter().copied().filter(|peer| *peer != own.0) {
-        let asked = tokio::time::timeout(PEER_TIMEOUT, ask(core, peer, path)).await;
+        let asked = tokio::time::timeout(PEER_TIMEOUT, query_hash(core, peer, path)).await;
         answers.extend(asked.ok().flatten().map(|hash| (peer, hash)));
     }
-    judge(&answers, members.len())
+    majority_verdict(&answers, members.len())
 }
 
 /// Returns the hash of a peer, if it answers.
-async fn ask(core: &Node, peer: MemberId, path: &str) -> Option<u64> {
+async fn query_hash(core: &Node, peer: MemberId, path: &str) -> Option<u64> {
     for _ in 0..TRIES_MAX {
         match core.transport.get(peer, path).await {
             Ok(answer) => {
-                let text = answer.whole(ANSWER_BYTES_MAX).await.ok()?;
+                let text = answer.read_to_end(ANSWER_BYTES_MAX).await.ok()?;
                 return std::str::from_utf8(&text).ok()?.trim().parse().ok();
             }
             // It has not applied the index yet, or has already forgotten its fingerprint.
-            Err(transport::FetchError::Refused { status: 404, .. }) => tokio::time::sleep(PAUSE).await,
+            Err(transport::FetchError::Refused { status: 404, .. }) => tokio::time::sleep(RETRY_PAUSE).await,
             Err(_) => return None,
         }
     }
@@ -148,20 +150,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_majority_is_right() {
-        let check = |answers: &[(u64, u64)], count: usize, expect: &Verdict| {
+    fn verdict_blames_members_that_differ_from_majority() {
+        let check = |answers: &[(u64, u64)], count: usize, expect: &HashVerdict| {
             let answers: Vec<_> = answers.iter().map(|(member, print)| (MemberId(*member), *print)).collect();
-            assert_eq!(judge(&answers, count), *expect, "{answers:?} of {count}");
+            assert_eq!(majority_verdict(&answers, count), *expect, "{answers:?} of {count}");
         };
-        let wrong = |members: &[u64]| Verdict::Wrong(members.iter().copied().map(MemberId).collect());
-        check(&[(1, 7), (2, 7), (3, 7)], 3, &Verdict::Agreed);
+        let wrong = |members: &[u64]| HashVerdict::Diverged(members.iter().copied().map(MemberId).collect());
+        check(&[(1, 7), (2, 7), (3, 7)], 3, &HashVerdict::Agreed);
         check(&[(1, 7), (2, 7), (3, 8)], 3, &wrong(&[3]));
         check(&[(1, 8), (2, 7), (3, 7)], 3, &wrong(&[1]));
-        check(&[(1, 8), (2, 7)], 3, &Verdict::Agreed);
-        check(&[(1, 8), (2, 7), (3, 9)], 3, &Verdict::Split);
-        check(&[(1, 8), (2, 7)], 2, &Verdict::Split);
+        check(&[(1, 8), (2, 7)], 3, &HashVerdict::Agreed);
+        check(&[(1, 8), (2, 7), (3, 9)], 3, &HashVerdict::Split);
+        check(&[(1, 8), (2, 7)], 2, &HashVerdict::Split);
         check(&[(1, 8), (2, 7), (3, 7), (4, 8), (5, 7)], 5, &wrong(&[1, 4]));
-        check(&[(1, 8), (2, 7), (3, 7)], 5, &Verdict::Agreed);
-        check(&[(1, 8)], 1, &Verdict::Agreed);
+        check(&[(1, 8), (2, 7), (3, 7)], 5, &HashVerdict::Agreed);
+        check(&[(1, 8)], 1, &HashVerdict::Agreed);
     }
 }

@@ -9,7 +9,7 @@ use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use stdx::chain;
+use stdx::error_chain;
 use store::{Family, Store, StoreError};
 use telemetry::Histogram;
 use tokio::sync::watch;
@@ -28,12 +28,12 @@ pub(crate) struct Defragmenter {
     /// The result of the last run, or `None` during a run.
     result: watch::Sender<Option<Result<(), String>>>,
     thread: Mutex<Option<JoinHandle<()>>>,
-    log: WalReader,
+    wal: WalReader,
 }
 
 impl Defragmenter {
-    pub(crate) fn new(log: WalReader) -> Self {
-        Self { result: watch::Sender::new(Some(Ok(()))), thread: Mutex::default(), log }
+    pub(crate) fn new(wal: WalReader) -> Self {
+        Self { result: watch::Sender::new(Some(Ok(()))), thread: Mutex::default(), wal }
     }
 
     /// Whether a defragmentation is running.
@@ -42,7 +42,7 @@ impl Defragmenter {
     }
 
     /// Starts a defragmentation. If one is already running, it serves both callers.
-    pub(crate) fn begin(self: &Arc<Self>, core: &Arc<Node>, seconds: Histogram) -> std::io::Result<()> {
+    pub(crate) fn start(self: &Arc<Self>, core: &Arc<Node>, seconds: Histogram) -> std::io::Result<()> {
         let mut thread = self.thread.lock();
         if core.shared.is_stopping() || self.result.send_replace(None).is_none() {
             return Ok(());
@@ -50,7 +50,7 @@ impl Defragmenter {
         let (core, this) = (Arc::clone(core), Arc::clone(self));
         let begun = Builder::new().name("defragment".to_owned()).spawn(move || {
             let began = Instant::now();
-            let result = run(&core, &this.log);
+            let result = run(&core, &this.wal);
             if let Err(reason) = &result {
                 tracing::warn!(reason, "the defragmentation did not finish");
             }
@@ -65,7 +65,7 @@ impl Defragmenter {
     }
 
     /// Waits until no defragmentation is running, and returns the result of the last one.
-    pub(crate) async fn done(&self) -> Result<(), String> {
+    pub(crate) async fn wait(&self) -> Result<(), String> {
         // The sender lives as long as `self`.
         let mut result = self.result.subscribe();
         result.wait_for(Option::is_some).await.ok().and_then(|result| result.clone()).unwrap_or(Ok(()))
@@ -91,7 +91,7 @@ fn run(core: &Node, log: &WalReader) -> Result<(), String> {
         // Reason to sleep: the pause between two looks at another thread's progress.
         thread::sleep(POLL_INTERVAL);
     }
-    if core.write_space.is_disk_short() && store.usage().dead() >= DEAD_BYTES_MIN {
+    if core.write_space.is_disk_low() && store.usage().dead() >= DEAD_BYTES_MIN {
         log.release_unused();
         // Reason to sleep: the next check of the disk finds the space. Without it, less is done.
         thread::sleep(2 * quota::POLL_INTERVAL);
@@ -101,17 +101,17 @@ fn run(core: &Node, log: &WalReader) -> Result<(), String> {
     if let Err(error) = store.flush() {
         // A stopping member flushes by itself, and then cancels this.
         if !is_over() {
-            core.shared.fail(chain(&error));
+            core.shared.fail(error_chain(&error));
         }
-        return Err(chain(&error));
+        return Err(error_chain(&error));
     }
-    if core.write_space.is_disk_short() {
+    if core.write_space.is_disk_low() {
         // Reason to sleep: the next check of the disk finds what the flush really took, which is less than reserved.
         thread::sleep(2 * quota::POLL_INTERVAL);
     }
     let mut is_whole = true;
     for family in Family::ALL {
-        is_whole &= compact(core, &store, family, is_over).map_err(|error| chain(&error))?;
+        is_whole &= compact_family(core, &store, family, is_over).map_err(|error| error_chain(&error))?;
     }
     if is_over() {
         return Err("the member is stopping".to_owned());
@@ -123,7 +123,7 @@ fn run(core: &Node, log: &WalReader) -> Result<(), String> {
         return Err("the disk has no room for a copy of the remaining keys: free some space, or delete and compact more"
             .to_owned());
     }
-    let after = core.write_space.measure(&store);
+    let after = core.write_space.measure_v3(&store);
     tracing::info!(
         { "current-db-size-bytes-before" } = before, { "current-db-size-bytes" } = after,
         took = ?began.elapsed(), "finished defragmenting"
@@ -132,19 +132,21 @@ fn run(core: &Node, log: &WalReader) -> Result<(), String> {
 }
 
 /// Compacts a family step by step. Returns `false` if there was no room for some step.
-fn compact(
+fn compact_family(
     core: &Node,
     store: &Store,
     family: Family,
     is_over: impl Fn() -> bool,
 ) -> Result<bool, StoreError> {
-    let has_room = || store.has_room_to_compact(family, core.write_space.disk_room());
+    let has_room = || store.has_space_to_compact(family, core.write_space.maintenance_budget());
     let is_roomy = has_room();
     let steps =
         if is_roomy { store.compaction_steps(family) } else { store.smallest_compaction_steps(family)? };
     let mut is_whole = true;
     for step in steps.iter().take_while(|_| !is_over()) {
-        if has_room() || !is_roomy && store.fits(family, step, core.write_space.disk_room())? {
+        if has_room()
+            || !is_roomy && store.live_rows_fit(family, step, core.write_space.maintenance_budget())?
+        {
             store.compact(family, step);
             fail::fail_point!("amid-defragmentation");
         } else {

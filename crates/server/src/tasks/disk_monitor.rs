@@ -19,15 +19,15 @@ use crate::node::Node;
 /// With less free space than the reserve, nothing is written that can wait. The reserve is at most this many bytes,
 const RESERVE_BYTES_MAX: u64 = 64 << 20;
 /// and on a small disk, at most the size of the disk divided by this.
-const RESERVE_PART: u64 = 4;
+const RESERVE_DIVISOR: u64 = 4;
 /// With less free space than the reserve divided by this, the disk counts as full.
-const FULL_PART: u64 = 4;
+const FULL_DIVISOR: u64 = 4;
 /// It also does when this many bytes are in memory that cannot be flushed. Then no entries are accepted at all.
 const UNFLUSHED_BYTES_MAX: u64 = 128 << 20;
 /// The entries that a full disk accepts between two checks, in bytes.
 const ALLOWANCE_BYTES_MAX: u64 = 4 << 20;
 /// Preallocated log that is kept for votes and for the entries of a leader, in bytes.
-const LOG_RESERVE_BYTES: u64 = 1 << 20;
+const WAL_RESERVE_BYTES: u64 = 1 << 20;
 /// When a failed leadership transfer is tried again. During a transfer, no write is accepted.
 const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -35,7 +35,7 @@ const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 const BACKUP_RESERVE_BYTES_MAX: u64 = 2 * RESERVE_BYTES_MAX;
 
 /// The space that backups may use on the disk of `folder`, in bytes.
-pub(crate) fn spare_bytes(folder: &Path) -> io::Result<u64> {
+pub(crate) fn backup_free_bytes(folder: &Path) -> io::Result<u64> {
     let disk = rustix::fs::statvfs(folder)?;
     let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
     let (free, size) = (bytes(disk.f_bavail), bytes(disk.f_blocks));
@@ -48,25 +48,25 @@ pub(crate) fn spare_bytes(folder: &Path) -> io::Result<u64> {
 
 /// How much space is left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Level {
+enum SpaceLevel {
     Fine,
     // Less than the reserve.
-    Short,
+    Low,
     // Almost nothing.
     Full,
 }
 
-impl Level {
+impl SpaceLevel {
     /// To leave a level, some more free space is needed than to enter it, so that it does not change constantly.
-    fn of(free: u64, reserve: u64, before: Self) -> Self {
+    fn classify(free: u64, reserve: u64, before: Self) -> Self {
         let is_below = |bytes: u64, level: Self| {
             let more = if before >= level { bytes / 4 } else { 0 };
             free < bytes + more
         };
-        if is_below(reserve / FULL_PART, Self::Full) {
+        if is_below(reserve / FULL_DIVISOR, Self::Full) {
             Self::Full
-        } else if is_below(reserve, Self::Short) {
-            Self::Short
+        } else if is_below(reserve, Self::Low) {
+            Self::Low
         } else {
             Self::Fine
         }
@@ -74,106 +74,113 @@ impl Level {
 }
 
 /// The disk with the least free space.
-struct Least<'a> {
+struct DiskSpace<'a> {
     free: u64,
     reserve: u64,
     folder: &'a PathBuf,
 }
 
 /// The free space on the disks of a member.
-pub(crate) struct Disks {
+pub(crate) struct DiskMonitor {
     folders: Vec<PathBuf>,
-    log: WalReader,
-    level: Level,
-    offered: Option<Instant>,
+    wal: WalReader,
+    level: SpaceLevel,
+    last_transfer: Option<Instant>,
 }
 
-impl Disks {
+impl DiskMonitor {
     /// Watches the disks that contain these directories.
-    pub(crate) fn new(folders: Vec<PathBuf>, log: WalReader) -> Self {
-        Self { folders, log, level: Level::Fine, offered: None }
+    pub(crate) fn new(folders: Vec<PathBuf>, wal: WalReader) -> Self {
+        Self { folders, wal, level: SpaceLevel::Fine, last_transfer: None }
     }
 
     /// Checks the disks, and reacts if necessary.
-    pub(crate) fn look(&mut self, core: &Node, store: &Store, member: MemberId) {
-        let Some(least) = self.least() else { return };
+    pub(crate) fn check(&mut self, core: &Node, store: &Store, member: MemberId) {
+        let Some(least) = self.fullest_disk() else { return };
         let is_memory_full = store.are_flushes_paused() && store.unflushed_bytes() >= UNFLUSHED_BYTES_MAX;
-        let level =
-            if is_memory_full { Level::Full } else { Level::of(least.free, least.reserve, self.level) };
-        let room = match level {
-            Level::Fine => least.free.saturating_sub(least.reserve),
-            Level::Short => least.free.saturating_sub(least.reserve / FULL_PART).max(least.free / 2),
-            Level::Full => least.free / 2,
+        let level = if is_memory_full {
+            SpaceLevel::Full
+        } else {
+            SpaceLevel::classify(least.free, least.reserve, self.level)
         };
-        core.write_space.saw_disk(least.free, room, level > Level::Fine);
-        store.limit_flushes(core.write_space.flush_room());
+        let room = match level {
+            SpaceLevel::Fine => least.free.saturating_sub(least.reserve),
+            SpaceLevel::Low => least.free.saturating_sub(least.reserve / FULL_DIVISOR).max(least.free / 2),
+            SpaceLevel::Full => least.free / 2,
+        };
+        core.write_space.record_disk_space(least.free, room, level > SpaceLevel::Fine);
+        store.limit_flushes(core.write_space.flush_budget());
         // Even a tiny compaction that fails makes the next flush fail.
         store.limit_compactions(if core.write_space.is_disk_filling() { 0 } else { room });
-        tell(&least, self.level, level);
-        if (level == Level::Full) != (self.level == Level::Full) {
-            core.driver.set_disk_full(level == Level::Full);
+        log_level_change(&least, self.level, level);
+        if (level == SpaceLevel::Full) != (self.level == SpaceLevel::Full) {
+            core.driver.set_disk_full(level == SpaceLevel::Full);
         }
-        if level == Level::Full {
+        if level == SpaceLevel::Full {
             // Half, because a write that does not fit into the rest of a segment leaves that unused.
-            let fits = self.log.preallocated_bytes().saturating_sub(LOG_RESERVE_BYTES) / 2;
+            let fits = self.wal.preallocated_bytes().saturating_sub(WAL_RESERVE_BYTES) / 2;
             let allowance = if is_memory_full { 0 } else { fits.min(ALLOWANCE_BYTES_MAX) };
             core.driver.set_full_disk_allowance(allowance as usize);
         }
         self.level = level;
-        let may_offer = self.offered.is_none_or(|since| since.elapsed() > TRANSFER_RETRY_INTERVAL);
-        if level == Level::Full && may_offer && core.shared.leads() && core.transfer_leadership(member) {
-            self.offered = Some(Instant::now());
+        let may_offer = self.last_transfer.is_none_or(|since| since.elapsed() > TRANSFER_RETRY_INTERVAL);
+        if level == SpaceLevel::Full
+            && may_offer
+            && core.shared.is_leader()
+            && core.transfer_leadership(member)
+        {
+            self.last_transfer = Some(Instant::now());
         }
     }
 
-    fn least(&self) -> Option<Least<'_>> {
+    fn fullest_disk(&self) -> Option<DiskSpace<'_>> {
         let look = |folder| {
             // If a disk cannot be checked, the next write to it reports the error.
             let disk = rustix::fs::statvfs(folder).ok()?;
             let whole = disk.f_blocks.saturating_mul(disk.f_frsize);
             let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-            Some(Least { free, reserve: RESERVE_BYTES_MAX.min(whole / RESERVE_PART), folder })
+            Some(DiskSpace { free, reserve: RESERVE_BYTES_MAX.min(whole / RESERVE_DIVISOR), folder })
         };
         self.folders.iter().filter_map(look).min_by_key(|disk| disk.free)
     }
 }
 
-fn tell(least: &Least, before: Level, now: Level) {
+fn log_level_change(least: &DiskSpace, before: SpaceLevel, now: SpaceLevel) {
     let folder = least.folder.display();
-    if before == Level::Fine && now > Level::Fine {
+    if before == SpaceLevel::Fine && now > SpaceLevel::Fine {
         tracing::error!(
             %folder, { "free-bytes" } = least.free, { "reserve-bytes" } = least.reserve,
             "the disk is almost full: this member rejects writes that need space, and still answers \
              reads; free some space, and it accepts writes again"
         );
     }
-    if before < Level::Full && now == Level::Full {
+    if before < SpaceLevel::Full && now == SpaceLevel::Full {
         tracing::error!(
             %folder, { "free-bytes" } = least.free,
             "the disk is full: this member accepts only the entries that its log has room for, and then the others \
              continue without it; free some space, and it catches up"
         );
     }
-    if before > Level::Fine && now == Level::Fine {
+    if before > SpaceLevel::Fine && now == SpaceLevel::Fine {
         tracing::info!(%folder, { "free-bytes" } = least.free, "the disk has free space again: accepting writes");
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Level::{self, Fine, Full, Short};
+    use super::SpaceLevel::{self, Fine, Full, Low};
 
     #[test]
-    fn who_was_short_needs_a_little_more_than_the_reserve() {
+    fn space_levels_have_hysteresis() {
         let levels = |steps: &[u64]| {
-            let mut level = Level::Fine;
+            let mut level = SpaceLevel::Fine;
             let mut look = |free: &u64| {
-                level = Level::of(*free, 64, level);
+                level = SpaceLevel::classify(*free, 64, level);
                 level
             };
             steps.iter().map(&mut look).collect::<Vec<_>>()
         };
-        assert_eq!(levels(&[64, 63, 64, 79, 80]), [Fine, Short, Short, Short, Fine]);
-        assert_eq!(levels(&[16, 15, 19, 20, 16, 0, 80]), [Short, Full, Full, Short, Short, Full, Fine]);
+        assert_eq!(levels(&[64, 63, 64, 79, 80]), [Fine, Low, Low, Low, Fine]);
+        assert_eq!(levels(&[16, 15, 19, 20, 16, 0, 80]), [Low, Full, Full, Low, Low, Full, Fine]);
     }
 }

@@ -8,20 +8,20 @@ use std::time::{Duration, Instant};
 use apply::Position;
 use consensus::Mailbox;
 use mvcc::Mvcc;
-use stdx::{Clock, chain};
+use stdx::{Clock, error_chain};
 use store::Store;
 use telemetry::Histogram;
 use types::{Index, Revision};
 
-use crate::metrics::maintenance::WorkMetrics;
+use crate::metrics::maintenance::MaintenanceMetrics;
 use crate::node::Node;
 use crate::raft::snapshot_send::OutgoingSnapshots;
-use crate::storage::key_index_cache::InventoryWriter;
+use crate::storage::key_index_cache::KeyIndexCacheWriter;
 use crate::tasks::defragment::{DEAD_BYTES_MIN, Defragmenter};
 use crate::tasks::quota::SpaceMonitor;
 
 /// The interval between two rounds if there is no history to remove.
-const ROUND: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause between two steps that remove history, in which waiting writes get their turn.
 const SWEEP_PAUSE: Duration = Duration::from_micros(50);
 /// Changes that one step checks. What it removes is a single write, which other writes wait for: with 250 changes, p99
@@ -32,22 +32,22 @@ const SWEEP_KEYS_MAX_IDLE: usize = 500;
 /// Steps that follow each other without the rest of a round, which costs more than a step.
 const SWEEP_STEPS_MAX: usize = 64;
 /// The database is defragmented automatically if removed rows take up one part in this many of it,
-const DEAD_PART: u64 = 4;
+const DEAD_DIVISOR: u64 = 4;
 /// or one part in this many if the quota is nearly reached,
-const DEAD_PART_SCARCE: u64 = 20;
+const DEAD_DIVISOR_NEAR_QUOTA: u64 = 20;
 /// which means from this percentage on.
-const SCARCE_PERCENT: u128 = 80;
+const NEAR_QUOTA_PERCENT: u128 = 80;
 /// The amount of kept log is known with an accuracy of one part in this many.
-pub(crate) const LOG_SIZE_MARKS: u64 = 16;
+pub(crate) const WAL_MILESTONES: u64 = 16;
 
 /// While the disk is almost full, only one part in this many of the log is kept for members that lag.
-const LOG_KEPT_PART_SHORT: u64 = 4;
+const WAL_KEPT_DIVISOR_LOW_DISK: u64 = 4;
 
 /// An idle member flushes if this many bytes are only in memory: once the disk is full, there may be no room for that,
 /// and nothing can be freed without a flush.
 const IDLE_FLUSH_BYTES: u64 = 4 << 20;
 /// A member is idle after this time without a write.
-const IDLE: Duration = Duration::from_secs(2);
+const IDLE_AFTER: Duration = Duration::from_secs(2);
 /// While the disk is almost full, a defragmentation is tried this often, if anything has changed.
 const DEFRAG_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -56,7 +56,7 @@ const INVENTORY_PAUSE: Duration = Duration::from_millis(5);
 
 /// The limits for disk space.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Space {
+pub(crate) struct WalLimits {
     /// The database is flushed when this many bytes of log would have to be replayed.
     pub(crate) replay_bytes_max: u64,
     /// Bytes of log that are kept for members that lag.
@@ -64,16 +64,16 @@ pub(crate) struct Space {
 }
 
 /// The applied log that existed at the start.
-pub(crate) struct Inherited {
+pub(crate) struct InitialWalSize {
     // How many bytes of log there are before an index, oldest first.
     milestones: VecDeque<(Index, u64)>,
     bytes: u64,
 }
 
-impl Inherited {
+impl InitialWalSize {
     /// Measures a log that was applied up to `applied`.
-    pub(crate) fn of(log: &wal::WalReader, applied: Index, log_bytes_kept: u64) -> Self {
-        let known = log.milestones((log_bytes_kept / LOG_SIZE_MARKS).max(1));
+    pub(crate) fn measure(log: &wal::WalReader, applied: Index, log_bytes_kept: u64) -> Self {
+        let known = log.size_samples((log_bytes_kept / WAL_MILESTONES).max(1));
         let is_applied = |&(index, _): &(u64, u64)| index <= applied.0;
         let mut milestones: VecDeque<_> =
             known.into_iter().take_while(is_applied).map(|(index, bytes)| (Index(index), bytes)).collect();
@@ -86,62 +86,62 @@ impl Inherited {
 }
 
 /// Where removals of compacted history are recorded.
-pub(crate) struct SweepLog {
-    pub(crate) work: WorkMetrics,
+pub(crate) struct SweepMetrics {
+    pub(crate) work: MaintenanceMetrics,
     pub(crate) clock: Arc<dyn Clock>,
 }
 
 /// The helpers of the housekeeper.
-pub(crate) struct Tools {
-    pub(crate) sweeps: SweepLog,
+pub(crate) struct GcComponents {
+    pub(crate) sweeps: SweepMetrics,
     pub(crate) defragmenter: Arc<Defragmenter>,
-    pub(crate) defragments: Histogram,
+    pub(crate) defrag_seconds: Histogram,
     pub(crate) space_monitor: SpaceMonitor,
-    pub(crate) inventory_writer: InventoryWriter,
+    pub(crate) inventory_writer: KeyIndexCacheWriter,
 }
 
 /// Runs until `stop` is closed. Nothing is ever sent to it.
 pub(crate) fn run(
     core: &Arc<Node>,
     outgoing_snapshots: &OutgoingSnapshots,
-    space: Space,
-    inherited: Inherited,
-    tools: Tools,
+    limits: WalLimits,
+    inherited: InitialWalSize,
+    components: GcComponents,
     stop: &Mailbox<()>,
 ) {
-    let Inherited { milestones, bytes: inherited_bytes } = inherited;
-    let mut keeper = Keeper {
+    let InitialWalSize { milestones, bytes: initial_bytes } = inherited;
+    let mut keeper = Gc {
         core,
         outgoing_snapshots,
-        space,
+        limits,
         milestones,
-        inherited_bytes,
+        initial_bytes,
         released: Index(0),
         flushed_bytes: 0,
         swept: None,
         sweeping: None,
         active: (Index(0), Instant::now()),
         reclaimed: None,
-        tools,
+        components,
     };
     let mut nothing = Vec::new();
     let mut next = Instant::now();
     while stop.take(&mut nothing, Some(next)) {
-        match keeper.round() {
+        match keeper.run_once() {
             Ok(pause) => next = Instant::now() + pause,
             Err(reason) => return core.shared.fail(reason),
         }
     }
 }
 
-struct Keeper<'a> {
+struct Gc<'a> {
     core: &'a Arc<Node>,
     outgoing_snapshots: &'a OutgoingSnapshots,
-    space: Space,
+    limits: WalLimits,
     // Bytes of log applied at an index, oldest first, counted from the log's beginning at the start.
     milestones: VecDeque<(Index, u64)>,
     // How many of them had been applied before the start.
-    inherited_bytes: u64,
+    initial_bytes: u64,
     released: Index,
     // Bytes of log that had been applied at the last flush of the database.
     flushed_bytes: u64,
@@ -153,40 +153,40 @@ struct Keeper<'a> {
     active: (Index, Instant),
     // The applied index and the time of the last defragmentation for an almost full disk.
     reclaimed: Option<(Index, Instant)>,
-    tools: Tools,
+    components: GcComponents,
 }
 
-impl Keeper<'_> {
-    fn round(&mut self) -> Result<Duration, String> {
+impl Gc<'_> {
+    fn run_once(&mut self) -> Result<Duration, String> {
         let replicated = self.core.state.load_full();
         let (applied, applied_bytes) = (self.core.shared.applied(), self.core.shared.applied_bytes());
         if self.active.0 != applied {
             self.active = (applied, Instant::now());
         }
         // First, because whether a flush fits depends on it.
-        self.tools.space_monitor.round(self.core, &replicated);
-        let is_idle = self.active.1.elapsed() > IDLE;
+        self.components.space_monitor.check_if_due(self.core, &replicated);
+        let is_idle = self.active.1.elapsed() > IDLE_AFTER;
         // RocksDB's own flushes wait for room for full memtables. Smaller ones may still fit.
         let is_early = is_idle || replicated.store.are_flushes_paused();
-        let is_due = applied_bytes - self.flushed_bytes > self.space.replay_bytes_max
+        let is_due = applied_bytes - self.flushed_bytes > self.limits.replay_bytes_max
             || is_early && replicated.store.unflushed_bytes() >= IDLE_FLUSH_BYTES;
         // A flush that fails for lack of space would stop the member. Meanwhile, the log contains everything.
         if is_due && self.core.write_space.check_flush(&replicated.store).is_ok() {
             fail::fail_point!("before-flush");
             let began = Instant::now();
-            replicated.store.flush().map_err(|error| chain(&error))?;
-            self.tools.sweeps.work.backend_commit.record(began.elapsed());
+            replicated.store.flush().map_err(|error| error_chain(&error))?;
+            self.components.sweeps.work.backend_commit.record(began.elapsed());
             fail::fail_point!("after-flush");
             self.flushed_bytes = applied_bytes;
         }
-        self.note(applied, self.inherited_bytes + applied_bytes);
+        self.record_milestone(applied, self.initial_bytes + applied_bytes);
         // RocksDB also flushes on its own when its memtables are full.
-        let flushed = Position::load_flushed(&replicated.store).map_err(|error| chain(&error))?;
+        let flushed = Position::load_flushed(&replicated.store).map_err(|error| error_chain(&error))?;
         if let Some(position) = flushed {
             let is_alone = replicated.members.list().len() == 1;
-            let end = if is_alone { position.index } else { self.end_for_others(position.index) };
+            let end = if is_alone { position.index } else { self.releasable_index(position.index) };
             // A backup must not fill the disk. The archive then gets a gap, and a new snapshot.
-            let is_short = self.core.write_space.is_disk_short();
+            let is_short = self.core.write_space.is_disk_low();
             let end = if is_short { end } else { end.min(self.core.shared.archived()) };
             if end > self.released {
                 self.released = end;
@@ -206,16 +206,16 @@ impl Keeper<'_> {
             self.reclaimed = Some((applied, Instant::now()));
             self.defragment();
         }
-        if self.tools.inventory_writer.round(&replicated, &self.core.write_space) {
+        if self.components.inventory_writer.write_if_due(&replicated, &self.core.write_space) {
             // Removing history has to wait, because a start needs it to update the inventory.
             return Ok(INVENTORY_PAUSE);
         }
         drop(replicated);
-        self.sweep()
+        self.sweep_compacted()
     }
 
-    fn note(&mut self, applied: Index, applied_bytes: u64) {
-        let step = self.space.log_bytes_kept / LOG_SIZE_MARKS;
+    fn record_milestone(&mut self, applied: Index, applied_bytes: u64) {
+        let step = self.limits.log_bytes_kept / WAL_MILESTONES;
         if self.milestones.back().is_none_or(|(_, bytes)| applied_bytes > bytes + step) {
             self.milestones.push_back((applied, applied_bytes));
         }
@@ -228,41 +228,41 @@ impl Keeper<'_> {
     }
 
     fn log_bytes_kept(&self) -> u64 {
-        let part = if self.core.write_space.is_disk_short() { LOG_KEPT_PART_SHORT } else { 1 };
-        self.space.log_bytes_kept / part
+        let part = if self.core.write_space.is_disk_low() { WAL_KEPT_DIVISOR_LOW_DISK } else { 1 };
+        self.limits.log_bytes_kept / part
     }
 
     /// The last log entry that other members do not need: those that lag continue from the log unless they are too
     /// far behind, and those that fetch a snapshot continue after that.
-    fn end_for_others(&self, flushed: Index) -> Index {
-        let applied_bytes = self.inherited_bytes + self.core.shared.applied_bytes();
+    fn releasable_index(&self, flushed: Index) -> Index {
+        let applied_bytes = self.initial_bytes + self.core.shared.applied_bytes();
         let kept = match self.milestones.front() {
             Some((index, bytes)) if applied_bytes - bytes >= self.log_bytes_kept() => *index,
             _ => Index(0),
         };
-        let offered = self.outgoing_snapshots.oldest().unwrap_or(flushed);
+        let offered = self.outgoing_snapshots.oldest_needed_index().unwrap_or(flushed);
         flushed.min(kept).min(offered)
     }
 
-    fn sweep(&mut self) -> Result<Duration, String> {
+    fn sweep_compacted(&mut self) -> Result<Duration, String> {
         let replicated = self.core.state.load_full();
         let compacted = replicated.mvcc.compacted();
         let is_swept = self.swept.as_ref().is_some_and(|(revision, store)| {
             *revision == compacted && std::ptr::eq(store.as_ptr(), Arc::as_ptr(&replicated.store))
         });
         if is_swept {
-            return Ok(ROUND);
+            return Ok(POLL_INTERVAL);
         }
         if !self.sweep_steps(&replicated.mvcc)? {
             return Ok(SWEEP_PAUSE);
         }
         if let Some(began) = self.sweeping.take() {
-            self.tools.sweeps.work.swept(began.elapsed(), self.tools.sweeps.clock.wall_ns());
+            self.components.sweeps.work.record_sweep(began.elapsed(), self.components.sweeps.clock.wall_ns());
         }
         self.swept = Some((compacted, Arc::downgrade(&replicated.store)));
         self.core.shared.set_swept(compacted);
-        self.give_room_back(&replicated.store);
-        Ok(ROUND)
+        self.defragment_if_worthwhile(&replicated.store);
+        Ok(POLL_INTERVAL)
     }
 
     /// Returns whether the sweep is done.
@@ -272,10 +272,10 @@ impl Keeper<'_> {
             let is_idle = number > SWEEP_STEPS_MAX / 8 && self.core.shared.applied() == applied;
             let began = Instant::now();
             let keys_max = if is_idle { SWEEP_KEYS_MAX_IDLE } else { SWEEP_KEYS_MAX };
-            let step = mvcc.sweep(keys_max).map_err(|error| chain(&error))?;
+            let step = mvcc.sweep(keys_max).map_err(|error| error_chain(&error))?;
             if step.changes > 0 {
                 fail::fail_point!("amid-compaction");
-                self.tools.sweeps.work.swept_step(began.elapsed(), step.removed);
+                self.components.sweeps.work.record_sweep_step(began.elapsed(), step.removed);
                 self.sweeping.get_or_insert(began);
             }
             if step.done {
@@ -288,19 +288,19 @@ impl Keeper<'_> {
     }
 
     /// Removed history takes up space until files are merged, which is not worthwhile for small amounts.
-    fn give_room_back(&self, store: &Store) {
+    fn defragment_if_worthwhile(&self, store: &Store) {
         let usage = store.usage();
         let is_scarce = self.core.write_space.quota_bytes().is_some_and(|quota| {
-            u128::from(store.counted_bytes()) * 100 >= u128::from(quota) * SCARCE_PERCENT
+            u128::from(store.counted_bytes()) * 100 >= u128::from(quota) * NEAR_QUOTA_PERCENT
         });
-        let part = if is_scarce { DEAD_PART_SCARCE } else { DEAD_PART };
+        let part = if is_scarce { DEAD_DIVISOR_NEAR_QUOTA } else { DEAD_DIVISOR };
         if usage.dead() >= DEAD_BYTES_MIN && usage.dead() >= usage.total / part {
             self.defragment();
         }
     }
 
     fn defragment(&self) {
-        let begun = self.tools.defragmenter.begin(self.core, self.tools.defragments.clone());
+        let begun = self.components.defragmenter.start(self.core, self.components.defrag_seconds.clone());
         if let Err(error) = begun {
             tracing::warn!(%error, "cannot start a thread for the automatic defragmentation");
         }

@@ -3,16 +3,16 @@
 //! Every member runs this, but it is only active while the member is the confirmed leader of a term and has applied
 //! everything from before it. `lease::Lessor` decides what is due; docs/decisions/0011 explains why this is safe.
 //!
-//! INVARIANT: a lease is ended only after the keep-alives that had arrived when it expired were read ([`Barrier`]).
+//! INVARIANT: a lease is ended only after the keep-alives that had arrived when it expired were read ([`KeepAliveBarrier`]).
 //! INVARIANT: leases are ended by one command at a time, which is limited in size and followed by a pause. A client's
-//! write waits for the command that is being applied, so the commands are small if the log is fast ([`Pace`]).
+//! write waits for the command that is being applied, so the commands are small if the log is fast ([`ExpiryRate`]).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use command::{Checkpoint, Command, Effect, Outcome, Revocation};
-use consensus::{Kind, Mailbox, ProposeError};
-use lease::{Ending, Lessor, Portion, STALL_MS};
+use consensus::{Mailbox, ProposalKind, ProposeError};
+use lease::{BatchLimit, LeaseRef, Lessor, STALL_MS};
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 use types::v2::Timestamp;
@@ -22,7 +22,7 @@ use crate::node::Node;
 use crate::state::ticket::WriteTicket;
 
 /// The interval between two rounds.
-const ROUND: Duration = Duration::from_millis(50);
+const IDLE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The interval while a command is in flight.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -33,8 +33,8 @@ const CHECKPOINTS_MAX: usize = 1000;
 /// How fast leases are ended: how many by one command, and the minimum time between two commands, in which clients'
 /// requests are served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Pace {
-    portion: Portion,
+struct ExpiryRate {
+    limit: BatchLimit,
     pause: Duration,
 }
 
@@ -48,106 +48,106 @@ const KEYS_PER_LEASE: usize = 8;
 /// The longest command duration that the next command compensates for, in milliseconds.
 const COMPENSATION_MS_MAX: u64 = 16;
 
-impl Pace {
+impl ExpiryRate {
     /// The pace after a command that took this long from its proposal until it was applied. If that is 1 ms, a
     /// client's write waits for a third of it; it only waits longer if every write is slow. A lease with more keys
     /// than the portion allows is ended alone, because it ends at a single revision.
-    fn after(took: Duration) -> Self {
+    fn from_latency(took: Duration) -> Self {
         let ms = (took.as_millis() as u64).clamp(1, COMPENSATION_MS_MAX);
         let leases_max = LEASES_PER_MS * ms as usize;
-        let portion = Portion { leases_max, keys_max: leases_max * KEYS_PER_LEASE };
-        Self { portion, pause: Duration::from_millis(ms) }
+        let limit = BatchLimit { leases_max, keys_max: leases_max * KEYS_PER_LEASE };
+        Self { limit, pause: Duration::from_millis(ms) }
     }
 }
 
 /// Runs until `stop` is closed. Nothing is ever sent to it.
 pub(crate) fn run(core: &Node, stop: &Mailbox<()>) {
-    let mut rounds = Rounds {
+    let mut rounds = LeaseExpirer {
         core,
         candidate: None,
         barrier: None,
         passed: None,
         horizon_ms: 0,
-        under_way: None,
-        pace: Pace::after(Duration::ZERO),
+        in_flight: None,
+        rate: ExpiryRate::from_latency(Duration::ZERO),
         not_before: Instant::now(),
     };
     let mut nothing = Vec::new();
     let mut next = Instant::now();
     while stop.take(&mut nothing, Some(next)) {
-        let is_busy = rounds.turn();
-        next = Instant::now() + if is_busy { POLL_INTERVAL } else { ROUND };
+        let is_busy = rounds.run_once();
+        next = Instant::now() + if is_busy { POLL_INTERVAL } else { IDLE_INTERVAL };
     }
 }
 
-struct Rounds<'a> {
+struct LeaseExpirer<'a> {
     core: &'a Node,
     /// The term in which this member was confirmed, and the commit index at that time.
     candidate: Option<(Term, Index)>,
-    barrier: Option<Barrier>,
+    barrier: Option<KeepAliveBarrier>,
     /// The time of the last barrier that was passed, and when that was.
     passed: Option<(u64, u64)>,
     /// Leases that expired up to this time may be ended.
     horizon_ms: u64,
-    under_way: Option<UnderWay>,
-    pace: Pace,
+    in_flight: Option<PendingCommand>,
+    rate: ExpiryRate,
     /// The earliest time for the next command.
     not_before: Instant,
 }
 
 /// The work that was in progress at some time. Keep-alives that had arrived by then may be queued behind it, in a
 /// stream or a socket. They are read within a round after it is done.
-struct Barrier {
+struct KeepAliveBarrier {
     at_ms: u64,
     last_index: Index,
-    questions: Arc<()>,
+    queries: Arc<()>,
 }
 
 /// A command without an outcome yet.
-struct UnderWay {
+struct PendingCommand {
     term: Term,
     command: Command,
     /// The leases that it ends or checkpoints.
-    leases: Vec<Ending>,
+    leases: Vec<LeaseRef>,
     outcome: oneshot::Receiver<Result<Outcome, ProposeError>>,
     since: Instant,
 }
 
 /// What is known about a command that was proposed.
-enum Settled {
+enum CommandState {
     /// It was applied, or certainly never will be.
     Done,
     /// There is no outcome yet.
-    NotYet(UnderWay),
+    Pending(PendingCommand),
     /// There will be no outcome.
-    Unknown(UnderWay),
+    Unknown(PendingCommand),
 }
 
-impl Rounds<'_> {
+impl LeaseExpirer<'_> {
     /// Checks the time, and proposes what is due. Returns whether a command is in flight.
-    fn turn(&mut self) -> bool {
+    fn run_once(&mut self) -> bool {
         let leader_leases = &self.core.leader_leases;
         let now_ms = leader_leases.now_ms();
-        let leads = self.reign();
+        let leads = self.confirmed_term();
         let behind = self.advance_horizon(leads.is_some(), now_ms);
         let mut lessor = leader_leases.lessor.lock();
         lessor.set_wall(now_ms, Timestamp(leader_leases.clock.wall_ns()));
-        lessor.round(now_ms, leads, behind, || self.core.state.load().leases.list());
+        lessor.tick(now_ms, leads, behind, || self.core.state.load().leases.list());
         let Some(term) = leads else {
-            self.under_way = None;
+            self.in_flight = None;
             return false;
         };
-        if let Some(under_way) = self.under_way.take().filter(|under_way| under_way.term == term) {
-            match self.settle(under_way, &mut lessor) {
-                Settled::Done => {}
-                Settled::NotYet(under_way) => {
-                    self.under_way = Some(under_way);
+        if let Some(under_way) = self.in_flight.take().filter(|under_way| under_way.term == term) {
+            match self.poll_outcome(under_way, &mut lessor) {
+                CommandState::Done => {}
+                CommandState::Pending(under_way) => {
+                    self.in_flight = Some(under_way);
                     return true;
                 }
                 // The command may be in the log. Proposing it again is harmless, and renewals keep waiting.
-                Settled::Unknown(UnderWay { command, leases, .. }) => {
+                CommandState::Unknown(PendingCommand { command, leases, .. }) => {
                     drop(lessor);
-                    self.under_way = Some(self.propose(term, command, leases));
+                    self.in_flight = Some(self.propose(term, command, leases));
                     return true;
                 }
             }
@@ -156,7 +156,8 @@ impl Rounds<'_> {
             return true;
         }
         let replicated = self.core.state.load_full();
-        let endings = lessor.due(self.horizon_ms, self.pace.portion, |id| replicated.leases.key_count(id));
+        let endings =
+            lessor.take_expired(self.horizon_ms, self.rate.limit, |id| replicated.leases.key_count(id));
         let checkpoints =
             if endings.is_empty() { lessor.checkpoints(now_ms, CHECKPOINTS_MAX) } else { Vec::new() };
         drop(lessor);
@@ -164,52 +165,52 @@ impl Rounds<'_> {
             return false;
         }
         let (command, leases) = if endings.is_empty() {
-            let command = Command::CheckpointLeases(checkpoints.iter().map(written_down).collect());
+            let command = Command::CheckpointLeases(checkpoints.iter().map(to_log_checkpoint).collect());
             (command, checkpoints.iter().map(|checkpoint| checkpoint.lease).collect())
         } else {
-            let leases = endings.iter().map(revocation).collect();
-            let command = match self.core.bridging.layout() {
+            let leases = endings.iter().map(to_revocation).collect();
+            let command = match self.core.v2_bridge.layout() {
                 Some(layout) => Command::ExpireBridged { prefix: layout.prefix().clone(), leases },
                 None => Command::RevokeLeases(leases),
             };
             (command, endings)
         };
-        self.under_way = Some(self.propose(term, command, leases));
+        self.in_flight = Some(self.propose(term, command, leases));
         true
     }
 
     /// Proposes a command. This thread may apply it at once, so it must not hold the lock of the lessor.
-    fn propose(&self, term: Term, command: Command, leases: Vec<Ending>) -> UnderWay {
+    fn propose(&self, term: Term, command: Command, leases: Vec<LeaseRef>) -> PendingCommand {
         let (reply, outcome) = oneshot::channel();
-        self.core.propose_background(&command, Kind::Chore(term), WriteTicket::watched(reply));
-        UnderWay { term, command, leases, outcome, since: Instant::now() }
+        self.core.propose_background(&command, ProposalKind::Chore(term), WriteTicket::with_reply(reply));
+        PendingCommand { term, command, leases, outcome, since: Instant::now() }
     }
 
     /// Handles the outcome of a command.
-    fn settle(&mut self, mut under_way: UnderWay, lessor: &mut Lessor) -> Settled {
+    fn poll_outcome(&mut self, mut under_way: PendingCommand, lessor: &mut Lessor) -> CommandState {
         match under_way.outcome.try_recv() {
-            Err(TryRecvError::Empty) => Settled::NotYet(under_way),
-            Err(TryRecvError::Closed) => Settled::Unknown(under_way),
+            Err(TryRecvError::Empty) => CommandState::Pending(under_way),
+            Err(TryRecvError::Closed) => CommandState::Unknown(under_way),
             Ok(Ok(outcome)) => {
                 if let Ok(Effect::Revoked(leases)) = outcome.result {
                     self.core.leader_leases.metrics.expired.increment(leases.len() as u64);
                 }
-                self.pace = Pace::after(under_way.since.elapsed());
-                self.not_before = under_way.since + self.pace.pause;
-                Settled::Done
+                self.rate = ExpiryRate::from_latency(under_way.since.elapsed());
+                self.not_before = under_way.since + self.rate.pause;
+                CommandState::Done
             }
             Ok(Err(_)) => {
-                lessor.take_back(&under_way.leases);
-                Settled::Done
+                lessor.requeue(&under_way.leases);
+                CommandState::Done
             }
         }
     }
 
     /// The term in which this member is the confirmed leader and has applied everything that was committed before.
-    fn reign(&mut self) -> Option<Term> {
+    fn confirmed_term(&mut self) -> Option<Term> {
         let shared = &self.core.shared;
         let term = shared.term();
-        if !shared.confirmed() || shared.term() != term {
+        if !shared.is_confirmed_leader() || shared.term() != term {
             self.candidate = None;
             return None;
         }
@@ -228,7 +229,7 @@ impl Rounds<'_> {
             return false;
         }
         if let Some((at_ms, _)) =
-            self.passed.take_if(|(_, since_ms)| now_ms - *since_ms >= ROUND.as_millis() as u64)
+            self.passed.take_if(|(_, since_ms)| now_ms - *since_ms >= IDLE_INTERVAL.as_millis() as u64)
         {
             self.horizon_ms = at_ms;
         }
@@ -236,12 +237,12 @@ impl Rounds<'_> {
             return false;
         }
         let core = self.core;
-        let barrier = self.barrier.get_or_insert_with(|| Barrier {
+        let barrier = self.barrier.get_or_insert_with(|| KeepAliveBarrier {
             at_ms: now_ms,
             last_index: core.driver.status().last,
-            questions: std::mem::take(&mut core.leader_leases.arrivals.lock()),
+            queries: std::mem::take(&mut core.leader_leases.arrivals.lock()),
         });
-        if core.shared.applied() < barrier.last_index || Arc::strong_count(&barrier.questions) > 1 {
+        if core.shared.applied() < barrier.last_index || Arc::strong_count(&barrier.queries) > 1 {
             return now_ms - barrier.at_ms > STALL_MS;
         }
         self.passed = Some((barrier.at_ms, now_ms));
@@ -250,11 +251,11 @@ impl Rounds<'_> {
     }
 }
 
-fn revocation(lease: &Ending) -> Revocation {
+fn to_revocation(lease: &LeaseRef) -> Revocation {
     Revocation { id: lease.id, born: Some(lease.born) }
 }
 
-fn written_down(checkpoint: &lease::Checkpoint) -> Checkpoint {
+fn to_log_checkpoint(checkpoint: &lease::Checkpoint) -> Checkpoint {
     let lease::Checkpoint { lease, remaining } = *checkpoint;
     Checkpoint { id: lease.id, born: lease.born, remaining }
 }

@@ -1,13 +1,13 @@
 //! The background threads of a member.
 
+pub(crate) mod background;
 pub(crate) mod control;
 pub(crate) mod corrupt_check;
 pub(crate) mod defragment;
 pub(crate) mod disk_monitor;
 pub(crate) mod gc;
 pub(crate) mod lease_expiry;
+pub(crate) mod periodic;
 pub(crate) mod quota;
 pub(crate) mod restore_check;
-pub(crate) mod scheduler;
 pub(crate) mod upgrade;
-pub(crate) mod worker;

@@ -8,24 +8,24 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use command::Command;
-use consensus::Kind;
-use mvcc::Survey;
-use quota::{Level, Mark};
-use stdx::chain;
+use consensus::ProposalKind;
+use mvcc::PrefixSample;
+use quota::{QuotaMonitor, Threshold};
+use stdx::error_chain;
 use types::{Alarm, AlarmKind, MemberId};
 
 use crate::node::Node;
 use crate::state::replicated::ReplicatedState;
-use crate::state::space::raise;
+use crate::state::space::raise_alarm_command;
 use crate::state::ticket::WriteTicket;
-use crate::tasks::disk_monitor::Disks;
+use crate::tasks::disk_monitor::DiskMonitor;
 
 /// How often the size is checked.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// An alarm is proposed again if it is not raised after this time.
 const PROPOSE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// How many rows are sampled to find out what uses the space.
-const SURVEY_ROWS: usize = 50_000;
+const SAMPLE_ROWS: usize = 50_000;
 /// The smallest share of a prefix, in percent, that is worth mentioning.
 const SHARE_PERCENT: u64 = 10;
 /// How many prefixes are listed.
@@ -33,7 +33,7 @@ const PREFIXES_NAMED: usize = 3;
 /// If the history uses more than this, in percent, a compaction is recommended.
 const HISTORY_PERCENT: u64 = 20;
 /// If more than one part in this many can be freed by a defragmentation, that is recommended.
-const DEAD_PART: u64 = 5;
+const DEAD_DIVISOR: u64 = 5;
 
 /// The configuration of the monitor.
 pub(crate) struct SpaceMonitorOptions {
@@ -44,9 +44,9 @@ pub(crate) struct SpaceMonitorOptions {
 
 /// Monitors the database and the disks.
 pub(crate) struct SpaceMonitor {
-    told: SpaceMonitorOptions,
-    disks: Disks,
-    level: Option<Level>,
+    options: SpaceMonitorOptions,
+    disks: DiskMonitor,
+    level: Option<QuotaMonitor>,
     next: Instant,
     // The quota was reached, and the alarm has to be raised.
     alarm_wanted: bool,
@@ -56,10 +56,10 @@ pub(crate) struct SpaceMonitor {
 
 impl SpaceMonitor {
     /// Monitors the space on `disks`, and compares the size of the database with `quota_bytes`.
-    pub(crate) fn new(told: SpaceMonitorOptions, disks: Disks, quota_bytes: Option<u64>) -> Self {
-        let level = quota_bytes.map(Level::new);
+    pub(crate) fn new(options: SpaceMonitorOptions, disks: DiskMonitor, quota_bytes: Option<u64>) -> Self {
+        let level = quota_bytes.map(QuotaMonitor::new);
         Self {
-            told,
+            options,
             disks,
             level,
             next: Instant::now(),
@@ -70,34 +70,34 @@ impl SpaceMonitor {
     }
 
     /// Checks everything, if it is time to.
-    pub(crate) fn round(&mut self, core: &Node, replicated: &Arc<ReplicatedState>) {
+    pub(crate) fn check_if_due(&mut self, core: &Node, replicated: &Arc<ReplicatedState>) {
         let now = Instant::now();
         if now < self.next {
             return;
         }
         self.next = now + POLL_INTERVAL;
-        self.disks.look(core, &replicated.store, self.told.member);
+        self.disks.check(core, &replicated.store, self.options.member);
         core.write_space.measure_v2(replicated);
-        let size = core.write_space.measure(&replicated.store);
+        let size = core.write_space.measure_v3(&replicated.store);
         let Some(level) = &mut self.level else { return };
         let quota = core.write_space.quota_bytes().unwrap_or_default();
-        let alarm = Alarm { member: self.told.member, kind: AlarmKind::NoSpace };
+        let alarm = Alarm { member: self.options.member, kind: AlarmKind::NoSpace };
         let is_raised = replicated.alarms.contains(alarm);
         // A write raises the alarm by an estimate, which can be a little above the measured size.
         let was_refused = is_raised && !self.was_raised && size >= quota - quota / 10;
         self.was_raised = is_raised;
-        let look = level.look(if was_refused { size.max(quota) } else { size });
+        let look = level.check(if was_refused { size.max(quota) } else { size });
         if let Some(mark) = look.reached {
-            self.alarm_wanted |= mark == Mark::Full;
-            tell(mark, size, quota, replicated);
+            self.alarm_wanted |= mark == Threshold::Full;
+            log_quota_mark(mark, size, quota, replicated);
         }
         if is_raised || look.has_room {
             self.alarm_wanted = false;
         }
         let is_free = self.proposed.is_none_or(|since| since.elapsed() > PROPOSE_RETRY_INTERVAL);
         if self.alarm_wanted && is_free {
-            self.propose(core, &raise(alarm));
-        } else if is_raised && look.has_room && self.told.auto_disarm && is_free {
+            self.propose(core, &raise_alarm_command(alarm));
+        } else if is_raised && look.has_room && self.options.auto_disarm && is_free {
             tracing::info!(
                 { "current-db-size-bytes" } = size,
                 "there is enough space again: disarming this member's NOSPACE alarm (--auto-disarm)"
@@ -108,20 +108,22 @@ impl SpaceMonitor {
 
     fn propose(&mut self, core: &Node, command: &Command) {
         self.proposed = Some(Instant::now());
-        core.propose_background(command, Kind::Normal, WriteTicket::silent());
+        core.propose_background(command, ProposalKind::Normal, WriteTicket::without_reply());
     }
 }
 
 /// Logs that a mark was reached, what uses the space, and what to do.
-fn tell(mark: Mark, size: u64, quota: u64, replicated: &ReplicatedState) {
-    let survey = replicated.mvcc.survey(SURVEY_ROWS).unwrap_or_else(|error| {
-        tracing::warn!(error = chain(&error), "cannot find out what uses the space");
-        Survey::default()
+fn log_quota_mark(mark: Threshold, size: u64, quota: u64, replicated: &ReplicatedState) {
+    let survey = replicated.mvcc.sample_prefixes(SAMPLE_ROWS).unwrap_or_else(|error| {
+        tracing::warn!(error = error_chain(&error), "cannot find out what uses the space");
+        PrefixSample::default()
     });
     let comes_back = size.saturating_sub(replicated.store.counted_bytes_in_use());
     let history = survey.history_percent();
-    let (most, next) =
-        (largest(&survey), next_step(mark, history, comes_back > size / DEAD_PART, replicated));
+    let (most, next) = (
+        largest_prefixes(&survey),
+        operator_advice(mark, history, comes_back > size / DEAD_DIVISOR, replicated),
+    );
     macro_rules! say {
         ($say:ident, $text:literal) => {
             tracing::$say!(
@@ -137,16 +139,16 @@ fn tell(mark: Mark, size: u64, quota: u64, replicated: &ReplicatedState) {
         };
     }
     match mark {
-        Mark::Low => {}
-        Mark::Warning => say!(
+        Threshold::Low => {}
+        Threshold::Warning => say!(
             warn,
             "the database has reached 80 % of --quota-backend-bytes; when it is full, writes are refused"
         ),
-        Mark::Urgent => say!(
+        Threshold::Urgent => say!(
             warn,
             "the database has reached 95 % of --quota-backend-bytes; when it is full, writes are refused"
         ),
-        Mark::Full => say!(
+        Threshold::Full => say!(
             error,
             "the database has exceeded --quota-backend-bytes: raising the NOSPACE alarm; all members reject writes \
              that need space until some is freed and the alarm is disarmed"
@@ -155,7 +157,7 @@ fn tell(mark: Mark, size: u64, quota: u64, replicated: &ReplicatedState) {
 }
 
 /// `/registry/events/ 61 %, /registry/pods/ 20 %`.
-fn largest(survey: &Survey) -> String {
+fn largest_prefixes(survey: &PrefixSample) -> String {
     let mut text = String::new();
     let mut prefixes = survey.prefixes.clone();
     if prefixes.first().is_some_and(|(_, shares)| survey.share_percent(shares) < SHARE_PERCENT) {
@@ -171,7 +173,7 @@ fn largest(survey: &Survey) -> String {
     text
 }
 
-fn next_step(mark: Mark, history: u64, comes_back: bool, replicated: &ReplicatedState) -> String {
+fn operator_advice(mark: Threshold, history: u64, comes_back: bool, replicated: &ReplicatedState) -> String {
     let revision = replicated.mvcc.revision().0;
     let mut steps = Vec::new();
     if history > HISTORY_PERCENT && replicated.mvcc.compacted().0 < revision {
@@ -184,7 +186,7 @@ fn next_step(mark: Mark, history: u64, comes_back: bool, replicated: &Replicated
             "delete unused keys, or restart the members with a larger --quota-backend-bytes".to_owned(),
         );
     }
-    if mark == Mark::Full {
+    if mark == Threshold::Full {
         steps.push("`etcdctl alarm disarm`".to_owned());
     }
     steps.join(", then ")

@@ -7,7 +7,7 @@ use std::time::Duration;
 use types::MemberId;
 
 use crate::node::Node;
-use crate::tasks::upgrade::announcement_of;
+use crate::tasks::upgrade::query_version;
 
 /// How often the peers are asked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -22,7 +22,7 @@ pub(crate) async fn run(core: &Node, me: MemberId) {
         let voters = core.state.load().members.voters();
         let mut different = Vec::new();
         for peer in voters.iter().copied().filter(|voter| *voter != me) {
-            let told = tokio::time::timeout(PEER_TIMEOUT, announcement_of(core, peer)).await.ok().flatten();
+            let told = tokio::time::timeout(PEER_TIMEOUT, query_version(core, peer)).await.ok().flatten();
             if told.and_then(|told| told["restoreHash"].as_u64()).is_some_and(|hash| hash != own) {
                 different.extend(core.state.load().members.get(peer).map(|member| member.name));
             }

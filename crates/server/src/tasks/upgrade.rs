@@ -15,8 +15,8 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_BYTES_MAX: usize = 4096;
 
 /// The body of `/version` on the peer port: etcd's fields, and this member's version, level, progress and restore hash.
-pub(crate) fn announcement(applied: Option<Index>, restore_hash: Option<u64>) -> String {
-    let (server, cluster, storage) = (api::level::SERVER, api::level::CLUSTER, api::level::STORAGE);
+pub(crate) fn version_json(applied: Option<Index>, restore_hash: Option<u64>) -> String {
+    let (server, cluster, storage) = (api::version::SERVER, api::version::CLUSTER, api::version::STORAGE);
     let fields = serde_json::json!({
         "etcdserver": server, "etcdcluster": cluster, "storage": storage, "kvorum": VERSION, "kvorumLevel": LEVEL,
         "applied": applied.map(|index| index.0), "restoreHash": restore_hash,
@@ -25,11 +25,11 @@ pub(crate) fn announcement(applied: Option<Index>, restore_hash: Option<u64>) ->
 }
 
 /// Asks all other members, and proposes the lowest level that they support if it is higher than the cluster's.
-pub(crate) async fn negotiate(core: &Node, me: MemberId) {
+pub(crate) async fn negotiate_level(core: &Node, me: MemberId) {
     let members = core.state.load().members.list();
     let mut level = LEVEL;
     for peer in members.iter().filter(|member| member.id != me) {
-        let asked = tokio::time::timeout(PEER_TIMEOUT, ask(core, peer.id)).await;
+        let asked = tokio::time::timeout(PEER_TIMEOUT, query_level(core, peer.id)).await;
         level = level.min(asked.ok().flatten().unwrap_or(FIRST_LEVEL));
     }
     let replicated = core.state.load();
@@ -39,7 +39,7 @@ pub(crate) async fn negotiate(core: &Node, me: MemberId) {
             { "cluster-level" } = level,
             "all members support a higher level; raising the cluster's"
         );
-        core.propose_step(if replicated.level() < HISTORY_LEVEL && level >= HISTORY_LEVEL {
+        core.propose_encoded(if replicated.level() < HISTORY_LEVEL && level >= HISTORY_LEVEL {
             command::encode_history(HistoryId(rand::random()))
         } else {
             command::encode_level(level)
@@ -47,12 +47,12 @@ pub(crate) async fn negotiate(core: &Node, me: MemberId) {
     }
 }
 
-async fn ask(core: &Node, peer: MemberId) -> Option<u32> {
-    announcement_of(core, peer).await?["kvorumLevel"].as_u64()?.try_into().ok()
+async fn query_level(core: &Node, peer: MemberId) -> Option<u32> {
+    query_version(core, peer).await?["kvorumLevel"].as_u64()?.try_into().ok()
 }
 
-/// The [`announcement`] of another member.
-pub(crate) async fn announcement_of(core: &Node, peer: MemberId) -> Option<serde_json::Value> {
-    let answer = core.transport.get(peer, "/version").await.ok()?.whole(ANSWER_BYTES_MAX).await.ok()?;
+/// The [`version_json`] of another member.
+pub(crate) async fn query_version(core: &Node, peer: MemberId) -> Option<serde_json::Value> {
+    let answer = core.transport.get(peer, "/version").await.ok()?.read_to_end(ANSWER_BYTES_MAX).await.ok()?;
     serde_json::from_slice(&answer).ok()
 }

@@ -4,21 +4,22 @@ use admission::{Config, Request, Scheduler};
 use api::{Consistency, Member as _};
 use types::{DeleteRange, Key, KeyRange, Put, RangeQuery, SortOrder};
 
-use super::{Disks, config, put};
+use super::{TestDisks, config, put};
 
 const KEYS: usize = 300;
 const VALUE_BYTES: usize = 10_000;
 
 /// Runs a call as a request, and returns what it has left reserved.
-async fn reserved<T>(call: impl Future<Output = T>) -> (T, usize) {
-    let request = Request::new(Scheduler::new(Config::default(), &telemetry::Registry::new()).open(None));
+async fn run_as_request<T>(call: impl Future<Output = T>) -> (T, usize) {
+    let request =
+        Request::new(Scheduler::new(Config::default(), &telemetry::Registry::new()).open_account(None));
     let result = request.clone().scope(call).await;
     (result, request.take_reservation().map_or(0, |permit| permit.amount()))
 }
 
 #[tokio::test]
-async fn a_response_has_its_memory_whether_or_not_the_estimate_was_right() {
-    let disks = Disks::new();
+async fn reservation_covers_response_despite_wrong_estimate() {
+    let disks = TestDisks::new();
     let member = disks.start(&config()).await;
     // The last third is empty.
     for number in 0..KEYS * 3 / 2 {
@@ -26,9 +27,9 @@ async fn a_response_has_its_memory_whether_or_not_the_estimate_was_right() {
         let value = vec![7; if number < KEYS { VALUE_BYTES } else { 0 }];
         member.put(Put { key, ..put("-", value) }).await.expect("written");
     }
-    let (all, bytes) = (RangeQuery::of(KeyRange::all()), KEYS * VALUE_BYTES);
+    let (all, bytes) = (RangeQuery::new(KeyRange::all()), KEYS * VALUE_BYTES);
     let read = async |query: RangeQuery| {
-        let (reply, reserved) = reserved(member.range(query, Consistency::Linearizable)).await;
+        let (reply, reserved) = run_as_request(member.range(query, Consistency::Linearizable)).await;
         (reply.expect("read").body.kvs.iter().map(|kv| kv.value.len()).sum::<usize>(), reserved)
     };
     let covers = |(read, reserved): (usize, usize), expected: usize, factor: usize| {
@@ -42,7 +43,7 @@ async fn a_response_has_its_memory_whether_or_not_the_estimate_was_right() {
 
     let before = member.header().revision;
     let (deleted, reserved) =
-        reserved(member.delete_range(DeleteRange { range: KeyRange::all(), prev_kv: true })).await;
+        run_as_request(member.delete_range(DeleteRange { range: KeyRange::all(), prev_kv: true })).await;
     covers(
         (deleted.expect("deleted").body.prev_kvs.iter().map(|kv| kv.value.len()).sum(), reserved),
         bytes,

@@ -1,12 +1,16 @@
 //! Tests users and roles through the API.
 
 use ::auth::tokens::{Method, Signer};
-use api::{AuthReply, AuthRequest, Caller, Fault, WatchBody};
+use api::{ApiError, AuthReply, AuthRequest, Caller, WatchBody};
 use types::{Access, Permission, PutReply, Secret, WatchSpec};
 
 use super::*;
 
-async fn ask(member: &Arc<Member>, caller: &Caller, request: AuthRequest) -> Result<AuthReply, Fault> {
+async fn auth_request(
+    member: &Arc<Member>,
+    caller: &Caller,
+    request: AuthRequest,
+) -> Result<AuthReply, ApiError> {
     let guest = Arc::clone(member).for_caller(caller.clone());
     guest.auth(request).await.map(|reply| reply.body)
 }
@@ -14,7 +18,8 @@ async fn ask(member: &Arc<Member>, caller: &Caller, request: AuthRequest) -> Res
 async fn sign_in(member: &Arc<Member>, name: &str) -> Caller {
     let password = Secret::new(format!("{name}-password"));
     let request = AuthRequest::Authenticate { name: name.into(), password };
-    let AuthReply::Token(token) = ask(member, &Caller::default(), request).await.expect("a token") else {
+    let AuthReply::Token(token) = auth_request(member, &Caller::default(), request).await.expect("a token")
+    else {
         panic!("an unexpected answer")
     };
     Caller { token: Some(Secret::new(token)), ..Caller::default() }
@@ -26,12 +31,12 @@ fn grant(role: &str, access: Access, key: &'static str, range_end: &'static str)
 }
 
 /// A member with authentication enabled. alice may read and write keys that begin with `a`, and read `x`.
-async fn guarded() -> (Disks, Arc<Member>, Caller) {
-    guarded_by(Tokens::Simple(Simple::new(Duration::from_mins(5)))).await
+async fn member_with_auth() -> (TestDisks, Arc<Member>, Caller) {
+    member_with_tokens(Tokens::Simple(SimpleTokens::new(Duration::from_mins(5)))).await
 }
 
-async fn guarded_by(tokens: Tokens) -> (Disks, Arc<Member>, Caller) {
-    let disks = Disks::new();
+async fn member_with_tokens(tokens: Tokens) -> (TestDisks, Arc<Member>, Caller) {
+    let disks = TestDisks::new();
     let member = disks.start(&Config { tokens: Arc::new(tokens), ..config() }).await;
     let nobody = Caller::default();
     let add = |name: &str| AuthRequest::UserAdd {
@@ -48,101 +53,108 @@ async fn guarded_by(tokens: Tokens) -> (Disks, Arc<Member>, Caller) {
         AuthRequest::UserGrantRole { user: "alice".into(), role: "r".into() },
         AuthRequest::Enable,
     ] {
-        ask(&member, &nobody, request).await.expect("legal");
+        auth_request(&member, &nobody, request).await.expect("legal");
     }
     let root = sign_in(&member, "root").await;
     (disks, member, root)
 }
 
-fn of(text: &'static str) -> Key {
+fn to_key(text: &'static str) -> Key {
     Key::new(text.into()).expect("not empty")
 }
 
-fn write(key: &'static str, lease: LeaseId) -> Put {
-    Put { key: of(key), value: "v".into(), lease, prev_kv: false, ignore_value: false, ignore_lease: false }
+fn put_request(key: &'static str, lease: LeaseId) -> Put {
+    Put {
+        key: to_key(key),
+        value: "v".into(),
+        lease,
+        prev_kv: false,
+        ignore_value: false,
+        ignore_lease: false,
+    }
 }
 
 #[tokio::test]
-async fn each_does_what_his_roles_allow() {
-    let (_disks, member, root) = guarded().await;
+async fn requests_are_authorized_by_the_callers_roles() {
+    let (_disks, member, root) = member_with_auth().await;
     let alice = sign_in(&member, "alice").await;
     let put = |caller: &Caller, key| {
         let guest = Arc::clone(&member).for_caller(caller.clone());
-        async move { guest.put(write(key, LeaseId::NONE)).await.map(|reply| reply.body) }
+        async move { guest.put(put_request(key, LeaseId::NONE)).await.map(|reply| reply.body) }
     };
     assert_eq!(put(&alice, "a1").await, Ok(PutReply::default()));
-    assert_eq!(put(&alice, "x").await, Err(Fault::PermissionDenied));
+    assert_eq!(put(&alice, "x").await, Err(ApiError::PermissionDenied));
     assert_eq!(put(&root, "x").await, Ok(PutReply::default()));
-    assert_eq!(put(&Caller::default(), "a1").await, Err(Fault::UserEmpty));
+    assert_eq!(put(&Caller::default(), "a1").await, Err(ApiError::UserEmpty));
     let wrong = Caller { token: Some(Secret::new("abc.1")), ..Caller::default() };
-    assert_eq!(put(&wrong, "a1").await, Err(Fault::InvalidAuthToken));
+    assert_eq!(put(&wrong, "a1").await, Err(ApiError::InvalidAuthToken));
     // A name from a certificate works like a token, and a token takes precedence.
     let by_name = |name: &str| Caller { peer_name: Some(name.into()), ..Caller::default() };
     assert_eq!(put(&by_name("alice"), "a1").await, Ok(PutReply::default()));
-    assert_eq!(put(&by_name("alice"), "x").await, Err(Fault::PermissionDenied));
-    assert_eq!(put(&by_name("nobody"), "a1").await, Err(Fault::PermissionDenied));
+    assert_eq!(put(&by_name("alice"), "x").await, Err(ApiError::PermissionDenied));
+    assert_eq!(put(&by_name("nobody"), "a1").await, Err(ApiError::PermissionDenied));
     let both = Caller { peer_name: Some("root".into()), ..alice.clone() };
-    assert_eq!(put(&both, "x").await, Err(Fault::PermissionDenied));
+    assert_eq!(put(&both, "x").await, Err(ApiError::PermissionDenied));
     // Requests to the member itself are unauthenticated.
-    assert_eq!(member.put(write("a1", LeaseId::NONE)).await.map(drop), Err(Fault::UserEmpty));
-    let query = || RangeQuery::of(KeyRange::single(of("x")));
+    assert_eq!(member.put(put_request("a1", LeaseId::NONE)).await.map(drop), Err(ApiError::UserEmpty));
+    let query = || RangeQuery::new(KeyRange::single(to_key("x")));
     let read = member.range(query(), Consistency::Linearizable).await.map(drop);
-    assert_eq!(read, Err(Fault::UserEmpty));
+    assert_eq!(read, Err(ApiError::UserEmpty));
     let guest = Arc::clone(&member).for_caller(alice.clone());
     assert!(guest.range(query(), Consistency::Serializable).await.is_ok());
-    let all = RangeQuery::of(KeyRange::all());
-    assert_eq!(guest.range(all, Consistency::Serializable).await.map(drop), Err(Fault::PermissionDenied));
+    let all = RangeQuery::new(KeyRange::all());
+    assert_eq!(guest.range(all, Consistency::Serializable).await.map(drop), Err(ApiError::PermissionDenied));
     let wrong = AuthRequest::Authenticate { name: "alice".into(), password: Secret::new("x") };
-    assert_eq!(ask(&member, &Caller::default(), wrong).await, Err(Fault::AuthFailed));
+    assert_eq!(auth_request(&member, &Caller::default(), wrong).await, Err(ApiError::AuthFailed));
     // Changed permissions apply to the next request, with the same token.
     let revoke = AuthRequest::UserRevokeRole { user: "alice".into(), role: "r".into() };
-    ask(&member, &root, revoke).await.expect("the role was granted");
-    assert_eq!(put(&alice, "a1").await, Err(Fault::PermissionDenied));
+    auth_request(&member, &root, revoke).await.expect("the role was granted");
+    assert_eq!(put(&alice, "a1").await, Err(ApiError::PermissionDenied));
     // A new password invalidates the user's tokens.
     let password = Secret::new("another password");
     let change = AuthRequest::UserChangePassword { name: "alice".into(), password };
-    ask(&member, &root, change).await.expect("the user exists");
-    assert_eq!(put(&alice, "a1").await, Err(Fault::InvalidAuthToken));
+    auth_request(&member, &root, change).await.expect("the user exists");
+    assert_eq!(put(&alice, "a1").await, Err(ApiError::InvalidAuthToken));
 }
 
 // CVE-2023-32082 and CVE-2026-33413: the keys of a lease are not visible to everybody, nor can everybody renew it.
 #[tokio::test]
-async fn cve_2023_32082_keys_of_leases_are_told_to_who_may_read_them() {
-    let (_disks, member, root) = guarded().await;
+async fn cve_2023_32082_lease_keys_need_read_permission() {
+    let (_disks, member, root) = member_with_auth().await;
     let alice = sign_in(&member, "alice").await;
     let guest = |caller: &Caller| Arc::clone(&member).for_caller(caller.clone());
     let (root, alice) = (guest(&root), guest(&alice));
     let nobody = guest(&Caller::default());
     let secret = root.lease_grant(LeaseId::NONE, 100).await.expect("granted").body.id;
-    root.put(write("secret", secret)).await.expect("written");
+    root.put(put_request("secret", secret)).await.expect("written");
     let own = alice.lease_grant(LeaseId::NONE, 100).await.expect("granted").body.id;
-    alice.put(write("a1", own)).await.expect("written");
-    assert_eq!(alice.lease_time_to_live(secret, true).await.map(drop), Err(Fault::PermissionDenied));
+    alice.put(put_request("a1", own)).await.expect("written");
+    assert_eq!(alice.lease_time_to_live(secret, true).await.map(drop), Err(ApiError::PermissionDenied));
     assert!(alice.lease_time_to_live(secret, false).await.is_ok());
     assert_eq!(alice.lease_time_to_live(own, true).await.expect("her own").body.keys, ["a1"]);
-    assert_eq!(alice.lease_keep_alive(vec![secret]).await.map(drop), Err(Fault::PermissionDenied));
+    assert_eq!(alice.lease_keep_alive(vec![secret]).await.map(drop), Err(ApiError::PermissionDenied));
     assert_eq!(alice.lease_keep_alive(vec![own]).await.expect("her own").body, [100]);
-    assert_eq!(alice.lease_revoke(secret).await.map(drop), Err(Fault::PermissionDenied));
-    assert_eq!(alice.leases().await.map(drop), Err(Fault::PermissionDenied));
+    assert_eq!(alice.lease_revoke(secret).await.map(drop), Err(ApiError::PermissionDenied));
+    assert_eq!(alice.leases().await.map(drop), Err(ApiError::PermissionDenied));
     assert_eq!(root.leases().await.expect("root").body.len(), 2);
-    assert_eq!(alice.put(write("a2", secret)).await.map(drop), Err(Fault::PermissionDenied));
-    assert_eq!(nobody.lease_grant(LeaseId::NONE, 100).await.map(drop), Err(Fault::UserEmpty));
-    assert_eq!(nobody.lease_revoke(own).await.map(drop), Err(Fault::UserEmpty));
-    assert_eq!(nobody.lease_time_to_live(own, false).await.map(drop), Err(Fault::UserEmpty));
-    assert_eq!(nobody.members(Consistency::Serializable).await.map(drop), Err(Fault::UserEmpty));
-    assert_eq!(nobody.status().await.map(drop), Err(Fault::UserEmpty));
+    assert_eq!(alice.put(put_request("a2", secret)).await.map(drop), Err(ApiError::PermissionDenied));
+    assert_eq!(nobody.lease_grant(LeaseId::NONE, 100).await.map(drop), Err(ApiError::UserEmpty));
+    assert_eq!(nobody.lease_revoke(own).await.map(drop), Err(ApiError::UserEmpty));
+    assert_eq!(nobody.lease_time_to_live(own, false).await.map(drop), Err(ApiError::UserEmpty));
+    assert_eq!(nobody.members(Consistency::Serializable).await.map(drop), Err(ApiError::UserEmpty));
+    assert_eq!(nobody.status().await.map(drop), Err(ApiError::UserEmpty));
     assert_eq!(
         alice.compact(Compact { revision: 2, physical: false }).await.map(drop),
-        Err(Fault::PermissionDenied)
+        Err(ApiError::PermissionDenied)
     );
-    assert_eq!(alice.snapshot().await.map(drop), Err(Fault::PermissionDenied));
-    assert_eq!(alice.hash_kv(None).await.map(drop), Err(Fault::PermissionDenied));
-    assert_eq!(alice.defragment().await, Err(Fault::PermissionDenied));
+    assert_eq!(alice.snapshot().await.map(drop), Err(ApiError::PermissionDenied));
+    assert_eq!(alice.hash_kv(None).await.map(drop), Err(ApiError::PermissionDenied));
+    assert_eq!(alice.defragment().await, Err(ApiError::PermissionDenied));
     assert!(alice.status().await.is_ok() && alice.members(Consistency::Serializable).await.is_ok());
     alice.lease_revoke(own).await.expect("her own");
 }
 
-fn spec(range: KeyRange) -> WatchSpec {
+fn watch_spec(range: KeyRange) -> WatchSpec {
     WatchSpec {
         range,
         start: None,
@@ -157,30 +169,30 @@ fn spec(range: KeyRange) -> WatchSpec {
 
 // GHSA-xg4h-6gfc-h4m8: a permission for one key does not include the keys after it.
 #[tokio::test]
-async fn ghsa_xg4h_6gfc_h4m8_watches_see_what_may_be_read_for_as_long_as_it_may() {
-    let (_disks, member, root) = guarded().await;
+async fn ghsa_xg4h_6gfc_h4m8_watch_needs_lasting_read_permission() {
+    let (_disks, member, root) = member_with_auth().await;
     let alice = sign_in(&member, "alice").await;
     let alice = Arc::clone(&member).for_caller(alice);
     let mut stream = alice.watch(false).expect("opened");
-    stream.create(spec(KeyRange { start: "x".into(), end: types::RangeEnd::Unbounded }));
+    stream.create(watch_spec(KeyRange { start: "x".into(), end: types::RangeEnd::Unbounded }));
     let told = stream.next().await.expect("an answer");
     let denied = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
     assert!(matches!(&told.body, WatchBody::Refused { reason } if reason == denied), "{told:?}");
-    stream.create(spec(KeyRange::from_wire(of("a"), "b".into())));
-    stream.create(spec(KeyRange::single(of("x"))));
+    stream.create(watch_spec(KeyRange::from_wire(to_key("a"), "b".into())));
+    stream.create(watch_spec(KeyRange::single(to_key("x"))));
     for _ in 0..2 {
         assert!(matches!(stream.next().await.expect("an answer").body, WatchBody::Created));
     }
     let as_root = Arc::clone(&member).for_caller(root.clone());
-    as_root.put(write("a1", LeaseId::NONE)).await.expect("written");
+    as_root.put(put_request("a1", LeaseId::NONE)).await.expect("written");
     assert!(matches!(stream.next().await.expect("an event").body, WatchBody::Events { .. }));
     let revoke =
         AuthRequest::RoleRevokePermission { role: "r".into(), key: "a".into(), range_end: "b".into() };
-    ask(&member, &root, revoke).await.expect("it was granted");
-    as_root.put(write("a1", LeaseId::NONE)).await.expect("written");
+    auth_request(&member, &root, revoke).await.expect("it was granted");
+    as_root.put(put_request("a1", LeaseId::NONE)).await.expect("written");
     let told = stream.next().await.expect("an answer");
     assert!(matches!(&told.body, WatchBody::Canceled { reason, .. } if reason == denied), "{told:?}");
-    as_root.put(write("x", LeaseId::NONE)).await.expect("written");
+    as_root.put(put_request("x", LeaseId::NONE)).await.expect("written");
     let told = stream.next().await.expect("the other watch continues");
     assert!(
         matches!(&told.body, WatchBody::Events { events, .. } if events[0].event.kv.key == "x"),
@@ -189,26 +201,28 @@ async fn ghsa_xg4h_6gfc_h4m8_watches_see_what_may_be_read_for_as_long_as_it_may(
 }
 
 #[tokio::test]
-async fn what_a_password_opened_is_shut_with_it() {
+async fn password_change_ends_tokens_and_watches() {
     let signer = Signer::new(Method::Hs256, Duration::from_hours(1), None, Some(b"secret")).expect("a key");
-    for tokens in [Tokens::Simple(Simple::new(Duration::from_hours(1))), Tokens::Signed(Box::new(signer))] {
+    for tokens in
+        [Tokens::Simple(SimpleTokens::new(Duration::from_hours(1))), Tokens::Signed(Box::new(signer))]
+    {
         let gone = if matches!(tokens, Tokens::Simple(_)) {
-            Fault::InvalidAuthToken
+            ApiError::InvalidAuthToken
         } else {
-            Fault::AuthOldRevision
+            ApiError::AuthOldRevision
         };
-        let (_disks, member, stolen) = guarded_by(tokens).await;
+        let (_disks, member, stolen) = member_with_tokens(tokens).await;
         let thief = Arc::clone(&member).for_caller(stolen.clone());
         let mut stream = thief.watch(false).expect("opened");
-        stream.create(spec(KeyRange::all()));
+        stream.create(watch_spec(KeyRange::all()));
         assert!(matches!(stream.next().await.expect("an answer").body, WatchBody::Created));
         let change = |password| AuthRequest::UserChangePassword {
             name: "root".into(),
             password: Secret::new(password),
         };
-        ask(&member, &stolen, change("another password")).await.expect("root may");
-        ask(&member, &stolen, change("root-password")).await.expect_err("the token is invalid");
-        assert_eq!(ask(&member, &stolen, AuthRequest::Disable).await, Err(gone.clone()));
+        auth_request(&member, &stolen, change("another password")).await.expect("root may");
+        auth_request(&member, &stolen, change("root-password")).await.expect_err("the token is invalid");
+        assert_eq!(auth_request(&member, &stolen, AuthRequest::Disable).await, Err(gone.clone()));
         assert_eq!(thief.lease_grant(LeaseId::NONE, 100).await.map(drop), Err(gone.clone()));
         assert_eq!(thief.members(Consistency::Serializable).await.map(drop), Err(gone.clone()));
         assert_eq!(thief.snapshot().await.map(drop), Err(gone));
@@ -218,26 +232,26 @@ async fn what_a_password_opened_is_shut_with_it() {
 }
 
 #[tokio::test]
-async fn who_may_not_write_does_not_fill_the_log() {
-    let (_disks, member, root) = guarded().await;
+async fn unauthorized_writes_do_not_enter_the_log() {
+    let (_disks, member, root) = member_with_auth().await;
     let alice = sign_in(&member, "alice").await;
     let committed = || member.core.shared.commit();
     let before = committed();
     for caller in [&Caller::default(), &alice] {
         let guest = Arc::clone(&member).for_caller(caller.clone());
         for _ in 0..10 {
-            guest.put(write("x", LeaseId::NONE)).await.expect_err("not permitted");
+            guest.put(put_request("x", LeaseId::NONE)).await.expect_err("not permitted");
         }
-        ask(&member, caller, AuthRequest::Disable).await.expect_err("not permitted");
+        auth_request(&member, caller, AuthRequest::Disable).await.expect_err("not permitted");
     }
     assert_eq!(committed(), before);
-    Arc::clone(&member).for_caller(root).put(write("x", LeaseId::NONE)).await.expect("root may");
+    Arc::clone(&member).for_caller(root).put(put_request("x", LeaseId::NONE)).await.expect("root may");
     assert!(committed() > before);
 }
 
 #[tokio::test]
-async fn time_does_not_tell_who_is_a_user() {
-    let disks = Disks::new();
+async fn login_timing_does_not_reveal_user_existence() {
+    let disks = TestDisks::new();
     let member = disks.start(&Config { bcrypt_cost: 10, ..config() }).await;
     let password = Some(Secret::new("root-password"));
     for request in [
@@ -253,7 +267,7 @@ async fn time_does_not_tell_who_is_a_user() {
             let password = Secret::new(format!("wrong {number}"));
             let began = Instant::now();
             let refused = member.auth(AuthRequest::Authenticate { name: name.into(), password }).await;
-            assert_eq!(refused.map(drop), Err(Fault::AuthFailed));
+            assert_eq!(refused.map(drop), Err(ApiError::AuthFailed));
             quickest = quickest.min(began.elapsed());
         }
         quickest
@@ -264,11 +278,11 @@ async fn time_does_not_tell_who_is_a_user() {
 }
 
 #[tokio::test]
-async fn who_watched_before_proof_was_asked_for_is_sent_away() {
-    let disks = Disks::new();
+async fn enabling_auth_ends_unauthenticated_watches() {
+    let disks = TestDisks::new();
     let member = disks.start(&config()).await;
     let mut stream = Arc::clone(&member).for_caller(Caller::default()).watch(false).expect("opened");
-    stream.create(spec(KeyRange::all()));
+    stream.create(watch_spec(KeyRange::all()));
     assert!(matches!(stream.next().await.expect("an answer").body, WatchBody::Created));
     let password = Some(Secret::new("root-password"));
     for request in [
@@ -278,5 +292,5 @@ async fn who_watched_before_proof_was_asked_for_is_sent_away() {
     ] {
         member.auth(request).await.expect("legal");
     }
-    assert_eq!(stream.next().await.map(drop), Err(Fault::UserEmpty));
+    assert_eq!(stream.next().await.map(drop), Err(ApiError::UserEmpty));
 }

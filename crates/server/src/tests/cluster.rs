@@ -1,41 +1,41 @@
 //! Tests clusters in one process, with real threads, directories and loopback sockets.
 
-mod catching_up;
-mod changing;
-mod differing;
+mod corruption;
 mod leases;
+mod membership;
 mod serving;
+mod snapshots;
 mod watching;
 
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use folder::Folder;
+use folder::DataDir;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use types::{ClusterId, MemberId, MemberRecord, MemberUrl, parse_urls};
 
 use super::config;
-use crate::{Beginning, Config, Member};
+use crate::{Config, InitialClusterState, Member};
 
 /// The time limit for each step, which is enough on a busy machine too.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// What is kept of a member when it is stopped.
-struct Seat {
+struct MemberSlot {
     parent: TempDir,
     record: MemberRecord,
     runtime: Option<Runtime>,
 }
 
 /// A running member.
-struct Running {
+struct RunningMember {
     member: Arc<Member>,
-    _folder: Folder,
+    _folder: DataDir,
 }
 
-impl Seat {
+impl MemberSlot {
     fn new(id: u64) -> (Self, TcpListener) {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let url = format!("http://{}", listener.local_addr().expect("bound"));
@@ -55,7 +55,7 @@ impl Seat {
         (Self { parent: tempfile::tempdir().expect("a folder"), record, runtime }, listener)
     }
 
-    fn config(&self, beginning: Beginning, founders: &[MemberRecord]) -> Config {
+    fn config(&self, beginning: InitialClusterState, founders: &[MemberRecord]) -> Config {
         Config {
             name: self.record.name.clone(),
             member: self.record.id,
@@ -72,20 +72,20 @@ impl Seat {
         }
     }
 
-    fn start(&self, config: &Config, listener: TcpListener) -> Running {
+    fn start(&self, config: &Config, listener: TcpListener) -> RunningMember {
         let folder = folder::open(self.parent.path()).expect("free");
         let member = Member::start(config, &folder).expect("starts");
         member.serve_peers(listener, None).expect("serves");
-        Running { member, _folder: folder }
+        RunningMember { member, _folder: folder }
     }
 
-    fn listen_again(&self) -> TcpListener {
+    fn rebind(&self) -> TcpListener {
         let address = self.record.peer_urls[0].trim_start_matches("http://").to_owned();
         let began = Instant::now();
         loop {
             match TcpListener::bind(&address) {
                 Ok(listener) => return listener,
-                Err(error) => assert!(began.elapsed() < PATIENCE, "{error}"),
+                Err(error) => assert!(began.elapsed() < TIMEOUT, "{error}"),
             }
             // Reason to sleep: there is no notification when a port is free again.
             std::thread::sleep(Duration::from_millis(10));
@@ -93,7 +93,7 @@ impl Seat {
     }
 }
 
-impl Drop for Seat {
+impl Drop for MemberSlot {
     fn drop(&mut self) {
         // A test must not block here.
         if let Some(runtime) = self.runtime.take() {
@@ -104,27 +104,27 @@ impl Drop for Seat {
 
 /// A cluster whose members have the ids 1, 2 and so on.
 struct Cluster {
-    seats: Vec<Seat>,
-    founders: Vec<MemberRecord>,
-    members: Vec<Option<Running>>,
+    slots: Vec<MemberSlot>,
+    initial_members: Vec<MemberRecord>,
+    members: Vec<Option<RunningMember>>,
     settings: fn(Config) -> Config,
 }
 
 impl Cluster {
-    async fn of(size: u64) -> Self {
-        Self::with(size, |config| config).await
+    async fn start(size: u64) -> Self {
+        Self::start_with(size, |config| config).await
     }
 
-    async fn with(size: u64, settings: fn(Config) -> Config) -> Self {
-        let (seats, listeners): (Vec<_>, Vec<_>) = (1..=size).map(Seat::new).unzip();
-        let founders: Vec<MemberRecord> = seats.iter().map(|seat| seat.record.clone()).collect();
-        let start = |(seat, listener): (&Seat, TcpListener)| {
-            Some(seat.start(&settings(seat.config(Beginning::Found, &founders)), listener))
+    async fn start_with(size: u64, settings: fn(Config) -> Config) -> Self {
+        let (slots, listeners): (Vec<_>, Vec<_>) = (1..=size).map(MemberSlot::new).unzip();
+        let initial_members: Vec<MemberRecord> = slots.iter().map(|seat| seat.record.clone()).collect();
+        let start = |(seat, listener): (&MemberSlot, TcpListener)| {
+            Some(seat.start(&settings(seat.config(InitialClusterState::Found, &initial_members)), listener))
         };
-        let members = seats.iter().zip(listeners).map(start).collect();
-        let cluster = Self { seats, founders, members, settings };
+        let members = slots.iter().zip(listeners).map(start).collect();
+        let cluster = Self { slots, initial_members, members, settings };
         for number in 0..cluster.members.len() {
-            cluster.ready(number).await;
+            cluster.wait_ready(number).await;
         }
         cluster
     }
@@ -133,8 +133,8 @@ impl Cluster {
         &self.members[number].as_ref().expect("it runs").member
     }
 
-    async fn ready(&self, number: usize) {
-        let ready = tokio::time::timeout(PATIENCE, self.member(number).ready()).await;
+    async fn wait_ready(&self, number: usize) {
+        let ready = tokio::time::timeout(TIMEOUT, self.member(number).ready()).await;
         assert!(
             ready.is_ok(),
             "member {number} is not ready: {:?}",
@@ -146,7 +146,9 @@ impl Cluster {
         let mut found = None;
         until("there is a leader", || {
             found = (0..self.members.len()).find(|number| {
-                self.members[*number].as_ref().is_some_and(|running| running.member.core.shared.confirmed())
+                self.members[*number]
+                    .as_ref()
+                    .is_some_and(|running| running.member.core.shared.is_confirmed_leader())
             });
             found.is_some()
         })
@@ -169,35 +171,35 @@ impl Cluster {
         drop(running);
         let began = Instant::now();
         while store.strong_count() > 0 {
-            assert!(began.elapsed() < PATIENCE, "the database is still in use");
+            assert!(began.elapsed() < TIMEOUT, "the database is still in use");
             // Reason to sleep: there is no notification when the last reader is gone.
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 
     fn restart(&mut self, number: usize) {
-        let seat = &self.seats[number];
-        let config = (self.settings)(seat.config(Beginning::Found, &self.founders));
-        self.members[number] = Some(seat.start(&config, seat.listen_again()));
+        let seat = &self.slots[number];
+        let config = (self.settings)(seat.config(InitialClusterState::Found, &self.initial_members));
+        self.members[number] = Some(seat.start(&config, seat.rebind()));
     }
 
     /// Starts a member that was added with the URLs of `seat`.
     fn join(
         &mut self,
-        mut seat: Seat,
+        mut seat: MemberSlot,
         listener: TcpListener,
         id: MemberId,
         members: &[MemberRecord],
     ) -> usize {
         seat.record.id = id;
-        let running = seat.start(&(self.settings)(seat.config(Beginning::Join, members)), listener);
-        self.seats.push(seat);
+        let running = seat.start(&(self.settings)(seat.config(InitialClusterState::Join, members)), listener);
+        self.slots.push(seat);
         self.members.push(Some(running));
         self.members.len() - 1
     }
 
     /// Waits until all running members have applied the same entries and have the same fingerprint.
-    async fn agree(&self) {
+    async fn wait_converged(&self) {
         let newest = || -> Vec<_> {
             let running = self.members.iter().flatten();
             running.map(|running| running.member.core.state.load().fingerprints.newest()).collect()
@@ -209,12 +211,12 @@ impl Cluster {
 pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let began = Instant::now();
     while !holds() {
-        assert!(began.elapsed() < PATIENCE, "timed out waiting until {what}");
+        assert!(began.elapsed() < TIMEOUT, "timed out waiting until {what}");
         // Reason to sleep: the polling interval.
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-fn urls(seat: &Seat) -> Vec<MemberUrl> {
+fn peer_urls(seat: &MemberSlot) -> Vec<MemberUrl> {
     parse_urls(seat.record.peer_urls.iter().map(String::as_str)).expect("well-formed")
 }

@@ -4,11 +4,11 @@ use api::{LeaseStatus, Reply};
 
 use super::*;
 
-pub(super) fn leased(name: &'static str, lease: i64) -> Put {
+pub(super) fn leased_put(name: &'static str, lease: i64) -> Put {
     Put { lease: LeaseId(lease), ..put(name, "v") }
 }
 
-fn missing(id: i64) -> LeaseStatus {
+fn missing_status(id: i64) -> LeaseStatus {
     LeaseStatus { id: LeaseId(id), ttl: -1, granted_ttl: 0, keys: vec![] }
 }
 
@@ -22,8 +22,8 @@ async fn keep_alive(member: &Member, ids: &[i64]) -> Vec<i64> {
 }
 
 #[tokio::test]
-async fn odd_requests_are_answered_as_etcd_answers_them() {
-    let member = Disks::new().start(&config()).await;
+async fn lease_edge_cases_are_answered_as_in_etcd() {
+    let member = TestDisks::new().start(&config()).await;
     let grant = async |id, ttl| {
         let granted = member.lease_grant(LeaseId(id), ttl).await;
         granted.map(|Reply { header, body }| (header.revision.0, body.id.0, body.ttl))
@@ -31,31 +31,31 @@ async fn odd_requests_are_answered_as_etcd_answers_them() {
     let (revision, id, ttl) = grant(0, 10).await.expect("granted");
     assert!(revision == 1 && id > 0 && ttl == 10, "{id}");
     assert_eq!(grant(7, 10).await, Ok((1, 7, 10)));
-    assert_eq!(grant(7, 20).await, Err(Fault::LeaseExists));
+    assert_eq!(grant(7, 20).await, Err(ApiError::LeaseExists));
     assert_eq!(grant(-7, 10).await, Ok((1, -7, 10)));
     // One and a half election timeouts, in whole seconds.
     assert_eq!(grant(8, 0).await, Ok((1, 8, 1)));
     assert_eq!(grant(9, -5).await, Ok((1, 9, 1)));
     assert_eq!(grant(10, 9_000_000_000).await, Ok((1, 10, 9_000_000_000)));
-    assert_eq!(grant(11, 9_000_000_001).await, Err(Fault::LeaseTtlTooLarge));
-    assert_eq!(status(&member, 999).await, missing(999));
-    assert_eq!(status(&member, 0).await, missing(0));
+    assert_eq!(grant(11, 9_000_000_001).await, Err(ApiError::LeaseTtlTooLarge));
+    assert_eq!(status(&member, 999).await, missing_status(999));
+    assert_eq!(status(&member, 0).await, missing_status(0));
     assert_eq!(keep_alive(&member, &[999, 7, 0, -7]).await, [0, 10, 0, 10]);
     for id in [999, 0] {
-        assert_eq!(member.lease_revoke(LeaseId(id)).await.err(), Some(Fault::LeaseNotFound));
+        assert_eq!(member.lease_revoke(LeaseId(id)).await.err(), Some(ApiError::LeaseNotFound));
     }
-    assert_eq!(member.put(leased("a", 999)).await.err(), Some(Fault::LeaseNotFound));
+    assert_eq!(member.put(leased_put("a", 999)).await.err(), Some(ApiError::LeaseNotFound));
     for name in ["b", "a", "c"] {
-        member.put(leased(name, 7)).await.expect("written");
+        member.put(leased_put(name, 7)).await.expect("written");
     }
-    member.put(leased("c", 10)).await.expect("written");
+    member.put(leased_put("c", 10)).await.expect("written");
     let status = status(&member, 7).await;
     assert!((9..=10).contains(&status.ttl) && status.granted_ttl == 10, "{status:?}");
     assert_eq!(status.keys, ["a", "b"]);
     // Revoking a lease creates a revision only if the lease has keys.
     assert_eq!(member.lease_revoke(LeaseId(-7)).await.map(|reply| reply.header.revision), Ok(Revision(5)));
     assert_eq!(member.lease_revoke(LeaseId(7)).await.map(|reply| reply.header.revision), Ok(Revision(6)));
-    assert_eq!(everything(&member, Consistency::Linearizable).await, ["c=v@5"]);
+    assert_eq!(all_keys(&member, Consistency::Linearizable).await, ["c=v@5"]);
     let leases = member.leases().await.expect("answered").body;
     assert!(leases.len() >= 2 && leases.ends_with(&[LeaseId(10)]), "{leases:?}");
     let metrics = member.metrics();
@@ -67,11 +67,11 @@ async fn odd_requests_are_answered_as_etcd_answers_them() {
 }
 
 #[tokio::test]
-async fn what_is_not_kept_alive_goes_with_its_keys_at_one_revision() {
-    let member = Disks::new().start(&config()).await;
+async fn expired_lease_deletes_its_keys_at_one_revision() {
+    let member = TestDisks::new().start(&config()).await;
     member.lease_grant(LeaseId(7), 1).await.expect("granted");
     for name in ["a", "b"] {
-        member.put(leased(name, 7)).await.expect("written");
+        member.put(leased_put(name, 7)).await.expect("written");
     }
     let began = Instant::now();
     while began.elapsed() < Duration::from_millis(2500) {
@@ -81,14 +81,14 @@ async fn what_is_not_kept_alive_goes_with_its_keys_at_one_revision() {
     }
     let last = Instant::now();
     assert_eq!(keep_alive(&member, &[7]).await, [1]);
-    while !everything(&member, Consistency::Linearizable).await.is_empty() {
+    while !all_keys(&member, Consistency::Linearizable).await.is_empty() {
         assert!(last.elapsed() < Duration::from_secs(20), "it never expires");
         // Reason to sleep: the polling interval.
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert!(last.elapsed() >= Duration::from_secs(1), "it ended after {:?}", last.elapsed());
     assert_eq!(member.header().revision, Revision(4));
-    assert_eq!((status(&member, 7).await, keep_alive(&member, &[7]).await), (missing(7), vec![0]));
+    assert_eq!((status(&member, 7).await, keep_alive(&member, &[7]).await), (missing_status(7), vec![0]));
     // The thread that ended the lease learns the outcome a moment later.
     while !member.metrics().contains("etcd_debugging_server_lease_expired_total 1") {
         assert!(last.elapsed() < Duration::from_secs(20), "it is not counted");
@@ -98,19 +98,19 @@ async fn what_is_not_kept_alive_goes_with_its_keys_at_one_revision() {
 }
 
 #[tokio::test]
-async fn a_member_that_stood_still_gives_the_whole_time_again() {
+async fn lease_survives_member_stall() {
     let clock = Arc::new(ManualClock::new(NEW_YEAR_NS));
     let config = Config { clock: Arc::clone(&clock) as Arc<dyn Clock>, ..config() };
-    let member = Disks::new().start(&config).await;
+    let member = TestDisks::new().start(&config).await;
     member.lease_grant(LeaseId(7), 2).await.expect("granted");
-    member.put(leased("a", 7)).await.expect("written");
+    member.put(leased_put("a", 7)).await.expect("written");
     clock.advance(Duration::from_hours(1));
     // Reason to sleep: nothing should happen, and otherwise it would happen within these rounds.
     tokio::time::sleep(Duration::from_millis(400)).await;
-    assert_eq!(everything(&member, Consistency::Linearizable).await.len(), 1);
+    assert_eq!(all_keys(&member, Consistency::Linearizable).await.len(), 1);
     assert_eq!(keep_alive(&member, &[7]).await, [2]);
     let mut passed = Duration::ZERO;
-    while !everything(&member, Consistency::Linearizable).await.is_empty() {
+    while !all_keys(&member, Consistency::Linearizable).await.is_empty() {
         clock.advance(Duration::from_millis(100));
         passed += Duration::from_millis(100);
         assert!(passed < Duration::from_mins(10), "it never expires");
@@ -121,17 +121,17 @@ async fn a_member_that_stood_still_gives_the_whole_time_again() {
 }
 
 #[tokio::test]
-async fn a_restart_keeps_leases_and_what_a_checkpoint_left() {
+async fn restart_keeps_leases_and_checkpointed_ttl() {
     let clock = Arc::new(ManualClock::new(NEW_YEAR_NS));
     let checkpoints = Config {
         clock: Arc::clone(&clock) as Arc<dyn Clock>,
         lease_checkpoint_every: Some(Duration::from_secs(2)),
         ..config()
     };
-    let disks = Disks::new();
+    let disks = TestDisks::new();
     let member = disks.start(&checkpoints).await;
     member.lease_grant(LeaseId(7), 100).await.expect("granted");
-    member.put(leased("a", 7)).await.expect("written");
+    member.put(leased_put("a", 7)).await.expect("written");
     let left = || member.core.state.load().leases.get(LeaseId(7)).map(|terms| terms.remaining);
     let mut passed = 0;
     while left() == Some(0) {

@@ -12,15 +12,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 use std::time::{Duration, Instant};
 
-use api::Fault;
+use api::ApiError;
 use consensus::Mailbox;
 use mvcc::{Change, Changes, Mvcc, ReadError};
 use parking_lot::Mutex;
-use stdx::chain;
+use stdx::error_chain;
 use types::{MemberId, WatchId, WatchSpec};
-use watch::{Counts, End, Fetch, Fetched, Hub, Limits, Outbox, StreamId};
+use watch::{CloseReason, Counts, FetchedHistory, HistoryFetch, Hub, Limits, Outbox, StreamId};
 
-use crate::state::status::Shared;
+use crate::state::status::SharedStatus;
 
 /// Queued changes, in bytes. If there are more, they are dropped, and watches get them from the history.
 const CHANGES_BYTES_MAX: usize = 32 << 20;
@@ -37,7 +37,7 @@ const ELECTIONS_WITHOUT_LEADER: u32 = 3;
 /// The applying thread delivers at most this many runs itself, and only runs with at most this many changes.
 const INLINE_DELIVERY_MAX: usize = 8;
 /// And only if the last batch took no longer than this.
-const SHORT: Duration = Duration::from_micros(40);
+const INLINE_TIME_MAX: Duration = Duration::from_micros(40);
 
 /// A client's stream.
 pub(crate) struct ClientStream {
@@ -53,35 +53,35 @@ pub(crate) enum HubMessage {
     Create(Arc<ClientStream>, Box<WatchSpec>),
     Cancel(Arc<ClientStream>, WatchId),
     Progress(Arc<ClientStream>),
-    HasRoom(StreamId),
+    HasCapacity(StreamId),
     Close(StreamId),
     Changes(Changes, usize),
     Lost,
     Replaced(Arc<Mvcc>),
-    Rouse,
-    Fetched(Fetched),
+    Wake,
+    Fetched(FetchedHistory),
 }
 
 /// The hub with its queue.
 pub(crate) struct WatchQueue {
     // Bounded by the counters here: bytes of changes, streams, requests per stream; and one piece of history.
     messages: Mailbox<HubMessage>,
-    fetches: Mailbox<Fetch>,
+    fetches: Mailbox<HistoryFetch>,
     streams: AtomicUsize,
     next: AtomicU64,
     changes_bytes: AtomicUsize,
     lost: AtomicBool,
-    numbers: Mutex<Numbers>,
+    stats: Mutex<HubStats>,
     hub_state: Mutex<HubState>,
     // The last batch was short.
-    short: AtomicBool,
-    shared: Arc<Shared>,
+    was_fast: AtomicBool,
+    shared: Arc<SharedStatus>,
     election: Duration,
 }
 
 /// The hub's counters. Pending events are counted from time to time.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Numbers {
+pub(crate) struct HubStats {
     pub(crate) counts: Counts,
     pub(crate) pending: usize,
     /// The memory of pending events and of watches.
@@ -90,55 +90,67 @@ pub(crate) struct Numbers {
 
 impl WatchQueue {
     /// `election` is the election timeout.
-    pub(crate) fn new(limits: Limits, mvcc: &Arc<Mvcc>, shared: &Arc<Shared>, election: Duration) -> Self {
+    pub(crate) fn new(
+        limits: Limits,
+        mvcc: &Arc<Mvcc>,
+        shared: &Arc<SharedStatus>,
+        election: Duration,
+    ) -> Self {
         let now = Instant::now();
-        let hub_state =
-            HubState { hub: Hub::new(Arc::clone(mvcc), limits), messages: Vec::new(), looked: now, led: now };
+        let hub_state = HubState {
+            hub: Hub::new(Arc::clone(mvcc), limits),
+            messages: Vec::new(),
+            last_check: now,
+            last_leader: now,
+        };
         Self {
             messages: Mailbox::new(),
             fetches: Mailbox::new(),
             hub_state: Mutex::new(hub_state),
-            short: AtomicBool::new(true),
+            was_fast: AtomicBool::new(true),
             shared: Arc::clone(shared),
             election,
             streams: AtomicUsize::new(0),
             next: AtomicU64::new(0),
             changes_bytes: AtomicUsize::new(0),
             lost: AtomicBool::new(false),
-            numbers: Mutex::default(),
+            stats: Mutex::default(),
         }
     }
 
     /// Opens a stream.
-    pub(crate) fn open(&self, requires_leader: bool) -> Result<Arc<ClientStream>, Fault> {
+    pub(crate) fn open(&self, requires_leader: bool) -> Result<Arc<ClientStream>, ApiError> {
         if self.streams.fetch_add(1, Ordering::SeqCst) >= STREAMS_MAX {
             self.streams.fetch_sub(1, Ordering::SeqCst);
-            return Err(Fault::TooManyRequests);
+            return Err(ApiError::TooManyRequests);
         }
         let id = StreamId(self.next.fetch_add(1, Ordering::Relaxed));
-        let client =
-            Arc::new(ClientStream { id, outbox: Arc::new(Outbox::here()), messages: AtomicUsize::new(0) });
+        let client = Arc::new(ClientStream {
+            id,
+            outbox: Arc::new(Outbox::for_current_thread()),
+            messages: AtomicUsize::new(0),
+        });
         if self.messages.put(HubMessage::Open { client: Arc::clone(&client), requires_leader }).is_err() {
-            return Err(Fault::Stopped);
+            return Err(ApiError::Stopped);
         }
         Ok(client)
     }
 
     /// Closes a stream.
     pub(crate) fn close(&self, id: StreamId) {
-        self.put(HubMessage::Close(id));
+        self.send(HubMessage::Close(id));
         self.streams.fetch_sub(1, Ordering::SeqCst);
     }
 
     /// Queues an item for the hub.
-    pub(crate) fn put(&self, message: HubMessage) {
+    pub(crate) fn send(&self, message: HubMessage) {
         // The queue is closed when the member stops, and then all streams end.
         let _ = self.messages.put(message);
     }
 
-    /// Queues changes that the applier has just published; [`Self::go`] delivers them. Never waits, and costs nothing
+    /// Queues changes that the applier has just published; [`Self::dispatch`] delivers them. Never waits, and costs nothing
     /// if there are no watches.
-    pub(crate) fn tell(&self, changes: Changes) {
+    pub(crate) fn queue_changes(&self, changes: Changes) {
         // Between publishing and checking for streams: see the module's invariant.
         fence(Ordering::SeqCst);
         if changes.list.is_empty() || self.streams.load(Ordering::SeqCst) == 0 {
@@ -148,17 +160,17 @@ impl WatchQueue {
         let bytes = changes.list.iter().map(weight).sum();
         if self.changes_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes <= CHANGES_BYTES_MAX {
             // The queue is closed when the member stops, and then all streams end.
-            let _ = self.messages.leave(HubMessage::Changes(changes, bytes));
+            let _ = self.messages.push_no_wake(HubMessage::Changes(changes, bytes));
             return;
         }
         self.changes_bytes.fetch_sub(bytes, Ordering::Relaxed);
         if !self.lost.swap(true, Ordering::SeqCst) {
-            let _ = self.messages.leave(HubMessage::Lost);
+            let _ = self.messages.push_no_wake(HubMessage::Lost);
         }
     }
 
     /// Gets queued changes to the hub: delivers a few directly, and wakes the thread for more.
-    pub(crate) fn go(&self) {
+    pub(crate) fn dispatch(&self) {
         let is_little = |messages: &[HubMessage]| {
             let count = |message: &HubMessage| {
                 if let HubMessage::Changes(changes, _) = message { changes.list.len() } else { usize::MAX }
@@ -167,35 +179,35 @@ impl WatchQueue {
                 && messages.iter().all(|message| count(message) <= INLINE_DELIVERY_MAX)
         };
         // The hub is locked either by the thread, which checks the queue again, or by a caller that wakes it.
-        if self.short.load(Ordering::Relaxed)
+        if self.was_fast.load(Ordering::Relaxed)
             && let Some(mut hub_state) = self.hub_state.try_lock()
             && self.messages.take_if(&mut hub_state.messages, is_little)
         {
-            self.work(&mut hub_state);
+            self.process_batch(&mut hub_state);
         }
-        self.messages.rouse();
+        self.messages.wake();
     }
 
     /// A snapshot was installed.
-    pub(crate) fn replace(&self, mvcc: &Arc<Mvcc>) {
-        self.put(HubMessage::Replaced(Arc::clone(mvcc)));
+    pub(crate) fn replace_mvcc(&self, mvcc: &Arc<Mvcc>) {
+        self.send(HubMessage::Replaced(Arc::clone(mvcc)));
     }
 
     /// Users or roles have changed: all streams check their permissions again.
-    pub(crate) fn rouse(&self) {
+    pub(crate) fn wake_streams(&self) {
         if self.streams.load(Ordering::SeqCst) > 0 {
-            self.put(HubMessage::Rouse);
+            self.send(HubMessage::Wake);
         }
     }
 
     /// The numbers of streams, watches and events.
-    pub(crate) fn numbers(&self) -> Numbers {
-        *self.numbers.lock()
+    pub(crate) fn stats(&self) -> HubStats {
+        *self.stats.lock()
     }
 
     /// The approximate memory of watches and their pending events, in bytes.
-    pub(crate) fn bytes(&self) -> usize {
-        self.numbers().bytes + self.changes_bytes.load(Ordering::Relaxed)
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.stats().bytes + self.changes_bytes.load(Ordering::Relaxed)
     }
 
     /// Ends the threads and all streams.
@@ -209,7 +221,7 @@ impl WatchQueue {
         let mut fetches = Vec::new();
         while self.fetches.take(&mut fetches, None) {
             for fetch in fetches.drain(..) {
-                self.put(HubMessage::Fetched(fetch.run()));
+                self.send(HubMessage::Fetched(fetch.run()));
             }
         }
     }
@@ -220,27 +232,27 @@ impl WatchQueue {
         while self.messages.wait(look) {
             let mut hub_state = self.hub_state.lock();
             self.messages.take_now(&mut hub_state.messages);
-            self.work(&mut hub_state);
-            look = hub_state.next_look(self.election);
+            self.process_batch(&mut hub_state);
+            look = hub_state.next_check(self.election);
         }
-        self.hub_state.lock().hub.end(End::Stopped, true);
+        self.hub_state.lock().hub.end_streams(CloseReason::Stopped, true);
     }
 
     /// Passes a batch to the hub.
-    fn work(&self, hub_state: &mut HubState) {
+    fn process_batch(&self, hub_state: &mut HubState) {
         let began = Instant::now();
         let mut messages = std::mem::take(&mut hub_state.messages);
-        let taken = messages.drain(..).try_for_each(|message| hub_state.take(self, message));
+        let taken = messages.drain(..).try_for_each(|message| hub_state.handle_message(self, message));
         if messages.capacity() <= MESSAGES_KEPT_MAX {
             hub_state.messages = messages;
         }
         if let Err(error) = taken {
-            self.shared.fail(format!("cannot read the history for a watch: {}", chain(&error)));
-            hub_state.hub.end(End::Stopped, true);
+            self.shared.fail(format!("cannot read the history for a watch: {}", error_chain(&error)));
+            hub_state.hub.end_streams(CloseReason::Stopped, true);
             return self.stop();
         }
-        let now = hub_state.look(self);
-        self.short.store(now.duration_since(began) <= SHORT, Ordering::Relaxed);
+        let now = hub_state.after_batch(self);
+        self.was_fast.store(now.duration_since(began) <= INLINE_TIME_MAX, Ordering::Relaxed);
     }
 }
 
@@ -249,19 +261,19 @@ struct HubState {
     hub: Hub,
     // The current batch; kept to reuse its memory.
     messages: Vec<HubMessage>,
-    looked: Instant,
+    last_check: Instant,
     // When there was last a leader.
-    led: Instant,
+    last_leader: Instant,
 }
 
 impl HubState {
-    fn take(&mut self, watch_queue: &WatchQueue, message: HubMessage) -> Result<(), ReadError> {
+    fn handle_message(&mut self, watch_queue: &WatchQueue, message: HubMessage) -> Result<(), ReadError> {
         let done = |client: &ClientStream| client.messages.fetch_sub(1, Ordering::Relaxed);
         match message {
             HubMessage::Open { client, requires_leader } => {
                 if self.hub.counts().streams == 0 {
                     // There were no checks while there were no streams.
-                    (self.looked, self.led) = (Instant::now(), Instant::now());
+                    (self.last_check, self.last_leader) = (Instant::now(), Instant::now());
                 }
                 self.hub.open(client.id, Arc::clone(&client.outbox), requires_leader);
             }
@@ -274,10 +286,10 @@ impl HubState {
                 done(&client);
             }
             HubMessage::Progress(client) => {
-                self.hub.progress(client.id);
+                self.hub.request_progress(client.id);
                 done(&client);
             }
-            HubMessage::HasRoom(stream) => self.hub.room(stream),
+            HubMessage::HasCapacity(stream) => self.hub.unblock(stream),
             HubMessage::Close(stream) => self.hub.close(stream),
             HubMessage::Changes(changes, bytes) => {
                 watch_queue.changes_bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -286,27 +298,27 @@ impl HubState {
             HubMessage::Lost => {
                 // Before the revision is read: what is lost after that is reported again.
                 watch_queue.lost.store(false, Ordering::SeqCst);
-                self.hub.lost();
+                self.hub.changes_lost();
             }
-            HubMessage::Replaced(mvcc) => self.hub.replace(mvcc),
-            HubMessage::Rouse => self.hub.rouse(),
+            HubMessage::Replaced(mvcc) => self.hub.replace_mvcc(mvcc),
+            HubMessage::Wake => self.hub.wake_readers(),
             HubMessage::Fetched(fetched) => self.hub.fetched(fetched)?,
         }
         Ok(())
     }
 
     /// The work after each batch, some of it only from time to time.
-    fn look(&mut self, watch_queue: &WatchQueue) -> Instant {
+    fn after_batch(&mut self, watch_queue: &WatchQueue) -> Instant {
         let now = Instant::now();
         self.hub.tick(now);
-        self.hub.settle();
-        if let Some(fetch) = self.hub.wanted() {
+        self.hub.flush_progress();
+        if let Some(fetch) = self.hub.next_fetch() {
             // The queue is closed when the member stops.
             let _ = watch_queue.fetches.put(fetch);
         }
         let counts = self.hub.counts();
-        let is_time = now.duration_since(self.looked) >= watch_queue.election / 4;
-        let mut numbers = watch_queue.numbers.lock();
+        let is_time = now.duration_since(self.last_check) >= watch_queue.election / 4;
+        let mut numbers = watch_queue.stats.lock();
         numbers.counts = counts;
         if is_time || counts.streams == 0 {
             let (events, bytes) = self.hub.events_pending();
@@ -314,23 +326,23 @@ impl HubState {
         }
         drop(numbers);
         if watch_queue.shared.leader() != MemberId(0) {
-            self.led = now;
+            self.last_leader = now;
         }
         if !is_time {
             return now;
         }
-        self.looked = now;
+        self.last_check = now;
         if watch_queue.shared.has_ended() {
-            self.hub.end(End::Stopped, true);
+            self.hub.end_streams(CloseReason::Stopped, true);
         } else if watch_queue.shared.is_corrupt() {
-            self.hub.end(End::Corrupt, true);
-        } else if now.duration_since(self.led) > watch_queue.election * ELECTIONS_WITHOUT_LEADER {
-            self.hub.end(End::NoLeader, false);
+            self.hub.end_streams(CloseReason::Corrupt, true);
+        } else if now.duration_since(self.last_leader) > watch_queue.election * ELECTIONS_WITHOUT_LEADER {
+            self.hub.end_streams(CloseReason::NoLeader, false);
         }
         now
     }
 
-    fn next_look(&self, election: Duration) -> Option<Instant> {
+    fn next_check(&self, election: Duration) -> Option<Instant> {
         let streams = self.hub.counts().streams;
         let look = (streams > 0).then(|| Instant::now() + election / 4);
         look.into_iter().chain(self.hub.next_tick()).min()

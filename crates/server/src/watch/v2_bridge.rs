@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, Once};
 
-use bridge::{Layout, News};
+use bridge::{EventBuilder, Layout};
 use command::{Bridged, Effect, Outcome};
 use mvcc::{Changes, ReadError};
 use stdx::Clock;
@@ -14,13 +14,13 @@ use types::v2::{Action, Event, Get, Timestamp};
 use crate::state::replicated::ReplicatedState;
 
 /// The configuration of the v2 bridge on this member.
-pub(crate) struct Bridging {
+pub(crate) struct V2Bridge {
     layout: Option<Layout>,
     clock: Arc<dyn Clock>,
     warned: Once,
 }
 
-impl Bridging {
+impl V2Bridge {
     /// With a prefix, v2 shows the v3 keys below it; without one, it shows its own keyspace.
     pub(crate) fn new(prefix: Option<&str>, clock: Arc<dyn Clock>) -> Self {
         let layout = prefix.map(|prefix| Layout::new(prefix.as_bytes().to_vec().into()));
@@ -33,7 +33,7 @@ impl Bridging {
     }
 
     /// Logs that the bridge is enabled. Warns if v2's own keyspace, which the bridge hides, contains data.
-    pub(crate) fn announce(&self, replicated: &ReplicatedState) {
+    pub(crate) fn log_enabled(&self, replicated: &ReplicatedState) {
         let Some(layout) = &self.layout else { return };
         let prefix = layout.prefix().escape_ascii().to_string();
         let root = Get { path: types::v2::Path::clean("/"), recursive: false, sorted: false };
@@ -50,24 +50,24 @@ impl Bridging {
     }
 
     /// Passes the v2 events of changes that were just published to `tell`, if `wanted` is true for them.
-    pub(crate) fn events(
+    pub(crate) fn emit_events(
         &self,
         replicated: &ReplicatedState,
         changes: &Changes,
         wanted: &dyn Fn(&Event) -> bool,
         tell: &mut dyn FnMut(&[Arc<Event>]),
     ) -> Result<(), ReadError> {
-        let Some(news) = self.news(replicated) else { return Ok(()) };
+        let Some(news) = self.event_builder(replicated) else { return Ok(()) };
         news.events(changes, wanted, tell)
     }
 
-    pub(crate) fn news<'a>(&'a self, replicated: &'a ReplicatedState) -> Option<News<'a>> {
+    pub(crate) fn event_builder<'a>(&'a self, replicated: &'a ReplicatedState) -> Option<EventBuilder<'a>> {
         let layout = self.layout.as_ref()?;
-        Some(News { layout, mvcc: &replicated.mvcc, leases: &replicated.leases, now: self.now() })
+        Some(EventBuilder { layout, mvcc: &replicated.mvcc, leases: &replicated.leases, now: self.now() })
     }
 
     /// Warns once if another member uses a different prefix.
-    pub(crate) fn compare(&self, outcome: &Outcome) {
+    pub(crate) fn warn_on_prefix_mismatch(&self, outcome: &Outcome) {
         let here = self.layout.as_ref().map(Layout::prefix);
         let there = match &outcome.result {
             Ok(Effect::Bridged(Bridged { prefix, .. })) => Some(prefix),

@@ -18,7 +18,7 @@ const KEYS: [&str; 8] = ["", "/", "/a", "/a/", "/a/b", "/ab", "/b", "/a/b/c"];
 #[derive(Clone, Debug)]
 enum Step {
     Change(Change),
-    Ask { user: Option<&'static str>, access: Access },
+    Check { user: Option<&'static str>, access: Access },
 }
 
 /// The expected users and roles.
@@ -35,11 +35,11 @@ struct Model {
 impl Model {
     /// Makes the change if it is allowed, and returns whether it was.
     fn change(&mut self, change: &Change) -> bool {
-        let done = self.changed(change);
+        let done = self.try_change(change);
         done.is_some()
     }
 
-    fn changed(&mut self, change: &Change) -> Option<()> {
+    fn try_change(&mut self, change: &Change) -> Option<()> {
         match change {
             Change::PutUser { name, hash, .. } if self.users.contains_key(name) => {
                 self.root_trails &= name != "root";
@@ -68,12 +68,12 @@ impl Model {
             }
             Change::CreateRole(role) => {
                 (role.name != "root" && !self.roles.contains_key(&role.name)).then_some(())?;
-                self.roles.insert(role.name.clone(), sets(&role.rights));
+                self.roles.insert(role.name.clone(), pattern_sets(&role.rights));
                 Some(())
             }
             Change::UpdateRole { name, grant, .. } => {
                 let role = self.roles.get_mut(name).filter(|_| name != "root")?;
-                let more = sets(grant.as_ref()?);
+                let more = pattern_sets(grant.as_ref()?);
                 let is_new = |at: usize| more[at].is_disjoint(&role[at]);
                 (is_new(0) && is_new(1) && more.iter().any(|set| !set.is_empty())).then_some(())?;
                 for (role, more) in role.iter_mut().zip(more) {
@@ -99,7 +99,7 @@ impl Model {
         Some(())
     }
 
-    fn may(&self, user: Option<&str>, access: &Access) -> bool {
+    fn permits(&self, user: Option<&str>, access: &Access) -> bool {
         let guest = BTreeSet::from(["guest".to_owned()]);
         let roles = match user {
             None => &guest,
@@ -134,53 +134,53 @@ fn with_root(name: &str, mut roles: BTreeSet<String>) -> BTreeSet<String> {
     roles
 }
 
-fn sets(rights: &Rights) -> [BTreeSet<String>; 2] {
+fn pattern_sets(rights: &Rights) -> [BTreeSet<String>; 2] {
     let set = |list: &Option<Vec<String>>| list.iter().flatten().cloned().collect();
     [set(&rights.read), set(&rights.write)]
 }
 
-fn name(of: &'static [&'static str]) -> impl Strategy<Value = String> {
+fn arb_name(of: &'static [&'static str]) -> impl Strategy<Value = String> {
     select(of).prop_map(str::to_owned)
 }
 
 /// Distinct texts in any order.
-fn texts(of: &'static [&'static str]) -> impl Strategy<Value = Vec<String>> {
+fn arb_texts(of: &'static [&'static str]) -> impl Strategy<Value = Vec<String>> {
     proptest::sample::subsequence(of, 0..3).prop_map(|texts| texts.into_iter().map(str::to_owned).collect())
 }
 
-fn some_rights() -> impl Strategy<Value = Rights> {
-    (texts(&PATTERNS), texts(&PATTERNS))
+fn arb_rights() -> impl Strategy<Value = Rights> {
+    (arb_texts(&PATTERNS), arb_texts(&PATTERNS))
         .prop_map(|(read, write)| Rights { read: Some(read), write: Some(write) })
 }
 
-fn some_change() -> impl Strategy<Value = Change> {
+fn arb_change() -> impl Strategy<Value = Change> {
     let hash = || Some("h".to_owned());
     prop_oneof![
-        3 => name(&USERS).prop_map(move |name| Change::PutUser { name, hash: hash(), listed: true }),
-        1 => (name(&["ann", "bob", "cid"]), texts(&ROLES))
+        3 => arb_name(&USERS).prop_map(move |name| Change::PutUser { name, hash: hash(), listed: true }),
+        1 => (arb_name(&["ann", "bob", "cid"]), arb_texts(&ROLES))
             .prop_map(move |(name, roles)| Change::CreateUser { name, hash: Some("h".to_owned()), roles }),
-        4 => (name(&USERS), texts(&ROLES), texts(&ROLES))
+        4 => (arb_name(&USERS), arb_texts(&ROLES), arb_texts(&ROLES))
             .prop_map(|(name, grant, revoke)| Change::UpdateUser { name, hash: None, grant, revoke }),
-        1 => name(&USERS).prop_map(Change::DeleteUser),
-        4 => (name(&ROLES), some_rights()).prop_map(|(name, rights)| Change::CreateRole(Role { name, rights })),
-        2 => (name(&ROLES), some_rights())
+        1 => arb_name(&USERS).prop_map(Change::DeleteUser),
+        4 => (arb_name(&ROLES), arb_rights()).prop_map(|(name, rights)| Change::CreateRole(Role { name, rights })),
+        2 => (arb_name(&ROLES), arb_rights())
             .prop_map(|(name, rights)| Change::UpdateRole { name, grant: Some(rights), revoke: None }),
-        1 => name(&ROLES).prop_map(Change::DeleteRole),
+        1 => arb_name(&ROLES).prop_map(Change::DeleteRole),
         1 => Just(Change::Enable),
         1 => Just(Change::Disable),
     ]
 }
 
-fn some_step() -> impl Strategy<Value = Step> {
+fn arb_step() -> impl Strategy<Value = Step> {
     let user = || proptest::option::of(select(&USERS[..]));
     let access = prop_oneof![
         1 => Just(Access::Root),
-        9 => (name(&KEYS), any::<bool>(), any::<bool>())
+        9 => (arb_name(&KEYS), any::<bool>(), any::<bool>())
             .prop_map(|(path, write, recursive)| Access::Key { path, write, recursive }),
     ];
     prop_oneof![
-        1 => some_change().prop_map(Step::Change),
-        2 => (user(), access).prop_map(|(user, access)| Step::Ask { user, access }),
+        1 => arb_change().prop_map(Step::Change),
+        2 => (user(), access).prop_map(|(user, access)| Step::Check { user, access }),
     ]
 }
 
@@ -188,7 +188,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn nobody_may_more_or_less_than_was_said(steps in vec(some_step(), 1..300)) {
+    fn permission_checks_agree_with_the_model(steps in vec(arb_step(), 1..300)) {
         let store = Store::open(Path::new("/model"), &Options::in_memory()).expect("open");
         let auth = V2Auth::open(&store).expect("open");
         let mut model = Model::default();
@@ -208,12 +208,12 @@ proptest! {
                     prop_assert_eq!(verdict.result.is_ok(), expect, "{:?}: {:?}", change, verdict);
                     prop_assert_eq!(auth.is_enabled(), model.enabled);
                 }
-                Step::Ask { user, access } => {
+                Step::Check { user, access } => {
                     let may = match user {
                         None => auth.permits_guest(&access),
                         Some(name) => auth.permits_known(name, &access),
                     };
-                    prop_assert_eq!(may, model.may(user, &access), "{:?} {:?}", user, access);
+                    prop_assert_eq!(may, model.permits(user, &access), "{:?} {:?}", user, access);
                 }
             }
         }

@@ -6,7 +6,7 @@ use rand::{RngExt, SeedableRng};
 use types::v2::{Condition, Expiry, Get, Path, Timestamp, Write};
 
 use super::model::Model;
-use super::{Bench, after_ms};
+use super::{Fixture, after_ms};
 
 /// One of this many histories closes and reopens its database at a random point.
 const RESTARTS_EVERY: u64 = 100;
@@ -17,20 +17,21 @@ struct Chance {
 
 #[test]
 fn random_histories_agree_with_the_model() {
-    histories(0..600);
+    run_histories(0..600);
 }
 
 #[test]
 fn random_histories_agree_with_the_model_at_length() {
-    histories(600..6_000);
+    run_histories(600..6_000);
 }
 
-fn histories(seeds: std::ops::Range<u64>) {
-    let mut bench = Bench::new();
+fn run_histories(seeds: std::ops::Range<u64>) {
+    let mut bench = Fixture::new();
     let mut counts = [0_usize; 2];
     for seed in seeds {
         bench.clear();
-        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(seed, &mut bench)));
+        let outcome =
+            std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run_history(seed, &mut bench)));
         match outcome {
             Ok([done, refused]) => counts = [counts[0] + done, counts[1] + refused],
             Err(cause) => {
@@ -45,7 +46,7 @@ fn histories(seeds: std::ops::Range<u64>) {
 }
 
 /// Runs one history. Returns how many writes succeeded and how many were refused.
-fn run(seed: u64, bench: &mut Bench) -> [usize; 2] {
+fn run_history(seed: u64, bench: &mut Fixture) -> [usize; 2] {
     let mut chance = Chance { rng: SmallRng::seed_from_u64(seed) };
     let mut model = Model::new();
     let (mut now_ms, mut counts) = (0, [0; 2]);
@@ -66,25 +67,25 @@ fn run(seed: u64, bench: &mut Bench) -> [usize; 2] {
         }
         if step == restart_at && seed.is_multiple_of(RESTARTS_EVERY) {
             bench.restart();
-            compare(bench, &model, now);
+            assert_matches_model(bench, &model, now);
         } else if chance.below(12) == 0 {
             bench.reload();
-            compare(bench, &model, now);
-            assert_eq!(bench.past(), (1, past.clone()), "step {step}");
+            assert_matches_model(bench, &model, now);
+            assert_eq!(bench.history(), (1, past.clone()), "step {step}");
         }
         let get = Get { path: chance.path(), recursive: chance.coin(), sorted: chance.coin() };
         assert_eq!(bench.v2.get(&get, now), model.get(&get, now), "step {step}: {get:?}");
         assert_eq!((bench.v2.index(), bench.v2.next_expiry()), (model.index, model.next_expiry()));
     }
-    compare(bench, &model, after_ms(now_ms));
+    assert_matches_model(bench, &model, after_ms(now_ms));
     bench.reload();
-    compare(bench, &model, after_ms(now_ms));
-    assert_eq!(bench.past(), (1, past));
+    assert_matches_model(bench, &model, after_ms(now_ms));
+    assert_eq!(bench.history(), (1, past));
     counts
 }
 
 /// Compares everything that can be read; hidden nodes are read by their own paths.
-fn compare(bench: &Bench, model: &Model, now: Timestamp) {
+fn assert_matches_model(bench: &Fixture, model: &Model, now: Timestamp) {
     let root = Get { path: Path::clean("/"), recursive: true, sorted: true };
     assert_eq!(bench.v2.get(&root, now), model.get(&root, now));
     for path in model.paths() {

@@ -4,15 +4,15 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use types::v2::{Action, Condition, Event, Expiry, Get, Node, Refusal, Timestamp, Write};
+use types::v2::{Action, Condition, Event, Expiry, Get, Node, Timestamp, V2Error, Write};
 
 #[derive(Clone, Debug)]
 struct Entry {
     /// `None` is a directory.
     value: Option<Bytes>,
-    goes: Option<Timestamp>,
-    made: u64,
-    changed: u64,
+    expires: Option<Timestamp>,
+    created: u64,
+    modified: u64,
 }
 
 /// All nodes except the root, by path.
@@ -22,7 +22,7 @@ pub(super) struct Model {
     pub(super) index: u64,
 }
 
-type Outcome = Result<Vec<Event>, Refusal>;
+type Outcome = Result<Vec<Event>, V2Error>;
 
 impl Model {
     pub(super) fn new() -> Self {
@@ -34,14 +34,14 @@ impl Model {
     }
 
     pub(super) fn next_expiry(&self) -> Option<Timestamp> {
-        self.entries.values().filter_map(|entry| entry.goes).min()
+        self.entries.values().filter_map(|entry| entry.expires).min()
     }
 
-    pub(super) fn get(&self, get: &Get, now: Timestamp) -> Result<Event, Refusal> {
+    pub(super) fn get(&self, get: &Get, now: Timestamp) -> Result<Event, V2Error> {
         let path = get.path.as_str().trim_end_matches('/');
-        let root = Entry { value: None, goes: None, made: 0, changed: 0 };
-        let entry = if path.is_empty() { &root } else { self.look(path)? };
-        let mut node = show(path, entry, now);
+        let root = Entry { value: None, expires: None, created: 0, modified: 0 };
+        let entry = if path.is_empty() { &root } else { self.find(path)? };
+        let mut node = response_node(path, entry, now);
         node.nodes = self.listing(path, get.recursive, now);
         Ok(Event { action: Action::Get, node, prev_node: None, index: self.index, refresh: false })
     }
@@ -50,17 +50,17 @@ impl Model {
         match write {
             Write::Set { path, value, dir, expiry, refresh } => {
                 let path = self.not_root(path.as_str())?;
-                let before = match self.look(path) {
+                let before = match self.find(path) {
                     Err(refusal) if refusal.code != 100 || *refresh => return Err(refusal),
                     found => found.ok().cloned(),
                 };
                 if before.as_ref().is_some_and(|entry| entry.value.is_none()) {
-                    return self.no(102, path);
+                    return self.error(102, path);
                 }
                 let old = before.as_ref().and_then(|entry| entry.value.clone());
                 let value = if *refresh { old.unwrap_or_default() } else { value.clone() };
                 let mut event = self.put(Action::Set, path, (!dir).then_some(value), *expiry, now);
-                event.prev_node = before.map(|entry| show(path, &entry, now));
+                event.prev_node = before.map(|entry| response_node(path, &entry, now));
                 event.refresh = *refresh;
                 Ok(vec![event])
             }
@@ -68,8 +68,8 @@ impl Model {
                 let in_order = in_order
                     .then(|| format!("{}/{:020}", path.as_str().trim_end_matches('/'), self.index + 1));
                 let path = self.not_root(in_order.as_deref().unwrap_or(path.as_str()))?;
-                match self.look(path) {
-                    Ok(_) => self.no(105, path),
+                match self.find(path) {
+                    Ok(_) => self.error(105, path),
                     Err(refusal) if refusal.code == 100 => {
                         let value = (!dir).then(|| value.clone());
                         Ok(vec![self.put(Action::Create, path, value, *expiry, now)])
@@ -79,8 +79,8 @@ impl Model {
             }
             Write::Update { path, value, expiry, refresh } => {
                 let path = self.not_root(path.as_str())?;
-                if self.look(path)?.value.is_none() && !value.is_empty() {
-                    return self.no(102, path);
+                if self.find(path)?.value.is_none() && !value.is_empty() {
+                    return self.error(102, path);
                 }
                 Ok(vec![self.change(Action::Update, path, value, *expiry, *refresh, now)])
             }
@@ -92,69 +92,69 @@ impl Model {
             Write::CompareAndDelete { path, condition } => {
                 let path = path.as_str().trim_end_matches('/');
                 self.compare(path, condition)?;
-                Ok(vec![self.drop(Action::CompareAndDelete, path, now)])
+                Ok(vec![self.remove(Action::CompareAndDelete, path, now)])
             }
             Write::Delete { path, dir, recursive } => {
                 let path = self.not_root(path.as_str())?;
-                if self.look(path)?.value.is_none() && !dir && !recursive {
-                    return self.no(102, path);
+                if self.find(path)?.value.is_none() && !dir && !recursive {
+                    return self.error(102, path);
                 }
                 if !recursive && self.entries.keys().any(|other| is_below(other, path)) {
-                    return self.no(108, path);
+                    return self.error(108, path);
                 }
-                Ok(vec![self.drop(Action::Delete, path, now)])
+                Ok(vec![self.remove(Action::Delete, path, now)])
             }
             Write::Expire { now, .. } => {
                 let mut events = Vec::new();
                 loop {
                     let due =
-                        self.entries.iter().filter_map(|(path, entry)| Some((entry.goes?, path.clone())));
+                        self.entries.iter().filter_map(|(path, entry)| Some((entry.expires?, path.clone())));
                     let Some((_, path)) = due.filter(|(goes, _)| goes <= now).min() else {
                         return Ok(events);
                     };
-                    events.push(self.drop(Action::Expire, &path, *now));
+                    events.push(self.remove(Action::Expire, &path, *now));
                 }
             }
         }
     }
 
-    fn no<T>(&self, code: u16, cause: &str) -> Result<T, Refusal> {
-        Err(Refusal { code, cause: cause.to_owned(), index: self.index })
+    fn error<T>(&self, code: u16, cause: &str) -> Result<T, V2Error> {
+        Err(V2Error { code, cause: cause.to_owned(), index: self.index })
     }
 
-    fn not_root<'a>(&self, path: &'a str) -> Result<&'a str, Refusal> {
-        if path == "/" { self.no(107, "/") } else { Ok(path) }
+    fn not_root<'a>(&self, path: &'a str) -> Result<&'a str, V2Error> {
+        if path == "/" { self.error(107, "/") } else { Ok(path) }
     }
 
-    fn look(&self, path: &str) -> Result<&Entry, Refusal> {
+    fn find(&self, path: &str) -> Result<&Entry, V2Error> {
         let mut found: Option<(&str, &Entry)> = None;
         for (end, _) in path.char_indices().filter(|(at, c)| *at > 0 && *c == '/').chain([(path.len(), '/')])
         {
             let here = &path[..end];
             if let Some((above, _)) = found.filter(|(_, entry)| entry.value.is_some()) {
-                return self.no(104, above);
+                return self.error(104, above);
             }
-            let Some(entry) = self.entries.get(here) else { return self.no(100, here) };
+            let Some(entry) = self.entries.get(here) else { return self.error(100, here) };
             found = Some((here, entry));
         }
         Ok(found.expect("a path has at least one component").1)
     }
 
-    fn compare(&self, path: &str, condition: &Condition) -> Result<(), Refusal> {
+    fn compare(&self, path: &str, condition: &Condition) -> Result<(), V2Error> {
         if path.is_empty() {
-            return self.no(102, "");
+            return self.error(102, "");
         }
-        let entry = self.look(path)?;
-        let Some(value) = &entry.value else { return self.no(102, path) };
+        let entry = self.find(path)?;
+        let Some(value) = &entry.value else { return self.error(102, path) };
         let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).expect("text");
         let of_value = condition.prev_value.as_ref().filter(|want| *want != value);
-        let of_index = condition.prev_index.filter(|want| *want != entry.changed);
+        let of_index = condition.prev_index.filter(|want| *want != entry.modified);
         let of_value = of_value.map(|want| format!("[{} != {}]", text(want), text(value)));
-        let of_index = of_index.map(|want| format!("[{want} != {}]", entry.changed));
+        let of_index = of_index.map(|want| format!("[{want} != {}]", entry.modified));
         match (of_value, of_index) {
             (None, None) => Ok(()),
-            (Some(one), None) | (None, Some(one)) => self.no(101, &one),
-            (Some(one), Some(other)) => self.no(101, &format!("{one} {other}")),
+            (Some(one), None) | (None, Some(one)) => self.error(101, &one),
+            (Some(one), Some(other)) => self.error(101, &format!("{one} {other}")),
         }
     }
 
@@ -167,17 +167,17 @@ impl Model {
         now: Timestamp,
     ) -> Event {
         self.index += 1;
-        let (made, changed) = (self.index, self.index);
+        let (created, modified) = (self.index, self.index);
         for (end, _) in path.char_indices().filter(|(at, c)| *at > 0 && *c == '/') {
-            let directory = Entry { value: None, goes: None, made, changed };
+            let directory = Entry { value: None, expires: None, created, modified };
             self.entries.entry(path[..end].to_owned()).or_insert(directory);
         }
-        let goes = match expiry {
+        let expires = match expiry {
             Expiry::At(at) if at.0 >= 946_684_800_000_000_000 => Some(at),
             _ => None,
         };
-        let entry = Entry { value, goes, made, changed };
-        let node = show(path, &entry, now);
+        let entry = Entry { value, expires, created, modified };
+        let node = response_node(path, &entry, now);
         self.entries.insert(path.to_owned(), entry);
         Event { action, node, prev_node: None, index: self.index, refresh: false }
     }
@@ -194,25 +194,25 @@ impl Model {
         self.index += 1;
         let index = self.index;
         let entry = self.entries.get_mut(path).expect("the caller checked that it exists");
-        let prev_node = Some(show(path, entry, now));
+        let prev_node = Some(response_node(path, entry, now));
         if let Some(old) = entry.value.take() {
             entry.value = Some(if refresh { old } else { value.clone() });
-            entry.changed = index;
+            entry.modified = index;
         }
-        entry.goes = match expiry {
+        entry.expires = match expiry {
             Expiry::At(at) => Some(at),
             Expiry::Never => None,
         };
-        let mut node = show(path, entry, now);
+        let mut node = response_node(path, entry, now);
         node.modified_index = index;
         Event { action, node, prev_node, index, refresh }
     }
 
-    fn drop(&mut self, action: Action, path: &str, now: Timestamp) -> Event {
+    fn remove(&mut self, action: Action, path: &str, now: Timestamp) -> Event {
         self.index += 1;
         let entry = self.entries.remove(path).expect("the caller checked that it exists");
         self.entries.retain(|other, _| !is_below(other, path));
-        let before = show(path, &entry, now);
+        let before = response_node(path, &entry, now);
         let node =
             Node { value: None, expiration: None, ttl: 0, modified_index: self.index, ..before.clone() };
         Event { action, node, prev_node: Some(before), index: self.index, refresh: false }
@@ -227,7 +227,7 @@ impl Model {
             if name.contains('/') || name.starts_with('_') {
                 continue;
             }
-            let mut node = show(child, entry, now);
+            let mut node = response_node(child, entry, now);
             if recursive {
                 node.nodes = self.listing(child, true, now);
             }
@@ -243,16 +243,16 @@ fn is_below(path: &str, directory: &str) -> bool {
     path.strip_prefix(directory).is_some_and(|rest| rest.starts_with('/'))
 }
 
-fn show(path: &str, entry: &Entry, now: Timestamp) -> Node {
-    let seconds = entry.goes.map(|goes| (i128::from(goes.0) - i128::from(now.0)) as f64 / 1e9);
+fn response_node(path: &str, entry: &Entry, now: Timestamp) -> Node {
+    let seconds = entry.expires.map(|goes| (i128::from(goes.0) - i128::from(now.0)) as f64 / 1e9);
     Node {
         key: path.to_owned(),
         value: entry.value.clone(),
         dir: entry.value.is_none(),
-        expiration: entry.goes,
+        expiration: entry.expires,
         ttl: seconds.map_or(0, |seconds| seconds.ceil() as i64),
         nodes: Vec::new(),
-        modified_index: entry.changed,
-        created_index: entry.made,
+        modified_index: entry.modified,
+        created_index: entry.created,
     }
 }

@@ -3,13 +3,13 @@
 use store::{Direction, Family, Span};
 use types::v2::{Expiry, Get, PATH_DEPTH_MAX, Path, Write, code};
 
-use super::{Bench, after_ms, set};
+use super::{Fixture, after_ms, set};
 use crate::node::{Content, Node};
 use crate::row::{Damage, decode, decode_index, decode_key};
 use crate::{OpenError, V2Store};
 
 /// The rows of a family, with non-printable bytes escaped.
-fn rows(bench: &Bench, family: Family) -> Vec<String> {
+fn rows(bench: &Fixture, family: Family) -> Vec<String> {
     let mut cursor = bench.store().scan(family, &Span::default(), Direction::Forward);
     let mut rows = Vec::new();
     while let Some((key, value)) = cursor.row() {
@@ -21,8 +21,8 @@ fn rows(bench: &Bench, family: Family) -> Vec<String> {
 }
 
 #[test]
-fn rows_lie_as_the_formats_say() {
-    let bench = Bench::new();
+fn stored_rows_match_golden_file() {
+    let bench = Fixture::new();
     bench.apply(&set("/dir/file", "value", Expiry::Never), after_ms(0)).expect("set");
     bench.apply(&set("/dir-1", "", Expiry::At(after_ms(1))), after_ms(0)).expect("set");
     let golden = include_str!("../../tests/golden/rows.txt");
@@ -31,8 +31,8 @@ fn rows_lie_as_the_formats_say() {
 }
 
 #[test]
-fn a_subtree_is_one_span_and_takes_nothing_else_with_it() {
-    let mut bench = Bench::new();
+fn subtree_delete_keeps_neighbouring_keys() {
+    let mut bench = Fixture::new();
     let kept = ["/a!/x", "/a.", "/a0/x", "/aa/x", "/a\u{0}/x", "/b"];
     let gone = ["/a/x", "/a/\u{0}", "/a/0/y", "/a/~/z", "/a/\u{10ffff}"];
     for path in kept.iter().chain(&gone) {
@@ -58,8 +58,8 @@ fn a_subtree_is_one_span_and_takes_nothing_else_with_it() {
 }
 
 #[test]
-fn what_is_due_goes_in_the_order_of_time_and_then_of_paths() {
-    let bench = Bench::new();
+fn nodes_expire_in_order_of_time_then_path() {
+    let bench = Fixture::new();
     for (path, at_ms) in [("/b", 2), ("/d", 1), ("/a", 2), ("/c", 3), ("/e", 4)] {
         bench.apply(&set(path, "v", Expiry::At(after_ms(at_ms))), after_ms(0)).expect("set");
     }
@@ -78,8 +78,8 @@ fn what_is_due_goes_in_the_order_of_time_and_then_of_paths() {
 }
 
 #[test]
-fn what_is_overdue_is_there_until_the_expiry_comes_and_counts_below_zero() {
-    let bench = Bench::new();
+fn overdue_node_stays_readable_with_negative_ttl() {
+    let bench = Fixture::new();
     bench.apply(&set("/a", "v", Expiry::At(after_ms(1000))), after_ms(0)).expect("set");
     let left = |ms: i64| {
         let get = Get { path: Path::clean("/a"), recursive: false, sorted: false };
@@ -89,8 +89,8 @@ fn what_is_overdue_is_there_until_the_expiry_comes_and_counts_below_zero() {
 }
 
 #[test]
-fn a_path_may_be_as_deep_as_the_limit_and_no_deeper() {
-    let mut bench = Bench::new();
+fn path_deeper_than_the_limit_is_refused() {
+    let mut bench = Fixture::new();
     let deepest = "/a".repeat(PATH_DEPTH_MAX);
     bench.apply(&set(&deepest, "v", Expiry::At(after_ms(1))), after_ms(0)).expect("at the limit");
     let below = Path::clean(&format!("/b{deepest}"));
@@ -131,8 +131,8 @@ fn a_path_may_be_as_deep_as_the_limit_and_no_deeper() {
 }
 
 #[test]
-fn every_flipped_bit_of_a_row_is_found() {
-    let bench = Bench::new();
+fn row_checksum_detects_any_flipped_bit() {
+    let bench = Fixture::new();
     bench.apply(&set("/a", "value", Expiry::At(after_ms(1))), after_ms(0)).expect("set");
     let good = bench.store().get(Family::V2, b"/a/").expect("read").expect("there").to_vec();
     let node = Node::new(4, Expiry::At(after_ms(1)), Content::file(&"value".into()));
@@ -154,12 +154,12 @@ fn every_flipped_bit_of_a_row_is_found() {
 
 /// Writes the row of a file into an empty database, with the given faults, and checks the error on opening.
 fn check_refused(key: &[u8], index: Option<u64>, created_index: u64, expect: Damage) {
-    let bench = Bench::new();
+    let bench = Fixture::new();
     let mut batch = bench.store().batch();
     let mut node = Node::new(4, Expiry::Never, Content::file(&"v".into()));
     node.created_index = created_index;
     let path = std::str::from_utf8(key).expect("text").strip_suffix('/').expect("a trailing slash");
-    let mut rows = crate::row::Rows::new(&mut batch);
+    let mut rows = crate::row::RowWriter::new(&mut batch);
     rows.put(path, &node);
     if let Some(index) = index {
         rows.put_index(index);
@@ -172,7 +172,7 @@ fn check_refused(key: &[u8], index: Option<u64>, created_index: u64, expect: Dam
 }
 
 #[test]
-fn rows_that_no_writer_leaves_stop_the_start() {
+fn open_rejects_inconsistent_node_rows() {
     check_refused(b"/x/y/", Some(4), 4, Damage::Orphan);
     check_refused(b"/x/", Some(3), 4, Damage::Index);
     check_refused(b"/x/", None, 4, Damage::Index);

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use crate::model::{IDENTITY, Op, Run, config};
-use wal::double::{DoubleDisk, Loss};
+use crate::model::{IDENTITY, ModelRunner, Op, config};
+use wal::sim::{Loss, SimDisk};
 use wal::{AppendError, Batch, Disk, Durability, Identity, OpenError, Wal};
 
-fn filled(sizes: &[&[usize]]) -> (DoubleDisk, Run) {
-    let disk = DoubleDisk::default();
+fn disk_with_batches(sizes: &[&[usize]]) -> (SimDisk, ModelRunner) {
+    let disk = SimDisk::default();
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    let mut run = Run::default();
+    let mut run = ModelRunner::default();
     run.open(Arc::clone(&shared), &config(false)).expect("a new log opens");
     for sizes in sizes {
         let durability = Durability::Synced;
@@ -20,18 +20,18 @@ fn filled(sizes: &[&[usize]]) -> (DoubleDisk, Run) {
     (disk, run)
 }
 
-fn open(disk: &DoubleDisk) -> Result<(Wal, wal::Recovered), OpenError> {
+fn open(disk: &SimDisk) -> Result<(Wal, wal::Recovered), OpenError> {
     Wal::open(Arc::new(disk.clone()), &config(false))
 }
 
 #[test]
-fn every_changed_byte_before_the_last_batch_is_refused_with_its_place() {
+fn damage_before_last_batch_is_refused_with_its_offset() {
     let batches: [&[usize]; 6] = [&[30], &[3, 700], &[11], &[3000], &[5], &[9, 9]];
     // Everything before the last batch is protected by a later record.
-    let protected_end = end_of(&filled(&batches[..5]).0, "00000002.seg");
-    let (disk, _) = filled(&batches);
+    let protected_end = segment_end(&disk_with_batches(&batches[..5]).0, "00000002.seg");
+    let (disk, _) = disk_with_batches(&batches);
     for (name, protected) in
-        [("00000001.seg", end_of(&disk, "00000001.seg")), ("00000002.seg", protected_end)]
+        [("00000001.seg", segment_end(&disk, "00000001.seg")), ("00000002.seg", protected_end)]
     {
         for offset in 0..protected {
             let changed = disk.power_loss(Loss::Nothing);
@@ -51,16 +51,16 @@ fn every_changed_byte_before_the_last_batch_is_refused_with_its_place() {
 }
 
 /// The start of the zeros at the end of a segment, rounded up to the alignment of records.
-fn end_of(disk: &DoubleDisk, name: &str) -> usize {
+fn segment_end(disk: &SimDisk, name: &str) -> usize {
     let bytes = disk.read(name);
     bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| (last + 1).next_multiple_of(8))
 }
 
 #[test]
-fn damage_in_the_last_batch_is_cut_and_never_invents() {
-    let (disk, run) = filled(&[&[30], &[10, 20]]);
+fn damage_in_last_batch_is_truncated_or_refused() {
+    let (disk, run) = disk_with_batches(&[&[30], &[10, 20]]);
     let state = run.state();
-    let end = end_of(&disk, "00000001.seg");
+    let end = segment_end(&disk, "00000001.seg");
     for offset in end - 200..end {
         let changed = disk.power_loss(Loss::Nothing);
         changed.damage("00000001.seg", offset, 0x01);
@@ -78,8 +78,8 @@ fn damage_in_the_last_batch_is_cut_and_never_invents() {
 }
 
 #[test]
-fn a_missing_or_destroyed_segment_is_refused() {
-    let (disk, _) = filled(&[&[3000], &[3000], &[3000], &[30], &[30]]);
+fn missing_or_destroyed_segment_is_refused() {
+    let (disk, _) = disk_with_batches(&[&[3000], &[3000], &[3000], &[30], &[30]]);
     for (name, from) in [("00000002.seg", "missing"), ("00000003.seg", "00000003.seg")] {
         let changed = disk.power_loss(Loss::Nothing);
         if from == "missing" {
@@ -94,7 +94,7 @@ fn a_missing_or_destroyed_segment_is_refused() {
 
 #[test]
 fn segments_without_identity_and_a_damaged_identity_are_refused() {
-    let (disk, _) = filled(&[&[30]]);
+    let (disk, _) = disk_with_batches(&[&[30]]);
     let changed = disk.power_loss(Loss::Nothing);
     changed.damage("meta", 20, 1);
     assert!(matches!(open(&changed).err(), Some(OpenError::Damaged { file, .. }) if file == "meta"));
@@ -104,8 +104,8 @@ fn segments_without_identity_and_a_damaged_identity_are_refused() {
 }
 
 #[test]
-fn an_existing_log_keeps_its_identity() {
-    let (disk, _) = filled(&[&[30]]);
+fn existing_wal_keeps_its_identity() {
+    let (disk, _) = disk_with_batches(&[&[30]]);
     let other = wal::Config { identity: Identity { cluster: 1, member: 1, salt: 1 }, ..config(false) };
     let (_, found) = Wal::open(Arc::new(disk), &other).expect("the log is whole");
     assert_eq!(found.identity, IDENTITY);
@@ -113,9 +113,9 @@ fn an_existing_log_keeps_its_identity() {
 }
 
 #[test]
-fn a_failed_sync_or_write_is_final() {
+fn wal_rejects_all_calls_after_failed_sync_or_write() {
     for sync in [true, false] {
-        let disk = DoubleDisk::default();
+        let disk = SimDisk::default();
         let (mut wal, _) = open(&disk).expect("a new log opens");
         let mut batch = Batch::new();
         batch.entry(1, 1, 0, b"", b"first");
@@ -140,8 +140,8 @@ fn a_failed_sync_or_write_is_final() {
 }
 
 #[test]
-fn what_a_failed_sync_left_in_memory_only_is_made_durable_before_it_is_believed() {
-    let disk = DoubleDisk::default();
+fn recovery_rewrites_pages_of_failed_sync() {
+    let disk = SimDisk::default();
     let (mut wal, _) = open(&disk).expect("a new log opens");
     let mut batch = Batch::new();
     batch.entry(1, 1, 0, b"", &[7; 900]);
@@ -156,11 +156,11 @@ fn what_a_failed_sync_left_in_memory_only_is_made_durable_before_it_is_believed(
 }
 
 #[test]
-fn records_of_a_lost_tail_never_come_back() {
+fn records_of_torn_tail_never_reappear() {
     // Two entries in one batch. The sector with the first one is lost, but the second one survives. If the first entry
     // is then appended again, byte for byte, the old second one would fit into the chain.
     for loss in (0..1 << 6).map(Loss::Keep) {
-        let disk = DoubleDisk::default();
+        let disk = SimDisk::default();
         let (mut wal, _) = open(&disk).expect("a new log opens");
         let mut batch = Batch::new();
         batch.entry(1, 1, 0, b"", &[1; 600]);
@@ -180,11 +180,11 @@ fn records_of_a_lost_tail_never_come_back() {
 }
 
 #[test]
-fn a_client_cannot_write_a_record() {
+fn entry_data_is_never_taken_for_a_record() {
     // The bytes of a whole segment as the value of a torn entry must not pass as records.
-    let (disk, _) = filled(&[&[30], &[60], &[90]]);
+    let (disk, _) = disk_with_batches(&[&[30], &[60], &[90]]);
     let copied = disk.read("00000001.seg")[..600].to_vec();
-    let fresh = DoubleDisk::default();
+    let fresh = SimDisk::default();
     let other = wal::Config { identity: Identity { salt: 34, ..IDENTITY }, ..config(false) };
     let (mut wal, _) = Wal::open(Arc::new(fresh.clone()), &other).expect("a new log opens");
     let mut batch = Batch::new();
@@ -199,7 +199,7 @@ fn a_client_cannot_write_a_record() {
 
 #[test]
 fn cve_2020_15112_misuse_and_gaps_are_refused_and_change_nothing() {
-    let (disk, _) = filled(&[&[30, 30, 30]]);
+    let (disk, _) = disk_with_batches(&[&[30, 30, 30]]);
     let (mut wal, _) = open(&disk).expect("whole");
     wal.release(2).expect("the disk works");
     let mut batch = Batch::new();
@@ -223,8 +223,8 @@ fn cve_2020_15112_misuse_and_gaps_are_refused_and_change_nothing() {
 
 // Found by the fuzz target `log`: indexes after such a start overflowed.
 #[test]
-fn an_index_that_no_log_reaches_is_refused() {
-    let (disk, _) = filled(&[&[30]]);
+fn index_above_maximum_is_refused() {
+    let (disk, _) = disk_with_batches(&[&[30]]);
     let (mut wal, _) = open(&disk).expect("whole");
     wal.reset_to(u64::MAX / 2, 7, None).expect("the disk works");
     drop(wal);

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::model::{Op, Run, config, random, random_op};
-use wal::double::DoubleDisk;
-use wal::{Batch, Disk, Durability, Folder, ReadError, Wal};
+use crate::model::{ModelRunner, Op, config, random_op, seeded_rng};
+use wal::sim::SimDisk;
+use wal::{Batch, Disk, Durability, OsDisk, ReadError, Wal};
 
-fn live(disk: &Arc<dyn Disk>, seed: u64, background: bool, ops: usize) {
+fn run_history(disk: &Arc<dyn Disk>, seed: u64, background: bool, ops: usize) {
     let config = config(background);
-    let mut random = random(seed);
-    let mut run = Run::default();
+    let mut random = seeded_rng(seed);
+    let mut run = ModelRunner::default();
     run.open(Arc::clone(disk), &config).expect("a new log opens");
     for at in 0..ops {
         let op = random_op(&mut random);
@@ -27,28 +27,28 @@ fn live(disk: &Arc<dyn Disk>, seed: u64, background: bool, ops: usize) {
 }
 
 #[test]
-fn a_log_in_memory_is_its_model() {
+fn wal_on_sim_disk_matches_model() {
     for seed in 0..1000 {
-        let disk: Arc<dyn Disk> = Arc::new(DoubleDisk::default());
-        live(&disk, seed, false, 60);
+        let disk: Arc<dyn Disk> = Arc::new(SimDisk::default());
+        run_history(&disk, seed, false, 60);
     }
 }
 
 #[test]
-fn a_log_in_files_with_its_thread_is_its_model() {
+fn wal_on_real_files_matches_model() {
     for seed in 0..20 {
         let folder = tempfile::tempdir().expect("a temporary folder");
-        let disk: Arc<dyn Disk> = Arc::new(Folder::new(folder.path()));
-        live(&disk, seed, true, 80);
+        let disk: Arc<dyn Disk> = Arc::new(OsDisk::new(folder.path()));
+        run_history(&disk, seed, true, 80);
     }
 }
 
 #[test]
-fn released_segments_are_used_again() {
+fn released_segments_are_recycled() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let disk: Arc<dyn Disk> = Arc::new(Folder::new(folder.path()));
+    let disk: Arc<dyn Disk> = Arc::new(OsDisk::new(folder.path()));
     let config = config(true);
-    let mut run = Run::default();
+    let mut run = ModelRunner::default();
     run.open(Arc::clone(&disk), &config).expect("a new log opens");
     for _ in 0..300 {
         let durability = Durability::Synced;
@@ -64,9 +64,9 @@ fn released_segments_are_used_again() {
 }
 
 /// Sets the flag on drop, also after a panic, so that the reader does not wait for a writer that no longer exists.
-struct Done<'a>(&'a AtomicBool);
+struct SetOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Done<'_> {
+impl Drop for SetOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Release);
     }
@@ -74,7 +74,7 @@ impl Drop for Done<'_> {
 
 #[test]
 fn readers_never_see_a_recycled_file() {
-    let (mut wal, _) = Wal::open(Arc::new(DoubleDisk::default()), &config(true)).expect("a new log opens");
+    let (mut wal, _) = Wal::open(Arc::new(SimDisk::default()), &config(true)).expect("a new log opens");
     let (reader, done) = (wal.reader(), AtomicBool::new(false));
     let read = std::thread::scope(|scope| {
         let reading = scope.spawn(|| {
@@ -82,7 +82,7 @@ fn readers_never_see_a_recycled_file() {
             while !done.load(Ordering::Acquire) {
                 let low = reader.first_index();
                 match reader.entries(low, reader.last_index() + 1, 20_000) {
-                    Ok(entries) => read += check(low, &entries),
+                    Ok(entries) => read += check_entries(low, &entries),
                     // Released between the two calls.
                     Err(ReadError::Released { .. }) => {}
                     Err(error) => panic!("{error}: {error:?}"),
@@ -90,7 +90,7 @@ fn readers_never_see_a_recycled_file() {
             }
             read
         });
-        let writing = Done(&done);
+        let writing = SetOnDrop(&done);
         let mut batch = Batch::new();
         for index in 1..6000_u64 {
             batch.clear();
@@ -104,7 +104,7 @@ fn readers_never_see_a_recycled_file() {
     assert!(read > 0, "the reader read nothing");
 }
 
-fn check(low: u64, entries: &[wal::Entry]) -> usize {
+fn check_entries(low: u64, entries: &[wal::Entry]) -> usize {
     for (index, entry) in (low..).zip(entries) {
         assert_eq!((entry.index, &entry.data[..]), (index, &index.to_le_bytes().repeat(50)[..]));
     }
@@ -112,26 +112,26 @@ fn check(low: u64, entries: &[wal::Entry]) -> usize {
 }
 
 #[test]
-fn milestones_tell_how_many_bytes_lie_before_an_entry() {
-    let disk: Arc<dyn Disk> = Arc::new(DoubleDisk::default());
+fn size_samples_report_bytes_before_entries() {
+    let disk: Arc<dyn Disk> = Arc::new(SimDisk::default());
     let (mut wal, _) = Wal::open(Arc::clone(&disk), &config(false)).expect("a new log opens");
-    assert_eq!(wal.reader().milestones(1000), []);
+    assert_eq!(wal.reader().size_samples(1000), []);
     let mut batch = Batch::new();
     for index in 1..=100 {
         batch.clear();
         batch.entry(index, 1, 0, &[], &[7; 900]);
         wal.append(&mut batch, Durability::Synced).expect("the disk works");
     }
-    let all = wal.reader().milestones(10_000);
+    let all = wal.reader().size_samples(10_000);
     assert_eq!((all.first(), all.last().map(|(index, _)| *index)), (Some(&(1, 0)), Some(100)));
     assert!(all.is_sorted_by(|one, next| one.0 < next.0 && one.1 < next.1), "{all:?}");
     let bytes = all.last().map_or(0, |(_, bytes)| *bytes);
     assert!((99 * 900..99 * 1100).contains(&bytes), "{bytes}");
     assert!((8..=12).contains(&all.len()), "{all:?}");
     wal.release(50).expect("the disk works");
-    assert_eq!(wal.reader().milestones(10_000).first(), Some(&(51, 0)));
+    assert_eq!(wal.reader().size_samples(10_000).first(), Some(&(51, 0)));
     drop(wal);
     let (wal, _) = Wal::open(disk, &config(false)).expect("it opens again");
-    let again = wal.reader().milestones(10_000);
+    let again = wal.reader().size_samples(10_000);
     assert_eq!(again.last().map(|(index, _)| *index), Some(100));
 }

@@ -5,9 +5,9 @@
 use std::io;
 use std::sync::Arc;
 
-use crate::model::{Op, Run, config, random, random_op};
+use crate::model::{ModelRunner, Op, config, random_op, seeded_rng};
 use rand::RngExt;
-use wal::double::{DoubleDisk, Loss};
+use wal::sim::{Loss, SimDisk};
 use wal::{Disk, Durability, File};
 
 fn append(sizes: &[usize], back: u64, hard: bool) -> Op {
@@ -15,21 +15,29 @@ fn append(sizes: &[usize], back: u64, hard: bool) -> Op {
     Op::Append { back, term_up, sizes: sizes.to_vec(), hard, durability: Durability::Synced }
 }
 
-fn later(sizes: &[usize]) -> Op {
+fn append_unsynced(sizes: &[usize]) -> Op {
     Op::Append { back: 0, term_up: 0, sizes: sizes.to_vec(), hard: true, durability: Durability::Later }
 }
 
 fn histories() -> Vec<(&'static str, Vec<Op>)> {
     vec![
         ("appends", vec![append(&[10], 0, true), append(&[500, 700], 0, false), append(&[5, 5, 5], 0, true)]),
-        ("unsynced", vec![append(&[10], 0, true), later(&[600]), later(&[]), append(&[900], 0, false)]),
+        (
+            "unsynced",
+            vec![
+                append(&[10], 0, true),
+                append_unsynced(&[600]),
+                append_unsynced(&[]),
+                append(&[900], 0, false),
+            ],
+        ),
         ("suffix", vec![append(&[9, 9, 9, 9], 0, true), append(&[700], 3, true), append(&[1], 1, true)]),
         (
             "roll",
             vec![
                 append(&[1500, 1500], 0, true),
                 append(&[800], 0, true),
-                later(&[100]),
+                append_unsynced(&[100]),
                 append(&[3], 2, false),
             ],
         ),
@@ -52,11 +60,22 @@ fn histories() -> Vec<(&'static str, Vec<Op>)> {
         ),
         (
             "reopened",
-            vec![append(&[10, 600], 0, true), Op::Reopen, later(&[700]), Op::Reopen, append(&[600], 0, true)],
+            vec![
+                append(&[10, 600], 0, true),
+                Op::Reopen,
+                append_unsynced(&[700]),
+                Op::Reopen,
+                append(&[600], 0, true),
+            ],
         ),
         (
             "snapshot",
-            vec![append(&[10, 600], 0, true), later(&[10]), Op::Reset { ahead: 3 }, append(&[600], 0, true)],
+            vec![
+                append(&[10, 600], 0, true),
+                append_unsynced(&[10]),
+                Op::Reset { ahead: 3 },
+                append(&[600], 0, true),
+            ],
         ),
         (
             "snapshot after rolls",
@@ -71,19 +90,24 @@ fn histories() -> Vec<(&'static str, Vec<Op>)> {
 }
 
 /// Wraps the test disk, so that a test can put a faulty layer in front of it.
-type Front = fn(DoubleDisk) -> Arc<dyn Disk>;
+type DiskWrapper = fn(SimDisk) -> Arc<dyn Disk>;
 
-fn honest(disk: DoubleDisk) -> Arc<dyn Disk> {
+fn honest_disk(disk: SimDisk) -> Arc<dyn Disk> {
     Arc::new(disk)
 }
 
 /// Runs `ops` until the power fails at change `cut`. Returns whether it did.
-fn run_until(disk: &DoubleDisk, front: Front, ops: &[Op], cut: Option<u64>) -> (Run, bool) {
+fn run_until_power_loss(
+    disk: &SimDisk,
+    front: DiskWrapper,
+    ops: &[Op],
+    cut: Option<u64>,
+) -> (ModelRunner, bool) {
     if let Some(cut) = cut {
         disk.cut_power_at(cut);
     }
     let (shared, config) = (front(disk.clone()), config(false));
-    let mut run = Run::default();
+    let mut run = ModelRunner::default();
     if let Err(why) = run.open(Arc::clone(&shared), &config) {
         assert!(why.contains("simulated"), "{why}");
         return (run, true);
@@ -93,10 +117,14 @@ fn run_until(disk: &DoubleDisk, front: Front, ops: &[Op], cut: Option<u64>) -> (
 }
 
 /// Opens the log after a loss, appends, loses everything unsynced again, and opens it again.
-fn survive(run: &Run, disk: DoubleDisk, front: Front) -> Result<(), String> {
+fn check_recovery(run: &ModelRunner, disk: SimDisk, front: DiskWrapper) -> Result<(), String> {
     let config = config(false);
-    let mut next =
-        Run { acked: run.acked.clone(), steps: run.steps.clone(), unique: run.unique, ..Run::default() };
+    let mut next = ModelRunner {
+        acked: run.acked.clone(),
+        steps: run.steps.clone(),
+        unique: run.unique,
+        ..ModelRunner::default()
+    };
     let mut disk = disk;
     for (op, loss) in [(append(&[40, 3], 0, true), Loss::All), (append(&[700], 1, false), Loss::Nothing)] {
         let shared = front(disk.clone());
@@ -108,14 +136,14 @@ fn survive(run: &Run, disk: DoubleDisk, front: Front) -> Result<(), String> {
 }
 
 /// Tries every point and every subset. Returns the number of losses survived, or the first failure.
-fn exhaust(name: &str, ops: &[Op], front: Front) -> Result<u64, String> {
-    let whole = DoubleDisk::default();
-    let (_, died) = run_until(&whole, front, ops, None);
+fn check_all_losses(name: &str, ops: &[Op], front: DiskWrapper) -> Result<u64, String> {
+    let whole = SimDisk::default();
+    let (_, died) = run_until_power_loss(&whole, front, ops, None);
     assert!(!died, "{name}: the history itself must work");
     let mut losses = 0;
     for cut in 0..=whole.changes() {
-        let disk = DoubleDisk::default();
-        let (run, _) = run_until(&disk, front, ops, Some(cut));
+        let disk = SimDisk::default();
+        let (run, _) = run_until_power_loss(&disk, front, ops, Some(cut));
         let pending = disk.pending();
         let subsets: Vec<Loss> = if pending <= 11 {
             (0..1 << pending).map(Loss::Keep).collect()
@@ -124,50 +152,50 @@ fn exhaust(name: &str, ops: &[Op], front: Front) -> Result<u64, String> {
         };
         for loss in subsets {
             losses += 1;
-            survive(&run, disk.power_loss(loss), front)
+            check_recovery(&run, disk.power_loss(loss), front)
                 .map_err(|why| format!("{name}: power off at change {cut}, {loss:?}: {why}"))?;
         }
-        survive(&run, disk.restart(), front)
+        check_recovery(&run, disk.restart(), front)
             .map_err(|why| format!("{name}: killed at change {cut}: {why}"))?;
     }
     Ok(losses)
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_in_any_subset() {
+fn acknowledged_writes_survive_every_power_loss() {
     for (name, ops) in histories() {
-        let losses = exhaust(name, &ops, honest).unwrap_or_else(|why| panic!("{why}"));
+        let losses = check_all_losses(name, &ops, honest_disk).unwrap_or_else(|why| panic!("{why}"));
         eprintln!("{name}: {losses} losses survived");
     }
 }
 
 #[test]
-fn long_lives_with_many_losses() {
-    lives(0..500);
+fn random_histories_survive_power_losses() {
+    run_seeds(0..500);
 }
 
 #[test]
-fn long_lives_with_many_losses_at_length() {
-    lives(500..4000);
+fn random_histories_survive_power_losses_at_length() {
+    run_seeds(500..4000);
 }
 
-fn lives(seeds: std::ops::Range<u64>) {
+fn run_seeds(seeds: std::ops::Range<u64>) {
     let only = std::env::var("WAL_SEED").ok().and_then(|seed| seed.parse().ok());
     let seeds = only.map_or(seeds, |seed: u64| seed..seed + 1);
     for seed in seeds {
-        live(seed).unwrap_or_else(|why| panic!("WAL_SEED={seed}: {why}"));
+        run_seed(seed).unwrap_or_else(|why| panic!("WAL_SEED={seed}: {why}"));
     }
 }
 
 /// Six runs, each ended by a power loss or a kill at a random point.
-fn live(seed: u64) -> Result<(), String> {
-    let mut random = random(seed);
+fn run_seed(seed: u64) -> Result<(), String> {
+    let mut random = seeded_rng(seed);
     let config = config(seed % 50 == 7);
-    let mut disk = DoubleDisk::default();
-    let mut run = Run::default();
+    let mut disk = SimDisk::default();
+    let mut run = ModelRunner::default();
     for _ in 0..6 {
         disk.cut_power_at(random.random_range(0..120));
-        let shared = honest(disk.clone());
+        let shared = honest_disk(disk.clone());
         match run.open(Arc::clone(&shared), &config) {
             Ok(()) => while run.apply(&random_op(&mut random), &shared, &config).is_ok() {},
             Err(why) if why.contains("simulated") => {}
@@ -177,20 +205,20 @@ fn live(seed: u64) -> Result<(), String> {
         let killed = random.random_bool(0.2);
         disk = if killed { disk.restart() } else { disk.power_loss(Loss::Seed(random.random())) };
     }
-    run.open(honest(disk), &config)
+    run.open(honest_disk(disk), &config)
 }
 
 /// A disk that reports successful syncs without doing them. The checks above must detect this.
-struct Liar(DoubleDisk);
+struct NoSyncDisk(SimDisk);
 
-struct LyingFile(Arc<dyn File>);
+struct NoSyncFile(Arc<dyn File>);
 
-impl Disk for Liar {
+impl Disk for NoSyncDisk {
     fn create(&self, name: &str) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(LyingFile(self.0.create(name)?)))
+        Ok(Arc::new(NoSyncFile(self.0.create(name)?)))
     }
     fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(LyingFile(self.0.open(name)?)))
+        Ok(Arc::new(NoSyncFile(self.0.open(name)?)))
     }
     fn rename(&self, source: &str, target: &str) -> io::Result<()> {
         self.0.rename(source, target)
@@ -206,7 +234,7 @@ impl Disk for Liar {
     }
 }
 
-impl File for LyingFile {
+impl File for NoSyncFile {
     fn pwrite(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.0.pwrite(offset, bytes)
     }
@@ -222,8 +250,8 @@ impl File for LyingFile {
 }
 
 #[test]
-fn a_disk_that_lies_about_syncs_is_found_out() {
-    let lying: Front = |disk| Arc::new(Liar(disk));
-    let found = exhaust("a lie", &[append(&[10], 0, true), append(&[500], 0, true)], lying);
+fn checks_detect_disk_that_skips_syncs() {
+    let lying: DiskWrapper = |disk| Arc::new(NoSyncDisk(disk));
+    let found = check_all_losses("a lie", &[append(&[10], 0, true), append(&[500], 0, true)], lying);
     assert!(found.is_err(), "the checks did not detect it");
 }

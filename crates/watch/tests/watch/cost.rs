@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use mvcc::{Changes, Mvcc};
-use store::{Effort, Options, Store};
+use store::{Options, ReadStats, Store};
 use types::{DeleteRange, Key, KeyRange, LeaseId, Put, RangeEnd, Revision, WatchSpec};
 use watch::{Hub, Limits, Outbox, Reply, StreamId};
 
@@ -60,7 +60,7 @@ impl Bench {
 
     /// Serves the lagging watches until there are none.
     fn catch_up(&mut self) {
-        while let Some(fetch) = self.hub.wanted() {
+        while let Some(fetch) = self.hub.next_fetch() {
             self.hub.fetched(fetch.run()).expect("readable");
         }
     }
@@ -99,8 +99,8 @@ fn read(bench: &mut Bench, outboxes: &[Arc<Outbox>], replies: &mut VecDeque<Repl
     for (stream, outbox) in (0..).zip(outboxes) {
         let mut context = Context::from_waker(Waker::noop());
         if let Poll::Ready(taken) = outbox.poll_take(&mut context, replies) {
-            if taken == (watch::Taken::Replies { room: true }) {
-                bench.hub.room(StreamId(stream));
+            if taken == (watch::TakeResult::Replies { room: true }) {
+                bench.hub.unblock(StreamId(stream));
             }
             for reply in replies.drain(..) {
                 if let watch::Body::Events { events: some, .. } = reply.body {
@@ -137,7 +137,7 @@ fn resumed_watch_loads_only_its_own_values() {
     bench.delete(large_range());
     bench.put(["small", "small"].map(String::from).into_iter());
     bench.watch_range(0, KeyRange { start: "small".into(), end: RangeEnd::Single }, Some(1), true);
-    let ((), effort) = Effort::of(|| bench.catch_up());
+    let ((), effort) = ReadStats::measure(|| bench.catch_up());
     assert_eq!((read(&mut bench, &outboxes, &mut VecDeque::new()), effort.gets), (2, 3));
 }
 
@@ -150,8 +150,8 @@ fn previous_values_of_a_large_delete_do_not_delay_other_watches() {
     bench.watch_range(0, large_range(), None, true);
     bench.watch_range(1, large_range(), None, false);
     let changes = bench.delete(large_range());
-    let ((), effort) = Effort::of(|| bench.hub.apply(changes).expect("delivered"));
-    assert_eq!(effort, Effort::default(), "previous values were read while other watches wait");
+    let ((), effort) = ReadStats::measure(|| bench.hub.apply(changes).expect("delivered"));
+    assert_eq!(effort, ReadStats::default(), "previous values were read while other watches wait");
     assert_eq!(read(&mut bench, &outboxes, &mut VecDeque::new()), KEYS);
     bench.catch_up();
     assert_eq!((read(&mut bench, &outboxes, &mut VecDeque::new()), bench.hub.counts().lagging), (KEYS, 0));
@@ -166,22 +166,22 @@ fn values_of_a_large_revision_are_read_in_one_pass_over_their_blocks() {
     let deleted = bench.delete(large_range()).until;
     bench.store.flush().expect("flushed");
     bench.watch_range(0, large_range(), Some(deleted.0), true);
-    let ((), effort) = Effort::of(|| bench.catch_up());
+    let ((), effort) = ReadStats::measure(|| bench.catch_up());
     assert_eq!(read(&mut bench, &outboxes, &mut VecDeque::new()), KEYS);
     assert!(effort.blocks < KEYS as u64 / 10, "{effort:?}");
 }
 
 #[test]
-fn what_watches_cost() {
-    memory();
+fn watch_memory_and_delivery_time_are_bounded() {
+    measure_idle_memory();
     for streams in [1, 10, 1000] {
-        one_key_to_a_thousand(streams);
+        measure_one_key_fan_out(streams);
     }
-    thousand_keys_to_a_thousand();
-    ten_thousand_catch_up();
+    measure_many_keys();
+    measure_catch_up();
 }
 
-fn memory() {
+fn measure_idle_memory() {
     const WATCHES: usize = 100_000;
     let mut bench = Bench::new();
     let outboxes = bench.open(10);
@@ -197,7 +197,7 @@ fn memory() {
     assert!(each <= 200, "{each} bytes for an idle watch");
 }
 
-fn one_key_to_a_thousand(streams: u64) {
+fn measure_one_key_fan_out(streams: u64) {
     const PUTS: usize = 2_000;
     let mut bench = Bench::new();
     let outboxes = bench.open(streams);
@@ -213,10 +213,10 @@ fn one_key_to_a_thousand(streams: u64) {
         taken += processor_time().saturating_sub(began);
     }
     assert_eq!(events, PUTS * 1000);
-    tell(&format!("1 key to 1000 watches of {streams} streams"), events, taken);
+    check_time_per_event(&format!("1 key to 1000 watches of {streams} streams"), events, taken);
 }
 
-fn thousand_keys_to_a_thousand() {
+fn measure_many_keys() {
     const PUTS: usize = 200;
     let mut bench = Bench::new();
     let outboxes = bench.open(10);
@@ -232,10 +232,10 @@ fn thousand_keys_to_a_thousand() {
         taken += processor_time().saturating_sub(began);
     }
     assert_eq!(events, PUTS * 1000);
-    tell("1000 keys to one watch each, of 10 streams", events, taken);
+    check_time_per_event("1000 keys to one watch each, of 10 streams", events, taken);
 }
 
-fn ten_thousand_catch_up() {
+fn measure_catch_up() {
     const CHANGES: usize = 100_000;
     let mut bench = Bench::new();
     for from in (0..CHANGES).step_by(1000) {
@@ -246,13 +246,13 @@ fn ten_thousand_catch_up() {
     let mut replies = VecDeque::new();
     let (mut events, mut pieces) = (0, 0);
     let began = processor_time();
-    while let Some(fetch) = bench.hub.wanted() {
+    while let Some(fetch) = bench.hub.next_fetch() {
         bench.hub.fetched(fetch.run()).expect("undamaged");
         events += read(&mut bench, &outboxes, &mut replies);
         pieces += 1;
     }
     assert_eq!((events, bench.hub.counts().lagging), (CHANGES, 0));
-    tell(
+    check_time_per_event(
         &format!("10,000 lagging watches, {pieces} pieces of history"),
         events,
         processor_time().saturating_sub(began),
@@ -260,7 +260,7 @@ fn ten_thousand_catch_up() {
     assert!(pieces <= 2 * CHANGES / 1000, "{pieces} pieces were read");
 }
 
-fn tell(what: &str, events: usize, taken: Duration) {
+fn check_time_per_event(what: &str, events: usize, taken: Duration) {
     let each = taken.as_nanos() / events as u128;
     eprintln!("{what}: {events} events in {taken:?}, {each} ns each");
     assert!(each < 20_000, "{each} ns for an event");

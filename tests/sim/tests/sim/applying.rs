@@ -1,41 +1,41 @@
 //! How a member handles committed entries: it applies them in batches, reports changes of the membership to its
 //! replica, answers tickets, and releases reads whose index has been reached.
 
-use apply::{Applied, Entry, Machine};
-use command::{Command, Outcome, decode_run};
-use consensus::{Change, Committed, Kind, Proposal, Readable};
+use apply::{AppliedBatch, Entry, StateMachine};
+use command::{Command, Outcome, decode_commands};
+use consensus::{Change, CommittedEntry, Proposal, ProposalKind, ReadyReads};
 use types::v2::{Expiry, Timestamp, Write};
 use types::{DeleteRange, KeyRange, LeaseId, RangeEnd, RangeQuery};
 
-use crate::disk::rows_of;
-use crate::history::{Answer, Ask};
-use crate::invariants::state::{self, HASH_EVERY, States};
-use crate::invariants::{Verdict, Violation};
-use crate::leasing::TICKETS;
-use crate::member::words;
-use crate::planted::Planted;
+use crate::disk::read_rows;
+use crate::history::{Request, Response};
+use crate::invariants::state::{self, HASH_EVERY, StateChecker};
+use crate::invariants::{CheckResult, Violation};
+use crate::leasing::LEASE_TICKETS;
+use crate::member::error_chain;
+use crate::planted::PlantedBug;
 use crate::world::World;
 
 impl World {
     /// Applies the waiting entries, stopping at each index where states are compared.
-    pub(crate) fn apply(&mut self, place: usize) -> Verdict {
+    pub(crate) fn apply(&mut self, place: usize) -> CheckResult {
         loop {
-            let Some(life) = &mut self.members[place].life else { return Ok(()) };
+            let Some(life) = &mut self.members[place].process else { return Ok(()) };
             let many = life.applying.iter().position(|entry| entry.index.0 % HASH_EVERY == 0);
             let many = many.map_or(life.applying.len(), |last| last + 1);
-            let mut run: Vec<Committed<u64>> = life.applying.drain(..many).collect();
+            let mut run: Vec<CommittedEntry<u64>> = life.applying.drain(..many).collect();
             if run.is_empty() {
-                life.will_apply = false;
+                life.apply_scheduled = false;
                 break;
             }
-            self.spoil(place, &mut run);
+            self.corrupt_entries(place, &mut run);
             self.apply_run(place, run)?;
         }
-        self.turn(place)
+        self.handle_ready(place)
     }
 
-    fn apply_run(&mut self, place: usize, run: Vec<Committed<u64>>) -> Verdict {
-        let Some(life) = &mut self.members[place].life else { return Ok(()) };
+    fn apply_run(&mut self, place: usize, run: Vec<CommittedEntry<u64>>) -> CheckResult {
+        let Some(life) = &mut self.members[place].process else { return Ok(()) };
         let entries: Vec<Entry> = run
             .iter()
             .map(|entry| Entry {
@@ -46,48 +46,54 @@ impl World {
                 awaited: (0..entry.data.len()).collect(),
             })
             .collect();
-        let Applied { outcomes, changes } = life
+        let AppliedBatch { outcomes, changes } = life
             .machine
             .apply(&entries)
-            .map_err(|error| Violation::new("apply", format!("member {place}: {}", words(&error))))?;
-        life.window.tell(changes, self.planted);
+            .map_err(|error| Violation::new("apply", format!("member {place}: {}", error_chain(&error))))?;
+        life.watches.notify(changes, self.planted);
         for (entry, outcomes) in run.into_iter().zip(outcomes) {
-            self.applied(place, &entry, &outcomes)?;
-            self.tell_office(place, &outcomes);
+            self.check_applied(place, &entry, &outcomes)?;
+            self.notify_lessor(place, &outcomes);
             for (number, operation) in entry.tickets {
-                if operation >= TICKETS {
-                    self.settled(place, operation, true);
+                if operation >= LEASE_TICKETS {
+                    self.on_expiry_result(place, operation, true);
                     continue;
                 }
                 self.acknowledge(place, entry.index.0, number, operation, &outcomes)?;
             }
         }
-        self.compare(place)
+        self.compare_states(place)
     }
 
-    fn applied(&mut self, place: usize, entry: &Committed<u64>, outcomes: &[Outcome]) -> Verdict {
+    fn check_applied(
+        &mut self,
+        place: usize,
+        entry: &CommittedEntry<u64>,
+        outcomes: &[Outcome],
+    ) -> CheckResult {
         let index = entry.index.0;
-        States::applied(&mut self.checks.committed, place, index, outcomes)?;
+        StateChecker::check_outcomes(&mut self.checks.committed, place, index, outcomes)?;
         if let Some(known) = self.checks.committed.entries().get(&index) {
-            self.counts.expired += self.checks.expiry.applied(known.term, &known.commands, outcomes)?;
+            self.stats.expired += self.checks.expiry.check_applied(known.term, &known.commands, outcomes)?;
             let leases = &mut self.checks.leases;
-            self.counts.ended += leases.applied(known.term, &known.commands, outcomes, self.now)?;
+            self.stats.leases_ended +=
+                leases.check_applied(known.term, &known.commands, outcomes, self.now)?;
         }
         if let Some(change) = entry.change
             && outcomes.first().is_some_and(|outcome| outcome.result.is_ok())
         {
-            self.changed(place, index, change)?;
+            self.on_change_applied(place, index, change)?;
         }
         Ok(())
     }
 
     /// The state machine has accepted a change of the membership.
-    fn changed(&mut self, place: usize, index: u64, change: Change) -> Verdict {
-        self.trace.say(self.now, || format!("{place}    applied {change:?} at {index}"));
-        self.checks.membership.accepted(index, change)?;
-        let ignores = self.planted == Some(Planted::IgnoreChange) && place == 0;
+    fn on_change_applied(&mut self, place: usize, index: u64, change: Change) -> CheckResult {
+        self.trace.log(self.now, || format!("{place}    applied {change:?} at {index}"));
+        self.checks.membership.check_change(index, change)?;
+        let ignores = self.planted == Some(PlantedBug::IgnoreChange) && place == 0;
         let id = self.members[place].id;
-        let Some(life) = &mut self.members[place].life else { return Ok(()) };
+        let Some(life) = &mut self.members[place].process else { return Ok(()) };
         if ignores {
             return Ok(());
         }
@@ -95,22 +101,23 @@ impl World {
         if change == Change::Remove(id) {
             self.members[place].leaving = true;
         }
-        self.joins(change);
+        self.on_member_added(change);
         Ok(())
     }
 
     /// Compares states and member lists after a batch.
-    fn compare(&mut self, place: usize) -> Verdict {
-        let Some(life) = &self.members[place].life else { return Ok(()) };
+    fn compare_states(&mut self, place: usize) -> CheckResult {
+        let Some(life) = &self.members[place].process else { return Ok(()) };
         let index = life.machine.position().index.0;
-        self.checks.state.tells(place, &life.machine)?;
+        self.checks.state.check_fingerprint(place, &life.machine)?;
         if index % HASH_EVERY == 0 {
-            let rows = rows_of(life.lent.store()).map_err(|error| Violation::new("store", words(&error)))?;
-            self.checks.state.holds(place, index, state::hash(&life.machine, &rows)?)?;
+            let rows =
+                read_rows(life.db.store()).map_err(|error| Violation::new("store", error_chain(&error)))?;
+            self.checks.state.check_hash(place, index, state::hash(&life.machine, &rows)?)?;
         }
         // While a snapshot waits for the disk, raft already uses the snapshot's member list.
         if life.writing.iter().all(|append| append.snapshot.is_none()) {
-            self.checks.membership.counts(place, index, &life.replica.status())?;
+            self.checks.membership.check_replica(place, index, &life.replica.status())?;
         }
         Ok(())
     }
@@ -122,32 +129,32 @@ impl World {
         number: usize,
         operation: u64,
         outcomes: &[Outcome],
-    ) -> Verdict {
+    ) -> CheckResult {
         let Some(data) = self.history.data(operation) else { return Ok(()) };
-        self.checks.committed.answers(index, number, data)?;
+        self.checks.committed.check_response(index, number, data)?;
         let outcome = outcomes.get(number).cloned();
         let Some(outcome) = outcome else {
             let what = format!("entry {index} has a ticket for command {number}, which it does not have");
             return Err(Violation::new("committed", what));
         };
-        self.trace.say(self.now, || format!("{place}    operation {operation} done at {index}: {outcome:?}"));
-        let answer = Answer::Done(Box::new(outcome));
-        self.granted(operation, &answer)?;
-        self.answer(operation, answer);
+        self.trace.log(self.now, || format!("{place}    operation {operation} done at {index}: {outcome:?}"));
+        let answer = Response::Done(Box::new(outcome));
+        self.on_grant_response(operation, &answer)?;
+        self.respond(operation, answer);
         Ok(())
     }
 
     /// Answers reads whose index has been reached.
-    pub(crate) fn release_reads(&mut self, place: usize) -> Verdict {
-        let early = self.planted == Some(Planted::ReadBeforeApply);
-        let Some(life) = &mut self.members[place].life else { return Ok(()) };
+    pub(crate) fn release_reads(&mut self, place: usize) -> CheckResult {
+        let early = self.planted == Some(PlantedBug::ReadBeforeApply);
+        let Some(life) = &mut self.members[place].process else { return Ok(()) };
         let applied = life.machine.position().index;
-        let ready: Vec<Readable<u64>> =
-            life.waiting.extract_if(.., |read| early || read.index <= applied).collect();
-        for Readable { leader, tickets, .. } in ready {
+        let ready: Vec<ReadyReads<u64>> =
+            life.pending_reads.extract_if(.., |read| early || read.index <= applied).collect();
+        for ReadyReads { leader, tickets, .. } in ready {
             for ticket in tickets {
-                if ticket >= TICKETS {
-                    self.confirmed(place, ticket, leader)?;
+                if ticket >= LEASE_TICKETS {
+                    self.on_leader_confirmed(place, ticket, leader)?;
                 } else {
                     self.answer_read(place, ticket)?;
                 }
@@ -157,68 +164,68 @@ impl World {
     }
 
     /// Answers a read with the member's current state.
-    pub(crate) fn answer_read(&mut self, place: usize, operation: u64) -> Verdict {
-        let Some(life) = &self.members[place].life else { return Ok(()) };
-        let range = match &self.history.operations[operation as usize].ask {
-            Ask::Linear(range) | Ask::Serial(range) => range.clone(),
-            Ask::Write { .. } => KeyRange::all(),
+    pub(crate) fn answer_read(&mut self, place: usize, operation: u64) -> CheckResult {
+        let Some(life) = &self.members[place].process else { return Ok(()) };
+        let range = match &self.history.operations[operation as usize].request {
+            Request::LinearRead(range) | Request::SerialRead(range) => range.clone(),
+            Request::Write { .. } => KeyRange::all(),
         };
         // The v2 index is read first, because the state can only advance between the two.
         let v2_index = life.machine.v2().index();
         let (revision, reply) = life
             .machine
             .mvcc()
-            .range(&RangeQuery::of(range))
-            .map_err(|error| Violation::new("store", words(&error)))?;
-        self.trace.say(self.now, || format!("{place}    read {operation} at revision {revision}"));
-        self.counts.reads += 1;
-        self.answer(operation, Answer::Read { revision, pairs: reply.kvs, v2_index });
+            .range(&RangeQuery::new(range))
+            .map_err(|error| Violation::new("store", error_chain(&error)))?;
+        self.trace.log(self.now, || format!("{place}    read {operation} at revision {revision}"));
+        self.stats.reads += 1;
+        self.respond(operation, Response::Read { revision, pairs: reply.kvs, v2_index });
         Ok(())
     }
 
     /// If the member leads and v2 nodes are due, it proposes to expire them.
-    pub(crate) fn expire(&mut self, place: usize) {
+    pub(crate) fn expire_v2_nodes(&mut self, place: usize) {
         let member = &mut self.members[place];
-        let Some(life) = &mut member.life else { return };
-        let standing = life.replica.standing();
-        let anybody = self.planted == Some(Planted::ExpireWithoutLead);
+        let Some(life) = &mut member.process else { return };
+        let standing = life.replica.raft_state();
+        let anybody = self.planted == Some(PlantedBug::ExpireWithoutLead);
         if !standing.confirmed && !anybody {
             return;
         }
         let clock = member.clock.wall(self.now);
-        let ahead_ns = if self.planted == Some(Planted::ExpireByWrongClock) { 5_000_000_000 } else { 0 };
+        let ahead_ns = if self.planted == Some(PlantedBug::ExpireByWrongClock) { 5_000_000_000 } else { 0 };
         // The last digits make the time unique.
-        let number = self.counts.events % 1000;
+        let number = self.stats.events % 1000;
         let now = Timestamp(clock.0 + ahead_ns - 1000 + number as i64);
         if life.machine.v2().next_expiry().is_none_or(|due| due > now) {
             return;
         }
-        self.trace.say(self.now, || format!("{place}    proposes to expire what is due at {now:?}"));
-        self.checks.expiry.proposes(place, &standing, now, clock);
+        self.trace.log(self.now, || format!("{place}    proposes to expire what is due at {now:?}"));
+        self.checks.expiry.record_proposal(place, &standing, now, clock);
         let command = Command::V2 { write: Write::Expire { now, nodes_max: u64::MAX }, now };
-        let kind = if anybody { Kind::Normal } else { Kind::Chore(standing.term) };
+        let kind = if anybody { ProposalKind::Normal } else { ProposalKind::Chore(standing.term) };
         let proposal = Proposal { data: command.encode(), ticket: u64::MAX, kind };
         life.replica.propose(&mut vec![proposal]);
     }
 
     /// Planted fault: applies other entries than those committed.
-    fn spoil(&mut self, place: usize, run: &mut [Committed<u64>]) {
+    fn corrupt_entries(&mut self, place: usize, run: &mut [CommittedEntry<u64>]) {
         let clock = self.members[place].clock.wall(self.now);
-        let skips = self.planted == Some(Planted::SkipEntry) && self.chance.happens(20);
+        let skips = self.planted == Some(PlantedBug::SkipEntry) && self.chance.happens(20);
         if skips && let Some(entry) = run.last_mut() {
             entry.data = bytes::Bytes::new();
             entry.tickets.clear();
         }
-        let Some(life) = &self.members[place].life else { return };
+        let Some(life) = &self.members[place].process else { return };
         let machine = &life.machine;
         let changes: Box<dyn Fn(Command) -> Vec<Command>> = match self.planted {
-            Some(Planted::ApplyByClock) => Box::new(|command| vec![by_clock(command, clock)]),
-            Some(Planted::LeaseEndsInParts) => Box::new(|command| in_parts(command, machine)),
-            Some(Planted::PutKeepsLease) => Box::new(|command| vec![keeping(command, machine)]),
+            Some(PlantedBug::ApplyByClock) => Box::new(|command| vec![expire_by_local_clock(command, clock)]),
+            Some(PlantedBug::LeaseEndsInParts) => Box::new(|command| split_revocation(command, machine)),
+            Some(PlantedBug::PutKeepsLease) => Box::new(|command| vec![keep_old_lease(command, machine)]),
             _ => return,
         };
         for entry in run {
-            let commands = decode_run(entry.data.clone()).unwrap_or_default();
+            let commands = decode_commands(entry.data.clone()).unwrap_or_default();
             let data: Vec<u8> =
                 commands.into_iter().flat_map(&changes).flat_map(|done| done.encode()).collect();
             entry.data = data.into();
@@ -227,7 +234,7 @@ impl World {
 }
 
 /// Planted fault: the first key of a lease is deleted before the others.
-fn in_parts(command: Command, machine: &Machine) -> Vec<Command> {
+fn split_revocation(command: Command, machine: &StateMachine) -> Vec<Command> {
     let Command::RevokeLeases(leases) = &command else { return vec![command] };
     let keys = leases.iter().flat_map(|lease| machine.leases().keys(lease.id)).collect::<Vec<_>>();
     let [first, _, ..] = keys.as_slice() else { return vec![command] };
@@ -236,7 +243,7 @@ fn in_parts(command: Command, machine: &Machine) -> Vec<Command> {
 }
 
 /// Planted fault: a key stays attached to its lease.
-fn keeping(command: Command, machine: &Machine) -> Command {
+fn keep_old_lease(command: Command, machine: &StateMachine) -> Command {
     match command {
         Command::Put(mut put) if !put.lease.is_some() => {
             let leased =
@@ -249,7 +256,7 @@ fn keeping(command: Command, machine: &Machine) -> Command {
 }
 
 /// Planted fault: the TTL is counted from the clock of the member that applies the command.
-fn by_clock(command: Command, clock: Timestamp) -> Command {
+fn expire_by_local_clock(command: Command, clock: Timestamp) -> Command {
     match command {
         Command::V2 { write: Write::Set { path, value, dir, expiry: Expiry::At(at), refresh }, now } => {
             let expiry = Expiry::At(Timestamp(clock.0 + (at.0 - now.0)));

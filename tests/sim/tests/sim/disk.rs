@@ -13,51 +13,51 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use store::{Direction, Family, Options, Span, Store, StoreError};
-use wal::double::DoubleDisk;
+use wal::sim::SimDisk;
 use wal::{Disk, File};
 
 /// Faults of the log's disk.
 #[derive(Default)]
-pub(crate) struct Manners {
+pub(crate) struct DiskFaults {
     /// Every write fails.
     pub(crate) full: AtomicBool,
     /// Planted fault: syncs of folders are ignored.
-    pub(crate) ignores_folder_sync: AtomicBool,
+    pub(crate) ignores_dir_sync: AtomicBool,
     /// Planted fault: syncs of files are ignored.
     pub(crate) ignores_file_sync: AtomicBool,
 }
 
 /// The disk that the log uses.
-pub(crate) struct LogDisk {
-    inner: DoubleDisk,
-    manners: Arc<Manners>,
+pub(crate) struct WalDisk {
+    inner: SimDisk,
+    faults: Arc<DiskFaults>,
 }
 
-struct LogFile {
+struct WalFile {
     inner: Arc<dyn File>,
-    manners: Arc<Manners>,
+    faults: Arc<DiskFaults>,
 }
 
-impl LogDisk {
+impl WalDisk {
     /// Wraps `inner` with the faults `manners`.
-    pub(crate) fn new(inner: DoubleDisk, manners: Arc<Manners>) -> Self {
-        Self { inner, manners }
+    pub(crate) fn new(inner: SimDisk, faults: Arc<DiskFaults>) -> Self {
+        Self { inner, faults }
     }
 
     fn wrap(&self, inner: Arc<dyn File>) -> Arc<dyn File> {
-        Arc::new(LogFile { inner, manners: Arc::clone(&self.manners) })
+        Arc::new(WalFile { inner, faults: Arc::clone(&self.faults) })
     }
 }
 
-impl Manners {
-    fn has_room(&self) -> io::Result<()> {
+impl DiskFaults {
+    fn check_space(&self) -> io::Result<()> {
         if self.full.load(Ordering::Relaxed) { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 }
 
-impl Disk for LogDisk {
+impl Disk for WalDisk {
     fn create(&self, name: &str) -> io::Result<Arc<dyn File>> {
-        self.manners.has_room()?;
+        self.faults.check_space()?;
         self.inner.create(name).map(|file| self.wrap(file))
     }
 
@@ -78,13 +78,13 @@ impl Disk for LogDisk {
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        if self.manners.ignores_folder_sync.load(Ordering::Relaxed) { Ok(()) } else { self.inner.sync_dir() }
+        if self.faults.ignores_dir_sync.load(Ordering::Relaxed) { Ok(()) } else { self.inner.sync_dir() }
     }
 }
 
-impl File for LogFile {
+impl File for WalFile {
     fn pwrite(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        if let Err(refusal) = self.manners.has_room() {
+        if let Err(refusal) = self.faults.check_space() {
             // Some of the data may have been written.
             let _ = self.inner.pwrite(offset, &bytes[..bytes.len() / 2]);
             return Err(refusal);
@@ -97,7 +97,7 @@ impl File for LogFile {
     }
 
     fn fdatasync(&self) -> io::Result<()> {
-        if self.manners.ignores_file_sync.load(Ordering::Relaxed) { Ok(()) } else { self.inner.fdatasync() }
+        if self.faults.ignores_file_sync.load(Ordering::Relaxed) { Ok(()) } else { self.inner.fdatasync() }
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -111,7 +111,7 @@ pub(crate) type Row = (Family, Vec<u8>, Vec<u8>);
 pub(crate) type Rows = Rc<Vec<Row>>;
 
 /// Reads all rows of a store.
-pub(crate) fn rows_of(store: &Store) -> Result<Rows, StoreError> {
+pub(crate) fn read_rows(store: &Store) -> Result<Rows, StoreError> {
     let mut rows = Vec::new();
     for family in Family::ALL {
         let mut cursor = store.scan(family, &Span::default(), Direction::Forward);
@@ -126,29 +126,29 @@ pub(crate) fn rows_of(store: &Store) -> Result<Rows, StoreError> {
 
 thread_local! {
     // Unused stores, with the number of times that each was used.
-    static IDLE: RefCell<Vec<(Arc<Store>, u32)>> = const { RefCell::new(Vec::new()) };
-    static OPENED: RefCell<u64> = const { RefCell::new(0) };
+    static POOL: RefCell<Vec<(Arc<Store>, u32)>> = const { RefCell::new(Vec::new()) };
+    static OPEN_COUNT: RefCell<u64> = const { RefCell::new(0) };
 }
 
 /// A store is replaced after this many uses, because deleted rows stay in its memory.
 const USES_MAX: u32 = 200;
 
 /// A store with given rows, which is returned to a pool when its member crashes.
-pub(crate) struct Lent {
+pub(crate) struct PooledStore {
     store: Arc<Store>,
     uses: u32,
 }
 
-impl Lent {
+impl PooledStore {
     /// Provides a store that contains exactly `rows`.
-    pub(crate) fn with(rows: &Rows) -> Result<Self, StoreError> {
-        let idle = IDLE.with_borrow_mut(Vec::pop);
+    pub(crate) fn with_rows(rows: &Rows) -> Result<Self, StoreError> {
+        let idle = POOL.with_borrow_mut(Vec::pop);
         let lent = match idle {
             Some((store, uses)) => Self { store, uses: uses + 1 },
             None => Self { store: Arc::new(open()?), uses: 0 },
         };
         let mut batch = lent.store.batch();
-        for (family, key, _) in rows_of(&lent.store)?.iter() {
+        for (family, key, _) in read_rows(&lent.store)?.iter() {
             batch.delete(*family, key);
         }
         for (family, key, value) in rows.iter() {
@@ -164,23 +164,23 @@ impl Lent {
     }
 }
 
-impl Drop for Lent {
+impl Drop for PooledStore {
     fn drop(&mut self) {
         // A store that is still referenced elsewhere is not reused.
         if self.uses < USES_MAX && Arc::strong_count(&self.store) == 1 {
-            IDLE.with_borrow_mut(|idle| idle.push((Arc::clone(&self.store), self.uses)));
+            POOL.with_borrow_mut(|idle| idle.push((Arc::clone(&self.store), self.uses)));
         }
     }
 }
 
 /// Closes the stores kept by this thread. Call this before the thread ends: otherwise they can be closed after
 /// RocksDB's global state was destroyed, which aborts the process.
-pub(crate) fn close_idle() {
-    IDLE.with_borrow_mut(Vec::clear);
+pub(crate) fn close_pool() {
+    POOL.with_borrow_mut(Vec::clear);
 }
 
 fn open() -> Result<Store, StoreError> {
-    let number = OPENED.with_borrow_mut(|opened| {
+    let number = OPEN_COUNT.with_borrow_mut(|opened| {
         *opened += 1;
         *opened
     });

@@ -4,12 +4,12 @@
 use std::sync::atomic::Ordering;
 
 use crate::clients::put;
-use crate::disk::rows_of;
-use crate::history::{Answer, Ask};
-use crate::invariants::linearizable::{self, Past};
-use crate::invariants::{Verdict, Violation, attachments, events, reads, require, state, watches};
-use crate::member::{Seat, words};
-use crate::plan::{ELECTION_TICKS, TICK, Weather};
+use crate::disk::read_rows;
+use crate::history::{Request, Response};
+use crate::invariants::linearizable::{self, WriteOrder};
+use crate::invariants::{CheckResult, Violation, attachments, events, reads, require, state, watches};
+use crate::member::{MemberState, error_chain};
+use crate::plan::{ELECTION_TICKS, NetworkQuality, TICK};
 use crate::world::{Event, World};
 use types::KeyRange;
 
@@ -24,73 +24,73 @@ const SERVE_TICKS: u64 = 2 * ELECTION_TICKS;
 /// Maximum number of attempts; see [`SERVE_TICKS`].
 const SERVE_TRIES_MAX: u64 = 6;
 /// Maximum number of ticks until all members are idle.
-const STILL_TICKS_MAX: u64 = 12 * ELECTION_TICKS;
+const IDLE_TICKS_MAX: u64 = 12 * ELECTION_TICKS;
 /// Ticks between two checks.
-const SLICE_TICKS: u64 = 10;
+const POLL_TICKS: u64 = 10;
 
 impl World {
     /// Ends all faults and checks that the cluster recovers.
-    pub(crate) fn heal(&mut self) -> Verdict {
-        self.trace.say(self.now, || "no more troubles".to_owned());
+    pub(crate) fn heal(&mut self) -> CheckResult {
+        self.trace.log(self.now, || "no more troubles".to_owned());
         self.healing = true;
-        self.network.mend();
-        self.network.weather = Weather::CALM;
+        self.network.heal();
+        self.network.quality = NetworkQuality::PERFECT;
         for place in 0..self.members.len() {
             let now = self.now;
             let member = &mut self.members[place];
             member.clock.set_rates(now, 100, 100);
-            (member.disk_time, member.apply_time, member.stands_until) = (500, 0, now);
-            member.manners.full.store(false, Ordering::Relaxed);
-            member.log.cut_power_at(u64::MAX);
+            (member.disk_time, member.apply_time, member.paused_until) = (500, 0, now);
+            member.disk_faults.full.store(false, Ordering::Relaxed);
+            member.wal_disk.cut_power_at(u64::MAX);
             if member.is_down() {
-                self.after(5 * TICK, Event::Start(place));
+                self.schedule(5 * TICK, Event::Start(place));
             }
         }
-        self.wait("a leader that all members follow", HEAL_TICKS_MAX, Self::is_whole)?;
-        self.serve()?;
-        self.quiet = true;
-        self.wait("all members to be idle and equal", STILL_TICKS_MAX, Self::is_still)?;
-        self.judge()
+        self.wait_until("a leader that all members follow", HEAL_TICKS_MAX, Self::is_recovered)?;
+        self.check_serving()?;
+        self.clients_stopped = true;
+        self.wait_until("all members to be idle and equal", IDLE_TICKS_MAX, Self::is_idle)?;
+        self.check_history()
     }
 
-    fn wait(&mut self, what: &str, ticks_max: u64, holds: impl Fn(&Self) -> bool) -> Verdict {
+    fn wait_until(&mut self, what: &str, ticks_max: u64, holds: impl Fn(&Self) -> bool) -> CheckResult {
         let end = self.now + ticks_max * TICK;
         let began = self.now;
         while !holds(self) {
             require(NAME, self.now < end, || {
-                let stands: Vec<String> = self.members.iter().map(stands).collect();
+                let stands: Vec<String> = self.members.iter().map(describe_member).collect();
                 format!("waited {ticks_max} ticks without faults for {what}:\n  {}", stands.join("\n  "))
             })?;
-            self.run_until(self.now + SLICE_TICKS * TICK)?;
+            self.run_until(self.now + POLL_TICKS * TICK)?;
         }
-        self.counts.wait_ticks_max = self.counts.wait_ticks_max.max((self.now - began) / TICK);
+        self.stats.wait_ticks_max = self.stats.wait_ticks_max.max((self.now - began) / TICK);
         Ok(())
     }
 
     /// The members of the cluster at this time.
-    fn seated(&self) -> Vec<usize> {
+    fn current_members(&self) -> Vec<usize> {
         let roll = self.checks.membership.newest();
         let ids = roll.voters.iter().chain(&roll.learners);
-        ids.map(|id| crate::member::place_of(*id)).collect()
+        ids.map(|id| crate::member::node_index(*id)).collect()
     }
 
-    fn is_whole(&self) -> bool {
-        let seated = self.seated();
-        let lives: Vec<_> = seated.iter().filter_map(|place| self.members[*place].life.as_ref()).collect();
-        let last = self.checks.committed.last();
-        let leads = lives.iter().filter(|life| life.replica.standing().confirmed).count();
-        let leaders = lives.iter().map(|life| life.replica.standing().leader);
+    fn is_recovered(&self) -> bool {
+        let seated = self.current_members();
+        let lives: Vec<_> = seated.iter().filter_map(|place| self.members[*place].process.as_ref()).collect();
+        let last = self.checks.committed.last_index();
+        let leads = lives.iter().filter(|life| life.replica.raft_state().confirmed).count();
+        let leaders = lives.iter().map(|life| life.replica.raft_state().leader);
         let follow = leaders.clone().all(|leader| leader.0 != 0 && Some(leader) == leaders.clone().next());
         let behind = lives.iter().any(|life| life.machine.position().index.0 + 20 < last);
         lives.len() == seated.len() && leads == 1 && follow && !behind
     }
 
-    fn is_still(&self) -> bool {
-        let last = self.checks.committed.last();
-        self.seated().into_iter().all(|place| {
-            self.members[place].life.as_ref().is_some_and(|life| {
+    fn is_idle(&self) -> bool {
+        let last = self.checks.committed.last_index();
+        self.current_members().into_iter().all(|place| {
+            self.members[place].process.as_ref().is_some_and(|life| {
                 life.machine.position().index.0 == last
-                    && life.replica.standing().commit.0 == last
+                    && life.replica.raft_state().commit.0 == last
                     && life.writing.is_empty()
                     && life.applying.is_empty()
             })
@@ -98,24 +98,24 @@ impl World {
     }
 
     /// Every member must accept a write and a linearizable read.
-    fn serve(&mut self) -> Verdict {
-        let mut waiting = self.seated();
+    fn check_serving(&mut self) -> CheckResult {
+        let mut waiting = self.current_members();
         for _ in 0..SERVE_TRIES_MAX {
             let mut asked = Vec::new();
             for place in waiting {
-                let write = Ask::write(&put("healed", self.history.next()));
-                let write = self.ask(place, write)?;
-                asked.push((place, [write, self.ask(place, Ask::Linear(KeyRange::all()))?]));
-                self.turn(place)?;
+                let write = Request::write(&put("healed", self.history.next_id()));
+                let write = self.submit(place, write)?;
+                asked.push((place, [write, self.submit(place, Request::LinearRead(KeyRange::all()))?]));
+                self.handle_ready(place)?;
             }
             self.run_until(self.now + SERVE_TICKS * TICK)?;
             let is_served = |operation: &u64| {
-                let answer = &self.history.operations[*operation as usize].answer;
-                matches!(answer, Some(Answer::Done(_) | Answer::Read { .. }))
+                let answer = &self.history.operations[*operation as usize].response;
+                matches!(answer, Some(Response::Done(_) | Response::Read { .. }))
             };
             asked.retain(|(_, operations)| !operations.iter().all(is_served));
             // A removal that was requested earlier may be applied only now.
-            let seated = self.seated();
+            let seated = self.current_members();
             waiting =
                 asked.into_iter().map(|(place, _)| place).filter(|place| seated.contains(place)).collect();
             if waiting.is_empty() {
@@ -127,33 +127,34 @@ impl World {
     }
 
     /// Checks the whole recorded history and the state of all members.
-    fn judge(&mut self) -> Verdict {
-        self.counts.terms = self.checks.leaders.terms();
-        self.counts.changes = self.checks.membership.changes();
-        let past = Past::of(&self.history, &self.checks.committed)?;
+    fn check_history(&mut self) -> CheckResult {
+        self.stats.terms = self.checks.leaders.terms();
+        self.stats.changes = self.checks.membership.changes();
+        let past = WriteOrder::new(&self.history, &self.checks.committed)?;
         linearizable::check(&self.history, &past)?;
         reads::check(&self.history, &past)?;
-        self.watch_to_the_end(&self.seated())?;
-        for (range, previous, told) in self.watchers.told() {
+        self.drain_watches(&self.current_members())?;
+        for (range, previous, told) in self.watchers.received() {
             watches::check(range, previous, told, &past)?;
         }
-        for place in self.seated() {
-            let Some(life) = &self.members[place].life else { continue };
+        for place in self.current_members() {
+            let Some(life) = &self.members[place].process else { continue };
             events::check(place, &life.machine, &past)?;
             attachments::check(place, &life.machine, &past)?;
             let index = life.machine.position().index.0;
-            let rows = rows_of(life.lent.store()).map_err(|error| Violation::new("store", words(&error)))?;
-            self.checks.state.holds(place, index, state::hash(&life.machine, &rows)?)?;
-            self.checks.membership.counts(place, index, &life.replica.status())?;
+            let rows =
+                read_rows(life.db.store()).map_err(|error| Violation::new("store", error_chain(&error)))?;
+            self.checks.state.check_hash(place, index, state::hash(&life.machine, &rows)?)?;
+            self.checks.membership.check_replica(place, index, &life.replica.status())?;
         }
         Ok(())
     }
 }
 
-fn stands(member: &crate::member::Member) -> String {
-    let place = member.place;
-    let Some(life) = &member.life else {
-        let why = if member.seat == Seat::Left { "left" } else { "is down" };
+fn describe_member(member: &crate::member::Member) -> String {
+    let place = member.node;
+    let Some(life) = &member.process else {
+        let why = if member.state == MemberState::Removed { "left" } else { "is down" };
         return format!("member {place} {why}");
     };
     let status = life.replica.status();

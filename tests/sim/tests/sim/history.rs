@@ -8,21 +8,21 @@ use types::{KeyRange, KeyValue, Revision};
 
 /// A request.
 #[derive(Clone, Debug)]
-pub(crate) enum Ask {
+pub(crate) enum Request {
     /// A write, through the log.
     Write {
         /// Its unique bytes in the log.
         data: Bytes,
     },
     /// A linearizable read.
-    Linear(KeyRange),
+    LinearRead(KeyRange),
     /// A serializable read.
-    Serial(KeyRange),
+    SerialRead(KeyRange),
 }
 
 /// A response.
 #[derive(Clone, Debug)]
-pub(crate) enum Answer {
+pub(crate) enum Response {
     /// The write was done.
     Done(Box<Outcome>),
     /// The result of a read, with the v2 index.
@@ -42,17 +42,17 @@ pub(crate) enum Answer {
 #[derive(Clone, Debug)]
 pub(crate) struct Operation {
     /// The member that received it.
-    pub(crate) place: usize,
+    pub(crate) node: usize,
     /// The number of that member's run between two crashes.
-    pub(crate) life: u64,
+    pub(crate) process: u64,
     /// The request.
-    pub(crate) ask: Ask,
+    pub(crate) request: Request,
     /// The moment when it was sent.
     pub(crate) began: u64,
     /// The moment of the response. `None` if the client gave up earlier: then it may have been executed or not.
     pub(crate) ended: Option<u64>,
     /// The response.
-    pub(crate) answer: Option<Answer>,
+    pub(crate) response: Option<Response>,
 }
 
 /// All operations of a run, by number.
@@ -61,68 +61,68 @@ pub(crate) struct History {
     /// The operations.
     pub(crate) operations: Vec<Operation>,
     /// Whether the client of each operation has given up.
-    given_up: Vec<bool>,
+    timed_out: Vec<bool>,
     moments: u64,
 }
 
 impl History {
     /// The number of the next operation.
-    pub(crate) fn next(&self) -> u64 {
+    pub(crate) fn next_id(&self) -> u64 {
         self.operations.len() as u64
     }
 
     /// Records the start of an operation.
-    pub(crate) fn begin(&mut self, place: usize, life: u64, ask: Ask) -> u64 {
-        let (number, began) = (self.next(), self.moment());
-        self.operations.push(Operation { place, life, ask, began, ended: None, answer: None });
-        self.given_up.push(false);
+    pub(crate) fn begin(&mut self, node: usize, process: u64, request: Request) -> u64 {
+        let (number, began) = (self.next_id(), self.next_moment());
+        self.operations.push(Operation { node, process, request, began, ended: None, response: None });
+        self.timed_out.push(false);
         number
     }
 
     /// Records a response; returns whether the client still waits for it.
-    pub(crate) fn end(&mut self, number: u64, answer: Answer) -> bool {
-        let moment = self.moment();
+    pub(crate) fn end(&mut self, number: u64, answer: Response) -> bool {
+        let moment = self.next_moment();
         let at = number as usize;
         let operation = &mut self.operations[at];
-        let waits = !self.given_up[at] && operation.answer.is_none();
+        let waits = !self.timed_out[at] && operation.response.is_none();
         if waits {
             operation.ended = Some(moment);
         }
         // That a write was not executed must be true even if the client has given up.
-        if waits || (operation.answer.is_none() && matches!(answer, Answer::Refused)) {
-            operation.answer = Some(answer);
+        if waits || (operation.response.is_none() && matches!(answer, Response::Refused)) {
+            operation.response = Some(answer);
         }
         waits
     }
 
     /// The client gives up; returns whether it was still waiting.
-    pub(crate) fn give_up(&mut self, number: u64) -> bool {
+    pub(crate) fn time_out(&mut self, number: u64) -> bool {
         let at = number as usize;
-        let waits = !self.given_up[at] && self.operations[at].answer.is_none();
-        self.given_up[at] = true;
+        let waits = !self.timed_out[at] && self.operations[at].response.is_none();
+        self.timed_out[at] = true;
         waits
     }
 
     /// Whether there is a response.
     pub(crate) fn is_answered(&self, number: u64) -> bool {
-        self.operations[number as usize].answer.is_some()
+        self.operations[number as usize].response.is_some()
     }
 
     /// The command of a write.
     pub(crate) fn data(&self, number: u64) -> Option<&Bytes> {
-        match &self.operations.get(number as usize)?.ask {
-            Ask::Write { data } => Some(data),
-            Ask::Linear(_) | Ask::Serial(_) => None,
+        match &self.operations.get(number as usize)?.request {
+            Request::Write { data } => Some(data),
+            Request::LinearRead(_) | Request::SerialRead(_) => None,
         }
     }
 
-    fn moment(&mut self) -> u64 {
+    fn next_moment(&mut self) -> u64 {
         self.moments += 1;
         self.moments
     }
 }
 
-impl Ask {
+impl Request {
     /// A write of `command`.
     pub(crate) fn write(command: &Command) -> Self {
         Self::Write { data: command.encode() }

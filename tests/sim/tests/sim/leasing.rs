@@ -4,69 +4,69 @@
 use std::collections::BTreeMap;
 
 use command::{Command, Effect, Revocation};
-use consensus::{Kind, Proposal};
-use lease::{Ending, Lessor, Portion, Renewal, Terms};
+use consensus::{Proposal, ProposalKind};
+use lease::{BatchLimit, LeaseInfo, LeaseRef, Lessor, Renewal};
 use types::{Index, LeaseId, MemberId, Term};
 
 use crate::chance::Chance;
-use crate::history::{Answer, Ask};
-use crate::invariants::Verdict;
-use crate::member::{Seat, place_of};
+use crate::history::{Request, Response};
+use crate::invariants::CheckResult;
+use crate::member::{MemberState, node_index};
 use crate::network::Micros;
 use crate::plan::TICK;
-use crate::planted::Planted;
+use crate::planted::PlantedBug;
 use crate::world::{Event, World};
 
 /// Tickets from this number on belong to leases, and are not in the history.
-pub(crate) const TICKETS: u64 = 1 << 62;
+pub(crate) const LEASE_TICKETS: u64 = 1 << 62;
 /// Maximum number of leases that clients hold at once.
 const HELD_MAX: usize = 4;
 /// How long a client waits for a response.
-const PATIENCE: Micros = 60 * TICK;
-const PORTION: Portion = Portion { leases_max: 2, keys_max: 100 };
+const TIMEOUT: Micros = 60 * TICK;
+const BATCH_LIMIT: BatchLimit = BatchLimit { leases_max: 2, keys_max: 100 };
 
 /// A member's lessor and its pending proposal.
 pub(crate) struct LessorState {
     lessor: Lessor,
     /// The term in which the member was confirmed, and the commit index at that time.
     candidate: Option<(Term, Index)>,
-    under_way: Option<(u64, Term, Vec<Ending>)>,
+    in_flight: Option<(u64, Term, Vec<LeaseRef>)>,
 }
 
 impl LessorState {
     pub(crate) fn new() -> Self {
-        Self { lessor: Lessor::new(None), candidate: None, under_way: None }
+        Self { lessor: Lessor::new(None), candidate: None, in_flight: None }
     }
 }
 
 /// The clients' knowledge of leases.
-pub(crate) struct Leasing {
+pub(crate) struct LeaseClients {
     chance: Chance,
     next_id: i64,
     next_ticket: u64,
     held: Vec<LeaseId>,
     /// The member that a lease's client is connected to, by the last digits of the lease id.
-    homes: [usize; 4],
+    members: [usize; 4],
     /// Pending grants by operation, with the time when they were sent.
     grants: BTreeMap<u64, Micros>,
     /// Pending renewals by ticket.
     renewals: BTreeMap<u64, (LeaseId, Micros)>,
 }
 
-impl Leasing {
+impl LeaseClients {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             chance: Chance::new(seed ^ 0x1ea5_e000),
             next_id: 1,
-            next_ticket: TICKETS,
+            next_ticket: LEASE_TICKETS,
             held: Vec::new(),
-            homes: [0; 4],
+            members: [0; 4],
             grants: BTreeMap::new(),
             renewals: BTreeMap::new(),
         }
     }
 
-    fn ticket(&mut self) -> u64 {
+    fn new_ticket(&mut self) -> u64 {
         self.next_ticket += 1;
         self.next_ticket
     }
@@ -74,19 +74,19 @@ impl Leasing {
 
 impl World {
     /// A client grants, renews or revokes a lease.
-    pub(crate) fn lease(&mut self) -> Verdict {
-        if self.quiet {
+    pub(crate) fn lease_client_step(&mut self) -> CheckResult {
+        if self.clients_stopped {
             return Ok(());
         }
         let delay = self.leasing.chance.between(TICK, 4 * TICK);
-        self.after(delay, Event::Lease);
+        self.schedule(delay, Event::Lease);
         let now = self.now;
-        self.leasing.grants.retain(|_, sent| *sent + PATIENCE > now);
-        self.leasing.renewals.retain(|_, (_, sent)| *sent + PATIENCE > now);
+        self.leasing.grants.retain(|_, sent| *sent + TIMEOUT > now);
+        self.leasing.renewals.retain(|_, (_, sent)| *sent + TIMEOUT > now);
         let up: Vec<usize> = (0..self.members.len())
             .filter(|place| {
                 let member = &self.members[*place];
-                member.life.is_some() && matches!(member.seat, Seat::Taken { .. })
+                member.process.is_some() && matches!(member.state, MemberState::Active { .. })
             })
             .collect();
         if up.is_empty() {
@@ -97,9 +97,9 @@ impl World {
             let id = LeaseId(self.leasing.next_id);
             self.leasing.next_id += 1;
             let ttl = self.leasing.chance.between(1, 2) as i64;
-            let operation = self.ask(place, Ask::write(&Command::GrantLease { id, ttl }))?;
+            let operation = self.submit(place, Request::write(&Command::GrantLease { id, ttl }))?;
             self.leasing.grants.insert(operation, now);
-            return self.turn(place);
+            return self.handle_ready(place);
         }
         if self.leasing.held.is_empty() {
             return Ok(());
@@ -112,27 +112,27 @@ impl World {
         }
         if self.leasing.chance.happens(20) {
             let id = self.leasing.held.remove(at);
-            self.checks.leases.let_go(id);
+            self.checks.leases.record_revoke(id);
             let revocation = Revocation { id, born: None };
-            self.ask(place, Ask::write(&Command::RevokeLeases(vec![revocation])))?;
-            return self.turn(place);
+            self.submit(place, Request::write(&Command::RevokeLeases(vec![revocation])))?;
+            return self.handle_ready(place);
         }
         let id = self.leasing.held[at];
         // Some leases are renewed just often enough.
         if id.0 % 2 == 0 && self.leasing.chance.happens(600) {
             return Ok(());
         }
-        let ticket = self.leasing.ticket();
+        let ticket = self.leasing.new_ticket();
         self.leasing.renewals.insert(ticket, (id, now));
-        let home = id.0 as usize % self.leasing.homes.len();
-        if self.leasing.chance.happens(100) || !up.contains(&self.leasing.homes[home]) {
-            self.leasing.homes[home] = place;
+        let home = id.0 as usize % self.leasing.members.len();
+        if self.leasing.chance.happens(100) || !up.contains(&self.leasing.members[home]) {
+            self.leasing.members[home] = place;
         }
-        self.carry(self.leasing.homes[home], ticket)
+        self.forward_renewal(self.leasing.members[home], ticket)
     }
 
     /// Chooses a lease for a key: usually one that is held, sometimes one that has ended or does not exist yet.
-    pub(crate) fn a_lease(&mut self) -> LeaseId {
+    pub(crate) fn random_lease(&mut self) -> LeaseId {
         let leasing = &mut self.leasing;
         if leasing.held.is_empty() || leasing.chance.happens(50) {
             return LeaseId(leasing.chance.between(1, leasing.next_id as u64) as i64);
@@ -141,56 +141,61 @@ impl World {
     }
 
     /// Forwards a renewal to the member's current leader.
-    fn carry(&mut self, place: usize, ticket: u64) -> Verdict {
-        let Some(life) = &self.members[place].life else { return Ok(()) };
-        let leader = life.replica.standing().leader;
+    fn forward_renewal(&mut self, place: usize, ticket: u64) -> CheckResult {
+        let Some(life) = &self.members[place].process else { return Ok(()) };
+        let leader = life.replica.raft_state().leader;
         if leader == MemberId(0) {
             return Ok(());
         }
-        let leader = place_of(leader);
+        let leader = node_index(leader);
         if leader == place {
             return self.renew(place, ticket);
         }
         let delay = self.leasing.chance.between(20, 3 * TICK);
-        if self.network.hears(place, leader) && self.members.get(leader).is_some() {
-            self.after(delay, Event::Renew { place: leader, ticket });
+        if self.network.is_connected(place, leader) && self.members.get(leader).is_some() {
+            self.schedule(delay, Event::Renew { node: leader, ticket });
         }
         Ok(())
     }
 
     /// A renewal has arrived at a member.
-    pub(crate) fn renew(&mut self, place: usize, ticket: u64) -> Verdict {
-        let Some(life) = &mut self.members[place].life else { return Ok(()) };
+    pub(crate) fn renew(&mut self, place: usize, ticket: u64) -> CheckResult {
+        let Some(life) = &mut self.members[place].process else { return Ok(()) };
         life.replica.read(&mut vec![ticket]);
-        self.turn(place)
+        self.handle_ready(place)
     }
 
     /// After the renewal arrived, the leader was confirmed.
-    pub(crate) fn confirmed(&mut self, place: usize, ticket: u64, leader: (Term, MemberId)) -> Verdict {
+    pub(crate) fn on_leader_confirmed(
+        &mut self,
+        place: usize,
+        ticket: u64,
+        leader: (Term, MemberId),
+    ) -> CheckResult {
         if leader.1 != self.members[place].id {
             return Ok(());
         }
-        let now_ms = self.lease_ms(place);
-        self.renewed(place, ticket, leader.0, now_ms)
+        let now_ms = self.lease_clock_ms(place);
+        self.finish_renewal(place, ticket, leader.0, now_ms)
     }
 
-    fn renewed(&mut self, place: usize, ticket: u64, term: Term, now_ms: u64) -> Verdict {
+    fn finish_renewal(&mut self, place: usize, ticket: u64, term: Term, now_ms: u64) -> CheckResult {
         let Some((id, sent)) = self.leasing.renewals.remove(&ticket) else { return Ok(()) };
-        let Some(life) = &mut self.members[place].life else { return Ok(()) };
-        let kept = self.planted == Some(Planted::LeaseTimeKept);
+        let Some(life) = &mut self.members[place].process else { return Ok(()) };
+        let kept = self.planted == Some(PlantedBug::LeaseTimeKept);
         if life.lessor_state.lessor.term() != Some(term) && !kept {
             return Ok(());
         }
         let renewal = life.lessor_state.lessor.renew(id, now_ms);
-        self.trace.say(self.now, || format!("{place}    renews lease {id}: {renewal:?}"));
+        self.trace.log(self.now, || format!("{place}    renews lease {id}: {renewal:?}"));
         match renewal {
             Renewal::Renewed(_) => {
-                self.counts.renewed += 1;
+                self.stats.renewed += 1;
                 if self.leasing.chance.happens(200) {
                     // The client stops right after the response.
                     self.leasing.held.retain(|held| *held != id);
                 }
-                self.checks.leases.acknowledged(id, sent)
+                self.checks.leases.check_acknowledged(id, sent)
             }
             Renewal::Missing => {
                 self.leasing.held.retain(|held| *held != id);
@@ -201,27 +206,27 @@ impl World {
     }
 
     /// A client received the response to a grant.
-    pub(crate) fn granted(&mut self, operation: u64, answer: &Answer) -> Verdict {
+    pub(crate) fn on_grant_response(&mut self, operation: u64, answer: &Response) -> CheckResult {
         let Some(sent) = self.leasing.grants.remove(&operation) else { return Ok(()) };
-        let Answer::Done(outcome) = answer else { return Ok(()) };
+        let Response::Done(outcome) = answer else { return Ok(()) };
         let Ok(Effect::Granted { id, .. }) = outcome.result else { return Ok(()) };
         self.leasing.held.push(id);
-        self.checks.leases.acknowledged(id, sent)
+        self.checks.leases.check_acknowledged(id, sent)
     }
 
     /// Tells a member's lessor the outcomes of applied commands.
-    pub(crate) fn tell_office(&mut self, place: usize, outcomes: &[command::Outcome]) {
-        let now_ms = self.lease_ms(place);
-        let Some(life) = &mut self.members[place].life else { return };
+    pub(crate) fn notify_lessor(&mut self, place: usize, outcomes: &[command::Outcome]) {
+        let now_ms = self.lease_clock_ms(place);
+        let Some(life) = &mut self.members[place].process else { return };
         for outcome in outcomes {
             match &outcome.result {
                 Ok(Effect::Granted { id, ttl, born }) => {
-                    let terms = Terms { ttl: *ttl, remaining: 0, born: *born, deadline: None };
+                    let terms = LeaseInfo { ttl: *ttl, remaining: 0, born: *born, deadline: None };
                     life.lessor_state.lessor.granted(*id, &terms, now_ms);
                 }
                 Ok(Effect::Revoked(leases)) => {
                     for (id, born) in leases {
-                        life.lessor_state.lessor.ended(Ending { id: *id, born: *born });
+                        life.lessor_state.lessor.ended(LeaseRef { id: *id, born: *born });
                     }
                 }
                 _ => {}
@@ -230,65 +235,69 @@ impl World {
     }
 
     /// A lessor's proposal was added to the log (`taken`), or definitely not.
-    pub(crate) fn settled(&mut self, place: usize, ticket: u64, taken: bool) {
-        let Some(life) = &mut self.members[place].life else { return };
+    pub(crate) fn on_expiry_result(&mut self, place: usize, ticket: u64, taken: bool) {
+        let Some(life) = &mut self.members[place].process else { return };
         let Some((_, term, endings)) =
-            life.lessor_state.under_way.take_if(|(under_way, ..)| *under_way == ticket)
+            life.lessor_state.in_flight.take_if(|(under_way, ..)| *under_way == ticket)
         else {
             return;
         };
         if !taken {
-            life.lessor_state.lessor.take_back(&endings);
-            self.checks.leases.refused(term, &endings);
+            life.lessor_state.lessor.requeue(&endings);
+            self.checks.leases.record_rejection(term, &endings);
         }
     }
 
     /// A member's lessor checks its clock.
-    pub(crate) fn lease_round(&mut self, place: usize) {
-        let (planted, now_ms, now) = (self.planted, self.lease_ms(place), self.now);
-        let Some(life) = &mut self.members[place].life else { return };
-        let standing = life.replica.standing();
+    pub(crate) fn tick_lessor(&mut self, place: usize) {
+        let (planted, now_ms, now) = (self.planted, self.lease_clock_ms(place), self.now);
+        let Some(life) = &mut self.members[place].process else { return };
+        let standing = life.replica.raft_state();
         let lessor_state = &mut life.lessor_state;
-        let reign = reign(lessor_state, &standing, life.machine.position().index);
+        let reign = confirmed_term(lessor_state, &standing, life.machine.position().index);
         let leads = match planted {
             // It never restarts its counting, so it ignores renewals at other leaders.
-            Some(Planted::LeaseTimeKept) => Some(Term(0)),
+            Some(PlantedBug::LeaseTimeKept) => Some(Term(0)),
             // After it has led once, it continues as if it were still the leader.
-            Some(Planted::EndLeaseWithoutLead) => reign.or(lessor_state.lessor.term()),
+            Some(PlantedBug::EndLeaseWithoutLead) => reign.or(lessor_state.lessor.term()),
             _ => reign,
         };
         let leases = life.machine.leases();
-        lessor_state.lessor.round(now_ms, leads, false, || leases.list());
-        let anybody = planted == Some(Planted::EndLeaseWithoutLead);
-        if lessor_state.under_way.as_ref().is_some_and(|(_, term, _)| *term != standing.term) {
-            lessor_state.under_way = None;
+        lessor_state.lessor.tick(now_ms, leads, false, || leases.list());
+        let anybody = planted == Some(PlantedBug::EndLeaseWithoutLead);
+        if lessor_state.in_flight.as_ref().is_some_and(|(_, term, _)| *term != standing.term) {
+            lessor_state.in_flight = None;
         }
-        if leads.is_none() || (reign.is_none() && !anybody) || lessor_state.under_way.is_some() {
+        if leads.is_none() || (reign.is_none() && !anybody) || lessor_state.in_flight.is_some() {
             return;
         }
-        let ahead_ms = if planted == Some(Planted::EndLeaseByWrongClock) { 700 } else { 0 };
-        let endings = lessor_state.lessor.due(now_ms + ahead_ms, PORTION, |_| 1);
+        let ahead_ms = if planted == Some(PlantedBug::EndLeaseByWrongClock) { 700 } else { 0 };
+        let endings = lessor_state.lessor.take_expired(now_ms + ahead_ms, BATCH_LIMIT, |_| 1);
         if endings.is_empty() {
             return;
         }
-        self.checks.leases.proposes(place, &standing, &endings, now);
-        let ticket = self.leasing.ticket();
-        self.trace.say(now, || format!("{place}    proposes to end {endings:?}"));
+        self.checks.leases.record_proposal(place, &standing, &endings, now);
+        let ticket = self.leasing.new_ticket();
+        self.trace.log(now, || format!("{place}    proposes to end {endings:?}"));
         let revocations = endings.iter().map(|lease| Revocation { id: lease.id, born: Some(lease.born) });
         let command = Command::RevokeLeases(revocations.collect());
-        let kind = if anybody { Kind::Normal } else { Kind::Chore(standing.term) };
-        lessor_state.under_way = Some((ticket, standing.term, endings));
+        let kind = if anybody { ProposalKind::Normal } else { ProposalKind::Chore(standing.term) };
+        lessor_state.in_flight = Some((ticket, standing.term, endings));
         life.replica.propose(&mut vec![Proposal { data: command.encode(), ticket, kind }]);
     }
 
     /// A member's monotonic clock for leases.
-    fn lease_ms(&self, place: usize) -> u64 {
-        self.members[place].clock.steady(self.now) / 1000
+    fn lease_clock_ms(&self, place: usize) -> u64 {
+        self.members[place].clock.monotonic(self.now) / 1000
     }
 }
 
 /// The term in which the member may end leases, determined as in the real program's thread.
-fn reign(lessor_state: &mut LessorState, standing: &consensus::RaftState, applied: Index) -> Option<Term> {
+fn confirmed_term(
+    lessor_state: &mut LessorState,
+    standing: &consensus::RaftState,
+    applied: Index,
+) -> Option<Term> {
     if !standing.confirmed {
         lessor_state.candidate = None;
         return None;

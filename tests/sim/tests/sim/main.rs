@@ -9,6 +9,7 @@ mod chance;
 mod clients;
 mod clock;
 mod disk;
+mod faults;
 mod heal;
 mod history;
 mod invariants;
@@ -18,34 +19,33 @@ mod network;
 mod plan;
 mod planted;
 mod power_loss;
+mod ready;
 mod runner;
 mod storing;
 mod trace;
-mod troubles;
-mod turn;
 mod watching;
 mod world;
 
-use planted::Planted;
+use planted::PlantedBug;
 
 /// Number of seeds by default.
 const SEEDS: u64 = 200;
 /// Number of trace lines that are shown unless the whole trace is requested.
 const LINES_SHOWN: usize = 60;
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-fn planted() -> Option<Planted> {
+fn planted_fault() -> Option<PlantedBug> {
     let name = std::env::var("SIM_PLANTED").ok()?;
-    Planted::ALL.into_iter().find(|planted| format!("{planted:?}") == name)
+    PlantedBug::ALL.into_iter().find(|planted| format!("{planted:?}") == name)
 }
 
 /// The trace of a seed, or its end, and whether the run succeeded.
-fn story(seed: u64, planted: Option<Planted>) -> (String, bool) {
-    let (lines, result) = runner::tell(seed, planted);
-    let shown = if number("SIM_TRACE") == Some(1) { lines.len() } else { LINES_SHOWN };
+fn format_trace(seed: u64, planted: Option<PlantedBug>) -> (String, bool) {
+    let (lines, result) = runner::run_traced(seed, planted);
+    let shown = if env_number("SIM_TRACE") == Some(1) { lines.len() } else { LINES_SHOWN };
     let from = lines.len().saturating_sub(shown);
     let good = result.is_ok();
     let verdict = match result {
@@ -57,27 +57,27 @@ fn story(seed: u64, planted: Option<Planted>) -> (String, bool) {
 
 #[test]
 fn no_seed_breaks_an_invariant() {
-    if let Some(seed) = number("SIM_SEED") {
-        let (story, good) = story(seed, planted());
+    if let Some(seed) = env_number("SIM_SEED") {
+        let (story, good) = format_trace(seed, planted_fault());
         eprintln!("{story}");
         assert!(good, "seed {seed} breaks an invariant");
         return;
     }
     let began = std::time::Instant::now();
-    let count = number("SEEDS").unwrap_or(SEEDS);
-    let summary = runner::sweep(1, count, planted(), 3);
+    let count = env_number("SEEDS").unwrap_or(SEEDS);
+    let summary = runner::run_many(1, count, planted_fault(), 3);
     let taken = began.elapsed().as_secs_f64();
     eprintln!(
         "sim: {} of {count} seeds without a violation in {taken:.1} s: {:?}",
-        summary.good, summary.counts
+        summary.passed, summary.counts
     );
-    let Some((first, violation)) = summary.bad.first() else { return };
-    for (seed, violation) in &summary.bad {
+    let Some((first, violation)) = summary.failures.first() else { return };
+    for (seed, violation) in &summary.failures {
         eprintln!("sim: seed {seed}: {violation}");
     }
     panic!(
         "seed {first}: {violation}\n{}\nreplay: SIM_SEED={first} SIM_TRACE=1 make sim",
-        story(*first, planted()).0
+        format_trace(*first, planted_fault()).0
     );
 }
 
@@ -88,11 +88,11 @@ const SEEDS_PER_FAULT: u64 = 1000;
 #[test]
 fn planted_faults_are_found() {
     let mut missed = Vec::new();
-    for planted in Planted::ALL {
+    for planted in PlantedBug::ALL {
         let began = std::time::Instant::now();
-        let summary = runner::sweep(1, number("SEEDS").unwrap_or(SEEDS_PER_FAULT), Some(planted), 1);
+        let summary = runner::run_many(1, env_number("SEEDS").unwrap_or(SEEDS_PER_FAULT), Some(planted), 1);
         let taken = began.elapsed().as_secs_f64();
-        match summary.bad.first() {
+        match summary.failures.first() {
             Some((seed, violation)) => {
                 let what: String = violation.to_string().chars().take(110).collect();
                 eprintln!(
@@ -109,14 +109,14 @@ fn planted_faults_are_found() {
 
 /// Checks inside a member find these faults immediately.
 #[test]
-fn broken_promises_are_seen() {
-    for planted in [Planted::AcknowledgeBeforeSync, Planted::VoteBeforeDurable] {
+fn message_sent_before_sync_is_detected() {
+    for planted in [PlantedBug::AcknowledgeBeforeSync, PlantedBug::VoteBeforeDurable] {
         let found = (1..=20).any(|seed| {
             let mut world = world::World::new(seed, Some(planted), false).expect("a founder's state opens");
-            world.blind = false;
+            world.skip_internal_checks = false;
             world.run().is_err_and(|violation| violation.property == "promises")
         });
         assert!(found, "{planted:?} broke no promise");
     }
-    disk::close_idle();
+    disk::close_pool();
 }

@@ -7,25 +7,25 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use apply::{Machine, Position};
+use apply::{Position, StateMachine};
 use bytes::Bytes;
 use consensus::{
-    Append, BOOTSTRAP_INDEX, BOOTSTRAP_TERM, Committed, Fetch, Fetched, Readable, Replica, ReplicaConfig,
-    SnapshotMark, SnapshotSource,
+    Append, BOOTSTRAP_INDEX, BOOTSTRAP_TERM, CommittedEntry, EntryFetch, FetchedEntries, ReadyReads, Replica,
+    ReplicaConfig, SnapshotMeta, SnapshotSource,
 };
 use parking_lot::Mutex;
 use store::Family;
 use types::{Index, LeaseId, MemberId, MemberRecord, Term};
-use wal::double::{DoubleDisk, Loss};
+use wal::sim::{Loss, SimDisk};
 use wal::{HardState, Identity, Wal};
 
 use crate::clock::Clock;
-use crate::disk::{Lent, LogDisk, Manners, Row, Rows, rows_of};
+use crate::disk::{DiskFaults, PooledStore, Row, Rows, WalDisk, read_rows};
 use crate::invariants::Violation;
 use crate::leasing::LessorState;
 use crate::network::Micros;
-use crate::planted::Planted;
-use crate::watching::Window;
+use crate::planted::PlantedBug;
+use crate::watching::SimHub;
 
 /// A shorter row in the member list means that the member was removed.
 const TOMBSTONE_BYTES_MAX: usize = 9;
@@ -35,25 +35,25 @@ pub(crate) struct Member {
     /// Its id.
     pub(crate) id: MemberId,
     /// Its index in the simulation.
-    pub(crate) place: usize,
+    pub(crate) node: usize,
     /// The log's disk.
-    pub(crate) log: DoubleDisk,
+    pub(crate) wal_disk: SimDisk,
     /// The faults of that disk.
-    pub(crate) manners: Arc<Manners>,
+    pub(crate) disk_faults: Arc<DiskFaults>,
     /// The flushed state of the database.
-    pub(crate) files: Files,
+    pub(crate) flushed: FlushedState,
     /// Its clock.
     pub(crate) clock: Clock,
     /// How many processes it has had.
-    pub(crate) lives: u64,
+    pub(crate) starts: u64,
     /// Its process, while it is running.
-    pub(crate) life: Option<Life>,
+    pub(crate) process: Option<Process>,
     /// Its role in the cluster.
-    pub(crate) seat: Seat,
+    pub(crate) state: MemberState,
     /// Whether it knows that it was removed.
     pub(crate) leaving: bool,
     /// It is paused until then.
-    pub(crate) stands_until: Micros,
+    pub(crate) paused_until: Micros,
     /// Maximum duration of a disk write.
     pub(crate) disk_time: Micros,
     /// Maximum delay before it applies entries.
@@ -62,19 +62,19 @@ pub(crate) struct Member {
 
 /// Whether the place is used by a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Seat {
+pub(crate) enum MemberState {
     /// No member was added here yet.
-    Empty,
+    Unused,
     /// A member that is running, or should be. For a new member, `told` contains the members at the time when it was
     /// added.
-    Taken { told: Vec<MemberId> },
+    Active { peers: Vec<MemberId> },
     /// The member was removed, and knows it.
-    Left,
+    Removed,
 }
 
 /// The flushed state of the database.
 #[derive(Clone)]
-pub(crate) struct Files {
+pub(crate) struct FlushedState {
     /// The rows as of the last flush.
     pub(crate) rows: Rows,
     /// The last entry that they contain.
@@ -84,37 +84,37 @@ pub(crate) struct Files {
 }
 
 /// A running process of a member.
-pub(crate) struct Life {
+pub(crate) struct Process {
     /// Its number.
     pub(crate) number: u64,
     /// The log.
     pub(crate) wal: Wal,
     /// The state.
-    pub(crate) machine: Machine,
+    pub(crate) machine: StateMachine,
     /// Its watches.
-    pub(crate) window: Window,
+    pub(crate) watches: SimHub,
     /// Its lessor.
     pub(crate) lessor_state: LessorState,
     // Declared after the machine and the window, so that they release the store before it is returned to the pool.
-    pub(crate) lent: Lent,
+    pub(crate) db: PooledStore,
     /// The raft replica.
     pub(crate) replica: Replica<u64, u64>,
     /// Appends that wait for the disk.
     pub(crate) writing: VecDeque<Append>,
     /// How many appends of `writing` are currently being written.
-    pub(crate) in_write: usize,
+    pub(crate) writes_in_flight: usize,
     /// Committed entries that wait to be applied.
-    pub(crate) applying: VecDeque<Committed<u64>>,
+    pub(crate) applying: VecDeque<CommittedEntry<u64>>,
     /// Whether applying is already scheduled.
-    pub(crate) will_apply: bool,
+    pub(crate) apply_scheduled: bool,
     /// Reads whose index is not applied yet.
-    pub(crate) waiting: Vec<Readable<u64>>,
+    pub(crate) pending_reads: Vec<ReadyReads<u64>>,
     /// The source of the replica's snapshots.
     pub(crate) snapshots: Arc<Snapshots>,
     /// Fetched snapshots, by the name under which they were offered.
     pub(crate) fetched: BTreeMap<Bytes, Rows>,
     /// Reads from the log for other members, pending or done.
-    pub(crate) reading: VecDeque<Reading>,
+    pub(crate) log_reads: VecDeque<LogRead>,
     /// The latest sequence number in a read context that was sent.
     pub(crate) newest_read: u64,
     /// The log was released up to this index.
@@ -122,16 +122,16 @@ pub(crate) struct Life {
 }
 
 /// An asynchronous read from the log. It can run before or after concurrent events.
-pub(crate) enum Reading {
+pub(crate) enum LogRead {
     /// Pending.
-    Asked(Fetch),
+    Pending(EntryFetch),
     /// Done.
-    Done(Fetched),
+    Done(FetchedEntries),
 }
 
 /// Why a member cannot start.
 #[derive(Debug)]
-pub(crate) enum NoStart {
+pub(crate) enum StartError {
     /// The disk failed, because its power was cut or it is full.
     Disk,
     /// It rejects its own undamaged files, which is a violation.
@@ -141,18 +141,18 @@ pub(crate) enum NoStart {
 /// The snapshots that a leader can offer.
 #[derive(Default)]
 pub(crate) struct Snapshots {
-    desk: Mutex<SnapshotDesk>,
+    state: Mutex<OfferState>,
 }
 
 #[derive(Default)]
-struct SnapshotDesk {
-    newest: Option<SnapshotMark>,
+struct OfferState {
+    newest: Option<SnapshotMeta>,
     wanted: bool,
 }
 
 impl SnapshotSource for Snapshots {
-    fn latest(&self, at_least: Index, to: MemberId) -> Option<SnapshotMark> {
-        let mut desk = self.desk.lock();
+    fn latest(&self, at_least: Index, to: MemberId) -> Option<SnapshotMeta> {
+        let mut desk = self.state.lock();
         let fits = desk.newest.clone().filter(|mark| mark.index >= at_least && mark.has(to));
         desk.wanted |= fits.is_none();
         fits
@@ -161,30 +161,30 @@ impl SnapshotSource for Snapshots {
 
 impl Snapshots {
     /// Whether a snapshot was requested when none was available.
-    pub(crate) fn wanted(&self) -> bool {
-        self.desk.lock().wanted
+    pub(crate) fn is_requested(&self) -> bool {
+        self.state.lock().wanted
     }
 
     /// Offers this snapshot from now on.
-    pub(crate) fn offer(&self, mark: SnapshotMark) {
-        *self.desk.lock() = SnapshotDesk { newest: Some(mark), wanted: false };
+    pub(crate) fn offer(&self, mark: SnapshotMeta) {
+        *self.state.lock() = OfferState { newest: Some(mark), wanted: false };
     }
 
     /// Withdraws the current offer.
     pub(crate) fn withdraw(&self) {
-        self.desk.lock().newest = None;
+        self.state.lock().newest = None;
     }
 
     /// The index of the offered snapshot.
-    pub(crate) fn offered(&self) -> Option<u64> {
-        self.desk.lock().newest.as_ref().map(|mark| mark.index.0)
+    pub(crate) fn offered_index(&self) -> Option<u64> {
+        self.state.lock().newest.as_ref().map(|mark| mark.index.0)
     }
 }
 
 /// The record of a member in the member list.
-pub(crate) fn record(place: usize, learner: bool) -> MemberRecord {
+pub(crate) fn member_record(place: usize, learner: bool) -> MemberRecord {
     MemberRecord {
-        id: id_of(place),
+        id: member_id(place),
         name: format!("m{place}"),
         peer_urls: vec![format!("http://10.0.0.{place}:2380")],
         client_urls: Vec::new(),
@@ -193,49 +193,49 @@ pub(crate) fn record(place: usize, learner: bool) -> MemberRecord {
 }
 
 /// The id of a member: a large number that cannot be confused with others.
-pub(crate) fn id_of(place: usize) -> MemberId {
+pub(crate) fn member_id(place: usize) -> MemberId {
     MemberId(0x1000_0000_0000_0a01 + ((place as u64) << 8))
 }
 
 /// The index of a member in the simulation.
-pub(crate) fn place_of(id: MemberId) -> usize {
-    ((id.0 - id_of(0).0) >> 8) as usize
+pub(crate) fn node_index(id: MemberId) -> usize {
+    ((id.0 - member_id(0).0) >> 8) as usize
 }
 
-impl Files {
+impl FlushedState {
     /// An empty database.
     pub(crate) fn empty() -> Self {
         Self { rows: Rc::default(), position: Position::default(), origin: None }
     }
 
     /// The database of a founding member.
-    pub(crate) fn founded(founders: usize) -> Result<Self, Violation> {
+    pub(crate) fn bootstrap(founders: usize) -> Result<Self, Violation> {
         let failed = |error: &dyn std::fmt::Display| Violation::new("start", error.to_string());
-        let lent = Lent::with(&Rows::default()).map_err(|error| failed(&error))?;
-        let mut machine = Machine::open(Arc::clone(lent.store())).map_err(|error| failed(&error))?;
+        let lent = PooledStore::with_rows(&Rows::default()).map_err(|error| failed(&error))?;
+        let mut machine = StateMachine::open(Arc::clone(lent.store())).map_err(|error| failed(&error))?;
         let position = Position { index: Index(BOOTSTRAP_INDEX), term: Term(BOOTSTRAP_TERM) };
-        let records: Vec<_> = (0..founders).map(|place| record(place, false)).collect();
+        let records: Vec<_> = (0..founders).map(|place| member_record(place, false)).collect();
         machine.bootstrap(position, &records).map_err(|error| failed(&error))?;
-        let rows = rows_of(lent.store()).map_err(|error| failed(&error))?;
+        let rows = read_rows(lent.store()).map_err(|error| failed(&error))?;
         Ok(Self { rows, position, origin: None })
     }
 }
 
 impl Member {
     /// A member without a process.
-    pub(crate) fn new(place: usize, files: Files, seat: Seat) -> Self {
+    pub(crate) fn new(node: usize, flushed: FlushedState, state: MemberState) -> Self {
         Self {
-            id: id_of(place),
-            place,
-            log: DoubleDisk::default(),
-            manners: Arc::default(),
-            files,
+            id: member_id(node),
+            node,
+            wal_disk: SimDisk::default(),
+            disk_faults: Arc::default(),
+            flushed,
             clock: Clock::new(),
-            lives: 0,
-            life: None,
-            seat,
+            starts: 0,
+            process: None,
+            state,
             leaving: false,
-            stands_until: 0,
+            paused_until: 0,
             disk_time: 500,
             apply_time: 0,
         }
@@ -243,32 +243,32 @@ impl Member {
 
     /// Whether it should be running, but is not.
     pub(crate) fn is_down(&self) -> bool {
-        self.life.is_none() && matches!(self.seat, Seat::Taken { .. })
+        self.process.is_none() && matches!(self.state, MemberState::Active { .. })
     }
 
     /// Stops its process. In-memory data is lost. `loss` determines the data that the disk loses, if any.
-    pub(crate) fn end(&mut self, loss: Option<Loss>) {
-        self.life = None;
-        self.log = match loss {
-            Some(loss) => self.log.power_loss(loss),
-            None => self.log.restart(),
+    pub(crate) fn stop(&mut self, loss: Option<Loss>) {
+        self.process = None;
+        self.wal_disk = match loss {
+            Some(loss) => self.wal_disk.power_loss(loss),
+            None => self.wal_disk.restart(),
         };
     }
 
     /// Starts its process.
-    pub(crate) fn start(&mut self, planted: Option<Planted>, seed: u64) -> Result<(), NoStart> {
-        self.lives += 1;
-        let refused = |error: &dyn std::error::Error| NoStart::Refused(words(error));
-        if planted == Some(Planted::RemovedReturns) {
-            self.files.rows = without_tombstones(&self.files.rows);
+    pub(crate) fn start(&mut self, planted: Option<PlantedBug>, seed: u64) -> Result<(), StartError> {
+        self.starts += 1;
+        let refused = |error: &dyn std::error::Error| StartError::Refused(error_chain(error));
+        if planted == Some(PlantedBug::RemovedReturns) {
+            self.flushed.rows = without_tombstones(&self.flushed.rows);
         }
-        let lent = Lent::with(&self.files.rows).map_err(|error| refused(&error))?;
-        let machine = Machine::open(Arc::clone(lent.store())).map_err(|error| refused(&error))?;
-        if planted == Some(Planted::LeaseForgetsKey) {
-            forget_key(&machine);
+        let db = PooledStore::with_rows(&self.flushed.rows).map_err(|error| refused(&error))?;
+        let machine = StateMachine::open(Arc::clone(db.store())).map_err(|error| refused(&error))?;
+        if planted == Some(PlantedBug::LeaseForgetsKey) {
+            detach_one_key(&machine);
         }
-        let (wal, hard_state) = self.open_log(planted)?;
-        let (voters, learners) = self.roll(&machine);
+        let (wal, hard_state) = self.open_wal(planted)?;
+        let (voters, learners) = self.voters_and_learners(&machine);
         let snapshots = Arc::new(Snapshots::default());
         let config = ReplicaConfig {
             member: self.id,
@@ -277,89 +277,89 @@ impl Member {
             election_ticks: crate::plan::ELECTION_TICKS as usize,
             heartbeat_ticks: 1 + (seed % 2) as usize,
             applied: machine.position().index,
-            boot_nonce: if planted == Some(Planted::ReuseNonce) { 1 } else { self.lives },
-            seed: seed ^ (self.place as u64) << 32 ^ self.lives,
+            boot_nonce: if planted == Some(PlantedBug::ReuseNonce) { 1 } else { self.starts },
+            seed: seed ^ (self.node as u64) << 32 ^ self.starts,
             weigh: command::weight,
         };
         let source: Arc<dyn SnapshotSource> = snapshots.clone();
         let replica =
             Replica::new(&config, wal.reader(), hard_state, source).map_err(|error| refused(&error))?;
-        self.life = Some(Life {
-            number: self.lives,
+        self.process = Some(Process {
+            number: self.starts,
             released: wal.first_index().saturating_sub(1),
             wal,
-            window: Window::new(machine.mvcc()),
+            watches: SimHub::new(machine.mvcc()),
             lessor_state: LessorState::new(),
             machine,
-            lent,
+            db,
             replica,
             writing: VecDeque::new(),
-            in_write: 0,
+            writes_in_flight: 0,
             applying: VecDeque::new(),
-            will_apply: false,
-            waiting: Vec::new(),
+            apply_scheduled: false,
+            pending_reads: Vec::new(),
             snapshots,
             fetched: BTreeMap::new(),
-            reading: VecDeque::new(),
+            log_reads: VecDeque::new(),
             newest_read: 0,
         });
         Ok(())
     }
 
     /// The voting members and the learners, according to the changes that this member has applied.
-    fn roll(&self, machine: &Machine) -> (Vec<MemberId>, Vec<MemberId>) {
+    fn voters_and_learners(&self, machine: &StateMachine) -> (Vec<MemberId>, Vec<MemberId>) {
         let (learners, voters): (Vec<_>, Vec<_>) =
             machine.members().list().into_iter().partition(|member| member.learner);
         let ids =
             |members: Vec<MemberRecord>| members.into_iter().map(|member| member.id).collect::<Vec<_>>();
         let (voters, learners) = (ids(voters), ids(learners));
-        match &self.seat {
+        match &self.state {
             // A new member uses the list that it was given until it has its own state.
-            Seat::Taken { told } if voters.is_empty() => (told.clone(), learners),
+            MemberState::Active { peers } if voters.is_empty() => (peers.clone(), learners),
             _ => (voters, learners),
         }
     }
 
-    fn open_log(&self, planted: Option<Planted>) -> Result<(Wal, HardState), NoStart> {
+    fn open_wal(&self, planted: Option<PlantedBug>) -> Result<(Wal, HardState), StartError> {
         let identity = Identity { cluster: 1, member: self.id.0, salt: 3 };
         let config = wal::Config { background: false, segment_bytes: 4096, ..wal::Config::new(identity) };
-        let disk = LogDisk::new(self.log.clone(), Arc::clone(&self.manners));
+        let disk = WalDisk::new(self.wal_disk.clone(), Arc::clone(&self.disk_faults));
         let (mut wal, recovered) = Wal::open(Arc::new(disk), &config).map_err(|error| match error {
-            wal::OpenError::Disk(_) => NoStart::Disk,
-            error => NoStart::Refused(words(&error)),
+            wal::OpenError::Disk(_) => StartError::Disk,
+            error => StartError::Refused(error_chain(&error)),
         })?;
         let mut hard_state = recovered.hard_state;
-        let leaves_out = planted == Some(Planted::InstallWithoutReset) && self.files.origin.is_some();
-        let begin = self.beginning(&wal).filter(|_| !leaves_out);
+        let leaves_out = planted == Some(PlantedBug::InstallWithoutReset) && self.flushed.origin.is_some();
+        let begin = self.wal_reset_point(&wal).filter(|_| !leaves_out);
         if let Some((index, term)) = begin {
             hard_state = HardState {
                 term: hard_state.term.max(term),
                 vote: if hard_state.term < term { 0 } else { hard_state.vote },
                 commit: hard_state.commit.max(index),
             };
-            wal.reset_to(index, term, Some(hard_state)).map_err(|_| NoStart::Disk)?;
+            wal.reset_to(index, term, Some(hard_state)).map_err(|_| StartError::Disk)?;
         }
-        if planted == Some(Planted::LoseHardState) {
+        if planted == Some(PlantedBug::LoseHardState) {
             hard_state =
                 HardState { term: wal.reader().term(wal.last_index()).unwrap_or_default(), ..hard_state };
             hard_state.vote = 0;
         }
-        if planted == Some(Planted::TruncateLog) {
-            truncate(&mut wal, hard_state).map_err(|_| NoStart::Disk)?;
+        if planted == Some(PlantedBug::TruncateLog) {
+            truncate(&mut wal, hard_state).map_err(|_| StartError::Disk)?;
         }
         Ok((wal, hard_state))
     }
 
     /// The index and term at which the log must restart if it does not match the database: at the first start of a
     /// founding member, or after an interrupted installation of a snapshot.
-    fn beginning(&self, wal: &Wal) -> Option<(u64, u64)> {
+    fn wal_reset_point(&self, wal: &Wal) -> Option<(u64, u64)> {
         let (first, last) = (wal.first_index(), wal.last_index());
-        if let Some((index, term)) = self.files.origin {
+        if let Some((index, term)) = self.flushed.origin {
             // A log that starts after the snapshot has been continued since then.
             let goes_on = first > index + 1 || wal.reader().term(index) == Some(term);
             return (!goes_on).then_some((index, term));
         }
-        let founder = self.files.position.index.0 >= BOOTSTRAP_INDEX;
+        let founder = self.flushed.position.index.0 >= BOOTSTRAP_INDEX;
         (founder && last < BOOTSTRAP_INDEX).then_some((BOOTSTRAP_INDEX, BOOTSTRAP_TERM))
     }
 }
@@ -381,7 +381,7 @@ fn truncate(wal: &mut Wal, hard_state: HardState) -> Result<(), wal::AppendError
 }
 
 /// Planted fault: a lease loses one of its keys.
-fn forget_key(machine: &Machine) {
+fn detach_one_key(machine: &StateMachine) {
     let leases = machine.leases();
     let found = leases.ids().into_iter().find_map(|id| Some((id, leases.keys(id).pop()?)));
     if let Some((id, key)) = found {
@@ -396,7 +396,7 @@ fn without_tombstones(rows: &Rows) -> Rows {
 }
 
 /// Formats an error with its causes.
-pub(crate) fn words(error: &dyn std::error::Error) -> String {
+pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
     let mut words = error.to_string();
     let mut cause = error.source();
     while let Some(inner) = cause {

@@ -5,20 +5,20 @@
 use bytes::Bytes;
 
 use crate::chance::Chance;
-use crate::plan::Weather;
+use crate::plan::NetworkQuality;
 
 /// Real time in microseconds since the start of the run.
 pub(crate) type Micros = u64;
 
 /// A message in transit.
 #[derive(Clone, Debug)]
-pub(crate) struct Parcel {
+pub(crate) struct Packet {
     /// The sender's index.
     pub(crate) from: usize,
     /// The receiver's index.
     pub(crate) to: usize,
     /// The process numbers of both members. The connection ends with either process.
-    pub(crate) lives: (u64, u64),
+    pub(crate) processes: (u64, u64),
     /// Whether it is a raft message: it can arrive twice, and after a restart.
     pub(crate) raft: bool,
     /// The message.
@@ -32,38 +32,38 @@ pub(crate) struct Network {
     cut: Vec<bool>,
     chance: Chance,
     /// The current quality of the network.
-    pub(crate) weather: Weather,
+    pub(crate) quality: NetworkQuality,
 }
 
 impl Network {
     /// All members are connected.
     pub(crate) fn new(members: usize, chance: Chance) -> Self {
         let cut = vec![false; members * members];
-        Self { members, cut, chance, weather: Weather::CALM }
+        Self { members, cut, chance, quality: NetworkQuality::PERFECT }
     }
 
     /// Whether messages from `from` reach `to`.
-    pub(crate) fn hears(&self, from: usize, to: usize) -> bool {
+    pub(crate) fn is_connected(&self, from: usize, to: usize) -> bool {
         !self.cut[from * self.members + to]
     }
 
     /// Connects or disconnects one direction.
-    pub(crate) fn set(&mut self, from: usize, to: usize, heard: bool) {
+    pub(crate) fn set_link(&mut self, from: usize, to: usize, heard: bool) {
         self.cut[from * self.members + to] = !heard;
     }
 
     /// Connects all members.
-    pub(crate) fn mend(&mut self) {
+    pub(crate) fn heal(&mut self) {
         self.cut.fill(false);
     }
 
     /// Returns the delays after which a message arrives: none if it is lost, two if it is duplicated.
-    pub(crate) fn delays(&mut self, parcel: &Parcel) -> Vec<Micros> {
-        if !self.hears(parcel.from, parcel.to) || self.chance.happens(self.weather.lost) {
+    pub(crate) fn delays(&mut self, parcel: &Packet) -> Vec<Micros> {
+        if !self.is_connected(parcel.from, parcel.to) || self.chance.happens(self.quality.lost) {
             return Vec::new();
         }
         let mut delays = vec![self.delay()];
-        if parcel.raft && self.chance.happens(self.weather.doubled) {
+        if parcel.raft && self.chance.happens(self.quality.duplicated) {
             delays.push(self.delay());
         }
         delays
@@ -71,7 +71,7 @@ impl Network {
 
     /// Returns a random delay.
     pub(crate) fn delay(&mut self) -> Micros {
-        let weather = self.weather;
+        let weather = self.quality;
         if self.chance.happens(weather.late) {
             return self.chance.between(weather.delay_max, weather.late_max);
         }

@@ -13,11 +13,11 @@ pub(crate) const ELECTION_TICKS: u64 = 10;
 
 /// The quality of the network. Probabilities are per thousand.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Weather {
+pub(crate) struct NetworkQuality {
     /// Lost messages.
     pub(crate) lost: u64,
     /// Duplicated messages.
-    pub(crate) doubled: u64,
+    pub(crate) duplicated: u64,
     /// Unusually slow messages.
     pub(crate) late: u64,
     /// Maximum delay.
@@ -26,18 +26,18 @@ pub(crate) struct Weather {
     pub(crate) late_max: Micros,
 }
 
-impl Weather {
+impl NetworkQuality {
     /// A fast local network.
-    pub(crate) const CALM: Self =
-        Self { lost: 0, doubled: 0, late: 0, delay_max: TICK / 10, late_max: TICK / 10 };
+    pub(crate) const PERFECT: Self =
+        Self { lost: 0, duplicated: 0, late: 0, delay_max: TICK / 10, late_max: TICK / 10 };
 
     /// Chooses random parameters.
-    pub(crate) fn draw(chance: &mut Chance) -> Self {
+    pub(crate) fn random(chance: &mut Chance) -> Self {
         let often = |chance: &mut Chance, max: u64| if chance.happens(500) { chance.below(max) } else { 0 };
         let delay_max = *chance.pick(&[TICK / 10, TICK / 2, TICK, 3 * TICK]);
         Self {
             lost: often(chance, 150),
-            doubled: often(chance, 200),
+            duplicated: often(chance, 200),
             late: often(chance, 100),
             delay_max,
             late_max: delay_max + chance.between(TICK, 40 * TICK),
@@ -47,15 +47,15 @@ impl Weather {
 
 /// The kinds of faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Trouble {
+pub(crate) enum Fault {
     /// The quality of the network changes.
-    Weather,
+    Network,
     /// Messages from some members no longer reach some others.
     Partition,
     /// One direction between two members is disconnected.
     OneWay,
     /// All links are restored.
-    Mend,
+    Heal,
     /// A member loses power.
     PowerLoss,
     /// A member loses power during one of its next disk writes.
@@ -67,9 +67,9 @@ pub(crate) enum Trouble {
     /// A member is paused for a while.
     Pause,
     /// A member's clock changes its speed.
-    Rate,
+    ClockRate,
     /// A member's clock jumps.
-    Jump,
+    ClockJump,
     /// A member's disk becomes slow, or fast again.
     SlowDisk,
     /// A member's disk is full for a while.
@@ -89,74 +89,74 @@ pub(crate) enum Trouble {
 }
 
 /// The faults with their relative frequency.
-const TROUBLES: [(Trouble, u64); 19] = [
-    (Trouble::Weather, 10),
-    (Trouble::Partition, 12),
-    (Trouble::OneWay, 8),
-    (Trouble::Mend, 16),
-    (Trouble::PowerLoss, 10),
-    (Trouble::PowerLossSoon, 10),
-    (Trouble::Kill, 6),
-    (Trouble::Blackout, 3),
-    (Trouble::Pause, 8),
-    (Trouble::Rate, 4),
-    (Trouble::Jump, 5),
-    (Trouble::SlowDisk, 6),
-    (Trouble::FullDisk, 3),
-    (Trouble::FailedSync, 3),
-    (Trouble::SlowApply, 4),
-    (Trouble::Transfer, 6),
-    (Trouble::Membership, 10),
-    (Trouble::Compaction, 6),
-    (Trouble::Flush, 12),
+const FAULTS: [(Fault, u64); 19] = [
+    (Fault::Network, 10),
+    (Fault::Partition, 12),
+    (Fault::OneWay, 8),
+    (Fault::Heal, 16),
+    (Fault::PowerLoss, 10),
+    (Fault::PowerLossSoon, 10),
+    (Fault::Kill, 6),
+    (Fault::Blackout, 3),
+    (Fault::Pause, 8),
+    (Fault::ClockRate, 4),
+    (Fault::ClockJump, 5),
+    (Fault::SlowDisk, 6),
+    (Fault::FullDisk, 3),
+    (Fault::FailedSync, 3),
+    (Fault::SlowApply, 4),
+    (Fault::Transfer, 6),
+    (Fault::Membership, 10),
+    (Fault::Compaction, 6),
+    (Fault::Flush, 12),
 ];
 
 /// The parameters of a run.
 #[derive(Clone, Debug)]
-pub(crate) struct Plan {
+pub(crate) struct RunPlan {
     /// Number of founding members.
-    pub(crate) founders: usize,
+    pub(crate) initial_nodes: usize,
     /// Maximum number of members, including those that may join.
-    pub(crate) places: usize,
+    pub(crate) nodes_max: usize,
     /// Number of clients.
     pub(crate) clients: usize,
     /// Number of keys that they share.
     pub(crate) keys: u64,
     /// Duration of the phase with faults.
-    pub(crate) troubled: Micros,
+    pub(crate) fault_time: Micros,
     /// Maximum time between two faults.
-    pub(crate) trouble_gap: Micros,
+    pub(crate) fault_gap: Micros,
     /// Maximum pause between two requests of a client.
-    pub(crate) think: Micros,
+    pub(crate) think_time: Micros,
     /// Maximum time between two flushes of a member's database.
     pub(crate) flush_gap: Micros,
     /// The frequencies of the faults; zero for excluded ones.
     weights: Vec<u64>,
 }
 
-impl Plan {
+impl RunPlan {
     /// Chooses random parameters.
-    pub(crate) fn draw(chance: &mut Chance) -> Self {
-        let founders = *chance.pick(&[3, 3, 3, 4, 5]);
-        let weights = TROUBLES
+    pub(crate) fn random(chance: &mut Chance) -> Self {
+        let initial_nodes = *chance.pick(&[3, 3, 3, 4, 5]);
+        let weights = FAULTS
             .iter()
             .map(|(_, weight)| if chance.happens(300) { 0 } else { weight * chance.between(1, 3) })
             .collect();
         Self {
-            founders,
-            places: founders + 3,
+            initial_nodes,
+            nodes_max: initial_nodes + 3,
             clients: chance.between(2, 5) as usize,
             keys: chance.between(2, 8),
-            troubled: chance.between(250, 600) * TICK,
-            trouble_gap: chance.between(8, 60) * TICK,
-            think: chance.between(1, 8) * TICK,
+            fault_time: chance.between(250, 600) * TICK,
+            fault_gap: chance.between(8, 60) * TICK,
+            think_time: chance.between(1, 8) * TICK,
             flush_gap: chance.between(20, 150) * TICK,
             weights,
         }
     }
 
     /// Chooses the next fault.
-    pub(crate) fn trouble(&self, chance: &mut Chance) -> Trouble {
-        TROUBLES[chance.weighted(&self.weights)].0
+    pub(crate) fn random_fault(&self, chance: &mut Chance) -> Fault {
+        FAULTS[chance.weighted(&self.weights)].0
     }
 }

@@ -7,7 +7,7 @@ use types::MemberId;
 
 /// The faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Planted {
+pub(crate) enum PlantedBug {
     /// An append counts as durable before it is written.
     AcknowledgeBeforeSync,
     /// The disk reports a successful sync of a file without syncing it.
@@ -88,7 +88,7 @@ pub(crate) enum Planted {
     WatchLosesKey,
 }
 
-impl Planted {
+impl PlantedBug {
     /// All faults.
     pub(crate) const ALL: [Self; 38] = [
         Self::AcknowledgeBeforeSync,
@@ -133,13 +133,13 @@ impl Planted {
 }
 
 /// Offset of the sequence number in a read context: it follows the member's id, process number and term.
-const SEQUENCE_AT: usize = 24;
+const SEQUENCE_OFFSET: usize = 24;
 
 /// Replaces the sequence number in `asker`'s read context in a raft message. Returns the new message and the old
 /// number, or `None` if the message has no such context.
 pub(crate) fn with_sequence(message: &Bytes, asker: MemberId, sequence: u64) -> Option<(Bytes, u64)> {
     let id = asker.0.to_be_bytes();
-    let at = message.windows(id.len()).position(|window| window == id)? + SEQUENCE_AT;
+    let at = message.windows(id.len()).position(|window| window == id)? + SEQUENCE_OFFSET;
     let before: [u8; 8] = message.get(at..at + 8)?.try_into().ok()?;
     let mut changed = message.to_vec();
     changed[at..at + 8].copy_from_slice(&sequence.to_be_bytes());

@@ -4,31 +4,38 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use crate::disk::close_idle;
+use crate::disk::close_pool;
 use crate::invariants::Violation;
-use crate::planted::Planted;
-use crate::world::{Counts, World};
+use crate::planted::PlantedBug;
+use crate::world::{RunStats, World};
 
 /// Runs one seed.
-pub(crate) fn run(seed: u64, planted: Option<Planted>) -> Result<Counts, Violation> {
-    go(seed, planted, false).1
+pub(crate) fn run(seed: u64, planted: Option<PlantedBug>) -> Result<RunStats, Violation> {
+    run_seed(seed, planted, false).1
 }
 
 /// Runs one seed and keeps its trace.
-pub(crate) fn tell(seed: u64, planted: Option<Planted>) -> (Vec<String>, Result<Counts, Violation>) {
-    let told = go(seed, planted, true);
-    close_idle();
+pub(crate) fn run_traced(
+    seed: u64,
+    planted: Option<PlantedBug>,
+) -> (Vec<String>, Result<RunStats, Violation>) {
+    let told = run_seed(seed, planted, true);
+    close_pool();
     told
 }
 
-fn go(seed: u64, planted: Option<Planted>, traced: bool) -> (Vec<String>, Result<Counts, Violation>) {
+fn run_seed(
+    seed: u64,
+    planted: Option<PlantedBug>,
+    traced: bool,
+) -> (Vec<String>, Result<RunStats, Violation>) {
     let mut world = match World::new(seed, planted, traced) {
         Ok(world) => world,
         Err(violation) => return (Vec::new(), Err(violation)),
     };
     let ran = catch_unwind(AssertUnwindSafe(|| world.run()));
     let result = match ran {
-        Ok(verdict) => verdict.map(|()| world.counts),
+        Ok(verdict) => verdict.map(|()| world.stats),
         Err(panic) => {
             let what = panic.downcast_ref::<String>().cloned();
             let what = what.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
@@ -44,18 +51,18 @@ const PROGRESS_EVERY: u64 = 1000;
 /// The results of many seeds.
 pub(crate) struct Summary {
     /// Number of runs without a violation.
-    pub(crate) good: u64,
+    pub(crate) passed: u64,
     /// The first violations with their seeds.
-    pub(crate) bad: Vec<(u64, Violation)>,
+    pub(crate) failures: Vec<(u64, Violation)>,
     /// The sum of all counts.
-    pub(crate) counts: Counts,
+    pub(crate) counts: RunStats,
 }
 
 /// Runs `count` seeds from `first` on in several threads. Stops soon after `bad_max` violations.
-pub(crate) fn sweep(first: u64, count: u64, planted: Option<Planted>, bad_max: usize) -> Summary {
+pub(crate) fn run_many(first: u64, count: u64, planted: Option<PlantedBug>, bad_max: usize) -> Summary {
     let next = AtomicU64::new(first);
     let enough = AtomicBool::new(false);
-    let summary = Mutex::new(Summary { good: 0, bad: Vec::new(), counts: Counts::default() });
+    let summary = Mutex::new(Summary { passed: 0, failures: Vec::new(), counts: RunStats::default() });
     let run_seeds = || {
         while !enough.load(Ordering::Relaxed) {
             let seed = next.fetch_add(1, Ordering::Relaxed);
@@ -66,22 +73,22 @@ pub(crate) fn sweep(first: u64, count: u64, planted: Option<Planted>, bad_max: u
             let mut summary = summary.lock().expect("nobody panics while holding it");
             match result {
                 Ok(counts) => {
-                    summary.good += 1;
-                    if summary.good.is_multiple_of(PROGRESS_EVERY) {
-                        eprintln!("sim: {} seeds without a violation", summary.good);
+                    summary.passed += 1;
+                    if summary.passed.is_multiple_of(PROGRESS_EVERY) {
+                        eprintln!("sim: {} seeds without a violation", summary.passed);
                     }
                     summary.counts.add(&counts);
                 }
                 Err(violation) => {
-                    summary.bad.push((seed, violation));
-                    enough.fetch_or(summary.bad.len() >= bad_max, Ordering::Relaxed);
+                    summary.failures.push((seed, violation));
+                    enough.fetch_or(summary.failures.len() >= bad_max, Ordering::Relaxed);
                 }
             }
         }
     };
     let work = || {
         run_seeds();
-        close_idle();
+        close_pool();
     };
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
@@ -90,24 +97,24 @@ pub(crate) fn sweep(first: u64, count: u64, planted: Option<Planted>, bad_max: u
         }
     });
     let mut summary = summary.into_inner().expect("nobody panics while holding it");
-    summary.bad.sort_by_key(|(seed, _)| *seed);
+    summary.failures.sort_by_key(|(seed, _)| *seed);
     summary
 }
 
-impl Counts {
+impl RunStats {
     fn add(&mut self, other: &Self) {
         self.events += other.events;
-        self.ends += other.ends;
+        self.crashes += other.crashes;
         self.answered += other.answered;
         self.unknown += other.unknown;
         self.installs += other.installs;
         self.changes += other.changes;
         self.terms += other.terms;
         self.expired += other.expired;
-        self.ended += other.ended;
+        self.leases_ended += other.leases_ended;
         self.renewed += other.renewed;
         self.reads += other.reads;
-        self.watched += other.watched;
+        self.watch_replies += other.watch_replies;
         self.wait_ticks_max = self.wait_ticks_max.max(other.wait_ticks_max);
     }
 }

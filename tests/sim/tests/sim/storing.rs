@@ -5,160 +5,160 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use apply::{Machine, Position};
+use apply::{Position, StateMachine};
 use bytes::Bytes;
-use consensus::{Append, Committed, DriverError, SnapshotMark, SnapshotOffer, write_down};
+use consensus::{Append, CommittedEntry, DriverError, SnapshotMeta, SnapshotOffer, persist};
 use store::Family;
-use wal::double::Loss;
+use wal::sim::Loss;
 use wal::{AppendError, Batch};
 
 use crate::chance::Chance;
-use crate::disk::{Lent, Row, Rows, rows_of};
-use crate::invariants::{Verdict, Violation, logs, state};
-use crate::member::{Files, Life, place_of};
-use crate::planted::Planted;
-use crate::watching::Window;
+use crate::disk::{PooledStore, Row, Rows, read_rows};
+use crate::invariants::{CheckResult, Violation, logs, state};
+use crate::member::{FlushedState, Process, node_index};
+use crate::planted::PlantedBug;
+use crate::watching::SimHub;
 use crate::world::{Event, World};
 
 /// Why a write stopped a member.
-enum Stopped {
+enum WriteError {
     Disk,
-    Against(Violation),
+    Violation(Violation),
 }
 
-impl From<DriverError> for Stopped {
+impl From<DriverError> for WriteError {
     fn from(failure: DriverError) -> Self {
         match failure {
             DriverError::Append(AppendError::Disk(_) | AppendError::Failed) | DriverError::Install { .. } => {
                 Self::Disk
             }
-            other => Self::Against(Violation::new("log", other.to_string())),
+            other => Self::Violation(Violation::new("log", other.to_string())),
         }
     }
 }
 
-impl From<Violation> for Stopped {
+impl From<Violation> for WriteError {
     fn from(violation: Violation) -> Self {
-        Self::Against(violation)
+        Self::Violation(violation)
     }
 }
 
 impl World {
     /// The disk has completed the current writes of a member, or fails.
-    pub(crate) fn written(&mut self, place: usize) -> Verdict {
-        let Some(life) = &mut self.members[place].life else { return Ok(()) };
-        let count = std::mem::take(&mut life.in_write);
+    pub(crate) fn on_write_done(&mut self, place: usize) -> CheckResult {
+        let Some(life) = &mut self.members[place].process else { return Ok(()) };
+        let count = std::mem::take(&mut life.writes_in_flight);
         let appends: VecDeque<Append> = life.writing.drain(..count).collect();
-        match self.write_down(place, appends) {
+        match self.persist(place, appends) {
             Ok(number) => {
-                let Some(life) = &mut self.members[place].life else { return Ok(()) };
+                let Some(life) = &mut self.members[place].process else { return Ok(()) };
                 let (first, last) = (life.wal.first_index(), life.wal.last_index());
-                self.trace.say(self.now, || format!("{place}    wrote {number}: log {first}..={last}"));
+                self.trace.log(self.now, || format!("{place}    wrote {number}: log {first}..={last}"));
                 life.replica.persisted(number);
                 self.begin_write(place);
-                self.turn(place)
+                self.handle_ready(place)
             }
-            Err(Stopped::Against(violation)) => Err(violation),
-            Err(Stopped::Disk) => {
-                self.stopped(place);
+            Err(WriteError::Violation(violation)) => Err(violation),
+            Err(WriteError::Disk) => {
+                self.on_disk_error(place);
                 Ok(())
             }
         }
     }
 
     /// A disk operation failed. If the disk is full or a sync failed, the process exits, otherwise it loses power.
-    fn stopped(&mut self, place: usize) {
-        let full = self.members[place].manners.full.load(std::sync::atomic::Ordering::Relaxed);
+    fn on_disk_error(&mut self, place: usize) {
+        let full = self.members[place].disk_faults.full.load(std::sync::atomic::Ordering::Relaxed);
         let loss = Loss::Seed(self.chance.next());
-        self.ended(place, (!full).then_some(loss));
+        self.crash(place, (!full).then_some(loss));
     }
 
-    fn write_down(&mut self, place: usize, appends: VecDeque<Append>) -> Result<u64, Stopped> {
+    fn persist(&mut self, node: usize, appends: VecDeque<Append>) -> Result<u64, WriteError> {
         let entries: Vec<_> = appends.iter().flat_map(|append| append.entries.clone()).collect();
         let snapshots = appends.iter().filter(|append| append.snapshot.is_some()).count() as u64;
-        let member = &mut self.members[place];
-        let Some(life) = &mut member.life else { return Err(Stopped::Disk) };
+        let member = &mut self.members[node];
+        let Some(life) = &mut member.process else { return Err(WriteError::Disk) };
         let mut installer = SnapshotInstaller {
-            place,
+            node,
             planted: self.planted,
             chance: &mut self.chance,
             crashes: !self.healing,
-            files: &mut member.files,
+            flushed: &mut member.flushed,
             machine: &mut life.machine,
-            window: &mut life.window,
-            lent: &mut life.lent,
+            watches: &mut life.watches,
+            db: &mut life.db,
             applying: &mut life.applying,
             fetched: &mut life.fetched,
-            against: None,
+            violation: None,
         };
         let mut batch = Batch::new();
-        let install = |mark: &SnapshotMark| installer.install(mark);
-        let written = write_down(&mut life.wal, &mut batch, appends.into_iter(), install);
-        if let Some(violation) = installer.against {
-            return Err(Stopped::Against(violation));
+        let install = |mark: &SnapshotMeta| installer.install(mark);
+        let written = persist(&mut life.wal, &mut batch, appends.into_iter(), install);
+        if let Some(violation) = installer.violation {
+            return Err(WriteError::Violation(violation));
         }
         let number = written?.unwrap_or_default();
-        self.counts.installs += snapshots;
+        self.stats.installs += snapshots;
         let reader = life.wal.reader();
         for entry in entries {
             if reader.term(entry.index) == Some(entry.term) {
                 let before = reader.term(entry.index - 1);
                 let hash = logs::hash(&[&entry.context, &entry.data]);
-                self.checks.logs.written(place, (entry.index, entry.term), before, hash)?;
+                self.checks.logs.check_entry(node, (entry.index, entry.term), before, hash)?;
             }
         }
         Ok(number)
     }
 
     /// A snapshot was fetched, or its sender has stopped or cannot be reached.
-    pub(crate) fn fetched(&mut self, place: usize, offer: SnapshotOffer) -> Verdict {
-        let from = place_of(offer.from);
-        let giver = self.members.get(from).and_then(|giver| giver.life.as_ref());
-        let reached = self.network.hears(from, place) && self.network.hears(place, from);
+    pub(crate) fn on_snapshot_fetched(&mut self, place: usize, offer: SnapshotOffer) -> CheckResult {
+        let from = node_index(offer.from);
+        let giver = self.members.get(from).and_then(|giver| giver.process.as_ref());
+        let reached = self.network.is_connected(from, place) && self.network.is_connected(place, from);
         let rows = giver
-            .filter(|giver| reached && offer.mark.id.starts_with(&name(from, giver.number)))
-            .and_then(|_| self.shelf.get(&offer.mark.id).cloned());
-        let Some(life) = &mut self.members[place].life else { return Ok(()) };
+            .filter(|giver| reached && offer.mark.id.starts_with(&snapshot_prefix(from, giver.number)))
+            .and_then(|_| self.snapshots.get(&offer.mark.id).cloned());
+        let Some(life) = &mut self.members[place].process else { return Ok(()) };
         if let Some(rows) = rows {
             life.fetched.insert(offer.mark.id.clone(), rows);
             life.replica.snapshot_fetched(offer);
         } else {
             life.replica.snapshot_failed(offer);
         }
-        self.turn(place)
+        self.handle_ready(place)
     }
 
     /// Flushes the database, and releases the log up to that position.
-    pub(crate) fn flush(&mut self, place: usize) -> Verdict {
+    pub(crate) fn flush(&mut self, place: usize) -> CheckResult {
         let planted = self.planted;
         let member = &mut self.members[place];
-        let Some(life) = &mut member.life else { return Ok(()) };
+        let Some(life) = &mut member.process else { return Ok(()) };
         // The pending installation of a snapshot will replace everything.
         if life.writing.iter().any(|append| append.snapshot.is_some()) {
             return Ok(());
         }
         let position = life.machine.position();
-        let mut rows = rows_of(life.lent.store()).map_err(|error| failed(&error))?;
+        let mut rows = read_rows(life.db.store()).map_err(|error| store_violation(&error))?;
         let hash = state::hash(&life.machine, &rows)?;
-        self.checks.state.holds(place, position.index.0, hash)?;
-        if planted == Some(Planted::ApplyTwice) {
-            rows = with_old_position(&rows, &member.files.rows);
+        self.checks.state.check_hash(place, position.index.0, hash)?;
+        if planted == Some(PlantedBug::ApplyTwice) {
+            rows = with_old_position(&rows, &member.flushed.rows);
         } else {
-            member.files.position = position;
+            member.flushed.position = position;
         }
-        member.files.rows = rows;
-        self.trace.say(self.now, || format!("{place}    flushed {}", position.index));
-        self.release(place);
+        member.flushed.rows = rows;
+        self.trace.log(self.now, || format!("{place}    flushed {}", position.index));
+        self.release_wal(place);
         Ok(())
     }
 
     /// Releases the log up to the flushed index, but keeps entries after a snapshot that may currently be fetched.
-    fn release(&mut self, place: usize) {
+    fn release_wal(&mut self, place: usize) {
         let planted = self.planted;
         let member = &mut self.members[place];
-        let Some(life) = &mut member.life else { return };
-        let mut upto = member.files.position.index.0;
-        if planted == Some(Planted::ReleaseTooFar) {
+        let Some(life) = &mut member.process else { return };
+        let mut upto = member.flushed.position.index.0;
+        if planted == Some(PlantedBug::ReleaseTooFar) {
             upto = life.machine.position().index.0;
         }
         if self.chance.happens(200) && !self.healing {
@@ -166,7 +166,7 @@ impl World {
             // receives new snapshots never learns the result of its writes.
             life.snapshots.withdraw();
         }
-        if let Some(offered) = life.snapshots.offered() {
+        if let Some(offered) = life.snapshots.offered_index() {
             upto = upto.min(offered);
         }
         if upto <= life.released {
@@ -174,91 +174,92 @@ impl World {
         }
         life.released = upto;
         if life.wal.release(upto).is_err() {
-            self.stopped(place);
+            self.on_disk_error(place);
         }
     }
 
     /// Creates the snapshot that the replica requested.
-    pub(crate) fn make_snapshot(&mut self, place: usize) -> Verdict {
+    pub(crate) fn make_snapshot(&mut self, place: usize) -> CheckResult {
         let planted = self.planted;
-        let Some(life) = &mut self.members[place].life else { return Ok(()) };
-        if !life.snapshots.wanted() || life.writing.iter().any(|append| append.snapshot.is_some()) {
+        let Some(life) = &mut self.members[place].process else { return Ok(()) };
+        if !life.snapshots.is_requested() || life.writing.iter().any(|append| append.snapshot.is_some()) {
             return Ok(());
         }
-        let mark = mark(place, life, planted);
-        let rows = rows_of(life.lent.store()).map_err(|error| failed(&error))?;
-        self.trace.say(self.now, || format!("{place}    made a snapshot of {}", mark.index));
-        self.shelf.insert(mark.id.clone(), rows);
+        let mark = snapshot_mark(place, life, planted);
+        let rows = read_rows(life.db.store()).map_err(|error| store_violation(&error))?;
+        self.trace.log(self.now, || format!("{place}    made a snapshot of {}", mark.index));
+        self.snapshots.insert(mark.id.clone(), rows);
         life.snapshots.offer(mark);
         Ok(())
     }
 
     /// Periodic tasks of a member.
-    pub(crate) fn chores(&mut self, place: usize, life: u64) -> Verdict {
+    pub(crate) fn run_maintenance(&mut self, node: usize, process: u64) -> CheckResult {
         let delay = self.chance.between(1, self.plan.flush_gap);
-        self.after(delay, Event::Chores { place, life });
+        self.schedule(delay, Event::Maintenance { node, process });
         if self.chance.happens(300) {
-            self.flush(place)?;
+            self.flush(node)?;
         } else {
-            self.release(place);
+            self.release_wal(node);
         }
-        if let Some(life) = &self.members[place].life {
-            life.machine.mvcc().sweep(50).map_err(|error| failed(&error))?;
+        if let Some(process) = &self.members[node].process {
+            process.machine.mvcc().sweep(50).map_err(|error| store_violation(&error))?;
         }
-        self.turn(place)
+        self.handle_ready(node)
     }
 }
 
 /// Installs a snapshot in the same order as the real program.
 struct SnapshotInstaller<'a> {
-    place: usize,
-    planted: Option<Planted>,
+    node: usize,
+    planted: Option<PlantedBug>,
     chance: &'a mut Chance,
     crashes: bool,
-    files: &'a mut Files,
-    machine: &'a mut Machine,
-    window: &'a mut Window,
-    lent: &'a mut Lent,
-    applying: &'a mut VecDeque<Committed<u64>>,
+    flushed: &'a mut FlushedState,
+    machine: &'a mut StateMachine,
+    watches: &'a mut SimHub,
+    db: &'a mut PooledStore,
+    applying: &'a mut VecDeque<CommittedEntry<u64>>,
     fetched: &'a mut BTreeMap<Bytes, Rows>,
-    against: Option<Violation>,
+    violation: Option<Violation>,
 }
 
 impl SnapshotInstaller<'_> {
-    fn install(&mut self, mark: &SnapshotMark) -> Result<(), String> {
+    fn install(&mut self, mark: &SnapshotMeta) -> Result<(), String> {
         self.crash_point()?;
         let Some(rows) = self.fetched.remove(&mark.id) else {
-            let what = format!("member {} installs an unfetched snapshot: {mark:?}", self.place);
-            self.against = Some(Violation::new("snapshot", what.clone()));
+            let what = format!("member {} installs an unfetched snapshot: {mark:?}", self.node);
+            self.violation = Some(Violation::new("snapshot", what.clone()));
             return Err(what);
         };
         let position = Position { index: mark.index, term: mark.term };
         let origin = Some((mark.index.0, mark.term.0));
-        if let Err(violation) = self.move_in(rows, position, origin) {
-            self.against = Some(violation);
+        if let Err(violation) = self.replace_state(rows, position, origin) {
+            self.violation = Some(violation);
             return Err("it cannot be opened".to_owned());
         }
         // After a crash here, the next start finds the new state with the old log.
         self.crash_point()
     }
 
-    fn move_in(
+    fn replace_state(
         &mut self,
         mut rows: Rows,
         position: Position,
         origin: Option<(u64, u64)>,
     ) -> Result<(), Violation> {
-        if self.planted == Some(Planted::SnapshotWithoutRoster) {
-            let own = rows_of(self.lent.store()).map_err(|error| failed(&error))?;
+        if self.planted == Some(PlantedBug::SnapshotWithoutRoster) {
+            let own = read_rows(self.db.store()).map_err(|error| store_violation(&error))?;
             let is_member = |row: &&Row| row.0 == Family::Members;
             let others = rows.iter().filter(|row| !is_member(row));
             rows = Rc::new(others.chain(own.iter().filter(is_member)).cloned().collect());
         }
-        let lent = Lent::with(&rows).map_err(|error| failed(&error))?;
-        *self.machine = Machine::open(Arc::clone(lent.store())).map_err(|error| failed(&error))?;
-        *self.lent = lent;
-        self.window.replace(self.machine.mvcc(), self.planted);
-        *self.files = Files { rows, position, origin };
+        let lent = PooledStore::with_rows(&rows).map_err(|error| store_violation(&error))?;
+        *self.machine =
+            StateMachine::open(Arc::clone(lent.store())).map_err(|error| store_violation(&error))?;
+        *self.db = lent;
+        self.watches.replace(self.machine.mvcc(), self.planted);
+        *self.flushed = FlushedState { rows, position, origin };
         let index = self.machine.position().index;
         self.applying.retain(|entry| entry.index > index);
         Ok(())
@@ -270,13 +271,13 @@ impl SnapshotInstaller<'_> {
     }
 }
 
-fn name(place: usize, life: u64) -> Vec<u8> {
+fn snapshot_prefix(place: usize, life: u64) -> Vec<u8> {
     format!("{place}/{life}/").into_bytes()
 }
 
-fn mark(place: usize, life: &Life, planted: Option<Planted>) -> SnapshotMark {
+fn snapshot_mark(place: usize, life: &Process, planted: Option<PlantedBug>) -> SnapshotMeta {
     let mut position = life.machine.position();
-    if planted == Some(Planted::SnapshotTooNew) {
+    if planted == Some(PlantedBug::SnapshotTooNew) {
         let next = position.index.0 + 1;
         if let Some(term) = life.wal.reader().term(next) {
             (position.index.0, position.term.0) = (next, term);
@@ -285,9 +286,9 @@ fn mark(place: usize, life: &Life, planted: Option<Planted>) -> SnapshotMark {
     let (learners, voters): (Vec<_>, Vec<_>) =
         life.machine.members().list().into_iter().partition(|member| member.learner);
     let ids = |members: Vec<types::MemberRecord>| members.into_iter().map(|member| member.id).collect();
-    let mut id = name(place, life.number);
+    let mut id = snapshot_prefix(place, life.number);
     id.extend_from_slice(position.index.to_string().as_bytes());
-    SnapshotMark {
+    SnapshotMeta {
         index: position.index,
         term: position.term,
         voters: ids(voters),
@@ -303,6 +304,6 @@ fn with_old_position(rows: &[Row], old: &[Row]) -> crate::disk::Rows {
     Rc::new(rows.iter().filter(|row| !is_position(row)).chain(kept).cloned().collect())
 }
 
-fn failed(error: &dyn std::error::Error) -> Violation {
-    Violation::new("store", crate::member::words(error))
+fn store_violation(error: &dyn std::error::Error) -> Violation {
+    Violation::new("store", crate::member::error_chain(error))
 }

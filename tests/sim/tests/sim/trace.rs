@@ -15,7 +15,7 @@ impl Trace {
     }
 
     /// Records an event. `words` is only called if the trace is recorded.
-    pub(crate) fn say(&mut self, now: Micros, words: impl FnOnce() -> String) {
+    pub(crate) fn log(&mut self, now: Micros, words: impl FnOnce() -> String) {
         if let Some(lines) = &mut self.lines {
             lines.push(format!("{:>9.3} ms  {}", now as f64 / 1000.0, words()));
         }

@@ -3,12 +3,12 @@
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-use ::tests::answer::{Answer, differences};
+use ::tests::answer::{ComparableResponse, differences};
 use ::tests::{Node, Program};
 use anyhow::{Context, ensure};
 
-/// Arguments for curl, after its usual flags. `URL` stands for the server.
-const CURL: [&str; 18] = [
+/// Arguments for curl, after its usual flags. `DEFAULT_PEER_URL` stands for the server.
+const CURL_COMMANDS: [&str; 18] = [
     "-L URL/health",
     "-X PUT -L URL/v2/keys/keyname -d value=x",
     "-L URL/v2/keys/keyname",
@@ -31,7 +31,7 @@ const CURL: [&str; 18] = [
 ];
 
 /// Arguments for etcdctl, and its input.
-const ETCDCTL: [(&str, &str); 28] = [
+const ETCDCTL_COMMANDS: [(&str, &str); 28] = [
     ("put foo bar", ""),
     ("put foo1 bar1", ""),
     ("put foo2 bar2 --prev-kv", ""),
@@ -63,7 +63,7 @@ const ETCDCTL: [(&str, &str); 28] = [
 ];
 
 /// etcd and Kvorum, both newly started.
-fn pair() -> anyhow::Result<[Node; 2]> {
+fn start_both() -> anyhow::Result<[Node; 2]> {
     Ok([Node::start(&Program::etcd()?, &[])?, Node::start(&Program::kvorum()?, &[])?])
 }
 
@@ -96,33 +96,33 @@ fn etcdctl_at(endpoint: &str, words: &str, input: &str) -> anyhow::Result<(Strin
     run(&mut command, input)
 }
 
-/// The output without values that always differ: those that [`Answer`] replaces, ids, versions, sizes, and in tables
+/// The output without values that always differ: those that [`ComparableResponse`] replaces, ids, versions, sizes, and in tables
 /// also numbers and column widths.
-fn normal(node: &Node, output: &str) -> Answer {
-    let lines: Vec<String> = output.lines().map(normal_line).collect();
-    let mut answer = Answer::default();
+fn normalize(node: &Node, output: &str) -> ComparableResponse {
+    let lines: Vec<String> = output.lines().map(normalize_line).collect();
+    let mut answer = ComparableResponse::default();
     answer.add("body", &lines.join("\n"));
     answer.normalise((node.address().port(), node.peer_port()));
     answer
 }
 
-fn normal_line(line: &str) -> String {
+fn normalize_line(line: &str) -> String {
     if line.starts_with('+') && line.chars().all(|char| "+-".contains(char)) {
         return "+".to_owned();
     }
     if !line.starts_with('|') {
-        return words(line);
+        return mask_ids(line);
     }
     let cells = line.split('|').map(|cell| match cell.trim() {
         cell if cell.parse::<u64>().is_ok() => "<number>".to_owned(),
         cell if cell.ends_with(" kB") || cell.ends_with(" MB") => "<size>".to_owned(),
-        cell => words(cell),
+        cell => mask_ids(cell),
     });
     cells.collect::<Vec<_>>().join("|")
 }
 
 /// Replaces ids and versions, whatever surrounds them.
-fn words(text: &str) -> String {
+fn mask_ids(text: &str) -> String {
     const ID_DIGITS_MIN: usize = 12;
     let blank = |word: &str| {
         let is_id = word.len() >= ID_DIGITS_MIN && word.chars().all(|char| char.is_ascii_hexdigit());
@@ -150,9 +150,13 @@ fn words(text: &str) -> String {
 }
 
 /// Fails unless both printed the same output.
-fn same(nodes: &[Node; 2], command: &str, outputs: [(String, String, Option<i32>); 2]) -> anyhow::Result<()> {
+fn ensure_same(
+    nodes: &[Node; 2],
+    command: &str,
+    outputs: [(String, String, Option<i32>); 2],
+) -> anyhow::Result<()> {
     let [(etcd, _, etcd_code), (ours, ours_error, ours_code)] = outputs;
-    let (left, right) = (normal(&nodes[0], &etcd), normal(&nodes[1], &ours));
+    let (left, right) = (normalize(&nodes[0], &etcd), normalize(&nodes[1], &ours));
     let differing = differences(&left, &right);
     ensure!(
         differing.is_empty() && etcd_code == ours_code,
@@ -161,29 +165,29 @@ fn same(nodes: &[Node; 2], command: &str, outputs: [(String, String, Option<i32>
     Ok(())
 }
 
-fn finish(results: Vec<anyhow::Result<()>>) {
+fn assert_all_ok(results: Vec<anyhow::Result<()>>) {
     let failed: Vec<String> =
         results.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
     assert!(failed.is_empty(), "{} commands have different output:\n\n{}", failed.len(), failed.join("\n\n"));
 }
 
 #[test]
-fn curl_prints_what_it_prints_from_etcd() {
-    let nodes = pair().expect("both start");
+fn curl_output_matches_etcd() {
+    let nodes = start_both().expect("both start");
     let mut results = Vec::new();
-    for words in CURL {
+    for words in CURL_COMMANDS {
         let outputs = [curl(&nodes[0], words), curl(&nodes[1], words)];
         let [Ok(etcd), Ok(mut ours)] = outputs else { panic!("curl {words}: {outputs:?}") };
         // etcd adds a `reason` since 3.4.29: see tests/compat/DIFFERENCES.md.
         ours.0 = ours.0.replace(",\"reason\":\"\"", "");
-        results.push(same(&nodes, &format!("curl {words}"), [etcd, ours]));
+        results.push(ensure_same(&nodes, &format!("curl {words}"), [etcd, ours]));
     }
-    finish(results);
+    assert_all_ok(results);
 }
 
 #[test]
-fn the_version_is_in_etcds_form() {
-    for node in pair().expect("both start") {
+fn version_endpoint_has_etcds_format() {
+    for node in start_both().expect("both start") {
         let (version, _, _) = curl(&node, "-L URL/version").expect("curl runs");
         assert!(version.starts_with("{\"etcdserver\":\"3."), "{version}");
         assert!(version.contains(",\"etcdcluster\":\"3."), "{version}");
@@ -191,13 +195,13 @@ fn the_version_is_in_etcds_form() {
 }
 
 #[test]
-fn etcdctl_prints_what_it_prints_from_etcd() {
-    let nodes = pair().expect("both start");
+fn etcdctl_output_matches_etcd() {
+    let nodes = start_both().expect("both start");
     let mut results = Vec::new();
-    for (words, input) in ETCDCTL {
+    for (words, input) in ETCDCTL_COMMANDS {
         let outputs = [etcdctl(&nodes[0], words, input), etcdctl(&nodes[1], words, input)];
         let [Ok(etcd), Ok(ours)] = outputs else { panic!("etcdctl {words}: {outputs:?}") };
-        results.push(same(&nodes, &format!("etcdctl {words}"), [etcd, ours]));
+        results.push(ensure_same(&nodes, &format!("etcdctl {words}"), [etcd, ours]));
     }
     for words in ["endpoint status -w table", "member list -w table", "endpoint status", "endpoint hashkv"] {
         // Given as a URL: with a single endpoint, etcdctl sends the whole endpoint as `:authority`.
@@ -206,11 +210,11 @@ fn etcdctl_prints_what_it_prints_from_etcd() {
         let result = match words {
             // One line of numbers: the number of fields and all other fields must be equal.
             "endpoint status" | "endpoint hashkv" => fields_agree(words, &etcd.0, &ours.0),
-            _ => same(&nodes, &format!("etcdctl {words}"), [etcd, ours]),
+            _ => ensure_same(&nodes, &format!("etcdctl {words}"), [etcd, ours]),
         };
         results.push(result);
     }
-    finish(results);
+    assert_all_ok(results);
 }
 
 fn fields_agree(words: &str, etcd: &str, ours: &str) -> anyhow::Result<()> {

@@ -2,4 +2,4 @@
 //! indexes. Also starts that must fail, with an exit code and one clear sentence.
 
 mod commands;
-mod refusals;
+mod startup_errors;

@@ -6,13 +6,13 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use ::tests::cluster::Settings;
-use ::tests::etcdctl::{kvorumctl, own};
+use ::tests::cluster::ClusterConfig;
+use ::tests::etcdctl::{kvorumctl, kvorumctl_path};
 use ::tests::{Cluster, Program, Release};
 use anyhow::{Context, ensure};
 
 /// The arguments. They run in a folder with the snapshot `file` and a non-empty folder `taken`.
-const LINES: [&str; 20] = [
+const COMMAND_LINES: [&str; 20] = [
     "snapshot status file",
     "snapshot status file -w json",
     "-w table snapshot status file",
@@ -37,12 +37,12 @@ const LINES: [&str; 20] = [
 ];
 
 /// A program with its own folder.
-struct Tool {
+struct Etcdutl {
     program: PathBuf,
     folder: PathBuf,
 }
 
-impl Tool {
+impl Etcdutl {
     fn new(program: PathBuf, folder: PathBuf, snapshot: &Path) -> anyhow::Result<Self> {
         fs::create_dir_all(folder.join("taken"))?;
         fs::write(folder.join("taken/anything"), "mine")?;
@@ -58,13 +58,14 @@ impl Tool {
     }
 
     /// The results of a command: stdout, the first error on stderr, the exit status.
-    fn end(&self, line: &str) -> anyhow::Result<(String, Option<String>, Option<i32>)> {
+    fn run_line(&self, line: &str) -> anyhow::Result<(String, Option<String>, Option<i32>)> {
         let words: Vec<&str> = line.split_whitespace().collect();
         let output = self.run(&words, &[])?;
         // If a flag is missing, etcdutl also prints its usage on stdout, which Kvorum does not.
         let is_usage = output.stderr.starts_with(b"Error: required flag");
-        let stdout = if is_usage { String::new() } else { text(&output.stdout) };
-        let reason = text(&output.stderr).lines().find(|line| line.starts_with("Error: ")).map(str::to_owned);
+        let stdout = if is_usage { String::new() } else { lossy_text(&output.stdout) };
+        let reason =
+            lossy_text(&output.stderr).lines().find(|line| line.starts_with("Error: ")).map(str::to_owned);
         // The details of URLs that do not match differ between versions of etcd.
         let reason = reason.map(|reason| match reason.split_once(" (") {
             Some((start, _)) if start.contains("--initial-cluster") => start.to_owned(),
@@ -74,14 +75,14 @@ impl Tool {
     }
 }
 
-fn text(bytes: &[u8]) -> String {
+fn lossy_text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
 #[test]
-fn etcdutl_notices_no_difference() -> anyhow::Result<()> {
+fn kvorumctl_as_etcdutl_matches_etcdutl() -> anyhow::Result<()> {
     // Kvorum's snapshots have a storage version, which only newer versions of etcdutl show.
-    let cluster = Cluster::start(&Settings::new(&Program::release(Release::Pypi)?, 1))?;
+    let cluster = Cluster::start(&ClusterConfig::new(&Program::release(Release::V3_5)?, 1))?;
     let endpoints = format!("--endpoints={}", cluster.member(0).setup.client_url());
     for value in ["1", "2"] {
         kvorumctl(&[&endpoints, "put", "foo", value])?;
@@ -91,22 +92,22 @@ fn etcdutl_notices_no_difference() -> anyhow::Result<()> {
     let snapshot = at("snapshot.db");
     kvorumctl(&[&endpoints, "snapshot", "save", &snapshot.display().to_string()])?;
     cluster.done()?;
-    symlink(own()?, at("etcdutl"))?;
-    let etcd = Tool::new(Release::Pypi.program("etcdutl")?, at("etcd"), &snapshot)?;
-    let ours = Tool::new(at("etcdutl"), at("ours"), &snapshot)?;
-    for line in LINES {
-        let (expected, found) = (etcd.end(line)?, ours.end(line)?);
+    symlink(kvorumctl_path()?, at("etcdutl"))?;
+    let etcd = Etcdutl::new(Release::V3_5.program("etcdutl")?, at("etcd"), &snapshot)?;
+    let ours = Etcdutl::new(at("etcdutl"), at("ours"), &snapshot)?;
+    for line in COMMAND_LINES {
+        let (expected, found) = (etcd.run_line(line)?, ours.run_line(line)?);
         ensure!(found == expected, "{line}: {found:?} instead of {expected:?}");
     }
     for tool in [&etcd, &ours] {
         ensure!(tool.folder.join("new/member").is_dir(), "{} restores", tool.program.display());
     }
     let said = ours.run(&["version"], &[("ETCDCTL_API", "2"), ("ETCDCTL_WRITE_OUT", "nonsense")])?;
-    let words = text(&said.stdout);
+    let words = lossy_text(&said.stdout);
     ensure!(words.starts_with("etcdutl version: 3.") && words.contains("\nAPI version: 3."), "{said:?}");
 
     // Commands that 3.5.16 does not have, or that Kvorum does not support.
-    let hash = text(&ours.run(&["hashkv", "file"], &[])?.stdout);
+    let hash = lossy_text(&ours.run(&["hashkv", "file"], &[])?.stdout);
     ensure!(hash.split(", ").nth(1) == Some("3"), "revision 3: {hash}");
     for (words, status, sentence) in [
         (&["hashkv"][..], 128, "hashkv requires exactly one argument"),
@@ -122,17 +123,17 @@ fn etcdutl_notices_no_difference() -> anyhow::Result<()> {
     ] {
         let said = ours.run(words, &[])?;
         ensure!(
-            said.status.code() == Some(status) && text(&said.stderr).contains(sentence),
+            said.status.code() == Some(status) && lossy_text(&said.stderr).contains(sentence),
             "{words:?}: {said:?}"
         );
     }
     let fits = ours.run(&["migrate", "--data-dir=new", "--target-version=3.6"], &[])?;
-    ensure!(fits.status.success() && text(&fits.stdout).starts_with("nothing to do: "), "{fits:?}");
+    ensure!(fits.status.success() && lossy_text(&fits.stdout).starts_with("nothing to do: "), "{fits:?}");
     let copied = ours.run(&["backup", "--data-dir=new", "--backup-dir=copy", "--with-v3=false"], &[])?;
     ensure!(copied.status.success() && ours.folder.join("copy/member").is_dir(), "{copied:?}");
-    let script = text(&ours.run(&["completion", "bash"], &[])?.stdout);
+    let script = lossy_text(&ours.run(&["completion", "bash"], &[])?.stdout);
     ensure!(script.contains("_etcdutl") && script.contains("hashkv"), "{script}");
-    let help = text(&ours.run(&["snapshot", "restore", "--help"], &[])?.stdout);
+    let help = lossy_text(&ours.run(&["snapshot", "restore", "--help"], &[])?.stdout);
     ensure!(help.contains("etcdutl snapshot restore backup.db") && !help.contains("kvorumctl"), "{help}");
     Ok(())
 }

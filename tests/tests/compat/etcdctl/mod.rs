@@ -6,23 +6,23 @@
 //! to check the test.
 
 mod etcdutl;
-mod normal;
-mod own;
-mod play;
+mod extensions;
+mod normalize;
 mod process;
+mod runner;
 mod script;
-mod stage;
+mod session;
 
 use std::collections::BTreeMap;
 use std::env;
 
 use ::tests::Release;
-use ::tests::allowed::{self, Allowed, Difference};
-use ::tests::answer::{Answer, differences};
+use ::tests::allowed::{self, AllowedDifference, Difference};
+use ::tests::answer::{ComparableResponse, differences};
 use anyhow::ensure;
 
-use crate::etcdctl::play::{Cast, Played};
-use crate::etcdctl::stage::Done;
+use crate::etcdctl::runner::{Combination, RunResults};
+use crate::etcdctl::session::CommandResult;
 
 /// Minimum number of commands; fewer mean that something was skipped.
 const COMMANDS_MIN: usize = 200;
@@ -32,10 +32,10 @@ const WORKERS: usize = 4;
 
 /// The results of a comparison.
 #[derive(Debug, Default)]
-struct Findings {
+struct Comparison {
     commands: usize,
-    refused: Vec<String>,
-    used: BTreeMap<usize, usize>,
+    mismatches: Vec<String>,
+    allowed_hits: BTreeMap<usize, usize>,
 }
 
 /// The script with `check perf` and `check datascale`, which take minutes and need the machine to themselves.
@@ -45,56 +45,65 @@ const PERFORMANCE_CHECKS: &str = "check";
 fn etcdctl_and_kvorumctl_show_only_the_listed_differences() -> anyhow::Result<()> {
     let only = env::var("ETCDCTL_ONLY").ok();
     let is_wanted = |name: &str| only.as_ref().map_or(name != PERFORMANCE_CHECKS, |only| only == name);
-    compare(&play::all(is_wanted, WORKERS)?, only.is_none())
+    compare(&runner::run_all(is_wanted, WORKERS)?, only.is_none())
 }
 
 #[test]
-fn performance_checks_run_to_their_end() -> anyhow::Result<()> {
-    compare(&play::all(|name| name == PERFORMANCE_CHECKS, 2)?, false)
+fn performance_checks_run_to_completion() -> anyhow::Result<()> {
+    compare(&runner::run_all(|name| name == PERFORMANCE_CHECKS, 2)?, false)
 }
 
 /// Compares etcd with Kvorum, and etcdctl with kvorumctl. If the run `is_whole`, each allowed difference must occur.
-fn compare(played: &Played, is_whole: bool) -> anyhow::Result<()> {
-    type Sides = fn(Release) -> [Cast; 2];
-    type Parts = fn(&Done) -> Answer;
-    let comparisons: [(&str, Sides, Parts); 2] = [
+fn compare(played: &RunResults, is_whole: bool) -> anyhow::Result<()> {
+    type PickCombinations = fn(Release) -> [Combination; 2];
+    type PickParts = fn(&CommandResult) -> ComparableResponse;
+    let comparisons: [(&str, PickCombinations, PickParts); 2] = [
         (
             "## Differences that etcdctl shows",
-            |release| [Cast::Etcd(release), Cast::Ours(release)],
+            |release| [Combination::Etcd(release), Combination::Kvorum(release)],
             |done| done.answer.clone(),
         ),
         (
             "## Differences between etcdctl and kvorumctl",
-            |release| [Cast::Ours(release), Cast::Kvorumctl],
-            said,
+            |release| [Combination::Kvorum(release), Combination::Kvorumctl],
+            stable_parts,
         ),
     ];
     let mut report = Vec::new();
     for (heading, sides, parts) in comparisons {
-        let allowed = allowed::rows(heading)?;
-        let mut findings = Findings::default();
+        let allowed = allowed::load(heading)?;
+        let mut findings = Comparison::default();
         for script in &played.scripts {
-            for release in play::releases(script) {
+            for release in runner::releases(script) {
                 let name = format!("etcdctl {} {}", release.version(), script.name);
-                let sides = sides(release).map(|cast| played.of(script, cast));
+                let sides = sides(release).map(|cast| played.results(script, cast));
                 let [Ok(theirs), Ok(ours)] = sides else {
-                    complain(&mut findings, &name, sides);
+                    record_run_errors(&mut findings, &name, sides);
                     continue;
                 };
                 for theirs in theirs {
                     match ours.iter().find(|ours| ours.line == theirs.line) {
                         Some(ours) => {
-                            judge(&mut findings, &name, &allowed, theirs, &parts(theirs), &parts(ours));
+                            compare_command(
+                                &mut findings,
+                                &name,
+                                &allowed,
+                                theirs,
+                                &parts(theirs),
+                                &parts(ours),
+                            );
                         }
                         None => {
-                            findings.refused.push(format!("{name}.txt:{} ran on one side only", theirs.line));
+                            findings
+                                .mismatches
+                                .push(format!("{name}.txt:{} ran on one side only", theirs.line));
                         }
                     }
                 }
             }
         }
-        report.append(&mut findings.refused);
-        let unused = allowed::unused(&allowed, &findings.used);
+        report.append(&mut findings.mismatches);
+        let unused = allowed::unused(&allowed, &findings.allowed_hits);
         if is_whole && !unused.is_empty() {
             report.push(format!("listed in tests/compat/DIFFERENCES.md, but never seen: {unused:?}"));
         }
@@ -106,15 +115,15 @@ fn compare(played: &Played, is_whole: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn complain(findings: &mut Findings, name: &str, sides: [Result<&[Done], &str>; 2]) {
+fn record_run_errors(findings: &mut Comparison, name: &str, sides: [Result<&[CommandResult], &str>; 2]) {
     let errors = sides.into_iter().filter_map(Result::err);
-    findings.refused.extend(errors.map(|error| format!("{name}: {error}")));
+    findings.mismatches.extend(errors.map(|error| format!("{name}: {error}")));
 }
 
 /// The parts that scripts use: stdout, the exit status, and the message after `Error: `. The rest of stderr may
 /// differ.
-fn said(done: &Done) -> Answer {
-    let mut said = Answer::default();
+fn stable_parts(done: &CommandResult) -> ComparableResponse {
+    let mut said = ComparableResponse::default();
     for (part, value) in done.answer.parts() {
         if part == "stderr" {
             let error =
@@ -127,25 +136,25 @@ fn said(done: &Done) -> Answer {
     said
 }
 
-fn judge(
-    findings: &mut Findings,
+fn compare_command(
+    findings: &mut Comparison,
     name: &str,
-    allowed: &[Allowed],
-    done: &Done,
-    theirs: &Answer,
-    ours: &Answer,
+    allowed: &[AllowedDifference],
+    done: &CommandResult,
+    theirs: &ComparableResponse,
+    ours: &ComparableResponse,
 ) {
     findings.commands += 1;
     let request = format!("{name}: {}", done.command);
     let mut refused = Vec::new();
     for (part, etcd, ours) in differences(theirs, ours) {
         match allowed::find(allowed, Difference { request: &request, part, etcd, ours }) {
-            Some(row) => *findings.used.entry(row).or_default() += 1,
+            Some(row) => *findings.allowed_hits.entry(row).or_default() += 1,
             None => refused.push(format!("\n  {part}\n    etcd   {etcd:?}\n    Kvorum {ours:?}")),
         }
     }
     if !refused.is_empty() {
         let place = format!("{name}.txt:{} {}", done.line, done.command);
-        findings.refused.push(place + &refused.concat());
+        findings.mismatches.push(place + &refused.concat());
     }
 }

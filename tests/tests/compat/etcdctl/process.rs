@@ -14,7 +14,7 @@ use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Output that has not changed for this many checks is considered complete, and all output after `SETTLED_WITHIN`.
-const SETTLED_LOOKS: usize = 15;
+const SETTLED_POLLS: usize = 15;
 const SETTLED_WITHIN: Duration = Duration::from_secs(5);
 
 /// The path of etcdctl, and the API version that it uses.
@@ -30,21 +30,21 @@ pub(crate) struct Output {
     pub(crate) stdout: Vec<u8>,
     pub(crate) stderr: Vec<u8>,
     /// The exit code, or the signal that stopped it.
-    pub(crate) ended: String,
+    pub(crate) exit_status: String,
 }
 
 /// A running process.
 pub(crate) struct Process {
     child: Child,
     input: Option<ChildStdin>,
-    stdout: Reader,
-    stderr: Reader,
+    stdout: PipeReader,
+    stderr: PipeReader,
     /// The end of the output that was already waited for.
-    seen: usize,
+    consumed: usize,
 }
 
 /// Reads a stream to its end in a thread.
-struct Reader {
+struct PipeReader {
     bytes: Arc<Mutex<Vec<u8>>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -66,9 +66,9 @@ impl Process {
             .stderr(Stdio::piped())
             .spawn()
             .with_context(|| format!("start {}", program.path.display()))?;
-        let stdout = Reader::start(child.stdout.take().context("it was piped")?);
-        let stderr = Reader::start(child.stderr.take().context("it was piped")?);
-        Ok(Self { input: child.stdin.take(), child, stdout, stderr, seen: 0 })
+        let stdout = PipeReader::start(child.stdout.take().context("it was piped")?);
+        let stderr = PipeReader::start(child.stderr.take().context("it was piped")?);
+        Ok(Self { input: child.stdin.take(), child, stdout, stderr, consumed: 0 })
     }
 
     /// Writes to its input. An error because the process has exited is ignored: its output contains the reason.
@@ -82,10 +82,10 @@ impl Process {
     pub(crate) fn expect(&mut self, text: &str, patience: Duration) -> anyhow::Result<()> {
         let found = until(patience, || {
             let printed = self.stdout.text();
-            let at = printed.get(self.seen..)?.find(text)?;
-            Some(self.seen + at + text.len())
+            let at = printed.get(self.consumed..)?.find(text)?;
+            Some(self.consumed + at + text.len())
         });
-        self.seen = found.with_context(|| {
+        self.consumed = found.with_context(|| {
             format!(
                 "it did not print {text:?} within {patience:?}, but:\n{}{}",
                 self.stdout.text(),
@@ -102,7 +102,7 @@ impl Process {
             let now = self.stdout.text().len();
             looks = if now == length { looks + 1 } else { 0 };
             length = now;
-            (looks >= SETTLED_LOOKS).then_some(())
+            (looks >= SETTLED_POLLS).then_some(())
         });
         let pid = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw).context("a process id")?;
         kill_process(pid, Signal::INT).context("send a signal")
@@ -125,7 +125,7 @@ impl Process {
         let status = status.with_context(|| {
             format!("it did not exit within {patience:?}: {}{}", show(&stdout), show(&stderr))
         })?;
-        Ok(Output { stdout, stderr, ended: status.to_string() })
+        Ok(Output { stdout, stderr, exit_status: status.to_string() })
     }
 }
 
@@ -140,7 +140,7 @@ impl Drop for Process {
     }
 }
 
-impl Reader {
+impl PipeReader {
     fn start(mut from: impl Read + Send + 'static) -> Self {
         let bytes = Arc::new(Mutex::new(Vec::new()));
         let thread = thread::spawn({

@@ -26,24 +26,24 @@ use anyhow::{Context, bail, ensure};
 
 /// How a command is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Manner {
+pub(crate) enum RunMode {
     /// Run once and compare the output.
     Once,
     /// Repeat until the exit code is zero.
-    Until,
+    UntilSuccess,
     /// Run once, and compare the output without numbers and check results.
-    Loosely,
+    IgnoreNumbers,
 }
 
 /// The action of a line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Act {
+pub(crate) enum Action {
     /// Runs a command with this input.
-    Run { manner: Manner, command: String, input: String },
+    Run { manner: RunMode, command: String, input: String },
     /// Starts a stream.
-    Begin { stream: char, command: String },
+    Spawn { stream: char, command: String },
     /// Sends a line to a stream.
-    Type { stream: char, text: String },
+    Input { stream: char, text: String },
     /// Waits for text from a stream.
     Expect { stream: char, text: String },
     /// Sends SIGINT to a stream.
@@ -58,9 +58,9 @@ pub(crate) struct Step {
     /// The line number.
     pub(crate) line: usize,
     /// The only version of etcdctl that runs this line.
-    pub(crate) only: Option<String>,
+    pub(crate) only_version: Option<String>,
     /// The action.
-    pub(crate) act: Act,
+    pub(crate) parse_action: Action,
 }
 
 /// A data file.
@@ -84,7 +84,7 @@ impl Script {
 }
 
 /// All scripts, sorted by name.
-pub(crate) fn all(folder: &Path) -> anyhow::Result<Vec<Script>> {
+pub(crate) fn load_all(folder: &Path) -> anyhow::Result<Vec<Script>> {
     let entries = fs::read_dir(folder).with_context(|| format!("list {}", folder.display()))?;
     let mut files: Vec<PathBuf> = entries.map(|entry| Ok(entry?.path())).collect::<anyhow::Result<_>>()?;
     files.retain(|file| file.extension().is_some_and(|ending| ending == "txt"));
@@ -102,12 +102,12 @@ pub(crate) fn parse(name: &str, text: &str) -> anyhow::Result<Script> {
     let mut script = Script { name: name.to_owned(), servers: 1, mirror: false, steps: Vec::new() };
     for (line, text) in (1..).zip(text.lines()).filter(|(_, text)| !text.starts_with('#') && !text.is_empty())
     {
-        take(&mut script, line, text).with_context(|| format!("{name}.txt:{line}"))?;
+        parse_line(&mut script, line, text).with_context(|| format!("{name}.txt:{line}"))?;
     }
     Ok(script)
 }
 
-fn take(script: &mut Script, line: usize, text: &str) -> anyhow::Result<()> {
+fn parse_line(script: &mut Script, line: usize, text: &str) -> anyhow::Result<()> {
     if let Some(servers) = text.strip_prefix("servers ") {
         let (servers, mirror) =
             servers.strip_suffix(" and a mirror").map_or((servers, false), |servers| (servers, true));
@@ -116,22 +116,26 @@ fn take(script: &mut Script, line: usize, text: &str) -> anyhow::Result<()> {
     }
     if let Some(more) = text.strip_prefix('|') {
         let last = script.steps.last_mut().context("input before a command")?;
-        let Act::Run { input, .. } = &mut last.act else { bail!("this line does not take input") };
+        let Action::Run { input, .. } = &mut last.parse_action else {
+            bail!("this line does not take input")
+        };
         input.push_str(more.strip_prefix(' ').unwrap_or(more));
         input.push('\n');
         return Ok(());
     }
     let version = text.split_once(": ").filter(|(version, _)| ["3.4", "3.5"].contains(version));
-    let (only, text) =
+    let (only_version, text) =
         version.map_or((None, text), |(version, text)| (Some(version.to_owned()), text.trim_start()));
-    script.steps.push(Step { line, only, act: act(text)? });
+    script.steps.push(Step { line, only_version, parse_action: parse_action(text)? });
     Ok(())
 }
 
-fn act(text: &str) -> anyhow::Result<Act> {
-    for (sign, manner) in [("> ", Manner::Once), ("~> ", Manner::Until), ("%> ", Manner::Loosely)] {
+fn parse_action(text: &str) -> anyhow::Result<Action> {
+    for (sign, manner) in
+        [("> ", RunMode::Once), ("~> ", RunMode::UntilSuccess), ("%> ", RunMode::IgnoreNumbers)]
+    {
         if let Some(command) = text.strip_prefix(sign) {
-            return Ok(Act::Run { manner, command: command.to_owned(), input: String::new() });
+            return Ok(Action::Run { manner, command: command.to_owned(), input: String::new() });
         }
     }
     let mut chars = text.chars();
@@ -140,17 +144,17 @@ fn act(text: &str) -> anyhow::Result<Act> {
     let rest = chars.as_str();
     let text = rest.strip_prefix(' ').unwrap_or(rest).to_owned();
     Ok(match sign {
-        '>' => Act::Begin { stream, command: text },
-        '|' => Act::Type { stream, text },
-        '?' => Act::Expect { stream, text },
-        '^' => Act::Interrupt { stream },
-        '.' => Act::Close { stream },
+        '>' => Action::Spawn { stream, command: text },
+        '|' => Action::Input { stream, text },
+        '?' => Action::Expect { stream, text },
+        '^' => Action::Interrupt { stream },
+        '.' => Action::Close { stream },
         _ => bail!("`{sign}` is not an action for a stream"),
     })
 }
 
 /// Splits a command into arguments. Quotes keep spaces together; escapes between `"` are not processed.
-pub(crate) fn words(command: &str) -> anyhow::Result<Vec<String>> {
+pub(crate) fn split_words(command: &str) -> anyhow::Result<Vec<String>> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut quote = None;
@@ -175,15 +179,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_read_as_its_reader_would() {
+    fn parser_reads_commands_input_and_streams() {
         let text = "# remark\nservers 3\n> txn -i\n| a\n|\n3.5: a> watch foo\na? foo\na^\n";
         let script = parse("s", text).expect("well-formed");
         assert_eq!((script.servers, script.mirror, script.steps.len()), (3, false, 4));
-        let Act::Run { input, .. } = &script.steps[0].act else { panic!("a command") };
+        let Action::Run { input, .. } = &script.steps[0].parse_action else { panic!("a command") };
         assert_eq!(input, "a\n\n");
-        assert_eq!(script.steps[1].only.as_deref(), Some("3.5"));
-        assert_eq!(script.steps[2].act, Act::Expect { stream: 'a', text: "foo".to_owned() });
+        assert_eq!(script.steps[1].only_version.as_deref(), Some("3.5"));
+        assert_eq!(script.steps[2].parse_action, Action::Expect { stream: 'a', text: "foo".to_owned() });
         assert!(parse("s", "nonsense").is_err() && parse("s", "| x").is_err());
-        assert_eq!(words(r#"put a "b c" '' x"#).expect("closed"), ["put", "a", "b c", "", "x"]);
+        assert_eq!(split_words(r#"put a "b c" '' x"#).expect("closed"), ["put", "a", "b c", "", "x"]);
     }
 }

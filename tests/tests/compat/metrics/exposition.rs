@@ -8,7 +8,7 @@ use ::tests::http1;
 use anyhow::{Context, bail, ensure};
 
 /// Timeout for a response.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Metric families by name.
 pub(crate) type Families = BTreeMap<String, Family>;
@@ -18,55 +18,59 @@ pub(crate) type Families = BTreeMap<String, Family>;
 pub(crate) struct Family {
     pub(crate) kind: String,
     /// The label names, except `le` and `quantile`.
-    pub(crate) labels: BTreeSet<String>,
+    pub(crate) parse_labels: BTreeSet<String>,
     /// The upper bounds of a histogram's buckets without the infinite one. Empty if there are no samples.
     pub(crate) bounds: Vec<f64>,
     /// Whether there are samples.
-    pub(crate) has_rows: bool,
+    pub(crate) has_samples: bool,
 }
 
 /// Reads the metrics of a server.
-pub(crate) fn ask(address: SocketAddr) -> anyhow::Result<Families> {
+pub(crate) fn scrape(address: SocketAddr) -> anyhow::Result<Families> {
     let request = http1::request("GET", "/metrics", &[], None);
-    let text = http1::exchange(address, &request, PATIENCE).context("ask for metrics")?.body_text();
-    read(&text)
+    let text = http1::exchange(address, &request, TIMEOUT).context("ask for metrics")?.body_text();
+    parse(&text)
 }
 
 /// Merges the metrics of several servers.
-pub(crate) fn together(all: Vec<Families>) -> Families {
+pub(crate) fn merge(all: Vec<Families>) -> Families {
     let mut whole = Families::new();
     for (name, family) in all.into_iter().flatten() {
         let known = whole.entry(name).or_default();
-        if !known.has_rows {
+        if !known.has_samples {
             *known = family;
         }
     }
     whole
 }
 
-fn read(text: &str) -> anyhow::Result<Families> {
+fn parse(text: &str) -> anyhow::Result<Families> {
     let mut families = Families::new();
     for line in text.lines() {
         if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|head| head.split_once(' ')) {
             families.insert(name.to_owned(), Family { kind: kind.to_owned(), ..Family::default() });
         } else if !line.starts_with('#') {
-            row(&mut families, line).with_context(|| line.to_owned())?;
+            parse_sample(&mut families, line).with_context(|| line.to_owned())?;
         }
     }
     Ok(families)
 }
 
-fn row(families: &mut Families, line: &str) -> anyhow::Result<()> {
+fn parse_sample(families: &mut Families, line: &str) -> anyhow::Result<()> {
     let end = line.find(['{', ' ']).context("a row has a name and a value")?;
     let (name, rest) = line.split_at(end);
     let ends = ["", "_bucket", "_sum", "_count"];
     let base = ends.iter().filter_map(|end| name.strip_suffix(end)).find(|base| families.contains_key(*base));
     let family = base.and_then(|base| families.get_mut(base)).context("a row of no family")?;
-    let labels = labels(rest)?;
+    let labels = parse_labels(rest)?;
     let names: BTreeSet<String> =
         labels.keys().filter(|name| !["le", "quantile"].contains(&name.as_str())).cloned().collect();
-    ensure!(!family.has_rows || family.labels == names, "rows have other labels: {:?}", family.labels);
-    (family.labels, family.has_rows) = (names, true);
+    ensure!(
+        !family.has_samples || family.parse_labels == names,
+        "rows have other labels: {:?}",
+        family.parse_labels
+    );
+    (family.parse_labels, family.has_samples) = (names, true);
     if let Some(bound) = labels.get("le") {
         let bound: f64 = bound.parse().context("a bound is a number")?;
         if bound.is_finite() && !family.bounds.contains(&bound) {
@@ -77,7 +81,7 @@ fn row(families: &mut Families, line: &str) -> anyhow::Result<()> {
 }
 
 /// Parses the labels. No label value of these servers contains a quote.
-fn labels(rest: &str) -> anyhow::Result<BTreeMap<String, String>> {
+fn parse_labels(rest: &str) -> anyhow::Result<BTreeMap<String, String>> {
     let Some(mut rest) = rest.strip_prefix('{') else { return Ok(BTreeMap::new()) };
     let mut labels = BTreeMap::new();
     while !rest.starts_with('}') {
@@ -90,16 +94,16 @@ fn labels(rest: &str) -> anyhow::Result<BTreeMap<String, String>> {
 }
 
 #[test]
-fn rows_are_read() {
+fn parser_reads_types_labels_and_buckets() {
     let text = "# HELP a x\n# TYPE a histogram\na_bucket{To=\"1\",le=\"0.5\"} 1\na_bucket{To=\"1\",le=\"+Inf\"} 1\n\
                 a_sum{To=\"1\"} 1\na_count{To=\"1\"} 1\n# TYPE b gauge\nb 1e+06\n# TYPE c counter\n";
-    let read = read(text).expect("right");
+    let read = parse(text).expect("right");
     let shown = |name: &str| {
         let family = &read[name];
-        (family.kind.clone(), family.labels.iter().cloned().collect::<Vec<_>>(), family.bounds.clone())
+        (family.kind.clone(), family.parse_labels.iter().cloned().collect::<Vec<_>>(), family.bounds.clone())
     };
     assert_eq!(shown("a"), ("histogram".to_owned(), vec!["To".to_owned()], vec![0.5]));
     assert_eq!(shown("b"), ("gauge".to_owned(), vec![], vec![]));
-    assert!(read["b"].has_rows && !read["c"].has_rows);
-    assert!(super::exposition::read("x{} 1\n").is_err(), "a sample without a family");
+    assert!(read["b"].has_samples && !read["c"].has_samples);
+    assert!(super::exposition::parse("x{} 1\n").is_err(), "a sample without a family");
 }

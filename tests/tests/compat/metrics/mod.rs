@@ -5,7 +5,7 @@
 //! check that the list is complete.
 
 mod exposition;
-mod stage;
+mod workload;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,44 +15,44 @@ use anyhow::{Context, ensure};
 
 use crate::metrics::exposition::{Families, Family};
 
-const BBOLT: &str = "a phase of a bbolt commit; Kvorum does not use bbolt";
-const PROXY: &str = "only a proxy has it, and the gRPC proxy has no cache";
-const NOT_YET: &str = "it has labels and appears after the first event, which this test does not cause";
+const BBOLT_ONLY: &str = "a phase of a bbolt commit; Kvorum does not use bbolt";
+const PROXY_ONLY: &str = "only a proxy has it, and the gRPC proxy has no cache";
+const NO_EVENT_YET: &str = "it has labels and appears after the first event, which this test does not cause";
 const V2_SNAPSHOT: &str = "a part of etcd's v2 snapshots, which Kvorum does not create";
-const LOOPS: &str = "a part of etcd's loop that sends watch events";
+const WATCH_LOOP: &str = "a part of etcd's loop that sends watch events";
 
 /// etcd's families that no member has at the end of the test, with the reason.
 const ABSENT: &[(&str, &str)] = &[
-    ("etcd_debugging_disk_backend_commit_rebalance_duration_seconds", BBOLT),
-    ("etcd_debugging_disk_backend_commit_spill_duration_seconds", BBOLT),
-    ("etcd_debugging_disk_backend_commit_write_duration_seconds", BBOLT),
+    ("etcd_debugging_disk_backend_commit_rebalance_duration_seconds", BBOLT_ONLY),
+    ("etcd_debugging_disk_backend_commit_spill_duration_seconds", BBOLT_ONLY),
+    ("etcd_debugging_disk_backend_commit_write_duration_seconds", BBOLT_ONLY),
     (
         "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds",
         "the index contains only live keys and is not compacted",
     ),
-    ("etcd_debugging_server_watch_send_loop_control_stream_duration_seconds", LOOPS),
-    ("etcd_debugging_server_watch_send_loop_progress_duration_seconds", LOOPS),
-    ("etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds", LOOPS),
-    ("etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds", LOOPS),
+    ("etcd_debugging_server_watch_send_loop_control_stream_duration_seconds", WATCH_LOOP),
+    ("etcd_debugging_server_watch_send_loop_progress_duration_seconds", WATCH_LOOP),
+    ("etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds", WATCH_LOOP),
+    ("etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds", WATCH_LOOP),
     ("etcd_debugging_snap_save_marshalling_duration_seconds", V2_SNAPSHOT),
     ("etcd_debugging_snap_save_total_duration_seconds", V2_SNAPSHOT),
     ("etcd_disk_wal_write_duration_seconds", "writes are synced immediately: etcd_disk_wal_fsync_*"),
-    ("etcd_grpc_proxy_cache_hits_total", PROXY),
-    ("etcd_grpc_proxy_cache_keys_total", PROXY),
-    ("etcd_grpc_proxy_cache_misses_total", PROXY),
-    ("etcd_grpc_proxy_events_coalescing_total", PROXY),
-    ("etcd_grpc_proxy_watchers_coalescing_total", PROXY),
+    ("etcd_grpc_proxy_cache_hits_total", PROXY_ONLY),
+    ("etcd_grpc_proxy_cache_keys_total", PROXY_ONLY),
+    ("etcd_grpc_proxy_cache_misses_total", PROXY_ONLY),
+    ("etcd_grpc_proxy_events_coalescing_total", PROXY_ONLY),
+    ("etcd_grpc_proxy_watchers_coalescing_total", PROXY_ONLY),
     (
         "etcd_network_peer_received_failures_total",
         "a broken stream counts as a disconnected peer on each side",
     ),
     ("etcd_network_server_stream_failures_total", "failed streams are counted in grpc_server_handled_total"),
-    ("etcd_network_snapshot_receive_failures", NOT_YET),
-    ("etcd_network_snapshot_send_failures", NOT_YET),
-    ("etcd_proxy_dropped_total", PROXY),
-    ("etcd_proxy_handled_total", PROXY),
-    ("etcd_proxy_handling_duration_seconds", PROXY),
-    ("etcd_proxy_requests_total", PROXY),
+    ("etcd_network_snapshot_receive_failures", NO_EVENT_YET),
+    ("etcd_network_snapshot_send_failures", NO_EVENT_YET),
+    ("etcd_proxy_dropped_total", PROXY_ONLY),
+    ("etcd_proxy_handled_total", PROXY_ONLY),
+    ("etcd_proxy_handling_duration_seconds", PROXY_ONLY),
+    ("etcd_proxy_requests_total", PROXY_ONLY),
     ("etcd_server_go_version", "Kvorum is not written in Go"),
     ("etcd_snap_fsync_duration_seconds", V2_SNAPSHOT),
 ];
@@ -90,26 +90,27 @@ const QUERIED: [&str; 27] = [
 ];
 
 /// Prefixes of families from Go libraries. `process_network_*` is the traffic of the whole network namespace.
-const OF_GO: [&str; 3] = ["go_", "promhttp_", "process_network_"];
+const GO_PREFIXES: [&str; 3] = ["go_", "promhttp_", "process_network_"];
 
 /// Reads the list of all metrics that etcd has ever had.
-fn known() -> anyhow::Result<Families> {
+fn load_etcd_families() -> anyhow::Result<Families> {
     let text = fs::read_to_string(::tests::root().join("tests/compat/metrics.names"))?;
     let lines = text.lines().filter(|line| !line.starts_with('#'));
-    lines.map(|line| family(line).with_context(|| line.to_owned())).collect()
+    lines.map(|line| parse_family(line).with_context(|| line.to_owned())).collect()
 }
 
 /// Parses `name;type;labels;versions;buckets`.
-fn family(line: &str) -> anyhow::Result<(String, Family)> {
+fn parse_family(line: &str) -> anyhow::Result<(String, Family)> {
     let parts: Vec<&str> = line.split(';').collect();
-    let [name, kind, labels, _, bounds] = parts.as_slice() else { anyhow::bail!("not five parts") };
-    let labels = labels.split(',').filter(|label| !label.is_empty()).map(str::to_owned).collect();
-    let family = Family { kind: (*kind).to_owned(), labels, bounds: series(bounds)?, has_rows: true };
+    let [name, kind, parse_labels, _, bounds] = parts.as_slice() else { anyhow::bail!("not five parts") };
+    let parse_labels = parse_labels.split(',').filter(|label| !label.is_empty()).map(str::to_owned).collect();
+    let family =
+        Family { kind: (*kind).to_owned(), parse_labels, bounds: parse_buckets(bounds)?, has_samples: true };
     Ok(((*name).to_owned(), family))
 }
 
 /// Parses the bounds in the form `E(start,factor,count)`.
-fn series(text: &str) -> anyhow::Result<Vec<f64>> {
+fn parse_buckets(text: &str) -> anyhow::Result<Vec<f64>> {
     let Some(inner) = text.strip_prefix("E(").and_then(|text| text.strip_suffix(')')) else {
         ensure!(text.is_empty(), "a series that is not known: {text}");
         return Ok(Vec::new());
@@ -126,11 +127,14 @@ fn difference(ours: &Family, theirs: &Family) -> Option<String> {
     if ours.kind != theirs.kind {
         return Some(format!("is a {}, and a {} in etcd", ours.kind, theirs.kind));
     }
-    if !ours.has_rows || !theirs.has_rows {
+    if !ours.has_samples || !theirs.has_samples {
         return None;
     }
-    if ours.labels != theirs.labels {
-        return Some(format!("has the labels {:?}, and {:?} in etcd", ours.labels, theirs.labels));
+    if ours.parse_labels != theirs.parse_labels {
+        return Some(format!(
+            "has the labels {:?}, and {:?} in etcd",
+            ours.parse_labels, theirs.parse_labels
+        ));
     }
     let same = ours.bounds.len() == theirs.bounds.len() && ours.bounds.iter().zip(&theirs.bounds).all(near);
     (!same).then(|| format!("has the bounds {:?}, and {:?} in etcd", ours.bounds, theirs.bounds))
@@ -139,7 +143,7 @@ fn difference(ours: &Family, theirs: &Family) -> Option<String> {
 /// Compares every etcd family with those of a program, considering those that may be absent.
 fn compare(ours: &Families, theirs: &Families, absent: &BTreeSet<&str>, wrong: &mut Vec<String>) {
     for (name, family) in theirs {
-        if OF_GO.iter().any(|prefix| name.starts_with(prefix)) {
+        if GO_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
             continue;
         }
         match ours.get(name) {
@@ -156,9 +160,9 @@ fn compare(ours: &Families, theirs: &Families, absent: &BTreeSet<&str>, wrong: &
 }
 
 #[test]
-fn every_family_of_etcd_is_here_or_has_its_reason() -> anyhow::Result<()> {
-    let ours = stage::play(&Program::kvorum()?)?;
-    let known = known()?;
+fn etcd_metrics_are_exported_or_listed_as_absent() -> anyhow::Result<()> {
+    let ours = workload::run_and_scrape(&Program::kvorum()?)?;
+    let known = load_etcd_families()?;
     let absent: BTreeSet<&str> = ABSENT.iter().map(|(name, _)| *name).collect();
     let mut wrong = Vec::new();
     compare(&ours, &known, &absent, &mut wrong);
@@ -177,7 +181,7 @@ fn every_family_of_etcd_is_here_or_has_its_reason() -> anyhow::Result<()> {
     let missing = queried.iter().filter(|name| !ours.contains_key(*name));
     wrong.extend(missing.map(|name| format!("{name} is used by dashboards or alerts, but is missing")));
     for release in Release::ALL {
-        let theirs = stage::play(&Program::release(release)?)?;
+        let theirs = workload::run_and_scrape(&Program::release(release)?)?;
         let before = wrong.len();
         compare(&ours, &theirs, &absent, &mut wrong);
         // The list contains only etcd's own families, not those of gRPC and the process.
@@ -194,8 +198,8 @@ fn every_family_of_etcd_is_here_or_has_its_reason() -> anyhow::Result<()> {
 }
 
 #[test]
-fn differences_are_seen() -> anyhow::Result<()> {
-    let (_, family) = family("a;histogram;To;all;E(0.1,2,3)")?;
+fn comparison_detects_other_type_labels_and_buckets() -> anyhow::Result<()> {
+    let (_, family) = parse_family("a;histogram;To;all;E(0.1,2,3)")?;
     let seen = |change: fn(&mut Family)| {
         let mut other = family.clone();
         change(&mut other);
@@ -203,7 +207,10 @@ fn differences_are_seen() -> anyhow::Result<()> {
     };
     ensure!(!seen(|_| ()) && !seen(|family| family.bounds = vec![0.1, 0.2, 0.4]), "equal families differ");
     ensure!(seen(|family| family.kind = "gauge".to_owned()), "another kind");
-    ensure!(seen(|family| family.labels.extend(["From".to_owned()])), "an additional label is not detected");
+    ensure!(
+        seen(|family| family.parse_labels.extend(["From".to_owned()])),
+        "an additional label is not detected"
+    );
     ensure!(seen(|family| family.bounds.truncate(2)), "a missing bound is not detected");
     ensure!(seen(|family| family.bounds[0] = 0.11), "another bound");
     Ok(())

@@ -14,16 +14,16 @@ use std::time::Duration;
 /// The flag to log in as root.
 pub(crate) const ROOT: &str = "--user=root:secret";
 /// Number of keys in a transaction.
-const TOGETHER: usize = 100;
+const KEYS_PER_TXN: usize = 100;
 
 /// The data that a server was filled with.
-pub(crate) struct Filled {
+pub(crate) struct Dataset {
     /// Revisions whose keys are compared. None of them is compacted.
     pub(crate) revisions: Vec<i64>,
 }
 
 /// Number of keys: 3,000, or `KVORUM_MOVING_KEYS`.
-fn keys() -> usize {
+fn key_count() -> usize {
     env::var("KVORUM_MOVING_KEYS").ok().and_then(|keys| keys.parse().ok()).unwrap_or(3_000)
 }
 
@@ -35,7 +35,7 @@ pub(crate) fn ctl(cluster: &Cluster, words: &[&str]) -> anyhow::Result<String> {
 
 /// Creates keys with a history, deletes, transactions, leases, a compaction, users and roles, and enables
 /// authentication.
-pub(crate) fn fill(cluster: &Cluster) -> anyhow::Result<Filled> {
+pub(crate) fn fill(cluster: &Cluster) -> anyhow::Result<Dataset> {
     let client = cluster.member(0).client()?;
     let mut kv = KvClient::new(channel(cluster.member(0).address(), Duration::from_mins(1))?);
     let mut txn = |operations: Vec<Request>| -> anyhow::Result<i64> {
@@ -43,7 +43,7 @@ pub(crate) fn fill(cluster: &Cluster) -> anyhow::Result<Filled> {
         let reply = runtime().block_on(kv.txn(TxnRequest { success, ..TxnRequest::default() }))?.into_inner();
         Ok(reply.header.context("a header")?.revision)
     };
-    let leases: Vec<i64> = (0..20).map(|number| client.lease(50_000 + number)).collect::<Result<_, _>>()?;
+    let leases: Vec<i64> = (0..20).map(|number| client.grant(50_000 + number)).collect::<Result<_, _>>()?;
     let put = |key: usize, value: String, lease: i64| {
         Request::RequestPut(PutRequest {
             key: format!("key/{key:06}").into(),
@@ -54,9 +54,10 @@ pub(crate) fn fill(cluster: &Cluster) -> anyhow::Result<Filled> {
     };
     let mut revisions = Vec::new();
     for round in 0..2 {
-        for first in (0..keys()).step_by(TOGETHER) {
+        for first in (0..key_count()).step_by(KEYS_PER_TXN) {
             // In the second round, only every other key.
-            let some = (first..(first + TOGETHER).min(keys())).filter(|key| round == 0 || key % 2 == 0);
+            let some =
+                (first..(first + KEYS_PER_TXN).min(key_count())).filter(|key| round == 0 || key % 2 == 0);
             let puts = some.map(|key| {
                 let lease = leases.get(key % 50).copied().unwrap_or_default();
                 put(key, format!("value {round} of {key}"), lease)
@@ -97,11 +98,11 @@ pub(crate) fn fill(cluster: &Cluster) -> anyhow::Result<Filled> {
     // etcd returns no hash for the compacted revision itself.
     revisions.retain(|revision| *revision > oldest);
     let every = (revisions.len() / 6).max(1);
-    Ok(Filled { revisions: revisions.into_iter().rev().step_by(every).collect() })
+    Ok(Dataset { revisions: revisions.into_iter().rev().step_by(every).collect() })
 }
 
 /// Everything that a server shows: keys at several revisions, the error for a compacted one, leases, users, roles.
-pub(crate) fn image(cluster: &Cluster, filled: &Filled) -> anyhow::Result<String> {
+pub(crate) fn dump_state(cluster: &Cluster, filled: &Dataset) -> anyhow::Result<String> {
     let mut image = String::new();
     let show = |image: &mut String, words: &[&str]| -> anyhow::Result<()> {
         let shown = ctl(cluster, &[&[ROOT], words].concat())?;
@@ -159,7 +160,7 @@ pub(crate) fn leases(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
 }
 
 /// Checks the permissions of users.
-pub(crate) fn is_guarded(cluster: &Cluster) -> anyhow::Result<()> {
+pub(crate) fn check_auth(cluster: &Cluster) -> anyhow::Result<()> {
     ensure!(ctl(cluster, &["--user=ana:word", "get", "key/000001"])?.starts_with("key/000001\n"));
     ctl(cluster, &["--user=ana:word", "put", "from1", "x"])?;
     for words in [
@@ -174,7 +175,7 @@ pub(crate) fn is_guarded(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 /// The hashes of the history up to each revision.
-pub(crate) fn hashes(cluster: &Cluster, filled: &Filled) -> anyhow::Result<Vec<(u32, i64)>> {
+pub(crate) fn hashes(cluster: &Cluster, filled: &Dataset) -> anyhow::Result<Vec<(u32, i64)>> {
     let hash = |revision: &i64| -> anyhow::Result<(u32, i64)> {
         let revision = format!("--rev={revision}");
         let said = ctl(cluster, &[ROOT, "endpoint", "hashkv", &revision, "-w", "json"])?;

@@ -2,6 +2,6 @@
 //! revision, the leases and the users must be the same.
 
 mod data;
-mod folders;
-mod place;
+mod data_dirs;
 mod snapshots;
+mod system;

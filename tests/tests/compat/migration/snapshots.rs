@@ -8,34 +8,34 @@ use ::tests::etcdctl::kvorumctl;
 use ::tests::{Cluster, Release};
 use anyhow::ensure;
 
-use crate::migration::data::{Filled, fill, first_difference, hashes, image, is_guarded, leases};
-use crate::migration::place::System;
+use crate::migration::data::{Dataset, check_auth, dump_state, fill, first_difference, hashes, leases};
+use crate::migration::system::ServerKind;
 
 /// Prints how long something took, which is the interesting result of a large run.
-fn note(what: &str, since: Instant) {
+fn print_elapsed(what: &str, since: Instant) {
     eprintln!("{what}: {:.1} s", since.elapsed().as_secs_f64());
 }
 
-fn ensure_same(found: &Cluster, filled: &Filled, expected: (&str, &[String])) -> anyhow::Result<()> {
-    let shown = image(found, filled)?;
+fn ensure_same(found: &Cluster, filled: &Dataset, expected: (&str, &[String])) -> anyhow::Result<()> {
+    let shown = dump_state(found, filled)?;
     ensure!(shown == expected.0, "{:?}", first_difference(&shown, expected.0));
     ensure!(leases(found)? == expected.1, "leases: {:?} and {:?}", leases(found)?, expected.1);
     Ok(())
 }
 
 /// Checks that both tools print the same status of a file in all formats.
-fn ensure_same_status(system: System, file: &Path) -> anyhow::Result<()> {
+fn ensure_same_status(system: ServerKind, file: &Path) -> anyhow::Result<()> {
     let file = file.to_string_lossy().into_owned();
     for form in ["simple", "json", "fields", "table"] {
         let words = ["snapshot", "status", &file, "-w", form];
-        let (own, real) = (System::Kvorum.tool(&words)?, system.tool(&words)?);
+        let (own, real) = (ServerKind::Kvorum.run_cli(&words)?, system.run_cli(&words)?);
         ensure!(own == real, "{form}: {own} and {real}");
     }
     Ok(())
 }
 
 /// Checks that `hashkv FILE` returns the same hashes for etcd's file as etcd, at every revision.
-fn ensure_same_hashes(file: &Path, filled: &Filled, hashed: &[(u32, i64)]) -> anyhow::Result<()> {
+fn ensure_same_hashes(file: &Path, filled: &Dataset, hashed: &[(u32, i64)]) -> anyhow::Result<()> {
     let file = file.display().to_string();
     for (revision, expected) in filled.revisions.iter().zip(hashed) {
         let words = ["hashkv", &file, "-w", "json", &format!("--rev={revision}")];
@@ -51,24 +51,24 @@ fn ensure_same_hashes(file: &Path, filled: &Filled, hashed: &[(u32, i64)]) -> an
     Ok(())
 }
 
-fn there_and_back(release: Release) -> anyhow::Result<()> {
-    let system = System::Etcd(release);
+fn check_round_trip(release: Release) -> anyhow::Result<()> {
+    let system = ServerKind::Etcd(release);
     let mut began = Instant::now();
     let mut lap = |what: &str| {
-        note(&format!("{} {what}", release.version()), began);
+        print_elapsed(&format!("{} {what}", release.version()), began);
         began = Instant::now();
     };
     let mut etcd = Cluster::start(&system.settings()?)?;
     let filled = fill(&etcd)?;
     lap("etcd was filled");
-    let (expected, leased) = (image(&etcd, &filled)?, leases(&etcd)?);
+    let (expected, leased) = (dump_state(&etcd, &filled)?, leases(&etcd)?);
     let hashed = hashes(&etcd, &filled)?;
     let saved = system.save(&etcd, "etcd.db")?;
     lap("etcd was read and saved");
     ensure_same_status(system, &saved)?;
     ensure_same_hashes(&saved, &filled, &hashed)?;
     lap("both tools read the file");
-    let kvorum = System::Kvorum.restored(&saved, &[])?;
+    let kvorum = ServerKind::Kvorum.restore_and_start(&saved, &[])?;
     lap("the file was restored here and started");
     ensure_same(&kvorum, &filled, (&expected, &leased))?;
     lap("Kvorum shows the same data");
@@ -76,59 +76,60 @@ fn there_and_back(release: Release) -> anyhow::Result<()> {
     // Back to etcd, with etcd's own tool.
     let returned = system.save(&kvorum, "kvorum.db")?;
     lap("etcdctl saved Kvorum's data");
-    let status = |system: System| system.tool(&["snapshot", "status", &returned.to_string_lossy()]);
-    let (own, real) = (status(System::Kvorum)?, status(system)?);
+    let status = |system: ServerKind| system.run_cli(&["snapshot", "status", &returned.to_string_lossy()]);
+    let (own, real) = (status(ServerKind::Kvorum)?, status(system)?);
     ensure!(own == real.replace('\n', ", 3.6.0\n"), "{own} and {real}");
-    is_guarded(&kvorum)?;
+    check_auth(&kvorum)?;
     etcd.member_mut(0).terminate()?;
-    let back = system.restored(&returned, &[])?;
+    let back = system.restore_and_start(&returned, &[])?;
     // The file was in its folder.
     kvorum.done()?;
     lap("etcd restored that and started");
     ensure_same(&back, &filled, (&expected, &leased))?;
     // The history is identical, as etcd's hash shows.
     ensure!(hashes(&back, &filled)? == hashed, "hashes: {:?} and {hashed:?}", hashes(&back, &filled)?);
-    is_guarded(&back)?;
+    check_auth(&back)?;
     lap("etcd shows the same data");
 
     // After etcd has written to the database, our own data in it is outdated and must be ignored.
-    let (changed, leased) = (image(&back, &filled)?, leases(&back)?);
+    let (changed, leased) = (dump_state(&back, &filled)?, leases(&back)?);
     let saved = system.save(&back, "again.db")?;
-    let again = System::Kvorum.restored(&saved, &[])?;
+    let again = ServerKind::Kvorum.restore_and_start(&saved, &[])?;
     back.done()?;
     ensure_same(&again, &filled, (&changed, &leased))?;
     again.done()?;
 
     // The database file of a stopped member has no checksum.
     let plain = etcd.member(0).data_dir().join("member/snap/db");
-    let refused = System::Kvorum.restored(&plain, &[]).map(|_| ()).expect_err("without a checksum");
+    let refused =
+        ServerKind::Kvorum.restore_and_start(&plain, &[]).map(|_| ()).expect_err("without a checksum");
     ensure!(refused.to_string().contains("snapshot missing hash but --skip-hash-check=false"), "{refused}");
-    let plain = System::Kvorum.restored(&plain, &["--skip-hash-check"])?;
+    let plain = ServerKind::Kvorum.restore_and_start(&plain, &["--skip-hash-check"])?;
     ensure_same(&plain, &filled, (&expected, &leased))?;
     plain.done()?;
     etcd.done()
 }
 
 #[test]
-fn what_etcd_3_4_saved_comes_here_and_goes_back() -> anyhow::Result<()> {
-    there_and_back(Release::Debian)
+fn etcd_3_4_snapshot_round_trips_through_kvorum() -> anyhow::Result<()> {
+    check_round_trip(Release::V3_4)
 }
 
 #[test]
-fn what_etcd_3_5_saved_comes_here_and_goes_back() -> anyhow::Result<()> {
-    there_and_back(Release::Pypi)
+fn etcd_3_5_snapshot_round_trips_through_kvorum() -> anyhow::Result<()> {
+    check_round_trip(Release::V3_5)
 }
 
 #[test]
-fn a_damaged_file_of_etcd_is_refused() -> anyhow::Result<()> {
-    let system = System::Etcd(Release::Debian);
+fn restore_refuses_damaged_etcd_snapshot() -> anyhow::Result<()> {
+    let system = ServerKind::Etcd(Release::V3_4);
     let etcd = Cluster::start(&system.settings()?)?;
     for number in 0..200 {
         etcd.member(0).client()?.put(&format!("{number}"), &"x".repeat(100))?;
     }
-    let file = etcd.folder().join("whole.db");
+    let file = etcd.dir().join("whole.db");
     let endpoint = format!("--endpoints={}", etcd.member(0).setup.client_url());
-    system.tool(&[&endpoint, "snapshot", "save", &file.to_string_lossy()])?;
+    system.run_cli(&[&endpoint, "snapshot", "save", &file.to_string_lossy()])?;
     let whole = fs::read(&file)?;
     // Damages a page. This is also detected when the checksum is skipped.
     let mut bad = whole.clone();
@@ -142,7 +143,7 @@ fn a_damaged_file_of_etcd_is_refused() -> anyhow::Result<()> {
         (&[][..], "is damaged: its SHA-256 does not match"),
         (&["--skip-hash-check"], "is damaged: it is neither a branch nor a leaf page"),
     ] {
-        let refused = System::Kvorum.restored(&file, flags).map(|_| ()).expect_err("damaged");
+        let refused = ServerKind::Kvorum.restore_and_start(&file, flags).map(|_| ()).expect_err("damaged");
         ensure!(refused.to_string().contains(what), "{refused}");
     }
     etcd.done()

@@ -7,18 +7,18 @@
 use std::env;
 use std::fmt::Write as _;
 
-use ::tests::answer::Answer;
+use ::tests::answer::ComparableResponse;
 use ::tests::{Program, Release, allowed};
 use serde_json::Value;
 
-use crate::protocol::scenario::{self, Send, Step};
-use crate::protocol::{Against, run_all};
+use crate::protocol::scenario::{self, RequestKind, Step};
+use crate::protocol::{Baseline, run_all};
 
 /// Minimum number of requests.
 const REQUESTS_MIN: usize = 500;
 
 #[test]
-fn answers_of_the_bridge_are_those_of_v2_where_not_said_otherwise() {
+fn bridge_matches_etcd_v2_except_listed_differences() {
     if let Err(error) = compare() {
         panic!("{error:#}");
     }
@@ -26,13 +26,13 @@ fn answers_of_the_bridge_are_those_of_v2_where_not_said_otherwise() {
 
 fn compare() -> anyhow::Result<()> {
     let only = env::var("COMPAT_ONLY").ok();
-    let mut scenarios = scenario::all(&tests::root().join("tests/compat"))?;
+    let mut scenarios = scenario::load_all(&tests::root().join("tests/compat"))?;
     scenarios.retain(|scenario| is_about_keys(&scenario.name));
     scenarios.retain(|scenario| only.as_ref().is_none_or(|only| *only == scenario.name));
-    let allowed = allowed::rows("## Allowed differences")?;
-    let against = Against { release: Release::Debian, bridged: true };
+    let allowed = allowed::load("## Allowed differences")?;
+    let against = Baseline { release: Release::V3_4, bridged: true };
     let findings = run_all(&scenarios, &allowed, &Program::etcd()?, &Program::kvorum()?, against);
-    let mut report = findings.refused.join("\n");
+    let mut report = findings.mismatches.join("\n");
     if findings.v2_requests < REQUESTS_MIN && only.is_none() {
         writeln!(report, "{} requests are fewer than {REQUESTS_MIN}", findings.v2_requests)?;
     }
@@ -48,8 +48,8 @@ fn is_about_keys(name: &str) -> bool {
 }
 
 /// Removes the documented differences of the bridge from a response.
-pub(crate) fn leave_out(answer: &mut Answer, step: &Step) {
-    let is_wait = step.title.contains("wait=") || matches!(step.send, Send::Stream { .. });
+pub(crate) fn strip_differences(answer: &mut ComparableResponse, step: &Step) {
+    let is_wait = step.title.contains("wait=") || matches!(step.send, RequestKind::Stream { .. });
     if step.title.starts_with("HEAD ") {
         // The length of a body that is not sent, and that contains indexes of different lengths.
         answer.rewrite("header content-length", |_| "<length>".to_owned());
@@ -62,7 +62,7 @@ pub(crate) fn leave_out(answer: &mut Answer, step: &Step) {
                         // When a directory replaces a file, the bridge does not report the file.
                         told.as_object_mut().into_iter().for_each(|told| drop(told.remove("prevNode")));
                     }
-                    strip(&mut told, is_wait);
+                    strip_fields(&mut told, is_wait);
                     let end = if line.ends_with('\n') { "\n" } else { "" };
                     format!("{told}{end}")
                 }
@@ -72,7 +72,7 @@ pub(crate) fn leave_out(answer: &mut Answer, step: &Step) {
     });
 }
 
-fn strip(told: &mut Value, is_wait: bool) {
+fn strip_fields(told: &mut Value, is_wait: bool) {
     match told {
         Value::Object(fields) => {
             let is_directory = fields.get("dir").is_some();
@@ -82,9 +82,9 @@ fn strip(told: &mut Value, is_wait: bool) {
                 "expiration" | "ttl" => !is_wait,
                 _ => true,
             });
-            fields.values_mut().for_each(|value| strip(value, is_wait));
+            fields.values_mut().for_each(|value| strip_fields(value, is_wait));
         }
-        Value::Array(values) => values.iter_mut().for_each(|value| strip(value, is_wait)),
+        Value::Array(values) => values.iter_mut().for_each(|value| strip_fields(value, is_wait)),
         _ => {}
     }
 }

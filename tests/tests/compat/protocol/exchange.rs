@@ -4,41 +4,41 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use ::tests::answer::{ABSENT, Answer};
+use ::tests::answer::{ABSENT, ComparableResponse};
 use ::tests::node::Flavor;
 use ::tests::{Client, Node, Program, grpc, http1, text, until};
 use anyhow::Context;
 use bytes::Bytes;
 use types::MemberId;
 
-use crate::protocol::scenario::{Send, Step};
+use crate::protocol::scenario::{RequestKind, Step};
 use crate::protocol::streams::Streams;
 
 /// Timeout for a response.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Placeholders for values that differ between servers: `${member}` and `${member-hex}` for the server's id,
 /// `${peer}` for its peer port, `${added}` and `${added-hex}` for the last added member, `${token}` for the last
 /// token, and `${token-NAME}` for a user's token.
 #[derive(Clone, Debug)]
-struct Names(BTreeMap<String, String>);
+struct Placeholders(BTreeMap<String, String>);
 
-impl Names {
-    fn of(node: &Node) -> Self {
+impl Placeholders {
+    fn new(node: &Node) -> Self {
         let url = format!("http://127.0.0.1:{}", node.peer_port());
         let id = members::member_id(&[url], "etcd-cluster");
         let mut names = Self(BTreeMap::from([("peer".to_owned(), node.peer_port().to_string())]));
-        names.know(("member", "member-hex"), id);
+        names.set_id(("member", "member-hex"), id);
         names
     }
 
-    fn know(&mut self, (decimal, hex): (&str, &str), id: MemberId) {
+    fn set_id(&mut self, (decimal, hex): (&str, &str), id: MemberId) {
         self.0.insert(decimal.to_owned(), id.0.to_string());
         self.0.insert(hex.to_owned(), id.to_string());
     }
 
     /// Stores the added member's id or the new token, if this response to `asked` contains one.
-    fn learn(&mut self, asked: Option<&str>, body: &str) {
+    fn capture(&mut self, asked: Option<&str>, body: &str) {
         const ADDED: &str = "\"member\":{\"ID\":\"";
         let token = body.split_once("\"token\":\"").and_then(|(_, rest)| rest.split('"').next());
         if let Some(token) = token {
@@ -50,22 +50,22 @@ impl Names {
         }
         let digits = body.split_once(ADDED).and_then(|(_, rest)| rest.split('"').next());
         if let Some(id) = digits.and_then(|digits| digits.parse().ok()) {
-            self.know(("added", "added-hex"), MemberId(id));
+            self.set_id(("added", "added-hex"), MemberId(id));
         }
     }
 }
 
 /// A server, its placeholders and open streams.
-pub(crate) struct Side {
+pub(crate) struct TestServer {
     node: Node,
-    names: Names,
+    placeholders: Placeholders,
     streams: Streams,
 }
 
-impl Side {
+impl TestServer {
     /// Starts a new server.
     pub(crate) fn start(program: &Program) -> anyhow::Result<Self> {
-        Ok(Self::of(Node::start(program, &[])?))
+        Ok(Self::new(Node::start(program, &[])?))
     }
 
     /// Starts a new server whose v2 API is a view of v3 keys. Its first writes raise the revision to the initial
@@ -74,26 +74,26 @@ impl Side {
         let node = Node::start(program, &["--v2-bridge-prefix=/reg/"])?;
         let client = Client::new(node.address())?;
         while client.put("elsewhere", "x")? < 3 {}
-        Ok(Self::of(node))
+        Ok(Self::new(node))
     }
 
-    fn of(node: Node) -> Self {
-        Self { names: Names::of(&node), streams: Streams::default(), node }
+    fn new(node: Node) -> Self {
+        Self { placeholders: Placeholders::new(&node), streams: Streams::default(), node }
     }
 
     /// Sends the request and returns the normalised response.
-    pub(crate) fn ask(&mut self, step: &Step) -> anyhow::Result<Answer> {
-        ask(&self.node, step, &mut self.names, &mut self.streams)
+    pub(crate) fn send(&mut self, step: &Step) -> anyhow::Result<ComparableResponse> {
+        send_step(&self.node, step, &mut self.placeholders, &mut self.streams)
     }
 }
 
 /// Whether the step may change the member list.
 fn changes_members(step: &Step) -> bool {
     match &step.send {
-        Send::Http { method, target } => method != "GET" && target.contains("/member"),
-        Send::Grpc { method } => method.contains("Member"),
-        Send::GrpcBytes { path } => path.contains("Member"),
-        Send::Bytes | Send::Stream { .. } => false,
+        RequestKind::Http { method, target } => method != "GET" && target.contains("/member"),
+        RequestKind::Grpc { method } => method.contains("Member"),
+        RequestKind::GrpcBytes { path } => path.contains("Member"),
+        RequestKind::Bytes | RequestKind::Stream { .. } => false,
     }
 }
 
@@ -101,40 +101,45 @@ fn changes_members(step: &Step) -> bool {
 /// another change that is proposed in that moment, and never answers it: of 5,000 changes without a pause on a busy
 /// machine, hundreds got no response, and none if a linearizable read came before each. The result of the read is
 /// ignored: it can fail without a token or quorum.
-fn settle(node: &Node) {
+fn wait_applied(node: &Node) {
     let read = http1::request("POST", "/v3/kv/range", &[], Some(br#"{"key": "YQ=="}"#));
-    http1::exchange(node.address(), &read, PATIENCE).ok();
+    http1::exchange(node.address(), &read, TIMEOUT).ok();
 }
 
 /// Sends the request and returns the normalised response. A connection that is closed without a response also counts
 /// as one.
-fn ask(node: &Node, step: &Step, names: &mut Names, streams: &mut Streams) -> anyhow::Result<Answer> {
+fn send_step(
+    node: &Node,
+    step: &Step,
+    names: &mut Placeholders,
+    streams: &mut Streams,
+) -> anyhow::Result<ComparableResponse> {
     let mut step = step.clone();
-    step.body = step.body.map(|body| text::insert(&body, &names.0));
-    if let Send::Http { target, .. } = &mut step.send {
-        *target = text::insert(target, &names.0);
+    step.body = step.body.map(|body| text::substitute(&body, &names.0));
+    if let RequestKind::Http { target, .. } = &mut step.send {
+        *target = text::substitute(target, &names.0);
     }
     for (_, value) in &mut step.headers {
-        *value = text::insert(value, &names.0);
+        *value = text::substitute(value, &names.0);
     }
     if changes_members(&step) {
-        settle(node);
+        wait_applied(node);
     }
-    let mut answer = if let Send::Stream { name, act } = &step.send {
-        streams.act(node.address(), name, act, &step)?
+    let mut answer = if let RequestKind::Stream { name, act } = &step.send {
+        streams.perform(node.address(), name, act, &step)?
     } else {
         for _ in 1..step.times {
-            ask_until(node, &step)?;
+            send_until(node, &step)?;
         }
-        ask_until(node, &step)?
+        send_until(node, &step)?
     };
     if node.flavor() == Flavor::Etcd && answer.part("body").starts_with("{\"") {
         answer.rewrite("body", without_spaces);
     }
-    names.learn(step.body.as_deref(), answer.part("body"));
+    names.capture(step.body.as_deref(), answer.part("body"));
     answer.normalise((node.address().port(), node.peer_port()));
     for (name, id) in names.0.iter().filter(|(name, _)| *name != "peer") {
-        answer.blank("body", id, &format!("<{name}>"));
+        answer.mask("body", id, &format!("<{name}>"));
     }
     Ok(answer)
 }
@@ -152,12 +157,12 @@ fn without_spaces(json: &str) -> String {
     json.chars().filter(keep).collect()
 }
 
-fn ask_until(node: &Node, step: &Step) -> anyhow::Result<Answer> {
+fn send_until(node: &Node, step: &Step) -> anyhow::Result<ComparableResponse> {
     if !step.until {
-        return once(node, step);
+        return send_once(node, step);
     }
     let mut last = None;
-    let found = until(PATIENCE, || match once(node, step) {
+    let found = until(TIMEOUT, || match send_once(node, step) {
         Ok(answer) if status_of(&answer, step) == step.status => Some(answer),
         other => {
             last = Some(other);
@@ -172,35 +177,35 @@ fn ask_until(node: &Node, step: &Step) -> anyhow::Result<Answer> {
 }
 
 /// The status that is compared with the one in the data file.
-pub(crate) fn status_of<'a>(answer: &'a Answer, step: &Step) -> &'a str {
+pub(crate) fn status_of<'a>(answer: &'a ComparableResponse, step: &Step) -> &'a str {
     match step.send {
-        Send::Grpc { .. } | Send::GrpcBytes { .. } => answer.part("trailer grpc-status"),
-        Send::Stream { .. } if answer.part("trailer grpc-status") != ABSENT => {
+        RequestKind::Grpc { .. } | RequestKind::GrpcBytes { .. } => answer.part("trailer grpc-status"),
+        RequestKind::Stream { .. } if answer.part("trailer grpc-status") != ABSENT => {
             answer.part("trailer grpc-status")
         }
-        Send::Http { .. } | Send::Bytes | Send::Stream { .. } => answer.part("status"),
+        RequestKind::Http { .. } | RequestKind::Bytes | RequestKind::Stream { .. } => answer.part("status"),
     }
 }
 
-fn once(node: &Node, step: &Step) -> anyhow::Result<Answer> {
+fn send_once(node: &Node, step: &Step) -> anyhow::Result<ComparableResponse> {
     let body = step.body.as_deref().map(text::expand).transpose()?;
     Ok(match &step.send {
-        Send::Http { method, target } => {
+        RequestKind::Http { method, target } => {
             let body = body.as_deref().map(text::encode_bytes).transpose()?;
             let target = text::expand(target)?;
             let bytes = http1::request(method, &target, &step.headers, body.as_deref().map(str::as_bytes));
             http_answer(node, &bytes)
         }
-        Send::Bytes => {
+        RequestKind::Bytes => {
             let lines: Vec<&str> = body.as_deref().unwrap_or_default().lines().collect();
             http_answer(node, &text::unescape(&lines.join("\r\n"))?)
         }
-        Send::Stream { .. } => anyhow::bail!("a step of a stream cannot be repeated"),
-        Send::Grpc { method } => grpc_answer(node, step, method, &body.unwrap_or_default())?,
-        Send::GrpcBytes { path } => {
+        RequestKind::Stream { .. } => anyhow::bail!("a step of a stream cannot be repeated"),
+        RequestKind::Grpc { method } => grpc_answer(node, step, method, &body.unwrap_or_default())?,
+        RequestKind::GrpcBytes { path } => {
             let message = text::unescape(&body.unwrap_or_default())?;
-            let output = grpc::method_at(path).map(|method| method.output());
-            match grpc::call(node.address(), path, &step.headers, &message, PATIENCE) {
+            let output = grpc::method_by_path(path).map(|method| method.output());
+            match grpc::call(node.address(), path, &step.headers, &message, TIMEOUT) {
                 Ok(reply) => grpc_parts(&reply, |message| match &output {
                     Some(output) => grpc::decode(output.clone(), message),
                     None => Ok(message.escape_ascii().to_string()),
@@ -211,12 +216,12 @@ fn once(node: &Node, step: &Step) -> anyhow::Result<Answer> {
     })
 }
 
-fn http_answer(node: &Node, bytes: &[u8]) -> Answer {
-    let reply = match http1::exchange(node.address(), bytes, PATIENCE) {
+fn http_answer(node: &Node, bytes: &[u8]) -> ComparableResponse {
+    let reply = match http1::exchange(node.address(), bytes, TIMEOUT) {
         Ok(reply) => reply,
         Err(error) => return no_answer(&error.into()),
     };
-    let mut answer = Answer::default();
+    let mut answer = ComparableResponse::default();
     answer.add("status", &reply.status.to_string());
     for (name, value) in &reply.headers {
         answer.add(&format!("header {}", name.to_ascii_lowercase()), value);
@@ -224,15 +229,15 @@ fn http_answer(node: &Node, bytes: &[u8]) -> Answer {
     for (name, value) in &reply.trailers {
         answer.add(&format!("trailer {}", name.to_ascii_lowercase()), value);
     }
-    answer.add("body", &shown(&reply.body));
+    answer.add("body", &printable(&reply.body));
     answer.add("body length", &reply.body.len().to_string());
     answer
 }
 
-fn grpc_answer(node: &Node, step: &Step, name: &str, json: &str) -> anyhow::Result<Answer> {
+fn grpc_answer(node: &Node, step: &Step, name: &str, json: &str) -> anyhow::Result<ComparableResponse> {
     let method = grpc::method(name).with_context(|| format!("there is no method {name}"))?;
     let message = grpc::encode(method.input(), &text::encode_bytes(json)?)?;
-    match grpc::call(node.address(), &grpc::path_of(&method), &step.headers, &message, PATIENCE) {
+    match grpc::call(node.address(), &grpc::method_path(&method), &step.headers, &message, TIMEOUT) {
         Ok(reply) => grpc_parts(&reply, |message| grpc::decode(method.output(), message)),
         Err(error) => Ok(no_answer(&error)),
     }
@@ -243,8 +248,8 @@ fn grpc_answer(node: &Node, step: &Step, name: &str, json: &str) -> anyhow::Resu
 fn grpc_parts(
     reply: &grpc::Reply,
     decode: impl Fn(&[u8]) -> anyhow::Result<String>,
-) -> anyhow::Result<Answer> {
-    let mut answer = Answer::default();
+) -> anyhow::Result<ComparableResponse> {
+    let mut answer = ComparableResponse::default();
     answer.add("status", &reply.http_status.to_string());
     for (name, value) in &reply.headers {
         let kind = if name.starts_with("grpc-") { "trailer" } else { "header" };
@@ -258,22 +263,22 @@ fn grpc_parts(
         None => Ok("(compressed)".to_owned()),
     };
     let messages: Vec<String> = reply.messages.iter().map(show).collect::<Result<_, _>>()?;
-    answer.add("body", &shown(messages.join("\n").as_bytes()));
+    answer.add("body", &printable(messages.join("\n").as_bytes()));
     Ok(answer)
 }
 
 /// A server may close a connection on purpose. Sending nothing is an error, and no scenario expects it.
-fn no_answer(error: &anyhow::Error) -> Answer {
+fn no_answer(error: &anyhow::Error) -> ComparableResponse {
     let waited = error.chain().any(|cause| {
         let kind = cause.downcast_ref::<io::Error>().map(io::Error::kind);
         matches!(kind, Some(io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut))
             || cause.is::<tokio::time::error::Elapsed>()
     });
-    let mut answer = Answer::default();
+    let mut answer = ComparableResponse::default();
     answer.add("status", if waited { "no answer, and not closed" } else { "closed without an answer" });
     answer
 }
 
-fn shown(body: &[u8]) -> String {
+fn printable(body: &[u8]) -> String {
     String::from_utf8(body.to_vec()).unwrap_or_else(|_| body.escape_ascii().to_string())
 }

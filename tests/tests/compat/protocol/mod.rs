@@ -17,12 +17,12 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{env, fs, thread};
 
-use ::tests::allowed::{self, Allowed, Difference};
-use ::tests::answer::{Answer, differences};
+use ::tests::allowed::{self, AllowedDifference, Difference};
+use ::tests::answer::{ComparableResponse, differences};
 use ::tests::{Program, Release};
 use anyhow::Context;
 
-use crate::protocol::exchange::Side;
+use crate::protocol::exchange::TestServer;
 use crate::protocol::scenario::{Scenario, Step};
 
 /// Minimum number of v2 and v3 requests, for each version of etcd.
@@ -37,7 +37,7 @@ const SHOWN_MAX: usize = 600;
 
 /// What Kvorum is compared with.
 #[derive(Clone, Copy, Debug)]
-struct Against {
+struct Baseline {
     release: Release,
     /// Whether Kvorum shows v3 keys in v2.
     bridged: bool,
@@ -45,33 +45,33 @@ struct Against {
 
 /// The results of a run.
 #[derive(Debug, Default)]
-struct Findings {
+struct Comparison {
     v2_requests: usize,
     v3_requests: usize,
     other_requests: usize,
-    refused: Vec<String>,
-    used: BTreeMap<usize, usize>,
+    mismatches: Vec<String>,
+    allowed_hits: BTreeMap<usize, usize>,
 }
 
 #[test]
-fn answers_are_those_of_etcd_3_4_where_not_said_otherwise() {
-    if let Err(error) = compare_all(Release::Debian, "## Allowed differences") {
+fn answers_match_etcd_3_4_except_listed_differences() {
+    if let Err(error) = compare_all(Release::V3_4, "## Allowed differences") {
         panic!("{error:#}");
     }
 }
 
 #[test]
-fn answers_are_those_of_etcd_3_5_where_not_said_otherwise() {
-    if let Err(error) = compare_all(Release::Pypi, "## Allowed differences from 3.5.16") {
+fn answers_match_etcd_3_5_except_listed_differences() {
+    if let Err(error) = compare_all(Release::V3_5, "## Allowed differences from 3.5.16") {
         panic!("{error:#}");
     }
 }
 
-impl Findings {
+impl Comparison {
     fn requests_of(&mut self, scenario: &str) -> &mut usize {
         if scenario.starts_with("v2-") {
             &mut self.v2_requests
-        } else if V3.iter().any(|begin| scenario.starts_with(begin)) {
+        } else if V3_PREFIXES.iter().any(|begin| scenario.starts_with(begin)) {
             &mut self.v3_requests
         } else {
             &mut self.other_requests
@@ -82,9 +82,9 @@ impl Findings {
         self.v2_requests = self.v2_requests.saturating_add(run.v2_requests);
         self.v3_requests = self.v3_requests.saturating_add(run.v3_requests);
         self.other_requests = self.other_requests.saturating_add(run.other_requests);
-        self.refused.extend(run.refused);
-        for (row, times) in run.used {
-            let sum = self.used.entry(row).or_default();
+        self.mismatches.extend(run.mismatches);
+        for (row, times) in run.allowed_hits {
+            let sum = self.allowed_hits.entry(row).or_default();
             *sum = sum.saturating_add(times);
         }
     }
@@ -95,21 +95,21 @@ fn compare_all(release: Release, heading: &str) -> anyhow::Result<()> {
     let itself = env::var("CLUSTER_OF").as_deref() == Ok("etcd");
     let ours = if itself { etcd.clone() } else { Program::kvorum()? };
     let only = env::var("COMPAT_ONLY").ok();
-    let mut scenarios = scenario::all(&tests::root().join("tests/compat"))?;
+    let mut scenarios = scenario::load_all(&tests::root().join("tests/compat"))?;
     // Scenarios that are neither about v2 nor v3 test the HTTP behaviour of 3.4.
-    scenarios.retain(|scenario| release == Release::Debian || is_newer(&scenario.name));
+    scenarios.retain(|scenario| release == Release::V3_4 || runs_on_3_5(&scenario.name));
     scenarios.retain(|scenario| only.as_ref().is_none_or(|only| *only == scenario.name));
     // Differences from 3.4 are also allowed for 3.5.
-    let mut allowed = allowed::rows(heading)?;
+    let mut allowed = allowed::load(heading)?;
     let own = allowed.len();
-    if release != Release::Debian {
-        allowed.extend(allowed::rows("## Allowed differences")?);
+    if release != Release::V3_4 {
+        allowed.extend(allowed::load("## Allowed differences")?);
     }
-    let against = Against { release, bridged: false };
+    let against = Baseline { release, bridged: false };
     let findings = run_all(&scenarios, &allowed, &etcd, &ours, against);
 
-    let mut report = findings.refused.join("\n");
-    let unused = allowed::unused(allowed.get(..own).unwrap_or_default(), &findings.used);
+    let mut report = findings.mismatches.join("\n");
+    let unused = allowed::unused(allowed.get(..own).unwrap_or_default(), &findings.allowed_hits);
     if !unused.is_empty() && only.is_none() && !itself {
         writeln!(report, "listed in tests/compat/DIFFERENCES.md, but never seen: {unused:?}")?;
     }
@@ -123,8 +123,8 @@ fn compare_all(release: Release, heading: &str) -> anyhow::Result<()> {
         release.version(),
         findings.other_requests,
         scenarios.len(),
-        findings.used.values().sum::<usize>(),
-        findings.refused.len()
+        findings.allowed_hits.values().sum::<usize>(),
+        findings.mismatches.len()
     );
     anyhow::ensure!(report.is_empty(), "\n{report}");
     Ok(())
@@ -132,32 +132,32 @@ fn compare_all(release: Release, heading: &str) -> anyhow::Result<()> {
 
 /// Scenarios that do not work with 3.5: it refuses to change a v2 directory, and does not answer a malformed request of
 /// a JSON stream.
-const OLDER_ONLY: [&str; 2] = ["v2-dirs-update", "stream-malformed-json"];
+const ONLY_3_4: [&str; 2] = ["v2-dirs-update", "stream-malformed-json"];
 
 /// Prefixes of the names of v3 scenarios.
-const V3: [&str; 3] = ["json-", "grpc-", "stream-"];
+const V3_PREFIXES: [&str; 3] = ["json-", "grpc-", "stream-"];
 
-fn is_newer(name: &str) -> bool {
-    let is_api = V3.iter().chain(&["v2-"]).any(|begin| name.starts_with(begin));
-    is_api && !OLDER_ONLY.contains(&name)
+fn runs_on_3_5(name: &str) -> bool {
+    let is_api = V3_PREFIXES.iter().chain(&["v2-"]).any(|begin| name.starts_with(begin));
+    is_api && !ONLY_3_4.contains(&name)
 }
 
 fn run_all(
     scenarios: &[Scenario],
-    allowed: &[Allowed],
+    allowed: &[AllowedDifference],
     etcd: &Program,
     kvorum: &Program,
-    against: Against,
-) -> Findings {
+    against: Baseline,
+) -> Comparison {
     let next = AtomicUsize::new(0);
-    let findings = Mutex::new(Findings::default());
+    let findings = Mutex::new(Comparison::default());
     thread::scope(|scope| {
         let work = || {
             while let Some(scenario) = scenarios.get(next.fetch_add(1, Ordering::Relaxed)) {
                 let run = run(scenario, allowed, etcd, kvorum, against);
-                let run = run.unwrap_or_else(|error| Findings {
-                    refused: vec![format!("{}: {error:#}", scenario.name)],
-                    ..Findings::default()
+                let run = run.unwrap_or_else(|error| Comparison {
+                    mismatches: vec![format!("{}: {error:#}", scenario.name)],
+                    ..Comparison::default()
                 });
                 findings.lock().expect("no worker panics while holding the lock").add(run);
             }
@@ -167,29 +167,29 @@ fn run_all(
         }
     });
     let mut findings = findings.into_inner().expect("no worker panics while holding the lock");
-    findings.refused.sort();
+    findings.mismatches.sort();
     findings
 }
 
 fn run(
     scenario: &Scenario,
-    allowed: &[Allowed],
+    allowed: &[AllowedDifference],
     etcd: &Program,
     kvorum: &Program,
-    against: Against,
-) -> anyhow::Result<Findings> {
-    let Against { release, bridged } = against;
-    let kvorum = if bridged { Side::start_bridged(kvorum) } else { Side::start(kvorum) };
-    let (mut etcd, mut kvorum) = (Side::start(etcd)?, kvorum?);
-    let mut findings = Findings::default();
+    against: Baseline,
+) -> anyhow::Result<Comparison> {
+    let Baseline { release, bridged } = against;
+    let kvorum = if bridged { TestServer::start_bridged(kvorum) } else { TestServer::start(kvorum) };
+    let (mut etcd, mut kvorum) = (TestServer::start(etcd)?, kvorum?);
+    let mut findings = Comparison::default();
     let mut transcripts = [String::new(), String::new()];
     for step in &scenario.steps {
         let place = format!("{}.txt:{}", scenario.name, step.line);
-        let mut theirs = etcd.ask(step).with_context(|| format!("{place} to etcd"))?;
-        let mut ours = kvorum.ask(step).with_context(|| format!("{place} to Kvorum"))?;
+        let mut theirs = etcd.send(step).with_context(|| format!("{place} to etcd"))?;
+        let mut ours = kvorum.send(step).with_context(|| format!("{place} to Kvorum"))?;
         if bridged {
-            bridge::leave_out(&mut theirs, step);
-            bridge::leave_out(&mut ours, step);
+            bridge::strip_differences(&mut theirs, step);
+            bridge::strip_differences(&mut ours, step);
         }
         let requests = findings.requests_of(&scenario.name);
         *requests = requests.saturating_add(1);
@@ -197,51 +197,56 @@ fn run(
         let expected = step.expected(release);
         if status != expected {
             findings
-                .refused
+                .mismatches
                 .push(format!("{place} {}\n  etcd returns {status}, expected {expected}", step.title));
         }
-        judge(&mut findings, scenario, step, allowed, (&theirs, &ours))?;
+        compare_step(&mut findings, scenario, step, allowed, (&theirs, &ours))?;
         for (transcript, answer) in transcripts.iter_mut().zip([&theirs, &ours]) {
             write_answer(transcript, step, answer)?;
         }
     }
     let version = release.version();
     let beside = if bridged { "-bridge" } else { "" };
-    keep(scenario, &format!("etcd-{version}{beside}"), &transcripts[0])?;
-    keep(scenario, &format!("kvorum-{version}{beside}"), &transcripts[1])?;
+    save_transcript(scenario, &format!("etcd-{version}{beside}"), &transcripts[0])?;
+    save_transcript(scenario, &format!("kvorum-{version}{beside}"), &transcripts[1])?;
     Ok(findings)
 }
 
-fn judge(
-    findings: &mut Findings,
+fn compare_step(
+    findings: &mut Comparison,
     scenario: &Scenario,
     step: &Step,
-    allowed: &[Allowed],
-    (theirs, ours): (&Answer, &Answer),
+    allowed: &[AllowedDifference],
+    (theirs, ours): (&ComparableResponse, &ComparableResponse),
 ) -> anyhow::Result<()> {
     let request = format!("{}: {}", scenario.name, step.title);
     let mut refused = String::new();
     for (part, etcd, ours) in differences(theirs, ours) {
         match allowed::find(allowed, Difference { request: &request, part, etcd, ours }) {
             Some(row) => {
-                let times = findings.used.entry(row).or_default();
+                let times = findings.allowed_hits.entry(row).or_default();
                 *times = times.saturating_add(1);
             }
-            None => write!(refused, "\n  {part}\n    etcd   {}\n    Kvorum {}", shown(etcd), shown(ours))?,
+            None => write!(
+                refused,
+                "\n  {part}\n    etcd   {}\n    Kvorum {}",
+                abbreviate(etcd),
+                abbreviate(ours)
+            )?,
         }
     }
     if !refused.is_empty() {
-        findings.refused.push(format!("{}.txt:{} {}{refused}", scenario.name, step.line, step.title));
+        findings.mismatches.push(format!("{}.txt:{} {}{refused}", scenario.name, step.line, step.title));
     }
     Ok(())
 }
 
-fn shown(value: &str) -> String {
+fn abbreviate(value: &str) -> String {
     let cut: String = value.chars().take(SHOWN_MAX).collect();
     format!("{cut:?}")
 }
 
-fn write_answer(transcript: &mut String, step: &Step, answer: &Answer) -> anyhow::Result<()> {
+fn write_answer(transcript: &mut String, step: &Step, answer: &ComparableResponse) -> anyhow::Result<()> {
     writeln!(
         transcript,
         "{}: {}\n  status of the file: {}",
@@ -250,12 +255,12 @@ fn write_answer(transcript: &mut String, step: &Step, answer: &Answer) -> anyhow
         exchange::status_of(answer, step)
     )?;
     for (part, value) in answer.parts() {
-        writeln!(transcript, "  {part}: {}", shown(value))?;
+        writeln!(transcript, "  {part}: {}", abbreviate(value))?;
     }
     Ok(())
 }
 
-fn keep(scenario: &Scenario, server: &str, transcript: &str) -> anyhow::Result<()> {
+fn save_transcript(scenario: &Scenario, server: &str, transcript: &str) -> anyhow::Result<()> {
     let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("compat");
     fs::create_dir_all(&folder).context("make the folder of transcripts")?;
     let file = folder.join(format!("{}.{server}.txt", scenario.name));

@@ -24,7 +24,7 @@
 //!
 //! `b"foo"` in a JSON body is the base64 of foo, `${repeat:x:9}` is nine x, and ids and ports are `${member}`,
 //! `${member-hex}`, `${peer}`, `${added}`, `${added-hex}`, `${token}`, `${token-NAME}` (see
-//! [`crate::protocol::exchange::Names`]).
+//! [`crate::protocol::exchange::Placeholders`]).
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -34,7 +34,7 @@ use anyhow::{Context, bail};
 
 /// How a request is sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Send {
+pub(crate) enum RequestKind {
     /// HTTP with this method and target.
     Http { method: String, target: String },
     /// gRPC with the short name of a method.
@@ -44,7 +44,7 @@ pub(crate) enum Send {
     /// HTTP with any bytes.
     Bytes,
     /// An action on a stream that stays open between requests.
-    Stream { name: String, act: StreamAct },
+    Stream { name: String, act: StreamAction },
 }
 
 impl Step {
@@ -52,19 +52,19 @@ impl Step {
     pub(crate) fn expected(&self, release: Release) -> &str {
         let (older, newer) = self.status.split_once('/').unwrap_or((&self.status, &self.status));
         match release {
-            Release::Debian => older,
-            Release::Pypi => newer,
+            Release::V3_4 => older,
+            Release::V3_5 => newer,
         }
     }
 }
 
 /// An action on a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum StreamAct {
+pub(crate) enum StreamAction {
     /// Opens the stream. The target is the short name of a gRPC method, or an HTTP method and path.
     Open { target: String },
     /// Sends messages.
-    Send,
+    RequestKind,
     /// Receives this number of messages.
     Receive { messages: usize },
     /// Ends the request, and receives until the stream ends.
@@ -85,7 +85,7 @@ pub(crate) struct Step {
     /// Its first line, which identifies it in reports and in the list of allowed differences.
     pub(crate) title: String,
     /// How it is sent.
-    pub(crate) send: Send,
+    pub(crate) send: RequestKind,
     /// Whether it is repeated until the response has the expected status.
     pub(crate) until: bool,
     /// How many times it is sent.
@@ -108,7 +108,7 @@ pub(crate) struct Scenario {
 }
 
 /// All scenarios, sorted by name.
-pub(crate) fn all(folder: &Path) -> anyhow::Result<Vec<Scenario>> {
+pub(crate) fn load_all(folder: &Path) -> anyhow::Result<Vec<Scenario>> {
     let entries = fs::read_dir(folder).with_context(|| format!("list {}", folder.display()))?;
     let mut files: Vec<PathBuf> = entries.map(|entry| Ok(entry?.path())).collect::<anyhow::Result<_>>()?;
     files.retain(|file| file.extension().is_some_and(|ending| ending == "txt"));
@@ -126,11 +126,11 @@ pub(crate) fn parse(name: &str, text: &str) -> anyhow::Result<Scenario> {
     let mut steps: Vec<Step> = Vec::new();
     for (line, text) in (1..).zip(text.lines()) {
         if let Some(first) = text.strip_prefix(">>> ") {
-            steps.push(first_line(line, first).with_context(|| format!("{name}.txt:{line}"))?);
+            steps.push(parse_first_line(line, first).with_context(|| format!("{name}.txt:{line}"))?);
         } else if !text.starts_with('#')
             && let Some(step) = steps.last_mut()
         {
-            following_line(step, text);
+            parse_next_line(step, text);
         }
     }
     for step in &mut steps {
@@ -139,7 +139,7 @@ pub(crate) fn parse(name: &str, text: &str) -> anyhow::Result<Scenario> {
     Ok(Scenario { name: name.to_owned(), steps })
 }
 
-fn first_line(line: usize, text: &str) -> anyhow::Result<Step> {
+fn parse_first_line(line: usize, text: &str) -> anyhow::Result<Step> {
     let (title, status) = text.rsplit_once(" => ").context("no ` => STATUS` at the end")?;
     let (until, title) = title.strip_prefix("until ").map_or((false, title), |title| (true, title));
     let (times, title) = match title.split_once(" times ") {
@@ -147,24 +147,24 @@ fn first_line(line: usize, text: &str) -> anyhow::Result<Step> {
         None => (1, title),
     };
     let send = match title.split_once(' ') {
-        Some(("bytes", _)) => Send::Bytes,
-        Some(("grpc", method)) => Send::Grpc { method: method.to_owned() },
+        Some(("bytes", _)) => RequestKind::Bytes,
+        Some(("grpc", method)) => RequestKind::Grpc { method: method.to_owned() },
         Some(("open", rest)) => {
             let (name, target) = rest.split_once(' ').context("a stream has a name and a target")?;
-            stream(name, StreamAct::Open { target: target.to_owned() })
+            stream(name, StreamAction::Open { target: target.to_owned() })
         }
-        Some(("send", name)) => stream(name, StreamAct::Send),
+        Some(("send", name)) => stream(name, StreamAction::RequestKind),
         Some(("receive", rest)) => {
             let (name, messages) = rest.split_once(' ').context("a stream and a number of messages")?;
-            stream(name, StreamAct::Receive { messages: messages.parse().context("a number")? })
+            stream(name, StreamAction::Receive { messages: messages.parse().context("a number")? })
         }
-        Some(("end", name)) => stream(name, StreamAct::End),
-        Some(("head", name)) => stream(name, StreamAct::Head),
-        Some(("silent", name)) => stream(name, StreamAct::Silent),
-        Some(("cancel", name)) => stream(name, StreamAct::Cancel),
-        Some(("grpc-bytes", path)) => Send::GrpcBytes { path: path.to_owned() },
+        Some(("end", name)) => stream(name, StreamAction::End),
+        Some(("head", name)) => stream(name, StreamAction::Head),
+        Some(("silent", name)) => stream(name, StreamAction::Silent),
+        Some(("cancel", name)) => stream(name, StreamAction::Cancel),
+        Some(("grpc-bytes", path)) => RequestKind::GrpcBytes { path: path.to_owned() },
         Some((method, target)) if method.chars().all(|char| char.is_ascii_uppercase()) => {
-            Send::Http { method: method.to_owned(), target: target.to_owned() }
+            RequestKind::Http { method: method.to_owned(), target: target.to_owned() }
         }
         _ => bail!("`{title}` is not a request"),
     };
@@ -172,13 +172,13 @@ fn first_line(line: usize, text: &str) -> anyhow::Result<Step> {
     Ok(Step { line, title: title.to_owned(), send, until, times, status, headers: Vec::new(), body: None })
 }
 
-fn stream(name: &str, act: StreamAct) -> Send {
-    Send::Stream { name: name.to_owned(), act }
+fn stream(name: &str, act: StreamAction) -> RequestKind {
+    RequestKind::Stream { name: name.to_owned(), act }
 }
 
-fn following_line(step: &mut Step, text: &str) {
-    if step.body.is_none() && step.send != Send::Bytes {
-        if let Some((name, value)) = header(text) {
+fn parse_next_line(step: &mut Step, text: &str) {
+    if step.body.is_none() && step.send != RequestKind::Bytes {
+        if let Some((name, value)) = parse_header(text) {
             step.headers.push((name.to_owned(), value.to_owned()));
             return;
         }
@@ -193,7 +193,7 @@ fn following_line(step: &mut Step, text: &str) {
     body.push_str(text);
 }
 
-fn header(line: &str) -> Option<(&str, &str)> {
+fn parse_header(line: &str) -> Option<(&str, &str)> {
     let (name, value) = line.split_once(": ")?;
     let is_name = name.chars().all(|char| char.is_ascii_alphanumeric() || char == '-');
     (is_name && !name.is_empty()).then_some((name, value))
@@ -204,17 +204,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_read_as_its_reader_would() {
+    fn parser_reads_requests_headers_and_bodies() {
         let text = "# remark\n>>> POST /a?b => 200\nX-A: b\n{\"x\": 1,\n \"y\": 2}\n\n# remark\n>>> until GET /c => 404\n>>> grpc KV/Put => 3\n";
         let scenario = parse("s", text).expect("well-formed");
         let [post, get, put] = scenario.steps.as_slice() else { panic!("three requests") };
         assert_eq!(post.body.as_deref(), Some("{\"x\": 1,\n \"y\": 2}"));
         assert_eq!((post.headers.len(), post.title.as_str(), post.line), (1, "POST /a?b", 2));
         assert!(get.until && get.status == "404" && get.body.is_none());
-        assert_eq!(put.send, Send::Grpc { method: "KV/Put".to_owned() });
+        assert_eq!(put.send, RequestKind::Grpc { method: "KV/Put".to_owned() });
         let open = parse("s", ">>> open w grpc Watch/Watch => open").expect("well-formed");
-        let target = StreamAct::Open { target: "grpc Watch/Watch".to_owned() };
-        assert_eq!(open.steps[0].send, Send::Stream { name: "w".to_owned(), act: target });
+        let target = StreamAction::Open { target: "grpc Watch/Watch".to_owned() };
+        assert_eq!(open.steps[0].send, RequestKind::Stream { name: "w".to_owned(), act: target });
         assert!(parse("s", ">>> POST /a").is_err() && parse("s", ">>> nonsense => 1").is_err());
     }
 }

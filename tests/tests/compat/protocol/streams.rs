@@ -8,19 +8,19 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use ::tests::answer::Answer;
+use ::tests::answer::ComparableResponse;
 use ::tests::{client, grpc, http1, text};
 use anyhow::{Context, bail, ensure};
 use prost_reflect::MethodDescriptor;
 
-use crate::protocol::exchange::PATIENCE;
-use crate::protocol::scenario::{Step, StreamAct};
+use crate::protocol::exchange::TIMEOUT;
+use crate::protocol::scenario::{Step, StreamAction};
 
 /// The status of steps whose messages are received, but not compared.
 const UNREAD: &str = "unread";
 
 /// How long to wait to be sure that nothing arrives.
-const SILENCE: Duration = Duration::from_millis(250);
+const SILENCE_WAIT: Duration = Duration::from_millis(250);
 
 /// The open streams of one server, by name.
 #[derive(Default)]
@@ -28,32 +28,32 @@ pub(crate) struct Streams(BTreeMap<String, Stream>);
 
 enum Stream {
     Grpc { method: MethodDescriptor, call: grpc::Stream },
-    Http { lines: http1::Lines },
+    Http { lines: http1::LineStream },
 }
 
 impl Streams {
     /// Performs the action of a step.
-    pub(crate) fn act(
+    pub(crate) fn perform(
         &mut self,
         address: SocketAddr,
         name: &str,
-        act: &StreamAct,
+        act: &StreamAction,
         step: &Step,
-    ) -> anyhow::Result<Answer> {
+    ) -> anyhow::Result<ComparableResponse> {
         let messages = text::expand(step.body.as_deref().unwrap_or_default())?;
         let messages = text::encode_bytes(&messages)?;
-        let mut answer = Answer::default();
+        let mut answer = ComparableResponse::default();
         match act {
-            StreamAct::Open { target } => {
+            StreamAction::Open { target } => {
                 let stream = Stream::open(address, target, step, &messages)?;
                 ensure!(self.0.insert(name.to_owned(), stream).is_none(), "{name} is open");
                 answer.add("status", "open");
             }
-            StreamAct::Send => {
+            StreamAction::RequestKind => {
                 self.get(name)?.send(&messages)?;
                 answer.add("status", "open");
             }
-            StreamAct::Receive { messages } => {
+            StreamAction::Receive { messages } => {
                 let stream = self.get(name)?;
                 let mut received = Vec::new();
                 for _ in 0..*messages {
@@ -78,7 +78,7 @@ impl Streams {
                     answer.add("body", &received.join("\n"));
                 }
             }
-            StreamAct::End => {
+            StreamAction::End => {
                 let mut stream = self.0.remove(name).with_context(|| format!("{name} is not open"))?;
                 let mut received = Vec::new();
                 if let Stream::Grpc { call, .. } = &mut stream {
@@ -87,23 +87,23 @@ impl Streams {
                 while let Some(message) = stream.receive().with_context(|| format!("after {received:?}"))? {
                     received.push(message);
                 }
-                stream.describe(&mut answer);
+                stream.add_status(&mut answer);
                 answer.add("body", &received.join("\n"));
             }
-            StreamAct::Head => {
+            StreamAction::Head => {
                 let Stream::Http { lines } = self.get(name)? else { bail!("only for HTTP streams") };
-                lines.head().context("no headers received")?;
-                self.get(name)?.describe(&mut answer);
+                lines.read_head().context("no headers received")?;
+                self.get(name)?.add_status(&mut answer);
             }
-            StreamAct::Silent => {
+            StreamAction::Silent => {
                 let Stream::Http { lines } = self.get(name)? else { bail!("only for HTTP streams") };
-                let line = lines.receive_within(SILENCE)?;
+                let line = lines.receive_within(SILENCE_WAIT)?;
                 answer.add("status", if line.is_some() { "told" } else { "silent" });
                 if let Some(line) = line {
                     answer.add("body", &line);
                 }
             }
-            StreamAct::Cancel => {
+            StreamAction::Cancel => {
                 self.0.remove(name).with_context(|| format!("{name} is not open"))?;
                 answer.add("status", "open");
             }
@@ -120,7 +120,7 @@ impl Stream {
     fn open(address: SocketAddr, target: &str, step: &Step, messages: &str) -> anyhow::Result<Self> {
         if let Some(name) = target.strip_prefix("grpc ") {
             let method = grpc::method(name).with_context(|| format!("there is no method {name}"))?;
-            let path = grpc::path_of(&method);
+            let path = grpc::method_path(&method);
             let call = client::runtime().block_on(grpc::Stream::open(address, &path, &step.headers))?;
             let mut stream = Self::Grpc { method, call };
             stream.send(messages)?;
@@ -134,7 +134,9 @@ impl Stream {
         }
         let (verb, path) = target.split_once(' ').context("a method and a path")?;
         let request = http1::request(verb, path, &step.headers, Some(messages.as_bytes()));
-        Ok(Self::Http { lines: http1::Lines::open(address, &request, PATIENCE).context("open a stream")? })
+        Ok(Self::Http {
+            lines: http1::LineStream::open(address, &request, TIMEOUT).context("open a stream")?,
+        })
     }
 
     fn send(&mut self, messages: &str) -> anyhow::Result<()> {
@@ -150,8 +152,8 @@ impl Stream {
         match self {
             Self::Grpc { method, call } => {
                 let received = client::runtime().block_on(async {
-                    let next = tokio::time::timeout(PATIENCE, call.receive()).await;
-                    next.with_context(|| format!("no message within {PATIENCE:?}"))?
+                    let next = tokio::time::timeout(TIMEOUT, call.receive()).await;
+                    next.with_context(|| format!("no message within {TIMEOUT:?}"))?
                 })?;
                 received.map(|message| grpc::decode(method.output(), &message)).transpose()
             }
@@ -159,7 +161,7 @@ impl Stream {
         }
     }
 
-    fn describe(&self, answer: &mut Answer) {
+    fn add_status(&self, answer: &mut ComparableResponse) {
         match self {
             Self::Grpc { call, .. } => {
                 answer.add("status", &call.reply.http_status.to_string());

@@ -6,33 +6,33 @@
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use ::tests::cluster::{Settings, program};
-use ::tests::node::cache;
+use ::tests::cluster::{ClusterConfig, program};
+use ::tests::node::cache_dir;
 use ::tests::{Cluster, until};
 use anyhow::{Context, ensure};
 
 /// Timeout for a script.
-const PATIENCE: Duration = Duration::from_mins(2);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 #[test]
-fn etcd3gw_does_what_its_documentation_shows() {
+fn etcd3gw_documentation_examples_work() {
     run("gateway.py").unwrap_or_else(|error| panic!("{error:#}"));
 }
 
 #[test]
-fn etcd3_does_what_its_documentation_shows() {
+fn etcd3_documentation_examples_work() {
     run("grpc_client.py").unwrap_or_else(|error| panic!("{error:#}"));
 }
 
 #[test]
-fn python_etcd_does_what_its_documentation_shows() {
+fn python_etcd_documentation_examples_work() {
     run("v2_client.py").unwrap_or_else(|error| panic!("{error:#}"));
 }
 
 fn run(script: &str) -> anyhow::Result<()> {
-    let python = cache()?.join("python-clients/bin/python");
+    let python = cache_dir()?.join("python-clients/bin/python");
     ensure!(python.is_file(), "there is no {}; run `make test`, which installs it", python.display());
-    let cluster = Cluster::start(&Settings::new(&program()?, 3))?;
+    let cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
     let addresses = (0..cluster.len()).map(|number| cluster.member(number).address().to_string());
     let mut child = Command::new(python)
         .arg(tests::root().join("tests/tests/compat/python").join(script))
@@ -42,7 +42,7 @@ fn run(script: &str) -> anyhow::Result<()> {
         .stderr(Stdio::piped())
         .spawn()
         .context("start Python")?;
-    let ended = until(PATIENCE, || child.try_wait().ok().flatten());
+    let ended = until(TIMEOUT, || child.try_wait().ok().flatten());
     if ended.is_none() {
         child.kill().context("kill the script")?;
     }

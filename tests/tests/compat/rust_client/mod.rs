@@ -2,7 +2,7 @@
 //!
 //! `CLUSTER_OF=etcd` runs the same with etcd, to check the test.
 
-use ::tests::cluster::{Settings, program};
+use ::tests::cluster::{ClusterConfig, program};
 use ::tests::{Cluster, client};
 use anyhow::{Context, ensure};
 use etcd_client::{
@@ -12,29 +12,29 @@ use etcd_client::{
 };
 
 #[test]
-fn it_does_what_its_documentation_shows() {
-    let cluster = Cluster::start(&Settings::new(&program().expect("a program"), 3)).expect("it starts");
+fn etcd_client_documentation_examples_work() {
+    let cluster = Cluster::start(&ClusterConfig::new(&program().expect("a program"), 3)).expect("it starts");
     let members: Vec<String> = (0..3).map(|number| cluster.member(number).setup.client_url()).collect();
-    client::runtime().block_on(all(&members)).unwrap_or_else(|error| panic!("{error:#}"));
+    client::runtime().block_on(check_all(&members)).unwrap_or_else(|error| panic!("{error:#}"));
     cluster.done().expect("the end");
 }
 
-async fn all(members: &[String]) -> anyhow::Result<()> {
+async fn check_all(members: &[String]) -> anyhow::Result<()> {
     let mut client = Client::connect(members, None).await.context("connect")?;
-    keys(&mut client).await.context("keys")?;
-    watches(&mut client).await.context("watches")?;
-    leases(&mut client).await.context("leases")?;
-    locks(&mut client).await.context("locks")?;
-    elections(&mut client).await.context("elections")?;
-    cluster(&mut client).await.context("cluster")?;
+    check_kv(&mut client).await.context("keys")?;
+    check_watches(&mut client).await.context("watches")?;
+    check_leases(&mut client).await.context("leases")?;
+    check_locks(&mut client).await.context("locks")?;
+    check_elections(&mut client).await.context("elections")?;
+    check_member_list(&mut client).await.context("cluster")?;
     for member in members {
         let mut alone = Client::connect([member], None).await.context("connect to one")?;
-        maintenance(&mut alone).await.with_context(|| format!("maintenance at {member}"))?;
+        check_maintenance(&mut alone).await.with_context(|| format!("maintenance at {member}"))?;
     }
-    compaction(&mut client).await.context("compaction")
+    check_compaction(&mut client).await.context("compaction")
 }
 
-async fn keys(client: &mut Client) -> anyhow::Result<()> {
+async fn check_kv(client: &mut Client) -> anyhow::Result<()> {
     for (key, value) in [("Alice", "15"), ("Bob", "20"), ("Chris", "16")] {
         client.put(key, value, None).await?;
     }
@@ -62,7 +62,7 @@ async fn keys(client: &mut Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn watches(client: &mut Client) -> anyhow::Result<()> {
+async fn check_watches(client: &mut Client) -> anyhow::Result<()> {
     client.put("foo", "bar", None).await?;
     let mut stream = client.watch("foo", Some(WatchOptions::new().with_watch_id(1))).await?;
     let created = stream.message().await?.context("a first message")?;
@@ -97,7 +97,7 @@ async fn watches(client: &mut Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn leases(client: &mut Client) -> anyhow::Result<()> {
+async fn check_leases(client: &mut Client) -> anyhow::Result<()> {
     let id = client.lease_grant(60, None).await?.id();
     client.put("leased", "1", Some(PutOptions::new().with_lease(id))).await?;
     let left = client.lease_time_to_live(id, None).await?;
@@ -114,7 +114,7 @@ async fn leases(client: &mut Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn locks(client: &mut Client) -> anyhow::Result<()> {
+async fn check_locks(client: &mut Client) -> anyhow::Result<()> {
     let lock = client.lock("lock-test", None).await?;
     client.unlock(lock.key()).await?;
     let lease = client.lease_grant(60, None).await?.id();
@@ -124,7 +124,7 @@ async fn locks(client: &mut Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn elections(client: &mut Client) -> anyhow::Result<()> {
+async fn check_elections(client: &mut Client) -> anyhow::Result<()> {
     let lease = client.lease_grant(60, None).await?.id();
     let won = client.campaign("myElection", "123", lease).await?;
     let leader = won.leader().context("who leads")?;
@@ -139,14 +139,14 @@ async fn elections(client: &mut Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn cluster(client: &mut Client) -> anyhow::Result<()> {
+async fn check_member_list(client: &mut Client) -> anyhow::Result<()> {
     let list = client.member_list().await?;
     ensure!(list.members().len() == 3, "{list:?}");
     ensure!(list.members().iter().all(|member| !member.client_urls().is_empty()), "{list:?}");
     Ok(())
 }
 
-async fn maintenance(client: &mut Client) -> anyhow::Result<()> {
+async fn check_maintenance(client: &mut Client) -> anyhow::Result<()> {
     let alarms = client.alarm(AlarmAction::Get, AlarmType::None, None).await?;
     ensure!(alarms.alarms().is_empty(), "{alarms:?}");
     let status = client.status().await?;
@@ -170,7 +170,7 @@ async fn maintenance(client: &mut Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn compaction(client: &mut Client) -> anyhow::Result<()> {
+async fn check_compaction(client: &mut Client) -> anyhow::Result<()> {
     let revision = client.put("last", "1", None).await?.header().context("a header")?.revision();
     client.compact(revision, Some(CompactionOptions::new().with_physical())).await?;
     let past = client.get("last", Some(GetOptions::new().with_revision(revision - 1))).await;

@@ -7,12 +7,12 @@ use ::tests::{Node, Program, http1};
 use anyhow::{Context, ensure};
 use serde_json::json;
 
-use crate::auth::caller::{PATIENCE, User, bytes, found, header};
+use crate::auth::caller::{TIMEOUT, User, bytes, enable_auth, header};
 
 const SECRET: &str = "a-Password-that-is-looked-for";
 
 /// Sends a request and returns the response.
-fn ask(
+fn send(
     node: &Node,
     method: &str,
     path: &str,
@@ -21,14 +21,14 @@ fn ask(
 ) -> anyhow::Result<http1::Reply> {
     let headers: Vec<_> = headers.iter().map(|(name, value)| header(name, value)).collect();
     let body = (method != "GET").then_some(body.as_bytes());
-    Ok(http1::exchange(node.address(), &http1::request(method, path, &headers, body), PATIENCE)?)
+    Ok(http1::exchange(node.address(), &http1::request(method, path, &headers, body), TIMEOUT)?)
 }
 
 /// A foreign web page must not be able to write through the browser of a user who can reach this member, using
 /// requests that browsers send without a preflight. If `--cors` names origins, only these and the member's own origin
 /// may write.
 #[test]
-fn cve_2018_1098_a_page_of_others_cannot_have_a_browser_write() -> anyhow::Result<()> {
+fn cve_2018_1098_cross_origin_write_is_refused() -> anyhow::Result<()> {
     let known = "http://good.example:80";
     let node = Node::start(&Program::kvorum()?, &[&format!("--cors={known}")])?;
     let own = node.url();
@@ -44,7 +44,7 @@ fn cve_2018_1098_a_page_of_others_cannot_have_a_browser_write() -> anyhow::Resul
     for (method, path, kind, body) in writes {
         for origin in ["http://evil.example", "null", "http://good.example:80.evil.example"] {
             let headers = [("Host", host.as_str()), ("Content-Type", kind), ("Origin", origin)];
-            let reply = ask(&node, method, path, &headers, body)?;
+            let reply = send(&node, method, path, &headers, body)?;
             ensure!(
                 reply.status == 403,
                 "{method} {path} of {origin}: {} {}",
@@ -56,24 +56,24 @@ fn cve_2018_1098_a_page_of_others_cannot_have_a_browser_write() -> anyhow::Resul
     }
     // Browsers let every page open a WebSocket.
     let socket = [("Connection", "Upgrade"), ("Upgrade", "websocket"), ("Origin", "http://evil.example")];
-    let reply = ask(&node, "GET", "/v3/kv/put", &socket, "")?;
+    let reply = send(&node, "GET", "/v3/kv/put", &socket, "")?;
     ensure!(reply.status == 403, "a WebSocket: {}", reply.status);
-    let read = ask(&node, "GET", "/v2/keys/?recursive=true", &[("Origin", "http://evil.example")], "")?;
+    let read = send(&node, "GET", "/v2/keys/?recursive=true", &[("Origin", "http://evil.example")], "")?;
     ensure!(!read.body_text().contains("queue"), "something was written: {}", read.body_text());
     ensure!(read.header("access-control-allow-origin").is_none(), "a foreign page may read the response");
     for origin in [known, own.as_str()] {
         let headers = [("Host", host.as_str()), ("Origin", origin)];
-        let reply = ask(&node, "POST", "/v2/keys/queue", &headers, "value=1")?;
+        let reply = send(&node, "POST", "/v2/keys/queue", &headers, "value=1")?;
         ensure!(reply.status == 201, "{origin}: {}", reply.body_text());
         let told = reply.header("access-control-allow-origin");
         ensure!(told == (origin == known).then_some(known), "{origin}: {told:?}");
     }
     ensure!(
-        ask(&node, "POST", "/v2/keys/queue", &[], "value=1")?.status == 201,
+        send(&node, "POST", "/v2/keys/queue", &[], "value=1")?.status == 201,
         "clients other than browsers send no origin"
     );
     // An HTML form cannot send the content type JSON, which changes of members require.
-    let reply = ask(&node, "POST", "/v2/members", &[("Content-Type", "text/plain")], "{}")?;
+    let reply = send(&node, "POST", "/v2/members", &[("Content-Type", "text/plain")], "{}")?;
     ensure!(reply.status == 415, "{}", reply.status);
     Ok(())
 }
@@ -81,7 +81,7 @@ fn cve_2018_1098_a_page_of_others_cannot_have_a_browser_write() -> anyhow::Resul
 /// DNS rebinding: a web page's host name resolves to this member, so that a browser treats the member as part of that
 /// site.
 #[test]
-fn cve_2018_1099_a_name_that_leads_here_is_refused() -> anyhow::Result<()> {
+fn cve_2018_1099_host_outside_whitelist_is_refused() -> anyhow::Result<()> {
     let flag = "--host-whitelist=good.example,127.0.0.1";
     let (ours, theirs) =
         (Node::start(&Program::kvorum()?, &[flag])?, Node::start(&Program::etcd()?, &[flag])?);
@@ -105,7 +105,7 @@ fn cve_2018_1099_a_name_that_leads_here_is_refused() -> anyhow::Result<()> {
         ] {
             let headers = [("Host", host)];
             let (here, there) =
-                (ask(&ours, method, path, &headers, body)?, ask(&theirs, method, path, &headers, body)?);
+                (send(&ours, method, path, &headers, body)?, send(&theirs, method, path, &headers, body)?);
             ensure!(
                 here.status == there.status,
                 "{host:?} {method} {path}: {}, etcd {}",
@@ -121,69 +121,69 @@ fn cve_2018_1099_a_name_that_leads_here_is_refused() -> anyhow::Result<()> {
     }
     // By default, every host name is accepted, as in etcd.
     let open = Node::start(&Program::kvorum()?, &[])?;
-    ensure!(ask(&open, "GET", "/version", &[("Host", "evil.example")], "")?.status == 200);
+    ensure!(send(&open, "GET", "/version", &[("Host", "evil.example")], "")?.status == 200);
     Ok(())
 }
 
 /// Passwords of any length are accepted, as documented by etcd. A short one is logged, without the password.
 #[test]
-fn cve_2020_15115_a_short_password_is_noted() -> anyhow::Result<()> {
+fn cve_2020_15115_short_password_logs_a_warning() -> anyhow::Result<()> {
     let node = Node::start(&Program::kvorum()?, &["--bcrypt-cost=4"])?;
-    let nobody = User::nobody(node.address());
-    nobody.ask("Auth/UserAdd", &json!({"name": "short", "password": "q7Z"}))?.ok()?;
-    nobody.ask("Auth/UserAdd", &json!({"name": "long", "password": "q7Z-q7Z-q7Z"}))?.ok()?;
+    let nobody = User::anonymous(node.address());
+    nobody.json("Auth/UserAdd", &json!({"name": "short", "password": "q7Z"}))?.ok()?;
+    nobody.json("Auth/UserAdd", &json!({"name": "long", "password": "q7Z-q7Z-q7Z"}))?.ok()?;
     let log = node.log_tail();
     ensure!(log.contains("a password of fewer than 8 bytes was set"), "{log}");
     let noted: Vec<&str> = log.lines().filter(|line| line.contains("fewer than")).collect();
     ensure!(noted.len() == 1 && noted[0].contains("short"), "{noted:?}");
     ensure!(!log.contains("q7Z"), "{log}");
     let long = "x".repeat(73);
-    let said = nobody.ask("Auth/UserAdd", &json!({"name": "longer", "password": long}))?;
+    let said = nobody.json("Auth/UserAdd", &json!({"name": "longer", "password": long}))?;
     ensure!(said.text == "bcrypt: password length exceeds 72 bytes", "{said:?}");
     Ok(())
 }
 
 /// If a user without a password tries to log in with one, this is not logged as a wrong password.
 #[test]
-fn ghsa_vjg6_93fv_qv64_who_has_no_password_is_told_so() -> anyhow::Result<()> {
+fn ghsa_vjg6_93fv_qv64_passwordless_user_gets_distinct_error() -> anyhow::Result<()> {
     let node = Node::start(&Program::kvorum()?, &["--bcrypt-cost=4"])?;
-    found(node.address(), SECRET, "alice-password")?;
-    let root = User::sign_in(node.address(), "root", SECRET)?;
-    root.ask("Auth/UserAdd", &json!({"name": "ben", "options": {"no_password": true}}))?.ok()?;
-    let nobody = User::nobody(node.address());
-    let said = nobody.ask("Auth/Authenticate", &json!({"name": "ben", "password": "x"}))?;
+    enable_auth(node.address(), SECRET, "alice-password")?;
+    let root = User::log_in(node.address(), "root", SECRET)?;
+    root.json("Auth/UserAdd", &json!({"name": "ben", "options": {"no_password": true}}))?.ok()?;
+    let nobody = User::anonymous(node.address());
+    let said = nobody.json("Auth/Authenticate", &json!({"name": "ben", "password": "x"}))?;
     ensure!(said.text.contains("no password"), "{said:?}");
     ensure!(!node.log_tail().contains("a wrong password was given"), "{}", node.log_tail());
-    let said = nobody.ask("Auth/Authenticate", &json!({"name": "alice", "password": "x"}))?;
+    let said = nobody.json("Auth/Authenticate", &json!({"name": "alice", "password": "x"}))?;
     ensure!(said.code == 3 && node.log_tail().contains("a wrong password was given"), "{said:?}");
     Ok(())
 }
 
 /// etcd wrote the passwords of Authenticate requests to its log of commands.
 #[test]
-fn ghsa_528j_9r78_wffx_no_password_is_in_the_files_of_a_member() -> anyhow::Result<()> {
+fn ghsa_528j_9r78_wffx_data_dir_contains_no_password() -> anyhow::Result<()> {
     let mut node = Node::start(&Program::kvorum()?, &["--bcrypt-cost=4"])?;
-    found(node.address(), SECRET, SECRET)?;
-    let root = User::sign_in(node.address(), "root", SECRET)?;
+    enable_auth(node.address(), SECRET, SECRET)?;
+    let root = User::log_in(node.address(), "root", SECRET)?;
     root.put("a-key-that-is-looked-for")?.ok()?;
     let second = format!("{SECRET}-too");
-    root.ask("Auth/UserChangePassword", &json!({"name": "alice", "password": second}))?.ok()?;
-    User::sign_in(node.address(), "alice", &second)?;
+    root.json("Auth/UserChangePassword", &json!({"name": "alice", "password": second}))?.ok()?;
+    User::log_in(node.address(), "alice", &second)?;
     node.terminate()?;
     let mut files = 0;
-    let found_key = look_for(&node.data_dir(), b"a-key-that-is-looked-for", &mut files)?;
+    let found_key = find_in_files(&node.data_dir(), b"a-key-that-is-looked-for", &mut files)?;
     ensure!(found_key.is_some(), "none of {files} files contains the key");
-    let found = look_for(&node.data_dir(), SECRET.as_bytes(), &mut files)?;
+    let found = find_in_files(&node.data_dir(), SECRET.as_bytes(), &mut files)?;
     ensure!(found.is_none(), "{found:?} contains a password");
     Ok(())
 }
 
 /// Finds a file below this folder that contains these bytes.
-fn look_for(folder: &Path, bytes: &[u8], files: &mut usize) -> anyhow::Result<Option<String>> {
+fn find_in_files(folder: &Path, bytes: &[u8], files: &mut usize) -> anyhow::Result<Option<String>> {
     for entry in fs::read_dir(folder).with_context(|| folder.display().to_string())? {
         let path = entry?.path();
         if path.is_dir() {
-            if let Some(found) = look_for(&path, bytes, files)? {
+            if let Some(found) = find_in_files(&path, bytes, files)? {
                 return Ok(Some(found));
             }
         } else {
@@ -199,12 +199,12 @@ fn look_for(folder: &Path, bytes: &[u8], files: &mut usize) -> anyhow::Result<Op
 
 /// With debug logging, etcd showed Authenticate requests with their passwords.
 #[test]
-fn cve_2021_28235_nothing_that_is_shown_for_debugging_has_a_password() -> anyhow::Result<()> {
+fn cve_2021_28235_debug_output_contains_no_password() -> anyhow::Result<()> {
     let node = Node::start(&Program::kvorum()?, &["--bcrypt-cost=4", "--log-level=debug"])?;
-    found(node.address(), SECRET, SECRET)?;
-    User::sign_in(node.address(), "root", SECRET)?;
-    User::nobody(node.address())
-        .call("Auth/Authenticate", &json!({"name": "alice", "password": SECRET}))?
+    enable_auth(node.address(), SECRET, SECRET)?;
+    User::log_in(node.address(), "root", SECRET)?;
+    User::anonymous(node.address())
+        .grpc("Auth/Authenticate", &json!({"name": "alice", "password": SECRET}))?
         .ok()?;
     for path in [
         "/debug/requests?fam=grpc.Recv.etcdserverpb.Auth&b=0&exp=1",
@@ -213,11 +213,11 @@ fn cve_2021_28235_nothing_that_is_shown_for_debugging_has_a_password() -> anyhow
         "/debug/pprof/cmdline",
         "/config/local/log",
     ] {
-        let reply = ask(&node, "GET", path, &[], "")?;
+        let reply = send(&node, "GET", path, &[], "")?;
         ensure!(reply.status == 404, "{path}: {}", reply.status);
     }
     for path in ["/debug/vars", "/metrics", "/health"] {
-        let reply = ask(&node, "GET", path, &[], "")?;
+        let reply = send(&node, "GET", path, &[], "")?;
         ensure!(reply.status == 200 && !reply.body_text().contains(SECRET), "{path} has it");
     }
     ensure!(!node.log_tail().contains(SECRET), "the log contains the password: {}", node.log_tail());

@@ -10,11 +10,11 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 /// Timeout for a response; includes an election on a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The response of a member.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Said {
+pub(crate) struct CallResult {
     /// The gRPC status code; 0 is success.
     pub(crate) code: u16,
     /// The text of an error.
@@ -23,7 +23,7 @@ pub(crate) struct Said {
     pub(crate) body: Value,
 }
 
-impl Said {
+impl CallResult {
     /// The body, or an error if the call failed.
     pub(crate) fn ok(self) -> anyhow::Result<Value> {
         ensure!(self.code == 0, "{} ({})", self.text, self.code);
@@ -32,7 +32,7 @@ impl Said {
 }
 
 /// Methods whose JSON path does not follow the general rule: gRPC name and JSON path.
-const PATHS: [(&str, &str); 9] = [
+const IRREGULAR_PATHS: [(&str, &str); 9] = [
     ("Auth/Authenticate", "auth/authenticate"),
     ("Auth/UserRevokeRole", "auth/user/revoke"),
     ("Maintenance/MoveLeader", "maintenance/transfer-leadership"),
@@ -45,8 +45,8 @@ const PATHS: [(&str, &str); 9] = [
 ];
 
 /// The JSON path of a gRPC method.
-pub(crate) fn path(method: &str) -> anyhow::Result<String> {
-    if let Some((_, path)) = PATHS.iter().find(|(name, _)| *name == method) {
+pub(crate) fn json_path(method: &str) -> anyhow::Result<String> {
+    if let Some((_, path)) = IRREGULAR_PATHS.iter().find(|(name, _)| *name == method) {
         return Ok(format!("/v3/{path}"));
     }
     let (service, name) = method.split_once('/').context("a service and a method")?;
@@ -70,42 +70,42 @@ pub(crate) fn header(name: &str, value: &str) -> (String, String) {
 }
 
 /// Calls a method over JSON with these headers.
-pub(crate) fn json(
+pub(crate) fn call_json(
     address: SocketAddr,
     method: &str,
     headers: &[(String, String)],
     body: &Value,
-) -> anyhow::Result<Said> {
-    let request = http1::request("POST", &path(method)?, headers, Some(body.to_string().as_bytes()));
-    json_said(&http1::exchange(address, &request, PATIENCE)?)
+) -> anyhow::Result<CallResult> {
+    let request = http1::request("POST", &json_path(method)?, headers, Some(body.to_string().as_bytes()));
+    parse_json(&http1::exchange(address, &request, TIMEOUT)?)
 }
 
 /// Parses a JSON response.
-pub(crate) fn json_said(reply: &http1::Reply) -> anyhow::Result<Said> {
+pub(crate) fn parse_json(reply: &http1::Reply) -> anyhow::Result<CallResult> {
     let body: Value = serde_json::from_slice(&reply.body).with_context(|| reply.body_text())?;
     if reply.status == 200 {
-        return Ok(Said { code: 0, text: String::new(), body });
+        return Ok(CallResult { code: 0, text: String::new(), body });
     }
     let code = body["code"].as_u64().and_then(|code| u16::try_from(code).ok());
     let text = body["message"].as_str().unwrap_or_default().to_owned();
-    Ok(Said { code: code.with_context(|| reply.body_text())?, text, body })
+    Ok(CallResult { code: code.with_context(|| reply.body_text())?, text, body })
 }
 
 /// Calls a method over gRPC with this metadata.
-pub(crate) fn grpc(
+pub(crate) fn call_grpc(
     address: SocketAddr,
     method: &str,
     metadata: &[(String, String)],
     body: &Value,
-) -> anyhow::Result<Said> {
+) -> anyhow::Result<CallResult> {
     let known = grpc::method(method).with_context(|| format!("there is no method {method}"))?;
     let message = grpc::encode(known.input(), &body.to_string())?;
-    let reply = grpc::call(address, &grpc::path_of(&known), metadata, &message, PATIENCE)?;
-    grpc_said(method, &reply)
+    let reply = grpc::call(address, &grpc::method_path(&known), metadata, &message, TIMEOUT)?;
+    parse_grpc(method, &reply)
 }
 
 /// Parses a gRPC response. If there are several messages, only the first is used.
-pub(crate) fn grpc_said(method: &str, reply: &grpc::Reply) -> anyhow::Result<Said> {
+pub(crate) fn parse_grpc(method: &str, reply: &grpc::Reply) -> anyhow::Result<CallResult> {
     let known = grpc::method(method).with_context(|| format!("there is no method {method}"))?;
     let mut ends = reply.headers.iter().chain(&reply.trailers);
     let code = ends.clone().find(|(name, _)| name == "grpc-status").context("a status")?.1.parse()?;
@@ -113,7 +113,7 @@ pub(crate) fn grpc_said(method: &str, reply: &grpc::Reply) -> anyhow::Result<Sai
     let message = reply.messages.iter().flatten().next();
     let body = message.map(|message| grpc::decode(known.output(), message)).transpose()?;
     let body = body.map_or(Ok(Value::Null), |body| serde_json::from_str(&body))?;
-    Ok(Said { code, text, body })
+    Ok(CallResult { code, text, body })
 }
 
 /// Encodes bytes as in protobuf's JSON format.
@@ -129,50 +129,50 @@ pub(crate) struct User {
 }
 
 impl User {
-    pub(crate) fn nobody(address: SocketAddr) -> Self {
+    pub(crate) fn anonymous(address: SocketAddr) -> Self {
         Self { address, token: None }
     }
 
     /// Logs in.
-    pub(crate) fn sign_in(address: SocketAddr, name: &str, password: &str) -> anyhow::Result<Self> {
+    pub(crate) fn log_in(address: SocketAddr, name: &str, password: &str) -> anyhow::Result<Self> {
         let body = json!({"name": name, "password": password});
-        let said = json(address, "Auth/Authenticate", &[], &body)?.ok()?;
+        let said = call_json(address, "Auth/Authenticate", &[], &body)?.ok()?;
         let token = said["token"].as_str().context("a token")?;
         Ok(Self { address, token: Some(token.to_owned()) })
     }
 
     /// The same user and token at another member.
-    pub(crate) fn at(&self, address: SocketAddr) -> Self {
+    pub(crate) fn on_member(&self, address: SocketAddr) -> Self {
         Self { address, token: self.token.clone() }
     }
 
     /// Calls a method over JSON.
-    pub(crate) fn ask(&self, method: &str, body: &Value) -> anyhow::Result<Said> {
-        json(self.address, method, &self.proof("Authorization"), body)
+    pub(crate) fn json(&self, method: &str, body: &Value) -> anyhow::Result<CallResult> {
+        call_json(self.address, method, &self.auth_headers("Authorization"), body)
     }
 
     /// Calls a method over gRPC.
-    pub(crate) fn call(&self, method: &str, body: &Value) -> anyhow::Result<Said> {
-        grpc(self.address, method, &self.proof("token"), body)
+    pub(crate) fn grpc(&self, method: &str, body: &Value) -> anyhow::Result<CallResult> {
+        call_grpc(self.address, method, &self.auth_headers("token"), body)
     }
 
-    pub(crate) fn put(&self, key: &str) -> anyhow::Result<Said> {
-        self.call("KV/Put", &json!({"key": bytes(key), "value": bytes("v")}))
+    pub(crate) fn put(&self, key: &str) -> anyhow::Result<CallResult> {
+        self.grpc("KV/Put", &json!({"key": bytes(key), "value": bytes("v")}))
     }
 
-    pub(crate) fn get(&self, key: &str) -> anyhow::Result<Said> {
-        self.ask("KV/Range", &json!({"key": bytes(key)}))
+    pub(crate) fn get(&self, key: &str) -> anyhow::Result<CallResult> {
+        self.json("KV/Range", &json!({"key": bytes(key)}))
     }
 
-    pub(crate) fn proof(&self, name: &str) -> Vec<(String, String)> {
+    pub(crate) fn auth_headers(&self, name: &str) -> Vec<(String, String)> {
         self.token.iter().map(|token| header(name, token)).collect()
     }
 }
 
 /// Creates the users `root` and `alice`, and a role that lets alice read and write keys that start with `a`. Then
 /// enables authentication.
-pub(crate) fn found(address: SocketAddr, root: &str, alice: &str) -> anyhow::Result<()> {
-    let nobody = User::nobody(address);
+pub(crate) fn enable_auth(address: SocketAddr, root: &str, alice: &str) -> anyhow::Result<()> {
+    let nobody = User::anonymous(address);
     let permission = json!({"permType": "READWRITE", "key": bytes("a"), "range_end": bytes("b")});
     for (method, body) in [
         ("Auth/UserAdd", json!({"name": "root", "password": root})),
@@ -183,7 +183,7 @@ pub(crate) fn found(address: SocketAddr, root: &str, alice: &str) -> anyhow::Res
         ("Auth/UserGrantRole", json!({"user": "alice", "role": "own"})),
         ("Auth/AuthEnable", json!({})),
     ] {
-        nobody.ask(method, &body)?.ok().with_context(|| method.to_owned())?;
+        nobody.json(method, &body)?.ok().with_context(|| method.to_owned())?;
     }
     Ok(())
 }

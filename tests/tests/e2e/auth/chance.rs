@@ -1,6 +1,6 @@
 //! Seeded random numbers, and the names and ranges derived from them.
 
-use crate::auth::rights::Span;
+use crate::auth::permissions::KeySpan;
 
 /// A random number generator with a seed.
 pub(crate) struct Chance(pub(crate) u64);
@@ -30,12 +30,12 @@ impl Chance {
         if self.happens(2) { first.to_owned() } else { first.to_owned() + *self.one(&letters) }
     }
 
-    pub(crate) fn range(&mut self) -> Span {
+    pub(crate) fn range(&mut self) -> KeySpan {
         let end = match self.below(4) {
             0 | 1 => String::new(),
             2 if self.happens(3) => "\0".to_owned(),
             _ => self.name(),
         };
-        Span { key: self.name(), end }
+        KeySpan { key: self.name(), end }
     }
 }

@@ -24,7 +24,7 @@ fn hashed_password_sets_the_password_or_changes_nothing() -> anyhow::Result<()> 
         let reply = call("authenticate", "", json!({"name": name, "password": password})).ok()?;
         reply["token"].as_str().map(str::to_owned)
     };
-    etcdctl::found_users(|words| etcdctl::run(&node.url(), words).map(drop))?;
+    etcdctl::create_users(|words| etcdctl::run(&node.url(), words).map(drop))?;
     let root = token("root", "secret").unwrap_or_default();
     let set = |path: &str, token: &str, name: &str, hash: &str| {
         call(path, token, json!({"name": name, "hashedPassword": STANDARD.encode(hash)}))

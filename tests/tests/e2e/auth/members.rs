@@ -2,12 +2,12 @@
 //! that received a snapshot, and in running watches. Passwords and tokens must not appear in anything that members
 //! write.
 
-use ::tests::cluster::{Settings, program};
+use ::tests::cluster::{ClusterConfig, program};
 use ::tests::{Cluster, client, grpc, http1, until};
 use anyhow::{Context, ensure};
 use serde_json::json;
 
-use crate::auth::caller::{PATIENCE, User, bytes, found};
+use crate::auth::caller::{TIMEOUT, User, bytes, enable_auth};
 
 const ROOT: &str = "root-Password-3141";
 const ALICE: &str = "alice-Password-2718";
@@ -15,19 +15,19 @@ const CHANGED: &str = "alice-Password-1618";
 const WRONG: &str = "wrong-Password-1414";
 
 /// Checks that alice may do what her role allows at each member, and nothing else.
-fn check(cluster: &Cluster, alice: &User, root: &User, when: &str) -> anyhow::Result<()> {
+fn check_permissions(cluster: &Cluster, alice: &User, root: &User, when: &str) -> anyhow::Result<()> {
     for number in 0..cluster.len() {
         let address = cluster.member(number).address();
-        let (alice, root) = (alice.at(address), root.at(address));
+        let (alice, root) = (alice.on_member(address), root.on_member(address));
         let expected =
             [(0, ""), (7, "etcdserver: permission denied"), (0, ""), (3, "etcdserver: user name is empty")];
         let mut seen = Vec::new();
-        let agrees = until(PATIENCE, || {
+        let agrees = until(TIMEOUT, || {
             let asked = [
                 alice.put(&format!("a{number}")),
                 alice.put("b"),
                 root.put("b"),
-                User::nobody(address).get(&format!("a{number}")),
+                User::anonymous(address).get(&format!("a{number}")),
             ];
             seen = asked
                 .map(|said| said.map_or_else(|why| (99, why.to_string()), |said| (said.code, said.text)))
@@ -42,53 +42,53 @@ fn check(cluster: &Cluster, alice: &User, root: &User, when: &str) -> anyhow::Re
 }
 
 #[test]
-fn tokens_and_rights_hold_at_every_member_whatever_happens_to_them() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3).flags(&["--bcrypt-cost=4"]))?;
+fn tokens_and_permissions_survive_failover_restart_and_join() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).flags(&["--bcrypt-cost=4"]))?;
     let first = cluster.member(0).address();
-    found(first, ROOT, ALICE)?;
-    let root = User::sign_in(first, "root", ROOT)?;
-    let alice = User::sign_in(cluster.member(1).address(), "alice", ALICE)?;
-    check(&cluster, &alice, &root, "at first")?;
-    watches_end_with_their_rights(&cluster, &alice, &root)?;
+    enable_auth(first, ROOT, ALICE)?;
+    let root = User::log_in(first, "root", ROOT)?;
+    let alice = User::log_in(cluster.member(1).address(), "alice", ALICE)?;
+    check_permissions(&cluster, &alice, &root, "at first")?;
+    check_revoke_cancels_watches(&cluster, &alice, &root)?;
 
     // A token is valid in the whole cluster, except at members that joined after it was issued.
-    let leader = leader(&cluster, &root)?;
+    let leader = find_leader(&cluster, &root)?;
     cluster.member_mut(leader).kill()?;
     let left = cluster.others(leader);
     let elsewhere = cluster.member(left[0]).address();
-    let found = until(PATIENCE, || alice.at(elsewhere).put("a").ok().filter(|said| said.code == 0));
+    let found = until(TIMEOUT, || alice.on_member(elsewhere).put("a").ok().filter(|said| said.code == 0));
     found.context("her token is not valid after the leader's failure")?;
-    ensure!(alice.at(elsewhere).put("b")?.code == 7, "she may do more after the leader's failure");
+    ensure!(alice.on_member(elsewhere).put("b")?.code == 7, "she may do more after the leader's failure");
     cluster.restart(leader)?;
-    let (again, root) = (User::sign_in(elsewhere, "alice", ALICE)?, User::sign_in(elsewhere, "root", ROOT)?);
-    check(&cluster, &again, &root, "after the leader came back")?;
+    let (again, root) = (User::log_in(elsewhere, "alice", ALICE)?, User::log_in(elsewhere, "root", ROOT)?);
+    check_permissions(&cluster, &again, &root, "after the leader came back")?;
 
     for number in 0..cluster.len() {
         cluster.member_mut(number).kill()?;
     }
     cluster.start_all()?;
-    let (again, root) = (User::sign_in(first, "alice", ALICE)?, User::sign_in(first, "root", ROOT)?);
-    check(&cluster, &again, &root, "after a restart of all")?;
+    let (again, root) = (User::log_in(first, "alice", ALICE)?, User::log_in(first, "root", ROOT)?);
+    check_permissions(&cluster, &again, &root, "after a restart of all")?;
 
-    a_newcomer_knows_them(&mut cluster, &root)?;
-    a_password_that_changed_counts_everywhere(&cluster, &again, &root)?;
+    check_new_member(&mut cluster, &root)?;
+    check_password_change(&cluster, &again, &root)?;
     let secrets = [ROOT, ALICE, CHANGED, WRONG].map(str::to_owned).to_vec();
     let tokens = [&alice, &again, &root].map(|user| user.token.clone().expect("signed in"));
-    nothing_is_written_of(&cluster, &secrets.into_iter().chain(tokens).collect::<Vec<_>>())?;
+    check_no_secret_leaks(&cluster, &secrets.into_iter().chain(tokens).collect::<Vec<_>>())?;
     cluster.done()
 }
 
 /// The number of the leader. Only authenticated users can query it.
-fn leader(cluster: &Cluster, root: &User) -> anyhow::Result<usize> {
+fn find_leader(cluster: &Cluster, root: &User) -> anyhow::Result<usize> {
     let leads = |number: &usize| -> anyhow::Result<bool> {
         let status =
-            root.at(cluster.member(*number).address()).ask("Maintenance/Status", &json!({}))?.ok()?;
+            root.on_member(cluster.member(*number).address()).json("Maintenance/Status", &json!({}))?.ok()?;
         Ok(status["leader"] == status["header"]["member_id"])
     };
     (0..cluster.len()).find(|number| leads(number).unwrap_or(false)).context("no leader")
 }
 
-fn watches_end_with_their_rights(cluster: &Cluster, alice: &User, root: &User) -> anyhow::Result<()> {
+fn check_revoke_cancels_watches(cluster: &Cluster, alice: &User, root: &User) -> anyhow::Result<()> {
     let method = grpc::method("Watch/Watch").context("a method")?;
     let mut streams = Vec::new();
     for number in 0..cluster.len() {
@@ -96,88 +96,89 @@ fn watches_end_with_their_rights(cluster: &Cluster, alice: &User, root: &User) -
         let create = json!({"create_request": {"key": bytes("a"), "range_end": bytes("b")}});
         let create = grpc::encode(method.input(), &create.to_string())?;
         let mut stream = client::runtime().block_on(async {
-            let stream = grpc::Stream::open(address, &grpc::path_of(&method), &alice.proof("token")).await?;
+            let stream =
+                grpc::Stream::open(address, &grpc::method_path(&method), &alice.auth_headers("token"))
+                    .await?;
             stream.send(&create).await?;
             anyhow::Ok(stream)
         })?;
-        ensure!(told(&mut stream)?.contains("\"created\":true"), "the watch is not created");
+        ensure!(next_message(&mut stream)?.contains("\"created\":true"), "the watch is not created");
         streams.push(stream);
     }
     root.put("a-watched")?.ok()?;
     for stream in &mut streams {
-        ensure!(told(stream)?.contains("\"events\""), "the watch does not report a key that she may read");
+        ensure!(
+            next_message(stream)?.contains("\"events\""),
+            "the watch does not report a key that she may read"
+        );
     }
     let own = json!({"role": "own", "key": bytes("a"), "range_end": bytes("b")});
-    root.ask("Auth/RoleRevokePermission", &own)?.ok()?;
+    root.json("Auth/RoleRevokePermission", &own)?.ok()?;
     root.put("a-watched")?.ok()?;
     for stream in &mut streams {
-        let said = told(stream)?;
+        let said = next_message(stream)?;
         ensure!(
             said.contains("\"canceled\":true") && said.contains("permission denied"),
             "the watch continues: {said}"
         );
     }
     let permission = json!({"permType": "READWRITE", "key": bytes("a"), "range_end": bytes("b")});
-    root.ask("Auth/RoleGrantPermission", &json!({"name": "own", "perm": permission}))?.ok()?;
+    root.json("Auth/RoleGrantPermission", &json!({"name": "own", "perm": permission}))?.ok()?;
     Ok(())
 }
 
-fn told(stream: &mut grpc::Stream) -> anyhow::Result<String> {
+fn next_message(stream: &mut grpc::Stream) -> anyhow::Result<String> {
     let method = grpc::method("Watch/Watch").context("a method")?;
     let message =
-        client::runtime().block_on(async { tokio::time::timeout(PATIENCE, stream.receive()).await })??;
+        client::runtime().block_on(async { tokio::time::timeout(TIMEOUT, stream.receive()).await })??;
     grpc::decode(method.output(), &message.context("the stream ended")?)
 }
 
 /// A new member receives a snapshot, because a founder's log starts after the first writes.
-fn a_newcomer_knows_them(cluster: &mut Cluster, root: &User) -> anyhow::Result<()> {
+fn check_new_member(cluster: &mut Cluster, root: &User) -> anyhow::Result<()> {
     let number = cluster.add_process("existing")?;
     let url = cluster.member(number).setup.peer_url();
     let add = json!({"peerURLs": [url]});
     // After a start, this is rejected until the other members have been connected for some time.
-    until(PATIENCE, || root.call("Cluster/MemberAdd", &add).ok()?.ok().ok()).context("it cannot be added")?;
+    until(TIMEOUT, || root.grpc("Cluster/MemberAdd", &add).ok()?.ok().ok()).context("it cannot be added")?;
     cluster.restart(number)?;
     ensure!(cluster.member(number).log().contains("fetched a snapshot"), "it was not given a snapshot");
     let address = cluster.member(number).address();
     // Simple tokens are not part of snapshots, so alice has to log in again for this member.
-    let fresh = User::sign_in(address, "alice", ALICE)?;
+    let fresh = User::log_in(address, "alice", ALICE)?;
     ensure!(fresh.put("a")?.code == 0 && fresh.put("b")?.code == 7, "the new member does not know her role");
-    ensure!(User::nobody(address).get("a")?.code == 3, "the new member does not require authentication");
+    ensure!(User::anonymous(address).get("a")?.code == 3, "the new member does not require authentication");
     Ok(())
 }
 
-fn a_password_that_changed_counts_everywhere(
-    cluster: &Cluster,
-    alice: &User,
-    root: &User,
-) -> anyhow::Result<()> {
-    root.ask("Auth/UserChangePassword", &json!({"name": "alice", "password": CHANGED}))?.ok()?;
+fn check_password_change(cluster: &Cluster, alice: &User, root: &User) -> anyhow::Result<()> {
+    root.json("Auth/UserChangePassword", &json!({"name": "alice", "password": CHANGED}))?.ok()?;
     for number in 0..cluster.len() {
         let address = cluster.member(number).address();
-        let gone = until(PATIENCE, || alice.at(address).get("a").ok().filter(|said| said.code == 16));
+        let gone = until(TIMEOUT, || alice.on_member(address).get("a").ok().filter(|said| said.code == 16));
         gone.with_context(|| format!("her old token is still valid at member {number}"))?;
         for wrong in [ALICE, WRONG] {
-            let said = User::nobody(address)
-                .call("Auth/Authenticate", &json!({"name": "alice", "password": wrong}))?;
+            let said = User::anonymous(address)
+                .grpc("Auth/Authenticate", &json!({"name": "alice", "password": wrong}))?;
             ensure!(
                 said.text == "etcdserver: authentication failed, invalid user ID or password",
                 "{said:?}"
             );
         }
-        User::sign_in(address, "alice", CHANGED)?;
+        User::log_in(address, "alice", CHANGED)?;
     }
     Ok(())
 }
 
 /// Passwords and tokens must not appear in logs and public responses, and passwords not in files.
-fn nothing_is_written_of(cluster: &Cluster, secrets: &[String]) -> anyhow::Result<()> {
+fn check_no_secret_leaks(cluster: &Cluster, secrets: &[String]) -> anyhow::Result<()> {
     for number in 0..cluster.len() {
         let member = cluster.member(number);
         let mut written = vec![("its log".to_owned(), member.log().into_bytes())];
         for path in
             ["/metrics", "/debug/vars", "/health", "/debug/requests", "/debug/pprof/cmdline", "/config"]
         {
-            let reply = http1::exchange(member.address(), &http1::request("GET", path, &[], None), PATIENCE)?;
+            let reply = http1::exchange(member.address(), &http1::request("GET", path, &[], None), TIMEOUT)?;
             written.push((path.to_owned(), reply.body));
         }
         ensure!(

@@ -6,34 +6,34 @@
 
 use std::env;
 
-use ::tests::cluster::{Settings, program};
+use ::tests::cluster::{ClusterConfig, program};
 use ::tests::{Cluster, client, grpc, http1};
 use anyhow::{Context, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::auth::caller::{PATIENCE, Said, User, bytes, grpc_said, header, json_said, path};
+use crate::auth::caller::{CallResult, TIMEOUT, User, bytes, header, json_path, parse_grpc, parse_json};
 use crate::auth::chance::Chance;
 use crate::auth::model_v2;
-use crate::auth::rights::{Grant, Known, Span};
+use crate::auth::permissions::{Grant, KeySpan, ModelUser};
 
 /// Number of attempts in `make test`.
 const COMBINATIONS: usize = 2_500;
 
 /// Number of attempts for each set of users and roles.
-const EACH: usize = 150;
+const CALLS_PER_ROUND: usize = 150;
 
 /// Users in addition to root.
-const NAMES: [&str; 4] = ["alice", "ben", "carol", "dave"];
+const USERS: [&str; 4] = ["alice", "ben", "carol", "dave"];
 
 /// The caller of a request.
-enum Who {
+enum Identity {
     Root,
-    Nobody,
+    Anonymous,
     /// With an invalid token.
-    Stranger,
-    One(Known),
+    BadToken,
+    User(ModelUser),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,11 +46,11 @@ pub(crate) enum Verdict {
 
 /// The permissions that a call needs, in addition to being authenticated.
 #[derive(Clone, Debug)]
-enum Need {
+enum Requirement {
     Nothing,
     Root,
     /// Access to all of these ranges; `true` means write.
-    Keys(Vec<(bool, Span)>),
+    Keys(Vec<(bool, KeySpan)>),
     /// To be this user.
     User(String),
     /// To have this role.
@@ -58,33 +58,33 @@ enum Need {
 }
 
 /// A request.
-struct Call {
+struct RandomCall {
     method: &'static str,
     body: Value,
-    need: Need,
+    need: Requirement,
     /// Whether it may create a revision.
-    changes: bool,
+    may_write: bool,
 }
 
-fn judge(who: &Who, need: &Need) -> Verdict {
+fn expected_verdict(who: &Identity, need: &Requirement) -> Verdict {
     let known = match who {
-        Who::Root => return Verdict::Served,
-        Who::Nobody => return Verdict::NoName,
-        Who::Stranger => return Verdict::BadToken,
-        Who::One(known) => known,
+        Identity::Root => return Verdict::Served,
+        Identity::Anonymous => return Verdict::NoName,
+        Identity::BadToken => return Verdict::BadToken,
+        Identity::User(known) => known,
     };
     let may = match need {
-        Need::Nothing => true,
-        Need::Root => false,
-        Need::Keys(keys) => keys.iter().all(|(write, span)| known.may_span(*write, span)),
-        Need::User(name) => known.name == *name,
-        Need::Role(role) => known.roles.contains(role),
+        Requirement::Nothing => true,
+        Requirement::Root => false,
+        Requirement::Keys(keys) => keys.iter().all(|(write, span)| known.permits_span(*write, span)),
+        Requirement::User(name) => known.name == *name,
+        Requirement::Role(role) => known.roles.contains(role),
     };
     if may { Verdict::Served } else { Verdict::Denied }
 }
 
 /// The verdict of a response. Errors that are not about permissions count as served.
-pub(crate) fn verdict(said: &Said) -> Verdict {
+pub(crate) fn verdict_of(said: &CallResult) -> Verdict {
     // Locks and elections return these texts with a different code, as in etcd.
     match said.text.as_str() {
         "etcdserver: invalid auth token" => Verdict::BadToken,
@@ -99,7 +99,7 @@ struct TestMember {
     root: User,
     json: http1::Connection,
     grpc: grpc::Connection,
-    users: Vec<(Known, User)>,
+    users: Vec<(ModelUser, User)>,
     leases: Vec<i64>,
     /// The last revision that was seen.
     revision: i64,
@@ -108,17 +108,17 @@ struct TestMember {
 impl TestMember {
     fn open(cluster: &Cluster) -> anyhow::Result<Self> {
         let address = cluster.member(0).address();
-        let nobody = User::nobody(address);
-        nobody.ask("Auth/UserAdd", &json!({"name": "root", "password": "root"}))?.ok()?;
-        nobody.ask("Auth/UserGrantRole", &json!({"user": "root", "role": "root"}))?.ok()?;
-        for name in NAMES {
-            nobody.ask("Auth/UserAdd", &json!({"name": name, "password": name}))?.ok()?;
+        let nobody = User::anonymous(address);
+        nobody.json("Auth/UserAdd", &json!({"name": "root", "password": "root"}))?.ok()?;
+        nobody.json("Auth/UserGrantRole", &json!({"user": "root", "role": "root"}))?.ok()?;
+        for name in USERS {
+            nobody.json("Auth/UserAdd", &json!({"name": name, "password": name}))?.ok()?;
         }
-        nobody.ask("Auth/AuthEnable", &json!({}))?.ok()?;
+        nobody.json("Auth/AuthEnable", &json!({}))?.ok()?;
         let grpc = client::runtime().block_on(grpc::Connection::open(address))?;
         Ok(Self {
-            root: User::sign_in(address, "root", "root")?,
-            json: http1::Connection::new(address, PATIENCE),
+            root: User::log_in(address, "root", "root")?,
+            json: http1::Connection::new(address, TIMEOUT),
             grpc,
             users: Vec::new(),
             leases: Vec::new(),
@@ -131,25 +131,29 @@ impl TestMember {
         self.over_json(&root, method, body)?.ok().with_context(|| format!("{method} {body}"))
     }
 
-    fn over_json(&mut self, user: &User, method: &str, body: &Value) -> anyhow::Result<Said> {
+    fn over_json(&mut self, user: &User, method: &str, body: &Value) -> anyhow::Result<CallResult> {
         let body = body.to_string();
-        let request =
-            http1::request("POST", &path(method)?, &user.proof("Authorization"), Some(body.as_bytes()));
-        json_said(&self.json.ask(&request)?)
+        let request = http1::request(
+            "POST",
+            &json_path(method)?,
+            &user.auth_headers("Authorization"),
+            Some(body.as_bytes()),
+        );
+        parse_json(&self.json.request(&request)?)
     }
 
-    fn over_grpc(&mut self, user: &User, method: &str, body: &Value) -> anyhow::Result<Said> {
+    fn over_grpc(&mut self, user: &User, method: &str, body: &Value) -> anyhow::Result<CallResult> {
         let known = grpc::method(method).with_context(|| format!("there is no method {method}"))?;
         let message = grpc::encode(known.input(), &body.to_string())?;
-        let (path, proof) = (grpc::path_of(&known), user.proof("token"));
+        let (path, proof) = (grpc::method_path(&known), user.auth_headers("token"));
         let reply = client::runtime().block_on(async {
-            tokio::time::timeout(PATIENCE, self.grpc.call(&path, &proof, &message)).await
+            tokio::time::timeout(TIMEOUT, self.grpc.call(&path, &proof, &message)).await
         })?;
-        grpc_said(method, &reply?)
+        parse_grpc(method, &reply?)
     }
 
     /// Gives all users new roles, and creates leases with keys.
-    fn furnish(&mut self, chance: &mut Chance, round: usize) -> anyhow::Result<()> {
+    fn assign_roles(&mut self, chance: &mut Chance, round: usize) -> anyhow::Result<()> {
         let old = self.as_root("Auth/RoleList", &json!({}))?;
         for role in old["roles"].as_array().into_iter().flatten() {
             self.as_root("Auth/RoleDelete", &json!({"role": role}))?;
@@ -173,8 +177,8 @@ impl TestMember {
             roles.push((role, grants));
         }
         self.users.clear();
-        for name in NAMES {
-            let mut known = Known { name: name.to_owned(), ..Known::default() };
+        for name in USERS {
+            let mut known = ModelUser { name: name.to_owned(), ..ModelUser::default() };
             for (role, grants) in &roles {
                 if chance.happens(2) {
                     self.as_root("Auth/UserGrantRole", &json!({"user": name, "role": role}))?;
@@ -182,12 +186,12 @@ impl TestMember {
                     known.grants.extend(grants.iter().cloned());
                 }
             }
-            self.users.push((known, User::sign_in(self.root.address, name, name)?));
+            self.users.push((known, User::log_in(self.root.address, name, name)?));
         }
-        self.furnish_leases(chance)
+        self.create_leases(chance)
     }
 
-    fn furnish_leases(&mut self, chance: &mut Chance) -> anyhow::Result<()> {
+    fn create_leases(&mut self, chance: &mut Chance) -> anyhow::Result<()> {
         for lease in std::mem::take(&mut self.leases) {
             // The lease may already be revoked.
             let root = self.root.clone();
@@ -208,20 +212,20 @@ impl TestMember {
     }
 
     /// The keys currently attached to these leases, each as a needed write or read permission.
-    fn attached(&mut self, leases: &[i64], write: bool) -> anyhow::Result<Vec<(bool, Span)>> {
+    fn lease_keys(&mut self, leases: &[i64], write: bool) -> anyhow::Result<Vec<(bool, KeySpan)>> {
         let mut needs = Vec::new();
         for lease in leases {
             let said = self.as_root("Lease/LeaseTimeToLive", &json!({"ID": lease, "keys": true}))?;
             for key in said["keys"].as_array().into_iter().flatten() {
-                let key = text_of(key).context("a key")?;
-                needs.push((write, Span { key, end: String::new() }));
+                let key = decode_base64(key).context("a key")?;
+                needs.push((write, KeySpan { key, end: String::new() }));
             }
         }
         Ok(needs)
     }
 
-    fn some_put(&mut self, chance: &mut Chance, needs: &mut Vec<(bool, Span)>) -> anyhow::Result<Value> {
-        let span = Span { key: chance.name(), end: String::new() };
+    fn random_put(&mut self, chance: &mut Chance, needs: &mut Vec<(bool, KeySpan)>) -> anyhow::Result<Value> {
+        let span = KeySpan { key: chance.name(), end: String::new() };
         let prev_kv = chance.happens(3);
         let lease = if chance.happens(4) { self.leases[chance.below(self.leases.len())] } else { 0 };
         let put = json!({"key": bytes(&span.key), "value": bytes("v"), "prev_kv": prev_kv, "lease": lease});
@@ -230,21 +234,21 @@ impl TestMember {
         }
         needs.push((true, span));
         if lease != 0 {
-            needs.extend(self.attached(&[lease], true)?);
+            needs.extend(self.lease_keys(&[lease], true)?);
         }
         Ok(put)
     }
 
-    fn some_txn(
+    fn random_txn(
         &mut self,
         chance: &mut Chance,
         depth: usize,
-        needs: &mut Vec<(bool, Span)>,
+        needs: &mut Vec<(bool, KeySpan)>,
     ) -> anyhow::Result<Value> {
         let mut compares = Vec::new();
         for _ in 0..chance.below(2) {
             let span = chance.range();
-            let mut compare = span.wire();
+            let mut compare = span.to_json();
             compare["target"] = "VERSION".into();
             compares.push(compare);
             needs.push((false, span));
@@ -255,17 +259,17 @@ impl TestMember {
                 branch.push(match chance.below(if depth == 0 { 3 } else { 4 }) {
                     0 => {
                         let span = chance.range();
-                        let wire = json!({"request_range": span.wire()});
+                        let wire = json!({"request_range": span.to_json()});
                         needs.push((false, span));
                         wire
                     }
-                    1 => json!({"request_put": self.some_put(chance, needs)?}),
+                    1 => json!({"request_put": self.random_put(chance, needs)?}),
                     2 => {
-                        let (wire, mut need) = some_delete(chance);
+                        let (wire, mut need) = random_delete(chance);
                         needs.append(&mut need);
                         json!({"request_delete_range": wire})
                     }
-                    _ => json!({"request_txn": self.some_txn(chance, depth - 1, needs)?}),
+                    _ => json!({"request_txn": self.random_txn(chance, depth - 1, needs)?}),
                 });
             }
         }
@@ -273,73 +277,77 @@ impl TestMember {
         Ok(json!({"compare": compares, "success": success, "failure": failure}))
     }
 
-    fn some_call(&mut self, chance: &mut Chance, who: &Who) -> anyhow::Result<Call> {
+    fn random_call(&mut self, chance: &mut Chance, who: &Identity) -> anyhow::Result<RandomCall> {
         let lease = self.leases[chance.below(self.leases.len())];
         let all = self.leases.clone();
-        let call = |method, body, need| Call { method, body, need, changes: false };
-        let change = |method, body, need| Call { method, body, need, changes: true };
+        let call = |method, body, need| RandomCall { method, body, need, may_write: false };
+        let change = |method, body, need| RandomCall { method, body, need, may_write: true };
         Ok(match chance.below(23) {
             0..=3 => {
                 let span = chance.range();
-                let mut wire = span.wire();
+                let mut wire = span.to_json();
                 wire["serializable"] = chance.happens(2).into();
-                call("KV/Range", wire, Need::Keys(vec![(false, span)]))
+                call("KV/Range", wire, Requirement::Keys(vec![(false, span)]))
             }
             4..=6 => {
                 let mut needs = Vec::new();
-                change("KV/Put", self.some_put(chance, &mut needs)?, Need::Keys(needs))
+                change("KV/Put", self.random_put(chance, &mut needs)?, Requirement::Keys(needs))
             }
             7..=8 => {
-                let (wire, needs) = some_delete(chance);
-                change("KV/DeleteRange", wire, Need::Keys(needs))
+                let (wire, needs) = random_delete(chance);
+                change("KV/DeleteRange", wire, Requirement::Keys(needs))
             }
             9..=13 => {
                 let mut needs = Vec::new();
-                change("KV/Txn", self.some_txn(chance, 2, &mut needs)?, Need::Keys(needs))
+                change("KV/Txn", self.random_txn(chance, 2, &mut needs)?, Requirement::Keys(needs))
             }
-            14 => call("Lease/LeaseTimeToLive", json!({"ID": lease}), Need::Nothing),
+            14 => call("Lease/LeaseTimeToLive", json!({"ID": lease}), Requirement::Nothing),
             15 => {
-                let need = Need::Keys(self.attached(&[lease], false)?);
+                let need = Requirement::Keys(self.lease_keys(&[lease], false)?);
                 call("Lease/LeaseTimeToLive", json!({"ID": lease, "keys": true}), need)
             }
-            16 => {
-                call("Lease/LeaseKeepAlive", json!({"ID": lease}), Need::Keys(self.attached(&[lease], true)?))
-            }
-            17 if chance.happens(3) => {
-                change("Lease/LeaseRevoke", json!({"ID": lease}), Need::Keys(self.attached(&[lease], true)?))
-            }
-            17 => call("Lease/LeaseLeases", json!({}), Need::Keys(self.attached(&all, false)?)),
+            16 => call(
+                "Lease/LeaseKeepAlive",
+                json!({"ID": lease}),
+                Requirement::Keys(self.lease_keys(&[lease], true)?),
+            ),
+            17 if chance.happens(3) => change(
+                "Lease/LeaseRevoke",
+                json!({"ID": lease}),
+                Requirement::Keys(self.lease_keys(&[lease], true)?),
+            ),
+            17 => call("Lease/LeaseLeases", json!({}), Requirement::Keys(self.lease_keys(&all, false)?)),
             18 => {
                 let name = chance.name();
-                let span = Span { key: format!("{name}/"), end: format!("{name}0") };
-                call("Election/Leader", json!({"name": bytes(&name)}), Need::Keys(vec![(false, span)]))
+                let span = KeySpan { key: format!("{name}/"), end: format!("{name}0") };
+                call("Election/Leader", json!({"name": bytes(&name)}), Requirement::Keys(vec![(false, span)]))
             }
             19 => {
-                let span = Span { key: chance.name(), end: String::new() };
-                change("Lock/Unlock", json!({"key": bytes(&span.key)}), Need::Keys(vec![(true, span)]))
+                let span = KeySpan { key: chance.name(), end: String::new() };
+                change("Lock/Unlock", json!({"key": bytes(&span.key)}), Requirement::Keys(vec![(true, span)]))
             }
             20 => {
                 let span = chance.range();
-                call("KV/RangeStream", span.wire(), Need::Keys(vec![(false, span)]))
+                call("KV/RangeStream", span.to_json(), Requirement::Keys(vec![(false, span)]))
             }
             21 => {
-                let name = (*chance.one(&NAMES)).to_owned();
+                let name = (*chance.one(&USERS)).to_owned();
                 match chance.below(6) {
-                    0 => call("Auth/UserGet", json!({"name": name}), Need::User(name)),
+                    0 => call("Auth/UserGet", json!({"name": name}), Requirement::User(name)),
                     1 => {
                         let role = self.users.iter().flat_map(|(known, _)| &known.roles).next().cloned();
                         let role = role.unwrap_or_default();
-                        call("Auth/RoleGet", json!({"role": role}), Need::Role(role))
+                        call("Auth/RoleGet", json!({"role": role}), Requirement::Role(role))
                     }
-                    2 => call("Cluster/MemberList", json!({}), Need::Nothing),
-                    3 => call("Maintenance/Status", json!({}), Need::Nothing),
-                    4 => call("Maintenance/Alarm", json!({}), Need::Nothing),
-                    _ => call("KV/Txn", json!({}), Need::Nothing),
+                    2 => call("Cluster/MemberList", json!({}), Requirement::Nothing),
+                    3 => call("Maintenance/Status", json!({}), Requirement::Nothing),
+                    4 => call("Maintenance/Alarm", json!({}), Requirement::Nothing),
+                    _ => call("KV/Txn", json!({}), Requirement::Nothing),
                 }
             }
             _ => {
-                let (method, body) = some_of_root(chance, matches!(who, Who::Root));
-                call(method, body, Need::Root)
+                let (method, body) = random_root_call(chance, matches!(who, Identity::Root));
+                call(method, body, Requirement::Root)
             }
         })
     }
@@ -348,16 +356,16 @@ impl TestMember {
     fn check(&mut self, chance: &mut Chance) -> anyhow::Result<Verdict> {
         let address = self.root.address;
         let (who, user) = match chance.below(12) {
-            0 => (Who::Root, self.root.clone()),
-            1 => (Who::Nobody, User::nobody(address)),
-            2 => (Who::Stranger, User { address, token: Some("ghostInTheShell1.7".to_owned()) }),
+            0 => (Identity::Root, self.root.clone()),
+            1 => (Identity::Anonymous, User::anonymous(address)),
+            2 => (Identity::BadToken, User { address, token: Some("ghostInTheShell1.7".to_owned()) }),
             _ => {
                 let (known, user) = chance.one(&self.users).clone();
-                (Who::One(known), user)
+                (Identity::User(known), user)
             }
         };
-        let call = self.some_call(chance, &who)?;
-        let expected = judge(&who, &call.need);
+        let call = self.random_call(chance, &who)?;
+        let expected = expected_verdict(&who, &call.need);
         // Streaming responses have another format in JSON, so these methods are called over gRPC.
         let streams =
             ["Lease/LeaseKeepAlive", "KV/RangeStream", "Maintenance/Snapshot"].contains(&call.method);
@@ -370,19 +378,24 @@ impl TestMember {
         let said = said.with_context(story)?;
         // An invalid request is rejected before permissions are checked, and has no effect.
         let is_none = said.text.contains("duplicate key given in txn request");
-        let got = if is_none { expected } else { verdict(&said) };
+        let got = if is_none { expected } else { verdict_of(&said) };
         ensure!(got == expected, "{}: {said:?}, expected is {expected:?}", story());
-        if let Who::One(known) = &who
+        if let Identity::User(known) = &who
             && call.method.starts_with("KV/")
         {
             let mut seen = Vec::new();
-            keys_in(&said.body, &mut seen);
+            collect_keys(&said.body, &mut seen);
             for key in seen {
-                ensure!(known.may(false, &key), "{}: the response contains {key:?}: {}", story(), said.body);
+                ensure!(
+                    known.permits(false, &key),
+                    "{}: the response contains {key:?}: {}",
+                    story(),
+                    said.body
+                );
             }
         }
         if let Some(now) = revision(&said.body) {
-            let may_rise = i64::from(call.changes && said.code == 0);
+            let may_rise = i64::from(call.may_write && said.code == 0);
             ensure!(
                 (self.revision..=self.revision + may_rise).contains(&now),
                 "{}: the revision went from {} to {now}",
@@ -398,23 +411,28 @@ impl TestMember {
     fn check_watch(&mut self, chance: &mut Chance) -> anyhow::Result<Verdict> {
         let (known, user) = chance.one(&self.users).clone();
         let span = chance.range();
-        let expected = judge(&Who::One(known.clone()), &Need::Keys(vec![(false, span.clone())]));
-        let create = json!({"create_request": span.wire()});
+        let expected =
+            expected_verdict(&Identity::User(known.clone()), &Requirement::Keys(vec![(false, span.clone())]));
+        let create = json!({"create_request": span.to_json()});
         let body = if chance.happens(2) {
             let method = grpc::method("Watch/Watch").context("a method")?;
             let message = grpc::encode(method.input(), &create.to_string())?;
             let first = client::runtime().block_on(async {
-                let (path, proof) = (grpc::path_of(&method), user.proof("token"));
+                let (path, proof) = (grpc::method_path(&method), user.auth_headers("token"));
                 let mut stream = grpc::Stream::open(user.address, &path, &proof).await?;
                 stream.send(&message).await?;
-                tokio::time::timeout(PATIENCE, stream.receive()).await?
+                tokio::time::timeout(TIMEOUT, stream.receive()).await?
             })?;
             grpc::decode(method.output(), &first.context("an answer")?)?
         } else {
             let body = create.to_string();
-            let request =
-                http1::request("POST", "/v3/watch", &user.proof("Authorization"), Some(body.as_bytes()));
-            let mut lines = http1::Lines::open(user.address, &request, PATIENCE)?;
+            let request = http1::request(
+                "POST",
+                "/v3/watch",
+                &user.auth_headers("Authorization"),
+                Some(body.as_bytes()),
+            );
+            let mut lines = http1::LineStream::open(user.address, &request, TIMEOUT)?;
             lines.receive()?.context("an answer")?
         };
         let got = if body.contains("permission denied") { Verdict::Denied } else { Verdict::Served };
@@ -423,20 +441,20 @@ impl TestMember {
     }
 }
 
-impl Who {
+impl Identity {
     fn name(&self) -> &str {
         match self {
             Self::Root => "root",
-            Self::Nobody => "nobody",
-            Self::Stranger => "a stranger",
-            Self::One(known) => &known.name,
+            Self::Anonymous => "nobody",
+            Self::BadToken => "a stranger",
+            Self::User(known) => &known.name,
         }
     }
 }
 
-fn some_delete(chance: &mut Chance) -> (Value, Vec<(bool, Span)>) {
+fn random_delete(chance: &mut Chance) -> (Value, Vec<(bool, KeySpan)>) {
     let (span, prev_kv) = (chance.range(), chance.happens(2));
-    let mut wire = span.wire();
+    let mut wire = span.to_json();
     wire["prev_kv"] = prev_kv.into();
     let mut needs = vec![(true, span.clone())];
     if prev_kv {
@@ -446,7 +464,7 @@ fn some_delete(chance: &mut Chance) -> (Value, Vec<(bool, Span)>) {
 }
 
 /// Requests that only root may make. As root, only those without effects are used.
-fn some_of_root(chance: &mut Chance, is_root: bool) -> (&'static str, Value) {
+fn random_root_call(chance: &mut Chance, is_root: bool) -> (&'static str, Value) {
     let harmless = [
         ("Auth/UserList", json!({})),
         ("Auth/RoleList", json!({})),
@@ -488,38 +506,39 @@ fn revision(body: &Value) -> Option<i64> {
     body["header"]["revision"].as_str()?.parse().ok()
 }
 
-fn text_of(value: &Value) -> Option<String> {
+fn decode_base64(value: &Value) -> Option<String> {
     String::from_utf8(STANDARD.decode(value.as_str()?).ok()?).ok()
 }
 
 /// Collects all keys in a response.
-fn keys_in(body: &Value, seen: &mut Vec<String>) {
+fn collect_keys(body: &Value, seen: &mut Vec<String>) {
     match body {
         Value::Object(fields) => {
-            seen.extend(fields.get("key").and_then(text_of));
-            fields.values().for_each(|value| keys_in(value, seen));
+            seen.extend(fields.get("key").and_then(decode_base64));
+            fields.values().for_each(|value| collect_keys(value, seen));
         }
-        Value::Array(values) => values.iter().for_each(|value| keys_in(value, seen)),
+        Value::Array(values) => values.iter().for_each(|value| collect_keys(value, seen)),
         _ => {}
     }
 }
 
 #[test]
-fn nobody_gets_more_or_less_over_the_wire_than_a_model_says() -> anyhow::Result<()> {
+fn random_calls_are_authorized_as_the_model_predicts() -> anyhow::Result<()> {
     let number = |name, usual| env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(usual);
     let combinations = number("AUTH_COMBINATIONS", COMBINATIONS);
     let seed = number("AUTH_SEED", 6);
     eprintln!("AUTH_SEED={seed} AUTH_COMBINATIONS={combinations}");
     let mut chance = Chance(seed as u64);
-    let cluster =
-        Cluster::start(&Settings::new(&program()?, 1).flags(&["--bcrypt-cost=4", "--auth-token-ttl=36000"]))?;
+    let cluster = Cluster::start(
+        &ClusterConfig::new(&program()?, 1).flags(&["--bcrypt-cost=4", "--auth-token-ttl=36000"]),
+    )?;
     let mut v2 = model_v2::TestMember::open(cluster.member(0).address())?;
     let mut member = TestMember::open(&cluster)?;
     let mut counts = [0_usize; 4];
     for tried in 0..combinations {
-        if tried % EACH == 0 {
-            member.furnish(&mut chance, tried / EACH)?;
-            v2.furnish(&mut chance, tried / EACH)?;
+        if tried % CALLS_PER_ROUND == 0 {
+            member.assign_roles(&mut chance, tried / CALLS_PER_ROUND)?;
+            v2.assign_roles(&mut chance, tried / CALLS_PER_ROUND)?;
         }
         let verdict = match chance.below(20) {
             0 => member.check_watch(&mut chance),
@@ -535,6 +554,6 @@ fn nobody_gets_more_or_less_over_the_wire_than_a_model_says() -> anyhow::Result<
 }
 
 /// The `Authorization` header for v2.
-pub(crate) fn basic(name: &str, password: &str) -> Vec<(String, String)> {
+pub(crate) fn basic_auth(name: &str, password: &str) -> Vec<(String, String)> {
     vec![header("Authorization", &format!("Basic {}", STANDARD.encode(format!("{name}:{password}"))))]
 }

@@ -7,11 +7,11 @@ use ::tests::http1;
 use anyhow::ensure;
 use serde_json::json;
 
-use crate::auth::caller::PATIENCE;
+use crate::auth::caller::TIMEOUT;
 use crate::auth::chance::Chance;
-use crate::auth::model::{Verdict, basic};
+use crate::auth::model::{Verdict, basic_auth};
 
-const NAMES: [&str; 2] = ["ann", "bea"];
+const USERS: [&str; 2] = ["ann", "bea"];
 
 /// The patterns of a role: either one key, or a prefix followed by `*`.
 type Patterns = Vec<String>;
@@ -30,22 +30,22 @@ pub(crate) struct TestMember {
 }
 
 /// A path with up to three components.
-fn path(chance: &mut Chance) -> String {
+fn random_path(chance: &mut Chance) -> String {
     (0..=chance.below(2)).map(|_| *chance.one(&["/a", "/b", "/ab"])).collect()
 }
 
-fn patterns(chance: &mut Chance) -> Patterns {
+fn random_patterns(chance: &mut Chance) -> Patterns {
     let some: BTreeSet<String> =
-        (0..chance.below(3)).map(|_| path(chance) + *chance.one(&["", "*", "/*"])).collect();
+        (0..chance.below(3)).map(|_| random_path(chance) + *chance.one(&["", "*", "/*"])).collect();
     some.into_iter().collect()
 }
 
 impl Role {
-    fn some(chance: &mut Chance) -> Self {
-        Self { read: patterns(chance), write: patterns(chance) }
+    fn random(chance: &mut Chance) -> Self {
+        Self { read: random_patterns(chance), write: random_patterns(chance) }
     }
 
-    fn may(&self, write: bool, recursive: bool, key: &str) -> bool {
+    fn permits(&self, write: bool, recursive: bool, key: &str) -> bool {
         let patterns = if write { &self.write } else { &self.read };
         patterns.iter().any(|pattern| match pattern.strip_suffix('*') {
             Some(begin) => key.starts_with(begin),
@@ -56,10 +56,10 @@ impl Role {
 
 impl TestMember {
     pub(crate) fn open(address: SocketAddr) -> anyhow::Result<Self> {
-        let connection = http1::Connection::new(address, PATIENCE);
+        let connection = http1::Connection::new(address, TIMEOUT);
         let mut member = Self { connection, guest: Role::default(), users: Vec::new() };
         member.as_root("users/root", &json!({"user": "root", "password": "root"}).to_string())?;
-        for name in NAMES {
+        for name in USERS {
             member.as_root(&format!("users/{name}"), &json!({"user": name, "password": name}).to_string())?;
         }
         member.as_root("roles/guest", &json!({"role": "guest"}).to_string())?;
@@ -68,24 +68,28 @@ impl TestMember {
     }
 
     fn as_root(&mut self, path: &str, body: &str) -> anyhow::Result<()> {
-        let request =
-            http1::request("PUT", &format!("/v2/auth/{path}"), &basic("root", "root"), Some(body.as_bytes()));
-        let reply = self.connection.ask(&request)?;
+        let request = http1::request(
+            "PUT",
+            &format!("/v2/auth/{path}"),
+            &basic_auth("root", "root"),
+            Some(body.as_bytes()),
+        );
+        let reply = self.connection.request(&request)?;
         ensure!(reply.status < 300, "PUT {path} {body}: {} {}", reply.status, reply.body_text());
         Ok(())
     }
 
     /// Gives all users new roles.
-    pub(crate) fn furnish(&mut self, chance: &mut Chance, round: usize) -> anyhow::Result<()> {
+    pub(crate) fn assign_roles(&mut self, chance: &mut Chance, round: usize) -> anyhow::Result<()> {
         let old = std::mem::take(&mut self.guest);
-        self.guest = Role::some(chance);
+        self.guest = Role::random(chance);
         let taken = json!({"kv": {"read": old.read, "write": old.write}});
         let given = json!({"kv": {"read": self.guest.read, "write": self.guest.write}});
-        self.change("guest", "revoke", &taken)?;
-        self.change("guest", "grant", &given)?;
+        self.change_role("guest", "revoke", &taken)?;
+        self.change_role("guest", "grant", &given)?;
         self.users.clear();
-        for name in NAMES {
-            let role = Role::some(chance);
+        for name in USERS {
+            let role = Role::random(chance);
             let own = format!("{name}{round}");
             let made = json!({"role": own, "permissions": {"kv": {"read": role.read, "write": role.write}}});
             self.as_root(&format!("roles/{own}"), &made.to_string())?;
@@ -99,7 +103,7 @@ impl TestMember {
         Ok(())
     }
 
-    fn change(&mut self, role: &str, what: &str, permissions: &serde_json::Value) -> anyhow::Result<()> {
+    fn change_role(&mut self, role: &str, what: &str, permissions: &serde_json::Value) -> anyhow::Result<()> {
         let body = json!({"role": role, what: permissions});
         let is_empty = ["read", "write"].iter().all(|kind| permissions["kv"][kind] == json!([]));
         if is_empty { Ok(()) } else { self.as_root(&format!("roles/{role}"), &body.to_string()) }
@@ -108,16 +112,16 @@ impl TestMember {
     /// Makes a random request, and checks whether it was denied.
     pub(crate) fn check(&mut self, chance: &mut Chance) -> anyhow::Result<Verdict> {
         let (who, role, proof, verdict) = match chance.below(8) {
-            0 => ("root", None, basic("root", "root"), Verdict::Served),
-            1 => ("a stranger", None, basic("ann", "wrong"), Verdict::BadToken),
+            0 => ("root", None, basic_auth("root", "root"), Verdict::Served),
+            1 => ("a stranger", None, basic_auth("ann", "wrong"), Verdict::BadToken),
             2 | 3 => ("a guest", Some(self.guest.clone()), Vec::new(), Verdict::NoName),
             _ => {
                 let (name, role) = chance.one(&self.users).clone();
-                (name, Some(role), basic(name, name), Verdict::Denied)
+                (name, Some(role), basic_auth(name, name), Verdict::Denied)
             }
         };
         let (write, recursive) = (chance.happens(2), chance.happens(3));
-        let key = path(chance);
+        let key = random_path(chance);
         let (method, body) = match (write, chance.below(3)) {
             (false, _) => ("GET", None),
             (true, 0) => ("DELETE", None),
@@ -125,9 +129,9 @@ impl TestMember {
             (true, _) => ("PUT", Some(&b"value=1"[..])),
         };
         let query = if recursive { "?recursive=true" } else { "" };
-        let may = who == "root" || role.as_ref().is_some_and(|role| role.may(write, recursive, &key));
+        let may = who == "root" || role.as_ref().is_some_and(|role| role.permits(write, recursive, &key));
         let request = http1::request(method, &format!("/v2/keys{key}{query}"), &proof, body);
-        let reply = self.connection.ask(&request)?;
+        let reply = self.connection.request(&request)?;
         ensure!(
             (reply.status != 401) == may,
             "{method} {key}{query} as {who}: {} {}; the role is {role:?}",

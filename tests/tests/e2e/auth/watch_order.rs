@@ -2,32 +2,32 @@
 
 use std::time::Duration;
 
-use ::tests::http1::{self, Lines};
+use ::tests::http1::{self, LineStream};
 use ::tests::json::{self, base64};
 use ::tests::{Node, Program, etcdctl};
 use anyhow::Context as _;
 use serde_json::{Value, json};
 
 /// Sends all requests in one body, and returns the first `count` answers.
-fn answers(node: &Node, token: &str, requests: &[Value], count: usize) -> anyhow::Result<Vec<Value>> {
+fn watch_responses(node: &Node, token: &str, requests: &[Value], count: usize) -> anyhow::Result<Vec<Value>> {
     let body: Vec<String> = requests.iter().map(Value::to_string).collect();
     let headers = [("Authorization".to_owned(), token.to_owned())];
     let request = http1::request("POST", "/v3/watch", &headers, Some(body.join("\n").as_bytes()));
-    let mut stream = Lines::open(node.address(), &request, Duration::from_mins(1))?;
+    let mut stream = LineStream::open(node.address(), &request, Duration::from_mins(1))?;
     let mut next =
         || Ok(serde_json::from_str::<Value>(&stream.receive()?.context("the end")?)?["result"].take());
     (0..count).map(|_| next()).collect()
 }
 
-fn create(key: &str) -> Value {
+fn create_request(key: &str) -> Value {
     json!({"create_request": {"key": base64(key)}})
 }
 
 #[test]
-fn refused_watches_are_answered_in_their_turn() -> anyhow::Result<()> {
+fn refused_watches_are_answered_in_request_order() -> anyhow::Result<()> {
     let node = Node::start(&Program::kvorum()?, &["--bcrypt-cost=4"])?;
     let etcdctl = |words: &[&str]| etcdctl::run(&node.url(), words).map(drop);
-    etcdctl::found_users(etcdctl)?;
+    etcdctl::create_users(etcdctl)?;
     etcdctl(&["--user=root:secret", "role", "add", "watcher"])?;
     etcdctl(&["--user=root:secret", "role", "grant-permission", "watcher", "read", "permitted"])?;
     etcdctl(&["--user=root:secret", "user", "grant-role", "ana", "watcher"])?;
@@ -35,9 +35,10 @@ fn refused_watches_are_answered_in_their_turn() -> anyhow::Result<()> {
     let refused: Vec<bool> = (0..600).map(|number| number % 7 % 3 == 1).collect();
     let requests: Vec<Value> = refused
         .iter()
-        .map(|is_refused| create(if *is_refused { "forbidden" } else { "permitted" }))
+        .map(|is_refused| create_request(if *is_refused { "forbidden" } else { "permitted" }))
         .collect();
-    let answers = answers(&node, login["token"].as_str().unwrap_or_default(), &requests, requests.len())?;
+    let answers =
+        watch_responses(&node, login["token"].as_str().unwrap_or_default(), &requests, requests.len())?;
     assert_eq!(answers.iter().map(|answer| answer["canceled"] == true).collect::<Vec<_>>(), refused);
     Ok(())
 }
@@ -45,13 +46,13 @@ fn refused_watches_are_answered_in_their_turn() -> anyhow::Result<()> {
 #[test]
 fn canceled_watch_from_the_future_holds_back_no_progress() -> anyhow::Result<()> {
     let node = Node::start(&Program::kvorum()?, &[])?;
-    let mut requests = vec![create("key"); 1100];
+    let mut requests = vec![create_request("key"); 1100];
     requests.extend([
         json!({"create_request": {"key": base64("key"), "watch_id": 5000, "start_revision": 1000}}),
         json!({"cancel_request": {"watch_id": 5000}}),
         json!({"progress_request": {}}),
     ]);
-    let answers = answers(&node, "", &requests, requests.len())?;
+    let answers = watch_responses(&node, "", &requests, requests.len())?;
     assert_eq!((&answers[1101]["canceled"], &answers[1102]["watch_id"]), (&json!(true), &json!("-1")));
     Ok(())
 }

@@ -4,32 +4,32 @@
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use ::tests::cluster::Settings;
+use ::tests::cluster::ClusterConfig;
 use ::tests::{Client, Cluster, Node, Program, etcdctl, http1, until};
 use anyhow::{Context, ensure};
 
 /// The program's name in Debian's package.
-const SERVICE: &str = "discovery.etcd.io";
+const SERVICE_PROGRAM: &str = "discovery.etcd.io";
 /// Timeout for the start of the service.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The discovery service, which stores its data in the v2 keys of a node. It is stopped when this is dropped.
-struct Service {
+struct DiscoveryService {
     child: Child,
     port: u16,
 }
 
-impl Service {
+impl DiscoveryService {
     fn start(keys: &Node) -> anyhow::Result<Self> {
         let port = ::tests::free_port()?;
-        let child = Command::new(SERVICE)
+        let child = Command::new(SERVICE_PROGRAM)
             .args(["--etcd", &keys.url(), "--host", &format!("http://127.0.0.1:{port}")])
             .args(["--addr", &format!("127.0.0.1:{port}")])
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
-            .with_context(|| format!("start {SERVICE}; `make test` installs etcd-discovery"))?;
+            .with_context(|| format!("start {SERVICE_PROGRAM}; `make test` installs etcd-discovery"))?;
         Ok(Self { child, port })
     }
 
@@ -37,14 +37,14 @@ impl Service {
     fn url(&self, size: usize) -> anyhow::Result<String> {
         let address = ([127, 0, 0, 1], self.port).into();
         let request = http1::request("GET", &format!("/new?size={size}"), &[], None);
-        let reply = until(PATIENCE, || http1::exchange(address, &request, Duration::from_secs(5)).ok());
+        let reply = until(TIMEOUT, || http1::exchange(address, &request, Duration::from_secs(5)).ok());
         let url = reply.context("the service does not answer")?.body_text();
         ensure!(url.starts_with("http://127.0.0.1:"), "this is not a URL: {url}");
         Ok(url)
     }
 }
 
-impl Drop for Service {
+impl Drop for DiscoveryService {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -52,8 +52,8 @@ impl Drop for Service {
 }
 
 /// Three members form a cluster with these flags. A fourth finds the cluster full.
-fn form(flags: &[&str]) -> anyhow::Result<Cluster> {
-    let mut cluster = Cluster::prepare(&Settings::new(&Program::kvorum()?, 3))?;
+fn form_cluster(flags: &[&str]) -> anyhow::Result<Cluster> {
+    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 3))?;
     let fourth = cluster.add_process("new")?;
     for number in 0..=fourth {
         let setup = &mut cluster.member_mut(number).setup;
@@ -74,44 +74,45 @@ fn form(flags: &[&str]) -> anyhow::Result<Cluster> {
     ensure!(names == ["m1", "m2", "m3"], "{names:?}");
 
     cluster.spawn(fourth)?;
-    refused(&mut cluster, fourth, "failed to join discovery cluster (discovery: cluster is full); ")?;
+    expect_exit(&mut cluster, fourth, "failed to join discovery cluster (discovery: cluster is full); ")?;
     cluster.member_mut(1).kill()?;
     cluster.spawn(1)?;
     cluster.member_mut(1).wait_ready().context("a member with its data does not need the service")?;
     Ok(cluster)
 }
 
-/// Like [`form`], through `url`. A member without its data finds its place taken.
-fn meet(url: &str) -> anyhow::Result<()> {
-    let mut cluster = form(&["--discovery", url])?;
+/// Like [`form_cluster`], through `url`. A member without its data finds its place taken.
+fn check_discovery(url: &str) -> anyhow::Result<()> {
+    let mut cluster = form_cluster(&["--discovery", url])?;
     cluster.member_mut(1).kill()?;
     cluster.member(1).wipe()?;
     cluster.spawn(1)?;
-    refused(&mut cluster, 1, "failed to join discovery cluster (discovery: found duplicate id); ")?;
+    expect_exit(&mut cluster, 1, "failed to join discovery cluster (discovery: found duplicate id); ")?;
     cluster.done()
 }
 
-fn refused(cluster: &mut Cluster, number: usize, words: &str) -> anyhow::Result<()> {
-    let status = cluster.member_mut(number).wait_ended()?;
+fn expect_exit(cluster: &mut Cluster, number: usize, words: &str) -> anyhow::Result<()> {
+    let status = cluster.member_mut(number).wait_exit()?;
     ensure!(!status.success(), "it exited with {status}");
     cluster.member(number).wait_logged(&[words])
 }
 
 #[test]
-fn v3_discovery_with_kvorum_and_with_etcd_as_the_service() -> anyhow::Result<()> {
+fn v3_discovery_works_with_kvorum_and_etcd_as_service() -> anyhow::Result<()> {
     for program in [Program::kvorum()?, Program::etcd()?] {
         let service = Node::start(&program, &["--bcrypt-cost=4"])?;
         Client::new(service.address())?.put("/_etcd/registry/here/_config/size", "3")?;
-        etcdctl::found_users(|words| etcdctl::run(&service.url(), words).map(drop))?;
+        etcdctl::create_users(|words| etcdctl::run(&service.url(), words).map(drop))?;
         let endpoints = format!("--discovery-endpoints={}", service.url());
-        let mut cluster = form(&["--discovery-token=here", &endpoints, "--discovery-user=root:secret"])?;
+        let mut cluster =
+            form_cluster(&["--discovery-token=here", &endpoints, "--discovery-user=root:secret"])?;
         for (flag, words) in [
             ("--discovery-token=other", "discovery: size key not found"),
             ("--discovery-user=root:wrong", "authentication failed"),
         ] {
             cluster.member_mut(3).setup.flags.push(flag.to_owned());
             cluster.spawn(3)?;
-            refused(&mut cluster, 3, words)?;
+            expect_exit(&mut cluster, 3, words)?;
         }
         cluster.done()?;
     }
@@ -120,9 +121,9 @@ fn v3_discovery_with_kvorum_and_with_etcd_as_the_service() -> anyhow::Result<()>
 
 /// An HTTP proxy gets the whole URL in the request line, which a member accepts as well. So it can be its own proxy.
 #[test]
-fn through_a_proxy_without_resolving_the_name_of_the_service() -> anyhow::Result<()> {
-    let keys = with_size()?;
-    form(&[
+fn discovery_proxy_is_used_without_resolving_the_service() -> anyhow::Result<()> {
+    let keys = start_with_size_key()?;
+    form_cluster(&[
         "--discovery=http://discovery.invalid/v2/keys/_etcd/registry/here",
         "--discovery-proxy",
         &keys.url(),
@@ -131,7 +132,7 @@ fn through_a_proxy_without_resolving_the_name_of_the_service() -> anyhow::Result
 }
 
 /// A node with the v2 key that announces three members.
-fn with_size() -> anyhow::Result<Node> {
+fn start_with_size_key() -> anyhow::Result<Node> {
     let keys = Node::start(&Program::kvorum()?, &[])?;
     let size = http1::request(
         "PUT",
@@ -139,25 +140,25 @@ fn with_size() -> anyhow::Result<Node> {
         &[("Content-Type".to_owned(), "application/x-www-form-urlencoded".to_owned())],
         Some(b"value=3"),
     );
-    let reply = http1::exchange(keys.address(), &size, PATIENCE)?;
+    let reply = http1::exchange(keys.address(), &size, TIMEOUT)?;
     ensure!(reply.status == 201, "{}", reply.body_text());
     Ok(keys)
 }
 
 #[test]
-fn under_a_key_of_kvorum() -> anyhow::Result<()> {
-    let keys = with_size()?;
-    meet(&format!("{}/v2/keys/_etcd/registry/here", keys.url()))
+fn v2_discovery_works_with_a_key_in_kvorum() -> anyhow::Result<()> {
+    let keys = start_with_size_key()?;
+    check_discovery(&format!("{}/v2/keys/_etcd/registry/here", keys.url()))
 }
 
 #[test]
-fn under_a_url_of_the_service_in_front_of_kvorum() -> anyhow::Result<()> {
+fn v2_discovery_works_with_service_backed_by_kvorum() -> anyhow::Result<()> {
     let keys = Node::start(&Program::kvorum()?, &[])?;
-    meet(&Service::start(&keys)?.url(3)?)
+    check_discovery(&DiscoveryService::start(&keys)?.url(3)?)
 }
 
 #[test]
-fn under_a_url_of_the_service_in_front_of_etcd() -> anyhow::Result<()> {
+fn v2_discovery_works_with_service_backed_by_etcd() -> anyhow::Result<()> {
     let keys = Node::start(&Program::etcd()?, &[])?;
-    meet(&Service::start(&keys)?.url(3)?)
+    check_discovery(&DiscoveryService::start(&keys)?.url(3)?)
 }

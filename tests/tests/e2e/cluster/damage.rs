@@ -5,17 +5,17 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ::tests::cluster::{Report, Settings, Writer, is_etcd, program};
+use ::tests::cluster::{ClusterConfig, WriteReport, Writer, is_etcd, program};
 use ::tests::{Cluster, operator};
 use anyhow::{Context, ensure};
 
 /// A timeout that covers an election.
-const LONG: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Three members with data in their logs. The last one is stopped.
-fn with_data() -> anyhow::Result<(Cluster, Report)> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3))?;
-    let writer = Writer::start(cluster.member(0).address(), "k", LONG)?;
+fn start_with_data() -> anyhow::Result<(Cluster, WriteReport)> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
+    let writer = Writer::start(cluster.member(0).address(), "k", TIMEOUT)?;
     writer.wait_more(200)?;
     let report = writer.finish()?;
     cluster.wait_equal(&[0, 1, 2])?;
@@ -24,41 +24,41 @@ fn with_data() -> anyhow::Result<(Cluster, Report)> {
 }
 
 /// Rebuilds a member: removes it, deletes its data, and adds it again as a new one.
-fn rebuild(mut cluster: Cluster, id: u64, report: &Report) -> anyhow::Result<()> {
+fn rebuild(mut cluster: Cluster, id: u64, report: &WriteReport) -> anyhow::Result<()> {
     operator::remove(&cluster, &[0, 1], id)?;
-    let new = operator::add(&mut cluster, &[0, 1])?;
+    let new = operator::add_member(&mut cluster, &[0, 1])?;
     report.check(&cluster.member(new).client()?)?;
     cluster.wait_equal(&[0, 1, new])?;
     cluster.done()
 }
 
 #[test]
-fn a_flipped_bit_in_the_log() -> anyhow::Result<()> {
-    let (mut cluster, report) = with_data()?;
+fn bit_flip_in_wal_stops_the_member() -> anyhow::Result<()> {
+    let (mut cluster, report) = start_with_data()?;
     let id = id_of(&cluster, 2)?;
-    let file = largest(&cluster.member(2).data_dir().join("member/wal"))?;
-    flip(&file)?;
+    let file = largest_file(&cluster.member(2).data_dir().join("member/wal"))?;
+    flip_bit(&file)?;
     cluster.spawn(2)?;
-    let status = cluster.member_mut(2).wait_ended()?;
+    let status = cluster.member_mut(2).wait_exit()?;
     ensure!(!status.success(), "it exited with {status}");
     cluster.member(2).wait_logged(&["crc mismatch", "damaged", "checksum", "corrupt"])?;
     rebuild(cluster, id, &report)
 }
 
 #[test]
-fn a_flipped_bit_in_the_database() -> anyhow::Result<()> {
+fn bit_flip_in_database_stops_the_member() -> anyhow::Result<()> {
     ensure!(
         !is_etcd(&program()?),
         "etcd 3.4 has no checksums in its database: a flipped bit is not detected"
     );
-    let (mut cluster, report) = with_data()?;
+    let (mut cluster, report) = start_with_data()?;
     let id = id_of(&cluster, 2)?;
     cluster.restart(2)?;
     cluster.member_mut(2).terminate()?;
-    let file = table(&cluster.member(2).data_dir().join("member"))?;
-    flip(&file)?;
+    let file = largest_sst(&cluster.member(2).data_dir().join("member"))?;
+    flip_bit(&file)?;
     cluster.spawn(2)?;
-    let status = cluster.member_mut(2).wait_ended()?;
+    let status = cluster.member_mut(2).wait_exit()?;
     ensure!(!status.success(), "it exited with {status}");
     cluster.member(2).wait_logged(&["damaged", "checksum", "corrupt", "Corruption"])?;
     rebuild(cluster, id, &report)
@@ -72,7 +72,7 @@ fn id_of(cluster: &Cluster, number: usize) -> anyhow::Result<u64> {
 }
 
 /// The file with the most non-zero bytes.
-fn largest(folder: &Path) -> anyhow::Result<PathBuf> {
+fn largest_file(folder: &Path) -> anyhow::Result<PathBuf> {
     let files = fs::read_dir(folder).with_context(|| format!("list {}", folder.display()))?;
     let used =
         |path: &PathBuf| fs::read(path).map_or(0, |bytes| bytes.iter().filter(|byte| **byte != 0).count());
@@ -81,7 +81,7 @@ fn largest(folder: &Path) -> anyhow::Result<PathBuf> {
 }
 
 /// The largest table file of the database.
-fn table(folder: &Path) -> anyhow::Result<PathBuf> {
+fn largest_sst(folder: &Path) -> anyhow::Result<PathBuf> {
     let folders = fs::read_dir(folder)?.filter_map(|entry| Some(entry.ok()?.path()));
     let files = folders.filter_map(|folder| fs::read_dir(folder).ok()).flatten().flatten();
     let tables =
@@ -90,7 +90,7 @@ fn table(folder: &Path) -> anyhow::Result<PathBuf> {
 }
 
 /// Flips one bit in the middle of the written part.
-fn flip(path: &Path) -> anyhow::Result<()> {
+fn flip_bit(path: &Path) -> anyhow::Result<()> {
     let mut bytes = fs::read(path)?;
     let end = bytes.iter().rposition(|byte| *byte != 0).context("an empty file")?;
     let byte = bytes.get_mut(end / 2).context("a middle")?;

@@ -2,23 +2,23 @@
 
 use std::time::Duration;
 
-use ::tests::cluster::{Injected, Lag, Settings, program};
+use ::tests::cluster::{ClusterConfig, LagInjector, LagKind, program};
 use ::tests::{Cluster, json, until};
 use anyhow::{Context as _, ensure};
 
 fn start() -> anyhow::Result<Cluster> {
-    let mut cluster = Cluster::prepare(&Settings::new(&program()?, 3).named())?;
-    let lag = Lag::build(cluster.folder())?;
+    let mut cluster = Cluster::prepare(&ClusterConfig::new(&program()?, 3).with_hostnames())?;
+    let lag = LagInjector::build(cluster.dir())?;
     (0..3).for_each(|number| lag.load(&mut cluster.member_mut(number).setup));
     cluster.start_all()?;
     Ok(cluster)
 }
 
 #[test]
-fn member_rejoins_although_each_lookup_takes_seconds_needs_cc() -> anyhow::Result<()> {
+fn member_rejoins_despite_slow_dns_needs_cc() -> anyhow::Result<()> {
     let mut cluster = start()?;
     (0..3)
-        .try_for_each(|number| cluster.member(number).inject(Injected::LookupLag, Duration::from_secs(3)))?;
+        .try_for_each(|number| cluster.member(number).inject(LagKind::LookupLag, Duration::from_secs(3)))?;
     cluster.member_mut(2).kill()?;
     cluster.restart(2)?;
     cluster.member(2).client()?.put("key", "value")?;
@@ -32,7 +32,7 @@ fn blocked_log_prevents_neither_an_election_nor_a_stop_needs_cc() -> anyhow::Res
     let others = cluster.others(leader);
     others
         .iter()
-        .try_for_each(|number| cluster.member(*number).inject(Injected::LogLag, Duration::from_hours(1)))?;
+        .try_for_each(|number| cluster.member(*number).inject(LagKind::LogLag, Duration::from_hours(1)))?;
     cluster.member_mut(leader).kill()?;
     let client = cluster.member(others[0]).client()?;
     until(Duration::from_secs(30), || client.put("key", "value").ok()).context("no write")?;

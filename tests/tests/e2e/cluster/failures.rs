@@ -3,25 +3,25 @@
 
 use std::time::Duration;
 
-use ::tests::cluster::{Link, Settings, Writer, program};
+use ::tests::cluster::{ClusterConfig, Link, Writer, program};
 use ::tests::{Client, until};
 use ::tests::{Cluster, operator};
 use anyhow::ensure;
 
 /// A timeout for requests that fail without a majority.
-const SHORT: Duration = Duration::from_secs(2);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A timeout that covers an election.
-const LONG: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 
 #[test]
-fn a_few_followers_die_and_nobody_notices() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 5))?;
+fn losing_a_minority_of_followers_fails_no_write() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 5))?;
     let leader = cluster.wait_leader()?;
     let followers = cluster.others(leader);
     let (dead, alive) = followers.split_at(2);
-    let at_leader = Writer::start(cluster.member(leader).address(), "leader-", LONG)?;
-    let at_follower = Writer::start(cluster.member(alive[0]).address(), "follower-", LONG)?;
+    let at_leader = Writer::start(cluster.member(leader).address(), "leader-", TIMEOUT)?;
+    let at_follower = Writer::start(cluster.member(alive[0]).address(), "follower-", TIMEOUT)?;
     for number in dead {
         cluster.member_mut(*number).kill()?;
         at_follower.wait_more(20)?;
@@ -31,7 +31,7 @@ fn a_few_followers_die_and_nobody_notices() -> anyhow::Result<()> {
     cluster.start_all()?;
     let reports = [at_leader.finish()?, at_follower.finish()?];
     for report in reports {
-        report.all_acknowledged()?;
+        report.check_no_failures()?;
         report.check(&cluster.member(dead[0]).client()?)?;
     }
     cluster.wait_equal(&[0, 1, 2, 3, 4])?;
@@ -39,14 +39,14 @@ fn a_few_followers_die_and_nobody_notices() -> anyhow::Result<()> {
 }
 
 #[test]
-fn the_leader_dies_and_another_goes_on() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3))?;
+fn killed_leader_is_replaced_without_data_loss() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
     let old = cluster.wait_leader()?;
     let others = cluster.others(old);
-    let writer = Writer::start(cluster.member(others[0]).address(), "k", LONG)?;
+    let writer = Writer::start(cluster.member(others[0]).address(), "k", TIMEOUT)?;
     writer.wait_more(20)?;
     cluster.member_mut(old).kill()?;
-    let new = cluster.wait_leader_of(&others)?;
+    let new = cluster.wait_leader_among(&others)?;
     writer.wait_more(20)?;
     cluster.restart(old)?;
     ensure!(cluster.wait_leader()? == new, "the old leader became leader again just because it restarted");
@@ -58,20 +58,20 @@ fn the_leader_dies_and_another_goes_on() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_majority_dies_and_comes_back() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3))?;
+fn quorum_loss_stops_writes_until_members_return() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
     let leader = cluster.wait_leader()?;
     let others = cluster.others(leader);
-    let writer = Writer::start(cluster.member(leader).address(), "k", SHORT)?;
+    let writer = Writer::start(cluster.member(leader).address(), "k", SHORT_TIMEOUT)?;
     writer.wait_more(20)?;
     let report = writer.finish()?;
     for number in &others {
         cluster.member_mut(*number).kill()?;
     }
-    let alone = Client::patient(cluster.member(leader).address(), SHORT)?;
+    let alone = Client::with_timeout(cluster.member(leader).address(), SHORT_TIMEOUT)?;
     ensure!(alone.put("lonely", "x").is_err(), "a write without a majority was acknowledged");
     ensure!(alone.get("k00000000").is_err(), "a linearizable read without a majority was answered");
-    ensure!(alone.get_here("k00000000")?.is_some(), "a serializable read needs no majority");
+    ensure!(alone.get_local("k00000000")?.is_some(), "a serializable read needs no majority");
     ensure!(!cluster.member(leader).is_healthy(), "it reports that it is healthy without a majority");
     cluster.restart(others[0])?;
     ensure!(cluster.member(leader).client()?.put("together", "x")? > 0, "a revision");
@@ -82,9 +82,9 @@ fn a_majority_dies_and_comes_back() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_majority_is_lost_for_good_and_the_survivor_makes_a_new_cluster() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3))?;
-    let writer = Writer::start(cluster.member(0).address(), "k", SHORT)?;
+fn force_new_cluster_recovers_from_permanent_quorum_loss() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
+    let writer = Writer::start(cluster.member(0).address(), "k", SHORT_TIMEOUT)?;
     writer.wait_more(20)?;
     let report = writer.finish()?;
     for number in [1, 2] {
@@ -101,31 +101,31 @@ fn a_majority_is_lost_for_good_and_the_survivor_makes_a_new_cluster() -> anyhow:
     cluster.member_mut(0).setup.flags.retain(|flag| flag != "--force-new-cluster");
     cluster.restart(0)?;
     report.check(&cluster.member(0).client()?)?;
-    let fourth = operator::add(&mut cluster, &[0])?;
-    let fifth = operator::add(&mut cluster, &[0, fourth])?;
+    let fourth = operator::add_member(&mut cluster, &[0])?;
+    let fifth = operator::add_member(&mut cluster, &[0, fourth])?;
     report.check(&cluster.member(fifth).client()?)?;
     cluster.wait_equal(&[0, fourth, fifth])?;
     cluster.done()
 }
 
 #[test]
-fn a_partition_leaves_service_with_the_majority() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3).linked())?;
+fn only_the_majority_serves_during_a_partition() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).linked())?;
     let old = cluster.wait_leader()?;
     let others = cluster.others(old);
-    let writer = Writer::start(cluster.member(others[0]).address(), "k", LONG)?;
+    let writer = Writer::start(cluster.member(others[0]).address(), "k", TIMEOUT)?;
     writer.wait_more(20)?;
-    cluster.links().part(&[old], &others, Link::Silent);
-    let new = cluster.wait_leader_of(&others)?;
+    cluster.links().partition(&[old], &others, Link::Silent);
+    let new = cluster.wait_leader_among(&others)?;
     writer.wait_more(20)?;
     cluster.member(new).client()?.put("side", "majority")?;
-    let parted = Client::patient(cluster.member(old).address(), SHORT)?;
+    let parted = Client::with_timeout(cluster.member(old).address(), SHORT_TIMEOUT)?;
     ensure!(parted.get("side").is_err(), "a linearizable read was answered behind a partition");
     ensure!(parted.put("other", "minority").is_err(), "a write was acknowledged behind a partition");
-    ensure!(parted.get_here("side")?.is_none(), "a partitioned member has received a value");
+    ensure!(parted.get_local("side")?.is_none(), "a partitioned member has received a value");
     cluster.links().heal();
     cluster.wait_leader()?;
-    let healed = until(LONG, || cluster.member(old).client().ok()?.get("side").ok()?);
+    let healed = until(TIMEOUT, || cluster.member(old).client().ok()?.get("side").ok()?);
     ensure!(healed.as_deref() == Some("majority"), "after the partition it reads {healed:?}");
     let report = writer.finish()?;
     report.check(&cluster.member(old).client()?)?;
@@ -134,15 +134,15 @@ fn a_partition_leaves_service_with_the_majority() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_follower_behind_a_partition_disturbs_nobody() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3).linked())?;
+fn partitioned_follower_causes_no_election() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).linked())?;
     let leader = cluster.wait_leader()?;
     let others = cluster.others(leader);
     let (parted, kept) = (others[0], others[1]);
-    let writer = Writer::start(cluster.member(kept).address(), "k", LONG)?;
-    cluster.links().part(&[parted], &[leader, kept], Link::Cut);
+    let writer = Writer::start(cluster.member(kept).address(), "k", TIMEOUT)?;
+    cluster.links().partition(&[parted], &[leader, kept], Link::Cut);
     let term = cluster.member(leader).client()?.status()?.raft_term;
-    let lost = until(LONG, || (!cluster.member(parted).is_healthy()).then_some(()));
+    let lost = until(TIMEOUT, || (!cluster.member(parted).is_healthy()).then_some(()));
     ensure!(lost.is_some(), "it reports that it is healthy behind a partition");
     writer.wait_more(100)?;
     cluster.links().heal();
@@ -153,7 +153,7 @@ fn a_follower_behind_a_partition_disturbs_nobody() -> anyhow::Result<()> {
     cluster.wait_equal(&[0, 1, 2])?;
     // In etcd 3.4, pre-vote is disabled by default, so the term may grow and the leader may change.
     if !::tests::cluster::is_etcd(&program()?) {
-        report.all_acknowledged()?;
+        report.check_no_failures()?;
         let now = cluster.member(leader).client()?.status()?.raft_term;
         ensure!(now == term, "the reconnected follower started a new term: {term} before, {now} now");
     }
@@ -161,17 +161,17 @@ fn a_follower_behind_a_partition_disturbs_nobody() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_leader_that_hears_nothing_gives_way() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3).linked())?;
+fn leader_that_receives_no_messages_is_replaced() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).linked())?;
     let deaf = cluster.wait_leader()?;
     let others = cluster.others(deaf);
     for other in &others {
         cluster.links().set(*other, deaf, Link::Silent);
     }
-    cluster.wait_leader_of(&others)?;
-    let written = until(LONG, || cluster.member(others[0]).client().ok()?.put("k", "1").ok());
+    cluster.wait_leader_among(&others)?;
+    let written = until(TIMEOUT, || cluster.member(others[0]).client().ok()?.put("k", "1").ok());
     ensure!(written.is_some(), "two connected members of three reject writes");
-    let client = Client::patient(cluster.member(deaf).address(), SHORT)?;
+    let client = Client::with_timeout(cluster.member(deaf).address(), SHORT_TIMEOUT)?;
     if let Ok(value) = client.get("k") {
         ensure!(value.as_deref() == Some("1"), "a stale read at the isolated leader: {value:?}");
     }
@@ -183,17 +183,17 @@ fn a_leader_that_hears_nothing_gives_way() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_failure_at_bootstrap_is_mended_and_goes_on() -> anyhow::Result<()> {
-    let mut cluster = Cluster::prepare(&Settings::new(&program()?, 3))?;
+fn bootstrap_completes_after_a_wrong_name_is_fixed() -> anyhow::Result<()> {
+    let mut cluster = Cluster::prepare(&ClusterConfig::new(&program()?, 3))?;
     cluster.spawn(0)?;
-    let alone = Client::patient(cluster.member(0).address(), SHORT)?;
+    let alone = Client::with_timeout(cluster.member(0).address(), SHORT_TIMEOUT)?;
     ensure!(alone.put("k", "1").is_err(), "one of three founders acknowledged a write");
     ensure!(!cluster.member(0).is_healthy(), "one of three founders reports that it is healthy");
     // The second member is started with an unknown name.
     let right = cluster.member(1).setup.name.clone();
     cluster.member_mut(1).setup.name = "stranger".to_owned();
     cluster.spawn(1)?;
-    let status = cluster.member_mut(1).wait_ended()?;
+    let status = cluster.member_mut(1).wait_exit()?;
     ensure!(!status.success(), "with a wrong name it exited with {status}");
     cluster.member(1).wait_logged(&["couldn't find local name \"stranger\" in the initial cluster"])?;
     cluster.member(1).wipe()?;

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ::tests::cluster::{Injected, Lag, Settings, program};
+use ::tests::cluster::{ClusterConfig, LagInjector, LagKind, program};
 use ::tests::keep_alive::KeepAlives;
 use ::tests::{Cluster, json, until};
 use anyhow::{Context as _, ensure};
@@ -11,10 +11,10 @@ use serde_json::json;
 
 #[test]
 fn keep_alives_that_wait_for_paused_followers_keep_their_leases() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3).pace(100, 4000))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).timing(100, 4000))?;
     let leader = cluster.wait_leader()?;
     let (client, granted) = (cluster.member(leader).client()?, Instant::now());
-    let leases = [client.lease(6)?, client.lease(6)?];
+    let leases = [client.grant(6)?, client.grant(6)?];
     let stream = KeepAlives::open(cluster.member(leader).address())?;
     // Reason to sleep: the pause has to span the end of the leases.
     let sleep_until = |ms| thread::sleep(Duration::from_millis(ms).saturating_sub(granted.elapsed()));
@@ -26,37 +26,37 @@ fn keep_alives_that_wait_for_paused_followers_keep_their_leases() -> anyhow::Res
     stream.send(leases[1])?;
     sleep_until(6800);
     cluster.others(leader).iter().try_for_each(|follower| cluster.member(*follower).resume())?;
-    assert_eq!([stream.answer()?, stream.answer()?], leases.map(|lease| (lease, 6)));
+    assert_eq!([stream.receive()?, stream.receive()?], leases.map(|lease| (lease, 6)));
     cluster.done()
 }
 
 #[test]
-fn unrenewed_lease_ends_although_the_disk_stalls_again_and_again_needs_cc() -> anyhow::Result<()> {
-    let mut cluster = Cluster::prepare(&Settings::new(&program()?, 1))?;
-    Lag::build(cluster.folder())?.load(&mut cluster.member_mut(0).setup);
+fn lease_expires_despite_repeated_disk_stalls_needs_cc() -> anyhow::Result<()> {
+    let mut cluster = Cluster::prepare(&ClusterConfig::new(&program()?, 1))?;
+    LagInjector::build(cluster.dir())?.load(&mut cluster.member_mut(0).setup);
     cluster.start_all()?;
     let client = cluster.member(0).client()?;
-    client.put_leased("owner", client.lease(3)?)?;
-    cluster.member(0).inject(Injected::SyncLag, Duration::from_millis(1400))?;
+    client.put_leased("owner", client.grant(3)?)?;
+    cluster.member(0).inject(LagKind::SyncLag, Duration::from_millis(1400))?;
     let is_gone =
-        || client.put("load", "").and_then(|_| client.get_here("owner")).ok()?.is_none().then_some(());
+        || client.put("load", "").and_then(|_| client.get_local("owner")).ok()?.is_none().then_some(());
     until(Duration::from_mins(1), is_gone).context("the lease lives on")?;
     cluster.done()
 }
 
 #[test]
-fn follower_forwards_questions_about_leases_on_open_connections() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3))?;
+fn follower_reuses_connections_to_forward_lease_calls() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
     let leader = cluster.wait_leader()?;
     let follower = cluster.member(cluster.others(leader)[0]);
-    let lease = follower.client()?.lease(600)?;
+    let lease = follower.client()?.grant(600)?;
     let port = format!(":{:04X} ", cluster.member(leader).setup.peer_port);
     // This includes connections that were closed within the last minute.
     let sockets = || std::fs::read_to_string("/proc/net/tcp").map(|table| table.matches(&port).count());
     let (before, stream) = (sockets()?, KeepAlives::open(follower.address())?);
     for _ in 0..200 {
         stream.send(lease)?;
-        assert_eq!(stream.answer()?, (lease, 600));
+        assert_eq!(stream.receive()?, (lease, 600));
         assert_eq!(
             json::call(follower.address(), "lease/timetolive", &json!({"ID": lease}))?["grantedTTL"],
             "600"

@@ -2,21 +2,21 @@
 
 use std::time::Duration;
 
-use ::tests::cluster::{Settings, Writer, program};
+use ::tests::cluster::{ClusterConfig, Writer, program};
 use ::tests::until;
 use ::tests::{Cluster, operator};
 use anyhow::{Context, ensure};
 
 /// A timeout that covers an election.
-const LONG: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 
 #[test]
-fn one_grows_to_three_and_five_and_shrinks_back() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 1))?;
-    let writer = Writer::start(cluster.member(0).address(), "k", LONG)?;
+fn cluster_grows_to_five_members_and_shrinks_to_one() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 1))?;
+    let writer = Writer::start(cluster.member(0).address(), "k", TIMEOUT)?;
     let mut alive = vec![0];
     for _ in 0..4 {
-        let added = operator::add(&mut cluster, &alive)?;
+        let added = operator::add_member(&mut cluster, &alive)?;
         alive.push(added);
         writer.wait_more(10)?;
     }
@@ -25,12 +25,12 @@ fn one_grows_to_three_and_five_and_shrinks_back() -> anyhow::Result<()> {
     cluster.wait_equal(&alive)?;
     while alive.len() > 1 {
         // Removes the leader, unless the writer uses that member.
-        let leader = cluster.wait_leader_of(&alive)?;
+        let leader = cluster.wait_leader_among(&alive)?;
         let victim = if leader == 0 { *alive.last().context("more than one")? } else { leader };
         let id = cluster.member(victim).client()?.id()?;
         alive.retain(|number| *number != victim);
         operator::remove(&cluster, &alive, id)?;
-        gone(&mut cluster, victim)?;
+        wait_removed(&mut cluster, victim)?;
         writer.wait_more(10)?;
     }
     let report = writer.finish()?;
@@ -40,8 +40,8 @@ fn one_grows_to_three_and_five_and_shrinks_back() -> anyhow::Result<()> {
 }
 
 /// Checks that a removed member stops serving and logs the reason. Most also exit.
-fn gone(cluster: &mut Cluster, number: usize) -> anyhow::Result<()> {
-    let silent = until(LONG, || {
+fn wait_removed(cluster: &mut Cluster, number: usize) -> anyhow::Result<()> {
+    let silent = until(TIMEOUT, || {
         let running = cluster.member_mut(number).is_running();
         (!running || !cluster.member(number).is_healthy()).then_some(())
     });
@@ -54,16 +54,16 @@ fn gone(cluster: &mut Cluster, number: usize) -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_dead_member_is_replaced() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3))?;
-    let writer = Writer::start(cluster.member(0).address(), "k", LONG)?;
+fn dead_member_is_replaced() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
+    let writer = Writer::start(cluster.member(0).address(), "k", TIMEOUT)?;
     let id = cluster.member(2).client()?.id()?;
     cluster.member_mut(2).kill()?;
     cluster.member(2).wipe()?;
     writer.wait_more(10)?;
     let said = operator::remove(&cluster, &[0, 1], id)?;
     ensure!(said.contains("removed from cluster"), "{said}");
-    let new = operator::add(&mut cluster, &[0, 1])?;
+    let new = operator::add_member(&mut cluster, &[0, 1])?;
     writer.wait_more(10)?;
     let report = writer.finish()?;
     report.check(&cluster.member(new).client()?)?;
@@ -72,10 +72,10 @@ fn a_dead_member_is_replaced() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_learner_catches_up_and_is_promoted() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3))?;
+fn learner_catches_up_and_is_promoted() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
     cluster.member(0).client()?.put("k", "1")?;
-    let learner = operator::announce(&mut cluster, &[0, 1, 2], &["--learner"])?;
+    let learner = operator::register_member(&mut cluster, &[0, 1, 2], &["--learner"])?;
     let list = cluster.etcdctl(&[0], &["member", "list"])?;
     let line = list.lines().find(|line| line.ends_with(", true")).with_context(|| list.clone())?.to_owned();
     ensure!(line.contains(", unstarted, "), "a learner that was never started: {line}");
@@ -84,7 +84,7 @@ fn a_learner_catches_up_and_is_promoted() -> anyhow::Result<()> {
     let early = early.err().context("a learner that was never started was promoted")?.to_string();
     ensure!(early.contains("can only promote a learner member which is in sync with leader"), "{early}");
     cluster.spawn(learner)?;
-    let said = operator::when_healthy(&cluster, &[0, 1, 2], &["member", "promote", &id])?;
+    let said = operator::etcdctl_with_retry(&cluster, &[0, 1, 2], &["member", "promote", &id])?;
     ensure!(said.contains("promoted in cluster"), "{said}");
     cluster.member_mut(learner).wait_ready()?;
     ensure!(cluster.member(learner).client()?.get("k")?.as_deref() == Some("1"), "it reads");
@@ -93,8 +93,8 @@ fn a_learner_catches_up_and_is_promoted() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_member_moves_to_another_peer_url() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3))?;
+fn member_moves_to_another_peer_url() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
     let id = cluster.member(1).client()?.id()?;
     // Uses the free port of a process that is never started.
     let lender = cluster.add_process("existing")?;
@@ -116,22 +116,22 @@ fn a_member_moves_to_another_peer_url() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_member_that_was_away_finds_a_leader_that_has_moved() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3))?;
+fn restarted_member_finds_leader_at_its_new_peer_url() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
     cluster.member_mut(2).terminate()?;
     let id = cluster.member(1).client()?.id()?;
     // Uses the free port of a process that is never started.
     let lender = cluster.add_process("existing")?;
     let port = cluster.member(lender).setup.peer_port;
     let urls = format!("--peer-urls=http://127.0.0.1:{port}");
-    operator::when_healthy(&cluster, &[0], &["member", "update", &format!("{id:x}"), &urls])?;
+    operator::etcdctl_with_retry(&cluster, &[0], &["member", "update", &format!("{id:x}"), &urls])?;
     cluster.member_mut(1).terminate()?;
     let setup = &mut cluster.member_mut(1).setup;
     (setup.peer_port, setup.advertised_port) = (port, port);
     cluster.restart(1)?;
     let moved = format!("{id:x}");
-    if cluster.wait_leader_of(&[0, 1])? != 1 {
-        operator::when_healthy(&cluster, &[0], &["move-leader", &moved])?;
+    if cluster.wait_leader_among(&[0, 1])? != 1 {
+        operator::etcdctl_with_retry(&cluster, &[0], &["move-leader", &moved])?;
     }
     cluster.member(1).client()?.put("k", "1")?;
     cluster.restart(2)?;
@@ -141,7 +141,7 @@ fn a_member_that_was_away_finds_a_leader_that_has_moved() -> anyhow::Result<()> 
 
 #[test]
 fn etcdctl_shows_the_cluster_and_moves_the_leader() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
     let all = [0, 1, 2];
     cluster.member(0).client()?.put("k", "1")?;
     cluster.wait_equal(&all)?;
@@ -160,15 +160,15 @@ fn etcdctl_shows_the_cluster_and_moves_the_leader() -> anyhow::Result<()> {
 
     let old = cluster.wait_leader()?;
     let target = cluster.others(old)[0];
-    let writer = Writer::start(cluster.member(cluster.others(old)[1]).address(), "w", LONG)?;
+    let writer = Writer::start(cluster.member(cluster.others(old)[1]).address(), "w", TIMEOUT)?;
     let id = format!("{:x}", cluster.member(target).client()?.id()?);
     let elsewhere = cluster.etcdctl(&[target], &["move-leader", &id]);
     ensure!(elsewhere.is_err(), "another member accepted move-leader");
     let said = cluster.etcdctl(&[old], &["move-leader", &id])?;
     ensure!(said.contains("Leadership transferred from"), "{said}");
-    let moved = until(LONG, || (cluster.leader() == Some(target)).then_some(()));
+    let moved = until(TIMEOUT, || (cluster.leader() == Some(target)).then_some(()));
     ensure!(moved.is_some(), "the leader is {:?} and not {target}", cluster.leader());
     writer.wait_more(20)?;
-    writer.finish()?.all_acknowledged()?;
+    writer.finish()?.check_no_failures()?;
     cluster.done()
 }

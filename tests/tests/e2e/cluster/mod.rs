@@ -3,19 +3,19 @@
 //! Each test follows the steps in docs/operations. `CLUSTER_OF=etcd` runs the same tests with etcd 3.4.23, which
 //! shows that they require nothing that etcd does not do.
 
+mod abandoned_calls;
 mod damage;
-mod departed;
-mod differing;
-mod disk;
+mod divergence;
 mod environment;
 mod failures;
-mod forged;
-mod installing;
+mod forged_wal;
+mod full_disk;
 mod leases;
 mod membership;
-mod mistakes;
+mod misconfiguration;
 mod paused;
 mod restart;
 mod serving;
-mod slow;
-mod transfer;
+mod slow_disk;
+mod snapshot_install;
+mod snapshot_transfer;

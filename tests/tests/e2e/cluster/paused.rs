@@ -7,8 +7,8 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ::tests::cluster::{Settings, program};
-use ::tests::v2::V2;
+use ::tests::cluster::{ClusterConfig, program};
+use ::tests::v2::V2Client;
 use ::tests::{Client, Cluster, Program, client, until};
 use anyhow::{Context, bail, ensure};
 
@@ -20,10 +20,10 @@ const CONNECTIONS: usize = 4;
 const READS: usize = 8;
 
 /// Timeout for responses.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for an expiry.
-const LONG: Duration = Duration::from_mins(1);
+const EXPIRY_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// In seconds.
 const LEASE_TTL: i64 = 4;
@@ -37,9 +37,9 @@ fn pause_leader(
     let others = cluster.others(old);
     let began = Instant::now();
     cluster.member(old).pause()?;
-    let new = cluster.wait_leader_of(&others)?;
+    let new = cluster.wait_leader_among(&others)?;
     meanwhile(cluster, old, new)?;
-    let left = cluster.settings().three_elections().saturating_sub(began.elapsed());
+    let left = cluster.settings().three_election_timeouts().saturating_sub(began.elapsed());
     // Reason to sleep: the pause must last longer than three election timeouts.
     thread::sleep(left);
     cluster.member(old).resume()?;
@@ -48,20 +48,21 @@ fn pause_leader(
 
 /// The number of correct responses of leaders that were paused, and a list of stale ones.
 fn reads_of_paused_leaders(program: &Program) -> anyhow::Result<(usize, Vec<String>)> {
-    let mut cluster = Cluster::start(&Settings::new(program, 3).pace(50, 500))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(program, 3).timing(50, 500))?;
     let (mut right, mut stale) = (0, Vec::new());
     for cycle in 0..CYCLES {
         let wanted = cycle.to_string();
         let leader = cluster.wait_leader()?;
         let address = cluster.member(leader).address();
-        let clients: Vec<Client> =
-            (0..CONNECTIONS).map(|_| Client::patient(address, PATIENCE)).collect::<anyhow::Result<_>>()?;
+        let clients: Vec<Client> = (0..CONNECTIONS)
+            .map(|_| Client::with_timeout(address, TIMEOUT))
+            .collect::<anyhow::Result<_>>()?;
         clients.iter().try_for_each(|client| client.get("k").map(|_| ()))?;
         let mut waiting = Vec::new();
         pause_leader(&mut cluster, |cluster, old, new| {
             ensure!(old == leader, "the leader changed before it was paused");
             cluster.member(new).client()?.put("k", &wanted)?;
-            waiting = clients.iter().flat_map(|client| (0..READS).map(|_| client.get_later("k"))).collect();
+            waiting = clients.iter().flat_map(|client| (0..READS).map(|_| client.spawn_get("k"))).collect();
             Ok(())
         })?;
         let client = clients.first().context("a client")?;
@@ -83,7 +84,7 @@ fn reads_of_paused_leaders(program: &Program) -> anyhow::Result<(usize, Vec<Stri
 }
 
 #[test]
-fn a_paused_leader_reads_nothing_stale() -> anyhow::Result<()> {
+fn paused_leader_serves_no_stale_read() -> anyhow::Result<()> {
     let (right, stale) = reads_of_paused_leaders(&program()?)?;
     ensure!(stale.is_empty(), "stale reads: {stale:?}");
     ensure!(right >= CYCLES, "only {right} reads were answered");
@@ -91,29 +92,38 @@ fn a_paused_leader_reads_nothing_stale() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_paused_leader_expires_no_v2_key_that_was_renewed() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3).pace(50, 500))?;
+fn paused_leader_expires_no_renewed_v2_key() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).timing(50, 500))?;
     // On a busy machine the key can expire before it is renewed. That proves nothing, so the TTL is doubled.
     for ttl in [2, 4, 8, 16, 32] {
         let leader = cluster.wait_leader()?;
         let (key, witness) = (format!("/renewed-{ttl}"), format!("/witness-{ttl}"));
         for path in [&key, &witness] {
-            v2(&cluster, leader).insist("PUT", path, &[("value", "x"), ("ttl", &ttl.to_string())])?;
+            v2_client(&cluster, leader).request_with_retry(
+                "PUT",
+                path,
+                &[("value", "x"), ("ttl", &ttl.to_string())],
+            )?;
         }
         let mut is_renewed = false;
         let old = pause_leader(&mut cluster, |cluster, _, new| {
             let refresh = [("ttl", "3600"), ("refresh", "true"), ("prevExist", "true")];
-            is_renewed = v2(cluster, new).insist("PUT", &key, &refresh)?.status == 200;
+            is_renewed = v2_client(cluster, new).request_with_retry("PUT", &key, &refresh)?.status == 200;
             // When the witness is gone, the key is due too, as far as the old leader knows.
-            let is_gone = || (v2(cluster, new).ask("GET", &witness, &[]).ok()?.status == 404).then_some(());
-            until(LONG, is_gone).context("the witness does not expire")
+            let is_gone =
+                || (v2_client(cluster, new).request("GET", &witness, &[]).ok()?.status == 404).then_some(());
+            until(EXPIRY_TIMEOUT, is_gone).context("the witness does not expire")
         })?;
         cluster.wait_ready()?;
         if is_renewed {
             // Whatever the old leader proposed when it was resumed is in the log before this write.
-            v2(&cluster, old).insist("PUT", "/after", &[("value", "x")])?;
+            v2_client(&cluster, old).request_with_retry("PUT", "/after", &[("value", "x")])?;
             for number in 0..3 {
-                let told = v2(&cluster, number).insist("GET", &format!("{key}?quorum=true"), &[])?;
+                let told = v2_client(&cluster, number).request_with_retry(
+                    "GET",
+                    &format!("{key}?quorum=true"),
+                    &[],
+                )?;
                 ensure!(told.status == 200, "the renewed key has expired: {told:?}");
             }
             return cluster.done();
@@ -122,20 +132,20 @@ fn a_paused_leader_expires_no_v2_key_that_was_renewed() -> anyhow::Result<()> {
     bail!("the key always expired before it could be renewed")
 }
 
-fn v2(cluster: &Cluster, number: usize) -> V2 {
-    V2::new(&[cluster.member(number).address()], LONG)
+fn v2_client(cluster: &Cluster, number: usize) -> V2Client {
+    V2Client::new(&[cluster.member(number).address()], EXPIRY_TIMEOUT)
 }
 
 #[test]
-fn a_paused_leader_revokes_no_lease_that_was_renewed() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3).pace(50, 500))?;
+fn paused_leader_revokes_no_renewed_lease() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).timing(50, 500))?;
     for cycle in 0..CYCLES {
         let leader = cluster.wait_leader()?;
         let client = cluster.member(leader).client()?;
         let (key, witness) = (format!("leased-{cycle}"), format!("witness-{cycle}"));
-        let lease = client.lease(LEASE_TTL)?;
+        let lease = client.grant(LEASE_TTL)?;
         client.put_leased(&key, lease)?;
-        client.put_leased(&witness, client.lease(LEASE_TTL)?)?;
+        client.put_leased(&witness, client.grant(LEASE_TTL)?)?;
         let renew = |cluster: &Cluster, number: usize| {
             cluster.etcdctl(&[number], &["lease", "keep-alive", "--once", &format!("{lease:x}")])
         };
@@ -143,11 +153,12 @@ fn a_paused_leader_revokes_no_lease_that_was_renewed() -> anyhow::Result<()> {
             // When the witness is gone, the lease has expired too, as far as the old leader knows.
             let client = cluster.member(new).client()?;
             let is_gone = || renew(cluster, new).ok().and(client.get(&witness).ok()?.is_none().then_some(()));
-            until(LONG, is_gone).context("the lease was lost, or the witness does not expire")
+            until(EXPIRY_TIMEOUT, is_gone).context("the lease was lost, or the witness does not expire")
         })?;
         // Whatever the old leader proposed when it was resumed is in the log before this write.
         let other = cluster.others(old)[0];
-        let written = until(LONG, || renew(&cluster, other).and_then(|_| client.put("after", "x")).ok());
+        let written =
+            until(EXPIRY_TIMEOUT, || renew(&cluster, other).and_then(|_| client.put("after", "x")).ok());
         written.context("the lease was lost, or the old leader accepts no write")?;
         ensure!(client.get(&key)?.is_some(), "cycle {cycle}: the renewed lease was revoked");
         cluster.wait_ready()?;

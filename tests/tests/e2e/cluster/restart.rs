@@ -4,12 +4,12 @@ use std::io::Write as _;
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use ::tests::cluster::Settings;
+use ::tests::cluster::ClusterConfig;
 use ::tests::http1::{self, Reply};
 use ::tests::{Cluster, Program, until};
 use anyhow::{Context, ensure};
 
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 const FORM: (&str, &str) = ("Content-Type", "application/x-www-form-urlencoded");
 /// `root:long-enough`
 const ROOT: (&str, &str) = ("Authorization", "Basic cm9vdDpsb25nLWVub3VnaA==");
@@ -28,7 +28,7 @@ fn first_reply(
     body: &str,
 ) -> anyhow::Result<Reply> {
     let request = request(method, path, headers, body);
-    let reply = until(PATIENCE, || http1::exchange(address, &request, PATIENCE).ok());
+    let reply = until(TIMEOUT, || http1::exchange(address, &request, TIMEOUT).ok());
     reply.with_context(|| format!("no response to {method} {path}"))
 }
 
@@ -39,16 +39,16 @@ fn expect(address: SocketAddr, method: &str, path: &str, body: &str, status: u16
 }
 
 /// Writes enough for the replay to outlast a client's first request.
-fn fill_log(address: SocketAddr) -> anyhow::Result<()> {
+fn fill_wal(address: SocketAddr) -> anyhow::Result<()> {
     let value = format!("value={}", "x".repeat(50_000));
     (0..200).try_for_each(|_| expect(address, "POST", "/v2/keys/ballast", &value, 201))
 }
 
 #[test]
 fn killed_member_enforces_v2_auth_in_its_first_response() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&Program::kvorum()?, 1))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?;
     let address = cluster.member(0).address();
-    fill_log(address)?;
+    fill_wal(address)?;
     expect(address, "PUT", "/v2/auth/users/root", r#"{"user":"root","password":"long-enough"}"#, 201)?;
     expect(address, "PUT", "/v2/auth/enable", "", 200)?;
     ensure!(first_reply(address, "DELETE", "/v2/auth/roles/guest", &[ROOT], "")?.status == 200);
@@ -61,10 +61,11 @@ fn killed_member_enforces_v2_auth_in_its_first_response() -> anyhow::Result<()> 
 
 #[test]
 fn killed_member_enforces_v3_auth_in_its_first_response() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&Program::kvorum()?, 1).flags(&["--bcrypt-cost=4"]))?;
+    let mut cluster =
+        Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1).flags(&["--bcrypt-cost=4"]))?;
     let address = cluster.member(0).address();
-    fill_log(address)?;
-    ::tests::etcdctl::found_users(|words| cluster.etcdctl(&[0], words).map(drop))?;
+    fill_wal(address)?;
+    ::tests::etcdctl::create_users(|words| cluster.etcdctl(&[0], words).map(drop))?;
     cluster.member_mut(0).kill()?;
     cluster.spawn(0)?;
     let reply = first_reply(address, "POST", "/v3/kv/range", &[], r#"{"key":"YQ==","serializable":true}"#)?;
@@ -74,11 +75,11 @@ fn killed_member_enforces_v3_auth_in_its_first_response() -> anyhow::Result<()> 
 
 #[test]
 fn restarted_and_added_members_serve_earlier_writes_in_their_first_response() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&Program::kvorum()?, 3))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3))?;
     cluster.member_mut(2).terminate()?;
-    cluster.wait_leader_of(&[0, 1])?;
+    cluster.wait_leader_among(&[0, 1])?;
     let writer = cluster.member(0).address();
-    fill_log(writer)?;
+    fill_wal(writer)?;
     expect(writer, "PUT", "/v2/keys/missed", "value=1", 201)?;
     cluster.spawn(2)?;
     expect(cluster.member(2).address(), "GET", "/v2/keys/missed", "", 200)?;
@@ -86,7 +87,7 @@ fn restarted_and_added_members_serve_earlier_writes_in_their_first_response() ->
     let added = cluster.add_process("existing")?;
     let peer_urls = format!("--peer-urls={}", cluster.member(added).setup.peer_url());
     // A change is refused until all members have been connected for a while.
-    until(PATIENCE, || cluster.etcdctl(&[0], &["member", "add", "m4", &peer_urls]).ok())
+    until(TIMEOUT, || cluster.etcdctl(&[0], &["member", "add", "m4", &peer_urls]).ok())
         .context("member add")?;
     cluster.spawn(added)?;
     expect(cluster.member(added).address(), "GET", "/v2/keys/missed", "", 200)?;
@@ -95,7 +96,7 @@ fn restarted_and_added_members_serve_earlier_writes_in_their_first_response() ->
 
 #[test]
 fn member_without_majority_answers_probes_and_holds_clients() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&Program::kvorum()?, 3))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3))?;
     let address = cluster.member(0).address();
     (0..3).try_for_each(|number| cluster.member_mut(number).kill())?;
     cluster.spawn(0)?;

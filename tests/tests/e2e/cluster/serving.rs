@@ -4,11 +4,11 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::time::Duration;
 
 use ::tests::Cluster;
-use ::tests::cluster::{Settings, Writer, program};
+use ::tests::cluster::{ClusterConfig, Writer, program};
 use anyhow::{Context, ensure};
 
 /// A timeout that covers an election.
-const LONG: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Both programs end themselves by the signal they received.
 const SIGTERM: i32 = 15;
@@ -18,8 +18,8 @@ const LARGE_KEYS: usize = 150;
 const LARGE_BYTES: usize = 1 << 20;
 
 #[test]
-fn what_one_member_acknowledged_every_other_reads() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&Settings::new(&program()?, 3))?;
+fn acknowledged_write_is_visible_on_every_member() -> anyhow::Result<()> {
+    let cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
     let clients = (0..3).map(|number| cluster.member(number).client()).collect::<anyhow::Result<Vec<_>>>()?;
     for round in 0..60 {
         let value = round.to_string();
@@ -39,14 +39,16 @@ fn what_one_member_acknowledged_every_other_reads() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_rolling_restart_fails_no_request_at_the_others() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3))?;
+fn rolling_restart_fails_no_request_at_other_members() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
     let mut reports = Vec::new();
     for number in 0..3 {
         let others = cluster.others(number);
         let writers = others
             .iter()
-            .map(|other| Writer::start(cluster.member(*other).address(), &format!("{number}-{other}-"), LONG))
+            .map(|other| {
+                Writer::start(cluster.member(*other).address(), &format!("{number}-{other}-"), TIMEOUT)
+            })
             .collect::<anyhow::Result<Vec<_>>>()?;
         let led = cluster.wait_leader()? == number;
         let status = cluster.member_mut(number).terminate()?;
@@ -64,7 +66,7 @@ fn a_rolling_restart_fails_no_request_at_the_others() -> anyhow::Result<()> {
         ensure!(status.success() || status.signal() == Some(SIGTERM), "SIGTERM: it exited with {status}");
     }
     for report in &reports {
-        report.all_acknowledged()?;
+        report.check_no_failures()?;
         report.check(&cluster.member(0).client()?)?;
     }
     cluster.wait_equal(&[0, 1, 2])?;
@@ -72,11 +74,11 @@ fn a_rolling_restart_fails_no_request_at_the_others() -> anyhow::Result<()> {
 }
 
 #[test]
-fn all_members_die_at_once_and_come_back_with_everything() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3).on_disk())?;
+fn killing_all_members_loses_no_acknowledged_write() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).on_disk())?;
     let mut reports = Vec::new();
     for round in 0..3 {
-        let writer = Writer::start(cluster.member(round).address(), &format!("{round}-"), LONG)?;
+        let writer = Writer::start(cluster.member(round).address(), &format!("{round}-"), TIMEOUT)?;
         writer.wait_more(100)?;
         for number in 0..3 {
             cluster.member_mut(number).kill()?;
@@ -92,9 +94,9 @@ fn all_members_die_at_once_and_come_back_with_everything() -> anyhow::Result<()>
 }
 
 #[test]
-fn a_member_that_was_away_for_long_gets_a_snapshot() -> anyhow::Result<()> {
+fn lagging_member_catches_up_from_a_snapshot() -> anyhow::Result<()> {
     // etcd keeps a fixed number of entries. With this flag, it discards those that the stopped member needs.
-    let settings = Settings::new(&program()?, 3).flags(&["--snapshot-count=10"]);
+    let settings = ClusterConfig::new(&program()?, 3).flags(&["--snapshot-count=10"]);
     let mut cluster = Cluster::start(&settings)?;
     cluster.member_mut(2).kill()?;
     let client = cluster.member(0).client()?;
@@ -102,7 +104,7 @@ fn a_member_that_was_away_for_long_gets_a_snapshot() -> anyhow::Result<()> {
     for number in 0..LARGE_KEYS {
         client.put(&format!("large-{number:04}"), &large)?;
     }
-    let writer = Writer::start(cluster.member(1).address(), "k", LONG)?;
+    let writer = Writer::start(cluster.member(1).address(), "k", TIMEOUT)?;
     cluster.restart(2)?;
     writer.wait_more(20)?;
     let report = writer.finish()?;

@@ -8,7 +8,7 @@ use ::tests::{Program, Release};
 use anyhow::{Context, ensure};
 
 /// Flags with their defaults, from lines like `  --name 'default'`.
-fn told(program: &Program) -> anyhow::Result<BTreeMap<String, String>> {
+fn flags_in_help(program: &Program) -> anyhow::Result<BTreeMap<String, String>> {
     let output = Command::new(&program.path).arg("--help").env_clear().output().context("ask for help")?;
     let text =
         String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
@@ -20,7 +20,7 @@ fn told(program: &Program) -> anyhow::Result<BTreeMap<String, String>> {
 }
 
 /// Whether a member accepts this argument.
-fn takes(program: &Program, word: &str) -> anyhow::Result<Result<(), String>> {
+fn try_flag(program: &Program, word: &str) -> anyhow::Result<Result<(), String>> {
     let output = Command::new(&program.path).args(["config", "show", word]).env_clear().output()?;
     Ok(if output.status.success() {
         Ok(())
@@ -30,9 +30,9 @@ fn takes(program: &Program, word: &str) -> anyhow::Result<Result<(), String>> {
 }
 
 #[test]
-fn every_flag_that_etcd_has_had_is_taken() -> anyhow::Result<()> {
+fn every_etcd_flag_is_accepted() -> anyhow::Result<()> {
     let own = Program::kvorum()?;
-    let ours = told(&own)?;
+    let ours = flags_in_help(&own)?;
     let list = fs::read_to_string(::tests::root().join("tests/compat/flags.names"))?;
     let lines = list.lines().filter(|line| !line.starts_with('#'));
     let known: BTreeMap<&str, &str> = lines.filter_map(|line| line.split_once(';')).collect();
@@ -46,10 +46,10 @@ fn every_flag_that_etcd_has_had_is_taken() -> anyhow::Result<()> {
                 continue;
             }
         };
-        wrong.extend(takes(&own, &word)?.err().map(|why| format!("{word}: {why}")));
+        wrong.extend(try_flag(&own, &word)?.err().map(|why| format!("{word}: {why}")));
     }
     for release in Release::ALL {
-        let theirs = told(&Program::release(release)?)?;
+        let theirs = flags_in_help(&Program::release(release)?)?;
         ensure!(theirs.len() > 60, "the help of etcd {} was not understood: {theirs:?}", release.version());
         let unknown = theirs.keys().filter(|name| !known.contains_key(name.as_str()));
         wrong.extend(unknown.map(|name| format!("etcd {} has --{name}", release.version())));

@@ -3,8 +3,8 @@
 //!
 //! INVARIANT: every process started here is stopped here, by its process id, regardless of how the test ends.
 
+mod deployment;
 mod flags;
-mod shape;
 
 use std::fs::{self, File};
 use std::os::unix::net::UnixDatagram;
@@ -13,11 +13,11 @@ use std::process::{Child, Command, Output};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use shape::{Place, Shape};
+use deployment::{Deployment, Sandbox};
 use tests::{Program, Release, until};
 
 /// Timeout for the start of a member.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 /// Maximum number of starts, each with new ports, if another process takes a port first.
 const STARTS_MAX: usize = 3;
 
@@ -43,9 +43,9 @@ impl Drop for Member {
     }
 }
 
-fn start(shape: &Shape, place: &Place, notify: &Path) -> anyhow::Result<Vec<Member>> {
+fn start(shape: &Deployment, place: &Sandbox, notify: &Path) -> anyhow::Result<Vec<Member>> {
     let mut members = Vec::new();
-    for number in 0..shape.starts.len() {
+    for number in 0..shape.commands.len() {
         let mut command = shape.command(place, number)?;
         let log = place.folder.join(format!("log{number}"));
         let file = File::options().create(true).append(true).open(&log)?;
@@ -57,8 +57,8 @@ fn start(shape: &Shape, place: &Place, notify: &Path) -> anyhow::Result<Vec<Memb
 }
 
 /// Runs etcdctl with one member.
-fn etcdctl(shape: &Shape, place: &Place, number: usize, words: &[&str]) -> anyhow::Result<Output> {
-    let mut command = Command::new(Release::Debian.program("etcdctl")?);
+fn etcdctl(shape: &Deployment, place: &Sandbox, number: usize, words: &[&str]) -> anyhow::Result<Output> {
+    let mut command = Command::new(Release::V3_4.program("etcdctl")?);
     command.env_clear().env("ETCDCTL_API", "3").args(["--endpoints", &shape.url(place, number)]);
     if shape.is_secure() {
         let certs = place.folder.join("certs");
@@ -71,23 +71,23 @@ fn etcdctl(shape: &Shape, place: &Place, number: usize, words: &[&str]) -> anyho
 
 /// Starts the members of a file, writes through each member, and reads the value from each. Returns the logs.
 fn check(name: &str) -> anyhow::Result<Vec<String>> {
-    run(name, &Shape::read(name)?)
+    run(name, &Deployment::read(name)?)
 }
 
-fn run(name: &str, shape: &Shape) -> anyhow::Result<Vec<String>> {
+fn run(name: &str, shape: &Deployment) -> anyhow::Result<Vec<String>> {
     for round in 1.. {
         let folder = tempfile::Builder::new().prefix("kvorum-shape-").tempdir()?;
-        let place = Place::new(folder.path())?;
-        shape.furnish(&place)?;
+        let place = Sandbox::new(folder.path())?;
+        shape.create_files(&place)?;
         let notify = folder.path().join("notify");
         let manager = UnixDatagram::bind(&notify)?;
-        manager.set_read_timeout(Some(PATIENCE))?;
+        manager.set_read_timeout(Some(TIMEOUT))?;
         let mut members = start(shape, &place, &notify)?;
         let logs = |members: &[Member]| members.iter().map(Member::log).collect::<Vec<_>>();
         let mut ended = false;
-        let serving = until(PATIENCE, || {
+        let serving = until(TIMEOUT, || {
             ended = members.iter_mut().any(Member::has_ended);
-            let all = 0..shape.starts.len();
+            let all = 0..shape.commands.len();
             let healthy = |number| {
                 let told = etcdctl(shape, &place, number, &["endpoint", "health"]);
                 told.is_ok_and(|told| told.status.success())
@@ -105,11 +105,11 @@ fn run(name: &str, shape: &Shape) -> anyhow::Result<Vec<String>> {
                 manager.recv(&mut heard).context("the service manager was not notified")?;
             }
         }
-        for number in 0..shape.starts.len() {
+        for number in 0..shape.commands.len() {
             let value = format!("through {number}");
             let put = etcdctl(shape, &place, number, &["put", "key", &value])?;
             ensure!(put.status.success(), "{name}: {}", String::from_utf8_lossy(&put.stderr));
-            for reader in 0..shape.starts.len() {
+            for reader in 0..shape.commands.len() {
                 let got = etcdctl(shape, &place, reader, &["get", "key", "--print-value-only"])?;
                 ensure!(String::from_utf8_lossy(&got.stdout).trim() == value, "{name}: {got:?}");
             }
@@ -120,17 +120,17 @@ fn run(name: &str, shape: &Shape) -> anyhow::Result<Vec<String>> {
 }
 
 #[test]
-fn three_members_by_their_command_lines() -> anyhow::Result<()> {
+fn static_cluster_command_lines_start_members() -> anyhow::Result<()> {
     check("static-three").map(drop)
 }
 
 #[test]
-fn three_members_by_their_command_lines_with_tls() -> anyhow::Result<()> {
+fn static_cluster_command_lines_with_tls_start_members() -> anyhow::Result<()> {
     check("static-three-tls").map(drop)
 }
 
 #[test]
-fn flags_of_one_member() -> anyhow::Result<()> {
+fn single_member_command_lines_start_and_log_as_configured() -> anyhow::Result<()> {
     check("v2-and-quota")?;
     let log = check("go-dashes")?.concat();
     for words in ["flag is no longer supported - ignoring", "\"flag-name\":\"log-package-levels\""] {
@@ -142,7 +142,7 @@ fn flags_of_one_member() -> anyhow::Result<()> {
 }
 
 #[test]
-fn units_and_their_environment_files() -> anyhow::Result<()> {
+fn systemd_units_of_etcd_start_members() -> anyhow::Result<()> {
     for name in ["redhat", "debian", "kubespray", "the-hard-way"] {
         check(name)?;
     }
@@ -150,7 +150,7 @@ fn units_and_their_environment_files() -> anyhow::Result<()> {
 }
 
 #[test]
-fn manifests_and_containers() -> anyhow::Result<()> {
+fn manifests_and_containers_of_etcd_start_members() -> anyhow::Result<()> {
     for name in ["kubeadm", "kubeadm-new", "stateful-set", "container"] {
         check(name)?;
     }
@@ -158,7 +158,7 @@ fn manifests_and_containers() -> anyhow::Result<()> {
 }
 
 #[test]
-fn files_in_yaml() -> anyhow::Result<()> {
+fn yaml_config_files_start_members() -> anyhow::Result<()> {
     for name in ["sample-yaml", "k3s-yaml"] {
         check(name)?;
     }
@@ -166,7 +166,7 @@ fn files_in_yaml() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_variable_that_differs_from_its_flag_does_not_stop_the_member() -> anyhow::Result<()> {
+fn conflicting_variable_and_flag_only_log_a_warning() -> anyhow::Result<()> {
     let log = check("rke")?.concat();
     let said = log.lines().filter(|line| line.contains("a setting has two values")).count();
     ensure!(said == 2, "{said} lines:\n{log}");
@@ -174,13 +174,13 @@ fn a_variable_that_differs_from_its_flag_does_not_stop_the_member() -> anyhow::R
 }
 
 #[test]
-fn our_own_unit_and_pod_make_members() -> anyhow::Result<()> {
-    run("kvorum.service", &Shape::own_unit()?)?;
-    run("static-pod.yaml", &Shape::own_pod()?).map(drop)
+fn shipped_unit_and_static_pod_start_members() -> anyhow::Result<()> {
+    run("kvorum.service", &Deployment::shipped_unit()?)?;
+    run("static-pod.yaml", &Deployment::shipped_pod()?).map(drop)
 }
 
 #[test]
-fn our_own_unit_is_one() -> anyhow::Result<()> {
+fn shipped_unit_passes_systemd_analyze() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let unit = fs::read_to_string(tests::root().join("docker/systemd/kvorum.service"))?;
     let program = Program::kvorum()?.path.display().to_string();

@@ -2,19 +2,19 @@
 
 use std::process::Command;
 
-use ::tests::cluster::Settings;
+use ::tests::cluster::ClusterConfig;
 use ::tests::{Cluster, Node, Program, etcdctl, http1, root};
 use anyhow::ensure;
 use serde_json::{Value, json};
 
-use crate::kvorumctl::PATIENCE;
+use crate::kvorumctl::TIMEOUT;
 
-fn three(flags: &[&str]) -> anyhow::Result<Cluster> {
+fn start_cluster(flags: &[&str]) -> anyhow::Result<Cluster> {
     // Chromium's start must not cause an election.
-    Cluster::start(&Settings::new(&Program::kvorum()?, 3).pace(100, 3000).flags(flags))
+    Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3).timing(100, 3000).flags(flags))
 }
 
-fn browse(cluster: Cluster, leader: usize, script: &str) -> anyhow::Result<()> {
+fn run_in_browser(cluster: Cluster, leader: usize, script: &str) -> anyhow::Result<()> {
     let member = |at: usize| json!({ "url": cluster.member(at).setup.client_url(), "pid": cluster.member(at).pid(), "leads": at == leader });
     let output = Command::new("node")
         .arg(root().join("gateway/console/tests").join(script))
@@ -25,9 +25,9 @@ fn browse(cluster: Cluster, leader: usize, script: &str) -> anyhow::Result<()> {
 }
 
 fn run(script: &str, flags: &[&str]) -> anyhow::Result<()> {
-    let mut cluster = three(flags)?;
+    let mut cluster = start_cluster(flags)?;
     let leader = cluster.wait_leader()?;
-    browse(cluster, leader, script)
+    run_in_browser(cluster, leader, script)
 }
 
 #[test]
@@ -36,17 +36,17 @@ fn edits_keep_concurrent_changes_and_odd_bytes() -> anyhow::Result<()> {
 }
 
 #[test]
-fn pages_v2_locks_snapshot_and_leader_at_length() -> anyhow::Result<()> {
+fn pages_show_v2_locks_snapshot_and_leader_at_length() -> anyhow::Result<()> {
     run("browse.js", &[])
 }
 
 #[test]
-fn live_events_and_states_through_failures_at_length() -> anyhow::Result<()> {
+fn live_events_and_states_follow_failures_at_length() -> anyhow::Result<()> {
     run("failover.js", &[])
 }
 
 #[test]
-fn queues_and_heaviest_clients_at_length() -> anyhow::Result<()> {
+fn load_page_shows_queues_and_heaviest_clients_at_length() -> anyhow::Result<()> {
     run("load.js", &[])
 }
 
@@ -57,18 +57,18 @@ fn nospace_is_resolved_at_length() -> anyhow::Result<()> {
 
 #[test]
 fn restricted_user_gets_only_her_permissions_at_length() -> anyhow::Result<()> {
-    let mut cluster = three(&["--bcrypt-cost=4"])?;
+    let mut cluster = start_cluster(&["--bcrypt-cost=4"])?;
     let leader = cluster.wait_leader()?;
     cluster.member(leader).client()?.put("key-1", "readable")?;
-    etcdctl::found_users(|words| cluster.etcdctl(&[leader], words).map(drop))?;
-    browse(cluster, leader, "users.js")
+    etcdctl::create_users(|words| cluster.etcdctl(&[leader], words).map(drop))?;
+    run_in_browser(cluster, leader, "users.js")
 }
 
 #[test]
-fn only_browsers_are_sent_to_it_and_a_flag_removes_it() -> anyhow::Result<()> {
+fn console_redirects_only_browsers_and_can_be_disabled() -> anyhow::Result<()> {
     let get = |node: &Node, path: &str, accept: &str| {
         let request = http1::request("GET", path, &[("Accept".to_owned(), accept.to_owned())], None);
-        http1::exchange(node.address(), &request, PATIENCE)
+        http1::exchange(node.address(), &request, TIMEOUT)
     };
     let with = Node::start(&Program::kvorum()?, &[])?;
     ensure!(get(&with, "/", "text/html,*/*")?.header("location") == Some("ui/"));

@@ -9,7 +9,7 @@ use ::tests::{Program, until};
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::kvorumctl::PATIENCE;
+use crate::kvorumctl::TIMEOUT;
 
 /// The demo prefers etcd's ports, which the Docker test needs too, so `.config/nextest.toml` keeps the two apart.
 #[test]
@@ -30,9 +30,9 @@ fn demo_fails_over_and_leaves_nothing_behind() -> anyhow::Result<()> {
         ensure!(ctl(&["ls", "config/"])? == "config/mail/\nconfig/shop/\n");
         writeln!(keyboard, "kill leader")?;
         let start = after("is down; `").context("no member was killed")?;
-        until(PATIENCE, || ctl(&["put", "after", "failover"]).ok()).context("writes fail")?;
+        until(TIMEOUT, || ctl(&["put", "after", "failover"]).ok()).context("writes fail")?;
         writeln!(keyboard, "{}", start.split('`').next().unwrap_or_default())?;
-        until(PATIENCE, || ctl(&["status"]).ok().filter(|all| all.matches("follower").count() == 2))
+        until(TIMEOUT, || ctl(&["status"]).ok().filter(|all| all.matches("follower").count() == 2))
             .context("no return")
     };
     let outcome = steps();

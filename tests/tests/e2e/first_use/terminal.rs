@@ -46,8 +46,12 @@ fn member_prints_a_summary_unless_etcds_log_is_asked_for() -> anyhow::Result<()>
 }
 
 #[test]
-fn q_ends_top() -> anyhow::Result<()> {
+fn top_exits_cleanly_on_q() -> anyhow::Result<()> {
     let node = Node::start(&Program::kvorum()?, &[])?;
-    on_terminal(&format!("{} --endpoints={} top", etcdctl::own()?.display(), node.url()), "leader", "q")
-        .map(drop)
+    on_terminal(
+        &format!("{} --endpoints={} top", etcdctl::kvorumctl_path()?.display(), node.url()),
+        "leader",
+        "q",
+    )
+    .map(drop)
 }

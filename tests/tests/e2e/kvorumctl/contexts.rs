@@ -5,10 +5,10 @@ use std::os::unix::fs::MetadataExt as _;
 
 use anyhow::ensure;
 
-use crate::kvorumctl::{NOBODY, TestMember, run_with, stderr, stdout};
+use crate::kvorumctl::{DEAD_URL, TestMember, run_with, stderr, stdout};
 
 #[test]
-fn a_context_stands_for_flags_that_are_not_given() -> anyhow::Result<()> {
+fn context_supplies_flags_that_are_not_given() -> anyhow::Result<()> {
     let member = TestMember::start()?;
     let folder = tempfile::tempdir()?;
     let home = folder.path().display().to_string();
@@ -18,7 +18,7 @@ fn a_context_stands_for_flags_that_are_not_given() -> anyhow::Result<()> {
         run_with(words, &variables)
     };
     let at = |words: &[&str]| with(words, &[]);
-    let (here, dead) = (format!("--endpoints={}", member.url()), format!("--endpoints={NOBODY}"));
+    let (here, dead) = (format!("--endpoints={}", member.url()), format!("--endpoints={DEAD_URL}"));
     let added = at(&[
         "context",
         "add",
@@ -48,13 +48,13 @@ fn a_context_stands_for_flags_that_are_not_given() -> anyhow::Result<()> {
     ensure!(at(&["put", "context/a", "1"])?.status.success(), "the context's endpoints are not used");
     ensure!(stdout(&at(&["get", "context/a"])?) == "context/a\n1\n", "the value is missing");
     let named = at(&["--context=dead", "get", "context/a"])?;
-    ensure!(named.status.code() == Some(1) && stderr(&named).contains(NOBODY), "wrong context: {named:?}");
+    ensure!(named.status.code() == Some(1) && stderr(&named).contains(DEAD_URL), "wrong context: {named:?}");
 
     // Flags and variables take precedence. Then the context's password is not sent to their endpoints.
     let elsewhere = at(&[&dead, "--command-timeout=1s", "get", "context/a"])?;
-    ensure!(!elsewhere.status.success() && stderr(&elsewhere).contains(NOBODY), "{elsewhere:?}");
-    let variable = with(&["--command-timeout=1s", "get", "context/a"], &[("ETCDCTL_ENDPOINTS", NOBODY)])?;
-    ensure!(!variable.status.success() && stderr(&variable).contains(NOBODY), "{variable:?}");
+    ensure!(!elsewhere.status.success() && stderr(&elsewhere).contains(DEAD_URL), "{elsewhere:?}");
+    let variable = with(&["--command-timeout=1s", "get", "context/a"], &[("ETCDCTL_ENDPOINTS", DEAD_URL)])?;
+    ensure!(!variable.status.success() && stderr(&variable).contains(DEAD_URL), "{variable:?}");
     let mixed = at(&["--context=dead", &here, "--command-timeout=20s", "get", "context/a"])?;
     ensure!(stdout(&mixed) == "context/a\n1\n", "a flag does not take precedence over --context: {mixed:?}");
 
@@ -68,5 +68,5 @@ fn a_context_stands_for_flags_that_are_not_given() -> anyhow::Result<()> {
     ensure!(gone.status.code() == Some(128), "a deleted context can be used: {gone:?}");
     let empty = at(&["context", "add", "nothing"])?;
     ensure!(empty.status.code() == Some(128), "an empty context can be created: {empty:?}");
-    member.done()
+    member.finish()
 }

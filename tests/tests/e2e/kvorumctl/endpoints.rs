@@ -7,26 +7,26 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 use std::time::Duration;
 
-use ::tests::cluster::{Link, Settings};
-use ::tests::etcdctl::{found_users, kvorumctl};
+use ::tests::cluster::{ClusterConfig, Link};
+use ::tests::etcdctl::{create_users, kvorumctl};
 use ::tests::{Cluster, Program, operator, until};
 use anyhow::{Context, ensure};
 
-use crate::kvorumctl::PATIENCE;
-use crate::kvorumctl::stops::begin;
+use crate::kvorumctl::TIMEOUT;
+use crate::kvorumctl::interruptions::spawn_ctl;
 
 /// Lines that a test has not read yet. Further ones wait in the pipe.
 const LINES_MAX: usize = 16;
 
 /// A running `kvorumctl watch`, which ends with the test.
-struct Watch {
+struct WatchProcess {
     child: Child,
     lines: Receiver<String>,
 }
 
-impl Watch {
+impl WatchProcess {
     fn start(words: &[&str]) -> anyhow::Result<Self> {
-        let mut child = begin(&[words, &["watch", "seen/", "--prefix", "--rev=1"]].concat())?;
+        let mut child = spawn_ctl(&[words, &["watch", "seen/", "--prefix", "--rev=1"]].concat())?;
         let out = BufReader::new(child.stdout.take().context("it was piped")?);
         let (sender, lines) = sync_channel(LINES_MAX);
         thread::spawn(move || out.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
@@ -34,13 +34,13 @@ impl Watch {
     }
 
     /// Waits until it shows this key.
-    fn shows(&self, key: &str) -> anyhow::Result<()> {
-        while self.lines.recv_timeout(PATIENCE).with_context(|| format!("it does not show {key}"))? != key {}
+    fn wait_for(&self, key: &str) -> anyhow::Result<()> {
+        while self.lines.recv_timeout(TIMEOUT).with_context(|| format!("it does not show {key}"))? != key {}
         Ok(())
     }
 }
 
-impl Drop for Watch {
+impl Drop for WatchProcess {
     fn drop(&mut self) {
         // It may have ended by itself.
         let _ = self.child.kill();
@@ -54,52 +54,52 @@ fn endpoints(cluster: &Cluster, members: &[usize]) -> String {
 }
 
 #[test]
-fn a_watch_with_a_password_goes_on_after_a_restart() -> anyhow::Result<()> {
+fn watch_with_password_resumes_after_restart() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let secret = folder.path().join("secret");
     fs::write(&secret, "0123456789abcdef0123456789abcdef")?;
     // Its expiry is rounded down to a second, so a shorter token could expire before its first use.
     let token = format!("--auth-token=jwt,priv-key={},sign-method=HS256,ttl=4s", secret.display());
-    let mut cluster = Cluster::start(&Settings::new(&Program::kvorum()?, 1).flags(&[&token]))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1).flags(&[&token]))?;
     let endpoints = endpoints(&cluster, &[0]);
-    found_users(|words| kvorumctl(&[&[endpoints.as_str()], words].concat()).map(drop))?;
+    create_users(|words| kvorumctl(&[&[endpoints.as_str()], words].concat()).map(drop))?;
     let root = [endpoints.as_str(), "--user=root:secret"];
     let put = |key| kvorumctl(&[&root, &["--command-timeout=20s", "put", key, "1"][..]].concat());
     put("seen/a")?;
-    let watch = Watch::start(&root)?;
-    watch.shows("seen/a")?;
+    let watch = WatchProcess::start(&root)?;
+    watch.wait_for("seen/a")?;
     cluster.member_mut(0).kill()?;
     // Reason to sleep: the token must expire.
     thread::sleep(Duration::from_secs(5));
     cluster.restart(0)?;
     put("seen/b")?;
-    watch.shows("seen/b")?;
+    watch.wait_for("seen/b")?;
     cluster.done()
 }
 
 #[test]
-fn a_watch_leaves_a_member_that_has_lost_its_leader() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&Program::kvorum()?, 3).linked())?;
+fn watch_leaves_a_member_without_leader() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3).linked())?;
     cluster.wait_leader()?;
     cluster.member(0).client()?.put("seen/a", "1")?;
     cluster.wait_equal(&[0, 1, 2])?;
-    let watch = Watch::start(&[&endpoints(&cluster, &[0, 1, 2])])?;
-    watch.shows("seen/a")?;
-    cluster.links().part(&[0], &[1, 2], Link::Cut);
-    cluster.wait_leader_of(&[1, 2])?;
+    let watch = WatchProcess::start(&[&endpoints(&cluster, &[0, 1, 2])])?;
+    watch.wait_for("seen/a")?;
+    cluster.links().partition(&[0], &[1, 2], Link::Cut);
+    cluster.wait_leader_among(&[1, 2])?;
     cluster.member(1).client()?.put("seen/b", "1")?;
-    watch.shows("seen/b")?;
+    watch.wait_for("seen/b")?;
     cluster.links().heal();
     cluster.done()
 }
 
 #[test]
-fn a_learner_among_the_endpoints_is_passed_over() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&Program::kvorum()?, 1))?;
-    let learner = operator::announce(&mut cluster, &[0], &["--learner"])?;
+fn learner_endpoint_is_skipped() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?;
+    let learner = operator::register_member(&mut cluster, &[0], &["--learner"])?;
     cluster.spawn(learner)?;
     let answers = || cluster.member(learner).client().ok()?.status().ok();
-    until(PATIENCE, answers).context("the learner does not answer")?;
+    until(TIMEOUT, answers).context("the learner does not answer")?;
     let both = endpoints(&cluster, &[learner, 0]);
     kvorumctl(&[&both, "put", "k", "1"])?;
     for _ in 0..2 {

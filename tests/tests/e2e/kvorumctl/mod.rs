@@ -2,36 +2,36 @@
 //! manual. Also how its long-running commands behave when they are interrupted or fail.
 
 mod contexts;
+mod diagnostics;
 mod endpoints;
-mod full;
-mod looks;
+mod export_import;
+mod full_disk;
+mod help;
+mod inspection;
+mod interruptions;
 mod srv;
-mod stops;
-mod transfer;
-mod verdicts;
-mod words;
 
 use std::ffi::OsStr;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use ::tests::cluster::{Member, Settings};
-use ::tests::etcdctl::own as kvorumctl;
+use ::tests::cluster::{ClusterConfig, Member};
+use ::tests::etcdctl::kvorumctl_path as kvorumctl;
 use ::tests::{Client, Cluster, Program};
 use anyhow::Context;
 
 /// Timeout for anything on a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_mins(1);
+pub(crate) const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// An endpoint without a server.
-pub(crate) const NOBODY: &str = "http://127.0.0.1:1";
+pub(crate) const DEAD_URL: &str = "http://127.0.0.1:1";
 
 /// A single member for one test.
 pub(crate) struct TestMember(Cluster);
 
 impl TestMember {
     pub(crate) fn start() -> anyhow::Result<Self> {
-        Ok(Self(Cluster::start(&Settings::new(&Program::kvorum()?, 1))?))
+        Ok(Self(Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?))
     }
 
     pub(crate) fn url(&self) -> String {
@@ -53,7 +53,7 @@ impl TestMember {
     }
 
     /// Ends a successful test.
-    pub(crate) fn done(self) -> anyhow::Result<()> {
+    pub(crate) fn finish(self) -> anyhow::Result<()> {
         self.0.done()
     }
 }

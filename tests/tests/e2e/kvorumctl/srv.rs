@@ -11,7 +11,7 @@ use std::process::{Command, Output, Stdio};
 use std::thread;
 
 use ::tests::Release;
-use ::tests::etcdctl::own as kvorumctl;
+use ::tests::etcdctl::kvorumctl_path as kvorumctl;
 use anyhow::{Context, ensure};
 
 use crate::kvorumctl::{TestMember, stderr, stdout};
@@ -74,7 +74,7 @@ fn run(resolver: &Path, program: &Path, words: &[&str]) -> anyhow::Result<Output
 }
 
 #[test]
-fn a_domain_names_the_member_needs_root() -> anyhow::Result<()> {
+fn discovery_srv_finds_the_member_needs_root() -> anyhow::Result<()> {
     // An address that parallel tests do not use.
     let [.., high, low] = std::process::id().to_be_bytes();
     let address = format!("127.53.{high}.{low}");
@@ -96,7 +96,7 @@ fn a_domain_names_the_member_needs_root() -> anyhow::Result<()> {
         }
     });
     member.client()?.put("found", "by srv")?;
-    let tools = [kvorumctl()?, Release::Debian.program("etcdctl")?, Release::Pypi.program("etcdctl")?];
+    let tools = [kvorumctl()?, Release::V3_4.program("etcdctl")?, Release::V3_5.program("etcdctl")?];
     for tool in tools {
         let name = tool.display();
         for flags in [&["--discovery-srv", DOMAIN][..], &["-d", DOMAIN, "--discovery-srv-name=old"]] {
@@ -111,5 +111,5 @@ fn a_domain_names_the_member_needs_root() -> anyhow::Result<()> {
         ensure!(!nobody.status.success() && nobody.stdout.is_empty(), "{name}: {nobody:?}");
         ensure!(stderr(&nobody).contains("_etcd-client"), "{nobody:?}");
     }
-    member.done()
+    member.finish()
 }

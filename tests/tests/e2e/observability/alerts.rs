@@ -8,7 +8,7 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use ::tests::cluster::{Injected, Lag, Link, Settings};
+use ::tests::cluster::{ClusterConfig, LagInjector, LagKind, Link};
 use ::tests::disk::Disk;
 use ::tests::json::{self, base64};
 use ::tests::{Cluster, Program, free_port, root, until};
@@ -16,7 +16,7 @@ use anyhow::{Context as _, ensure};
 use rand::RngExt as _;
 use serde_json::json;
 
-use super::prometheus::{PATIENCE, Server};
+use super::prometheus::{Prometheus, TIMEOUT};
 use super::usage::fill_uploads;
 
 const MEMBER_DOWN: &[&str] = &["etcdMembersDown warning"];
@@ -40,7 +40,7 @@ const QUOTA: &[&str] = &[
 ];
 const FULL_DISK: &[&str] = &["kvorumDiskNearlyFull warning", "kvorumDiskNearlyFull critical"];
 const OVERLOAD: &[&str] = &["kvorumRequestsWait warning"];
-const NEGLECT: &[&str] = &[
+const MAINTENANCE_DUE: &[&str] = &[
     "kvorumBackupsFail warning",
     "kvorumCertificateEndsSoon warning",
     "kvorumClientsAtLimits warning",
@@ -48,13 +48,13 @@ const NEGLECT: &[&str] = &[
     "kvorumLogLinesDropped warning",
 ];
 /// Members reclaim space long before this fires. Only `alerts_test.yaml` has a case for it.
-const UNREACHABLE: &[&str] = &["etcdDatabaseHighFragmentationRatio warning"];
+const NO_SCENARIO: &[&str] = &["etcdDatabaseHighFragmentationRatio warning"];
 
 fn rules() -> anyhow::Result<String> {
     Ok(fs::read_to_string(root().join("docker/prometheus/alerts.yaml"))?)
 }
 
-fn watch(cluster: &Cluster) -> anyhow::Result<Server> {
+fn start_prometheus(cluster: &Cluster) -> anyhow::Result<Prometheus> {
     let rules = rules()?;
     let lines =
         rules.lines().map(|line| if line.trim().starts_with("for: ") { "        for: 1s" } else { line });
@@ -65,11 +65,11 @@ fn watch(cluster: &Cluster) -> anyhow::Result<Server> {
     }
     let targets: Vec<SocketAddr> =
         (0..cluster.len()).map(|number| cluster.member(number).address()).collect();
-    Server::start(&targets, &rules, "500ms")
+    Prometheus::start(&targets, &rules, "500ms")
 }
 
-fn firing(prometheus: &Server) -> Option<BTreeSet<String>> {
-    let data = prometheus.ask("/api/v1/alerts").ok()?;
+fn firing_alerts(prometheus: &Prometheus) -> Option<BTreeSet<String>> {
+    let data = prometheus.get("/api/v1/alerts").ok()?;
     let alerts = data["alerts"].as_array()?.iter().filter(|alert| alert["state"] == "firing");
     let label =
         |alert: &serde_json::Value, name: &str| alert["labels"][name].as_str().unwrap_or_default().to_owned();
@@ -77,11 +77,15 @@ fn firing(prometheus: &Server) -> Option<BTreeSet<String>> {
 }
 
 /// Repeats `act` until each of the alerts has fired. Returns all that have.
-fn expect(prometheus: &Server, alerts: &[&str], mut act: impl FnMut()) -> anyhow::Result<BTreeSet<String>> {
+fn expect_alerts(
+    prometheus: &Prometheus,
+    alerts: &[&str],
+    mut act: impl FnMut(),
+) -> anyhow::Result<BTreeSet<String>> {
     let mut fired = BTreeSet::new();
-    let all = until(PATIENCE, || {
+    let all = until(TIMEOUT, || {
         act();
-        fired.extend(firing(prometheus)?);
+        fired.extend(firing_alerts(prometheus)?);
         alerts.iter().all(|alert| fired.contains(*alert)).then_some(())
     });
     all.with_context(|| format!("expected {alerts:?}, but only {fired:?} fired"))?;
@@ -89,13 +93,14 @@ fn expect(prometheus: &Server, alerts: &[&str], mut act: impl FnMut()) -> anyhow
 }
 
 /// Waits for a whole range of the rules in which the members serve, and no alert is even pending.
-fn expect_silence(prometheus: &Server, cluster: &Cluster) -> anyhow::Result<()> {
-    let silent = until(PATIENCE, || {
+fn expect_silence(prometheus: &Prometheus, cluster: &Cluster) -> anyhow::Result<()> {
+    let silent = until(TIMEOUT, || {
         (0..cluster.len()).for_each(|number| put(cluster, number));
-        let scraped = prometheus.rows("sum_over_time(up[10s]) >= 15").ok()?;
-        (scraped == cluster.len() && prometheus.rows("count_over_time(ALERTS[5s])").ok()? == 0).then_some(())
+        let scraped = prometheus.count_series("sum_over_time(up[10s]) >= 15").ok()?;
+        (scraped == cluster.len() && prometheus.count_series("count_over_time(ALERTS[5s])").ok()? == 0)
+            .then_some(())
     });
-    silent.with_context(|| format!("alerts on a healthy cluster: {:?}", firing(prometheus)))
+    silent.with_context(|| format!("alerts on a healthy cluster: {:?}", firing_alerts(prometheus)))
 }
 
 fn put(cluster: &Cluster, number: usize) {
@@ -103,8 +108,8 @@ fn put(cluster: &Cluster, number: usize) {
     drop(json::call_within(cluster.member(number).address(), "kv/put", &body, Duration::from_millis(500)));
 }
 
-fn settings(size: usize) -> anyhow::Result<Settings> {
-    Ok(Settings::new(&Program::kvorum()?, size).on_disk().flags(&["--metrics=extensive"]))
+fn settings(size: usize) -> anyhow::Result<ClusterConfig> {
+    Ok(ClusterConfig::new(&Program::kvorum()?, size).on_disk().flags(&["--metrics=extensive"]))
 }
 
 #[test]
@@ -124,9 +129,9 @@ fn every_shipped_alert_has_a_scenario() -> anyhow::Result<()> {
         QUOTA,
         FULL_DISK,
         OVERLOAD,
-        NEGLECT,
+        MAINTENANCE_DUE,
     ];
-    let tested = scenarios.concat().into_iter().chain(UNREACHABLE.iter().copied());
+    let tested = scenarios.concat().into_iter().chain(NO_SCENARIO.iter().copied());
     assert_eq!(shipped, tested.map(str::to_owned).collect());
     Ok(())
 }
@@ -134,38 +139,38 @@ fn every_shipped_alert_has_a_scenario() -> anyhow::Result<()> {
 #[test]
 fn alerts_are_silent_until_a_member_and_then_the_majority_is_down() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&settings(3)?)?;
-    let prometheus = watch(&cluster)?;
+    let prometheus = start_prometheus(&cluster)?;
     expect_silence(&prometheus, &cluster)?;
     cluster.member_mut(2).kill()?;
-    let fired = expect(&prometheus, MEMBER_DOWN, || put(&cluster, 0))?;
+    let fired = expect_alerts(&prometheus, MEMBER_DOWN, || put(&cluster, 0))?;
     ensure!(!fired.contains(NO_MAJORITY[0]), "{fired:?}");
     cluster.member_mut(1).kill()?;
     let clients = || thread::scope(|scope| (0..12).for_each(|_| drop(scope.spawn(|| put(&cluster, 0)))));
-    expect(&prometheus, NO_MAJORITY, clients)?;
+    expect_alerts(&prometheus, NO_MAJORITY, clients)?;
     cluster.done()
 }
 
 #[test]
 fn alerts_fire_for_a_slow_disk_a_slow_network_elections_and_a_wrong_clock_needs_cc() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(&settings(3)?.linked())?;
-    Lag::build(cluster.folder())?.load(&mut cluster.member_mut(2).setup);
+    LagInjector::build(cluster.dir())?.load(&mut cluster.member_mut(2).setup);
     cluster.start_all()?;
-    let prometheus = watch(&cluster)?;
-    cluster.member(2).inject(Injected::SyncLag, Duration::from_millis(1200))?;
-    expect(&prometheus, SLOW_DISK, || put(&cluster, 0))?;
-    cluster.member(2).inject(Injected::SyncLag, Duration::ZERO)?;
+    let prometheus = start_prometheus(&cluster)?;
+    cluster.member(2).inject(LagKind::SyncLag, Duration::from_millis(1200))?;
+    expect_alerts(&prometheus, SLOW_DISK, || put(&cluster, 0))?;
+    cluster.member(2).inject(LagKind::SyncLag, Duration::ZERO)?;
     cluster.links().set_both(0, 2, Link::Slow(Duration::from_millis(120)));
-    expect(&prometheus, SLOW_NETWORK, || {})?;
+    expect_alerts(&prometheus, SLOW_NETWORK, || {})?;
     cluster.links().heal();
     let clients = [cluster.member(0).client()?, cluster.member(1).client()?, cluster.member(2).client()?];
     let ids = [clients[1].id()?, clients[2].id()?, clients[0].id()?];
     let pass_on = || clients.iter().zip(ids).for_each(|(client, next)| drop(client.move_leader(next)));
-    let fired = expect(&prometheus, LEADER_CHANGES, pass_on)?;
+    let fired = expect_alerts(&prometheus, LEADER_CHANGES, pass_on)?;
     ensure!(!fired.contains(WRONG_CLOCK[0]), "{fired:?}");
     cluster.member_mut(2).kill()?;
     cluster.member_mut(2).setup.environment.push(("TESTS_CLOCK_AHEAD_S".to_owned(), "30".to_owned()));
     cluster.restart(2)?;
-    expect(&prometheus, WRONG_CLOCK, || {})?;
+    expect_alerts(&prometheus, WRONG_CLOCK, || {})?;
     cluster.member(0).wait_logged(&["prober found high clock drift"])?;
     cluster.done()
 }
@@ -173,11 +178,11 @@ fn alerts_fire_for_a_slow_disk_a_slow_network_elections_and_a_wrong_clock_needs_
 #[test]
 fn alerts_fire_while_the_quota_fills() -> anyhow::Result<()> {
     let cluster = Cluster::start(&settings(3)?.flags(&["--quota-backend-bytes=3000000"]))?;
-    let prometheus = watch(&cluster)?;
+    let prometheus = start_prometheus(&cluster)?;
     expect_silence(&prometheus, &cluster)?;
     let client = cluster.member(0).client()?;
     let random = |length| rand::rng().sample_iter(rand::distr::Alphanumeric).take(length).map(char::from);
-    expect(&prometheus, QUOTA, || {
+    expect_alerts(&prometheus, QUOTA, || {
         drop(client.put(&random(8).collect::<String>(), &random(10_000).collect::<String>()));
     })?;
     cluster.done()
@@ -188,10 +193,10 @@ fn alerts_fire_while_the_disk_fills_needs_root() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(&settings(1)?)?;
     let disk = Disk::mount(&cluster.member(0).data_dir(), 256 << 20)?;
     cluster.start_all()?;
-    let prometheus = watch(&cluster)?;
-    expect(&prometheus, &FULL_DISK[1..], || {})?;
+    let prometheus = start_prometheus(&cluster)?;
+    expect_alerts(&prometheus, &FULL_DISK[1..], || {})?;
     disk.fill()?;
-    expect(&prometheus, FULL_DISK, || {})?;
+    expect_alerts(&prometheus, FULL_DISK, || {})?;
     drop(disk);
     cluster.done()
 }
@@ -199,11 +204,11 @@ fn alerts_fire_while_the_disk_fills_needs_root() -> anyhow::Result<()> {
 #[test]
 fn alerts_fire_while_requests_wait() -> anyhow::Result<()> {
     let cluster = Cluster::start(&settings(1)?)?;
-    let prometheus = watch(&cluster)?;
+    let prometheus = start_prometheus(&cluster)?;
     let address = cluster.member(0).address();
     let mut uploads = fill_uploads(address)?;
     // The member ends uploads that stall for long.
-    expect(&prometheus, OVERLOAD, || {
+    expect_alerts(&prometheus, OVERLOAD, || {
         if json::metric(address, "kvorum_queue_length", "uploads").is_ok_and(|waiting| waiting < 1.0) {
             uploads.extend(fill_uploads(address).into_iter().flatten());
         }
@@ -223,7 +228,7 @@ fn alerts_fire_for_backups_certificates_connections_and_the_log() -> anyhow::Res
         "--archive-dir=archive",
         "--log-outputs=stderr,/dev/full",
     ]))?;
-    let folder = cluster.member(0).folder().to_owned();
+    let folder = cluster.member(0).dir().to_owned();
     let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=member -days 5 \
                    -keyout key.pem -out cert.pem";
     ensure!(
@@ -235,9 +240,9 @@ fn alerts_fire_for_backups_certificates_connections_and_the_log() -> anyhow::Res
             .success()
     );
     cluster.start_all()?;
-    let prometheus = watch(&cluster)?;
+    let prometheus = start_prometheus(&cluster)?;
     let mut leaked: VecDeque<_> = (0..270).map(|_| TcpStream::connect(("127.0.0.1", metrics))).collect();
-    expect(&prometheus, NEGLECT, || {
+    expect_alerts(&prometheus, MAINTENANCE_DUE, || {
         drop(fs::remove_dir_all(folder.join("archive")).and_then(|()| fs::write(folder.join("archive"), "")));
         put(&cluster, 0);
         leaked.pop_front();

@@ -2,22 +2,22 @@
 
 use std::time::Duration;
 
-use ::tests::cluster::{Settings, program};
+use ::tests::cluster::{ClusterConfig, program};
 use ::tests::json::{self, base64, metric};
 use ::tests::{Cluster, http1, operator, until};
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[test]
 fn calls_whose_clients_give_up_are_timed_and_counted_as_failed() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3).flags(&["--metrics=extensive"]))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).flags(&["--metrics=extensive"]))?;
     (1..3).try_for_each(|number| cluster.member_mut(number).kill())?;
     let (address, patience) = (cluster.member(0).address(), Duration::from_secs(1));
-    let counted = until(PATIENCE, || {
+    let counted = until(TIMEOUT, || {
         json::call_within(address, "kv/range", &json!({"key": base64("a")}), patience).err()?;
-        ::tests::Client::patient(address, patience).ok()?.put("a", "").err()?;
+        ::tests::Client::with_timeout(address, patience).ok()?.put("a", "").err()?;
         http1::exchange(address, &http1::request("PUT", "/v2/keys/a", &[], Some(b"value=1")), patience)
             .err()?;
         let series = [
@@ -39,7 +39,7 @@ fn calls_whose_clients_give_up_are_timed_and_counted_as_failed() -> anyhow::Resu
 
 #[test]
 fn peer_metrics_follow_a_failure_and_a_removal() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3).pace(500, 2500))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).timing(500, 2500))?;
     let leader = cluster.wait_leader()?;
     let (address, dead) = (cluster.member(leader).address(), cluster.others(leader)[0]);
     let id = cluster.member(dead).client()?.id()?;
@@ -50,7 +50,7 @@ fn peer_metrics_follow_a_failure_and_a_removal() -> anyhow::Result<()> {
     let unsent = || count("etcd_network_peer_sent_failures_total", &to);
     let before = (late()?, unsent()?, count("etcd_network_disconnected_peers_total", &remote)?);
     cluster.member_mut(dead).kill()?;
-    until(PATIENCE, || (unsent().ok()? >= before.1 + 12).then_some(())).context("no failed sends")?;
+    until(TIMEOUT, || (unsent().ok()? >= before.1 + 12).then_some(())).context("no failed sends")?;
     ensure!(late()? < before.0 + 4, "a dead peer counts as a leader that is late");
     assert_eq!(count("etcd_network_disconnected_peers_total", &remote)?, before.2 + 1);
     operator::remove(&cluster, &[leader], id)?;
@@ -63,15 +63,15 @@ fn peer_metrics_follow_a_failure_and_a_removal() -> anyhow::Result<()> {
 
 #[test]
 fn v2_statistics_have_rates_while_there_are_writes() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
     let leader = cluster.wait_leader()?;
     for (number, direction) in [(leader, "send"), (cluster.others(leader)[0], "recv")] {
         let member = cluster.member(number);
-        let has_rates = until(PATIENCE, || {
+        let has_rates = until(TIMEOUT, || {
             member.client().ok()?.put("key", "value").ok()?;
             let request = http1::request("GET", "/v2/stats/self", &[], None);
             let stats: Value =
-                serde_json::from_slice(&http1::exchange(member.address(), &request, PATIENCE).ok()?.body)
+                serde_json::from_slice(&http1::exchange(member.address(), &request, TIMEOUT).ok()?.body)
                     .ok()?;
             let rate = |name: &str| stats[format!("{direction}{name}")].as_f64();
             (rate("BandwidthRate")? > rate("PkgRate")?).then_some(())

@@ -3,15 +3,15 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use ::tests::cluster::Settings;
+use ::tests::cluster::ClusterConfig;
 use ::tests::{Cluster, Program, http1};
 use anyhow::ensure;
 
 /// Without a majority, a member responds after its own timeout for reads, which is a few seconds.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 fn get(address: SocketAddr, path: &str) -> anyhow::Result<(u16, String)> {
-    let reply = http1::exchange(address, &http1::request("GET", path, &[], None), PATIENCE)?;
+    let reply = http1::exchange(address, &http1::request("GET", path, &[], None), TIMEOUT)?;
     Ok((reply.status, reply.body_text()))
 }
 
@@ -22,8 +22,8 @@ fn check(address: SocketAddr, path: &str, status: u16, body: &str) -> anyhow::Re
 }
 
 #[test]
-fn probes_tell_a_cluster_from_a_member_that_lost_it() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&Program::kvorum()?, 3))?;
+fn quorum_loss_fails_readyz_but_not_livez() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3))?;
     let address = cluster.member(0).address();
     for path in ["/livez", "/readyz"] {
         check(address, path, 200, "ok\n")?;

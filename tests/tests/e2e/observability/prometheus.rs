@@ -7,34 +7,34 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use ::tests::cluster::Settings;
+use ::tests::cluster::ClusterConfig;
 use ::tests::{Cluster, Program, http1, operator, root, until};
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 
 /// Timeout until all members are scraped twice, which happens every three seconds.
-pub(super) const PATIENCE: Duration = Duration::from_mins(2);
+pub(super) const TIMEOUT: Duration = Duration::from_mins(2);
 /// Maximum number of starts, each with a new port, if another process takes the port first.
 const STARTS_MAX: usize = 3;
 
 /// This metric is queried, but only exists with TLS.
-const OF_TLS: &str = "kvorum_tls_certificate_not_after_seconds";
+const TLS_METRIC: &str = "kvorum_tls_certificate_not_after_seconds";
 
 /// A Prometheus process, which is stopped when this is dropped.
-pub(super) struct Server {
+pub(super) struct Prometheus {
     child: Child,
     address: SocketAddr,
     _folder: tempfile::TempDir,
 }
 
-impl Server {
+impl Prometheus {
     /// Starts Prometheus and waits until it responds.
     pub(super) fn start(targets: &[SocketAddr], rules: &str, interval: &str) -> anyhow::Result<Self> {
         for _ in 0..STARTS_MAX {
             let mut server = Self::spawn(targets, rules, interval)?;
-            let answers = until(PATIENCE, || {
+            let answers = until(TIMEOUT, || {
                 let ended = server.child.try_wait().ok().flatten().is_some();
-                let answers = !ended && server.ask("/api/v1/status/runtimeinfo").is_ok();
+                let answers = !ended && server.get("/api/v1/status/runtimeinfo").is_ok();
                 (ended || answers).then_some(answers)
             });
             if answers == Some(true) {
@@ -69,26 +69,26 @@ impl Server {
         Ok(Self { child, address, _folder: folder })
     }
 
-    pub(super) fn ask(&self, path: &str) -> anyhow::Result<Value> {
+    pub(super) fn get(&self, path: &str) -> anyhow::Result<Value> {
         let request = http1::request("GET", path, &[], None);
-        let reply = http1::exchange(self.address, &request, PATIENCE)?;
+        let reply = http1::exchange(self.address, &request, TIMEOUT)?;
         let body: Value = serde_json::from_slice(&reply.body).with_context(|| reply.body_text())?;
         ensure!(body["status"] == "success", "{path}: {body}");
         Ok(body["data"].clone())
     }
 
     /// The number of series that a query returns.
-    pub(super) fn rows(&self, query: &str) -> anyhow::Result<usize> {
+    pub(super) fn count_series(&self, query: &str) -> anyhow::Result<usize> {
         let digit = |digit: u8| char::from_digit(digit.into(), 16).unwrap_or_default();
         let escaped = query.bytes().flat_map(|byte| ['%', digit(byte >> 4), digit(byte & 15)]);
         let escaped: String = escaped.collect();
-        let data = self.ask(&format!("/api/v1/query?query={escaped}"))?;
+        let data = self.get(&format!("/api/v1/query?query={escaped}"))?;
         // A scalar is returned as a time and a value.
         Ok(data["result"].as_array().map_or(0, Vec::len))
     }
 }
 
-impl Drop for Server {
+impl Drop for Prometheus {
     fn drop(&mut self) {
         drop(self.child.kill());
         drop(self.child.wait());
@@ -96,7 +96,7 @@ impl Drop for Server {
 }
 
 /// The queries of our dashboard's panels, for the job of this test.
-fn panels() -> anyhow::Result<Vec<(String, String)>> {
+fn panel_queries() -> anyhow::Result<Vec<(String, String)>> {
     let text = fs::read_to_string(root().join("docker/grafana/dashboards/kvorum.json"))?;
     let dashboard: Value = serde_json::from_str(&text)?;
     let panels = dashboard["panels"].as_array().context("panels")?;
@@ -112,7 +112,7 @@ fn panels() -> anyhow::Result<Vec<(String, String)>> {
 }
 
 /// The metrics used by alerts and panels.
-fn queried() -> anyhow::Result<BTreeSet<String>> {
+fn queried_metrics() -> anyhow::Result<BTreeSet<String>> {
     let mut names = BTreeSet::new();
     for file in ["prometheus/alerts.yaml", "grafana/dashboards/kvorum.json"] {
         let text = fs::read_to_string(root().join("docker").join(file))?;
@@ -126,7 +126,7 @@ fn queried() -> anyhow::Result<BTreeSet<String>> {
 }
 
 #[test]
-fn the_rules_load_and_alert_as_they_should() -> anyhow::Result<()> {
+fn alert_rules_pass_promtool_and_are_documented() -> anyhow::Result<()> {
     let folder = root().join("docker/prometheus");
     for words in [
         ["check", "rules", "alerts.yaml"],
@@ -148,7 +148,7 @@ fn the_rules_load_and_alert_as_they_should() -> anyhow::Result<()> {
     let manual = read("docs/operations/monitoring.md")?;
     let alerts: BTreeSet<&str> =
         rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
-    let fired: BTreeSet<&str> = cases.split("alertname: ").skip(1).filter_map(expected).collect();
+    let fired: BTreeSet<&str> = cases.split("alertname: ").skip(1).filter_map(expected_alert).collect();
     ensure!(
         !alerts.is_empty() && alerts == fired,
         "not every alert has a test in which it fires: alerts {alerts:?}, tests {fired:?}"
@@ -160,18 +160,18 @@ fn the_rules_load_and_alert_as_they_should() -> anyhow::Result<()> {
 }
 
 /// The name of the alert, if the test case that starts with it expects it to fire.
-fn expected(case: &str) -> Option<&str> {
+fn expected_alert(case: &str) -> Option<&str> {
     let (name, behind) = case.split_once('\n')?;
     behind.trim_start().starts_with("exp_alerts:").then_some(name)
 }
 
 #[test]
-fn a_real_prometheus_scrapes_three_members_and_answers_every_query() -> anyhow::Result<()> {
+fn prometheus_has_data_for_every_dashboard_query() -> anyhow::Result<()> {
     let backups = tempfile::tempdir()?;
     let archive = format!("--archive-dir={}", backups.path().display());
-    let settings = Settings::new(&Program::kvorum()?, 3).flags(&["--metrics=extensive", &archive]);
+    let settings = ClusterConfig::new(&Program::kvorum()?, 3).flags(&["--metrics=extensive", &archive]);
     let mut cluster = Cluster::start(&settings)?;
-    operator::show_an_alarm(cluster.member(0).address())?;
+    operator::expose_alarm_metric(cluster.member(0).address())?;
     let addresses: Vec<SocketAddr> = (0..3).map(|number| cluster.member(number).address()).collect();
     let leader = cluster.wait_leader()?;
     let load = || -> anyhow::Result<()> {
@@ -179,34 +179,37 @@ fn a_real_prometheus_scrapes_three_members_and_answers_every_query() -> anyhow::
             cluster.member(number % 3).client()?.put(&format!("key-{number}"), "value")?;
         }
         let set = http1::request("PUT", "/v2/keys/a", &[], Some(b"value=1"));
-        http1::exchange(addresses[leader], &set, PATIENCE)?;
+        http1::exchange(addresses[leader], &set, TIMEOUT)?;
         Ok(())
     };
     load()?;
-    let server =
-        Server::start(&addresses, &fs::read_to_string(root().join("docker/prometheus/alerts.yaml"))?, "3s")?;
+    let server = Prometheus::start(
+        &addresses,
+        &fs::read_to_string(root().join("docker/prometheus/alerts.yaml"))?,
+        "3s",
+    )?;
     // Twice, because a rate needs two samples.
-    let scraped = until(PATIENCE, || {
-        let rows = server.rows("count_over_time(up{job=\"etcd\"}[1m]) > 1 and up == 1").ok()?;
+    let scraped = until(TIMEOUT, || {
+        let rows = server.count_series("count_over_time(up{job=\"etcd\"}[1m]) > 1 and up == 1").ok()?;
         (rows == 3).then_some(())
     });
-    scraped.with_context(|| format!("not all targets are up: {:?}", server.ask("/api/v1/targets")))?;
-    let known = server.ask("/api/v1/label/__name__/values")?;
+    scraped.with_context(|| format!("not all targets are up: {:?}", server.get("/api/v1/targets")))?;
+    let known = server.get("/api/v1/label/__name__/values")?;
     let known: BTreeSet<&str> = known.as_array().context("names")?.iter().filter_map(Value::as_str).collect();
-    let queried = queried()?;
+    let queried = queried_metrics()?;
     let missing: Vec<&String> =
-        queried.iter().filter(|name| !known.contains(name.as_str()) && *name != OF_TLS).collect();
+        queried.iter().filter(|name| !known.contains(name.as_str()) && *name != TLS_METRIC).collect();
     ensure!(missing.is_empty(), "queried, but missing at all members: {missing:?}");
-    for (panel, query) in panels()? {
-        server.rows(&query).with_context(|| format!("{panel}: {query}"))?;
+    for (panel, query) in panel_queries()? {
+        server.count_series(&query).with_context(|| format!("{panel}: {query}"))?;
         // A quantile is empty unless there were requests between two samples.
         let is_filled = || {
             load().ok()?;
-            (query.contains(OF_TLS) || server.rows(&query).ok()? > 0).then_some(())
+            (query.contains(TLS_METRIC) || server.count_series(&query).ok()? > 0).then_some(())
         };
-        until(PATIENCE, is_filled).with_context(|| format!("the panel {panel:?} is empty: {query}"))?;
+        until(TIMEOUT, is_filled).with_context(|| format!("the panel {panel:?} is empty: {query}"))?;
     }
-    let rules = server.ask("/api/v1/rules")?.to_string();
+    let rules = server.get("/api/v1/rules")?.to_string();
     ensure!(rules.contains("etcdInsufficientMembers") && !rules.contains("\"health\":\"err\""), "{rules}");
     drop(server);
     cluster.done()

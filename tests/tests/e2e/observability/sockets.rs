@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use ::tests::cluster::Settings;
+use ::tests::cluster::ClusterConfig;
 use ::tests::{Cluster, Program, Release};
 use anyhow::{Context, ensure};
 
@@ -22,9 +22,9 @@ fn etcdctl(release: Release, folder: &Path, endpoint: &str, words: &[&str]) -> a
 }
 
 #[test]
-fn clients_come_in_by_a_file() -> anyhow::Result<()> {
-    let mut cluster = Cluster::prepare(&Settings::new(&Program::kvorum()?, 1))?;
-    let folder = cluster.member(0).folder().to_owned();
+fn clients_connect_through_unix_sockets() -> anyhow::Result<()> {
+    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1))?;
+    let folder = cluster.member(0).dir().to_owned();
     let url = cluster.member(0).setup.client_url();
     let other = folder.join("other.socket");
     cluster
@@ -59,13 +59,13 @@ fn clients_come_in_by_a_file() -> anyhow::Result<()> {
     cluster.member_mut(0).kill()?;
     ensure!(socket.exists(), "the socket does not exist after kill -9");
     cluster.restart(0)?;
-    etcdctl(Release::Debian, &folder, "unix://localhost:1234", &["get", "greeting"])?;
+    etcdctl(Release::V3_4, &folder, "unix://localhost:1234", &["get", "greeting"])?;
     cluster.member_mut(0).terminate()?;
     ensure!(!socket.exists() && !other.exists(), "a file is left behind");
     // A file that is not a socket is not replaced.
     std::fs::write(&socket, "mine")?;
     cluster.spawn(0)?;
-    let status = cluster.member_mut(0).wait_ended()?;
+    let status = cluster.member_mut(0).wait_exit()?;
     ensure!(!status.success() && std::fs::read(&socket)? == b"mine", "{status}");
     cluster.member(0).wait_logged(&["cannot listen on unix://localhost:1234"])?;
     cluster.done()

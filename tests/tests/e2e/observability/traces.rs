@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ::tests::cluster::Settings;
+use ::tests::cluster::ClusterConfig;
 use ::tests::{Cluster, Program, client, http1, until};
 use anyhow::{Context, ensure};
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
@@ -19,15 +19,15 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
 /// Timeout for the arrival of spans.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The trace id of the sampled request.
-const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
-const PARENT: &str = "00f067aa0ba902b7";
+const TRACE_ID: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
+const PARENT_ID: &str = "00f067aa0ba902b7";
 
 /// A collector that stores the spans it receives.
 #[derive(Clone, Default)]
 struct Collector {
-    told: Arc<Mutex<Vec<ExportTraceServiceRequest>>>,
+    exports: Arc<Mutex<Vec<ExportTraceServiceRequest>>>,
 }
 
 #[tonic::async_trait]
@@ -36,7 +36,7 @@ impl TraceService for Collector {
         &self,
         request: Request<ExportTraceServiceRequest>,
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
-        self.told.lock().expect("nobody panics").push(request.into_inner());
+        self.exports.lock().expect("nobody panics").push(request.into_inner());
         Ok(Response::new(ExportTraceServiceResponse::default()))
     }
 }
@@ -54,20 +54,20 @@ impl Collector {
     }
 
     fn spans(&self) -> Vec<Span> {
-        let told = self.told.lock().expect("nobody panics");
+        let told = self.exports.lock().expect("nobody panics");
         let resources = told.iter().flat_map(|request| &request.resource_spans);
         resources.flat_map(|resource| &resource.scope_spans).flat_map(|scope| &scope.spans).cloned().collect()
     }
 
     /// The resource attributes of the exporter.
     fn resource(&self) -> String {
-        let told = self.told.lock().expect("nobody panics");
+        let told = self.exports.lock().expect("nobody panics");
         told.first().map(|request| format!("{:?}", request.resource_spans)).unwrap_or_default()
     }
 
     /// Waits for the span with this name.
     fn wait(&self, name: &str) -> anyhow::Result<Span> {
-        let found = until(PATIENCE, || self.spans().into_iter().find(|span| span.name == name));
+        let found = until(TIMEOUT, || self.spans().into_iter().find(|span| span.name == name));
         found.with_context(|| {
             let names: Vec<String> = self.spans().into_iter().map(|span| span.name).collect();
             format!("no span {name:?} among {names:?}")
@@ -76,11 +76,11 @@ impl Collector {
 }
 
 fn put(address: SocketAddr, traced: bool) -> anyhow::Result<()> {
-    let parent = ("traceparent".to_owned(), format!("00-{TRACE}-{PARENT}-01"));
+    let parent = ("traceparent".to_owned(), format!("00-{TRACE_ID}-{PARENT_ID}-01"));
     let headers = if traced { vec![parent] } else { Vec::new() };
     let body = br#"{"key":"c2VjcmV0","value":"c2VjcmV0"}"#;
     let request = http1::request("POST", "/v3/kv/put", &headers, Some(body));
-    let reply = http1::exchange(address, &request, PATIENCE)?;
+    let reply = http1::exchange(address, &request, TIMEOUT)?;
     ensure!(reply.status == 200, "{}", reply.body_text());
     Ok(())
 }
@@ -96,10 +96,10 @@ fn lies_within(inner: &Span, outer: &Span) -> bool {
 }
 
 #[test]
-fn a_request_that_its_client_traces_is_told_stage_by_stage() -> anyhow::Result<()> {
+fn traced_request_exports_a_span_per_stage() -> anyhow::Result<()> {
     let collector = Collector::default();
     let address = collector.serve()?;
-    let mut cluster = Cluster::prepare(&Settings::new(&Program::kvorum()?, 1).flags(&[
+    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1).flags(&[
         "--experimental-enable-distributed-tracing=true",
         "--experimental-distributed-tracing-service-name=shop",
         "--experimental-distributed-tracing-instance-id=one",
@@ -114,16 +114,16 @@ fn a_request_that_its_client_traces_is_told_stage_by_stage() -> anyhow::Result<(
     let root = collector.wait("POST /v3/kv/put")?;
     let consensus = collector.wait("consensus")?;
     let (log, apply) = (collector.wait("log")?, collector.wait("apply")?);
-    ensure!(hex(&root.trace_id) == TRACE && hex(&root.parent_span_id) == PARENT, "{root:?}");
+    ensure!(hex(&root.trace_id) == TRACE_ID && hex(&root.parent_span_id) == PARENT_ID, "{root:?}");
     for span in [&consensus, &log, &apply] {
-        ensure!(hex(&span.trace_id) == TRACE, "{span:?}");
+        ensure!(hex(&span.trace_id) == TRACE_ID, "{span:?}");
         ensure!(lies_within(span, &root), "{span:?} is not within {root:?}");
     }
     ensure!(consensus.parent_span_id == root.span_id && apply.parent_span_id == root.span_id, "{apply:?}");
     ensure!(log.parent_span_id == consensus.span_id && lies_within(&log, &consensus), "{log:?}");
     ensure!(apply.start_time_unix_nano >= consensus.end_time_unix_nano, "{apply:?}");
     let spans = collector.spans();
-    ensure!(spans.iter().all(|span| hex(&span.trace_id) == TRACE), "a span of another request: {spans:?}");
+    ensure!(spans.iter().all(|span| hex(&span.trace_id) == TRACE_ID), "a span of another request: {spans:?}");
     let resource = collector.resource();
     for word in ["shop", "service.instance.id", "one"] {
         ensure!(resource.contains(word), "no {word} in {resource}");
@@ -133,12 +133,11 @@ fn a_request_that_its_client_traces_is_told_stage_by_stage() -> anyhow::Result<(
 }
 
 #[test]
-fn variables_of_open_telemetry_ask_for_traces_and_a_collector_that_is_away_harms_nobody() -> anyhow::Result<()>
-{
+fn otel_variables_enable_tracing_and_dead_collector_is_harmless() -> anyhow::Result<()> {
     let collector = Collector::default();
     let address = collector.serve()?;
     let away = SocketAddr::from((Ipv4Addr::LOCALHOST, ::tests::free_port()?));
-    let mut cluster = Cluster::prepare(&Settings::new(&Program::kvorum()?, 1))?;
+    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1))?;
     let variables = |address: SocketAddr| {
         let endpoint = ("OTEL_EXPORTER_OTLP_ENDPOINT".to_owned(), format!("http://{address}"));
         vec![endpoint, ("OTEL_BSP_SCHEDULE_DELAY".to_owned(), "50".to_owned())]

@@ -8,9 +8,9 @@ use ::tests::{Node, Program, etcdctl, free_port, http1, until};
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
-use crate::kvorumctl::PATIENCE;
+use crate::kvorumctl::TIMEOUT;
 
-const USAGE: &str = "/v3/admission/usage";
+const USAGE_PATH: &str = "/v3/admission/usage";
 
 /// Announces more uploads than one client may have at a time, and sends only their beginning. Some wait in the queue
 /// `uploads` until the connections are dropped.
@@ -24,7 +24,7 @@ pub(super) fn fill_uploads(address: SocketAddr) -> anyhow::Result<Vec<TcpStream>
     };
     let uploads = (0..50).map(upload).collect::<anyhow::Result<_>>()?;
     let waits = || (json::metric(address, "kvorum_queue_length", "uploads").ok()? > 0.0).then_some(());
-    until(PATIENCE, waits).context("no upload waits")?;
+    until(TIMEOUT, waits).context("no upload waits")?;
     Ok(uploads)
 }
 
@@ -49,7 +49,7 @@ fn send(
 ) -> anyhow::Result<String> {
     let headers: Vec<_> = headers.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
     let request = http1::request(method, path, &headers, Some(body.as_bytes()));
-    Ok(http1::exchange(node.address(), &request, PATIENCE)?.body_text())
+    Ok(http1::exchange(node.address(), &request, TIMEOUT)?.body_text())
 }
 
 fn token(node: &Node, name: &str, password: &str) -> anyhow::Result<String> {
@@ -64,7 +64,7 @@ fn top_names_the_heaviest_user_and_prefix_as_printable_text() -> anyhow::Result<
     let node = Node::start(&Program::kvorum()?, &["--bcrypt-cost=4"])?;
     json::call(node.address(), "auth/user/add", &json!({"name": USER, "password": "word"}))?;
     json::call(node.address(), "auth/user/grant", &json!({"user": USER, "role": "root"}))?;
-    etcdctl::found_users(|words| etcdctl::run(&node.url(), words).map(drop))?;
+    etcdctl::create_users(|words| etcdctl::run(&node.url(), words).map(drop))?;
     let token = token(&node, USER, "word")?;
     // The key is "/a\xff\x1b/b/key".
     let put = json!({"key": "L2H/Gy9iL2tleQ==", "value": base64(&"v".repeat(1_000_000))}).to_string();
@@ -94,14 +94,14 @@ fn only_root_sees_the_usage_while_authentication_is_enabled() -> anyhow::Result<
     etcdctl::run(&node.url(), &["put", "secret/plans/1", "value"])?;
     let text = top(&node, &[])?;
     ensure!(first_row(&text, "client")?.ends_with("  127.0.0.1") && text.contains("secret/plans/"), "{text}");
-    let request = http1::request("POST", USAGE, &[], Some(b"{}"));
-    ensure!(http1::exchange(monitor, &request, PATIENCE)?.status == 404);
-    let foreign = send(&node, "POST", USAGE, &[("Origin", "https://wiki.example")], "{}")?;
+    let request = http1::request("POST", USAGE_PATH, &[], Some(b"{}"));
+    ensure!(http1::exchange(monitor, &request, TIMEOUT)?.status == 404);
+    let foreign = send(&node, "POST", USAGE_PATH, &[("Origin", "https://wiki.example")], "{}")?;
     ensure!(foreign.contains("not listed in --cors"), "{foreign}");
 
-    etcdctl::found_users(|words| etcdctl::run(&node.url(), words).map(drop))?;
+    etcdctl::create_users(|words| etcdctl::run(&node.url(), words).map(drop))?;
     let (ana, root) = (token(&node, "ana", "word")?, token(&node, "root", "secret")?);
-    for path in [USAGE, "/ui/api/v3/admission/usage"] {
+    for path in [USAGE_PATH, "/ui/api/v3/admission/usage"] {
         for (token, expected) in [
             (None, "user name is empty"),
             (Some("forged.1"), "invalid auth token"),

@@ -1,14 +1,14 @@
 //! `kvorumctl doctor`, `status` and `top` through proxies.
 
-use ::tests::cluster::Settings;
+use ::tests::cluster::ClusterConfig;
 use ::tests::{Cluster, Program, etcdctl};
 use anyhow::ensure;
 
-use crate::proxy::{Kind, Proxy, failure};
+use crate::proxy::{Proxy, ProxyKind, error_text};
 
 #[test]
-fn kvorumctl_does_not_take_a_proxy_for_a_member() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&Program::kvorum()?, 3))?;
+fn kvorumctl_distinguishes_proxies_from_members() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3))?;
     cluster.wait_leader()?;
     let urls: Vec<String> = (0..3).map(|number| cluster.member(number).setup.client_url()).collect();
     let run = |endpoints: &str, words: &[&str]| {
@@ -17,17 +17,17 @@ fn kvorumctl_does_not_take_a_proxy_for_a_member() -> anyhow::Result<()> {
     // On a busy machine, the disk can be found bad.
     let doctor = |endpoints: &str| run(endpoints, &["doctor"]).unwrap_or_else(|error| error.to_string());
 
-    let hiding = Proxy::start(Kind::Grpc, &urls, &[])?;
+    let hiding = Proxy::start(ProxyKind::Grpc, &urls, &[])?;
     let report = run(&hiding.url(), &["doctor"])?;
     ensure!(report.contains("is a gRPC proxy") && report.contains("linearizable read"), "{report}");
     ensure!(!report.contains("voter") && !report.contains("another member"), "{report}");
     for command in [&["status"][..], &["top", "--once"]] {
-        let error = failure(run(&hiding.url(), command))?;
+        let error = error_text(run(&hiding.url(), command))?;
         ensure!(error.contains("is a gRPC proxy"), "{error}");
     }
 
-    let listing = Proxy::start(Kind::Grpc, &urls, &["--advertise-client-url="])?;
-    let gateway = Proxy::start(Kind::Gateway, &urls, &[])?;
+    let listing = Proxy::start(ProxyKind::Grpc, &urls, &["--advertise-client-url="])?;
+    let gateway = Proxy::start(ProxyKind::Gateway, &urls, &[])?;
     for endpoints in [format!("{},{}", hiding.url(), urls[1]), listing.url(), gateway.url()] {
         let report = doctor(&endpoints);
         ensure!(report.contains("3 voters, 0 learners; 0 down"), "{endpoints}: {report}");

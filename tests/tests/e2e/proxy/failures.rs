@@ -6,24 +6,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use ::tests::cluster::Settings;
-use ::tests::v2::V2;
+use ::tests::cluster::ClusterConfig;
+use ::tests::v2::V2Client;
 use ::tests::{Client, Cluster, Node, Program, operator, until};
 use anyhow::{Context, ensure};
 
-use crate::proxy::{Background, Kind, PATIENCE, Proxy, failure, http, node};
+use crate::proxy::{ChildProcess, Proxy, ProxyKind, TIMEOUT, error_text, http, start_node};
 
 /// Writes values that count up, each to a key of its own.
-struct Writes<'a> {
+struct ProxyWriter<'a> {
     proxy: &'a Proxy,
     count: usize,
 }
 
-impl Writes<'_> {
+impl ProxyWriter<'_> {
     /// Makes three writes that succeed. One that fails is not repeated, and may have been executed.
-    fn some(&mut self) -> anyhow::Result<()> {
+    fn write_three(&mut self) -> anyhow::Result<()> {
         for _ in 0..3 {
-            let written = until(PATIENCE, || {
+            let written = until(TIMEOUT, || {
                 self.count += 1;
                 self.proxy.put(&format!("/k/{:04}", self.count), &format!("value-{}.", self.count)).ok()
             });
@@ -33,39 +33,43 @@ impl Writes<'_> {
     }
 }
 
-fn leader_is_killed_and_members_are_replaced(kind: Kind) -> anyhow::Result<()> {
-    let mut cluster =
-        Cluster::start(&Settings::new(&Program::kvorum()?, 3).flags(&["--strict-reconfig-check=false"]))?;
+fn check_member_replacement(kind: ProxyKind) -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(
+        &ClusterConfig::new(&Program::kvorum()?, 3).flags(&["--strict-reconfig-check=false"]),
+    )?;
     let setups = (0..3).map(|number| &cluster.member(number).setup);
-    let urls: Vec<String> =
-        setups.map(|setup| if kind == Kind::V2 { setup.peer_url() } else { setup.client_url() }).collect();
+    let urls: Vec<String> = setups
+        .map(|setup| if kind == ProxyKind::V2 { setup.peer_url() } else { setup.client_url() })
+        .collect();
     let (flags, watch): (&[&str], &[&str]) = match kind {
-        Kind::V2 => (
+        ProxyKind::V2 => (
             &["--proxy-refresh-interval=100"],
             &["watch", "--forever", "--recursive", "--after-index=1", "/k"],
         ),
-        Kind::Gateway => (&[], &["watch", "--rev=1", "--prefix", "/k"]),
-        Kind::Grpc => (&["--endpoints-auto-sync-interval=100ms"], &["watch", "--rev=1", "--prefix", "/k"]),
+        ProxyKind::Gateway => (&[], &["watch", "--rev=1", "--prefix", "/k"]),
+        ProxyKind::Grpc => {
+            (&["--endpoints-auto-sync-interval=100ms"], &["watch", "--rev=1", "--prefix", "/k"])
+        }
     };
     let proxy = Proxy::start(kind, &urls, flags)?;
     proxy.put("/first", "")?;
-    let watcher = Background::start(proxy.command().args(watch))?;
-    let mut writes = Writes { proxy: &proxy, count: 0 };
-    writes.some()?;
+    let watcher = ChildProcess::start(proxy.command().args(watch))?;
+    let mut writes = ProxyWriter { proxy: &proxy, count: 0 };
+    writes.write_three()?;
     watcher.wait_for(&format!("value-{}.", writes.count))?;
 
     let leader = cluster.wait_leader()?;
     let (dead, others) = (cluster.member(leader).client()?.id()?, cluster.others(leader));
     cluster.member_mut(leader).kill()?;
-    writes.some()?;
-    let new = if kind == Kind::Gateway {
+    writes.write_three()?;
+    let new = if kind == ProxyKind::Gateway {
         // It knows only addresses.
         operator::replace(&mut cluster, leader)?;
         cluster.member_mut(leader).wait_ready()?;
         leader
     } else {
         operator::remove(&cluster, &others, dead)?;
-        let new = operator::add(&mut cluster, &others)?;
+        let new = operator::add_member(&mut cluster, &others)?;
         proxy.process.wait_for(&cluster.member(new).setup.client_url())?;
         new
     };
@@ -78,11 +82,11 @@ fn leader_is_killed_and_members_are_replaced(kind: Kind) -> anyhow::Result<()> {
         }
         operator::remove(&cluster, &[new], id)?;
         cluster.member_mut(other).kill()?;
-        writes.some()?;
+        writes.write_three()?;
     }
 
-    let mut stored: Vec<(u64, String)> = if kind == Kind::V2 {
-        let listed = V2::new(&[cluster.member(new).address()], PATIENCE).ask("GET", "/k", &[])?;
+    let mut stored: Vec<(u64, String)> = if kind == ProxyKind::V2 {
+        let listed = V2Client::new(&[cluster.member(new).address()], TIMEOUT).request("GET", "/k", &[])?;
         listed.nodes().into_iter().map(|(_, value, index)| (index, value)).collect()
     } else {
         let pairs = cluster.member(new).client()?.list("/k")?.kvs.into_iter();
@@ -94,14 +98,14 @@ fn leader_is_killed_and_members_are_replaced(kind: Kind) -> anyhow::Result<()> {
     ensure!(stored.len() >= 12, "{stored:?}");
     let last = *stored.last().context("not empty")?;
     // Through the gateway, etcdctl connects again by itself. It exits if that member knows no leader at the moment.
-    let has_exited = |output: &str| kind == Kind::Gateway && output.contains("(etcdserver: no leader)");
-    let output = until(PATIENCE, || {
+    let has_exited = |output: &str| kind == ProxyKind::Gateway && output.contains("(etcdserver: no leader)");
+    let output = until(TIMEOUT, || {
         Some(watcher.output()).filter(|output| output.contains(last) || has_exited(output))
     });
     let mut output = output.with_context(|| watcher.output())?;
     if let Some(next) = revisions.get(output.matches("value-").count()).filter(|_| has_exited(&output)) {
         let again =
-            Background::start(proxy.command().args(["watch", &format!("--rev={next}"), "--prefix", "/k"]))?;
+            ChildProcess::start(proxy.command().args(["watch", &format!("--rev={next}"), "--prefix", "/k"]))?;
         again.wait_for(last)?;
         output += &again.output();
     }
@@ -111,26 +115,26 @@ fn leader_is_killed_and_members_are_replaced(kind: Kind) -> anyhow::Result<()> {
 }
 
 #[test]
-fn v2_proxy_outlives_all_its_members() -> anyhow::Result<()> {
-    leader_is_killed_and_members_are_replaced(Kind::V2)
+fn v2_proxy_survives_replacement_of_all_members() -> anyhow::Result<()> {
+    check_member_replacement(ProxyKind::V2)
 }
 
 #[test]
-fn gateway_outlives_all_its_members() -> anyhow::Result<()> {
-    leader_is_killed_and_members_are_replaced(Kind::Gateway)
+fn gateway_survives_replacement_of_all_members() -> anyhow::Result<()> {
+    check_member_replacement(ProxyKind::Gateway)
 }
 
 #[test]
-fn grpc_proxy_outlives_all_its_members() -> anyhow::Result<()> {
-    leader_is_killed_and_members_are_replaced(Kind::Grpc)
+fn grpc_proxy_survives_replacement_of_all_members() -> anyhow::Result<()> {
+    check_member_replacement(ProxyKind::Grpc)
 }
 
 #[test]
 fn proxies_explain_an_outage_and_recover() -> anyhow::Result<()> {
-    let mut node = node()?;
-    let kinds = [Kind::V2, Kind::Gateway, Kind::Grpc];
+    let mut node = start_node()?;
+    let kinds = [ProxyKind::V2, ProxyKind::Gateway, ProxyKind::Grpc];
     let start_all = |node: &Node| {
-        kinds.map(|kind| Proxy::of(kind, node, &[])).into_iter().collect::<anyhow::Result<Vec<_>>>()
+        kinds.map(|kind| Proxy::for_node(kind, node, &[])).into_iter().collect::<anyhow::Result<Vec<_>>>()
     };
     let mut proxies = start_all(&node)?;
     proxies.iter().try_for_each(|proxy| proxy.put("/k", "before"))?;
@@ -145,14 +149,14 @@ fn proxies_explain_an_outage_and_recover() -> anyhow::Result<()> {
             "{number}: {}",
             health.body_text()
         );
-        let error = failure(proxy.put("/k", "during"))?;
+        let error = error_text(proxy.put("/k", "during"))?;
         // etcdctl for v2 prints only the status.
-        let expect = if proxy.kind == Kind::V2 { "client: etcd member" } else { expect };
+        let expect = if proxy.kind == ProxyKind::V2 { "client: etcd member" } else { expect };
         ensure!(error.contains(expect), "{number}: {error}");
     }
     node.restart()?;
     for proxy in &proxies {
-        until(PATIENCE, || proxy.put("/k", "after").ok()).with_context(|| proxy.process.output())?;
+        until(TIMEOUT, || proxy.put("/k", "after").ok()).with_context(|| proxy.process.output())?;
         ensure!(proxy.http("GET", "/health")?.status == 200);
     }
     Ok(())
@@ -190,7 +194,7 @@ fn relay(listener: TcpListener, node: &Node, is_armed: &Arc<AtomicBool>) {
 }
 
 #[test]
-fn a_write_without_a_response_is_not_repeated_but_a_read_is() -> anyhow::Result<()> {
+fn unanswered_read_is_retried_but_write_is_not() -> anyhow::Result<()> {
     let listeners = [TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?];
     let urls = listeners.iter().map(|listener| Ok(format!("http://{}", listener.local_addr()?)));
     let urls = urls.collect::<io::Result<Vec<String>>>()?;
@@ -204,17 +208,17 @@ fn a_write_without_a_response_is_not_repeated_but_a_read_is() -> anyhow::Result<
         Ok(())
     };
 
-    let proxy = Proxy::start(Kind::Grpc, &urls, &[])?;
+    let proxy = Proxy::start(ProxyKind::Grpc, &urls, &[])?;
     arm()?;
-    let error = failure(proxy.put("cut-here", "once"))?;
+    let error = error_text(proxy.put("cut-here", "once"))?;
     ensure!(error.contains("may have been executed"), "{error}");
     let direct = Client::new(node.address())?;
-    let stored = until(PATIENCE, || direct.list("cut-here").ok()?.kvs.pop()).context("it was executed")?;
+    let stored = until(TIMEOUT, || direct.list("cut-here").ok()?.kvs.pop()).context("it was executed")?;
     ensure!(stored.version == 1, "{stored:?}");
     arm()?;
     ensure!(Client::new(proxy.address)?.get("cut-here")?.as_deref() == Some("once"));
 
-    let proxy = Proxy::of(Kind::V2, &node, &[])?;
+    let proxy = Proxy::for_node(ProxyKind::V2, &node, &[])?;
     arm()?;
     let reply = proxy.http("POST", "/v2/keys/cut-here?value=once")?;
     ensure!(
@@ -222,7 +226,7 @@ fn a_write_without_a_response_is_not_repeated_but_a_read_is() -> anyhow::Result<
         "{}",
         reply.body_text()
     );
-    let executed = until(PATIENCE, || {
+    let executed = until(TIMEOUT, || {
         http(node.address(), "GET", "/v2/keys/cut-here").ok().filter(|reply| reply.status == 200)
     });
     executed.context("it was executed")?;

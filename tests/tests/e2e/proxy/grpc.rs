@@ -15,15 +15,16 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-use crate::proxy::{Background, Kind, PATIENCE, Proxy, failure, http, node, wait_metric};
+use crate::proxy::{ChildProcess, Proxy, ProxyKind, TIMEOUT, error_text, http, start_node, wait_metric};
 
 #[test]
 fn etcdctl_uses_leases_locks_and_snapshots() -> anyhow::Result<()> {
-    let node = node()?;
-    let proxy = Proxy::of(Kind::Grpc, &node, &["--max-send-bytes=1000", "--max-recv-bytes=100000"])?;
-    let lease = format!("{:x}", Client::new(proxy.address)?.lease(60)?);
+    let node = start_node()?;
+    let proxy =
+        Proxy::for_node(ProxyKind::Grpc, &node, &["--max-send-bytes=1000", "--max-recv-bytes=100000"])?;
+    let lease = format!("{:x}", Client::new(proxy.address)?.grant(60)?);
     proxy.etcdctl(&["put", "k", "v", "--lease", &lease])?;
-    Background::start(proxy.command().args(["lease", "keep-alive", &lease]))?
+    ChildProcess::start(proxy.command().args(["lease", "keep-alive", &lease]))?
         .wait_for("keepalived with TTL(60)")?;
     ensure!(proxy.etcdctl(&["lock", "l", "echo", "locked"])?.contains("locked"));
     ensure!(proxy.etcdctl(&["endpoint", "status"])?.contains(", true, "));
@@ -36,25 +37,26 @@ fn etcdctl_uses_leases_locks_and_snapshots() -> anyhow::Result<()> {
     );
 
     // kube-apiserver looks for this code and text.
-    let error = failure(proxy.put("k", &"x".repeat(1000)))?;
+    let error = error_text(proxy.put("k", &"x".repeat(1000)))?;
     ensure!(
         error.contains("ResourceExhausted desc = trying to send message larger than max (1006 vs. 1000)"),
         "{error}"
     );
     Client::new(node.address())?.put("large", &"x".repeat(100_000))?;
-    ensure!(failure(proxy.etcdctl(&["get", "large"]))?.contains("larger than max"));
+    ensure!(error_text(proxy.etcdctl(&["get", "large"]))?.contains("larger than max"));
     let labels = r#"grpc_code="OK",grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary""#;
     wait_metric(proxy.address, "/proxy/metrics", &format!("grpc_server_handled_total{{{labels}}} 1"))?;
     wait_metric(proxy.address, "/metrics", "etcd_server_has_leader 1")
 }
 
 #[test]
-fn a_namespace_hides_its_prefix_and_all_other_keys() -> anyhow::Result<()> {
-    let node = node()?;
+fn namespace_hides_its_prefix_and_all_other_keys() -> anyhow::Result<()> {
+    let node = start_node()?;
     let (proxy, direct) =
-        (Proxy::of(Kind::Grpc, &node, &["--namespace=app/"])?, Client::new(node.address())?);
-    let watcher = Background::start(proxy.command().args(["watch", "--rev=1", "--prev-kv", "--prefix", ""]))?;
-    let lease = direct.lease(60)?;
+        (Proxy::for_node(ProxyKind::Grpc, &node, &["--namespace=app/"])?, Client::new(node.address())?);
+    let watcher =
+        ChildProcess::start(proxy.command().args(["watch", "--rev=1", "--prev-kv", "--prefix", ""]))?;
+    let lease = direct.grant(60)?;
     for outside in ["app", "app0", "z"] {
         direct.put_leased(outside, lease)?;
     }
@@ -71,11 +73,11 @@ fn a_namespace_hides_its_prefix_and_all_other_keys() -> anyhow::Result<()> {
     ensure!(txn.stdout == b"SUCCESS\n\na\n2\n\nOK\n", "{txn:?}");
     ensure!(proxy.etcdctl(&["del", "", "--prefix", "--prev-kv"])? == "2\na\n2\nb\n3\n");
     ensure!(direct.list("app")?.count == 2 && direct.get("z")?.is_some());
-    ensure!(failure(proxy.put("", "v"))?.contains("key is not provided"));
+    ensure!(error_text(proxy.put("", "v"))?.contains("key is not provided"));
     watcher.wait_for("DELETE\nb\n3\nb\n")?;
     ensure!(watcher.output().starts_with("PUT\na\n1\nPUT\na\n1\na\n2\n"), "{}", watcher.output());
 
-    let channel = channel(proxy.address, PATIENCE)?;
+    let channel = channel(proxy.address, TIMEOUT)?;
     let (mut locks, mut elections) = (LockClient::new(channel.clone()), ElectionClient::new(channel));
     let key = runtime().block_on(locks.lock(LockRequest { name: "lock".into(), lease }))?.into_inner().key;
     ensure!(key.starts_with(b"lock/") && direct.list("app/lock/")?.count == 1, "{key:?}");
@@ -95,11 +97,11 @@ fn a_namespace_hides_its_prefix_and_all_other_keys() -> anyhow::Result<()> {
 }
 
 #[test]
-fn an_empty_key_in_a_transaction_stands_for_the_namespace() -> anyhow::Result<()> {
+fn empty_key_in_txn_maps_to_the_namespace_prefix() -> anyhow::Result<()> {
     use proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op};
-    let node = node()?;
+    let node = start_node()?;
     let (proxy, direct) =
-        (Proxy::of(Kind::Grpc, &node, &["--namespace=app/"])?, Client::new(node.address())?);
+        (Proxy::for_node(ProxyKind::Grpc, &node, &["--namespace=app/"])?, Client::new(node.address())?);
     ["app", "app/a", "app0"].iter().try_for_each(|key| direct.put(key, "v").map(drop))?;
     let success = [
         request_op::Request::RequestPut(PutRequest { value: "own".into(), ..Default::default() }),
@@ -107,7 +109,7 @@ fn an_empty_key_in_a_transaction_stands_for_the_namespace() -> anyhow::Result<()
     ];
     let success = success.map(|request| RequestOp { request: Some(request) }).into();
     let txn = TxnRequest { compare: vec![Compare::default()], success, failure: Vec::new() };
-    let mut kv = proto::etcdserverpb::kv_client::KvClient::new(channel(proxy.address, PATIENCE)?);
+    let mut kv = proto::etcdserverpb::kv_client::KvClient::new(channel(proxy.address, TIMEOUT)?);
     let listed = runtime().block_on(kv.txn(txn))?.into_inner().responses.pop().and_then(|op| op.response);
     let Some(proto::etcdserverpb::response_op::Response::ResponseRange(range)) = listed else {
         anyhow::bail!("{listed:?}")
@@ -118,12 +120,12 @@ fn an_empty_key_in_a_transaction_stands_for_the_namespace() -> anyhow::Result<()
 }
 
 #[test]
-fn a_burst_of_canceled_calls_does_not_end_the_calls_of_others() -> anyhow::Result<()> {
+fn burst_of_canceled_calls_does_not_end_other_calls() -> anyhow::Result<()> {
     // More than h2's default limits on resets.
     const CALLS: usize = 1500;
-    let node = node()?;
-    let proxy = Proxy::of(Kind::Grpc, &node, &[])?;
-    let id = Client::new(node.address())?.lease(60)?;
+    let node = start_node()?;
+    let proxy = Proxy::for_node(ProxyKind::Grpc, &node, &[])?;
+    let id = Client::new(node.address())?.grant(60)?;
     let keep_alive = async |mut client: LeaseClient<Channel>| {
         let (requests, receiver) = mpsc::channel(1);
         requests.send(LeaseKeepAliveRequest { id }).await?;
@@ -132,7 +134,7 @@ fn a_burst_of_canceled_calls_does_not_end_the_calls_of_others() -> anyhow::Resul
         anyhow::Ok((requests, responses))
     };
     let (requests, mut responses) =
-        runtime().block_on(keep_alive(LeaseClient::new(channel(proxy.address, PATIENCE)?)))?;
+        runtime().block_on(keep_alive(LeaseClient::new(channel(proxy.address, TIMEOUT)?)))?;
     // The connection ends with its runtime.
     let connection = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let client = connection.block_on(LeaseClient::connect(proxy.url()))?;
@@ -150,16 +152,16 @@ fn a_burst_of_canceled_calls_does_not_end_the_calls_of_others() -> anyhow::Resul
             .filter(|line| line.starts_with("grpc_server_handled_total") && line.contains("KeepAlive"));
         lines.map(|line| line.rsplit(' ').next()?.parse::<usize>().ok()).sum()
     };
-    until(PATIENCE, || (ended()? >= CALLS).then_some(())).context("the calls end at the member")?;
+    until(TIMEOUT, || (ended()? >= CALLS).then_some(())).context("the calls end at the member")?;
     requests.try_send(LeaseKeepAliveRequest { id })?;
     ensure!(runtime().block_on(responses.message())?.is_some_and(|response| response.ttl == 60));
     Ok(())
 }
 
 #[test]
-fn the_member_list_names_proxies() -> anyhow::Result<()> {
-    let node = node()?;
-    let start = |flags: &[&str]| Proxy::of(Kind::Grpc, &node, flags);
+fn member_list_returns_the_proxies() -> anyhow::Result<()> {
+    let node = start_node()?;
+    let start = |flags: &[&str]| Proxy::for_node(ProxyKind::Grpc, &node, flags);
     let urls = |proxy: &Proxy| -> anyhow::Result<Vec<String>> {
         Ok(Client::new(proxy.address)?
             .members()?
@@ -172,17 +174,18 @@ fn the_member_list_names_proxies() -> anyhow::Result<()> {
     let registered =
         |url| start(&["--resolver-prefix=proxies", "--resolver-ttl=2", "--advertise-client-url", url]);
     let (one, two) = (registered("one.test:1")?, registered("two.test:1")?);
-    until(PATIENCE, || (urls(&two).ok()? == ["one.test:1", "two.test:1"]).then_some(()))
+    until(TIMEOUT, || (urls(&two).ok()? == ["one.test:1", "two.test:1"]).then_some(()))
         .context("both are listed")?;
     drop(one);
-    until(PATIENCE, || (urls(&two).ok()? == ["two.test:1"]).then_some(())).context("one is left")?;
+    until(TIMEOUT, || (urls(&two).ok()? == ["two.test:1"]).then_some(())).context("one is left")?;
     ensure!(Client::new(node.address())?.list("proxies/")?.count == 1);
     Ok(())
 }
 
 #[test]
 fn flags_without_effect_are_logged_or_refused() -> anyhow::Result<()> {
-    let proxy = Proxy::of(Kind::Grpc, &node()?, &["--enable-pprof", "--tls-min-version=TLS1.3"])?;
+    let proxy =
+        Proxy::for_node(ProxyKind::Grpc, &start_node()?, &["--enable-pprof", "--tls-min-version=TLS1.3"])?;
     ensure!(proxy.process.output().matches("flag has no effect").count() == 2, "{}", proxy.process.output());
     let output = Program::kvorum()?.run(&["grpc-proxy", "start", "--experimental-leasing-prefix=x"])?;
     ensure!(

@@ -1,11 +1,11 @@
 //! The three proxies as processes, in front of real members. docs/operations/proxies.md describes them.
 
 mod doctor;
+mod dropped_packets;
 mod failures;
 mod grpc;
-mod members;
+mod routing;
 mod srv;
-mod switched_off;
 mod tcp;
 mod tls;
 mod usage;
@@ -21,22 +21,22 @@ use ::tests::{Node, Program, etcdctl, free_port, http1, until};
 use anyhow::{Context, ensure};
 use tempfile::TempDir;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum ProxyKind {
     V2,
     Gateway,
     Grpc,
 }
 
 /// A process whose output is in a file. It is killed when this is dropped.
-struct Background {
+struct ChildProcess {
     child: Child,
     folder: TempDir,
 }
 
-impl Background {
+impl ChildProcess {
     fn start(command: &mut Command) -> anyhow::Result<Self> {
         let folder = tempfile::tempdir()?;
         let output = File::create(folder.path().join("output"))?;
@@ -49,12 +49,12 @@ impl Background {
     }
 
     fn wait_for(&self, text: &str) -> anyhow::Result<()> {
-        let found = until(PATIENCE, || self.output().contains(text).then_some(()));
+        let found = until(TIMEOUT, || self.output().contains(text).then_some(()));
         found.with_context(|| format!("no {text:?} in:\n{}", self.output()))
     }
 }
 
-impl Drop for Background {
+impl Drop for ChildProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -62,20 +62,20 @@ impl Drop for Background {
 }
 
 struct Proxy {
-    kind: Kind,
+    kind: ProxyKind,
     address: SocketAddr,
-    process: Background,
+    process: ChildProcess,
 }
 
 impl Proxy {
     /// `members` are peer URLs for the v2 proxy, and client URLs for the others.
-    fn start(kind: Kind, members: &[String], flags: &[&str]) -> anyhow::Result<Self> {
-        Self::start_by(Command::new(Program::kvorum()?.path), kind, members, flags)
+    fn start(kind: ProxyKind, members: &[String], flags: &[&str]) -> anyhow::Result<Self> {
+        Self::start_with(Command::new(Program::kvorum()?.path), kind, members, flags)
     }
 
-    fn start_by(
+    fn start_with(
         mut command: Command,
-        kind: Kind,
+        kind: ProxyKind,
         members: &[String],
         flags: &[&str],
     ) -> anyhow::Result<Self> {
@@ -83,29 +83,29 @@ impl Proxy {
         let (listen, endpoints) =
             (format!("--listen-addr={address}"), format!("--endpoints={}", members.join(",")));
         let ready = match kind {
-            Kind::V2 => {
+            ProxyKind::V2 => {
                 command.args(["--proxy=on", &format!("--listen-client-urls=http://{address}")]);
                 let pairs: Vec<String> =
                     (1..).zip(members).map(|(number, url)| format!("m{number}={url}")).collect();
                 command.args((!pairs.is_empty()).then(|| format!("--initial-cluster={}", pairs.join(","))));
                 "v2 proxy started listening"
             }
-            Kind::Gateway => {
+            ProxyKind::Gateway => {
                 command.args(["gateway", "start", &listen, &endpoints]);
                 "ready to proxy client requests"
             }
-            Kind::Grpc => {
+            ProxyKind::Grpc => {
                 command.args(["grpc-proxy", "start", &listen, &endpoints]);
                 "started gRPC proxy"
             }
         };
-        let process = Background::start(command.args(flags))?;
+        let process = ChildProcess::start(command.args(flags))?;
         process.wait_for(ready)?;
         Ok(Self { kind, address, process })
     }
 
-    fn of(kind: Kind, node: &Node, flags: &[&str]) -> anyhow::Result<Self> {
-        let url = if kind == Kind::V2 { peer_url(node) } else { node.url() };
+    fn for_node(kind: ProxyKind, node: &Node, flags: &[&str]) -> anyhow::Result<Self> {
+        let url = if kind == ProxyKind::V2 { peer_url(node) } else { node.url() };
         Self::start(kind, &[url], flags)
     }
 
@@ -119,15 +119,17 @@ impl Proxy {
         command.args(["--endpoints", &self.url()]);
         match self.kind {
             // Otherwise, it asks for the members, and goes around the proxy.
-            Kind::V2 => command.env("ETCDCTL_API", "2").args(["--no-sync", "--total-timeout=10s"]),
+            ProxyKind::V2 => command.env("ETCDCTL_API", "2").args(["--no-sync", "--total-timeout=10s"]),
             _ => command.env("ETCDCTL_API", "3").arg("--command-timeout=10s"),
         };
         command
     }
 
     fn put(&self, key: &str, value: &str) -> anyhow::Result<()> {
-        let output =
-            self.command().args([if self.kind == Kind::V2 { "set" } else { "put" }, key, value]).output()?;
+        let output = self
+            .command()
+            .args([if self.kind == ProxyKind::V2 { "set" } else { "put" }, key, value])
+            .output()?;
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         Ok(())
     }
@@ -141,7 +143,7 @@ impl Proxy {
     }
 }
 
-fn node() -> anyhow::Result<Node> {
+fn start_node() -> anyhow::Result<Node> {
     Node::start(&Program::kvorum()?, &[])
 }
 
@@ -150,13 +152,13 @@ fn peer_url(node: &Node) -> String {
 }
 
 fn http(address: SocketAddr, method: &str, target: &str) -> anyhow::Result<http1::Reply> {
-    Ok(http1::exchange(address, &http1::request(method, target, &[], None), PATIENCE)?)
+    Ok(http1::exchange(address, &http1::request(method, target, &[], None), TIMEOUT)?)
 }
 
 /// Waits until a page of metrics has this line.
 fn wait_metric(address: SocketAddr, path: &str, line: &str) -> anyhow::Result<()> {
     let mut page = String::new();
-    let found = until(PATIENCE, || {
+    let found = until(TIMEOUT, || {
         page = http(address, "GET", path).ok()?.body_text();
         page.lines().any(|found| found == line).then_some(())
     });
@@ -167,7 +169,7 @@ fn wait_metric(address: SocketAddr, path: &str, line: &str) -> anyhow::Result<()
 }
 
 /// The text of the error that `result` must be.
-fn failure<T: std::fmt::Debug>(result: anyhow::Result<T>) -> anyhow::Result<String> {
+fn error_text<T: std::fmt::Debug>(result: anyhow::Result<T>) -> anyhow::Result<String> {
     match result {
         Ok(value) => anyhow::bail!("it succeeds: {value:?}"),
         Err(error) => Ok(format!("{error:#}")),

@@ -9,8 +9,8 @@ use ::tests::{Client, Program, free_port};
 use anyhow::{Context, ensure};
 use tempfile::NamedTempFile;
 
-use crate::proxy::tls::Secured;
-use crate::proxy::{Kind, Proxy, failure, http, node};
+use crate::proxy::tls::TlsMember;
+use crate::proxy::{Proxy, ProxyKind, error_text, http, start_node};
 
 /// A name in DNS wire format.
 fn wire(name: &str) -> Vec<u8> {
@@ -58,29 +58,29 @@ impl NameServer {
     }
 
     /// A proxy that asks this name server, and knows no member otherwise.
-    fn proxy(&self, kind: Kind, flags: &[&str]) -> anyhow::Result<Proxy> {
+    fn proxy(&self, kind: ProxyKind, flags: &[&str]) -> anyhow::Result<Proxy> {
         let mut command = Command::new("unshare");
         let script = "mount --bind \"$0\" /etc/resolv.conf && exec \"$@\"";
         command.args(["--mount", "sh", "-c", script]).arg(self.resolver.path()).arg(Program::kvorum()?.path);
         let unused = [format!("127.0.0.1:{}", free_port()?)];
-        Proxy::start_by(command, kind, if kind == Kind::V2 { &[] } else { &unused }, flags)
+        Proxy::start_with(command, kind, if kind == ProxyKind::V2 { &[] } else { &unused }, flags)
     }
 }
 
 #[test]
 fn srv_records_are_used_by_priority_needs_root() -> anyhow::Result<()> {
-    let (mut first, second) = (node()?, node()?);
+    let (mut first, second) = (start_node()?, start_node()?);
     Client::new(first.address())?.put("who", "first")?;
     Client::new(second.address())?.put("who", "second")?;
     let dns = NameServer::start("_etcd-client", vec![first.address().port(), second.address().port()])?;
     let start = |kind, flags: &[&str]| dns.proxy(kind, flags);
     let who = |proxy: &Proxy| proxy.etcdctl(&["get", "who", "--print-value-only"]);
 
-    let strict = start(Kind::Gateway, &["--discovery-srv=srv.test"])?;
+    let strict = start(ProxyKind::Gateway, &["--discovery-srv=srv.test"])?;
     strict.process.wait_for("--insecure-discovery accepts that")?;
-    ensure!(failure(who(&strict))?.contains("no member is reachable"));
+    ensure!(error_text(who(&strict))?.contains("no member is reachable"));
     let flags = ["--discovery-srv=srv.test", "--insecure-discovery"];
-    let proxies = [start(Kind::Gateway, &flags)?, start(Kind::Grpc, &flags)?];
+    let proxies = [start(ProxyKind::Gateway, &flags)?, start(ProxyKind::Grpc, &flags)?];
     for proxy in proxies.iter().chain(&proxies) {
         ensure!(who(proxy)? == "first\n");
     }
@@ -92,24 +92,24 @@ fn srv_records_are_used_by_priority_needs_root() -> anyhow::Result<()> {
 }
 
 #[test]
-fn the_v2_proxy_finds_peers_in_srv_records_needs_root() -> anyhow::Result<()> {
-    let node = node()?;
+fn v2_proxy_finds_peers_in_srv_records_needs_root() -> anyhow::Result<()> {
+    let node = start_node()?;
     let dns = NameServer::start("_etcd-server", vec![node.peer_port()])?;
-    let proxy = dns.proxy(Kind::V2, &["--discovery-srv=srv.test"])?;
+    let proxy = dns.proxy(ProxyKind::V2, &["--discovery-srv=srv.test"])?;
     proxy.put("/k", "through")?;
     ensure!(http(node.address(), "GET", "/v2/keys/k")?.body_text().contains(r#""value":"through""#));
     Ok(())
 }
 
 #[test]
-fn the_gateway_accepts_only_endpoints_of_its_ca_needs_root() -> anyhow::Result<()> {
-    let ((foreign, _foreign), (own, _own)) = (Secured::start()?, Secured::start()?);
+fn gateway_accepts_only_endpoints_of_its_ca_needs_root() -> anyhow::Result<()> {
+    let ((foreign, _foreign), (own, _own)) = (TlsMember::start()?, TlsMember::start()?);
     let dns = NameServer::start("_etcd-client-ssl", vec![foreign.port()?, own.port()?])?;
     let trusted = format!("--trusted-ca-file={}", own.file("ca.pem"));
-    let checking = dns.proxy(Kind::Gateway, &["--discovery-srv=srv.test", &trusted])?;
+    let checking = dns.proxy(ProxyKind::Gateway, &["--discovery-srv=srv.test", &trusted])?;
     ensure!(own.etcdctl(&format!("https://{}", checking.address), &["put", "k", "v"])? == "OK\n");
     // Without the CA, the record with the higher priority wins.
-    let trusting = dns.proxy(Kind::Gateway, &["--discovery-srv=srv.test"])?;
+    let trusting = dns.proxy(ProxyKind::Gateway, &["--discovery-srv=srv.test"])?;
     ensure!(foreign.etcdctl(&format!("https://{}", trusting.address), &["get", "k"])?.is_empty());
     Ok(())
 }

@@ -4,14 +4,14 @@ use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::{io, thread};
 
-use ::tests::cluster::Settings;
+use ::tests::cluster::ClusterConfig;
 use ::tests::{Cluster, Program, free_port, until};
 use anyhow::{Context, ensure};
 
-use crate::proxy::{Kind, PATIENCE, Proxy, http, node, wait_metric};
+use crate::proxy::{Proxy, ProxyKind, TIMEOUT, http, start_node, wait_metric};
 
 #[test]
-fn cve_2020_15114_a_proxy_refuses_to_be_its_own_endpoint() -> anyhow::Result<()> {
+fn cve_2020_15114_proxy_refuses_to_be_its_own_endpoint() -> anyhow::Result<()> {
     for command in ["gateway", "grpc-proxy"] {
         let port = free_port()?;
         let flags =
@@ -24,9 +24,9 @@ fn cve_2020_15114_a_proxy_refuses_to_be_its_own_endpoint() -> anyhow::Result<()>
 }
 
 #[test]
-fn the_gateway_has_a_port_for_metrics_and_health() -> anyhow::Result<()> {
-    let (mut node, monitor) = (node()?, SocketAddr::from(([127, 0, 0, 1], free_port()?)));
-    let proxy = Proxy::of(Kind::Gateway, &node, &[&format!("--metrics-addr=http://{monitor}")])?;
+fn gateway_serves_metrics_and_health_on_a_separate_port() -> anyhow::Result<()> {
+    let (mut node, monitor) = (start_node()?, SocketAddr::from(([127, 0, 0, 1], free_port()?)));
+    let proxy = Proxy::for_node(ProxyKind::Gateway, &node, &[&format!("--metrics-addr=http://{monitor}")])?;
     ensure!(proxy.http("GET", "/version")?.status == 200 && http(monitor, "GET", "/health")?.status == 200);
     wait_metric(monitor, "/metrics", r#"kvorum_proxy_tcp_connections_total{result="forwarded"} 1"#)?;
     node.kill()?;
@@ -35,10 +35,10 @@ fn the_gateway_has_a_port_for_metrics_and_health() -> anyhow::Result<()> {
 }
 
 #[test]
-fn gateways_that_lead_to_each_other_refuse_at_once_and_use_a_member_if_there_is_one() -> anyhow::Result<()> {
-    let (mut node, other) = (node()?, format!("127.0.0.1:{}", free_port()?));
-    let first = Proxy::start(Kind::Gateway, &[other.clone(), node.url()], &[])?;
-    let _second = Proxy::start(Kind::Gateway, &[first.url()], &[&format!("--listen-addr={other}")])?;
+fn gateways_in_a_loop_use_a_member_or_refuse_at_once() -> anyhow::Result<()> {
+    let (mut node, other) = (start_node()?, format!("127.0.0.1:{}", free_port()?));
+    let first = Proxy::start(ProxyKind::Gateway, &[other.clone(), node.url()], &[])?;
+    let _second = Proxy::start(ProxyKind::Gateway, &[first.url()], &[&format!("--listen-addr={other}")])?;
     first.process.wait_for("leads back to this proxy")?;
     for _ in 0..4 {
         ensure!(first.http("GET", "/version")?.status == 200);
@@ -49,9 +49,9 @@ fn gateways_that_lead_to_each_other_refuse_at_once_and_use_a_member_if_there_is_
 }
 
 #[test]
-fn a_loop_that_appears_later_gets_few_connections() -> anyhow::Result<()> {
+fn forwarding_loop_after_start_opens_few_connections() -> anyhow::Result<()> {
     // A load balancer, which leads to the member at first.
-    let (node, listener) = (node()?, TcpListener::bind("127.0.0.1:0")?);
+    let (node, listener) = (start_node()?, TcpListener::bind("127.0.0.1:0")?);
     let (url, target) = (listener.local_addr()?.to_string(), Arc::new(Mutex::new((node.address(), 0))));
     let shared = Arc::clone(&target);
     thread::spawn(move || -> io::Result<()> {
@@ -67,7 +67,7 @@ fn a_loop_that_appears_later_gets_few_connections() -> anyhow::Result<()> {
         }
         Ok(())
     });
-    let proxy = Proxy::start(Kind::Gateway, &[url], &[])?;
+    let proxy = Proxy::start(ProxyKind::Gateway, &[url], &[])?;
     ensure!(proxy.http("GET", "/version")?.status == 200);
     *target.lock().expect("no panic") = (proxy.address, 0);
     ensure!(proxy.http("PUT", "/v2/keys/k?value=1")?.status == 503);
@@ -75,23 +75,21 @@ fn a_loop_that_appears_later_gets_few_connections() -> anyhow::Result<()> {
     ensure!(connections < 40, "{connections} connections");
     proxy.process.wait_for("leads back to this proxy")?;
     target.lock().expect("no panic").0 = node.address();
-    until(PATIENCE, || proxy.put("k", "v").ok()).context("it does not recover")
+    until(TIMEOUT, || proxy.put("k", "v").ok()).context("it does not recover")
 }
 
 #[test]
 fn probes_of_a_healthy_member_do_not_reach_its_process() -> anyhow::Result<()> {
     let (member, closed) = (TcpListener::bind("127.0.0.1:0")?, format!("127.0.0.1:{}", free_port()?));
-    let proxy = Proxy::start(Kind::Gateway, &[member.local_addr()?.to_string(), closed.clone()], &[])?;
+    let proxy = Proxy::start(ProxyKind::Gateway, &[member.local_addr()?.to_string(), closed.clone()], &[])?;
     // The first probe, which a member with TLS ends like this.
     drop(member.accept()?);
     member.set_nonblocking(true)?;
     // Each change of the other endpoint shows another round of probes.
     let wait_for = |text: &str, count| {
         let is_about_it = |line: &&str| line.contains(text) && line.contains(&closed);
-        until(PATIENCE, || {
-            (proxy.process.output().lines().filter(is_about_it).count() >= count).then_some(())
-        })
-        .with_context(|| proxy.process.output())
+        until(TIMEOUT, || (proxy.process.output().lines().filter(is_about_it).count() >= count).then_some(()))
+            .with_context(|| proxy.process.output())
     };
     for round in 1..=4 {
         wait_for("marked endpoint unavailable", round)?;
@@ -106,10 +104,10 @@ fn probes_of_a_healthy_member_do_not_reach_its_process() -> anyhow::Result<()> {
 }
 
 #[test]
-fn the_gateway_leaves_a_frozen_member_that_a_client_has_found() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&Settings::new(&Program::kvorum()?, 3))?;
+fn gateway_stops_using_a_frozen_member() -> anyhow::Result<()> {
+    let cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3))?;
     let urls: Vec<String> = (0..3).map(|number| cluster.member(number).setup.client_url()).collect();
-    let proxy = Proxy::start(Kind::Gateway, &urls, &[])?;
+    let proxy = Proxy::start(ProxyKind::Gateway, &urls, &[])?;
     cluster.member(0).pause()?;
     // The connection to that member is closed, instead of running into the timeout.
     let hangs = |error: anyhow::Error| {

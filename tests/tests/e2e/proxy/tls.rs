@@ -7,7 +7,7 @@ use ::tests::{Program, etcdctl, free_port};
 use anyhow::ensure;
 use tempfile::TempDir;
 
-use crate::proxy::{Background, Kind, Proxy, failure, node};
+use crate::proxy::{ChildProcess, Proxy, ProxyKind, error_text, start_node};
 
 /// Creates a CA, and certificates for 127.0.0.1: `member`, `root`, and `nameless` without a common name.
 pub(super) const CERTIFICATES: &str = r#"
@@ -29,14 +29,14 @@ ca -gencrl -out revoked.crl
 ";
 
 /// A member that requires certificates on both its ports, and takes their names for users.
-pub(super) struct Secured {
+pub(super) struct TlsMember {
     folder: TempDir,
     url: String,
     peer_url: String,
 }
 
-impl Secured {
-    pub(super) fn start() -> anyhow::Result<(Self, Background)> {
+impl TlsMember {
+    pub(super) fn start() -> anyhow::Result<(Self, ChildProcess)> {
         let folder = tempfile::tempdir()?;
         run_script(&folder, CERTIFICATES)?;
         let url = || anyhow::Ok(format!("https://127.0.0.1:{}", free_port()?));
@@ -51,7 +51,7 @@ impl Secured {
         command.args(["--listen-peer-urls", &this.peer_url, "--initial-advertise-peer-urls", &this.peer_url]);
         command.args(["--enable-v2", "--client-cert-auth", "--bcrypt-cost=4"]);
         command.args(this.server_flags("", "member")).args(this.server_flags("peer-", "member"));
-        let member = Background::start(&mut command)?;
+        let member = ChildProcess::start(&mut command)?;
         member.wait_for("ready to serve client requests")?;
         Ok((this, member))
     }
@@ -85,7 +85,7 @@ impl Secured {
     }
 
     pub(super) fn etcdctl(&self, url: &str, arguments: &[&str]) -> anyhow::Result<String> {
-        etcdctl::run(url, &[&words(&self.client_flags("root")), arguments].concat())
+        etcdctl::run(url, &[&as_strs(&self.client_flags("root")), arguments].concat())
     }
 
     /// The output of curl, with the certificate of `root` or without one.
@@ -107,34 +107,34 @@ pub(super) fn run_script(folder: &TempDir, script: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn words(flags: &[String]) -> Vec<&str> {
+fn as_strs(flags: &[String]) -> Vec<&str> {
     flags.iter().map(String::as_str).collect()
 }
 
 #[test]
-fn the_grpc_proxy_has_tls_on_both_sides_and_lends_no_user() -> anyhow::Result<()> {
-    let (secured, _member) = Secured::start()?;
+fn grpc_proxy_uses_tls_and_grants_no_certificate_identity() -> anyhow::Result<()> {
+    let (secured, _member) = TlsMember::start()?;
     let flags = [secured.client_flags("nameless"), secured.server_flags("", "member")].concat();
     // Without a scheme, the flags decide.
-    let proxy = Proxy::start(Kind::Grpc, &[secured.url.replace("https://", "")], &words(&flags))?;
-    let unconnected = Proxy::start(Kind::Grpc, &[secured.socket_url()], &words(&flags))?;
+    let proxy = Proxy::start(ProxyKind::Grpc, &[secured.url.replace("https://", "")], &as_strs(&flags))?;
+    let unconnected = Proxy::start(ProxyKind::Grpc, &[secured.socket_url()], &as_strs(&flags))?;
     let url = format!("https://{}", proxy.address);
-    etcdctl::found_users(|arguments| secured.etcdctl(&url, arguments).map(drop))?;
+    etcdctl::create_users(|arguments| secured.etcdctl(&url, arguments).map(drop))?;
     secured.etcdctl(&url, &["--user=root:secret", "put", "key-a", "1"])?;
     ensure!(secured.etcdctl(&url, &["--user=ana:word", "get", "key-a"])? == "key-a\n1\n");
     ensure!(secured.curl(true, &[&format!("{url}/health")])?.contains(r#""health":"true""#));
-    failure(secured.curl(false, &[&format!("{url}/health")]))?;
+    error_text(secured.curl(false, &[&format!("{url}/health")]))?;
     // The certificate of root works at the member, but neither from a client of the proxy nor from the proxy itself.
     secured.etcdctl(&secured.url, &["get", "key-a"])?;
     let top = ["--endpoints", &secured.url, "--command-timeout=1m", "top", "--once"];
-    let text = etcdctl::kvorumctl(&[&top[..], &words(&secured.client_flags("root"))].concat())?;
+    let text = etcdctl::kvorumctl(&[&top[..], &as_strs(&secured.client_flags("root"))].concat())?;
     ensure!(text.contains(r#"user "root""#), "{text}");
     for kind in ["pem", "key"] {
         let file = |name| secured.folder.path().join(format!("{name}.{kind}"));
         fs::copy(file("root"), file("nameless"))?;
     }
     for url in [url, format!("https://{}", unconnected.address)] {
-        let error = failure(secured.etcdctl(&url, &["get", "key-a"]))?;
+        let error = error_text(secured.etcdctl(&url, &["get", "key-a"]))?;
         ensure!(error.contains("user name is empty"), "{error}");
         fs::write(secured.file("empty-message"), [0; 5])?;
         let call = ["-i", "-H", "Content-Type: application/grpc", "--data-binary", "@empty-message"];
@@ -144,7 +144,7 @@ fn the_grpc_proxy_has_tls_on_both_sides_and_lends_no_user() -> anyhow::Result<()
     }
     let listen = format!("--listen-addr=127.0.0.1:{}", free_port()?);
     let start = ["grpc-proxy", "start", &listen, "--endpoints", &secured.url];
-    let output = Program::kvorum()?.run(&[&start[..], &words(&flags)].concat())?;
+    let output = Program::kvorum()?.run(&[&start[..], &as_strs(&flags)].concat())?;
     ensure!(
         String::from_utf8_lossy(&output.stderr).contains("cert has non empty Common Name (root)"),
         "{output:?}"
@@ -154,31 +154,31 @@ fn the_grpc_proxy_has_tls_on_both_sides_and_lends_no_user() -> anyhow::Result<()
 
 #[test]
 fn proxies_refuse_a_revoked_client_certificate() -> anyhow::Result<()> {
-    let (secured, _member) = Secured::start()?;
+    let (secured, _member) = TlsMember::start()?;
     run_script(&secured.folder, REVOCATION)?;
     let list = vec![format!("--client-crl-file={}", secured.file("revoked.crl"))];
     let listener = [secured.server_flags("", "nameless"), list].concat();
     let flags = [secured.client_flags("nameless"), listener.clone()].concat();
-    let grpc = Proxy::start(Kind::Grpc, std::slice::from_ref(&secured.url), &words(&flags))?;
+    let grpc = Proxy::start(ProxyKind::Grpc, std::slice::from_ref(&secured.url), &as_strs(&flags))?;
     let v2_url = format!("https://127.0.0.1:{}", free_port()?);
     let listen = vec![format!("--listen-client-urls={v2_url}")];
     let flags = [secured.server_flags("peer-", "member"), listener, listen].concat();
-    let _v2 = Proxy::start(Kind::V2, std::slice::from_ref(&secured.peer_url), &words(&flags))?;
+    let _v2 = Proxy::start(ProxyKind::V2, std::slice::from_ref(&secured.peer_url), &as_strs(&flags))?;
     for url in [format!("https://{}/health", grpc.address), format!("{v2_url}/health")] {
         let valid = secured.curl(false, &["--cert", "member.pem", "--key", "member.key", &url])?;
         ensure!(valid.contains(r#""health":"true""#), "{url}: {valid}");
-        failure(secured.curl(true, &[&url]))?;
+        error_text(secured.curl(true, &[&url]))?;
     }
     Ok(())
 }
 
 #[test]
-fn the_grpc_proxy_generates_a_certificate_and_keeps_it() -> anyhow::Result<()> {
-    let (node, folder) = (node()?, tempfile::tempdir()?);
+fn grpc_proxy_generates_a_certificate_and_keeps_it() -> anyhow::Result<()> {
+    let (node, folder) = (start_node()?, tempfile::tempdir()?);
     let data_dir = format!("--data-dir={}", folder.path().display());
     let mut trusted = None;
     for value in ["first start", "second start"] {
-        let proxy = Proxy::of(Kind::Grpc, &node, &["--auto-tls", &data_dir])?;
+        let proxy = Proxy::for_node(ProxyKind::Grpc, &node, &["--auto-tls", &data_dir])?;
         let copy = folder.path().join("trusted.pem");
         if trusted.is_none() {
             fs::copy(folder.path().join("fixtures/proxy/cert.pem"), &copy)?;
@@ -190,38 +190,38 @@ fn the_grpc_proxy_generates_a_certificate_and_keeps_it() -> anyhow::Result<()> {
 }
 
 #[test]
-fn the_gateway_passes_tls_through() -> anyhow::Result<()> {
-    let (secured, _member) = Secured::start()?;
-    let proxy = Proxy::start(Kind::Gateway, std::slice::from_ref(&secured.url), &[])?;
+fn gateway_passes_tls_through() -> anyhow::Result<()> {
+    let (secured, _member) = TlsMember::start()?;
+    let proxy = Proxy::start(ProxyKind::Gateway, std::slice::from_ref(&secured.url), &[])?;
     let url = format!("https://{}", proxy.address);
-    etcdctl::found_users(|arguments| secured.etcdctl(&url, arguments).map(drop))?;
+    etcdctl::create_users(|arguments| secured.etcdctl(&url, arguments).map(drop))?;
     ensure!(secured.etcdctl(&url, &["put", "k", "by the certificate of root"])? == "OK\n");
     Ok(())
 }
 
 #[test]
-fn the_v2_proxy_has_tls_on_both_sides() -> anyhow::Result<()> {
-    let (secured, _member) = Secured::start()?;
+fn v2_proxy_uses_tls_on_both_sides() -> anyhow::Result<()> {
+    let (secured, _member) = TlsMember::start()?;
     let url = format!("https://127.0.0.1:{}", free_port()?);
     let listen = vec![format!("--listen-client-urls={url}")];
     let flags =
         [secured.server_flags("", "nameless"), secured.server_flags("peer-", "member"), listen].concat();
     let peers = std::slice::from_ref(&secured.peer_url);
-    let _proxy = Proxy::start(Kind::V2, peers, &words(&flags))?;
+    let _proxy = Proxy::start(ProxyKind::V2, peers, &as_strs(&flags))?;
     let key = format!("{url}/v2/keys/k");
     ensure!(secured.curl(true, &["-XPUT", "-dvalue=1", &key])?.contains(r#""action":"set""#));
-    failure(secured.curl(false, &[&key]))?;
+    error_text(secured.curl(false, &[&key]))?;
     // As on hosts with Flannel: plain HTTP for local clients, and the peer certificate for the members.
-    let local = Proxy::start(Kind::V2, peers, &words(&secured.server_flags("peer-", "member")))?;
+    let local = Proxy::start(ProxyKind::V2, peers, &as_strs(&secured.server_flags("peer-", "member")))?;
     ensure!(local.http("GET", "/v2/keys/k")?.body_text().contains(r#""value":"1""#));
     local.process.wait_for("give the permissions of this v2 user")
 }
 
 #[test]
-fn cve_2018_16886_the_v2_proxy_does_not_forward_the_console() -> anyhow::Result<()> {
-    let (secured, _member) = Secured::start()?;
+fn cve_2018_16886_v2_proxy_does_not_forward_the_console() -> anyhow::Result<()> {
+    let (secured, _member) = TlsMember::start()?;
     let peers = std::slice::from_ref(&secured.peer_url);
-    let proxy = Proxy::start(Kind::V2, peers, &words(&secured.server_flags("peer-", "root")))?;
+    let proxy = Proxy::start(ProxyKind::V2, peers, &as_strs(&secured.server_flags("peer-", "root")))?;
     let url = format!("http://{}", proxy.address);
     let get = |version, target| secured.curl(false, &["-i", version, "--request-target", target, &url]);
     for version in ["--http1.1", "--http2-prior-knowledge"] {
@@ -250,13 +250,13 @@ fn cve_2018_16886_the_v2_proxy_does_not_forward_the_console() -> anyhow::Result<
 
 #[test]
 fn early_refusal_reaches_a_client_that_is_still_uploading() -> anyhow::Result<()> {
-    let (secured, _member) = Secured::start()?;
+    let (secured, _member) = TlsMember::start()?;
     // Larger than the window of a stream, so the upload cannot end unless it is read.
     std::fs::write(secured.folder.path().join("large"), vec![b'x'; 8 << 20])?;
     let flags = [secured.client_flags("nameless"), secured.server_flags("", "nameless")].concat();
-    let grpc = Proxy::start(Kind::Grpc, std::slice::from_ref(&secured.url), &words(&flags))?;
+    let grpc = Proxy::start(ProxyKind::Grpc, std::slice::from_ref(&secured.url), &as_strs(&flags))?;
     let flags = [secured.server_flags("peer-", "member"), vec!["--proxy=readonly".to_owned()]].concat();
-    let v2 = Proxy::start(Kind::V2, std::slice::from_ref(&secured.peer_url), &words(&flags))?;
+    let v2 = Proxy::start(ProxyKind::V2, std::slice::from_ref(&secured.peer_url), &as_strs(&flags))?;
     let call = ["-H", "Content-Type: application/grpc"];
     let foreign_call = [&call[..], &["-H", "Origin: https://wiki.example"]].concat();
     let cases: [(&[&str], String, &str); 4] = [
@@ -275,17 +275,17 @@ fn early_refusal_reaches_a_client_that_is_still_uploading() -> anyhow::Result<()
 
 #[test]
 fn other_origins_cannot_use_a_client_certificate_at_proxies() -> anyhow::Result<()> {
-    const MISUSED: &str = "unless --cors names that origin";
-    let (secured, _member) = Secured::start()?;
+    const CORS_ERROR: &str = "unless --cors names that origin";
+    let (secured, _member) = TlsMember::start()?;
     let listener = secured.server_flags("", "nameless");
     let flags = [secured.client_flags("nameless"), listener.clone()].concat();
-    let grpc = Proxy::start(Kind::Grpc, std::slice::from_ref(&secured.url), &words(&flags))?;
+    let grpc = Proxy::start(ProxyKind::Grpc, std::slice::from_ref(&secured.url), &as_strs(&flags))?;
     let url = format!("https://127.0.0.1:{}", free_port()?);
     let own = vec![format!("--listen-client-urls={url}"), "--cors=https://app.example".to_owned()];
     let (peers, peer_flags) =
         (std::slice::from_ref(&secured.peer_url), secured.server_flags("peer-", "member"));
-    let _v2 = Proxy::start(Kind::V2, peers, &words(&[peer_flags.clone(), listener, own].concat()))?;
-    let plain = Proxy::start(Kind::V2, peers, &words(&peer_flags))?;
+    let _v2 = Proxy::start(ProxyKind::V2, peers, &as_strs(&[peer_flags.clone(), listener, own].concat()))?;
+    let plain = Proxy::start(ProxyKind::V2, peers, &as_strs(&peer_flags))?;
     let (key, range) =
         (format!("{url}/v2/keys/k"), format!("https://{}/etcdserverpb.KV/Range", grpc.address));
     let requests: [&[&str]; 5] = [
@@ -299,7 +299,7 @@ fn other_origins_cannot_use_a_client_certificate_at_proxies() -> anyhow::Result<
     for request in requests {
         for header in ["Origin: https://wiki.example", "Sec-Fetch-Site: cross-site"] {
             let answer = secured.curl(true, &[&["-i", "-H", header], request].concat())?;
-            ensure!(answer.contains(MISUSED), "{header} {request:?}: {answer}");
+            ensure!(answer.contains(CORS_ERROR), "{header} {request:?}: {answer}");
         }
     }
     ensure!(secured.curl(true, &[&key])?.contains("Key not found"));

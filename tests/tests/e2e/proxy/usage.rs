@@ -4,29 +4,30 @@ use ::tests::{Node, Program, etcdctl, grpc, http1, json};
 use anyhow::{Context as _, ensure};
 use serde_json::json;
 
-use crate::proxy::{Kind, PATIENCE, Proxy};
+use crate::proxy::{Proxy, ProxyKind, TIMEOUT};
 
 /// The response or the error, as text in which the prefixes can be searched.
 fn usage(proxy: &Proxy, token: Option<&str>) -> anyhow::Result<String> {
     let headers: Vec<_> = token.iter().map(|token| ("authorization".to_owned(), token.to_string())).collect();
-    if proxy.kind == Kind::V2 {
+    if proxy.kind == ProxyKind::V2 {
         let request = http1::request("POST", "/v3/admission/usage", &headers, Some(b"{}"));
-        let text = http1::exchange(proxy.address, &request, PATIENCE)?.body_text();
+        let text = http1::exchange(proxy.address, &request, TIMEOUT)?.body_text();
         return Ok(text.replace(&json::base64("secret/plans/"), "secret/plans/"));
     }
-    Ok(format!("{:?}", grpc::call(proxy.address, "/kvorumpb.Admission/Usage", &headers, b"", PATIENCE)?)
+    Ok(format!("{:?}", grpc::call(proxy.address, "/kvorumpb.Admission/Usage", &headers, b"", TIMEOUT)?)
         .replace("%20", " "))
 }
 
 #[test]
 fn proxies_pass_the_usage_to_root_only_and_never_through_a_namespace() -> anyhow::Result<()> {
     let node = Node::start(&Program::kvorum()?, &["--bcrypt-cost=4"])?;
-    let proxies = [Proxy::of(Kind::Grpc, &node, &[])?, Proxy::of(Kind::V2, &node, &[])?];
-    let confined = Proxy::of(Kind::Grpc, &node, &["--namespace=app/"])?;
+    let proxies =
+        [Proxy::for_node(ProxyKind::Grpc, &node, &[])?, Proxy::for_node(ProxyKind::V2, &node, &[])?];
+    let confined = Proxy::for_node(ProxyKind::Grpc, &node, &["--namespace=app/"])?;
     let answer = usage(&confined, None)?;
     ensure!(answer.contains("not shown through a namespace"), "{answer}");
 
-    etcdctl::found_users(|words| etcdctl::run(&node.url(), words).map(drop))?;
+    etcdctl::create_users(|words| etcdctl::run(&node.url(), words).map(drop))?;
     let token = |name: &str, password: &str| {
         let reply =
             json::call(node.address(), "auth/authenticate", &json!({"name": name, "password": password}))?;

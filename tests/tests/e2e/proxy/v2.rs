@@ -4,16 +4,17 @@ use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
 use std::process::Command;
 
-use ::tests::cluster::{Link, Settings};
+use ::tests::cluster::{ClusterConfig, Link};
 use ::tests::{Cluster, Node, Program, Release, free_port, http1, until};
 use anyhow::{Context, ensure};
 
-use crate::proxy::{Background, Kind, PATIENCE, Proxy, http, node, wait_metric};
+use crate::proxy::{ChildProcess, Proxy, ProxyKind, TIMEOUT, http, start_node, wait_metric};
 
 #[test]
-fn a_readonly_proxy_forwards_only_reads() -> anyhow::Result<()> {
-    let node = node()?;
-    let proxy = Proxy::of(Kind::V2, &node, &["--proxy=readonly", "--quota-backend-bytes=1000000"])?;
+fn readonly_proxy_forwards_only_reads() -> anyhow::Result<()> {
+    let node = start_node()?;
+    let proxy =
+        Proxy::for_node(ProxyKind::V2, &node, &["--proxy=readonly", "--quota-backend-bytes=1000000"])?;
     ensure!(http(node.address(), "PUT", "/v2/keys/k?value=1")?.status == 201);
     for (method, target) in [("PUT", "/v2/keys/k?value=2"), ("DELETE", "/v2/keys/k"), ("POST", "/v3/kv/put")]
     {
@@ -35,26 +36,26 @@ fn a_readonly_proxy_forwards_only_reads() -> anyhow::Result<()> {
 
 #[test]
 fn raw_quotes_and_number_signs_reach_the_member() -> anyhow::Result<()> {
-    let node = node()?;
-    let proxy = Proxy::of(Kind::V2, &node, &[])?;
-    let mut connection = http1::Connection::new(proxy.address, PATIENCE);
+    let node = start_node()?;
+    let proxy = Proxy::for_node(ProxyKind::V2, &node, &[])?;
+    let mut connection = http1::Connection::new(proxy.address, TIMEOUT);
     for (target, status) in
         [(r#"/v2/keys/a#b?value="1""#, 201), (r#"/v2/keys/a#b?prevValue="1"&value=2"#, 200)]
     {
-        let reply = connection.ask(&http1::request("PUT", target, &[], None))?;
+        let reply = connection.request(&http1::request("PUT", target, &[], None))?;
         ensure!(reply.status == status && reply.body_text().contains("/a#b"), "{}", reply.body_text());
     }
     Ok(())
 }
 
 #[test]
-fn a_stream_of_events_continues_while_each_member_dies() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&Program::kvorum()?, 3))?;
-    let proxy = Proxy::start(Kind::V2, &[cluster.member(0).setup.peer_url()], &[])?;
+fn event_stream_continues_while_each_member_dies() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3))?;
+    let proxy = Proxy::start(ProxyKind::V2, &[cluster.member(0).setup.peer_url()], &[])?;
     let wait = |query: &str| {
         let request = http1::request("GET", &format!("/v2/keys/{query}"), &[], None);
-        let mut lines = http1::Lines::open(proxy.address, &request, PATIENCE)?;
-        lines.head().map(|()| lines)
+        let mut lines = http1::LineStream::open(proxy.address, &request, TIMEOUT)?;
+        lines.read_head().map(|()| lines)
     };
     let (mut stream, mut single) = (wait("k?wait=true&stream=true")?, wait("last?wait=true")?);
     for number in 0..3 {
@@ -75,11 +76,11 @@ fn a_stream_of_events_continues_while_each_member_dies() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_surplus_member_becomes_a_proxy_and_stays_one() -> anyhow::Result<()> {
-    let mut service = node()?;
+fn surplus_discovery_member_becomes_a_proxy_for_good() -> anyhow::Result<()> {
+    let mut service = start_node()?;
     http(service.address(), "PUT", "/v2/keys/token/_config/size?value=1")?;
     let discovery = format!("--discovery={}/v2/keys/token", service.url());
-    let mut cluster = Cluster::prepare(&Settings::new(&Program::kvorum()?, 1))?;
+    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1))?;
     let surplus = cluster.add_process("new")?;
     for number in [0, surplus] {
         let setup = &mut cluster.member_mut(number).setup;
@@ -90,7 +91,7 @@ fn a_surplus_member_becomes_a_proxy_and_stays_one() -> anyhow::Result<()> {
     cluster.member(surplus).wait_logged(&["falling back to proxy"])?;
     ensure!(http(cluster.member(surplus).address(), "PUT", "/v2/keys/k?value=1")?.status == 201);
     ensure!(http(cluster.member(0).address(), "GET", "/v2/keys/k")?.status == 200);
-    ensure!(Proxy::start(Kind::V2, &[], &[&discovery])?.http("GET", "/v2/keys/k")?.status == 200);
+    ensure!(Proxy::start(ProxyKind::V2, &[], &[&discovery])?.http("GET", "/v2/keys/k")?.status == 200);
 
     service.kill()?;
     cluster.member_mut(surplus).terminate()?;
@@ -101,26 +102,27 @@ fn a_surplus_member_becomes_a_proxy_and_stays_one() -> anyhow::Result<()> {
     cluster.member_mut(0).setup.flags.push("--proxy=on".to_owned());
     cluster.restart(0)?;
     cluster.member(0).wait_logged(&["the data directory is that of a member"])?;
-    until(PATIENCE, || cluster.member(surplus).is_healthy().then_some(())).context("the proxy recovers")?;
+    until(TIMEOUT, || cluster.member(surplus).is_healthy().then_some(())).context("the proxy recovers")?;
     cluster.done()
 }
 
 #[test]
-fn a_proxy_without_members_does_not_start() -> anyhow::Result<()> {
+fn proxy_without_members_does_not_start() -> anyhow::Result<()> {
     let listen = format!("--listen-client-urls=http://127.0.0.1:{}", free_port()?);
-    let mut process = Background::start(Command::new(Program::kvorum()?.path).args(["--proxy=on", &listen]))?;
+    let mut process =
+        ChildProcess::start(Command::new(Program::kvorum()?.path).args(["--proxy=on", &listen]))?;
     process.wait_for("a proxy needs the peer URLs of members")?;
     ensure!(process.child.wait()?.code() == Some(1));
     Ok(())
 }
 
 #[test]
-fn the_read_timeout_ends_a_request_that_its_member_does_not_answer() -> anyhow::Result<()> {
+fn read_timeout_ends_an_unanswered_request() -> anyhow::Result<()> {
     // It accepts connections, and never reads.
     let silent = TcpListener::bind("127.0.0.1:0")?;
     let advertised = format!("--advertise-client-urls=http://{}", silent.local_addr()?);
     let node = Node::start(&Program::kvorum()?, &[&advertised])?;
-    let proxy = Proxy::of(Kind::V2, &node, &["--proxy-read-timeout=200"])?;
+    let proxy = Proxy::for_node(ProxyKind::V2, &node, &["--proxy-read-timeout=200"])?;
     let write = proxy.http("PUT", "/v2/keys/k?value=1")?;
     ensure!(
         write.status == 502 && write.body_text().contains("may have been executed"),
@@ -141,22 +143,22 @@ pub(super) fn member_in_use(cluster: &Cluster, address: SocketAddr) -> anyhow::R
     // etcd's answer is empty while one of its rates is infinite.
     let stats =
         || Some(http(address, "GET", "/v2/stats/self").ok()?.body_text()).filter(|text| !text.is_empty());
-    let text = until(PATIENCE, stats).context("no statistics")?;
+    let text = until(TIMEOUT, stats).context("no statistics")?;
     let is_named =
         |number: &usize| text.contains(&format!(r#""name":"{}""#, cluster.member(*number).setup.name));
     (0..cluster.len()).find(is_named).context(text)
 }
 
-fn three_behind_a_proxy(program: &Program) -> anyhow::Result<(Cluster, Proxy)> {
-    let mut cluster = Cluster::start(&Settings::new(program, 3).linked().flags(&["--enable-v2"]))?;
+fn start_cluster_and_proxy(program: &Program) -> anyhow::Result<(Cluster, Proxy)> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(program, 3).linked().flags(&["--enable-v2"]))?;
     cluster.wait_leader()?;
-    let proxy = Proxy::start(Kind::V2, &[cluster.member(0).setup.peer_url()], &[])?;
+    let proxy = Proxy::start(ProxyKind::V2, &[cluster.member(0).setup.peer_url()], &[])?;
     Ok((cluster, proxy))
 }
 
 #[test]
-fn clients_read_their_writes_and_their_errors_do_not_change_the_member() -> anyhow::Result<()> {
-    let (cluster, proxy) = three_behind_a_proxy(&Program::kvorum()?)?;
+fn proxy_stays_with_its_member_despite_client_errors() -> anyhow::Result<()> {
+    let (cluster, proxy) = start_cluster_and_proxy(&Program::kvorum()?)?;
     let failures = || proxy.process.output().matches("marked endpoint unavailable").count();
     let mut compared = 0;
     for number in 0..20 {
@@ -180,22 +182,22 @@ fn clients_read_their_writes_and_their_errors_do_not_change_the_member() -> anyh
 }
 
 #[test]
-fn a_response_with_500_does_not_mark_the_member() -> anyhow::Result<()> {
+fn status_500_does_not_mark_the_member_unavailable() -> anyhow::Result<()> {
     let node = Node::start(&Program::etcd()?, &["--enable-v2"])?;
-    let proxy = Proxy::of(Kind::V2, &node, &[])?;
+    let proxy = Proxy::for_node(ProxyKind::V2, &node, &[])?;
     // The lease does not exist.
     let request = http1::request("POST", "/v3/lock/lock", &[], Some(br#"{"name":"aw==","lease":"7"}"#));
-    let reply = http1::exchange(proxy.address, &request, PATIENCE)?;
+    let reply = http1::exchange(proxy.address, &request, TIMEOUT)?;
     ensure!(reply.status == 500, "{} {}", reply.status, reply.body_text());
     ensure!(!proxy.process.output().contains("status 500"), "{}", proxy.process.output());
     Ok(())
 }
 
-fn waits_and_requests_leave_a_member_that_fails(program: &Program) -> anyhow::Result<()> {
-    let (mut cluster, proxy) = three_behind_a_proxy(program)?;
+fn check_failover(program: &Program) -> anyhow::Result<()> {
+    let (mut cluster, proxy) = start_cluster_and_proxy(program)?;
     let request = http1::request("GET", "/v2/keys/k?wait=true&stream=true", &[], None);
-    let mut stream = http1::Lines::open(proxy.address, &request, PATIENCE)?;
-    stream.head()?;
+    let mut stream = http1::LineStream::open(proxy.address, &request, TIMEOUT)?;
+    stream.read_head()?;
     for (value, reason) in [("cut-off", "health"), ("frozen", "no answer within")] {
         let (used, logged) = (member_in_use(&cluster, proxy.address)?, proxy.process.output().len());
         let (member, others) = (cluster.member(used), cluster.others(used));
@@ -205,12 +207,12 @@ fn waits_and_requests_leave_a_member_that_fails(program: &Program) -> anyhow::Re
             let write = proxy.http("POST", "/v2/keys/once?value=1")?;
             ensure!(write.status == 201 || write.status >= 500, "{}", write.body_text());
         } else {
-            cluster.links().part(&[used], &others, Link::Silent);
+            cluster.links().partition(&[used], &others, Link::Silent);
         }
         let is_about_it = |line: &str| line.contains(&member.setup.client_url()) && line.contains(reason);
-        until(PATIENCE, || proxy.process.output()[logged..].lines().any(is_about_it).then_some(()))
+        until(TIMEOUT, || proxy.process.output()[logged..].lines().any(is_about_it).then_some(()))
             .with_context(|| proxy.process.output())?;
-        let leader = cluster.member(cluster.wait_leader_of(&others)?).address();
+        let leader = cluster.member(cluster.wait_leader_among(&others)?).address();
         ensure!(http(leader, "PUT", &format!("/v2/keys/k?value={value}"))?.status < 300);
         let event = stream.receive()?.context("an event")?;
         ensure!(event.contains(&format!(r#""node":{{"key":"/k","value":"{value}""#)), "{event}");
@@ -227,22 +229,22 @@ fn waits_and_requests_leave_a_member_that_fails(program: &Program) -> anyhow::Re
 
 #[test]
 fn waits_and_requests_leave_a_member_that_is_cut_off_or_frozen() -> anyhow::Result<()> {
-    waits_and_requests_leave_a_member_that_fails(&Program::kvorum()?)
+    check_failover(&Program::kvorum()?)
 }
 
 #[test]
 fn waits_and_requests_leave_an_etcd_that_is_cut_off_or_frozen() -> anyhow::Result<()> {
-    waits_and_requests_leave_a_member_that_fails(&Program::etcd()?)
+    check_failover(&Program::etcd()?)
 }
 
 #[test]
-fn a_member_with_authentication_and_a_full_database_is_healthy() -> anyhow::Result<()> {
-    for program in [Program::kvorum()?, Program::etcd()?, Program::release(Release::Pypi)?] {
+fn member_with_auth_and_nospace_alarm_counts_as_available() -> anyhow::Result<()> {
+    for program in [Program::kvorum()?, Program::etcd()?, Program::release(Release::V3_5)?] {
         let mut node = Node::start(&program, &["--enable-v2"])?;
         let send = |method, target, body: &str| {
             let headers = [("Content-Type".to_owned(), "application/json".to_owned())];
             let request = http1::request(method, target, &headers, Some(body.as_bytes()));
-            let reply = http1::exchange(node.address(), &request, PATIENCE)?;
+            let reply = http1::exchange(node.address(), &request, TIMEOUT)?;
             ensure!(reply.status < 300, "{target}: {}", reply.body_text());
             Ok(())
         };
@@ -251,7 +253,7 @@ fn a_member_with_authentication_and_a_full_database_is_healthy() -> anyhow::Resu
         send("PUT", "/v2/auth/enable", "")?;
         send("POST", "/v3/maintenance/alarm", r#"{"action":"ACTIVATE","memberID":"1","alarm":"NOSPACE"}"#)?;
         ensure!(http(node.address(), "GET", "/health")?.status == 503);
-        let proxy = Proxy::of(Kind::V2, &node, &[])?;
+        let proxy = Proxy::for_node(ProxyKind::V2, &node, &[])?;
         node.kill()?;
         proxy.process.wait_for("marked endpoint unavailable")?;
         node.spawn()?;
@@ -262,18 +264,22 @@ fn a_member_with_authentication_and_a_full_database_is_healthy() -> anyhow::Resu
 }
 
 #[test]
-fn an_endpoint_that_leads_back_to_the_v2_proxy_is_not_used() -> anyhow::Result<()> {
+fn endpoint_that_loops_back_is_not_used() -> anyhow::Result<()> {
     let [own, monitor, balancer] =
         [free_port()?, free_port()?, free_port()?].map(|port| format!("127.0.0.1:{port}"));
-    let _balancer =
-        Proxy::start(Kind::Gateway, std::slice::from_ref(&own), &[&format!("--listen-addr={balancer}")])?;
+    let _balancer = Proxy::start(
+        ProxyKind::Gateway,
+        std::slice::from_ref(&own),
+        &[&format!("--listen-addr={balancer}")],
+    )?;
     let by_name = own.replace("127.0.0.1", "localhost");
     let loops = format!("--advertise-client-urls=http://{by_name},http://{monitor},http://{balancer}");
     let node = Node::start(&Program::kvorum()?, &[&loops])?;
     let flags =
         [format!("--listen-client-urls=http://{own}"), format!("--listen-metrics-urls=http://{monitor}")];
-    let proxy = Proxy::of(Kind::V2, &node, &[&flags[0], &flags[1], "--proxy-refresh-interval=100"])?;
-    let refused = until(PATIENCE, || {
+    let proxy =
+        Proxy::for_node(ProxyKind::V2, &node, &[&flags[0], &flags[1], "--proxy-refresh-interval=100"])?;
+    let refused = until(TIMEOUT, || {
         let reply = http(own.parse().ok()?, "PUT", "/v2/keys/k?value=1").ok()?;
         (reply.body_text().matches("leads back to this proxy").count() == 3).then_some(reply.status)
     });
@@ -283,13 +289,13 @@ fn an_endpoint_that_leads_back_to_the_v2_proxy_is_not_used() -> anyhow::Result<(
 }
 
 #[test]
-fn a_write_that_is_too_large_gets_the_error_of_a_member() -> anyhow::Result<()> {
-    let node = node()?;
-    let proxy = Proxy::of(Kind::V2, &node, &[])?;
+fn oversized_write_gets_the_same_error_as_from_a_member() -> anyhow::Result<()> {
+    let node = start_node()?;
+    let proxy = Proxy::for_node(ProxyKind::V2, &node, &[])?;
     let headers = [("Content-Type".to_owned(), "application/x-www-form-urlencoded".to_owned())];
     let request = http1::request("PUT", "/v2/keys/k", &headers, Some(&vec![b'v'; (10 << 20) + 1]));
     let answer = |address| {
-        let reply = http1::exchange(address, &request, PATIENCE)?;
+        let reply = http1::exchange(address, &request, TIMEOUT)?;
         anyhow::Ok((reply.status, serde_json::from_slice::<serde_json::Value>(&reply.body)?))
     };
     let (direct, through) = (answer(node.address())?, answer(proxy.address)?);
@@ -298,15 +304,15 @@ fn a_write_that_is_too_large_gets_the_error_of_a_member() -> anyhow::Result<()> 
 }
 
 #[test]
-fn a_wait_that_is_too_old_to_move_breaks_when_its_member_is_lost() -> anyhow::Result<()> {
-    let (cluster, proxy) = three_behind_a_proxy(&Program::kvorum()?)?;
+fn wait_older_than_the_history_fails_on_failover() -> anyhow::Result<()> {
+    let (cluster, proxy) = start_cluster_and_proxy(&Program::kvorum()?)?;
     let request = http1::request("GET", "/v2/keys/k?wait=true", &[], None);
-    let mut wait = http1::Lines::open(proxy.address, &request, PATIENCE)?;
-    wait.head()?;
+    let mut wait = http1::LineStream::open(proxy.address, &request, TIMEOUT)?;
+    wait.read_head()?;
     // Members remember 1,000 events.
-    let mut connection = http1::Connection::new(cluster.member(0).address(), PATIENCE);
+    let mut connection = http1::Connection::new(cluster.member(0).address(), TIMEOUT);
     for _ in 0..1100 {
-        connection.ask(&http1::request("PUT", "/v2/keys/other?value=1", &[], None))?;
+        connection.request(&http1::request("PUT", "/v2/keys/other?value=1", &[], None))?;
     }
     let used = cluster.member(member_in_use(&cluster, proxy.address)?);
     used.pause()?;

@@ -1,7 +1,7 @@
 //! Shared watches of the gRPC proxy.
 
 use ::tests::client::{channel, runtime};
-use ::tests::cluster::{Link, Settings, Writer};
+use ::tests::cluster::{ClusterConfig, Link, Writer};
 use ::tests::{Client, Cluster, Node, Program, Release, etcdctl};
 use anyhow::{Context, ensure};
 use proto::etcdserverpb::auth_client::AuthClient;
@@ -16,15 +16,15 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use crate::proxy::{Kind, PATIENCE, Proxy, failure, http, node, peer_url, wait_metric};
+use crate::proxy::{Proxy, ProxyKind, TIMEOUT, error_text, http, peer_url, start_node, wait_metric};
 
 /// A watch stream on a connection of its own. It does not reconnect, so that it shows what the proxy does.
-struct Stream {
+struct WatchStream {
     requests: mpsc::Sender<WatchRequest>,
     responses: Streaming<WatchResponse>,
 }
 
-impl Stream {
+impl WatchStream {
     fn open(proxy: &Proxy, metadata: &[(&'static str, &str)]) -> anyhow::Result<Self> {
         let (requests, receiver) = mpsc::channel(1024);
         let mut request = tonic::Request::new(ReceiverStream::new(receiver));
@@ -32,7 +32,7 @@ impl Stream {
             request.metadata_mut().insert(*name, value.parse()?);
         }
         let mut client =
-            WatchClient::new(channel(proxy.address, PATIENCE)?).max_decoding_message_size(usize::MAX);
+            WatchClient::new(channel(proxy.address, TIMEOUT)?).max_decoding_message_size(usize::MAX);
         Ok(Self { requests, responses: runtime().block_on(client.watch(request))?.into_inner() })
     }
 
@@ -42,7 +42,7 @@ impl Stream {
 
     fn receive(&mut self) -> anyhow::Result<WatchResponse> {
         let next =
-            runtime().block_on(async { tokio::time::timeout(PATIENCE, self.responses.message()).await });
+            runtime().block_on(async { tokio::time::timeout(TIMEOUT, self.responses.message()).await });
         next??.context("the stream has ended")
     }
 
@@ -74,17 +74,17 @@ impl Stream {
 }
 
 /// A watch of all keys that start with `key-`.
-fn prefix(start_revision: i64) -> WatchCreateRequest {
+fn prefix_watch(start_revision: i64) -> WatchCreateRequest {
     WatchCreateRequest { key: "key-".into(), range_end: "key.".into(), start_revision, ..Default::default() }
 }
 
-fn single(key: &str, start_revision: i64) -> WatchCreateRequest {
+fn key_watch(key: &str, start_revision: i64) -> WatchCreateRequest {
     WatchCreateRequest { key: key.to_owned().into(), start_revision, ..Default::default() }
 }
 
 /// A new stream with one watch.
-fn watching(proxy: &Proxy, create: WatchCreateRequest) -> anyhow::Result<Stream> {
-    let mut stream = Stream::open(proxy, &[])?;
+fn start_watch(proxy: &Proxy, create: WatchCreateRequest) -> anyhow::Result<WatchStream> {
+    let mut stream = WatchStream::open(proxy, &[])?;
     let response = stream.create(create)?;
     ensure!(!response.canceled, "{response:?}");
     Ok(stream)
@@ -92,12 +92,12 @@ fn watching(proxy: &Proxy, create: WatchCreateRequest) -> anyhow::Result<Stream>
 
 /// Kvorum and etcd 3.5.
 fn programs() -> anyhow::Result<[Program; 2]> {
-    Ok([Program::kvorum()?, Program::release(Release::Pypi)?])
+    Ok([Program::kvorum()?, Program::release(Release::V3_5)?])
 }
 
 fn compact(node: &Node, revision: i64) -> anyhow::Result<()> {
     let request = CompactionRequest { revision, physical: true };
-    runtime().block_on(KvClient::new(channel(node.address(), PATIENCE)?).compact(request))?;
+    runtime().block_on(KvClient::new(channel(node.address(), TIMEOUT)?).compact(request))?;
     Ok(())
 }
 
@@ -106,26 +106,27 @@ fn wait_member_streams(node: &Node, count: usize) -> anyhow::Result<()> {
 }
 
 /// Two streams with one token.
-fn log_in(proxy: &Proxy, name: &str, password: &str) -> anyhow::Result<[Stream; 2]> {
+fn log_in(proxy: &Proxy, name: &str, password: &str) -> anyhow::Result<[WatchStream; 2]> {
     let request = AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
-    let mut client = AuthClient::new(channel(proxy.address, PATIENCE)?);
+    let mut client = AuthClient::new(channel(proxy.address, TIMEOUT)?);
     let token = runtime().block_on(client.authenticate(request))?.into_inner().token;
-    Ok([Stream::open(proxy, &[("token", &token)])?, Stream::open(proxy, &[("token", &token)])?])
+    Ok([WatchStream::open(proxy, &[("token", &token)])?, WatchStream::open(proxy, &[("token", &token)])?])
 }
 
-fn wait_upstream(proxy: &Proxy, count: usize) -> anyhow::Result<()> {
+fn wait_upstream_watches(proxy: &Proxy, count: usize) -> anyhow::Result<()> {
     wait_metric(proxy.address, "/proxy/metrics", &format!("kvorum_proxy_upstream_watches {count}"))
 }
 
 #[test]
 fn ten_thousand_watchers_need_one_watch_at_the_member() -> anyhow::Result<()> {
-    const EACH: usize = 1000;
-    let node = node()?;
-    let (proxy, client) = (Proxy::of(Kind::Grpc, &node, &[])?, Client::new(node.address())?);
-    let mut streams = (0..10).map(|_| Stream::open(&proxy, &[])).collect::<anyhow::Result<Vec<_>>>()?;
+    const WATCHES_PER_STREAM: usize = 1000;
+    let node = start_node()?;
+    let (proxy, client) = (Proxy::for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
+    let mut streams = (0..10).map(|_| WatchStream::open(&proxy, &[])).collect::<anyhow::Result<Vec<_>>>()?;
     for stream in &mut streams {
-        (0..EACH).try_for_each(|_| stream.send(RequestUnion::CreateRequest(prefix(0))))?;
-        for id in 0..EACH as i64 {
+        (0..WATCHES_PER_STREAM)
+            .try_for_each(|_| stream.send(RequestUnion::CreateRequest(prefix_watch(0))))?;
+        for id in 0..WATCHES_PER_STREAM as i64 {
             let response = stream.receive()?;
             ensure!(response.created && !response.canceled && response.watch_id == id, "{response:?}");
         }
@@ -135,7 +136,7 @@ fn ten_thousand_watchers_need_one_watch_at_the_member() -> anyhow::Result<()> {
     let revision = client.put("key-a", "1")?;
     for stream in &mut streams {
         let mut ids = Vec::new();
-        for _ in 0..EACH {
+        for _ in 0..WATCHES_PER_STREAM {
             let response = stream.receive()?;
             ensure!(
                 response
@@ -147,19 +148,19 @@ fn ten_thousand_watchers_need_one_watch_at_the_member() -> anyhow::Result<()> {
             ids.push(response.watch_id);
         }
         ids.sort_unstable();
-        ensure!(ids.into_iter().eq(0..EACH as i64));
+        ensure!(ids.into_iter().eq(0..WATCHES_PER_STREAM as i64));
     }
     drop(streams);
-    wait_upstream(&proxy, 0)?;
+    wait_upstream_watches(&proxy, 0)?;
     wait_metric(node.address(), "/metrics", "etcd_debugging_mvcc_watcher_total 0")
 }
 
 #[test]
-fn a_stream_misses_and_repeats_nothing_while_each_member_dies() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&Program::kvorum()?, 3))?;
+fn watch_gets_each_event_once_while_each_member_dies() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3))?;
     let urls: Vec<String> = (0..3).map(|number| cluster.member(number).setup.client_url()).collect();
-    let proxy = Proxy::start(Kind::Grpc, &urls, &[])?;
-    let mut streams = [Stream::open(&proxy, &[])?, Stream::open(&proxy, &[])?];
+    let proxy = Proxy::start(ProxyKind::Grpc, &urls, &[])?;
+    let mut streams = [WatchStream::open(&proxy, &[])?, WatchStream::open(&proxy, &[])?];
     for stream in &mut streams {
         stream.create(WatchCreateRequest {
             key: "\0".into(),
@@ -167,7 +168,7 @@ fn a_stream_misses_and_repeats_nothing_while_each_member_dies() -> anyhow::Resul
             ..Default::default()
         })?;
     }
-    let writer = Writer::start(proxy.address, "key-", PATIENCE)?;
+    let writer = Writer::start(proxy.address, "key-", TIMEOUT)?;
     for number in 0..3 {
         writer.wait_more(10)?;
         cluster.member_mut(number).kill()?;
@@ -184,12 +185,12 @@ fn a_stream_misses_and_repeats_nothing_while_each_member_dies() -> anyhow::Resul
 }
 
 #[test]
-fn a_watcher_that_does_not_read_delays_nobody_and_catches_up() -> anyhow::Result<()> {
-    let node = node()?;
-    let (proxy, client) = (Proxy::of(Kind::Grpc, &node, &[])?, Client::new(node.address())?);
-    let [mut slow, mut fast] = [Stream::open(&proxy, &[])?, Stream::open(&proxy, &[])?];
-    slow.create(prefix(0))?;
-    fast.create(prefix(0))?;
+fn slow_watcher_delays_no_other_and_catches_up() -> anyhow::Result<()> {
+    let node = start_node()?;
+    let (proxy, client) = (Proxy::for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
+    let [mut slow, mut fast] = [WatchStream::open(&proxy, &[])?, WatchStream::open(&proxy, &[])?];
+    slow.create(prefix_watch(0))?;
+    fast.create(prefix_watch(0))?;
     // More than the log of a shared watch and all buffers hold.
     let (value, mut last) = ("x".repeat(1 << 20), 0);
     for _ in 0..40 {
@@ -206,15 +207,15 @@ fn a_watcher_that_does_not_read_delays_nobody_and_catches_up() -> anyhow::Result
     ensure!(count >= 2, "the proxy has kept everything");
     let last = client.put("key-small", "")?;
     ensure!(slow.revisions(last)? == [last] && fast.revisions(last)? == [last]);
-    wait_upstream(&proxy, 1)
+    wait_upstream_watches(&proxy, 1)
 }
 
 #[test]
-fn a_watch_that_nobody_reads_is_closed_at_the_member_until_somebody_does() -> anyhow::Result<()> {
-    let node = node()?;
-    let (proxy, client) = (Proxy::of(Kind::Grpc, &node, &[])?, Client::new(node.address())?);
-    let mut stream = Stream::open(&proxy, &[])?;
-    stream.create(prefix(0))?;
+fn unread_watch_is_closed_upstream_until_it_is_read() -> anyhow::Result<()> {
+    let node = start_node()?;
+    let (proxy, client) = (Proxy::for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
+    let mut stream = WatchStream::open(&proxy, &[])?;
+    stream.create(prefix_watch(0))?;
     let value = "x".repeat(1 << 20);
     for _ in 2..=16 {
         client.put("key-large", &value)?;
@@ -225,22 +226,22 @@ fn a_watch_that_nobody_reads_is_closed_at_the_member_until_somebody_does() -> an
 }
 
 #[test]
-fn each_watch_starts_where_it_asks_and_ends_alone() -> anyhow::Result<()> {
-    let node = node()?;
-    let (proxy, client) = (Proxy::of(Kind::Grpc, &node, &[])?, Client::new(node.address())?);
-    let open = || Stream::open(&proxy, &[]);
+fn shared_watches_start_and_end_independently() -> anyhow::Result<()> {
+    let node = start_node()?;
+    let (proxy, client) = (Proxy::for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
+    let open = || WatchStream::open(&proxy, &[]);
     let [mut first, mut now, mut past, mut future, mut compacted] =
         [open()?, open()?, open()?, open()?, open()?];
-    first.create(prefix(0))?;
+    first.create(prefix_watch(0))?;
     for _ in 2..=5 {
         client.put("key-a", "")?;
     }
     let compaction = CompactionRequest { revision: 3, physical: false };
-    runtime().block_on(KvClient::new(channel(proxy.address, PATIENCE)?).compact(compaction))?;
-    ensure!(now.create(prefix(0))?.header.context("a header")?.revision == 5);
-    past.create(prefix(4))?;
-    future.create(prefix(7))?;
-    compacted.create(prefix(2))?;
+    runtime().block_on(KvClient::new(channel(proxy.address, TIMEOUT)?).compact(compaction))?;
+    ensure!(now.create(prefix_watch(0))?.header.context("a header")?.revision == 5);
+    past.create(prefix_watch(4))?;
+    future.create(prefix_watch(7))?;
+    compacted.create(prefix_watch(2))?;
     let end = compacted.receive()?;
     ensure!(end.canceled && end.compact_revision == 3, "{end:?}");
     for _ in 6..=7 {
@@ -249,7 +250,7 @@ fn each_watch_starts_where_it_asks_and_ends_alone() -> anyhow::Result<()> {
     for (stream, from) in [(&mut first, 2), (&mut now, 6), (&mut past, 4), (&mut future, 7)] {
         ensure!(stream.revisions(7)?.into_iter().eq(from..=7), "from {from}");
     }
-    wait_upstream(&proxy, 1)?;
+    wait_upstream_watches(&proxy, 1)?;
 
     let other = |watch_id| WatchCreateRequest { key: "other".into(), watch_id, ..Default::default() };
     ensure!(now.create(other(9))?.watch_id == 9);
@@ -269,26 +270,30 @@ fn each_watch_starts_where_it_asks_and_ends_alone() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_shared_watch_does_not_lend_its_permissions() -> anyhow::Result<()> {
-    let node = node()?;
-    let proxy = Proxy::of(Kind::Grpc, &node, &[])?;
-    etcdctl::found_users(|arguments| proxy.etcdctl(arguments).map(drop))?;
+fn shared_watch_checks_each_users_permissions() -> anyhow::Result<()> {
+    let node = start_node()?;
+    let proxy = Proxy::for_node(ProxyKind::Grpc, &node, &[])?;
+    etcdctl::create_users(|arguments| proxy.etcdctl(arguments).map(drop))?;
     let root = |arguments: &[&str]| proxy.etcdctl(&[&["--user=root:secret"], arguments].concat());
     root(&["user", "add", "bob:none"])?;
     let open = |name, password| log_in(&proxy, name, password);
     let ([mut of_root, _], [mut ana, mut ana_again]) = (open("root", "secret")?, open("ana", "word")?);
     for stream in [&mut of_root, &mut ana, &mut ana_again] {
-        ensure!(!stream.create(prefix(0))?.canceled);
+        ensure!(!stream.create(prefix_watch(0))?.canceled);
     }
-    wait_upstream(&proxy, 2)?;
+    wait_upstream_watches(&proxy, 2)?;
     wait_member_streams(&node, 2)?;
     let [mut bob, _] = open("bob", "none")?;
-    ensure!(bob.create(prefix(0))?.cancel_reason.contains("permission denied"));
-    ensure!(Stream::open(&proxy, &[])?.create(prefix(0))?.cancel_reason.contains("user name is empty"));
+    ensure!(bob.create(prefix_watch(0))?.cancel_reason.contains("permission denied"));
+    ensure!(
+        WatchStream::open(&proxy, &[])?.create(prefix_watch(0))?.cancel_reason.contains("user name is empty")
+    );
     root(&["put", "key-a", "1"])?;
     ensure!(ana.revisions(2)? == [2] && ana_again.revisions(2)? == [2]);
-    ensure!(failure(proxy.etcdctl(&["--user=bob:none", "get", "key-a"]))?.contains("permission denied"));
-    ensure!(failure(proxy.etcdctl(&["--user=ana:word", "put", "key-a", "2"]))?.contains("permission denied"));
+    ensure!(error_text(proxy.etcdctl(&["--user=bob:none", "get", "key-a"]))?.contains("permission denied"));
+    ensure!(
+        error_text(proxy.etcdctl(&["--user=ana:word", "put", "key-a", "2"]))?.contains("permission denied")
+    );
     ensure!(proxy.http("GET", "/health")?.status == 200);
 
     root(&["user", "revoke-role", "ana", "reader"])?;
@@ -297,40 +302,43 @@ fn a_shared_watch_does_not_lend_its_permissions() -> anyhow::Result<()> {
     for stream in [&mut ana, &mut ana_again] {
         let end = stream.receive()?;
         ensure!(end.canceled && end.events.is_empty(), "{end:?}");
-        ensure!(stream.create(prefix(0))?.cancel_reason.contains("permission denied"));
+        ensure!(stream.create(prefix_watch(0))?.cancel_reason.contains("permission denied"));
     }
     Ok(())
 }
 
 /// etcd does not end a watch whose permission is revoked.
 #[test]
-fn a_running_watch_at_etcd_admits_nobody_and_does_not_continue_without_permission() -> anyhow::Result<()> {
+fn revoked_user_can_neither_join_nor_resume_a_watch_at_etcd() -> anyhow::Result<()> {
     let mut node = Node::start(&Program::etcd()?, &["--bcrypt-cost=4"])?;
-    let proxy = Proxy::of(Kind::Grpc, &node, &[])?;
-    etcdctl::found_users(|arguments| proxy.etcdctl(arguments).map(drop))?;
+    let proxy = Proxy::for_node(ProxyKind::Grpc, &node, &[])?;
+    etcdctl::create_users(|arguments| proxy.etcdctl(arguments).map(drop))?;
     let [mut early, mut late] = log_in(&proxy, "ana", "word")?;
-    ensure!(!early.create(prefix(0))?.canceled);
+    ensure!(!early.create(prefix_watch(0))?.canceled);
     proxy.etcdctl(&["--user=root:secret", "user", "revoke-role", "ana", "reader"])?;
-    ensure!(late.create(prefix(0))?.cancel_reason.contains("permission denied"));
-    wait_upstream(&proxy, 1)?;
+    ensure!(late.create(prefix_watch(0))?.cancel_reason.contains("permission denied"));
+    wait_upstream_watches(&proxy, 1)?;
     node.kill()?;
     node.spawn()?;
-    let error = failure(early.receive())?;
+    let error = error_text(early.receive())?;
     ensure!(error.contains("the watch cannot continue"), "{error}");
     Ok(())
 }
 
 #[test]
-fn in_an_outage_watches_wait_unless_they_are_new_or_require_a_leader() -> anyhow::Result<()> {
-    let mut node = node()?;
-    let proxy = Proxy::of(Kind::Grpc, &node, &[])?;
+fn outage_fails_only_new_and_leader_requiring_watches() -> anyhow::Result<()> {
+    let mut node = start_node()?;
+    let proxy = Proxy::for_node(ProxyKind::Grpc, &node, &[])?;
     let [mut patient, mut strict] =
-        [Stream::open(&proxy, &[])?, Stream::open(&proxy, &[("hasleader", "true")])?];
-    patient.create(prefix(0))?;
-    strict.create(prefix(0))?;
+        [WatchStream::open(&proxy, &[])?, WatchStream::open(&proxy, &[("hasleader", "true")])?];
+    patient.create(prefix_watch(0))?;
+    strict.create(prefix_watch(0))?;
     node.kill()?;
-    ensure!(failure(Stream::open(&proxy, &[])?.create(prefix(0)))?.contains("no member is reachable"));
-    ensure!(failure(strict.receive())?.contains("etcdserver: no leader"));
+    ensure!(
+        error_text(WatchStream::open(&proxy, &[])?.create(prefix_watch(0)))?
+            .contains("no member is reachable")
+    );
+    ensure!(error_text(strict.receive())?.contains("etcdserver: no leader"));
     node.restart()?;
     let revision = Client::new(node.address())?.put("key-a", "")?;
     ensure!(patient.revisions(revision)? == [revision]);
@@ -338,13 +346,14 @@ fn in_an_outage_watches_wait_unless_they_are_new_or_require_a_leader() -> anyhow
 }
 
 #[test]
-fn after_a_restore_new_watches_get_their_events_and_old_ones_wait_for_their_revision() -> anyhow::Result<()> {
-    let mut node = node()?;
-    let (proxy, client) = (Proxy::of(Kind::Grpc, &node, &[])?, Client::new(node.address())?);
+fn watches_get_events_from_their_own_revision_after_restore() -> anyhow::Result<()> {
+    let mut node = start_node()?;
+    let (proxy, client) = (Proxy::for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("backup").display().to_string();
     etcdctl::kvorumctl(&["--endpoints", &node.url(), "snapshot", "save", &backup])?;
-    let [mut old, mut confirmed] = [watching(&proxy, prefix(0))?, watching(&proxy, prefix(0))?];
+    let [mut old, mut confirmed] =
+        [start_watch(&proxy, prefix_watch(0))?, start_watch(&proxy, prefix_watch(0))?];
     for key in ["other", "other", "key-a", "other", "other"] {
         client.put(key, "")?;
     }
@@ -360,10 +369,10 @@ fn after_a_restore_new_watches_get_their_events_and_old_ones_wait_for_their_revi
     etcdctl::kvorumctl(&["snapshot", "restore", &backup, &flags[0], &flags[1], &flags[2]])?;
     node.restart()?;
     wait_member_streams(&node, 1)?;
-    let (mut new, client) = (watching(&proxy, prefix(0))?, Client::new(node.address())?);
+    let (mut new, client) = (start_watch(&proxy, prefix_watch(0))?, Client::new(node.address())?);
     ensure!(new.progress()? == 1);
     ensure!(client.put("key-b", "")? == 2 && new.revisions(2)? == [2]);
-    let mut listed = watching(&proxy, prefix(2))?;
+    let mut listed = start_watch(&proxy, prefix_watch(2))?;
     for _ in 3..=8 {
         client.put("key-b", "")?;
     }
@@ -375,11 +384,11 @@ fn after_a_restore_new_watches_get_their_events_and_old_ones_wait_for_their_revi
 }
 
 #[test]
-fn a_watch_continues_after_the_revision_that_progress_has_confirmed() -> anyhow::Result<()> {
+fn watch_resumes_after_its_last_progress_revision() -> anyhow::Result<()> {
     for program in programs()? {
         let mut node = Node::start(&program, &[])?;
-        let (proxy, client) = (Proxy::of(Kind::Grpc, &node, &[])?, Client::new(node.address())?);
-        let mut stream = watching(&proxy, prefix(0))?;
+        let (proxy, client) = (Proxy::for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
+        let mut stream = start_watch(&proxy, prefix_watch(0))?;
         for _ in 2..=6 {
             client.put("other", "")?;
         }
@@ -398,27 +407,28 @@ fn distinct_watches_share_one_stream_and_do_not_disturb_each_other() -> anyhow::
     const COUNT: i64 = 600;
     for program in programs()? {
         let mut node = Node::start(&program, &[])?;
-        let (proxy, client) = (Proxy::of(Kind::Grpc, &node, &[])?, Client::new(node.address())?);
+        let (proxy, client) = (Proxy::for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
         for _ in 2..=4 {
             client.put("past", "")?;
         }
         compact(&node, 3)?;
-        let mut many = Stream::open(&proxy, &[])?;
-        (0..COUNT).try_for_each(|id| many.send(RequestUnion::CreateRequest(single(&id.to_string(), 5))))?;
+        let mut many = WatchStream::open(&proxy, &[])?;
+        (0..COUNT)
+            .try_for_each(|id| many.send(RequestUnion::CreateRequest(key_watch(&id.to_string(), 5))))?;
         for id in 0..COUNT {
             let response = many.receive()?;
             ensure!(response.created && !response.canceled && response.watch_id == id, "{response:?}");
         }
-        let mut future = watching(&proxy, single("7", 1000))?;
-        let _other_future = watching(&proxy, single("future", 1000))?;
-        let mut failing = watching(&proxy, single("past", 2))?;
+        let mut future = start_watch(&proxy, key_watch("7", 1000))?;
+        let _other_future = start_watch(&proxy, key_watch("future", 1000))?;
+        let mut failing = start_watch(&proxy, key_watch("past", 2))?;
         ensure!(failing.receive()?.compact_revision == 3);
-        let refusal = failing.create(WatchCreateRequest { range_end: "a".into(), ..single("b", 0) })?;
+        let refusal = failing.create(WatchCreateRequest { range_end: "a".into(), ..key_watch("b", 0) })?;
         ensure!(refusal.cancel_reason.contains("range is empty"), "{refusal:?}");
         wait_member_streams(&node, 1)?;
 
         // The answer comes behind the history, and only to the stream that has asked.
-        let mut past = watching(&proxy, single("past", 3))?;
+        let mut past = start_watch(&proxy, key_watch("past", 3))?;
         past.send(RequestUnion::ProgressRequest(WatchProgressRequest {}))?;
         ensure!(past.receive()?.events.len() == 2 && past.receive()?.watch_id == -1);
         ensure!(many.progress()? == 4);
@@ -441,11 +451,12 @@ fn distinct_watches_share_one_stream_and_do_not_disturb_each_other() -> anyhow::
 }
 
 #[test]
-fn a_paused_watch_and_a_long_history_leave_the_shared_stream() -> anyhow::Result<()> {
+fn paused_and_historical_watches_leave_the_shared_stream() -> anyhow::Result<()> {
     for program in programs()? {
         let node = Node::start(&program, &[])?;
-        let (proxy, client) = (Proxy::of(Kind::Grpc, &node, &[])?, Client::new(node.address())?);
-        let [mut paused, mut other] = [watching(&proxy, prefix(0))?, watching(&proxy, single("other", 0))?];
+        let (proxy, client) = (Proxy::for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
+        let [mut paused, mut other] =
+            [start_watch(&proxy, prefix_watch(0))?, start_watch(&proxy, key_watch("other", 0))?];
         let (value, mut large) = ("x".repeat(1 << 20), Vec::new());
         for _ in 0..15 {
             large.push(client.put("key-large", &value)?);
@@ -454,7 +465,7 @@ fn a_paused_watch_and_a_long_history_leave_the_shared_stream() -> anyhow::Result
         }
         wait_metric(node.address(), "/metrics", "etcd_debugging_mvcc_watcher_total 1")?;
         let last = large[large.len() - 1];
-        let mut history = watching(&proxy, single("key-large", 1))?;
+        let mut history = start_watch(&proxy, key_watch("key-large", 1))?;
         ensure!(history.revisions(last)? == large);
         wait_member_streams(&node, 2)?;
         ensure!(paused.revisions(last)? == large);
@@ -463,15 +474,16 @@ fn a_paused_watch_and_a_long_history_leave_the_shared_stream() -> anyhow::Result
 }
 
 #[test]
-fn a_message_that_is_too_large_ends_only_its_own_stream() -> anyhow::Result<()> {
+fn oversized_message_ends_only_its_own_stream() -> anyhow::Result<()> {
     let node = Node::start(&Program::kvorum()?, &["--max-request-bytes=100000"])?;
-    let proxy = Proxy::of(Kind::Grpc, &node, &["--max-recv-bytes=10000"])?;
+    let proxy = Proxy::for_node(ProxyKind::Grpc, &node, &["--max-recv-bytes=10000"])?;
     let client = Client::new(node.address())?;
-    let [mut large, mut other] = [watching(&proxy, prefix(0))?, watching(&proxy, single("other", 0))?];
-    let error = failure(Stream::open(&proxy, &[])?.create(single(&"k".repeat(1 << 20), 0)))?;
+    let [mut large, mut other] =
+        [start_watch(&proxy, prefix_watch(0))?, start_watch(&proxy, key_watch("other", 0))?];
+    let error = error_text(WatchStream::open(&proxy, &[])?.create(key_watch(&"k".repeat(1 << 20), 0)))?;
     ensure!(error.contains("message larger than max"), "{error}");
     client.put("key-large", &"x".repeat(20_000))?;
-    let error = failure(large.receive())?;
+    let error = error_text(large.receive())?;
     ensure!(error.contains("received message larger than max"), "{error}");
     let revision = client.put("other", "")?;
     ensure!(other.revisions(revision)? == [revision]);
@@ -479,24 +491,24 @@ fn a_message_that_is_too_large_ends_only_its_own_stream() -> anyhow::Result<()> 
 }
 
 #[test]
-fn a_watch_leaves_a_member_that_is_cut_off_or_frozen() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&Settings::new(&Program::kvorum()?, 3).linked())?;
+fn watch_leaves_a_member_that_is_cut_off_or_frozen() -> anyhow::Result<()> {
+    let cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3).linked())?;
     let urls: Vec<String> = (0..3).map(|number| cluster.member(number).setup.client_url()).collect();
-    let proxy = Proxy::start(Kind::Grpc, &urls, &["--dial-keepalive-time=1h"])?;
-    let mut stream = watching(&proxy, prefix(0))?;
+    let proxy = Proxy::start(ProxyKind::Grpc, &urls, &["--dial-keepalive-time=1h"])?;
+    let mut stream = start_watch(&proxy, prefix_watch(0))?;
     for is_frozen in [false, true] {
         let serves = |number: &usize| {
             let page = http(cluster.member(*number).address(), "GET", "/metrics");
             page.is_ok_and(|page| page.body_text().contains("\netcd_debugging_mvcc_watcher_total 1\n"))
         };
-        let lost = ::tests::until(PATIENCE, || (0..3).find(serves)).context("no member has the watch")?;
+        let lost = ::tests::until(TIMEOUT, || (0..3).find(serves)).context("no member has the watch")?;
         let others = cluster.others(lost);
         if is_frozen {
             cluster.member(lost).pause()?;
         } else {
-            cluster.links().part(&[lost], &others, Link::Cut);
+            cluster.links().partition(&[lost], &others, Link::Cut);
         }
-        let leader = cluster.wait_leader_of(&others)?;
+        let leader = cluster.wait_leader_among(&others)?;
         let revision = cluster.member(leader).client()?.put("key-a", "")?;
         ensure!(stream.revisions(revision)? == [revision]);
         cluster.links().heal();
@@ -508,12 +520,12 @@ fn a_watch_leaves_a_member_that_is_cut_off_or_frozen() -> anyhow::Result<()> {
 }
 
 #[test]
-fn under_a_namespace_an_empty_key_stands_for_the_prefix() -> anyhow::Result<()> {
-    let node = node()?;
+fn empty_watch_key_maps_to_the_namespace_prefix() -> anyhow::Result<()> {
+    let node = start_node()?;
     let (proxy, client) =
-        (Proxy::of(Kind::Grpc, &node, &["--namespace=app/"])?, Client::new(node.address())?);
-    let mut one = watching(&proxy, single("", 0))?;
-    let mut all = watching(&proxy, WatchCreateRequest { range_end: "\0".into(), ..single("", 0) })?;
+        (Proxy::for_node(ProxyKind::Grpc, &node, &["--namespace=app/"])?, Client::new(node.address())?);
+    let mut one = start_watch(&proxy, key_watch("", 0))?;
+    let mut all = start_watch(&proxy, WatchCreateRequest { range_end: "\0".into(), ..key_watch("", 0) })?;
     for key in ["app0", "app/\0", "app/a", "app/"] {
         client.put(key, "")?;
     }

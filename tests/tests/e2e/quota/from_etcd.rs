@@ -2,23 +2,23 @@
 
 use std::time::Duration;
 
-use ::tests::cluster::Settings;
-use ::tests::v2::V2;
+use ::tests::cluster::ClusterConfig;
+use ::tests::v2::V2Client;
 use ::tests::{Cluster, Program, Release, until};
 use anyhow::{Context, ensure};
 use rand::SeedableRng as _;
 use rand::distr::{Alphanumeric, SampleString as _};
 use rand::rngs::StdRng;
 
-const LONG: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 const QUOTA_BYTES: i64 = 4 << 20;
 
-fn etcd() -> anyhow::Result<Cluster> {
+fn start_etcd() -> anyhow::Result<Cluster> {
     let program = Program::release(Release::ALL[Release::ALL.len() - 1])?;
-    Cluster::start(&Settings::new(&program, 1).flags(&[&format!("--quota-backend-bytes={QUOTA_BYTES}")]))
+    Cluster::start(&ClusterConfig::new(&program, 1).flags(&[&format!("--quota-backend-bytes={QUOTA_BYTES}")]))
 }
 
-fn swap(cluster: &mut Cluster) -> anyhow::Result<()> {
+fn swap_to_kvorum(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.member_mut(0).terminate()?;
     cluster.member_mut(0).set_program(&Program::kvorum()?);
     cluster.restart(0)
@@ -29,14 +29,14 @@ fn long_keys_fit_and_can_be_written_up_to_the_quota() -> anyhow::Result<()> {
     const KEY_BYTES: i64 = 20_000;
     let mut random = StdRng::seed_from_u64(1);
     let mut key = || Alphanumeric.sample_string(&mut random, KEY_BYTES as usize / 2).replace("", "\0");
-    let mut cluster = etcd()?;
+    let mut cluster = start_etcd()?;
     let client = cluster.member(0).client()?;
     let mut keys = QUOTA_BYTES * 7 / 10 / KEY_BYTES;
     (0..keys).try_for_each(|_| client.put(&key(), "").map(drop))?;
     cluster.etcdctl(&[0], &["defrag"])?;
     let before = client.status()?.db_size;
 
-    swap(&mut cluster)?;
+    swap_to_kvorum(&mut cluster)?;
     let client = cluster.member(0).client()?;
     let after = client.status()?.db_size;
     ensure!((keys * KEY_BYTES..=before).contains(&after), "{before} bytes became {after}");
@@ -58,18 +58,18 @@ fn v2_data_above_the_quota_can_grow_by_one_more_quota() -> anyhow::Result<()> {
     let mut random = StdRng::seed_from_u64(1);
     let mut add = |cluster: &Cluster| {
         let value = Alphanumeric.sample_string(&mut random, VALUE_BYTES as usize);
-        V2::new(&[cluster.member(0).address()], LONG).ask("POST", "/queue", &[("value", &value)])
+        V2Client::new(&[cluster.member(0).address()], TIMEOUT).request("POST", "/queue", &[("value", &value)])
     };
-    let mut cluster = etcd()?;
+    let mut cluster = start_etcd()?;
     for _ in 0..2 * QUOTA_BYTES / VALUE_BYTES {
         ensure!(add(&cluster)?.status == 201);
     }
-    swap(&mut cluster)?;
+    swap_to_kvorum(&mut cluster)?;
     for _ in 0..QUOTA_BYTES * 9 / 10 / VALUE_BYTES {
         let answer = add(&cluster)?;
         ensure!(answer.status == 201, "{answer:?}");
     }
-    let refused = until(LONG, || add(&cluster).ok().filter(|answer| answer.status != 201));
+    let refused = until(TIMEOUT, || add(&cluster).ok().filter(|answer| answer.status != 201));
     let refused = refused.context("v2 has no limit")?;
     ensure!(refused.body.to_string().contains("database space exceeded"), "{refused:?}");
     cluster.done()

@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use ::tests::cluster::Settings;
+use ::tests::cluster::ClusterConfig;
 use ::tests::disk::Disk;
 use ::tests::{Cluster, Program, until};
 use anyhow::{Context, ensure};
@@ -11,14 +11,14 @@ use rand::distr::{Alphanumeric, SampleString as _};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-const LONG: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Members with a small disk each.
-fn on_small_disks(size: usize) -> anyhow::Result<(Cluster, Vec<Disk>)> {
-    let mut cluster = Cluster::prepare(&Settings::new(&Program::kvorum()?, size))?;
+fn start_on_small_disks(size: usize) -> anyhow::Result<(Cluster, Vec<Disk>)> {
+    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, size))?;
     let mut disks = Vec::new();
     for number in 0..size {
-        disks.push(Disk::mount(&cluster.member(number).folder().join("disk"), 500 << 20)?);
+        disks.push(Disk::mount(&cluster.member(number).dir().join("disk"), 500 << 20)?);
         cluster.member_mut(number).setup.flags.push("--data-dir=disk/data".to_owned());
     }
     cluster.start_all()?;
@@ -33,13 +33,12 @@ fn write(cluster: &Cluster, megabytes: usize) -> anyhow::Result<i64> {
 }
 
 #[test]
-fn snapshot_has_unflushed_writes_although_nothing_is_free_needs_root() -> anyhow::Result<()> {
-    let (mut cluster, disks) = on_small_disks(1)?;
+fn snapshot_on_full_disk_has_unflushed_writes_needs_root() -> anyhow::Result<()> {
+    let (mut cluster, disks) = start_on_small_disks(1)?;
     let revision = write(&cluster, 3)?;
     disks[0].fill()?;
     let hash = cluster.member(0).client()?.hash_kv(revision)?.hash;
-    let (file, restored) =
-        (cluster.folder().join("snapshot.db"), cluster.member(0).folder().join("restored"));
+    let (file, restored) = (cluster.dir().join("snapshot.db"), cluster.member(0).dir().join("restored"));
     cluster.etcdctl(&[0], &["snapshot", "save", &file.to_string_lossy()])?;
     // A failed flush would make this write fail.
     ensure!(cluster.etcdctl(&[0], &["del", "--prefix", "k/"])?.trim() == "6");
@@ -64,25 +63,25 @@ fn snapshot_has_unflushed_writes_although_nothing_is_free_needs_root() -> anyhow
 
 #[test]
 fn member_that_fell_behind_gives_no_outdated_snapshot_needs_root() -> anyhow::Result<()> {
-    let (cluster, disks) = on_small_disks(3)?;
+    let (cluster, disks) = start_on_small_disks(3)?;
     disks[2].fill()?;
     cluster.member(2).wait_logged(&["the disk is full"])?;
-    cluster.wait_leader_of(&[0, 1])?;
+    cluster.wait_leader_among(&[0, 1])?;
     // More than the preallocated log, and than RocksDB keeps in memory unless its flushes are paused.
     write(&cluster, 60)?;
-    let file = cluster.folder().join("snapshot.db");
+    let file = cluster.dir().join("snapshot.db");
     let saved = cluster.etcdctl(&[2], &["snapshot", "save", &file.to_string_lossy()]);
     let refused = saved.err().context("the snapshot is saved")?.to_string();
     ensure!(refused.contains("this member lacks recent writes"), "{refused}");
-    disks[2].make_room()?;
+    disks[2].free_space()?;
     cluster.wait_equal(&[0, 1, 2])?;
     drop(disks);
     cluster.done()
 }
 
 #[test]
-fn unused_log_segments_make_room_for_reclaiming_needs_root() -> anyhow::Result<()> {
-    let (mut cluster, disks) = on_small_disks(1)?;
+fn spare_wal_segments_are_freed_for_defragmentation_needs_root() -> anyhow::Result<()> {
+    let (mut cluster, disks) = start_on_small_disks(1)?;
     write(&cluster, 10)?;
     cluster.etcdctl(&[0], &["--command-timeout=1m", "defrag"])?;
     let client = cluster.member(0).client()?;
@@ -95,8 +94,8 @@ fn unused_log_segments_make_room_for_reclaiming_needs_root() -> anyhow::Result<(
     ensure!(client.status()?.db_size < 1 << 20, "the keys still take space");
 
     // The log goes on through the segment that was removed.
-    disks[0].make_room()?;
-    until(LONG, || client.put("a", "b").ok()).context("writes stay refused")?;
+    disks[0].free_space()?;
+    until(TIMEOUT, || client.put("a", "b").ok()).context("writes stay refused")?;
     let revision = write(&cluster, 45)?;
     cluster.member_mut(0).kill()?;
     cluster.restart(0)?;
@@ -107,24 +106,24 @@ fn unused_log_segments_make_room_for_reclaiming_needs_root() -> anyhow::Result<(
 
 #[test]
 fn three_full_disks_are_freed_by_deleting_and_compacting_needs_root() -> anyhow::Result<()> {
-    let (cluster, disks) = on_small_disks(3)?;
+    let (cluster, disks) = start_on_small_disks(3)?;
     write(&cluster, 100)?;
     cluster.wait_equal(&[0, 1, 2])?;
     // Afterwards the databases have nothing left to rewrite, which would take the free space for a while.
     cluster.etcdctl(&[0, 1, 2], &["--command-timeout=1m", "defrag"])?;
     for (number, disk) in disks.iter().enumerate() {
-        let is_full = until(LONG, || {
-            let space = rustix::fs::statvfs(disk.folder()).ok()?;
+        let is_full = until(TIMEOUT, || {
+            let space = rustix::fs::statvfs(disk.dir()).ok()?;
             let used = (space.f_blocks - space.f_bavail) * space.f_frsize;
             let size = format!("remount,size={}", used + (10 << 20));
-            Command::new("mount").args(["-o", &size]).arg(disk.folder()).status().ok()?;
+            Command::new("mount").args(["-o", &size]).arg(disk.dir()).status().ok()?;
             cluster.member(number).log().contains("the disk is full").then_some(())
         });
         is_full.context("the member does not notice")?;
     }
     // The leader tries to hand over meanwhile, and an attempt can time out.
     let insist = |arguments: &[&str]| {
-        until(LONG, || cluster.etcdctl(&[0, 1, 2], arguments).ok())
+        until(TIMEOUT, || cluster.etcdctl(&[0, 1, 2], arguments).ok())
             .with_context(|| format!("{arguments:?} fails"))
     };
     insist(&["del", "--prefix", "k/"])?;
@@ -134,7 +133,7 @@ fn three_full_disks_are_freed_by_deleting_and_compacting_needs_root() -> anyhow:
     insist(&["alarm", "disarm"])?;
     for number in 0..3 {
         let client = cluster.member(number).client()?;
-        until(LONG, || client.put("a", "b").ok()).context("writes stay refused")?;
+        until(TIMEOUT, || client.put("a", "b").ok()).context("writes stay refused")?;
     }
     drop(disks);
     cluster.done()

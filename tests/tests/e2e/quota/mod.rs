@@ -5,30 +5,30 @@
 
 mod from_etcd;
 mod full_disk;
+mod nospace;
 mod reclaim;
-mod steps;
 
 use std::time::Duration;
 
 use ::tests::Cluster;
-use ::tests::cluster::{Settings, program};
+use ::tests::cluster::{ClusterConfig, program};
 use ::tests::until;
 use anyhow::{Context, ensure};
 
 /// A retention that is over while the test runs.
 const RETENTION: &str = "--auto-compaction-retention=1s";
 /// Timeout on a busy machine.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 #[test]
-fn history_is_forgotten_by_itself() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3).flags(&[RETENTION]))?;
+fn auto_compaction_removes_old_revisions() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).flags(&[RETENTION]))?;
     cluster.wait_leader()?;
     let client = cluster.member(0).client()?;
     let old = client.put("a", "1")?.to_string();
     let mut number = 1;
     // An old revision is only compacted when newer ones exist.
-    let forgotten = until(PATIENCE, || {
+    let forgotten = until(TIMEOUT, || {
         number += 1;
         client.put("a", &number.to_string()).ok()?;
         let past = cluster.etcdctl(&[1], &["get", "a", "--rev", &old]);
@@ -42,14 +42,14 @@ fn history_is_forgotten_by_itself() -> anyhow::Result<()> {
 }
 
 #[test]
-fn room_and_the_alarm_come_back_by_themselves() -> anyhow::Result<()> {
+fn auto_disarm_clears_nospace_after_compaction() -> anyhow::Result<()> {
     let program = ::tests::Program::kvorum()?;
-    let settings = Settings::new(&program, 1).flags(&[steps::QUOTA, "--auto-disarm"]);
+    let settings = ClusterConfig::new(&program, 1).flags(&[nospace::QUOTA, "--auto-disarm"]);
     let cluster = Cluster::start(&settings)?;
-    steps::fill(&cluster, 0)?;
-    let revision = steps::revision(&cluster)?;
+    nospace::fill(&cluster, 0)?;
+    let revision = nospace::revision(&cluster)?;
     cluster.etcdctl(&[0], &["compact", &revision])?;
-    let is_back = until(PATIENCE, || cluster.etcdctl(&[0], &["put", "again", "1"]).ok());
+    let is_back = until(TIMEOUT, || cluster.etcdctl(&[0], &["put", "again", "1"]).ok());
     ensure!(is_back.is_some(), "writes do not work again:\n{}", cluster.member(0).log_tail());
     ensure!(cluster.etcdctl(&[0], &["alarm", "list"])?.is_empty(), "the alarm is still active");
     cluster.member(0).wait_logged(&["disarming this member's NOSPACE alarm"])?;

@@ -3,28 +3,28 @@
 use std::process::Command;
 use std::time::Duration;
 
-use ::tests::cluster::Settings;
+use ::tests::cluster::ClusterConfig;
 use ::tests::disk::Disk;
-use ::tests::v2::V2;
+use ::tests::v2::V2Client;
 use ::tests::{Cluster, Program, http1, until};
 use anyhow::{Context, ensure};
 use rand::distr::{Alphanumeric, SampleString as _};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-const LONG: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The free space that the member saw at its last look.
 fn free_bytes(cluster: &Cluster) -> Option<f64> {
     let request = http1::request("GET", "/metrics", &[], None);
-    let metrics = http1::exchange(cluster.member(0).address(), &request, LONG).ok()?.body_text();
+    let metrics = http1::exchange(cluster.member(0).address(), &request, TIMEOUT).ok()?.body_text();
     metrics.lines().find_map(|line| line.strip_prefix("kvorum_disk_free_bytes ")?.parse().ok())
 }
 
 /// A member with 100 MB of keys in random order, on a disk that has `free_mib` left.
-fn on_small_disk(free_mib: u64) -> anyhow::Result<(Cluster, Disk)> {
-    let mut cluster = Cluster::prepare(&Settings::new(&Program::kvorum()?, 1))?;
-    let disk = Disk::mount(&cluster.member(0).folder().join("disk"), 600 << 20)?;
+fn start_on_small_disk(free_mib: u64) -> anyhow::Result<(Cluster, Disk)> {
+    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1))?;
+    let disk = Disk::mount(&cluster.member(0).dir().join("disk"), 600 << 20)?;
     // The log is elsewhere, because it prepares and removes segments at times of its own.
     cluster.member_mut(0).setup.flags.extend(["--data-dir=disk/data", "--wal-dir=wal"].map(str::to_owned));
     cluster.start_all()?;
@@ -36,36 +36,37 @@ fn on_small_disk(free_mib: u64) -> anyhow::Result<(Cluster, Disk)> {
     // Afterwards the database has nothing left to rewrite, which would take the free space for a while.
     cluster.etcdctl(&[0], &["--command-timeout=1m", "defrag"])?;
     let used = || {
-        let space = rustix::fs::statvfs(disk.folder()).ok()?;
+        let space = rustix::fs::statvfs(disk.dir()).ok()?;
         Some((space.f_blocks - space.f_bavail) * space.f_frsize).filter(|used| *used < 105_000_000)
     };
-    let used = until(LONG, used).context("the replaced files stay")?;
+    let used = until(TIMEOUT, used).context("the replaced files stay")?;
     let size = format!("remount,size={}", used + (free_mib << 20));
-    ensure!(Command::new("mount").args(["-o", &size]).arg(disk.folder()).status()?.success());
-    until(LONG, || free_bytes(&cluster).filter(|free| *free < 1e8)).context("the member does not notice")?;
+    ensure!(Command::new("mount").args(["-o", &size]).arg(disk.dir()).status()?.success());
+    until(TIMEOUT, || free_bytes(&cluster).filter(|free| *free < 1e8))
+        .context("the member does not notice")?;
     Ok((cluster, disk))
 }
 
 #[test]
 fn delete_and_compact_free_an_almost_full_disk_needs_root() -> anyhow::Result<()> {
-    let (cluster, _disk) = on_small_disk(25)?;
+    let (cluster, _disk) = start_on_small_disk(25)?;
     cluster.member(0).wait_logged(&["the disk is almost full"])?;
     let client = cluster.member(0).client()?;
-    until(LONG, || client.put("a", "b").err()).context("writes are accepted")?;
+    until(TIMEOUT, || client.put("a", "b").err()).context("writes are accepted")?;
     cluster.etcdctl(&[0], &["del", "--prefix", "k/"])?;
     let revision = client.status()?.header.context("a header")?.revision;
     cluster.etcdctl(&[0], &["compact", &revision.to_string()])?;
-    until(LONG, || client.put("a", "b").ok()).context("writes stay refused")?;
+    until(TIMEOUT, || client.put("a", "b").ok()).context("writes stay refused")?;
     cluster.done()
 }
 
 #[test]
-fn defrag_without_room_is_refused_and_writes_go_on_needs_root() -> anyhow::Result<()> {
-    let (cluster, _disk) = on_small_disk(85)?;
+fn defrag_without_space_is_refused_and_writes_continue_needs_root() -> anyhow::Result<()> {
+    let (cluster, _disk) = start_on_small_disk(85)?;
     let client = cluster.member(0).client()?;
     // New rows at both ends, so that a defragmentation has to rewrite every file.
     let write = || ["a", "z"].iter().try_for_each(|key| client.put(key, "b").map(drop));
-    let refused = until(LONG, || write().map(|()| cluster.etcdctl(&[0], &["defrag"]).err()).transpose());
+    let refused = until(TIMEOUT, || write().map(|()| cluster.etcdctl(&[0], &["defrag"]).err()).transpose());
     let refused = refused.context("it is never refused")??.to_string();
     ensure!(refused.contains("cannot defragment: the disk has no room"), "{refused}");
     write()?;
@@ -75,24 +76,25 @@ fn defrag_without_room_is_refused_and_writes_go_on_needs_root() -> anyhow::Resul
 #[test]
 fn full_v2_keyspace_stops_neither_v3_nor_deletes() -> anyhow::Result<()> {
     let cluster =
-        Cluster::start(&Settings::new(&Program::kvorum()?, 1).flags(&["--quota-backend-bytes=4MiB"]))?;
-    let mut v2 = V2::new(&[cluster.member(0).address()], LONG);
+        Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1).flags(&["--quota-backend-bytes=4MiB"]))?;
+    let mut v2 = V2Client::new(&[cluster.member(0).address()], TIMEOUT);
     let value = Alphanumeric.sample_string(&mut StdRng::seed_from_u64(1), 100_000);
     for _ in 0..100 {
         ensure!(
-            v2.ask("PUT", "/same", &[("value", &value), ("ttl", "600")])?.status < 300,
+            v2.request("PUT", "/same", &[("value", &value), ("ttl", "600")])?.status < 300,
             "overwritten values count"
         );
     }
-    let refused =
-        until(LONG, || v2.ask("POST", "/queue", &[("value", &value)]).ok().filter(|told| told.status != 201));
+    let refused = until(TIMEOUT, || {
+        v2.request("POST", "/queue", &[("value", &value)]).ok().filter(|told| told.status != 201)
+    });
     let refused = refused.context("v2 has no limit")?;
     ensure!(refused.body.to_string().contains("database space exceeded"), "{refused:?}");
     cluster.member(0).client()?.put("a", "b")?;
     ensure!(cluster.etcdctl(&[0], &["alarm", "list"])?.is_empty());
-    ensure!(v2.ask("PUT", "/same", &[("refresh", "true"), ("ttl", "600")])?.status == 200);
-    ensure!(v2.ask("DELETE", "/queue?recursive=true", &[])?.status == 200);
-    until(LONG, || v2.ask("PUT", "/again", &[("value", "x")]).ok().filter(|told| told.status == 201))
+    ensure!(v2.request("PUT", "/same", &[("refresh", "true"), ("ttl", "600")])?.status == 200);
+    ensure!(v2.request("DELETE", "/queue?recursive=true", &[])?.status == 200);
+    until(TIMEOUT, || v2.request("PUT", "/again", &[("value", "x")]).ok().filter(|told| told.status == 201))
         .context("v2 stays full")?;
     cluster.done()
 }

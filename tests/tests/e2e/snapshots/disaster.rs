@@ -2,27 +2,27 @@
 
 use std::path::Path;
 
-use ::tests::cluster::Settings;
+use ::tests::cluster::ClusterConfig;
 pub(super) use ::tests::operator::restore;
 use ::tests::{Cluster, Program};
 use anyhow::{Context, ensure};
 
-use crate::snapshots::state::{ROOT, ctl, grow, hash, ids, image, is_guarded, wait_equal};
+use crate::snapshots::state::{ROOT, check_auth, ctl, dump_state, hash, member_ids, populate, wait_equal};
 
 #[test]
-fn a_snapshot_brings_everything_back() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&Program::kvorum()?, 3))?;
+fn snapshot_restores_all_data_after_total_loss() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3))?;
     let leader = cluster.wait_leader()?;
     let follower = cluster.others(leader)[0];
-    grow(&cluster, leader)?;
+    populate(&cluster, leader)?;
     let revision = wait_equal(&cluster, &[0, 1, 2])?;
-    let expected = image(&cluster, leader)?;
-    let file = cluster.folder().join("backup.db");
+    let expected = dump_state(&cluster, leader)?;
+    let file = cluster.dir().join("backup.db");
     ctl(&cluster, &[follower], &[ROOT, "snapshot", "save", &file.to_string_lossy()])?;
     let status = ::tests::etcdctl::kvorumctl(&["snapshot", "status", &file.to_string_lossy(), "-w", "json"])?;
     let status: serde_json::Value = serde_json::from_str(&status)?;
     ensure!(status["revision"] == revision.0 && status["totalKey"].as_u64() > Some(100), "{status}");
-    let old = ids(&cluster, leader)?;
+    let old = member_ids(&cluster, leader)?;
 
     // Later writes are lost with the members.
     for number in 0..50 {
@@ -38,11 +38,11 @@ fn a_snapshot_brings_everything_back() -> anyhow::Result<()> {
     cluster.start_all()?;
     for number in 0..3 {
         ensure!(hash(&cluster, number)? == revision, "the hash or revision differs");
-        let found = image(&cluster, number)?;
+        let found = dump_state(&cluster, number)?;
         ensure!(found == expected, "member {number}: {:?}", first_difference(&found, &expected));
-        is_guarded(&cluster, number)?;
+        check_auth(&cluster, number)?;
     }
-    let new = ids(&cluster, 2)?;
+    let new = member_ids(&cluster, 2)?;
     ensure!(new.len() == 3 && new.iter().all(|id| !old.contains(id)), "{old:?} and {new:?}");
     ensure!(!ctl(&cluster, &[0], &[ROOT, "get", "", "--prefix", "--keys-only"])?.contains("later-"));
 
@@ -56,26 +56,26 @@ fn a_snapshot_brings_everything_back() -> anyhow::Result<()> {
     ensure!(ctl(&cluster, &[1], &["--user=ana:word", "get", "key-1"])?.ends_with("since\n"));
     ensure!(hash(&cluster, 1)?.0 == revision.0 + 1, "the revision is wrong");
 
-    one_member(&file, &expected, revision)?;
+    check_single_member_restore(&file, &expected, revision)?;
     cluster.done()
 }
 
 /// Restores the same file to a cluster of one, and adds another member.
-fn one_member(file: &Path, expected: &str, revision: (i64, u32)) -> anyhow::Result<()> {
-    let mut cluster = Cluster::prepare(&Settings::new(&Program::kvorum()?, 1))?;
+fn check_single_member_restore(file: &Path, expected: &str, revision: (i64, u32)) -> anyhow::Result<()> {
+    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1))?;
     restore(&cluster, 0, file, "tests")?;
     cluster.start_all()?;
     ensure!(hash(&cluster, 0)? == revision);
-    let found = image(&cluster, 0)?;
+    let found = dump_state(&cluster, 0)?;
     ensure!(found == expected, "alone: {:?}", first_difference(&found, expected));
-    is_guarded(&cluster, 0)?;
+    check_auth(&cluster, 0)?;
     let added = cluster.add_process("existing")?;
     let peers = format!("--peer-urls={}", cluster.member(added).setup.peer_url());
     let name = cluster.member(added).setup.name.clone();
     ctl(&cluster, &[0], &[ROOT, "member", "add", &name, &peers])?;
     cluster.restart(added)?;
     wait_equal(&cluster, &[0, added])?;
-    let found = image(&cluster, added)?;
+    let found = dump_state(&cluster, added)?;
     ensure!(found == expected, "added: {:?}", first_difference(&found, expected));
     cluster.done()
 }
@@ -85,13 +85,13 @@ fn first_difference<'a>(found: &'a str, expected: &'a str) -> Option<(&'a str, &
 }
 
 #[test]
-fn a_raised_revision_makes_everybody_begin_again() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&Program::kvorum()?, 1))?;
+fn bump_revision_makes_old_reads_and_watches_fail() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?;
     let client = cluster.member(0).client()?;
     for number in 0..10 {
         client.put("key", &number.to_string())?;
     }
-    let file = cluster.folder().join("backup.db");
+    let file = cluster.dir().join("backup.db");
     ctl(&cluster, &[0], &["snapshot", "save", &file.to_string_lossy()])?;
     let last = hash(&cluster, 0)?.0;
     cluster.member_mut(0).kill()?;
@@ -103,7 +103,7 @@ fn a_raised_revision_makes_everybody_begin_again() -> anyhow::Result<()> {
     let folder = format!("--data-dir={}", folder.display());
     let file = file.to_string_lossy().into_owned();
     // The log is on a separate disk, whose file system has the usual folder.
-    let log = cluster.folder().join("log");
+    let log = cluster.dir().join("log");
     std::fs::create_dir_all(log.join("lost+found"))?;
     let log = format!("--wal-dir={}", log.display());
     let words = ["snapshot", "restore", &file, &name, &list, &urls, &folder, &log];

@@ -5,20 +5,20 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ::tests::cluster::Settings;
+use ::tests::cluster::ClusterConfig;
 use ::tests::{Cluster, Program, until};
 use anyhow::{Context, ensure};
 use tempfile::TempDir;
 
-use super::by_itself::{ensure_refused, metric, named, restored, wait_archived};
+use super::automatic::{ensure_refused, files_ending, metric, restore_and_start, wait_archived};
 use super::disaster::restore;
 
-const LONG: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Members that are not started yet. They share one archive, and keep two snapshots each.
 fn prepare(archive: &TempDir, size: usize, every: &str) -> anyhow::Result<Cluster> {
     let flags = [&archive_flag(archive), &format!("--snapshot-every={every}"), "--snapshot-keep=2"];
-    Cluster::prepare(&Settings::new(&Program::kvorum()?, size).flags(&flags))
+    Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, size).flags(&flags))
 }
 
 fn archive_flag(archive: &TempDir) -> String {
@@ -29,7 +29,7 @@ fn archive_flag(archive: &TempDir) -> String {
 fn wait_pruned(cluster: &Cluster) -> anyhow::Result<()> {
     let saved = || metric(cluster, "kvorum_snapshots_saved_total").unwrap_or_default();
     let before = saved();
-    until(LONG, || (saved() >= before + 4.0).then_some(())).context("no snapshots are written")?;
+    until(TIMEOUT, || (saved() >= before + 4.0).then_some(())).context("no snapshots are written")?;
     wait_archived(cluster)
 }
 
@@ -37,8 +37,8 @@ fn stop(cluster: &mut Cluster, members: &[usize]) -> anyhow::Result<()> {
     members.iter().try_for_each(|number| cluster.member_mut(*number).terminate().map(drop))
 }
 
-fn contents(folder: &Path) -> anyhow::Result<BTreeMap<PathBuf, Vec<u8>>> {
-    named(folder, "")?.into_iter().map(|path| Ok((path.clone(), fs::read(path)?))).collect()
+fn read_files(folder: &Path) -> anyhow::Result<BTreeMap<PathBuf, Vec<u8>>> {
+    files_ending(folder, "")?.into_iter().map(|path| Ok((path.clone(), fs::read(path)?))).collect()
 }
 
 fn ensure_unchanged(files: &BTreeMap<PathBuf, Vec<u8>>) -> anyhow::Result<()> {
@@ -50,7 +50,7 @@ fn ensure_unchanged(files: &BTreeMap<PathBuf, Vec<u8>>) -> anyhow::Result<()> {
 
 /// The keys after a restore with these arguments.
 fn restored_keys(words: &[&str]) -> anyhow::Result<Vec<String>> {
-    let copy = restored(words)?;
+    let copy = restore_and_start(words)?;
     let keys = copy.member(0).client()?.list("/")?.kvs;
     copy.done()?;
     Ok(keys.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect())
@@ -63,7 +63,7 @@ fn history_of(path: &Path) -> Option<&str> {
 
 /// Of three members, two never raise the level, so their ids stay provisional.
 #[test]
-fn members_that_start_again_empty_keep_the_old_backups() -> anyhow::Result<()> {
+fn wiped_members_keep_the_old_backups() -> anyhow::Result<()> {
     for (size, running) in [(1, &[0][..]), (3, &[0, 1])] {
         let archive = tempfile::tempdir()?;
         let mut cluster = prepare(&archive, size, "1s")?;
@@ -80,10 +80,10 @@ fn members_that_start_again_empty_keep_the_old_backups() -> anyhow::Result<()> {
             stop(&mut cluster, running)
         };
         live("/old")?;
-        let (old_files, old) = (contents(archive.path())?, named(archive.path(), ".db")?);
+        let (old_files, old) = (read_files(archive.path())?, files_ending(archive.path(), ".db")?);
         live("/after-the-loss")?;
         ensure_unchanged(&old_files)?;
-        let mut new = named(archive.path(), ".db")?;
+        let mut new = files_ending(archive.path(), ".db")?;
         new.retain(|path| !old.contains(path));
         ensure!(new.len() <= 3 * running.len(), "the new history does not delete its own: {new:?}");
 
@@ -106,12 +106,12 @@ fn each_restore_of_one_snapshot_begins_another_history() -> anyhow::Result<()> {
     let mut cluster = prepare(&archive, 1, "1s")?;
     cluster.start_all()?;
     cluster.member(0).client()?.put("/saved", "1")?;
-    let (file, token) = (cluster.folder().join("saved.db"), cluster.member(0).setup.token.clone());
+    let (file, token) = (cluster.dir().join("saved.db"), cluster.member(0).setup.token.clone());
     cluster.etcdctl(&[0], &["snapshot", "save", &file.to_string_lossy()])?;
     cluster.member(0).client()?.put("/original", "1")?;
     for key in ["/first", "/second"] {
         stop(&mut cluster, &[0])?;
-        let files = contents(archive.path())?;
+        let files = read_files(archive.path())?;
         cluster.member(0).wipe()?;
         restore(&cluster, 0, &file, &token)?;
         cluster.restart(0)?;
@@ -124,11 +124,13 @@ fn each_restore_of_one_snapshot_begins_another_history() -> anyhow::Result<()> {
     assert_eq!(restored_keys(&[&file.to_string_lossy(), &flag])?, ["/original", "/saved"]);
 
     // With the files of a single history, no snapshot needs to be named, and that of another one is refused.
-    let newest = named(archive.path(), ".db")?
+    let newest = files_ending(archive.path(), ".db")?
         .into_iter()
         .max_by_key(|path| path.metadata().and_then(|file| file.modified()).ok());
     let newest = newest.context("a snapshot")?;
-    for path in named(archive.path(), "")?.iter().filter(|path| history_of(path) != history_of(&newest)) {
+    for path in
+        files_ending(archive.path(), "")?.iter().filter(|path| history_of(path) != history_of(&newest))
+    {
         fs::remove_file(path)?;
     }
     assert_eq!(restored_keys(&[&flag])?, ["/saved", "/second"]);
@@ -140,19 +142,19 @@ fn each_restore_of_one_snapshot_begins_another_history() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_forced_copy_of_a_directory_keeps_the_backups_of_the_original() -> anyhow::Result<()> {
+fn force_new_cluster_on_a_copy_keeps_the_original_backups() -> anyhow::Result<()> {
     let archive = tempfile::tempdir()?;
     let mut cluster = prepare(&archive, 1, "1s")?;
     cluster.start_all()?;
     cluster.member(0).client()?.put("/before", "1")?;
     wait_pruned(&cluster)?;
     stop(&mut cluster, &[0])?;
-    let (data, copy) = (cluster.member(0).data_dir(), cluster.folder().join("copy"));
+    let (data, copy) = (cluster.member(0).data_dir(), cluster.dir().join("copy"));
     ensure!(std::process::Command::new("cp").arg("-a").args([&data, &copy]).status()?.success());
     cluster.restart(0)?;
     cluster.member(0).client()?.put("/lost", "1")?;
     stop(&mut cluster, &[0])?;
-    let files = contents(archive.path())?;
+    let files = read_files(archive.path())?;
 
     cluster.member(0).wipe()?;
     fs::rename(copy, data)?;
@@ -172,7 +174,7 @@ fn archive_continues_from_provisional_ids_to_the_shared_one() -> anyhow::Result<
     let flag = archive_flag(&archive);
     let mut cluster = prepare(&archive, 3, "1h")?;
     let snapshots =
-        |count| until(LONG, || named(archive.path(), ".db").ok().filter(|all| all.len() >= count));
+        |count| until(TIMEOUT, || files_ending(archive.path(), ".db").ok().filter(|all| all.len() >= count));
     cluster.spawn(1)?;
     cluster.restart(0)?;
     let provisional = snapshots(2).context("no snapshots below level 3")?;
@@ -182,16 +184,16 @@ fn archive_continues_from_provisional_ids_to_the_shared_one() -> anyhow::Result<
 
     cluster.restart(2)?;
     let is_shared = || {
-        let all = named(archive.path(), ".db").ok()?;
+        let all = files_ending(archive.path(), ".db").ok()?;
         let ids: Vec<_> = all.iter().map(|path| history_of(path)).collect();
         (ids.len() - ids.iter().collect::<BTreeSet<_>>().len() >= 2).then_some(())
     };
-    until(LONG, is_shared).context("the members do not share an id")?;
+    until(TIMEOUT, is_shared).context("the members do not share an id")?;
     cluster.member(0).client()?.put("/shared", "1")?;
     cluster.wait_equal(&[0, 1, 2])?;
     // The last entry is only in the files of the others.
     stop(&mut cluster, &[0])?;
-    cluster.wait_leader_of(&[1, 2])?;
+    cluster.wait_leader_among(&[1, 2])?;
     cluster.member(1).client()?.put("/without-the-first", "1")?;
     stop(&mut cluster, &[1, 2])?;
     let all = ["/provisional", "/shared", "/without-the-first"];

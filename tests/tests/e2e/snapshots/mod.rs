@@ -1,11 +1,11 @@
 //! Disaster recovery with `kvorumctl snapshot save`, `status` and `restore`, on members that are real processes. The
 //! data after a restore is compared with the data at the time of the snapshot.
 
-mod by_itself;
+mod automatic;
 mod disaster;
 mod histories;
-mod refused;
-mod running;
-mod separate;
+mod live_backup;
+mod mixed_sources;
+mod restore_errors;
 mod state;
-mod verified;
+mod verify;

@@ -4,13 +4,13 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use ::tests::v2::V2;
+use ::tests::v2::V2Client;
 use ::tests::{Cluster, etcdctl, http1, until};
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
 /// A timeout that covers an election.
-const LONG: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The flag to log in as root.
 pub(crate) const ROOT: &str = "--user=root:secret";
@@ -25,38 +25,42 @@ pub(crate) fn ctl(cluster: &Cluster, members: &[usize], words: &[&str]) -> anyho
 }
 
 /// Writes v3 keys with a history and leases, v2 keys, and users and roles of both. Then enables authentication.
-pub(crate) fn grow(cluster: &Cluster, at: usize) -> anyhow::Result<()> {
+pub(crate) fn populate(cluster: &Cluster, at: usize) -> anyhow::Result<()> {
     let client = cluster.member(at).client()?;
     for number in 0..100 {
         client.put(&format!("key-{}", number % 40), &format!("value {number}"))?;
     }
     for number in 0..10 {
-        let lease = client.lease(3600 + number)?;
+        let lease = client.grant(3600 + number)?;
         client.put_leased(&format!("leased-{number}"), lease)?;
     }
     client.delete("key-7")?;
     ctl(cluster, &[at], &["compaction", "50"])?;
-    let mut v2 = V2::new(&[cluster.member(at).address()], LONG);
+    let mut v2 = V2Client::new(&[cluster.member(at).address()], TIMEOUT);
     for number in 0..50 {
-        v2.insist("PUT", &format!("/tree/{}/{number}", number % 5), &[("value", "x"), ("ttl", "7200")])?;
-        v2.insist("POST", "/queue", &[("value", "job")])?;
+        v2.request_with_retry(
+            "PUT",
+            &format!("/tree/{}/{number}", number % 5),
+            &[("value", "x"), ("ttl", "7200")],
+        )?;
+        v2.request_with_retry("POST", "/queue", &[("value", "job")])?;
     }
-    v2.insist("PUT", "/_hidden/a", &[("value", "1")])?;
-    v2.insist("PUT", "/later", &[("dir", "true"), ("ttl", "3600")])?;
+    v2.request_with_retry("PUT", "/_hidden/a", &[("value", "1")])?;
+    v2.request_with_retry("PUT", "/later", &[("dir", "true"), ("ttl", "3600")])?;
     let (users, address) = ("/v2/auth/users/", cluster.member(at).address());
     for (path, body) in [
         (format!("{users}root"), r#"{"user":"root","password":"secret"}"#),
         (format!("{users}ana"), r#"{"user":"ana","password":"word"}"#),
     ] {
         let reply =
-            http1::exchange(address, &http1::request("PUT", &path, &[], Some(body.as_bytes())), LONG)?;
+            http1::exchange(address, &http1::request("PUT", &path, &[], Some(body.as_bytes())), TIMEOUT)?;
         ensure!(reply.status < 300, "{path}: {}", reply.body_text());
     }
-    etcdctl::found_users(|words| ctl(cluster, &[at], words).map(drop))
+    etcdctl::create_users(|words| ctl(cluster, &[at], words).map(drop))
 }
 
 /// Everything that a member shows: v3 keys at several revisions, leases, users, roles, v2 keys with their history.
-pub(crate) fn image(cluster: &Cluster, at: usize) -> anyhow::Result<String> {
+pub(crate) fn dump_state(cluster: &Cluster, at: usize) -> anyhow::Result<String> {
     let mut image = String::new();
     let mut show = |words: &[&str]| -> anyhow::Result<()> {
         let shown = ctl(cluster, &[at], &[&[ROOT], words].concat())?;
@@ -85,15 +89,15 @@ pub(crate) fn image(cluster: &Cluster, at: usize) -> anyhow::Result<String> {
     for target in
         ["/v2/keys/?recursive=true&sorted=true", "/v2/keys/_hidden?recursive=true", "/v2/auth/users"]
     {
-        writeln!(image, "{}", v2(address, target)?)?;
+        writeln!(image, "{}", read_v2(address, target)?)?;
     }
-    let newest = V2::new(&[address], LONG).ask("GET", "/none", &[])?.index;
+    let newest = V2Client::new(&[address], TIMEOUT).request("GET", "/none", &[])?.index;
     // The latest events are about users, and are not reported.
     for since in (newest - 90..newest - 30).step_by(5) {
         writeln!(
             image,
             "{}",
-            v2(address, &format!("/v2/keys/?recursive=true&wait=true&waitIndex={since}"))?
+            read_v2(address, &format!("/v2/keys/?recursive=true&wait=true&waitIndex={since}"))?
         )?;
     }
     Ok(image)
@@ -110,7 +114,7 @@ pub(crate) fn hash(cluster: &Cluster, at: usize) -> anyhow::Result<(i64, u32)> {
 
 /// Waits until these members have the same hash at the same revision, and returns both.
 pub(crate) fn wait_equal(cluster: &Cluster, members: &[usize]) -> anyhow::Result<(i64, u32)> {
-    let equal = until(LONG, || {
+    let equal = until(TIMEOUT, || {
         let hashes: Vec<(i64, u32)> = members.iter().filter_map(|at| hash(cluster, *at).ok()).collect();
         let first = hashes.first().copied()?;
         (hashes.len() == members.len() && hashes.iter().all(|hash| *hash == first)).then_some(first)
@@ -119,14 +123,14 @@ pub(crate) fn wait_equal(cluster: &Cluster, members: &[usize]) -> anyhow::Result
 }
 
 /// The ids of the members, according to one of them.
-pub(crate) fn ids(cluster: &Cluster, at: usize) -> anyhow::Result<Vec<u64>> {
+pub(crate) fn member_ids(cluster: &Cluster, at: usize) -> anyhow::Result<Vec<u64>> {
     let said: Value = serde_json::from_str(&ctl(cluster, &[at], &[ROOT, "member", "list", "-w", "json"])?)?;
     let members = said["members"].as_array().context("a list")?;
     Ok(members.iter().filter_map(|member| member["ID"].as_u64()).collect())
 }
 
 /// Checks the permissions: ana may read her keys, and all other requests fail.
-pub(crate) fn is_guarded(cluster: &Cluster, at: usize) -> anyhow::Result<()> {
+pub(crate) fn check_auth(cluster: &Cluster, at: usize) -> anyhow::Result<()> {
     ensure!(ctl(cluster, &[at], &["--user=ana:word", "get", "key-1"])?.starts_with("key-1\n"));
     for words in [
         &["get", "key-1"][..],
@@ -140,8 +144,8 @@ pub(crate) fn is_guarded(cluster: &Cluster, at: usize) -> anyhow::Result<()> {
 }
 
 /// A response body and its index, without the remaining TTL, which depends on the clock.
-fn v2(address: SocketAddr, target: &str) -> anyhow::Result<String> {
-    let reply = http1::exchange(address, &http1::request("GET", target, &[], None), LONG)?;
+fn read_v2(address: SocketAddr, target: &str) -> anyhow::Result<String> {
+    let reply = http1::exchange(address, &http1::request("GET", target, &[], None), TIMEOUT)?;
     let index = reply.header("x-etcd-index").unwrap_or_default();
     let mut body = reply.body_text();
     while let Some(at) = body.find("\"ttl\":") {

@@ -7,27 +7,31 @@ use std::os::unix::fs::{FileExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ::tests::cluster::{Member, Settings};
+use ::tests::cluster::{ClusterConfig, Member};
 use ::tests::disk::Disk;
-use ::tests::v2::V2;
+use ::tests::v2::V2Client;
 use ::tests::{Cluster, Program, Release, http1, until};
 use anyhow::{Context, ensure};
 
-use super::{LONG, checksums, copy, refusal};
+use super::{TIMEOUT, checksums, copy, start_error};
 
 /// The newest etcd that the tests have.
 pub(super) const NEWEST: Release = Release::ALL[Release::ALL.len() - 1];
 
 /// A value that occurs nowhere else in a database.
-const MARKED: &str = "a value to be changed: ---";
+const MARKER: &str = "a value to be changed: ---";
 
 /// A running etcd cluster with a v3 key in two versions, and a v2 key.
-pub(super) fn etcd(release: Release, size: usize, flags: &[&str]) -> anyhow::Result<Cluster> {
-    let cluster = Cluster::start(&Settings::new(&Program::release(release)?, size).flags(flags))?;
+pub(super) fn start_etcd(release: Release, size: usize, flags: &[&str]) -> anyhow::Result<Cluster> {
+    let cluster = Cluster::start(&ClusterConfig::new(&Program::release(release)?, size).flags(flags))?;
     for value in ["old", "new"] {
         cluster.member(0).client()?.put("key", value)?;
     }
-    V2::new(&[cluster.member(0).address()], LONG).insist("PUT", "/node", &[("value", "v2")])?;
+    V2Client::new(&[cluster.member(0).address()], TIMEOUT).request_with_retry(
+        "PUT",
+        "/node",
+        &[("value", "v2")],
+    )?;
     Ok(cluster)
 }
 
@@ -41,12 +45,12 @@ pub(super) fn swap(cluster: &mut Cluster, members: &[usize]) -> anyhow::Result<(
 }
 
 /// Waits until the databases of three etcd members have everything. Returns the members by ascending id.
-pub(super) fn settle(cluster: &Cluster) -> anyhow::Result<[usize; 3]> {
-    cluster.member(0).client()?.put("marked", MARKED)?;
+pub(super) fn wait_persisted(cluster: &Cluster) -> anyhow::Result<[usize; 3]> {
+    cluster.member(0).client()?.put("marked", MARKER)?;
     let mut members = Vec::new();
     for number in 0..3 {
         let member = cluster.member(number);
-        until(LONG, || marked_at(&fs::read(member.data_dir().join("member/snap/db")).ok()?))
+        until(TIMEOUT, || find_marker(&fs::read(member.data_dir().join("member/snap/db")).ok()?))
             .context("no commit")?;
         members.push((member.client()?.status()?.header.context("a header")?.member_id, number));
     }
@@ -54,38 +58,42 @@ pub(super) fn settle(cluster: &Cluster) -> anyhow::Result<[usize; 3]> {
     Ok([0, 1, 2].map(|rank| members[rank].1))
 }
 
-fn marked_at(database: &[u8]) -> Option<usize> {
-    database.windows(MARKED.len()).position(|bytes| bytes == MARKED.as_bytes())
+fn find_marker(database: &[u8]) -> Option<usize> {
+    database.windows(MARKER.len()).position(|bytes| bytes == MARKER.as_bytes())
 }
 
 /// Changes the end of a value in the database of a stopped member to three other letters. bbolt does not notice that.
 pub(super) fn diverge(member: &Member, letters: &str) -> anyhow::Result<()> {
     let path = member.data_dir().join("member/snap/db");
     let mut database = fs::read(&path)?;
-    while let Some(at) = marked_at(&database) {
-        database[at..][MARKED.len() - 3..MARKED.len()].copy_from_slice(letters.as_bytes());
+    while let Some(at) = find_marker(&database) {
+        database[at..][MARKER.len() - 3..MARKER.len()].copy_from_slice(letters.as_bytes());
     }
     Ok(fs::write(path, database)?)
 }
 
 fn get(address: SocketAddr, path: &str) -> std::io::Result<http1::Reply> {
-    http1::exchange(address, &http1::request("GET", path, &[], None), LONG)
+    http1::exchange(address, &http1::request("GET", path, &[], None), TIMEOUT)
 }
 
 /// Waits until `member` has logged `words`, and its data directory is as it was.
 fn ensure_waiting(member: &Member, words: &str, files: &BTreeMap<PathBuf, u32>) -> anyhow::Result<()> {
     member.wait_logged(&[words])?;
-    until(LONG, || (checksums(&member.data_dir()).ok()? == *files).then_some(()))
+    until(TIMEOUT, || (checksums(&member.data_dir()).ok()? == *files).then_some(()))
         .context("files have changed")?;
     let line = member.log().lines().find(|line| line.contains(words)).map(str::to_owned).unwrap_or_default();
     ensure!(line.contains("--force-new-cluster") && !member.is_healthy(), "{line}");
     Ok(())
 }
 
-pub(super) fn ensure_whole(cluster: &Cluster, number: usize) -> anyhow::Result<()> {
+pub(super) fn ensure_intact(cluster: &Cluster, number: usize) -> anyhow::Result<()> {
     ensure!(cluster.etcdctl(&[number], &["get", "key"])? == "key\nnew\n", "the key");
     ensure!(cluster.etcdctl(&[number], &["get", "key", "--rev=2"])? == "key\nold\n", "its history");
-    let node = V2::new(&[cluster.member(number).address()], LONG).insist("GET", "/node", &[])?;
+    let node = V2Client::new(&[cluster.member(number).address()], TIMEOUT).request_with_retry(
+        "GET",
+        "/node",
+        &[],
+    )?;
     ensure!(node.node("value") == "v2", "{node:?}");
     Ok(())
 }
@@ -95,16 +103,16 @@ fn kill_at_any_step_loses_nothing_and_etcd_fails_afterwards() -> anyhow::Result<
     for (release, flags) in
         [(NEWEST, &[][..]), (NEWEST, &["--wal-dir=wal"]), (Release::ALL[0], &["--wal-dir=wal"])]
     {
-        let mut cluster = etcd(release, 1, flags)?;
+        let mut cluster = start_etcd(release, 1, flags)?;
         swap(&mut cluster, &[0])?;
-        let (data, wal) = (cluster.member(0).data_dir(), cluster.member(0).folder().join("wal"));
+        let (data, wal) = (cluster.member(0).data_dir(), cluster.member(0).dir().join("wal"));
         fs::create_dir_all(&wal)?;
         let (files, log) = (checksums(&data.join("member"))?, checksums(&wal)?);
         let member = cluster.member_mut(0);
         for step in ["amid-conversion", "before-exchange", "after-exchange"] {
             member.setup.environment = vec![("KVORUM_FAILPOINT".to_owned(), format!("{step}:1"))];
             member.spawn()?;
-            ensure!(member.wait_ended()?.code().is_none(), "{step} is not reached:\n{}", member.log_tail());
+            ensure!(member.wait_exit()?.code().is_none(), "{step} is not reached:\n{}", member.log_tail());
         }
         member.setup.environment.clear();
         member.start()?;
@@ -116,19 +124,19 @@ fn kill_at_any_step_loses_nothing_and_etcd_fails_afterwards() -> anyhow::Result<
 
         member.set_program(&Program::release(release)?);
         member.spawn()?;
-        ensure!(!member.wait_ended()?.success(), "etcd accepts the converted directory");
+        ensure!(!member.wait_exit()?.success(), "etcd accepts the converted directory");
         member.set_program(&Program::kvorum()?);
         member.start()?;
         ensure!(member.client()?.get("later")?.as_deref() == Some("write"));
-        ensure_whole(&cluster, 0)?;
+        ensure_intact(&cluster, 0)?;
         cluster.done()?;
     }
     Ok(())
 }
 
 #[test]
-fn nothing_changes_while_etcd_runs_on_the_directory_or_on_a_peer() -> anyhow::Result<()> {
-    let mut cluster = etcd(NEWEST, 3, &[])?;
+fn conversion_is_refused_while_etcd_runs_here_or_on_a_peer() -> anyhow::Result<()> {
+    let mut cluster = start_etcd(NEWEST, 3, &[])?;
     let data = cluster.member(0).data_dir();
     let output = Program::kvorum()?.run(&[&format!("--data-dir={}", data.display())])?;
     let said = String::from_utf8_lossy(&output.stderr);
@@ -136,7 +144,7 @@ fn nothing_changes_while_etcd_runs_on_the_directory_or_on_a_peer() -> anyhow::Re
 
     swap(&mut cluster, &[0])?;
     let files = checksums(&data)?;
-    let said = refusal(&mut cluster, &[])?.unwrap_or_default();
+    let said = start_error(&mut cluster, &[])?.unwrap_or_default();
     ensure!(said.contains("still runs etcd, and a cluster cannot have both"), "{said}");
     ensure!(said.contains("If this is a rolling update, stop it now"), "{said}");
     ensure!(checksums(&data)? == files, "files have changed");
@@ -147,17 +155,17 @@ fn nothing_changes_while_etcd_runs_on_the_directory_or_on_a_peer() -> anyhow::Re
 fn swap_with_one_behind(cluster: &mut Cluster) -> anyhow::Result<()> {
     swap(cluster, &[2])?;
     cluster.wait_leader()?;
-    cluster.member(0).client()?.put("missed", MARKED)?;
+    cluster.member(0).client()?.put("missed", MARKER)?;
     for number in [0, 1] {
         let path = cluster.member(number).data_dir().join("member/snap/db");
-        until(LONG, || marked_at(&fs::read(&path).ok()?)).context("no commit")?;
+        until(TIMEOUT, || find_marker(&fs::read(&path).ok()?)).context("no commit")?;
     }
     swap(cluster, &[0, 1])
 }
 
 #[test]
-fn members_without_a_common_point_wait_and_answer_probes() -> anyhow::Result<()> {
-    let mut cluster = etcd(NEWEST, 3, &[])?;
+fn members_without_a_common_entry_wait_and_answer_probes() -> anyhow::Result<()> {
+    let mut cluster = start_etcd(NEWEST, 3, &[])?;
     swap_with_one_behind(&mut cluster)?;
     let files = checksums(&cluster.member(1).data_dir())?;
     let monitor = SocketAddr::from(([127, 0, 0, 1], ::tests::free_port()?));
@@ -185,8 +193,8 @@ fn members_without_a_common_point_wait_and_answer_probes() -> anyhow::Result<()>
     cluster.spawn(0)?;
     cluster.wait_ready()?;
     for number in 0..3 {
-        ensure_whole(&cluster, number)?;
-        ensure!(cluster.member(number).client()?.get("missed")?.as_deref() == Some(MARKED));
+        ensure_intact(&cluster, number)?;
+        ensure!(cluster.member(number).client()?.get("missed")?.as_deref() == Some(MARKER));
     }
     cluster.member(1).wait_logged(&["delete them with `rm -r` when the cluster works"])?;
     ensure!(!cluster.member(2).log().contains("delete"), "its data was not compared");
@@ -201,8 +209,8 @@ fn members_without_a_common_point_wait_and_answer_probes() -> anyhow::Result<()>
 
 #[test]
 fn members_that_all_differ_wait_until_one_is_forced() -> anyhow::Result<()> {
-    let mut cluster = etcd(NEWEST, 3, &[])?;
-    settle(&cluster)?;
+    let mut cluster = start_etcd(NEWEST, 3, &[])?;
+    wait_persisted(&cluster)?;
     swap(&mut cluster, &[0, 1, 2])?;
     diverge(cluster.member(1), "one")?;
     diverge(cluster.member(2), "two")?;
@@ -213,23 +221,23 @@ fn members_that_all_differ_wait_until_one_is_forced() -> anyhow::Result<()> {
         ensure!(cluster.member(number).log().contains(": keys"), "the log does not say what differs");
     }
     cluster.member_mut(0).kill()?;
-    ensure!(refusal(&mut cluster, &["--force-new-cluster"])?.is_none());
-    ensure!(cluster.member(0).client()?.get("marked")?.as_deref() == Some(MARKED));
+    ensure!(start_error(&mut cluster, &["--force-new-cluster"])?.is_none());
+    ensure!(cluster.member(0).client()?.get("marked")?.as_deref() == Some(MARKER));
     cluster.member(1).wait_logged(&["already runs on converted data"])?;
     cluster.done()
 }
 
 #[test]
 fn majority_of_old_copies_does_not_outvote_committed_entries() -> anyhow::Result<()> {
-    let mut cluster = etcd(NEWEST, 3, &[])?;
+    let mut cluster = start_etcd(NEWEST, 3, &[])?;
     cluster.wait_equal(&[0, 1, 2])?;
     (0..3).try_for_each(|number| cluster.member_mut(number).kill())?;
-    let old = |cluster: &Cluster, number| cluster.member(number).folder().join("old");
+    let old = |cluster: &Cluster, number| cluster.member(number).dir().join("old");
     [1, 2]
         .into_iter()
         .try_for_each(|number| copy(&cluster.member(number).data_dir(), &old(&cluster, number)))?;
     cluster.start_all()?;
-    settle(&cluster)?;
+    wait_persisted(&cluster)?;
     swap(&mut cluster, &[0, 1, 2])?;
     let files = checksums(&cluster.member(0).data_dir())?;
     cluster.spawn(0)?;
@@ -246,13 +254,13 @@ fn majority_of_old_copies_does_not_outvote_committed_entries() -> anyhow::Result
 
 #[test]
 fn vote_of_version_0_2_holds_until_its_candidate_shows_etcds_data() -> anyhow::Result<()> {
-    let mut cluster = etcd(NEWEST, 3, &[])?;
-    settle(&cluster)?;
+    let mut cluster = start_etcd(NEWEST, 3, &[])?;
+    wait_persisted(&cluster)?;
     let candidate = cluster.member(2).client()?.status()?.header.context("a header")?.member_id;
     swap(&mut cluster, &[0, 1, 2])?;
     cluster.spawn(0)?;
     let peer = ([127, 0, 0, 1], cluster.member(0).setup.peer_port).into();
-    let report = until(LONG, || {
+    let report = until(TIMEOUT, || {
         serde_json::from_slice::<serde_json::Value>(&get(peer, "/kvorum/conversion").ok()?.body).ok()
     });
     let last = &report.context("no report")?["etcd"]["log"]["last"];
@@ -262,16 +270,16 @@ fn vote_of_version_0_2_holds_until_its_candidate_shows_etcds_data() -> anyhow::R
     cluster.member(0).wait_logged(&["the member that was chosen to convert etcd's data does not answer"])?;
     ensure!(!cluster.member(1).is_healthy());
     cluster.start_all()?;
-    ensure_whole(&cluster, 0)?;
+    ensure_intact(&cluster, 0)?;
     cluster.done()
 }
 
 #[test]
 fn second_swap_overwrites_nothing_of_the_first() -> anyhow::Result<()> {
     for (is_linked, flags) in [(false, &[][..]), (false, &["--wal-dir=wal"]), (true, &[])] {
-        let mut cluster = etcd(NEWEST, 1, flags)?;
+        let mut cluster = start_etcd(NEWEST, 1, flags)?;
         swap(&mut cluster, &[0])?;
-        let (folder, data) = (cluster.member(0).folder().to_owned(), cluster.member(0).data_dir());
+        let (folder, data) = (cluster.member(0).dir().to_owned(), cluster.member(0).data_dir());
         copy(&data.join("member"), &folder.join("saved"))?;
         if is_linked {
             fs::rename(data.join("member"), folder.join("volume"))?;
@@ -285,7 +293,7 @@ fn second_swap_overwrites_nothing_of_the_first() -> anyhow::Result<()> {
                     || name.to_string_lossy().contains("etcd-backup")
             });
             cluster.restart(0)?;
-            ensure_whole(&cluster, 0)?;
+            ensure_intact(&cluster, 0)?;
             ensure!(cluster.member(0).client()?.get("later")?.is_none(), "round {round} has older data");
             cluster.member(0).client()?.put("later", "write")?;
             cluster.member_mut(0).kill()?;
@@ -322,47 +330,47 @@ fn restore(snapshot: &Path, directories: &[(&str, &Path)]) -> anyhow::Result<()>
 
 #[test]
 fn backup_of_a_swap_does_not_block_a_restore() -> anyhow::Result<()> {
-    let mut cluster = etcd(NEWEST, 1, &[])?;
+    let mut cluster = start_etcd(NEWEST, 1, &[])?;
     swap(&mut cluster, &[0])?;
     cluster.restart(0)?;
-    let (data, snapshot) = (cluster.member(0).data_dir(), cluster.folder().join("snapshot.db"));
+    let (data, snapshot) = (cluster.member(0).data_dir(), cluster.dir().join("snapshot.db"));
     cluster.etcdctl(&[0], &["snapshot", "save", &snapshot.display().to_string()])?;
     cluster.member_mut(0).kill()?;
     fs::remove_dir_all(data.join("member"))?;
     let files = checksums(&data.join("etcd-backup"))?;
     restore(&snapshot, &[("--data-dir", &data)])?;
     cluster.restart(0)?;
-    ensure_whole(&cluster, 0)?;
+    ensure_intact(&cluster, 0)?;
     ensure!(checksums(&data.join("etcd-backup"))? == files, "the backup has changed");
     cluster.done()
 }
 
 #[test]
 fn snapshot_is_restored_into_linked_directories_as_the_guide_says() -> anyhow::Result<()> {
-    let mut cluster = etcd(NEWEST, 1, &[])?;
+    let mut cluster = start_etcd(NEWEST, 1, &[])?;
     swap(&mut cluster, &[0])?;
-    let (member, volume) = (cluster.member(0).data_dir().join("member"), cluster.folder().join("volume"));
+    let (member, volume) = (cluster.member(0).data_dir().join("member"), cluster.dir().join("volume"));
     fs::rename(&member, &volume)?;
     symlink(&volume, &member)?;
     cluster.restart(0)?;
-    let snapshot = cluster.folder().join("snapshot.db");
+    let snapshot = cluster.dir().join("snapshot.db");
     cluster.etcdctl(&[0], &["snapshot", "save", &snapshot.display().to_string()])?;
     cluster.member(0).client()?.put("later", "write")?;
     cluster.member_mut(0).kill()?;
     let [data, log] = ["snap/kvorum", "wal/kvorum"].map(|name| member.join(name));
     [&data, &log].into_iter().try_for_each(fs::remove_dir_all)?;
-    let said = refusal(&mut cluster, &[])?.unwrap_or_default();
+    let said = start_error(&mut cluster, &[])?.unwrap_or_default();
     ensure!(said.contains("member/snap/db leads nowhere"), "{said}");
     restore(&snapshot, &[("--data-dir", &data), ("--wal-dir", &log)])?;
     cluster.restart(0)?;
-    ensure_whole(&cluster, 0)?;
+    ensure_intact(&cluster, 0)?;
     ensure!(cluster.member(0).client()?.get("later")?.is_none());
     cluster.done()
 }
 
 #[test]
-fn only_member_with_a_damaged_log_is_told_how_to_save_its_database() -> anyhow::Result<()> {
-    let mut cluster = etcd(NEWEST, 1, &[])?;
+fn damaged_wal_of_single_member_is_refused_with_a_remedy() -> anyhow::Result<()> {
+    let mut cluster = start_etcd(NEWEST, 1, &[])?;
     cluster.member_mut(0).terminate()?;
     cluster.member_mut(0).set_program(&Program::kvorum()?);
     let data = cluster.member(0).data_dir();
@@ -370,7 +378,7 @@ fn only_member_with_a_damaged_log_is_told_how_to_save_its_database() -> anyhow::
         fs::File::options().write(true).open(data.join(format!("member/wal/{0:016x}-{0:016x}.wal", 0)))?;
     log.write_all_at(b"damage", 200)?;
     let files = checksums(&data)?;
-    let said = refusal(&mut cluster, &[])?.unwrap_or_default();
+    let said = start_error(&mut cluster, &[])?.unwrap_or_default();
     ensure!(said.contains("the log is damaged") && said.contains("--skip-hash-check"), "{said}");
     ensure!(checksums(&data)? == files, "files have changed");
     cluster.done()
@@ -392,21 +400,21 @@ fn default_of_a_package_does_not_hide_etcds_default_directory() -> anyhow::Resul
 
 #[test]
 fn linked_database_file_is_refused_with_nothing_changed() -> anyhow::Result<()> {
-    let mut cluster = etcd(NEWEST, 1, &[])?;
+    let mut cluster = start_etcd(NEWEST, 1, &[])?;
     swap(&mut cluster, &[0])?;
-    let (data, moved) = (cluster.member(0).data_dir(), cluster.folder().join("db"));
+    let (data, moved) = (cluster.member(0).data_dir(), cluster.dir().join("db"));
     fs::rename(data.join("member/snap/db"), &moved)?;
     symlink(&moved, data.join("member/snap/db"))?;
     let files = checksums(&data)?;
-    let said = refusal(&mut cluster, &[])?.unwrap_or_default();
+    let said = start_error(&mut cluster, &[])?.unwrap_or_default();
     ensure!(said.contains("member/snap/db is a link or a mount point"), "{said}");
     ensure!(checksums(&data)? == files, "files have changed");
     cluster.done()
 }
 
 #[test]
-fn log_that_version_0_2_moved_into_the_backup_is_put_back() -> anyhow::Result<()> {
-    let mut cluster = etcd(NEWEST, 1, &["--wal-dir=data/member/wal"])?;
+fn wal_that_version_0_2_moved_into_the_backup_is_put_back() -> anyhow::Result<()> {
+    let mut cluster = start_etcd(NEWEST, 1, &["--wal-dir=data/member/wal"])?;
     swap(&mut cluster, &[0])?;
     cluster.restart(0)?;
     cluster.member(0).client()?.put("later", "write")?;
@@ -421,22 +429,22 @@ fn log_that_version_0_2_moved_into_the_backup_is_put_back() -> anyhow::Result<()
 
 #[test]
 fn one_survivor_starts_with_force_new_cluster() -> anyhow::Result<()> {
-    let mut cluster = etcd(NEWEST, 3, &[])?;
+    let mut cluster = start_etcd(NEWEST, 3, &[])?;
     swap(&mut cluster, &[0, 1, 2])?;
-    let refused = refusal(&mut cluster, &["--force-new-cluster"])?;
+    let refused = start_error(&mut cluster, &["--force-new-cluster"])?;
     ensure!(refused.is_none(), "{refused:?}");
     ensure!(cluster.member(0).client()?.members()?.len() == 1);
-    ensure_whole(&cluster, 0)?;
+    ensure_intact(&cluster, 0)?;
     cluster.done()
 }
 
 #[test]
 fn directories_from_etcds_snapshot_restore_form_a_cluster() -> anyhow::Result<()> {
     for (release, tool) in [(Release::ALL[0], "etcdctl"), (NEWEST, "etcdutl")] {
-        let source = etcd(release, 1, &[])?;
-        let snapshot = source.folder().join("snapshot.db").display().to_string();
+        let source = start_etcd(release, 1, &[])?;
+        let snapshot = source.dir().join("snapshot.db").display().to_string();
         source.etcdctl(&[0], &["snapshot", "save", &snapshot])?;
-        let mut cluster = Cluster::prepare(&Settings::new(&Program::kvorum()?, 3))?;
+        let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 3))?;
         for member in (0..3).map(|number| cluster.member(number)) {
             let output = Command::new(release.program(tool)?)
                 .args(["snapshot", "restore", &snapshot, "--name", &member.setup.name, "--data-dir"])
@@ -458,15 +466,15 @@ fn directories_from_etcds_snapshot_restore_form_a_cluster() -> anyhow::Result<()
 }
 
 #[test]
-fn conversion_without_room_changes_nothing_needs_root() -> anyhow::Result<()> {
-    let mut cluster = etcd(NEWEST, 1, &[])?;
+fn conversion_on_full_disk_changes_nothing_needs_root() -> anyhow::Result<()> {
+    let mut cluster = start_etcd(NEWEST, 1, &[])?;
     swap(&mut cluster, &[0])?;
-    let disk = Disk::mount(&cluster.folder().join("disk"), 200 << 20)?;
-    let data = disk.folder().join("data");
+    let disk = Disk::mount(&cluster.dir().join("disk"), 200 << 20)?;
+    let data = disk.dir().join("data");
     copy(&cluster.member(0).data_dir(), &data)?;
     disk.fill()?;
     let (files, flag) = (checksums(&data)?, format!("--data-dir={}", data.display()));
-    let said = refusal(&mut cluster, &[&flag])?.unwrap_or_default();
+    let said = start_error(&mut cluster, &[&flag])?.unwrap_or_default();
     ensure!(said.contains("MiB are free: free some space"), "{said}");
     ensure!(checksums(&data)? == files, "files have changed");
     drop(disk);

@@ -10,33 +10,34 @@ use ::tests::disk::Disk;
 use ::tests::{Cluster, until};
 use anyhow::{Context, ensure};
 
-use super::conversion::{NEWEST, diverge, ensure_whole, etcd, settle, swap};
-use super::{LONG, checksums, copy};
+use super::conversion::{NEWEST, diverge, ensure_intact, start_etcd, swap, wait_persisted};
+use super::{TIMEOUT, checksums, copy};
 
 #[derive(Clone, Copy, Debug)]
-struct Placement {
+struct DirLayout {
     /// The directories in the data directory that are on another disk.
-    parts: &'static [&'static str],
+    external_dirs: &'static [&'static str],
     is_mounted: bool,
     /// `--wal-dir`, relative to the folder of the member.
     wal_dir: Option<&'static str>,
 }
 
-const PLAIN: Placement = Placement { parts: &[], is_mounted: false, wal_dir: None };
-const LINKED_MEMBER: Placement = Placement { parts: &["member"], ..PLAIN };
-const LINKED_PARTS: Placement = Placement { parts: &["member/snap", "member/wal"], ..PLAIN };
-const LINKED_LOG: Placement = Placement { parts: &["member/wal"], wal_dir: Some("data/member/wal"), ..PLAIN };
-const MOUNTED_MEMBER: Placement = Placement { is_mounted: true, ..LINKED_MEMBER };
-const MOUNTED_PARTS: Placement = Placement { is_mounted: true, ..LINKED_PARTS };
-const DEFAULT_WAL_DIR: Placement = Placement { wal_dir: Some("data/member/wal"), ..PLAIN };
-const INNER_WAL_DIR: Placement = Placement { wal_dir: Some("data/member/log"), ..PLAIN };
-const OUTER_WAL_DIR: Placement = Placement { wal_dir: Some("wal"), ..PLAIN };
+const PLAIN: DirLayout = DirLayout { external_dirs: &[], is_mounted: false, wal_dir: None };
+const LINKED_MEMBER: DirLayout = DirLayout { external_dirs: &["member"], ..PLAIN };
+const LINKED_PARTS: DirLayout = DirLayout { external_dirs: &["member/snap", "member/wal"], ..PLAIN };
+const LINKED_WAL: DirLayout =
+    DirLayout { external_dirs: &["member/wal"], wal_dir: Some("data/member/wal"), ..PLAIN };
+const MOUNTED_MEMBER: DirLayout = DirLayout { is_mounted: true, ..LINKED_MEMBER };
+const MOUNTED_PARTS: DirLayout = DirLayout { is_mounted: true, ..LINKED_PARTS };
+const DEFAULT_WAL_DIR: DirLayout = DirLayout { wal_dir: Some("data/member/wal"), ..PLAIN };
+const INNER_WAL_DIR: DirLayout = DirLayout { wal_dir: Some("data/member/log"), ..PLAIN };
+const OUTER_WAL_DIR: DirLayout = DirLayout { wal_dir: Some("wal"), ..PLAIN };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fault {
+enum MemberFault {
     None,
     DamagedDatabase,
-    DamagedLog,
+    DamagedWal,
     Diverged,
     /// Its volume is empty, and it starts before the others.
     EmptyFirst,
@@ -58,17 +59,16 @@ const FAILPOINTS: [&str; 7] = [
     "after-exchange",
 ];
 
-impl Placement {
-    fn log(self, member: &Member) -> std::path::PathBuf {
-        member.folder().join(self.wal_dir.unwrap_or("data/member/wal"))
+impl DirLayout {
+    fn wal_path(self, member: &Member) -> std::path::PathBuf {
+        member.dir().join(self.wal_dir.unwrap_or("data/member/wal"))
     }
 
     /// Moves the parts to their disks.
     fn arrange(self, member: &Member) -> anyhow::Result<Vec<Disk>> {
         let mut disks = Vec::new();
-        for (number, part) in self.parts.iter().enumerate() {
-            let (path, volume) =
-                (member.data_dir().join(part), member.folder().join(format!("volume{number}")));
+        for (number, part) in self.external_dirs.iter().enumerate() {
+            let (path, volume) = (member.data_dir().join(part), member.dir().join(format!("volume{number}")));
             fs::create_dir_all(&path)?;
             fs::rename(&path, &volume)?;
             if self.is_mounted {
@@ -83,15 +83,15 @@ impl Placement {
     }
 
     /// If database and log are both on other disks, deletes all else, as a container loses it.
-    fn lose_the_rest(self, folder: &Path, below: &Path) -> anyhow::Result<()> {
-        if !self.parts.iter().any(|part| Path::new("member/snap").starts_with(part)) {
+    fn delete_outside_volumes(self, folder: &Path, below: &Path) -> anyhow::Result<()> {
+        if !self.external_dirs.iter().any(|part| Path::new("member/snap").starts_with(part)) {
             return Ok(());
         }
         for entry in fs::read_dir(folder.join(below))? {
             let name = below.join(entry?.file_name());
-            match self.parts.iter().map(Path::new).find(|part| part.starts_with(&name)) {
+            match self.external_dirs.iter().map(Path::new).find(|part| part.starts_with(&name)) {
                 Some(part) if part == name => {}
-                Some(_) => self.lose_the_rest(folder, &name)?,
+                Some(_) => self.delete_outside_volumes(folder, &name)?,
                 None => {
                     fs::remove_file(folder.join(&name))
                         .or_else(|_| fs::remove_dir_all(folder.join(&name)))?;
@@ -102,23 +102,25 @@ impl Placement {
     }
 }
 
-fn damage(member: &Member, placement: Placement, fault: Fault) -> anyhow::Result<()> {
+fn damage(member: &Member, placement: DirLayout, fault: MemberFault) -> anyhow::Result<()> {
     let overwrite = |path: &Path, range: std::ops::RangeFrom<usize>, length: usize| {
         let mut bytes = fs::read(path)?;
         bytes[range].iter_mut().take(length).for_each(|byte| *byte = 0x55);
         Ok(fs::write(path, bytes)?)
     };
     match fault {
-        Fault::DamagedDatabase => overwrite(&member.data_dir().join("member/snap/db"), 8192.., usize::MAX),
-        Fault::DamagedLog => {
-            overwrite(&placement.log(member).join(format!("{0:016x}-{0:016x}.wal", 0)), 200.., 8)
+        MemberFault::DamagedDatabase => {
+            overwrite(&member.data_dir().join("member/snap/db"), 8192.., usize::MAX)
         }
-        Fault::Diverged => diverge(member, "bad"),
-        Fault::EmptyFirst | Fault::EmptySecond | Fault::EmptyLast => {
-            fs::remove_dir_all(placement.log(member))?;
+        MemberFault::DamagedWal => {
+            overwrite(&placement.wal_path(member).join(format!("{0:016x}-{0:016x}.wal", 0)), 200.., 8)
+        }
+        MemberFault::Diverged => diverge(member, "bad"),
+        MemberFault::EmptyFirst | MemberFault::EmptySecond | MemberFault::EmptyLast => {
+            fs::remove_dir_all(placement.wal_path(member))?;
             member.wipe()
         }
-        Fault::None | Fault::Late | Fault::Killed(_) => Ok(()),
+        MemberFault::None | MemberFault::Late | MemberFault::Killed(_) => Ok(()),
     }
 }
 
@@ -126,15 +128,15 @@ fn damage(member: &Member, placement: Placement, fault: Fault) -> anyhow::Result
 fn start(
     cluster: &mut Cluster,
     [bad, good, last]: [usize; 3],
-    fault: Fault,
+    fault: MemberFault,
 ) -> anyhow::Result<Option<usize>> {
     match fault {
-        Fault::Late | Fault::EmptyLast => {
+        MemberFault::Late | MemberFault::EmptyLast => {
             cluster.spawn(good)?;
             cluster.spawn(last)?;
             return Ok(Some(bad));
         }
-        Fault::Killed(failpoint) => {
+        MemberFault::Killed(failpoint) => {
             // Either may be the one that fetches.
             let armed = if failpoint == "amid-fetch" { &[bad, good][..] } else { &[bad] };
             for number in armed {
@@ -145,9 +147,9 @@ fn start(
             cluster.spawn(bad)?;
             cluster.spawn(good)?;
             let ended =
-                until(LONG, || armed.iter().copied().find(|one| !cluster.member_mut(*one).is_running()));
+                until(TIMEOUT, || armed.iter().copied().find(|one| !cluster.member_mut(*one).is_running()));
             let ended = ended.context("the failpoint is not reached")?;
-            cluster.member_mut(ended).wait_ended()?;
+            cluster.member_mut(ended).wait_exit()?;
             ensure!(cluster.member(ended).log().contains("reached the failpoint"), "it has ended by itself");
             for number in armed {
                 cluster.member_mut(*number).setup.environment.clear();
@@ -155,23 +157,23 @@ fn start(
             cluster.spawn(last)?;
             return Ok(Some(ended));
         }
-        Fault::EmptyFirst => {
+        MemberFault::EmptyFirst => {
             cluster.spawn(bad)?;
             cluster.member(bad).wait_logged(&["now serving peer/client/metrics"])?;
             cluster.spawn(good)?;
         }
-        Fault::EmptySecond => {
+        MemberFault::EmptySecond => {
             cluster.spawn(good)?;
             cluster.member(good).wait_logged(&["found etcd's data directory"])?;
             cluster.spawn(bad)?;
             cluster.member(bad).wait_logged(&["waiting for the others to convert etcd's"])?;
         }
-        Fault::Diverged => {
+        MemberFault::Diverged => {
             cluster.spawn(bad)?;
             cluster.spawn(good)?;
             cluster.member(bad).wait_logged(&["etcd's data differs between the members"])?;
         }
-        Fault::None | Fault::DamagedDatabase | Fault::DamagedLog => {
+        MemberFault::None | MemberFault::DamagedDatabase | MemberFault::DamagedWal => {
             cluster.spawn(bad)?;
             cluster.spawn(good)?;
         }
@@ -181,11 +183,11 @@ fn start(
 }
 
 /// `is_converter` says whether the bad member has the highest id, with which it wins among equal logs, or the lowest.
-fn check(placement: Placement, fault: Fault, is_converter: bool) -> anyhow::Result<()> {
+fn check(placement: DirLayout, fault: MemberFault, is_converter: bool) -> anyhow::Result<()> {
     eprintln!("{placement:?}, {fault:?}, converter: {is_converter}");
     let flag = placement.wal_dir.map(|wal_dir| format!("--wal-dir={wal_dir}"));
-    let mut cluster = etcd(NEWEST, 3, flag.as_deref().as_slice())?;
-    let mut order = settle(&cluster)?;
+    let mut cluster = start_etcd(NEWEST, 3, flag.as_deref().as_slice())?;
+    let mut order = wait_persisted(&cluster)?;
     if is_converter {
         order.reverse();
     }
@@ -194,7 +196,7 @@ fn check(placement: Placement, fault: Fault, is_converter: bool) -> anyhow::Resu
     let (mut disks, mut etcds_files) = (Vec::new(), Vec::new());
     for member in (0..3).map(|number| cluster.member(number)) {
         disks.extend(placement.arrange(member)?);
-        let files = checksums(member.folder())?.into_iter();
+        let files = checksums(member.dir())?.into_iter();
         let is_data = |name: &Path| name.ends_with("db") || name.extension().is_some_and(|end| end == "wal");
         etcds_files
             .push(files.filter(|(name, _)| is_data(name)).map(|(_, sum)| sum).collect::<BTreeSet<_>>());
@@ -208,7 +210,7 @@ fn check(placement: Placement, fault: Fault, is_converter: bool) -> anyhow::Resu
         cluster.spawn(absent)?;
     }
     cluster.wait_ready()?;
-    if matches!(fault, Fault::DamagedDatabase | Fault::DamagedLog | Fault::Diverged) {
+    if matches!(fault, MemberFault::DamagedDatabase | MemberFault::DamagedWal | MemberFault::Diverged) {
         ensure!(
             !cluster.member(order[0]).log().contains("delete"),
             "the log advises deleting a copy that differed"
@@ -219,10 +221,10 @@ fn check(placement: Placement, fault: Fault, is_converter: bool) -> anyhow::Resu
         cluster.member_mut(number).kill()?;
     }
     for (member, etcds) in (0..3).map(|number| cluster.member(number)).zip(etcds_files) {
-        placement.lose_the_rest(&member.data_dir(), Path::new(""))?;
-        let now: BTreeSet<u32> = checksums(member.folder())?.into_values().collect();
+        placement.delete_outside_volumes(&member.data_dir(), Path::new(""))?;
+        let now: BTreeSet<u32> = checksums(member.dir())?.into_values().collect();
         ensure!(etcds.is_subset(&now), "{}: a file of etcd was changed or deleted", member.setup.name);
-        let log = checksums(&placement.log(member))?;
+        let log = checksums(&placement.wal_path(member))?;
         ensure!(
             log.keys().any(|name| name.ends_with("meta")),
             "the new log is not where etcd's was: {log:?}"
@@ -230,7 +232,7 @@ fn check(placement: Placement, fault: Fault, is_converter: bool) -> anyhow::Resu
     }
     cluster.start_all()?;
     for number in 0..3 {
-        ensure_whole(&cluster, number)?;
+        ensure_intact(&cluster, number)?;
         ensure!(cluster.member(number).client()?.get("later")?.as_deref() == Some("write"));
     }
     cluster.wait_equal(&[0, 1, 2])?;
@@ -241,26 +243,26 @@ fn check(placement: Placement, fault: Fault, is_converter: bool) -> anyhow::Resu
 
 #[test]
 fn diverged_member_gets_the_data_of_the_majority() -> anyhow::Result<()> {
-    check(LINKED_MEMBER, Fault::Diverged, true)
+    check(LINKED_MEMBER, MemberFault::Diverged, true)
 }
 
 #[test]
-fn damaged_member_blocks_nobody() -> anyhow::Result<()> {
-    check(DEFAULT_WAL_DIR, Fault::DamagedDatabase, true)?;
-    check(INNER_WAL_DIR, Fault::DamagedLog, true)
+fn damaged_member_does_not_block_the_conversion() -> anyhow::Result<()> {
+    check(DEFAULT_WAL_DIR, MemberFault::DamagedDatabase, true)?;
+    check(INNER_WAL_DIR, MemberFault::DamagedWal, true)
 }
 
 #[test]
 fn empty_member_may_start_at_any_time_needs_root() -> anyhow::Result<()> {
-    check(MOUNTED_PARTS, Fault::EmptyFirst, true)?;
-    check(MOUNTED_MEMBER, Fault::EmptySecond, true)?;
-    check(OUTER_WAL_DIR, Fault::EmptyLast, true)
+    check(MOUNTED_PARTS, MemberFault::EmptyFirst, true)?;
+    check(MOUNTED_MEMBER, MemberFault::EmptySecond, true)?;
+    check(OUTER_WAL_DIR, MemberFault::EmptyLast, true)
 }
 
 #[test]
 fn lost_converter_comes_back_without_a_second_history() -> anyhow::Result<()> {
-    check(PLAIN, Fault::Killed("after-accept"), true)?;
-    check(LINKED_PARTS, Fault::Killed("after-exchange"), true)
+    check(PLAIN, MemberFault::Killed("after-accept"), true)?;
+    check(LINKED_PARTS, MemberFault::Killed("after-exchange"), true)
 }
 
 /// The whole matrix, for `make test-full`.
@@ -268,14 +270,23 @@ mod every_fault {
     use super::*;
 
     /// `turn` varies which of the killed members are converters.
-    fn check_all(placement: Placement, turn: usize) -> anyhow::Result<()> {
-        use Fault::{DamagedDatabase, DamagedLog, Diverged, EmptyFirst, EmptyLast, EmptySecond, Late};
-        for fault in
-            [Fault::None, DamagedDatabase, DamagedLog, Diverged, EmptyFirst, EmptySecond, EmptyLast, Late]
-        {
+    fn check_all(placement: DirLayout, turn: usize) -> anyhow::Result<()> {
+        use MemberFault::{DamagedDatabase, DamagedWal, Diverged, EmptyFirst, EmptyLast, EmptySecond, Late};
+        for fault in [
+            MemberFault::None,
+            DamagedDatabase,
+            DamagedWal,
+            Diverged,
+            EmptyFirst,
+            EmptySecond,
+            EmptyLast,
+            Late,
+        ] {
             check(placement, fault, true)?;
         }
-        (turn..).zip(FAILPOINTS).try_for_each(|(turn, at)| check(placement, Fault::Killed(at), turn % 2 == 0))
+        (turn..)
+            .zip(FAILPOINTS)
+            .try_for_each(|(turn, at)| check(placement, MemberFault::Killed(at), turn % 2 == 0))
     }
 
     macro_rules! tests {
@@ -291,7 +302,7 @@ mod every_fault {
         with_plain_directories: PLAIN, 0;
         with_linked_member: LINKED_MEMBER, 1;
         with_linked_snap_and_wal: LINKED_PARTS, 0;
-        with_linked_wal: LINKED_LOG, 1;
+        with_linked_wal: LINKED_WAL, 1;
         with_mounted_member_needs_root: MOUNTED_MEMBER, 0;
         with_mounted_snap_and_wal_needs_root: MOUNTED_PARTS, 1;
         with_default_wal_dir: DEFAULT_WAL_DIR, 1;

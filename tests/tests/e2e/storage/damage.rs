@@ -6,23 +6,23 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use ::tests::v2::V2;
+use ::tests::v2::V2Client;
 use ::tests::{Cluster, Program, until};
 use anyhow::{Context, ensure};
 
-use super::{LONG, checksums, copy, refusal, single};
+use super::{TIMEOUT, checksums, copy, prepare_single, start_error};
 
 /// Keys per run of the member. Three runs fill the log's first segment, and leave table files.
 const KEYS: usize = 10;
 const RUNS: usize = 3;
 /// The end of every value, by which the last record is found.
-const MARK: &str = "end-of-value";
+const MARKER: &str = "end-of-value";
 
 #[derive(Clone, Copy, Debug)]
 enum Damage {
     Deleted,
     Emptied,
-    Cut,
+    Truncated,
     BitFlipped,
     OlderCopy,
     OtherMembersCopy,
@@ -31,7 +31,7 @@ enum Damage {
 const DAMAGES: [Damage; 6] = [
     Damage::Deleted,
     Damage::Emptied,
-    Damage::Cut,
+    Damage::Truncated,
     Damage::BitFlipped,
     Damage::OlderCopy,
     Damage::OtherMembersCopy,
@@ -39,36 +39,36 @@ const DAMAGES: [Damage; 6] = [
 
 #[test]
 fn every_damage_is_survived_or_refused_after_a_clean_stop() -> anyhow::Result<()> {
-    matrix(false, |_| true)
+    check_matrix(false, |_| true)
 }
 
 #[test]
 fn every_damage_is_survived_or_refused_after_a_kill() -> anyhow::Result<()> {
-    matrix(true, |_| true)
+    check_matrix(true, |_| true)
 }
 
 #[test]
-fn damage_to_the_log_and_the_manifest_after_a_kill_is_survived_or_refused() -> anyhow::Result<()> {
-    matrix(true, |file| {
+fn wal_and_manifest_damage_after_a_kill_is_survived_or_refused() -> anyhow::Result<()> {
+    check_matrix(true, |file| {
         ["00000002.seg", "CURRENT", "control"].iter().any(|name| file.to_string_lossy().ends_with(name))
     })
 }
 
 fn value(number: usize) -> String {
-    format!("{number} {} {MARK}", "x".repeat(50_000))
+    format!("{number} {} {MARKER}", "x".repeat(50_000))
 }
 
 /// Writes keys in several runs. Leaves the data in `intact`, and a copy from before the last run in `older`.
-fn history(is_killed: bool) -> anyhow::Result<Cluster> {
-    let mut cluster = single()?;
-    let (data, folder) = (cluster.member(0).data_dir(), cluster.folder().to_owned());
+fn write_history(is_killed: bool) -> anyhow::Result<Cluster> {
+    let mut cluster = prepare_single()?;
+    let (data, folder) = (cluster.member(0).data_dir(), cluster.dir().to_owned());
     for run in 0..RUNS {
         let is_last = run == RUNS - 1;
         if is_last {
             copy(&data, &folder.join("older"))?;
         }
         cluster.start_all()?;
-        V2::new(&[cluster.member(0).address()], LONG).insist(
+        V2Client::new(&[cluster.member(0).address()], TIMEOUT).request_with_retry(
             "PUT",
             "/run",
             &[("value", &run.to_string())],
@@ -77,7 +77,7 @@ fn history(is_killed: bool) -> anyhow::Result<Cluster> {
         (run * KEYS..(run + 1) * KEYS)
             .try_for_each(|key| client.put(&format!("k{key}"), &value(key)).map(drop))?;
         if is_last && is_killed {
-            until(LONG, || is_last_write_recorded(&data).ok()?.then_some(()))
+            until(TIMEOUT, || is_last_write_recorded(&data).ok()?.then_some(()))
                 .context("the control file stays behind")?;
             cluster.member_mut(0).kill()?;
         } else {
@@ -99,10 +99,10 @@ fn is_last_write_recorded(data: &Path) -> anyhow::Result<bool> {
     Ok(String::from_utf8_lossy(recorded).contains(&value(RUNS * KEYS - 1)))
 }
 
-fn matrix(is_killed: bool, is_chosen: impl Fn(&Path) -> bool) -> anyhow::Result<()> {
-    let (mut cluster, other) = (history(is_killed)?, history(is_killed)?);
-    let (data, intact) = (cluster.member(0).data_dir(), cluster.folder().join("intact"));
-    let copies = [cluster.folder().join("older"), other.folder().join("intact")];
+fn check_matrix(is_killed: bool, is_chosen: impl Fn(&Path) -> bool) -> anyhow::Result<()> {
+    let (mut cluster, other) = (write_history(is_killed)?, write_history(is_killed)?);
+    let (data, intact) = (cluster.member(0).data_dir(), cluster.dir().join("intact"));
+    let copies = [cluster.dir().join("older"), other.dir().join("intact")];
     let (mut served, mut refused) = (0, 0);
     for file in checksums(&intact)?.into_keys().filter(|file| is_chosen(file)) {
         for damage in DAMAGES {
@@ -110,7 +110,7 @@ fn matrix(is_killed: bool, is_chosen: impl Fn(&Path) -> bool) -> anyhow::Result<
             copy(&intact, &data)?;
             if damage.inflict(&data.join(&file), &copies.each_ref().map(|copy| copy.join(&file)))? {
                 let case = || format!("{}, {damage:?}, killed: {is_killed}", file.display());
-                *(if starts_twice(&mut cluster).with_context(case)? { &mut served } else { &mut refused }) +=
+                *(if start_twice(&mut cluster).with_context(case)? { &mut served } else { &mut refused }) +=
                     1;
             }
         }
@@ -129,14 +129,14 @@ impl Damage {
         let pages = &intact[..intact.len().min(pages * 4096)];
         let used = pages.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         let at = intact[..used]
-            .windows(MARK.len())
-            .rposition(|bytes| bytes == MARK.as_bytes())
+            .windows(MARKER.len())
+            .rposition(|bytes| bytes == MARKER.as_bytes())
             .unwrap_or(used / 2);
         let mut bytes = intact.clone();
         match self {
             Self::Deleted => return Ok(fs::remove_file(file).map(|()| true)?),
             Self::Emptied => bytes.clear(),
-            Self::Cut => bytes.truncate(at),
+            Self::Truncated => bytes.truncate(at),
             Self::BitFlipped => bytes.iter_mut().skip(at).take(1).for_each(|byte| *byte ^= 1),
             Self::OlderCopy => bytes = fs::read(older).unwrap_or(bytes),
             Self::OtherMembersCopy => bytes = fs::read(other).unwrap_or(bytes),
@@ -147,13 +147,13 @@ impl Damage {
 }
 
 /// Returns whether the member served.
-fn starts_twice(cluster: &mut Cluster) -> anyhow::Result<bool> {
+fn start_twice(cluster: &mut Cluster) -> anyhow::Result<bool> {
     let data = cluster.member(0).data_dir();
     let before = checksums(&data)?;
     let is_verified =
         Program::kvorum()?.run(&["verify", "--data-dir", &data.to_string_lossy()])?.status.success();
     for _ in 0..2 {
-        if let Some(cause) = refusal(cluster, &[])? {
+        if let Some(cause) = start_error(cluster, &[])? {
             ensure!(!is_verified, "verify found nothing, but: {cause}");
             ensure!(
                 cause.contains("kvorum verify") || cause.contains("nothing was changed"),
@@ -167,7 +167,8 @@ fn starts_twice(cluster: &mut Cluster) -> anyhow::Result<bool> {
         for key in 0..RUNS * KEYS {
             ensure!(client.get(&format!("k{key}"))? == Some(value(key)), "k{key} is lost");
         }
-        let run = V2::new(&[cluster.member(0).address()], LONG).insist("GET", "/run", &[])?;
+        let run =
+            V2Client::new(&[cluster.member(0).address()], TIMEOUT).request_with_retry("GET", "/run", &[])?;
         ensure!(run.node("value").as_str() == Some(&(RUNS - 1).to_string()), "{run:?}");
         cluster.member_mut(0).kill()?;
     }

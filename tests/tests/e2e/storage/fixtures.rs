@@ -5,20 +5,20 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
-use ::tests::cluster::Settings;
+use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::kvorumctl;
-use ::tests::v2::V2;
+use ::tests::v2::V2Client;
 use ::tests::{Cluster, Program, root, until};
 use anyhow::{Context, ensure};
 
-use super::{LONG, checksums, refusal, single};
+use super::{TIMEOUT, checksums, prepare_single, start_error};
 
 /// The fixtures that have only the first kinds of data and directories.
-const SMALL: [&str; 2] = ["format-1", "format-2"];
+const SMALL_FIXTURES: [&str; 2] = ["format-1", "format-2"];
 /// Those with all that `write` creates today.
-const FULL: [&str; 2] = ["format-2-ac9e4cb", "format-3"];
+const FULL_FIXTURES: [&str; 2] = ["format-2-ac9e4cb", "format-3"];
 /// Where the conversions have ended.
-const STEPS: [&str; 4] = ["converted", "amid-conversion", "before-exchange", "after-exchange"];
+const CONVERSION_STEPS: [&str; 4] = ["converted", "amid-conversion", "before-exchange", "after-exchange"];
 
 /// Unpacks a fixture into `folder`. `options` are for tar.
 fn unpack(fixture: &str, folder: &Path, options: &[&str]) -> anyhow::Result<()> {
@@ -36,14 +36,14 @@ fn unpack(fixture: &str, folder: &Path, options: &[&str]) -> anyhow::Result<()> 
 }
 
 /// A member that is not started yet, with the files of a fixture in its folder.
-fn with_files(fixture: &str) -> anyhow::Result<Cluster> {
-    let cluster = single()?;
-    unpack(fixture, cluster.member(0).folder(), &[])?;
+fn prepare_fixture(fixture: &str) -> anyhow::Result<Cluster> {
+    let cluster = prepare_single()?;
+    unpack(fixture, cluster.member(0).dir(), &[])?;
     Ok(cluster)
 }
 
 fn start_and_check(cluster: &mut Cluster, flags: &[&str], last: Option<&str>) -> anyhow::Result<()> {
-    let refused = refusal(cluster, flags)?;
+    let refused = start_error(cluster, flags)?;
     ensure!(refused.is_none(), "{flags:?}: {refused:?}");
     check(cluster, 0, last).with_context(|| format!("{flags:?}"))
 }
@@ -59,14 +59,16 @@ fn check(cluster: &Cluster, number: usize, last: Option<&str>) -> anyhow::Result
     ensure!(ctl(&["user", "get", "ana"])?.contains("reader"), "the user");
     ensure!(cluster.member(number).client()?.get("last")?.as_deref() == last, "the last write");
     ensure!(
-        V2::new(&[cluster.member(number).address()], LONG).insist("GET", "/dir/node", &[])?.node("value")
+        V2Client::new(&[cluster.member(number).address()], TIMEOUT)
+            .request_with_retry("GET", "/dir/node", &[])?
+            .node("value")
             == "v2"
     );
     Ok(())
 }
 
-/// Checks the data that the [`SMALL`] fixtures lack.
-fn check_rest(cluster: &Cluster, number: usize) -> anyhow::Result<()> {
+/// Checks the data that the [`SMALL_FIXTURES`] fixtures lack.
+fn check_full_data(cluster: &Cluster, number: usize) -> anyhow::Result<()> {
     let (ctl, address) =
         (|words: &[&str]| cluster.etcdctl(&[number], words), cluster.member(number).address());
     assert_eq!(ctl(&["get", "--prefix", "txn/"])?, "txn/1\none\ntxn/2\ntwo\n");
@@ -75,10 +77,10 @@ fn check_rest(cluster: &Cluster, number: usize) -> anyhow::Result<()> {
         "the revoked lease"
     );
     ensure!(ctl(&["role", "get", "reader"])?.contains("txn/"), "the permission");
-    let expiring = V2::new(&[address], LONG).insist("GET", "/expiring", &[])?;
+    let expiring = V2Client::new(&[address], TIMEOUT).request_with_retry("GET", "/expiring", &[])?;
     ensure!(expiring.node("ttl").as_i64() > Some(0), "{expiring:?}");
     let request = ::tests::http1::request("GET", "/v2/auth/users/bo", &[], None);
-    let user = ::tests::http1::exchange(address, &request, LONG)?.body_text();
+    let user = ::tests::http1::exchange(address, &request, TIMEOUT)?.body_text();
     ensure!(user.contains("/dir/*"), "the v2 user: {user}");
     Ok(())
 }
@@ -89,17 +91,17 @@ fn restore(cluster: &Cluster, source: &[&str], into: &str) -> anyhow::Result<()>
         format!("--name={}", member.setup.name),
         format!("--initial-cluster={}", member.setup.initial_cluster),
         format!("--initial-advertise-peer-urls={peer}"),
-        format!("--data-dir={}", member.folder().join(into).display()),
+        format!("--data-dir={}", member.dir().join(into).display()),
     ];
     kvorumctl(&[&["snapshot", "restore"], source, &identity.each_ref().map(String::as_str)].concat())
         .map(drop)
 }
 
 #[test]
-fn files_of_every_format_open_whole() -> anyhow::Result<()> {
-    for fixture in SMALL.into_iter().chain(FULL) {
-        let mut cluster = with_files(fixture)?;
-        let folder = cluster.member(0).folder().to_owned();
+fn files_of_every_format_open_intact() -> anyhow::Result<()> {
+    for fixture in SMALL_FIXTURES.into_iter().chain(FULL_FIXTURES) {
+        let mut cluster = prepare_fixture(fixture)?;
+        let folder = cluster.member(0).dir().to_owned();
         let path = |name: &str| folder.join(name).display().to_string();
         restore(&cluster, &[&path("snapshot.db")], "from-snapshot")?;
         restore(&cluster, &["--archive-dir", &path("archive")], "from-archive")?;
@@ -112,13 +114,13 @@ fn files_of_every_format_open_whole() -> anyhow::Result<()> {
             // The second start reads what this version has made of it.
             for _ in 0..2 {
                 start_and_check(&mut cluster, flags, last)?;
-                if FULL.contains(&fixture) {
-                    check_rest(&cluster, 0)?;
+                if FULL_FIXTURES.contains(&fixture) {
+                    check_full_data(&cluster, 0)?;
                 }
                 cluster.member_mut(0).terminate()?;
             }
         }
-        ensure!(refusal(&mut cluster, &[])?.is_none());
+        ensure!(start_error(&mut cluster, &[])?.is_none());
         kvorumctl(&["--endpoints", &cluster.member(0).setup.client_url(), "import", &path("export.jsonl")])?;
         ensure!(cluster.member(0).client()?.get("a")?.as_deref() == Some("3"), "the export");
         cluster.done()?;
@@ -127,10 +129,10 @@ fn files_of_every_format_open_whole() -> anyhow::Result<()> {
 }
 
 #[test]
-fn restored_forced_bridged_and_guarded_directories_open_whole() -> anyhow::Result<()> {
-    for fixture in FULL {
-        let mut cluster = with_files(fixture)?;
-        let archive = cluster.member(0).folder().join("forced-archive");
+fn restored_forced_bridged_and_auth_data_dirs_open_intact() -> anyhow::Result<()> {
+    for fixture in FULL_FIXTURES {
+        let mut cluster = prepare_fixture(fixture)?;
+        let archive = cluster.member(0).dir().join("forced-archive");
         restore(&cluster, &["--archive-dir", &archive.to_string_lossy()], "from-forced")?;
         for (flags, last) in [
             (&["--data-dir=restored"][..], Some("write")),
@@ -140,14 +142,14 @@ fn restored_forced_bridged_and_guarded_directories_open_whole() -> anyhow::Resul
             (&["--data-dir=bridged", "--v2-bridge-prefix=/v2"], Some("write")),
         ] {
             start_and_check(&mut cluster, flags, last)?;
-            check_rest(&cluster, 0)?;
+            check_full_data(&cluster, 0)?;
             cluster.member_mut(0).terminate()?;
         }
         // With its alarm, it is never healthy.
         cluster.member_mut(0).setup.flags = vec!["--data-dir=guarded".to_owned()];
         cluster.spawn(0)?;
         let as_root = |words: &[&str]| cluster.etcdctl(&[0], &[&["--user=root:secret"], words].concat());
-        let alarms = until(LONG, || as_root(&["alarm", "list"]).ok()).context("it does not serve")?;
+        let alarms = until(TIMEOUT, || as_root(&["alarm", "list"]).ok()).context("it does not serve")?;
         assert_eq!(alarms.trim(), "memberID:7 alarm:NOSPACE");
         assert_eq!(as_root(&["member", "list"])?.lines().count(), 1);
         assert_eq!(as_root(&["get", "last"])?, "last\nwrite\n");
@@ -159,9 +161,9 @@ fn restored_forced_bridged_and_guarded_directories_open_whole() -> anyhow::Resul
 
 #[test]
 fn automatic_snapshots_of_every_format_continue_with_their_archive() -> anyhow::Result<()> {
-    for fixture in FULL {
-        let mut cluster = with_files(fixture)?;
-        let folder = cluster.member(0).folder().to_owned();
+    for fixture in FULL_FIXTURES {
+        let mut cluster = prepare_fixture(fixture)?;
+        let folder = cluster.member(0).dir().to_owned();
         let (snapshots, archive) = (folder.join("scheduled-snapshots"), folder.join("scheduled-archive"));
         let names: Vec<_> = checksums(&snapshots)?.into_keys().collect();
         ensure!(names.len() > 1, "{names:?}");
@@ -173,7 +175,7 @@ fn automatic_snapshots_of_every_format_continue_with_their_archive() -> anyhow::
                 &into,
             )?;
             start_and_check(&mut cluster, &[&format!("--data-dir={into}")], Some("write"))?;
-            check_rest(&cluster, 0)?;
+            check_full_data(&cluster, 0)?;
             cluster.member_mut(0).terminate()?;
         }
         cluster.done()?;
@@ -184,15 +186,15 @@ fn automatic_snapshots_of_every_format_continue_with_their_archive() -> anyhow::
 #[test]
 fn upgraded_member_keeps_the_backups_without_a_history() -> anyhow::Result<()> {
     for fixture in ["format-1", "format-2-ac9e4cb"] {
-        let mut cluster = with_files(fixture)?;
-        let archive = cluster.member(0).folder().join("archive");
+        let mut cluster = prepare_fixture(fixture)?;
+        let archive = cluster.member(0).dir().join("archive");
         let old = checksums(&archive)?;
         let flags =
             ["--data-dir=killed", "--archive-dir=archive", "--snapshot-every=1s", "--snapshot-keep=1"];
         start_and_check(&mut cluster, &flags, Some("write"))?;
         let revision = cluster.member(0).client()?.put("last", "upgraded")? - 1;
         let is_pruned = || cluster.member(0).log().matches("wrote an automatic snapshot").nth(3).map(drop);
-        until(LONG, is_pruned).context("no snapshots are written")?;
+        until(TIMEOUT, is_pruned).context("no snapshots are written")?;
         cluster.member(0).wait_logged(&["removed a file that is older"])?;
         cluster.member(0).client()?.put("last", "archived")?;
         cluster.member_mut(0).terminate()?;
@@ -203,7 +205,7 @@ fn upgraded_member_keeps_the_backups_without_a_history() -> anyhow::Result<()> {
         restore(&cluster, &[&from], "all")?;
         restore(&cluster, &[&from, &format!("--to-revision={}", revision - 1)], "earlier")?;
         for (flag, last) in [("--data-dir=all", Some("archived")), ("--data-dir=earlier", None)] {
-            ensure!(refusal(&mut cluster, &[flag])?.is_none());
+            ensure!(start_error(&mut cluster, &[flag])?.is_none());
             assert_eq!(cluster.member(0).client()?.get("last")?.as_deref(), last);
             assert_eq!(cluster.member(0).client()?.get("a")?.as_deref(), Some("3"));
             cluster.member_mut(0).terminate()?;
@@ -216,16 +218,16 @@ fn upgraded_member_keeps_the_backups_without_a_history() -> anyhow::Result<()> {
 #[test]
 fn single_members_finish_a_conversion_of_the_last_release() -> anyhow::Result<()> {
     for (layout, flags) in [("plain", &[][..]), ("wal-dir", &["--wal-dir=wal"])] {
-        for step in STEPS {
-            let mut cluster = single()?;
-            let (folder, case) = (cluster.member(0).folder(), format!("{layout}-{step}"));
+        for step in CONVERSION_STEPS {
+            let mut cluster = prepare_single()?;
+            let (folder, case) = (cluster.member(0).dir(), format!("{layout}-{step}"));
             // The links to the log must lead to where it is now.
             let relink = format!("--transform=s,^/srv/{case},{},RH", folder.display());
             let unwrap = format!("--transform=s,^{case},.,S");
             unpack("conversions-ac9e4cb", folder, &["--absolute-names", &relink, &unwrap, &case])?;
             for _ in 0..2 {
                 start_and_check(&mut cluster, flags, Some("write")).context(case.clone())?;
-                check_rest(&cluster, 0)?;
+                check_full_data(&cluster, 0)?;
                 cluster.member_mut(0).terminate()?;
             }
             cluster.done()?;
@@ -236,10 +238,10 @@ fn single_members_finish_a_conversion_of_the_last_release() -> anyhow::Result<()
 
 #[test]
 fn three_members_finish_a_conversion_of_the_last_release() -> anyhow::Result<()> {
-    for step in STEPS {
-        let mut cluster = Cluster::prepare(&Settings::new(&Program::kvorum()?, 3))?;
+    for step in CONVERSION_STEPS {
+        let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 3))?;
         for number in 0..3 {
-            let folder = cluster.member(number).folder();
+            let folder = cluster.member(number).dir();
             unpack(
                 "conversions-ac9e4cb",
                 folder,
@@ -247,7 +249,7 @@ fn three_members_finish_a_conversion_of_the_last_release() -> anyhow::Result<()>
             )?;
             for other in cluster.others(number) {
                 let socket = format!("m{other}:2380");
-                symlink(cluster.member(other).folder().join(&socket), folder.join(&socket))?;
+                symlink(cluster.member(other).dir().join(&socket), folder.join(&socket))?;
             }
             cluster.member_mut(number).setup.flags = vec![
                 format!("--name=m{number}"),
@@ -261,7 +263,7 @@ fn three_members_finish_a_conversion_of_the_last_release() -> anyhow::Result<()>
             cluster.start_all().context(step)?;
             for number in 0..3 {
                 check(&cluster, number, Some("write")).context(step)?;
-                check_rest(&cluster, number)?;
+                check_full_data(&cluster, number)?;
             }
             (0..3).try_for_each(|number| cluster.member_mut(number).kill())?;
         }
@@ -272,8 +274,8 @@ fn three_members_finish_a_conversion_of_the_last_release() -> anyhow::Result<()>
 
 #[test]
 fn snapshot_of_a_newer_format_is_refused() -> anyhow::Result<()> {
-    let cluster = with_files("format-1")?;
-    let path = cluster.member(0).folder().join("snapshot.db");
+    let cluster = prepare_fixture("format-1")?;
+    let path = cluster.member(0).dir().join("snapshot.db");
     let mut bytes = fs::read(&path)?;
     let head = bytes.windows(9).rposition(|row| row == b"h\0\0\0\0\0\0\0\x01").expect("the header row");
     bytes[head + 8] = 99;

@@ -1,8 +1,8 @@
 //! Stored data through damage, mistakes with directories, and upgrades.
 
-mod content;
 mod conversion;
 mod conversion_matrix;
+mod corrupt_check;
 mod damage;
 mod directories;
 mod fixtures;
@@ -15,28 +15,31 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use ::tests::cluster::Settings;
+use ::tests::cluster::ClusterConfig;
 use ::tests::{Cluster, Program, until};
 use anyhow::{Context, ensure};
 
-const LONG: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A single member that is not started yet.
-fn single() -> anyhow::Result<Cluster> {
-    Cluster::prepare(&Settings::new(&Program::kvorum()?, 1))
+fn prepare_single() -> anyhow::Result<Cluster> {
+    Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1))
 }
 
 /// Starts the only member with these flags. Returns the last line of its log if it exits instead of serving.
-fn refusal(cluster: &mut Cluster, flags: &[&str]) -> anyhow::Result<Option<String>> {
+fn start_error(cluster: &mut Cluster, flags: &[&str]) -> anyhow::Result<Option<String>> {
     let member = cluster.member_mut(0);
     member.setup.flags = flags.iter().map(ToString::to_string).collect();
     member.spawn()?;
     let serves =
-        until(LONG, || if member.is_running() { member.is_healthy().then_some(true) } else { Some(false) });
+        until(
+            TIMEOUT,
+            || if member.is_running() { member.is_healthy().then_some(true) } else { Some(false) },
+        );
     if serves.context("it neither serves nor exits")? {
         return Ok(None);
     }
-    ensure!(member.wait_ended()?.code() == Some(1), "it crashed:\n{}", member.log_tail());
+    ensure!(member.wait_exit()?.code() == Some(1), "it crashed:\n{}", member.log_tail());
     Ok(member.log().lines().last().map(str::to_owned))
 }
 

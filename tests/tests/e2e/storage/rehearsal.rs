@@ -9,26 +9,26 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use ::tests::cluster::{Link, Settings};
+use ::tests::cluster::{ClusterConfig, Link};
 use ::tests::disk::Disk;
-use ::tests::rehearsal::{self, Trial, expect};
+use ::tests::rehearsal::{self, TrialServer, expect};
 use ::tests::{Cluster, Program, Release, etcdctl, free_port, operator, until};
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{LONG, checksums, copy};
+use super::{TIMEOUT, checksums, copy};
 
 const NEWEST: Release = Release::ALL[Release::ALL.len() - 1];
 const READY: &str = "Verdict: READY";
 const LIKE_ETCD: &str = "like etcd's HashKV";
 
 /// No election on a busy machine, which would add to etcd's log.
-fn settings(release: Release, size: usize) -> anyhow::Result<Settings> {
-    Ok(Settings::new(&Program::release(release)?, size).pace(100, 3000))
+fn settings(release: Release, size: usize) -> anyhow::Result<ClusterConfig> {
+    Ok(ClusterConfig::new(&Program::release(release)?, size).timing(100, 3000))
 }
 
 /// A running etcd cluster at revision 5.
-fn etcd(settings: &Settings) -> anyhow::Result<Cluster> {
+fn start_etcd(settings: &ClusterConfig) -> anyhow::Result<Cluster> {
     let cluster = Cluster::start(settings)?;
     let client = cluster.member(0).client()?;
     client.put("key", "old")?;
@@ -39,24 +39,24 @@ fn etcd(settings: &Settings) -> anyhow::Result<Cluster> {
 }
 
 /// Its name needs quotes in a shell.
-fn scratch(cluster: &Cluster) -> PathBuf {
-    cluster.folder().join("it's $HOME; *")
+fn scratch_dir(cluster: &Cluster) -> PathBuf {
+    cluster.dir().join("it's $HOME; *")
 }
 
-fn beside(cluster: &Cluster, number: usize) -> anyhow::Result<Command> {
-    rehearsal::command(cluster.member(number).pid(), &scratch(cluster))
+fn rehearse_on(cluster: &Cluster, number: usize) -> anyhow::Result<Command> {
+    rehearsal::command(cluster.member(number).pid(), &scratch_dir(cluster))
 }
 
-fn entries(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
+fn list_dir(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
     fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect()
 }
 
 #[test]
 fn rehearsal_only_reads_and_leaves_a_private_copy_that_starts_as_printed() -> anyhow::Result<()> {
     for release in Release::ALL {
-        let cluster = etcd(&settings(release, 3)?)?;
+        let cluster = start_etcd(&settings(release, 3)?)?;
         let (member, client) = (cluster.member(1), cluster.member(1).client()?);
-        client.put_leased("leased", client.lease(600)?)?;
+        client.put_leased("leased", client.grant(600)?)?;
         let (revision, hash) = cluster.wait_equal(&[0, 1, 2])?;
         // etcd itself commits to its database before it sends a snapshot.
         let files = || {
@@ -77,22 +77,22 @@ fn rehearsal_only_reads_and_leaves_a_private_copy_that_starts_as_printed() -> an
             READY,
         ];
         expected.extend(passed.iter().map(String::as_str));
-        let report = expect(&mut beside(&cluster, 1)?, 0, &expected)?;
+        let report = expect(&mut rehearse_on(&cluster, 1)?, 0, &expected)?;
         ensure!(client.status()?.raft_index == index, "something has entered etcd's log");
         ensure!(files()? == before, "etcd's files have changed");
-        let [folder] = &entries(&scratch(&cluster))?[..] else { panic!("not one folder") };
+        let [folder] = &list_dir(&scratch_dir(&cluster))?[..] else { panic!("not one folder") };
         ensure!(folder.metadata()?.permissions().mode() & 0o777 == 0o700);
-        ensure!(entries(folder)? == [folder.join("data")], "{:?}", entries(folder));
+        ensure!(list_dir(folder)? == [folder.join("data")], "{:?}", list_dir(folder));
 
-        let stray = cluster.folder().join("backups");
-        let trial = Trial::start(&report, &[("ETCD_SNAPSHOT_DIR", &stray.display().to_string())])?;
+        let stray = cluster.dir().join("backups");
+        let trial = TrialServer::start(&report, &[("ETCD_SNAPSHOT_DIR", &stray.display().to_string())])?;
         ensure!(trial.read("")?.split_whitespace().eq(["key", "leased"]));
         ensure!(etcdctl::run(trial.url()?, &["get", "key", "--rev=2"])? == "key\nold\n");
         etcdctl::run(trial.url()?, &["put", "key", "only in the copy"])?;
         ensure!(etcdctl::run(trial.url()?, &["member", "list"])?.lines().count() == 1);
         ensure!(client.get("key")?.as_deref() == Some("new") && !stray.exists());
         trial.delete()?;
-        ensure!(entries(&scratch(&cluster))?.is_empty());
+        ensure!(list_dir(&scratch_dir(&cluster))?.is_empty());
         cluster.done()?;
     }
     Ok(())
@@ -100,8 +100,8 @@ fn rehearsal_only_reads_and_leaves_a_private_copy_that_starts_as_printed() -> an
 
 #[test]
 fn directory_or_peer_url_that_the_running_member_does_not_use_is_named() -> anyhow::Result<()> {
-    let mut cluster = etcd(&settings(NEWEST, 3)?)?;
-    let old = cluster.folder().join("old");
+    let mut cluster = start_etcd(&settings(NEWEST, 3)?)?;
+    let old = cluster.dir().join("old");
     cluster.member_mut(2).kill()?;
     copy(&cluster.member(2).data_dir(), &old)?;
     cluster.member_mut(2).setup.peer_port = free_port()?;
@@ -109,35 +109,35 @@ fn directory_or_peer_url_that_the_running_member_does_not_use_is_named() -> anyh
     cluster.restart(2)?;
     cluster.member(2).client()?.put("later", "write")?;
     expect(
-        &mut beside(&cluster, 2)?,
+        &mut rehearse_on(&cluster, 2)?,
         1,
         &["it is that of m3", "the others must reach m3 at its stored peer URL"],
     )?;
     for (data_dir, reason) in [(old, "ends at entry"), (cluster.member(0).data_dir(), "belongs to member")] {
-        let mut command = beside(&cluster, 2)?;
+        let mut command = rehearse_on(&cluster, 2)?;
         expect(command.arg("--data-dir").arg(data_dir), 1, &["the running etcd does not use it", reason])?;
     }
     cluster.done()
 }
 
 #[test]
-fn a_fault_in_the_conversion_shows() -> anyhow::Result<()> {
-    let cluster = etcd(&settings(NEWEST, 1)?)?;
-    let mut command = beside(&cluster, 0)?;
+fn rehearsal_detects_a_wrong_conversion() -> anyhow::Result<()> {
+    let cluster = start_etcd(&settings(NEWEST, 1)?)?;
+    let mut command = rehearse_on(&cluster, 0)?;
     command.env("KVORUM_FAULT", "wrong-value-converted");
     expect(
         &mut command,
         1,
         &["FAILED conversion the converted data has the hash", "ok members", "NOT READY"],
     )?;
-    ensure!(entries(&scratch(&cluster))?.is_empty(), "a wrong copy is kept");
+    ensure!(list_dir(&scratch_dir(&cluster))?.is_empty(), "a wrong copy is kept");
     cluster.done()
 }
 
 #[test]
 fn every_state_of_compaction_has_etcds_hash() -> anyhow::Result<()> {
     for release in Release::ALL {
-        let cluster = etcd(&settings(release, 1)?)?;
+        let cluster = start_etcd(&settings(release, 1)?)?;
         // Compacted before the end, at the end, at a deletion, and without any key before and after it.
         for step in [
             "compact 3",
@@ -151,7 +151,7 @@ fn every_state_of_compaction_has_etcds_hash() -> anyhow::Result<()> {
             let mut words: Vec<&str> = step.split(' ').collect();
             words.extend(step.starts_with("compact").then_some("--physical"));
             cluster.etcdctl(&[0], &words)?;
-            expect(&mut beside(&cluster, 0)?, 0, &[LIKE_ETCD, READY]).context(step)?;
+            expect(&mut rehearse_on(&cluster, 0)?, 0, &[LIKE_ETCD, READY]).context(step)?;
         }
         cluster.done()?;
     }
@@ -161,7 +161,7 @@ fn every_state_of_compaction_has_etcds_hash() -> anyhow::Result<()> {
 #[test]
 fn writes_and_compactions_do_not_change_the_verdict() -> anyhow::Result<()> {
     for release in Release::ALL {
-        let cluster = etcd(&settings(release, 3)?)?;
+        let cluster = start_etcd(&settings(release, 3)?)?;
         let stop = AtomicBool::new(false);
         let write = || {
             let (client, mut previous) = (cluster.member(0).client()?, 1);
@@ -180,7 +180,7 @@ fn writes_and_compactions_do_not_change_the_verdict() -> anyhow::Result<()> {
         thread::scope(|scope| {
             let writer = scope.spawn(write);
             let done = (0..6).try_for_each(|round| {
-                expect(&mut beside(&cluster, round % 3)?, 0, &["on m1, m2, m3"]).map(drop)
+                expect(&mut rehearse_on(&cluster, round % 3)?, 0, &["on m1, m2, m3"]).map(drop)
             });
             stop.store(true, Ordering::Relaxed);
             writer.join().expect("no panic").and(done)
@@ -191,7 +191,7 @@ fn writes_and_compactions_do_not_change_the_verdict() -> anyhow::Result<()> {
 }
 
 /// A cluster whose members are restored by etcd's tool, each from its own snapshot.
-fn restored(snapshots: &[&str], more: &[&str]) -> anyhow::Result<Cluster> {
+fn restore_cluster(snapshots: &[&str], more: &[&str]) -> anyhow::Result<Cluster> {
     let mut cluster = Cluster::prepare(&settings(NEWEST, snapshots.len())?)?;
     for (number, snapshot) in snapshots.iter().enumerate() {
         let member = cluster.member(number);
@@ -209,35 +209,40 @@ fn restored(snapshots: &[&str], more: &[&str]) -> anyhow::Result<Cluster> {
 }
 
 fn save(cluster: &Cluster, name: &str) -> anyhow::Result<String> {
-    let path = cluster.folder().join(name).display().to_string();
+    let path = cluster.dir().join(name).display().to_string();
     cluster.etcdctl(&[0], &["snapshot", "save", &path]).map(|_| path)
 }
 
 #[test]
-fn a_revision_that_a_restore_has_raised_is_no_difference() -> anyhow::Result<()> {
-    let source = etcd(&settings(NEWEST, 1)?)?;
-    let cluster = restored(&[&save(&source, "saved")?], &["--bump-revision=1000", "--mark-compacted"])?;
-    expect(&mut beside(&cluster, 0)?, 0, &["at revision 1005", READY])?;
+fn bumped_revision_passes_the_rehearsal() -> anyhow::Result<()> {
+    let source = start_etcd(&settings(NEWEST, 1)?)?;
+    let cluster =
+        restore_cluster(&[&save(&source, "saved")?], &["--bump-revision=1000", "--mark-compacted"])?;
+    expect(&mut rehearse_on(&cluster, 0)?, 0, &["at revision 1005", READY])?;
     cluster.member(0).client()?.put("later", "write")?;
-    expect(&mut beside(&cluster, 0)?, 0, &["at revision 1006", READY])?;
+    expect(&mut rehearse_on(&cluster, 0)?, 0, &["at revision 1006", READY])?;
     source.done().and(cluster.done())
 }
 
 #[test]
-fn a_diverged_member_shows_from_every_machine() -> anyhow::Result<()> {
-    let source = etcd(&settings(NEWEST, 1)?)?;
+fn diverged_member_is_reported_on_every_machine() -> anyhow::Result<()> {
+    let source = start_etcd(&settings(NEWEST, 1)?)?;
     let older = save(&source, "older")?;
     source.member(0).client()?.put("lost", "by one")?;
     let newer = save(&source, "newer")?;
-    let cluster = restored(&[&newer, &older, &newer], &[])?;
+    let cluster = restore_cluster(&[&newer, &older, &newer], &[])?;
     // All have the same hash at the older revision.
     for number in [0, 1] {
-        expect(&mut beside(&cluster, number)?, 1, &["FAILED members m2 has the revision 5", "NOT READY"])?;
+        expect(
+            &mut rehearse_on(&cluster, number)?,
+            1,
+            &["FAILED members m2 has the revision 5", "NOT READY"],
+        )?;
     }
     // Now the member has a revision that the others have with other content.
     cluster.member(0).client()?.put("key", "newest")?;
     expect(
-        &mut beside(&cluster, 1)?,
+        &mut rehearse_on(&cluster, 1)?,
         1,
         &["FAILED members m1 has the hash", "FAILED members m3 has the hash"],
     )?;
@@ -247,33 +252,33 @@ fn a_diverged_member_shows_from_every_machine() -> anyhow::Result<()> {
 #[test]
 fn learners_stopped_members_and_alarms_are_named() -> anyhow::Result<()> {
     for release in Release::ALL {
-        let mut cluster = etcd(&Settings::new(&Program::release(release)?, 3))?;
-        let learner = operator::announce(&mut cluster, &[0], &["--learner"])?;
+        let mut cluster = start_etcd(&ClusterConfig::new(&Program::release(release)?, 3))?;
+        let learner = operator::register_member(&mut cluster, &[0], &["--learner"])?;
         cluster.spawn(learner)?;
         let has_started = || {
             cluster.member(0).client().ok()?.members().ok()?.into_iter().find(|member| member.name == "m4")
         };
-        until(LONG, has_started).context("the learner does not start")?;
-        until(LONG, || {
+        until(TIMEOUT, has_started).context("the learner does not start")?;
+        until(TIMEOUT, || {
             cluster.member(learner).client().ok()?.status().ok().filter(|status| status.is_learner)
         })
         .context("no learner")?;
         expect(
-            &mut beside(&cluster, 0)?,
+            &mut rehearse_on(&cluster, 0)?,
             0,
             &["warning members m4 was not compared: it is a learner", READY],
         )?;
-        expect(&mut beside(&cluster, learner)?, 2, &["add --endpoint with the client URL of a voter"])?;
+        expect(&mut rehearse_on(&cluster, learner)?, 2, &["add --endpoint with the client URL of a voter"])?;
         expect(
-            beside(&cluster, learner)?.args(["--endpoint", &cluster.member(0).setup.client_url()]),
+            rehearse_on(&cluster, learner)?.args(["--endpoint", &cluster.member(0).setup.client_url()]),
             0,
             &[READY],
         )?;
 
         cluster.member_mut(2).kill()?;
-        cluster.wait_leader_of(&[0, 1])?;
+        cluster.wait_leader_among(&[0, 1])?;
         expect(
-            &mut beside(&cluster, 0)?,
+            &mut rehearse_on(&cluster, 0)?,
             2,
             &["UNCHECKED members m3 was not compared", "on m1, m2", LIKE_ETCD, "INCOMPLETE"],
         )?;
@@ -281,16 +286,16 @@ fn learners_stopped_members_and_alarms_are_named() -> anyhow::Result<()> {
         let id = cluster.member(1).client()?.id()?;
         let body = format!(r#"{{"action":"ACTIVATE","memberID":"{id}","alarm":"NOSPACE"}}"#);
         let request = ::tests::http1::request("POST", "/v3/maintenance/alarm", &[], Some(body.as_bytes()));
-        ensure!(::tests::http1::exchange(cluster.member(0).address(), &request, LONG)?.status == 200);
-        expect(&mut beside(&cluster, 0)?, 1, &["FAILED alarms NOSPACE for m2", "failed: alarms."])?;
+        ensure!(::tests::http1::exchange(cluster.member(0).address(), &request, TIMEOUT)?.status == 200);
+        expect(&mut rehearse_on(&cluster, 0)?, 1, &["FAILED alarms NOSPACE for m2", "failed: alarms."])?;
         cluster.done()?;
     }
     Ok(())
 }
 
 #[test]
-fn what_would_stop_the_swap_on_this_machine_is_named() -> anyhow::Result<()> {
-    let mut cluster = etcd(&settings(NEWEST, 1)?)?;
+fn rehearsal_reports_local_obstacles_to_the_swap() -> anyhow::Result<()> {
+    let mut cluster = start_etcd(&settings(NEWEST, 1)?)?;
     cluster.member(0).client()?.put(
         "large",
         &(0..50_000).map(|_| format!("{:x}", rand::random::<u32>())).collect::<Vec<_>>().concat(),
@@ -305,11 +310,11 @@ fn what_would_stop_the_swap_on_this_machine_is_named() -> anyhow::Result<()> {
         ("--scratch-dir=data/member", 2, &["it is in etcd's directory"]),
         ("--name=other", 0, &["warning flags no member is named \"other\""]),
     ] {
-        expect(beside(&cluster, 0)?.arg(flag), status, expected).context(flag)?;
+        expect(rehearse_on(&cluster, 0)?.arg(flag), status, expected).context(flag)?;
     }
-    ensure!(!cluster.member(0).folder().join("elsewhere").exists());
-    let mut command = beside(&cluster, 0)?;
-    command.current_dir(cluster.member(0).folder());
+    ensure!(!cluster.member(0).dir().join("elsewhere").exists());
+    let mut command = rehearse_on(&cluster, 0)?;
+    command.current_dir(cluster.member(0).dir());
     cluster.member_mut(0).kill()?;
     expect(&mut command, 2, &["cannot connect to etcd"])?;
     cluster.member_mut(0).set_program(&Program::kvorum()?);
@@ -325,15 +330,15 @@ fn variables_files_sockets_and_listeners_on_all_addresses_are_understood() -> an
     let setup = &mut cluster.member_mut(0).setup;
     setup.flags.push(format!("--listen-client-urls={},{all},unix://etcd.sock:0", setup.client_url()));
     cluster.start_all()?;
-    let folder = cluster.member(0).folder();
+    let folder = cluster.member(0).dir();
 
-    let mut command = rehearsal::without_flags(&scratch(&cluster))?;
+    let mut command = rehearsal::without_flags(&scratch_dir(&cluster))?;
     command.env("ETCD_DATA_DIR", cluster.member(0).data_dir()).env("ETCD_NAME", "m1");
     command.env("ETCD_LISTEN_CLIENT_URLS", &all).env("ETCD_ADVERTISE_CLIENT_URLS", &all);
     expect(&mut command, 0, &[&all.replace("0.0.0.0", "127.0.0.1"), "0 keys", READY])?;
 
     fs::write(folder.join("etcd.yml"), "name: m1\ndata-dir: data\nlisten-client-urls: unix://etcd.sock:0\n")?;
-    let mut command = rehearsal::without_flags(&scratch(&cluster))?;
+    let mut command = rehearsal::without_flags(&scratch_dir(&cluster))?;
     expect(
         command.args(["--config-file", "etcd.yml"]).current_dir(folder),
         0,
@@ -343,15 +348,15 @@ fn variables_files_sockets_and_listeners_on_all_addresses_are_understood() -> an
 }
 
 #[test]
-fn an_interrupted_rehearsal_leaves_nothing() -> anyhow::Result<()> {
-    let mut cluster = etcd(&Settings::new(&Program::release(NEWEST)?, 3).linked())?;
+fn interrupted_rehearsal_leaves_no_files() -> anyhow::Result<()> {
+    let mut cluster = start_etcd(&ClusterConfig::new(&Program::release(NEWEST)?, 3).linked())?;
     let leader = cluster.wait_leader()?;
     // The rehearsal has its snapshot, and waits for the member that is cut off.
     let cut_off = cluster.others(leader)[0];
-    cluster.links().part(&[cut_off], &cluster.others(cut_off), Link::Silent);
+    cluster.links().partition(&[cut_off], &cluster.others(cut_off), Link::Silent);
     cluster.member(leader).client()?.put("missed", "by one")?;
     for signal in [Signal::INT, Signal::TERM, Signal::HUP] {
-        let mut child = beside(&cluster, leader)?
+        let mut child = rehearse_on(&cluster, leader)?
             .arg("--data-dir=absent")
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
@@ -360,29 +365,29 @@ fn an_interrupted_rehearsal_leaves_nothing() -> anyhow::Result<()> {
         lines
             .find(|line| line.as_ref().is_ok_and(|line| line.contains("comparing")))
             .context("no progress")??;
-        ensure!(entries(&scratch(&cluster))?.len() == 1);
+        ensure!(list_dir(&scratch_dir(&cluster))?.len() == 1);
         kill_process(Pid::from_child(&child), signal)?;
         ensure!(child.wait()?.signal() == Some(signal.as_raw()));
-        ensure!(entries(&scratch(&cluster))?.is_empty(), "the snapshot is left");
+        ensure!(list_dir(&scratch_dir(&cluster))?.is_empty(), "the snapshot is left");
     }
     cluster.done()
 }
 
 #[test]
-fn a_disk_without_room_beside_etcd_is_not_used_needs_root() -> anyhow::Result<()> {
+fn rehearsal_refuses_to_fill_etcds_disk_needs_root() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(&settings(NEWEST, 1)?)?;
-    let disk = Disk::mount(&cluster.folder().join("disk"), 450 << 20)?;
-    cluster.member_mut(0).setup.flags.push(format!("--data-dir={}/data", disk.folder().display()));
+    let disk = Disk::mount(&cluster.dir().join("disk"), 450 << 20)?;
+    cluster.member_mut(0).setup.flags.push(format!("--data-dir={}/data", disk.dir().display()));
     cluster.start_all()?;
-    let (pid, scratch) = (cluster.member(0).pid(), disk.folder().join("scratch"));
+    let (pid, scratch) = (cluster.member(0).pid(), disk.dir().join("scratch"));
     expect(
         &mut rehearsal::command(pid, &scratch)?,
         2,
         &["must stay free for etcd", "choose another --scratch-dir"],
     )?;
-    ensure!(entries(&scratch)?.is_empty());
+    ensure!(list_dir(&scratch)?.is_empty());
     disk.fill()?;
-    expect(&mut beside(&cluster, 0)?, 1, &["FAILED space", LIKE_ETCD])?;
+    expect(&mut rehearse_on(&cluster, 0)?, 1, &["FAILED space", LIKE_ETCD])?;
     drop(disk);
     cluster.done()
 }

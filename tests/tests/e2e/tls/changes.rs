@@ -9,22 +9,20 @@ use anyhow::{Context, ensure};
 use tests::{Program, Release, until};
 
 use crate::tls::member::{
-    Member, PATIENCE, client_flags, curl, etcdctl, found, peer_files, peer_flags, three, wait_healthy,
+    Member, TIMEOUT, client_flags, curl, etcdctl, found, peer_files, peer_flags, three, wait_healthy,
 };
-use crate::tls::serving::stocked;
-use crate::tls::shop::{Key, Shop};
+use crate::tls::pki::{KeyType, Pki};
+use crate::tls::serving::standard_pki;
 
 #[test]
 fn new_certificates_cas_and_crls_need_no_restart() -> anyhow::Result<()> {
-    let shop = stocked()?;
-    shop.sign("ca", "leaver", "client", &[""], Key::Ecdsa)?;
-    shop.sign("ca", "nobody", "client", &[""], Key::Ecdsa)?;
-    shop.sign("other", "newcomer", "client", &[""], Key::Ecdsa)?;
+    let shop = standard_pki()?;
+    shop.sign("ca", "leaver", "client", &[""], KeyType::Ecdsa)?;
+    shop.sign("ca", "nobody", "client", &[""], KeyType::Ecdsa)?;
+    shop.sign("other", "newcomer", "client", &[""], KeyType::Ecdsa)?;
     shop.revoke("nobody")?;
-    let members = three(
-        &shop,
-        &["--client-crl-file", &shop.word("crl.der"), "--peer-crl-file", &shop.word("crl.der")],
-    )?;
+    let members =
+        three(&shop, &["--client-crl-file", &shop.arg("crl.der"), "--peer-crl-file", &shop.arg("crl.der")])?;
     let pids: Vec<Option<u32>> = members.iter().map(Member::pid).collect();
     let comes_in = |name: &str| -> anyhow::Result<bool> {
         Ok(curl(&shop, Some(name), &[&format!("{}/version", members[0].url())])?.code == 0)
@@ -38,31 +36,31 @@ fn new_certificates_cas_and_crls_need_no_restart() -> anyhow::Result<()> {
     // Add a second CA at all members. Clients of both CAs are accepted.
     let both = fs::read_to_string(shop.path("ca.pem"))? + &fs::read_to_string(shop.path("other.pem"))?;
     fs::write(shop.path("both.pem"), both)?;
-    shop.put("both.pem", "ca.pem")?;
+    shop.replace("both.pem", "ca.pem")?;
     ensure!(comes_in("client")? && comes_in("newcomer")?);
 
     // Replace all certificates by ones of the second CA. Until the key is replaced too, they do not match.
     let hosts = ["127.0.0.1", "localhost"];
-    shop.sign("other", "server2", "server", &hosts, Key::Rsa)?;
-    shop.sign("other", "peer2", "peer", &hosts, Key::Ecdsa)?;
-    shop.put("server2.pem", "server.pem")?;
+    shop.sign("other", "server2", "server", &hosts, KeyType::Rsa)?;
+    shop.sign("other", "peer2", "peer", &hosts, KeyType::Ecdsa)?;
+    shop.replace("server2.pem", "server.pem")?;
     ensure!(comes_in("client")?, "the old certificate is not used until the new one is complete");
     members[0].line_with(&["cannot load changed TLS files", "private key does not match public key"])?;
-    shop.put("server2-key.pem", "server-key.pem")?;
-    shop.put("peer2.pem", "peer.pem")?;
-    shop.put("peer2-key.pem", "peer-key.pem")?;
-    let only_second = ["--cacert", &shop.word("other.pem"), &format!("{}/version", members[0].url())];
+    shop.replace("server2-key.pem", "server-key.pem")?;
+    shop.replace("peer2.pem", "peer.pem")?;
+    shop.replace("peer2-key.pem", "peer-key.pem")?;
+    let only_second = ["--cacert", &shop.arg("other.pem"), &format!("{}/version", members[0].url())];
     ensure!(curl(&shop, Some("client"), &only_second)?.code == 0, "the new certificate is not used");
     ensure!(pids == members.iter().map(Member::pid).collect::<Vec<_>>());
     let urls: Vec<String> = members.iter().map(Member::url).collect();
-    let said = etcdctl(&shop, Release::Debian, &urls.join(","), &["put", "after", "all"])?;
+    let said = etcdctl(&shop, Release::V3_4, &urls.join(","), &["put", "after", "all"])?;
     ensure!(said == "OK\n", "{said}");
     // New connections between members use the new certificates.
     let mut members = members;
     members[2].stop()?;
     members[2].spawn()?;
     wait_healthy(&shop, &members[2])?;
-    let said = etcdctl(&shop, Release::Debian, &members[2].url(), &["get", "after", "--print-value-only"])?;
+    let said = etcdctl(&shop, Release::V3_4, &members[2].url(), &["get", "after", "--print-value-only"])?;
     ensure!(said == "all\n", "{said}");
     Ok(())
 }
@@ -70,8 +68,8 @@ fn new_certificates_cas_and_crls_need_no_restart() -> anyhow::Result<()> {
 /// The procedure in etcd's documentation: change each member's peer URL with `member update`, and restart it with the
 /// new URL. Its client URL changes at the same restart.
 #[test]
-fn an_http_cluster_becomes_one_of_https_without_losing_a_write() -> anyhow::Result<()> {
-    let shop = stocked()?;
+fn cluster_switches_to_https_without_losing_a_write() -> anyhow::Result<()> {
+    let shop = standard_pki()?;
     let program = Program::kvorum()?;
     let mut members = Vec::new();
     for name in ["a", "b", "c"] {
@@ -89,15 +87,15 @@ fn an_http_cluster_becomes_one_of_https_without_losing_a_write() -> anyhow::Resu
     let ports: Vec<u16> = members.iter().map(|member| member.client_port).collect();
     let writer = Writer::start(&shop, &ports);
     for turn in 0..members.len() {
-        writer.progress()?;
+        writer.wait_more()?;
         let asked = &members[(turn + 1) % 3];
         let endpoint = working_url(&shop, asked)?;
-        let list = etcdctl(&shop, Release::Debian, &endpoint, &["member", "list"])?;
+        let list = etcdctl(&shop, Release::V3_4, &endpoint, &["member", "list"])?;
         let own = format!(", {}, ", members[turn].name);
         let id = list.lines().find(|line| line.contains(&own)).and_then(|line| line.split(',').next());
         let id = id.with_context(|| format!("not in the list: {list}"))?.to_owned();
         let url = format!("--peer-urls=https://127.0.0.1:{}", members[turn].peer_port);
-        etcdctl(&shop, Release::Debian, &endpoint, &["member", "update", &id, &url])?;
+        etcdctl(&shop, Release::V3_4, &endpoint, &["member", "update", &id, &url])?;
         let member = &mut members[turn];
         member.stop()?;
         let (client, peer) = (member.client_port, member.peer_port);
@@ -106,10 +104,10 @@ fn an_http_cluster_becomes_one_of_https_without_losing_a_write() -> anyhow::Resu
         member.spawn()?;
         wait_healthy(&shop, member)?;
     }
-    writer.progress()?;
+    writer.wait_more()?;
     let written = writer.finish();
     let urls: Vec<String> = members.iter().map(Member::url).collect();
-    let list = etcdctl(&shop, Release::Debian, &urls.join(","), &["member", "list"])?;
+    let list = etcdctl(&shop, Release::V3_4, &urls.join(","), &["member", "list"])?;
     ensure!(list.matches("https://").count() == 6 && !list.contains("http://"), "{list}");
     for member in &members {
         let got = curl(&shop, Some("client"), &[&format!("{}/v2/keys/n?quorum=true", member.url())])?;
@@ -144,17 +142,17 @@ fn urls(scheme: &str, client: u16, peer: u16) -> Vec<String> {
 }
 
 /// The current client URL, with HTTP or HTTPS.
-fn working_url(shop: &Shop, member: &Member) -> anyhow::Result<String> {
+fn working_url(shop: &Pki, member: &Member) -> anyhow::Result<String> {
     let serves = |url: &str| {
         curl(shop, Some("client"), &[&format!("{url}/health")])
             .is_ok_and(|answer| answer.body.contains("\"true\""))
     };
     let urls = [member.url(), member.url().replace("https", "http")];
-    let found = until(PATIENCE, || urls.iter().find(|url| serves(url)).cloned());
+    let found = until(TIMEOUT, || urls.iter().find(|url| serves(url)).cloned());
     found.with_context(|| format!("{} is not ready:\n{}", member.name, member.log()))
 }
 
-fn healthy(shop: &Shop, member: &Member) -> anyhow::Result<()> {
+fn healthy(shop: &Pki, member: &Member) -> anyhow::Result<()> {
     working_url(shop, member).map(drop)
 }
 
@@ -166,9 +164,9 @@ struct Writer {
 }
 
 impl Writer {
-    fn start(shop: &Shop, ports: &[u16]) -> Self {
+    fn start(shop: &Pki, ports: &[u16]) -> Self {
         let (written, stop) = (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default());
-        let (ca, cert, key) = (shop.word("ca.pem"), shop.word("client.pem"), shop.word("client-key.pem"));
+        let (ca, cert, key) = (shop.arg("ca.pem"), shop.arg("client.pem"), shop.arg("client-key.pem"));
         let ports = ports.to_vec();
         let (count, ended) = (Arc::clone(&written), Arc::clone(&stop));
         let thread = thread::spawn(move || {
@@ -213,10 +211,10 @@ impl Writer {
     }
 
     /// Waits until more writes are acknowledged.
-    fn progress(&self) -> anyhow::Result<()> {
+    fn wait_more(&self) -> anyhow::Result<()> {
         let before = self.written.load(Ordering::Relaxed);
         let moved = || (self.written.load(Ordering::Relaxed) > before + 2).then_some(());
-        until(PATIENCE, moved).context("writes are no longer acknowledged")
+        until(TIMEOUT, moved).context("writes are no longer acknowledged")
     }
 
     fn finish(self) -> u64 {

@@ -1,18 +1,18 @@
 //! Client certificates in browsers: which of them are users in the console, and which pages may use them.
 
-use ::tests::etcdctl::found_users;
+use ::tests::etcdctl::create_users;
 use ::tests::{Program, Release, free_port};
 use anyhow::ensure;
 
 use crate::tls::member::{Member, curl, etcdctl, wait_healthy};
-use crate::tls::serving::{solo, stocked};
-use crate::tls::shop::{Key, Shop};
+use crate::tls::pki::{KeyType, Pki};
+use crate::tls::serving::{solo, standard_pki};
 
-const MISUSED: &str = "unless --cors names that origin";
+const CORS_ERROR: &str = "unless --cors names that origin";
 const NOT_LISTED: &str = "only if --ui-cert-users lists";
 const OWN_PAGE: &str = "Sec-Fetch-Site: same-origin";
 
-fn member(shop: &Shop, flags: &[&str]) -> anyhow::Result<Member> {
+fn member(shop: &Pki, flags: &[&str]) -> anyhow::Result<Member> {
     let flags: Vec<String> = flags.iter().map(ToString::to_string).collect();
     let member = solo(shop, &Program::kvorum()?, &flags)?;
     wait_healthy(shop, &member)?;
@@ -20,7 +20,7 @@ fn member(shop: &Shop, flags: &[&str]) -> anyhow::Result<Member> {
 }
 
 /// The head and the body of the response.
-fn ask(shop: &Shop, name: &str, headers: &[&str], request: &[&str]) -> anyhow::Result<String> {
+fn curl_with_head(shop: &Pki, name: &str, headers: &[&str], request: &[&str]) -> anyhow::Result<String> {
     let headers = headers.iter().flat_map(|header| ["-H", header]);
     let arguments: Vec<&str> = headers.chain(["-i"]).chain(request.iter().copied()).collect();
     Ok(curl(shop, Some(name), &arguments)?.body)
@@ -28,14 +28,14 @@ fn ask(shop: &Shop, name: &str, headers: &[&str], request: &[&str]) -> anyhow::R
 
 #[test]
 fn listed_certificate_is_a_user_for_the_own_origin_only() -> anyhow::Result<()> {
-    let shop = stocked()?;
+    let shop = standard_pki()?;
     for name in ["ana", "root"] {
-        shop.sign("ca", name, "client", &[""], Key::Ecdsa)?;
+        shop.sign("ca", name, "client", &[""], KeyType::Ecdsa)?;
     }
     let flags = ["--bcrypt-cost=4", "--ui-cert-users=client, ana,*", "--cors=https://app.example"];
     let member = member(&shop, &flags)?;
     let url = member.url();
-    found_users(|words| etcdctl(&shop, Release::ALL[0], &url, words).map(drop))?;
+    create_users(|words| etcdctl(&shop, Release::ALL[0], &url, words).map(drop))?;
     let own = format!("Origin: {url}");
     // The keys are "key-" and "other".
     for (name, header, path, key, expected) in [
@@ -46,13 +46,13 @@ fn listed_certificate_is_a_user_for_the_own_origin_only() -> anyhow::Result<()> 
         ("ana", &own, "admission/usage", "", "permission denied"),
         ("root", &own, "admission/usage", "", NOT_LISTED),
         ("ana", "Origin: https://app.example", "kv/range", "a2V5LQ==", "only for the console's own pages"),
-        ("ana", "Sec-Fetch-Site: same-site", "kv/range", "a2V5LQ==", MISUSED),
+        ("ana", "Sec-Fetch-Site: same-site", "kv/range", "a2V5LQ==", CORS_ERROR),
         ("ana", "Accept: */*", "kv/range", "a2V5LQ==", "only for the console's own pages"),
         ("client", &own, "kv/range", "a2V5LQ==", "permission denied"),
         ("root", &own, "kv/range", "a2V5LQ==", NOT_LISTED),
     ] {
         let request = [&format!("{url}/ui/api/v3/{path}"), "-d", &format!(r#"{{"key":"{key}"}}"#)];
-        let answer = ask(&shop, name, &[header], &request)?;
+        let answer = curl_with_head(&shop, name, &[header], &request)?;
         ensure!(answer.contains(expected), "{name} {header} {path}: {answer}");
     }
     Ok(())
@@ -60,8 +60,8 @@ fn listed_certificate_is_a_user_for_the_own_origin_only() -> anyhow::Result<()> 
 
 #[test]
 fn cve_2018_16886_unlisted_certificate_is_no_user_in_the_console() -> anyhow::Result<()> {
-    let shop = stocked()?;
-    shop.sign("ca", "root", "client", &[""], Key::Ecdsa)?;
+    let shop = standard_pki()?;
+    shop.sign("ca", "root", "client", &[""], KeyType::Ecdsa)?;
     let member = member(&shop, &["--bcrypt-cost=4"])?;
     let url = member.url();
     let call = |path: &str, header: &str, body: &str| {
@@ -69,7 +69,7 @@ fn cve_2018_16886_unlisted_certificate_is_no_user_in_the_console() -> anyhow::Re
         anyhow::Ok(curl(&shop, Some("root"), &["-H", OWN_PAGE, "-H", header, &target, "-d", body])?.body)
     };
     ensure!(call("kv/range", "X: y", r#"{"key":"YQ=="}"#)?.contains("revision"), "without authentication");
-    found_users(|words| etcdctl(&shop, Release::ALL[0], &url, words).map(drop))?;
+    create_users(|words| etcdctl(&shop, Release::ALL[0], &url, words).map(drop))?;
     for path in ["kv/range", "auth/user/list", "watch", "maintenance/snapshot", "cluster/reports"] {
         let answer = call(path, "X: y", "{}")?;
         ensure!(answer.contains(NOT_LISTED), "{path}: {answer}");
@@ -78,7 +78,7 @@ fn cve_2018_16886_unlisted_certificate_is_no_user_in_the_console() -> anyhow::Re
         let answer = call("auth/user/list", header, "{}")?;
         ensure!(answer.contains("\"code\"") && !answer.contains("\"users\""), "{header}: {answer}");
     }
-    let session = ask(&shop, "root", &[], &[&format!("{url}/ui/api/session")])?;
+    let session = curl_with_head(&shop, "root", &[], &[&format!("{url}/ui/api/session")])?;
     ensure!(session.contains(r#""certificate":null"#) && session.contains(r#""unlistedCertificate":"root""#));
 
     let login = call("auth/authenticate", "X: y", r#"{"name":"ana","password":"word"}"#)?;
@@ -88,7 +88,7 @@ fn cve_2018_16886_unlisted_certificate_is_no_user_in_the_console() -> anyhow::Re
     ensure!(call("auth/user/list", &token, "{}")?.contains("permission denied"));
 
     // `/v2` itself takes the name, as in etcd.
-    let v2 = |request: &[&str]| ask(&shop, "root", &[OWN_PAGE], request);
+    let v2 = |request: &[&str]| curl_with_head(&shop, "root", &[OWN_PAGE], request);
     v2(&["-XPUT", &format!("{url}/v2/auth/users/root"), "-d", r#"{"user":"root","password":"secret"}"#])?;
     v2(&["-XPUT", &format!("{url}/v2/auth/enable")])?;
     ensure!(v2(&[&format!("{url}/v2/auth/users")])?.contains(r#""user":"root""#));
@@ -99,7 +99,7 @@ fn cve_2018_16886_unlisted_certificate_is_no_user_in_the_console() -> anyhow::Re
 
 #[test]
 fn cve_2018_1098_other_origins_cannot_use_a_client_certificate() -> anyhow::Result<()> {
-    let shop = stocked()?;
+    let shop = standard_pki()?;
     let metrics = format!("https://127.0.0.1:{}", free_port()?);
     // Certificates are required, but name no users.
     let flags = ["--client-cert-auth=false", "--cors=*,https://app.example"];
@@ -124,9 +124,9 @@ fn cve_2018_1098_other_origins_cannot_use_a_client_certificate() -> anyhow::Resu
     ];
     let send_all = |headers: &[&str], is_refused: bool| {
         for (options, url) in &requests {
-            let answer = ask(&shop, "client", headers, &[options, &[url.as_str()][..]].concat())?;
+            let answer = curl_with_head(&shop, "client", headers, &[options, &[url.as_str()][..]].concat())?;
             ensure!(answer.starts_with("HTTP/"), "{headers:?} {url}: {answer}");
-            ensure!(answer.contains(MISUSED) == is_refused, "{headers:?} {url}: {answer}");
+            ensure!(answer.contains(CORS_ERROR) == is_refused, "{headers:?} {url}: {answer}");
         }
         Ok(())
     };
@@ -134,8 +134,11 @@ fn cve_2018_1098_other_origins_cannot_use_a_client_certificate() -> anyhow::Resu
     send_all(&["Origin: null"], true)?;
     send_all(&["Sec-Fetch-Site: same-site"], true)?;
     send_all(&[&format!("Origin: {}", member.url().replace("https", "http"))], true)?;
-    ensure!(!ask(&shop, "client", &[], &[&at("/v2/keys/")])?.contains("queue"));
-    ensure!(!ask(&shop, "client", &[], &[&at("/v3/kv/range"), "-d", r#"{"key":"YQ=="}"#])?.contains("kvs"));
+    ensure!(!curl_with_head(&shop, "client", &[], &[&at("/v2/keys/")])?.contains("queue"));
+    ensure!(
+        !curl_with_head(&shop, "client", &[], &[&at("/v3/kv/range"), "-d", r#"{"key":"YQ=="}"#])?
+            .contains("kvs")
+    );
 
     send_all(&["Origin: https://app.example", "Sec-Fetch-Site: cross-site"], false)?;
     send_all(&[&format!("Origin: {}", member.url()), OWN_PAGE], false)?;
@@ -143,6 +146,9 @@ fn cve_2018_1098_other_origins_cannot_use_a_client_certificate() -> anyhow::Resu
     // Node.js sends this.
     send_all(&["Sec-Fetch-Mode: cors"], false)?;
     let link = ["Sec-Fetch-Site: cross-site", "Sec-Fetch-Mode: navigate", "Accept: text/html"];
-    ensure!(ask(&shop, "client", &link, &["-L", &at("/")])?.contains("main.js"), "a link opens the console");
+    ensure!(
+        curl_with_head(&shop, "client", &link, &["-L", &at("/")])?.contains("main.js"),
+        "a link opens the console"
+    );
     Ok(())
 }

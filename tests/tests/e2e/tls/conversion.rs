@@ -9,13 +9,13 @@ use anyhow::{Context, ensure};
 use client::{Client, Config, Credentials, Endpoint, Tls, TlsFiles};
 use proto::etcdserverpb::{HashKvRequest, MemberListRequest, PutRequest, RangeRequest};
 
-use crate::tls::disaster::{fill, image};
-use crate::tls::member::{Member, PATIENCE, three_of, wait_healthy};
-use crate::tls::serving::stocked;
-use crate::tls::shop::Shop;
+use crate::tls::disaster::{dump_state, fill};
+use crate::tls::member::{Member, TIMEOUT, three_of, wait_healthy};
+use crate::tls::pki::Pki;
+use crate::tls::serving::standard_pki;
 
 /// A client of one member, as the user root.
-fn root(shop: &Shop, member: &Member) -> anyhow::Result<Client> {
+fn root_client(shop: &Pki, member: &Member) -> anyhow::Result<Client> {
     let pair = Some((shop.path("client.pem"), shop.path("client-key.pem")));
     let files = TlsFiles { cacert: Some(shop.path("ca.pem")), pair, blindly: false, server_name: None };
     let _runtime = tests::client::runtime().enter();
@@ -28,11 +28,11 @@ fn root(shop: &Shop, member: &Member) -> anyhow::Result<Client> {
 }
 
 fn call<C: client::Call>(client: &Client, request: C) -> anyhow::Result<C::Reply> {
-    Ok(tests::client::runtime().block_on(client.call(request, Some(PATIENCE)))?)
+    Ok(tests::client::runtime().block_on(client.call(request, Some(TIMEOUT)))?)
 }
 
 /// The id of the cluster, and the ids and URLs of its members.
-fn identity(client: &Client) -> anyhow::Result<String> {
+fn cluster_identity(client: &Client) -> anyhow::Result<String> {
     let mut list = call(client, MemberListRequest::default())?;
     list.members.sort_by_key(|member| member.id);
     Ok(format!("{:?} {:?}", list.header.map(|header| header.cluster_id), list.members))
@@ -40,8 +40,8 @@ fn identity(client: &Client) -> anyhow::Result<String> {
 
 /// Writes through the first two members, and kills the last one, and later the others. Returns the acknowledged keys with
 /// their revisions.
-fn kill_under_load(shop: &Shop, members: &mut [Member]) -> anyhow::Result<Vec<(String, i64)>> {
-    let clients = [root(shop, &members[0])?, root(shop, &members[1])?];
+fn kill_under_load(shop: &Pki, members: &mut [Member]) -> anyhow::Result<Vec<(String, i64)>> {
+    let clients = [root_client(shop, &members[0])?, root_client(shop, &members[1])?];
     let (stop, count) = (AtomicBool::new(false), AtomicUsize::new(0));
     let write = |writer: usize| {
         let keys = (0..).map(|number| format!("load/{writer}/{number}"));
@@ -60,7 +60,7 @@ fn kill_under_load(shop: &Shop, members: &mut [Member]) -> anyhow::Result<Vec<(S
         let writers: Vec<_> = (0..8).map(|writer| scope.spawn(move || write(writer))).collect();
         let killed = [&[2][..], &[0, 1]].into_iter().try_for_each(|victims| {
             let goal = count.load(Ordering::Relaxed) + 300;
-            until(PATIENCE, || (count.load(Ordering::Relaxed) >= goal).then_some(()))
+            until(TIMEOUT, || (count.load(Ordering::Relaxed) >= goal).then_some(()))
                 .context("writes stall")?;
             victims.iter().try_for_each(|victim| members[*victim].kill())
         });
@@ -69,13 +69,14 @@ fn kill_under_load(shop: &Shop, members: &mut [Member]) -> anyhow::Result<Vec<(S
     })
 }
 
-fn swap(release: Release) -> anyhow::Result<()> {
-    let shop = stocked()?;
+fn check_swap(release: Release) -> anyhow::Result<()> {
+    let shop = standard_pki()?;
     // Snapshots of the v2 tree are made and the log is cut while the test runs.
     let mut members =
         three_of(&Program::release(release)?, &shop, &["--bcrypt-cost=4", "--snapshot-count=100"])?;
     fill(&shop, &members)?;
-    let (before, ids) = (image(&shop, &members[0])?, identity(&root(&shop, &members[0])?)?);
+    let (before, ids) =
+        (dump_state(&shop, &members[0])?, cluster_identity(&root_client(&shop, &members[0])?)?);
     let acknowledged = kill_under_load(&shop, &mut members)?;
 
     for member in members.iter_mut().rev() {
@@ -85,8 +86,8 @@ fn swap(release: Release) -> anyhow::Result<()> {
     let mut hashes = Vec::new();
     for member in &members {
         wait_healthy(&shop, member)?;
-        let client = root(&shop, member)?;
-        ensure!(identity(&client)? == ids, "{} instead of {ids}", identity(&client)?);
+        let client = root_client(&shop, member)?;
+        ensure!(cluster_identity(&client)? == ids, "{} instead of {ids}", cluster_identity(&client)?);
         let load = RangeRequest { key: "load/".into(), range_end: "load0".into(), ..Default::default() };
         let found = call(&client, load)?.kvs;
         for (key, revision) in &acknowledged {
@@ -95,7 +96,7 @@ fn swap(release: Release) -> anyhow::Result<()> {
         }
         let hash = call(&client, HashKvRequest::default())?;
         hashes.push((hash.header.map(|header| header.revision), hash.hash));
-        let after = image(&shop, member)?;
+        let after = dump_state(&shop, member)?;
         // "bG9hZC" is "load/" in base64.
         let after: Vec<&str> =
             after.lines().filter(|line| !line.contains("load/") && !line.contains("bG9hZC")).collect();
@@ -107,11 +108,11 @@ fn swap(release: Release) -> anyhow::Result<()> {
 }
 
 #[test]
-fn killed_members_of_etcd_3_4_come_back_as_kvorum() -> anyhow::Result<()> {
-    swap(Release::ALL[0])
+fn killed_etcd_3_4_members_restart_as_kvorum() -> anyhow::Result<()> {
+    check_swap(Release::ALL[0])
 }
 
 #[test]
-fn killed_members_of_etcd_3_5_come_back_as_kvorum() -> anyhow::Result<()> {
-    swap(Release::ALL[1])
+fn killed_etcd_3_5_members_restart_as_kvorum() -> anyhow::Result<()> {
+    check_swap(Release::ALL[1])
 }

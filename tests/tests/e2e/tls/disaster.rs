@@ -10,33 +10,33 @@ use anyhow::{Context, ensure};
 use serde_json::Value;
 
 use crate::tls::member::{Member, curl, three, wait_healthy};
-use crate::tls::serving::stocked;
-use crate::tls::shop::Shop;
+use crate::tls::pki::Pki;
+use crate::tls::serving::standard_pki;
 
 const ROOT: &str = "--user=root:secret";
 
 /// Runs kvorumctl with the certificate `client` and these members.
-fn ctl(shop: &Shop, members: &[Member], words: &[&str]) -> anyhow::Result<String> {
+fn ctl(shop: &Pki, members: &[Member], words: &[&str]) -> anyhow::Result<String> {
     let urls: Vec<String> = members.iter().map(Member::url).collect();
     let flags = [
         format!("--endpoints={}", urls.join(",")),
-        format!("--cacert={}", shop.word("ca.pem")),
-        format!("--cert={}", shop.word("client.pem")),
-        format!("--key={}", shop.word("client-key.pem")),
+        format!("--cacert={}", shop.arg("ca.pem")),
+        format!("--cert={}", shop.arg("client.pem")),
+        format!("--key={}", shop.arg("client-key.pem")),
         "--command-timeout=30s".to_owned(),
     ];
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     kvorumctl(&[&flags, words].concat())
 }
 
-fn v2_put(shop: &Shop, member: &Member, key: &str, form: &str) -> anyhow::Result<()> {
+fn v2_put(shop: &Pki, member: &Member, key: &str, form: &str) -> anyhow::Result<()> {
     let url = format!("{}/v2/keys/{key}", member.url());
     let put = curl(shop, Some("client"), &["-X", "PUT", &url, "-d", form])?;
     ensure!(put.body.contains("\"action\""), "{key}: {put:?}");
     Ok(())
 }
 
-pub(super) fn fill(shop: &Shop, members: &[Member]) -> anyhow::Result<()> {
+pub(super) fn fill(shop: &Pki, members: &[Member]) -> anyhow::Result<()> {
     for number in 0..30 {
         ctl(shop, members, &["put", &format!("key-{}", number % 10), &format!("value {number}")])?;
     }
@@ -49,11 +49,11 @@ pub(super) fn fill(shop: &Shop, members: &[Member]) -> anyhow::Result<()> {
     for number in 0..20 {
         v2_put(shop, &members[number % 3], &format!("tree/{}/{number}", number % 4), "value=x&ttl=7200")?;
     }
-    etcdctl::found_users(|words| ctl(shop, members, words).map(drop))
+    etcdctl::create_users(|words| ctl(shop, members, words).map(drop))
 }
 
 /// Everything that a member shows, at the latest and at an old revision.
-pub(super) fn image(shop: &Shop, member: &Member) -> anyhow::Result<String> {
+pub(super) fn dump_state(shop: &Pki, member: &Member) -> anyhow::Result<String> {
     let at = std::slice::from_ref(member);
     let mut image = String::new();
     for words in [
@@ -91,13 +91,13 @@ fn without_ttl(mut tree: Value) -> Value {
     tree
 }
 
-fn revision(shop: &Shop, members: &[Member]) -> anyhow::Result<i64> {
+fn revision(shop: &Pki, members: &[Member]) -> anyhow::Result<i64> {
     let said: Value = serde_json::from_str(&ctl(shop, members, &[ROOT, "get", "none", "-w", "json"])?)?;
     said["header"]["revision"].as_i64().context("a revision")
 }
 
 /// Stops all members, deletes their data, restores each with the arguments `words`, and starts them again.
-fn lose_and_restore(shop: &Shop, members: &mut [Member], token: &str, words: &[&str]) -> anyhow::Result<()> {
+fn wipe_and_restore(shop: &Pki, members: &mut [Member], token: &str, words: &[&str]) -> anyhow::Result<()> {
     for member in members.iter_mut().filter(|member| member.pid().is_some()) {
         member.stop()?;
     }
@@ -125,9 +125,9 @@ fn lose_and_restore(shop: &Shop, members: &mut [Member], token: &str, words: &[&
     members.iter().try_for_each(|member| wait_healthy(shop, member))
 }
 
-fn ensure_is(shop: &Shop, members: &[Member], expected: &str) -> anyhow::Result<()> {
+fn ensure_state(shop: &Pki, members: &[Member], expected: &str) -> anyhow::Result<()> {
     for member in members {
-        let found = image(shop, member)?;
+        let found = dump_state(shop, member)?;
         let difference = found.lines().zip(expected.lines()).find(|(found, expected)| found != expected);
         ensure!(found == expected, "{}: {difference:?}", member.name);
         let at = std::slice::from_ref(member);
@@ -140,13 +140,13 @@ fn ensure_is(shop: &Shop, members: &[Member], expected: &str) -> anyhow::Result<
 }
 
 #[test]
-fn three_members_come_back_as_of_a_snapshot_and_as_of_any_revision() -> anyhow::Result<()> {
-    let shop = stocked()?;
+fn tls_cluster_is_restored_from_snapshot_and_archive() -> anyhow::Result<()> {
+    let shop = standard_pki()?;
     let mut members = three(&shop, &["--archive-dir=archive", "--bcrypt-cost=4"])?;
     fill(&shop, &members)?;
     let saved_at = revision(&shop, &members)?;
-    let saved = image(&shop, &members[1])?;
-    let file = shop.word("backup.db");
+    let saved = dump_state(&shop, &members[1])?;
+    let file = shop.arg("backup.db");
     ctl(&shop, &members[1..2], &[ROOT, "snapshot", "save", &file])?;
 
     for number in 0..10 {
@@ -155,7 +155,7 @@ fn three_members_come_back_as_of_a_snapshot_and_as_of_any_revision() -> anyhow::
     }
     ctl(&shop, &members, &[ROOT, "put", "last", "x"])?;
     let later_at = revision(&shop, &members)?;
-    let later = image(&shop, &members[2])?;
+    let later = dump_state(&shop, &members[2])?;
     for number in 0..5 {
         ctl(&shop, &members, &[ROOT, "put", &format!("too-late-{number}"), "x"])?;
     }
@@ -166,19 +166,19 @@ fn three_members_come_back_as_of_a_snapshot_and_as_of_any_revision() -> anyhow::
     let archive = members[0].folder().join("kept");
     fs::rename(members[0].folder().join("archive"), &archive)?;
 
-    lose_and_restore(&shop, &mut members, "first", &[&file])?;
-    ensure_is(&shop, &members, &saved)?;
+    wipe_and_restore(&shop, &mut members, "first", &[&file])?;
+    ensure_state(&shop, &members, &saved)?;
     ensure!(revision(&shop, &members)? == saved_at, "the revision is not that of the snapshot");
 
-    restore_later(&shop, &mut members, &archive, later_at)?;
-    ensure_is(&shop, &members, &later)?;
+    restore_to_revision(&shop, &mut members, &archive, later_at)?;
+    ensure_state(&shop, &members, &later)?;
     ensure!(revision(&shop, &members)? == later_at, "the revision is not the requested one");
     ctl(&shop, &members, &[ROOT, "put", "last", "since"])?;
 
     // Watches at old revisions must fail, so that clients start again.
     let archive = format!("--archive-dir={}", archive.display());
     let words = [&archive, "--bump-revision=1000", "--mark-compacted"];
-    lose_and_restore(&shop, &mut members, "third", &words)?;
+    wipe_and_restore(&shop, &mut members, "third", &words)?;
     for since in [saved_at, later_at, later_at + 100] {
         let watch = ctl(&shop, &members, &[ROOT, "watch", "key-1", &format!("--rev={since}")]);
         let told = watch.err().context("a watch at an old revision continues")?.to_string();
@@ -190,13 +190,13 @@ fn three_members_come_back_as_of_a_snapshot_and_as_of_any_revision() -> anyhow::
 }
 
 /// Restores from the archive of a single member. A revision after its end is rejected.
-fn restore_later(shop: &Shop, members: &mut [Member], archive: &Path, later: i64) -> anyhow::Result<()> {
+fn restore_to_revision(shop: &Pki, members: &mut [Member], archive: &Path, later: i64) -> anyhow::Result<()> {
     let archive = format!("--archive-dir={}", archive.display());
-    let target = shop.word("nothing");
+    let target = shop.arg("nothing");
     let far = format!("--to-revision={}", later + 1000);
     let refused = kvorumctl(&["snapshot", "restore", &archive, &far, "--data-dir", &target]);
     let refused = refused.err().context("a revision after the end is accepted")?.to_string();
     ensure!(refused.contains(&format!("the archive ends at revision {}", later + 5)), "{refused}");
     ensure!(!Path::new(&target).exists(), "files were left behind");
-    lose_and_restore(shop, members, "second", &[&archive, &format!("--to-revision={later}")])
+    wipe_and_restore(shop, members, "second", &[&archive, &format!("--to-revision={later}")])
 }

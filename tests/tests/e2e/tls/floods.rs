@@ -7,16 +7,16 @@ use anyhow::{Context, ensure};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tests::{Release, until};
 
-use crate::tls::member::{Member, PATIENCE, curl, etcdctl, three};
-use crate::tls::serving::stocked;
-use crate::tls::shop::Shop;
+use crate::tls::member::{Member, TIMEOUT, curl, etcdctl, three};
+use crate::tls::pki::Pki;
+use crate::tls::serving::standard_pki;
 
 /// More than the member's limit of concurrent handshakes, and less than the number of files that a process may open.
 const HALF_OPEN: usize = 3000;
 
 #[test]
-fn ghsa_6vch_q96h_7gc3_half_open_handshakes_hold_nobody_up() -> anyhow::Result<()> {
-    let shop = stocked()?;
+fn ghsa_6vch_q96h_7gc3_half_open_handshakes_block_no_client() -> anyhow::Result<()> {
+    let shop = standard_pki()?;
     // The members inherit this limit.
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum })?;
@@ -46,7 +46,7 @@ fn ghsa_6vch_q96h_7gc3_half_open_handshakes_hold_nobody_up() -> anyhow::Result<(
         let answer = curl(&shop, Some("client"), &[&format!("{}/v2/keys/x?quorum=true", target.url())])?;
         ensure!(answer.code == 0, "{answer:?}");
     }
-    etcdctl(&shop, Release::Debian, &target.url(), &["put", "under", "fire"])?;
+    etcdctl(&shop, Release::V3_4, &target.url(), &["put", "under", "fire"])?;
     ensure!(terms(target)? == before, "there was an election");
     let counted = |outcome: &str| {
         let family = format!(r#"kvorum_tls_handshakes_total{{listener="client",outcome="{outcome}"}}"#);
@@ -56,15 +56,15 @@ fn ghsa_6vch_q96h_7gc3_half_open_handshakes_hold_nobody_up() -> anyhow::Result<(
     };
     // The requests were served because room was made for them, and not because the handshakes timed out.
     let crowded = || (counted("crowded") >= HALF_OPEN - 2048 - 100).then_some(());
-    ensure!(until(PATIENCE, crowded).is_some(), "only {} were closed to make room", counted("crowded"));
+    ensure!(until(TIMEOUT, crowded).is_some(), "only {} were closed to make room", counted("crowded"));
     // The remaining ones are closed when they time out.
     let over = || (counted("late") > 1000).then_some(());
-    ensure!(until(PATIENCE, over).is_some(), "only {} timed out", counted("late"));
+    ensure!(until(TIMEOUT, over).is_some(), "only {} timed out", counted("late"));
     let lines = target.log().matches("rejected connection").count();
     ensure!(lines < 1000, "{lines} log lines about rejected connections");
     Ok(())
 }
 
-fn metrics(shop: &Shop, member: &Member) -> anyhow::Result<String> {
+fn metrics(shop: &Pki, member: &Member) -> anyhow::Result<String> {
     Ok(curl(shop, Some("client"), &[&format!("{}/metrics", member.url())])?.body)
 }

@@ -8,21 +8,21 @@ use std::process::{Command, Output};
 use anyhow::{Context, ensure};
 use tests::{Program, Release, etcdctl, until};
 
-use crate::tls::member::{Member, PATIENCE, found};
+use crate::tls::member::{Member, TIMEOUT, found};
 
 fn init(folder: &Path, more: &[&str]) -> anyhow::Result<Output> {
     let words = [&["tls", "init", "--dir", "certs"][..], more].concat();
-    Command::new(etcdctl::own()?).args(words).current_dir(folder).output().context("run kvorumctl")
+    Command::new(etcdctl::kvorumctl_path()?).args(words).current_dir(folder).output().context("run kvorumctl")
 }
 
 /// The arguments after `program` in a printed line.
-fn printed(text: &str, program: &str) -> anyhow::Result<Vec<String>> {
+fn printed_args(text: &str, program: &str) -> anyhow::Result<Vec<String>> {
     let line = text.lines().find_map(|line| line.trim().strip_prefix(program)?.strip_prefix(' '));
     Ok(line.with_context(|| format!("no {program} in {text}"))?.split(' ').map(str::to_owned).collect())
 }
 
 #[test]
-fn a_cluster_runs_by_the_flags_that_tls_init_prints() -> anyhow::Result<()> {
+fn flags_printed_by_tls_init_start_a_cluster() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let made = init(folder.path(), &["--hosts", "127.0.0.1,node1.example"])?;
     let text = String::from_utf8(made.stdout)?;
@@ -31,7 +31,7 @@ fn a_cluster_runs_by_the_flags_that_tls_init_prints() -> anyhow::Result<()> {
         let mode = fs::metadata(folder.path().join(format!("certs/{key}-key.pem")))?.permissions().mode();
         ensure!(mode & 0o777 == 0o600, "{key}: {mode:o}");
     }
-    let flags = printed(&text, "kvorum")?;
+    let flags = printed_args(&text, "kvorum")?;
     let mut members = Vec::new();
     for name in ["a", "b", "c"] {
         members.push(Member::new(&Program::kvorum()?, name, |client, peer| {
@@ -49,18 +49,18 @@ fn a_cluster_runs_by_the_flags_that_tls_init_prints() -> anyhow::Result<()> {
             let words = words.iter().map(|word| word.replace(":2379", &port));
             Ok(Command::new(program).env("ETCDCTL_API", "3").args(words).output()?)
         };
-        let words = printed(&text, "curl")?;
+        let words = printed_args(&text, "curl")?;
         let healthy = || {
             let told = call(Path::new("curl"), &words).ok()?;
             String::from_utf8_lossy(&told.stdout).contains("\"true\"").then_some(())
         };
-        ensure!(until(PATIENCE, healthy).is_some(), "{} is not ready:\n{}", member.name, member.log());
+        ensure!(until(TIMEOUT, healthy).is_some(), "{} is not ready:\n{}", member.name, member.log());
         for (program, name) in [
-            (Release::Debian.program("etcdctl")?, "etcdctl"),
-            (Release::Pypi.program("etcdctl")?, "etcdctl"),
-            (etcdctl::own()?, "kvorumctl"),
+            (Release::V3_4.program("etcdctl")?, "etcdctl"),
+            (Release::V3_5.program("etcdctl")?, "etcdctl"),
+            (etcdctl::kvorumctl_path()?, "kvorumctl"),
         ] {
-            let told = call(&program, &printed(&text, name)?)?;
+            let told = call(&program, &printed_args(&text, name)?)?;
             let said =
                 String::from_utf8_lossy(&told.stdout).into_owned() + &String::from_utf8_lossy(&told.stderr);
             ensure!(told.status.success() && said.contains("is healthy"), "{}: {said}", program.display());
@@ -81,7 +81,7 @@ fn a_cluster_runs_by_the_flags_that_tls_init_prints() -> anyhow::Result<()> {
 }
 
 #[test]
-fn tls_init_writes_over_nothing() -> anyhow::Result<()> {
+fn tls_init_overwrites_no_file() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let certs = folder.path().join("certs");
     let read = |name: &str| fs::read(certs.join(name)).with_context(|| name.to_owned());

@@ -6,11 +6,11 @@ use ::tests::etcdctl::kvorumctl;
 use ::tests::{Program, until};
 use anyhow::{Context, ensure};
 
-use crate::tls::member::{Member, PATIENCE, client_flags, curl, peer_files, peer_flags, wait_healthy};
-use crate::tls::serving::stocked;
-use crate::tls::shop::Shop;
+use crate::tls::member::{Member, TIMEOUT, client_flags, curl, peer_files, peer_flags, wait_healthy};
+use crate::tls::pki::Pki;
+use crate::tls::serving::standard_pki;
 
-fn single(shop: &Shop, more: impl Fn(u16) -> Vec<String>) -> anyhow::Result<Member> {
+fn single(shop: &Pki, more: impl Fn(u16) -> Vec<String>) -> anyhow::Result<Member> {
     let mut member = Member::new(&Program::kvorum()?, "a", |client, peer| {
         [client_flags(shop, client), peer_flags(shop, peer), more(client)].concat()
     })?;
@@ -21,7 +21,7 @@ fn single(shop: &Shop, more: impl Fn(u16) -> Vec<String>) -> anyhow::Result<Memb
 
 #[test]
 fn one_port_serves_http_and_https_only_if_both_are_listed() -> anyhow::Result<()> {
-    let shop = stocked()?;
+    let shop = standard_pki()?;
     let both = |port| vec![format!("--listen-client-urls=https://127.0.0.1:{port},http://127.0.0.1:{port}")];
     let (mixed, secure) = (single(&shop, both)?, single(&shop, |_| Vec::new())?);
     let put = |member: &Member| {
@@ -38,7 +38,7 @@ fn one_port_serves_http_and_https_only_if_both_are_listed() -> anyhow::Result<()
 
 #[test]
 fn members_and_clients_use_unix_sockets_with_tls() -> anyhow::Result<()> {
-    let shop = stocked()?;
+    let shop = standard_pki()?;
     let mut members = Vec::new();
     for (name, own, other) in [("a", "localhost:1", "localhost:2"), ("b", "localhost:2", "localhost:1")] {
         let more = [
@@ -49,7 +49,7 @@ fn members_and_clients_use_unix_sockets_with_tls() -> anyhow::Result<()> {
         ];
         let mut member = Member::new(&Program::kvorum()?, name, |client, _| {
             let listen =
-                format!("--listen-client-urls=https://127.0.0.1:{client},unixs://{}", shop.word(name));
+                format!("--listen-client-urls=https://127.0.0.1:{client},unixs://{}", shop.arg(name));
             [client_flags(&shop, client), peer_files(&shop), more.to_vec(), vec![listen]].concat()
         })?;
         // The sockets of members are in the working directory, which these two do not share.
@@ -59,18 +59,18 @@ fn members_and_clients_use_unix_sockets_with_tls() -> anyhow::Result<()> {
         members.push(member);
     }
     members.iter().try_for_each(|member| wait_healthy(&shop, member))?;
-    let (socket, url) = (shop.word("b"), "https://localhost/v2/keys/k");
+    let (socket, url) = (shop.arg("b"), "https://localhost/v2/keys/k");
     let put = ["--unix-socket", &socket, "-X", "PUT", url, "-d", "value=v"];
     ensure!(curl(&shop, None, &put)?.code != 0, "the socket needs no certificate");
     ensure!(curl(&shop, Some("client"), &put)?.body.contains("\"set\""));
     let url = format!("{}/v2/keys/k", members[0].url());
     let is_there =
         || curl(&shop, Some("client"), &[&url]).ok().filter(|got| got.body.contains("\"value\":\"v\""));
-    until(PATIENCE, is_there).map(drop).context("the other member lacks the key")
+    until(TIMEOUT, is_there).map(drop).context("the other member lacks the key")
 }
 
 /// Signs the key of `client` again as `name`, in a certificate without extensions.
-fn sign_v1(shop: &Shop, name: &str, authority: &str, days: &str) -> anyhow::Result<()> {
+fn sign_v1(shop: &Pki, name: &str, authority: &str, days: &str) -> anyhow::Result<()> {
     let (ca, key, out) = (format!("{authority}.pem"), format!("{authority}-key.pem"), format!("{name}.pem"));
     fs::copy(shop.path("client-key.pem"), shop.path(&format!("{name}-key.pem")))?;
     shop.openssl(&["req", "-new", "-key", "client-key.pem", "-subj", "/CN=client", "-out", "v1.csr"])?;
@@ -83,7 +83,7 @@ fn sign_v1(shop: &Shop, name: &str, authority: &str, days: &str) -> anyhow::Resu
 
 #[test]
 fn x509_v1_certificates_are_verified_like_any_other() -> anyhow::Result<()> {
-    let shop = stocked()?;
+    let shop = standard_pki()?;
     let forge = ["req", "-x509", "-key", "other-key.pem", "-subj", "/CN=My own CA", "-out", "forged.pem"];
     shop.openssl(&forge)?;
     fs::copy(shop.path("other-key.pem"), shop.path("forged-key.pem"))?;
@@ -107,8 +107,8 @@ fn x509_v1_certificates_are_verified_like_any_other() -> anyhow::Result<()> {
     fs::write(shop.path("saved.crl"), list.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>())?;
     let member = single(&shop, |_| {
         vec![
-            format!("--client-crl-file={}", shop.word("saved.crl")),
-            format!("--trusted-ca-file={}", shop.word("saved.pem")),
+            format!("--client-crl-file={}", shop.arg("saved.crl")),
+            format!("--trusted-ca-file={}", shop.arg("saved.pem")),
         ]
     })?;
     for (name, ..) in cases {

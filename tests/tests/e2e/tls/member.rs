@@ -12,10 +12,10 @@ use anyhow::{Context, ensure};
 use tempfile::TempDir;
 use tests::{Program, Release, until};
 
-use crate::tls::shop::Shop;
+use crate::tls::pki::Pki;
 
 /// Timeout for the start of a cluster, and for conditions.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(40);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A Kvorum or etcd member.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub(crate) struct Member {
 
 /// The output and exit code of curl.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Answer {
+pub(crate) struct CurlOutput {
     pub(crate) code: i32,
     pub(crate) body: String,
 }
@@ -75,7 +75,7 @@ impl Member {
     pub(crate) fn stop(&mut self) -> anyhow::Result<()> {
         let mut child = self.child.take().context("it is not running")?;
         ensure!(Command::new("kill").args(["-TERM", &child.id().to_string()]).status()?.success());
-        let ended = until(PATIENCE, || child.try_wait().ok().flatten());
+        let ended = until(TIMEOUT, || child.try_wait().ok().flatten());
         if ended.is_none() {
             child.kill()?;
         }
@@ -116,7 +116,7 @@ impl Member {
             let log = self.log();
             log.lines().find(|line| words.iter().all(|word| line.contains(word))).map(str::to_owned)
         };
-        until(PATIENCE, find)
+        until(TIMEOUT, find)
             .with_context(|| format!("no line of {} has {words:?}:\n{}", self.name, self.log()))
     }
 
@@ -142,12 +142,12 @@ impl Drop for Member {
 
 /// Three members that use the shop's certificates for each other and require client certificates. `more` are
 /// additional flags.
-pub(crate) fn three(shop: &Shop, more: &[&str]) -> anyhow::Result<Vec<Member>> {
+pub(crate) fn three(shop: &Pki, more: &[&str]) -> anyhow::Result<Vec<Member>> {
     three_of(&Program::kvorum()?, shop, more)
 }
 
 /// Like [`three`], with any program.
-pub(crate) fn three_of(program: &Program, shop: &Shop, more: &[&str]) -> anyhow::Result<Vec<Member>> {
+pub(crate) fn three_of(program: &Program, shop: &Pki, more: &[&str]) -> anyhow::Result<Vec<Member>> {
     let mut members = Vec::new();
     for name in ["a", "b", "c"] {
         members.push(Member::new(program, name, |client, peer| {
@@ -178,7 +178,7 @@ pub(crate) fn found(members: &mut [Member], scheme: &str) -> anyhow::Result<()> 
 }
 
 /// Flags for HTTPS with required client certificates.
-pub(crate) fn client_flags(shop: &Shop, port: u16) -> Vec<String> {
+pub(crate) fn client_flags(shop: &Pki, port: u16) -> Vec<String> {
     let url = format!("https://127.0.0.1:{port}");
     let words = ["--listen-client-urls", &url, "--advertise-client-urls", &url, "--client-cert-auth"];
     let mut flags: Vec<String> = words.map(str::to_owned).to_vec();
@@ -190,7 +190,7 @@ pub(crate) fn client_flags(shop: &Shop, port: u16) -> Vec<String> {
 }
 
 /// Flags for HTTPS between members.
-pub(crate) fn peer_flags(shop: &Shop, port: u16) -> Vec<String> {
+pub(crate) fn peer_flags(shop: &Pki, port: u16) -> Vec<String> {
     let url = format!("https://127.0.0.1:{port}");
     let words =
         ["--listen-peer-urls", &url, "--initial-advertise-peer-urls", &url, "--peer-client-cert-auth"];
@@ -200,7 +200,7 @@ pub(crate) fn peer_flags(shop: &Shop, port: u16) -> Vec<String> {
 }
 
 /// Flags for the certificates between members.
-pub(crate) fn peer_files(shop: &Shop) -> Vec<String> {
+pub(crate) fn peer_files(shop: &Pki) -> Vec<String> {
     let named = [
         ("peer-cert-file", "peer.pem"),
         ("peer-key-file", "peer-key.pem"),
@@ -209,38 +209,38 @@ pub(crate) fn peer_files(shop: &Shop) -> Vec<String> {
     files(shop, named)
 }
 
-fn files<const N: usize>(shop: &Shop, named: [(&str, &str); N]) -> Vec<String> {
-    named.into_iter().flat_map(|(flag, file)| [format!("--{flag}"), shop.word(file)]).collect()
+fn files<const N: usize>(shop: &Pki, named: [(&str, &str); N]) -> Vec<String> {
+    named.into_iter().flat_map(|(flag, file)| [format!("--{flag}"), shop.arg(file)]).collect()
 }
 
 /// Waits until it is healthy for a client with the certificate `client`.
-pub(crate) fn wait_healthy(shop: &Shop, member: &Member) -> anyhow::Result<()> {
+pub(crate) fn wait_healthy(shop: &Pki, member: &Member) -> anyhow::Result<()> {
     let url = format!("{}/health", member.url());
     let healthy =
         || curl(shop, Some("client"), &[&url]).ok().filter(|answer| answer.body.contains("\"true\""));
-    let found = until(PATIENCE, healthy);
+    let found = until(TIMEOUT, healthy);
     found.map(drop).with_context(|| format!("{} is not ready:\n{}", member.name, member.log()))
 }
 
 /// Runs curl with the shop's CA and the certificate of this name.
-pub(crate) fn curl(shop: &Shop, certificate: Option<&str>, arguments: &[&str]) -> anyhow::Result<Answer> {
+pub(crate) fn curl(shop: &Pki, certificate: Option<&str>, arguments: &[&str]) -> anyhow::Result<CurlOutput> {
     let mut command = Command::new("curl");
-    command.args(["-sS", "-m", "10", "--noproxy", "*", "--cacert", &shop.word("ca.pem")]);
+    command.args(["-sS", "-m", "10", "--noproxy", "*", "--cacert", &shop.arg("ca.pem")]);
     if let Some(name) = certificate {
         command.args([
             "--cert",
-            &shop.word(&format!("{name}.pem")),
+            &shop.arg(&format!("{name}.pem")),
             "--key",
-            &shop.word(&format!("{name}-key.pem")),
+            &shop.arg(&format!("{name}-key.pem")),
         ]);
     }
     let Output { status, stdout, .. } = command.args(arguments).stdin(Stdio::null()).output()?;
-    Ok(Answer { code: status.code().unwrap_or(-1), body: String::from_utf8_lossy(&stdout).into_owned() })
+    Ok(CurlOutput { code: status.code().unwrap_or(-1), body: String::from_utf8_lossy(&stdout).into_owned() })
 }
 
 /// Runs etcdctl with the shop's CA and the certificate `client`.
 pub(crate) fn etcdctl(
-    shop: &Shop,
+    shop: &Pki,
     release: Release,
     endpoints: &str,
     arguments: &[&str],
@@ -252,14 +252,14 @@ pub(crate) fn etcdctl(
 
 /// Runs etcdctl with the shop's CA and the certificate of this name. Returns whether it succeeded, and its output.
 pub(crate) fn etcdctl_as(
-    shop: &Shop,
+    shop: &Pki,
     name: &str,
     release: Release,
     endpoints: &str,
     arguments: &[&str],
 ) -> anyhow::Result<(bool, String)> {
-    let (cert, key) = (shop.word(&format!("{name}.pem")), shop.word(&format!("{name}-key.pem")));
-    let ca = shop.word("ca.pem");
+    let (cert, key) = (shop.arg(&format!("{name}.pem")), shop.arg(&format!("{name}-key.pem")));
+    let ca = shop.arg("ca.pem");
     let output = Command::new(release.program("etcdctl")?)
         .env("ETCDCTL_API", "3")
         .args(["--endpoints", endpoints, "--cacert", &ca, "--cert", &cert, "--key", &key])

@@ -3,16 +3,16 @@
 
 use std::process::{Child, Command, Stdio};
 
-use ::tests::etcdctl::{kvorumctl, own};
+use ::tests::etcdctl::{kvorumctl, kvorumctl_path};
 use ::tests::{Program, until};
 use anyhow::{Context, ensure};
 
-use crate::tls::member::{Member, PATIENCE, client_flags, peer_flags, wait_healthy};
-use crate::tls::serving::stocked;
-use crate::tls::shop::Shop;
+use crate::tls::member::{Member, TIMEOUT, client_flags, peer_flags, wait_healthy};
+use crate::tls::pki::Pki;
+use crate::tls::serving::standard_pki;
 
 /// A single member with the shop's certificates.
-fn alone(shop: &Shop, name: &str) -> anyhow::Result<Member> {
+fn alone(shop: &Pki, name: &str) -> anyhow::Result<Member> {
     let mut member = Member::new(&Program::kvorum()?, name, |client, peer| {
         let mut flags = client_flags(shop, client);
         flags.extend(peer_flags(shop, peer));
@@ -25,19 +25,19 @@ fn alone(shop: &Shop, name: &str) -> anyhow::Result<Member> {
 }
 
 /// The flags for a shop's certificates. `begin` is the prefix of the flags' names.
-fn files(shop: &Shop, begin: &str) -> [String; 3] {
+fn tls_flags(shop: &Pki, begin: &str) -> [String; 3] {
     let files = [("cacert", "ca.pem"), ("cert", "client.pem"), ("key", "client-key.pem")];
-    files.map(|(flag, file)| format!("--{begin}{flag}={}", shop.word(file)))
+    files.map(|(flag, file)| format!("--{begin}{flag}={}", shop.arg(file)))
 }
 
-fn ctl(shop: &Shop, member: &Member, words: &[&str]) -> anyhow::Result<String> {
-    let (files, url) = (files(shop, ""), format!("--endpoints={}", member.url()));
+fn ctl(shop: &Pki, member: &Member, words: &[&str]) -> anyhow::Result<String> {
+    let (files, url) = (tls_flags(shop, ""), format!("--endpoints={}", member.url()));
     let flags = [url.as_str(), &files[0], &files[1], &files[2], "--command-timeout=30s"];
     kvorumctl(&[&flags, words].concat())
 }
 
-/// Creates users, grants `mirror` this permission for these prefixes, and enables authentication.
-fn guard(shop: &Shop, member: &Member, may: &str, prefixes: &[&str]) -> anyhow::Result<()> {
+/// Creates users, grants `mirror_command` this permission for these prefixes, and enables authentication.
+fn enable_auth(shop: &Pki, member: &Member, may: &str, prefixes: &[&str]) -> anyhow::Result<()> {
     for words in [
         &["user", "add", "root:secret"][..],
         &["user", "grant-role", "root", "root"],
@@ -54,61 +54,63 @@ fn guard(shop: &Shop, member: &Member, may: &str, prefixes: &[&str]) -> anyhow::
 }
 
 /// The command for a mirror, or for `--verify`.
-fn mirror(
-    shops: [&Shop; 2],
+fn mirror_command(
+    shops: [&Pki; 2],
     members: [&Member; 2],
     password: &str,
     more: &[&str],
 ) -> anyhow::Result<Command> {
-    let mut command = Command::new(own()?);
-    command.env_clear().arg(format!("--endpoints={}", members[0].url())).args(files(shops[0], ""));
+    let mut command = Command::new(kvorumctl_path()?);
+    command.env_clear().arg(format!("--endpoints={}", members[0].url())).args(tls_flags(shops[0], ""));
     command.arg("--user=mirror:word").arg("--command-timeout=30s").arg("make-mirror");
     command.args(["--prefix=app/", "--dest-prefix=copy/", "--position=mirror/app"]);
-    command.args(files(shops[1], "dest-")).args(["--dest-insecure-transport=false", "--dest-user=mirror"]);
+    command
+        .args(tls_flags(shops[1], "dest-"))
+        .args(["--dest-insecure-transport=false", "--dest-user=mirror"]);
     command.arg(format!("--dest-password={password}")).args(more).arg(members[1].url());
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     Ok(command)
 }
 
 /// A process that is killed when this is dropped.
-struct Running(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Running {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         drop(self.0.kill().and_then(|()| self.0.wait()));
     }
 }
 
 #[test]
-fn a_mirror_goes_to_a_cluster_with_a_ca_and_a_user_of_its_own() -> anyhow::Result<()> {
-    let (here, there) = (stocked()?, stocked()?);
+fn mirror_uses_separate_ca_and_user_for_its_destination() -> anyhow::Result<()> {
+    let (here, there) = (standard_pki()?, standard_pki()?);
     let (source, target) = (alone(&here, "source")?, alone(&there, "target")?);
     for number in 0..30 {
         ctl(&here, &source, &["put", &format!("app/{number}"), "before"])?;
     }
     ctl(&there, &target, &["put", "copy/stray", "goes"])?;
-    guard(&here, &source, "read", &["app/"])?;
-    guard(&there, &target, "readwrite", &["copy/", "mirror/"])?;
+    enable_auth(&here, &source, "read", &["app/"])?;
+    enable_auth(&there, &target, "readwrite", &["copy/", "mirror/"])?;
     let (shops, members) = ([&here, &there], [&source, &target]);
 
     // With the wrong CA or password, nothing is written and the reason is reported.
     for (shops, password, reason) in
         [([&here, &here], "word", "certificate"), (shops, "wrong", "authentication failed")]
     {
-        let said = mirror(shops, members, password, &["--verify"])?.output()?;
+        let said = mirror_command(shops, members, password, &["--verify"])?.output()?;
         let text = String::from_utf8_lossy(&said.stderr);
         ensure!(!said.status.success() && text.contains(reason), "{reason}: {text}");
     }
-    let running = Running(mirror(shops, members, "word", &[])?.spawn()?);
+    let running = KillOnDrop(mirror_command(shops, members, "word", &[])?.spawn()?);
     let root = "--user=root:secret";
     let get = |key: &str| ctl(&there, &target, &[root, "get", key, "--print-value-only"]).unwrap_or_default();
-    until(PATIENCE, || (get("copy/29") == "before\n").then_some(())).context("the copy")?;
+    until(TIMEOUT, || (get("copy/29") == "before\n").then_some(())).context("the copy")?;
     ctl(&here, &source, &[root, "put", "app/0", "after"])?;
     ctl(&here, &source, &[root, "del", "app/1"])?;
-    until(PATIENCE, || (get("copy/0") == "after\n" && get("copy/1").is_empty()).then_some(()))
+    until(TIMEOUT, || (get("copy/0") == "after\n" && get("copy/1").is_empty()).then_some(()))
         .context("a later write")?;
     ensure!(get("copy/stray").is_empty(), "a key that the source does not have was not deleted");
-    let said = mirror(shops, members, "word", &["--verify"])?.output()?;
+    let said = mirror_command(shops, members, "word", &["--verify"])?.output()?;
     ensure!(said.status.success(), "{said:?}");
     drop(running);
     Ok(())

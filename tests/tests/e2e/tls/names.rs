@@ -6,16 +6,16 @@ use std::process::Command;
 use anyhow::ensure;
 use tests::{Program, until};
 
-use crate::tls::member::{Member, PATIENCE, client_flags, curl, peer_flags, wait_healthy};
-use crate::tls::serving::stocked;
-use crate::tls::shop::{Key, Shop};
+use crate::tls::member::{Member, TIMEOUT, client_flags, curl, peer_flags, wait_healthy};
+use crate::tls::pki::{KeyType, Pki};
+use crate::tls::serving::standard_pki;
 
 /// A single member with HTTPS for clients and between members.
-fn solo(shop: &Shop, more: &[String]) -> anyhow::Result<Member> {
+fn solo(shop: &Pki, more: &[String]) -> anyhow::Result<Member> {
     solo_of(&Program::kvorum()?, shop, more)
 }
 
-pub(super) fn solo_of(program: &Program, shop: &Shop, more: &[String]) -> anyhow::Result<Member> {
+pub(super) fn solo_of(program: &Program, shop: &Pki, more: &[String]) -> anyhow::Result<Member> {
     let mut member = Member::new(program, "solo", |client, peer| {
         let mut flags = [client_flags(shop, client), peer_flags(shop, peer)].concat();
         flags.extend(["--initial-cluster".to_owned(), format!("solo=https://127.0.0.1:{peer}")]);
@@ -31,11 +31,11 @@ fn words(flags: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn neighbours_are_known_by_their_common_names_or_hosts() -> anyhow::Result<()> {
-    let shop = stocked()?;
-    shop.sign("ca", "friend", "peer", &["127.0.0.1", "n1.cluster.example"], Key::Ecdsa)?;
-    shop.sign("ca", "kin", "peer", &["127.0.0.1", "*.cluster.example"], Key::Ecdsa)?;
-    shop.sign("ca", "stranger", "peer", &["127.0.0.1", "n1.elsewhere.example"], Key::Ecdsa)?;
+fn peers_are_restricted_by_allowed_cn_or_hostname() -> anyhow::Result<()> {
+    let shop = standard_pki()?;
+    shop.sign("ca", "friend", "peer", &["127.0.0.1", "n1.cluster.example"], KeyType::Ecdsa)?;
+    shop.sign("ca", "kin", "peer", &["127.0.0.1", "*.cluster.example"], KeyType::Ecdsa)?;
+    shop.sign("ca", "stranger", "peer", &["127.0.0.1", "n1.elsewhere.example"], KeyType::Ecdsa)?;
     let skip = "--experimental-peer-skip-client-san-verification";
     for (rule, welcome, refused, reason) in [
         (
@@ -67,13 +67,13 @@ fn neighbours_are_known_by_their_common_names_or_hosts() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_certificate_for_all_names_below_one_that_ends_soon_is_told() -> anyhow::Result<()> {
-    let shop = stocked()?;
+fn wildcard_certificate_works_and_near_expiry_is_logged() -> anyhow::Result<()> {
+    let shop = standard_pki()?;
     let request = ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"];
     let names = ["-subj", "/CN=wild", "-addext", "subjectAltName=DNS:*.cluster.example", "-days", "9"];
     let files = ["-keyout", "wild-key.pem", "-out", "wild.pem"];
     shop.openssl(&[&request[..], &names, &files].concat())?;
-    let (cert, key) = (shop.word("wild.pem"), shop.word("wild-key.pem"));
+    let (cert, key) = (shop.arg("wild.pem"), shop.arg("wild-key.pem"));
     let member = solo(&shop, &words(&["--cert-file", &cert, "--key-file", &key]))?;
     member.line_with(&["a certificate expires soon", "wild.pem", "days-left"])?;
     let called = |host: &str| {
@@ -82,7 +82,7 @@ fn a_certificate_for_all_names_below_one_that_ends_soon_is_told() -> anyhow::Res
         curl(&shop, Some("client"), &["--cacert", &cert, "--resolve", &resolve, &url])
     };
     let healthy = || called("n1.cluster.example").ok().filter(|answer| answer.body.contains("true"));
-    ensure!(until(PATIENCE, healthy).is_some(), "{}", member.log());
+    ensure!(until(TIMEOUT, healthy).is_some(), "{}", member.log());
     // A wildcard matches exactly one label.
     for host in ["cluster.example", "a.n1.cluster.example", "n1.other.example"] {
         ensure!(called(host)?.code != 0, "{host}");
@@ -92,12 +92,12 @@ fn a_certificate_for_all_names_below_one_that_ends_soon_is_told() -> anyhow::Res
 
 #[test]
 fn metrics_and_health_have_listeners_of_their_own() -> anyhow::Result<()> {
-    let shop = stocked()?;
+    let shop = standard_pki()?;
     let (plain, over_tls) = (::tests::free_port()?, ::tests::free_port()?);
     let urls = format!("http://127.0.0.1:{plain},https://127.0.0.1:{over_tls}");
     let member = solo(&shop, &words(&["--listen-metrics-urls", &urls]))?;
     wait_healthy(&shop, &member)?;
-    member.line_with(&["TLS is set up", &format!(r#""cert-file":"{}""#, shop.word("server.pem"))])?;
+    member.line_with(&["TLS is set up", &format!(r#""cert-file":"{}""#, shop.arg("server.pem"))])?;
     let warning = |line: &str| line.contains("scheme is HTTP") && line.contains(&format!(":{plain}"));
     ensure!(!member.log().lines().any(warning), "{}", member.log());
     let get = |who: Option<&str>, url: String| curl(&shop, who, &["-w", " %{http_code}", &url]);
@@ -118,14 +118,14 @@ fn metrics_and_health_have_listeners_of_their_own() -> anyhow::Result<()> {
     // Health checks of containers also support HTTPS.
     let asked = |more: &[&str]| {
         let endpoint = format!("--endpoint=https://127.0.0.1:{}", member.client_port);
-        let ca = format!("--cacert={}", shop.word("ca.pem"));
+        let ca = format!("--cacert={}", shop.arg("ca.pem"));
         Command::new(Program::kvorum()?.path)
             .args(["health", &endpoint, &ca])
             .args(more)
             .output()
             .map_err(anyhow::Error::from)
     };
-    let (cert, key) = (shop.word("client.pem"), shop.word("client-key.pem"));
+    let (cert, key) = (shop.arg("client.pem"), shop.arg("client-key.pem"));
     let told = asked(&["--cert", &cert, "--key", &key])?;
     ensure!(told.status.success(), "{}", String::from_utf8_lossy(&told.stderr));
     ensure!(asked(&[])?.status.code() == Some(1));

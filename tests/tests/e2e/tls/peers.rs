@@ -7,12 +7,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use anyhow::{Context as _, ensure};
 use tests::{Program, until};
 
-use crate::tls::member::{Member, PATIENCE, client_flags, curl, found, peer_flags, wait_healthy};
+use crate::tls::member::{Member, TIMEOUT, client_flags, curl, found, peer_flags, wait_healthy};
 use crate::tls::names::solo_of;
-use crate::tls::serving::stocked;
-use crate::tls::shop::{Key, Shop};
+use crate::tls::pki::{KeyType, Pki};
+use crate::tls::serving::standard_pki;
 
-fn sum_of(shop: &Shop, member: &Member, series: &str) -> Option<f64> {
+fn metric_sum(shop: &Pki, member: &Member, series: &str) -> Option<f64> {
     let metrics = curl(shop, Some("client"), &[&format!("{}/metrics", member.url())]).ok()?.body;
     let lines = metrics.lines().filter(|line| line.starts_with(series));
     lines.map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok()).sum()
@@ -20,9 +20,9 @@ fn sum_of(shop: &Shop, member: &Member, series: &str) -> Option<f64> {
 
 #[test]
 fn revoked_member_loses_its_connections_and_gets_no_later_write() -> anyhow::Result<()> {
-    let shop = stocked()?;
-    shop.sign("ca", "doomed", "peer", &["127.0.0.1"], Key::Ecdsa)?;
-    shop.sign("ca", "unused", "peer", &["127.0.0.1"], Key::Ecdsa)?;
+    let shop = standard_pki()?;
+    shop.sign("ca", "doomed", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
+    shop.sign("ca", "unused", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
     shop.revoke("unused")?;
     let mut members = Vec::new();
     for name in ["a", "b", "c"] {
@@ -32,7 +32,7 @@ fn revoked_member_loses_its_connections_and_gets_no_later_write() -> anyhow::Res
                 "c" => vec![("cert", "doomed.pem"), ("key", "doomed-key.pem")],
                 _ => vec![("crl", "crl.der")],
             };
-            let own = own.iter().map(|(flag, file)| format!("--peer-{flag}-file={}", shop.word(file)));
+            let own = own.iter().map(|(flag, file)| format!("--peer-{flag}-file={}", shop.arg(file)));
             [client_flags(&shop, client), peer_flags(&shop, peer), own.collect()].concat()
         })?);
     }
@@ -40,13 +40,14 @@ fn revoked_member_loses_its_connections_and_gets_no_later_write() -> anyhow::Res
     members.iter().try_for_each(|member| wait_healthy(&shop, member))?;
     shop.revoke("doomed")?;
     for (member, active) in members.iter().zip([1, 1, 0]) {
-        let is_cut = || (sum_of(&shop, member, "etcd_network_active_peers")? as u64 == active).then_some(());
-        until(PATIENCE, is_cut).with_context(|| format!("still connected:\n{}", member.log()))?;
+        let is_cut =
+            || (metric_sum(&shop, member, "etcd_network_active_peers")? as u64 == active).then_some(());
+        until(TIMEOUT, is_cut).with_context(|| format!("still connected:\n{}", member.log()))?;
     }
     members[0].line_with(&["peer became inactive", "revoked by"])?;
     let key = |member: &Member| format!("{}/v2/keys/later", member.url());
     let put = || curl(&shop, Some("client"), &["-XPUT", &key(&members[0])]).ok();
-    until(PATIENCE, || put().filter(|answer| answer.body.contains("modifiedIndex"))).context("no write")?;
+    until(TIMEOUT, || put().filter(|answer| answer.body.contains("modifiedIndex"))).context("no write")?;
     let got = curl(&shop, Some("client"), &[&key(&members[2])])?;
     ensure!(got.body.contains("Key not found"), "{got:?}");
     Ok(())
@@ -54,11 +55,11 @@ fn revoked_member_loses_its_connections_and_gets_no_later_write() -> anyhow::Res
 
 #[test]
 fn expiry_metric_follows_a_renewal_without_a_new_connection() -> anyhow::Result<()> {
-    let shop = stocked()?;
+    let shop = standard_pki()?;
     let member = solo_of(&Program::kvorum()?, &shop, &[])?;
     wait_healthy(&shop, &member)?;
     let series = r#"kvorum_tls_certificate_not_after_seconds{listener="peer",file="cert"}"#;
-    let before = sum_of(&shop, &member, series).filter(|end| *end > 0.0).context("no expiry")?;
+    let before = metric_sum(&shop, &member, series).filter(|end| *end > 0.0).context("no expiry")?;
     shop.openssl(&[
         "req",
         "-x509",
@@ -71,22 +72,22 @@ fn expiry_metric_follows_a_renewal_without_a_new_connection() -> anyhow::Result<
         "-out",
         "new.pem",
     ])?;
-    shop.put("new.pem", "peer.pem")?;
-    until(PATIENCE, || sum_of(&shop, &member, series).filter(|end| *end > before))
+    shop.replace("new.pem", "peer.pem")?;
+    until(TIMEOUT, || metric_sum(&shop, &member, series).filter(|end| *end > before))
         .context("the old expiry stays")?;
     Ok(())
 }
 
 #[test]
 fn wildcard_may_cover_any_name_of_the_callers_address_needs_root() -> anyhow::Result<()> {
-    let shop = stocked()?;
-    shop.sign("ca", "covering", "peer", &["*.peers.test"], Key::Ecdsa)?;
-    shop.sign("ca", "foreign", "peer", &["*.others.test"], Key::Ecdsa)?;
+    let shop = standard_pki()?;
+    shop.sign("ca", "covering", "peer", &["*.peers.test"], KeyType::Ecdsa)?;
+    shop.sign("ca", "foreign", "peer", &["*.others.test"], KeyType::Ecdsa)?;
     fs::write(shop.path("hosts"), "127.0.0.1 m1.clients.test\n127.0.0.1 m1.peers.test\n")?;
     let mut program = Program::kvorum()?;
     let script = format!(
         "#!/bin/sh\nexec unshare --mount sh -c 'mount --bind {} /etc/hosts && exec \"$0\" \"$@\"' {} \"$@\"\n",
-        shop.word("hosts"),
+        shop.arg("hosts"),
         program.path.display()
     );
     program.path = shop.path("with-hosts");

@@ -8,7 +8,7 @@ use anyhow::ensure;
 use tests::Program;
 
 use crate::tls::member::curl;
-use crate::tls::serving::{solo, stocked};
+use crate::tls::serving::{solo, standard_pki};
 
 /// More than the initial window of a stream.
 const BODY_BYTES: usize = 200 * 1024;
@@ -18,12 +18,12 @@ const TOO_MANY_BYTES: usize = 12 * 1024 * 1024;
 const ROUNDS: usize = 4;
 
 #[test]
-fn refusals_reach_curl_over_http2_whatever_it_still_sends() -> anyhow::Result<()> {
-    let shop = stocked()?;
+fn early_error_response_reaches_curl_during_upload() -> anyhow::Result<()> {
+    let shop = standard_pki()?;
     let member = solo(&shop, &Program::kvorum()?, &[])?;
     fs::write(shop.path("body"), vec![b'x'; BODY_BYTES])?;
     fs::write(shop.path("huge"), vec![b'x'; TOO_MANY_BYTES])?;
-    let (body, huge) = (format!("@{}", shop.word("body")), format!("@{}", shop.word("huge")));
+    let (body, huge) = (format!("@{}", shop.arg("body")), format!("@{}", shop.arg("huge")));
     let json = "Content-Type: application/json";
     let table = [
         ("POST", "/v3/nothing", &body, "", "404"),

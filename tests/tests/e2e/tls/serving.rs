@@ -4,22 +4,22 @@ use anyhow::ensure;
 use tests::{Program, Release};
 
 use crate::tls::member::{Member, client_flags, curl, etcdctl, found, three, wait_healthy};
-use crate::tls::shop::{Key, Shop};
+use crate::tls::pki::{KeyType, Pki};
 
 /// The certificates from the documentation.
-pub(crate) fn stocked() -> anyhow::Result<Shop> {
-    let shop = Shop::open()?;
+pub(crate) fn standard_pki() -> anyhow::Result<Pki> {
+    let shop = Pki::new()?;
     let hosts = ["127.0.0.1", "localhost"];
-    shop.sign("ca", "server", "server", &hosts, Key::Ecdsa)?;
-    shop.sign("ca", "peer", "peer", &hosts, Key::Rsa)?;
+    shop.sign("ca", "server", "server", &hosts, KeyType::Ecdsa)?;
+    shop.sign("ca", "peer", "peer", &hosts, KeyType::Rsa)?;
     // The documentation uses an empty host here, which becomes an empty name in the certificate.
-    shop.sign("ca", "client", "client", &[""], Key::Ecdsa)?;
+    shop.sign("ca", "client", "client", &[""], KeyType::Ecdsa)?;
     Ok(shop)
 }
 
 #[test]
 fn three_members_with_certificates_by_cfssl_serve_curl_and_etcdctl() -> anyhow::Result<()> {
-    let shop = stocked()?;
+    let shop = standard_pki()?;
     let members = three(&shop, &[])?;
     let urls: Vec<String> = members.iter().map(Member::url).collect();
 
@@ -54,11 +54,11 @@ fn three_members_with_certificates_by_cfssl_serve_curl_and_etcdctl() -> anyhow::
 }
 
 #[test]
-fn https_and_http_beside_each_other_and_keys_of_every_kind() -> anyhow::Result<()> {
-    let shop = stocked()?;
+fn member_serves_https_and_http_with_every_key_format() -> anyhow::Result<()> {
+    let shop = standard_pki()?;
     // A chain of three certificates, a PKCS#8 key, a key file with its curve's parameters, and a P-384 key.
     shop.openssl(&["pkcs8", "-topk8", "-nocrypt", "-in", "server-key.pem", "-out", "pkcs8-key.pem"])?;
-    shop.put("server.pem", "pkcs8.pem")?;
+    shop.replace("server.pem", "pkcs8.pem")?;
     shop.openssl(&["ecparam", "-name", "secp384r1", "-genkey", "-out", "p384-key.pem"])?;
     let subject = ["-subj", "/O=self", "-addext", "subjectAltName=IP:127.0.0.1"];
     let request = ["req", "-x509", "-days", "9", "-key", "p384-key.pem", "-out", "p384.pem"];
@@ -73,8 +73,8 @@ fn https_and_http_beside_each_other_and_keys_of_every_kind() -> anyhow::Result<(
                 ("--listen-peer-urls", peer.clone()),
                 ("--initial-advertise-peer-urls", peer.clone()),
                 ("--initial-cluster", format!("solo={peer}")),
-                ("--cert-file", shop.word(&format!("{name}.pem"))),
-                ("--key-file", shop.word(&format!("{name}-key.pem"))),
+                ("--cert-file", shop.arg(&format!("{name}.pem"))),
+                ("--key-file", shop.arg(&format!("{name}-key.pem"))),
             ];
             flags.extend(more.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]));
             flags
@@ -82,9 +82,9 @@ fn https_and_http_beside_each_other_and_keys_of_every_kind() -> anyhow::Result<(
         member.spawn()?;
         let url = format!("http://127.0.0.1:{}/health", member.peer_port + 1);
         let healthy = || curl(&shop, None, &[&url]).ok().filter(|answer| answer.body.contains("true"));
-        ensure!(tests::until(crate::tls::member::PATIENCE, healthy).is_some(), "{name}: {}", member.log());
+        ensure!(tests::until(crate::tls::member::TIMEOUT, healthy).is_some(), "{name}: {}", member.log());
         let health = format!("{}/health", member.url());
-        let over_tls = curl(&shop, Some("client"), &["--cacert", &shop.word(ca), &health])?;
+        let over_tls = curl(&shop, Some("client"), &["--cacert", &shop.arg(ca), &health])?;
         ensure!(
             over_tls.code == 0 && over_tls.body.contains("true"),
             "{name}: {over_tls:?}\n{}",
@@ -99,8 +99,8 @@ fn https_and_http_beside_each_other_and_keys_of_every_kind() -> anyhow::Result<(
 }
 
 #[test]
-fn members_make_their_own_certificates() -> anyhow::Result<()> {
-    let shop = stocked()?;
+fn auto_tls_generates_and_reuses_certificates() -> anyhow::Result<()> {
+    let shop = standard_pki()?;
     let program = Program::kvorum()?;
     let mut members = Vec::new();
     for name in ["a", "b"] {
@@ -126,7 +126,7 @@ fn members_make_their_own_certificates() -> anyhow::Result<()> {
     for member in &members {
         let url = format!("{}/health", member.url());
         let healthy = || curl(&shop, None, &["-k", &url]).ok().filter(|answer| answer.body.contains("true"));
-        ensure!(tests::until(crate::tls::member::PATIENCE, healthy).is_some(), "{}", member.log());
+        ensure!(tests::until(crate::tls::member::TIMEOUT, healthy).is_some(), "{}", member.log());
     }
     for kind in ["client", "peer"] {
         let cert = members[1].data_dir().join(format!("fixtures/{kind}/cert.pem")).display().to_string();
@@ -145,13 +145,13 @@ fn members_make_their_own_certificates() -> anyhow::Result<()> {
     members[0].spawn()?;
     let url = format!("{}/health", members[0].url());
     let healthy = || curl(&shop, None, &["-k", &url]).ok().filter(|answer| answer.body.contains("true"));
-    ensure!(tests::until(crate::tls::member::PATIENCE, healthy).is_some(), "{}", members[0].log());
+    ensure!(tests::until(crate::tls::member::TIMEOUT, healthy).is_some(), "{}", members[0].log());
     ensure!(std::fs::read(&key)? == before, "another key");
     Ok(())
 }
 
 /// A single member with certificates.
-pub(crate) fn solo(shop: &Shop, program: &Program, more: &[String]) -> anyhow::Result<Member> {
+pub(crate) fn solo(shop: &Pki, program: &Program, more: &[String]) -> anyhow::Result<Member> {
     let mut member = Member::new(program, "solo", |client, peer| {
         let mut flags = client_flags(shop, client);
         let peer = format!("http://127.0.0.1:{peer}");

@@ -4,12 +4,12 @@
 use anyhow::ensure;
 use tests::{Program, Release, until};
 
-use crate::tls::member::{Member, PATIENCE, curl, etcdctl_as};
-use crate::tls::serving::{solo, stocked};
-use crate::tls::shop::{Key, Shop};
+use crate::tls::member::{Member, TIMEOUT, curl, etcdctl_as};
+use crate::tls::pki::{KeyType, Pki};
+use crate::tls::serving::{solo, standard_pki};
 
 /// Creates the users root and alice, for certificates with these names. alice may write keys that start with `a`.
-fn with_users(shop: &Shop, member: &Member) -> anyhow::Result<()> {
+fn create_users(shop: &Pki, member: &Member) -> anyhow::Result<()> {
     let commands: [&[&str]; 8] = [
         &["user", "add", "root:root-password"],
         &["user", "grant-role", "root", "root"],
@@ -21,7 +21,7 @@ fn with_users(shop: &Shop, member: &Member) -> anyhow::Result<()> {
         &["auth", "enable"],
     ];
     for command in commands {
-        let said = etcdctl_as(shop, "client", Release::Pypi, &member.url(), command)?;
+        let said = etcdctl_as(shop, "client", Release::V3_5, &member.url(), command)?;
         ensure!(said.0, "{command:?}: {}", said.1);
     }
     Ok(())
@@ -30,18 +30,18 @@ fn with_users(shop: &Shop, member: &Member) -> anyhow::Result<()> {
 /// CVE-2018-16886: behind a gateway with its own client certificate, every caller was identified as the user named in
 /// that certificate.
 #[test]
-fn cve_2018_16886_a_common_name_is_nobody_over_json() -> anyhow::Result<()> {
-    let shop = stocked()?;
+fn cve_2018_16886_common_name_is_no_user_over_json() -> anyhow::Result<()> {
+    let shop = standard_pki()?;
     for name in ["root", "alice"] {
-        shop.sign("ca", name, "client", &[""], Key::Ecdsa)?;
+        shop.sign("ca", name, "client", &[""], KeyType::Ecdsa)?;
     }
-    let programs = [Program::kvorum()?, Program::release(Release::Pypi)?];
+    let programs = [Program::kvorum()?, Program::release(Release::V3_5)?];
     let mut told = Vec::new();
     for program in &programs {
         let member = solo(&shop, program, &[])?;
-        with_users(&shop, &member)?;
+        create_users(&shop, &member)?;
         let as_user = |name: &str, command: &[&str]| {
-            etcdctl_as(&shop, name, Release::Pypi, &member.url(), command)
+            etcdctl_as(&shop, name, Release::V3_5, &member.url(), command)
                 .map(|(fine, said)| (fine, said.contains("permission denied")))
         };
         let seen = [
@@ -65,7 +65,7 @@ fn cve_2018_16886_a_common_name_is_nobody_over_json() -> anyhow::Result<()> {
             answers.push(answer.body);
         }
         let kept =
-            etcdctl_as(&shop, "root", Release::Pypi, &member.url(), &["get", "b", "--print-value-only"])?;
+            etcdctl_as(&shop, "root", Release::V3_5, &member.url(), &["get", "b", "--print-value-only"])?;
         ensure!(kept == (true, "v\n".to_owned()), "{kept:?}");
         told.push(answers);
     }
@@ -76,10 +76,10 @@ fn cve_2018_16886_a_common_name_is_nobody_over_json() -> anyhow::Result<()> {
 
 /// GHSA-3wh4-j44w-pg92: the CRL must be used by every listener, not only by the first.
 #[test]
-fn ghsa_3wh4_j44w_pg92_who_is_revoked_comes_in_nowhere() -> anyhow::Result<()> {
-    let shop = stocked()?;
-    shop.sign("ca", "revoked", "client", &[""], Key::Ecdsa)?;
-    shop.sign("ca", "neighbour", "peer", &["127.0.0.1"], Key::Ecdsa)?;
+fn ghsa_3wh4_j44w_pg92_every_listener_enforces_the_crl() -> anyhow::Result<()> {
+    let shop = standard_pki()?;
+    shop.sign("ca", "revoked", "client", &[""], KeyType::Ecdsa)?;
+    shop.sign("ca", "neighbour", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
     shop.revoke("revoked")?;
     let mut member = Member::new(&Program::kvorum()?, "solo", |client, peer| {
         let mut flags = crate::tls::member::client_flags(&shop, client);
@@ -88,8 +88,8 @@ fn ghsa_3wh4_j44w_pg92_who_is_revoked_comes_in_nowhere() -> anyhow::Result<()> {
         let more = [
             ("--listen-client-urls", format!("{first},{second}")),
             ("--initial-cluster", format!("solo=https://127.0.0.1:{peer}")),
-            ("--client-crl-file", shop.word("crl.der")),
-            ("--peer-crl-file", shop.word("crl.der")),
+            ("--client-crl-file", shop.arg("crl.der")),
+            ("--peer-crl-file", shop.arg("crl.der")),
         ];
         flags.extend(more.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]));
         flags
@@ -111,7 +111,7 @@ fn ghsa_3wh4_j44w_pg92_who_is_revoked_comes_in_nowhere() -> anyhow::Result<()> {
     );
     ensure!(good.code == 0 && bad.code != 0 && bad.body.is_empty(), "between members: {good:?} {bad:?}");
     // The client may have exited before the log line is written.
-    let told = until(PATIENCE, || (member.log().matches("revoked by").count() >= 3).then_some(()));
+    let told = until(TIMEOUT, || (member.log().matches("revoked by").count() >= 3).then_some(()));
     ensure!(told.is_some(), "fewer than three refusals in the log");
     Ok(())
 }

@@ -4,30 +4,30 @@ use std::net::SocketAddr;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use ::tests::cluster::{Settings, program};
-use ::tests::v2::V2;
+use ::tests::cluster::{ClusterConfig, program};
+use ::tests::v2::V2Client;
 use ::tests::{Cluster, until};
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 
 /// A timeout that covers an election.
-const LONG: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Number of nodes that expire together.
-const CROWD: usize = 100_000;
+const NODES: usize = 100_000;
 
 /// Number of clients that write them.
 const WRITERS: usize = 16;
 
 /// Number of permanent nodes that are written first, to measure how long writing takes.
-const PILOTS: usize = 2_000;
+const CALIBRATION_NODES: usize = 2_000;
 
 /// Time for writing, as a multiple of the measured time. It increases with each attempt, in case the machine becomes
 /// slower.
-const SLACKS: [u32; 3] = [2, 5, 12];
+const TIME_FACTORS: [u32; 3] = [2, 5, 12];
 
 /// Additional time before the first node expires.
-const LEAD: Duration = Duration::from_secs(8);
+const LEAD_TIME: Duration = Duration::from_secs(8);
 
 /// How long the test waits for the last expiry. The benchmark `v2-expiry` measures the delay.
 const LATE_MAX: Duration = Duration::from_secs(30);
@@ -37,7 +37,7 @@ fn addresses(cluster: &Cluster) -> Vec<SocketAddr> {
 }
 
 /// Parses an expiration as printed by etcd to the time since 1970.
-fn expiration_of(text: &str) -> anyhow::Result<Duration> {
+fn parse_expiration(text: &str) -> anyhow::Result<Duration> {
     let parse = |range: std::ops::Range<usize>| -> anyhow::Result<u64> {
         Ok(text.get(range).context("a time")?.parse()?)
     };
@@ -63,18 +63,18 @@ fn write_all(
     end: Option<Duration>,
 ) -> anyhow::Result<Duration> {
     let write = |writer: usize| -> anyhow::Result<Duration> {
-        let mut client = V2::new(addresses, LONG).from(writer);
+        let mut client = V2Client::new(addresses, TIMEOUT).starting_at(writer);
         let mut last = Duration::ZERO;
         for number in (writer..count).step_by(WRITERS) {
             let path = format!("/{folder}/{}/{number}", number % 100);
             let Some(end) = end else {
-                client.ask("PUT", &path, &[("value", "x")])?;
+                client.request("PUT", &path, &[("value", "x")])?;
                 continue;
             };
             let left = end.saturating_sub(now()?).as_secs_f64().round().max(1.0).to_string();
-            let told = client.ask("PUT", &path, &[("value", "x"), ("ttl", &left)])?;
+            let told = client.request("PUT", &path, &[("value", "x"), ("ttl", &left)])?;
             ensure!(told.status == 201, "{told:?}");
-            last = last.max(expiration_of(told.node("expiration").as_str().context("an expiration")?)?);
+            last = last.max(parse_expiration(told.node("expiration").as_str().context("an expiration")?)?);
         }
         Ok(last)
     };
@@ -87,46 +87,46 @@ fn write_all(
 
 /// Writes all nodes so that they expire at about the same time, soon after the last write. Returns the last
 /// expiration, which is in the future.
-fn crowd(addresses: &[SocketAddr]) -> anyhow::Result<Duration> {
+fn write_expiring_nodes(addresses: &[SocketAddr]) -> anyhow::Result<Duration> {
     let began = Instant::now();
-    write_all(addresses, "pilots", PILOTS, None)?;
+    write_all(addresses, "pilots", CALIBRATION_NODES, None)?;
     let pilots = began.elapsed();
-    for slack in SLACKS {
-        let writing = pilots * (CROWD / PILOTS) as u32 * slack;
-        let last = write_all(addresses, "crowd", CROWD, Some(now()? + writing + LEAD))?;
+    for slack in TIME_FACTORS {
+        let writing = pilots * (NODES / CALIBRATION_NODES) as u32 * slack;
+        let last = write_all(addresses, "crowd", NODES, Some(now()? + writing + LEAD_TIME))?;
         if last.saturating_sub(now()?) > Duration::from_secs(1) {
             return Ok(last);
         }
         // Some expired before the last one was written.
-        V2::new(addresses, LONG).ask("DELETE", "/crowd?recursive=true", &[])?;
+        V2Client::new(addresses, TIMEOUT).request("DELETE", "/crowd?recursive=true", &[])?;
     }
-    bail!("this machine is too slow to write {CROWD} nodes in time")
+    bail!("this machine is too slow to write {NODES} nodes in time")
 }
 
 /// The current index of a member's keyspace. Reading a missing node costs almost nothing.
-fn index(client: &mut V2) -> anyhow::Result<u64> {
-    Ok(client.ask("GET", "/none", &[])?.index)
+fn index(client: &mut V2Client) -> anyhow::Result<u64> {
+    Ok(client.request("GET", "/none", &[])?.index)
 }
 
 #[test]
-fn a_hundred_thousand_go_in_one_second_on_all_members_and_in_time() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3).flags(&["--enable-v2=true"]))?;
+fn mass_expiry_reaches_all_members_at_length() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).flags(&["--enable-v2=true"]))?;
     cluster.wait_leader()?;
     let addresses = addresses(&cluster);
-    let last = crowd(&addresses)?;
+    let last = write_expiring_nodes(&addresses)?;
     let ahead = last.saturating_sub(now()?);
     // Each expired node increases the index.
-    let end = index(&mut V2::new(&addresses, LONG))? + CROWD as u64;
+    let end = index(&mut V2Client::new(&addresses, TIMEOUT))? + NODES as u64;
     let mut gone = Vec::new();
     thread::scope(|scope| -> anyhow::Result<()> {
         let waiting: Vec<_> = addresses
             .iter()
             .map(|address| {
                 scope.spawn(move || -> anyhow::Result<Duration> {
-                    let mut client = V2::new(&[*address], ahead + LATE_MAX + LONG);
+                    let mut client = V2Client::new(&[*address], ahead + LATE_MAX + TIMEOUT);
                     // Reason to sleep: no node expires before, and requests would slow down the members.
                     thread::sleep(last.saturating_sub(now()?).saturating_sub(Duration::from_millis(200)));
-                    let found = until(LATE_MAX + LONG, || match index(&mut client) {
+                    let found = until(LATE_MAX + TIMEOUT, || match index(&mut client) {
                         Ok(index) if index == end => now().ok(),
                         _ => None,
                     });
@@ -140,12 +140,16 @@ fn a_hundred_thousand_go_in_one_second_on_all_members_and_in_time() -> anyhow::R
         Ok(())
     })?;
     let late: Vec<Duration> = gone.iter().map(|gone| gone.saturating_sub(last)).collect();
-    eprintln!("{CROWD} nodes had expired on the members {late:?} after the last was due");
+    eprintln!("{NODES} nodes had expired on the members {late:?} after the last was due");
     // The remaining nodes and the index must be the same on all members.
     let left: Vec<(u64, Value)> = addresses
         .iter()
         .map(|address| {
-            let told = V2::new(&[*address], LONG).ask("GET", "/crowd?recursive=true&sorted=true", &[])?;
+            let told = V2Client::new(&[*address], TIMEOUT).request(
+                "GET",
+                "/crowd?recursive=true&sorted=true",
+                &[],
+            )?;
             Ok((told.index, told.body))
         })
         .collect::<anyhow::Result<_>>()?;
@@ -154,25 +158,27 @@ fn a_hundred_thousand_go_in_one_second_on_all_members_and_in_time() -> anyhow::R
 }
 
 #[test]
-fn times_go_on_while_leaders_change_and_members_restart() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3).flags(&["--enable-v2=true"]))?;
+fn ttls_keep_running_through_leader_changes_and_restarts() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).flags(&["--enable-v2=true"]))?;
     let leader = cluster.wait_leader()?;
     let addresses = addresses(&cluster);
-    let mut client = V2::new(&addresses, LONG);
+    let mut client = V2Client::new(&addresses, TIMEOUT);
     let began = Instant::now();
     for (path, ttl) in [("/soon/a", "4"), ("/later/b", "9"), ("/never/c", "3600")] {
-        let told = client.ask("PUT", path, &[("value", "x"), ("ttl", ttl)])?;
+        let told = client.request("PUT", path, &[("value", "x"), ("ttl", ttl)])?;
         ensure!(told.status == 201, "{told:?}");
     }
-    let told = client.ask("PUT", "/dir", &[("dir", "true"), ("ttl", "9")])?;
+    let told = client.request("PUT", "/dir", &[("dir", "true"), ("ttl", "9")])?;
     ensure!(told.status == 201, "{told:?}");
-    client.insist("PUT", "/dir/inside", &[("value", "x")])?;
+    client.request_with_retry("PUT", "/dir/inside", &[("value", "x")])?;
     cluster.member_mut(leader).kill()?;
     let others = cluster.others(leader);
-    cluster.wait_leader_of(&others)?;
-    let mut client = V2::new(&others.iter().map(|other| addresses[*other]).collect::<Vec<_>>(), LONG);
-    let gone =
-        until(LONG, || (client.ask("GET", "/soon/a", &[]).ok()?.code() == 100).then(|| began.elapsed()));
+    cluster.wait_leader_among(&others)?;
+    let mut client =
+        V2Client::new(&others.iter().map(|other| addresses[*other]).collect::<Vec<_>>(), TIMEOUT);
+    let gone = until(TIMEOUT, || {
+        (client.request("GET", "/soon/a", &[]).ok()?.error_code() == 100).then(|| began.elapsed())
+    });
     let gone = gone.context("the first node did not expire")?;
     ensure!(gone >= Duration::from_millis(3_900), "it expired after {gone:?}");
     for other in &others {
@@ -180,19 +186,21 @@ fn times_go_on_while_leaders_change_and_members_restart() -> anyhow::Result<()> 
     }
     cluster.start_all()?;
     cluster.wait_leader()?;
-    let mut waits: Vec<V2> = addresses.iter().map(|address| V2::new(&[*address], LONG)).collect();
+    let mut waits: Vec<V2Client> =
+        addresses.iter().map(|address| V2Client::new(&[*address], TIMEOUT)).collect();
     for client in &mut waits {
-        let told = client.insist("GET", "/never/c?quorum=true", &[])?;
+        let told = client.request_with_retry("GET", "/never/c?quorum=true", &[])?;
         ensure!(told.node("ttl").as_i64().is_some_and(|ttl| (3_500..=3_600).contains(&ttl)), "{told:?}");
         for path in ["/later/b", "/dir"] {
-            let gone = until(LONG, || (client.ask("GET", path, &[]).ok()?.code() == 100).then_some(()));
+            let gone =
+                until(TIMEOUT, || (client.request("GET", path, &[]).ok()?.error_code() == 100).then_some(()));
             ensure!(
                 gone.is_some() && began.elapsed() >= Duration::from_millis(8_900),
                 "{path} did not expire, or too early"
             );
         }
         // Past events must still be available, also after restarts and leader changes.
-        let told = client.insist("GET", "/dir/inside?wait=true&waitIndex=9", &[])?;
+        let told = client.request_with_retry("GET", "/dir/inside?wait=true&waitIndex=9", &[])?;
         ensure!(told.body["action"] == "expire" && told.node("key") == "/dir", "{told:?}");
     }
     cluster.done()

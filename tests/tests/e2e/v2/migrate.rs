@@ -5,23 +5,23 @@ use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
 
-use ::tests::cluster::Settings;
-use ::tests::v2::V2;
+use ::tests::cluster::ClusterConfig;
+use ::tests::v2::V2Client;
 use ::tests::{Client, Cluster, Node, Program};
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-const LONG: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const PREFIX: &str = "--prefix=/v2/";
 
 /// The output and exit status of the program.
-struct Printed {
+struct CliOutput {
     out: String,
     err: String,
     status: i32,
 }
 
-fn migrate(endpoint: SocketAddr, arguments: &[&str]) -> anyhow::Result<Printed> {
+fn migrate(endpoint: SocketAddr, arguments: &[&str]) -> anyhow::Result<CliOutput> {
     let kvorum = Program::kvorum()?.path;
     let program = kvorum.with_file_name("kvorumctl");
     ensure!(program.is_file(), "there is no {}; run `make test`, which builds it first", program.display());
@@ -30,13 +30,13 @@ fn migrate(endpoint: SocketAddr, arguments: &[&str]) -> anyhow::Result<Printed> 
     let output = output.context("run kvorumctl")?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let status = output.status.code().context("it was killed")?;
-    Ok(Printed { out: text(&output.stdout), err: text(&output.stderr), status })
+    Ok(CliOutput { out: text(&output.stdout), err: text(&output.stderr), status })
 }
 
-fn fill(address: SocketAddr) -> anyhow::Result<V2> {
-    let mut client = V2::new(&[address], LONG);
+fn fill(address: SocketAddr) -> anyhow::Result<V2Client> {
+    let mut client = V2Client::new(&[address], TIMEOUT);
     for number in 0..150 {
-        client.insist("PUT", &format!("/app/many/{number:03}"), &[("value", "some")])?;
+        client.request_with_retry("PUT", &format!("/app/many/{number:03}"), &[("value", "some")])?;
     }
     for (path, form) in [
         ("/app/one", &[("value", "1")][..]),
@@ -48,27 +48,27 @@ fn fill(address: SocketAddr) -> anyhow::Result<V2> {
         ("/going/inside", &[("value", "y")]),
         ("/_hidden/x", &[("value", "h")]),
     ] {
-        let told = client.insist("PUT", path, form)?;
+        let told = client.request_with_retry("PUT", path, form)?;
         ensure!(told.status == 201, "{told:?}");
     }
     Ok(client)
 }
 
 /// The tree without fields that differ between clusters.
-fn tree(client: &mut V2) -> anyhow::Result<Value> {
-    fn plain(node: &mut Value) {
+fn read_tree(client: &mut V2Client) -> anyhow::Result<Value> {
+    fn strip_metadata(node: &mut Value) {
         if let Some(fields) = node.as_object_mut() {
             fields.retain(|name, _| matches!(name.as_str(), "key" | "value" | "dir" | "nodes"));
         }
-        node["nodes"].as_array_mut().into_iter().flatten().for_each(plain);
+        node["nodes"].as_array_mut().into_iter().flatten().for_each(strip_metadata);
     }
-    let mut told = client.insist("GET", "/?recursive=true&sorted=true&quorum=true", &[])?.body;
-    plain(&mut told["node"]);
+    let mut told = client.request_with_retry("GET", "/?recursive=true&sorted=true&quorum=true", &[])?.body;
+    strip_metadata(&mut told["node"]);
     Ok(told["node"].take())
 }
 
 #[test]
-fn a_tree_is_copied_between_clusters_of_both_kinds() -> anyhow::Result<()> {
+fn migrate_copies_a_tree_between_etcd_and_kvorum() -> anyhow::Result<()> {
     let etcd = Node::start(&Program::etcd()?, &[])?;
     let ours = Node::start(&Program::kvorum()?, &["--v2-bridge-prefix=/v2/"])?;
     let mut source = fill(etcd.address())?;
@@ -102,24 +102,24 @@ fn a_tree_is_copied_between_clusters_of_both_kinds() -> anyhow::Result<()> {
         printed.out
     );
     // Kvorum's v2 API must show the same as etcd's.
-    let mut target = V2::new(&[ours.address()], LONG);
-    ensure!(tree(&mut source)? == tree(&mut target)?, "{}", tree(&mut target)?);
-    let ttl = target.insist("GET", "/leased", &[])?.node("ttl").as_i64().unwrap_or(0);
+    let mut target = V2Client::new(&[ours.address()], TIMEOUT);
+    ensure!(read_tree(&mut source)? == read_tree(&mut target)?, "{}", read_tree(&mut target)?);
+    let ttl = target.request_with_retry("GET", "/leased", &[])?.node("ttl").as_i64().unwrap_or(0);
     ensure!((500..=600).contains(&ttl), "{ttl}");
     ensure!(v3.get("/v2/app/odd name+")?.as_deref() == Some("a&b=ä"));
     let inside = v3.list("/v2/going/")?.kvs;
     ensure!(inside.len() == 2 && inside.iter().all(|kv| kv.lease != 0), "{inside:?}");
 
     // Migrate again after changes on both sides.
-    source.insist("PUT", "/app/one", &[("value", "2")])?;
-    source.insist("PUT", "/app/new", &[("value", "n")])?;
+    source.request_with_retry("PUT", "/app/one", &[("value", "2")])?;
+    source.request_with_retry("PUT", "/app/new", &[("value", "n")])?;
     let printed = migrate(etcd.address(), &[PREFIX, &to_us])?;
     ensure!(printed.status == 1 && printed.err.contains("exists: /v2/app/one\n"), "{}", printed.err);
     ensure!(v3.get("/v2/app/new")?.is_none(), "keys were copied");
     let printed = migrate(etcd.address(), &[PREFIX, &to_us, "--overwrite", "-w", "json"])?;
     let report: Value = serde_json::from_str(&printed.out).context(printed.err)?;
     ensure!(report["created"] == 1 && report["overwritten"] == 1 && report["same"] == 156, "{report}");
-    ensure!(tree(&mut source)? == tree(&mut target)?);
+    ensure!(read_tree(&mut source)? == read_tree(&mut target)?);
     let printed = migrate(etcd.address(), &[PREFIX, &to_us, "--path=/_hidden"])?;
     ensure!(printed.status == 0 && v3.get("/v2/_hidden/x")?.as_deref() == Some("h"), "{}", printed.err);
 
@@ -140,11 +140,11 @@ fn a_tree_is_copied_between_clusters_of_both_kinds() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_cluster_shows_its_own_copy_when_it_is_started_with_the_prefix() -> anyhow::Result<()> {
-    let mut cluster = Cluster::prepare(&Settings::new(&Program::kvorum()?, 1))?;
+fn bridge_serves_the_tree_migrated_within_a_cluster() -> anyhow::Result<()> {
+    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1))?;
     cluster.start_all()?;
     let address = cluster.member(0).address();
-    let before = tree(&mut fill(address)?)?;
+    let before = read_tree(&mut fill(address)?)?;
     let printed = migrate(address, &[PREFIX])?;
     ensure!(
         printed.status == 0 && printed.out.contains("verified 157 keys"),
@@ -156,7 +156,7 @@ fn a_cluster_shows_its_own_copy_when_it_is_started_with_the_prefix() -> anyhow::
     cluster.member_mut(0).setup.flags.push("--v2-bridge-prefix=/v2/".to_owned());
     cluster.start_all()?;
     cluster.member(0).wait_logged(&["is kept, but hidden"])?;
-    let after = tree(&mut V2::new(&[address], LONG))?;
+    let after = read_tree(&mut V2Client::new(&[address], TIMEOUT))?;
     ensure!(before == after, "{after}");
     cluster.done()
 }

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use ::tests::cluster::{Settings, program};
-use ::tests::v2::{Told, V2};
+use ::tests::cluster::{ClusterConfig, program};
+use ::tests::v2::{V2Client, V2Response};
 use ::tests::{Cluster, until};
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
@@ -18,62 +18,65 @@ const NETWORK: &str = "/coreos.com/network/config";
 const SUBNETS: &str = "/coreos.com/network/subnets";
 
 /// TTL of a lease in seconds. It is longer than the test, so that none expires on a busy machine.
-const LEASE: &str = "600";
+const LEASE_TTL: &str = "600";
 
 /// A timeout that covers an election.
-const LONG: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// State shared by all nodes and the test.
 #[derive(Default)]
-struct Stage {
+struct SharedProgress {
     leased: AtomicUsize,
     renewed: AtomicUsize,
     /// Tells the nodes to stop renewing.
-    over: AtomicBool,
+    stop: AtomicBool,
     /// Set after the last write: the index up to which all nodes must have received events.
-    last: AtomicUsize,
+    last_index: AtomicUsize,
 }
 
 type Leases = BTreeMap<String, String>;
 
 /// Leases a free subnet for this node, and renews it until the end. Returns the subnet.
-fn lease(addresses: &[SocketAddr], node: usize, stage: &Stage) -> anyhow::Result<String> {
-    let mut client = V2::new(addresses, LONG).from(node);
+fn lease_subnet(addresses: &[SocketAddr], node: usize, stage: &SharedProgress) -> anyhow::Result<String> {
+    let mut client = V2Client::new(addresses, TIMEOUT).starting_at(node);
     let name = format!("node-{node}");
     let (subnet, mut index) = loop {
-        let taken =
-            leases_of(&client.insist("GET", &format!("{SUBNETS}?recursive=true&quorum=true"), &[])?);
+        let taken = leases_of(&client.request_with_retry(
+            "GET",
+            &format!("{SUBNETS}?recursive=true&quorum=true"),
+            &[],
+        )?);
         if let Some((subnet, _)) = taken.iter().find(|(_, owner)| **owner == name) {
             // The lease was created, but the response was lost.
-            let told = client.insist("GET", &format!("{subnet}?quorum=true"), &[])?;
-            break (subnet.clone(), told.modified());
+            let told = client.request_with_retry("GET", &format!("{subnet}?quorum=true"), &[])?;
+            break (subnet.clone(), told.modified_index());
         }
         // All nodes try the first free subnets, to cause conflicts.
         let free = (0..NODES).map(|number| format!("{SUBNETS}/10.{number}.0.0-24"));
         let free = free.skip(node % 8).find(|subnet| !taken.contains_key(subnet));
         let subnet = free.unwrap_or_else(|| format!("{SUBNETS}/10.{}.0.0-24", node % 8));
-        let form = [("value", name.as_str()), ("ttl", LEASE), ("prevExist", "false")];
-        match client.ask("PUT", &subnet, &form) {
-            Ok(told) if told.status == 201 => break (subnet, told.modified()),
-            Ok(told) if told.code() == 105 => {}
+        let form = [("value", name.as_str()), ("ttl", LEASE_TTL), ("prevExist", "false")];
+        match client.request("PUT", &subnet, &form) {
+            Ok(told) if told.status == 201 => break (subnet, told.modified_index()),
+            Ok(told) if told.error_code() == 105 => {}
             Ok(told) if told.status < 500 => bail!("{told:?}"),
             _ => {}
         }
     };
     stage.leased.fetch_add(1, Ordering::Relaxed);
-    while !stage.over.load(Ordering::Acquire) {
-        let form = [("value", name.as_str()), ("ttl", LEASE)];
-        match client.ask("PUT", &format!("{subnet}?prevIndex={index}"), &form) {
-            Ok(told) if told.status == 200 => index = told.modified(),
-            Ok(told) if told.status < 500 && told.code() != 101 => bail!("{told:?}"),
+    while !stage.stop.load(Ordering::Acquire) {
+        let form = [("value", name.as_str()), ("ttl", LEASE_TTL)];
+        match client.request("PUT", &format!("{subnet}?prevIndex={index}"), &form) {
+            Ok(told) if told.status == 200 => index = told.modified_index(),
+            Ok(told) if told.status < 500 && told.error_code() != 101 => bail!("{told:?}"),
             // An earlier request without a response may have renewed it.
             _ => {
-                let told = client.insist("GET", &format!("{subnet}?quorum=true"), &[])?;
+                let told = client.request_with_retry("GET", &format!("{subnet}?quorum=true"), &[])?;
                 ensure!(
                     told.node("value") == name.as_str(),
                     "{subnet} of {name} has another owner: {told:?}"
                 );
-                index = told.modified();
+                index = told.modified_index();
             }
         }
         stage.renewed.fetch_add(1, Ordering::Relaxed);
@@ -84,15 +87,20 @@ fn lease(addresses: &[SocketAddr], node: usize, stage: &Stage) -> anyhow::Result
 }
 
 /// Follows all leases with a listing and subsequent waits. Returns the final leases, and the number of listings.
-fn follow(addresses: &[SocketAddr], node: usize, stage: &Stage) -> anyhow::Result<(Leases, usize)> {
+fn follow_leases(
+    addresses: &[SocketAddr],
+    node: usize,
+    stage: &SharedProgress,
+) -> anyhow::Result<(Leases, usize)> {
     // A wait can take long, and fails when its member is killed.
-    let mut client = V2::new(addresses, Duration::from_secs(3)).from(node);
+    let mut client = V2Client::new(addresses, Duration::from_secs(3)).starting_at(node);
     let mut lists = 0_usize;
     let mut known = Leases::new();
     let mut next = 0;
     loop {
         if next == 0 {
-            let told = client.insist("GET", &format!("{SUBNETS}?recursive=true&quorum=true"), &[])?;
+            let told =
+                client.request_with_retry("GET", &format!("{SUBNETS}?recursive=true&quorum=true"), &[])?;
             (known, next) = (leases_of(&told), told.index.saturating_add(1));
             lists = lists.wrapping_add(1);
             if node.is_multiple_of(20) {
@@ -100,15 +108,15 @@ fn follow(addresses: &[SocketAddr], node: usize, stage: &Stage) -> anyhow::Resul
                 thread::sleep(Duration::from_secs(4));
             }
         }
-        let last = stage.last.load(Ordering::Acquire) as u64;
+        let last = stage.last_index.load(Ordering::Acquire) as u64;
         if last != 0 && next > last {
             return Ok((known, lists));
         }
-        match client.ask("GET", &format!("{SUBNETS}?wait=true&recursive=true&waitIndex={next}"), &[]) {
-            Ok(told) if told.code() == 401 => next = 0,
+        match client.request("GET", &format!("{SUBNETS}?wait=true&recursive=true&waitIndex={next}"), &[]) {
+            Ok(told) if told.error_code() == 401 => next = 0,
             Ok(told) if told.status == 200 && told.body != Value::Null => {
-                next = told.modified().saturating_add(1);
-                apply(&mut known, &told)?;
+                next = told.modified_index().saturating_add(1);
+                apply_event(&mut known, &told)?;
             }
             // A timeout or a lost connection: repeat the wait at another member.
             _ => {}
@@ -116,7 +124,7 @@ fn follow(addresses: &[SocketAddr], node: usize, stage: &Stage) -> anyhow::Resul
     }
 }
 
-fn apply(known: &mut Leases, told: &Told) -> anyhow::Result<()> {
+fn apply_event(known: &mut Leases, told: &V2Response) -> anyhow::Result<()> {
     let key = told.node("key").as_str().context("a key")?.to_owned();
     match told.body["action"].as_str() {
         Some("delete" | "expire" | "compareAndDelete") => {
@@ -129,25 +137,25 @@ fn apply(known: &mut Leases, told: &Told) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn leases_of(told: &Told) -> Leases {
+fn leases_of(told: &V2Response) -> Leases {
     told.nodes().into_iter().map(|(key, value, _)| (key, value)).collect()
 }
 
 #[test]
-fn two_hundred_nodes_lease_subnets_and_follow_one_another_while_the_leader_dies() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3).flags(&["--enable-v2=true"]))?;
+fn flannel_subnet_leases_stay_consistent_through_failover() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).flags(&["--enable-v2=true"]))?;
     let leader = cluster.wait_leader()?;
     let addresses: Vec<SocketAddr> = (0..3).map(|number| cluster.member(number).address()).collect();
-    let mut client = V2::new(&addresses, LONG);
-    client.insist("PUT", NETWORK, &[("value", "10.0.0.0%2F8")])?;
-    client.insist("PUT", SUBNETS, &[("dir", "true")])?;
-    let stage = Stage::default();
+    let mut client = V2Client::new(&addresses, TIMEOUT);
+    client.request_with_retry("PUT", NETWORK, &[("value", "10.0.0.0%2F8")])?;
+    client.request_with_retry("PUT", SUBNETS, &[("dir", "true")])?;
+    let stage = SharedProgress::default();
     let (subnets, views) = thread::scope(|scope| -> anyhow::Result<_> {
         let (addresses, stage) = (&addresses, &stage);
         let followers: Vec<_> =
-            (0..NODES).map(|node| scope.spawn(move || follow(addresses, node, stage))).collect();
+            (0..NODES).map(|node| scope.spawn(move || follow_leases(addresses, node, stage))).collect();
         let nodes: Vec<_> =
-            (0..NODES).map(|node| scope.spawn(move || lease(addresses, node, stage))).collect();
+            (0..NODES).map(|node| scope.spawn(move || lease_subnet(addresses, node, stage))).collect();
         let many = |count: &AtomicUsize, least: usize| {
             until(Duration::from_secs(200), || (count.load(Ordering::Relaxed) >= least).then_some(()))
         };
@@ -156,20 +164,24 @@ fn two_hundred_nodes_lease_subnets_and_follow_one_another_while_the_leader_dies(
         let all = many(&stage.leased, NODES);
         // More renewals than events in the history.
         let renewed = many(&stage.renewed, stage.renewed.load(Ordering::Relaxed).saturating_add(1_500));
-        stage.over.store(true, Ordering::Release);
+        stage.stop.store(true, Ordering::Release);
         let subnets = nodes.into_iter().map(|node| node.join().expect("a node does not panic"));
         let subnets: anyhow::Result<Vec<String>> = subnets.collect();
-        let ended = client.insist("PUT", &format!("{SUBNETS}/end"), &[("value", "end")]);
+        let ended = client.request_with_retry("PUT", &format!("{SUBNETS}/end"), &[("value", "end")]);
         // Followers must stop even after an error.
-        let last = ended.as_ref().map_or(1, Told::modified);
-        stage.last.store(usize::try_from(last)?, Ordering::Release);
+        let last = ended.as_ref().map_or(1, V2Response::modified_index);
+        stage.last_index.store(usize::try_from(last)?, Ordering::Release);
         let views = followers.into_iter().map(|follower| follower.join().expect("a follower does not panic"));
         let views: anyhow::Result<Vec<(Leases, usize)>> = views.collect();
         ended?;
         ensure!(half.is_some() && all.is_some() && renewed.is_some(), "the nodes are too slow");
         Ok((subnets?, views?))
     })?;
-    let now = leases_of(&client.insist("GET", &format!("{SUBNETS}?recursive=true&quorum=true"), &[])?);
+    let now = leases_of(&client.request_with_retry(
+        "GET",
+        &format!("{SUBNETS}?recursive=true&quorum=true"),
+        &[],
+    )?);
     for (node, subnet) in subnets.iter().enumerate() {
         ensure!(now.get(subnet) == Some(&format!("node-{node}")), "{subnet} is not node {node}'s");
     }

@@ -7,13 +7,13 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use ::tests::cluster::{Settings, program};
-use ::tests::v2::V2;
+use ::tests::cluster::{ClusterConfig, program};
+use ::tests::v2::V2Client;
 use ::tests::{Cluster, Program, etcdctl, http1, until};
 use anyhow::{Context, ensure};
 
 /// A timeout that covers an election.
-const LONG: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The whole tree, and nodes that listings do not show.
 const READS: [&str; 5] =
@@ -26,10 +26,10 @@ const WAITS: [&str; 2] = ["/?recursive=true&", "/_hidden?recursive=true&"];
 const EVENTS_STEP: usize = 7;
 
 /// Writes nodes of all kinds, and more events than the history keeps.
-fn grow(addresses: &[SocketAddr]) -> anyhow::Result<()> {
-    let mut client = V2::new(addresses, LONG);
+fn populate(addresses: &[SocketAddr]) -> anyhow::Result<()> {
+    let mut client = V2Client::new(addresses, TIMEOUT);
     let mut write = |method: &str, path: &str, form: &[(&str, &str)]| -> anyhow::Result<()> {
-        let told = client.insist(method, path, form)?;
+        let told = client.request_with_retry(method, path, form)?;
         ensure!(told.status < 300, "{method} {path}: {told:?}");
         Ok(())
     };
@@ -55,7 +55,7 @@ fn grow(addresses: &[SocketAddr]) -> anyhow::Result<()> {
 /// A response body and its index, without the remaining TTL, which depends on the clock.
 fn read(address: SocketAddr, target: &str) -> anyhow::Result<String> {
     let request = http1::request("GET", &format!("/v2/keys{target}"), &[], None);
-    let reply = http1::exchange(address, &request, LONG)?;
+    let reply = http1::exchange(address, &request, TIMEOUT)?;
     let index = reply.header("x-etcd-index").unwrap_or_default();
     let mut parts = reply.body_text();
     while let Some(at) = parts.find("\"ttl\":") {
@@ -66,12 +66,12 @@ fn read(address: SocketAddr, target: &str) -> anyhow::Result<String> {
 }
 
 /// Everything that a member shows of the tree and its history.
-fn image(address: SocketAddr) -> anyhow::Result<String> {
+fn dump_state(address: SocketAddr) -> anyhow::Result<String> {
     let mut image = String::new();
     for target in READS {
         writeln!(image, "{}", read(address, target)?)?;
     }
-    let index = V2::new(&[address], LONG).ask("GET", "/none", &[])?.index;
+    let index = V2Client::new(&[address], TIMEOUT).request("GET", "/none", &[])?.index;
     let oldest = index.saturating_sub(999);
     // The event before the oldest one is no longer available. The latest event is always read.
     for since in (oldest.saturating_sub(1)..=index).rev().step_by(EVENTS_STEP) {
@@ -86,10 +86,10 @@ fn image(address: SocketAddr) -> anyhow::Result<String> {
 }
 
 /// Waits until a member shows the expected image; otherwise reports the difference.
-fn shows(address: SocketAddr, expected: &str, after: &str) -> anyhow::Result<()> {
+fn wait_state(address: SocketAddr, expected: &str, after: &str) -> anyhow::Result<()> {
     let mut last = Ok(String::new());
-    let same = until(LONG, || {
-        last = image(address);
+    let same = until(TIMEOUT, || {
+        last = dump_state(address);
         last.as_ref().is_ok_and(|last| last == expected).then_some(())
     });
     if same.is_some() {
@@ -101,8 +101,8 @@ fn shows(address: SocketAddr, expected: &str, after: &str) -> anyhow::Result<()>
 }
 
 #[test]
-fn it_stays_the_same_on_all_members_whatever_happens_to_them() -> anyhow::Result<()> {
-    let settings = Settings::new(&program()?, 3).flags(&["--enable-v2=true", "--snapshot-count=10"]);
+fn tree_is_equal_on_all_members_after_snapshot_and_restarts() -> anyhow::Result<()> {
+    let settings = ClusterConfig::new(&program()?, 3).flags(&["--enable-v2=true", "--snapshot-count=10"]);
     let mut cluster = Cluster::start(&settings)?;
     let leader = cluster.wait_leader()?;
     let addresses: Vec<SocketAddr> =
@@ -110,29 +110,29 @@ fn it_stays_the_same_on_all_members_whatever_happens_to_them() -> anyhow::Result
     let [one, other] = cluster.others(leader)[..] else { anyhow::bail!("three members") };
     // This member gets everything as a snapshot, because the others release the log that it needs.
     cluster.member_mut(other).kill()?;
-    grow(&[addresses[leader], addresses[one]])?;
+    populate(&[addresses[leader], addresses[one]])?;
     let client = cluster.member(one).client()?;
     let large = "x".repeat(1 << 20);
     let mut number = 0;
-    while number < 80 || [leader, one].iter().any(|at| !cluster.member(*at).has_released_log()) {
+    while number < 80 || [leader, one].iter().any(|at| !cluster.member(*at).has_truncated_wal()) {
         ensure!(number < 2000, "the log is never released");
         client.put(&format!("large-{}", number % 80), &large)?;
         number += 1;
     }
-    let expected = image(addresses[leader])?;
+    let expected = dump_state(addresses[leader])?;
     ensure!(expected.len() > 100_000, "{} bytes of an image", expected.len());
-    shows(addresses[one], &expected, "writing")?;
+    wait_state(addresses[one], &expected, "writing")?;
     cluster.restart(other)?;
-    shows(addresses[other], &expected, "a snapshot")?;
+    wait_state(addresses[other], &expected, "a snapshot")?;
     cluster.member(other).wait_logged(&["installed a snapshot"])?;
 
     cluster.member_mut(one).kill()?;
     cluster.restart(one)?;
-    shows(addresses[one], &expected, "a restart")?;
+    wait_state(addresses[one], &expected, "a restart")?;
     cluster.member_mut(leader).kill()?;
-    cluster.wait_leader_of(&[one, other])?;
+    cluster.wait_leader_among(&[one, other])?;
     for member in [one, other] {
-        shows(addresses[member], &expected, "a change of the leader")?;
+        wait_state(addresses[member], &expected, "a change of the leader")?;
     }
     for member in [one, other] {
         cluster.member_mut(member).kill()?;
@@ -140,21 +140,22 @@ fn it_stays_the_same_on_all_members_whatever_happens_to_them() -> anyhow::Result
     cluster.start_all()?;
     cluster.wait_leader()?;
     for address in &addresses {
-        shows(*address, &expected, "a restart of all")?;
+        wait_state(*address, &expected, "a restart of all")?;
     }
     cluster.done()
 }
 
 #[test]
-fn a_saved_snapshot_holds_it_whole() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&Program::kvorum()?, 1).flags(&["--enable-v2=true"]))?;
+fn restored_snapshot_has_the_tree_and_its_history() -> anyhow::Result<()> {
+    let mut cluster =
+        Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1).flags(&["--enable-v2=true"]))?;
     cluster.wait_leader()?;
     let address = cluster.member(0).address();
-    grow(&[address])?;
-    let expected = image(address)?;
-    let file = cluster.folder().join("archive");
+    populate(&[address])?;
+    let expected = dump_state(address)?;
+    let file = cluster.dir().join("archive");
     cluster.etcdctl(&[0], &["snapshot", "save", &file.to_string_lossy()])?;
-    V2::new(&[address], LONG).insist("PUT", "/afterwards", &[("value", "1")])?;
+    V2Client::new(&[address], TIMEOUT).request_with_retry("PUT", "/afterwards", &[("value", "1")])?;
     cluster.member_mut(0).kill()?;
     cluster.member(0).wipe()?;
     let (setup, folder) = (cluster.member(0).setup.clone(), cluster.member(0).data_dir());
@@ -168,8 +169,8 @@ fn a_saved_snapshot_holds_it_whole() -> anyhow::Result<()> {
         &format!("--data-dir={}", folder.display()),
     ])?;
     cluster.restart(0)?;
-    shows(address, &expected, "a restore")?;
-    let told = V2::new(&[address], LONG).ask("POST", "/queue", &[("value", "next")])?;
+    wait_state(address, &expected, "a restore")?;
+    let told = V2Client::new(&[address], TIMEOUT).request("POST", "/queue", &[("value", "next")])?;
     ensure!(
         told.status == 201 && expected.contains(&format!(" {} ", told.index.saturating_sub(1))),
         "{told:?}"

@@ -4,27 +4,27 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use ::tests::cluster::{Settings, program};
+use ::tests::cluster::{ClusterConfig, program};
 use ::tests::{Cluster, http1, until};
 use anyhow::{Context, ensure};
 
 /// A timeout that covers an election.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The `Authorization` headers for `root:pw` and `ann:pw`.
 const ROOT: &str = "Basic cm9vdDpwdw==";
 const ANN: &str = "Basic YW5uOnB3";
 
 /// Sends a request. Returns the status, or 0 without a response.
-fn ask(address: SocketAddr, method: &str, path: &str, who: Option<&str>, body: Option<&str>) -> u16 {
+fn http_status(address: SocketAddr, method: &str, path: &str, who: Option<&str>, body: Option<&str>) -> u16 {
     let headers: Vec<(String, String)> =
         who.map(|who| ("Authorization".to_owned(), who.to_owned())).into_iter().collect();
     let request = http1::request(method, path, &headers, body.map(str::as_bytes));
-    http1::exchange(address, &request, PATIENCE).map_or(0, |reply| reply.status)
+    http1::exchange(address, &request, TIMEOUT).map_or(0, |reply| reply.status)
 }
 
 /// Creates users and roles, and enables authentication. Some requests need root's password afterwards.
-fn people(address: SocketAddr) -> anyhow::Result<()> {
+fn create_users(address: SocketAddr) -> anyhow::Result<()> {
     let changes = [
         ("keys/own/a", None, "value=1"),
         ("keys/other", None, "value=1"),
@@ -40,20 +40,20 @@ fn people(address: SocketAddr) -> anyhow::Result<()> {
         ("auth/users/ann", Some(ROOT), r#"{"user":"ann","password":"pw"}"#),
     ];
     for (path, who, body) in changes {
-        let status = ask(address, "PUT", &format!("/v2/{path}"), who, Some(body));
+        let status = http_status(address, "PUT", &format!("/v2/{path}"), who, Some(body));
         ensure!((200..300).contains(&status), "PUT {path}: {status}");
     }
     Ok(())
 }
 
 /// Checks that every member has the same permissions once it has applied all changes.
-fn check(cluster: &Cluster, when: &str) -> anyhow::Result<()> {
+fn check_permissions(cluster: &Cluster, when: &str) -> anyhow::Result<()> {
     let expected = [200, 401, 200, 401, 401, 200];
     for number in 0..cluster.len() {
         let address = cluster.member(number).address();
-        let get = |path: &str, who| ask(address, "GET", path, who, None);
+        let get = |path: &str, who| http_status(address, "GET", path, who, None);
         let mut seen = [0; 6];
-        let agrees = until(PATIENCE, || {
+        let agrees = until(TIMEOUT, || {
             seen = [
                 get("/v2/keys/own/a", Some(ANN)),
                 get("/v2/keys/other", Some(ANN)),
@@ -70,37 +70,37 @@ fn check(cluster: &Cluster, when: &str) -> anyhow::Result<()> {
 }
 
 #[test]
-fn users_are_judged_alike_by_all_members_whatever_happens_to_them() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 3).flags(&["--snapshot-count=10"]))?;
+fn permissions_are_equal_on_all_members_after_failures() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).flags(&["--snapshot-count=10"]))?;
     let leader = cluster.wait_leader()?;
     let [one, other] = cluster.others(leader)[..] else { anyhow::bail!("three members") };
     // This member gets everything as a snapshot, because the others release the log that it needs.
     cluster.member_mut(other).kill()?;
-    people(cluster.member(one).address())?;
+    create_users(cluster.member(one).address())?;
     let client = cluster.member(one).client()?;
     let large = "x".repeat(1 << 20);
     let mut number = 0;
-    while number < 80 || [leader, one].iter().any(|at| !cluster.member(*at).has_released_log()) {
+    while number < 80 || [leader, one].iter().any(|at| !cluster.member(*at).has_truncated_wal()) {
         ensure!(number < 2000, "the log is never released");
         client.put(&format!("large-{}", number % 80), &large)?;
         number += 1;
     }
     cluster.restart(other)?;
-    check(&cluster, "after a snapshot")?;
+    check_permissions(&cluster, "after a snapshot")?;
     cluster.member(other).wait_logged(&["installed a snapshot"])?;
     cluster.member_mut(leader).kill()?;
     cluster.restart(leader)?;
-    check(&cluster, "after the leader's failure")?;
+    check_permissions(&cluster, "after the leader's failure")?;
     for number in 0..cluster.len() {
         cluster.member_mut(number).kill()?;
     }
     cluster.start_all()?;
-    check(&cluster, "after a restart of all")?;
+    check_permissions(&cluster, "after a restart of all")?;
     cluster.done()
 }
 
 /// The next event of a stream; `None` if it has ended.
-fn told(stream: &mut http1::Lines) -> anyhow::Result<Option<String>> {
+fn next_event(stream: &mut http1::LineStream) -> anyhow::Result<Option<String>> {
     match stream.receive() {
         Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Ok(None),
         line => line?.context("the stream ended as if it were complete").map(Some),
@@ -108,37 +108,38 @@ fn told(stream: &mut http1::Lines) -> anyhow::Result<Option<String>> {
 }
 
 #[test]
-fn who_may_not_read_any_more_is_told_nothing_more() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&Settings::new(&program()?, 1))?;
+fn wait_stream_ends_when_read_permission_is_lost() -> anyhow::Result<()> {
+    let cluster = Cluster::start(&ClusterConfig::new(&program()?, 1))?;
     let address = cluster.member(0).address();
-    let wait = |who: Option<&str>| -> anyhow::Result<http1::Lines> {
+    let wait = |who: Option<&str>| -> anyhow::Result<http1::LineStream> {
         let headers: Vec<_> =
             who.map(|who| ("Authorization".to_owned(), who.to_owned())).into_iter().collect();
         let target = "/v2/keys/own/a?wait=true&stream=true";
         let mut lines =
-            http1::Lines::open(address, &http1::request("GET", target, &headers, None), PATIENCE)?;
-        lines.head()?;
+            http1::LineStream::open(address, &http1::request("GET", target, &headers, None), TIMEOUT)?;
+        lines.read_head()?;
         Ok(lines)
     };
     let write = |value: &str| {
-        let status = ask(address, "PUT", "/v2/keys/own/a", Some(ROOT), Some(&format!("value={value}")));
+        let status =
+            http_status(address, "PUT", "/v2/keys/own/a", Some(ROOT), Some(&format!("value={value}")));
         ensure!(status == 200 || status == 201, "{status}");
         Ok(())
     };
     // A stream that was opened before authentication was enabled is subject to it, too.
     let mut early = wait(None)?;
-    people(address)?;
-    let first = told(&mut early)?.context("an earlier event")?;
+    create_users(address)?;
+    let first = next_event(&mut early)?.context("an earlier event")?;
     ensure!(first.contains("/own/a"), "{first}");
     let mut ann = wait(Some(ANN))?;
     write("hers")?;
-    ensure!(told(&mut early)?.is_none(), "a guest still gets events");
-    let event = told(&mut ann)?.context("she may")?;
+    ensure!(next_event(&mut early)?.is_none(), "a guest still gets events");
+    let event = next_event(&mut ann)?.context("she may")?;
     ensure!(event.contains("hers"), "{event}");
     let revoke = r#"{"role":"own","revoke":{"kv":{"read":["/own/*"]}}}"#;
-    ensure!(ask(address, "PUT", "/v2/auth/roles/own", Some(ROOT), Some(revoke)) == 200, "revoked");
+    ensure!(http_status(address, "PUT", "/v2/auth/roles/own", Some(ROOT), Some(revoke)) == 200, "revoked");
     write("secret")?;
-    let after = told(&mut ann)?;
+    let after = next_event(&mut ann)?;
     ensure!(after.is_none(), "she still gets events: {after:?}");
     cluster.done()
 }

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use tests::{root, until};
 
 /// Timeout for the start of an engine.
-const START_PATIENCE: Duration = Duration::from_mins(1);
+const START_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The name of the runtime base image on an existing engine.
 const RUNTIME_IMAGE: &str = "kvorum-test-runtime";
@@ -24,7 +24,7 @@ const PROMETHEUS_IMAGE: &str = "kvorum-test-prometheus";
 /// A Docker engine with a compose command.
 pub(crate) struct Engine {
     /// The process and folder of an engine that was started here.
-    own: Option<(Child, TempDir)>,
+    daemon: Option<(Child, TempDir)>,
     host: Option<String>,
     /// `docker compose` or `docker-compose`.
     compose: Vec<&'static str>,
@@ -33,12 +33,12 @@ pub(crate) struct Engine {
 
 impl Engine {
     /// Finds a running engine, or installs and starts one.
-    pub(crate) fn find() -> anyhow::Result<Self> {
+    pub(crate) fn find_or_start() -> anyhow::Result<Self> {
         let project = format!("kvorum-test-{}", std::process::id());
-        let mut engine = Self { own: None, host: None, compose: Vec::new(), project };
+        let mut engine = Self { daemon: None, host: None, compose: Vec::new(), project };
         ensure!(is_root()?, "building the base images needs root");
-        if !engine.answers() {
-            prepare().context("no Docker engine is running, and none can be installed")?;
+        if !engine.is_running() {
+            install_docker().context("no Docker engine is running, and none can be installed")?;
             engine.start().context("no Docker engine is running, and none can be started")?;
         }
         let candidates: [&[&str]; 2] = [&["docker", "compose"], &["docker-compose"]];
@@ -56,13 +56,13 @@ impl Engine {
     }
 
     /// Builds the base images, so that no registry is needed. On an existing engine, they get separate names.
-    pub(crate) fn make_stand_ins(&self, program: &Path) -> anyhow::Result<()> {
+    pub(crate) fn build_base_images(&self, program: &Path) -> anyhow::Result<()> {
         let mut command = self.command(&["docker/stand-ins", "--program"]);
         run(command.arg(program)).map(drop)
     }
 
     /// Builds the image for Prometheus in compose.yaml from this machine's program.
-    pub(crate) fn make_prometheus(&self, program: &Path) -> anyhow::Result<()> {
+    pub(crate) fn build_prometheus_image(&self, program: &Path) -> anyhow::Result<()> {
         let folder = tempfile::tempdir().context("make a folder")?;
         std::fs::copy(program, folder.path().join("prometheus")).context("copy prometheus")?;
         let base = if self.host.is_some() { "gcr.io/distroless/cc-debian12" } else { RUNTIME_IMAGE };
@@ -114,7 +114,7 @@ impl Engine {
         command
     }
 
-    fn answers(&self) -> bool {
+    fn is_running(&self) -> bool {
         self.command(&["docker"]).arg("info").output().is_ok_and(|output| {
             let text = String::from_utf8_lossy(&output.stdout).into_owned();
             output.status.success() && text.contains("Server Version")
@@ -143,29 +143,29 @@ impl Engine {
             .context("start dockerd")?;
         let log = at("log");
         self.host = Some(host);
-        self.own = Some((child, folder));
-        let answers = until(START_PATIENCE, || {
-            let (child, _) = self.own.as_mut()?;
+        self.daemon = Some((child, folder));
+        let answers = until(START_TIMEOUT, || {
+            let (child, _) = self.daemon.as_mut()?;
             let ended = child.try_wait().ok().flatten();
-            let answers = ended.is_none() && self.answers();
+            let answers = ended.is_none() && self.is_running();
             (ended.is_some() || answers).then_some(answers)
         });
         if answers != Some(true) {
             let text = std::fs::read_to_string(log).unwrap_or_default();
             let lines: Vec<&str> = text.lines().rev().take(3).collect();
-            self.end();
+            self.stop();
             bail!("dockerd does not respond; its log ends with {lines:?}");
         }
         Ok(())
     }
 
-    fn end(&mut self) {
-        if let Some((mut child, _folder)) = self.own.take() {
+    fn stop(&mut self) {
+        if let Some((mut child, _folder)) = self.daemon.take() {
             // On SIGTERM it unmounts its file systems. Only then the folder can be deleted.
             let _ = Command::new("kill").args(["-TERM", &child.id().to_string()]).status();
-            let ended = until(START_PATIENCE, || child.try_wait().ok().flatten());
+            let ended = until(START_TIMEOUT, || child.try_wait().ok().flatten());
             if ended.is_none() && child.kill().is_err() {
-                shout("docker: the engine could not be stopped");
+                print_uncaptured("docker: the engine could not be stopped");
             }
             let _ = child.wait();
             // Every engine creates this bridge. As no other engine was running, it can be removed.
@@ -181,7 +181,7 @@ impl Drop for Engine {
             // After a successful test, there is nothing left to remove.
             let _ = self.compose(&["--profile", "monitoring", "down", "-v", "--timeout", "2"]);
         }
-        self.end();
+        self.stop();
     }
 }
 
@@ -195,7 +195,7 @@ pub(crate) fn run(command: &mut Command) -> anyhow::Result<String> {
 }
 
 /// Prints a line even if the test passes.
-pub(crate) fn shout(line: &str) {
+pub(crate) fn print_uncaptured(line: &str) {
     // The test harness hides the output of `eprintln!` if a test passes.
     drop(writeln!(std::io::stderr(), "{line}"));
 }
@@ -205,6 +205,6 @@ fn is_root() -> anyhow::Result<bool> {
 }
 
 /// Installs Debian's Docker engine and docker-compose, if necessary.
-fn prepare() -> anyhow::Result<()> {
+fn install_docker() -> anyhow::Result<()> {
     run(Command::new(".ci/prepare").arg("docker").current_dir(root())).map(drop)
 }

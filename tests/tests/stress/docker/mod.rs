@@ -23,37 +23,37 @@ use crate::docker::engine::Engine;
 /// The members of compose.yaml and their published ports.
 const MEMBERS: [(&str, u16); 3] = [("infra0", 2379), ("infra1", 22379), ("infra2", 32379)];
 /// Timeout for containers to become healthy.
-const PATIENCE: Duration = Duration::from_mins(2);
+const TIMEOUT: Duration = Duration::from_mins(2);
 /// How long writes may fail during an election.
 const GAP_MAX: Duration = Duration::from_secs(15);
 
 #[test]
-fn three_containers_go_on_without_their_leader_and_get_it_back_needs_root() -> anyhow::Result<()> {
-    let engine = Engine::find()?;
+fn compose_cluster_survives_leader_kill_and_restart_needs_root() -> anyhow::Result<()> {
+    let engine = Engine::find_or_start()?;
     for (_, port) in MEMBERS {
         let free = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port));
         free.with_context(|| format!("port {port}, which compose.yaml publishes, is taken"))?;
     }
     let began = Instant::now();
-    engine.make_stand_ins(&Program::kvorum()?.path)?;
+    engine.build_base_images(&Program::kvorum()?.path)?;
     engine.compose(&["up", "-d", "--build"])?;
     for (name, _) in MEMBERS {
         wait_healthy(&engine, name)?;
     }
     let up = began.elapsed();
     check_has_no_shell(&engine)?;
-    check_names(&engine)?;
-    check_as_a_manifest_runs_it(&engine)?;
+    check_etcd_aliases(&engine)?;
+    check_hardened_container(&engine)?;
     for (name, _) in MEMBERS {
         check_confined(&engine, &engine.container(name)?)?;
     }
     check_tables()?;
-    check_clients_that_follow_the_member_list(&engine)?;
+    check_advertised_urls(&engine)?;
     check_prometheus(&engine)?;
 
-    put(&all(), "before", "1")?;
+    put(&all_ports(), "before", "1")?;
     let leader = leader()?;
-    let others: Vec<u16> = all().into_iter().filter(|port| *port != MEMBERS[leader].1).collect();
+    let others: Vec<u16> = all_ports().into_iter().filter(|port| *port != MEMBERS[leader].1).collect();
     let container = engine.container(MEMBERS[leader].0)?;
     engine.docker(&["kill", &container])?;
     let killed = Instant::now();
@@ -65,18 +65,21 @@ fn three_containers_go_on_without_their_leader_and_get_it_back_needs_root() -> a
     engine.docker(&["start", &container])?;
     wait_healthy(&engine, MEMBERS[leader].0)?;
     let port = MEMBERS[leader].1;
-    until(PATIENCE, || own_copy(port, "during-19").filter(|value| value == "3")).context("it lags behind")?;
+    until(TIMEOUT, || serializable_get(port, "during-19").filter(|value| value == "3"))
+        .context("it lags behind")?;
     check_tables()?;
 
     engine.compose(&["--profile", "monitoring", "down", "-v"])?;
     let left =
         engine.docker(&["volume", "ls", "--quiet", "--filter", &format!("name={}", engine.project())])?;
     ensure!(left.trim().is_empty(), "volumes are left behind: {left}");
-    engine::shout(&format!("docker: up in {up:.1?}, first write {gap:.1?} after the leader was killed"));
+    engine::print_uncaptured(&format!(
+        "docker: up in {up:.1?}, first write {gap:.1?} after the leader was killed"
+    ));
     Ok(())
 }
 
-fn all() -> Vec<u16> {
+fn all_ports() -> Vec<u16> {
     MEMBERS.iter().map(|(_, port)| *port).collect()
 }
 
@@ -97,14 +100,14 @@ fn put(ports: &[u16], key: &str, value: &str) -> anyhow::Result<()> {
 }
 
 /// A serializable read from one member.
-fn own_copy(port: u16, key: &str) -> Option<String> {
+fn serializable_get(port: u16, key: &str) -> Option<String> {
     let text = etcdctl(&[port], &["get", "--consistency=s", "--print-value-only", key]).ok()?;
     Some(text.trim().to_owned())
 }
 
 /// The index in [`MEMBERS`] of the leader, if all members agree.
 fn leader() -> anyhow::Result<usize> {
-    let text = etcdctl(&all(), &["endpoint", "status", "-w", "json"])?;
+    let text = etcdctl(&all_ports(), &["endpoint", "status", "-w", "json"])?;
     let statuses: Vec<Value> = serde_json::from_str(&text).context("etcdctl prints JSON")?;
     let leads = |status: &Value| {
         status["Status"]["leader"] == status["Status"]["header"]["member_id"]
@@ -118,13 +121,13 @@ fn leader() -> anyhow::Result<usize> {
 
 /// The first commands from the documentation.
 fn check_tables() -> anyhow::Result<()> {
-    let status = etcdctl(&all(), &["endpoint", "status", "-w", "table"])?;
+    let status = etcdctl(&all_ports(), &["endpoint", "status", "-w", "table"])?;
     for (_, port) in MEMBERS {
         ensure!(status.contains(&format!("http://127.0.0.1:{port} ")), "{status}");
     }
     let leaders = status.lines().filter(|line| line.split('|').any(|cell| cell.trim() == "true")).count();
     ensure!(leaders == 1, "one leads: {status}");
-    let members = etcdctl(&all(), &["member", "list"])?;
+    let members = etcdctl(&all_ports(), &["member", "list"])?;
     for (number, (name, port)) in MEMBERS.into_iter().enumerate() {
         let row = format!("started, {name}, http://{name}:2380, http://172.30.79.1{number}:{port}, false");
         ensure!(members.contains(&row), "{row} is not in: {members}");
@@ -133,7 +136,7 @@ fn check_tables() -> anyhow::Result<()> {
 }
 
 /// Debian's etcdctl on this machine and in a fourth container, and `kvorumctl` in a member's.
-fn check_clients_that_follow_the_member_list(engine: &Engine) -> anyhow::Result<()> {
+fn check_advertised_urls(engine: &Engine) -> anyhow::Result<()> {
     let network = format!("--network={}_default", engine.project());
     let run =
         ["run", "--rm", &network, "--volume=/usr/bin/etcdctl:/etcdctl:ro", "--entrypoint=/etcdctl", "--env"];
@@ -154,7 +157,7 @@ fn check_clients_that_follow_the_member_list(engine: &Engine) -> anyhow::Result<
 
 fn wait_healthy(engine: &Engine, name: &str) -> anyhow::Result<()> {
     let container = engine.container(name)?;
-    let healthy = until(PATIENCE, || {
+    let healthy = until(TIMEOUT, || {
         let status = engine.docker(&["inspect", "--format", "{{.State.Health.Status}}", &container]).ok()?;
         (status.trim() == "healthy").then_some(())
     });
@@ -176,7 +179,7 @@ fn check_has_no_shell(engine: &Engine) -> anyhow::Result<()> {
 }
 
 /// Under etcd's names, the programs must print etcd's output.
-fn check_names(engine: &Engine) -> anyhow::Result<()> {
+fn check_etcd_aliases(engine: &Engine) -> anyhow::Result<()> {
     let run = |name: &str, word: &str| {
         engine.docker(&["run", "--rm", "--entrypoint", &format!("/usr/local/bin/{name}"), "kvorum", word])
     };
@@ -215,14 +218,14 @@ fn check_prometheus(engine: &Engine) -> anyhow::Result<()> {
     let program = Path::new("/usr/bin/prometheus");
     TcpListener::bind((Ipv4Addr::UNSPECIFIED, 9090))
         .context("port 9090, which compose.yaml publishes, is taken")?;
-    engine.make_prometheus(program)?;
+    engine.build_prometheus_image(program)?;
     engine.compose(&["--profile", "monitoring", "up", "-d", "--no-build", "prometheus"])?;
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 9090));
     let get = |path: &str| -> Option<Value> {
         let reply = http1::exchange(address, &http1::request("GET", path, &[], None), GAP_MAX).ok()?;
         serde_json::from_str(&reply.body_text()).ok()
     };
-    let up = until(PATIENCE, || {
+    let up = until(TIMEOUT, || {
         let answer = get("/api/v1/query?query=sum(up%7Bjob=%22etcd%22%7D)")?;
         (answer["data"]["result"][0]["value"][1] == "3").then_some(())
     });
@@ -234,7 +237,7 @@ fn check_prometheus(engine: &Engine) -> anyhow::Result<()> {
 
 /// Runs the image as strict Kubernetes manifests do: with a read-only root file system, without capabilities, and
 /// under etcd's name.
-fn check_as_a_manifest_runs_it(engine: &Engine) -> anyhow::Result<()> {
+fn check_hardened_container(engine: &Engine) -> anyhow::Result<()> {
     let name = format!("{}-strict", engine.project());
     let started = engine.docker(&[
         "run",
@@ -253,7 +256,7 @@ fn check_as_a_manifest_runs_it(engine: &Engine) -> anyhow::Result<()> {
     ]);
     let checked = started.and_then(|_| {
         let put = &["exec", &name, "/usr/local/bin/etcdctl", "put", "strict", "yes"];
-        let done = until(PATIENCE, || engine.docker(put).ok());
+        let done = until(TIMEOUT, || engine.docker(put).ok());
         done.with_context(|| engine.docker(&["logs", "--tail", "20", &name]).unwrap_or_default())?;
         for path in ["/usr/local/bin/etcdctl", "/usr/local/bin/kvorumctl"] {
             let get = engine.docker(&["exec", &name, path, "get", "strict", "--print-value-only"])?;

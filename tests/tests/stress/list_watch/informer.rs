@@ -25,10 +25,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Streaming};
 
-use crate::list_watch::{count, raise};
+use crate::list_watch::{increment, store_max};
 
 /// Number of objects per page.
-const PAGE: i64 = 37;
+const PAGE_SIZE: i64 = 37;
 
 /// Prefix of all objects.
 const PREFIX: &str = "/registry/pods/";
@@ -38,7 +38,7 @@ const PREFIX_END: &str = "/registry/pods0";
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// How often a waiting client checks the condition by itself.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The API server translates this error to "410 Gone".
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
@@ -48,11 +48,11 @@ pub(crate) type State = BTreeMap<Vec<u8>, (Vec<u8>, i64)>;
 
 /// State shared by all clients.
 #[derive(Debug, Default)]
-pub(crate) struct Shared {
+pub(crate) struct SharedProgress {
     pub(crate) objects: usize,
     pub(crate) newest: AtomicI64,
     pub(crate) writes: AtomicU64,
-    pub(crate) refused: AtomicU64,
+    pub(crate) conflicts: AtomicU64,
     /// Number of watches that failed because of a compaction.
     pub(crate) relists: AtomicU64,
     /// Number of lists that failed between two pages because of a compaction.
@@ -66,12 +66,12 @@ pub(crate) struct Shared {
     pub(crate) changed: Notify,
 }
 
-impl Shared {
+impl SharedProgress {
     /// Waits until the history is compacted beyond a revision.
-    async fn forgotten(&self, revision: i64) {
+    async fn wait_compacted(&self, revision: i64) {
         while self.compacted.load(Ordering::Relaxed) <= revision {
             let changed = self.changed.notified();
-            let _late = tokio::time::timeout(LOOK_EVERY, changed).await;
+            let _late = tokio::time::timeout(POLL_INTERVAL, changed).await;
         }
     }
 
@@ -87,50 +87,54 @@ pub(crate) struct Informer {
     number: usize,
     kv: KvClient<Channel>,
     watch: WatchClient<Channel>,
-    shared: Arc<Shared>,
+    shared: Arc<SharedProgress>,
     state: State,
     /// All events up to this revision are in the state.
-    seen: i64,
+    revision: i64,
 }
 
 impl Informer {
-    pub(crate) fn new(number: usize, channel: Channel, shared: Arc<Shared>) -> Self {
+    pub(crate) fn new(number: usize, channel: Channel, shared: Arc<SharedProgress>) -> Self {
         let (kv, watch) = (KvClient::new(channel.clone()), WatchClient::new(channel));
-        Self { number, kv, watch, shared, state: State::new(), seen: 0 }
+        Self { number, kv, watch, shared, state: State::new(), revision: 0 }
     }
 
-    /// The same as [`Informer::work`], but the client pauses twice until its revision is compacted: between two pages
+    /// The same as [`Informer::run`], but the client pauses twice until its revision is compacted: between two pages
     /// of its first list, and before its first watch.
-    pub(crate) async fn stand_still_and_work(mut self) -> anyhow::Result<State> {
-        let (_, revision) = page(&mut self.kv, PREFIX.as_bytes(), 0).await?;
-        self.shared.forgotten(revision).await;
-        let Err(gone) = page(&mut self.kv, PREFIX.as_bytes(), revision).await else {
+    pub(crate) async fn run_after_lagging(mut self) -> anyhow::Result<State> {
+        let (_, revision) = read_page(&mut self.kv, PREFIX.as_bytes(), 0).await?;
+        self.shared.wait_compacted(revision).await;
+        let Err(gone) = read_page(&mut self.kv, PREFIX.as_bytes(), revision).await else {
             bail!("a page at revision {revision}, which is compacted");
         };
         ensure!(gone.code() == Code::OutOfRange && gone.message() == COMPACTED, "{gone:?}");
-        count(&self.shared.expired);
-        (self.state, self.seen) = list(&mut self.kv).await?;
-        self.shared.forgotten(self.seen).await;
+        increment(&self.shared.expired);
+        (self.state, self.revision) = list(&mut self.kv).await?;
+        self.shared.wait_compacted(self.revision).await;
         // Another member answered the compaction. After a linearizable read, this one has applied it too.
-        page(&mut self.kv, PREFIX.as_bytes(), 0).await?;
-        let (_requests, mut stream) = self.watch_from(self.seen + 1).await?;
-        ensure!(!self.takes_until_gone(&mut stream).await?, "a watch from {}, which is compacted", self.seen);
-        count(&self.shared.relists);
-        self.work().await
+        read_page(&mut self.kv, PREFIX.as_bytes(), 0).await?;
+        let (_requests, mut stream) = self.watch_from(self.revision + 1).await?;
+        ensure!(
+            !self.is_watch_accepted(&mut stream).await?,
+            "a watch from {}, which is compacted",
+            self.revision
+        );
+        increment(&self.shared.relists);
+        self.run().await
     }
 
     /// Receives the response that creates the watch, and the next one: `false` if the history was compacted.
-    async fn takes_until_gone(&mut self, stream: &mut Streaming<WatchResponse>) -> anyhow::Result<bool> {
-        Ok(self.take(stream).await? && self.take(stream).await?)
+    async fn is_watch_accepted(&mut self, stream: &mut Streaming<WatchResponse>) -> anyhow::Result<bool> {
+        Ok(self.receive(stream).await? && self.receive(stream).await?)
     }
 
     /// Lists, watches and writes until told to stop, then receives the remaining events.
-    pub(crate) async fn work(mut self) -> anyhow::Result<State> {
+    pub(crate) async fn run(mut self) -> anyhow::Result<State> {
         let mut turn = self.number;
         let mut done = false;
         'again: loop {
-            (self.state, self.seen) = list(&mut self.kv).await?;
-            let (_requests, mut stream) = self.watch_from(self.seen + 1).await?;
+            (self.state, self.revision) = list(&mut self.kv).await?;
+            let (_requests, mut stream) = self.watch_from(self.revision + 1).await?;
             loop {
                 let stopped = self.shared.stopped.load(Ordering::Relaxed);
                 if !stopped {
@@ -144,37 +148,42 @@ impl Informer {
                 let all_ended =
                     self.shared.ended.load(Ordering::Relaxed) == crate::list_watch::CLIENTS as u64;
                 let newest = self.shared.newest.load(Ordering::Relaxed);
-                if all_ended && self.seen >= newest {
+                if all_ended && self.revision >= newest {
                     return Ok(self.state);
                 }
                 // Events of this client's or of other writes are still missing.
-                if self.seen < newest {
-                    if !self.take(&mut stream).await? {
-                        count(&self.shared.relists);
+                if self.revision < newest {
+                    if !self.receive(&mut stream).await? {
+                        increment(&self.shared.relists);
                         continue 'again;
                     }
                 } else if done {
                     let changed = self.shared.changed.notified();
-                    let _late = tokio::time::timeout(LOOK_EVERY, changed).await;
+                    let _late = tokio::time::timeout(POLL_INTERVAL, changed).await;
                 }
             }
         }
     }
 
     /// Receives the next message; `false` if the history was compacted and a new list is needed.
-    async fn take(&mut self, stream: &mut Streaming<WatchResponse>) -> anyhow::Result<bool> {
+    async fn receive(&mut self, stream: &mut Streaming<WatchResponse>) -> anyhow::Result<bool> {
         let next = tokio::time::timeout(SILENCE_MAX, stream.message()).await;
-        let message = next.with_context(|| format!("nothing came after {}", self.seen))??;
+        let message = next.with_context(|| format!("nothing came after {}", self.revision))??;
         let message = message.context("the stream ended")?;
         if message.canceled {
             let compacted = message.compact_revision;
-            ensure!(compacted > self.seen, "canceled at {compacted}: {}", message.cancel_reason);
+            ensure!(compacted > self.revision, "canceled at {compacted}: {}", message.cancel_reason);
             return Ok(false);
         }
         let header = message.header.context("a message without a header")?.revision;
         for event in message.events {
             let pair = event.kv.context("an event without a key")?;
-            ensure!(pair.mod_revision > self.seen, "an event of {} after {}", pair.mod_revision, self.seen);
+            ensure!(
+                pair.mod_revision > self.revision,
+                "an event of {} after {}",
+                pair.mod_revision,
+                self.revision
+            );
             ensure!(pair.mod_revision <= header, "an event of {} under {header}", pair.mod_revision);
             let before = event.prev_kv.map(|before| before.mod_revision);
             let held = self.state.get(pair.key.as_ref()).map(|(_, revision)| *revision);
@@ -187,7 +196,7 @@ impl Informer {
                 _ => bail!("an unexpected delete"),
             }
             // Each revision changes only one key here.
-            self.seen = pair.mod_revision;
+            self.revision = pair.mod_revision;
         }
         Ok(true)
     }
@@ -213,7 +222,7 @@ impl Informer {
     /// Writes an object if it has not changed. A change by another client is returned by the failed transaction, and
     /// also arrives as an event.
     async fn write(&mut self, object: usize) -> anyhow::Result<()> {
-        let key = name(object);
+        let key = object_key(object);
         let known = self.state.get(key.as_bytes()).map_or(0, |(_, revision)| *revision);
         let compare = Compare {
             result: CompareResult::Equal.into(),
@@ -232,10 +241,10 @@ impl Informer {
         };
         let reply = self.kv.txn(txn).await.context("write over what was seen")?.into_inner();
         if reply.succeeded {
-            raise(&self.shared.newest, reply.header.context("an answer without a header")?.revision);
-            count(&self.shared.writes);
+            store_max(&self.shared.newest, reply.header.context("an answer without a header")?.revision);
+            increment(&self.shared.writes);
         } else {
-            count(&self.shared.refused);
+            increment(&self.shared.conflicts);
         }
         Ok(())
     }
@@ -244,20 +253,20 @@ impl Informer {
 /// Lists all objects in pages at the revision of the first page. Returns them with that revision.
 pub(crate) async fn list(kv: &mut KvClient<Channel>) -> anyhow::Result<(State, i64)> {
     loop {
-        match pages(kv).await {
+        match list_pages(kv).await {
             Err(status) if status.code() == Code::OutOfRange => {}
             result => return result.context("list"),
         }
     }
 }
 
-async fn pages(kv: &mut KvClient<Channel>) -> Result<(State, i64), tonic::Status> {
+async fn list_pages(kv: &mut KvClient<Channel>) -> Result<(State, i64), tonic::Status> {
     let mut state = State::new();
     let mut from = PREFIX.as_bytes().to_vec();
     let mut revision = 0;
     loop {
         let reply;
-        (reply, revision) = page(kv, &from, revision).await?;
+        (reply, revision) = read_page(kv, &from, revision).await?;
         for pair in reply.kvs {
             from = [pair.key.as_ref(), &[0]].concat();
             state.insert(pair.key.to_vec(), (pair.value.to_vec(), pair.mod_revision));
@@ -269,7 +278,7 @@ async fn pages(kv: &mut KvClient<Channel>) -> Result<(State, i64), tonic::Status
 }
 
 /// Reads one page. Returns the revision for the following pages.
-async fn page(
+async fn read_page(
     kv: &mut KvClient<Channel>,
     from: &[u8],
     revision: i64,
@@ -277,7 +286,7 @@ async fn page(
     let request = RangeRequest {
         key: from.to_vec().into(),
         range_end: PREFIX_END.into(),
-        limit: PAGE,
+        limit: PAGE_SIZE,
         revision,
         ..RangeRequest::default()
     };
@@ -287,6 +296,6 @@ async fn page(
 }
 
 /// The key of an object.
-pub(crate) fn name(object: usize) -> String {
+pub(crate) fn object_key(object: usize) -> String {
     format!("{PREFIX}pod-{object:05}")
 }

@@ -3,27 +3,27 @@
 //!
 //! Another test starts thousands of watches at an old revision. `CLUSTER_OF=etcd` runs both with etcd.
 
-mod crowd;
+mod catch_up;
 mod informer;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use ::tests::cluster::{Settings, program};
+use ::tests::cluster::{ClusterConfig, program};
 use ::tests::{Cluster, client};
 use anyhow::{Context, ensure};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{CompactionRequest, PutRequest};
 use tokio::task::JoinSet;
 
-use crate::list_watch::informer::{Informer, Shared};
+use crate::list_watch::informer::{Informer, SharedProgress};
 
 /// Number of clients that list, watch and write.
 const CLIENTS: usize = 20;
 
 /// How many of them pause until their revision is compacted.
-const LEFT_BEHIND: usize = 4;
+const LAGGING_CLIENTS: usize = 4;
 
 /// Number of objects that they share.
 const OBJECTS: usize = 300;
@@ -33,37 +33,37 @@ const COMPACTIONS: u64 = 4;
 const COMPACTED_EVERY: Duration = Duration::from_secs(2);
 
 /// Timeout for the whole test.
-const PATIENCE: Duration = Duration::from_mins(3);
+const TIMEOUT: Duration = Duration::from_mins(3);
 
 #[test]
 fn twenty_clients_end_with_the_same_state() {
-    let cluster = Cluster::start(&Settings::new(&program().expect("a program"), 3)).expect("it starts");
+    let cluster = Cluster::start(&ClusterConfig::new(&program().expect("a program"), 3)).expect("it starts");
     let run = client::runtime().block_on(async {
-        tokio::time::timeout(PATIENCE, same_state(&cluster)).await.context("it takes too long")?
+        tokio::time::timeout(TIMEOUT, run_informers(&cluster)).await.context("it takes too long")?
     });
     run.unwrap_or_else(|error| panic!("{error:#}"));
     cluster.done().expect("the end");
 }
 
-async fn same_state(cluster: &Cluster) -> anyhow::Result<()> {
+async fn run_informers(cluster: &Cluster) -> anyhow::Result<()> {
     let channel =
         |number: usize| client::channel(cluster.member(number % 3).address(), Duration::from_secs(20));
     let mut first = KvClient::new(channel(0)?);
     for object in 0..OBJECTS {
         first.put(PutRequest { value: "new".into(), ..put(object) }).await.context("make an object")?;
     }
-    let shared = Arc::new(Shared { objects: OBJECTS, ..Shared::default() });
+    let shared = Arc::new(SharedProgress { objects: OBJECTS, ..SharedProgress::default() });
     let mut clients = Vec::new();
     for number in 0..CLIENTS {
         let informer = Informer::new(number, channel(number)?, Arc::clone(&shared));
-        clients.push(if number < LEFT_BEHIND {
-            tokio::spawn(informer.stand_still_and_work())
+        clients.push(if number < LAGGING_CLIENTS {
+            tokio::spawn(informer.run_after_lagging())
         } else {
-            tokio::spawn(informer.work())
+            tokio::spawn(informer.run())
         });
     }
     let mut behind = 0;
-    let left = LEFT_BEHIND as u64;
+    let left = LAGGING_CLIENTS as u64;
     while shared.compactions.load(Ordering::Relaxed) < COMPACTIONS
         || (shared.relists.load(Ordering::Relaxed) < left
             && clients.iter().all(|client| !client.is_finished()))
@@ -102,7 +102,7 @@ async fn same_state(cluster: &Cluster) -> anyhow::Result<()> {
     let (writes, relists, expired) = (told(&shared.writes), told(&shared.relists), told(&shared.expired));
     eprintln!(
         "{writes} writes, {} refused, {expired} lists expired, {relists} new lists after a compaction",
-        told(&shared.refused)
+        told(&shared.conflicts)
     );
     ensure!(writes > 0, "no client has written anything");
     ensure!(expired >= left && relists >= left, "history was not compacted under {left} clients");
@@ -110,15 +110,15 @@ async fn same_state(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 fn put(object: usize) -> PutRequest {
-    PutRequest { key: informer::name(object).into(), ..PutRequest::default() }
+    PutRequest { key: informer::object_key(object).into(), ..PutRequest::default() }
 }
 
 /// Relaxed ordering is sufficient, because the counters are independent.
-fn raise(newest: &AtomicI64, revision: i64) {
+fn store_max(newest: &AtomicI64, revision: i64) {
     newest.fetch_max(revision, Ordering::Relaxed);
 }
 
 /// Increments a counter.
-fn count(counter: &AtomicU64) {
+fn increment(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use ::tests::cluster::Settings;
+use ::tests::cluster::ClusterConfig;
 use ::tests::{Cluster, Program, Release, etcdctl, http1, until};
 use anyhow::{Context, ensure};
 use base64::Engine as _;
@@ -19,7 +19,7 @@ use rustix::process::{Pid, Signal, kill_process};
 const KILLS: usize = 20;
 
 /// How long the clusters may take to become equal after the load has ended.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Number of keys that are written.
 const KEYS: u64 = 40;
@@ -35,7 +35,7 @@ struct Mirror(Child);
 impl Mirror {
     fn start(source: &Cluster, target: &Cluster) -> anyhow::Result<Self> {
         let words = ["make-mirror", "--prefix=load/", "--dest-prefix=copy/", "--position=mirror/load"];
-        let child = Command::new(etcdctl::own()?)
+        let child = Command::new(etcdctl::kvorumctl_path()?)
             .env_clear()
             .arg(format!("--endpoints={}", urls(source)))
             .args(words)
@@ -71,7 +71,7 @@ fn content(cluster: &Cluster, prefix: &str) -> anyhow::Result<BTreeMap<String, V
 fn load(source: &Cluster, done: &AtomicBool) -> anyhow::Result<u64> {
     let mut clients = Vec::new();
     for at in 0..source.len() {
-        clients.push(::tests::Client::patient(source.member(at).address(), Duration::from_secs(2))?);
+        clients.push(::tests::Client::with_timeout(source.member(at).address(), Duration::from_secs(2))?);
     }
     let (mut number, mut written) = (0, 0);
     while !done.load(Ordering::Relaxed) {
@@ -95,8 +95,8 @@ fn load(source: &Cluster, done: &AtomicBool) -> anyhow::Result<u64> {
 }
 
 #[test]
-fn a_mirror_goes_on_where_it_was_killed() -> anyhow::Result<()> {
-    let settings = Settings::new(&Program::kvorum()?, 3);
+fn mirror_resumes_after_kills() -> anyhow::Result<()> {
+    let settings = ClusterConfig::new(&Program::kvorum()?, 3);
     let (mut source, mut target) = (Cluster::start(&settings)?, Cluster::start(&settings)?);
     // Keys in the mirrored prefix that the source does not have are deleted. Other keys are kept.
     target.member(0).client()?.put("copy/stray", "x")?;
@@ -116,7 +116,7 @@ fn a_mirror_goes_on_where_it_was_killed() -> anyhow::Result<()> {
                 // Sometimes wait until the initial copy is complete.
                 let client = target.member(0).client()?;
                 let follows = || client.get("mirror/load").ok()??.contains("revision").then_some(());
-                until(PATIENCE, follows).context("the copy does not end")?;
+                until(TIMEOUT, follows).context("the copy does not end")?;
             }
             drop(mirror);
             if kill == KILLS / 2 {
@@ -140,12 +140,12 @@ fn a_mirror_goes_on_where_it_was_killed() -> anyhow::Result<()> {
     let client = source.member(at).client()?;
     for number in 0..100 {
         let key = format!("load/{}", number % KEYS);
-        let put = until(PATIENCE, || client.put(&key, &format!("9{number:011}")).ok());
+        let put = until(TIMEOUT, || client.put(&key, &format!("9{number:011}")).ok());
         put.context("the other members do not continue")?;
     }
     source.restart(source_leader)?;
     target.restart(target_leader)?;
-    let same = until(PATIENCE, || {
+    let same = until(TIMEOUT, || {
         let (here, there) = (content(&source, "load/").ok()?, content(&target, "copy/").ok()?);
         (here == there && here.len() > 1500).then_some(())
     });
@@ -157,36 +157,36 @@ fn a_mirror_goes_on_where_it_was_killed() -> anyhow::Result<()> {
     );
     ensure!(target.member(0).client()?.get("other")?.is_some(), "a key outside of the prefix was deleted");
     client.put("load/0", "9~")?;
-    hashes_agree(&source, &target)?;
+    check_hashes_equal(&source, &target)?;
     drop(mirror);
-    nothing_went_back(&target)?;
-    a_difference_is_named(&source, &target)?;
+    check_no_value_regressed(&target)?;
+    check_difference_is_reported(&source, &target)?;
     source.done()?;
     target.done()
 }
 
 /// The flags of the mirror that `--verify` needs.
-const WORDS: [&str; 3] = ["--prefix=load/", "--dest-prefix=copy/", "--position=mirror/load"];
+const VERIFY_FLAGS: [&str; 3] = ["--prefix=load/", "--dest-prefix=copy/", "--position=mirror/load"];
 
 /// Compares the hashes of both clusters while the mirror is running.
-fn hashes_agree(source: &Cluster, target: &Cluster) -> anyhow::Result<()> {
-    let said = verified(source, target, &WORDS)?;
+fn check_hashes_equal(source: &Cluster, target: &Cluster) -> anyhow::Result<()> {
+    let said = run_verify(source, target, &VERIFY_FLAGS)?;
     ensure!(said["equal"] == true && said["source"]["sha256"] == said["destination"]["sha256"], "{said}");
     ensure!(said["source"]["keys"].as_u64() > Some(1500), "{said}");
     Ok(())
 }
 
-fn a_difference_is_named(source: &Cluster, target: &Cluster) -> anyhow::Result<()> {
+fn check_difference_is_reported(source: &Cluster, target: &Cluster) -> anyhow::Result<()> {
     target.member(0).client()?.put("copy/first/7", "something else")?;
-    let said = verified(source, target, &WORDS)?;
+    let said = run_verify(source, target, &VERIFY_FLAGS)?;
     ensure!(said["equal"] == false && said["different"] == 2, "expected two differences: {said}");
     ensure!(said["named"].to_string().contains("first/7"), "{said}");
     Ok(())
 }
 
 /// The result of `make-mirror --verify`.
-fn verified(source: &Cluster, target: &Cluster, words: &[&str]) -> anyhow::Result<serde_json::Value> {
-    let output = Command::new(etcdctl::own()?)
+fn run_verify(source: &Cluster, target: &Cluster, words: &[&str]) -> anyhow::Result<serde_json::Value> {
+    let output = Command::new(etcdctl::kvorumctl_path()?)
         .env_clear()
         .arg(format!("--endpoints={}", urls(source)))
         .args(["-w", "json", "make-mirror", "--verify"])
@@ -205,9 +205,9 @@ fn verified(source: &Cluster, target: &Cluster, words: &[&str]) -> anyhow::Resul
 
 /// Mirrors from etcd and to etcd: existing keys, new keys, transactions and deletes. Then it is stopped with Ctrl-C.
 #[test]
-fn a_mirror_goes_from_etcd_and_to_it() -> anyhow::Result<()> {
-    let start = |program: &Program| Cluster::start(&Settings::new(program, 1));
-    let (etcd, ours) = (start(&Program::release(Release::Debian)?)?, start(&Program::kvorum()?)?);
+fn mirror_copies_from_and_to_etcd() -> anyhow::Result<()> {
+    let start = |program: &Program| Cluster::start(&ClusterConfig::new(program, 1));
+    let (etcd, ours) = (start(&Program::release(Release::V3_4)?)?, start(&Program::kvorum()?)?);
     for (source, target, prefix) in [(&etcd, &ours, "from/"), (&ours, &etcd, "back/")] {
         let client = source.member(0).client()?;
         let large = "x".repeat(60_000);
@@ -217,7 +217,7 @@ fn a_mirror_goes_from_etcd_and_to_it() -> anyhow::Result<()> {
         let words = [&format!("--prefix={prefix}"), "--position=mirror/at", "--metrics-listen=127.0.0.1:0"];
         let mut mirror = Command::new("/usr/bin/env")
             .arg("--default-signal=INT")
-            .arg(etcdctl::own()?)
+            .arg(etcdctl::kvorumctl_path()?)
             .env_clear()
             .arg(format!("--endpoints={}", urls(source)))
             .arg("make-mirror")
@@ -230,13 +230,13 @@ fn a_mirror_goes_from_etcd_and_to_it() -> anyhow::Result<()> {
         let mut lines = BufReader::new(mirror.stderr.take().context("it was piped")?).lines();
         let mut mirror = Mirror(mirror);
         let there = target.member(0).client()?;
-        until(PATIENCE, || there.get("mirror/at").ok()??.contains("\"revision\"").then_some(()))
+        until(TIMEOUT, || there.get("mirror/at").ok()??.contains("\"revision\"").then_some(()))
             .context("a copy")?;
         client.put(&format!("{prefix}more"), "1")?;
         client.delete(&format!("{prefix}7"))?;
         let arrived = || there.get(&format!("{prefix}7")).ok().filter(Option::is_none).map(drop);
-        until(PATIENCE, arrived).context("a deleted key still exists in the destination")?;
-        let said = verified(source, target, &[&format!("--prefix={prefix}"), "--position=mirror/at"])?;
+        until(TIMEOUT, arrived).context("a deleted key still exists in the destination")?;
+        let said = run_verify(source, target, &[&format!("--prefix={prefix}"), "--position=mirror/at"])?;
         ensure!(said["equal"] == true && said["source"]["keys"] == 40, "{said}");
         let address = lines
             .by_ref()
@@ -246,13 +246,13 @@ fn a_mirror_goes_from_etcd_and_to_it() -> anyhow::Result<()> {
             })
             .context("it does not print the address of its metrics")?;
         let (request, address) = (http1::request("GET", "/metrics", &[], None), address.parse()?);
-        let counted = until(PATIENCE, || {
+        let counted = until(TIMEOUT, || {
             let reply = http1::exchange(address, &request, Duration::from_secs(10)).ok()?;
             reply.body_text().contains("\nkvorumctl_mirror_keys_written_total 42\n").then_some(())
         });
         counted.context("the metrics do not show 42 changes")?;
         kill_process(Pid::from_child(&mirror.0), Signal::INT)?;
-        let ended = until(PATIENCE, || mirror.0.try_wait().ok()?).context("it stops")?;
+        let ended = until(TIMEOUT, || mirror.0.try_wait().ok()?).context("it stops")?;
         let last = lines.map_while(Result::ok).last().unwrap_or_default();
         ensure!(
             ended.code() == Some(130)
@@ -265,9 +265,9 @@ fn a_mirror_goes_from_etcd_and_to_it() -> anyhow::Result<()> {
 }
 
 /// Reads the complete history of the destination, and checks that no key returned to an older value.
-fn nothing_went_back(target: &Cluster) -> anyhow::Result<()> {
+fn check_no_value_regressed(target: &Cluster) -> anyhow::Result<()> {
     target.member(0).client()?.put("copy/~", "end")?;
-    let mut watch = Command::new(etcdctl::own()?)
+    let mut watch = Command::new(etcdctl::kvorumctl_path()?)
         .env_clear()
         .args([
             &format!("--endpoints={}", urls(target)),

@@ -10,9 +10,9 @@
 //! To limit the member's memory by the kernel, set `KVORUM_BINARY` to a script that enters a control group and then
 //! executes the program.
 
-mod crowd;
-mod line;
-mod rows;
+mod attack;
+mod connection;
+mod large_values;
 mod scheduling;
 mod streams;
 mod target;
@@ -23,32 +23,32 @@ use anyhow::ensure;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tests::until;
 
-use crowd::Scale;
-use target::Target;
+use attack::AttackScale;
+use target::AttackTarget;
 
 /// Maximum peak memory of the member in bytes.
 const MEMORY_MAX: u64 = 512 << 20;
 /// Slow bodies are ended after a minute, and the machine may be slow.
-const PATIENCE: Duration = Duration::from_mins(4);
+const TIMEOUT: Duration = Duration::from_mins(4);
 
 #[test]
-fn a_member_bears_the_hostile_and_serves_who_behaves() -> anyhow::Result<()> {
+fn member_serves_good_client_under_attack() -> anyhow::Result<()> {
     let is_full = std::env::var("HOSTILE").is_ok_and(|value| value == "full");
     let limit = getrlimit(Resource::Nofile);
     // The member inherits this limit.
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum })?;
-    let wanted = if is_full { Scale::FULL } else { Scale::SMALL };
-    let scale = wanted.within(limit.maximum.unwrap_or(u64::MAX));
+    let wanted = if is_full { AttackScale::FULL } else { AttackScale::SMALL };
+    let scale = wanted.limit_to_files(limit.maximum.unwrap_or(u64::MAX));
     ensure!(!is_full || scale == wanted, "{:?} open files are too few for {wanted:?}", limit.maximum);
-    let mut target = Target::start()?;
+    let mut target = AttackTarget::start()?;
     let before = target.election_count()?;
-    let (told, half_open) = crowd::attack(&target, scale)?;
+    let (told, half_open) = attack::attack(&target, scale)?;
     let memory = target.memory_peak()?;
     eprintln!("{scale:?}: {told:?}, memory at most {} MiB", memory >> 20);
     ensure!(target.is_running(), "the member has exited:\n{}", target.log());
     ensure!(memory < MEMORY_MAX, "{} MiB", memory >> 20);
     ensure!(target.election_count()? <= before, "there was an election");
-    ensure!(told.behaved_failed == 0, "{} requests of the well-behaved client failed", told.behaved_failed);
+    ensure!(told.good_failed == 0, "{} requests of the well-behaved client failed", told.good_failed);
     ensure!(
         told.large_done == scale.large,
         "of {} large requests, some were not served: {told:?}",
@@ -58,15 +58,15 @@ fn a_member_bears_the_hostile_and_serves_who_behaves() -> anyhow::Result<()> {
     let crowded = r#"kvorum_tls_handshakes_total{listener="client",outcome="crowded"}"#;
     let late = r#"kvorum_tls_handshakes_total{listener="client",outcome="late"}"#;
     let ended = || {
-        let counted = target.counted(crowded).ok()? + target.counted(late).ok()?;
+        let counted = target.counter(crowded).ok()? + target.counter(late).ok()?;
         (counted >= scale.half_open as f64).then_some(())
     };
     ensure!(
-        until(PATIENCE, ended).is_some(),
+        until(TIMEOUT, ended).is_some(),
         "of {} handshakes {} gave way and {} were ended",
         scale.half_open,
-        target.counted(crowded)?,
-        target.counted(late)?
+        target.counter(crowded)?,
+        target.counter(late)?
     );
     drop(half_open);
     if is_full {
@@ -75,7 +75,7 @@ fn a_member_bears_the_hostile_and_serves_who_behaves() -> anyhow::Result<()> {
             r#"kvorum_gateway_limits_total{limit="slow-body"}"#,
             r#"kvorum_gateway_limits_total{limit="gave-way"}"#,
         ];
-        let counted = slow.iter().map(|name| target.counted(name)).sum::<anyhow::Result<f64>>()?;
+        let counted = slow.iter().map(|name| target.counter(name)).sum::<anyhow::Result<f64>>()?;
         ensure!(told.slow_ended > 0 && counted > 0.0, "no slow body was ended: {told:?}");
     }
     Ok(())

@@ -4,7 +4,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
-use ::tests::cluster::{Cluster, Settings, program};
+use ::tests::cluster::{Cluster, ClusterConfig, program};
 use ::tests::{http1, until};
 use anyhow::{Context, ensure};
 use prost::Message;
@@ -13,7 +13,7 @@ use proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest};
 use proto::health::HealthCheckRequest;
 use proto::reflection::ServerReflectionRequest;
 
-use crate::overload::PATIENCE;
+use crate::overload::TIMEOUT;
 use crate::overload::target::memory_peak;
 
 /// The backlog of 256 MiB, the state of up to 16,000 calls, and connections that are being closed.
@@ -32,56 +32,58 @@ const LARGE_BYTES: usize = 1_000_000;
 const HEALTH_WATCH: &str = "/grpc.health.v1.Health/Watch";
 
 #[test]
-fn data_that_no_call_reads_is_limited() -> anyhow::Result<()> {
+fn unread_grpc_request_data_uses_bounded_memory() -> anyhow::Result<()> {
     let body = [framed(&HealthCheckRequest::default()), vec![0; LARGE_BYTES]].concat();
-    Attack::of(HEALTH_WATCH, body).is_borne()
+    Attack::new(HEALTH_WATCH, body).check_survived()
 }
 
 #[test]
-fn json_that_no_call_reads_is_limited() -> anyhow::Result<()> {
+fn unread_json_request_data_uses_bounded_memory() -> anyhow::Result<()> {
     let body = [br#"{"name":"YQ=="}"#.to_vec(), vec![b' '; LARGE_BYTES]].concat();
-    Attack::of("/v3/election/observe", body).is_borne()
+    Attack::new("/v3/election/observe", body).check_survived()
 }
 
 #[test]
-fn requests_that_calls_keep_are_limited() -> anyhow::Result<()> {
-    Attack::of(HEALTH_WATCH, framed(&HealthCheckRequest { service: "s".repeat(LARGE_BYTES) })).is_borne()
+fn requests_held_by_streams_use_bounded_memory() -> anyhow::Result<()> {
+    Attack::new(HEALTH_WATCH, framed(&HealthCheckRequest { service: "s".repeat(LARGE_BYTES) }))
+        .check_survived()
 }
 
 #[test]
-fn echoes_that_nobody_reads_are_limited() -> anyhow::Result<()> {
+fn unread_reflection_responses_use_bounded_memory() -> anyhow::Result<()> {
     let body = framed(&ServerReflectionRequest { host: "h".repeat(10_000), message_request: None });
     let path = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
-    Attack { calls: 300, ..Attack::of(path, body) }.is_borne()
+    Attack { calls: 300, ..Attack::new(path, body) }.check_survived()
 }
 
 #[test]
-fn ranges_that_nobody_reads_are_limited() -> anyhow::Result<()> {
-    Attack { queue: Some("medium-responses"), ..Attack::of("/etcdserverpb.KV/RangeStream", range("large")) }
-        .is_borne()
+fn unread_range_streams_use_bounded_memory() -> anyhow::Result<()> {
+    Attack { queue: Some("medium-responses"), ..Attack::new("/etcdserverpb.KV/RangeStream", range("large")) }
+        .check_survived()
 }
 
 #[test]
-fn small_responses_that_nobody_reads_are_limited() -> anyhow::Result<()> {
+fn unread_small_responses_use_bounded_memory() -> anyhow::Result<()> {
     Attack {
         calls: 500,
-        ends: true,
+        end_stream: true,
         queue: Some("small-responses"),
-        ..Attack::of("/etcdserverpb.KV/Range", range("small"))
+        ..Attack::new("/etcdserverpb.KV/Range", range("small"))
     }
-    .is_borne()
+    .check_survived()
 }
 
 #[test]
-fn heads_of_calls_that_never_begin_are_limited() -> anyhow::Result<()> {
-    Attack { calls: 500, token_bytes: 16_000, ..Attack::of("/etcdserverpb.KV/Range", Vec::new()) }.is_borne()
+fn headers_of_bodyless_calls_use_bounded_memory() -> anyhow::Result<()> {
+    Attack { calls: 500, token_bytes: 16_000, ..Attack::new("/etcdserverpb.KV/Range", Vec::new()) }
+        .check_survived()
 }
 
 #[test]
-fn long_keys_of_watches_are_limited_and_short_ones_still_accepted() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Settings::new(&program()?, 1))?;
+fn long_watch_keys_are_limited_and_short_ones_accepted() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 1))?;
     cluster.wait_leader()?;
-    let channel = ::tests::client::channel(cluster.member(0).address(), PATIENCE)?;
+    let channel = ::tests::client::channel(cluster.member(0).address(), TIMEOUT)?;
     ::tests::client::runtime().block_on(async {
         let (requests, sent) = tokio::sync::mpsc::channel(1);
         let mut client = proto::etcdserverpb::watch_client::WatchClient::new(channel);
@@ -116,27 +118,28 @@ struct Attack {
     calls: u32,
     token_bytes: usize,
     /// Whether the requests are ended.
-    ends: bool,
+    end_stream: bool,
     /// The queue in which most calls wait. Without one, most connections are closed.
     queue: Option<&'static str>,
 }
 
 impl Attack {
-    fn of(path: &'static str, body: Vec<u8>) -> Self {
-        Self { path, body, calls: 10, token_bytes: 1, ends: false, queue: None }
+    fn new(path: &'static str, body: Vec<u8>) -> Self {
+        Self { path, body, calls: 10, token_bytes: 1, end_stream: false, queue: None }
     }
 
-    fn is_borne(&self) -> anyhow::Result<()> {
-        let mut cluster = Cluster::start(&Settings::new(&program()?, 1))?;
+    fn check_survived(&self) -> anyhow::Result<()> {
+        let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 1))?;
         cluster.wait_leader()?;
         let member = cluster.member(0);
         let (address, pid) = (member.address(), member.pid().context("it runs")?);
-        let (client, large) = (::tests::client::Client::patient(address, PATIENCE)?, "v".repeat(LARGE_BYTES));
+        let (client, large) =
+            (::tests::client::Client::with_timeout(address, TIMEOUT)?, "v".repeat(LARGE_BYTES));
         client.put("large", &large)?;
         client.put("small", &large[..16_000])?;
         let wait = http1::request("GET", "/v2/keys/bystander?wait=true", &[], None);
-        let mut bystander = http1::Lines::open(address, &wait, PATIENCE)?;
-        bystander.head()?;
+        let mut bystander = http1::LineStream::open(address, &wait, TIMEOUT)?;
+        bystander.read_head()?;
 
         let calls = self.frames();
         let held = (0..100).map(|_| send(address, &calls)).collect::<anyhow::Result<Vec<_>>>()?;
@@ -145,20 +148,20 @@ impl Attack {
                 metric(address, &format!(r#"kvorum_queue_length{{queue="{queue}"}}"#))
                     >= Some(90 * u64::from(self.calls))
             }
-            None => closed(address) >= Some(50),
+            None => closed_count(address) >= Some(50),
         };
-        let ended = until(PATIENCE, || (is_over() || memory_peak(pid).ok()? >= MEMORY_MAX).then_some(()));
+        let ended = until(TIMEOUT, || (is_over() || memory_peak(pid).ok()? >= MEMORY_MAX).then_some(()));
         let memory = memory_peak(pid)?;
-        eprintln!("{}: {} MiB, {:?} connections closed", self.path, memory >> 20, closed(address));
+        eprintln!("{}: {} MiB, {:?} connections closed", self.path, memory >> 20, closed_count(address));
         ensure!(ended.is_some() && memory < MEMORY_MAX, "{} MiB", memory >> 20);
 
         ensure!(
-            self.queue.is_none() || closed(address) == Some(0),
+            self.queue.is_none() || closed_count(address) == Some(0),
             "a connection was closed, though its calls can wait"
         );
 
         client.put("large", &large)?;
-        http1::exchange(address, &http1::request("PUT", "/v2/keys/bystander", &[], Some(b"")), PATIENCE)?;
+        http1::exchange(address, &http1::request("PUT", "/v2/keys/bystander", &[], Some(b"")), TIMEOUT)?;
         ensure!(bystander.receive()?.is_some_and(|event| event.contains("/bystander")));
         drop(held);
         cluster.done()
@@ -174,15 +177,15 @@ impl Attack {
             [(":path", self.path), (":authority", "a"), ("content-type", kind), ("token", &token)]
         {
             head.push(0);
-            literal(&mut head, name);
-            literal(&mut head, value);
+            hpack_literal(&mut head, name);
+            hpack_literal(&mut head, value);
         }
         let for_each_call = |kind, flags, payload: &[u8]| -> Vec<u8> {
             (0..self.calls).flat_map(|number| frame(kind, flags, 2 * number + 1, payload)).collect()
         };
         let mut rounds = vec![for_each_call(HEADERS, END_HEADERS, &head)];
         rounds.extend(self.body.chunks(FRAME_BYTES_MAX).map(|piece| for_each_call(DATA, 0, piece)));
-        rounds.extend(self.ends.then(|| for_each_call(DATA, END_STREAM, &[])));
+        rounds.extend(self.end_stream.then(|| for_each_call(DATA, END_STREAM, &[])));
         rounds
     }
 }
@@ -191,7 +194,7 @@ impl Attack {
 fn send(address: SocketAddr, calls: &[Vec<u8>]) -> anyhow::Result<TcpStream> {
     let mut socket = TcpStream::connect(address)?;
     socket.set_nodelay(true)?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     socket.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")?;
     exchange(&mut socket, &frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]))?;
     exchange(&mut socket, &frame(SETTINGS, 1, 0, &[]))?;
@@ -213,12 +216,12 @@ fn exchange(socket: &mut TcpStream, frames: &[u8]) -> std::io::Result<()> {
 }
 
 /// The number of connections that were closed because of their backlog.
-fn closed(address: SocketAddr) -> Option<u64> {
+fn closed_count(address: SocketAddr) -> Option<u64> {
     metric(address, r#"kvorum_gateway_limits_total{limit="backlog-bytes"}"#)
 }
 
 fn metric(address: SocketAddr, name: &str) -> Option<u64> {
-    let metrics = http1::exchange(address, &http1::request("GET", "/metrics", &[], None), PATIENCE).ok()?;
+    let metrics = http1::exchange(address, &http1::request("GET", "/metrics", &[], None), TIMEOUT).ok()?;
     metrics.body_text().lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
 }
 
@@ -227,7 +230,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 }
 
 /// Appends a string without Huffman coding (RFC 7541, section 5.2).
-fn literal(out: &mut Vec<u8>, text: &str) {
+fn hpack_literal(out: &mut Vec<u8>, text: &str) {
     out.push(text.len().min(127) as u8);
     if let Some(rest) = text.len().checked_sub(127) {
         prost::encoding::encode_varint(rest as u64, out);

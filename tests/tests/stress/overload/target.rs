@@ -13,26 +13,26 @@ use telemetry::Registry;
 use tempfile::TempDir;
 use tests::free_port;
 use tests::{Program, client, etcdctl, until};
-use tls::{Allowed, Client, ClientSettings, Pair, Protocol, Side, Trust};
+use tls::{AllowedNames, CertPair, Client, ClientSettings, PortKind, Protocol, Trust};
 
-use crate::overload::line::Line;
+use crate::overload::connection::TlsConnection;
 
 const START_PATIENCE: Duration = Duration::from_secs(40);
 
 /// The attacked member; see the module documentation.
-pub(crate) struct Target {
+pub(crate) struct AttackTarget {
     pub(crate) port: u16,
     pub(crate) tls: Arc<Client>,
     folder: TempDir,
     child: Child,
 }
 
-impl Target {
+impl AttackTarget {
     pub(crate) fn start() -> anyhow::Result<Self> {
         let folder = tempfile::Builder::new().prefix("kvorum-hostile-").tempdir()?;
         let certs = folder.path().join("certs");
         let words = ["tls", "init", "--hosts", "127.0.0.1", "--dir"];
-        let made = Command::new(etcdctl::own()?).args(words).arg(&certs).output()?;
+        let made = Command::new(etcdctl::kvorumctl_path()?).args(words).arg(&certs).output()?;
         ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
         let file = |name: &str| certs.join(name);
         let (port, peer_port) = (free_port()?, free_port()?);
@@ -57,10 +57,10 @@ impl Target {
             .spawn()
             .context("start kvorum")?;
         let settings = ClientSettings {
-            side: Side::Client,
-            pair: Some(Pair { cert: file("client.pem"), key: file("client-key.pem") }),
+            side: PortKind::Client,
+            pair: Some(CertPair { cert: file("client.pem"), key: file("client-key.pem") }),
             trust: Trust::File(file("ca.pem")),
-            allowed: Allowed::All,
+            allowed: AllowedNames::All,
             server_name: None,
             protocol: Protocol::default(),
             inside: Vec::new(),
@@ -75,20 +75,20 @@ impl Target {
     /// Sends a GET request on a new connection.
     pub(crate) fn get(&self, path: &str) -> anyhow::Result<String> {
         client::runtime().block_on(async {
-            let mut line = Line::open(self.port, &self.tls).await?;
-            Ok(line.ask("GET", path, b"").await?.1)
+            let mut line = TlsConnection::open(self.port, &self.tls).await?;
+            Ok(line.request("GET", path, b"").await?.1)
         })
     }
 
     /// The value of a counter; zero if it does not exist yet.
-    pub(crate) fn counted(&self, name: &str) -> anyhow::Result<f64> {
+    pub(crate) fn counter(&self, name: &str) -> anyhow::Result<f64> {
         let metrics = self.get("/metrics")?;
         let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
         Ok(value.unwrap_or_default())
     }
 
     pub(crate) fn election_count(&self) -> anyhow::Result<f64> {
-        self.counted("etcd_server_leader_changes_seen_total")
+        self.counter("etcd_server_leader_changes_seen_total")
     }
 
     /// Its peak memory in bytes.
@@ -105,7 +105,7 @@ impl Target {
     }
 }
 
-impl Drop for Target {
+impl Drop for AttackTarget {
     fn drop(&mut self) {
         drop(self.child.kill());
         drop(self.child.wait());

@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 use anyhow::{Context, bail, ensure};
 
 /// A value and the revision (in v2 the index) at which it was written. `None` if the key does not exist.
-pub(crate) type State = Option<(String, u64)>;
+pub(crate) type KeyState = Option<(String, u64)>;
 
 /// A write without a response: all its keys with their new values, or `None` for a delete. Either all of them are
 /// changed or none.
-pub(crate) type UnderWay = Vec<(String, Option<String>)>;
+pub(crate) type PendingWrite = Vec<(String, Option<String>)>;
 
 /// The data of a restarted server.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct RecoveredData {
     /// The revision of the v3 keyspace.
     pub(crate) revision: u64,
     /// The index of the v2 keyspace.
@@ -27,31 +27,31 @@ pub(crate) struct Found {
 
 /// The knowledge of the clients.
 #[derive(Debug, Default)]
-pub(crate) struct Ledger {
-    acknowledged: BTreeMap<String, State>,
-    under_way: Vec<UnderWay>,
+pub(crate) struct WriteLedger {
+    acknowledged: BTreeMap<String, KeyState>,
+    pending: Vec<PendingWrite>,
     revision_max: u64,
     v2_index_max: u64,
 }
 
-impl Ledger {
+impl WriteLedger {
     /// The highest revision that a client has received.
     pub(crate) fn revision_max(&self) -> u64 {
         self.revision_max
     }
 
     /// The last acknowledged state of a key.
-    pub(crate) fn state(&self, key: &str) -> State {
+    pub(crate) fn state(&self, key: &str) -> KeyState {
         self.acknowledged.get(key).cloned().flatten()
     }
 
     /// A client received this revision of the v3 keyspace.
-    pub(crate) fn saw(&mut self, revision: u64) {
+    pub(crate) fn record_revision(&mut self, revision: u64) {
         self.revision_max = self.revision_max.max(revision);
     }
 
     /// A write was acknowledged at revision `at`. Fails if the revision was used before.
-    pub(crate) fn acknowledge(&mut self, write: UnderWay, at: u64) -> anyhow::Result<()> {
+    pub(crate) fn acknowledge(&mut self, write: PendingWrite, at: u64) -> anyhow::Result<()> {
         for (key, value) in write {
             let before = self.acknowledged.get(&key).and_then(|state| state.as_ref().map(|(_, at)| *at));
             ensure!(
@@ -61,7 +61,7 @@ impl Ledger {
             if key.starts_with('/') {
                 self.v2_index_max = self.v2_index_max.max(at);
             } else {
-                self.saw(at);
+                self.record_revision(at);
             }
             self.acknowledged.insert(key, value.map(|value| (value, at)));
         }
@@ -69,12 +69,12 @@ impl Ledger {
     }
 
     /// The process was killed before it responded to this write.
-    pub(crate) fn leave_under_way(&mut self, write: UnderWay) {
-        self.under_way.push(write);
+    pub(crate) fn add_pending(&mut self, write: PendingWrite) {
+        self.pending.push(write);
     }
 
     /// Compares with the data after a restart, and accepts pending writes that were executed.
-    pub(crate) fn settle(&mut self, found: &Found) -> anyhow::Result<()> {
+    pub(crate) fn reconcile(&mut self, found: &RecoveredData) -> anyhow::Result<()> {
         ensure!(
             found.revision >= self.revision_max,
             "revision {} after the restart, but clients had received {}",
@@ -87,8 +87,8 @@ impl Ledger {
             found.v2_index,
             self.v2_index_max
         );
-        for write in std::mem::take(&mut self.under_way) {
-            self.settle_write(&write, found)?;
+        for write in std::mem::take(&mut self.pending) {
+            self.reconcile_write(&write, found)?;
         }
         for (key, state) in &self.acknowledged {
             let now = found.keys.get(key);
@@ -102,7 +102,7 @@ impl Ledger {
         Ok(())
     }
 
-    fn settle_write(&mut self, write: &UnderWay, found: &Found) -> anyhow::Result<()> {
+    fn reconcile_write(&mut self, write: &PendingWrite, found: &RecoveredData) -> anyhow::Result<()> {
         let unchanged = write.iter().all(|(key, _)| found.keys.get(key) == self.state(key).as_ref());
         if unchanged {
             return Ok(());
@@ -135,7 +135,7 @@ impl Ledger {
 }
 
 /// Parses a number returned by a server.
-pub(crate) fn number(text: Option<&str>, what: &str) -> anyhow::Result<u64> {
+pub(crate) fn parse_number(text: Option<&str>, what: &str) -> anyhow::Result<u64> {
     let text = text.with_context(|| format!("{what} is missing"))?;
     text.parse().with_context(|| format!("{what} is no number: {text}"))
 }
@@ -144,48 +144,48 @@ pub(crate) fn number(text: Option<&str>, what: &str) -> anyhow::Result<u64> {
 mod tests {
     use super::*;
 
-    fn found(keys: &[(&str, &str, u64)]) -> Found {
+    fn recovered(keys: &[(&str, &str, u64)]) -> RecoveredData {
         let keys =
             keys.iter().map(|(key, value, at)| ((*key).to_owned(), ((*value).to_owned(), *at))).collect();
-        Found { revision: 9, v2_index: 9, keys }
+        RecoveredData { revision: 9, v2_index: 9, keys }
     }
 
-    fn write(keys: &[(&str, Option<&str>)]) -> UnderWay {
+    fn write(keys: &[(&str, Option<&str>)]) -> PendingWrite {
         keys.iter().map(|(key, value)| ((*key).to_owned(), value.map(str::to_owned))).collect()
     }
 
-    fn ledger() -> Ledger {
-        let mut ledger = Ledger::default();
+    fn ledger() -> WriteLedger {
+        let mut ledger = WriteLedger::default();
         ledger.acknowledge(write(&[("a", Some("1"))]), 5).expect("fresh");
         ledger.acknowledge(write(&[("/b", Some("1"))]), 4).expect("fresh");
         ledger
     }
 
     #[test]
-    fn what_may_have_happened_is_accepted() {
+    fn pending_write_may_be_applied_or_not() {
         let same = [("a", "1", 5), ("/b", "1", 4)];
-        ledger().settle(&found(&same)).expect("nothing changed");
+        ledger().reconcile(&recovered(&same)).expect("nothing changed");
         let mut twice = ledger();
-        twice.leave_under_way(write(&[("a", Some("2")), ("c", Some("2"))]));
-        twice.settle(&found(&[("a", "2", 8), ("c", "2", 8), ("/b", "1", 4)])).expect("it happened");
+        twice.add_pending(write(&[("a", Some("2")), ("c", Some("2"))]));
+        twice.reconcile(&recovered(&[("a", "2", 8), ("c", "2", 8), ("/b", "1", 4)])).expect("it happened");
         let mut removed = ledger();
-        removed.leave_under_way(write(&[("a", None)]));
-        removed.settle(&found(&[("/b", "1", 4)])).expect("it happened");
+        removed.add_pending(write(&[("a", None)]));
+        removed.reconcile(&recovered(&[("/b", "1", 4)])).expect("it happened");
     }
 
     #[test]
-    fn each_kind_of_loss_is_seen() {
-        let loses = |found: &Found| ledger().settle(found).is_err();
-        assert!(loses(&found(&[("/b", "1", 4)])), "a key is gone");
-        assert!(loses(&found(&[("a", "0", 3), ("/b", "1", 4)])), "an old value is back");
-        assert!(loses(&found(&[("a", "1", 6), ("/b", "1", 4)])), "the revision changed");
-        assert!(loses(&found(&[("a", "1", 5)])), "a v2 key is gone");
-        assert!(loses(&found(&[("a", "1", 5), ("/b", "1", 4), ("x", "1", 7)])), "an unknown key");
-        let low = Found { revision: 4, ..found(&[("a", "1", 5), ("/b", "1", 4)]) };
+    fn each_kind_of_data_loss_is_detected() {
+        let loses = |found: &RecoveredData| ledger().reconcile(found).is_err();
+        assert!(loses(&recovered(&[("/b", "1", 4)])), "a key is gone");
+        assert!(loses(&recovered(&[("a", "0", 3), ("/b", "1", 4)])), "an old value is back");
+        assert!(loses(&recovered(&[("a", "1", 6), ("/b", "1", 4)])), "the revision changed");
+        assert!(loses(&recovered(&[("a", "1", 5)])), "a v2 key is gone");
+        assert!(loses(&recovered(&[("a", "1", 5), ("/b", "1", 4), ("x", "1", 7)])), "an unknown key");
+        let low = RecoveredData { revision: 4, ..recovered(&[("a", "1", 5), ("/b", "1", 4)]) };
         assert!(loses(&low), "the revision decreased");
         let mut half = ledger();
-        half.leave_under_way(write(&[("a", Some("2")), ("c", Some("2"))]));
-        assert!(half.settle(&found(&[("a", "2", 8), ("/b", "1", 4)])).is_err(), "half a transaction");
+        half.add_pending(write(&[("a", Some("2")), ("c", Some("2"))]));
+        assert!(half.reconcile(&recovered(&[("a", "2", 8), ("/b", "1", 4)])).is_err(), "half a transaction");
         assert!(ledger().acknowledge(write(&[("a", Some("2"))]), 5).is_err(), "a revision used twice");
     }
 }

@@ -19,7 +19,7 @@ use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
 use tonic::transport::{Channel, Endpoint};
 
-use crate::torture::ledger::{Found, Ledger, UnderWay, number};
+use crate::torture::ledger::{PendingWrite, RecoveredData, WriteLedger, parse_number};
 
 /// Number of writers over gRPC, and over v2.
 const WRITERS: usize = 8;
@@ -29,26 +29,26 @@ const V2_WRITERS: usize = 2;
 const KEYS: usize = 24;
 
 /// Timeout for the load to reach its goal, and for a response.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// State that the writers share.
-struct Shared {
-    ledger: Mutex<Ledger>,
+struct WriterState {
+    ledger: Mutex<WriteLedger>,
     acknowledged: AtomicU64,
-    wrong: Mutex<Option<anyhow::Error>>,
+    violation: Mutex<Option<anyhow::Error>>,
 }
 
-impl Shared {
-    fn acknowledge(&self, write: UnderWay, at: u64) {
+impl WriterState {
+    fn acknowledge(&self, write: PendingWrite, at: u64) {
         let result = self.ledger.lock().expect("no writer panics holding this").acknowledge(write, at);
         if let Err(error) = result {
-            self.wrong.lock().expect("no writer panics holding this").get_or_insert(error);
+            self.violation.lock().expect("no writer panics holding this").get_or_insert(error);
         }
         self.acknowledged.fetch_add(1, Ordering::Relaxed);
     }
 
-    fn leave_under_way(&self, write: UnderWay) {
-        self.ledger.lock().expect("no writer panics holding this").leave_under_way(write);
+    fn add_pending(&self, write: PendingWrite) {
+        self.ledger.lock().expect("no writer panics holding this").add_pending(write);
     }
 
     fn exists(&self, key: &str) -> bool {
@@ -57,16 +57,16 @@ impl Shared {
 }
 
 /// Writes until `goal` writes are acknowledged, then kills the process. Returns the number of acknowledged writes.
-pub(crate) fn until_killed(
+pub(crate) fn write_until_killed(
     node: &mut Node,
-    ledger: &mut Ledger,
+    ledger: &mut WriteLedger,
     seed: u64,
     goal: u64,
 ) -> anyhow::Result<u64> {
-    let shared = Arc::new(Shared {
+    let shared = Arc::new(WriterState {
         ledger: Mutex::new(std::mem::take(ledger)),
         acknowledged: AtomicU64::new(0),
-        wrong: Mutex::new(None),
+        violation: Mutex::new(None),
     });
     let address = node.address();
     let runtime = runtime()?;
@@ -83,7 +83,7 @@ pub(crate) fn until_killed(
             thread::spawn(move || v2_write(address, &shared, writer, seed))
         })
         .collect();
-    let reached = until(PATIENCE, || (shared.acknowledged.load(Ordering::Relaxed) >= goal).then_some(()));
+    let reached = until(TIMEOUT, || (shared.acknowledged.load(Ordering::Relaxed) >= goal).then_some(()));
     let alive = node.is_running();
     node.kill()?;
     runtime.block_on(async {
@@ -98,8 +98,8 @@ pub(crate) fn until_killed(
     *ledger = std::mem::take(&mut *shared.ledger.lock().expect("every writer has ended"));
     ensure!(alive, "the process exited before it was killed; its log:\n{}", node.log_tail());
     let acknowledged = shared.acknowledged.load(Ordering::Relaxed);
-    ensure!(reached.is_some(), "only {acknowledged} of {goal} writes were acknowledged within {PATIENCE:?}");
-    match shared.wrong.lock().expect("every writer has ended").take() {
+    ensure!(reached.is_some(), "only {acknowledged} of {goal} writes were acknowledged within {TIMEOUT:?}");
+    match shared.violation.lock().expect("every writer has ended").take() {
         Some(error) => Err(error),
         None => Ok(acknowledged),
     }
@@ -116,27 +116,29 @@ pub(crate) fn compact(address: SocketAddr, revision: u64) -> anyhow::Result<()> 
 }
 
 /// Reads all data of a server.
-pub(crate) fn read_all(address: SocketAddr) -> anyhow::Result<Found> {
+pub(crate) fn read_all(address: SocketAddr) -> anyhow::Result<RecoveredData> {
     let request = RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..RangeRequest::default() };
     let reply = runtime()?.block_on(async {
         anyhow::Ok(KvClient::new(connect(address).await?).range(request).await.context("range")?.into_inner())
     })?;
-    let mut found =
-        Found { revision: revision_of(reply.header.map(|header| header.revision))?, ..Found::default() };
+    let mut found = RecoveredData {
+        revision: to_revision(reply.header.map(|header| header.revision))?,
+        ..RecoveredData::default()
+    };
     for pair in reply.kvs {
-        let at = revision_of(Some(pair.mod_revision))?;
+        let at = to_revision(Some(pair.mod_revision))?;
         found.keys.insert(text(&pair.key), (text(&pair.value), at));
     }
     let request = http1::request("GET", "/v2/keys/?recursive=true&quorum=true", &[], None);
-    let reply = http1::exchange(address, &request, PATIENCE).context("list the v2 keyspace")?;
+    let reply = http1::exchange(address, &request, TIMEOUT).context("list the v2 keyspace")?;
     ensure!(reply.status == 200, "listing the v2 keyspace returns {}: {}", reply.status, reply.body_text());
-    found.v2_index = number(reply.header("x-etcd-index"), "X-Etcd-Index")?;
+    found.v2_index = parse_number(reply.header("x-etcd-index"), "X-Etcd-Index")?;
     let root: Value = serde_json::from_slice(&reply.body).context("the listing is JSON")?;
     collect(root.get("node").unwrap_or(&Value::Null), &mut found);
     Ok(found)
 }
 
-fn collect(node: &Value, found: &mut Found) {
+fn collect(node: &Value, found: &mut RecoveredData) {
     if let (Some(key), Some(value), Some(at)) = (
         node.get("key").and_then(Value::as_str),
         node.get("value").and_then(Value::as_str),
@@ -149,25 +151,25 @@ fn collect(node: &Value, found: &mut Found) {
     }
 }
 
-async fn write(mut client: KvClient<Channel>, shared: Arc<Shared>, writer: usize, mut chance: StdRng) {
+async fn write(mut client: KvClient<Channel>, shared: Arc<WriterState>, writer: usize, mut chance: StdRng) {
     loop {
         let first = key("", writer, chance.random_range(0..KEYS));
         let second = key("", writer, chance.random_range(0..KEYS));
         let value = chance.random::<u64>().to_string();
-        let write: UnderWay = match chance.random_range(0..10) {
+        let write: PendingWrite = match chance.random_range(0..10) {
             0 | 1 if shared.exists(&first) => vec![(first, None)],
             2 | 3 if first != second => vec![(first, Some(value.clone())), (second, Some(value))],
             _ => vec![(first, Some(value))],
         };
         match send(&mut client, &write).await {
             Some(revision) => shared.acknowledge(write, revision),
-            None => return shared.leave_under_way(write),
+            None => return shared.add_pending(write),
         }
     }
 }
 
 /// Sends a write. Returns the revision at which it was acknowledged.
-async fn send(client: &mut KvClient<Channel>, write: &UnderWay) -> Option<u64> {
+async fn send(client: &mut KvClient<Channel>, write: &PendingWrite) -> Option<u64> {
     let header = match write.as_slice() {
         [(key, Some(value))] => client.put(put(key, value)).await.ok()?.into_inner().header,
         [(key, None)] => {
@@ -180,14 +182,14 @@ async fn send(client: &mut KvClient<Channel>, write: &UnderWay) -> Option<u64> {
             client.txn(TxnRequest { success, ..TxnRequest::default() }).await.ok()?.into_inner().header
         }
     };
-    revision_of(header.map(|header| header.revision)).ok()
+    to_revision(header.map(|header| header.revision)).ok()
 }
 
 fn put(key: &str, value: &str) -> PutRequest {
     PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..PutRequest::default() }
 }
 
-fn v2_write(address: SocketAddr, shared: &Shared, writer: usize, seed: u64) {
+fn v2_write(address: SocketAddr, shared: &WriterState, writer: usize, seed: u64) {
     let mut chance = StdRng::seed_from_u64(seed.wrapping_sub(writer as u64).wrapping_sub(1));
     loop {
         let key = key("/", writer, chance.random_range(0..KEYS));
@@ -200,14 +202,14 @@ fn v2_write(address: SocketAddr, shared: &Shared, writer: usize, seed: u64) {
             http1::request("PUT", &target, &[], Some(format!("value={value}").as_bytes()))
         };
         let write = vec![(key, (!remove).then_some(value))];
-        let reply = http1::exchange(address, &request, PATIENCE).ok().filter(|reply| reply.status < 300);
+        let reply = http1::exchange(address, &request, TIMEOUT).ok().filter(|reply| reply.status < 300);
         let at = reply.and_then(|reply| {
             let body: Value = serde_json::from_slice(&reply.body).ok()?;
             body.get("node")?.get("modifiedIndex")?.as_u64()
         });
         match at {
             Some(at) => shared.acknowledge(write, at),
-            None => return shared.leave_under_way(write),
+            None => return shared.add_pending(write),
         }
     }
 }
@@ -216,7 +218,7 @@ fn key(prefix: &str, writer: usize, number: usize) -> String {
     format!("{prefix}writer-{writer}-key-{number}")
 }
 
-fn revision_of(revision: Option<i64>) -> anyhow::Result<u64> {
+fn to_revision(revision: Option<i64>) -> anyhow::Result<u64> {
     u64::try_from(revision.context("an answer without a header")?).context("a revision below zero")
 }
 
@@ -229,7 +231,6 @@ fn runtime() -> anyhow::Result<Runtime> {
 }
 
 async fn connect(address: SocketAddr) -> anyhow::Result<Channel> {
-    let endpoint =
-        Endpoint::from_shared(format!("http://{address}")).context("an address")?.timeout(PATIENCE);
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).context("an address")?.timeout(TIMEOUT);
     endpoint.connect().await.context("connect")
 }

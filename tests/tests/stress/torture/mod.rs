@@ -21,7 +21,7 @@ use anyhow::{Context, ensure};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::torture::ledger::Ledger;
+use crate::torture::ledger::WriteLedger;
 
 /// Every this many rounds, it is also killed while it starts.
 const STARTS_KILLED_EVERY: usize = 7;
@@ -34,12 +34,12 @@ const ACKNOWLEDGED_MIN: u64 = 50;
 const ACKNOWLEDGED_MAX: u64 = 600;
 
 #[test]
-fn what_was_acknowledged_survives_ten_kills() {
+fn acknowledged_writes_survive_ten_kills() {
     survives_kills(10);
 }
 
 #[test]
-fn what_was_acknowledged_survives_a_hundred_kills() {
+fn acknowledged_writes_survive_a_hundred_kills() {
     survives_kills(100);
 }
 
@@ -55,13 +55,13 @@ fn survives_kills(rounds: usize) {
 fn torture(seed: u64, rounds: usize, story: &mut String) -> anyhow::Result<()> {
     let mut chance = StdRng::seed_from_u64(seed);
     let mut node = Node::start(&Program::kvorum()?, &[])?;
-    let mut ledger = Ledger::default();
+    let mut ledger = WriteLedger::default();
     for round in 1..=rounds {
         if round % COMPACTED_EVERY == 0 {
             load::compact(node.address(), ledger.revision_max())?;
         }
         let goal = chance.random_range(ACKNOWLEDGED_MIN..ACKNOWLEDGED_MAX);
-        let acknowledged = load::until_killed(&mut node, &mut ledger, chance.random(), goal)
+        let acknowledged = load::write_until_killed(&mut node, &mut ledger, chance.random(), goal)
             .with_context(|| format!("round {round}, under load"))?;
         if round % STARTS_KILLED_EVERY == 0 {
             kill_while_starting(&mut node, chance.random_range(0..120))?;
@@ -75,7 +75,7 @@ fn torture(seed: u64, rounds: usize, story: &mut String) -> anyhow::Result<()> {
             found.v2_index,
             found.keys.len()
         )?;
-        ledger.settle(&found).with_context(|| format!("round {round}, after the restart"))?;
+        ledger.reconcile(&found).with_context(|| format!("round {round}, after the restart"))?;
     }
     ensure!(ledger.revision_max() > 0, "nothing was ever written");
     Ok(())

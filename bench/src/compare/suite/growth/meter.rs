@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 use super::probe::Probe;
 use crate::compare::table::mib;
 use crate::proc::{self, CpuClock};
-use crate::stream::{Figure, Wanted};
+use crate::stream::{Figure, Goal};
 
 pub(super) const CPU: &str = "server CPU ms";
 pub(super) const READ: &str = "read KiB";
@@ -23,12 +23,12 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(120);
 /// A server that uses less CPU time than this in `IDLE_INTERVAL` is idle.
 const IDLE_CPU: Duration = Duration::from_millis(6);
 /// After this time, a server's background work is not waited for any longer.
-const SETTLE_MAX: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The kernel adds a thread's run time to its clock when it stops running, shortly after its response.
 const CLOCK_LAG: Duration = Duration::from_millis(2);
 
 /// The meter of one server.
-pub(super) struct Meter<'a> {
+pub(super) struct CostMeter<'a> {
     pub(super) pid: u32,
     pub(super) authority: String,
     /// Whether delays are measured instead of costs.
@@ -37,9 +37,9 @@ pub(super) struct Meter<'a> {
     pub(super) costs: &'a mut Vec<(&'static str, Vec<Figure>)>,
 }
 
-impl Meter<'_> {
+impl CostMeter<'_> {
     /// Measures an operation that is complete with its response.
-    pub(super) async fn read(
+    pub(super) async fn measure_read(
         &mut self,
         title: &'static str,
         work: impl Future<Output = Result<()>>,
@@ -48,7 +48,7 @@ impl Meter<'_> {
     }
 
     /// Measures an operation together with the background work that follows it.
-    pub(super) async fn write(
+    pub(super) async fn measure_write(
         &mut self,
         title: &'static str,
         work: impl Future<Output = Result<()>>,
@@ -77,7 +77,7 @@ impl Meter<'_> {
                 (proc::memory(self.pid)?, proc::bytes_read(self.pid)?, CpuClock::read(self.pid)?);
             work.await?;
             if writes {
-                self.settle().await?;
+                self.wait_until_idle().await?;
             } else {
                 sleep(CLOCK_LAG).await;
             }
@@ -90,18 +90,18 @@ impl Meter<'_> {
                 (PEAK, mib(peak_kib)),
             ]
         };
-        let figures = figures.into_iter().map(|(name, value)| Figure::new(name, value, Wanted::Less));
+        let figures = figures.into_iter().map(|(name, value)| Figure::new(name, value, Goal::Less));
         self.costs.push((title, figures.collect()));
         Ok(())
     }
 
     /// Waits until the server is idle.
-    pub(super) async fn settle(&self) -> Result<()> {
+    pub(super) async fn wait_until_idle(&self) -> Result<()> {
         let begin = Instant::now();
         loop {
             let before = CpuClock::read(self.pid)?;
             sleep(IDLE_INTERVAL).await;
-            if CpuClock::read(self.pid)?.since(&before) < IDLE_CPU || begin.elapsed() > SETTLE_MAX {
+            if CpuClock::read(self.pid)?.since(&before) < IDLE_CPU || begin.elapsed() > IDLE_TIMEOUT {
                 return Ok(());
             }
         }

@@ -10,18 +10,18 @@ mod table;
 
 use anyhow::Result;
 
-use self::meter::Meter;
+use self::meter::CostMeter;
 pub(super) use self::table::render;
-use super::{flow, medium};
-use crate::compare::points::order;
+use super::{medium, scenario_run};
+use crate::compare::cases::system_order;
 use crate::compare::server::Server;
 use crate::compare::systems::System;
 use crate::compare::table::Results;
-use crate::compare::{Settings, note};
-use crate::stream::{Figure, Wanted};
+use crate::compare::{Settings, record_failure};
+use crate::stream::{Figure, Goal};
 
 /// The larger size divided by the smaller one.
-const STEP: u64 = 10;
+const SIZE_FACTOR: u64 = 10;
 
 /// The name of a figure at the smaller or the larger size.
 fn figure_name(name: &str, multiple: u64) -> String {
@@ -31,21 +31,21 @@ fn figure_name(name: &str, multiple: u64) -> String {
 /// Measures all rounds and the pass with the probe, which is recorded as round zero.
 pub(super) async fn measure(settings: &Settings, systems: &[System], results: &mut Results) {
     for round in (1..=settings.rounds).chain([0]) {
-        for multiple in [1, STEP] {
-            for turn in order(systems.len(), round as usize) {
+        for multiple in [1, SIZE_FACTOR] {
+            for turn in system_order(systems.len(), round as usize) {
                 let (system, keys) = (&systems[turn], settings.size * multiple);
                 let pass = if round == 0 { "delays".to_owned() } else { format!("round {round}") };
                 eprintln!("bench: {pass}, {}, {keys} keys", system.name);
                 let mut costs = Vec::new();
                 if let Err(error) = measure_size(settings, system, keys, round == 0, &mut costs).await {
-                    note(results, medium(settings), &format!("{keys} keys"), system, &error);
+                    record_failure(results, medium(settings), &format!("{keys} keys"), system, &error);
                 }
                 for (title, mut figures) in costs {
                     for figure in &mut figures {
                         figure.name = figure_name(&figure.name, multiple);
                     }
-                    figures.push(Figure::new(table::SIZE, settings.size as f64, Wanted::More));
-                    results.flows.push(flow(settings, system, round, title, figures));
+                    figures.push(Figure::new(table::SIZE, settings.size as f64, Goal::More));
+                    results.flows.push(scenario_run(settings, system, round, title, figures));
                 }
             }
         }
@@ -60,13 +60,13 @@ async fn measure_size(
     costs: &mut Vec<(&'static str, Vec<Figure>)>,
 ) -> Result<()> {
     // Dropped last: the server must have exited before its folder is deleted.
-    let folder = settings.folder(medium(settings))?;
+    let folder = settings.temp_dir(medium(settings))?;
     let mut system = system.clone();
     system.flags.push(format!("--max-txn-ops={}", keys.max(128)));
     let mut server = Server::start(&system, folder.path()).await?;
-    let mut meter = Meter { pid: server.pid(), authority: server.authority(), probed, costs };
+    let mut meter = CostMeter { pid: server.pid(), authority: server.authority(), probed, costs };
     let done = Box::pin(operations::run_all(&mut meter, keys)).await;
     // If the server has exited, its log explains the error better than the broken connection.
-    server.is_alive()?;
+    server.check_alive()?;
     done
 }

@@ -10,11 +10,13 @@ use proto::etcdserverpb::{
     RequestOp, SnapshotRequest, TxnRequest, WatchCreateRequest,
 };
 
-use super::meter::Meter;
-use crate::compare::filling::Filling;
-use crate::compare::suite::client::{Client, Watch, prefix, put_op, range_of, revision_of, watch_of};
+use super::meter::CostMeter;
+use crate::compare::prefill::Prefill;
+use crate::compare::suite::client::{
+    Client, Watch, prefix_get, prefix_range, prefix_watch, put_op, revision_of,
+};
 use crate::stream::HttpConnection;
-use crate::workload::{Kind, Random};
+use crate::workload::{LoadKind, Rng};
 
 const VALUE_BYTES: usize = 256;
 /// Small enough that the largest big transaction fits into etcd's request limit of 1.5 MiB.
@@ -27,23 +29,23 @@ const LEASE_SECONDS: i64 = 3600;
 const V2_CLIENTS: usize = 64;
 
 /// Measures all operations at the size of `keys`.
-pub(super) async fn run_all(meter: &mut Meter<'_>, keys: u64) -> Result<()> {
-    let data = Data { client: Client::connect(&meter.authority, None).await?, keys };
+pub(super) async fn run_all(meter: &mut CostMeter<'_>, keys: u64) -> Result<()> {
+    let data = Dataset { client: Client::connect(&meter.authority, None).await?, keys };
     // First, so that its compaction has no other history to delete.
-    queue(meter, &data).await?;
+    measure_queue(meter, &data).await?;
     let written = data.fill("/data", 0, 0).await?;
     data.fill("/data", 0, 0).await?;
-    meter.settle().await?;
-    ranges(meter, &data, written.1).await?;
-    watches(meter, &data, written.0).await?;
-    maintenance(meter, &data).await?;
-    writes(meter, &data).await?;
-    v2(meter, keys).await?;
-    long_keys(meter, &data).await
+    meter.wait_until_idle().await?;
+    measure_ranges(meter, &data, written.1).await?;
+    measure_watches(meter, &data, written.0).await?;
+    measure_maintenance(meter, &data).await?;
+    measure_writes(meter, &data).await?;
+    measure_v2(meter, keys).await?;
+    measure_long_keys(meter, &data).await
 }
 
 /// A connection, and the size of the operations.
-struct Data {
+struct Dataset {
     client: Client,
     keys: u64,
 }
@@ -51,17 +53,17 @@ struct Data {
 /// A key that is padded with random letters to at least `bytes`.
 fn key(folder: &str, number: u64, bytes: usize) -> Bytes {
     let mut key = format!("{folder}/{number:08}").into_bytes();
-    let mut random = Random(number);
+    let mut random = Rng(number);
     key.resize_with(key.len().max(bytes), || b'a' + random.below(26) as u8);
     key.into()
 }
 
 fn value(number: u64, bytes: usize) -> Bytes {
-    let mut random = Random(number);
+    let mut random = Rng(number);
     (0..bytes / size_of::<u64>()).flat_map(|_| random.below(u64::MAX).to_le_bytes()).collect()
 }
 
-impl Data {
+impl Dataset {
     /// Executes `success` in one transaction; returns its revision.
     async fn txn(&self, success: Vec<RequestOp>) -> Result<i64> {
         let count = success.len();
@@ -95,7 +97,7 @@ impl Data {
 
     /// Checks that the first key of the queue at `revision` is the item `number`.
     async fn expect_first(&self, revision: i64, number: u64) -> Result<()> {
-        let response = self.client.range(RangeRequest { limit: 1, revision, ..range_of("/queue") }).await?;
+        let response = self.client.range(RangeRequest { limit: 1, revision, ..prefix_get("/queue") }).await?;
         let first = response.kvs.first().context("the queue is empty")?;
         ensure!(first.key == key("/queue", number, 0), "the queue does not start with item {number}");
         Ok(())
@@ -129,7 +131,7 @@ async fn expect_events(watch: &mut Watch, count: u64, with_previous: u64) -> Res
 }
 
 /// A queue through which all keys have passed, so that its head is behind that many deleted keys.
-async fn queue(meter: &mut Meter<'_>, data: &Data) -> Result<()> {
+async fn measure_queue(meter: &mut CostMeter<'_>, data: &Dataset) -> Result<()> {
     let item = |number| key("/queue", number, 0);
     let mut old = (0, 0);
     for batch in data.batches() {
@@ -148,7 +150,7 @@ async fn queue(meter: &mut Meter<'_>, data: &Data) -> Result<()> {
         }
     }
     let head = data.batches().last().context("there are no keys")?.start;
-    meter.settle().await?;
+    meter.wait_until_idle().await?;
     let cycles = async {
         for at in 0..data.keys / 100 {
             let put = PutRequest {
@@ -162,20 +164,25 @@ async fn queue(meter: &mut Meter<'_>, data: &Data) -> Result<()> {
         }
         Ok(())
     };
-    meter.write("queue: N/100 times put, delete, get first", cycles).await?;
-    meter.read("queue: get first at an old revision", data.expect_first(old.0, old.1)).await?;
+    meter.measure_write("queue: N/100 times put, delete, get first", cycles).await?;
+    meter.measure_read("queue: get first at an old revision", data.expect_first(old.0, old.1)).await?;
     let revision = data.client.revision().await?;
-    meter.write("queue: physical compaction", data.client.compact(revision, true)).await
+    meter.measure_write("queue: physical compaction", data.client.compact(revision, true)).await
 }
 
 /// `old` is a revision at which all keys had their first version.
-async fn ranges(meter: &mut Meter<'_>, data: &Data, old: i64) -> Result<()> {
-    let all = || range_of("/data");
-    meter.read("range", data.expect_range(all(), data.keys)).await?;
+async fn measure_ranges(meter: &mut CostMeter<'_>, data: &Dataset, old: i64) -> Result<()> {
+    let all = || prefix_get("/data");
+    meter.measure_read("range", data.expect_range(all(), data.keys)).await?;
     meter
-        .read("range, keys only", data.expect_range(RangeRequest { keys_only: true, ..all() }, data.keys))
+        .measure_read(
+            "range, keys only",
+            data.expect_range(RangeRequest { keys_only: true, ..all() }, data.keys),
+        )
         .await?;
-    meter.read("range, count only", data.expect_range(RangeRequest { count_only: true, ..all() }, 0)).await?;
+    meter
+        .measure_read("range, count only", data.expect_range(RangeRequest { count_only: true, ..all() }, 0))
+        .await?;
     let list = async {
         let mut listed = 0;
         let pages = data.client.list(RangeRequest { limit: PAGE_KEYS, revision: old, ..all() }, |_, page| {
@@ -187,11 +194,11 @@ async fn ranges(meter: &mut Meter<'_>, data: &Data, old: i64) -> Result<()> {
         ensure!(listed == data.keys, "{listed} keys were listed");
         Ok(())
     };
-    meter.read("list in pages of 500 at an old revision", list).await
+    meter.measure_read("list in pages of 500 at an old revision", list).await
 }
 
 /// Each key was written twice since `start_revision`.
-async fn watches(meter: &mut Meter<'_>, data: &Data, start_revision: i64) -> Result<()> {
+async fn measure_watches(meter: &mut CostMeter<'_>, data: &Dataset, start_revision: i64) -> Result<()> {
     let catch_up = async |create, count, with_previous| {
         let mut watch = data.client.watch(WatchCreateRequest { start_revision, ..create }).await?;
         expect_events(&mut watch, count, with_previous).await
@@ -202,18 +209,20 @@ async fn watches(meter: &mut Meter<'_>, data: &Data, start_revision: i64) -> Res
         prev_kv,
         ..WatchCreateRequest::default()
     };
-    meter.read("watch of one key from an old revision", catch_up(narrow(false), 2, 0)).await?;
-    meter.read("watch of one key from an old revision, prev_kv", catch_up(narrow(true), 2, 1)).await?;
-    let wide = WatchCreateRequest { prev_kv: false, ..watch_of("/data") };
-    meter.read("prefix watch catches up with 2 N events", catch_up(wide, 2 * data.keys, 0)).await
+    meter.measure_read("watch of one key from an old revision", catch_up(narrow(false), 2, 0)).await?;
+    meter
+        .measure_read("watch of one key from an old revision, prev_kv", catch_up(narrow(true), 2, 1))
+        .await?;
+    let wide = WatchCreateRequest { prev_kv: false, ..prefix_watch("/data") };
+    meter.measure_read("prefix watch catches up with 2 N events", catch_up(wide, 2 * data.keys, 0)).await
 }
 
-async fn maintenance(meter: &mut Meter<'_>, data: &Data) -> Result<()> {
+async fn measure_maintenance(meter: &mut CostMeter<'_>, data: &Dataset) -> Result<()> {
     let hash = async {
         data.client.maintenance().hash_kv(HashKvRequest { revision: 0 }).await?;
         Ok(())
     };
-    meter.read("hashkv", hash).await?;
+    meter.measure_read("hashkv", hash).await?;
     let snapshot = async {
         let mut chunks = data.client.maintenance().snapshot(SnapshotRequest {}).await?.into_inner();
         let mut bytes = 0;
@@ -223,55 +232,55 @@ async fn maintenance(meter: &mut Meter<'_>, data: &Data) -> Result<()> {
         ensure!(bytes >= data.keys as usize * VALUE_BYTES, "the snapshot has only {bytes} bytes");
         Ok(())
     };
-    meter.write("snapshot", snapshot).await?;
+    meter.measure_write("snapshot", snapshot).await?;
     let defragment = async {
         data.client.maintenance().defragment(DefragmentRequest {}).await?;
         Ok(())
     };
-    meter.write("defragment", defragment).await
+    meter.measure_write("defragment", defragment).await
 }
 
-async fn writes(meter: &mut Meter<'_>, data: &Data) -> Result<()> {
+async fn measure_writes(meter: &mut CostMeter<'_>, data: &Dataset) -> Result<()> {
     let lease = data.client.grant(LEASE_SECONDS).await?;
     data.fill("/leased", 0, lease).await?;
     data.fill("/watched", 0, 0).await?;
-    meter.settle().await?;
+    meter.wait_until_idle().await?;
 
     let puts =
         (0..data.keys / 10).map(|number| put_op(key("/txn", number, 0), value(number, TXN_VALUE_BYTES), 0));
     let puts = puts.collect();
-    meter.write("transaction of N/10 puts", async { data.txn(puts).await.map(drop) }).await?;
-    meter.write("prefix delete", data.delete(prefix("/data"), data.keys)).await?;
+    meter.measure_write("transaction of N/10 puts", async { data.txn(puts).await.map(drop) }).await?;
+    meter.measure_write("prefix delete", data.delete(prefix_range("/data"), data.keys)).await?;
 
-    let mut watch = data.client.watch(watch_of("/watched")).await?;
+    let mut watch = data.client.watch(prefix_watch("/watched")).await?;
     let watched = async {
         let events = expect_events(&mut watch, data.keys, data.keys);
-        tokio::try_join!(data.delete(prefix("/watched"), data.keys), events).map(drop)
+        tokio::try_join!(data.delete(prefix_range("/watched"), data.keys), events).map(drop)
     };
-    meter.write("prefix delete under a prev_kv watch", watched).await?;
+    meter.measure_write("prefix delete under a prev_kv watch", watched).await?;
     drop(watch);
 
     let revoke = async {
         data.client.lease().lease_revoke(LeaseRevokeRequest { id: lease }).await?;
         Ok(())
     };
-    meter.write("lease revoke", revoke).await?;
-    let left = data.client.range(RangeRequest { count_only: true, ..range_of("/leased") }).await?.count;
+    meter.measure_write("lease revoke", revoke).await?;
+    let left = data.client.range(RangeRequest { count_only: true, ..prefix_get("/leased") }).await?.count;
     ensure!(left == 0, "{left} keys have outlived their lease");
     Ok(())
 }
 
 /// Last, because it fills a server's write buffers, and the next operation would pay for flushing them.
-async fn long_keys(meter: &mut Meter<'_>, data: &Data) -> Result<()> {
+async fn measure_long_keys(meter: &mut CostMeter<'_>, data: &Dataset) -> Result<()> {
     data.fill("/long", LONG_KEY_BYTES, 0).await?;
-    meter.settle().await?;
-    meter.write("prefix delete, keys of 1 KB", data.delete(prefix("/long"), data.keys)).await
+    meter.wait_until_idle().await?;
+    meter.measure_write("prefix delete, keys of 1 KB", data.delete(prefix_range("/long"), data.keys)).await
 }
 
-async fn v2(meter: &mut Meter<'_>, keys: u64) -> Result<()> {
+async fn measure_v2(meter: &mut CostMeter<'_>, keys: u64) -> Result<()> {
     let endpoints = vec![meter.authority.clone()];
-    Filling {
-        kind: Kind::V2Fill,
+    Prefill {
+        kind: LoadKind::V2Fill,
         keys,
         clients: V2_CLIENTS,
         endpoints,
@@ -280,11 +289,11 @@ async fn v2(meter: &mut Meter<'_>, keys: u64) -> Result<()> {
     }
     .run()
     .await?;
-    meter.settle().await?;
+    meter.wait_until_idle().await?;
     let mut http = HttpConnection::connect(&meter.authority).await?;
     let target = "/v2/keys/bench?recursive=true";
     let get = async {
-        let answer = http.ask("GET", target, None).await?;
+        let answer = http.send("GET", target, None).await?;
         ensure!(
             answer.body_bytes >= keys as usize * VALUE_BYTES,
             "the list has only {} bytes",
@@ -292,9 +301,13 @@ async fn v2(meter: &mut Meter<'_>, keys: u64) -> Result<()> {
         );
         Ok(())
     };
-    meter.read("v2 recursive get", get).await?;
-    meter.write("v2 recursive delete", async { http.insist("DELETE", target, None).await.map(drop) }).await?;
-    let failure = http.ask("GET", target, None).await?.failure;
+    meter.measure_read("v2 recursive get", get).await?;
+    meter
+        .measure_write("v2 recursive delete", async {
+            http.send_checked("DELETE", target, None).await.map(drop)
+        })
+        .await?;
+    let failure = http.send("GET", target, None).await?.failure;
     ensure!(failure.is_some_and(|text| text.starts_with("HTTP 404")), "the v2 directory still exists");
     Ok(())
 }

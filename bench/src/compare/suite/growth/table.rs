@@ -3,9 +3,11 @@
 use std::fmt::Write as _;
 
 use super::meter::{CPU, PEAK, PUT_DELAY, READ, RSS_RISE, WATCH_DELAY};
-use super::{STEP, figure_name};
-use crate::compare::streams::Flow;
-use crate::compare::table::{Grid, Results, median, names, short, spread, times};
+use super::{SIZE_FACTOR, figure_name};
+use crate::compare::streams::ScenarioRun;
+use crate::compare::table::{
+    Results, TextTable, format_number, format_ratio, format_spread, median, to_strings,
+};
 
 /// The name of the figure that records N.
 pub(super) const SIZE: &str = "N";
@@ -21,33 +23,32 @@ pub(in crate::compare::suite) fn render(results: &Results, out: &mut String) {
     let size = median(&results.values(&first.scenario, &first.system, SIZE));
     let _ = writeln!(
         out,
-        "## Growth from N = {size} to {STEP} N keys, on {}\n\nA cell shows the value at N, that at {STEP} N, and the \
-         factor. A factor above {FACTOR_MAX} is marked with **!**. Ratios between systems are those at {STEP} N. \
+        "## Growth from N = {size} to {SIZE_FACTOR} N keys, on {}\n\nA cell shows the value at N, that at {SIZE_FACTOR} N, and the \
+         factor. A factor above {FACTOR_MAX} is marked with **!**. Ratios between systems are those at {SIZE_FACTOR} N. \
          Delays are from one pass.\n",
         first.medium
     );
     let head = [&["operation", "system"], &COLUMNS.map(|(name, _)| name)[..], &["CPU ms at 10 N"]].concat();
-    let mut grid = Grid { head: names(&head), rows: Vec::new() };
-    for Flow { scenario, .. } in results.scenarios() {
+    let mut grid = TextTable { head: to_strings(&head), rows: Vec::new() };
+    for ScenarioRun { scenario, .. } in results.scenarios() {
         let values =
             |system: &str, name, multiple| results.values(scenario, system, &figure_name(name, multiple));
         for (system, _) in &results.systems {
             let mut row = vec![if system == ours { scenario.clone() } else { String::new() }, system.clone()];
-            row.extend(
-                COLUMNS
-                    .map(|(name, floor)| cell(&values(system, name, 1), &values(system, name, STEP), floor)),
-            );
-            row.push(spread(&values(system, CPU, STEP)));
+            row.extend(COLUMNS.map(|(name, floor)| {
+                cell(&values(system, name, 1), &values(system, name, SIZE_FACTOR), floor)
+            }));
+            row.push(format_spread(&values(system, CPU, SIZE_FACTOR)));
             grid.rows.push(row);
         }
         for (other, _) in &results.systems[1..] {
             let mut row = vec![String::new(), format!("{ours} / {other}")];
             row.extend(COLUMNS.map(|(name, floor)| {
-                let [ours, other] = [ours, other].map(|system| values(system, name, STEP));
+                let [ours, other] = [ours, other].map(|system| values(system, name, SIZE_FACTOR));
                 if ours.is_empty() || other.is_empty() {
                     return "-".to_owned();
                 }
-                times(median(&ours).max(floor), median(&other).max(floor))
+                format_ratio(median(&ours).max(floor), median(&other).max(floor))
             }));
             row.push(String::new());
             grid.rows.push(row);
@@ -63,7 +64,7 @@ fn cell(small: &[f64], large: &[f64], floor: f64) -> String {
     let (small, large) = (median(small), median(large));
     let factor = large.max(floor) / small.max(floor);
     let mark = if factor > FACTOR_MAX { " **!**" } else { "" };
-    format!("{} → {}, {factor:.1}x{mark}", short(small), short(large))
+    format!("{} → {}, {factor:.1}x{mark}", format_number(small), format_number(large))
 }
 
 #[cfg(test)]
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_factor_above_15_is_marked_unless_it_is_noise() {
+    fn factor_above_15_is_marked_unless_below_noise_floor() {
         assert_eq!(cell(&[2.0], &[30.0], 1.0), "2.00 → 30.0, 15.0x");
         assert_eq!(cell(&[2.0, 9.0, 1.0], &[200.0], 1.0), "2.00 → 200, 100.0x **!**");
         assert_eq!(cell(&[0.0], &[3.0], 1.0), "0.00 → 3.00, 3.0x");

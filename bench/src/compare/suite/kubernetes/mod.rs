@@ -15,18 +15,18 @@ use tokio::time::{interval, sleep};
 
 use self::objects::Objects;
 use self::requests::Model;
-use super::client::{Client, watch_of};
-use super::{flow, medium};
+use super::client::{Client, prefix_watch};
+use super::{medium, scenario_run};
+use crate::compare::cases::system_order;
 use crate::compare::certificates::Certificates;
 use crate::compare::cluster::Cluster;
-use crate::compare::points::order;
-use crate::compare::streams::Flow;
+use crate::compare::streams::ScenarioRun;
 use crate::compare::systems::System;
 use crate::compare::table::{Results, mib};
-use crate::compare::{Settings, note, server};
+use crate::compare::{Settings, record_failure, server};
 use crate::proc;
-use crate::stream::{Figure, Meter, Wanted};
-use crate::workload::Random;
+use crate::stream::{CpuMeter, Figure, Goal};
+use crate::workload::Rng;
 
 const MEMBERS: usize = 3;
 /// Number of concurrent writes while a cluster is filled.
@@ -34,14 +34,14 @@ const FILLERS: u64 = 128;
 /// With more requests in flight, the cluster does not sustain the rate.
 const IN_FLIGHT_MAX: usize = 4096;
 /// Timeout for responses and events after a round's last request.
-const DRAIN_MAX: Duration = Duration::from_secs(30);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Anonymous memory is read once per this number of requests: the kernel records no peak for it.
 const MEMORY_SAMPLE_REQUESTS: u64 = 100;
 
 /// The kinds of request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum RequestKind {
     Update,
     Create,
     Get,
@@ -51,23 +51,23 @@ enum Kind {
 
 /// The kind of the request with the number `at`. Of 500 requests, 250 are updates, 197 gets, 50 creates, 2 lists, and
 /// one is a lease grant.
-fn kind(at: u64) -> Kind {
+fn request_kind(at: u64) -> RequestKind {
     match (at % 500, at % 10) {
-        (1, _) => Kind::Grant,
-        (101 | 351, _) => Kind::List,
-        (_, 9) => Kind::Create,
-        (_, 1 | 3 | 5 | 7) => Kind::Get,
-        _ => Kind::Update,
+        (1, _) => RequestKind::Grant,
+        (101 | 351, _) => RequestKind::List,
+        (_, 9) => RequestKind::Create,
+        (_, 1 | 3 | 5 | 7) => RequestKind::Get,
+        _ => RequestKind::Update,
     }
 }
 
 /// Measures every size on every system.
 pub(super) async fn measure(settings: &Settings, systems: &[System], results: &mut Results) {
     for (at, &megabytes) in settings.megabytes.iter().enumerate() {
-        for turn in order(systems.len(), at) {
+        for turn in system_order(systems.len(), at) {
             let system = &systems[turn];
             if let Err(error) = measure_size(settings, system, megabytes, &mut results.flows).await {
-                note(results, medium(settings), &format!("{megabytes} MB"), system, &error);
+                record_failure(results, medium(settings), &format!("{megabytes} MB"), system, &error);
             }
         }
     }
@@ -77,10 +77,10 @@ async fn measure_size(
     settings: &Settings,
     system: &System,
     megabytes: u64,
-    flows: &mut Vec<Flow>,
+    flows: &mut Vec<ScenarioRun>,
 ) -> Result<()> {
     // Dropped last: the servers must have exited before their folder is deleted.
-    let folder = settings.folder(medium(settings))?;
+    let folder = settings.temp_dir(medium(settings))?;
     let certificates = Certificates::create(folder.path())?;
     let cluster = Cluster::start_with(system, folder.path(), MEMBERS, Some(&certificates)).await?;
     let mut clients = Vec::new();
@@ -90,28 +90,28 @@ async fn measure_size(
     }
     let model = Rc::new(Model::new(Objects::new(megabytes * 1_000_000)));
     let title =
-        format!("{megabytes} MB, {} requests/s for {} s", settings.rate, settings.measured.as_secs_f64());
+        format!("{megabytes} MB, {} requests/s for {} s", settings.rate, settings.duration.as_secs_f64());
 
     eprintln!("bench: {}, writing {megabytes} MB in {} objects", system.name, model.objects.count);
     let begin = Instant::now();
-    fill(&model, &clients[cluster.leader().await?.at]).await.context("the fill failed")?;
+    fill(&model, &clients[cluster.leader().await?.index]).await.context("the fill failed")?;
     let filled = [
-        Figure::new("fill s", begin.elapsed().as_secs_f64(), Wanted::Less),
-        Figure::new("peak RSS of the fill MiB", mib(cluster.memory()?.peak_kib), Wanted::Less),
+        Figure::new("fill s", begin.elapsed().as_secs_f64(), Goal::Less),
+        Figure::new("peak RSS of the fill MiB", mib(cluster.memory()?.peak_kib), Goal::Less),
     ];
-    server::settle(cluster.servers()).await?;
+    server::wait_until_idle(cluster.servers()).await?;
 
     let mut run =
-        Run { cluster, clients, model, watches: JoinSet::new(), random: Random(1), rate: settings.rate };
+        LoadDriver { cluster, clients, model, watches: JoinSet::new(), random: Rng(1), rate: settings.rate };
     run.start_watches().await?;
-    run.round(settings.measured / 3).await.context("the warm-up failed")?;
+    run.run_round(settings.duration / 3).await.context("the warm-up failed")?;
     for round in 1..=settings.rounds {
         eprintln!("bench: round {round}, {}, {title}", system.name);
-        let mut figures = run.round(settings.measured).await.with_context(|| format!("round {round}"))?;
+        let mut figures = run.run_round(settings.duration).await.with_context(|| format!("round {round}"))?;
         if round == 1 {
             figures.extend(filled.clone());
         }
-        flows.push(flow(settings, system, round, &title, figures));
+        flows.push(scenario_run(settings, system, round, &title, figures));
     }
     Ok(())
 }
@@ -136,36 +136,36 @@ async fn fill(model: &Rc<Model>, client: &Client) -> Result<()> {
 }
 
 /// A filled cluster with one client per member.
-struct Run {
+struct LoadDriver {
     cluster: Cluster,
     clients: Vec<Client>,
     model: Rc<Model>,
     watches: JoinSet<Result<()>>,
-    random: Random,
+    random: Rng,
     rate: u64,
 }
 
-impl Run {
+impl LoadDriver {
     /// Each client watches each resource.
     async fn start_watches(&mut self) -> Result<()> {
         for client in &self.clients {
             // After a linearizable read, this member has applied the whole fill.
             client.revision().await?;
-            for folder in Objects::resource_folders() {
-                let (model, watch) = (Rc::clone(&self.model), client.watch(watch_of(&folder)).await?);
-                self.watches.spawn_local(async move { model.follow(watch).await });
+            for folder in Objects::resource_prefixes() {
+                let (model, watch) = (Rc::clone(&self.model), client.watch(prefix_watch(&folder)).await?);
+                self.watches.spawn_local(async move { model.check_events(watch).await });
             }
         }
         Ok(())
     }
 
-    async fn round(&mut self, span: Duration) -> Result<Vec<Figure>> {
+    async fn run_round(&mut self, span: Duration) -> Result<Vec<Figure>> {
         let term = self.cluster.leader().await?.term;
         let start_revision = self.clients[0].revision().await?;
         self.model.grant(&self.clients[0]).await?;
         self.model.round.take();
         self.cluster.pids().into_iter().try_for_each(proc::reset_peak)?;
-        let meter = Meter::start_for(self.cluster.pids())?;
+        let meter = CpuMeter::start_for(self.cluster.pids())?;
 
         let count = (span.as_secs_f64() * self.rate as f64) as u64;
         let mut ticks = interval(Duration::from_secs_f64(1.0 / self.rate as f64));
@@ -186,23 +186,23 @@ impl Run {
         }
         self.drain(&mut requests).await?;
 
-        let (used, memory) = (meter.used()?, self.cluster.memory()?);
+        let (used, memory) = (meter.usage()?, self.cluster.memory()?);
         ensure!(self.cluster.leader().await?.term == term, "the leader was lost");
         let round = self.model.round.take();
         let cpu_us = used.server_s * 1e6 / count.max(1) as f64;
-        let mut figures = vec![Figure::new("server CPU us/request", cpu_us, Wanted::Part(3.0))];
+        let mut figures = vec![Figure::new("server CPU us/request", cpu_us, Goal::Part(3.0))];
         for (timed, tally) in &round.latencies {
             let (name, latency) = (timed.name(), tally.latency());
-            figures.push(Figure::new(&format!("{name} p50 ms"), latency.p50 / 1000.0, Wanted::Less));
-            figures.push(Figure::new(&format!("{name} p99 ms"), latency.p99 / 1000.0, Wanted::Part(2.0)));
+            figures.push(Figure::new(&format!("{name} p50 ms"), latency.p50 / 1000.0, Goal::Less));
+            figures.push(Figure::new(&format!("{name} p99 ms"), latency.p99 / 1000.0, Goal::Part(2.0)));
         }
         figures.extend([
-            Figure::new("peak RSS MiB", mib(memory.peak_kib), Wanted::Less),
-            Figure::new("final RSS MiB", mib(memory.rss_kib), Wanted::Less),
-            Figure::new("peak anon MiB", mib(anon_peak_kib.max(memory.anon_kib)), Wanted::Less),
-            Figure::new("final anon MiB", mib(memory.anon_kib), Wanted::Less),
-            Figure::new("requests/s", count as f64 / used.seconds, Wanted::More),
-            Figure::new("expired keys", round.delete_events as f64 / MEMBERS as f64, Wanted::More),
+            Figure::new("peak RSS MiB", mib(memory.peak_kib), Goal::Less),
+            Figure::new("final RSS MiB", mib(memory.rss_kib), Goal::Less),
+            Figure::new("peak anon MiB", mib(anon_peak_kib.max(memory.anon_kib)), Goal::Less),
+            Figure::new("final anon MiB", mib(memory.anon_kib), Goal::Less),
+            Figure::new("requests/s", count as f64 / used.seconds, Goal::More),
+            Figure::new("expired keys", round.delete_events as f64 / MEMBERS as f64, Goal::More),
         ]);
         figures.extend(used.figures());
         Ok(figures)
@@ -213,12 +213,12 @@ impl Run {
         let client = self.clients[at as usize % MEMBERS].clone();
         let (model, number) = (Rc::clone(&self.model), self.random.below(self.model.objects.count));
         requests.spawn_local(async move {
-            match kind(at) {
-                Kind::Get => model.get(&client, number).await,
-                Kind::Create => model.create_event(&client).await,
-                Kind::List => model.list(&client, number).await,
-                Kind::Grant => model.grant(&client).await,
-                Kind::Update => model.update(&client, number).await,
+            match request_kind(at) {
+                RequestKind::Get => model.get(&client, number).await,
+                RequestKind::Create => model.create_event(&client).await,
+                RequestKind::List => model.list(&client, number).await,
+                RequestKind::Grant => model.grant(&client).await,
+                RequestKind::Update => model.update(&client, number).await,
             }
         });
     }
@@ -245,7 +245,7 @@ impl Run {
             }
             let open = requests.len();
             ensure!(
-                begin.elapsed() < DRAIN_MAX,
+                begin.elapsed() < DRAIN_TIMEOUT,
                 "{open} requests are open, and {events} of {expected} events arrived"
             );
             sleep(POLL_INTERVAL).await;
@@ -258,9 +258,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_mix_is_the_documented_one() {
-        let count = |wanted| (500..1000).filter(|&at| kind(at) == wanted).count();
-        let kinds = [Kind::Update, Kind::Get, Kind::Create, Kind::List, Kind::Grant];
+    fn request_mix_matches_documentation() {
+        let count = |wanted| (500..1000).filter(|&at| request_kind(at) == wanted).count();
+        let kinds = [
+            RequestKind::Update,
+            RequestKind::Get,
+            RequestKind::Create,
+            RequestKind::List,
+            RequestKind::Grant,
+        ];
         assert_eq!(kinds.map(count), [250, 197, 50, 2, 1]);
     }
 }

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use proto::mvccpb::KeyValue;
 
-use crate::workload::Random;
+use crate::workload::Rng;
 
 /// The resources of permanent objects.
 const RESOURCES: [&str; 4] = ["pods", "configmaps", "replicasets", "services/endpoints"];
@@ -44,7 +44,7 @@ pub(super) struct Objects {
 impl Objects {
     /// Objects whose values have about `bytes` in total.
     pub(super) fn new(bytes: u64) -> Self {
-        let mut random = Random(1);
+        let mut random = Rng(1);
         let mut pool = Vec::new();
         while pool.len() < POOL_BYTES + VALUE_BYTES_MAX {
             pool.extend_from_slice(PHRASES[random.below(PHRASES.len() as u64) as usize].as_bytes());
@@ -56,12 +56,12 @@ impl Objects {
     }
 
     /// The folders of all resources.
-    pub(super) fn resource_folders() -> impl Iterator<Item = String> {
+    pub(super) fn resource_prefixes() -> impl Iterator<Item = String> {
         RESOURCES.into_iter().chain([EVENTS]).map(|resource| format!("/registry/{resource}"))
     }
 
     /// The folder of the resource and namespace of an object.
-    pub(super) fn folder(&self, number: u64) -> String {
+    pub(super) fn prefix(&self, number: u64) -> String {
         let collection = (number / COLLECTION_OBJECTS) as usize;
         let resource = if number < self.count { RESOURCES[collection % RESOURCES.len()] } else { EVENTS };
         format!("/registry/{resource}/production-tenant-{:05}", collection / RESOURCES.len())
@@ -74,16 +74,16 @@ impl Objects {
     }
 
     pub(super) fn key(&self, number: u64) -> Bytes {
-        format!("{}/checkout-service-backend-7d9f8c6b54-{number:0NUMBER_DIGITS$}", self.folder(number)).into()
+        format!("{}/checkout-service-backend-7d9f8c6b54-{number:0NUMBER_DIGITS$}", self.prefix(number)).into()
     }
 
     /// An object keeps its size, and changes its content with each version.
     pub(super) fn value(&self, number: u64, version: i64) -> Bytes {
-        let mut random = Random(number);
+        let mut random = Rng(number);
         let exponent = random.below(1000) as f64 / 1000.0;
         let ratio = VALUE_BYTES_MAX as f64 / VALUE_BYTES_MIN as f64;
         let size = (VALUE_BYTES_MIN as f64 * ratio.powf(exponent)) as usize;
-        let at = Random(random.below(u64::MAX) ^ version as u64).below(POOL_BYTES as u64) as usize;
+        let at = Rng(random.below(u64::MAX) ^ version as u64).below(POOL_BYTES as u64) as usize;
         self.pool.slice(at..at + size)
     }
 
@@ -114,13 +114,13 @@ mod tests {
     }
 
     #[test]
-    fn a_collection_is_one_folder_in_key_order() {
+    fn collection_has_one_prefix_and_sorted_keys() {
         let objects = Objects::new(VALUE_BYTES_MEAN * 2000);
         assert_eq!((objects.collection(7), objects.collection(1999)), (0..1500, 1500..2000));
         assert!(objects.collection(7).map(|number| objects.key(number)).is_sorted());
-        assert_eq!(objects.folder(0), objects.folder(1499));
-        assert_ne!(objects.folder(1499), objects.folder(1500));
-        assert!(objects.folder(2000).starts_with("/registry/events/"));
+        assert_eq!(objects.prefix(0), objects.prefix(1499));
+        assert_ne!(objects.prefix(1499), objects.prefix(1500));
+        assert!(objects.prefix(2000).starts_with("/registry/events/"));
     }
 
     #[test]

@@ -14,8 +14,8 @@ use proto::mvccpb::event::EventType;
 use proto::mvccpb::{Event, KeyValue};
 
 use super::objects::Objects;
-use crate::compare::suite::client::{Client, Watch, put_op, range_of, revision_of};
-use crate::load::Tally;
+use crate::compare::suite::client::{Client, Watch, prefix_get, put_op, revision_of};
+use crate::load::CallStats;
 
 const PAGE_KEYS: i64 = 500;
 /// Short enough that events expire during the run.
@@ -23,7 +23,7 @@ const LEASE_SECONDS: i64 = 10;
 
 /// What has a latency of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Timed {
+pub(super) enum LatencyKind {
     Update,
     Create,
     Get,
@@ -32,7 +32,7 @@ pub(super) enum Timed {
     Event,
 }
 
-impl Timed {
+impl LatencyKind {
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Update => "update",
@@ -47,7 +47,7 @@ impl Timed {
 
 /// The last acknowledged write of an object.
 #[derive(Clone, Copy, Default)]
-struct Written {
+struct LastWrite {
     version: i64,
     mod_revision: i64,
     in_flight: bool,
@@ -55,8 +55,8 @@ struct Written {
 
 /// The counts of one round.
 #[derive(Default)]
-pub(super) struct Round {
-    pub(super) latencies: BTreeMap<Timed, Tally>,
+pub(super) struct RoundStats {
+    pub(super) latencies: BTreeMap<LatencyKind, CallStats>,
     /// When each write was sent, by object and version.
     pub(super) sent: HashMap<(u64, i64), Instant>,
     /// Put events, added up over all watches.
@@ -68,8 +68,8 @@ pub(super) struct Round {
 /// What all API servers know about the cluster's content.
 pub(super) struct Model {
     pub(super) objects: Objects,
-    pub(super) round: RefCell<Round>,
-    written: RefCell<HashMap<u64, Written>>,
+    pub(super) round: RefCell<RoundStats>,
+    written: RefCell<HashMap<u64, LastWrite>>,
     next_event: Cell<u64>,
     lease: Cell<i64>,
 }
@@ -86,12 +86,12 @@ impl Model {
         }
     }
 
-    fn record(&self, timed: Timed, start: Instant) {
+    fn record(&self, timed: LatencyKind, start: Instant) {
         let mut round = self.round.borrow_mut();
-        round.latencies.entry(timed).or_insert_with(Tally::new).success(start.elapsed(), 1, true);
+        round.latencies.entry(timed).or_insert_with(CallStats::new).add_success(start.elapsed(), 1, true);
     }
 
-    fn last_write(&self, number: u64) -> Written {
+    fn last_write(&self, number: u64) -> LastWrite {
         self.written.borrow().get(&number).copied().unwrap_or_default()
     }
 
@@ -100,19 +100,19 @@ impl Model {
         let mut numbers = (from..self.objects.count).chain(0..from);
         let number =
             numbers.find(|&number| !self.last_write(number).in_flight).context("all objects are busy")?;
-        self.write(client, number, 0, Timed::Update).await
+        self.write(client, number, 0, LatencyKind::Update).await
     }
 
     /// Creates an event with the newest lease.
     pub(super) async fn create_event(&self, client: &Client) -> Result<()> {
         let number = self.next_event.replace(self.next_event.get() + 1);
-        self.write(client, number, self.lease.get(), Timed::Create).await
+        self.write(client, number, self.lease.get(), LatencyKind::Create).await
     }
 
     /// The API server's transaction: put if the key's revision is the known one, else get.
-    async fn write(&self, client: &Client, number: u64, lease: i64, timed: Timed) -> Result<()> {
+    async fn write(&self, client: &Client, number: u64, lease: i64, timed: LatencyKind) -> Result<()> {
         let last = self.last_write(number);
-        self.written.borrow_mut().insert(number, Written { in_flight: true, ..last });
+        self.written.borrow_mut().insert(number, LastWrite { in_flight: true, ..last });
         let (key, version) = (self.objects.key(number), last.version + 1);
         let get = RangeRequest { key: key.clone(), ..RangeRequest::default() };
         let request = TxnRequest {
@@ -131,7 +131,7 @@ impl Model {
         self.record(timed, start);
         ensure!(response.succeeded, "the compare-and-swap of object {number} failed");
         let mod_revision = revision_of(response.header)?;
-        self.written.borrow_mut().insert(number, Written { version, mod_revision, in_flight: false });
+        self.written.borrow_mut().insert(number, LastWrite { version, mod_revision, in_flight: false });
         Ok(())
     }
 
@@ -139,7 +139,7 @@ impl Model {
         let (known, start) = (self.last_write(number).version, Instant::now());
         let response =
             client.range(RangeRequest { key: self.objects.key(number), ..RangeRequest::default() }).await?;
-        self.record(Timed::Get, start);
+        self.record(LatencyKind::Get, start);
         let pair = response.kvs.first().with_context(|| format!("object {number} is missing"))?;
         ensure!(
             self.objects.check(pair)? == number && pair.version >= known,
@@ -151,10 +151,10 @@ impl Model {
     /// Lists the collection of `number` in pages, at the revision of the first page.
     pub(super) async fn list(&self, client: &Client, number: u64) -> Result<()> {
         let mut expected = self.objects.collection(number);
-        let request = RangeRequest { limit: PAGE_KEYS, ..range_of(&self.objects.folder(number)) };
+        let request = RangeRequest { limit: PAGE_KEYS, ..prefix_get(&self.objects.prefix(number)) };
         let mut start = Instant::now();
         let listed = client.list(request, |revision, page| {
-            self.record(Timed::ListPage, start);
+            self.record(LatencyKind::ListPage, start);
             ensure!(page.count as u64 == expected.end - expected.start, "a page has a wrong count");
             for pair in &page.kvs {
                 let number = self.objects.check(pair)?;
@@ -178,12 +178,12 @@ impl Model {
     pub(super) async fn grant(&self, client: &Client) -> Result<()> {
         let start = Instant::now();
         self.lease.set(client.grant(LEASE_SECONDS).await?);
-        self.record(Timed::Grant, start);
+        self.record(LatencyKind::Grant, start);
         Ok(())
     }
 
     /// Checks and counts the events of `watch`. Returns only with an error.
-    pub(super) async fn follow(&self, mut watch: Watch) -> Result<()> {
+    pub(super) async fn check_events(&self, mut watch: Watch) -> Result<()> {
         let mut revision = 0;
         loop {
             for event in watch.events().await? {
@@ -215,7 +215,10 @@ impl Model {
             "the event of object {number} lacks its previous version"
         );
         let sent = self.round.borrow().sent.get(&(number, version)).copied();
-        self.record(Timed::Event, sent.context("an event for a write that was not sent in this round")?);
+        self.record(
+            LatencyKind::Event,
+            sent.context("an event for a write that was not sent in this round")?,
+        );
         self.round.borrow_mut().put_events += 1;
         Ok(mod_revision)
     }

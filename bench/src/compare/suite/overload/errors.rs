@@ -6,12 +6,12 @@ use tonic::Status;
 
 /// The failures of one kind of client.
 #[derive(Default)]
-pub(super) struct Errors {
+pub(super) struct ErrorCount {
     pub(super) count: u64,
     pub(super) first: Option<String>,
 }
 
-impl Errors {
+impl ErrorCount {
     pub(super) fn record(&mut self, error: &anyhow::Error) {
         self.count += 1;
         self.first.get_or_insert_with(|| match error.downcast_ref::<Status>() {

@@ -4,11 +4,11 @@ use anyhow::Result;
 use bytes::Bytes;
 use proto::etcdserverpb::TxnRequest;
 
-use crate::compare::suite::client::{Client, prefix, put_op};
+use crate::compare::suite::client::{Client, prefix_range, put_op};
 use crate::wire::{grpc, protobuf};
-use crate::workload::Random;
+use crate::workload::Rng;
 
-const FOLDER: &str = "/registry/events";
+const KEY_PREFIX: &str = "/registry/events";
 /// Size of the values of the quiet client, unless a load says otherwise.
 pub(super) const SMALL_BYTES: usize = 256;
 const LARGE_PUT_BYTES: usize = 1 << 20;
@@ -21,7 +21,7 @@ const FILL_PUTS: usize = 128;
 
 /// What a noisy client repeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Call {
+pub(super) enum NoisyCall {
     /// A linearizable range of all keys without a limit.
     List,
     /// The same, but the client pauses before it reads the response.
@@ -44,7 +44,7 @@ pub(super) struct Load {
     pub(super) keys: usize,
     /// Size of their values.
     pub(super) value_bytes: usize,
-    pub(super) call: Call,
+    pub(super) call: NoisyCall,
     /// Number of noisy clients, each with one call at a time.
     pub(super) clients: usize,
     /// Whether they share one connection, which then also carries a watch.
@@ -61,7 +61,7 @@ const LISTS: Load = Load {
     members: 1,
     keys: 2000,
     value_bytes: 10_000,
-    call: Call::List,
+    call: NoisyCall::List,
     clients: 40,
     shared: false,
     quiet_get_bytes: SMALL_BYTES,
@@ -93,7 +93,7 @@ pub(super) const LOADS: [Load; 7] = [
         title: "100 writers of 1 MiB, three members",
         members: 3,
         keys: 0,
-        call: Call::LargePut,
+        call: NoisyCall::LargePut,
         clients: 100,
         ..LISTS
     },
@@ -102,7 +102,7 @@ pub(super) const LOADS: [Load; 7] = [
         title: "2 paused readers of 240 MB; quiet puts of 100 kB",
         keys: 240,
         value_bytes: 1_000_000,
-        call: Call::PausedList,
+        call: NoisyCall::PausedList,
         clients: 2,
         quiet_put_bytes: 100_000,
         ..LISTS
@@ -112,7 +112,7 @@ pub(super) const LOADS: [Load; 7] = [
         title: "200 sorted lists of 10,000 keys",
         keys: 10_000,
         value_bytes: SMALL_BYTES,
-        call: Call::SortedList,
+        call: NoisyCall::SortedList,
         clients: 200,
         ..LISTS
     },
@@ -120,7 +120,7 @@ pub(super) const LOADS: [Load; 7] = [
         name: "range-streams",
         title: "400 RangeStreams of 2 MB on one connection",
         keys: 200,
-        call: Call::RangeStream,
+        call: NoisyCall::RangeStream,
         clients: 400,
         shared: true,
         ..LISTS
@@ -168,9 +168,9 @@ impl Load {
 
     fn request(&self, client: usize, value: &[u8]) -> Request {
         const RANGE: &str = "/etcdserverpb.KV/Range";
-        let (start, end) = prefix(FOLDER);
+        let (start, end) = prefix_range(KEY_PREFIX);
         let mut message = Vec::new();
-        if self.call == Call::LargePut {
+        if self.call == NoisyCall::LargePut {
             protobuf::put_bytes(&mut message, 1, key(client).as_bytes());
             protobuf::put_bytes(&mut message, 2, value);
         } else {
@@ -178,10 +178,10 @@ impl Load {
             protobuf::put_bytes(&mut message, 2, &end);
         }
         let (path, response_bytes_min, served_max) = match self.call {
-            Call::List | Call::PausedList => (RANGE, self.data_bytes(), u64::MAX),
-            Call::RangeStream => ("/etcdserverpb.KV/RangeStream", self.data_bytes(), u64::MAX),
-            Call::LargePut => ("/etcdserverpb.KV/Put", grpc::PREFIX_BYTES, LARGE_PUTS_MAX),
-            Call::SortedList => {
+            NoisyCall::List | NoisyCall::PausedList => (RANGE, self.data_bytes(), u64::MAX),
+            NoisyCall::RangeStream => ("/etcdserverpb.KV/RangeStream", self.data_bytes(), u64::MAX),
+            NoisyCall::LargePut => ("/etcdserverpb.KV/Put", grpc::PREFIX_BYTES, LARGE_PUTS_MAX),
+            NoisyCall::SortedList => {
                 // The fields are limit, sort_order = DESCEND and sort_target = MOD.
                 for (field, number) in [(3, SORTED_LIMIT), (5, 2), (6, 3)] {
                     protobuf::put_number(&mut message, field, number);
@@ -195,12 +195,12 @@ impl Load {
 }
 
 fn key(number: usize) -> String {
-    format!("{FOLDER}/default/checkout-service-7d9f8c6b54.{number:016x}")
+    format!("{KEY_PREFIX}/default/checkout-service-7d9f8c6b54.{number:016x}")
 }
 
 /// Bytes that no store can compress.
 pub(super) fn random_bytes(len: usize) -> Bytes {
-    let mut random = Random(1);
+    let mut random = Rng(1);
     let words = std::iter::repeat_with(|| random.below(u64::MAX).to_le_bytes());
     words.flatten().take(len).collect()
 }

@@ -14,22 +14,22 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use tokio::time::{Instant, sleep};
 
-use self::errors::Errors;
+use self::errors::ErrorCount;
 use self::loads::{LOADS, Load};
-use self::noisy::Noisy;
-use self::quiet::{Kind, Quiet};
+use self::noisy::NoisyClients;
+use self::quiet::{QuietClient, RequestKind};
 pub(super) use self::table::render;
 use self::watcher::Watcher;
 use super::client::Client;
-use super::{flow, medium};
+use super::{medium, scenario_run};
+use crate::compare::cases::system_order;
 use crate::compare::cluster::Cluster;
-use crate::compare::points::order;
-use crate::compare::streams::Flow;
+use crate::compare::streams::ScenarioRun;
 use crate::compare::systems::System;
 use crate::compare::table::{Results, mib};
-use crate::compare::{Settings, note, server};
+use crate::compare::{Settings, record_failure, server};
 use crate::proc::{self, Memory};
-use crate::stream::{Figure, Meter, Wanted};
+use crate::stream::{CpuMeter, Figure, Goal};
 
 /// A fill of this size leaves background work, which must end before the measurement.
 const SETTLE_BYTES: usize = 100_000_000;
@@ -47,16 +47,17 @@ pub(super) async fn measure(settings: &Settings, systems: &[System], results: &m
         |load: &&Load| settings.loads.is_empty() || settings.loads.iter().any(|name| name == load.name);
     for round in 1..=settings.rounds {
         for (at, load) in LOADS.iter().filter(wanted).enumerate() {
-            for turn in order(systems.len(), round as usize + at) {
+            for turn in system_order(systems.len(), round as usize + at) {
                 let system = &systems[turn];
                 eprintln!("bench: round {round}, {}, {}", system.name, load.title);
                 match measure_load(settings, system, load).await {
                     Ok((figures, notes)) => {
-                        results
-                            .flows
-                            .push(Flow { notes, ..flow(settings, system, round, load.title, figures) });
+                        results.flows.push(ScenarioRun {
+                            notes,
+                            ..scenario_run(settings, system, round, load.title, figures)
+                        });
                     }
-                    Err(error) => note(results, medium(settings), load.name, system, &error),
+                    Err(error) => record_failure(results, medium(settings), load.name, system, &error),
                 }
             }
         }
@@ -70,17 +71,17 @@ async fn measure_load(
     load: &'static Load,
 ) -> Result<(Vec<Figure>, Vec<String>)> {
     // Dropped last: the servers must have exited before their folder is deleted.
-    let folder = settings.folder(medium(settings))?;
+    let folder = settings.temp_dir(medium(settings))?;
     let cluster = Cluster::start(system, folder.path(), load.members).await?;
     let leader = cluster.leader().await?;
     // All clients use one member, so that they compete for its limits.
-    let authority = cluster.servers()[leader.at].authority();
+    let authority = cluster.servers()[leader.index].authority();
     let client = Client::connect(&authority, None).await?;
     load.fill(&client).await.context("the fill failed")?;
     if load.data_bytes() >= SETTLE_BYTES {
-        server::settle(cluster.servers()).await?;
+        server::wait_until_idle(cluster.servers()).await?;
     }
-    let noisy = Noisy::connect(load, &authority, load.shared.then_some(&client)).await?;
+    let noisy = NoisyClients::connect(load, &authority, load.shared.then_some(&client)).await?;
     if noisy.is_unimplemented().await {
         return Ok((Vec::new(), vec!["has no RangeStream".to_owned()]));
     }
@@ -88,15 +89,15 @@ async fn measure_load(
     let epoch = Instant::now();
     let watcher = if load.shared { Some(Watcher::start(&client, epoch).await?) } else { None };
     cluster.pids().into_iter().try_for_each(proc::reset_peak)?;
-    let quiet = Quiet::start(&authority, load, epoch).await?;
-    let meter = Meter::start_for(cluster.pids())?;
-    let (counts, peak) = with_peak_memory(&cluster, noisy.run(settings.measured)).await?;
-    let used = meter.used()?;
+    let quiet = QuietClient::start(&authority, load, epoch).await?;
+    let meter = CpuMeter::start_for(cluster.pids())?;
+    let (counts, peak) = with_peak_memory(&cluster, noisy.run(settings.duration)).await?;
+    let used = meter.usage()?;
     let quiet = quiet.stop().await?;
     let elections = cluster.leader().await?.term.saturating_sub(leader.term);
 
-    let less = |name: &str, value| Figure::new(name, value, Wanted::Less);
-    let more = |name: &str, value| Figure::new(name, value, Wanted::More);
+    let less = |name: &str, value| Figure::new(name, value, Goal::Less);
+    let more = |name: &str, value| Figure::new(name, value, Goal::More);
     let latency = quiet.all.latency();
     let mut figures = vec![
         more(table::SERVED, counts.served as f64),
@@ -113,11 +114,11 @@ async fn measure_load(
         less(table::ELECTIONS, elections as f64),
         less(table::SECONDS, used.seconds),
     ];
-    for (kind, tally) in Kind::ALL.into_iter().zip(&quiet.by_kind) {
-        figures.push(less(&table::p99_of(kind), tally.latency().p99 / 1000.0));
+    for (kind, tally) in RequestKind::ALL.into_iter().zip(&quiet.by_kind) {
+        figures.push(less(&table::p99_name(kind), tally.latency().p99 / 1000.0));
     }
     figures.extend(used.figures());
-    let mut watch_errors = Errors::default();
+    let mut watch_errors = ErrorCount::default();
     if let Some(watcher) = watcher {
         match watcher.stop().await {
             Ok(delays) => figures.push(less(table::EVENT_P99, delays.p99 / 1000.0)),
@@ -127,7 +128,7 @@ async fn measure_load(
     }
     let errors = [("noisy clients", counts.errors), ("quiet client", quiet.errors), ("watch", watch_errors)];
     let first =
-        |(who, errors): (&str, Errors)| Some(format!("first error of the {who}: `{}`", errors.first?));
+        |(who, errors): (&str, ErrorCount)| Some(format!("first error of the {who}: `{}`", errors.first?));
     Ok((figures, errors.into_iter().filter_map(first).collect()))
 }
 

@@ -12,8 +12,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Code, Status};
 
-use super::errors::Errors;
-use super::loads::{Call, Load, Request};
+use super::errors::ErrorCount;
+use super::loads::{Load, NoisyCall, Request};
 use crate::compare::suite::client::Client;
 
 /// The deadline of a call, as kube-apiserver's default.
@@ -25,20 +25,20 @@ const READ_PAUSE_MAX: Duration = Duration::from_secs(20);
 
 /// The calls of all noisy clients.
 #[derive(Default)]
-pub(super) struct Counts {
+pub(super) struct CallCounts {
     pub(super) served: u64,
     /// The size of the served requests and their responses.
     pub(super) bytes: usize,
-    pub(super) errors: Errors,
+    pub(super) errors: ErrorCount,
 }
 
 /// Connected noisy clients.
-pub(super) struct Noisy {
+pub(super) struct NoisyClients {
     clients: Vec<(Client, Request)>,
-    call: Call,
+    call: NoisyCall,
 }
 
-impl Noisy {
+impl NoisyClients {
     /// Connects the clients of `load` to `authority`, unless they have a `shared` connection.
     pub(super) async fn connect(load: &Load, authority: &str, shared: Option<&Client>) -> Result<Self> {
         let mut clients = Vec::new();
@@ -54,7 +54,7 @@ impl Noisy {
 
     /// Whether the server lacks the call. Only RangeStream is not in every etcd.
     pub(super) async fn is_unimplemented(&self) -> bool {
-        let (Call::RangeStream, Some((client, request))) = (self.call, self.clients.first()) else {
+        let (NoisyCall::RangeStream, Some((client, request))) = (self.call, self.clients.first()) else {
             return false;
         };
         let error = call(client, request, None).await.err();
@@ -62,14 +62,15 @@ impl Noisy {
     }
 
     /// Starts calls for the time `span`, and waits until all have ended.
-    pub(super) async fn run(self, span: Duration) -> Result<Counts> {
+    pub(super) async fn run(self, span: Duration) -> Result<CallCounts> {
         let end = Instant::now() + span;
-        let counts = Rc::new(RefCell::new(Counts::default()));
+        let counts = Rc::new(RefCell::new(CallCounts::default()));
         let mut tasks = JoinSet::new();
         for (client, request) in self.clients {
             let counts = Rc::clone(&counts);
-            let paused_until = (self.call == Call::PausedList).then_some(end);
-            tasks.spawn_local(async move { repeat(&client, &request, end, paused_until, &counts).await });
+            let paused_until = (self.call == NoisyCall::PausedList).then_some(end);
+            tasks
+                .spawn_local(async move { repeat_call(&client, &request, end, paused_until, &counts).await });
         }
         while let Some(ended) = tasks.join_next().await {
             ended?;
@@ -78,12 +79,12 @@ impl Noisy {
     }
 }
 
-async fn repeat(
+async fn repeat_call(
     client: &Client,
     request: &Request,
     end: Instant,
     paused_until: Option<Instant>,
-    counts: &RefCell<Counts>,
+    counts: &RefCell<CallCounts>,
 ) {
     let mut served = 0;
     while Instant::now() < end && served < request.served_max {
@@ -118,12 +119,12 @@ async fn call(client: &Client, request: &Request, read_at: Option<Instant>) -> R
             bytes += frame.data_ref().map_or(0, bytes::Bytes::len);
             status = frame.trailers_ref().and_then(Status::from_header_map).or(status);
         }
-        check(status, bytes, request.response_bytes_min)
+        check_response(status, bytes, request.response_bytes_min)
     };
     timeout(CALL_TIMEOUT, work).await.context("no complete response in time")?
 }
 
-fn check(status: Option<Status>, bytes: usize, bytes_min: usize) -> Result<usize> {
+fn check_response(status: Option<Status>, bytes: usize, bytes_min: usize) -> Result<usize> {
     let status = status.context("a response has no gRPC status")?;
     if status.code() != Code::Ok {
         return Err(status.into());
@@ -138,9 +139,9 @@ mod tests {
 
     #[test]
     fn only_a_complete_response_with_status_ok_is_served() {
-        assert_eq!(check(Some(Status::ok("")), 100, 100).expect("served"), 100);
-        assert!(check(Some(Status::ok("")), 99, 100).is_err());
-        assert!(check(Some(Status::resource_exhausted("no memory")), 100, 100).is_err());
-        assert!(check(None, 100, 100).is_err());
+        assert_eq!(check_response(Some(Status::ok("")), 100, 100).expect("served"), 100);
+        assert!(check_response(Some(Status::ok("")), 99, 100).is_err());
+        assert!(check_response(Some(Status::resource_exhausted("no memory")), 100, 100).is_err());
+        assert!(check_response(None, 100, 100).is_err());
     }
 }

@@ -17,13 +17,13 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, timeout};
 
-use super::errors::Errors;
+use super::errors::ErrorCount;
 use super::loads::{Load, random_bytes};
 use crate::compare::suite::client::Client;
-use crate::load::Tally;
+use crate::load::CallStats;
 
 const GET_KEY: &str = "/quiet/get";
-/// The key of its puts. Each value begins with the time at which the put was due; see [`due_of`].
+/// The key of its puts. Each value begins with the time at which the put was due; see [`due_time`].
 pub(super) const PUT_KEY: &str = "/quiet/put";
 /// The time between two requests.
 const INTERVAL: Duration = Duration::from_millis(5);
@@ -32,14 +32,14 @@ const CALL_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The kinds of request, which take turns.
 #[derive(Clone, Copy)]
-pub(super) enum Kind {
+pub(super) enum RequestKind {
     Put,
     Get,
     Txn,
     KeepAlive,
 }
 
-impl Kind {
+impl RequestKind {
     pub(super) const ALL: [Self; 4] = [Self::Put, Self::Get, Self::Txn, Self::KeepAlive];
 
     pub(super) fn name(self) -> &'static str {
@@ -54,20 +54,20 @@ impl Kind {
 
 /// What the quiet client has seen.
 pub(super) struct Report {
-    pub(super) all: Tally,
-    /// In the order of [`Kind::ALL`].
-    pub(super) by_kind: [Tally; 4],
-    pub(super) errors: Errors,
+    pub(super) all: CallStats,
+    /// In the order of [`RequestKind::ALL`].
+    pub(super) by_kind: [CallStats; 4],
+    pub(super) errors: ErrorCount,
     pub(super) lease_lost: bool,
 }
 
 /// A running quiet client. It also ends when it is dropped.
-pub(super) struct Quiet {
+pub(super) struct QuietClient {
     running: oneshot::Sender<()>,
     report: oneshot::Receiver<Result<Report>>,
 }
 
-impl Quiet {
+impl QuietClient {
     /// Returns when the client has its keys and its lease. The times in its values count from `epoch`.
     pub(super) async fn start(authority: &str, load: &'static Load, epoch: Instant) -> Result<Self> {
         let (running, stop) = oneshot::channel();
@@ -79,7 +79,7 @@ impl Quiet {
                 let session = Session::open(&authority, load, epoch).await?;
                 // Sending fails only if the measurement was abandoned, here and below.
                 let _ = ready.send(());
-                let mut report = pace(stop, |kind, due| session.clone().call(kind, due)).await?;
+                let mut report = run_open_loop(stop, |kind, due| session.clone().call(kind, due)).await?;
                 report.lease_lost = session.is_lease_lost().await?;
                 Ok(report)
             };
@@ -104,20 +104,23 @@ impl Quiet {
 }
 
 /// When the put of `value` was due. `None` for the first value, which is written before the measurement.
-pub(super) fn due_of(value: &[u8], epoch: Instant) -> Option<Instant> {
+pub(super) fn due_time(value: &[u8], epoch: Instant) -> Option<Instant> {
     let micros = u64::from_be_bytes(*value.first_chunk()?);
     (micros > 0).then(|| epoch + Duration::from_micros(micros))
 }
 
 /// Starts a call at every interval until `stop`, and then waits for all of them.
-async fn pace<F>(mut stop: oneshot::Receiver<()>, call: impl Fn(Kind, Instant) -> F) -> Result<Report>
+async fn run_open_loop<F>(
+    mut stop: oneshot::Receiver<()>,
+    call: impl Fn(RequestKind, Instant) -> F,
+) -> Result<Report>
 where
     F: Future<Output = Result<()>> + Send + 'static,
 {
     let mut calls = JoinSet::new();
     // After a delay, an interval yields every missed tick with its original time.
     let mut ticks = interval(INTERVAL);
-    for kind in Kind::ALL.into_iter().cycle() {
+    for kind in RequestKind::ALL.into_iter().cycle() {
         let due = tokio::select! {
             biased;
             due = ticks.tick() => due,
@@ -129,12 +132,13 @@ where
             (kind, due.elapsed(), outcome)
         });
     }
-    let by_kind = Kind::ALL.map(|_| Tally::new());
-    let mut report = Report { all: Tally::new(), by_kind, errors: Errors::default(), lease_lost: false };
+    let by_kind = RequestKind::ALL.map(|_| CallStats::new());
+    let mut report =
+        Report { all: CallStats::new(), by_kind, errors: ErrorCount::default(), lease_lost: false };
     while let Some(ended) = calls.join_next().await {
         let (kind, latency, outcome) = ended?;
-        report.all.success(latency, 1, true);
-        report.by_kind[kind as usize].success(latency, 1, true);
+        report.all.add_success(latency, 1, true);
+        report.by_kind[kind as usize].add_success(latency, 1, true);
         if let Err(error) = outcome {
             report.errors.record(&error);
         }
@@ -168,20 +172,20 @@ impl Session {
         PutRequest { key: PUT_KEY.into(), value, prev_kv: true, ..PutRequest::default() }
     }
 
-    async fn call(self, kind: Kind, due: Instant) -> Result<()> {
+    async fn call(self, kind: RequestKind, due: Instant) -> Result<()> {
         let get = RangeRequest { key: GET_KEY.into(), ..RangeRequest::default() };
         match kind {
-            Kind::Put => {
+            RequestKind::Put => {
                 let response = self.client.kv().put(self.put(due)).await?.into_inner();
                 ensure!(response.prev_kv.is_some(), "a put has no previous value");
             }
-            Kind::Get => ensure!(self.client.range(get).await?.kvs.len() == 1, "a get finds no key"),
-            Kind::Txn => {
+            RequestKind::Get => ensure!(self.client.range(get).await?.kvs.len() == 1, "a get finds no key"),
+            RequestKind::Txn => {
                 let success = vec![RequestOp { request: Some(Request::RequestRange(get)) }];
                 let response = self.client.kv().txn(TxnRequest { success, ..TxnRequest::default() }).await?;
                 ensure!(response.into_inner().responses.len() == 1, "a transaction has no result");
             }
-            Kind::KeepAlive => {
+            RequestKind::KeepAlive => {
                 let request = tokio_stream::once(LeaseKeepAliveRequest { id: self.lease });
                 let mut responses = self.client.lease().lease_keep_alive(request).await?.into_inner();
                 responses.message().await?.context("a keep-alive has no response")?;
@@ -207,12 +211,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_stall_counts_for_every_request_that_was_due() {
+    async fn stall_counts_for_every_request_that_was_due() {
         // No call is answered until the ninth has started, and then each fails.
         let (running, stop) = oneshot::channel::<()>();
         let running = Arc::new(Mutex::new(Some(running)));
         let started = watch::Sender::new(0);
-        let report = pace(stop, |_, _| {
+        let report = run_open_loop(stop, |_, _| {
             started.send_modify(|count| *count += 1);
             let (mut started, running) = (started.subscribe(), Arc::clone(&running));
             async move {

@@ -2,9 +2,9 @@
 
 use std::fmt::Write as _;
 
-use super::quiet::Kind;
-use crate::compare::table::{Grid, Results, median, spread, times};
-use crate::stream::OTHERS;
+use super::quiet::RequestKind;
+use crate::compare::table::{Results, TextTable, format_ratio, format_spread, median};
+use crate::stream::OTHER_CPU;
 
 pub(super) const SERVED: &str = "served";
 pub(super) const FAILED: &str = "failed";
@@ -25,7 +25,7 @@ pub(super) const SECONDS: &str = "seconds";
 /// Figures that are added up over the rounds, because a median would hide a failure.
 const COUNTS: [&str; 6] = [SERVED, FAILED, QUIET_ERRORS, LEASES_LOST, WATCHES_LOST, ELECTIONS];
 
-pub(super) fn p99_of(kind: Kind) -> String {
+pub(super) fn p99_name(kind: RequestKind) -> String {
     format!("{} p99 ms", kind.name())
 }
 
@@ -52,21 +52,21 @@ pub(in crate::compare::suite) fn render(results: &Results, out: &mut String) {
         }
     }
     out.push_str("\n### Latencies and CPU time\n\n");
-    let kinds = Kind::ALL.map(p99_of);
+    let kinds = RequestKind::ALL.map(p99_name);
     let mut details = vec![QUIET_P50, QUIET_MAX];
     details.extend(kinds.iter().map(String::as_str));
-    details.extend([EVENT_P99, SECONDS, "server CPU s", "generator CPU s", OTHERS]);
+    details.extend([EVENT_P99, SECONDS, "server CPU s", "generator CPU s", OTHER_CPU]);
     grid(results, &details).render(out);
 }
 
-fn grid(results: &Results, figures: &[&str]) -> Grid {
+fn grid(results: &Results, figures: &[&str]) -> TextTable {
     let row = |load: &str, system: &str, cell: &dyn Fn(&str) -> String| {
         [load.to_owned(), system.to_owned()]
             .into_iter()
             .chain(figures.iter().map(|name| cell(name)))
             .collect()
     };
-    let mut grid = Grid { head: row("load", "system", &str::to_owned), rows: Vec::new() };
+    let mut grid = TextTable { head: row("load", "system", &str::to_owned), rows: Vec::new() };
     for load in results.scenarios() {
         let values = |system: &str, figure: &str| results.values(&load.scenario, system, figure);
         for (system, _) in &results.systems {
@@ -88,7 +88,7 @@ fn grid(results: &Results, figures: &[&str]) -> Grid {
             grid.rows.push(row("", &format!("{ours} / {other}"), &|figure| {
                 let (ours, other) = (values(ours, figure), values(other, figure));
                 let comparable = !COUNTS.contains(&figure) && !ours.is_empty() && !other.is_empty();
-                if comparable { times(median(&ours), median(&other)) } else { String::new() }
+                if comparable { format_ratio(median(&ours), median(&other)) } else { String::new() }
             }));
         }
     }
@@ -99,7 +99,7 @@ fn cell(figure: &str, rounds: &[f64]) -> String {
     if COUNTS.contains(&figure) && !rounds.is_empty() {
         return rounds.iter().sum::<f64>().to_string();
     }
-    spread(rounds)
+    format_spread(rounds)
 }
 
 #[cfg(test)]
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_in_one_round_is_shown() {
+    fn failure_in_one_round_is_not_hidden_by_median() {
         assert_eq!(cell(FAILED, &[0.0, 7.0, 0.0]), "7");
         assert_eq!(cell(FAILED, &[]), "-");
         assert_eq!(cell(PEAK, &[100.0, 700.0, 200.0]), "200 (100–700)");

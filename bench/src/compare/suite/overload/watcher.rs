@@ -8,9 +8,9 @@ use proto::mvccpb::event::EventType;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, timeout};
 
-use super::quiet::{PUT_KEY, due_of};
+use super::quiet::{PUT_KEY, due_time};
 use crate::compare::suite::client::{Client, Watch};
-use crate::load::{Latency, Tally};
+use crate::load::{CallStats, Latency};
 
 const END_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -24,7 +24,7 @@ impl Watcher {
     /// Must be called before the quiet client starts with the same `epoch`.
     pub(super) async fn start(client: &Client, epoch: Instant) -> Result<Self> {
         let watch = client.watch(WatchCreateRequest { key: PUT_KEY.into(), ..WatchCreateRequest::default() });
-        Ok(Self { client: client.clone(), task: spawn_local(follow(watch.await?, epoch)) })
+        Ok(Self { client: client.clone(), task: spawn_local(check_events(watch.await?, epoch)) })
     }
 
     /// Deletes the key, and waits for that event. Returns the times from when a put was due until its event.
@@ -35,8 +35,8 @@ impl Watcher {
     }
 }
 
-async fn follow(mut watch: Watch, epoch: Instant) -> Result<Latency> {
-    let mut delays = Tally::new();
+async fn check_events(mut watch: Watch, epoch: Instant) -> Result<Latency> {
+    let mut delays = CallStats::new();
     let mut version = 0;
     loop {
         for event in watch.events().await? {
@@ -46,8 +46,8 @@ async fn follow(mut watch: Watch, epoch: Instant) -> Result<Latency> {
             let pair = event.kv.context("an event has no key")?;
             version += 1;
             ensure!(pair.version == version, "version {} arrived instead of {version}", pair.version);
-            if let Some(due) = due_of(&pair.value, epoch) {
-                delays.success(due.elapsed(), 1, true);
+            if let Some(due) = due_time(&pair.value, epoch) {
+                delays.add_success(due.elapsed(), 1, true);
             }
         }
     }

@@ -4,18 +4,18 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use bootstrap::Source;
-use client::{Call, Client, Code, Fault};
+use bootstrap::ClusterSource;
+use client::{Call, Client, ClientError, Code};
 use members::MemberUrl;
 use proto::etcdserverpb::{self as pb, MemberListRequest, StatusRequest, StatusResponse};
-use stdx::chain;
+use stdx::error_chain;
 use telemetry::Registry;
 
 use super::Error;
 use super::connect::{Connection, connect, distinct, endpoints, own_endpoints};
 use super::options::Options;
-use super::report::{Outcome, Report, progress, size};
-use crate::config::{Config, yes};
+use super::report::{Outcome, Report, format_size, print_progress};
+use crate::config::{Config, bool_flag};
 use crate::flags::settings::Settings;
 
 /// The timeout of a call that takes no work.
@@ -35,7 +35,7 @@ pub(super) struct Cluster {
 pub(super) struct Member {
     pub(super) record: pb::Member,
     /// A client and the first status, or why there are none.
-    pub(super) link: Result<(Client, StatusResponse), String>,
+    pub(super) connection: Result<(Client, StatusResponse), String>,
 }
 
 impl Member {
@@ -46,7 +46,7 @@ impl Member {
 
 impl Cluster {
     pub(super) async fn connect(options: &Options, settings: &Settings) -> Result<Self, Error> {
-        progress("connecting to etcd");
+        print_progress("connecting to etcd");
         let source = connect(&own_endpoints(options, settings), options, settings).await;
         let source = source.map_err(Error::Connect)?;
         let status = call(&source.client, "Status", StatusRequest {}).await?;
@@ -56,14 +56,14 @@ impl Cluster {
         }
         let mut members = Vec::new();
         for record in call(&source.client, "MemberList", MemberListRequest::default()).await?.members {
-            let link = if record.id == ids(&status).1 {
+            let connection = if record.id == status_ids(&status).1 {
                 Ok((source.client.clone(), status.clone()))
             } else if record.is_learner {
                 Err("it is a learner, which gives no hash".to_owned())
             } else {
-                link(&record, ids(&status).0, options, settings).await
+                connect_member(&record, status_ids(&status).0, options, settings).await
             };
-            members.push(Member { record, link });
+            members.push(Member { record, connection });
         }
         members.sort_by_key(Member::name);
         let user = options.credentials.as_ref().map(|credentials| credentials.name.clone());
@@ -75,11 +75,11 @@ impl Cluster {
     }
 
     pub(super) fn is_source(&self, member: &Member) -> bool {
-        member.record.id == ids(&self.status).1
+        member.record.id == status_ids(&self.status).1
     }
 
     /// The number of members whose peer URL has the same host as that of the source, including it.
-    pub(super) fn members_here(&self) -> usize {
+    pub(super) fn members_on_host(&self) -> usize {
         let host = |member: &Member| {
             let url = MemberUrl::parse(member.record.peer_ur_ls.first()?).ok()?;
             let is_loopback = url.host().parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
@@ -96,7 +96,7 @@ impl Cluster {
             "{} at {}, a database of {}; members: {}",
             self.status.version,
             self.source.endpoint,
-            size(self.database_bytes()),
+            format_size(self.database_bytes()),
             names.join(", ")
         );
         report.add(Outcome::Passed, "etcd", &text);
@@ -105,7 +105,7 @@ impl Cluster {
             let text = format!("no member is named {name:?}: are these the flags that etcd runs with?");
             report.add(Outcome::Warning, "flags", &text);
         }
-        if names.len() > 1 && yes(settings, "force-new-cluster") {
+        if names.len() > 1 && bool_flag(settings, "force-new-cluster") {
             report.add(
                 Outcome::Failed,
                 "flags",
@@ -113,12 +113,13 @@ impl Cluster {
             );
         }
         // A status names the alarms too. Asking for their list would write to etcd's log.
-        let statuses = self.members.iter().filter_map(|member| member.link.as_ref().ok());
+        let statuses = self.members.iter().filter_map(|member| member.connection.as_ref().ok());
         let errors = distinct(statuses.flat_map(|(_, status)| &status.errors));
         let (alarms, others): (Vec<_>, Vec<_>) =
             errors.into_iter().partition(|error| error.contains("alarm:"));
         for alarm in &alarms {
-            let text = format!("{}: remove its cause, and run `etcdctl alarm disarm`", self.named(alarm));
+            let text =
+                format!("{}: remove its cause, and run `etcdctl alarm disarm`", self.describe_alarm(alarm));
             report.add(Outcome::Failed, "alarms", &text);
         }
         if alarms.is_empty() {
@@ -131,25 +132,25 @@ impl Cluster {
 
     /// Checks that the log in `log_dir` is the one that a member of this cluster writes, and not an old copy. With
     /// `is_source`, that must be the member that gives the snapshot.
-    pub(super) async fn check_log(&self, log_dir: &Path, is_source: bool, report: &mut Report) {
+    pub(super) async fn check_wal(&self, log_dir: &Path, is_source: bool, report: &mut Report) {
         /// A member reports an entry as committed shortly before it has written it.
         const ATTEMPTS: u32 = 10;
         const PAUSE: Duration = Duration::from_millis(300);
         let mut reason = String::new();
         for _ in 0..ATTEMPTS {
-            let (cluster, id, last) = match etcdfolder::log_end(log_dir) {
+            let (cluster, id, last) = match etcdfolder::wal_end(log_dir) {
                 Ok(end) => end,
-                Err(error) => return report.add(Outcome::Failed, "directory", &chain(&error)),
+                Err(error) => return report.add(Outcome::Failed, "directory", &error_chain(&error)),
             };
             let is_owner =
                 |member: &&Member| member.record.id == id.0 && (!is_source || self.is_source(member));
             let Some(member) =
-                self.members.iter().find(is_owner).filter(|_| cluster.0 == ids(&self.status).0)
+                self.members.iter().find(is_owner).filter(|_| cluster.0 == status_ids(&self.status).0)
             else {
                 reason = format!("belongs to member {id} of cluster {cluster}");
                 break;
             };
-            let committed = member.link.as_ref().map_or(0, |(_, status)| status.raft_index);
+            let committed = member.connection.as_ref().map_or(0, |(_, status)| status.raft_index);
             if last.0 >= committed {
                 return report.add(
                     Outcome::Passed,
@@ -168,7 +169,7 @@ impl Cluster {
     }
 
     /// Turns `memberID:7 alarm:NOSPACE` into `NOSPACE for NAME`.
-    fn named(&self, alarm: &str) -> String {
+    fn describe_alarm(&self, alarm: &str) -> String {
         let field = |name| alarm.split_whitespace().find_map(|word| word.strip_prefix(name));
         let id = field("memberID:").and_then(|id| id.parse::<u64>().ok());
         match (field("alarm:"), self.members.iter().find(|member| Some(member.record.id) == id)) {
@@ -180,12 +181,12 @@ impl Cluster {
     /// Asks the running members for their version, on the peer port and with Kvorum's TLS. A certificate for
     /// `--peer-auto-tls` is generated in `scratch`.
     pub(super) async fn check_peers(&self, config: &Config, scratch: &Path, report: &mut Report) {
-        let running: Vec<&Member> = self.members.iter().filter(|member| member.link.is_ok()).collect();
+        let running: Vec<&Member> = self.members.iter().filter(|member| member.connection.is_ok()).collect();
         if running.len() < 2 {
             return;
         }
         let domain =
-            if let Source::Srv { domain, .. } = &config.initial { Some(domain.clone()) } else { None };
+            if let ClusterSource::Srv { domain, .. } = &config.initial { Some(domain.clone()) } else { None };
         let tls =
             match config.peer_security.client(&config.listen_peer_urls, scratch, domain, &Registry::new()) {
                 Ok(tls) => tls,
@@ -195,10 +196,10 @@ impl Cluster {
         for member in running {
             let mut failures = Vec::new();
             for url in &member.record.peer_ur_ls {
-                match transport::ask(url, "/version", tls.as_deref(), CALL_TIMEOUT).await {
+                match transport::get_url(url, "/version", tls.as_deref(), CALL_TIMEOUT).await {
                     Ok(answer) if answer.status == 200 => {}
                     Ok(answer) => failures.push(format!("{url}: status {}", answer.status)),
-                    Err(error) => failures.push(format!("{url}: {}", chain(&error))),
+                    Err(error) => failures.push(format!("{url}: {}", error_chain(&error))),
                 }
             }
             if failures.len() < member.record.peer_ur_ls.len() {
@@ -227,7 +228,7 @@ impl Cluster {
 }
 
 /// Connects to another member. A URL such as `localhost` may lead to the wrong one.
-async fn link(
+async fn connect_member(
     record: &pb::Member,
     cluster: u64,
     options: &Options,
@@ -239,7 +240,7 @@ async fn link(
             let client = connect(std::slice::from_ref(&endpoint), options, settings).await?.client;
             let status =
                 call(&client, "Status", StatusRequest {}).await.map_err(|error| error.to_string())?;
-            if ids(&status) != (cluster, record.id) {
+            if status_ids(&status) != (cluster, record.id) {
                 return Err(format!("another member answers at {endpoint}"));
             }
             Ok((client, status))
@@ -253,7 +254,7 @@ async fn link(
 }
 
 /// The ids of the cluster and of the member.
-fn ids(status: &StatusResponse) -> (u64, u64) {
+fn status_ids(status: &StatusResponse) -> (u64, u64) {
     status.header.as_ref().map_or((0, 0), |header| (header.cluster_id, header.member_id))
 }
 
@@ -262,10 +263,10 @@ pub(super) async fn call<C: Call>(
     name: &'static str,
     request: C,
 ) -> Result<C::Reply, Error> {
-    client.call(request, Some(CALL_TIMEOUT)).await.map_err(|fault| failure(name, &fault))
+    client.call(request, Some(CALL_TIMEOUT)).await.map_err(|fault| call_error(name, &fault))
 }
 
-pub(super) fn failure(call: &'static str, fault: &Fault) -> Error {
+pub(super) fn call_error(call: &'static str, fault: &ClientError) -> Error {
     let reason = fault.failures().first().map_or_else(|| fault.to_string(), |failure| failure.reason.clone());
     // The codes of these errors differ between versions.
     let is_denied = [

@@ -7,10 +7,10 @@ use std::time::Duration;
 use client::{Client, Config, Endpoint, Tls, TlsFiles};
 use http_body_util::Empty;
 use hyper::body::Bytes;
-use stdx::chain;
+use stdx::error_chain;
 
 use super::options::Options;
-use crate::config::yes;
+use crate::config::bool_flag;
 use crate::flags::settings::Settings;
 use crate::flags::values::parse_urls;
 
@@ -18,7 +18,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The prefixes of the flags with a certificate and a key, in the order in which they are tried.
-const PAIRS: [&str; 4] = ["client-", "", "peer-client-", "peer-"];
+const CERT_FLAG_PREFIXES: [&str; 4] = ["client-", "", "peer-client-", "peer-"];
 
 /// A client of one member, and how it has connected.
 #[derive(Clone, Debug)]
@@ -84,12 +84,12 @@ async fn connect_to(
     if endpoint.is_secure(plain.prefers_tls) {
         // So that a member that is down is not tried with every certificate.
         client::open_socket(endpoint, &plain).await?;
-        candidates = certificates(options, settings).into_iter().map(Some).collect();
+        candidates = tls_candidates(options, settings).into_iter().map(Some).collect();
     }
     let mut failures = Vec::new();
     for files in candidates {
         let attempt = async {
-            let tls = files.as_ref().map(Tls::new).transpose().map_err(|error| chain(&error))?;
+            let tls = files.as_ref().map(Tls::new).transpose().map_err(|error| error_chain(&error))?;
             let config = Config { tls, ..plain.clone() };
             client::open_http2::<Empty<Bytes>>(endpoint, &config, |_| ()).await.map(|_| config)
         };
@@ -108,16 +108,16 @@ async fn connect_to(
 }
 
 /// The combinations of a CA and a client certificate, the most likely first.
-fn certificates(options: &Options, settings: &Settings) -> Vec<TlsFiles> {
+fn tls_candidates(options: &Options, settings: &Settings) -> Vec<TlsFiles> {
     let path = |flag: &str| Some(settings.value(flag)).filter(|path| !path.is_empty()).map(PathBuf::from);
     let pairs = if options.pair.is_some() {
         vec![options.pair.clone()]
     } else {
         let pair = |prefix| path(&format!("{prefix}cert-file")).zip(path(&format!("{prefix}key-file")));
-        distinct(PAIRS.into_iter().filter_map(pair).map(Some).chain([None]))
+        distinct(CERT_FLAG_PREFIXES.into_iter().filter_map(pair).map(Some).chain([None]))
     };
     // Nothing can verify what `--auto-tls` has generated.
-    let blindly = options.cacert.is_none() && yes(settings, "auto-tls") && path("cert-file").is_none();
+    let blindly = options.cacert.is_none() && bool_flag(settings, "auto-tls") && path("cert-file").is_none();
     let authorities = if options.cacert.is_some() || blindly {
         vec![options.cacert.clone()]
     } else {

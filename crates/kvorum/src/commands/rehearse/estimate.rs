@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use restore::Rehearsed;
+use restore::RehearsalReport;
 
 use super::cluster::Cluster;
-use super::report::size;
+use super::report::format_size;
 use crate::flags::settings::Settings;
 
 /// 1 Gbit/s, which all members that fetch the result share.
@@ -13,39 +13,42 @@ const NETWORK_BYTES_PER_SECOND: f64 = 125e6;
 /// For reading etcd's log, and for checksums of files.
 const READ_BYTES_PER_SECOND: f64 = 500e6;
 /// What etcd keeps by default: five files of 64 MB.
-const USUAL_LOG_BYTES: u64 = 320_000_000;
+const USUAL_WAL_BYTES: u64 = 320_000_000;
 /// How long the members wait for one that is absent, while they convert.
 const ABSENT_MEMBER_WAIT: Duration = Duration::from_secs(2);
 /// Starting the process, and the syncs of small files.
 const START_TIME: Duration = Duration::from_millis(200);
 
-pub(super) fn text(
-    converted: &Rehearsed,
+pub(super) fn downtime_text(
+    converted: &RehearsalReport,
     log_bytes: Option<u64>,
     cluster: &Cluster,
     settings: &Settings,
 ) -> String {
     let at = |bytes: u64, speed: f64| Duration::from_secs_f64(bytes as f64 / speed);
-    let log = at(log_bytes.unwrap_or(USUAL_LOG_BYTES), READ_BYTES_PER_SECOND) * 2;
+    let log = at(log_bytes.unwrap_or(USUAL_WAL_BYTES), READ_BYTES_PER_SECOND) * 2;
     let others = cluster.members.len().saturating_sub(1) as u64;
     // Members on one machine share its cores.
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let shared = |time: Duration| time.mul_f64((cluster.members_here() as f64 / cores as f64).max(1.0));
+    let shared = |time: Duration| time.mul_f64((cluster.members_on_host() as f64 / cores as f64).max(1.0));
     let mut parts = vec![
         (shared(log + converted.import_time), "to convert".to_owned()),
         (START_TIME + shared(converted.open_time * 2), "to start".to_owned()),
     ];
     if others > 0 {
         let is_absent =
-            cluster.members.iter().any(|member| member.link.is_err() && !member.record.is_learner);
+            cluster.members.iter().any(|member| member.connection.is_err() && !member.record.is_learner);
         let wait =
             if is_absent { ABSENT_MEMBER_WAIT.saturating_sub(converted.import_time) } else { Duration::ZERO };
         let bytes = converted.file_bytes;
         let transfer = at(bytes, READ_BYTES_PER_SECOND) + at(bytes * others, NETWORK_BYTES_PER_SECOND);
         parts.extend([
             (shared(converted.digest_time).max(wait), "to compare the members".to_owned()),
-            (transfer, format!("to send {} to each other member, at an assumed 1 Gbit/s", size(bytes))),
-            (crate::config::time(settings, "election-timeout"), "to elect a leader".to_owned()),
+            (
+                transfer,
+                format!("to send {} to each other member, at an assumed 1 Gbit/s", format_size(bytes)),
+            ),
+            (crate::config::duration_flag(settings, "election-timeout"), "to elect a leader".to_owned()),
         ]);
     }
     let total: Duration = parts.iter().map(|(time, _)| *time).sum();

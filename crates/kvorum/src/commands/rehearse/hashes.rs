@@ -17,9 +17,9 @@ use tokio::io::{AsyncWriteExt as _, BufWriter};
 use types::Revision;
 
 use super::Error;
-use super::cluster::{CALL_TIMEOUT, Cluster, call, failure};
-use super::report::{Outcome, Report, progress};
-use super::scratch::Scratch;
+use super::cluster::{CALL_TIMEOUT, Cluster, call, call_error};
+use super::report::{Outcome, Report, print_progress};
+use super::scratch::ScratchDir;
 
 /// A snapshot is fetched at least this often, if compactions make that necessary.
 const ATTEMPTS_MIN: usize = 3;
@@ -45,7 +45,7 @@ enum Comparison {
 
 /// What every intact member reaches: when it has applied `index`, its revision is at least `revision`.
 #[derive(Clone, Copy, Default)]
-struct Progress {
+struct AppliedState {
     index: u64,
     revision: i64,
 }
@@ -53,12 +53,12 @@ struct Progress {
 /// Returns the snapshot, and the hash that its member has confirmed.
 pub(super) async fn compare(
     cluster: &Cluster,
-    scratch: &Scratch,
+    scratch: &ScratchDir,
     report: &mut Report,
 ) -> Result<(EtcdSnapshot, Option<u32>), Error> {
     let (began, mut attempts) = (Instant::now(), 0);
     let (snapshot, comparisons) = loop {
-        let (snapshot, comparisons) = attempt(cluster, scratch).await?;
+        let (snapshot, comparisons) = compare_once(cluster, scratch).await?;
         attempts += 1;
         let may_retry =
             attempts < ATTEMPTS_MIN || (attempts < ATTEMPTS_MAX && began.elapsed() < RETRY_TIME_MAX);
@@ -67,7 +67,7 @@ pub(super) async fn compare(
         if !is_compacted || differs || !may_retry {
             break (snapshot, comparisons);
         }
-        progress("etcd has compacted meanwhile; starting again");
+        print_progress("etcd has compacted meanwhile; starting again");
         tokio::time::sleep(POLL_INTERVAL).await;
     };
     let (mut equal, mut source_hash) = (Vec::new(), None);
@@ -102,21 +102,22 @@ pub(super) async fn compare(
 }
 
 /// Returns a new snapshot, and a comparison for each member.
-async fn attempt(
+async fn compare_once(
     cluster: &Cluster,
-    scratch: &Scratch,
+    scratch: &ScratchDir,
 ) -> Result<(Arc<EtcdSnapshot>, Vec<Comparison>), Error> {
-    let (path, sight) = (scratch.path().join("snapshot.db"), scratch.sight());
-    scratch.watch("fetching a snapshot", fetch(&cluster.source.client, &path)).await?;
-    let snapshot =
-        Arc::new(scratch.work("hashing the snapshot", move || EtcdSnapshot::open(&path, sight)).await?);
-    let (mut goal, mut clients) = (Progress::default(), Vec::new());
+    let (path, sight) = (scratch.path().join("snapshot.db"), scratch.progress());
+    scratch.run_step("fetching a snapshot", fetch_snapshot(&cluster.source.client, &path)).await?;
+    let snapshot = Arc::new(
+        scratch.run_blocking_step("hashing the snapshot", move || EtcdSnapshot::open(&path, sight)).await?,
+    );
+    let (mut goal, mut clients) = (AppliedState::default(), Vec::new());
     for member in &cluster.members {
         let answering = async {
-            let (client, _) = member.link.as_ref().map_err(String::clone)?;
+            let (client, _) = member.connection.as_ref().map_err(String::clone)?;
             let status = call(client, "Status", StatusRequest {}).await.map_err(|error| error.to_string())?;
             // etcd reads the revision first, so the committed index covers it.
-            goal = Progress {
+            goal = AppliedState {
                 index: goal.index.max(status.raft_index),
                 revision: goal.revision.max(revision(&status)),
             };
@@ -124,7 +125,7 @@ async fn attempt(
         };
         clients.push(answering.await);
     }
-    progress("comparing the members");
+    print_progress("comparing the members");
     let mut comparisons = Vec::new();
     for client in clients {
         comparisons.push(match client {
@@ -140,13 +141,13 @@ async fn attempt(
     Ok((snapshot, comparisons))
 }
 
-async fn fetch(client: &Client, path: &Path) -> Result<(), Error> {
+async fn fetch_snapshot(client: &Client, path: &Path) -> Result<(), Error> {
     let unwritable =
         |error: std::io::Error| Error::Scratch { path: path.to_owned(), reason: error.to_string() };
     let file = tokio::fs::File::create(path).await.map_err(unwritable)?;
     let mut file = BufWriter::with_capacity(WRITE_BYTES, file);
-    let failed = |fault| failure("Snapshot", &fault);
-    let mut pieces = client.ask(SnapshotRequest {}, Some(CALL_TIMEOUT)).await.map_err(failed)?;
+    let failed = |fault| call_error("Snapshot", &fault);
+    let mut pieces = client.call_streaming(SnapshotRequest {}, Some(CALL_TIMEOUT)).await.map_err(failed)?;
     while let Some(piece) = pieces.next().await {
         file.write_all(&piece.map_err(failed)?.blob).await.map_err(unwritable)?;
     }
@@ -155,7 +156,7 @@ async fn fetch(client: &Client, path: &Path) -> Result<(), Error> {
 
 async fn compare_member(
     client: &Client,
-    goal: Progress,
+    goal: AppliedState,
     snapshot: &Arc<EtcdSnapshot>,
 ) -> Result<Comparison, Error> {
     let began = Instant::now();
@@ -184,14 +185,14 @@ async fn compare_member(
     let reply = match client.call(request, Some(HASH_TIMEOUT)).await {
         Ok(reply) => reply,
         Err(fault) if fault.code() == Some(Code::OutOfRange) => return Ok(Comparison::Compacted),
-        Err(fault) => return Err(failure("HashKV", &fault)),
+        Err(fault) => return Err(call_error("HashKV", &fault)),
     };
     if is_current && reply.header.as_ref().is_none_or(|header| header.revision != at) {
         return Ok(Comparison::Compacted);
     }
     let (snapshot, compacted) =
         (Arc::clone(snapshot), u64::try_from(reply.compact_revision).ok().map(Revision));
-    let expected = tokio::task::spawn_blocking(move || snapshot.hash_after(compacted)).await??;
+    let expected = tokio::task::spawn_blocking(move || snapshot.hash_after_compaction(compacted)).await??;
     Ok(if reply.hash == expected.etcd.hash {
         Comparison::Equal(reply.hash)
     } else if expected.depends_on_progress {

@@ -4,11 +4,11 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use restore::Placement;
-use stdx::chain;
+use restore::DirLayout;
+use stdx::error_chain;
 use telemetry::Registry;
 
-use super::report::{Outcome, Report, size};
+use super::report::{Outcome, Report, format_size};
 use crate::commands::config::{notices, validate};
 use crate::config::Config;
 use crate::flags::settings::Settings;
@@ -19,7 +19,7 @@ pub(super) fn directories(settings: &Settings) -> (PathBuf, Option<PathBuf>) {
     (crate::flags::precedence::data_dir(settings), wal_dir)
 }
 
-pub(super) fn log_dir(settings: &Settings) -> PathBuf {
+pub(super) fn etcd_wal_dir(settings: &Settings) -> PathBuf {
     let (data_dir, wal_dir) = directories(settings);
     wal_dir.unwrap_or_else(|| data_dir.join("member/wal"))
 }
@@ -54,10 +54,10 @@ fn check_other_files(config: &Config) -> Result<(), String> {
         (&config.client_security, &config.listen_client_urls),
         (&config.peer_security, &config.listen_peer_urls),
     ];
-    for (security, urls) in sides.into_iter().filter(|(security, _)| !security.makes_its_own()) {
+    for (security, urls) in sides.into_iter().filter(|(security, _)| !security.uses_auto_tls()) {
         security.server(urls, &config.data_dir, &Registry::new()).map_err(|error| error.to_string())?;
     }
-    crate::config::tokens::tokens(config).map(drop).map_err(|error| error.to_string())
+    crate::config::tokens::token_provider(config).map(drop).map_err(|error| error.to_string())
 }
 
 /// Returns the size of etcd's log in bytes, if its directories are on this machine.
@@ -81,16 +81,16 @@ pub(super) fn check_directories(settings: &Settings, report: &mut Report) -> Opt
             return None;
         }
     };
-    let log_dir = log_dir(settings);
-    let log_bytes = log_bytes(&log_dir);
+    let log_dir = etcd_wal_dir(settings);
+    let log_bytes = wal_bytes(&log_dir);
     let mut add = |check, result: Result<String, restore::ConvertError>| match result {
         Ok(text) => report.add(Outcome::Passed, check, &text),
-        Err(error) => report.add(Outcome::Failed, check, &chain(&error)),
+        Err(error) => report.add(Outcome::Failed, check, &error_chain(&error)),
     };
-    match Placement::find(&data_dir, wal_dir.as_deref()) {
+    match DirLayout::find(&data_dir, wal_dir.as_deref()) {
         Ok(placement) => {
             let real = |path: PathBuf| path.canonicalize().unwrap_or(path);
-            let (database, log) = (real(placement.database_dir()), real(placement.log_dir()));
+            let (database, log) = (real(placement.database_dir()), real(placement.wal_dir()));
             add(
                 "placement",
                 Ok(format!("the database goes to {}, the log to {}", database.display(), log.display())),
@@ -98,7 +98,7 @@ pub(super) fn check_directories(settings: &Settings, report: &mut Report) -> Opt
             add("file system", placement.file_system());
             let user = rustix::process::geteuid().as_raw();
             add("access", placement.check_access().map(|()| format!("user {user} may read and write there")));
-            let needed = size(restore::space_needed(database_bytes, log_bytes));
+            let needed = format_size(restore::space_needed(database_bytes, log_bytes));
             add(
                 "space",
                 placement.check_space().map(|()| format!("the swap needs {needed}, which are free")),
@@ -113,7 +113,7 @@ pub(super) fn check_directories(settings: &Settings, report: &mut Report) -> Opt
     Some(log_bytes)
 }
 
-fn log_bytes(log_dir: &Path) -> u64 {
+fn wal_bytes(log_dir: &Path) -> u64 {
     let files = fs::read_dir(log_dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let segments = files.filter(|path| path.extension().is_some_and(|extension| extension == "wal"));
     segments.filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum()

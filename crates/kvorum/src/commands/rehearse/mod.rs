@@ -18,17 +18,17 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use restore::{RehearsalError, Rehearsed};
-use stdx::chain;
+use restore::{RehearsalError, RehearsalReport};
+use stdx::error_chain;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::cluster::Cluster;
 use self::options::Options;
-use self::report::{Outcome, Report, size};
-use self::scratch::Scratch;
-use self::trial::Trial;
-use crate::commands::{World, die_by, tell, write};
-use crate::flags::parse::{CommandLineError, Wish, parse};
+use self::report::{Outcome, Report, format_size};
+use self::scratch::ScratchDir;
+use self::trial::TrialCluster;
+use crate::commands::{Invocation, exit_by_signal, print_stdout, write};
+use crate::flags::parse::{CommandLineError, ParsedArgs, parse};
 use crate::flags::settings::Settings;
 
 /// Why the rehearsal did not reach its end.
@@ -57,8 +57,8 @@ enum Error {
 }
 
 /// Runs the subcommand. `world` has the arguments after `rehearse`.
-pub(super) fn run(mut world: World) -> ExitCode {
-    let options = match Options::take(&mut world.arguments, &world.environment) {
+pub(super) fn run(mut world: Invocation) -> ExitCode {
+    let options = match Options::extract(&mut world.arguments, &world.environment) {
         Ok(options) => options,
         Err(error) => {
             write(&mut io::stderr(), &format!("kvorum: {error}\n{}", options::usage()));
@@ -66,11 +66,11 @@ pub(super) fn run(mut world: World) -> ExitCode {
         }
     };
     // etcd's whole command line can be pasted.
-    world.take_program();
+    world.take_program_name();
     let mut report = Report::default();
     let settings = match parse(world.arguments.iter().cloned(), world.environment.iter().cloned()) {
-        Ok(Wish::Help | Wish::Version) => return tell(&options::usage()),
-        Ok(Wish::Run(mut settings)) => {
+        Ok(ParsedArgs::Help | ParsedArgs::Version) => return print_stdout(&options::usage()),
+        Ok(ParsedArgs::Run(mut settings)) => {
             settings.read_file().map(|()| settings).map_err(|error| error.to_string())
         }
         Err(CommandLineError::Usage { text, advice: Some(advice) }) => Err(format!("{text}. {advice}")),
@@ -84,32 +84,32 @@ pub(super) fn run(mut world: World) -> ExitCode {
         }
     };
     crate::runtime::failpoint::arm(&world.environment);
-    crate::runtime::rlimit::ask_for_all();
+    crate::runtime::rlimit::raise_to_max();
     let mut rehearsal = Rehearsal { options, settings, report, scratch: None };
     let ending = rehearsal.run_until_signal(&world.environment);
     let Rehearsal { mut report, scratch, .. } = rehearsal;
     match (ending, scratch) {
-        (Ok(Ending::Verified(text)), Some(scratch)) => {
+        (Ok(RehearsalResult::Verified(text)), Some(scratch)) => {
             scratch.keep();
             return report.finish(Some(&text));
         }
-        (Ok(Ending::Signal(signal)), scratch) => {
+        (Ok(RehearsalResult::Signal(signal)), scratch) => {
             drop(scratch);
             write(&mut io::stderr(), "kvorum: the rehearsal was interrupted; nothing is left\n");
             // As process 1 of a container, it returns from this call.
-            let _: ExitCode = die_by(signal);
+            let _: ExitCode = exit_by_signal(signal);
             return ExitCode::from(report::INCOMPLETE);
         }
         (Ok(_), _) => {}
         (Err(Error::Data(error)), _) if !matches!(error, RehearsalError::NotEtcd) => {
-            report.add(Outcome::Failed, "conversion", &chain(&error));
+            report.add(Outcome::Failed, "conversion", &error_chain(&error));
         }
-        (Err(error), _) => report.add(Outcome::Unchecked, "data", &chain(&error)),
+        (Err(error), _) => report.add(Outcome::Unchecked, "data", &error_chain(&error)),
     }
     report.finish(None)
 }
 
-enum Ending {
+enum RehearsalResult {
     /// The copy is correct. With the estimate, and how to try the copy.
     Verified(String),
     /// The copy is wrong.
@@ -121,12 +121,12 @@ struct Rehearsal {
     options: Options,
     settings: Settings,
     report: Report,
-    scratch: Option<Scratch>,
+    scratch: Option<ScratchDir>,
 }
 
 impl Rehearsal {
     /// When this returns, no thread writes to the scratch folder any more.
-    fn run_until_signal(&mut self, environment: &[(String, String)]) -> Result<Ending, Error> {
+    fn run_until_signal(&mut self, environment: &[(String, String)]) -> Result<RehearsalResult, Error> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let ending = runtime.block_on(async {
             let listen = |kind: SignalKind| {
@@ -137,36 +137,37 @@ impl Rehearsal {
             let hangup = listen(SignalKind::hangup())?;
             tokio::select! {
                 ending = Box::pin(self.run(environment)) => ending,
-                Some(signal) = interrupt => Ok(Ending::Signal(signal)),
-                Some(signal) = terminate => Ok(Ending::Signal(signal)),
-                Some(signal) = hangup => Ok(Ending::Signal(signal)),
+                Some(signal) = interrupt => Ok(RehearsalResult::Signal(signal)),
+                Some(signal) = terminate => Ok(RehearsalResult::Signal(signal)),
+                Some(signal) = hangup => Ok(RehearsalResult::Signal(signal)),
             }
         });
-        self.scratch.iter().for_each(|scratch| scratch.sight().stop());
+        self.scratch.iter().for_each(|scratch| scratch.progress().stop());
         // Waits for the blocking tasks.
         drop(runtime);
         ending
     }
 
-    async fn run(&mut self, environment: &[(String, String)]) -> Result<Ending, Error> {
+    async fn run(&mut self, environment: &[(String, String)]) -> Result<RehearsalResult, Error> {
         let Self { options, settings, report, scratch } = self;
         let config = host::check_flags(settings, environment, report);
         let log_bytes = host::check_directories(settings, report);
         let cluster = Cluster::connect(options, settings).await?;
         cluster.check(settings, report);
         if log_bytes.is_some_and(|bytes| bytes > 0) {
-            cluster.check_log(&host::log_dir(settings), options.endpoint.is_none(), report).await;
+            cluster.check_wal(&host::etcd_wal_dir(settings), options.endpoint.is_none(), report).await;
         }
-        let scratch = &*scratch.insert(Scratch::create(options, settings, cluster.database_bytes())?);
+        let scratch = &*scratch.insert(ScratchDir::create(options, settings, cluster.database_bytes())?);
         if let Some(config) = config.filter(|_| log_bytes.is_some()) {
             cluster.check_peers(&config, scratch.path(), report).await;
         }
         let (snapshot, source_hash) = hashes::compare(&cluster, scratch, report).await?;
 
-        let trial = Trial::new(scratch.path(), &cluster, settings)?;
-        let (expected, plan) = (snapshot.hash(), trial.plan());
-        let converted =
-            scratch.work("converting and verifying the copy", move || snapshot.convert(&plan)).await?;
+        let trial = TrialCluster::new(scratch.path(), &cluster, settings)?;
+        let (expected, plan) = (snapshot.hash(), trial.restore_plan());
+        let converted = scratch
+            .run_blocking_step("converting and verifying the copy", move || snapshot.convert(&plan))
+            .await?;
         let (found, revision) = (converted.hash.etcd, expected.etcd.last);
         let wanted = (expected.without_empty_rows, revision, expected.etcd.compacted);
         if (found.hash, found.last, found.compacted) != wanted || converted.revision != revision {
@@ -176,7 +177,7 @@ impl Rehearsal {
                 found.hash, converted.revision.0, wanted.0, revision.0
             );
             report.add(Outcome::Failed, "conversion", &text);
-            return Ok(Ending::Failed);
+            return Ok(RehearsalResult::Failed);
         }
         let reference = if source_hash == Some(found.hash) { "etcd's HashKV" } else { "the snapshot" };
         let text = format!(
@@ -189,16 +190,16 @@ impl Rehearsal {
             let text = "it is in memory, so the estimate leaves out the time of the disk";
             report.add(Outcome::Warning, "scratch", text);
         }
-        let pause = estimate::text(&converted, log_bytes, &cluster, settings);
-        Ok(Ending::Verified(format!("{pause}\n{}", trial.text(&cluster))))
+        let pause = estimate::downtime_text(&converted, log_bytes, &cluster, settings);
+        Ok(RehearsalResult::Verified(format!("{pause}\n{}", trial.instructions(&cluster))))
     }
 }
 
-fn check_quota(settings: &Settings, converted: &Rehearsed, report: &mut Report) {
+fn check_quota(settings: &Settings, converted: &RehearsalReport, report: &mut Report) {
     const WARNING_PERCENT: u64 = 80;
     let bytes = converted.counted_bytes;
     let Some(quota) = crate::config::storage::quota(settings) else {
-        return report.add(Outcome::Passed, "quota", &format!("{}, without a limit", size(bytes)));
+        return report.add(Outcome::Passed, "quota", &format!("{}, without a limit", format_size(bytes)));
     };
     let percent = bytes.saturating_mul(100) / quota;
     let advice = ": raise --quota-backend-bytes, or compact etcd";
@@ -207,5 +208,9 @@ fn check_quota(settings: &Settings, converted: &Rehearsed, report: &mut Report) 
         WARNING_PERCENT.. => (Outcome::Warning, advice),
         _ => (Outcome::Passed, ""),
     };
-    report.add(outcome, "quota", &format!("{} is {percent} % of {}{advice}", size(bytes), size(quota)));
+    report.add(
+        outcome,
+        "quota",
+        &format!("{} is {percent} % of {}{advice}", format_size(bytes), format_size(quota)),
+    );
 }

@@ -28,7 +28,7 @@ pub(super) enum OptionsError {
     #[error("flag needs an argument: --{0}")]
     NoValue(&'static str),
     #[error("--{0} and --{1} must be given together")]
-    Alone(&'static str, &'static str),
+    Unpaired(&'static str, &'static str),
     #[error(transparent)]
     Endpoint(#[from] EndpointError),
 }
@@ -47,7 +47,7 @@ pub(super) fn usage() -> String {
 
 impl Options {
     /// Removes the options from `arguments`.
-    pub(super) fn take(
+    pub(super) fn extract(
         arguments: &mut Vec<String>,
         environment: &[(String, String)],
     ) -> Result<Self, OptionsError> {
@@ -80,9 +80,9 @@ impl Options {
         let pair = match (value("cert"), value("key")) {
             (Some(cert), Some(key)) => Some((cert.into(), key.into())),
             (None, None) => None,
-            _ => return Err(OptionsError::Alone("cert", "key")),
+            _ => return Err(OptionsError::Unpaired("cert", "key")),
         };
-        let alone = OptionsError::Alone("user", "password");
+        let alone = OptionsError::Unpaired("user", "password");
         let credentials = match (value("user"), value("password")) {
             (Some(name), Some(password)) => Some(Credentials { name, password }),
             (Some(user), None) => {
@@ -107,21 +107,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_are_taken_and_etcds_flags_stay() {
+    fn own_options_are_extracted_and_etcd_flags_stay() {
         let line = "--user root -- etcd --name --key --debug -endpoint=a:1 --scratch-dir /s --data-dir=d";
         let mut words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let environment = [("ETCDCTL_PASSWORD".to_owned(), "a:b".to_owned())];
-        let options = Options::take(&mut words, &environment).expect("valid");
+        let options = Options::extract(&mut words, &environment).expect("valid");
         assert_eq!(words.join(" "), "etcd --name --key --debug --data-dir=d");
         assert_eq!(options.credentials, Some(Credentials { name: "root".into(), password: "a:b".into() }));
         assert_eq!((options.scratch_dir, options.endpoint), (Some("/s".into()), Endpoint::parse("a:1").ok()));
         for wrong in ["--cert=c", "--user=root", "--password=p", "--endpoint", "--endpoint=ftp://a"] {
-            assert!(Options::take(&mut vec![wrong.to_owned()], &[]).is_err(), "{wrong}");
+            assert!(Options::extract(&mut vec![wrong.to_owned()], &[]).is_err(), "{wrong}");
         }
     }
 
     #[test]
-    fn no_option_hides_a_flag() {
+    fn no_option_has_the_name_of_a_member_flag() {
         assert!(REHEARSE_OPTIONS.iter().all(|(name, ..)| Flag::named(name).is_none()));
     }
 }

@@ -9,7 +9,7 @@ const NOT_READY: u8 = 1;
 pub(super) const INCOMPLETE: u8 = 2;
 
 /// What no rehearsal can check.
-const LIMITS: &str = "Not checked: v2 data and etcd's log, which are not in a snapshot; leases and users, which are \
+const NOT_CHECKED_TEXT: &str = "Not checked: v2 data and etcd's log, which are not in a snapshot; leases and users, which are \
     converted but\nnot in etcd's hash; and the other machines: rehearse on each of them.\n";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,18 +62,18 @@ impl Report {
                 format!("NOT READY. These have failed: {failed}. These could not be checked: {unchecked}."),
             ),
         };
-        let details = details.map(|details| format!("\n{details}\n{LIMITS}")).unwrap_or_default();
+        let details = details.map(|details| format!("\n{details}\n{NOT_CHECKED_TEXT}")).unwrap_or_default();
         write(&mut io::stdout(), &format!("{details}\nVerdict: {verdict}\n"));
         ExitCode::from(status)
     }
 }
 
-pub(super) fn progress(text: &str) {
+pub(super) fn print_progress(text: &str) {
     write(&mut io::stderr(), &format!("...       {text}\n"));
 }
 
 /// A size for people.
-pub(super) fn size(bytes: u64) -> String {
+pub(super) fn format_size(bytes: u64) -> String {
     let (unit, shift) = match bytes.checked_ilog2() {
         Some(30..) => ("GiB", 30),
         Some(20..) => ("MiB", 20),

@@ -9,30 +9,30 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use restore::{RehearsalError, Sight};
+use restore::{Progress, RehearsalError};
 use tempfile::TempDir;
 
 use super::Error;
 use super::host::directories;
 use super::options::Options;
-use super::report::{progress, size};
+use super::report::{format_size, print_progress};
 use crate::flags::settings::Settings;
 
 /// etcd may need this much for new log files, in bytes. It also keeps the size of its database, to grow or to receive one.
-const LOG_RESERVE_BYTES: u64 = 256 << 20;
+const WAL_RESERVE_BYTES: u64 = 256 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The types of tmpfs and ramfs in `statfs`.
-const IN_MEMORY: [u32; 2] = [0x0102_1994, 0x8584_58f6];
+const MEMORY_FS_TYPES: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 
 /// The folder is removed when this is dropped.
-pub(super) struct Scratch {
-    folder: TempDir,
+pub(super) struct ScratchDir {
+    dir: TempDir,
     reserve_bytes: u64,
-    sight: Sight,
+    progress: Progress,
 }
 
-impl Scratch {
+impl ScratchDir {
     pub(super) fn create(options: &Options, settings: &Settings, database_bytes: u64) -> Result<Self, Error> {
         let parent = options.scratch_dir.clone().unwrap_or_else(default_parent);
         let refused = |reason: String| Error::Scratch { path: parent.clone(), reason };
@@ -45,27 +45,28 @@ impl Scratch {
         }
         // The converted data, and beside it first the snapshot and then the export.
         let needed = restore::space_needed(database_bytes, 0).saturating_add(database_bytes);
-        let reserve_bytes = database_bytes.saturating_add(LOG_RESERVE_BYTES);
+        let reserve_bytes = database_bytes.saturating_add(WAL_RESERVE_BYTES);
         let free = free_bytes(&resolved).map_err(|error| refused(error.to_string()))?;
         if free < needed.saturating_add(reserve_bytes) {
-            let (needed, reserve, free) = (size(needed), size(reserve_bytes), size(free));
+            let (needed, reserve, free) =
+                (format_size(needed), format_size(reserve_bytes), format_size(free));
             return Err(refused(format!(
                 "it needs {needed}, {reserve} must stay free for etcd, and {free} are free"
             )));
         }
         let mut builder = tempfile::Builder::new();
         builder.prefix("kvorum-rehearsal-").permissions(Permissions::from_mode(0o700));
-        let folder = builder.tempdir_in(&resolved).map_err(|error| refused(error.to_string()))?;
-        Ok(Self { folder, reserve_bytes, sight: Sight::default() })
+        let dir = builder.tempdir_in(&resolved).map_err(|error| refused(error.to_string()))?;
+        Ok(Self { dir, reserve_bytes, progress: Progress::default() })
     }
 
     pub(super) fn path(&self) -> &Path {
-        self.folder.path()
+        self.dir.path()
     }
 
     /// Cancels the work on files in the folder.
-    pub(super) fn sight(&self) -> Sight {
-        self.sight.clone()
+    pub(super) fn progress(&self) -> Progress {
+        self.progress.clone()
     }
 
     pub(super) fn is_in_memory(&self) -> bool {
@@ -73,16 +74,16 @@ impl Scratch {
     }
 
     pub(super) fn keep(self) {
-        drop(self.folder.keep());
+        drop(self.dir.keep());
     }
 
     /// Runs a step and shows its progress, as long as the disk has room.
-    pub(super) async fn watch<T>(
+    pub(super) async fn run_step<T>(
         &self,
         what: &str,
         step: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        progress(what);
+        print_progress(what);
         let (began, mut shown) = (Instant::now(), Instant::now());
         let mut step = std::pin::pin!(step);
         let mut polls = tokio::time::interval(POLL_INTERVAL);
@@ -92,24 +93,24 @@ impl Scratch {
                 _ = polls.tick() => {}
             }
             if free_bytes(self.path()).is_ok_and(|free| free < self.reserve_bytes) {
-                let reason = format!("less than {} are left for etcd", size(self.reserve_bytes));
+                let reason = format!("less than {} are left for etcd", format_size(self.reserve_bytes));
                 return Err(Error::Scratch { path: self.path().to_owned(), reason });
             }
             if shown.elapsed() >= PROGRESS_INTERVAL {
                 shown = Instant::now();
-                let (seconds, bytes) = (began.elapsed().as_secs(), size(bytes_in(self.path())));
-                progress(&format!("{what}: {seconds} s, {bytes} in the scratch folder"));
+                let (seconds, bytes) = (began.elapsed().as_secs(), format_size(total_bytes(self.path())));
+                print_progress(&format!("{what}: {seconds} s, {bytes} in the scratch folder"));
             }
         }
     }
 
-    /// Like [`Self::watch`], for a step that blocks.
-    pub(super) async fn work<T: Send + 'static>(
+    /// Like [`Self::run_step`], for a step that blocks.
+    pub(super) async fn run_blocking_step<T: Send + 'static>(
         &self,
         what: &str,
         step: impl FnOnce() -> Result<T, RehearsalError> + Send + 'static,
     ) -> Result<T, Error> {
-        self.watch(what, async { Ok(tokio::task::spawn_blocking(step).await??) }).await
+        self.run_step(what, async { Ok(tokio::task::spawn_blocking(step).await??) }).await
     }
 }
 
@@ -121,7 +122,7 @@ fn default_parent() -> PathBuf {
 }
 
 fn is_in_memory(path: &Path) -> bool {
-    rustix::fs::statfs(path).is_ok_and(|disk| IN_MEMORY.contains(&(disk.f_type as u32)))
+    rustix::fs::statfs(path).is_ok_and(|disk| MEMORY_FS_TYPES.contains(&(disk.f_type as u32)))
 }
 
 /// A file system in memory may be larger than the memory that is left.
@@ -139,9 +140,9 @@ fn available_memory() -> Option<u64> {
 }
 
 /// The size of a file, or of all files below a directory.
-fn bytes_in(path: &Path) -> u64 {
+fn total_bytes(path: &Path) -> u64 {
     match fs::read_dir(path) {
-        Ok(entries) => entries.flatten().map(|entry| bytes_in(&entry.path())).sum(),
+        Ok(entries) => entries.flatten().map(|entry| total_bytes(&entry.path())).sum(),
         Err(_) => path.metadata().map_or(0, |file| file.len()),
     }
 }

@@ -8,11 +8,11 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use restore::Plan;
+use restore::RestorePlan;
 
 use super::Error;
 use super::cluster::Cluster;
-use crate::config::yes;
+use crate::config::bool_flag;
 use crate::flags::Flag;
 use crate::flags::settings::Settings;
 
@@ -28,15 +28,15 @@ const CLIENT_FLAGS: &str = "cert-file key-file trusted-ca-file client-crl-file c
 const PEER_FLAGS: &str = "peer-cert-file peer-key-file peer-trusted-ca-file peer-crl-file peer-client-cert-auth \
     peer-auto-tls peer-cert-allowed-cn peer-cert-allowed-hostname";
 
-pub(super) struct Trial {
+pub(super) struct TrialCluster {
     scratch: PathBuf,
     client_url: String,
     peer_url: String,
     /// The flags that it takes from etcd.
-    inherited: Vec<String>,
+    etcd_flags: Vec<String>,
 }
 
-impl Trial {
+impl TrialCluster {
     pub(super) fn new(scratch: &Path, cluster: &Cluster, settings: &Settings) -> Result<Self, Error> {
         let records = || cluster.members.iter().map(|member| &member.record);
         let urls = || records().flat_map(|record| record.client_ur_ls.iter().chain(&record.peer_ur_ls));
@@ -51,7 +51,7 @@ impl Trial {
         let mut names = vec![LIMIT_FLAGS];
         let mut url = |prefix: &str, flags, port| {
             let has_tls = !settings.value(&format!("{prefix}cert-file")).is_empty()
-                || yes(settings, &format!("{prefix}auto-tls"));
+                || bool_flag(settings, &format!("{prefix}auto-tls"));
             names.extend(has_tls.then_some(flags));
             format!("{}://127.0.0.1:{port}", if has_tls { "https" } else { "http" })
         };
@@ -63,12 +63,12 @@ impl Trial {
                 if flag.name.ends_with("-file") { absolute(Path::new(value)) } else { value.to_owned() };
             format!("--{}={value}", flag.name)
         });
-        Ok(Self { scratch: scratch.to_owned(), client_url, peer_url, inherited: inherited.collect() })
+        Ok(Self { scratch: scratch.to_owned(), client_url, peer_url, etcd_flags: inherited.collect() })
     }
 
-    pub(super) fn plan(&self) -> Plan {
+    pub(super) fn restore_plan(&self) -> RestorePlan {
         let token = format!("{NAME}-{:x}", rand::random::<u64>());
-        Plan::new(
+        RestorePlan::new(
             self.scratch.join("data"),
             NAME,
             &format!("{NAME}={}", self.peer_url),
@@ -78,8 +78,8 @@ impl Trial {
         .expect("one member with a valid URL")
     }
 
-    pub(super) fn text(&self, cluster: &Cluster) -> String {
-        let Self { scratch, client_url, peer_url, inherited } = self;
+    pub(super) fn instructions(&self, cluster: &Cluster) -> String {
+        let Self { scratch, client_url, peer_url, etcd_flags } = self;
         let program = std::env::current_exe().unwrap_or_else(|_| "kvorum".into());
         let mut start = vec![
             "env".to_owned(),
@@ -92,7 +92,7 @@ impl Trial {
             format!("--listen-peer-urls={peer_url}"),
             format!("--initial-advertise-peer-urls={peer_url}"),
         ];
-        start.extend(inherited.iter().cloned());
+        start.extend(etcd_flags.iter().cloned());
         let client = program.with_file_name("kvorumctl").display().to_string();
         let mut read = vec!["env".to_owned(), "-i".to_owned(), client, format!("--endpoints={client_url}")];
         if client_url.starts_with("https") {
@@ -112,9 +112,9 @@ impl Trial {
         format!(
             "To try the copy, as a new cluster of one member:\n  {}\nTo read from it:\n  {}\n\
              It has all of etcd's secrets, and takes space. Delete it before the swap:\n  {}\n",
-            command(&start),
-            command(&read),
-            command(&remove)
+            shell_command(&start),
+            shell_command(&read),
+            shell_command(&remove)
         )
     }
 }
@@ -124,7 +124,7 @@ fn absolute(path: &Path) -> String {
 }
 
 /// A line for a POSIX shell.
-fn command(words: &[String]) -> String {
+fn shell_command(words: &[String]) -> String {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_=/.:,+@".contains(letter);
     let quoted = |word: &String| {
         if !word.is_empty() && word.chars().all(is_plain) {

@@ -7,27 +7,27 @@ use serde::{Deserialize, Serialize};
 
 /// An entry of etcd's log. Later ones compare greater, as in Raft's elections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Point {
+pub(super) struct EntryId {
     pub(super) term: u64,
     pub(super) index: u64,
 }
 
 /// The part of a log for which its member can compute the state: from the entry that its database ends with.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Log {
-    pub(super) applied: Point,
+pub(super) struct LogRange {
+    pub(super) applied: EntryId,
     /// The first entry of each later term.
-    pub(super) terms: Vec<Point>,
+    pub(super) terms: Vec<EntryId>,
     /// The last entry that the member knew to be committed.
-    pub(super) committed: Point,
-    pub(super) last: Point,
+    pub(super) committed: EntryId,
+    pub(super) last: EntryId,
     /// The voters after the last entry.
     pub(super) voters: Vec<u64>,
 }
 
-impl Log {
-    pub(super) fn of(summary: &Summary) -> Self {
-        let point = |position: &apply::Position| Point { term: position.term.0, index: position.index.0 };
+impl LogRange {
+    pub(super) fn from_summary(summary: &Summary) -> Self {
+        let point = |position: &apply::Position| EntryId { term: position.term.0, index: position.index.0 };
         let (applied, last) = (point(&summary.applied), point(&summary.last));
         let log = Self {
             applied,
@@ -36,25 +36,25 @@ impl Log {
             last,
             voters: summary.members.iter().filter(|one| !one.learner).map(|one| one.id.0).collect(),
         };
-        Self { committed: log.at(summary.committed.0.min(last.index).max(applied.index)), ..log }
+        Self { committed: log.entry_id(summary.committed.0.min(last.index).max(applied.index)), ..log }
     }
 
-    pub(super) fn at(&self, index: u64) -> Point {
-        Point {
+    pub(super) fn entry_id(&self, index: u64) -> EntryId {
+        EntryId {
             term: self.terms.iter().rfind(|start| start.index <= index).unwrap_or(&self.applied).term,
             index,
         }
     }
 
     /// Whether the state after `point` can be computed.
-    pub(super) fn reaches(&self, point: Point) -> bool {
-        (self.applied.index..=self.last.index).contains(&point.index) && self.at(point.index) == point
+    pub(super) fn contains(&self, point: EntryId) -> bool {
+        (self.applied.index..=self.last.index).contains(&point.index) && self.entry_id(point.index) == point
     }
 
     /// Whether it has every entry that the member of `other` knows to be committed.
     pub(super) fn has_committed(&self, other: &Self) -> bool {
         let committed = other.committed;
-        self.reaches(committed)
+        self.contains(committed)
             || (committed.index < self.applied.index && committed.term <= self.applied.term)
     }
 
@@ -73,34 +73,34 @@ pub(super) struct Ballot {
 
 /// A complete result that a member has on its disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Accepted {
+pub(super) struct AcceptedResult {
     pub(super) ballot: Ballot,
     /// Random. Results with the same id have the same files.
     pub(super) id: u64,
     /// The log from which it was converted.
-    pub(super) source: Log,
+    pub(super) source: LogRange,
 }
 
 /// What must be durable before it is told.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Ballots {
+pub(super) struct AcceptorState {
     /// The member accepts no result of a lower ballot.
     pub(super) promised: Ballot,
-    pub(super) accepted: Option<Accepted>,
+    pub(super) accepted: Option<AcceptedResult>,
 }
 
 /// See the module documentation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Claim<D> {
+pub(super) struct MemberState<D> {
     pub(super) member: u64,
-    pub(super) log: Log,
+    pub(super) log: LogRange,
     /// Its own state at the points that it has computed.
-    pub(super) digests: Vec<(Point, D)>,
-    pub(super) ballots: Ballots,
+    pub(super) digests: Vec<(EntryId, D)>,
+    pub(super) ballots: AcceptorState,
 }
 
-impl<D> Claim<D> {
-    pub(super) fn digest_at(&self, point: Point) -> Option<&D> {
+impl<D> MemberState<D> {
+    pub(super) fn digest_at(&self, point: EntryId) -> Option<&D> {
         self.digests.iter().find(|(at, _)| *at == point).map(|(_, digest)| digest)
     }
 }

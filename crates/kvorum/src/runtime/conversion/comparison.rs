@@ -6,11 +6,11 @@
 //! INVARIANT: a majority of the winner's voters has the winner's state at one point, and the winner's log has every entry
 //! that any claim knows to be committed.
 
-use super::claim::{Claim, Log, Point};
+use super::claim::{EntryId, LogRange, MemberState};
 
 /// Why no data can be chosen with these members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Obstacle {
+pub(super) enum BlockReason {
     NoMajority,
     NoCommonPoint,
     Different,
@@ -23,22 +23,22 @@ pub(super) enum Obstacle {
 pub(super) enum Verdict {
     Winner(u64),
     /// These members have yet to compute their state at these points, lowest first.
-    Incomplete(Vec<(Point, u64)>),
-    Blocked(Obstacle),
+    Incomplete(Vec<(EntryId, u64)>),
+    Blocked(BlockReason),
 }
 
-pub(super) fn compare<D: Eq>(claims: &[&Claim<D>]) -> Verdict {
+pub(super) fn compare<D: Eq>(claims: &[&MemberState<D>]) -> Verdict {
     let agreed = claims.iter().flat_map(|claim| &claim.digests).filter_map(|(point, digest)| {
-        leader(claims.iter().copied().filter(|other| other.digest_at(*point) == Some(digest)))
+        majority_winner(claims.iter().copied().filter(|other| other.digest_at(*point) == Some(digest)))
     });
     let (complete, lacking): (Vec<_>, Vec<_>) =
-        agreed.partition(|one| knows_more(claims, &one.log).is_none());
-    if let Some(winner) = complete.into_iter().max_by_key(|claim| recency(claim)) {
+        agreed.partition(|one| member_ahead_of(claims, &one.log).is_none());
+    if let Some(winner) = complete.into_iter().max_by_key(|claim| log_rank(claim)) {
         return Verdict::Winner(winner.member);
     }
-    let points = common_points(claims);
-    let lacks = |point, claim: &Claim<D>| claim.log.reaches(point) && claim.digest_at(point).is_none();
-    let missing = |point: &Point| {
+    let points = common_entries(claims);
+    let lacks = |point, claim: &MemberState<D>| claim.log.contains(point) && claim.digest_at(point).is_none();
+    let missing = |point: &EntryId| {
         let voters = claims.iter().filter(|claim| claim.log.voters.contains(&claim.member));
         voters.filter(|claim| lacks(*point, claim)).map(|claim| (*point, claim.member)).collect::<Vec<_>>()
     };
@@ -46,46 +46,49 @@ pub(super) fn compare<D: Eq>(claims: &[&Claim<D>]) -> Verdict {
     if !missing.is_empty() {
         return Verdict::Incomplete(missing);
     }
-    Verdict::Blocked(match lacking.iter().find_map(|one| knows_more(claims, &one.log)) {
-        Some(member) => Obstacle::Committed(member),
-        None if !points.is_empty() => Obstacle::Different,
-        None if leader(claims.iter().copied()).is_some() => Obstacle::NoCommonPoint,
-        None => Obstacle::NoMajority,
+    Verdict::Blocked(match lacking.iter().find_map(|one| member_ahead_of(claims, &one.log)) {
+        Some(member) => BlockReason::Committed(member),
+        None if !points.is_empty() => BlockReason::Different,
+        None if majority_winner(claims.iter().copied()).is_some() => BlockReason::NoCommonPoint,
+        None => BlockReason::NoMajority,
     })
 }
 
 /// A member that knows of a committed entry which `log` lacks.
-pub(super) fn knows_more<D>(claims: &[&Claim<D>], log: &Log) -> Option<u64> {
+pub(super) fn member_ahead_of<D>(claims: &[&MemberState<D>], log: &LogRange) -> Option<u64> {
     claims.iter().find(|claim| !log.has_committed(&claim.log)).map(|claim| claim.member)
 }
 
 /// Whether a majority has the state of `own` at some point.
-pub(super) fn is_confirmed<D: Eq>(own: &Claim<D>, claims: &[&Claim<D>]) -> bool {
+pub(super) fn is_confirmed<D: Eq>(own: &MemberState<D>, claims: &[&MemberState<D>]) -> bool {
     own.digests.iter().any(|(point, digest)| {
-        leader(claims.iter().copied().filter(|other| other.digest_at(*point) == Some(digest))).is_some()
+        majority_winner(claims.iter().copied().filter(|other| other.digest_at(*point) == Some(digest)))
+            .is_some()
     })
 }
 
-fn recency<D>(claim: &Claim<D>) -> (Point, u64) {
+fn log_rank<D>(claim: &MemberState<D>) -> (EntryId, u64) {
     (claim.log.last, claim.member)
 }
 
 /// The voter with the most recent log, if the group is a majority by that log.
-fn leader<'a, D>(group: impl Iterator<Item = &'a Claim<D>> + Clone) -> Option<&'a Claim<D>> {
+fn majority_winner<'a, D>(
+    group: impl Iterator<Item = &'a MemberState<D>> + Clone,
+) -> Option<&'a MemberState<D>> {
     let voters = group.clone().filter(|claim| claim.log.voters.contains(&claim.member));
-    let best = voters.max_by_key(|claim| recency(claim))?;
+    let best = voters.max_by_key(|claim| log_rank(claim))?;
     best.log.is_majority(group.map(|claim| claim.member)).then_some(best)
 }
 
 /// The points that a majority reaches, lowest first. One is left out if all who reach it also reach a later one.
-fn common_points<D>(claims: &[&Claim<D>]) -> Vec<Point> {
-    let group = |point: Point| claims.iter().copied().filter(move |claim| claim.log.reaches(point));
-    let mut points: Vec<Point> = claims.iter().map(|claim| claim.log.applied).collect();
-    points.retain(|point| leader(group(*point)).is_some());
+fn common_entries<D>(claims: &[&MemberState<D>]) -> Vec<EntryId> {
+    let group = |point: EntryId| claims.iter().copied().filter(move |claim| claim.log.contains(point));
+    let mut points: Vec<EntryId> = claims.iter().map(|claim| claim.log.applied).collect();
+    points.retain(|point| majority_winner(group(*point)).is_some());
     points.sort_unstable();
     points.dedup();
-    let is_needed = |point: &Point| {
-        !points.iter().any(|later| later > point && group(*point).all(|claim| claim.log.reaches(*later)))
+    let is_needed = |point: &EntryId| {
+        !points.iter().any(|later| later > point && group(*point).all(|claim| claim.log.contains(*later)))
     };
     points.iter().copied().filter(is_needed).collect()
 }

@@ -5,61 +5,65 @@
 use std::time::Instant;
 
 use apply::ConversionMark;
-use bootstrap::{Beginning, Plan};
+use bootstrap::{BootstrapConfig, BootstrapParams};
 use tracing::info;
 use types::{Index, MemberId};
 
 use super::LOG_INTERVAL;
-use super::peers::{PEER_TIMEOUT, POLL_INTERVAL, Peer, Peers};
+use super::peers::{PEER_TIMEOUT, POLL_INTERVAL, Peer, PeerPoller};
 
 /// What the answers of the peers mean for such a member.
-pub(super) enum Admission {
+pub(super) enum JoinDecision {
     /// None of them runs on converted data, or it did not tell its members.
     NotYet,
-    Awaited(Beginning, ConversionMark),
+    Awaited(BootstrapConfig, ConversionMark),
     /// The member at this URL runs on converted data, and does not await this one.
     Refused(String),
 }
 
 /// `own` is the id in this member's etcd log, if that is intact. Otherwise its peer URLs identify it.
-pub(super) async fn admission(peers: &[Peer], plan: &Plan, own: Option<MemberId>) -> Admission {
+pub(super) async fn decide_join(
+    peers: &[Peer],
+    plan: &BootstrapParams,
+    own: Option<MemberId>,
+) -> JoinDecision {
     let converted = || peers.iter().filter_map(|peer| Some((peer, peer.report.converted?)));
-    let Some((peer, index)) = converted().next() else { return Admission::NotYet };
-    let Ok(census) = transport::census(&peer.url, plan.tls.as_deref(), PEER_TIMEOUT).await else {
-        return Admission::NotYet;
+    let Some((peer, index)) = converted().next() else { return JoinDecision::NotYet };
+    let Ok(census) = transport::get_members(&peer.url, plan.tls.as_deref(), PEER_TIMEOUT).await else {
+        return JoinDecision::NotYet;
     };
     let member = match own {
         Some(own) => census.members.iter().any(|member| member.id == own).then_some(own),
         None => bootstrap::own_id(plan, &census.members).await,
     };
-    let Some(member) = member else { return Admission::Refused(peer.url.clone()) };
+    let Some(member) = member else { return JoinDecision::Refused(peer.url.clone()) };
     // Version 0.2 does not record who has started. etcd's intact data shows that this member has not.
     let awaits =
         |peer: &Peer| peer.report.id.map_or(own.is_some(), |_| peer.report.awaited.contains(&member.0));
     if let Some((peer, _)) = converted().find(|(peer, _)| !awaits(peer)) {
-        return Admission::Refused(peer.url.clone());
+        return JoinDecision::Refused(peer.url.clone());
     }
     let awaited = peer.report.awaited.iter().copied().map(MemberId).collect();
-    Admission::Awaited(
-        Beginning { joins: true, cluster: peer.cluster, member, members: census.members },
+    JoinDecision::Awaited(
+        BootstrapConfig { joins: true, cluster: peer.cluster, member, members: census.members },
         ConversionMark::new(Index(index), peer.report.id, awaited),
     )
 }
 
 /// For a member with an empty directory that cannot bootstrap or join. Waits while its peers convert etcd's data. `None` if
 /// they do not, or do not await it.
-pub(crate) async fn join_empty(plan: &Plan) -> Option<Beginning> {
-    let peers = Peers::ask(bootstrap::other_urls(plan).await, plan.tls.as_ref()).await;
+pub(crate) async fn join_empty(plan: &BootstrapParams) -> Option<BootstrapConfig> {
+    let peers = PeerPoller::start(bootstrap::other_peer_urls(plan).await, plan.tls.as_ref()).await;
     let mut logged: Option<Instant> = None;
     loop {
-        let answering = peers.answering().ok()?;
-        match admission(&answering, plan, None).await {
-            Admission::Awaited(beginning, _) => {
+        let answering = peers.reachable_peers().ok()?;
+        match decide_join(&answering, plan, None).await {
+            JoinDecision::Awaited(beginning, _) => {
                 info!("the other members have converted etcd's data; this one gets it from there");
                 return Some(beginning);
             }
-            Admission::Refused(_) => return None,
-            Admission::NotYet => {}
+            JoinDecision::Refused(_) => return None,
+            JoinDecision::NotYet => {}
         }
         if logged.is_none() && answering.iter().all(|peer| peer.report.etcd.is_none()) {
             return None;

@@ -4,10 +4,10 @@
 //! of an agreeing majority converts the rest of its log, and the others fetch that database (`paxos`, `transfer`). When a
 //! majority has it, it replaces etcd's data. A member that comes later, or whose data is damaged, starts empty (`join`).
 
+mod blocked;
 mod claim;
 mod comparison;
 mod join;
-mod obstacle;
 mod participant;
 mod paxos;
 mod peers;
@@ -18,20 +18,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use apply::ConversionMark;
-use bootstrap::{Beginning, Plan};
-use folder::FolderError;
-use restore::{Conversion, ConvertError, Draft};
-use stdx::chain;
+use bootstrap::{BootstrapConfig, BootstrapParams};
+use folder::DataDirError;
+use restore::{Conversion, ConvertError, StagingDir};
+use stdx::error_chain;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 pub(crate) use join::join_empty;
-pub(crate) use transfer::{Published, pages};
+pub(crate) use transfer::{PublishedState, routes};
 
-use self::join::{Admission, admission};
+use self::join::{JoinDecision, decide_join};
 use self::participant::Participant;
-use self::peers::{POLL_INTERVAL, Peers};
+use self::peers::{POLL_INTERVAL, PeerPoller};
 use crate::config::Config;
 
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
@@ -58,7 +58,7 @@ enum Error {
     NotAwaited(String),
     #[error(
         "{}. Without other members, restore a backup. If only the log is damaged, `kvorumctl snapshot restore \
-         --skip-hash-check` takes member/snap/db, without the last writes and without v2 data", chain(.0)
+         --skip-hash-check` takes member/snap/db, without the last writes and without v2 data", error_chain(.0)
     )]
     Unusable(ConvertError),
     #[error("the file `ballots` of the interrupted conversion is damaged")]
@@ -68,49 +68,49 @@ enum Error {
 }
 
 /// What is known about this member's etcd data at the end.
-enum OwnData {
+enum LocalDataStatus {
     /// The cluster serves the same.
     Served,
     Different(String),
     Unconfirmed,
 }
 
-fn refusal(config: &Config, error: &Error) -> FolderError {
-    let source = io::Error::other(format!("{}; etcd's files are unchanged", chain(error)));
-    FolderError::Io { act: "convert etcd's data directory", path: config.data_dir.clone(), source }
+fn conversion_error(config: &Config, error: &Error) -> DataDirError {
+    let source = io::Error::other(format!("{}; etcd's files are unchanged", error_chain(error)));
+    DataDirError::Io { act: "convert etcd's data directory", path: config.data_dir.clone(), source }
 }
 
 /// Locks and checks the data directory, if it is etcd's. This reads no data, so it is quick.
-pub(crate) fn find(config: &Config) -> Result<Option<Draft>, FolderError> {
-    restore::repair_log_link(&config.data_dir)
-        .and_then(|()| Draft::find(&config.data_dir, config.wal_dir.as_deref()))
-        .map_err(|error| refusal(config, &error.into()))
+pub(crate) fn find_etcd_data(config: &Config) -> Result<Option<StagingDir>, DataDirError> {
+    restore::repair_wal_link(&config.data_dir)
+        .and_then(|()| StagingDir::find(&config.data_dir, config.wal_dir.as_deref()))
+        .map_err(|error| conversion_error(config, &error.into()))
 }
 
 /// Makes the data directory ours. Waits for the other members without a time limit. They must be able to read
-/// `published`, by [`pages`].
+/// `published`, by [`routes`].
 pub(crate) async fn run(
-    draft: Draft,
+    draft: StagingDir,
     config: &Config,
-    plan: &Plan,
-    published: &watch::Sender<Option<Published>>,
-) -> Result<(), FolderError> {
+    plan: &BootstrapParams,
+    published: &watch::Sender<Option<PublishedState>>,
+) -> Result<(), DataDirError> {
     let draft = Arc::new(draft);
     let kept: Vec<String> = draft.kept_files().iter().map(|path| path.display().to_string()).collect();
     let kept = kept.join(" ");
-    match convert(&draft, config, plan, published).await.map_err(|error| refusal(config, &error))? {
-        OwnData::Served => warn!(
+    match convert(&draft, config, plan, published).await.map_err(|error| conversion_error(config, &error))? {
+        LocalDataStatus::Served => warn!(
             kept,
             "etcd's files are kept unchanged; delete them with `rm -r` when the cluster works. Going back to them \
              discards every later write: to keep those of v3, go back by `snapshot save` and etcd's `snapshot restore`, which takes no v2 data"
         ),
-        OwnData::Different(differences) => warn!(
+        LocalDataStatus::Different(differences) => warn!(
             kept,
             differences,
             "this member's etcd data differed from that of the majority, which it gets instead. Its files are kept \
              unchanged: keep them, since they may have data that no other member has"
         ),
-        OwnData::Unconfirmed => warn!(
+        LocalDataStatus::Unconfirmed => warn!(
             kept,
             "this member's etcd data was not compared, and it gets that of the majority. Its files are kept unchanged. \
              Going back to them discards every later write"
@@ -120,14 +120,14 @@ pub(crate) async fn run(
 }
 
 async fn convert(
-    draft: &Arc<Draft>,
+    draft: &Arc<StagingDir>,
     config: &Config,
-    plan: &Plan,
-    published: &watch::Sender<Option<Published>>,
-) -> Result<OwnData, Error> {
+    plan: &BootstrapParams,
+    published: &watch::Sender<Option<PublishedState>>,
+) -> Result<LocalDataStatus, Error> {
     let mut urls = Vec::new();
     let intact = async {
-        let conversion = work(draft, |draft| Ok(Conversion::read(Arc::clone(draft))?)).await?;
+        let conversion = run_blocking(draft, |draft| Ok(Conversion::read(Arc::clone(draft))?)).await?;
         let summary = conversion.summary();
         let others = summary.members.iter().filter(|other| other.id != summary.member);
         urls.extend(others.flat_map(|other| other.peer_urls.clone()));
@@ -139,14 +139,14 @@ async fn convert(
     };
     // An accepted result must survive: it may be the chosen one.
     if published.send_replace(None).is_some_and(|published| published.offer.is_none()) {
-        work(draft, |draft| Ok(draft.clear()?)).await?;
+        run_blocking(draft, |draft| Ok(draft.clear()?)).await?;
     }
     let error = match error {
         Error::Convert(error) if error.is_damage() => error,
         error => return Err(error),
     };
     if urls.is_empty() {
-        urls = bootstrap::other_urls(plan).await;
+        urls = bootstrap::other_peer_urls(plan).await;
     }
     if urls.is_empty() || config.force_new_cluster {
         return Err(if matches!(error, ConvertError::NotAMember) {
@@ -155,30 +155,34 @@ async fn convert(
             Error::Unusable(error)
         });
     }
-    let (peers, mut logged) = (Peers::ask(urls, plan.tls.as_ref()).await, None::<Instant>);
+    let (peers, mut logged) = (PeerPoller::start(urls, plan.tls.as_ref()).await, None::<Instant>);
     loop {
-        let answering = peers.answering().map_err(Error::Etcd)?;
+        let answering = peers.reachable_peers().map_err(Error::Etcd)?;
         if logged.is_none_or(|at| at.elapsed() > LOG_INTERVAL) {
             logged = Some(Instant::now());
             warn!(
-                error = chain(&error),
+                error = error_chain(&error),
                 "this member's etcd data cannot be used; waiting for a majority of the others to convert theirs"
             );
         }
-        match admission(&answering, plan, None).await {
-            Admission::Awaited(beginning, mark) => {
-                return follow(draft, beginning, mark).await.map(|()| OwnData::Unconfirmed);
+        match decide_join(&answering, plan, None).await {
+            JoinDecision::Awaited(beginning, mark) => {
+                return start_empty(draft, beginning, mark).await.map(|()| LocalDataStatus::Unconfirmed);
             }
-            Admission::Refused(url) => return Err(Error::NotAwaited(url)),
-            Admission::NotYet => tokio::time::sleep(POLL_INTERVAL).await,
+            JoinDecision::Refused(url) => return Err(Error::NotAwaited(url)),
+            JoinDecision::NotYet => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
 
 /// Replaces etcd's data by an empty member of the running cluster.
-async fn follow(draft: &Arc<Draft>, beginning: Beginning, mark: ConversionMark) -> Result<(), Error> {
+async fn start_empty(
+    draft: &Arc<StagingDir>,
+    beginning: BootstrapConfig,
+    mark: ConversionMark,
+) -> Result<(), Error> {
     info!("the other members have converted etcd's data; this one gets it from there");
-    work(draft, move |draft| {
+    run_blocking(draft, move |draft| {
         draft.complete_empty((beginning.cluster, beginning.member), &beginning.members, Some(&mark))?;
         Ok(draft.activate()?)
     })
@@ -186,9 +190,9 @@ async fn follow(draft: &Arc<Draft>, beginning: Beginning, mark: ConversionMark) 
 }
 
 /// Runs blocking work on the draft, and logs its progress.
-async fn work<T: Send + 'static>(
-    draft: &Arc<Draft>,
-    job: impl FnOnce(&Arc<Draft>) -> Result<T, Error> + Send + 'static,
+async fn run_blocking<T: Send + 'static>(
+    draft: &Arc<StagingDir>,
+    job: impl FnOnce(&Arc<StagingDir>) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     let shared = Arc::clone(draft);
     let mut task = spawn_blocking(move || job(&shared));

@@ -9,22 +9,22 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use apply::Position;
-use bootstrap::Plan;
+use bootstrap::BootstrapParams;
 use etcdfolder::Digest;
-use restore::{Conversion, Draft};
+use restore::{Conversion, StagingDir};
 use snap::Manifest;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tracing::{info, warn};
 use types::{Index, MemberId};
 
-use super::claim::{Accepted, Ballots, Claim, Log, Point};
-use super::comparison::{Obstacle, is_confirmed};
-use super::join::{Admission, admission};
+use super::claim::{AcceptedResult, AcceptorState, EntryId, LogRange, MemberState};
+use super::comparison::{BlockReason, is_confirmed};
+use super::join::{JoinDecision, decide_join};
 use super::paxos::{Step, step};
-use super::peers::{POLL_INTERVAL, Peer, Peers};
-use super::transfer::{FetchError, Offer, Published, Source, snapshot_id};
-use super::{Error, LOG_INTERVAL, OwnData, follow, obstacle, work};
+use super::peers::{POLL_INTERVAL, Peer, PeerPoller};
+use super::transfer::{ConvertedFiles, FetchError, FetchSource, PublishedState, snapshot_id};
+use super::{Error, LOG_INTERVAL, LocalDataStatus, blocked, run_blocking, start_empty};
 use crate::config::Config;
 
 /// Once a majority is present, the others get this long to start, because one of them may know more. Once a majority has
@@ -35,13 +35,13 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// See the module documentation.
 pub(super) struct Participant<'a> {
-    draft: &'a Arc<Draft>,
+    draft: &'a Arc<StagingDir>,
     conversion: Arc<Conversion>,
-    plan: &'a Plan,
-    published: &'a watch::Sender<Option<Published>>,
-    claim: Claim<Digest>,
-    offer: Option<Offer>,
-    own_data: OwnData,
+    plan: &'a BootstrapParams,
+    published: &'a watch::Sender<Option<PublishedState>>,
+    claim: MemberState<Digest>,
+    offer: Option<ConvertedFiles>,
+    own_data: LocalDataStatus,
     /// Where version 0.2 has recorded a vote.
     vote_file: PathBuf,
 }
@@ -49,22 +49,27 @@ pub(super) struct Participant<'a> {
 impl<'a> Participant<'a> {
     /// Returns when the data directory is Kvorum's.
     pub(super) async fn run(
-        draft: &'a Arc<Draft>,
+        draft: &'a Arc<StagingDir>,
         conversion: Conversion,
-        (config, plan): (&Config, &'a Plan),
-        published: &'a watch::Sender<Option<Published>>,
-    ) -> Result<OwnData, Error> {
+        (config, plan): (&Config, &'a BootstrapParams),
+        published: &'a watch::Sender<Option<PublishedState>>,
+    ) -> Result<LocalDataStatus, Error> {
         let conversion = Arc::new(conversion);
         let summary = conversion.summary();
         info!(
             { "cluster-id" } = %summary.cluster, { "local-member-id" } = %summary.member, last = summary.last.index.0,
             "found etcd's data directory"
         );
-        let saved = draft.ballots()?.map(|bytes| serde_json::from_slice::<Ballots>(&bytes)).transpose();
+        let saved = draft.ballots()?.map(|bytes| serde_json::from_slice::<AcceptorState>(&bytes)).transpose();
         let ballots = saved.map_err(Error::Ballots)?.unwrap_or_default();
-        let claim = Claim { member: summary.member.0, log: Log::of(summary), digests: Vec::new(), ballots };
+        let claim = MemberState {
+            member: summary.member.0,
+            log: LogRange::from_summary(summary),
+            digests: Vec::new(),
+            ballots,
+        };
         let vote_file = config.data_dir.join("conversion-vote");
-        let own_data = OwnData::Unconfirmed;
+        let own_data = LocalDataStatus::Unconfirmed;
         let mut this = Self { draft, conversion, plan, published, claim, offer: None, own_data, vote_file };
         if let Some(accepted) = this.claim.ballots.accepted.clone() {
             this.offer = Some(this.make_offer(accepted).await?);
@@ -73,7 +78,7 @@ impl<'a> Participant<'a> {
             this.convert_alone(config.force_new_cluster).await?;
         } else {
             this.publish();
-            this.choose().await?;
+            this.run_paxos().await?;
         }
         // It is never read again.
         drop(fs::remove_file(&this.vote_file));
@@ -83,40 +88,41 @@ impl<'a> Participant<'a> {
     async fn convert_alone(&mut self, is_forced: bool) -> Result<(), Error> {
         if !is_forced {
             // There may be learners.
-            self.ask_peers().await.answering().map_err(Error::Etcd)?;
+            self.poll_peers().await.reachable_peers().map_err(Error::Etcd)?;
             self.publish();
         }
         if self.offer.is_some() {
             return self.activate().await;
         }
         info!("converting etcd's data without a comparison with other members");
-        self.own_data = OwnData::Served;
-        self.work(Conversion::convert).await
+        self.own_data = LocalDataStatus::Served;
+        self.run_blocking(Conversion::convert).await
     }
 
-    async fn ask_peers(&self) -> Peers {
+    async fn poll_peers(&self) -> PeerPoller {
         let others = self.conversion.summary().members.iter().filter(|other| other.id.0 != self.claim.member);
-        Peers::ask(others.flat_map(|other| other.peer_urls.clone()).collect(), self.plan.tls.as_ref()).await
+        PeerPoller::start(others.flat_map(|other| other.peer_urls.clone()).collect(), self.plan.tls.as_ref())
+            .await
     }
 
-    async fn choose(&mut self) -> Result<(), Error> {
-        let (peers, cluster) = (self.ask_peers().await, self.conversion.summary().cluster);
+    async fn run_paxos(&mut self) -> Result<(), Error> {
+        let (peers, cluster) = (self.poll_peers().await, self.conversion.summary().cluster);
         let (mut majority_since, mut chosen_since) = (None, None);
         let is_recent =
             |since: &mut Option<Instant>| since.get_or_insert_with(Instant::now).elapsed() < GRACE_PERIOD;
         let (mut logged, mut logged_step) = (Instant::now(), Step::Wait);
         loop {
-            let mut answering = peers.answering().map_err(Error::Etcd)?;
+            let mut answering = peers.reachable_peers().map_err(Error::Etcd)?;
             answering.retain(|peer| peer.cluster == cluster);
             let mut others: Vec<_> = answering.iter().filter_map(|peer| peer.report.etcd.clone()).collect();
             others.retain(|other| other.member != self.claim.member);
             let claims: Vec<_> = others.iter().chain([&self.claim]).collect();
             if is_confirmed(&self.claim, &claims) {
-                self.own_data = OwnData::Served;
-            } else if let Some(differences) = obstacle::outvoted(&self.claim, &claims) {
-                self.own_data = OwnData::Different(differences);
+                self.own_data = LocalDataStatus::Served;
+            } else if let Some(differences) = blocked::diff_from_majority(&self.claim, &claims) {
+                self.own_data = LocalDataStatus::Different(differences);
             }
-            let Log { voters, .. } = &self.claim.log;
+            let LogRange { voters, .. } = &self.claim.log;
             let is_complete = voters.iter().all(|voter| claims.iter().any(|claim| claim.member == *voter));
             let is_majority = self.claim.log.is_majority(claims.iter().map(|claim| claim.member));
             let is_early = !is_complete && is_majority && is_recent(&mut majority_since);
@@ -134,15 +140,15 @@ impl<'a> Participant<'a> {
                 }
             } else if let Step::Wait | Step::Blocked(_) = next {
                 // A missing majority is normal at first.
-                let is_news =
-                    next != logged_step && !matches!(next, Step::Wait | Step::Blocked(Obstacle::NoMajority));
+                let is_news = next != logged_step
+                    && !matches!(next, Step::Wait | Step::Blocked(BlockReason::NoMajority));
                 if is_news || logged.elapsed() > LOG_INTERVAL {
                     (logged, logged_step) = (Instant::now(), next.clone());
                     match (next, voted_for) {
                         (Step::Blocked(why), _) => {
-                            obstacle::log(why, &self.claim, &claims, peers.without_claim(cluster));
+                            blocked::log_reason(why, &self.claim, &claims, peers.absent_reasons(cluster));
                             if self.offer.is_none() {
-                                self.work(Conversion::discard).await?;
+                                self.run_blocking(Conversion::discard).await?;
                             }
                         }
                         (_, Some(member)) => warn!(
@@ -157,7 +163,7 @@ impl<'a> Participant<'a> {
                 info!("a majority of the members has the converted data; it replaces etcd's now");
                 return self.activate().await;
             } else {
-                self.take(next, &answering).await?;
+                self.execute_step(next, &answering).await?;
                 continue;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -165,10 +171,10 @@ impl<'a> Participant<'a> {
     }
 
     /// The member that version 0.2 has voted for here. It may have a result of its own, unless it shows etcd's data.
-    fn earlier_vote(&self, others: &[Claim<Digest>]) -> Result<Option<MemberId>, Error> {
+    fn earlier_vote(&self, others: &[MemberState<Digest>]) -> Result<Option<MemberId>, Error> {
         let Ok(bytes) = fs::read(&self.vote_file) else { return Ok(None) };
         let stored: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();
-        let Point { term, index } = self.claim.log.last;
+        let EntryId { term, index } = self.claim.log.last;
         // If the log has changed, etcd has run since, and the vote is void.
         let member =
             stored["vote"]["member"].as_u64().filter(|_| stored["last"] == serde_json::json!([term, index]));
@@ -185,26 +191,26 @@ impl<'a> Participant<'a> {
         if own_result.is_some() && answering.iter().any(|peer| peer.report.id == own_result) {
             return self.activate().await.map(|()| true);
         }
-        match admission(answering, self.plan, Some(MemberId(self.claim.member))).await {
-            Admission::NotYet => Ok(false),
-            Admission::Refused(url) => Err(Error::NotAwaited(url)),
-            Admission::Awaited(_, mark) if mark.index.0 < self.claim.log.committed.index => {
+        match decide_join(answering, self.plan, Some(MemberId(self.claim.member))).await {
+            JoinDecision::NotYet => Ok(false),
+            JoinDecision::Refused(url) => Err(Error::NotAwaited(url)),
+            JoinDecision::Awaited(_, mark) if mark.index.0 < self.claim.log.committed.index => {
                 Err(Error::Ahead { converted: mark.index.0, committed: self.claim.log.committed.index })
             }
-            Admission::Awaited(beginning, mark) => {
+            JoinDecision::Awaited(beginning, mark) => {
                 self.discard().await?;
-                follow(self.draft, beginning, mark).await.map(|()| true)
+                start_empty(self.draft, beginning, mark).await.map(|()| true)
             }
         }
     }
 
-    async fn take(&mut self, step: Step, answering: &[Peer]) -> Result<(), Error> {
+    async fn execute_step(&mut self, step: Step, answering: &[Peer]) -> Result<(), Error> {
         match step {
             Step::Digest(point) => {
                 info!(entry = point.index, "converting etcd's data, to compare it with the other members");
                 let (index, digest) =
-                    self.work(move |conversion| conversion.digest_at(Index(point.index))).await?;
-                let reached = self.claim.log.at(index.0);
+                    self.run_blocking(move |conversion| conversion.digest_at(Index(point.index))).await?;
+                let reached = self.claim.log.entry_id(index.0);
                 if reached != point {
                     self.claim.log.applied = reached;
                 }
@@ -212,7 +218,7 @@ impl<'a> Participant<'a> {
                 self.publish();
             }
             Step::Promise(promised) | Step::Propose(promised) => {
-                self.save(Ballots { promised, ..self.claim.ballots.clone() }).await?;
+                self.save_ballots(AcceptorState { promised, ..self.claim.ballots.clone() }).await?;
                 fail::fail_point!("after-promise");
             }
             Step::Convert => {
@@ -220,14 +226,15 @@ impl<'a> Participant<'a> {
                     "a majority has the same etcd data, and this member has their most recent log; its data is converted"
                 );
                 let (ballot, source) = (self.claim.ballots.promised, self.claim.log.clone());
-                let accepted @ Accepted { id, .. } = Accepted { ballot, id: rand::random(), source };
-                self.work(move |conversion| conversion.complete(id)).await?;
+                let accepted @ AcceptedResult { id, .. } =
+                    AcceptedResult { ballot, id: rand::random(), source };
+                self.run_blocking(move |conversion| conversion.complete(id)).await?;
                 self.offer = Some(self.make_offer(accepted.clone()).await?);
                 self.accept(accepted).await?;
             }
             Step::Accept(ballot) => {
                 if let Some(accepted) = self.claim.ballots.accepted.clone() {
-                    self.accept(Accepted { ballot, ..accepted }).await?;
+                    self.accept(AcceptedResult { ballot, ..accepted }).await?;
                 }
             }
             Step::Fetch(holder, accepted) => {
@@ -242,17 +249,17 @@ impl<'a> Participant<'a> {
         Ok(())
     }
 
-    async fn fetch(&mut self, peer: &Peer, accepted: Accepted) -> Result<(), Error> {
+    async fn fetch(&mut self, peer: &Peer, accepted: AcceptedResult) -> Result<(), Error> {
         info!(from = peer.url, "fetching the converted data");
         self.discard().await?;
         let (url, tls) = (peer.url.clone(), self.plan.tls.clone());
-        let source = Source { url, cluster: peer.cluster, tls, runtime: Handle::current() };
+        let source = FetchSource { url, cluster: peer.cluster, tls, runtime: Handle::current() };
         let (wanted, owner) = (accepted.clone(), self.conversion.owner());
-        let fetched = work(self.draft, move |draft| match source.fetch(&wanted, &draft.begin()?) {
+        let fetched = run_blocking(self.draft, move |draft| match source.fetch(&wanted, &draft.begin()?) {
             Ok(manifest) => {
                 let id = snapshot_id(&wanted);
                 draft.complete(owner, Position { index: id.index, term: id.term })?;
-                Ok(Ok(Offer { id: wanted.id, folder: draft.database()?, manifest }))
+                Ok(Ok(ConvertedFiles { id: wanted.id, folder: draft.database()?, manifest }))
             }
             Err(FetchError::Peer(reason)) => Ok(Err(reason)),
             Err(FetchError::Disk(error)) => Err(Error::Other(error.into())),
@@ -270,19 +277,19 @@ impl<'a> Participant<'a> {
         }
     }
 
-    async fn make_offer(&self, accepted: Accepted) -> Result<Offer, Error> {
+    async fn make_offer(&self, accepted: AcceptedResult) -> Result<ConvertedFiles, Error> {
         let cluster = self.conversion.summary().cluster;
-        work(self.draft, move |draft| {
+        run_blocking(self.draft, move |draft| {
             let folder = draft.database()?;
-            let manifest = Manifest::make(&folder, cluster, snapshot_id(&accepted));
+            let manifest = Manifest::from_dir(&folder, cluster, snapshot_id(&accepted));
             let manifest = manifest.map_err(|error| Error::Other(error.into()))?.encode();
-            Ok(Offer { id: accepted.id, folder, manifest })
+            Ok(ConvertedFiles { id: accepted.id, folder, manifest })
         })
         .await
     }
 
-    async fn accept(&mut self, accepted: Accepted) -> Result<(), Error> {
-        self.save(Ballots { promised: accepted.ballot, accepted: Some(accepted) }).await?;
+    async fn accept(&mut self, accepted: AcceptedResult) -> Result<(), Error> {
+        self.save_ballots(AcceptorState { promised: accepted.ballot, accepted: Some(accepted) }).await?;
         fail::fail_point!("after-accept");
         Ok(())
     }
@@ -290,26 +297,26 @@ impl<'a> Participant<'a> {
     /// Withdraws the accepted result, if any, and deletes what was converted.
     async fn discard(&mut self) -> Result<(), Error> {
         if self.offer.take().is_some() {
-            self.save(Ballots { accepted: None, ..self.claim.ballots }).await?;
+            self.save_ballots(AcceptorState { accepted: None, ..self.claim.ballots }).await?;
         }
-        self.work(Conversion::discard).await
+        self.run_blocking(Conversion::discard).await
     }
 
-    async fn save(&mut self, ballots: Ballots) -> Result<(), Error> {
+    async fn save_ballots(&mut self, ballots: AcceptorState) -> Result<(), Error> {
         let bytes = serde_json::to_vec(&ballots).expect("numbers only");
-        work(self.draft, move |draft| Ok(draft.save_ballots(&bytes)?)).await?;
+        run_blocking(self.draft, move |draft| Ok(draft.save_ballots(&bytes)?)).await?;
         self.claim.ballots = ballots;
         self.publish();
         Ok(())
     }
 
     async fn activate(&self) -> Result<(), Error> {
-        work(self.draft, |draft| Ok(draft.activate()?)).await
+        run_blocking(self.draft, |draft| Ok(draft.activate()?)).await
     }
 
     fn publish(&self) {
         let summary = self.conversion.summary();
-        self.published.send_replace(Some(Published {
+        self.published.send_replace(Some(PublishedState {
             cluster: summary.cluster,
             members: transport::members_json(summary.members.clone()).into(),
             claim: self.claim.clone(),
@@ -317,11 +324,11 @@ impl<'a> Participant<'a> {
         }));
     }
 
-    async fn work<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
         job: impl FnOnce(&Conversion) -> Result<T, restore::ConvertError> + Send + 'static,
     ) -> Result<T, Error> {
         let conversion = Arc::clone(&self.conversion);
-        work(self.draft, move |_| Ok(job(&conversion)?)).await
+        run_blocking(self.draft, move |_| Ok(job(&conversion)?)).await
     }
 }

@@ -6,14 +6,14 @@
 //!
 //! INVARIANT: all members that activate a result activate the same one.
 
-use super::claim::{Accepted, Ballot, Claim, Point};
-use super::comparison::{Obstacle, Verdict, compare, knows_more};
+use super::claim::{AcceptedResult, Ballot, EntryId, MemberState};
+use super::comparison::{BlockReason, Verdict, compare, member_ahead_of};
 
 /// What a member does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// Computes the digest of its state there.
-    Digest(Point),
+    Digest(EntryId),
     /// Promises this ballot of another member.
     Promise(Ballot),
     /// Promises this ballot of its own.
@@ -24,22 +24,22 @@ pub(super) enum Step {
     Accept(Ballot),
     /// Discards what it has, fetches a result from this member, and accepts it. An older result that it had accepted was
     /// not chosen, and never will be: otherwise a higher ballot would have the same.
-    Fetch(u64, Accepted),
+    Fetch(u64, AcceptedResult),
     /// Its result is chosen.
     Activate,
     /// Others are at work.
     Wait,
-    Blocked(Obstacle),
+    Blocked(BlockReason),
 }
 
 /// The next step of the member with the claim `own`. The claims in `others` may be outdated.
-pub(super) fn step<D: Eq>(own: &Claim<D>, others: &[Claim<D>]) -> Step {
-    let claims: Vec<&Claim<D>> = others.iter().chain([own]).collect();
+pub(super) fn step<D: Eq>(own: &MemberState<D>, others: &[MemberState<D>]) -> Step {
+    let claims: Vec<&MemberState<D>> = others.iter().chain([own]).collect();
     let holders = claims.iter().filter_map(|claim| Some((claim.ballots.accepted.as_ref()?, claim.member)));
     let latest = holders.clone().max_by_key(|(accepted, member)| (accepted.ballot, *member));
     let proposer = match latest {
-        Some((accepted, holder)) => match knows_more(&claims, &accepted.source) {
-            Some(member) => return Step::Blocked(Obstacle::Committed(member)),
+        Some((accepted, holder)) => match member_ahead_of(&claims, &accepted.source) {
+            Some(member) => return Step::Blocked(BlockReason::Committed(member)),
             None => holder,
         },
         None => match compare(&claims) {
@@ -52,7 +52,7 @@ pub(super) fn step<D: Eq>(own: &Claim<D>, others: &[Claim<D>]) -> Step {
         },
     };
     let own_id = own.ballots.accepted.as_ref().map(|accepted| accepted.id);
-    let is_chosen = |accepted: &Accepted| {
+    let is_chosen = |accepted: &AcceptedResult| {
         let equal = holders.clone().filter(|(other, _)| *other == accepted);
         accepted.source.is_majority(equal.map(|(_, member)| member))
     };

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use etcdfolder::Digest;
 use serde::{Deserialize, Serialize};
-use stdx::chain;
+use stdx::error_chain;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use transport::CONVERSION_PATH;
 use types::ClusterId;
 
-use super::claim::Claim;
+use super::claim::MemberState;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -20,9 +20,9 @@ pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The response at [`CONVERSION_PATH`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Report {
+pub(super) struct ConversionStatus {
     /// From a member that still has etcd's data.
-    pub(super) etcd: Option<Claim<Digest>>,
+    pub(super) etcd: Option<MemberState<Digest>>,
     /// From a running member: the fields of its [`apply::ConversionMark`].
     pub(super) converted: Option<u64>,
     pub(super) id: Option<u64>,
@@ -34,64 +34,64 @@ pub(super) struct Report {
 pub(super) struct Peer {
     pub(super) url: String,
     pub(super) cluster: ClusterId,
-    pub(super) report: Report,
+    pub(super) report: ConversionStatus,
 }
 
 #[derive(Clone, Debug)]
-enum Answer {
+enum PeerReply {
     NotYet,
     /// The URL, and the reason.
-    Silent(String),
+    Unreachable(String),
     Etcd(String),
     Kvorum(Box<Peer>),
 }
 
 /// See the module documentation. Dropping it ends the tasks.
-pub(super) struct Peers {
-    answers: watch::Receiver<Vec<Answer>>,
+pub(super) struct PeerPoller {
+    answers: watch::Receiver<Vec<PeerReply>>,
     _tasks: JoinSet<()>,
 }
 
-impl Peers {
+impl PeerPoller {
     /// Starts asking, and waits until each URL was tried once.
-    pub(super) async fn ask(urls: Vec<String>, tls: Option<&Arc<tls::Client>>) -> Self {
-        let (sender, mut answers) = watch::channel(vec![Answer::NotYet; urls.len()]);
+    pub(super) async fn start(urls: Vec<String>, tls: Option<&Arc<tls::Client>>) -> Self {
+        let (sender, mut answers) = watch::channel(vec![PeerReply::NotYet; urls.len()]);
         let mut tasks = JoinSet::new();
         for (number, url) in urls.into_iter().enumerate() {
             let (sender, tls) = (sender.clone(), tls.cloned());
             tasks.spawn(async move {
                 loop {
-                    let answer = ask(&url, tls.as_deref()).await;
+                    let answer = query_peer(&url, tls.as_deref()).await;
                     sender.send_modify(|answers| answers[number] = answer);
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
             });
         }
         // The sender is still here, so this cannot fail.
-        drop(answers.wait_for(|answers| !answers.iter().any(|one| matches!(one, Answer::NotYet))).await);
+        drop(answers.wait_for(|answers| !answers.iter().any(|one| matches!(one, PeerReply::NotYet))).await);
         Self { answers, _tasks: tasks }
     }
 
     /// Those that answered the last time. The error is the URL of one that runs etcd.
-    pub(super) fn answering(&self) -> Result<Vec<Peer>, String> {
+    pub(super) fn reachable_peers(&self) -> Result<Vec<Peer>, String> {
         let answers = self.answers.borrow();
         let peers = answers.iter().filter_map(|answer| match answer {
-            Answer::NotYet | Answer::Silent(_) => None,
-            Answer::Etcd(url) => Some(Err(url.clone())),
-            Answer::Kvorum(peer) => Some(Ok(Peer::clone(peer))),
+            PeerReply::NotYet | PeerReply::Unreachable(_) => None,
+            PeerReply::Etcd(url) => Some(Err(url.clone())),
+            PeerReply::Kvorum(peer) => Some(Ok(Peer::clone(peer))),
         });
         peers.collect()
     }
 
     /// For the log: each peer that has no claim for `cluster`, with the reason.
-    pub(super) fn without_claim(&self, cluster: ClusterId) -> Vec<String> {
+    pub(super) fn absent_reasons(&self, cluster: ClusterId) -> Vec<String> {
         let answers = self.answers.borrow();
         let reasons = answers.iter().filter_map(|answer| match answer {
-            Answer::Silent(reason) => Some(reason.clone()),
-            Answer::Kvorum(peer) if peer.cluster != cluster => {
+            PeerReply::Unreachable(reason) => Some(reason.clone()),
+            PeerReply::Kvorum(peer) if peer.cluster != cluster => {
                 Some(format!("{} belongs to another cluster", peer.url))
             }
-            Answer::Kvorum(peer) if peer.report.etcd.is_none() => {
+            PeerReply::Kvorum(peer) if peer.report.etcd.is_none() => {
                 Some(format!("{} runs without etcd's data", peer.url))
             }
             _ => None,
@@ -100,20 +100,20 @@ impl Peers {
     }
 }
 
-async fn ask(url: &str, tls: Option<&tls::Client>) -> Answer {
-    let get = |path| transport::ask(url, path, tls, PEER_TIMEOUT);
+async fn query_peer(url: &str, tls: Option<&tls::Client>) -> PeerReply {
+    let get = |path| transport::get_url(url, path, tls, PEER_TIMEOUT);
     match get(CONVERSION_PATH).await {
         Ok(answer)
             if answer.status == 404 && get("/version").await.is_ok_and(|version| version.status == 200) =>
         {
-            Answer::Etcd(url.to_owned())
+            PeerReply::Etcd(url.to_owned())
         }
         Ok(answer) => match (answer.status, answer.cluster, serde_json::from_slice(&answer.body)) {
             (200, Some(cluster), Ok(report)) => {
-                Answer::Kvorum(Box::new(Peer { url: url.to_owned(), cluster, report }))
+                PeerReply::Kvorum(Box::new(Peer { url: url.to_owned(), cluster, report }))
             }
-            _ => Answer::Silent(format!("{url} is starting, or its data cannot be used")),
+            _ => PeerReply::Unreachable(format!("{url} is starting, or its data cannot be used")),
         },
-        Err(error) => Answer::Silent(format!("{url} does not answer: {}", chain(&error))),
+        Err(error) => PeerReply::Unreachable(format!("{url} does not answer: {}", error_chain(&error))),
     }
 }

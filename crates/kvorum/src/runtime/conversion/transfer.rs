@@ -13,15 +13,15 @@ use std::time::Duration;
 use etcdfolder::Digest;
 use hyper::body::Bytes;
 use snap::{CHUNK_BYTES, Manifest, ReceiveError, Receiver, SnapshotId};
-use stdx::chain;
+use stdx::error_chain;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use transport::CONVERSION_PATH;
 use types::{ClusterId, Index, Term};
 
-use super::claim::{Accepted, Claim};
-use super::peers::Report;
-use crate::runtime::bootstrap_peer::{Page, Pages};
+use super::claim::{AcceptedResult, MemberState};
+use super::peers::ConversionStatus;
+use crate::runtime::bootstrap_peer::{RouteResponse, Routes};
 
 /// Each chunk has a connection of its own, so several are requested at once.
 const REQUESTS_MAX: usize = 4;
@@ -29,7 +29,7 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A result that can be fetched.
 #[derive(Clone)]
-pub(super) struct Offer {
+pub(super) struct ConvertedFiles {
     pub(super) id: u64,
     pub(super) folder: PathBuf,
     pub(super) manifest: Bytes,
@@ -37,20 +37,20 @@ pub(super) struct Offer {
 
 /// All that the peer port tells.
 #[derive(Clone)]
-pub(crate) struct Published {
+pub(crate) struct PublishedState {
     pub(super) cluster: ClusterId,
     /// The response at `/members`.
     pub(super) members: Bytes,
-    pub(super) claim: Claim<Digest>,
-    pub(super) offer: Option<Offer>,
+    pub(super) claim: MemberState<Digest>,
+    pub(super) offer: Option<ConvertedFiles>,
 }
 
 /// Serves the latest value of `published`.
-pub(crate) fn pages(published: watch::Receiver<Option<Published>>) -> Pages {
+pub(crate) fn routes(published: watch::Receiver<Option<PublishedState>>) -> Routes {
     Arc::new(move |path| {
         let published = published.borrow();
-        let Published { cluster, members, claim, offer } = published.as_ref()?;
-        let json = |body| Some(Page { cluster: *cluster, content_type: "application/json", body });
+        let PublishedState { cluster, members, claim, offer } = published.as_ref()?;
+        let json = |body| Some(RouteResponse { cluster: *cluster, content_type: "application/json", body });
         if path == "/members" {
             // A member that has lost its directory learns from this that it must not bootstrap again.
             return json(members.clone());
@@ -58,7 +58,12 @@ pub(crate) fn pages(published: watch::Receiver<Option<Published>>) -> Pages {
         let rest = path.strip_prefix(CONVERSION_PATH)?;
         if rest.is_empty() {
             return json(
-                serde_json::to_vec(&Report { etcd: Some(claim.clone()), ..Report::default() }).ok()?.into(),
+                serde_json::to_vec(&ConversionStatus {
+                    etcd: Some(claim.clone()),
+                    ..ConversionStatus::default()
+                })
+                .ok()?
+                .into(),
             );
         }
         let offer = offer.as_ref()?;
@@ -66,14 +71,14 @@ pub(crate) fn pages(published: watch::Receiver<Option<Published>>) -> Pages {
             "" => offer.manifest.clone(),
             chunk => {
                 let (file, offset) = chunk.strip_prefix('/')?.split_once('/')?;
-                snap::read_piece(&offer.folder, file, offset.parse().ok()?, CHUNK_BYTES).ok()??
+                snap::read_chunk(&offer.folder, file, offset.parse().ok()?, CHUNK_BYTES).ok()??
             }
         };
-        Some(Page { cluster: *cluster, content_type: "application/octet-stream", body })
+        Some(RouteResponse { cluster: *cluster, content_type: "application/octet-stream", body })
     })
 }
 
-pub(super) fn snapshot_id(accepted: &Accepted) -> SnapshotId {
+pub(super) fn snapshot_id(accepted: &AcceptedResult) -> SnapshotId {
     SnapshotId { index: Index(accepted.source.last.index), term: Term(accepted.source.last.term) }
 }
 
@@ -86,7 +91,7 @@ pub(super) enum FetchError {
 }
 
 /// A member that offers a result.
-pub(super) struct Source {
+pub(super) struct FetchSource {
     pub(super) url: String,
     pub(super) cluster: ClusterId,
     pub(super) tls: Option<Arc<tls::Client>>,
@@ -94,10 +99,10 @@ pub(super) struct Source {
     pub(super) runtime: Handle,
 }
 
-impl Source {
+impl FetchSource {
     /// Fetches the files of `accepted` into `folder`, durably, and returns their manifest. Blocks.
-    pub(super) fn fetch(&self, accepted: &Accepted, folder: &Path) -> Result<Bytes, FetchError> {
-        let peer = |error: &dyn std::error::Error| FetchError::Peer(chain(error));
+    pub(super) fn fetch(&self, accepted: &AcceptedResult, folder: &Path) -> Result<Bytes, FetchError> {
+        let peer = |error: &dyn std::error::Error| FetchError::Peer(error_chain(error));
         let base = format!("{CONVERSION_PATH}/{:016x}", accepted.id);
         let encoded = self.get(base.clone())()?;
         let manifest =
@@ -127,11 +132,11 @@ impl Source {
         let (url, tls) = (self.url.clone(), self.tls.clone());
         let task = self
             .runtime
-            .spawn(async move { transport::ask(&url, &path, tls.as_deref(), CHUNK_TIMEOUT).await });
+            .spawn(async move { transport::get_url(&url, &path, tls.as_deref(), CHUNK_TIMEOUT).await });
         move || match self.runtime.block_on(task) {
             Ok(Ok(answer)) if answer.status == 200 => Ok(answer.body),
             Ok(Ok(answer)) => Err(FetchError::Peer(format!("status {}", answer.status))),
-            Ok(Err(error)) => Err(FetchError::Peer(chain(&error))),
+            Ok(Err(error)) => Err(FetchError::Peer(error_chain(&error))),
             Err(error) => Err(FetchError::Peer(error.to_string())),
         }
     }

@@ -8,9 +8,9 @@ use proto::etcdserverpb::{
 };
 use serde_json::Value;
 
-use crate::commands::support::shown::Told;
-use crate::failure::{Done, Failure};
-use crate::output::{Fields, Output, Shown, message};
+use crate::commands::support::common::TextReply;
+use crate::error::{CliError, CliResult};
+use crate::output::{Fields, Output, Printable, message};
 use crate::session::Session;
 
 /// The user and the role with all permissions.
@@ -20,7 +20,7 @@ const ROOT: &str = "root";
 const NO_ROOT_ROLE: &str = "etcdserver: root user does not have root role";
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Auth {
+pub(crate) enum AuthCommand {
     /// Require users to authenticate.
     Enable(NoArguments),
     /// Allow everything without authentication.
@@ -35,22 +35,22 @@ pub(crate) struct NoArguments {
     args: Vec<String>,
 }
 
-impl Auth {
-    pub(crate) async fn run(self, session: &Session) -> Done {
+impl AuthCommand {
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
         let (verb, args) = match &self {
             Self::Enable(NoArguments { args }) => ("enable", args),
             Self::Disable(NoArguments { args }) => ("disable", args),
             Self::Status(NoArguments { args }) => ("status", args),
         };
         if !args.is_empty() {
-            return Err(Failure::arguments(format!("auth {verb} command does not accept any arguments")));
+            return Err(CliError::arguments(format!("auth {verb} command does not accept any arguments")));
         }
         match self {
             Self::Enable(_) => enable(session).await,
             Self::Disable(_) => {
                 let answer = session.call(AuthDisableRequest {}).await?;
                 let name = "etcdserverpb.AuthDisableResponse";
-                session.show(&Told::new("Authentication Disabled", name, answer.header, &answer))
+                session.show(&TextReply::new("Authentication Disabled", name, answer.header, &answer))
             }
             Self::Status(_) => session.show(&session.call(AuthStatusRequest {}).await?),
         }
@@ -58,7 +58,7 @@ impl Auth {
 }
 
 /// Enables authentication. Grants the role `root` to the user `root` if this is the only obstacle.
-async fn enable(session: &Session) -> Done {
+async fn enable(session: &Session) -> CliResult {
     let enabled = match session.call(AuthEnableRequest {}).await {
         Err(failure) if failure.text.as_deref() == Some(NO_ROOT_ROLE) => {
             session.call(AuthRoleAddRequest { name: ROOT.to_owned() }).await?;
@@ -70,10 +70,10 @@ async fn enable(session: &Session) -> Done {
     };
     let answer = enabled?;
     let name = "etcdserverpb.AuthEnableResponse";
-    session.show(&Told::new("Authentication Enabled", name, answer.header, &answer))
+    session.show(&TextReply::new("Authentication Enabled", name, answer.header, &answer))
 }
 
-impl Shown for AuthStatusResponse {
+impl Printable for AuthStatusResponse {
     fn simple(&self, _output: Output) -> Vec<u8> {
         let Self { enabled, auth_revision, .. } = self;
         format!("Authentication Status: {enabled}\nAuthRevision: {auth_revision}\n").into_bytes()
@@ -84,7 +84,7 @@ impl Shown for AuthStatusResponse {
     }
 
     fn fields(&self, _output: Output) -> Fields {
-        let mut fields = Fields::of(self.header.as_ref());
+        let mut fields = Fields::from_header(self.header.as_ref());
         fields.value("Enabled", self.enabled);
         fields.value("AuthRevision", self.auth_revision);
         fields

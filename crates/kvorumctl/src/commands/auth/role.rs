@@ -13,33 +13,33 @@ use proto::etcdserverpb::{
 use serde_json::Value;
 use std::ffi::OsString;
 
-use crate::commands::one;
-use crate::commands::support::shown::{self, Told, open_range};
-use crate::failure::{Done, Failure};
-use crate::output::{Fields, Output, Shown, message};
+use crate::commands::single_arg;
+use crate::commands::support::common::{self, TextReply, key_range};
+use crate::error::{CliError, CliResult};
+use crate::output::{Fields, Output, Printable, message};
 use crate::session::Session;
 
 /// The end of an open range.
-const OPEN: &[u8] = b"\0";
+const OPEN_END: &[u8] = b"\0";
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Role {
+pub(crate) enum RoleCommand {
     /// Add a role.
-    Add(Words),
+    Add(RoleArgs),
     /// Delete a role.
-    Delete(Words),
+    Delete(RoleArgs),
     /// Show the permissions of a role.
-    Get(Words),
+    Get(RoleArgs),
     /// List all roles.
     List(NoArguments),
     /// Grant read, write or readwrite on a key or a range.
-    GrantPermission(Range),
+    GrantPermission(PermissionArgs),
     /// Revoke a permission.
-    RevokePermission(Range),
+    RevokePermission(PermissionArgs),
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Words {
+pub(crate) struct RoleArgs {
     #[arg(value_name = "ROLE")]
     args: Vec<String>,
 }
@@ -51,7 +51,7 @@ pub(crate) struct NoArguments {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Range {
+pub(crate) struct PermissionArgs {
     #[arg(value_name = "ROLE [TYPE] KEY [RANGE_END]")]
     args: Vec<OsString>,
     /// All keys with this prefix.
@@ -63,39 +63,49 @@ pub(crate) struct Range {
 }
 
 /// A role with its permissions.
-pub(crate) struct RoleShown {
+pub(crate) struct RoleOutput {
     pub(crate) role: String,
-    pub(crate) answer: AuthRoleGetResponse,
+    pub(crate) response: AuthRoleGetResponse,
 }
 
-impl Role {
-    pub(crate) async fn run(self, session: &Session) -> Done {
+impl RoleCommand {
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
         match self {
-            Self::Add(Words { args }) => {
-                let name = one(&args, "role add command requires role name as its argument")?;
-                let answer = session.call(AuthRoleAddRequest { name: name.clone() }).await?;
+            Self::Add(RoleArgs { args }) => {
+                let name = single_arg(&args, "role add command requires role name as its argument")?;
+                let response = session.call(AuthRoleAddRequest { name: name.clone() }).await?;
                 let kind = "etcdserverpb.AuthRoleAddResponse";
-                session.show(&Told::new(format!("Role {name} created"), kind, answer.header, &answer))
+                session.show(&TextReply::new(
+                    format!("Role {name} created"),
+                    kind,
+                    response.header,
+                    &response,
+                ))
             }
-            Self::Delete(Words { args }) => {
-                let role = one(&args, "role delete command requires role name as its argument")?;
-                let answer = session.call(AuthRoleDeleteRequest { role: role.clone() }).await?;
+            Self::Delete(RoleArgs { args }) => {
+                let role = single_arg(&args, "role delete command requires role name as its argument")?;
+                let response = session.call(AuthRoleDeleteRequest { role: role.clone() }).await?;
                 let kind = "etcdserverpb.AuthRoleDeleteResponse";
-                session.show(&Told::new(format!("Role {role} deleted"), kind, answer.header, &answer))
+                session.show(&TextReply::new(
+                    format!("Role {role} deleted"),
+                    kind,
+                    response.header,
+                    &response,
+                ))
             }
-            Self::Get(Words { args }) => {
-                let role = one(&args, "role get command requires role name as its argument")?;
-                let answer = session.call(AuthRoleGetRequest { role: role.clone() }).await?;
-                session.show(&RoleShown { role, answer })
+            Self::Get(RoleArgs { args }) => {
+                let role = single_arg(&args, "role get command requires role name as its argument")?;
+                let response = session.call(AuthRoleGetRequest { role: role.clone() }).await?;
+                session.show(&RoleOutput { role, response })
             }
             Self::List(NoArguments { args }) => {
                 if !args.is_empty() {
-                    return Err(Failure::arguments("role list command requires no arguments"));
+                    return Err(CliError::arguments("role list command requires no arguments"));
                 }
-                let answer = session.call(AuthRoleListRequest {}).await?;
+                let response = session.call(AuthRoleListRequest {}).await?;
                 let kind = "etcdserverpb.AuthRoleListResponse";
-                let told = Told::new(answer.roles.join("\n"), kind, answer.header, &answer);
-                session.show(&told.with_list("Roles", &answer.roles))
+                let told = TextReply::new(response.roles.join("\n"), kind, response.header, &response);
+                session.show(&told.with_list("Roles", &response.roles))
             }
             Self::GrantPermission(range) => grant(session, &range).await,
             Self::RevokePermission(range) => revoke(session, &range).await,
@@ -103,110 +113,112 @@ impl Role {
     }
 }
 
-async fn grant(session: &Session, range: &Range) -> Done {
-    let [role, kind, keys @ ..] = range.args.as_slice() else { return Err(few_words_to_grant()) };
+async fn grant(session: &Session, range: &PermissionArgs) -> CliResult {
+    let [role, kind, keys @ ..] = range.args.as_slice() else { return Err(grant_usage_error()) };
     if keys.is_empty() {
-        return Err(few_words_to_grant());
+        return Err(grant_usage_error());
     }
     let (role, kind) = (role.to_string_lossy().into_owned(), kind.to_string_lossy());
     let kind = match kind.to_ascii_lowercase().as_str() {
         "read" => Type::Read,
         "write" => Type::Write,
         "readwrite" => Type::Readwrite,
-        _ => return Err(Failure::arguments(format!("invalid permission type: {kind}"))),
+        _ => return Err(CliError::arguments(format!("invalid permission type: {kind}"))),
     };
-    let (key, range_end) = range.keys(keys)?;
+    let (key, range_end) = range.key_range(keys)?;
     let perm = Some(Permission { perm_type: kind.into(), key, range_end });
     let answer = session.call(AuthRoleGrantPermissionRequest { name: role.clone(), perm }).await?;
     let kind = "etcdserverpb.AuthRoleGrantPermissionResponse";
-    session.show(&Told::new(format!("Role {role} updated"), kind, answer.header, &answer))
+    session.show(&TextReply::new(format!("Role {role} updated"), kind, answer.header, &answer))
 }
 
-fn few_words_to_grant() -> Failure {
-    Failure::arguments(
+fn grant_usage_error() -> CliError {
+    CliError::arguments(
         "role grant command requires role name, permission type, and key [endkey] as its argument",
     )
 }
 
-async fn revoke(session: &Session, range: &Range) -> Done {
+async fn revoke(session: &Session, range: &PermissionArgs) -> CliResult {
     let (role, keys) = match range.args.split_first() {
         Some((role, keys)) if !keys.is_empty() => (role.to_string_lossy().into_owned(), keys),
         _ => {
             let text = "role revoke-permission command requires role name and key [endkey] as its argument";
-            return Err(Failure::arguments(text));
+            return Err(CliError::arguments(text));
         }
     };
-    let (key, range_end) = range.keys(keys)?;
+    let (key, range_end) = range.key_range(keys)?;
     let said = keys.first().map(|given| given.to_string_lossy()).unwrap_or_default();
     let what = match range_end.as_ref() {
         [] => format!("key {said}"),
-        OPEN => format!("range [{said}, <open ended>"),
+        OPEN_END => format!("range [{said}, <open ended>"),
         end => format!("range [{said}, {})", String::from_utf8_lossy(end)),
     };
     let request = AuthRoleRevokePermissionRequest { role: role.clone(), key, range_end };
     let answer = session.call(request).await?;
     let kind = "etcdserverpb.AuthRoleRevokePermissionResponse";
     let sentence = format!("Permission of {what} is revoked from role {role}");
-    session.show(&Told::new(sentence, kind, answer.header, &answer))
+    session.show(&TextReply::new(sentence, kind, answer.header, &answer))
 }
 
-impl Range {
-    fn keys(&self, keys: &[OsString]) -> Result<(Bytes, Bytes), Failure> {
-        let bytes = |key: &OsString| shown::bytes(key.clone());
+impl PermissionArgs {
+    fn key_range(&self, keys: &[OsString]) -> Result<(Bytes, Bytes), CliError> {
+        let bytes = |key: &OsString| common::arg_bytes(key.clone());
         if self.prefix && self.from_key {
-            return Err(Failure::arguments("--from-key and --prefix flags are mutually exclusive"));
+            return Err(CliError::arguments("--from-key and --prefix flags are mutually exclusive"));
         }
         match keys {
             // An empty key stands for the first possible key.
             [key, ..] if key.is_empty() => {
-                Ok(open_range(Bytes::from_static(b"\0"), false, self.prefix || self.from_key))
+                Ok(key_range(Bytes::from_static(b"\0"), false, self.prefix || self.from_key))
             }
-            [key] => Ok(open_range(bytes(key), self.prefix, self.from_key)),
-            [_, _] if self.prefix => Err(Failure::arguments("unexpected endkey argument with --prefix flag")),
+            [key] => Ok(key_range(bytes(key), self.prefix, self.from_key)),
+            [_, _] if self.prefix => {
+                Err(CliError::arguments("unexpected endkey argument with --prefix flag"))
+            }
             [_, _] if self.from_key => {
-                Err(Failure::arguments("unexpected endkey argument with --from-key flag"))
+                Err(CliError::arguments("unexpected endkey argument with --from-key flag"))
             }
             [key, end, ..] => Ok((bytes(key), bytes(end))),
-            [] => Err(Failure::arguments("no key is given")),
+            [] => Err(CliError::arguments("no key is given")),
         }
     }
 }
 
 /// The line for a permission.
-fn line(permission: &Permission) -> String {
+fn permission_line(permission: &Permission) -> String {
     let (key, end) = (&permission.key, &permission.range_end);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let range = match end.as_ref() {
         [] => return format!("\t{}\n", text(key)),
-        OPEN => format!("\t[{}, <open ended>", text(key)),
+        OPEN_END => format!("\t[{}, <open ended>", text(key)),
         end => format!("\t[{}, {})", text(key), text(end)),
     };
     let is_prefix = !key.is_empty() && prefix_end(key) == *end;
     range + &if is_prefix { format!(" (prefix {})\n", text(key)) } else { "\n".to_owned() }
 }
 
-impl Shown for RoleShown {
+impl Printable for RoleOutput {
     fn simple(&self, _output: Output) -> Vec<u8> {
         let lines = |kind: Type| -> String {
             let permits =
                 |permission: &&Permission| [kind, Type::Readwrite].contains(&permission.perm_type());
             // etcd before 3.5 lists nothing for the role that may do everything.
-            if self.role == "root" && self.answer.perm.is_empty() {
+            if self.role == "root" && self.response.perm.is_empty() {
                 return "\t[, <open ended>\n".to_owned();
             }
-            self.answer.perm.iter().filter(permits).map(line).collect()
+            self.response.perm.iter().filter(permits).map(permission_line).collect()
         };
         format!("Role {}\nKV Read:\n{}KV Write:\n{}", self.role, lines(Type::Read), lines(Type::Write))
             .into_bytes()
     }
 
     fn json(&self, _output: Output) -> Value {
-        message("etcdserverpb.AuthRoleGetResponse", &self.answer)
+        message("etcdserverpb.AuthRoleGetResponse", &self.response)
     }
 
     fn fields(&self, _output: Output) -> Fields {
-        let mut fields = Fields::of(self.answer.header.as_ref());
-        for permission in &self.answer.perm {
+        let mut fields = Fields::from_header(self.response.header.as_ref());
+        for permission in &self.response.perm {
             fields.value("PermType", format!(" {}", permission.perm_type().as_str_name()));
             fields.quoted("Key", &permission.key);
             fields.quoted("RangeEnd", &permission.range_end);
@@ -215,6 +227,6 @@ impl Shown for RoleShown {
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
-        Some(self.answer.encode_to_vec())
+        Some(self.response.encode_to_vec())
     }
 }

@@ -7,21 +7,21 @@ use proto::etcdserverpb::{
     AuthUserGetRequest, AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest,
 };
 
-use crate::commands::auth::role::RoleShown;
+use crate::commands::auth::role::RoleOutput;
 use crate::commands::names;
-use crate::commands::one;
+use crate::commands::single_arg;
+use crate::commands::support::common::TextReply;
 use crate::commands::support::password;
-use crate::commands::support::shown::Told;
-use crate::failure::{Done, Failure};
+use crate::error::{CliError, CliResult};
 use crate::output::print_line;
 use crate::session::Session;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum User {
+pub(crate) enum UserCommand {
     /// Add a user.
     Add(AddUser),
     /// Delete a user.
-    Delete(Names),
+    Delete(UserArgs),
     /// Show the roles of a user.
     Get(GetUser),
     /// List all users.
@@ -35,7 +35,7 @@ pub(crate) enum User {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Names {
+pub(crate) struct UserArgs {
     #[arg(value_name = "NAME")]
     args: Vec<String>,
 }
@@ -58,7 +58,7 @@ pub(crate) struct AddUser {
     #[arg(value_name = "NAME[:PASSWORD]")]
     args: Vec<String>,
     #[command(flatten)]
-    typed: Typed,
+    typed: PasswordInput,
     /// Password of the new user.
     #[arg(long, value_name = "PASSWORD")]
     new_user_password: Option<String>,
@@ -81,80 +81,80 @@ pub(crate) struct Passwd {
     #[arg(value_name = "NAME")]
     args: Vec<String>,
     #[command(flatten)]
-    typed: Typed,
+    typed: PasswordInput,
 }
 
 #[derive(Debug, Args)]
-struct Typed {
+struct PasswordInput {
     /// Ask for the password on the terminal; =false reads one line from stdin.
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true,
           default_missing_value = "true", hide_possible_values = true, value_name = "true|false")]
     interactive: bool,
 }
 
-impl User {
-    pub(crate) async fn run(self, session: &Session) -> Done {
+impl UserCommand {
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
         match self {
             Self::Add(verb) => add(session, verb).await,
-            Self::Delete(Names { args }) => {
-                let name = one(&args, "user delete command requires user name as its argument")?;
+            Self::Delete(UserArgs { args }) => {
+                let name = single_arg(&args, "user delete command requires user name as its argument")?;
                 let answer = session.call(AuthUserDeleteRequest { name: name.clone() }).await?;
                 let kind = "etcdserverpb.AuthUserDeleteResponse";
-                session.show(&Told::new(format!("User {name} deleted"), kind, answer.header, &answer))
+                session.show(&TextReply::new(format!("User {name} deleted"), kind, answer.header, &answer))
             }
             Self::Get(verb) => get(session, &verb).await,
             Self::List(NoArguments { args }) => {
                 if !args.is_empty() {
-                    return Err(Failure::arguments("user list command requires no arguments"));
+                    return Err(CliError::arguments("user list command requires no arguments"));
                 }
                 let answer = session.call(AuthUserListRequest {}).await?;
                 let kind = "etcdserverpb.AuthUserListResponse";
-                let told = Told::new(answer.users.join("\n"), kind, answer.header, &answer);
-                session.show(&told.with("User", names(&answer.users)))
+                let told = TextReply::new(answer.users.join("\n"), kind, answer.header, &answer);
+                session.show(&told.with_fields("User", names(&answer.users)))
             }
             Self::Passwd(verb) => {
-                let name = one(&verb.args, "user passwd command requires user name as its argument")?;
+                let name = single_arg(&verb.args, "user passwd command requires user name as its argument")?;
                 let password = typed(&name, &verb.typed)?;
                 let request = AuthUserChangePasswordRequest { name, password, ..Default::default() };
                 let answer = session.call(request).await?;
                 let kind = "etcdserverpb.AuthUserChangePasswordResponse";
-                session.show(&Told::new("Password updated", kind, answer.header, &answer))
+                session.show(&TextReply::new("Password updated", kind, answer.header, &answer))
             }
             Self::GrantRole(UserAndRole { args }) => {
                 let [user, role] = args.as_slice() else {
                     let text = "user grant command requires user name and role name as its argument";
-                    return Err(Failure::arguments(text));
+                    return Err(CliError::arguments(text));
                 };
                 let request = AuthUserGrantRoleRequest { user: user.clone(), role: role.clone() };
                 let answer = session.call(request).await?;
                 let kind = "etcdserverpb.AuthUserGrantRoleResponse";
                 let sentence = format!("Role {role} is granted to user {user}");
-                session.show(&Told::new(sentence, kind, answer.header, &answer))
+                session.show(&TextReply::new(sentence, kind, answer.header, &answer))
             }
             Self::RevokeRole(UserAndRole { args }) => {
                 let [user, role] = args.as_slice() else {
                     let text = "user revoke-role requires user name and role name as its argument";
-                    return Err(Failure::arguments(text));
+                    return Err(CliError::arguments(text));
                 };
                 let request = AuthUserRevokeRoleRequest { name: user.clone(), role: role.clone() };
                 let answer = session.call(request).await?;
                 let kind = "etcdserverpb.AuthUserRevokeRoleResponse";
                 let sentence = format!("Role {role} is revoked from user {user}");
-                session.show(&Told::new(sentence, kind, answer.header, &answer))
+                session.show(&TextReply::new(sentence, kind, answer.header, &answer))
             }
         }
     }
 }
 
-async fn add(session: &Session, verb: AddUser) -> Done {
-    let given = one(&verb.args, "user add command requires user name as its argument")?;
+async fn add(session: &Session, verb: AddUser) -> CliResult {
+    let given = single_arg(&verb.args, "user add command requires user name as its argument")?;
     let (name, password) = if verb.no_password {
         (given, String::new())
     } else if let Some(password) = verb.new_user_password.filter(|password| !password.is_empty()) {
         (given, password)
     } else if let Some((name, password)) = given.split_once(':') {
         if name.is_empty() {
-            return Err(Failure::arguments("empty user name is not allowed"));
+            return Err(CliError::arguments("empty user name is not allowed"));
         }
         (name.to_owned(), password.to_owned())
     } else {
@@ -165,37 +165,38 @@ async fn add(session: &Session, verb: AddUser) -> Done {
     let request = AuthUserAddRequest { name: name.clone(), password, options, ..Default::default() };
     let answer = session.call(request).await?;
     let kind = "etcdserverpb.AuthUserAddResponse";
-    session.show(&Told::new(format!("User {name} created"), kind, answer.header, &answer))
+    session.show(&TextReply::new(format!("User {name} created"), kind, answer.header, &answer))
 }
 
 /// The password of a user: typed twice, or a line from stdin.
-fn typed(name: &str, typed: &Typed) -> Result<String, Failure> {
+fn typed(name: &str, typed: &PasswordInput) -> Result<String, CliError> {
     if !typed.interactive {
-        return password::line().map_err(|error| Failure::io(format!("cannot read the password: {error}")));
+        return password::read_line()
+            .map_err(|error| CliError::io(format!("cannot read the password: {error}")));
     }
-    let first = password::ask(&format!("Password of {name}: "))?;
+    let first = password::prompt(&format!("Password of {name}: "))?;
     if first.is_empty() {
-        return Err(Failure::arguments("empty password"));
+        return Err(CliError::arguments("empty password"));
     }
-    let second = password::ask(&format!("Type password of {name} again for confirmation: "))?;
-    if first == second { Ok(first) } else { Err(Failure::arguments("given passwords are different.")) }
+    let second = password::prompt(&format!("Type password of {name} again for confirmation: "))?;
+    if first == second { Ok(first) } else { Err(CliError::arguments("given passwords are different.")) }
 }
 
-async fn get(session: &Session, verb: &GetUser) -> Done {
-    let name = one(&verb.args, "user get command requires user name as its argument")?;
+async fn get(session: &Session, verb: &GetUser) -> CliResult {
+    let name = single_arg(&verb.args, "user get command requires user name as its argument")?;
     let answer = session.call(AuthUserGetRequest { name: name.clone() }).await?;
     if verb.detail {
         print_line(&format!("User: {name}"))?;
         for role in &answer.roles {
             print_line("")?;
             let perms = session.call(AuthRoleGetRequest { role: role.clone() }).await?;
-            session.show(&RoleShown { role: role.clone(), answer: perms })?;
+            session.show(&RoleOutput { role: role.clone(), response: perms })?;
         }
         return Ok(());
     }
     let roles: Vec<String> = answer.roles.iter().map(|role| format!(" {role}")).collect();
     let roles = roles.concat();
     let kind = "etcdserverpb.AuthUserGetResponse";
-    let told = Told::new(format!("User: {name}\nRoles:{roles}"), kind, answer.header, &answer);
-    session.show(&told.with("Role", names(&answer.roles)))
+    let told = TextReply::new(format!("User: {name}\nRoles:{roles}"), kind, answer.header, &answer);
+    session.show(&told.with_fields("Role", names(&answer.roles)))
 }

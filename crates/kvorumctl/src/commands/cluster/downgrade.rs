@@ -6,8 +6,8 @@ use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::etcdserverpb::{DowngradeRequest, DowngradeResponse};
 use serde_json::Value;
 
-use crate::failure::{Done, Failure};
-use crate::output::{Fields, Output, Shown, message};
+use crate::error::{CliError, CliResult};
+use crate::output::{Fields, Output, Printable, message};
 use crate::session::Session;
 
 #[derive(Debug, Subcommand)]
@@ -26,26 +26,26 @@ pub(crate) struct TargetVersion {
     args: Vec<String>,
 }
 
-struct Answered(&'static str, DowngradeResponse);
+struct DowngradeOutput(&'static str, DowngradeResponse);
 
 impl Downgrade {
-    pub(crate) async fn run(self, session: &Session) -> Done {
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
         let (action, verb, args) = match self {
             Self::Validate(target) => (DowngradeAction::Validate, "validate", target.args),
             Self::Enable(target) => (DowngradeAction::Enable, "enable", target.args),
             Self::Cancel(_) => (DowngradeAction::Cancel, "cancel", vec![String::new()]),
         };
         let version = match args.as_slice() {
-            [] => return Err(Failure::arguments("no target version inputs")),
+            [] => return Err(CliError::arguments("no target version inputs")),
             [version] => version.clone(),
-            _ => return Err(Failure::arguments("too many arguments")),
+            _ => return Err(CliError::arguments("too many arguments")),
         };
         let request = DowngradeRequest { action: action.into(), version };
-        session.show(&Answered(verb, session.call(request).await?))
+        session.show(&DowngradeOutput(verb, session.call(request).await?))
     }
 }
 
-impl Shown for Answered {
+impl Printable for DowngradeOutput {
     fn simple(&self, _output: Output) -> Vec<u8> {
         format!("Downgrade {} success, cluster version {}\n", self.0, self.1.version).into_bytes()
     }
@@ -55,7 +55,7 @@ impl Shown for Answered {
     }
 
     fn fields(&self, _output: Output) -> Fields {
-        let mut fields = Fields::of(self.1.header.as_ref());
+        let mut fields = Fields::from_header(self.1.header.as_ref());
         fields.quoted("Version", self.1.version.as_bytes());
         fields
     }

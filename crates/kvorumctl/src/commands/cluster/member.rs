@@ -12,33 +12,33 @@ use proto::etcdserverpb::{
 };
 use serde_json::Value;
 
-use crate::failure::{Done, Failure};
+use crate::error::{CliError, CliResult};
 use crate::go;
-use crate::output::{Fields, Form, Output, Shown, Table, etcd_tool, message, print};
+use crate::output::{Fields, Format, Output, Printable, Table, etcd_tool, message, print};
 use crate::session::Session;
 
 /// The maximum number of attempts to add a member if it is refused for a temporary reason, and the pause between them.
-const ADDS_MAX: usize = 10;
+const ADD_ATTEMPTS_MAX: usize = 10;
 const ADD_PAUSE: Duration = Duration::from_secs(1);
 
 /// A hexadecimal word of this length is not looked up as a name.
 const ID_DIGITS_MIN: usize = 12;
 
 /// The timeout after which a member is considered lost.
-const ANSWER: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum MemberAction {
+pub(crate) enum MemberCommand {
     /// Add a member, and print how to start it.
     Add(AddMember),
     /// Remove a member.
-    Remove(OneMember),
+    Remove(MemberArg),
     /// Remove a lost member and add a new one in its place.
     Replace(ReplaceMember),
     /// Change the peer URLs of a member.
     Update(UpdateMember),
     /// Make a learner a voting member.
-    Promote(OneMember),
+    Promote(MemberArg),
     /// List all members.
     List(ListMembers),
 }
@@ -56,7 +56,7 @@ pub(crate) struct AddMember {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct OneMember {
+pub(crate) struct MemberArg {
     #[arg(value_name = "NAME|ID")]
     args: Vec<String>,
 }
@@ -98,40 +98,59 @@ pub(crate) struct ListMembers {
 }
 
 /// The result of a change of one member.
-struct Changed<M> {
+struct MemberChange<M> {
     member: u64,
     /// The text between the member ID and the cluster ID in the output.
-    done: &'static str,
+    action: &'static str,
     /// The name of the protobuf message.
     name: &'static str,
     header: Option<ResponseHeader>,
-    answer: M,
+    response: M,
 }
 
-impl MemberAction {
-    pub(crate) async fn run(self, session: &Session) -> Done {
+impl MemberCommand {
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
         match self {
             Self::Add(verb) => add(session, verb).await,
             Self::Remove(verb) => {
-                let member = member_of(session, &verb.args).await?;
-                let answer: MemberRemoveResponse = session.call(MemberRemoveRequest { id: member }).await?;
+                let member = member_id_arg(session, &verb.args).await?;
+                let response: MemberRemoveResponse = session.call(MemberRemoveRequest { id: member }).await?;
                 let name = "etcdserverpb.MemberRemoveResponse";
-                session.show(&Changed { member, done: "removed from", name, header: answer.header, answer })
+                session.show(&MemberChange {
+                    member,
+                    action: "removed from",
+                    name,
+                    header: response.header,
+                    response,
+                })
             }
             Self::Replace(verb) => verb.run(session).await,
             Self::Update(verb) => {
-                let member = member_of(session, &verb.args).await?;
+                let member = member_id_arg(session, &verb.args).await?;
                 let peer_ur_ls = peer_urls(&verb.peer_urls)?;
-                let answer: MemberUpdateResponse =
+                let response: MemberUpdateResponse =
                     session.call(MemberUpdateRequest { id: member, peer_ur_ls }).await?;
                 let name = "etcdserverpb.MemberUpdateResponse";
-                session.show(&Changed { member, done: "updated in", name, header: answer.header, answer })
+                session.show(&MemberChange {
+                    member,
+                    action: "updated in",
+                    name,
+                    header: response.header,
+                    response,
+                })
             }
             Self::Promote(verb) => {
-                let member = member_of(session, &verb.args).await?;
-                let answer: MemberPromoteResponse = session.call(MemberPromoteRequest { id: member }).await?;
+                let member = member_id_arg(session, &verb.args).await?;
+                let response: MemberPromoteResponse =
+                    session.call(MemberPromoteRequest { id: member }).await?;
                 let name = "etcdserverpb.MemberPromoteResponse";
-                session.show(&Changed { member, done: "promoted in", name, header: answer.header, answer })
+                session.show(&MemberChange {
+                    member,
+                    action: "promoted in",
+                    name,
+                    header: response.header,
+                    response,
+                })
             }
             Self::List(verb) => {
                 let linearizable = verb.consistency != "s";
@@ -141,14 +160,14 @@ impl MemberAction {
     }
 }
 
-async fn member_of(session: &Session, args: &[String]) -> Result<u64, Failure> {
-    let [word] = args else { return Err(Failure::arguments("member ID is not provided")) };
-    let id = id_of(session, word).await?;
-    id.map_err(|reason| Failure::arguments(format!("bad member ID arg ({reason}), expecting ID in Hex")))
+async fn member_id_arg(session: &Session, args: &[String]) -> Result<u64, CliError> {
+    let [word] = args else { return Err(CliError::arguments("member ID is not provided")) };
+    let id = resolve_id(session, word).await?;
+    id.map_err(|reason| CliError::arguments(format!("bad member ID arg ({reason}), expecting ID in Hex")))
 }
 
 /// The id in `word`, or of the only member with that name. An existing id counts before a name.
-pub(super) async fn id_of(session: &Session, word: &str) -> Result<Result<u64, String>, Failure> {
+pub(super) async fn resolve_id(session: &Session, word: &str) -> Result<Result<u64, String>, CliError> {
     let parsed = go::parse_hex_unsigned(word);
     if etcd_tool::is_active() || parsed.is_ok() && word.len() >= ID_DIGITS_MIN {
         return Ok(parsed);
@@ -160,29 +179,29 @@ pub(super) async fn id_of(session: &Session, word: &str) -> Result<Result<u64, S
         _ if members.iter().any(|member| parsed == Ok(member.id)) => Ok(parsed),
         [] => Ok(parsed),
         [id] => Ok(Ok(id)),
-        _ => Err(Failure::arguments(format!(
+        _ => Err(CliError::arguments(format!(
             "several members have the name {word:?}; `member list` shows their IDs"
         ))),
     }
 }
 
 /// Parses peer URLs, with the error messages of Go's client.
-fn peer_urls(text: &str) -> Result<Vec<String>, Failure> {
+fn peer_urls(text: &str) -> Result<Vec<String>, CliError> {
     if text.is_empty() {
-        return Err(Failure::arguments("member peer urls not provided"));
+        return Err(CliError::arguments("member peer urls not provided"));
     }
     let mut urls = Vec::new();
     for url in text.split(',') {
         let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
         if !["http", "https", "unix", "unixs"].contains(&scheme) {
-            return Err(Failure::error(format!("URL scheme must be http, https, unix, or unixs: {url}")));
+            return Err(CliError::error(format!("URL scheme must be http, https, unix, or unixs: {url}")));
         }
         let (host, path) = rest.split_once('/').map_or((rest, None), |(host, path)| (host, Some(path)));
         if scheme.starts_with("http") && !host.contains(':') {
-            return Err(Failure::error(format!("URL address does not have the form \"host:port\": {url}")));
+            return Err(CliError::error(format!("URL address does not have the form \"host:port\": {url}")));
         }
         if scheme.starts_with("http") && path.is_some() {
-            return Err(Failure::error(format!("URL must not contain a path: {url}")));
+            return Err(CliError::error(format!("URL must not contain a path: {url}")));
         }
         urls.push(url.to_owned());
     }
@@ -190,7 +209,7 @@ fn peer_urls(text: &str) -> Result<Vec<String>, Failure> {
 }
 
 impl ReplaceMember {
-    async fn run(self, session: &Session) -> Done {
+    async fn run(self, session: &Session) -> CliResult {
         let members = session.call(MemberListRequest { linearizable: true }).await?.members;
         let is_meant =
             |member: &&Member| member.name == self.member || format!("{:x}", member.id) == self.member;
@@ -201,11 +220,14 @@ impl ReplaceMember {
                 meant.len(),
                 self.member
             );
-            return Err(Failure::arguments(text));
+            return Err(CliError::arguments(text));
         };
-        if !self.force && answers(old).await {
+        if !self.force && is_reachable(old).await {
             let details = vec!["hint: stop it first, or use --force".to_owned()];
-            return Err(Failure { details, ..Failure::error(format!("member {:x} still answers", old.id)) });
+            return Err(CliError {
+                details,
+                ..CliError::error(format!("member {:x} still answers", old.id))
+            });
         }
         let name = if old.name.is_empty() { self.member.clone() } else { old.name.clone() };
         let urls =
@@ -213,20 +235,20 @@ impl ReplaceMember {
         let removed: MemberRemoveResponse = session.call(MemberRemoveRequest { id: old.id }).await?;
         let kind = "etcdserverpb.MemberRemoveResponse";
         let header = removed.header;
-        session.show(&Changed {
+        session.show(&MemberChange {
             member: old.id,
-            done: "removed from",
+            action: "removed from",
             name: kind,
             header,
-            answer: removed,
+            response: removed,
         })?;
         let peers = urls.join(",");
         let verb =
             || AddMember { args: vec![name.clone()], peer_urls: peers.clone(), learner: old.is_learner };
         let mut added = add(session, verb()).await;
-        for _ in 1..ADDS_MAX {
+        for _ in 1..ADD_ATTEMPTS_MAX {
             // The other members only count as healthy after they have been connected for some seconds.
-            let passes = |failure: &Failure| {
+            let passes = |failure: &CliError| {
                 failure.text.as_ref().is_some_and(|text| text.contains("unhealthy cluster"))
             };
             if !added.as_ref().is_err_and(passes) {
@@ -246,44 +268,44 @@ impl ReplaceMember {
 
 /// Whether something accepts connections at one of a member's advertised client URLs. This needs no certificate or
 /// password, whose absence must not make a healthy member count as lost.
-async fn answers(member: &Member) -> bool {
+async fn is_reachable(member: &Member) -> bool {
     for endpoint in member.client_ur_ls.iter().filter_map(|url| Endpoint::parse(url).ok()) {
-        if client::is_listening(&endpoint, ANSWER).await {
+        if client::is_listening(&endpoint, CONNECT_TIMEOUT).await {
             return true;
         }
     }
     false
 }
 
-async fn add(session: &Session, verb: AddMember) -> Done {
+async fn add(session: &Session, verb: AddMember) -> CliResult {
     let name = match verb.args.as_slice() {
-        [] => return Err(Failure::arguments("member name not provided")),
+        [] => return Err(CliError::arguments("member name not provided")),
         [name] => name.clone(),
-        _ => return Err(Failure::arguments("too many arguments")),
+        _ => return Err(CliError::arguments("too many arguments")),
     };
     let peer_ur_ls = peer_urls(&verb.peer_urls)?;
     let request = MemberAddRequest { peer_ur_ls, is_learner: verb.learner };
-    let answer: MemberAddResponse = session.call(request).await?;
-    let Some(new) = answer.member.clone() else {
-        return Err(Failure::error("the response does not contain the new member"));
+    let response: MemberAddResponse = session.call(request).await?;
+    let Some(new) = response.member.clone() else {
+        return Err(CliError::error("the response does not contain the new member"));
     };
-    let (members, header) = (answer.members.clone(), answer.header);
-    session.show(&Changed {
+    let (members, header) = (response.members.clone(), response.header);
+    session.show(&MemberChange {
         member: new.id,
-        done: if new.is_learner && etcd_tool::is_active() { "added as learner to" } else { "added to" },
+        action: if new.is_learner && etcd_tool::is_active() { "added as learner to" } else { "added to" },
         name: "etcdserverpb.MemberAddResponse",
         header,
-        answer,
+        response,
     })?;
-    if session.output.form == Form::Simple {
-        print(settings(&name, &new, &members).as_bytes())
+    if session.output.format == Format::Simple {
+        print(startup_variables(&name, &new, &members).as_bytes())
     } else {
         Ok(())
     }
 }
 
 /// The settings with which the new member must be started.
-fn settings(name: &str, new: &Member, members: &[Member]) -> String {
+fn startup_variables(name: &str, new: &Member, members: &[Member]) -> String {
     let named = |member: &Member| if member.id == new.id { name.to_owned() } else { member.name.clone() };
     let pairs = members.iter().flat_map(|member| {
         member.peer_ur_ls.iter().map(move |url| format!("{}={url}", named(member))).collect::<Vec<_>>()
@@ -299,14 +321,14 @@ fn settings(name: &str, new: &Member, members: &[Member]) -> String {
     )
 }
 
-impl<M: Message> Shown for Changed<M> {
+impl<M: Message> Printable for MemberChange<M> {
     fn simple(&self, _output: Output) -> Vec<u8> {
         let cluster = self.header.as_ref().map_or(0, |header| header.cluster_id);
-        format!("Member {:16x} {} cluster {cluster:16x}\n", self.member, self.done).into_bytes()
+        format!("Member {:16x} {} cluster {cluster:16x}\n", self.member, self.action).into_bytes()
     }
 
     fn json(&self, output: Output) -> Value {
-        let mut json = message(self.name, &self.answer);
+        let mut json = message(self.name, &self.response);
         if output.hex {
             hex_ids(&mut json);
         }
@@ -314,13 +336,13 @@ impl<M: Message> Shown for Changed<M> {
     }
 
     fn fields(&self, _output: Output) -> Fields {
-        let mut fields = Fields::of(self.header.as_ref());
+        let mut fields = Fields::from_header(self.header.as_ref());
         fields.member_id("ID", self.member);
         fields
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
-        Some(self.answer.encode_to_vec())
+        Some(self.response.encode_to_vec())
     }
 }
 
@@ -337,7 +359,7 @@ fn cells(member: &Member) -> Vec<String> {
     ]
 }
 
-impl Shown for MemberListResponse {
+impl Printable for MemberListResponse {
     fn simple(&self, _output: Output) -> Vec<u8> {
         self.members.iter().map(|member| cells(member).join(", ") + "\n").collect::<String>().into_bytes()
     }
@@ -351,14 +373,14 @@ impl Shown for MemberListResponse {
     }
 
     fn fields(&self, _output: Output) -> Fields {
-        let mut fields = Fields::of(self.header.as_ref());
+        let mut fields = Fields::from_header(self.header.as_ref());
         for member in &self.members {
             fields.member_id("ID", member.id);
             fields.quoted("Name", member.name.as_bytes());
             member.peer_ur_ls.iter().for_each(|url| fields.quoted("PeerURL", url.as_bytes()));
             member.client_ur_ls.iter().for_each(|url| fields.quoted("ClientURL", url.as_bytes()));
             fields.value("IsLearner", member.is_learner);
-            fields.gap();
+            fields.blank_line();
         }
         fields
     }
@@ -373,7 +395,7 @@ impl Shown for MemberListResponse {
         Some(table)
     }
 
-    fn lines(&self, _output: Output) -> Vec<Value> {
+    fn json_lines(&self, _output: Output) -> Vec<Value> {
         self.members.iter().map(|member| message("etcdserverpb.Member", member)).collect()
     }
 }

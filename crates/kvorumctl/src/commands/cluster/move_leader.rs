@@ -3,7 +3,7 @@
 use clap::Args;
 use proto::etcdserverpb::{MoveLeaderRequest, StatusRequest};
 
-use crate::failure::{Done, Failure};
+use crate::error::{CliError, CliResult};
 use crate::output::print_line;
 use crate::session::Session;
 
@@ -18,22 +18,22 @@ pub(crate) struct MoveLeader {
 }
 
 impl MoveLeader {
-    pub(crate) async fn run(self, session: &Session) -> Done {
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
         let [target] = self.args.as_slice() else {
-            return Err(Failure::arguments("move-leader command needs 1 argument"));
+            return Err(CliError::arguments("move-leader command needs 1 argument"));
         };
-        let target_id = super::member::id_of(session, target).await?.map_err(Failure::arguments)?;
+        let target_id = super::member::resolve_id(session, target).await?.map_err(CliError::arguments)?;
         let mut places = Vec::new();
         for endpoint in session.client.endpoints() {
-            let client = session.client.only(endpoint);
-            let status = client.call(StatusRequest {}, session.patience()).await?;
+            let client = session.client.for_endpoint(endpoint);
+            let status = client.call(StatusRequest {}, session.timeout()).await?;
             let member = status.header.map_or(0, |header| header.member_id);
             if status.leader == member {
-                client.call(MoveLeaderRequest { target_id }, session.patience()).await?;
+                client.call(MoveLeaderRequest { target_id }, session.timeout()).await?;
                 return print_line(&format!("Leadership transferred from {member:x} to {target_id:x}"));
             }
             places.push(endpoint.to_string());
         }
-        Err(Failure::arguments(format!("no leader endpoint given at [{}]", places.join(" "))))
+        Err(CliError::arguments(format!("no leader endpoint given at [{}]", places.join(" "))))
     }
 }

@@ -3,25 +3,25 @@
 use std::time::Duration;
 
 use clap::Args;
-use client::{Code, Fault};
+use client::{ClientError, Code};
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use proto::v3electionpb::{CampaignRequest, LeaderRequest, ResignRequest};
 use tokio::time::sleep;
 
-use crate::commands::concurrency::lock::Tenure;
-use crate::commands::support::shown::open_range;
-use crate::commands::support::signal::Stop;
-use crate::failure::{Done, Failure};
+use crate::commands::concurrency::lock::LeaseSession;
+use crate::commands::support::common::key_range;
+use crate::commands::support::signal::StopSignal;
+use crate::error::{CliError, CliResult};
 use crate::session::Session;
 
 /// The TTL of the lease in seconds: how long the leadership lasts if the program dies.
 const TTL: i64 = 60;
 
 /// The timeout for revoking the lease at the end.
-const FAREWELL: Duration = Duration::from_secs(5);
+const RESIGN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause before a closed stream is reopened.
-const PAUSE: Duration = Duration::from_millis(200);
+const REOPEN_DELAY: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvorumctl elect master node-1\n  kvorumctl elect master --listen")]
@@ -35,33 +35,33 @@ pub(crate) struct Elect {
 }
 
 impl Elect {
-    pub(crate) async fn run(self, session: &Session) -> Done {
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
         let mut args = self.args.into_iter();
         let (Some(election), proposal, None) = (args.next(), args.next(), args.next()) else {
             let text = "elect takes one election name argument and an optional proposal argument";
-            return Err(Failure::arguments(text));
+            return Err(CliError::arguments(text));
         };
         match (proposal, self.listen) {
             (None, true) => observe(session, election).await,
-            (None, false) => Err(Failure::arguments("no proposal argument but -l not set")),
-            (Some(_), true) => Err(Failure::arguments("proposal given but -l is set")),
+            (None, false) => Err(CliError::arguments("no proposal argument but -l not set")),
+            (Some(_), true) => Err(CliError::arguments("proposal given but -l is set")),
             (Some(proposal), false) => campaign(session, election, proposal).await,
         }
     }
 }
 
-async fn campaign(session: &Session, election: String, proposal: String) -> Done {
-    let mut stop = Stop::listen()?;
+async fn campaign(session: &Session, election: String, proposal: String) -> CliResult {
+    let mut stop = StopSignal::listen()?;
     let mut tenure = tokio::select! {
-        tenure = Tenure::begin(session, TTL) => tenure?,
-        () = stop.heard() => return Err(Failure::error("context canceled")),
+        tenure = LeaseSession::grant(session, TTL) => tenure?,
+        () = stop.recv() => return Err(CliError::error("context canceled")),
     };
     let name = election.into_bytes().into();
     let request = CampaignRequest { name, lease: tenure.lease, value: proposal.into_bytes().into() };
     let elected = tokio::select! {
-        elected = session.client.call(request, None) => elected.map_err(Failure::from),
-        () = tenure.over() => Err(Failure::error("elect: session expired")),
-        () = stop.heard() => Err(Failure::error("context canceled")),
+        elected = session.client.call(request, None) => elected.map_err(CliError::from),
+        () = tenure.expired() => Err(CliError::error("elect: session expired")),
+        () = stop.recv() => Err(CliError::error("context canceled")),
     };
     let done = match elected {
         Ok(elected) => {
@@ -73,25 +73,25 @@ async fn campaign(session: &Session, election: String, proposal: String) -> Done
                 shown
             } else {
                 tokio::select! {
-                    () = stop.heard() => {
+                    () = stop.recv() => {
                         let resign = ResignRequest { leader: Some(leader) };
-                        session.client.call(resign, Some(FAREWELL)).await.map(drop).map_err(Failure::from)
+                        session.client.call(resign, Some(RESIGN_TIMEOUT)).await.map(drop).map_err(CliError::from)
                     }
-                    () = tenure.over() => Err(Failure::error("elect: session expired")),
+                    () = tenure.expired() => Err(CliError::error("elect: session expired")),
                 }
             }
         }
         Err(failure) => Err(failure),
     };
-    tenure.end(session).await;
+    tenure.revoke(session).await;
     done
 }
 
 /// Fails if this user may not observe the election. The service does not say why it has ended, so this reads the same keys.
-async fn check(session: &Session, question: &LeaderRequest) -> Done {
-    let (key, range_end) = open_range([&question.name, &b"/"[..]].concat().into(), true, false);
+async fn check_permission(session: &Session, question: &LeaderRequest) -> CliResult {
+    let (key, range_end) = key_range([&question.name, &b"/"[..]].concat().into(), true, false);
     let request = RangeRequest { key, range_end, limit: 1, ..Default::default() };
-    match session.client.call(request, session.patience()).await {
+    match session.client.call(request, session.timeout()).await {
         Err(fault)
             if matches!(
                 fault.code(),
@@ -106,24 +106,24 @@ async fn check(session: &Session, question: &LeaderRequest) -> Done {
 }
 
 /// Prints each leader until interrupted.
-async fn observe(session: &Session, election: String) -> Done {
-    let mut stop = Stop::listen()?;
+async fn observe(session: &Session, election: String) -> CliResult {
+    let mut stop = StopSignal::listen()?;
     let question = LeaderRequest { name: election.into_bytes().into() };
     let mut last = None;
     loop {
         let mut leaders = tokio::select! {
-            leaders = session.client.ask(question.clone(), None) => leaders?,
-            () = stop.heard() => return Ok(()),
+            leaders = session.client.call_streaming(question.clone(), None) => leaders?,
+            () = stop.recv() => return Ok(()),
         };
         loop {
             let leader = tokio::select! {
                 leader = leaders.next() => leader,
-                () = stop.heard() => return Ok(()),
+                () = stop.recv() => return Ok(()),
             };
             let leader = match leader {
                 Some(Ok(leader)) => leader,
-                Some(Err(Fault::Refused(status))) if status.code() != Code::Unavailable => {
-                    check(session, &question).await?;
+                Some(Err(ClientError::Refused(status))) if status.code() != Code::Unavailable => {
+                    check_permission(session, &question).await?;
                     break;
                 }
                 _ => break,
@@ -135,6 +135,6 @@ async fn observe(session: &Session, election: String) -> Done {
                 session.show(&RangeResponse { header: leader.header, kvs, ..Default::default() })?;
             }
         }
-        sleep(PAUSE).await;
+        sleep(REOPEN_DELAY).await;
     }
 }

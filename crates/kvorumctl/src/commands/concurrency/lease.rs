@@ -1,7 +1,7 @@
 //! `lease`: grants, renews, lists and revokes leases.
 
 use clap::{Args, Subcommand};
-use client::{Beat, KeepAlive, keep_once};
+use client::{KeepAlive, KeepAliveEvent, keep_alive_once};
 use prost::Message as _;
 use proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse,
@@ -9,17 +9,17 @@ use proto::etcdserverpb::{
 };
 use serde_json::{Map, Value};
 
-use crate::failure::{Done, Failure, exit};
+use crate::error::{CliError, CliResult, exit};
 use crate::go;
-use crate::output::{Fields, Output, Shown, base64, message, print_line};
+use crate::output::{Fields, Output, Printable, base64, message, print_line};
 use crate::session::Session;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Lease {
+pub(crate) enum LeaseCommand {
     /// Create a lease of this many seconds, or of a duration such as 5m.
-    Grant(Seconds),
+    Grant(GrantArgs),
     /// Revoke a lease and delete its keys.
-    Revoke(Id),
+    Revoke(RevokeArgs),
     /// Show the remaining time of a lease, and its keys.
     Timetolive(TimeToLive),
     /// List all leases.
@@ -29,13 +29,13 @@ pub(crate) enum Lease {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Seconds {
+pub(crate) struct GrantArgs {
     #[arg(value_name = "TTL", allow_negative_numbers = true)]
     args: Vec<String>,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Id {
+pub(crate) struct RevokeArgs {
     #[arg(value_name = "ID", allow_negative_numbers = true)]
     args: Vec<String>,
 }
@@ -65,21 +65,21 @@ pub(crate) struct KeepAliveArgs {
 }
 
 /// The lease ID and the response.
-struct Revoked(i64, LeaseRevokeResponse);
+struct RevokeOutput(i64, LeaseRevokeResponse);
 
 /// The response, and whether keys were requested.
-struct Lasting(LeaseTimeToLiveResponse, bool);
+struct TtlOutput(LeaseTimeToLiveResponse, bool);
 
-impl Lease {
-    pub(crate) async fn run(self, session: &Session) -> Done {
+impl LeaseCommand {
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
         match self {
             Self::Grant(verb) => grant(session, &verb.args).await,
             Self::Revoke(verb) => revoke(session, &verb.args).await,
             Self::Timetolive(verb) => {
                 let words = "lease timetolive command needs lease ID as argument";
-                let id = lease_of(&verb.args, words)?;
+                let id = lease_id_arg(&verb.args, words)?;
                 let request = LeaseTimeToLiveRequest { id, keys: verb.keys };
-                session.show(&Lasting(session.call(request).await?, verb.keys))
+                session.show(&TtlOutput(session.call(request).await?, verb.keys))
             }
             Self::List(_) => session.show(&session.call(LeaseLeasesRequest {}).await?),
             Self::KeepAlive(verb) => keep_alive(session, &verb).await,
@@ -87,40 +87,40 @@ impl Lease {
     }
 }
 
-fn lease_of(args: &[String], words: &str) -> Result<i64, Failure> {
-    let [id] = args else { return Err(Failure::arguments(words)) };
+fn lease_id_arg(args: &[String], words: &str) -> Result<i64, CliError> {
+    let [id] = args else { return Err(CliError::arguments(words)) };
     go::parse_hex(id)
-        .map_err(|reason| Failure::arguments(format!("bad lease ID arg ({reason}), expecting ID in Hex")))
+        .map_err(|reason| CliError::arguments(format!("bad lease ID arg ({reason}), expecting ID in Hex")))
 }
 
-async fn grant(session: &Session, args: &[String]) -> Done {
-    let [ttl] = args else { return Err(Failure::arguments("lease grant command needs TTL argument")) };
-    let ttl = crate::command_line::seconds(ttl)
-        .map_err(|reason| Failure::arguments(format!("bad TTL ({reason})")))?;
+async fn grant(session: &Session, args: &[String]) -> CliResult {
+    let [ttl] = args else { return Err(CliError::arguments("lease grant command needs TTL argument")) };
+    let ttl = crate::command_line::parse_seconds(ttl)
+        .map_err(|reason| CliError::arguments(format!("bad TTL ({reason})")))?;
     let granted = session.call(LeaseGrantRequest { ttl, id: 0 }).await;
-    session.show(&granted.map_err(|failure| failure.within("failed to grant lease ({})"))?)
+    session.show(&granted.map_err(|failure| failure.wrap("failed to grant lease ({})"))?)
 }
 
-async fn revoke(session: &Session, args: &[String]) -> Done {
-    let id = lease_of(args, "lease revoke command needs 1 argument")?;
+async fn revoke(session: &Session, args: &[String]) -> CliResult {
+    let id = lease_id_arg(args, "lease revoke command needs 1 argument")?;
     let revoked = session.call(LeaseRevokeRequest { id }).await;
-    session.show(&Revoked(id, revoked.map_err(|failure| failure.within("failed to revoke lease ({})"))?))
+    session.show(&RevokeOutput(id, revoked.map_err(|failure| failure.wrap("failed to revoke lease ({})"))?))
 }
 
-async fn keep_alive(session: &Session, verb: &KeepAliveArgs) -> Done {
-    let id = lease_of(&verb.args, "lease keep-alive command needs lease ID as argument")?;
+async fn keep_alive(session: &Session, verb: &KeepAliveArgs) -> CliResult {
+    let id = lease_id_arg(&verb.args, "lease keep-alive command needs lease ID as argument")?;
     if verb.once {
-        let answer = keep_once(&session.client, id, session.patience()).await.map_err(Failure::from)?;
+        let answer = keep_alive_once(&session.client, id, session.timeout()).await.map_err(CliError::from)?;
         if answer.ttl <= 0 {
-            return Err(Failure::new(exit::BAD_CONNECTION, "etcdserver: requested lease not found"));
+            return Err(CliError::new(exit::BAD_CONNECTION, "etcdserver: requested lease not found"));
         }
         return session.show(&answer);
     }
     let mut beats = KeepAlive::start(&session.client, id);
     while let Some(beat) = beats.next().await {
-        match beat.map_err(|fault| Failure::from(fault).with_status(exit::BAD_CONNECTION))? {
-            Beat::Kept(answer) => session.show(&answer)?,
-            Beat::Ended => break,
+        match beat.map_err(|fault| CliError::from(fault).with_status(exit::BAD_CONNECTION))? {
+            KeepAliveEvent::Kept(answer) => session.show(&answer)?,
+            KeepAliveEvent::Ended => break,
         }
     }
     print_line(&format!("lease {id:016x} expired or revoked."))
@@ -138,7 +138,7 @@ fn header_json(header: Option<&ResponseHeader>) -> Map<String, Value> {
     }
 }
 
-impl Shown for LeaseGrantResponse {
+impl Printable for LeaseGrantResponse {
     fn simple(&self, _output: Output) -> Vec<u8> {
         format!("lease {:016x} granted with TTL({}s)\n", self.id, self.ttl).into_bytes()
     }
@@ -152,7 +152,7 @@ impl Shown for LeaseGrantResponse {
     }
 
     fn fields(&self, _output: Output) -> Fields {
-        let mut fields = Fields::of(self.header.as_ref());
+        let mut fields = Fields::from_header(self.header.as_ref());
         fields.lease_id("ID", self.id);
         fields.value("TTL", self.ttl);
         fields
@@ -163,7 +163,7 @@ impl Shown for LeaseGrantResponse {
     }
 }
 
-impl Shown for Revoked {
+impl Printable for RevokeOutput {
     fn simple(&self, _output: Output) -> Vec<u8> {
         format!("lease {:016x} revoked\n", self.0).into_bytes()
     }
@@ -173,7 +173,7 @@ impl Shown for Revoked {
     }
 
     fn fields(&self, _output: Output) -> Fields {
-        Fields::of(self.1.header.as_ref())
+        Fields::from_header(self.1.header.as_ref())
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -181,7 +181,7 @@ impl Shown for Revoked {
     }
 }
 
-impl Shown for Lasting {
+impl Printable for TtlOutput {
     fn simple(&self, _output: Output) -> Vec<u8> {
         if self.0.granted_ttl == 0 && self.0.ttl == -1 {
             return format!("lease {:016x} already expired\n", self.0.id).into_bytes();
@@ -211,7 +211,7 @@ impl Shown for Lasting {
     }
 
     fn fields(&self, _output: Output) -> Fields {
-        let mut fields = Fields::of(self.0.header.as_ref());
+        let mut fields = Fields::from_header(self.0.header.as_ref());
         fields.lease_id("ID", self.0.id);
         fields.value("TTL", self.0.ttl);
         fields.value("GrantedTTL", self.0.granted_ttl);
@@ -226,7 +226,7 @@ impl Shown for Lasting {
     }
 }
 
-impl Shown for LeaseLeasesResponse {
+impl Printable for LeaseLeasesResponse {
     fn simple(&self, _output: Output) -> Vec<u8> {
         let ids: Vec<String> = self.leases.iter().map(|lease| format!("{:016x}\n", lease.id)).collect();
         format!("found {} leases\n{}", ids.len(), ids.concat()).into_bytes()
@@ -240,7 +240,7 @@ impl Shown for LeaseLeasesResponse {
     }
 
     fn fields(&self, _output: Output) -> Fields {
-        let mut fields = Fields::of(self.header.as_ref());
+        let mut fields = Fields::from_header(self.header.as_ref());
         for lease in &self.leases {
             fields.lease_id("ID", lease.id);
         }
@@ -252,7 +252,7 @@ impl Shown for LeaseLeasesResponse {
     }
 }
 
-impl Shown for LeaseKeepAliveResponse {
+impl Printable for LeaseKeepAliveResponse {
     fn simple(&self, _output: Output) -> Vec<u8> {
         format!("lease {:016x} keepalived with TTL({})\n", self.id, self.ttl).into_bytes()
     }
@@ -265,7 +265,7 @@ impl Shown for LeaseKeepAliveResponse {
     }
 
     fn fields(&self, _output: Output) -> Fields {
-        let mut fields = Fields::of(self.header.as_ref());
+        let mut fields = Fields::from_header(self.header.as_ref());
         fields.lease_id("ID", self.id);
         fields.value("TTL", self.ttl);
         fields

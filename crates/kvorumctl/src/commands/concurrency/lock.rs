@@ -5,18 +5,18 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use clap::Args;
-use client::{Beat, KeepAlive};
+use client::{KeepAlive, KeepAliveEvent};
 use proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, RangeRequest};
 use proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 
-use crate::command_line::seconds;
-use crate::commands::support::shown;
-use crate::commands::support::signal::Stop;
-use crate::failure::{Done, Failure, exit};
+use crate::command_line::parse_seconds;
+use crate::commands::support::common;
+use crate::commands::support::signal::StopSignal;
+use crate::error::{CliError, CliResult, exit};
 use crate::session::Session;
 
 /// The timeout for revoking the lease at the end.
-const FAREWELL: Duration = Duration::from_secs(5);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  kvorumctl lock deploy -- ./deploy.sh --fast")]
@@ -28,77 +28,82 @@ pub(crate) struct Lock {
     #[arg(last = true, hide = true)]
     command: Vec<OsString>,
     /// Seconds until the lock is released if this program dies.
-    #[arg(long, default_value = "10", value_parser = seconds, value_name = "SECONDS")]
+    #[arg(long, default_value = "10", value_parser = parse_seconds, value_name = "SECONDS")]
     ttl: i64,
 }
 
 /// A lease that is kept alive and revoked at the end.
-pub(crate) struct Tenure {
+pub(crate) struct LeaseSession {
     pub(crate) lease: i64,
-    beats: KeepAlive,
+    keep_alive: KeepAlive,
 }
 
 impl Lock {
-    pub(crate) async fn run(self, session: &Session) -> Done {
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
         let mut words = self.args.into_iter().chain(self.command);
         let Some(name) = words.next() else {
             let text = "lock takes a lock name argument and an optional command to execute";
-            return Err(Failure::arguments(text));
+            return Err(CliError::arguments(text));
         };
         let command: Vec<OsString> = words.collect();
-        let mut stop = Stop::listen()?;
+        let mut stop = StopSignal::listen()?;
         let mut held = tokio::select! {
-            held = Tenure::begin(session, self.ttl) => held?,
-            () = stop.heard() => return Err(Failure::error("context canceled")),
+            held = LeaseSession::grant(session, self.ttl) => held?,
+            () = stop.recv() => return Err(CliError::error("context canceled")),
         };
-        let request = LockRequest { name: shown::bytes(name), lease: held.lease };
+        let request = LockRequest { name: common::arg_bytes(name), lease: held.lease };
         let locked = tokio::select! {
-            locked = session.client.call(request, None) => locked.map_err(Failure::from),
-            () = held.over() => Err(Failure::error("session expired")),
-            () = stop.heard() => Err(Failure::error("context canceled")),
+            locked = session.client.call(request, None) => locked.map_err(CliError::from),
+            () = held.expired() => Err(CliError::error("session expired")),
+            () = stop.recv() => Err(CliError::error("context canceled")),
         };
         let done = match locked {
             Err(failure) => Err(failure),
             Ok(lock) if command.is_empty() => hold(session, &lock, &mut held, &mut stop).await,
             Ok(lock) => run(&lock, &command).await,
         };
-        held.end(session).await;
+        held.revoke(session).await;
         done
     }
 }
 
 /// Prints the key and waits.
-async fn hold(session: &Session, lock: &LockResponse, held: &mut Tenure, stop: &mut Stop) -> Done {
+async fn hold(
+    session: &Session,
+    lock: &LockResponse,
+    held: &mut LeaseSession,
+    stop: &mut StopSignal,
+) -> CliResult {
     let answer = session.call(RangeRequest { key: lock.key.clone(), ..Default::default() }).await?;
     if answer.kvs.is_empty() {
-        return Err(Failure::error("lock lost on init"));
+        return Err(CliError::error("lock lost on init"));
     }
     session.show(&answer)?;
     tokio::select! {
-        () = stop.heard() => {
+        () = stop.recv() => {
             let unlock = UnlockRequest { key: lock.key.clone() };
-            session.client.call(unlock, Some(FAREWELL)).await?;
+            session.client.call(unlock, Some(RELEASE_TIMEOUT)).await?;
             Ok(())
         }
-        () = held.over() => Err(Failure::error("session expired")),
+        () = held.expired() => Err(CliError::error("session expired")),
     }
 }
 
 /// Runs a command while holding the lock. Its exit code becomes that of the program.
-async fn run(lock: &LockResponse, command: &[OsString]) -> Done {
+async fn run(lock: &LockResponse, command: &[OsString]) -> CliResult {
     let revision = lock.header.map_or(0, |header| header.revision);
     let variables = [
         ("ETCD_LOCK_KEY", String::from_utf8_lossy(&lock.key).into_owned()),
         ("ETCD_LOCK_REV", revision.to_string()),
     ];
-    let status = execute(command, &variables).await.map_err(Failure::error)?;
+    let status = execute(command, &variables).await.map_err(CliError::error)?;
     match status.code() {
         Some(0) => Ok(()),
         Some(code) => {
-            Err(Failure::new(u8::try_from(code).unwrap_or(exit::ERROR), format!("exit status {code}")))
+            Err(CliError::new(u8::try_from(code).unwrap_or(exit::ERROR), format!("exit status {code}")))
         }
         // As in etcdctl, if a signal has ended it.
-        None => Err(Failure::new(u8::MAX, status.to_string())),
+        None => Err(CliError::new(u8::MAX, status.to_string())),
     }
 }
 
@@ -122,22 +127,22 @@ pub(crate) async fn execute(
     })
 }
 
-impl Tenure {
+impl LeaseSession {
     /// Grants a lease with this TTL and keeps it alive.
-    pub(crate) async fn begin(session: &Session, ttl: i64) -> Result<Self, Failure> {
-        let granted = session.client.call(LeaseGrantRequest { ttl, id: 0 }, session.long_patience()).await?;
-        Ok(Self { lease: granted.id, beats: KeepAlive::start(&session.client, granted.id) })
+    pub(crate) async fn grant(session: &Session, ttl: i64) -> Result<Self, CliError> {
+        let granted = session.client.call(LeaseGrantRequest { ttl, id: 0 }, session.long_timeout()).await?;
+        Ok(Self { lease: granted.id, keep_alive: KeepAlive::start(&session.client, granted.id) })
     }
 
     /// Waits until the lease is lost.
-    pub(crate) async fn over(&mut self) {
-        while let Some(Ok(Beat::Kept(_))) = self.beats.next().await {}
+    pub(crate) async fn expired(&mut self) {
+        while let Some(Ok(KeepAliveEvent::Kept(_))) = self.keep_alive.next().await {}
     }
 
     /// Revokes the lease, which also deletes its keys.
-    pub(crate) async fn end(self, session: &Session) {
-        drop(self.beats);
+    pub(crate) async fn revoke(self, session: &Session) {
+        drop(self.keep_alive);
         // Ignore errors: the lease expires anyway.
-        let _lost = session.client.call(LeaseRevokeRequest { id: self.lease }, Some(FAREWELL)).await;
+        let _lost = session.client.call(LeaseRevokeRequest { id: self.lease }, Some(RELEASE_TIMEOUT)).await;
     }
 }

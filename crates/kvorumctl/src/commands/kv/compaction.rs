@@ -3,7 +3,7 @@
 use clap::Args;
 use proto::etcdserverpb::{CompactionRequest, StatusRequest};
 
-use crate::failure::{Done, Failure};
+use crate::error::{CliError, CliResult};
 use crate::go;
 use crate::output::print_line;
 use crate::session::Session;
@@ -20,18 +20,18 @@ pub(crate) struct Compaction {
 }
 
 impl Compaction {
-    pub(crate) async fn run(self, session: &Session) -> Done {
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
         let [revision] = self.args.as_slice() else {
-            return Err(Failure::arguments("compaction command needs 1 argument"));
+            return Err(CliError::arguments("compaction command needs 1 argument"));
         };
-        let revision = go::parse_int(revision).map_err(Failure::error)?;
+        let revision = go::parse_int(revision).map_err(CliError::error)?;
         let request = CompactionRequest { revision, physical: self.physical };
         let patience = if self.physical {
             // Removing a large history takes longer than other commands. So first check that somebody answers.
             session.call(StatusRequest {}).await?;
-            session.long_patience()
+            session.long_timeout()
         } else {
-            session.patience()
+            session.timeout()
         };
         session.client.call(request, patience).await?;
         print_line(&format!("compacted revision {revision}"))

@@ -7,9 +7,9 @@ use prost::Message as _;
 use proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse};
 use serde_json::Value;
 
-use crate::commands::support::shown;
-use crate::failure::{Done, Failure};
-use crate::output::{Fields, Output, Shown, message};
+use crate::commands::support::common;
+use crate::error::{CliError, CliResult};
+use crate::output::{Fields, Output, Printable, message};
 use crate::session::Session;
 
 #[derive(Debug, Args)]
@@ -34,22 +34,22 @@ pub(crate) struct Del {
 }
 
 impl Del {
-    pub(crate) async fn run(self, session: &Session) -> Done {
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
         let request = self.request()?;
         session.show(&session.call(request).await?)
     }
 
     /// The request for the arguments.
-    pub(crate) fn request(&self) -> Result<DeleteRangeRequest, Failure> {
-        let (key, range_end) = shown::range("del", self.args.clone(), self.prefix, self.from_key)?;
+    pub(crate) fn request(&self) -> Result<DeleteRangeRequest, CliError> {
+        let (key, range_end) = common::parse_range("del", self.args.clone(), self.prefix, self.from_key)?;
         Ok(DeleteRangeRequest { key, range_end, prev_kv: self.prev_kv })
     }
 }
 
-impl Shown for DeleteRangeResponse {
+impl Printable for DeleteRangeResponse {
     fn simple(&self, output: Output) -> Vec<u8> {
         let mut text = format!("{}\n", self.deleted).into_bytes();
-        text.extend(self.prev_kvs.iter().flat_map(|pair| shown::pair(output, pair)));
+        text.extend(self.prev_kvs.iter().flat_map(|pair| common::format_pair(output, pair)));
         text
     }
 
@@ -58,7 +58,7 @@ impl Shown for DeleteRangeResponse {
     }
 
     fn fields(&self, _output: Output) -> Fields {
-        let mut fields = Fields::of(self.header.as_ref());
+        let mut fields = Fields::from_header(self.header.as_ref());
         fields.value("Deleted", self.deleted);
         for pair in &self.prev_kvs {
             fields.key_value("Prev", pair);

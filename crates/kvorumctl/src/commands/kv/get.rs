@@ -9,10 +9,10 @@ use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use serde_json::Value;
 
 use crate::command_line::number;
-use crate::commands::support::shown;
-use crate::failure::{Done, Failure, exit};
+use crate::commands::support::common;
+use crate::error::{CliError, CliResult, exit};
 use crate::go;
-use crate::output::{Fields, Form, Output, Shown, Table, etcd_tool, message};
+use crate::output::{Fields, Format, Output, Printable, Table, etcd_tool, message};
 use crate::session::Session;
 
 #[derive(Debug, Args)]
@@ -73,36 +73,36 @@ pub(crate) struct Get {
 }
 
 /// The number of keys per page.
-const PIECE_KEYS: i64 = 1000;
+const PAGE_KEYS: i64 = 1000;
 
 /// A response that is printed without keys.
-struct Values(RangeResponse);
+struct ValuesOnly(RangeResponse);
 
 impl Get {
-    pub(crate) async fn run(self, session: &Session) -> Done {
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
         let request = self.request()?;
-        if self.count_only && matches!(session.output.form, Form::Simple | Form::Table) {
-            return Err(Failure::arguments("--count-only is only for `--write-out=fields`"));
+        if self.count_only && matches!(session.output.format, Format::Simple | Format::Table) {
+            return Err(CliError::arguments("--count-only is only for `--write-out=fields`"));
         }
-        if self.print_value_only && session.output.form != Form::Simple {
-            return Err(Failure::arguments("print-value-only is only for `--write-out=simple`"));
+        if self.print_value_only && session.output.format != Format::Simple {
+            return Err(CliError::arguments("print-value-only is only for `--write-out=simple`"));
         }
         let is_in_order = self.order.is_empty() && self.sort_by.is_empty();
-        let is_by_line = matches!(session.output.form, Form::Simple | Form::JsonLines);
+        let is_by_line = matches!(session.output.format, Format::Simple | Format::JsonLines);
         if self.stream && is_in_order && is_by_line && !request.range_end.is_empty() {
             return self.stream(session, request).await;
         }
         let answer = session.call(request).await?;
-        if self.print_value_only { session.show(&Values(answer)) } else { session.show(&answer) }
+        if self.print_value_only { session.show(&ValuesOnly(answer)) } else { session.show(&answer) }
     }
 }
 
 impl Get {
     /// Reads and prints page by page, so that neither side holds the whole result.
-    async fn stream(&self, session: &Session, mut request: RangeRequest) -> Done {
+    async fn stream(&self, session: &Session, mut request: RangeRequest) -> CliResult {
         let mut left = if request.limit > 0 { request.limit } else { i64::MAX };
         loop {
-            request.limit = left.min(PIECE_KEYS);
+            request.limit = left.min(PAGE_KEYS);
             let answer = session.call(request.clone()).await?;
             if request.revision == 0 {
                 request.revision = answer.header.map_or(0, |header| header.revision);
@@ -111,7 +111,7 @@ impl Get {
             let next = answer.kvs.last().filter(|_| answer.more && left > 0);
             let next = next.map(|last| [&last.key[..], b"\0"].concat());
             if self.print_value_only {
-                session.show(&Values(answer))?;
+                session.show(&ValuesOnly(answer))?;
             } else {
                 session.show(&answer)?;
             }
@@ -121,10 +121,10 @@ impl Get {
     }
 
     /// The request for the arguments.
-    pub(crate) fn request(&self) -> Result<RangeRequest, Failure> {
-        let (key, range_end) = shown::range("get", self.args.clone(), self.prefix, self.from_key)?;
+    pub(crate) fn request(&self) -> Result<RangeRequest, CliError> {
+        let (key, range_end) = common::parse_range("get", self.args.clone(), self.prefix, self.from_key)?;
         if self.keys_only && self.count_only {
-            return Err(Failure::arguments(
+            return Err(CliError::arguments(
                 "`--keys-only` and `--count-only` cannot be set at the same time, choose one",
             ));
         }
@@ -132,7 +132,7 @@ impl Get {
             "s" => true,
             "l" => false,
             other => {
-                return Err(Failure::new(exit::BAD_FEATURE, format!("unknown consistency flag {other:?}")));
+                return Err(CliError::new(exit::BAD_FEATURE, format!("unknown consistency flag {other:?}")));
             }
         };
         for (kind, min, max) in [
@@ -141,10 +141,10 @@ impl Get {
         ] {
             if max > 0 && min > max {
                 let text = format!("getMin{kind}Rev(={min}) > getMax{kind}Rev(={max})");
-                return Err(Failure::new(exit::BAD_FEATURE, text));
+                return Err(CliError::new(exit::BAD_FEATURE, text));
             }
         }
-        let (sort_order, sort_target) = sorting(&self.order, &self.sort_by)?;
+        let (sort_order, sort_target) = parse_sort(&self.order, &self.sort_by)?;
         Ok(RangeRequest {
             key,
             range_end,
@@ -163,8 +163,8 @@ impl Get {
     }
 }
 
-fn sorting(order: &str, target: &str) -> Result<(SortOrder, SortTarget), Failure> {
-    let bad = |what: &str, word: &str| Failure::new(exit::BAD_FEATURE, format!("bad sort {what} {word}"));
+fn parse_sort(order: &str, target: &str) -> Result<(SortOrder, SortTarget), CliError> {
+    let bad = |what: &str, word: &str| CliError::new(exit::BAD_FEATURE, format!("bad sort {what} {word}"));
     let given = match order.to_ascii_uppercase().as_str() {
         "ASCEND" => SortOrder::Ascend,
         "DESCEND" => SortOrder::Descend,
@@ -185,9 +185,9 @@ fn sorting(order: &str, target: &str) -> Result<(SortOrder, SortTarget), Failure
     Ok((if is_plain { SortOrder::Ascend } else { given }, target))
 }
 
-impl Shown for RangeResponse {
+impl Printable for RangeResponse {
     fn simple(&self, output: Output) -> Vec<u8> {
-        self.kvs.iter().flat_map(|pair| shown::pair(output, pair)).collect()
+        self.kvs.iter().flat_map(|pair| common::format_pair(output, pair)).collect()
     }
 
     fn json(&self, _output: Output) -> Value {
@@ -195,7 +195,7 @@ impl Shown for RangeResponse {
     }
 
     fn fields(&self, _output: Output) -> Fields {
-        let mut fields = Fields::of(self.header.as_ref());
+        let mut fields = Fields::from_header(self.header.as_ref());
         for pair in &self.kvs {
             fields.key_value("", pair);
         }
@@ -228,14 +228,14 @@ impl Shown for RangeResponse {
         Some(table).filter(|_| !etcd_tool::is_active())
     }
 
-    fn lines(&self, _output: Output) -> Vec<Value> {
+    fn json_lines(&self, _output: Output) -> Vec<Value> {
         self.kvs.iter().map(|pair| message("mvccpb.KeyValue", pair)).collect()
     }
 }
 
-impl Shown for Values {
+impl Printable for ValuesOnly {
     fn simple(&self, output: Output) -> Vec<u8> {
-        self.0.kvs.iter().flat_map(|pair| shown::value(output, pair)).collect()
+        self.0.kvs.iter().flat_map(|pair| common::format_value(output, pair)).collect()
     }
 
     fn json(&self, output: Output) -> Value {

@@ -8,23 +8,23 @@ use proto::mvccpb::KeyValue;
 use serde_json::{Value, json};
 
 use crate::command_line::number;
-use crate::commands::support::pages::Pages;
+use crate::commands::support::common::key_range;
+use crate::commands::support::pages::RangePager;
 use crate::commands::support::progress;
-use crate::commands::support::shown::open_range;
-use crate::commands::support::signal::unless_stopped;
-use crate::failure::Done;
+use crate::commands::support::signal::run_until_signal;
+use crate::error::CliResult;
 use crate::go;
-use crate::output::{Fields, Output, Shown, Table};
+use crate::output::{Fields, Output, Printable, Table};
 use crate::session::Session;
 
 /// The maximum number of groups. All further ones are counted together.
 const GROUPS_MAX: usize = 100_000;
 /// The name of the group for all further ones.
-const OTHERS: &[u8] = b"(others)";
+const OVERFLOW_GROUP: &[u8] = b"(others)";
 
 /// Statistics about keys.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Keys {
+pub(crate) enum KeysCommand {
     /// Count keys, bytes and versions by prefix.
     Stat(Stat),
 }
@@ -54,46 +54,46 @@ pub(crate) struct Stat {
 
 /// The statistics of a group, or the total.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Count {
+struct GroupStats {
     keys: u64,
     key_bytes: u64,
     value_bytes: u64,
     /// The sum of the versions of its keys, that is, writes since their creation.
     versions: u64,
     leased: u64,
-    newest: i64,
+    newest_revision: i64,
 }
 
-struct Counted {
+struct KeyStats {
     revision: i64,
-    all: Count,
-    groups: Vec<(Vec<u8>, Count)>,
+    all: GroupStats,
+    groups: Vec<(Vec<u8>, GroupStats)>,
 }
 
-impl Keys {
-    pub(crate) async fn run(self, session: &Session) -> Done {
+impl KeysCommand {
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
         match self {
             Self::Stat(verb) => {
                 let told = || "keys stat stopped: not all keys were read, so there is no result".to_owned();
-                unless_stopped(verb.run(session), told).await
+                run_until_signal(verb.run(session), told).await
             }
         }
     }
 }
 
 impl Stat {
-    async fn run(self, session: &Session) -> Done {
-        let range = open_range(self.prefix.clone().into_bytes().into(), true, false);
-        let mut pages = Pages::of(&session.client, range, self.rev, session.patience());
-        let (mut groups, mut all) = (BTreeMap::<Vec<u8>, Count>::new(), Count::default());
-        let bar = progress::counting("keys");
+    async fn run(self, session: &Session) -> CliResult {
+        let range = key_range(self.prefix.clone().into_bytes().into(), true, false);
+        let mut pages = RangePager::new(&session.client, range, self.rev, session.timeout());
+        let (mut groups, mut all) = (BTreeMap::<Vec<u8>, GroupStats>::new(), GroupStats::default());
+        let bar = progress::counter("keys");
         while let Some(page) = pages.next().await? {
             bar.inc(page.len() as u64);
             for pair in &page {
                 all.add(pair);
                 let mut group = self.group(&pair.key);
                 if groups.len() >= GROUPS_MAX && !groups.contains_key(group) {
-                    group = OTHERS;
+                    group = OVERFLOW_GROUP;
                 }
                 match groups.get_mut(group) {
                     Some(count) => count.add(pair),
@@ -107,7 +107,7 @@ impl Stat {
             groups.sort_by_key(|(_, count)| std::cmp::Reverse(count.key_bytes + count.value_bytes));
             groups.truncate(self.limit);
         }
-        session.show(&Counted { revision: pages.revision, all, groups })
+        session.show(&KeyStats { revision: pages.revision, all, groups })
     }
 
     /// The first parts of a key, including the last separator if something follows it.
@@ -132,14 +132,14 @@ impl Stat {
     }
 }
 
-impl Count {
+impl GroupStats {
     fn add(&mut self, pair: &KeyValue) {
         self.keys += 1;
         self.key_bytes += pair.key.len() as u64;
         self.value_bytes += pair.value.len() as u64;
         self.versions += pair.version.unsigned_abs();
         self.leased += u64::from(pair.lease != 0);
-        self.newest = self.newest.max(pair.mod_revision);
+        self.newest_revision = self.newest_revision.max(pair.mod_revision);
     }
 
     fn json(&self) -> Value {
@@ -149,31 +149,31 @@ impl Count {
             "valueBytes": self.value_bytes,
             "versions": self.versions,
             "leased": self.leased,
-            "newestRevision": self.newest,
+            "newestRevision": self.newest_revision,
         })
     }
 
     fn cells(&self) -> Vec<String> {
-        let sizes = [self.key_bytes, self.value_bytes].map(go::size);
+        let sizes = [self.key_bytes, self.value_bytes].map(go::format_size);
         let [keys, versions, leased] =
             [self.keys, self.versions, self.leased].map(|number| number.to_string());
         let [key_bytes, value_bytes] = sizes;
-        vec![keys, key_bytes, value_bytes, versions, leased, self.newest.to_string()]
+        vec![keys, key_bytes, value_bytes, versions, leased, self.newest_revision.to_string()]
     }
 }
 
 const TITLES: [&str; 7] = ["prefix", "keys", "key bytes", "value bytes", "versions", "leased", "newest rev"];
 
-impl Counted {
+impl KeyStats {
     fn rows(&self, output: Output) -> Vec<Vec<String>> {
-        let row = |name: String, count: &Count| std::iter::once(name).chain(count.cells()).collect();
+        let row = |name: String, count: &GroupStats| std::iter::once(name).chain(count.cells()).collect();
         let named = |name: &[u8]| String::from_utf8_lossy(&output.bytes(name)).escape_debug().to_string();
         let groups = self.groups.iter().map(|(name, count)| row(named(name), count));
         groups.chain([row("(all)".to_owned(), &self.all)]).collect()
     }
 }
 
-impl Shown for Counted {
+impl Printable for KeyStats {
     fn simple(&self, output: Output) -> Vec<u8> {
         let rows = self.rows(output);
         let titles = TITLES.map(str::to_owned).to_vec();
@@ -194,11 +194,11 @@ impl Shown for Counted {
     }
 
     fn json(&self, output: Output) -> Value {
-        json!({"revision": self.revision, "all": self.all.json(), "groups": self.lines(output)})
+        json!({"revision": self.revision, "all": self.all.json(), "groups": self.json_lines(output)})
     }
 
-    fn lines(&self, output: Output) -> Vec<Value> {
-        let group = |(name, count): &(Vec<u8>, Count)| {
+    fn json_lines(&self, output: Output) -> Vec<Value> {
+        let group = |(name, count): &(Vec<u8>, GroupStats)| {
             let mut shown = json!({"prefix": String::from_utf8_lossy(&output.bytes(name))});
             if let (Value::Object(shown), Value::Object(count)) = (&mut shown, count.json()) {
                 shown.extend(count);
@@ -212,7 +212,7 @@ impl Shown for Counted {
         let mut fields = Fields::default();
         fields.value("Revision", self.revision);
         for row in self.rows(output) {
-            fields.gap();
+            fields.blank_line();
             for (title, cell) in TITLES.iter().zip(row) {
                 fields.quoted(title, cell.as_bytes());
             }
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_grouped_by_their_parts() {
+    fn keys_are_grouped_by_prefix_and_depth() {
         let check = |prefix: &str, depth: usize, key: &str, group: &str| {
             assert_eq!(stat(prefix, depth).group(key.as_bytes()), group.as_bytes(), "{prefix} {depth} {key}");
         };

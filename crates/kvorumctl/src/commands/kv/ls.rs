@@ -8,9 +8,9 @@ use client::prefix_end;
 use proto::etcdserverpb::RangeRequest;
 use serde_json::Value;
 
-use crate::commands::support::shown;
-use crate::failure::Done;
-use crate::output::{Fields, Form, Output, Shown};
+use crate::commands::support::common;
+use crate::error::CliResult;
+use crate::output::{Fields, Format, Output, Printable};
 use crate::session::Session;
 
 const PAGE_KEYS: i64 = 200;
@@ -29,9 +29,9 @@ pub(crate) struct Ls {
 struct Entries(Vec<Bytes>);
 
 impl Ls {
-    pub(crate) async fn run(self, session: &Session) -> Done {
-        let prefix = self.prefix.map(shown::bytes).unwrap_or_default();
-        let (key, range_end) = shown::open_range(prefix.clone(), true, false);
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
+        let prefix = self.prefix.map(common::arg_bytes).unwrap_or_default();
+        let (key, range_end) = common::key_range(prefix.clone(), true, false);
         let mut request =
             RangeRequest { key, range_end, limit: PAGE_KEYS, keys_only: true, ..Default::default() };
         let mut entries = Entries(Vec::new());
@@ -50,23 +50,23 @@ impl Ls {
             if !page.more {
                 return session.show(&entries);
             }
-            if session.output.form == Form::Simple {
+            if session.output.format == Format::Simple {
                 session.show(&Entries(std::mem::take(&mut entries.0)))?;
             }
         }
     }
 }
 
-impl Shown for Entries {
+impl Printable for Entries {
     fn simple(&self, output: Output) -> Vec<u8> {
         self.0.iter().flat_map(|entry| output.bytes(entry).into_iter().chain(*b"\n")).collect()
     }
 
     fn json(&self, output: Output) -> Value {
-        self.lines(output).into()
+        self.json_lines(output).into()
     }
 
-    fn lines(&self, output: Output) -> Vec<Value> {
+    fn json_lines(&self, output: Output) -> Vec<Value> {
         self.0.iter().map(|entry| String::from_utf8_lossy(&output.bytes(entry)).into()).collect()
     }
 

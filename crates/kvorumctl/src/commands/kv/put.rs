@@ -9,11 +9,11 @@ use prost::Message as _;
 use proto::etcdserverpb::{LeaseGrantRequest, PutRequest, PutResponse};
 use serde_json::Value;
 
-use crate::command_line::seconds;
-use crate::commands::support::shown;
-use crate::failure::{Done, Failure, exit};
+use crate::command_line::parse_seconds;
+use crate::commands::support::common;
+use crate::error::{CliError, CliResult, exit};
 use crate::go;
-use crate::output::{Fields, Output, Shown, message};
+use crate::output::{Fields, Output, Printable, message};
 use crate::session::Session;
 
 #[derive(Debug, Args)]
@@ -28,7 +28,7 @@ pub(crate) struct Put {
     #[arg(long, value_name = "ID")]
     lease: Option<String>,
     /// Delete the key after this time, such as 30 or 5m. It gets a lease of its own.
-    #[arg(long, value_parser = seconds, value_name = "TIME")]
+    #[arg(long, value_parser = parse_seconds, value_name = "TIME")]
     pub(crate) ttl: Option<i64>,
     /// Print the previous key and value, too.
     #[arg(long)]
@@ -42,11 +42,11 @@ pub(crate) struct Put {
 }
 
 impl Put {
-    pub(crate) async fn run(self, session: &Session) -> Done {
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
         let mut request = self.request()?;
         if let Some(ttl) = self.ttl {
             if ttl <= 0 || self.lease.is_some() || self.ignore_lease {
-                return Err(Failure::arguments(
+                return Err(CliError::arguments(
                     "--ttl must be positive, and excludes --lease and --ignore-lease",
                 ));
             }
@@ -57,21 +57,21 @@ impl Put {
     }
 
     /// The request for the arguments.
-    pub(crate) fn request(&self) -> Result<PutRequest, Failure> {
-        let mut args = self.args.clone().into_iter().map(shown::bytes);
-        let key = args.next().ok_or_else(incomplete)?;
+    pub(crate) fn request(&self) -> Result<PutRequest, CliError> {
+        let mut args = self.args.clone().into_iter().map(common::arg_bytes);
+        let key = args.next().ok_or_else(usage_error)?;
         let given = args.next();
         if self.ignore_value && given.is_some() {
-            return Err(Failure::arguments("put command needs only 1 argument when 'ignore-value' is set"));
+            return Err(CliError::arguments("put command needs only 1 argument when 'ignore-value' is set"));
         }
         let lease =
             self.lease.as_deref().map_or(Ok(0), go::parse_hex).map_err(|reason| {
-                Failure::arguments(format!("bad lease ID ({reason}), expecting ID in Hex"))
+                CliError::arguments(format!("bad lease ID ({reason}), expecting ID in Hex"))
             })?;
         let value = match given {
             Some(value) => value,
             None if self.ignore_value => Bytes::new(),
-            None => stdin()?,
+            None => read_stdin()?,
         };
         Ok(PutRequest {
             key,
@@ -84,23 +84,23 @@ impl Put {
     }
 }
 
-fn incomplete() -> Failure {
-    Failure::arguments("put command needs 1 argument and input from stdin or 2 arguments")
+fn usage_error() -> CliError {
+    CliError::arguments("put command needs 1 argument and input from stdin or 2 arguments")
 }
 
 /// The value from stdin. As in etcdctl, it must not be empty: the program before the pipe may have failed.
-fn stdin() -> Result<Bytes, Failure> {
+fn read_stdin() -> Result<Bytes, CliError> {
     let mut value = Vec::new();
     std::io::stdin()
         .read_to_end(&mut value)
-        .map_err(|error| Failure::new(exit::IO, format!("cannot read the value from stdin: {error}")))?;
-    if value.is_empty() { Err(incomplete()) } else { Ok(value.into()) }
+        .map_err(|error| CliError::new(exit::IO, format!("cannot read the value from stdin: {error}")))?;
+    if value.is_empty() { Err(usage_error()) } else { Ok(value.into()) }
 }
 
-impl Shown for PutResponse {
+impl Printable for PutResponse {
     fn simple(&self, output: Output) -> Vec<u8> {
         let mut text = b"OK\n".to_vec();
-        text.extend(self.prev_kv.iter().flat_map(|pair| shown::pair(output, pair)));
+        text.extend(self.prev_kv.iter().flat_map(|pair| common::format_pair(output, pair)));
         text
     }
 
@@ -109,7 +109,7 @@ impl Shown for PutResponse {
     }
 
     fn fields(&self, _output: Output) -> Fields {
-        let mut fields = Fields::of(self.header.as_ref());
+        let mut fields = Fields::from_header(self.header.as_ref());
         if let Some(pair) = &self.prev_kv {
             fields.key_value("Prev", pair);
         }

@@ -15,9 +15,9 @@ use stdx::LineDecoder;
 use crate::commands::kv::del;
 use crate::commands::kv::get;
 use crate::commands::kv::put;
-use crate::failure::{Done, Failure, exit};
+use crate::error::{CliError, CliResult, exit};
 use crate::go;
-use crate::output::{Fields, Output, Shown, message, print_line};
+use crate::output::{Fields, Output, Printable, message, print_line};
 use crate::session::Session;
 
 #[derive(Debug, Args)]
@@ -35,25 +35,28 @@ pub(crate) struct Txn {
 }
 
 impl Txn {
-    pub(crate) async fn run(self, session: &Session) -> Done {
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
         if !self.args.is_empty() {
-            return Err(Failure::arguments("txn command does not accept argument"));
+            return Err(CliError::arguments("txn command does not accept argument"));
         }
         let prompt = |words: &str| if self.interactive { print_line(words) } else { Ok(()) };
         prompt("compares:")?;
         let input = &mut LineDecoder::default();
-        let compare = part(input, compare)?;
+        let compare = read_section(input, parse_compare)?;
         prompt("success requests (get, put, del):")?;
-        let success = part(input, operation)?;
+        let success = read_section(input, parse_request)?;
         prompt("failure requests (get, put, del):")?;
-        let failure = part(input, operation)?;
+        let failure = read_section(input, parse_request)?;
         session.show(&session.call(TxnRequest { compare, success, failure }).await?)
     }
 }
 
 /// Reads lines up to an empty one. Does not lock stdin meanwhile, since `put` may read a value from it.
-fn part<T>(input: &mut LineDecoder, read: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, Failure> {
-    let invalid = |reason: String| Failure::new(exit::INVALID_INPUT, reason);
+fn read_section<T>(
+    input: &mut LineDecoder,
+    read: impl Fn(&str) -> Result<T, String>,
+) -> Result<Vec<T>, CliError> {
+    let invalid = |reason: String| CliError::new(exit::INVALID_INPUT, reason);
     let mut items = Vec::new();
     loop {
         let taken = input.read_line(&mut io::stdin().lock()).map_err(|error| match error.kind() {
@@ -72,7 +75,7 @@ fn part<T>(input: &mut LineDecoder, read: impl Fn(&str) -> Result<T, String>) ->
 }
 
 /// Parses a comparison such as `mod("key") = "0"`.
-fn compare(line: &str) -> Result<Compare, String> {
+fn parse_compare(line: &str) -> Result<Compare, String> {
     let invalid = || format!("invalid txn compare request: {line}");
     let (target, rest) = line.split_once('(').ok_or_else(invalid)?;
     if !rest.contains(')') {
@@ -115,12 +118,13 @@ fn compare(line: &str) -> Result<Compare, String> {
 }
 
 /// Parses a `put`, `get` or `del` request, with the flags of these commands.
-fn operation(line: &str) -> Result<RequestOp, String> {
-    let words = go::words(line).filter(|words| words.len() > 1);
+fn parse_request(line: &str) -> Result<RequestOp, String> {
+    let words = go::split_words(line).filter(|words| words.len() > 1);
     let words = words.ok_or_else(|| format!("invalid txn compare request: {line}"))?;
     let invalid = || format!("invalid txn request: {line}");
-    let matches = crate::command_line::operations().try_get_matches_from(words).map_err(|_| invalid())?;
-    let said = |failure: Failure| failure.text.unwrap_or_default();
+    let matches =
+        crate::command_line::request_command().try_get_matches_from(words).map_err(|_| invalid())?;
+    let said = |failure: CliError| failure.text.unwrap_or_default();
     let request = match matches.subcommand() {
         Some(("put", matches)) => {
             let verb = put::Put::from_arg_matches(matches).map_err(|_| invalid())?;
@@ -143,7 +147,7 @@ fn operation(line: &str) -> Result<RequestOp, String> {
 }
 
 /// The response to one request.
-fn shown(answer: &ResponseOp) -> Option<&dyn Shown> {
+fn as_printable(answer: &ResponseOp) -> Option<&dyn Printable> {
     match answer.response.as_ref()? {
         Response::ResponseRange(answer) => Some(answer),
         Response::ResponsePut(answer) => Some(answer),
@@ -152,10 +156,10 @@ fn shown(answer: &ResponseOp) -> Option<&dyn Shown> {
     }
 }
 
-impl Shown for TxnResponse {
+impl Printable for TxnResponse {
     fn simple(&self, output: Output) -> Vec<u8> {
         let mut text = if self.succeeded { b"SUCCESS\n".to_vec() } else { b"FAILURE\n".to_vec() };
-        for answer in self.responses.iter().filter_map(shown) {
+        for answer in self.responses.iter().filter_map(as_printable) {
             text.push(b'\n');
             text.extend(answer.simple(output));
         }
@@ -167,9 +171,9 @@ impl Shown for TxnResponse {
     }
 
     fn fields(&self, output: Output) -> Fields {
-        let mut fields = Fields::of(self.header.as_ref());
+        let mut fields = Fields::from_header(self.header.as_ref());
         fields.value("Succeeded", self.succeeded);
-        for answer in self.responses.iter().filter_map(shown) {
+        for answer in self.responses.iter().filter_map(as_printable) {
             fields.append(&answer.fields(output));
         }
         fields
@@ -185,11 +189,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn comparisons_are_read_as_etcdctl_reads_them() {
-        let read = compare(r#"mod("a\"b") > "7""#).expect("well-formed");
+    fn comparisons_are_parsed_like_etcdctl() {
+        let read = parse_compare(r#"mod("a\"b") > "7""#).expect("well-formed");
         assert_eq!((read.key.as_ref(), read.result()), (b"a\"b".as_slice(), CompareResult::Greater));
         assert_eq!(read.target_union, Some(TargetUnion::ModRevision(7)));
-        let says = |line: &str| compare(line).expect_err("malformed");
+        let says = |line: &str| parse_compare(line).expect_err("malformed");
         assert_eq!(says("nonsense"), "invalid txn compare request: nonsense");
         assert_eq!(says("mod(foo) = 0"), "malformed comparison: mod(foo) = 0; got mod(\"\")  \"\"");
         assert_eq!(
@@ -199,11 +203,14 @@ mod tests {
     }
 
     #[test]
-    fn operations_have_the_flags_of_their_verbs() {
-        let read = operation(r#"get "a b" --rev=2"#).expect("well-formed");
+    fn txn_requests_accept_their_command_flags() {
+        let read = parse_request(r#"get "a b" --rev=2"#).expect("well-formed");
         let Some(Request::RequestRange(range)) = read.request else { panic!("a range") };
         assert_eq!((range.key.as_ref(), range.revision), (b"a b".as_slice(), 2));
-        assert_eq!(operation("put").expect_err("too short"), "invalid txn compare request: put");
-        assert_eq!(operation("put a b --x").expect_err("no such flag"), "invalid txn request: put a b --x");
+        assert_eq!(parse_request("put").expect_err("too short"), "invalid txn compare request: put");
+        assert_eq!(
+            parse_request("put a b --x").expect_err("no such flag"),
+            "invalid txn request: put a b --x"
+        );
     }
 }

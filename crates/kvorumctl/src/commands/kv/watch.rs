@@ -18,16 +18,16 @@ use tokio::time::interval;
 
 use crate::command_line::{number, with_go_flags};
 use crate::commands::concurrency::lock::execute;
-use crate::commands::support::shown;
-use crate::commands::support::signal::unless_stopped;
-use crate::failure::{Done, Failure, exit};
+use crate::commands::support::common;
+use crate::commands::support::signal::run_until_signal;
+use crate::error::{CliError, CliResult, exit};
 use crate::go;
-use crate::output::{Fields, Output, Shown, counted, message, print_line, say};
+use crate::output::{Fields, Output, Printable, eprint_line, message, pluralize, print_line};
 use crate::session::Session;
 
 /// The interval for checking the connection, and the number of checks without one after which a message is printed.
-const LOOK: Duration = Duration::from_secs(1);
-const LOOKS_MAX: u32 = 5;
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const WARN_AFTER_CHECKS: u32 = 5;
 
 /// The maximum number of lines from stdin that are waiting.
 const LINES_MAX: usize = 16;
@@ -66,25 +66,25 @@ pub(crate) struct WatchArgs {
 /// A line in interactive mode.
 #[derive(Debug, Parser)]
 #[command(no_binary_name = true, disable_help_flag = true)]
-struct Line {
+struct InteractiveLine {
     #[command(flatten)]
     watch: WatchArgs,
 }
 
 impl WatchArgs {
-    pub(crate) async fn run(self, session: &Session) -> Done {
-        let seen = Arc::new(Seen::default());
-        let told = || seen.told();
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
+        let seen = Arc::new(EventCounter::default());
+        let told = || seen.stopped_message();
         if self.interactive {
-            return unless_stopped(Box::pin(interact(session, &seen)), told).await;
+            return run_until_signal(Box::pin(run_interactive(session, &seen)), told).await;
         }
-        let create = self.create(session).map_err(Failure::arguments)?;
+        let create = self.create_request(session).map_err(CliError::arguments)?;
         let watch = Watch::open(&session.client, create);
-        unless_stopped(Box::pin(follow(session.output, watch, self.command, &seen)), told).await
+        run_until_signal(Box::pin(print_events(session.output, watch, self.command, &seen)), told).await
     }
 
     /// The watch request. If no key is given, variables are used.
-    fn create(&self, session: &Session) -> Result<WatchCreateRequest, String> {
+    fn create_request(&self, session: &Session) -> Result<WatchCreateRequest, String> {
         let variable = |name: &str| session.variable(name).map(OsString::from);
         let key = variable("WATCH_KEY").filter(|key| !key.is_empty());
         let (key, end) = match (self.args.as_slice(), key) {
@@ -93,13 +93,13 @@ impl WatchArgs {
             ([key, end], None) => (key.clone(), Some(end.clone())),
             _ => return Err("bad number of arguments".to_owned()),
         };
-        let key = shown::bytes(key);
+        let key = common::arg_bytes(key);
         let (key, range_end) = match end {
             Some(_) if self.prefix => {
                 return Err("`range_end` and `--prefix` are mutually exclusive".to_owned());
             }
-            Some(end) => (key, shown::bytes(end)),
-            None => shown::open_range(key, self.prefix, false),
+            Some(end) => (key, common::arg_bytes(end)),
+            None => common::key_range(key, self.prefix, false),
         };
         Ok(WatchCreateRequest {
             key,
@@ -114,13 +114,13 @@ impl WatchArgs {
 
 /// The progress of the output.
 #[derive(Debug, Default)]
-struct Seen {
+struct EventCounter {
     events: AtomicU64,
     revision: AtomicI64,
 }
 
-impl Seen {
-    fn note(&self, answer: &WatchResponse) {
+impl EventCounter {
+    fn record(&self, answer: &WatchResponse) {
         self.events.fetch_add(answer.events.len() as u64, Ordering::Relaxed);
         let last =
             answer.events.last().and_then(|event| event.kv.as_ref()).map_or(0, |pair| pair.mod_revision);
@@ -128,11 +128,11 @@ impl Seen {
     }
 
     /// A message with the revision from which to continue.
-    fn told(&self) -> String {
+    fn stopped_message(&self) -> String {
         match (self.events.load(Ordering::Relaxed), self.revision.load(Ordering::Relaxed)) {
             (0, _) => "watch stopped: no events were received".to_owned(),
             (events, last) => {
-                let events = counted(events, "event");
+                let events = pluralize(events, "event");
                 format!(
                     "watch stopped after {events}, the last at revision {last}; continue with --rev={}",
                     last + 1
@@ -143,16 +143,21 @@ impl Seen {
 }
 
 /// Prints the events of a watch until it ends.
-async fn follow(output: Output, mut watch: Watch, command: Vec<OsString>, seen: &Seen) -> Done {
-    let mut ticks = interval(LOOK);
+async fn print_events(
+    output: Output,
+    mut watch: Watch,
+    command: Vec<OsString>,
+    seen: &EventCounter,
+) -> CliResult {
+    let mut ticks = interval(CHECK_INTERVAL);
     let mut silent_looks = 0;
     loop {
         let answer = tokio::select! {
             answer = watch.next() => answer,
             _ = ticks.tick() => {
                 silent_looks = if watch.is_connected() { 0 } else { silent_looks + 1 };
-                if silent_looks == LOOKS_MAX {
-                    say("no member answers; the watch continues when one does, without missing events (Ctrl-C to stop)");
+                if silent_looks == WARN_AFTER_CHECKS {
+                    eprint_line("no member answers; the watch continues when one does, without missing events (Ctrl-C to stop)");
                 }
                 continue;
             }
@@ -160,24 +165,24 @@ async fn follow(output: Output, mut watch: Watch, command: Vec<OsString>, seen: 
         let Some(answer) = answer else { break };
         let answer = answer?;
         if answer.canceled {
-            say(&format!("watch was canceled ({})", reason(&answer)));
+            eprint_line(&format!("watch was canceled ({})", cancel_reason(&answer)));
         } else if answer.events.is_empty() {
             let revision = answer.header.map_or(0, |header| header.revision);
             print_line(&format!("progress notify: {revision}"))?;
         }
         output.show(&answer)?;
-        seen.note(&answer);
+        seen.record(&answer);
         if command.is_empty() {
             continue;
         }
         for event in &answer.events {
-            act(&command, event, &answer).await?;
+            run_for_event(&command, event, &answer).await?;
         }
     }
-    Err(Failure::new(exit::INTERRUPTED, "watch is canceled by the server"))
+    Err(CliError::new(exit::INTERRUPTED, "watch is canceled by the server"))
 }
 
-fn reason(answer: &WatchResponse) -> &str {
+fn cancel_reason(answer: &WatchResponse) -> &str {
     match answer {
         answer if answer.compact_revision != 0 => "etcdserver: mvcc: required revision has been compacted",
         answer if !answer.cancel_reason.is_empty() => &answer.cancel_reason,
@@ -186,12 +191,12 @@ fn reason(answer: &WatchResponse) -> &str {
 }
 
 /// Runs the command for an event.
-async fn act(command: &[OsString], event: &Event, answer: &WatchResponse) -> Done {
+async fn run_for_event(command: &[OsString], event: &Event, answer: &WatchResponse) -> CliResult {
     let pair = event.kv.clone().unwrap_or_default();
     let revision = answer.header.map_or(0, |header| header.revision);
     let variables = [
         ("ETCD_WATCH_REVISION", revision.to_string()),
-        ("ETCD_WATCH_EVENT_TYPE", go::quoted(kind(event).as_bytes())),
+        ("ETCD_WATCH_EVENT_TYPE", go::quoted(event_type(event).as_bytes())),
         ("ETCD_WATCH_KEY", go::quoted(&pair.key)),
         ("ETCD_WATCH_VALUE", go::quoted(&pair.value)),
     ];
@@ -201,11 +206,11 @@ async fn act(command: &[OsString], event: &Event, answer: &WatchResponse) -> Don
         Err(reason) => reason,
     };
     let words: Vec<String> = command.iter().map(|word| go::quoted(word.as_encoded_bytes())).collect();
-    say(&format!("command [{}] error ({failed})", words.join(" ")));
-    Err(Failure::silent(exit::ERROR))
+    eprint_line(&format!("command [{}] error ({failed})", words.join(" ")));
+    Err(CliError::silent(exit::ERROR))
 }
 
-fn kind(event: &Event) -> &'static str {
+fn event_type(event: &Event) -> &'static str {
     if event.r#type() == EventType::Delete { "DELETE" } else { "PUT" }
 }
 
@@ -224,7 +229,7 @@ fn lines() -> mpsc::Receiver<String> {
 }
 
 /// Interactive mode: reads commands and prints the events of all their watches.
-async fn interact(session: &Session, seen: &Arc<Seen>) -> Done {
+async fn run_interactive(session: &Session, seen: &Arc<EventCounter>) -> CliResult {
     let mut lines = lines();
     let mut asking: Vec<WatchProgress> = Vec::new();
     let (ends, mut ended) = mpsc::channel(1);
@@ -234,54 +239,54 @@ async fn interact(session: &Session, seen: &Arc<Seen>) -> Done {
             Some(done) = ended.recv() => return done,
         };
         let Some(line) = line else {
-            return Err(Failure::new(exit::INVALID_INPUT, "error reading watch request line: EOF"));
+            return Err(CliError::new(exit::INVALID_INPUT, "error reading watch request line: EOF"));
         };
-        let Some(words) = go::words(&line) else {
-            return Err(Failure::new(exit::INVALID_INPUT, format!("invalid quotes: {line}")));
+        let Some(words) = go::split_words(&line) else {
+            return Err(CliError::new(exit::INVALID_INPUT, format!("invalid quotes: {line}")));
         };
         match words.first().map(|word| word.to_str().unwrap_or_default()) {
-            None => say(&format!("Invalid command: {line} (watch and progress supported)")),
-            Some("progress") => asking.iter().for_each(WatchProgress::ask),
+            None => eprint_line(&format!("Invalid command: {line} (watch and progress supported)")),
+            Some("progress") => asking.iter().for_each(WatchProgress::request),
             Some("watch") if words.len() < 2 && session.variable("WATCH_KEY").is_none() => {
-                say(&format!("Invalid command {line} (command type or key is not provided)"));
+                eprint_line(&format!("Invalid command {line} (command type or key is not provided)"));
             }
             Some("watch") => {
-                let typed = parse(words.get(1..).unwrap_or_default())?;
-                match typed.create(session) {
+                let typed = parse_line(words.get(1..).unwrap_or_default())?;
+                match typed.create_request(session) {
                     Ok(create) => {
                         let watch = Watch::open(&session.client, create);
                         asking.push(watch.progress());
                         let (output, ends, seen) = (session.output, ends.clone(), Arc::clone(seen));
                         tokio::spawn(async move {
-                            drop(ends.send(follow(output, watch, typed.command, &seen).await).await);
+                            drop(ends.send(print_events(output, watch, typed.command, &seen).await).await);
                         });
                     }
-                    Err(reason) => say(&format!("Invalid command {line} ({reason})")),
+                    Err(reason) => eprint_line(&format!("Invalid command {line} ({reason})")),
                 }
             }
-            Some(_) => say(&format!("Invalid command {line} (only support watch)")),
+            Some(_) => eprint_line(&format!("Invalid command {line} (only support watch)")),
         }
     }
 }
 
 /// Parses the flags of a line.
-fn parse(words: &[OsString]) -> Result<WatchArgs, Failure> {
-    let mut table = with_go_flags(Line::command().name("watch"));
+fn parse_line(words: &[OsString]) -> Result<WatchArgs, CliError> {
+    let mut table = with_go_flags(InteractiveLine::command().name("watch"));
     let line = table
         .try_get_matches_from_mut(words)
-        .and_then(|matches| Line::from_arg_matches(&matches))
-        .map_err(|error| crate::program::refusal(&table, &error).with_status(exit::BAD_ARGUMENTS))?;
+        .and_then(|matches| InteractiveLine::from_arg_matches(&matches))
+        .map_err(|error| crate::program::usage_error(&table, &error).with_status(exit::BAD_ARGUMENTS))?;
     Ok(line.watch)
 }
 
-impl Shown for WatchResponse {
+impl Printable for WatchResponse {
     fn simple(&self, output: Output) -> Vec<u8> {
         let mut text = Vec::new();
         for event in &self.events {
-            text.extend(kind(event).as_bytes());
+            text.extend(event_type(event).as_bytes());
             text.push(b'\n');
             for pair in [&event.prev_kv, &event.kv].into_iter().flatten() {
-                text.extend(shown::pair(output, pair));
+                text.extend(common::format_pair(output, pair));
             }
         }
         text
@@ -291,7 +296,7 @@ impl Shown for WatchResponse {
         let header = self.header.unwrap_or_default();
         Value::Object(Map::from_iter([
             ("Header".to_owned(), message("etcdserverpb.ResponseHeader", &header)),
-            ("Events".to_owned(), self.lines(output).into()),
+            ("Events".to_owned(), self.json_lines(output).into()),
             ("CompactRevision".to_owned(), self.compact_revision.into()),
             ("Canceled".to_owned(), self.canceled.into()),
             ("Created".to_owned(), self.created.into()),
@@ -299,9 +304,9 @@ impl Shown for WatchResponse {
     }
 
     fn fields(&self, _output: Output) -> Fields {
-        let mut fields = Fields::of(self.header.as_ref());
+        let mut fields = Fields::from_header(self.header.as_ref());
         for event in &self.events {
-            fields.value("Type", kind(event));
+            fields.value("Type", event_type(event));
             if let Some(pair) = &event.prev_kv {
                 fields.key_value("Prev", pair);
             }
@@ -312,7 +317,7 @@ impl Shown for WatchResponse {
         fields
     }
 
-    fn lines(&self, _output: Output) -> Vec<Value> {
+    fn json_lines(&self, _output: Output) -> Vec<Value> {
         self.events.iter().map(|event| message("mvccpb.Event", event)).collect()
     }
 

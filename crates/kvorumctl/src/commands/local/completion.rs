@@ -3,7 +3,7 @@
 use clap::{Args, Command};
 use clap_complete::Shell;
 
-use crate::failure::Done;
+use crate::error::CliResult;
 use crate::output::print;
 
 #[derive(Debug, Args)]
@@ -18,7 +18,7 @@ pub(crate) struct Completion {
 
 impl Completion {
     /// Prints the script for a command line.
-    pub(crate) fn run(self, mut table: Command) -> Done {
+    pub(crate) fn run(self, mut table: Command) -> CliResult {
         let (mut script, name) = (Vec::new(), table.get_name().to_owned());
         clap_complete::generate(self.shell, &mut table, name, &mut script);
         print(&script)

@@ -17,14 +17,14 @@ use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
 use tempfile::NamedTempFile;
 
-use crate::failure::{Done, Failure};
-use crate::output::{Fields, Output, Shown, print_line};
+use crate::error::{CliError, CliResult};
+use crate::output::{Fields, Output, Printable, print_line};
 use crate::session::Session;
 
 /// Flags with file names, which are saved as absolute paths.
-const FILES: [&str; 3] = ["cacert", "cert", "key"];
+const PATH_FLAGS: [&str; 3] = ["cacert", "cert", "key"];
 /// Flags that are not saved.
-const NOT_KEPT: [&str; 4] = ["context", "debug", "write-out", "hex"];
+const UNSAVED_FLAGS: [&str; 4] = ["context", "debug", "write-out", "hex"];
 
 /// Connection flags under a name.
 #[derive(Debug, Subcommand)]
@@ -34,17 +34,17 @@ const NOT_KEPT: [&str; 4] = ["context", "debug", "write-out", "hex"];
                   --endpoints=https://a:2379,https://b:2379 --cacert=ca.crt --user=ana\n  kvorumctl context use prod\n  \
                   kvorumctl --context=test get foo"
 )]
-pub(crate) enum ContextAction {
+pub(crate) enum ContextCommand {
     /// Save the connection flags of this command under a name.
-    Add(Name),
+    Add(ContextName),
     /// Make a context the current one.
-    Use(Name),
+    Use(ContextName),
     /// Clear the current context.
     Unuse,
     /// List all contexts.
     List,
     /// Remove a context.
-    Remove(Name),
+    Remove(ContextName),
     /// Show the flags of a context, without passwords.
     Show {
         /// Name of the context. Default: the current one.
@@ -53,7 +53,7 @@ pub(crate) enum ContextAction {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Name {
+pub(crate) struct ContextName {
     /// Name of the context.
     name: String,
 }
@@ -65,7 +65,7 @@ pub(crate) struct Contexts {
     all: BTreeMap<String, BTreeMap<String, String>>,
 }
 
-struct Listed(Contexts);
+struct ContextList(Contexts);
 
 /// The path of the file.
 pub(crate) fn path(environment: &BTreeMap<String, String>) -> Option<PathBuf> {
@@ -78,8 +78,8 @@ pub(crate) fn path(environment: &BTreeMap<String, String>) -> Option<PathBuf> {
 
 impl Contexts {
     /// Reads the file. A missing file is treated as empty.
-    pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
-        let failed = |reason: String| Failure::io(format!("{}: {reason}", path.display()));
+    pub(crate) fn read(path: &Path) -> Result<Self, CliError> {
+        let failed = |reason: String| CliError::io(format!("{}: {reason}", path.display()));
         let text = match fs::read(path).and_then(|bytes| stdx::decode_text(&bytes)) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Self::default()),
@@ -110,8 +110,8 @@ impl Contexts {
     }
 
     /// Replaces the file atomically.
-    fn write(&self, path: &Path) -> Done {
-        let failed = |error: std::io::Error| Failure::io(format!("{}: {error}", path.display()));
+    fn write(&self, path: &Path) -> CliResult {
+        let failed = |error: std::io::Error| CliError::io(format!("{}: {error}", path.display()));
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed)?;
         let value = json!({"current": self.current, "contexts": self.all});
@@ -124,14 +124,14 @@ impl Contexts {
     }
 
     /// The flags of a context.
-    pub(crate) fn flags(&self, name: &str) -> Result<&BTreeMap<String, String>, Failure> {
+    pub(crate) fn flags(&self, name: &str) -> Result<&BTreeMap<String, String>, CliError> {
         self.all.get(name).ok_or_else(|| {
             let known: Vec<&str> = self.all.keys().map(String::as_str).collect();
             let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
             let details = vec![format!(
                 "hint: existing contexts: {known}; `context add NAME --endpoints=...` adds one"
             )];
-            Failure { details, ..Failure::arguments(format!("there is no context {name:?}")) }
+            CliError { details, ..CliError::arguments(format!("there is no context {name:?}")) }
         })
     }
 
@@ -155,34 +155,34 @@ fn flag_text(value: &Value, what: &str) -> Result<Option<String>, String> {
     }))
 }
 
-impl ContextAction {
-    pub(crate) fn run(self, session: &Session) -> Done {
+impl ContextCommand {
+    pub(crate) fn run(self, session: &Session) -> CliResult {
         let path = session
             .contexts_path()
-            .ok_or_else(|| Failure::error("cannot find the file of contexts: HOME is not set"))?;
+            .ok_or_else(|| CliError::error("cannot find the file of contexts: HOME is not set"))?;
         let mut contexts = Contexts::read(&path)?;
         let sentence = match self {
-            Self::List => return session.show(&Listed(contexts)),
+            Self::List => return session.show(&ContextList(contexts)),
             Self::Show { name } => {
                 let name = name.or_else(|| contexts.current.clone());
                 let Some(name) = name else {
-                    return Err(Failure::arguments("there is no current context: give a name"));
+                    return Err(CliError::arguments("there is no current context: give a name"));
                 };
                 let flags = contexts.flags(&name)?.clone();
                 let all = BTreeMap::from([(name, flags)]);
-                return session.show(&Listed(Contexts { all, current: contexts.current }));
+                return session.show(&ContextList(Contexts { all, current: contexts.current }));
             }
-            Self::Add(Name { name }) => {
-                let flags = kept(&session.given)?;
+            Self::Add(ContextName { name }) => {
+                let flags = flags_to_save(&session.explicit_flags)?;
                 if name.is_empty() || flags.is_empty() {
                     let text = "context add needs a name and the flags to save, such as --endpoints";
-                    return Err(Failure::arguments(text));
+                    return Err(CliError::arguments(text));
                 }
                 let done =
                     if contexts.all.insert(name.clone(), flags).is_some() { "replaced" } else { "added" };
                 format!("Context {name} {done}")
             }
-            Self::Use(Name { name }) => {
+            Self::Use(ContextName { name }) => {
                 contexts.flags(&name)?;
                 contexts.current = Some(name.clone());
                 format!("Context {name} is now the current one")
@@ -191,7 +191,7 @@ impl ContextAction {
                 contexts.current = None;
                 "There is no current context now".to_owned()
             }
-            Self::Remove(Name { name }) => {
+            Self::Remove(ContextName { name }) => {
                 contexts.flags(&name)?;
                 contexts.all.remove(&name);
                 contexts.current = contexts.current.filter(|current| *current != name);
@@ -204,12 +204,12 @@ impl ContextAction {
 }
 
 /// The flags to save, with absolute paths.
-fn kept(given: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>, Failure> {
+fn flags_to_save(given: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>, CliError> {
     let mut flags = BTreeMap::new();
-    for (flag, value) in given.iter().filter(|(flag, _)| !NOT_KEPT.contains(&flag.as_str())) {
+    for (flag, value) in given.iter().filter(|(flag, _)| !UNSAVED_FLAGS.contains(&flag.as_str())) {
         let mut value = value.clone();
-        if FILES.contains(&flag.as_str()) && !value.is_empty() {
-            let whole = std::path::absolute(&value).map_err(|error| Failure::io(error.to_string()))?;
+        if PATH_FLAGS.contains(&flag.as_str()) && !value.is_empty() {
+            let whole = std::path::absolute(&value).map_err(|error| CliError::io(error.to_string()))?;
             value = whole.display().to_string();
         }
         flags.insert(flag.clone(), value);
@@ -218,7 +218,7 @@ fn kept(given: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>, Fa
 }
 
 /// The value of a flag for output, with secrets hidden.
-fn open<'a>(flag: &str, value: &'a str) -> &'a str {
+fn redact<'a>(flag: &str, value: &'a str) -> &'a str {
     match flag {
         "password" | "auth-jwt-token" => "***",
         "user" => value.split(':').next().unwrap_or_default(),
@@ -226,12 +226,12 @@ fn open<'a>(flag: &str, value: &'a str) -> &'a str {
     }
 }
 
-impl Shown for Listed {
+impl Printable for ContextList {
     fn simple(&self, _output: Output) -> Vec<u8> {
         let mut text = String::new();
         for (name, flags) in &self.0.all {
             let sign = if self.0.current.as_ref() == Some(name) { "*" } else { " " };
-            let flags = flags.iter().map(|(flag, value)| format!(" --{flag}={}", open(flag, value)));
+            let flags = flags.iter().map(|(flag, value)| format!(" --{flag}={}", redact(flag, value)));
             let _ = writeln!(text, "{sign} {name} {}", flags.collect::<Vec<_>>().concat());
         }
         text.into_bytes()
@@ -239,7 +239,7 @@ impl Shown for Listed {
 
     fn json(&self, _output: Output) -> Value {
         let shown = |flags: &BTreeMap<String, String>| -> Map<String, Value> {
-            flags.iter().map(|(flag, value)| (flag.clone(), open(flag, value).into())).collect()
+            flags.iter().map(|(flag, value)| (flag.clone(), redact(flag, value).into())).collect()
         };
         let all: Map<String, Value> =
             self.0.all.iter().map(|(name, flags)| (name.clone(), shown(flags).into())).collect();
@@ -252,9 +252,9 @@ impl Shown for Listed {
             fields.quoted("Name", name.as_bytes());
             fields.value("Current", self.0.current.as_ref() == Some(name));
             for (flag, value) in flags {
-                fields.quoted(flag, open(flag, value).as_bytes());
+                fields.quoted(flag, redact(flag, value).as_bytes());
             }
-            fields.gap();
+            fields.blank_line();
         }
         fields
     }
@@ -265,7 +265,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_comes_back_as_it_went_and_shows_no_password() {
+    fn contexts_round_trip_and_list_hides_passwords() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("deep/contexts.json");
         let mut contexts = Contexts::read(&path).expect("a missing file is empty");
@@ -278,7 +278,7 @@ mod tests {
         assert_eq!(Contexts::read(&path).expect("read"), contexts);
         let mode = std::os::unix::fs::MetadataExt::mode(&fs::metadata(&path).expect("it exists"));
         assert_eq!(mode & 0o777, 0o600);
-        let listed = Listed(contexts);
+        let listed = ContextList(contexts);
         let output = Output::new("simple", false).expect("a form");
         let shown = String::from_utf8(listed.simple(output)).expect("text");
         assert_eq!(shown, "* prod  --endpoints=a:1,b:2 --password=*** --user=ana\n");
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_is_where_the_user_is() {
+    fn contexts_path_follows_environment() {
         let at = |variables: &[(&str, &str)]| {
             let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
             path(&variables.collect()).map(|path| path.display().to_string())

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::{Args, Command};
 
 use crate::command_line::command;
-use crate::failure::{Done, Failure};
+use crate::error::{CliError, CliResult};
 use crate::output::{print, print_line};
 use crate::session::Session;
 
@@ -21,14 +21,14 @@ pub(crate) struct Man {
 }
 
 impl Man {
-    pub(crate) fn run(self, session: &Session) -> Done {
+    pub(crate) fn run(self, session: &Session) -> CliResult {
         let mut table = command(session.name);
         table.build();
-        let Some(folder) = self.dir else { return print(&page(&table, session.name)?) };
-        let failed = |error: std::io::Error| Failure::io(format!("{}: {error}", folder.display()));
+        let Some(folder) = self.dir else { return print(&render_page(&table, session.name)?) };
+        let failed = |error: std::io::Error| CliError::io(format!("{}: {error}", folder.display()));
         fs::create_dir_all(&folder).map_err(failed)?;
         let mut pages = Vec::new();
-        collect(&table, session.name, &mut pages)?;
+        collect_pages(&table, session.name, &mut pages)?;
         for (name, page) in &pages {
             fs::write(folder.join(format!("{name}.1")), page).map_err(failed)?;
         }
@@ -37,18 +37,18 @@ impl Man {
 }
 
 /// Collects the pages of a command and its subcommands.
-fn collect(verb: &Command, name: &str, pages: &mut Vec<(String, Vec<u8>)>) -> Done {
-    pages.push((name.to_owned(), page(verb, name)?));
+fn collect_pages(verb: &Command, name: &str, pages: &mut Vec<(String, Vec<u8>)>) -> CliResult {
+    pages.push((name.to_owned(), render_page(verb, name)?));
     for inner in verb.get_subcommands().filter(|inner| inner.get_name() != "help" && !inner.is_hide_set()) {
-        collect(inner, &format!("{name}-{}", inner.get_name()), pages)?;
+        collect_pages(inner, &format!("{name}-{}", inner.get_name()), pages)?;
     }
     Ok(())
 }
 
-fn page(verb: &Command, name: &str) -> Result<Vec<u8>, Failure> {
+fn render_page(verb: &Command, name: &str) -> Result<Vec<u8>, CliError> {
     let mut bytes = Vec::new();
     let named = verb.clone().display_name(name.to_owned());
     let page = clap_mangen::Man::new(named).title(name.to_uppercase());
-    page.render(&mut bytes).map_err(|error| Failure::io(error.to_string()))?;
+    page.render(&mut bytes).map_err(|error| CliError::io(error.to_string()))?;
     Ok(bytes)
 }

@@ -3,7 +3,7 @@
 use clap::Args;
 
 use crate::command_line::globals;
-use crate::failure::Done;
+use crate::error::CliResult;
 use crate::output::print;
 use crate::session::Session;
 
@@ -11,7 +11,7 @@ use crate::session::Session;
 pub(crate) struct Options {}
 
 impl Options {
-    pub(crate) fn run(session: &Session) -> Done {
+    pub(crate) fn run(session: &Session) -> CliResult {
         let mut table = globals(session.name);
         print(table.render_help().to_string().as_bytes())
     }

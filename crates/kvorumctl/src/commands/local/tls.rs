@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use tls::{Made, Order, Stock, workshop};
+use tls::{CertFiles, CertRequest, GeneratedPair, generate_certs};
 
-use crate::failure::{Done, Failure};
+use crate::error::{CliError, CliResult};
 use crate::output::print;
 use crate::session::Session;
 
@@ -18,7 +18,7 @@ const PEER_NAME: &str = "peer";
 const DAY: Duration = Duration::from_hours(24);
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Tls {
+pub(crate) enum TlsCommand {
     /// Create a CA, and certificates for servers, peers and clients.
     Init(Init),
 }
@@ -45,8 +45,8 @@ pub(crate) struct Init {
     ca_days: u32,
 }
 
-impl Tls {
-    pub(crate) fn run(self, session: &Session) -> Done {
+impl TlsCommand {
+    pub(crate) fn run(self, session: &Session) -> CliResult {
         match self {
             Self::Init(verb) => verb.run(session),
         }
@@ -54,47 +54,47 @@ impl Tls {
 }
 
 impl Init {
-    fn run(self, session: &Session) -> Done {
+    fn run(self, session: &Session) -> CliResult {
         let hosts: Vec<String> = self.hosts.iter().map(|host| host.trim().to_owned()).collect();
         for host in &hosts {
-            if host.is_empty() || host.contains(['/', ' ']) || (host.contains(':') && !is_address(host)) {
+            if host.is_empty() || host.contains(['/', ' ']) || (host.contains(':') && !is_ip_address(host)) {
                 let text =
                     format!("{host:?} is not a host name or IP address; --hosts takes no ports and no URLs");
-                return Err(Failure::arguments(text));
+                return Err(CliError::arguments(text));
             }
         }
         if self.client == PEER_NAME {
-            return Err(Failure::arguments(format!(
+            return Err(CliError::arguments(format!(
                 "--client must not be {PEER_NAME:?}: members accept a certificate with that name on their peer port"
             )));
         }
         // The printed flags contain absolute paths, so that they work in any directory.
-        let folder = std::path::absolute(&self.dir).map_err(|error| Failure::io(error.to_string()))?;
-        let order = Order {
+        let folder = std::path::absolute(&self.dir).map_err(|error| CliError::io(error.to_string()))?;
+        let order = CertRequest {
             folder,
             hosts,
             client: self.client,
             validity: DAY * self.days,
             authority_validity: DAY * self.ca_days,
         };
-        let stock = workshop(&order).map_err(|error| Failure::io(error.to_string()))?;
-        print(told(session.name, &order, &stock).as_bytes())
+        let stock = generate_certs(&order).map_err(|error| CliError::io(error.to_string()))?;
+        print(instructions(session.name, &order, &stock).as_bytes())
     }
 }
 
-fn is_address(host: &str) -> bool {
+fn is_ip_address(host: &str) -> bool {
     host.parse::<IpAddr>().is_ok()
 }
 
 /// The list of created files, and instructions for using them.
-fn told(program: &str, order: &Order, stock: &Stock) -> String {
-    let Stock { authority, server, peer, client } = stock;
+fn instructions(program: &str, order: &CertRequest, stock: &CertFiles) -> String {
+    let CertFiles { authority, server, peer, client } = stock;
     let mut text = String::new();
-    for Made { pair, is_old } in [authority, server, peer, client] {
+    for GeneratedPair { pair, is_old } in [authority, server, peer, client] {
         let done = if *is_old { "kept" } else { "made" };
         let _ = writeln!(text, "{done} {} {}", pair.cert.display(), pair.key.display());
     }
-    let ca = word(&authority.pair.cert);
+    let ca = shell_quote(&authority.pair.cert);
     let _ = write!(
         text,
         "\nDo not copy {} to the members: anyone who has it can sign certificates.\n\nMembers, beside --name, --data-dir and \
@@ -102,20 +102,20 @@ fn told(program: &str, order: &Order, stock: &Stock) -> String {
          --peer-cert-file={} --peer-key-file={} --peer-trusted-ca-file={ca} --peer-client-cert-auth \
          --peer-cert-allowed-cn={PEER_NAME}",
         authority.pair.key.display(),
-        word(&server.pair.cert),
-        word(&server.pair.key),
-        word(&peer.pair.cert),
-        word(&peer.pair.key),
+        shell_quote(&server.pair.cert),
+        shell_quote(&server.pair.key),
+        shell_quote(&peer.pair.cert),
+        shell_quote(&peer.pair.key),
     );
     let first = order.hosts.first().map_or("localhost", String::as_str);
-    let listened = if is_address(first) { bracketed(first) } else { "0.0.0.0".to_owned() };
-    let called = bracketed(first);
+    let listened = if is_ip_address(first) { bracket_ipv6(first) } else { "0.0.0.0".to_owned() };
+    let called = bracket_ipv6(first);
     let _ = write!(
         text,
         " --listen-client-urls=https://{listened}:2379 --advertise-client-urls=https://{called}:2379 \
          --listen-peer-urls=https://{listened}:2380 --initial-advertise-peer-urls=https://{called}:2380\n\nClients:\n"
     );
-    let (cert, key) = (word(&client.pair.cert), word(&client.pair.key));
+    let (cert, key) = (shell_quote(&client.pair.cert), shell_quote(&client.pair.key));
     for tool in if program == "etcdctl" { vec!["etcdctl"] } else { vec!["kvorumctl", "etcdctl"] } {
         let _ = writeln!(
             text,
@@ -127,12 +127,12 @@ fn told(program: &str, order: &Order, stock: &Stock) -> String {
 }
 
 /// Quotes a path for the shell.
-fn word(path: &std::path::Path) -> String {
+fn shell_quote(path: &std::path::Path) -> String {
     let text = path.display().to_string();
     let is_plain = text.chars().all(|char| char.is_alphanumeric() || "/._-+=:@%".contains(char));
     if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
-fn bracketed(host: &str) -> String {
+fn bracket_ipv6(host: &str) -> String {
     if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }

@@ -2,25 +2,25 @@
 
 use clap::Args;
 
-use crate::failure::Done;
+use crate::error::CliResult;
 use crate::output::print_line;
 
 /// The version of etcd with the same API and commands.
-const LEVEL: &str = "3.7.1";
-const API: &str = "3.7";
+const ETCD_VERSION: &str = "3.7.1";
+const API_VERSION: &str = "3.7";
 
 #[derive(Debug, Args)]
 pub(crate) struct Version {}
 
 impl Version {
-    pub(crate) fn run(name: &str) -> Done {
-        print_line(&format!("{name} version: {}", of(name)))?;
-        print_line(&format!("API version: {API}"))
+    pub(crate) fn run(name: &str) -> CliResult {
+        print_line(&format!("{name} version: {}", for_program(name)))?;
+        print_line(&format!("API version: {API_VERSION}"))
     }
 }
 
 /// The version for a program name. With the name of an etcd tool, this is the compatible version of etcd, which scripts
 /// expect.
-pub(crate) fn of(name: &str) -> &'static str {
-    if name == "kvorumctl" { env!("CARGO_PKG_VERSION") } else { LEVEL }
+pub(crate) fn for_program(name: &str) -> &'static str {
+    if name == "kvorumctl" { env!("CARGO_PKG_VERSION") } else { ETCD_VERSION }
 }

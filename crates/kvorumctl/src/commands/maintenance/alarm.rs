@@ -6,12 +6,12 @@ use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType};
 use serde_json::Value;
 
-use crate::failure::{Done, Failure};
-use crate::output::{Fields, Output, Shown, message};
+use crate::error::{CliError, CliResult};
+use crate::output::{Fields, Output, Printable, message};
 use crate::session::Session;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Alarm {
+pub(crate) enum AlarmCommand {
     /// List active alarms.
     List(NoArguments),
     /// Disarm all alarms.
@@ -24,14 +24,14 @@ pub(crate) struct NoArguments {
     args: Vec<String>,
 }
 
-impl Alarm {
-    pub(crate) async fn run(self, session: &Session) -> Done {
+impl AlarmCommand {
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
         let (verb, args) = match &self {
             Self::List(NoArguments { args }) => ("list", args),
             Self::Disarm(NoArguments { args }) => ("disarm", args),
         };
         if !args.is_empty() {
-            return Err(Failure::arguments(format!("alarm {verb} command accepts no arguments")));
+            return Err(CliError::arguments(format!("alarm {verb} command accepts no arguments")));
         }
         let known: AlarmResponse = session.call(AlarmRequest::default()).await?;
         if verb == "list" {
@@ -48,14 +48,14 @@ impl Alarm {
     }
 }
 
-fn name(alarm: i32) -> &'static str {
+fn alarm_name(alarm: i32) -> &'static str {
     AlarmType::try_from(alarm).map_or("UNKNOWN", |alarm| alarm.as_str_name())
 }
 
-impl Shown for AlarmResponse {
+impl Printable for AlarmResponse {
     fn simple(&self, _output: Output) -> Vec<u8> {
         let line = |alarm: &proto::etcdserverpb::AlarmMember| {
-            format!("memberID:{} alarm:{} \n", alarm.member_id, name(alarm.alarm))
+            format!("memberID:{} alarm:{} \n", alarm.member_id, alarm_name(alarm.alarm))
         };
         self.alarms.iter().map(line).collect::<String>().into_bytes()
     }
@@ -65,11 +65,11 @@ impl Shown for AlarmResponse {
     }
 
     fn fields(&self, _output: Output) -> Fields {
-        let mut fields = Fields::of(self.header.as_ref());
+        let mut fields = Fields::from_header(self.header.as_ref());
         for alarm in &self.alarms {
             fields.member_id("MemberID", alarm.member_id);
-            fields.value("AlarmType", name(alarm.alarm));
-            fields.gap();
+            fields.value("AlarmType", alarm_name(alarm.alarm));
+            fields.blank_line();
         }
         fields
     }

@@ -4,16 +4,16 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use restore::{Plan, RestoreError, Sight, is_own, member_of, restore_folder};
-use stdx::chain;
+use restore::{Progress, RestoreError, RestorePlan, is_kvorum_dir, member_of, restore_data_dir};
+use stdx::error_chain;
 
-use crate::commands::watched;
-use crate::failure::{Done, Failure};
-use crate::output::say;
+use crate::commands::with_progress;
+use crate::error::{CliError, CliResult};
+use crate::output::eprint_line;
 
 /// The member name if the directory does not contain one, as with etcd.
-const NAME: &str = "default";
-const URL: &str = "http://localhost:2380";
+const DEFAULT_NAME: &str = "default";
+const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 
 #[derive(Debug, Args)]
 #[command(
@@ -40,34 +40,34 @@ pub(crate) struct Backup {
 }
 
 impl Backup {
-    pub(crate) async fn run(self) -> Done {
+    pub(crate) async fn run(self) -> CliResult {
         for (name, value) in [("data-dir", &self.data_dir), ("backup-dir", &self.target)] {
             if value.is_empty() {
-                return Err(Failure::arguments(format!("backup requires --{name}")));
+                return Err(CliError::arguments(format!("backup requires --{name}")));
             }
         }
         let (source, target) = (PathBuf::from(&self.data_dir), PathBuf::from(&self.target));
         let target_log = Some(PathBuf::from(&self.target_log))
             .filter(|log| !self.target_log.is_empty() && *log != target.join("member/wal"));
         let wal_dir = self.wal_dir;
-        let done = watched(0, Sight::default(), move || {
-            let (name, urls) = named(&source, wal_dir.as_deref())?;
+        let done = with_progress(0, Progress::default(), move || {
+            let (name, urls) = name_and_urls(&source, wal_dir.as_deref())?;
             let founders: Vec<String> = urls.iter().map(|url| format!("{name}={url}")).collect();
             let (founders, urls) = (founders.join(","), urls.join(","));
-            let plan = Plan::new(target.clone(), &name, &founders, &urls, "backup")
-                .map_err(|error| Failure::error(chain(&error)))?;
-            let plan = Plan { log: target_log, ..plan };
-            let restored = restore_folder(&source, wal_dir.as_deref(), false, &plan).map_err(|error| {
-                let mut failure = refused(&error);
+            let plan = RestorePlan::new(target.clone(), &name, &founders, &urls, "backup")
+                .map_err(|error| CliError::error(error_chain(&error)))?;
+            let plan = RestorePlan { log: target_log, ..plan };
+            let restored = restore_data_dir(&source, wal_dir.as_deref(), false, &plan).map_err(|error| {
+                let mut failure = restore_error(&error);
                 if !matches!(error, RestoreError::Taken(_) | RestoreError::LogTaken(_)) {
                     failure.details.push(format!("nothing was backed up, {} is unchanged", target.display()));
                 }
                 failure
             })?;
-            Ok::<_, Failure>((source, target, name, restored))
+            Ok::<_, CliError>((source, target, name, restored))
         });
         let (source, target, name, restored) = done.await??;
-        say(&format!(
+        eprint_line(&format!(
             "backed up {} at index {} to {}: member {name} of a new single-member cluster, revision {}",
             source.display(),
             restored.origin.position().index,
@@ -79,15 +79,19 @@ impl Backup {
 }
 
 /// The name and peer URLs of the member that owns the directory.
-fn named(folder: &Path, log: Option<&Path>) -> Result<(String, Vec<String>), Failure> {
-    let member = if is_own(folder) { member_of(folder, log).map_err(|error| refused(&error))? } else { None };
+fn name_and_urls(folder: &Path, log: Option<&Path>) -> Result<(String, Vec<String>), CliError> {
+    let member = if is_kvorum_dir(folder) {
+        member_of(folder, log).map_err(|error| restore_error(&error))?
+    } else {
+        None
+    };
     Ok(match member {
         Some(member) if member.is_started() => (member.name, member.peer_urls),
-        Some(member) => (NAME.to_owned(), member.peer_urls),
-        None => (NAME.to_owned(), vec![URL.to_owned()]),
+        Some(member) => (DEFAULT_NAME.to_owned(), member.peer_urls),
+        None => (DEFAULT_NAME.to_owned(), vec![DEFAULT_PEER_URL.to_owned()]),
     })
 }
 
-fn refused(error: &RestoreError) -> Failure {
-    Failure::error(chain(error))
+fn restore_error(error: &RestoreError) -> CliError {
+    CliError::error(error_chain(error))
 }

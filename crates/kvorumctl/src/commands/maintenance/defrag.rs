@@ -7,15 +7,15 @@ use std::time::Instant;
 use clap::Args;
 use client::Endpoint;
 use proto::etcdserverpb::DefragmentRequest;
-use restore::{Sight, defragment};
-use stdx::chain;
+use restore::{Progress, defragment};
+use stdx::error_chain;
 
 use crate::commands::status::endpoint::endpoints;
-use crate::commands::support::signal::unless_stopped;
-use crate::commands::watched;
-use crate::failure::{Done, Failure, exit};
+use crate::commands::support::signal::run_until_signal;
+use crate::commands::with_progress;
+use crate::error::{CliError, CliResult, exit};
 use crate::go;
-use crate::output::{etcd_tool, print_line, say};
+use crate::output::{eprint_line, etcd_tool, print_line};
 use crate::session::Session;
 
 #[derive(Debug, Args)]
@@ -36,51 +36,53 @@ pub(crate) struct Defrag {
 
 /// The progress.
 #[derive(Debug, Default)]
-struct State {
+struct DefragProgress {
     done: Vec<String>,
     /// The member that is being defragmented.
-    asked: Option<String>,
-    rest: Vec<String>,
+    current: Option<String>,
+    pending: Vec<String>,
 }
 
 impl Defrag {
-    pub(crate) async fn run(self, session: &Session) -> Done {
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
         if let Some(folder) = self.data_dir {
-            return offline(folder).await;
+            return run_offline(folder).await;
         }
         let all = endpoints(session, self.cluster).await?;
-        let state =
-            Mutex::new(State { rest: all.iter().map(ToString::to_string).collect(), ..State::default() });
-        let told = || state.lock().expect("not poisoned").told();
-        unless_stopped(defrag(session, &all, &state), told).await
+        let state = Mutex::new(DefragProgress {
+            pending: all.iter().map(ToString::to_string).collect(),
+            ..DefragProgress::default()
+        });
+        let told = || state.lock().expect("not poisoned").stopped_message();
+        run_until_signal(defrag(session, &all, &state), told).await
     }
 }
 
 /// Defragments the database of a stopped member.
-pub(crate) async fn offline(folder: PathBuf) -> Done {
-    let (sight, name) = (Sight::default(), folder.display().to_string());
+pub(crate) async fn run_offline(folder: PathBuf) -> CliResult {
+    let (sight, name) = (Progress::default(), folder.display().to_string());
     let seen = sight.clone();
-    let done = watched(0, sight, move || defragment(&folder, &seen)).await?;
+    let done = with_progress(0, sight, move || defragment(&folder, &seen)).await?;
     let done = done.map_err(|error| {
-        Failure::error(format!("Failed to defragment etcd data[{name}] ({})", chain(&error)))
+        CliError::error(format!("Failed to defragment etcd data[{name}] ({})", error_chain(&error)))
     })?;
     if done.is_stopped {
         let text = format!("stopped: {name} is intact, but only partly defragmented");
-        return Err(Failure::new(exit::INTERRUPTED, text));
+        return Err(CliError::new(exit::INTERRUPTED, text));
     }
-    let [before, after] = [done.before_bytes, done.after_bytes].map(go::size);
-    say(&format!("defragmented {name}: {before} before, {after} now"));
+    let [before, after] = [done.before_bytes, done.after_bytes].map(go::format_size);
+    eprint_line(&format!("defragmented {name}: {before} before, {after} now"));
     Ok(())
 }
 
-async fn defrag(session: &Session, all: &[Endpoint], state: &Mutex<State>) -> Done {
+async fn defrag(session: &Session, all: &[Endpoint], state: &Mutex<DefragProgress>) -> CliResult {
     let held = || state.lock().expect("not poisoned");
     let mut failures = 0;
     for endpoint in all {
-        held().asks();
-        let client = session.client.only(endpoint);
+        held().start_next();
+        let client = session.client.for_endpoint(endpoint);
         let began = Instant::now();
-        let answer = client.call(DefragmentRequest {}, session.patience()).await;
+        let answer = client.call(DefragmentRequest {}, session.timeout()).await;
         let (took, stop) = if etcd_tool::is_active() {
             (format!(". took {}", go::duration(began.elapsed())), ".")
         } else {
@@ -92,28 +94,28 @@ async fn defrag(session: &Session, all: &[Endpoint], state: &Mutex<State>) -> Do
                 print_line(&format!("Finished defragmenting etcd member[{endpoint}]{took}"))?;
             }
             Err(fault) => {
-                say(&format!("Failed to defragment etcd member[{endpoint}]{took}{stop} ({fault})"));
+                eprint_line(&format!("Failed to defragment etcd member[{endpoint}]{took}{stop} ({fault})"));
                 failures += 1;
             }
         }
-        held().asked = None;
+        held().current = None;
     }
-    if failures == 0 { Ok(()) } else { Err(Failure::silent(exit::ERROR)) }
+    if failures == 0 { Ok(()) } else { Err(CliError::silent(exit::ERROR)) }
 }
 
-impl State {
+impl DefragProgress {
     /// Moves on to the next member.
-    fn asks(&mut self) {
-        self.asked = (!self.rest.is_empty()).then(|| self.rest.remove(0));
+    fn start_next(&mut self) {
+        self.current = (!self.pending.is_empty()).then(|| self.pending.remove(0));
     }
 
-    fn told(&self) -> String {
+    fn stopped_message(&self) -> String {
         let list = |names: &[String]| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
         let asked = self
-            .asked
+            .current
             .as_ref()
             .map(|name| format!("; {name} was started and may still be running"))
             .unwrap_or_default();
-        format!("defrag stopped: finished: {}{asked}; not started: {}", list(&self.done), list(&self.rest))
+        format!("defrag stopped: finished: {}{asked}; not started: {}", list(&self.done), list(&self.pending))
     }
 }

@@ -6,9 +6,9 @@ use restore::{FileHash, hash_file};
 use serde_json::{Value, json};
 use types::Revision;
 
-use crate::commands::look_into;
-use crate::failure::{Done, Failure};
-use crate::output::{Fields, Output, Shown, Table};
+use crate::commands::inspect_snapshot;
+use crate::error::{CliError, CliResult};
+use crate::output::{Fields, Output, Printable, Table};
 
 #[derive(Debug, Args)]
 #[command(
@@ -24,44 +24,44 @@ pub(crate) struct HashKv {
 }
 
 impl HashKv {
-    pub(crate) async fn run(self, output: Output) -> Done {
+    pub(crate) async fn run(self, output: Output) -> CliResult {
         let [name] = self.args.as_slice() else {
-            return Err(Failure::arguments("hashkv requires exactly one argument"));
+            return Err(CliError::arguments("hashkv requires exactly one argument"));
         };
         let at = Some(Revision(self.rev)).filter(|at| at.0 > 0);
-        let hash = look_into(name, 1, move |source, place| hash_file(source, at, place)).await?;
-        output.show(&Found(hash))
+        let hash = inspect_snapshot(name, 1, move |source, place| hash_file(source, at, place)).await?;
+        output.show(&HashOutput(hash))
     }
 }
 
 /// The hash, printed like etcdutl.
-struct Found(FileHash);
+struct HashOutput(FileHash);
 
-impl Found {
+impl HashOutput {
     /// Like etcd, -1 if there was no compaction.
-    fn compacted(&self) -> i64 {
+    fn compact_revision(&self) -> i64 {
         self.0.compacted.and_then(|compacted| i64::try_from(compacted.0).ok()).unwrap_or(-1)
     }
 
     fn cells(&self) -> Vec<String> {
-        vec![self.0.hash.to_string(), self.0.revision.to_string(), self.compacted().to_string()]
+        vec![self.0.hash.to_string(), self.0.revision.to_string(), self.compact_revision().to_string()]
     }
 }
 
-impl Shown for Found {
+impl Printable for HashOutput {
     fn simple(&self, _output: Output) -> Vec<u8> {
         (self.cells().join(", ") + "\n").into_bytes()
     }
 
     fn json(&self, _output: Output) -> Value {
-        json!({ "hash": self.0.hash, "hashRevision": self.0.revision.0, "compactRevision": self.compacted() })
+        json!({ "hash": self.0.hash, "hashRevision": self.0.revision.0, "compactRevision": self.compact_revision() })
     }
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::default();
         fields.value("Hash", self.0.hash);
         fields.value("Hash revision", self.0.revision.0);
-        fields.value("Compact revision", self.compacted());
+        fields.value("Compact revision", self.compact_revision());
         fields
     }
 

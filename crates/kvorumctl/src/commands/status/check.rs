@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use client::{Client, Fault};
+use client::{Client, ClientError};
 use indicatif::ProgressBar;
 use proto::etcdserverpb::{
     CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, RangeRequest,
@@ -14,16 +14,16 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{interval, timeout};
 
-use crate::commands::support::progress::{self, DRAW_PAUSE};
-use crate::commands::support::shown::open_range;
-use crate::commands::support::signal::Stop;
-use crate::failure::{Done, Failure, exit};
+use crate::commands::support::common::key_range;
+use crate::commands::support::progress::{self, DRAW_INTERVAL};
+use crate::commands::support::signal::StopSignal;
+use crate::error::{CliError, CliResult, exit};
 use crate::go;
-use crate::output::{print_line, say};
+use crate::output::{eprint_line, print_line};
 use crate::session::{Session, config};
 
 /// The duration of `perf`.
-const PERF: Duration = Duration::from_mins(1);
+const PERF_DURATION: Duration = Duration::from_mins(1);
 
 /// The size of keys and values in bytes.
 const KEY_BYTES: usize = 256;
@@ -38,21 +38,21 @@ const SLOWEST_MAX: f64 = 0.5;
 const STDDEV_MAX: f64 = 0.1;
 
 /// The timeout for deleting the keys after an interruption.
-const CLEAR: Duration = Duration::from_secs(10);
+const STOP_CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The maximum number of errors that are printed.
 const FAILURES_SHOWN_MAX: usize = 5;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Check {
+pub(crate) enum CheckCommand {
     /// Write at a fixed rate for 60 seconds, and judge throughput and latency.
-    Perf(Load),
+    Perf(LoadArgs),
     /// Write many keys, and show how much memory the member needs for them.
-    Datascale(Load),
+    Datascale(LoadArgs),
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Load {
+pub(crate) struct LoadArgs {
     /// Size of the workload: s, m, l or xl.
     #[arg(long = "load", default_value = "s", value_name = "s|m|l|xl")]
     size: String,
@@ -69,7 +69,7 @@ pub(crate) struct Load {
 
 /// The workload.
 #[derive(Clone, Copy, Debug)]
-struct Plan {
+struct Workload {
     /// Writes per second; `None` means as fast as possible.
     rate: Option<u64>,
     /// The total number of writes.
@@ -80,16 +80,16 @@ struct Plan {
 
 /// The result of a measurement.
 #[derive(Debug, Default)]
-struct Measured {
-    seconds: Vec<f64>,
+struct Measurement {
+    latencies: Vec<f64>,
     failures: Vec<String>,
     took: Duration,
     /// The exit code, if a signal stopped the measurement.
     stopped: Option<u8>,
 }
 
-impl Check {
-    pub(crate) async fn run(self, session: &Session) -> Done {
+impl CheckCommand {
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
         match self {
             Self::Perf(load) => perf(session, &load).await,
             Self::Datascale(load) => datascale(session, &load).await,
@@ -97,15 +97,15 @@ impl Check {
     }
 }
 
-impl Load {
+impl LoadArgs {
     /// The index of the load in s, m, l, xl.
-    fn step(&self) -> Result<usize, Failure> {
+    fn size_index(&self) -> Result<usize, CliError> {
         match self.size.as_str() {
             "s" | "small" => Ok(0),
             "m" | "medium" => Ok(1),
             "l" | "large" => Ok(2),
             "xl" | "xLarge" => Ok(3),
-            other => Err(Failure::new(exit::BAD_FEATURE, format!("unknown load option {other}"))),
+            other => Err(CliError::new(exit::BAD_FEATURE, format!("unknown load option {other}"))),
         }
     }
 
@@ -114,22 +114,24 @@ impl Load {
     }
 }
 
-async fn perf(session: &Session, load: &Load) -> Done {
-    let (rate, clients) =
-        [(150, 50), (1000, 200), (8000, 500), (15_000, 1000)].get(load.step()?).copied().unwrap_or_default();
+async fn perf(session: &Session, load: &LoadArgs) -> CliResult {
+    let (rate, clients) = [(150, 50), (1000, 200), (8000, 500), (15_000, 1000)]
+        .get(load.size_index()?)
+        .copied()
+        .unwrap_or_default();
     let prefix = load.prefix("/etcdctl-check-perf/");
     expect_empty(session, &prefix).await?;
-    let writes = rate * PERF.as_secs();
-    let plan = Plan { rate: Some(rate), writes, clients, key_bytes: KEY_BYTES };
+    let writes = rate * PERF_DURATION.as_secs();
+    let plan = Workload { rate: Some(rate), writes, clients, key_bytes: KEY_BYTES };
     let measured = measure(session, load, &prefix, plan).await?;
-    let cleared = clear(session, load, &prefix).await;
-    let good = judge(&measured, rate)?;
+    let cleared = clean_up(session, load, &prefix).await;
+    let good = print_verdict(&measured, rate)?;
     print_line(if good { "PASS" } else { "FAIL" })?;
-    left_behind(cleared, session, &prefix)?;
-    if good { Ok(()) } else { Err(Failure::silent(exit::ERROR)) }
+    with_cleanup_hint(cleared, session, &prefix)?;
+    if good { Ok(()) } else { Err(CliError::silent(exit::ERROR)) }
 }
 
-fn judge(measured: &Measured, rate: u64) -> Result<bool, Failure> {
+fn print_verdict(measured: &Measurement, rate: u64) -> Result<bool, CliError> {
     let mut good = true;
     let mut verdict = |passed: bool, well: String, badly: String| {
         good &= passed;
@@ -141,23 +143,23 @@ fn judge(measured: &Measured, rate: u64) -> Result<bool, Failure> {
             .failures
             .iter()
             .take(FAILURES_SHOWN_MAX)
-            .for_each(|failure| say(&format!("Error: {failure}")));
+            .for_each(|failure| eprint_line(&format!("Error: {failure}")));
     }
-    let count = measured.seconds.len() as f64;
+    let count = measured.latencies.len() as f64;
     let achieved = count / measured.took.as_secs_f64();
     verdict(
         achieved / rate as f64 > THROUGHPUT_MIN,
         format!("Throughput is {} writes/s", achieved as u64),
         format!("Throughput too low: {} writes/s", achieved as u64),
     )?;
-    let slowest = measured.seconds.iter().copied().fold(0.0, f64::max);
+    let slowest = measured.latencies.iter().copied().fold(0.0, f64::max);
     verdict(
         slowest <= SLOWEST_MAX,
         format!("Slowest request took {slowest:.6}s"),
         format!("Slowest request took too long: {slowest:.6}s"),
     )?;
-    let mean = measured.seconds.iter().sum::<f64>() / count.max(1.0);
-    let squares = measured.seconds.iter().map(|seconds| (seconds - mean).powi(2)).sum::<f64>();
+    let mean = measured.latencies.iter().sum::<f64>() / count.max(1.0);
+    let squares = measured.latencies.iter().map(|seconds| (seconds - mean).powi(2)).sum::<f64>();
     let spread = (squares / count.max(1.0)).sqrt();
     verdict(
         spread <= STDDEV_MAX,
@@ -167,39 +169,39 @@ fn judge(measured: &Measured, rate: u64) -> Result<bool, Failure> {
     Ok(good)
 }
 
-async fn datascale(session: &Session, load: &Load) -> Done {
+async fn datascale(session: &Session, load: &LoadArgs) -> CliResult {
     let (writes, clients) = [(10_000, 50), (100_000, 200), (1_000_000, 500), (3_000_000, 1000)]
-        .get(load.step()?)
+        .get(load.size_index()?)
         .copied()
         .unwrap_or_default();
     let prefix = load.prefix("/etcdctl-check-datascale/");
     expect_empty(session, &prefix).await?;
-    let before = memory(session).await?;
+    let before = resident_memory(session).await?;
     print_line(&format!(
         "Start data scale check for work load [{writes} key-value pairs, {VALUE_BYTES} bytes per key-value, {clients} \
          concurrent clients]."
     ))?;
-    let plan = Plan { rate: None, writes, clients, key_bytes: KEY_BYTES };
+    let plan = Workload { rate: None, writes, clients, key_bytes: KEY_BYTES };
     let measured = measure(session, load, &prefix, plan).await?;
-    let after = memory(session).await?;
-    let cleared = clear(session, load, &prefix).await;
+    let after = resident_memory(session).await?;
+    let cleared = clean_up(session, load, &prefix).await;
     if !measured.failures.is_empty() {
         print_line("FAIL: too many errors")?;
         measured
             .failures
             .iter()
             .take(FAILURES_SHOWN_MAX)
-            .for_each(|failure| say(&format!("Error: {failure}")));
-        left_behind(cleared, session, &prefix)?;
-        return Err(Failure::silent(exit::ERROR));
+            .for_each(|failure| eprint_line(&format!("Error: {failure}")));
+        with_cleanup_hint(cleared, session, &prefix)?;
+        return Err(CliError::silent(exit::ERROR));
     }
     let used = (after - before) / (1024.0 * 1024.0);
     print_line(&format!("PASS: Approximate system memory used : {used:.2} MB."))?;
-    left_behind(cleared, session, &prefix)
+    with_cleanup_hint(cleared, session, &prefix)
 }
 
 /// Adds a hint about remaining keys if they could not be deleted. The measurement is still valid.
-fn left_behind(cleared: Done, session: &Session, prefix: &str) -> Done {
+fn with_cleanup_hint(cleared: CliResult, session: &Session, prefix: &str) -> CliResult {
     cleared.map_err(|mut failure| {
         failure.details.push(format!(
             "hint: some keys of the check may be left; delete them with `{} del --prefix {prefix}`",
@@ -210,39 +212,44 @@ fn left_behind(cleared: Done, session: &Session, prefix: &str) -> Done {
 }
 
 /// Fails if there are keys with the prefix, so that no other data is deleted.
-async fn expect_empty(session: &Session, prefix: &str) -> Done {
-    let (key, range_end) = open_range(prefix.to_owned().into_bytes().into(), true, false);
+async fn expect_empty(session: &Session, prefix: &str) -> CliResult {
+    let (key, range_end) = key_range(prefix.to_owned().into_bytes().into(), true, false);
     let answer = session.call(RangeRequest { key, range_end, limit: 1, ..Default::default() }).await?;
     if answer.kvs.is_empty() {
         return Ok(());
     }
     let name = session.name;
     let text = format!("prefix {prefix:?} has keys. Delete with `{name} del --prefix {prefix}` first.");
-    Err(Failure::new(exit::INVALID_INPUT, text))
+    Err(CliError::new(exit::INVALID_INPUT, text))
 }
 
 /// Runs the workload. If it is interrupted, deletes its keys.
-async fn measure(session: &Session, load: &Load, prefix: &str, plan: Plan) -> Result<Measured, Failure> {
-    let mut stop = Stop::listen()?;
+async fn measure(
+    session: &Session,
+    load: &LoadArgs,
+    prefix: &str,
+    plan: Workload,
+) -> Result<Measurement, CliError> {
+    let mut stop = StopSignal::listen()?;
     let measured = Box::pin(write_all(session, prefix, plan, &mut stop)).await?;
     let Some(status) = measured.stopped else { return Ok(measured) };
-    let left = match timeout(CLEAR, clear(session, load, prefix)).await {
+    let left = match timeout(STOP_CLEANUP_TIMEOUT, clean_up(session, load, prefix)).await {
         Ok(Ok(())) => "its keys were deleted".to_owned(),
         _ => format!("its keys are still there; delete them with `{} del --prefix {prefix}`", session.name),
     };
-    let told = format!("check stopped after {} of {} writes; {left}", measured.seconds.len(), plan.writes);
-    Err(Failure { status, text: None, details: vec![told] })
+    let told = format!("check stopped after {} of {} writes; {left}", measured.latencies.len(), plan.writes);
+    Err(CliError { status, text: None, details: vec![told] })
 }
 
 /// Runs the workload with a progress bar on stderr.
 async fn write_all(
     session: &Session,
     prefix: &str,
-    plan: Plan,
-    stop: &mut Stop,
-) -> Result<Measured, Failure> {
-    let bar = progress::writes(plan.writes);
-    bar.enable_steady_tick(DRAW_PAUSE);
+    plan: Workload,
+    stop: &mut StopSignal,
+) -> Result<Measurement, CliError> {
+    let bar = progress::writes_bar(plan.writes);
+    bar.enable_steady_tick(DRAW_INTERVAL);
     let places: Vec<String> = session.client.endpoints().map(ToString::to_string).collect();
     let (given, number) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicU64::new(0)));
     let mut writers = JoinSet::new();
@@ -255,23 +262,23 @@ async fn write_all(
             client,
             prefix: prefix.to_owned(),
             key_bytes: plan.key_bytes,
-            given: Arc::clone(&given),
+            permits: Arc::clone(&given),
             number: Arc::clone(&number),
             bar: bar.clone(),
-            patience: session.patience(),
+            timeout: session.timeout(),
         };
         writers.spawn(writer.run());
     }
     let stopped = tokio::select! {
-        () = hand_out(&given, plan) => None,
-        status = stop.status() => Some(status),
+        () = issue_permits(&given, plan) => None,
+        status = stop.recv_exit_code() => Some(status),
     };
     // Let running writes complete, so that none of them follows the deletion of the keys.
     given.close();
-    let mut measured = Measured { stopped, ..Measured::default() };
+    let mut measured = Measurement { stopped, ..Measurement::default() };
     while let Some(written) = writers.join_next().await {
-        let (seconds, failures) = written.map_err(|error| Failure::error(error.to_string()))?;
-        measured.seconds.extend(seconds);
+        let (seconds, failures) = written.map_err(|error| CliError::error(error.to_string()))?;
+        measured.latencies.extend(seconds);
         measured.failures.extend(failures);
     }
     measured.took = begun.elapsed();
@@ -280,10 +287,10 @@ async fn write_all(
 }
 
 /// Hands out writes at the given rate, with at most one waiting per client.
-async fn hand_out(given: &Semaphore, plan: Plan) {
+async fn issue_permits(given: &Semaphore, plan: Workload) {
     let (begun, mut handed) = (Instant::now(), 0);
     let mut ticks = interval(TICK);
-    while handed < plan.writes && (plan.rate.is_none() || begun.elapsed() < PERF) {
+    while handed < plan.writes && (plan.rate.is_none() || begun.elapsed() < PERF_DURATION) {
         ticks.tick().await;
         let due = plan.rate.map_or(plan.writes, |rate| (begun.elapsed().as_secs_f64() * rate as f64) as u64);
         let free = match plan.rate {
@@ -305,17 +312,17 @@ struct Writer {
     client: Client,
     prefix: String,
     key_bytes: usize,
-    given: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     number: Arc<AtomicU64>,
     bar: ProgressBar,
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
 }
 
 impl Writer {
     async fn run(self) -> (Vec<f64>, Vec<String>) {
         let value = bytes::Bytes::from(vec![0; VALUE_BYTES]);
         let (mut seconds, mut failures) = (Vec::new(), Vec::new());
-        while let Ok(permit) = self.given.acquire().await {
+        while let Ok(permit) = self.permits.acquire().await {
             permit.forget();
             // Spread the keys evenly over the key space, in a pseudo-random order.
             let number = self.number.fetch_add(1, Ordering::Relaxed).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -323,7 +330,7 @@ impl Writer {
             key.resize(self.prefix.len() + self.key_bytes, 0);
             let request = PutRequest { key: key.into(), value: value.clone(), ..Default::default() };
             let begun = Instant::now();
-            match self.client.call(request, self.patience).await {
+            match self.client.call(request, self.timeout).await {
                 Ok(_) => seconds.push(begun.elapsed().as_secs_f64()),
                 Err(fault) => failures.push(fault.to_string()),
             }
@@ -335,21 +342,21 @@ impl Writer {
 
 /// Deletes the written keys.
 /// The time to delete the keys of a check, as in etcdctl.
-const CLEARED: Duration = Duration::from_secs(30);
+const DELETE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Deletes the keys of the check, unless it is interrupted (again).
-async fn clear(session: &Session, load: &Load, prefix: &str) -> Done {
-    let mut stop = Stop::listen()?;
+async fn clean_up(session: &Session, load: &LoadArgs, prefix: &str) -> CliResult {
+    let mut stop = StopSignal::listen()?;
     tokio::select! {
-        done = clear_all(session, load, prefix) => done,
-        () = stop.heard() => Err(Failure::error("context canceled")),
+        done = delete_keys(session, load, prefix) => done,
+        () = stop.recv() => Err(CliError::error("context canceled")),
     }
 }
 
-async fn clear_all(session: &Session, load: &Load, prefix: &str) -> Done {
-    let (key, range_end) = open_range(prefix.to_owned().into_bytes().into(), true, false);
+async fn delete_keys(session: &Session, load: &LoadArgs, prefix: &str) -> CliResult {
+    let (key, range_end) = key_range(prefix.to_owned().into_bytes().into(), true, false);
     let request = DeleteRangeRequest { key, range_end, ..Default::default() };
-    let deleted = session.client.call(request, Some(CLEARED)).await?;
+    let deleted = session.client.call(request, Some(DELETE_TIMEOUT)).await?;
     let revision = deleted.header.map_or(0, |header| header.revision);
     if load.auto_compact {
         print_line(&format!("Compacting with revision {revision}"))?;
@@ -360,7 +367,7 @@ async fn clear_all(session: &Session, load: &Load, prefix: &str) -> Done {
         for endpoint in session.client.endpoints() {
             let name = go::quoted(endpoint.to_string().as_bytes());
             print_line(&format!("Defragmenting {name}"))?;
-            session.client.only(endpoint).call(DefragmentRequest {}, None).await?;
+            session.client.for_endpoint(endpoint).call(DefragmentRequest {}, None).await?;
             print_line(&format!("Defragmented {name}"))?;
         }
     }
@@ -368,13 +375,18 @@ async fn clear_all(session: &Session, load: &Load, prefix: &str) -> Done {
 }
 
 /// The resident memory of the member at the first endpoint, in bytes.
-async fn memory(session: &Session) -> Result<f64, Failure> {
+async fn resident_memory(session: &Session) -> Result<f64, CliError> {
     const NAME: &str = "process_resident_memory_bytes ";
-    let endpoint = session.client.endpoints().next().ok_or_else(|| Failure::error("no endpoint is given"))?;
-    let failed = |fault: Fault| Failure::from(fault).within("cannot read the metrics: {}");
-    let page =
-        session.client.only(endpoint).page("/metrics", None, session.patience()).await.map_err(failed)?;
+    let endpoint =
+        session.client.endpoints().next().ok_or_else(|| CliError::error("no endpoint is given"))?;
+    let failed = |fault: ClientError| CliError::from(fault).wrap("cannot read the metrics: {}");
+    let page = session
+        .client
+        .for_endpoint(endpoint)
+        .http_get("/metrics", None, session.timeout())
+        .await
+        .map_err(failed)?;
     let text = String::from_utf8_lossy(&page.body);
     let value = text.lines().find_map(|line| line.strip_prefix(NAME)?.trim().parse().ok());
-    value.ok_or_else(|| Failure::error(format!("could not find: {NAME}")))
+    value.ok_or_else(|| CliError::error(format!("could not find: {NAME}")))
 }

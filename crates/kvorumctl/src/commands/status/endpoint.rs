@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use client::{Call, Client, Endpoint, Fault};
+use client::{Call, Client, ClientError, Endpoint};
 use proto::etcdserverpb::{
     AlarmRequest, AlarmType, HashKvRequest, HashKvResponse, MemberListRequest, RangeRequest, StatusRequest,
     StatusResponse,
@@ -11,9 +11,9 @@ use proto::etcdserverpb::{
 use serde_json::{Map, Value};
 
 use crate::command_line::number;
-use crate::failure::{Done, Failure, exit};
+use crate::error::{CliError, CliResult, exit};
 use crate::go;
-use crate::output::{Fields, Output, Shown, Table, etcd_tool, message, say};
+use crate::output::{Fields, Output, Printable, Table, eprint_line, etcd_tool, message};
 use crate::session::Session;
 
 #[derive(Debug, Args)]
@@ -22,11 +22,11 @@ pub(crate) struct EndpointArgs {
     #[arg(long, global = true)]
     cluster: bool,
     #[command(subcommand)]
-    verb: EndpointVerb,
+    verb: EndpointCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum EndpointVerb {
+enum EndpointCommand {
     /// Check that each one can commit a request.
     Health,
     /// Show version, database size, leader and raft state.
@@ -46,52 +46,52 @@ struct Health {
     error: String,
 }
 
-struct Healths(Vec<Health>);
+struct HealthList(Vec<Health>);
 
-struct Statuses(Vec<(String, StatusResponse)>);
+struct StatusList(Vec<(String, StatusResponse)>);
 
-struct Hashes(Vec<(String, HashKvResponse)>);
+struct HashList(Vec<(String, HashKvResponse)>);
 
 impl EndpointArgs {
-    pub(crate) async fn run(self, session: &Session) -> Done {
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
         let endpoints = endpoints(session, self.cluster).await?;
         match self.verb {
-            EndpointVerb::Health => healths(session, &endpoints).await,
-            EndpointVerb::Status => {
-                let (answers, failed) = ask(session, &endpoints, StatusRequest {}, "status").await;
-                session.show(&Statuses(answers))?;
-                failed.map_or(Ok(()), |_| Err(Failure::silent(exit::ERROR)))
+            EndpointCommand::Health => check_all(session, &endpoints).await,
+            EndpointCommand::Status => {
+                let (answers, failed) = call_all(session, &endpoints, StatusRequest {}, "status").await;
+                session.show(&StatusList(answers))?;
+                failed.map_or(Ok(()), |_| Err(CliError::silent(exit::ERROR)))
             }
-            EndpointVerb::Hashkv { rev } => {
+            EndpointCommand::Hashkv { rev } => {
                 let (answers, failed) =
-                    ask(session, &endpoints, HashKvRequest { revision: rev }, "hash").await;
-                session.show(&Hashes(answers))?;
-                failed.map_or(Ok(()), |fault| Err(Failure::error(fault.to_string())))
+                    call_all(session, &endpoints, HashKvRequest { revision: rev }, "hash").await;
+                session.show(&HashList(answers))?;
+                failed.map_or(Ok(()), |fault| Err(CliError::error(fault.to_string())))
             }
         }
     }
 }
 
 /// The given endpoints, or those of all members with `--cluster`.
-pub(crate) async fn endpoints(session: &Session, cluster: bool) -> Result<Vec<Endpoint>, Failure> {
+pub(crate) async fn endpoints(session: &Session, cluster: bool) -> Result<Vec<Endpoint>, CliError> {
     if !cluster {
         return Ok(session.client.endpoints().cloned().collect());
     }
     let members = session
         .call(MemberListRequest { linearizable: true })
         .await
-        .map_err(|failure| failure.within("failed to fetch endpoints from etcd cluster member list: {}"))?;
+        .map_err(|failure| failure.wrap("failed to fetch endpoints from etcd cluster member list: {}"))?;
     let urls = members.members.iter().flat_map(|member| &member.client_ur_ls);
-    urls.map(|url| Endpoint::parse(url).map_err(|error| Failure::error(error.to_string()))).collect()
+    urls.map(|url| Endpoint::parse(url).map_err(|error| CliError::error(error.to_string()))).collect()
 }
 
 /// Sends a request to all endpoints in parallel and returns the responses in order. Prints errors on stderr.
-async fn ask<C: Call>(
+async fn call_all<C: Call>(
     session: &Session,
     endpoints: &[Endpoint],
     question: C,
     about: &str,
-) -> (Vec<(String, C::Reply)>, Option<Fault>)
+) -> (Vec<(String, C::Reply)>, Option<ClientError>)
 where
     C::Reply: Send,
 {
@@ -99,7 +99,7 @@ where
         .iter()
         .map(|endpoint| {
             let (client, question, patience) =
-                (session.client.only(endpoint), question.clone(), session.patience());
+                (session.client.for_endpoint(endpoint), question.clone(), session.timeout());
             tokio::spawn(async move { client.call(question, patience).await })
         })
         .collect();
@@ -108,8 +108,8 @@ where
         match asked.await.expect("requests do not panic") {
             Ok(answer) => answers.push((endpoint.to_string(), answer)),
             Err(fault) => {
-                say(&format!("Failed to get the {about} of endpoint {endpoint} ({fault})"));
-                explain(&fault);
+                eprint_line(&format!("Failed to get the {about} of endpoint {endpoint} ({fault})"));
+                print_failures(&fault);
                 failed = Some(fault);
             }
         }
@@ -118,18 +118,18 @@ where
 }
 
 /// Prints the failures of the endpoints, since the error may only mention the timeout.
-fn explain(fault: &Fault) {
+fn print_failures(fault: &ClientError) {
     for failure in fault.failures() {
-        say(&format!("endpoint {}: {}", failure.place, failure.reason));
+        eprint_line(&format!("endpoint {}: {}", failure.place, failure.reason));
     }
 }
 
-async fn healths(session: &Session, endpoints: &[Endpoint]) -> Done {
+async fn check_all(session: &Session, endpoints: &[Endpoint]) -> CliResult {
     let asked: Vec<_> = endpoints
         .iter()
         .map(|endpoint| {
-            let (client, patience) = (session.client.only(endpoint), session.patience());
-            tokio::spawn(health(client, endpoint.to_string(), patience))
+            let (client, patience) = (session.client.for_endpoint(endpoint), session.timeout());
+            tokio::spawn(check_health(client, endpoint.to_string(), patience))
         })
         .collect();
     let mut healths = Vec::new();
@@ -137,22 +137,22 @@ async fn healths(session: &Session, endpoints: &[Endpoint]) -> Done {
         healths.push(asked.await.expect("requests do not panic"));
     }
     let all = healths.iter().all(|health| health.is_healthy);
-    session.show(&Healths(healths))?;
-    if all { Ok(()) } else { Err(Failure::error("unhealthy cluster")) }
+    session.show(&HealthList(healths))?;
+    if all { Ok(()) } else { Err(CliError::error("unhealthy cluster")) }
 }
 
 /// A member is healthy if a linearizable read succeeds and there is no alarm. A denied read counts as success.
-async fn health(client: Client, endpoint: String, patience: Option<Duration>) -> Health {
+async fn check_health(client: Client, endpoint: String, patience: Option<Duration>) -> Health {
     let begun = Instant::now();
     let read = client.call(RangeRequest { key: "health".into(), ..Default::default() }, patience).await;
     let error = match read {
         Err(fault) if fault.code() != Some(client::Code::PermissionDenied) => fault.to_string(),
-        _ => alarms(&client, patience).await,
+        _ => alarm_text(&client, patience).await,
     };
     Health { endpoint, is_healthy: error.is_empty(), took: begun.elapsed(), error }
 }
 
-async fn alarms(client: &Client, patience: Option<Duration>) -> String {
+async fn alarm_text(client: &Client, patience: Option<Duration>) -> String {
     match client.call(AlarmRequest::default(), patience).await {
         Err(fault) if fault.code() == Some(client::Code::PermissionDenied) => String::new(),
         Err(_) => "Unable to fetch the alarm list".to_owned(),
@@ -165,7 +165,7 @@ async fn alarms(client: &Client, patience: Option<Duration>) -> String {
     }
 }
 
-impl Shown for Healths {
+impl Printable for HealthList {
     fn simple(&self, _output: Output) -> Vec<u8> {
         let mut text = String::new();
         for health in &self.0 {
@@ -174,14 +174,14 @@ impl Shown for Healths {
                 let took = go::duration(*took);
                 text.extend([endpoint, " is healthy: successfully committed proposal: took = ", &took, "\n"]);
             } else {
-                say(&format!("{endpoint} is unhealthy: failed to commit proposal: {error}"));
+                eprint_line(&format!("{endpoint} is unhealthy: failed to commit proposal: {error}"));
             }
         }
         text.into_bytes()
     }
 
     fn json(&self, output: Output) -> Value {
-        self.lines(output).into()
+        self.json_lines(output).into()
     }
 
     fn fields(&self, _output: Output) -> Fields {
@@ -191,7 +191,7 @@ impl Shown for Healths {
             fields.value("Health", health.is_healthy);
             fields.value("Took", go::duration(health.took));
             fields.value("Error", &health.error);
-            fields.gap();
+            fields.blank_line();
         }
         fields
     }
@@ -204,7 +204,7 @@ impl Shown for Healths {
         Some(table)
     }
 
-    fn lines(&self, _output: Output) -> Vec<Value> {
+    fn json_lines(&self, _output: Output) -> Vec<Value> {
         let one = |health: &Health| {
             let mut object = Map::new();
             object.insert("endpoint".to_owned(), health.endpoint.clone().into());
@@ -220,12 +220,12 @@ impl Shown for Healths {
 }
 
 /// Adds the endpoint to a response.
-fn placed(endpoint: &str, name: &str, value: Value) -> Value {
+fn with_endpoint(endpoint: &str, name: &str, value: Value) -> Value {
     let endpoint = ("Endpoint".to_owned(), Value::from(endpoint));
     Value::Object(Map::from_iter([endpoint, (name.to_owned(), value)]))
 }
 
-impl Statuses {
+impl StatusList {
     fn cells(&self) -> impl Iterator<Item = Vec<String>> {
         self.0.iter().map(|(endpoint, status)| {
             let header = status.header.unwrap_or_default();
@@ -233,7 +233,7 @@ impl Statuses {
                 endpoint.clone(),
                 format!("{:x}", header.member_id),
                 status.version.clone(),
-                go::size(status.db_size.unsigned_abs()),
+                go::format_size(status.db_size.unsigned_abs()),
                 (status.leader == header.member_id).to_string(),
                 status.is_learner.to_string(),
                 status.raft_term.to_string(),
@@ -245,13 +245,13 @@ impl Statuses {
     }
 }
 
-impl Shown for Statuses {
+impl Printable for StatusList {
     fn simple(&self, _output: Output) -> Vec<u8> {
         self.cells().map(|cells| cells.join(", ") + "\n").collect::<String>().into_bytes()
     }
 
     fn json(&self, output: Output) -> Value {
-        self.lines(output).into()
+        self.json_lines(output).into()
     }
 
     fn fields(&self, _output: Output) -> Fields {
@@ -279,7 +279,7 @@ impl Shown for Statuses {
                 fields.quoted("DowngradeTargetVersion", downgrade.target_version.as_bytes());
                 fields.value("DowngradeEnabled", downgrade.enabled);
             }
-            fields.gap();
+            fields.blank_line();
         }
         fields
     }
@@ -301,20 +301,20 @@ impl Shown for Statuses {
         Some(table)
     }
 
-    fn lines(&self, _output: Output) -> Vec<Value> {
+    fn json_lines(&self, _output: Output) -> Vec<Value> {
         let status = |status| message("etcdserverpb.StatusResponse", status);
-        self.0.iter().map(|(endpoint, answer)| placed(endpoint, "Status", status(answer))).collect()
+        self.0.iter().map(|(endpoint, answer)| with_endpoint(endpoint, "Status", status(answer))).collect()
     }
 }
 
-impl Shown for Hashes {
+impl Printable for HashList {
     fn simple(&self, _output: Output) -> Vec<u8> {
         let line = |(endpoint, answer): &(String, HashKvResponse)| format!("{endpoint}, {}\n", answer.hash);
         self.0.iter().map(line).collect::<String>().into_bytes()
     }
 
     fn json(&self, output: Output) -> Value {
-        self.lines(output).into()
+        self.json_lines(output).into()
     }
 
     fn fields(&self, _output: Output) -> Fields {
@@ -326,7 +326,7 @@ impl Shown for Hashes {
             if etcd_tool::is_active() {
                 fields.value("HashRevision", answer.hash_revision);
             }
-            fields.gap();
+            fields.blank_line();
         }
         fields
     }
@@ -339,8 +339,8 @@ impl Shown for Hashes {
         Some(table)
     }
 
-    fn lines(&self, _output: Output) -> Vec<Value> {
+    fn json_lines(&self, _output: Output) -> Vec<Value> {
         let hash = |answer| message("etcdserverpb.HashKVResponse", answer);
-        self.0.iter().map(|(endpoint, answer)| placed(endpoint, "HashKV", hash(answer))).collect()
+        self.0.iter().map(|(endpoint, answer)| with_endpoint(endpoint, "HashKV", hash(answer))).collect()
     }
 }

@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use client::Fault;
+use client::ClientError;
 use proto::kvorumpb::client_usage::Kind;
 use proto::kvorumpb::{Usage, UsageRequest, UsageResponse};
 use serde_json::{Value, json};
 
-use crate::commands::status::reach;
-use crate::commands::support::metrics::{Metrics, seconds};
+use crate::commands::status::locate;
+use crate::commands::support::metrics::{Metrics, format_seconds};
 use crate::go;
 use crate::output::Fields;
 use crate::session::Session;
@@ -27,12 +27,15 @@ const PERMISSION_DENIED: i32 = 7;
 const UNIMPLEMENTED: i32 = 12;
 
 /// What a member has answered when it was asked for its usage.
-pub(super) type Answer = Result<UsageResponse, Fault>;
+pub(super) type UsageResult = Result<UsageResponse, ClientError>;
 
 /// Asks one member. The credentials are sent for v2 only if that member needs them.
-pub(super) fn ask(session: &Session, endpoint: &client::Endpoint) -> impl Future<Output = Answer> + use<> {
+pub(super) fn fetch_usage(
+    session: &Session,
+    endpoint: &client::Endpoint,
+) -> impl Future<Output = UsageResult> + use<> {
     let (client, credentials, patience) =
-        (session.client.only(endpoint), session.credentials.clone(), session.patience());
+        (session.client.for_endpoint(endpoint), session.credentials.clone(), session.timeout());
     async move {
         let usage = client.call(UsageRequest::default(), patience).await?;
         let Some(user) = credentials.filter(|_| usage.v2_hidden) else { return Ok(usage) };
@@ -44,7 +47,7 @@ pub(super) fn ask(session: &Session, endpoint: &client::Endpoint) -> impl Future
 
 /// A queue in which requests wait, or have waited since the last update.
 #[derive(Debug)]
-struct Queue {
+struct QueueStats {
     member: String,
     name: String,
     waiting: f64,
@@ -65,19 +68,19 @@ struct Rates {
 }
 
 /// A client or a prefix: its kind and its name.
-type Subject = (&'static str, Vec<u8>);
+type UsageKey = (&'static str, Vec<u8>);
 
 /// The load of all members that were added.
 #[derive(Debug, Default)]
-pub(super) struct Load {
-    queues: Vec<Queue>,
-    clients: BTreeMap<Subject, Rates>,
-    prefixes: BTreeMap<Subject, Rates>,
+pub(super) struct ClusterLoad {
+    queues: Vec<QueueStats>,
+    clients: BTreeMap<UsageKey, Rates>,
+    prefixes: BTreeMap<UsageKey, Rates>,
     /// What is missing and why, with the members that it concerns.
     notes: BTreeMap<String, Vec<String>>,
 }
 
-impl Load {
+impl ClusterLoad {
     /// Adds a member's queues, from its metrics and from their growth `within` some time.
     pub(super) fn add_queues(&mut self, member: &str, now: &Metrics, growth: &Metrics, within: Duration) {
         for (labels, waiting) in now.labelled("kvorum_queue_length") {
@@ -85,7 +88,7 @@ impl Load {
                 |metrics: &Metrics, name: &str| metrics.sum(&format!("{name}{{{labels}}}")).unwrap_or(0.0);
             let waits = of(growth, "kvorum_queue_wait_seconds_count");
             if waiting + waits > 0.0 {
-                self.queues.push(Queue {
+                self.queues.push(QueueStats {
                     member: member.to_owned(),
                     name: labels.split('"').nth(1).unwrap_or_default().to_owned(),
                     waiting,
@@ -99,7 +102,7 @@ impl Load {
     }
 
     /// Adds a member's clients and prefixes.
-    pub(super) fn add_usage(&mut self, member: &str, answer: &Answer) {
+    pub(super) fn add_usage(&mut self, member: &str, answer: &UsageResult) {
         let mut note = |text: String| self.notes.entry(text).or_default().push(member.to_owned());
         let usage = match answer {
             Ok(usage) => usage,
@@ -109,7 +112,7 @@ impl Load {
                         "only root may see them".to_owned()
                     }
                     Some(UNIMPLEMENTED) => "etcd and Kvorum before 0.3.0 do not count them".to_owned(),
-                    _ => reach::reason(fault),
+                    _ => locate::error_reason(fault),
                 };
                 return note(format!("no clients and prefixes: {reason}"));
             }
@@ -138,9 +141,14 @@ impl Load {
             let _ =
                 writeln!(text, "\n{:>8} {:>8} {:>8} {:>8}  queue", "waiting", "oldest", "waits/s", "used");
         }
-        for Queue { member, name, waiting, oldest_seconds, waits_per_second, used_percent } in &self.queues {
-            let oldest =
-                if *waiting > 0.0 { seconds(*oldest_seconds).replace(' ', "") } else { "-".to_owned() };
+        for QueueStats { member, name, waiting, oldest_seconds, waits_per_second, used_percent } in
+            &self.queues
+        {
+            let oldest = if *waiting > 0.0 {
+                format_seconds(*oldest_seconds).replace(' ', "")
+            } else {
+                "-".to_owned()
+            };
             let _ = writeln!(
                 text,
                 "{waiting:>8.0} {oldest:>8} {waits_per_second:>8.1} {used_percent:>7.0}%  {name} of {member}"
@@ -151,7 +159,7 @@ impl Load {
                 text.push('\n');
                 write_row(text, ["req/s", "in/s", "out/s", "reading", "waiting"].map(str::to_owned), title);
             }
-            for (subject, rates) in heaviest(rows).into_iter().take(ROWS_SHOWN) {
+            for (subject, rates) in sort_by_weight(rows).into_iter().take(ROWS_SHOWN) {
                 write_row(text, rates.cells(), &label(subject));
             }
         }
@@ -166,7 +174,7 @@ impl Load {
 
     /// Adds its fields to the object of `top`.
     pub(super) fn add_json(&self, top: &mut Value) {
-        let queue = |queue: &Queue| {
+        let queue = |queue: &QueueStats| {
             json!({
                 "member": queue.member,
                 "queue": queue.name,
@@ -176,29 +184,29 @@ impl Load {
                 "usedPercent": queue.used_percent,
             })
         };
-        let client = |((kind, name), rates): (&Subject, &Rates)| {
+        let client = |((kind, name), rates): (&UsageKey, &Rates)| {
             rates.json(json!({"kind": kind, "name": String::from_utf8_lossy(name)}))
         };
         // Quoted, because a key need not be UTF-8.
-        let prefix = |((api, key), rates): (&Subject, &Rates)| {
+        let prefix = |((api, key), rates): (&UsageKey, &Rates)| {
             rates.json(json!({"api": api, "prefix": go::quoted(key)}))
         };
         top["queues"] = self.queues.iter().map(queue).collect();
-        top["clients"] = heaviest(&self.clients).into_iter().map(client).collect();
-        top["prefixes"] = heaviest(&self.prefixes).into_iter().map(prefix).collect();
+        top["clients"] = sort_by_weight(&self.clients).into_iter().map(client).collect();
+        top["prefixes"] = sort_by_weight(&self.prefixes).into_iter().map(prefix).collect();
         top["notes"] = self.notes().collect();
     }
 
     pub(super) fn add_fields(&self, fields: &mut Fields) {
         for queue in &self.queues {
-            fields.gap();
+            fields.blank_line();
             fields.quoted("Queue", queue.name.as_bytes());
             fields.quoted("QueueMember", queue.member.as_bytes());
             fields.value("Waiting", queue.waiting);
         }
         for (title, rows) in [("Client", &self.clients), ("Prefix", &self.prefixes)] {
-            for ((kind, name), rates) in heaviest(rows) {
-                fields.gap();
+            for ((kind, name), rates) in sort_by_weight(rows) {
+                fields.blank_line();
                 fields.quoted(title, name);
                 fields.quoted("Kind", kind.as_bytes());
                 fields.value("RequestsPerSecond", rates.requests);
@@ -222,7 +230,7 @@ impl Rates {
     }
 
     fn cells(&self) -> [String; 5] {
-        let size = |bytes: f64| go::size(bytes as u64).replace(' ', "");
+        let size = |bytes: f64| go::format_size(bytes as u64).replace(' ', "");
         [
             format!("{:.1}", self.requests),
             size(self.received_bytes),
@@ -242,7 +250,7 @@ impl Rates {
     }
 }
 
-fn heaviest(rows: &BTreeMap<Subject, Rates>) -> Vec<(&Subject, &Rates)> {
+fn sort_by_weight(rows: &BTreeMap<UsageKey, Rates>) -> Vec<(&UsageKey, &Rates)> {
     let mut rows: Vec<_> = rows.iter().collect();
     rows.sort_by(|(_, one), (_, other)| other.weight.total_cmp(&one.weight));
     rows
@@ -256,7 +264,7 @@ fn write_row(text: &mut String, cells: [String; 5], name: &str) {
 }
 
 /// One line of printable text.
-fn label((kind, name): &Subject) -> String {
+fn label((kind, name): &UsageKey) -> String {
     // `quoted` keeps the characters that are invisible, or reverse the text.
     let visible =
         |char: char| if char.is_ascii() { char.to_string() } else { char.escape_debug().to_string() };
@@ -280,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_of_several_members_has_the_sum_of_its_rates() {
+    fn client_rates_are_summed_across_members() {
         let answer = |seconds: u64, rows: &[(&str, u64)]| {
             let client = |&(name, count): &(&str, u64)| ClientUsage {
                 kind: Kind::User.into(),
@@ -290,10 +298,10 @@ mod tests {
             let clients = rows.iter().map(client).collect();
             Ok(UsageResponse { period_micros: seconds * 1_000_000, clients, ..UsageResponse::default() })
         };
-        let mut load = Load::default();
+        let mut load = ClusterLoad::default();
         load.add_usage("m1", &answer(30, &[("ana", 90), ("bob", 60)]));
         load.add_usage("m2", &answer(60, &[("bob", 120)]));
-        let rows: Vec<_> = heaviest(&load.clients)
+        let rows: Vec<_> = sort_by_weight(&load.clients)
             .iter()
             .map(|(who, rates)| format!("{} {}", label(who), rates.requests))
             .collect();
@@ -301,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn names_become_one_short_printable_line() {
+    fn labels_are_escaped_and_truncated() {
         let name = b"\x1b[2J\n\xff\xc2\x9b\xe2\x80\xae\xc3\xa4".to_vec();
         assert_eq!(label(&("v2", name)), r#"v2 "\x1b[2J\n\xff\u009b\u{202e}ä""#);
         assert_eq!(label(&("v3", "ä".repeat(500).into())).chars().count(), NAME_CHARS_MAX + 1);

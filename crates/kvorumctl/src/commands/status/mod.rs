@@ -4,6 +4,6 @@ pub(crate) mod check;
 pub(crate) mod doctor;
 pub(crate) mod endpoint;
 mod load;
+mod locate;
 pub(crate) mod overview;
-mod reach;
 pub(crate) mod top;

@@ -3,11 +3,11 @@
 use clap::Args;
 use serde_json::{Value, json};
 
-use crate::commands::status::reach::{self, Absence, Place};
+use crate::commands::status::locate::{self, MemberEndpoint, PeerState};
 use crate::commands::support::metrics;
-use crate::failure::{Done, Failure, exit};
+use crate::error::{CliError, CliResult, exit};
 use crate::go;
-use crate::output::{Fields, Output, Shown, Table};
+use crate::output::{Fields, Output, Printable, Table};
 use crate::session::Session;
 
 const TITLES: [&str; 7] = ["member", "id", "state", "endpoint", "size", "revision", "problem"];
@@ -20,27 +20,29 @@ const TITLES: [&str; 7] = ["member", "id", "state", "endpoint", "size", "revisio
 pub(crate) struct Status {}
 
 /// The cells under [`TITLES`].
-struct Rows(Vec<[String; 7]>);
+struct MemberRows(Vec<[String; 7]>);
 
 impl Status {
-    pub(crate) async fn run(session: &Session) -> Done {
-        let (members, places) = reach::members(session).await?;
+    pub(crate) async fn run(session: &Session) -> CliResult {
+        let (members, places) = locate::locate_members(session).await?;
         let mut known = Vec::new();
         if places.iter().any(|place| place.status.is_err()) {
             for place in places.iter().filter(|place| place.status.is_ok()) {
-                known.extend(metrics::fetch(&session.client, &place.endpoint, session.patience()).await);
+                known.extend(metrics::fetch(&session.client, &place.endpoint, session.timeout()).await);
             }
         }
-        let absence = |place: &Place| Absence::of(place.member.id, known.iter().map(|(metrics, _)| metrics));
-        let row = |place: &Place| {
+        let absence = |place: &MemberEndpoint| {
+            PeerState::from_metrics(place.member.id, known.iter().map(|(metrics, _)| metrics))
+        };
+        let row = |place: &MemberEndpoint| {
             let (state, size, revision, problem) = match &place.status {
                 Ok(status) => (
-                    reach::role(status),
-                    go::size(status.db_size.unsigned_abs()),
+                    locate::role(status),
+                    go::format_size(status.db_size.unsigned_abs()),
                     status.header.unwrap_or_default().revision.to_string(),
                     status.errors.join(", "),
                 ),
-                Err(reason) => (absence(place).word(), String::new(), String::new(), reason.clone()),
+                Err(reason) => (absence(place).as_str(), String::new(), String::new(), reason.clone()),
             };
             let id = format!("{:x}", place.member.id);
             [place.name(), id, state.to_owned(), place.endpoint.to_string(), size, revision, problem]
@@ -48,16 +50,16 @@ impl Status {
         let unstarted = members.iter().filter(|member| member.client_ur_ls.is_empty());
         let unstarted = unstarted
             .map(|member| ["", &format!("{:x}", member.id), "unstarted", "", "", "", ""].map(str::to_owned));
-        session.show(&Rows(places.iter().map(row).chain(unstarted).collect()))?;
-        let is_ill = |place: &Place| match &place.status {
+        session.show(&MemberRows(places.iter().map(row).chain(unstarted).collect()))?;
+        let is_ill = |place: &MemberEndpoint| match &place.status {
             Ok(status) => status.leader == 0 || !status.errors.is_empty(),
-            Err(_) => absence(place) == Absence::Down,
+            Err(_) => absence(place) == PeerState::Down,
         };
-        if places.iter().any(is_ill) { Err(Failure::silent(exit::ERROR)) } else { Ok(()) }
+        if places.iter().any(is_ill) { Err(CliError::silent(exit::ERROR)) } else { Ok(()) }
     }
 }
 
-impl Shown for Rows {
+impl Printable for MemberRows {
     fn simple(&self, _output: Output) -> Vec<u8> {
         let rows: Vec<_> =
             std::iter::once(TITLES.map(str::to_ascii_uppercase)).chain(self.0.iter().cloned()).collect();
@@ -71,10 +73,10 @@ impl Shown for Rows {
     }
 
     fn json(&self, output: Output) -> Value {
-        self.lines(output).into()
+        self.json_lines(output).into()
     }
 
-    fn lines(&self, _output: Output) -> Vec<Value> {
+    fn json_lines(&self, _output: Output) -> Vec<Value> {
         self.0
             .iter()
             .map(|row| TITLES.into_iter().zip(row).map(|(title, cell)| (title, json!(cell))).collect())
@@ -85,7 +87,7 @@ impl Shown for Rows {
         let mut fields = Fields::default();
         for row in &self.0 {
             TITLES.into_iter().zip(row).for_each(|(title, cell)| fields.quoted(title, cell.as_bytes()));
-            fields.gap();
+            fields.blank_line();
         }
         fields
     }

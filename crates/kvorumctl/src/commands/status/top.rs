@@ -16,26 +16,26 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::command_line::duration;
-use crate::commands::status::load::{self, Load};
-use crate::commands::status::reach::{self, Absence, Place};
+use crate::command_line::parse_duration;
+use crate::commands::status::load::{self, ClusterLoad};
+use crate::commands::status::locate::{self, MemberEndpoint, PeerState};
 use crate::commands::support::keyboard;
-use crate::commands::support::metrics::{self, Metrics, seconds};
-use crate::commands::support::signal::Stop;
-use crate::failure::{Done, Failure};
+use crate::commands::support::metrics::{self, Metrics, format_seconds};
+use crate::commands::support::signal::StopSignal;
+use crate::error::{CliError, CliResult};
 use crate::go;
-use crate::output::{Fields, Output, Shown, counted, print};
+use crate::output::{Fields, Output, Printable, pluralize, print};
 use crate::session::Session;
 
 /// The measuring time for a single output, since rates need two measurements.
-const FIRST: Duration = Duration::from_secs(1);
+const ONCE_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of prefixes that are counted, and that are shown.
 const PREFIXES_MAX: usize = 10_000;
 const PREFIXES_SHOWN: usize = 5;
 /// The maximum length of a name, so that a row fits into 80 columns.
 const NAME_MAX: usize = 20;
 /// The escape sequence for redrawing: moves the cursor home and clears the screen below it.
-const AGAIN: &str = "\x1b[H\x1b[J";
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
 #[derive(Debug, Args)]
 #[command(
@@ -52,7 +52,7 @@ pub(crate) struct Top {
     #[arg(long)]
     once: bool,
     /// Interval between updates.
-    #[arg(long, default_value = "2s", value_parser = duration, value_name = "TIME")]
+    #[arg(long, default_value = "2s", value_parser = parse_duration, value_name = "TIME")]
     every: Duration,
     /// Show the prefixes with the most changes. This watches all keys, so members have to send every change.
     #[arg(long)]
@@ -64,19 +64,19 @@ pub(crate) struct Top {
 
 /// The values read from one member.
 #[derive(Clone, Debug, Default)]
-struct Seen {
+struct MemberSample {
     status: Option<StatusResponse>,
-    way: Duration,
+    round_trip: Duration,
     metrics: Option<Metrics>,
-    usage: Option<load::Answer>,
+    usage: Option<load::UsageResult>,
 }
 
 /// A row of the output.
 #[derive(Clone, Debug, Default)]
-struct Row {
+struct MemberRow {
     name: String,
     role: &'static str,
-    answers: bool,
+    is_up: bool,
     version: String,
     size: u64,
     puts: f64,
@@ -86,40 +86,40 @@ struct Row {
     watchers: f64,
     sync: Option<f64>,
     lag: u64,
-    way: Duration,
+    round_trip: Duration,
     cpu: f64,
     memory: f64,
 }
 
 /// The complete output.
 #[derive(Debug, Default)]
-struct Picture {
+struct TopScreen {
     revision: i64,
     keys: Option<f64>,
     leases: Option<usize>,
     alarms: Vec<String>,
-    rows: Vec<Row>,
-    load: Load,
+    rows: Vec<MemberRow>,
+    load: ClusterLoad,
     hot: Option<Vec<(String, f64)>>,
 }
 
 /// The number of changes by prefix since the last update.
 #[derive(Debug, Default)]
-struct Heat(BTreeMap<Vec<u8>, u64>);
+struct PrefixCounts(BTreeMap<Vec<u8>, u64>);
 
 impl Top {
-    pub(crate) async fn run(self, session: &Session) -> Done {
-        let mut stop = Stop::listen()?;
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
+        let mut stop = StopSignal::listen()?;
         tokio::select! {
-            done = Box::pin(self.look_on(session)) => done,
-            () = stop.heard() => Ok(()),
-            () = keyboard::quit(), if !self.once => Ok(()),
+            done = Box::pin(self.refresh_loop(session)) => done,
+            () = stop.recv() => Ok(()),
+            () = keyboard::wait_for_quit(), if !self.once => Ok(()),
         }
     }
 
-    async fn look_on(&self, session: &Session) -> Done {
-        let (_, places) = reach::members(session).await?;
-        let mut before = look(session, &places).await;
+    async fn refresh_loop(&self, session: &Session) -> CliResult {
+        let (_, places) = locate::locate_members(session).await?;
+        let mut before = sample_members(session, &places).await;
         let mut since = Instant::now();
         let mut watch = self.hot.then(|| {
             let everything = Bytes::from_static(b"\0");
@@ -127,29 +127,30 @@ impl Top {
                 WatchCreateRequest { key: everything.clone(), range_end: everything, ..Default::default() };
             Watch::open(&session.client, create)
         });
-        let mut heat = Heat::default();
-        let mut ticks = interval(if self.once { FIRST } else { self.every.max(Duration::from_millis(100)) });
+        let mut heat = PrefixCounts::default();
+        let mut ticks =
+            interval(if self.once { ONCE_INTERVAL } else { self.every.max(Duration::from_millis(100)) });
         // If an update takes too long, do not catch up with several updates in a row.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         ticks.tick().await;
         loop {
             tokio::select! {
                 _ = ticks.tick() => {}
-                Some(answer) = next(&mut watch) => {
+                Some(answer) = next_response(&mut watch) => {
                     for pair in answer?.events.iter().filter_map(|event| event.kv.as_ref()) {
                         heat.add(&pair.key, self.depth);
                     }
                     continue;
                 }
             }
-            let now = look(session, &places).await;
-            let mut picture = picture(session, &places, &before, &now, since.elapsed()).await;
+            let now = sample_members(session, &places).await;
+            let mut picture = build_screen(session, &places, &before, &now, since.elapsed()).await;
             if self.hot {
                 picture.hot = Some(heat.hottest(since.elapsed()));
             }
             (before, since) = (now, Instant::now());
             if !self.once && io::stdout().is_terminal() {
-                print(AGAIN.as_bytes())?;
+                print(CLEAR_SCREEN.as_bytes())?;
             }
             session.show(&picture)?;
             if self.once {
@@ -160,14 +161,16 @@ impl Top {
 }
 
 /// The next response of a watch. Never completes without a watch.
-async fn next(watch: &mut Option<Watch>) -> Option<Result<proto::etcdserverpb::WatchResponse, Failure>> {
+async fn next_response(
+    watch: &mut Option<Watch>,
+) -> Option<Result<proto::etcdserverpb::WatchResponse, CliError>> {
     match watch {
-        Some(watch) => Some(watch.next().await?.map_err(Failure::from)),
+        Some(watch) => Some(watch.next().await?.map_err(CliError::from)),
         None => std::future::pending().await,
     }
 }
 
-impl Heat {
+impl PrefixCounts {
     fn add(&mut self, key: &[u8], depth: usize) {
         let ends = key.iter().enumerate().skip(1).filter(|(_, byte)| **byte == b'/');
         let end = ends.map(|(at, _)| at + 1).take(depth.max(1)).last().unwrap_or(key.len());
@@ -191,23 +194,24 @@ impl Heat {
 }
 
 /// Reads all members in parallel and returns the results in order.
-async fn look(session: &Session, places: &[Place]) -> Vec<Seen> {
+async fn sample_members(session: &Session, places: &[MemberEndpoint]) -> Vec<MemberSample> {
     let mut asked = JoinSet::new();
     for (at, place) in places.iter().enumerate() {
-        let (id, endpoint, patience) = (place.member.id, place.endpoint.clone(), session.patience());
-        let (client, status) = (session.client.clone(), reach::status(session, &endpoint));
-        let usage = load::ask(session, &endpoint);
+        let (id, endpoint, patience) = (place.member.id, place.endpoint.clone(), session.timeout());
+        let (client, status) = (session.client.clone(), locate::status(session, &endpoint));
+        let usage = load::fetch_usage(session, &endpoint);
         asked.spawn(async move {
             let begun = Instant::now();
             let status =
                 status.await.ok().filter(|status| status.header.is_some_and(|header| header.member_id == id));
-            let way = begun.elapsed();
+            let round_trip = begun.elapsed();
             if status.is_none() {
-                return (at, Seen::default());
+                return (at, MemberSample::default());
             }
             let (page, usage) = tokio::join!(metrics::fetch(&client, &endpoint, patience), usage);
-            let metrics = page.map(|(metrics, _)| metrics).filter(|metrics| reach::are_of(metrics, id));
-            (at, Seen { status, way, metrics, usage: Some(usage) })
+            let metrics =
+                page.map(|(metrics, _)| metrics).filter(|metrics| locate::is_from_member(metrics, id));
+            (at, MemberSample { status, round_trip, metrics, usage: Some(usage) })
         });
     }
     let mut seen = asked.join_all().await;
@@ -215,45 +219,49 @@ async fn look(session: &Session, places: &[Place]) -> Vec<Seen> {
     seen.into_iter().map(|(_, seen)| seen).collect()
 }
 
-async fn picture(
+async fn build_screen(
     session: &Session,
-    places: &[Place],
-    before: &[Seen],
-    now: &[Seen],
+    places: &[MemberEndpoint],
+    before: &[MemberSample],
+    now: &[MemberSample],
     within: Duration,
-) -> Picture {
+) -> TopScreen {
     let statuses = now.iter().filter_map(|seen| seen.status.as_ref());
     let led = places
         .iter()
         .zip(now)
         .find(|(_, seen)| seen.status.as_ref().is_some_and(|status| status.leader != 0));
     let leases = match led {
-        Some((place, _)) => {
-            session.client.only(&place.endpoint).call(LeaseLeasesRequest {}, session.patience()).await.ok()
-        }
+        Some((place, _)) => session
+            .client
+            .for_endpoint(&place.endpoint)
+            .call(LeaseLeasesRequest {}, session.timeout())
+            .await
+            .ok(),
         None => None,
     };
     let applied = statuses.clone().map(|status| status.raft_index).max().unwrap_or(0);
     let rows = places.iter().zip(before).zip(now).map(|((place, before), seen)| {
-        let absence = Absence::of(place.member.id, now.iter().filter_map(|seen| seen.metrics.as_ref()));
-        let silent = || Row { name: place.name(), role: absence.word(), ..Row::default() };
-        row(place.name(), before, seen, applied, within).unwrap_or_else(silent)
+        let absence =
+            PeerState::from_metrics(place.member.id, now.iter().filter_map(|seen| seen.metrics.as_ref()));
+        let silent = || MemberRow { name: place.name(), role: absence.as_str(), ..MemberRow::default() };
+        member_row(place.name(), before, seen, applied, within).unwrap_or_else(silent)
     });
     let is_raised =
         |alarm: &&str| statuses.clone().flat_map(|status| &status.errors).any(|error| error.contains(alarm));
     let alarms = ["NOSPACE", "CORRUPT"].into_iter().filter(is_raised).map(str::to_owned).collect();
     let keys = now.iter().filter_map(|seen| seen.metrics.as_ref()?.sum("etcd_debugging_mvcc_keys_total"));
-    let mut load = Load::default();
+    let mut load = ClusterLoad::default();
     for ((place, before), seen) in places.iter().zip(before).zip(now) {
         let name = place.name();
         if let Some(all) = &seen.metrics {
-            load.add_queues(&name, all, &growth(before, all), within);
+            load.add_queues(&name, all, &metrics_delta(before, all), within);
         }
         if let Some(usage) = &seen.usage {
             load.add_usage(&name, usage);
         }
     }
-    Picture {
+    TopScreen {
         revision: statuses
             .filter_map(|status| status.header)
             .map(|header| header.revision)
@@ -268,22 +276,28 @@ async fn picture(
     }
 }
 
-fn growth(before: &Seen, now: &Metrics) -> Metrics {
+fn metrics_delta(before: &MemberSample, now: &Metrics) -> Metrics {
     before.metrics.as_ref().map(|before| now.since(before)).unwrap_or_default()
 }
 
-fn row(name: String, before: &Seen, now: &Seen, applied: u64, within: Duration) -> Option<Row> {
+fn member_row(
+    name: String,
+    before: &MemberSample,
+    now: &MemberSample,
+    applied: u64,
+    within: Duration,
+) -> Option<MemberRow> {
     let status = now.status.as_ref()?;
     let all = now.metrics.clone().unwrap_or_default();
-    let new = growth(before, &all);
+    let new = metrics_delta(before, &all);
     let rate = |names: &[&str]| {
         let sum: f64 = names.iter().filter_map(|name| new.sum(name)).sum();
         sum / within.as_secs_f64().max(0.001)
     };
-    Some(Row {
+    Some(MemberRow {
         name,
-        role: reach::role(status),
-        answers: true,
+        role: locate::role(status),
+        is_up: true,
         version: status.version.clone(),
         size: status.db_size.unsigned_abs(),
         puts: rate(&["etcd_mvcc_put_total", "etcd_mvcc_delete_total"]),
@@ -294,14 +308,14 @@ fn row(name: String, before: &Seen, now: &Seen, applied: u64, within: Duration) 
             + all.sum("etcd_debugging_store_watchers").unwrap_or(0.0),
         sync: new.quantile("etcd_disk_wal_fsync_duration_seconds", 0.99),
         lag: applied.saturating_sub(status.raft_applied_index),
-        way: now.way,
+        round_trip: now.round_trip,
         cpu: rate(&["process_cpu_seconds_total"]) * 100.0,
         memory: all.sum("process_resident_memory_bytes").unwrap_or(0.0),
     })
 }
 
 /// Shortens a name, which may be an address.
-fn shortened(name: &str) -> String {
+fn truncate_name(name: &str) -> String {
     if name.chars().count() <= NAME_MAX {
         return name.to_owned();
     }
@@ -309,14 +323,14 @@ fn shortened(name: &str) -> String {
     format!("{begin}~")
 }
 
-impl Shown for Picture {
+impl Printable for TopScreen {
     fn simple(&self, _output: Output) -> Vec<u8> {
-        if !self.rows.iter().any(|row| row.answers) {
+        if !self.rows.iter().any(|row| row.is_up) {
             return b"no member answers\n".to_vec();
         }
         let mut text = format!("revision {}", self.revision);
-        let _ = self.keys.map(|keys| write!(text, ", {}", counted(keys as u64, "key")));
-        let _ = self.leases.map(|leases| write!(text, ", {}", counted(leases as u64, "lease")));
+        let _ = self.keys.map(|keys| write!(text, ", {}", pluralize(keys as u64, "key")));
+        let _ = self.leases.map(|leases| write!(text, ", {}", pluralize(leases as u64, "lease")));
         let alarms = if self.alarms.is_empty() { "none".to_owned() } else { self.alarms.join(" ") };
         let _ = writeln!(text, ", alarms: {alarms}");
         let titles = [
@@ -325,28 +339,28 @@ impl Shown for Picture {
         ];
         let mut rows = vec![titles.map(str::to_owned).to_vec()];
         for row in &self.rows {
-            if !row.answers {
+            if !row.is_up {
                 // Leave the other cells empty, since the values are unknown.
-                let cells = [shortened(&row.name), row.role.to_owned()];
+                let cells = [truncate_name(&row.name), row.role.to_owned()];
                 rows.push(cells.into_iter().chain(titles.iter().skip(2).map(|_| "-".to_owned())).collect());
                 continue;
             }
             let whole = |number: f64| format!("{number:.0}");
             let compact = |text: String| text.replace(' ', "");
             rows.push(vec![
-                shortened(&row.name),
+                truncate_name(&row.name),
                 row.role.to_owned(),
-                compact(go::size(row.size)),
+                compact(go::format_size(row.size)),
                 whole(row.puts),
                 whole(row.reads),
                 whole(row.txns),
                 whole(row.v2),
                 whole(row.watchers),
-                row.sync.map_or("-".to_owned(), |sync| compact(seconds(sync))),
+                row.sync.map_or("-".to_owned(), |sync| compact(format_seconds(sync))),
                 row.lag.to_string(),
-                compact(seconds(row.way.as_secs_f64())),
+                compact(format_seconds(row.round_trip.as_secs_f64())),
                 format!("{:.0}%", row.cpu),
-                compact(go::size(row.memory as u64)),
+                compact(go::format_size(row.memory as u64)),
             ]);
         }
         let width =
@@ -370,7 +384,7 @@ impl Shown for Picture {
     }
 
     fn json(&self, _output: Output) -> Value {
-        let row = |row: &Row| {
+        let row = |row: &MemberRow| {
             json!({
                 "name": row.name,
                 "role": row.role,
@@ -383,7 +397,7 @@ impl Shown for Picture {
                 "watchers": row.watchers,
                 "syncP99Seconds": row.sync.filter(|sync| sync.is_finite()),
                 "lagEntries": row.lag,
-                "roundTripSeconds": row.way.as_secs_f64(),
+                "roundTripSeconds": row.round_trip.as_secs_f64(),
                 "cpuPercent": row.cpu,
                 "memoryBytes": row.memory,
             })
@@ -405,7 +419,7 @@ impl Shown for Picture {
         let mut fields = Fields::default();
         fields.value("Revision", self.revision);
         for row in &self.rows {
-            fields.gap();
+            fields.blank_line();
             fields.quoted("Member", row.name.as_bytes());
             fields.quoted("Role", row.role.as_bytes());
             fields.value("PutsPerSecond", row.puts);
@@ -424,7 +438,7 @@ mod tests {
 
     #[test]
     fn changes_are_counted_by_prefix() {
-        let mut heat = Heat::default();
+        let mut heat = PrefixCounts::default();
         for key in ["/a/b/c", "/a/b/d", "/a/x", "alone", "/a/b/e/f"] {
             heat.add(key.as_bytes(), 2);
         }

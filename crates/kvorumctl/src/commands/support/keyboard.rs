@@ -8,11 +8,11 @@ use rustix::termios::{
 use tokio::sync::oneshot;
 
 /// The settings of the terminal before. They are restored when this is dropped.
-struct Unbuffered(Termios);
+struct RawModeGuard(Termios);
 
-impl Unbuffered {
+impl RawModeGuard {
     /// `None` without a terminal, and in the background, where reading from it would stop the process.
-    fn begin() -> Option<Self> {
+    fn enable() -> Option<Self> {
         tcgetpgrp(io::stdin()).ok().filter(|group| *group == rustix::process::getpgrp())?;
         let before = tcgetattr(io::stdin()).ok()?;
         let mut wanted = before.clone();
@@ -23,7 +23,7 @@ impl Unbuffered {
     }
 }
 
-impl Drop for Unbuffered {
+impl Drop for RawModeGuard {
     fn drop(&mut self) {
         // This fails only if the terminal is gone.
         let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.0);
@@ -31,8 +31,8 @@ impl Drop for Unbuffered {
 }
 
 /// Never completes without a terminal.
-pub(crate) async fn quit() {
-    let Some(_unbuffered) = Unbuffered::begin() else { return std::future::pending().await };
+pub(crate) async fn wait_for_quit() {
+    let Some(_unbuffered) = RawModeGuard::enable() else { return std::future::pending().await };
     let (sender, pressed) = oneshot::channel::<()>();
     std::thread::spawn(move || {
         io::stdin().lock().bytes().map_while(Result::ok).find(|key| key.eq_ignore_ascii_case(&b'q'));

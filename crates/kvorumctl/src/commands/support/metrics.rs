@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use client::{Client, Endpoint, Page};
+use client::{Client, Endpoint, HttpResponse};
 
 /// The values of a page by name, including labels.
 #[derive(Clone, Debug, Default)]
@@ -16,13 +16,13 @@ pub(crate) async fn fetch(
     client: &Client,
     endpoint: &Endpoint,
     patience: Option<Duration>,
-) -> Option<(Metrics, Page)> {
-    let page = client.only(endpoint).page("/metrics", None, patience).await.ok()?;
-    (page.status == 200).then(|| (Metrics::read(&String::from_utf8_lossy(&page.body)), page))
+) -> Option<(Metrics, HttpResponse)> {
+    let page = client.for_endpoint(endpoint).http_get("/metrics", None, patience).await.ok()?;
+    (page.status == 200).then(|| (Metrics::parse(&String::from_utf8_lossy(&page.body)), page))
 }
 
 impl Metrics {
-    pub(crate) fn read(text: &str) -> Self {
+    pub(crate) fn parse(text: &str) -> Self {
         let lines = text.lines().filter(|line| !line.starts_with('#'));
         Self(
             lines
@@ -33,7 +33,7 @@ impl Metrics {
     }
 
     /// All values with this name and any labels.
-    fn under<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (&'a str, f64)> {
+    fn series<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (&'a str, f64)> {
         let labelled = self
             .0
             .range(format!("{name}{{")..)
@@ -44,7 +44,7 @@ impl Metrics {
 
     /// The sum of all values with this name, or `None` if there are none.
     pub(crate) fn sum(&self, name: &str) -> Option<f64> {
-        self.under(name).map(|(_, value)| value).reduce(|one, next| one + next)
+        self.series(name).map(|(_, value)| value).reduce(|one, next| one + next)
     }
 
     /// All values with this name, with the text of their labels.
@@ -52,7 +52,7 @@ impl Metrics {
         let labels = |full: &str| {
             full.split_once('{').map_or("", |(_, labels)| labels).trim_end_matches('}').to_owned()
         };
-        self.under(name).map(|(full, value)| (labels(full), value)).collect()
+        self.series(name).map(|(full, value)| (labels(full), value)).collect()
     }
 
     /// The upper bound of the histogram bucket that contains a quantile, in seconds, over all labels. `None` without
@@ -83,7 +83,7 @@ impl Metrics {
 }
 
 /// A human-readable duration, from seconds.
-pub(crate) fn seconds(seconds: f64) -> String {
+pub(crate) fn format_seconds(seconds: f64) -> String {
     match seconds {
         seconds if seconds.is_infinite() => "above the highest bucket".to_owned(),
         seconds if seconds >= 1.0 => format!("{seconds:.1} s"),
@@ -97,15 +97,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_is_read() {
+    fn metrics_page_yields_sums_quantiles_and_deltas() {
         let page = "# TYPE a counter\na 3\nb{x=\"1\"} 2\nb{x=\"2\"} 5\nbb 100\n\
                     h_bucket{le=\"0.001\"} 9\nh_bucket{le=\"0.002\"} 10\nh_bucket{le=\"+Inf\"} 10\nh_count 10\n";
-        let metrics = Metrics::read(page);
+        let metrics = Metrics::parse(page);
         assert_eq!([metrics.sum("a"), metrics.sum("b"), metrics.sum("c")], [Some(3.0), Some(7.0), None]);
         assert_eq!([metrics.quantile("h", 0.9), metrics.quantile("h", 0.99)], [Some(0.001), Some(0.002)]);
         assert_eq!(metrics.quantile("a", 0.5), None);
-        let later = Metrics::read("a 10\nb{x=\"1\"} 1\n");
+        let later = Metrics::parse("a 10\nb{x=\"1\"} 1\n");
         assert_eq!([later.since(&metrics).sum("a"), later.since(&metrics).sum("b")], [Some(7.0), Some(1.0)]);
-        assert_eq!([seconds(0.0021), seconds(2.0), seconds(0.0004)], ["2.1 ms", "2.0 s", "400 us"]);
+        assert_eq!(
+            [format_seconds(0.0021), format_seconds(2.0), format_seconds(0.0004)],
+            ["2.1 ms", "2.0 s", "400 us"]
+        );
     }
 }

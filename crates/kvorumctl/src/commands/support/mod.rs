@@ -1,10 +1,10 @@
 //! What several commands share.
 
+pub(crate) mod blocking;
+pub(crate) mod common;
 pub(crate) mod keyboard;
 pub(crate) mod metrics;
 pub(crate) mod pages;
 pub(crate) mod password;
 pub(crate) mod progress;
-pub(crate) mod shown;
 pub(crate) mod signal;
-pub(crate) mod work;

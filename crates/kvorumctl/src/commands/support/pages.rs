@@ -7,7 +7,7 @@ use client::Client;
 use proto::etcdserverpb::RangeRequest;
 use proto::mvccpb::KeyValue;
 
-use crate::failure::Failure;
+use crate::error::CliError;
 
 /// The number of keys per page: for the first page, and the maximum.
 const PAGE_KEYS: i64 = 200;
@@ -16,9 +16,9 @@ const PAGE_KEYS_MAX: i64 = 2000;
 const PAGE_BYTES: usize = 4 * 1024 * 1024;
 
 /// The reader of a range.
-pub(crate) struct Pages {
+pub(crate) struct RangePager {
     client: Client,
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
     next: Option<Bytes>,
     range_end: Bytes,
     limit: i64,
@@ -29,17 +29,17 @@ pub(crate) struct Pages {
     pub(crate) cluster: u64,
 }
 
-impl Pages {
+impl RangePager {
     /// Reads a range at a revision; 0 means the latest.
-    pub(crate) fn of(
+    pub(crate) fn new(
         client: &Client,
         range: (Bytes, Bytes),
         revision: i64,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Self {
         Self {
             client: client.clone(),
-            patience,
+            timeout,
             next: Some(range.0),
             range_end: range.1,
             limit: PAGE_KEYS,
@@ -55,7 +55,7 @@ impl Pages {
     }
 
     /// The next page, or `None` after the last one.
-    pub(crate) async fn next(&mut self) -> Result<Option<Vec<KeyValue>>, Failure> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<KeyValue>>, CliError> {
         let Some(key) = self.next.take() else { return Ok(None) };
         let request = RangeRequest {
             key: key.clone(),
@@ -65,7 +65,7 @@ impl Pages {
             keys_only: self.keys_only,
             ..Default::default()
         };
-        let reply = match self.client.call(request, self.patience).await {
+        let reply = match self.client.call(request, self.timeout).await {
             Ok(reply) => reply,
             Err(fault) => {
                 // After an error, the caller can retry the same page.

@@ -2,21 +2,21 @@
 
 use std::io::{self, BufRead as _, IsTerminal as _};
 
-use crate::failure::Failure;
-use crate::output::say_without_end;
+use crate::error::CliError;
+use crate::output::eprint_text;
 
 /// Asks for a password with this prompt.
-pub(crate) fn ask(words: &str) -> Result<String, Failure> {
-    let failed = |error: io::Error| Failure::arguments(format!("failed to ask password: {error}"));
+pub(crate) fn prompt(words: &str) -> Result<String, CliError> {
+    let failed = |error: io::Error| CliError::arguments(format!("failed to ask password: {error}"));
     if io::stdin().is_terminal() {
         return rpassword::prompt_password(words).map_err(failed);
     }
-    say_without_end(words);
-    line().map_err(failed)
+    eprint_text(words);
+    read_line().map_err(failed)
 }
 
 /// Reads a line from stdin, without its newline.
-pub(crate) fn line() -> io::Result<String> {
+pub(crate) fn read_line() -> io::Result<String> {
     let mut line = String::new();
     io::stdin().lock().read_line(&mut line)?;
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())

@@ -9,44 +9,45 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressState, 
 use crate::output::etcd_tool;
 
 /// The interval for redrawing, also without progress, so that a stall is visible.
-pub(crate) const DRAW_PAUSE: Duration = Duration::from_millis(100);
+pub(crate) const DRAW_INTERVAL: Duration = Duration::from_millis(100);
 
-const BYTES: &str = "{bar:40} {bytes}/{total_bytes}, {bytes_per_sec}, {eta} left";
-const WRITES: &str = "{bar:40} {pos}/{len} writes, {rate}, {eta} left";
+const BYTES_TEMPLATE: &str = "{bar:40} {bytes}/{total_bytes}, {bytes_per_sec}, {eta} left";
+const WRITES_TEMPLATE: &str = "{bar:40} {pos}/{len} writes, {rate}, {eta} left";
 
 /// The rate as a whole number.
-fn rate(state: &ProgressState, text: &mut dyn Write) {
+fn write_rate(state: &ProgressState, text: &mut dyn Write) {
     // Ignore formatting errors.
     let _undrawn = write!(text, "{:.0}/s", state.per_sec());
 }
 
-fn styled(bar: ProgressBar, template: &str) -> ProgressBar {
+fn with_template(bar: ProgressBar, template: &str) -> ProgressBar {
     if etcd_tool::is_active() {
         bar.set_draw_target(ProgressDrawTarget::hidden());
     }
-    let style =
-        ProgressStyle::with_template(template).expect("the template is well-formed").with_key("rate", rate);
+    let style = ProgressStyle::with_template(template)
+        .expect("the template is well-formed")
+        .with_key("rate", write_rate);
     bar.with_style(style).with_finish(ProgressFinish::AndClear)
 }
 
 /// A counter without a known total.
-pub(crate) fn counting(what: &'static str) -> ProgressBar {
-    styled(ProgressBar::no_length(), &format!("{{spinner}} {{pos}} {what} {{rate}} {{elapsed}}"))
+pub(crate) fn counter(what: &'static str) -> ProgressBar {
+    with_template(ProgressBar::no_length(), &format!("{{spinner}} {{pos}} {what} {{rate}} {{elapsed}}"))
 }
 
 /// A bar for bytes.
-pub(crate) fn bytes(total: u64) -> ProgressBar {
-    styled(ProgressBar::new(total), BYTES)
+pub(crate) fn bytes_bar(total: u64) -> ProgressBar {
+    with_template(ProgressBar::new(total), BYTES_TEMPLATE)
 }
 
 /// A bar for writes.
-pub(crate) fn writes(total: u64) -> ProgressBar {
-    styled(ProgressBar::new(total), WRITES)
+pub(crate) fn writes_bar(total: u64) -> ProgressBar {
+    with_template(ProgressBar::new(total), WRITES_TEMPLATE)
 }
 
 /// A spinner with a message.
-pub(crate) fn waiting(words: &'static str) -> ProgressBar {
-    let bar = styled(ProgressBar::no_length(), "{spinner} {msg} ({elapsed})").with_message(words);
-    bar.enable_steady_tick(DRAW_PAUSE);
+pub(crate) fn spinner(words: &'static str) -> ProgressBar {
+    let bar = with_template(ProgressBar::no_length(), "{spinner} {msg} ({elapsed})").with_message(words);
+    bar.enable_steady_tick(DRAW_INTERVAL);
     bar
 }

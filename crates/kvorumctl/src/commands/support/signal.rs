@@ -2,33 +2,33 @@
 
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::failure::{Done, Failure};
+use crate::error::{CliError, CliResult};
 
 /// The exit codes that shells use for SIGINT and SIGTERM.
 const INTERRUPTED: u8 = 130;
 const TERMINATED: u8 = 143;
 
 /// Listens for the signals.
-pub(crate) struct Stop {
+pub(crate) struct StopSignal {
     interrupt: tokio::signal::unix::Signal,
     terminate: tokio::signal::unix::Signal,
 }
 
-impl Stop {
-    pub(crate) fn listen() -> Result<Self, Failure> {
-        let failed = |error: std::io::Error| Failure::io(format!("cannot listen for signals: {error}"));
+impl StopSignal {
+    pub(crate) fn listen() -> Result<Self, CliError> {
+        let failed = |error: std::io::Error| CliError::io(format!("cannot listen for signals: {error}"));
         let interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
         let terminate = signal(SignalKind::terminate()).map_err(failed)?;
         Ok(Self { interrupt, terminate })
     }
 
     /// Waits for a signal.
-    pub(crate) async fn heard(&mut self) {
-        self.status().await;
+    pub(crate) async fn recv(&mut self) {
+        self.recv_exit_code().await;
     }
 
     /// Waits for a signal and returns the exit code for it.
-    pub(crate) async fn status(&mut self) -> u8 {
+    pub(crate) async fn recv_exit_code(&mut self) -> u8 {
         tokio::select! {
             _ = self.interrupt.recv() => INTERRUPTED,
             _ = self.terminate.recv() => TERMINATED,
@@ -37,10 +37,13 @@ impl Stop {
 }
 
 /// Runs `work` until it completes or a signal arrives. In the latter case fails with the message `told`.
-pub(crate) async fn unless_stopped(work: impl Future<Output = Done>, told: impl FnOnce() -> String) -> Done {
-    let mut stop = Stop::listen()?;
+pub(crate) async fn run_until_signal(
+    work: impl Future<Output = CliResult>,
+    told: impl FnOnce() -> String,
+) -> CliResult {
+    let mut stop = StopSignal::listen()?;
     tokio::select! {
         done = work => done,
-        status = stop.status() => Err(Failure { status, text: None, details: vec![told()] }),
+        status = stop.recv_exit_code() => Err(CliError { status, text: None, details: vec![told()] }),
     }
 }

@@ -1,17 +1,17 @@
 //! Random histories: the keyspace and a simple model must give the same answers, with compactions, sweeps of any size,
 //! restarts, and crashes that lose unflushed data and replay the log.
 //!
-//! Every failure reports its seed; `one_history(seed)` repeats it.
+//! Every failure reports its seed; `run_history(seed)` repeats it.
 
-mod chance;
+mod generator;
 mod model;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use chance::Chance;
+use generator::Chance;
 use model::{Model, Reply, Request};
-use mvcc::{IndexPart, Inventory, Mvcc, ReadError, Refusal, WriteError, Writer};
+use mvcc::{IndexPart, KeyInventory, Mvcc, ReadError, RequestError, WriteError, Writer};
 use store::{Family, Options, Store};
 use types::{RangeQuery, Revision};
 
@@ -23,12 +23,12 @@ struct Member {
     options: Options,
     path: PathBuf,
     mvcc: Option<(Mvcc, Arc<Store>)>,
-    log: Vec<(Request, Result<Reply, Refusal>)>,
-    inventory: Option<Listed>,
+    log: Vec<(Request, Result<Reply, RequestError>)>,
+    inventory: Option<IndexDump>,
 }
 
 /// An inventory, complete or in progress.
-struct Listed {
+struct IndexDump {
     after: Revision,
     until: Revision,
     next: Option<Vec<u8>>,
@@ -70,22 +70,22 @@ impl Member {
     /// Uses the inventory if it is complete and valid.
     fn open_on(&mut self, store: Arc<Store>) {
         let inventory = self.inventory.as_ref().filter(|listed| listed.next.is_none()).and_then(|listed| {
-            let mut inventory = Inventory::begin(&store, listed.after, listed.until).expect("whole")?;
-            assert!(inventory.take(&listed.keys), "a listed inventory is valid");
+            let mut inventory = KeyInventory::begin(&store, listed.after, listed.until).expect("whole")?;
+            assert!(inventory.add_keys(&listed.keys), "a listed inventory is valid");
             Some(inventory)
         });
         let read = |parts: Vec<IndexPart<'_>>| parts.into_iter().map(IndexPart::read).collect();
-        let mvcc = Mvcc::open_by(Arc::clone(&store), inventory, 1, read, &mut |_, _| {});
+        let mvcc = Mvcc::open_with(Arc::clone(&store), inventory, 1, read, &mut |_, _| {});
         self.mvcc = Some((mvcc.expect("open the keyspace"), store));
     }
 
     /// Starts an inventory, or continues it from the last key. Keys may have changed in the meantime.
-    fn list(&mut self, keys_max: usize) {
+    fn dump_index(&mut self, keys_max: usize) {
         let mvcc = &self.mvcc.as_ref().expect("a member is open between two steps").0;
         let now = mvcc.revision();
         let begun = self.inventory.take().filter(|listed| listed.next.is_some());
         let mut listed =
-            begun.unwrap_or(Listed { after: now, until: now, next: Some(Vec::new()), keys: Vec::new() });
+            begun.unwrap_or(IndexDump { after: now, until: now, next: Some(Vec::new()), keys: Vec::new() });
         listed.next = listed.next.and_then(|from| mvcc.list_keys(&from, keys_max, &mut listed.keys));
         listed.until = now;
         self.inventory = Some(listed);
@@ -117,7 +117,7 @@ impl Member {
         &mut self,
         requests: &[Request],
         mut unpublished: impl FnMut(&mut Writer<'_>),
-    ) -> Vec<Result<Reply, Refusal>> {
+    ) -> Vec<Result<Reply, RequestError>> {
         let (mvcc, store) = self.mvcc.as_ref().expect("a member is open between two steps");
         let mut writer = mvcc.begin();
         let mut replies = Vec::new();
@@ -136,7 +136,7 @@ impl Member {
     }
 }
 
-fn apply(writer: &mut Writer<'_>, request: &Request) -> Result<Reply, Refusal> {
+fn apply(writer: &mut Writer<'_>, request: &Request) -> Result<Reply, RequestError> {
     let reply = match request {
         Request::Put(put) => writer.put(put).map(Reply::Put),
         Request::Delete(delete) => writer.delete_range(delete).map(Reply::Delete),
@@ -149,17 +149,17 @@ fn apply(writer: &mut Writer<'_>, request: &Request) -> Result<Reply, Refusal> {
     })
 }
 
-fn refusal(error: ReadError) -> Refusal {
+fn request_error(error: ReadError) -> RequestError {
     match error {
-        ReadError::Compacted => Refusal::Compacted,
-        ReadError::FutureRevision => Refusal::FutureRevision,
+        ReadError::Compacted => RequestError::Compacted,
+        ReadError::FutureRevision => RequestError::FutureRevision,
         error => panic!("{error}"),
     }
 }
 
 fn check_read(member: &Member, model: &Model, query: &RangeQuery) {
     let expect = model.range(query).map(|reply| (Revision(model.revision), reply));
-    assert_eq!(member.mvcc().range(query).map_err(refusal), expect, "{query:?}");
+    assert_eq!(member.mvcc().range(query).map_err(request_error), expect, "{query:?}");
 }
 
 /// Applies a few requests in one batch, or drops the writer without publishing.
@@ -205,13 +205,13 @@ fn step(member: &mut Member, model: &mut Model, chance: &mut Chance) {
         14 => {
             let txn = chance.read_txn(model.revision);
             let expect = model.read_txn(&txn).map(|reply| (Revision(model.revision), reply));
-            assert_eq!(member.mvcc().read_txn(&txn, usize::MAX).map_err(refusal), expect, "{txn:?}");
+            assert_eq!(member.mvcc().read_txn(&txn, usize::MAX).map_err(request_error), expect, "{txn:?}");
         }
         15..18 => {
             member.mvcc().sweep(1 + chance.below(6) as usize).expect("sweep");
         }
         18 => member.reopen(),
-        20.. => member.list(1 + chance.below(5) as usize),
+        20.. => member.dump_index(1 + chance.below(5) as usize),
         _ => member.store().flush().expect("flush"),
     }
 }
@@ -232,22 +232,22 @@ fn check_all(member: &Member, model: &Model, mut twin: Option<&mut Member>) {
             while !mvcc.sweep(3).expect("sweep").done {}
         }
         for at in model.compacted().max(1)..=model.revision {
-            let mut query = RangeQuery::of(types::KeyRange::all());
+            let mut query = RangeQuery::new(types::KeyRange::all());
             query.at = Some(Revision(at));
             check_read(member, model, &query);
             if let Some(twin) = &twin {
                 assert_eq!(
-                    mvcc.hash_kv(Some(Revision(at))).map_err(refusal),
-                    twin.mvcc().hash_kv(Some(Revision(at))).map_err(refusal),
+                    mvcc.hash_kv(Some(Revision(at))).map_err(request_error),
+                    twin.mvcc().hash_kv(Some(Revision(at))).map_err(request_error),
                     "hash at {at}, swept {swept}"
                 );
             }
         }
     }
-    assert_eq!(mvcc.key_count(), model.range(&RangeQuery::of(types::KeyRange::all())).expect("now").count);
+    assert_eq!(mvcc.key_count(), model.range(&RangeQuery::new(types::KeyRange::all())).expect("now").count);
 }
 
-fn one_history(options: &Options, seed: u64) {
+fn run_history(options: &Options, seed: u64) {
     let mut chance = Chance(seed);
     let mut model = Model::new();
     let mut member = Member::new(options, format!("/member/{seed}"));
@@ -268,23 +268,23 @@ fn one_history(options: &Options, seed: u64) {
 /// The number of histories that share an environment, before it is dropped with all its files.
 const HISTORIES_PER_ENVIRONMENT: u64 = 100;
 
-fn histories(seeds: std::ops::Range<u64>) {
+fn run_histories(seeds: std::ops::Range<u64>) {
     let mut options = Options::in_memory();
     for seed in seeds {
         if seed % HISTORIES_PER_ENVIRONMENT == 0 {
             options = Options::in_memory();
         }
-        let outcome = std::panic::catch_unwind(|| one_history(&options, seed));
+        let outcome = std::panic::catch_unwind(|| run_history(&options, seed));
         assert!(outcome.is_ok(), "history {seed} failed, see above");
     }
 }
 
 #[test]
-fn histories_agree_with_the_model() {
-    histories(0..1_000);
+fn random_histories_agree_with_the_model() {
+    run_histories(0..1_000);
 }
 
 #[test]
-fn histories_agree_with_the_model_at_length() {
-    histories(1_000..10_000);
+fn random_histories_agree_with_the_model_at_length() {
+    run_histories(1_000..10_000);
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use mvcc::Refusal;
+use mvcc::RequestError;
 use types::{
     Compare, CompareResult, CompareTarget, DeleteRange, DeleteReply, KeyRange, KeyValue, OpReply, Put,
     PutReply, RangeQuery, RangeReply, Revision, SortOrder, SortTarget, Txn, TxnOp, TxnReply, TxnResponse,
@@ -53,7 +53,7 @@ impl Model {
         self.compacted.unwrap_or(0)
     }
 
-    pub(crate) fn apply(&mut self, request: &Request) -> Result<Reply, Refusal> {
+    pub(crate) fn apply(&mut self, request: &Request) -> Result<Reply, RequestError> {
         let before = self.clone();
         let reply = self.try_apply(request);
         match reply {
@@ -64,8 +64,8 @@ impl Model {
         reply
     }
 
-    pub(crate) fn range(&self, query: &RangeQuery) -> Result<RangeReply, Refusal> {
-        self.admit(query.at)?;
+    pub(crate) fn range(&self, query: &RangeQuery) -> Result<RangeReply, RequestError> {
+        self.check_revision(query.at)?;
         let state = self.state(query.at.map_or(u64::MAX, |at| at.0));
         let all: Vec<KeyValue> = state.into_values().filter(|kv| query.range.contains(&kv.key)).collect();
         let count = all.len() as u64;
@@ -108,7 +108,7 @@ impl Model {
     }
 
     /// Executes a read-only transaction.
-    pub(crate) fn read_txn(&self, txn: &Txn) -> Result<TxnReply, Refusal> {
+    pub(crate) fn read_txn(&self, txn: &Txn) -> Result<TxnReply, RequestError> {
         self.clone().txn(txn)
     }
 
@@ -123,15 +123,15 @@ impl Model {
         state
     }
 
-    fn admit(&self, at: Option<Revision>) -> Result<(), Refusal> {
+    fn check_revision(&self, at: Option<Revision>) -> Result<(), RequestError> {
         match at {
-            Some(at) if at.0 > self.revision => Err(Refusal::FutureRevision),
-            Some(at) if at.0 < self.compacted() => Err(Refusal::Compacted),
+            Some(at) if at.0 > self.revision => Err(RequestError::FutureRevision),
+            Some(at) if at.0 < self.compacted() => Err(RequestError::Compacted),
             _ => Ok(()),
         }
     }
 
-    fn try_apply(&mut self, request: &Request) -> Result<Reply, Refusal> {
+    fn try_apply(&mut self, request: &Request) -> Result<Reply, RequestError> {
         match request {
             Request::Put(put) => self.put(put).map(Reply::Put),
             Request::Delete(delete) => Ok(Reply::Delete(self.delete(delete))),
@@ -140,11 +140,11 @@ impl Model {
         }
     }
 
-    fn put(&mut self, put: &Put) -> Result<PutReply, Refusal> {
+    fn put(&mut self, put: &Put) -> Result<PutReply, RequestError> {
         let key = put.key.as_bytes().clone();
         let before = self.state(u64::MAX).remove(&key);
         if before.is_none() && (put.ignore_value || put.ignore_lease) {
-            return Err(Refusal::KeyNotFound);
+            return Err(RequestError::KeyNotFound);
         }
         let revision = Revision(self.revision + 1);
         let mut after = KeyValue {
@@ -178,18 +178,18 @@ impl Model {
         DeleteReply { deleted: gone.len() as u64, prev_kvs: if delete.prev_kv { gone } else { Vec::new() } }
     }
 
-    fn compact(&mut self, revision: i64) -> Result<(), Refusal> {
+    fn compact(&mut self, revision: i64) -> Result<(), RequestError> {
         if revision < 0 || self.compacted.is_some_and(|compacted| revision as u64 <= compacted) {
-            return Err(Refusal::Compacted);
+            return Err(RequestError::Compacted);
         }
         if revision as u64 > self.revision {
-            return Err(Refusal::FutureRevision);
+            return Err(RequestError::FutureRevision);
         }
         self.compacted = Some(revision as u64);
         Ok(())
     }
 
-    fn txn(&mut self, txn: &Txn) -> Result<TxnReply, Refusal> {
+    fn txn(&mut self, txn: &Txn) -> Result<TxnReply, RequestError> {
         let before = self.clone();
         let state = before.state(u64::MAX);
         let changes = self.changes.len();
@@ -199,7 +199,7 @@ impl Model {
     }
 
     /// Puts are checked before ranges.
-    fn check(&self, txn: &Txn, state: &State, puts: bool) -> Result<(), Refusal> {
+    fn check(&self, txn: &Txn, state: &State, puts: bool) -> Result<(), RequestError> {
         for op in branch(txn, state) {
             match op {
                 TxnOp::Put(put)
@@ -207,9 +207,9 @@ impl Model {
                         && (put.ignore_value || put.ignore_lease)
                         && !state.contains_key(put.key.as_bytes()) =>
                 {
-                    return Err(Refusal::KeyNotFound);
+                    return Err(RequestError::KeyNotFound);
                 }
-                TxnOp::Range(query) if !puts => self.admit(query.at)?,
+                TxnOp::Range(query) if !puts => self.check_revision(query.at)?,
                 TxnOp::Txn(nested) => self.check(nested, state, puts)?,
                 _ => {}
             }
@@ -217,7 +217,7 @@ impl Model {
         Ok(())
     }
 
-    fn run(&mut self, txn: &Txn, state: &State, changes: usize) -> Result<TxnReply, Refusal> {
+    fn run(&mut self, txn: &Txn, state: &State, changes: usize) -> Result<TxnReply, RequestError> {
         let mut responses = Vec::new();
         for op in branch(txn, state) {
             let reply = match op {
@@ -232,26 +232,26 @@ impl Model {
             };
             responses.push(TxnResponse { revision: Revision(revision), reply });
         }
-        Ok(TxnReply { succeeded: holds(txn, state), responses })
+        Ok(TxnReply { succeeded: compares_hold(txn, state), responses })
     }
 }
 
 fn branch<'t>(txn: &'t Txn, state: &State) -> &'t [TxnOp] {
-    if holds(txn, state) { &txn.success } else { &txn.failure }
+    if compares_hold(txn, state) { &txn.success } else { &txn.failure }
 }
 
-fn holds(txn: &Txn, state: &State) -> bool {
+fn compares_hold(txn: &Txn, state: &State) -> bool {
     txn.compare.iter().all(|compare| {
         let found: Vec<&KeyValue> = state.values().filter(|kv| compare.range.contains(&kv.key)).collect();
         if found.is_empty() {
-            !matches!(compare.target, CompareTarget::Value(_)) && relates(compare, &nothing())
+            !matches!(compare.target, CompareTarget::Value(_)) && compare_kv(compare, &absent_kv())
         } else {
-            found.iter().all(|kv| relates(compare, kv))
+            found.iter().all(|kv| compare_kv(compare, kv))
         }
     })
 }
 
-fn relates(compare: &Compare, kv: &KeyValue) -> bool {
+fn compare_kv(compare: &Compare, kv: &KeyValue) -> bool {
     let order = match &compare.target {
         CompareTarget::Version(given) => (kv.version as i64).cmp(given),
         CompareTarget::Create(given) => (kv.create_revision.0 as i64).cmp(given),
@@ -267,7 +267,7 @@ fn relates(compare: &Compare, kv: &KeyValue) -> bool {
     }
 }
 
-fn nothing() -> KeyValue {
+fn absent_kv() -> KeyValue {
     KeyValue {
         key: KeyRange::all().start,
         value: Bytes::new(),

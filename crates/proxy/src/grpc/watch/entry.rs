@@ -24,11 +24,11 @@ const CHUNK_BYTES: usize = 32 * 1024;
 const ENTRY_OVERHEAD_BYTES: usize = 256;
 
 pub(super) enum Entry {
-    Events(Batch),
+    Events(EventBatch),
     /// The member's periodic notification.
     Progress(ResponseHeader),
     /// The answer to the progress requests up to this ticket.
-    Mark(u64, ResponseHeader),
+    ProgressReply(u64, ResponseHeader),
     /// The stream to the member has failed. The next one may have an earlier revision, or another history.
     Interruption,
 }
@@ -43,14 +43,14 @@ impl Entry {
 }
 
 /// The encoded events of whole revisions.
-pub(super) struct Batch {
+pub(super) struct EventBatch {
     header: Vec<u8>,
     events: Bytes,
     /// The revision of each event, and where it ends.
     ends: Vec<(i64, usize)>,
 }
 
-impl Batch {
+impl EventBatch {
     pub(super) fn new(response: &WatchResponse) -> Self {
         let mut header = Vec::new();
         message::encode(HEADER, &response.header.unwrap_or_default(), &mut header);
@@ -74,28 +74,28 @@ impl Batch {
 
 /// Responses that wait for the connection.
 #[derive(Default)]
-pub(super) struct Output {
-    pieces: VecDeque<Bytes>,
+pub(super) struct OutputBuffer {
+    chunks: VecDeque<Bytes>,
     buffer: BytesMut,
 }
 
-impl Output {
+impl OutputBuffer {
     pub(super) fn is_full(&self) -> bool {
-        !self.pieces.is_empty() || self.buffer.len() >= CHUNK_BYTES
+        !self.chunks.is_empty() || self.buffer.len() >= CHUNK_BYTES
     }
 
     pub(super) fn take(&mut self) -> Option<Bytes> {
         // The buffer is not kept, so that an idle stream has none.
         let rest = || Some(std::mem::take(&mut self.buffer).freeze()).filter(|rest| !rest.is_empty());
-        self.pieces.pop_front().or_else(rest)
+        self.chunks.pop_front().or_else(rest)
     }
 
     pub(super) fn put(&mut self, response: &WatchResponse) {
-        wire::put(&mut self.buffer, response, false);
+        wire::put_message(&mut self.buffer, response, false);
     }
 
     /// Writes the events from revision `from` on.
-    pub(super) fn put_events(&mut self, id: i64, batch: &Batch, from: i64, in_fragments: bool) {
+    pub(super) fn put_events(&mut self, id: i64, batch: &EventBatch, from: i64, in_fragments: bool) {
         let (skipped, mut rest) =
             batch.ends.split_at(batch.ends.partition_point(|(revision, _)| *revision < from));
         let mut start = skipped.last().map_or(0, |(_, end)| *end);
@@ -117,7 +117,7 @@ impl Output {
             if is_copied {
                 self.buffer.extend_from_slice(&batch.events[start..end]);
             } else {
-                self.pieces
+                self.chunks
                     .extend([std::mem::take(&mut self.buffer).freeze(), batch.events.slice(start..end)]);
             }
             start = end;
@@ -132,14 +132,14 @@ mod tests {
     use super::*;
 
     /// For each response: whether it is a fragment, and its revisions.
-    fn written(value_bytes: usize, from: i64, in_fragments: bool) -> Vec<(bool, Vec<i64>)> {
+    fn write_and_decode(value_bytes: usize, from: i64, in_fragments: bool) -> Vec<(bool, Vec<i64>)> {
         let event = |mod_revision| {
             let kv = KeyValue { mod_revision, value: vec![0; value_bytes].into(), ..Default::default() };
             Event { kv: Some(kv), ..Default::default() }
         };
         let batch =
-            Batch::new(&WatchResponse { events: [5, 6, 6, 9].map(event).into(), ..Default::default() });
-        let mut output = Output::default();
+            EventBatch::new(&WatchResponse { events: [5, 6, 6, 9].map(event).into(), ..Default::default() });
+        let mut output = OutputBuffer::default();
         output.put_events(7, &batch, from, in_fragments);
         let mut reader = wire::Reader::new(usize::MAX, wire::Encoding::Identity);
         reader.push(std::iter::from_fn(|| output.take()).flatten().collect());
@@ -155,11 +155,11 @@ mod tests {
     }
 
     #[test]
-    fn earlier_revisions_are_skipped_and_large_responses_are_split_on_request() {
-        assert_eq!(written(1, 6, true), [(false, vec![6, 6, 9])]);
-        assert_eq!(written(1, 10, false), []);
-        assert_eq!(written(700_000, 0, false), [(false, vec![5, 6, 6, 9])]);
-        assert_eq!(written(700_000, 6, true), [(true, vec![6, 6]), (false, vec![9])]);
-        assert_eq!(written(2_000_000, 7, true), [(false, vec![9])]);
+    fn output_skips_earlier_revisions_and_fragments_on_request() {
+        assert_eq!(write_and_decode(1, 6, true), [(false, vec![6, 6, 9])]);
+        assert_eq!(write_and_decode(1, 10, false), []);
+        assert_eq!(write_and_decode(700_000, 0, false), [(false, vec![5, 6, 6, 9])]);
+        assert_eq!(write_and_decode(700_000, 6, true), [(true, vec![6, 6]), (false, vec![9])]);
+        assert_eq!(write_and_decode(2_000_000, 7, true), [(false, vec![9])]);
     }
 }

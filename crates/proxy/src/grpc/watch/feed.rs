@@ -12,12 +12,12 @@ use gateway::wire::RpcError;
 use parking_lot::Mutex;
 use proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use slab::Slab;
-use stdx::{Bell, Ringing};
+use stdx::{LocalWaker, WakeBatch};
 use telemetry::{Counter, Gauge, Registry};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::grpc::watch::entry::Entry;
-use crate::grpc::watch::hub::Key;
+use crate::grpc::watch::hub::WatchKey;
 
 /// Maximum size of a log that is kept for its slower readers.
 const LOG_BYTES_MAX: usize = 16 << 20;
@@ -29,13 +29,13 @@ const HISTORY_BYTES_MAX: usize = 1 << 20;
 const ALL_LOGS_BYTES_MAX: usize = 256 << 20;
 
 /// What all feeds have in common.
-pub(super) struct Totals {
+pub(super) struct FeedStats {
     bytes: AtomicUsize,
     shared_watches: Gauge,
     shared_events: Counter,
 }
 
-impl Totals {
+impl FeedStats {
     pub(super) fn new(registry: &Registry) -> Self {
         let (watches, events) = (
             "Watches that need no watch of their own at a member.",
@@ -55,25 +55,25 @@ impl Totals {
 
 /// Tells a stream which of its watches have something to read. Each is in it once until it has read everything.
 #[derive(Default)]
-pub(super) struct Inbox(Mutex<InboxState>);
+pub(super) struct ReadyQueue(Mutex<ReadyQueueState>);
 
 #[derive(Default)]
-struct InboxState {
+struct ReadyQueueState {
     ready: Vec<usize>,
-    waker: Option<(Waker, Option<Arc<Bell>>)>,
+    waker: Option<(Waker, Option<Arc<LocalWaker>>)>,
 }
 
-impl Inbox {
+impl ReadyQueue {
     /// Moves the watches to `ready`. `waker` is called when there are more.
     pub(super) fn take(&self, ready: &mut VecDeque<usize>, waker: &Waker) {
         let mut state = self.0.lock();
         ready.extend(state.ready.drain(..));
         if !state.waker.as_ref().is_some_and(|(known, _)| known.will_wake(waker)) {
-            state.waker = Some((waker.clone(), Bell::here()));
+            state.waker = Some((waker.clone(), LocalWaker::current()));
         }
     }
 
-    fn push(&self, watch: usize, ringing: &mut Ringing) {
+    fn push(&self, watch: usize, ringing: &mut WakeBatch) {
         let mut state = self.0.lock();
         state.ready.push(watch);
         if let (1, Some((waker, bell))) = (state.ready.len(), &state.waker) {
@@ -83,18 +83,18 @@ impl Inbox {
 }
 
 /// A member's answer to the creation of a watch: its response, or the error that ends the stream.
-pub(super) type Verdict = Result<WatchResponse, RpcError>;
+pub(super) type CreateResult = Result<WatchResponse, RpcError>;
 
 /// Why a feed has no more entries.
 #[derive(Clone)]
-pub(super) enum End {
+pub(super) enum EndReason {
     /// The member has canceled the watch with this response.
     Canceled(WatchResponse),
     /// The streams of its readers end with this error.
     Failed(RpcError),
 }
 
-pub(super) enum Read {
+pub(super) enum ReadResult {
     /// An entry, and whether to read again. Otherwise, the inbox tells when.
     Entry(Arc<Entry>, bool),
     /// Nothing for now, and whether that is because no member with a leader is reachable.
@@ -102,28 +102,28 @@ pub(super) enum Read {
         is_lost: bool,
     },
     /// The reader has to continue in another feed.
-    Elsewhere,
-    End(End),
+    Resubscribe,
+    EndReason(EndReason),
 }
 
 pub(super) type FeedId = u64;
 
 /// What a feed tells its source.
-pub(super) enum Change {
-    Added(Arc<Feed>),
-    /// There is something to do. It is told again only after [`Feed::take_demand`].
-    Demand(FeedId),
+pub(super) enum FeedChange {
+    Added(Arc<WatchFeed>),
+    /// There is something to do. It is told again only after [`WatchFeed::take_demand`].
+    PendingWork(FeedId),
     /// The last reader has left.
     Abandoned(FeedId),
 }
 
-pub(super) struct Feed {
+pub(super) struct WatchFeed {
     pub(super) id: FeedId,
-    pub(super) key: Arc<Key>,
+    pub(super) key: Arc<WatchKey>,
     state: Mutex<State>,
     /// Older feeds of the same watch, to which readers move when they can.
-    pub(super) elders: Vec<Weak<Feed>>,
-    totals: Arc<Totals>,
+    pub(super) older: Vec<Weak<WatchFeed>>,
+    totals: Arc<FeedStats>,
 }
 
 #[derive(Default)]
@@ -143,24 +143,24 @@ struct State {
     history_bytes: usize,
     /// Of the last response; `None` before the watch is created.
     header: Option<ResponseHeader>,
-    readers: Slab<Reader>,
+    readers: Slab<Subscriber>,
     /// The number of readers that have not read the last entry.
     behind: usize,
     /// Creations that wait for a member's answer, oldest first.
-    checks: Vec<oneshot::Sender<Verdict>>,
+    checks: Vec<oneshot::Sender<CreateResult>>,
     /// The tickets of the last progress request, and of the last mark.
     progress: u64,
-    marked: u64,
-    source: Option<mpsc::Sender<Change>>,
-    has_told_demand: bool,
+    replied: u64,
+    source: Option<mpsc::Sender<FeedChange>>,
+    is_demand_sent: bool,
     /// The source waits until a reader has read.
     is_awaited: bool,
     is_lost: bool,
-    end: Option<End>,
+    end: Option<EndReason>,
 }
 
-struct Reader {
-    inbox: Arc<Inbox>,
+struct Subscriber {
+    inbox: Arc<ReadyQueue>,
     watch: usize,
     /// The number of the next entry.
     cursor: u64,
@@ -168,7 +168,7 @@ struct Reader {
 }
 
 /// What the source has to do.
-pub(super) struct Demand {
+pub(super) struct PendingWork {
     pub(super) next: i64,
     pub(super) checks: usize,
     /// The ticket of a mark that a reader waits for.
@@ -180,7 +180,7 @@ impl State {
         self.first + self.log.len() as u64
     }
 
-    fn is_paused(&self, totals: &Totals) -> bool {
+    fn is_paused(&self, totals: &FeedStats) -> bool {
         let unread = self.written - self.read;
         unread > UNREAD_BYTES_MAX || unread > 0 && totals.is_full()
     }
@@ -194,20 +194,20 @@ impl State {
         self.history_bytes > HISTORY_BYTES_MAX
     }
 
-    fn tell(&self, change: Change) {
+    fn notify_source(&self, change: FeedChange) {
         // The queue has room for all changes, and a source ends only after it has let go of its feeds.
         if let Some(source) = &self.source {
             drop(source.try_send(change));
         }
     }
 
-    fn tell_demand(&mut self, feed: FeedId) {
-        if !std::mem::replace(&mut self.has_told_demand, true) {
-            self.tell(Change::Demand(feed));
+    fn notify_demand(&mut self, feed: FeedId) {
+        if !std::mem::replace(&mut self.is_demand_sent, true) {
+            self.notify_source(FeedChange::PendingWork(feed));
         }
     }
 
-    fn append(&mut self, entry: Entry, totals: &Totals, ringing: &mut Ringing) {
+    fn append(&mut self, entry: Entry, totals: &FeedStats, ringing: &mut WakeBatch) {
         self.bytes += entry.bytes();
         self.written += entry.bytes() as u64;
         totals.bytes.fetch_add(entry.bytes(), Ordering::Relaxed);
@@ -223,7 +223,7 @@ impl State {
         }
     }
 
-    fn pop(&mut self, totals: &Totals) {
+    fn pop(&mut self, totals: &FeedStats) {
         let Some((entry, written)) = self.log.pop_front() else { return };
         (self.first, self.read) = (self.first + 1, self.read.max(written));
         self.bytes -= entry.bytes();
@@ -231,7 +231,7 @@ impl State {
     }
 
     /// A reader that was behind has read the last entry, or has left.
-    fn catch_up(&mut self, totals: &Totals) {
+    fn catch_up(&mut self, totals: &FeedStats) {
         self.behind -= 1;
         while self.behind == 0 && !self.log.is_empty() {
             self.pop(totals);
@@ -239,7 +239,7 @@ impl State {
     }
 
     /// Returns the lowest cursor.
-    fn notify_all(&mut self, ringing: &mut Ringing) -> u64 {
+    fn notify_all(&mut self, ringing: &mut WakeBatch) -> u64 {
         let mut lowest = u64::MAX;
         for (_, reader) in &mut self.readers {
             lowest = lowest.min(reader.cursor);
@@ -251,25 +251,25 @@ impl State {
     }
 }
 
-impl Feed {
+impl WatchFeed {
     /// A feed from revision `start` on, or from now on if that is 0.
     pub(super) fn new(
         id: FeedId,
-        key: Arc<Key>,
+        key: Arc<WatchKey>,
         start: i64,
-        elders: Vec<Weak<Self>>,
-        totals: &Arc<Totals>,
+        older: Vec<Weak<Self>>,
+        totals: &Arc<FeedStats>,
     ) -> Arc<Self> {
         let state = Mutex::new(State { next: start, ..State::default() });
-        Arc::new(Self { id, key, state, elders, totals: Arc::clone(totals) })
+        Arc::new(Self { id, key, state, older, totals: Arc::clone(totals) })
     }
 
     /// Adds a reader, if this feed can serve it from revision `from` on, or from now on if that is 0. The reader has to
     /// read once before its inbox is used.
-    pub(super) fn join(
+    pub(super) fn subscribe(
         self: &Arc<Self>,
         from: i64,
-        inbox: &Arc<Inbox>,
+        inbox: &Arc<ReadyQueue>,
         watch: usize,
     ) -> Option<Subscription> {
         let mut state = self.state.lock();
@@ -282,22 +282,23 @@ impl Feed {
             self.totals.shared_watches.increment(1);
         }
         let cursor = state.end_of_log();
-        let key = state.readers.insert(Reader { inbox: Arc::clone(inbox), watch, cursor, is_notified: true });
+        let key =
+            state.readers.insert(Subscriber { inbox: Arc::clone(inbox), watch, cursor, is_notified: true });
         Some(Subscription { feed: Arc::clone(self), key })
     }
 
     /// Hands this feed to a source.
-    pub(super) fn attach(self: &Arc<Self>, source: &mpsc::Sender<Change>) {
+    pub(super) fn attach(self: &Arc<Self>, source: &mpsc::Sender<FeedChange>) {
         let mut state = self.state.lock();
         state.source = Some(source.clone());
-        state.tell(Change::Added(Arc::clone(self)));
+        state.notify_source(FeedChange::Added(Arc::clone(self)));
     }
 
-    pub(super) fn take_demand(&self) -> Demand {
+    pub(super) fn take_demand(&self) -> PendingWork {
         let mut state = self.state.lock();
-        state.has_told_demand = false;
-        let progress = (state.progress > state.marked).then_some(state.progress);
-        Demand { next: state.next, checks: state.checks.len(), progress }
+        state.is_demand_sent = false;
+        let progress = (state.progress > state.replied).then_some(state.progress);
+        PendingWork { next: state.next, checks: state.checks.len(), progress }
     }
 
     /// Whether its source may stop reading. It is then told when a reader has read.
@@ -327,7 +328,7 @@ impl Feed {
     }
 
     /// Answers the oldest `count` checks.
-    pub(super) fn answer(&self, count: usize, verdict: &Verdict) {
+    pub(super) fn answer_checks(&self, count: usize, verdict: &CreateResult) {
         let mut state = self.state.lock();
         let mut verdict = verdict.clone();
         // A watch from now on starts after this revision. etcd sends an event before it shows its revision.
@@ -342,7 +343,7 @@ impl Feed {
     /// Returns whether the feed is behind: it was paused already, or reads a long history.
     pub(super) fn push(&self, entry: Entry, header: ResponseHeader) -> bool {
         // Declared first, so that the last tasks are woken after the lock is released.
-        let mut ringing = Ringing::default();
+        let mut ringing = WakeBatch::default();
         let mut state = self.state.lock();
         let was_paused = state.is_paused(&self.totals);
         match &entry {
@@ -359,7 +360,7 @@ impl Feed {
             }
             // etcd before 3.4.25 and 3.5.8 answers a request before it has sent the events. So only the readers that have
             // asked rely on a mark, and only after an interruption.
-            Entry::Mark(ticket, _) => state.marked = state.marked.max(*ticket),
+            Entry::ProgressReply(ticket, _) => state.replied = state.replied.max(*ticket),
             Entry::Interruption => {}
         }
         state.header = Some(header);
@@ -369,7 +370,7 @@ impl Feed {
 
     /// The stream to the member has failed. Checks that are not answered are dropped, and their watches join again.
     pub(super) fn interrupt(&self) {
-        let mut ringing = Ringing::default();
+        let mut ringing = WakeBatch::default();
         let mut state = self.state.lock();
         state.append(Entry::Interruption, &self.totals, &mut ringing);
         state.checks.clear();
@@ -379,20 +380,20 @@ impl Feed {
     pub(super) fn set_lost(&self, is_lost: bool) {
         let mut state = self.state.lock();
         if !std::mem::replace(&mut state.is_lost, is_lost) && is_lost {
-            state.notify_all(&mut Ringing::default());
+            state.notify_all(&mut WakeBatch::default());
         }
     }
 
     /// Checks that are not answered are dropped, and their streams try another feed.
-    pub(super) fn finish(&self, end: End) {
+    pub(super) fn finish(&self, end: EndReason) {
         let mut state = self.state.lock();
         state.end = Some(end);
         state.checks.clear();
-        state.notify_all(&mut Ringing::default());
+        state.notify_all(&mut WakeBatch::default());
     }
 }
 
-impl Drop for Feed {
+impl Drop for WatchFeed {
     fn drop(&mut self) {
         self.totals.bytes.fetch_sub(self.state.get_mut().bytes, Ordering::Relaxed);
     }
@@ -400,18 +401,18 @@ impl Drop for Feed {
 
 /// A reader of a feed, until it is dropped.
 pub(super) struct Subscription {
-    pub(super) feed: Arc<Feed>,
+    pub(super) feed: Arc<WatchFeed>,
     key: usize,
 }
 
 impl Subscription {
     /// Asks whether a member would create this watch now, and at which revision.
-    pub(super) fn check(&self) -> oneshot::Receiver<Verdict> {
+    pub(super) fn request_check(&self) -> oneshot::Receiver<CreateResult> {
         let (sender, receiver) = oneshot::channel();
         let mut state = self.feed.state.lock();
         if state.end.is_none() {
             state.checks.push(sender);
-            state.tell_demand(self.feed.id);
+            state.notify_demand(self.feed.id);
         }
         receiver
     }
@@ -420,7 +421,7 @@ impl Subscription {
     pub(super) fn request_progress(&self) -> u64 {
         let mut state = self.feed.state.lock();
         state.progress += 1;
-        state.tell_demand(self.feed.id);
+        state.notify_demand(self.feed.id);
         state.progress
     }
 
@@ -429,23 +430,25 @@ impl Subscription {
     }
 
     /// The next entry for a reader that needs revision `next`.
-    pub(super) fn read(&self, next: i64) -> Read {
-        let Feed { state, totals, id, .. } = &*self.feed;
+    pub(super) fn read(&self, next: i64) -> ReadResult {
+        let WatchFeed { state, totals, id, .. } = &*self.feed;
         let state = &mut *state.lock();
         let cursor = state.readers[self.key].cursor;
         // It has fallen out of the log, or would wait for a history that only others need.
         if cursor < state.first || state.has_long_history() && next > state.next {
-            return Read::Elsewhere;
+            return ReadResult::Resubscribe;
         }
         let Some((entry, written)) = state.log.get((cursor - state.first) as usize).cloned() else {
             state.readers[self.key].is_notified = false;
             return match &state.end {
-                None => Read::Idle { is_lost: state.is_lost },
+                None => ReadResult::Idle { is_lost: state.is_lost },
                 // What this reader needs may not be compacted.
-                Some(End::Canceled(response)) if response.compact_revision != 0 && next > state.next => {
-                    Read::Elsewhere
+                Some(EndReason::Canceled(response))
+                    if response.compact_revision != 0 && next > state.next =>
+                {
+                    ReadResult::Resubscribe
                 }
-                Some(end) => Read::End(end.clone()),
+                Some(end) => ReadResult::EndReason(end.clone()),
             };
         };
         state.read = state.read.max(written);
@@ -457,9 +460,9 @@ impl Subscription {
             state.catch_up(totals);
         }
         if std::mem::take(&mut state.is_awaited) {
-            state.tell_demand(*id);
+            state.notify_demand(*id);
         }
-        Read::Entry(entry, has_more)
+        ReadResult::Entry(entry, has_more)
     }
 }
 
@@ -468,10 +471,10 @@ impl Drop for Subscription {
         let mut state = self.feed.state.lock();
         if state.readers.remove(self.key).cursor < state.end_of_log() {
             state.catch_up(&self.feed.totals);
-            state.tell_demand(self.feed.id);
+            state.notify_demand(self.feed.id);
         }
         if state.readers.is_empty() {
-            state.tell(Change::Abandoned(self.feed.id));
+            state.notify_source(FeedChange::Abandoned(self.feed.id));
         } else {
             self.feed.totals.shared_watches.decrement(1);
         }

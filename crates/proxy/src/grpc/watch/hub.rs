@@ -12,8 +12,8 @@ use tokio::sync::mpsc;
 
 use crate::grpc::namespace::Namespace;
 use crate::grpc::upstream::Upstream;
-use crate::grpc::watch::feed::{Change, Feed, FeedId, Inbox, Subscription, Totals};
-use crate::grpc::watch::source::Source;
+use crate::grpc::watch::feed::{FeedChange, FeedId, FeedStats, ReadyQueue, Subscription, WatchFeed};
+use crate::grpc::watch::source::WatchSource;
 use crate::server::Server;
 
 /// Maximum number of feeds. A member allows 500,000 watches on a stream.
@@ -23,7 +23,7 @@ const SHARED_RANGE_BYTES_MAX: usize = 64 << 10;
 /// Why [`Hub::subscribe`] fails.
 pub(super) const TOO_MANY_FEEDS: &str = "proxy: too many different watches";
 /// Maximum number of older feeds that the readers of a feed try to move to.
-const ELDERS_MAX: usize = 4;
+const OLDER_FEEDS_MAX: usize = 4;
 
 /// The headers that can identify the caller, in their order.
 pub(super) type Credentials = Arc<[(&'static str, HeaderValue)]>;
@@ -35,7 +35,7 @@ pub(super) fn credentials(headers: &HeaderMap) -> Credentials {
 
 /// What watches must have in common to share a feed.
 #[derive(PartialEq, Eq, Hash)]
-pub(super) struct Key {
+pub(super) struct WatchKey {
     pub(super) credentials: Credentials,
     pub(super) range_start: Bytes,
     pub(super) range_end: Bytes,
@@ -45,17 +45,17 @@ pub(super) struct Key {
     has_negative_start: bool,
 }
 
-impl Key {
+impl WatchKey {
     /// The kind of source for a feed that is not behind.
-    pub(super) fn sharing(&self) -> Sharing {
+    pub(super) fn source_kind(&self) -> SourceKind {
         let bytes = self.range_start.len() + self.range_end.len() + self.filters.len() * size_of::<i64>();
-        if bytes <= SHARED_RANGE_BYTES_MAX { Sharing::Shared } else { Sharing::Dedicated }
+        if bytes <= SHARED_RANGE_BYTES_MAX { SourceKind::Shared } else { SourceKind::Dedicated }
     }
 }
 
 /// Whether a source serves all feeds with its credentials, or one.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Sharing {
+pub(super) enum SourceKind {
     Shared,
     Dedicated,
 }
@@ -64,16 +64,16 @@ pub(in crate::grpc) struct Hub {
     pub(super) upstream: Arc<Upstream>,
     pub(super) namespace: Option<Namespace>,
     pub(super) watches_max: usize,
-    feeds: Mutex<Feeds>,
-    shared_sources: Mutex<HashMap<Credentials, mpsc::Sender<Change>>>,
-    totals: Arc<Totals>,
+    feeds: Mutex<FeedIndex>,
+    shared_sources: Mutex<HashMap<Credentials, mpsc::Sender<FeedChange>>>,
+    totals: Arc<FeedStats>,
     gauge: Gauge,
 }
 
 #[derive(Default)]
-struct Feeds {
+struct FeedIndex {
     /// Oldest first.
-    by_key: HashMap<Arc<Key>, Vec<Arc<Feed>>>,
+    by_key: HashMap<Arc<WatchKey>, Vec<Arc<WatchFeed>>>,
     count: usize,
     last_id: FeedId,
 }
@@ -91,7 +91,7 @@ impl Hub {
             watches_max: server.limits().watches_max,
             feeds: Mutex::default(),
             shared_sources: Mutex::default(),
-            totals: Arc::new(Totals::new(registry)),
+            totals: Arc::new(FeedStats::new(registry)),
             gauge: registry.gauge(
                 "kvorum_proxy_upstream_watches",
                 "Watches that the proxy has at members.",
@@ -100,7 +100,7 @@ impl Hub {
         }
     }
 
-    pub(super) fn key(&self, credentials: &Credentials, create: &WatchCreateRequest) -> Arc<Key> {
+    pub(super) fn key(&self, credentials: &Credentials, create: &WatchCreateRequest) -> Arc<WatchKey> {
         // Copies do not keep the buffer of the request in memory.
         let mut key = Bytes::copy_from_slice(&create.key);
         let mut range_end = Bytes::copy_from_slice(&create.range_end);
@@ -113,57 +113,62 @@ impl Hub {
         filters.dedup();
         let (prev_kv, has_negative_start) = (create.prev_kv, create.start_revision < 0);
         let credentials = Arc::clone(credentials);
-        Arc::new(Key { credentials, range_start: key, range_end, filters, prev_kv, has_negative_start })
+        Arc::new(WatchKey { credentials, range_start: key, range_end, filters, prev_kv, has_negative_start })
     }
 
     /// A reader from revision `from` on, or from now on if that is 0. `None` if there are too many feeds.
     pub(super) fn subscribe(
         self: &Arc<Self>,
-        key: &Arc<Key>,
+        key: &Arc<WatchKey>,
         from: i64,
-        inbox: &Arc<Inbox>,
+        inbox: &Arc<ReadyQueue>,
         watch: usize,
     ) -> Option<Subscription> {
         let mut feeds = self.feeds.lock();
         let known = feeds.by_key.get(key).map(Vec::as_slice).unwrap_or_default();
-        let joined = known.iter().find_map(|feed| feed.join(from, inbox, watch));
+        let joined = known.iter().find_map(|feed| feed.subscribe(from, inbox, watch));
         if joined.is_some() || feeds.count >= FEEDS_MAX {
             return joined;
         }
-        let elders = known.iter().take(ELDERS_MAX).map(Arc::downgrade).collect();
+        let elders = known.iter().take(OLDER_FEEDS_MAX).map(Arc::downgrade).collect();
         feeds.last_id += 1;
-        let feed = Feed::new(feeds.last_id, Arc::clone(key), from, elders, &self.totals);
-        let subscription = feed.join(from, inbox, watch).expect("a new feed starts where its reader does");
+        let feed = WatchFeed::new(feeds.last_id, Arc::clone(key), from, elders, &self.totals);
+        let subscription =
+            feed.subscribe(from, inbox, watch).expect("a new feed starts where its reader does");
         feeds.by_key.entry(Arc::clone(key)).or_default().push(Arc::clone(&feed));
         feeds.count += 1;
         self.gauge.increment(1);
         drop(feeds);
-        self.assign(&feed, key.sharing());
+        self.assign_source(&feed, key.source_kind());
         Some(subscription)
     }
 
     /// Gives a feed without a source one.
-    pub(super) fn assign(self: &Arc<Self>, feed: &Arc<Feed>, sharing: Sharing) {
+    pub(super) fn assign_source(self: &Arc<Self>, feed: &Arc<WatchFeed>, sharing: SourceKind) {
         let credentials = &feed.key.credentials;
-        if sharing == Sharing::Dedicated {
-            Source::spawn(self, credentials, sharing, feed);
+        if sharing == SourceKind::Dedicated {
+            WatchSource::spawn(self, credentials, sharing, feed);
             return;
         }
         let mut sources = self.shared_sources.lock();
         if let Some(source) = sources.get(credentials) {
             feed.attach(source);
         } else {
-            sources.insert(Arc::clone(credentials), Source::spawn(self, credentials, sharing, feed));
+            sources.insert(Arc::clone(credentials), WatchSource::spawn(self, credentials, sharing, feed));
         }
     }
 
     /// Forgets a shared source without feeds, unless one may be on its way to it.
-    pub(super) fn retire(&self, credentials: &Credentials, changes: &mpsc::Receiver<Change>) -> bool {
+    pub(super) fn retire_source(
+        &self,
+        credentials: &Credentials,
+        changes: &mpsc::Receiver<FeedChange>,
+    ) -> bool {
         let mut sources = self.shared_sources.lock();
         changes.is_empty() && sources.remove(credentials).is_some()
     }
 
-    pub(super) fn remove(&self, feed: &Feed) {
+    pub(super) fn remove(&self, feed: &WatchFeed) {
         let mut feeds = self.feeds.lock();
         feeds.count -= 1;
         self.gauge.decrement(1);

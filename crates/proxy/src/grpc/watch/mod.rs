@@ -1,5 +1,5 @@
-//! Shared watches. A `Feed` is one watch at a member, with a short log of its responses. A `Source` task fills many feeds
-//! from one stream, its `Session`, and continues at another member if its own is lost. Each client's `Stream` reads the logs
+//! Shared watches. A `WatchFeed` is one watch at a member, with a short log of its responses. A `WatchSource` task fills many feeds
+//! from one stream, its `Session`, and continues at another member if its own is lost. Each client's `ClientStream` reads the logs
 //! of its watches at its own pace. The `Hub` finds a feed for a watch, and a source for a feed.
 //!
 //! INVARIANT: watches share a feed or a source only if their streams have the same token, and a member checks each creation.
@@ -15,4 +15,4 @@ mod source;
 mod stream;
 
 pub(super) use hub::Hub;
-pub(super) use stream::Stream;
+pub(super) use stream::ClientStream;

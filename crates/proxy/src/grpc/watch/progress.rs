@@ -22,17 +22,17 @@ const OVERTAKEN_MAX: u64 = 128;
 type Tickets = HashMap<FeedId, u64>;
 
 #[derive(Default)]
-pub(super) struct Progress {
+pub(super) struct ProgressTracker {
     /// For the next round.
     waiting: Tickets,
-    round: Option<Round>,
+    round: Option<ProgressRound>,
     answers: u64,
     /// Requests that were ignored, or whose answers are on their way.
     unanswered: u64,
     repeated_at: Option<Instant>,
 }
 
-struct Round {
+struct ProgressRound {
     tickets: Tickets,
     /// The lowest revision of an answer; `None` while the member is asked for it.
     revision: Option<i64>,
@@ -41,14 +41,14 @@ struct Round {
 
 /// What the session has to send.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Request {
-    /// A creation, whose revision goes to [`Progress::set_revision`].
+pub(super) enum NextRequest {
+    /// A creation, whose revision goes to [`ProgressTracker::set_revision`].
     Revision,
-    Progress,
+    ProgressTracker,
 }
 
-impl Progress {
-    pub(super) fn ask(&mut self, feed: FeedId, ticket: u64) {
+impl ProgressTracker {
+    pub(super) fn enqueue(&mut self, feed: FeedId, ticket: u64) {
         self.waiting.insert(feed, ticket);
     }
 
@@ -56,15 +56,16 @@ impl Progress {
         self.round.is_none()
     }
 
-    pub(super) fn next_request(&mut self, now: Instant) -> Option<Request> {
+    pub(super) fn next_request(&mut self, now: Instant) -> Option<NextRequest> {
         if self.round.is_none() && !self.waiting.is_empty() {
             if self.repeated_at.is_none_or(|at| now - at >= LATE_TIME_MAX) {
                 self.unanswered = 0;
             }
             let revision = (self.unanswered == 0).then_some(0);
-            self.round = Some(Round { tickets: std::mem::take(&mut self.waiting), revision, sent_at: None });
+            self.round =
+                Some(ProgressRound { tickets: std::mem::take(&mut self.waiting), revision, sent_at: None });
             if revision.is_none() {
-                return Some(Request::Revision);
+                return Some(NextRequest::Revision);
             }
         }
         let round = self.round.as_mut().filter(|round| round.revision.is_some())?;
@@ -75,7 +76,7 @@ impl Progress {
         }
         round.sent_at = Some(now);
         self.unanswered += 1;
-        Some(Request::Progress)
+        Some(NextRequest::ProgressTracker)
     }
 
     pub(super) fn set_revision(&mut self, revision: i64) {
@@ -83,7 +84,7 @@ impl Progress {
     }
 
     /// Takes an answer. Returns its number, and the feeds that it is for.
-    pub(super) fn answer(&mut self, revision: i64) -> (u64, Tickets) {
+    pub(super) fn on_response(&mut self, revision: i64) -> (u64, Tickets) {
         self.answers += 1;
         self.unanswered = self.unanswered.saturating_sub(1);
         let round = self.round.take_if(|round| round.revision.is_some_and(|lowest| lowest <= revision));
@@ -101,25 +102,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_late_answer_to_a_repeated_request_does_not_serve_the_next_one() {
-        let (mut progress, now) = (Progress::default(), Instant::now());
-        progress.ask(1, 1);
-        assert_eq!(progress.next_request(now), Some(Request::Progress));
-        progress.ask(2, 1);
+    fn late_progress_response_does_not_answer_next_request() {
+        let (mut progress, now) = (ProgressTracker::default(), Instant::now());
+        progress.enqueue(1, 1);
+        assert_eq!(progress.next_request(now), Some(NextRequest::ProgressTracker));
+        progress.enqueue(2, 1);
         assert_eq!(progress.next_request(now), None);
         let now = now + REPEAT_INTERVAL;
-        assert_eq!(progress.next_request(now), Some(Request::Progress));
-        assert_eq!(progress.answer(5), (1, Tickets::from([(1, 1)])));
+        assert_eq!(progress.next_request(now), Some(NextRequest::ProgressTracker));
+        assert_eq!(progress.on_response(5), (1, Tickets::from([(1, 1)])));
 
         assert_eq!(progress.last_overtaken(), 2);
-        assert_eq!(progress.next_request(now), Some(Request::Revision));
+        assert_eq!(progress.next_request(now), Some(NextRequest::Revision));
         assert_eq!(progress.next_request(now), None);
         progress.set_revision(6);
-        assert_eq!(progress.next_request(now), Some(Request::Progress));
-        assert_eq!(progress.answer(5), (2, Tickets::new()));
-        assert_eq!(progress.answer(6), (3, Tickets::from([(2, 1)])));
+        assert_eq!(progress.next_request(now), Some(NextRequest::ProgressTracker));
+        assert_eq!(progress.on_response(5), (2, Tickets::new()));
+        assert_eq!(progress.on_response(6), (3, Tickets::from([(2, 1)])));
 
-        progress.ask(1, 2);
-        assert_eq!(progress.next_request(now), Some(Request::Progress));
+        progress.enqueue(1, 2);
+        assert_eq!(progress.next_request(now), Some(NextRequest::ProgressTracker));
     }
 }

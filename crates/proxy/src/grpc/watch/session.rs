@@ -19,10 +19,10 @@ use proto::etcdserverpb::{
 };
 use tokio::time::Instant;
 
-use crate::grpc::watch::entry::{Batch, Entry};
-use crate::grpc::watch::feed::{End, Feed, FeedId};
-use crate::grpc::watch::hub::{Hub, Key};
-use crate::grpc::watch::progress::{Progress, Request};
+use crate::grpc::watch::entry::{Entry, EventBatch};
+use crate::grpc::watch::feed::{EndReason, FeedId, WatchFeed};
+use crate::grpc::watch::hub::{Hub, WatchKey};
+use crate::grpc::watch::progress::{NextRequest, ProgressTracker};
 
 /// The id in the answer to a progress request.
 const ALL_WATCHES: i64 = -1;
@@ -30,8 +30,8 @@ const ALL_WATCHES: i64 = -1;
 const CREATIONS_MAX: usize = 256;
 
 /// What a response means for the source of its feed.
-pub(super) enum Notice {
-    Ended(End),
+pub(super) enum FeedStatus {
+    Ended(EndReason),
     /// The feed is paused, or reads a long history.
     Behind,
     /// The feed is current, and has had no events for some time.
@@ -40,15 +40,15 @@ pub(super) enum Notice {
 
 #[derive(Default)]
 pub(super) struct Session {
-    watches: HashMap<FeedId, Watch>,
+    watches: HashMap<FeedId, UpstreamWatch>,
     /// The feeds by the ids of their watches at the member. An id is never used again.
     by_id: HashMap<i64, FeedId>,
     last_id: i64,
     /// Feeds that may need a request.
     changed: VecDeque<FeedId>,
     /// Oldest first. A refusal has no id, so answers are matched by their order.
-    creations: VecDeque<(i64, Creation)>,
-    progress: Progress,
+    creations: VecDeque<(i64, PendingCreate)>,
+    progress: ProgressTracker,
     /// The member's revision is at least this.
     revision: i64,
     requests: BytesMut,
@@ -56,27 +56,30 @@ pub(super) struct Session {
     pub(super) has_worked: bool,
 }
 
-struct Watch {
-    feed: Arc<Feed>,
+struct UpstreamWatch {
+    feed: Arc<WatchFeed>,
     /// `None` until it is created.
     id: Option<i64>,
     /// The id of its creation or check that is not answered, and the number of the feed's checks that this is for.
-    asking: Option<(i64, usize)>,
+    pending_create: Option<(i64, usize)>,
     /// For a watch that starts in the past: the revision of its creation, and the last mark that may be older than that.
     history: Option<(i64, u64)>,
 }
 
-enum Creation {
+enum PendingCreate {
     /// The watch of a feed, from this revision on, or from now on if it is 0.
-    Watch(FeedId, i64),
+    UpstreamWatch(FeedId, i64),
     Check(FeedId),
     /// For a progress request.
     Revision,
 }
 
 impl Session {
-    pub(super) fn add(&mut self, feed: &Arc<Feed>) {
-        self.watches.insert(feed.id, Watch { feed: Arc::clone(feed), id: None, asking: None, history: None });
+    pub(super) fn add(&mut self, feed: &Arc<WatchFeed>) {
+        self.watches.insert(
+            feed.id,
+            UpstreamWatch { feed: Arc::clone(feed), id: None, pending_create: None, history: None },
+        );
         self.update(feed.id);
     }
 
@@ -93,7 +96,7 @@ impl Session {
     }
 
     /// The feeds that have a watch on this stream.
-    pub(super) fn created(&self) -> impl Iterator<Item = &Feed> {
+    pub(super) fn created_feeds(&self) -> impl Iterator<Item = &WatchFeed> {
         self.watches.values().filter(|watch| watch.id.is_some()).map(|watch| &*watch.feed)
     }
 
@@ -110,52 +113,54 @@ impl Session {
         while self.creations.len() < CREATIONS_MAX
             && let Some(feed) = self.changed.pop_front()
         {
-            self.request_for(feed);
+            self.queue_requests_for(feed);
         }
         match self.progress.next_request(now) {
-            Some(Request::Progress) => self.send(RequestUnion::ProgressRequest(WatchProgressRequest {})),
+            Some(NextRequest::ProgressTracker) => {
+                self.send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+            }
             // A refusal tells the revision as well.
-            Some(Request::Revision) => {
-                self.create_and_cancel(WatchCreateRequest::default(), Creation::Revision);
+            Some(NextRequest::Revision) => {
+                self.create_and_cancel(WatchCreateRequest::default(), PendingCreate::Revision);
             }
             None => {}
         }
         (!self.requests.is_empty()).then(|| std::mem::take(&mut self.requests).freeze())
     }
 
-    fn request_for(&mut self, feed: FeedId) {
+    fn queue_requests_for(&mut self, feed: FeedId) {
         let Some(watch) = self.watches.get_mut(&feed) else { return };
         let demand = watch.feed.take_demand();
         if let Some(ticket) = demand.progress.filter(|_| watch.id.is_some()) {
-            self.progress.ask(feed, ticket);
+            self.progress.enqueue(feed, ticket);
         }
-        if watch.asking.is_some() || watch.id.is_some() && demand.checks == 0 {
+        if watch.pending_create.is_some() || watch.id.is_some() && demand.checks == 0 {
             return;
         }
-        watch.asking = Some((self.last_id + 1, demand.checks));
-        let Key { range_start, range_end, filters, prev_kv, .. } = &*watch.feed.key;
+        watch.pending_create = Some((self.last_id + 1, demand.checks));
+        let WatchKey { range_start, range_end, filters, prev_kv, .. } = &*watch.feed.key;
         let range = WatchCreateRequest {
             key: range_start.clone(),
             range_end: range_end.clone(),
             ..Default::default()
         };
         if watch.id.is_some() {
-            return self.create_and_cancel(range, Creation::Check(feed));
+            return self.create_and_cancel(range, PendingCreate::Check(feed));
         }
         let start_revision = if demand.next <= self.revision { demand.next } else { 0 };
         // Notifications keep the revision at which an idle watch continues ahead of compactions.
         let (filters, prev_kv, progress_notify) = (filters.clone(), *prev_kv, true);
         let request = WatchCreateRequest { start_revision, progress_notify, filters, prev_kv, ..range };
-        self.create(request, Creation::Watch(feed, start_revision));
+        self.create(request, PendingCreate::UpstreamWatch(feed, start_revision));
     }
 
-    fn create(&mut self, request: WatchCreateRequest, creation: Creation) {
+    fn create(&mut self, request: WatchCreateRequest, creation: PendingCreate) {
         self.last_id += 1;
         self.creations.push_back((self.last_id, creation));
         self.send(RequestUnion::CreateRequest(WatchCreateRequest { watch_id: self.last_id, ..request }));
     }
 
-    fn create_and_cancel(&mut self, range: WatchCreateRequest, creation: Creation) {
+    fn create_and_cancel(&mut self, range: WatchCreateRequest, creation: PendingCreate) {
         let filters = vec![FilterType::Noput.into(), FilterType::Nodelete.into()];
         self.create(WatchCreateRequest { filters, ..range }, creation);
         self.cancel(self.last_id);
@@ -166,7 +171,7 @@ impl Session {
     }
 
     fn send(&mut self, request: RequestUnion) {
-        wire::put(&mut self.requests, &WatchRequest { request_union: Some(request) }, false);
+        wire::put_message(&mut self.requests, &WatchRequest { request_union: Some(request) }, false);
     }
 
     /// Passes a response to its feeds.
@@ -174,52 +179,52 @@ impl Session {
         &mut self,
         message: Bytes,
         hub: &Hub,
-    ) -> Result<Option<(FeedId, Notice)>, RpcError> {
+    ) -> Result<Option<(FeedId, FeedStatus)>, RpcError> {
         let (bytes, bytes_max) = (message.len(), hub.upstream.config.reply_bytes_max);
         let mut response: WatchResponse = wire::decode(message)?;
         let header = response.header.unwrap_or_default();
         self.revision = self.revision.max(header.revision);
         if response.created {
             self.has_worked = true;
-            return Ok(self.answer_creation(response));
+            return Ok(self.on_create_response(response));
         }
         if response.watch_id == ALL_WATCHES {
-            self.mark(header);
+            self.on_progress_response(header);
             return Ok(None);
         }
         let watch = self.by_id.get(&response.watch_id).and_then(|feed| self.watches.get(feed));
-        let Some(Watch { feed, .. }) = watch else { return Ok(None) };
+        let Some(UpstreamWatch { feed, .. }) = watch else { return Ok(None) };
         let notice = if response.canceled || response.compact_revision != 0 {
-            Some(Notice::Ended(End::Canceled(response)))
+            Some(FeedStatus::Ended(EndReason::Canceled(response)))
         } else if bytes > bytes_max {
             let text = format!("grpc: received message larger than max ({bytes} vs. {bytes_max})");
-            Some(Notice::Ended(End::Failed(RpcError::new(Code::ResourceExhausted, text))))
+            Some(FeedStatus::Ended(EndReason::Failed(RpcError::new(Code::ResourceExhausted, text))))
         } else if response.events.is_empty() {
             let was_behind = feed.push(Entry::Progress(header), header);
-            Some(if was_behind { Notice::Behind } else { Notice::Idle })
+            Some(if was_behind { FeedStatus::Behind } else { FeedStatus::Idle })
         } else {
             if let Some(namespace) = &hub.namespace {
                 let events = response.events.iter_mut();
                 namespace.strip_all(events.flat_map(|event| event.kv.iter_mut().chain(&mut event.prev_kv)));
             }
-            feed.push(Entry::Events(Batch::new(&response)), header).then_some(Notice::Behind)
+            feed.push(Entry::Events(EventBatch::new(&response)), header).then_some(FeedStatus::Behind)
         };
         Ok(notice.map(|notice| (feed.id, notice)))
     }
 
-    fn answer_creation(&mut self, response: WatchResponse) -> Option<(FeedId, Notice)> {
+    fn on_create_response(&mut self, response: WatchResponse) -> Option<(FeedId, FeedStatus)> {
         let header = response.header.unwrap_or_default();
         let (id, creation) = self.creations.pop_front()?;
         let (feed, start) = match creation {
-            Creation::Watch(feed, start) => (feed, Some(start)),
-            Creation::Check(feed) => (feed, None),
-            Creation::Revision => {
+            PendingCreate::UpstreamWatch(feed, start) => (feed, Some(start)),
+            PendingCreate::Check(feed) => (feed, None),
+            PendingCreate::Revision => {
                 self.progress.set_revision(header.revision);
                 return None;
             }
         };
         let asked = self.watches.get_mut(&feed).and_then(|watch| {
-            let (_, checks) = watch.asking.take_if(|(asked, _)| *asked == id)?;
+            let (_, checks) = watch.pending_create.take_if(|(asked, _)| *asked == id)?;
             Some((watch, checks))
         });
         let Some((watch, checks)) = asked else {
@@ -230,9 +235,9 @@ impl Session {
         self.changed.push_back(feed);
         if let Some(start) = start {
             if response.canceled {
-                let end = not_resumed(&response.cancel_reason);
-                watch.feed.answer(usize::MAX, &Ok(response));
-                return Some((feed, Notice::Ended(end)));
+                let end = resume_error(&response.cancel_reason);
+                watch.feed.answer_checks(usize::MAX, &Ok(response));
+                return Some((feed, FeedStatus::Ended(end)));
             }
             if !watch.feed.accept_creation(start, header) {
                 // The next attempt knows the revision, and starts in the past.
@@ -243,27 +248,27 @@ impl Session {
             watch.history = (start != 0).then(|| (header.revision, self.progress.last_overtaken()));
             self.by_id.insert(id, feed);
         }
-        watch.feed.answer(checks, &Ok(response));
+        watch.feed.answer_checks(checks, &Ok(response));
         None
     }
 
-    fn mark(&mut self, header: ResponseHeader) {
-        let (number, tickets) = self.progress.answer(header.revision);
+    fn on_progress_response(&mut self, header: ResponseHeader) {
+        let (number, tickets) = self.progress.on_response(header.revision);
         for (feed, ticket) in tickets {
             let Some(watch) = self.watches.get(&feed).filter(|watch| watch.id.is_some()) else { continue };
             // A mark from before the creation does not say that the history has been sent.
             if watch.history.is_some_and(|(created, older)| header.revision <= created && number <= older) {
-                self.progress.ask(feed, ticket);
+                self.progress.enqueue(feed, ticket);
             } else {
-                watch.feed.push(Entry::Mark(ticket, header), header);
+                watch.feed.push(Entry::ProgressReply(ticket, header), header);
             }
         }
     }
 }
 
 /// The token may have expired while the watch ran. After this error, clients get a new one and create the watch again.
-pub(super) fn not_resumed(reason: &str) -> End {
-    End::Failed(RpcError::new(
+pub(super) fn resume_error(reason: &str) -> EndReason {
+    EndReason::Failed(RpcError::new(
         Code::Unavailable,
         format!("proxy: the watch cannot continue at a member: {reason}"),
     ))

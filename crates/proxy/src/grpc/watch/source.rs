@@ -22,11 +22,11 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::body;
 use crate::grpc::pool::Pool;
-use crate::grpc::upstream::{self, HAS_LEADER, Messages, NO_LEADER, Reply};
-use crate::grpc::watch::feed::{Change, End, Feed, FeedId};
-use crate::grpc::watch::hub::{Credentials, FEEDS_MAX, Hub, Sharing};
+use crate::grpc::upstream::{self, HAS_LEADER, MessageReader, NO_LEADER, Reply};
+use crate::grpc::watch::feed::{EndReason, FeedChange, FeedId, WatchFeed};
+use crate::grpc::watch::hub::{Credentials, FEEDS_MAX, Hub, SourceKind};
 use crate::grpc::watch::progress::REPEAT_INTERVAL;
-use crate::grpc::watch::session::{Notice, Session, not_resumed};
+use crate::grpc::watch::session::{FeedStatus, Session, resume_error};
 use crate::members::{Health, Member};
 
 /// More than the changes that can wait: a source takes all at once, and meanwhile a feed tells each of three kinds once.
@@ -34,30 +34,30 @@ const CHANGES_MAX: usize = 4 * FEEDS_MAX;
 /// Maximum number of frames with requests that the connection has not taken.
 const FRAMES_MAX: usize = 16;
 /// A member that is silent for this long while it owes the answer to a creation has failed.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
+const CREATE_TIME_MAX: Duration = Duration::from_secs(5);
 /// Without a member for this long, creations fail, and so do streams that require a leader. Longer than an election.
 const OUTAGE_TIME_MAX: Duration = Duration::from_secs(3);
 /// How often a stream looks whether its member has been without a leader for that long.
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause before the members are tried again. It doubles each time, from the minimum to the maximum.
-const RETRY_PAUSE_MIN: Duration = Duration::from_millis(25);
-const RETRY_PAUSE_MAX: Duration = Duration::from_millis(500);
+const BACKOFF_MIN: Duration = Duration::from_millis(25);
+const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// A source that is paused for this long closes its stream, which frees what the member has sent ahead.
 const PAUSED_TIME_MAX: Duration = Duration::from_secs(2);
 /// The largest message of gRPC. The session applies the proxy's own limit, so that it ends only one feed.
 const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 
-pub(super) struct Source {
+pub(super) struct WatchSource {
     hub: Arc<Hub>,
     credentials: Credentials,
-    sharing: Sharing,
-    changes: mpsc::Receiver<Change>,
-    feeds: HashMap<FeedId, Arc<Feed>>,
+    kind: SourceKind,
+    changes: mpsc::Receiver<FeedChange>,
+    feeds: HashMap<FeedId, Arc<WatchFeed>>,
     session: Session,
 }
 
 /// Why the stream at one member has ended.
-enum Stop {
+enum StreamEnd {
     /// No feed is left.
     Done,
     Paused,
@@ -66,26 +66,26 @@ enum Stop {
     Failed(String),
 }
 
-impl Source {
+impl WatchSource {
     /// Starts a source, which ends when it has no feed. Returns the way to it.
     pub(super) fn spawn(
         hub: &Arc<Hub>,
         credentials: &Credentials,
-        sharing: Sharing,
-        first: &Arc<Feed>,
-    ) -> mpsc::Sender<Change> {
+        kind: SourceKind,
+        first: &Arc<WatchFeed>,
+    ) -> mpsc::Sender<FeedChange> {
         let (sender, changes) = mpsc::channel(CHANGES_MAX);
         first.attach(&sender);
         let (hub, credentials) = (Arc::clone(hub), Arc::clone(credentials));
         let source =
-            Self { hub, credentials, sharing, changes, feeds: HashMap::new(), session: Session::default() };
+            Self { hub, credentials, kind, changes, feeds: HashMap::new(), session: Session::default() };
         tokio::spawn(source.run());
         sender
     }
 
     async fn run(mut self) {
         let upstream = Arc::clone(&self.hub.upstream);
-        let (mut outage, mut pause) = (Instant::now(), RETRY_PAUSE_MIN);
+        let (mut outage, mut pause) = (Instant::now(), BACKOFF_MIN);
         while self.has_feeds() {
             if self.is_paused() {
                 self.wait_for_change().await;
@@ -94,48 +94,48 @@ impl Source {
             }
             let mut failures = Vec::new();
             // The member that also takes the writes: a watch from now on must not get an event that was acknowledged before.
-            for member in upstream.members.sticky() {
+            for member in upstream.members.sticky_candidates() {
                 let stop = tokio::select! {
-                    Err(stop) = self.follow(&member) => stop,
-                    () = upstream.members.left(&member) => Stop::Failed("it is not healthy".to_owned()),
+                    Err(stop) = self.stream_from(&member) => stop,
+                    () = upstream.members.wait_failover(&member) => StreamEnd::Failed("it is not healthy".to_owned()),
                 };
                 let session = std::mem::take(&mut self.session);
                 match stop {
-                    Stop::Done => return,
-                    Stop::Paused => {}
-                    Stop::Refused(error) => self.refuse_all(&error, session.has_worked),
-                    Stop::Failed(reason) => {
-                        session.created().for_each(Feed::interrupt);
+                    StreamEnd::Done => return,
+                    StreamEnd::Paused => {}
+                    StreamEnd::Refused(error) => self.fail_all(&error, session.has_worked),
+                    StreamEnd::Failed(reason) => {
+                        session.created_feeds().for_each(WatchFeed::interrupt);
                         if !session.has_worked {
                             failures.push(format!("{}: {reason}", member.endpoint()));
                             continue;
                         }
                     }
                 }
-                (outage, pause) = (Instant::now(), RETRY_PAUSE_MIN);
+                (outage, pause) = (Instant::now(), BACKOFF_MIN);
                 break;
             }
             if outage.elapsed() >= OUTAGE_TIME_MAX {
-                let verdict = Err(upstream::unreachable(&failures));
+                let verdict = Err(upstream::unreachable_error(&failures));
                 for feed in self.feeds.values() {
-                    feed.answer(usize::MAX, &verdict);
+                    feed.answer_checks(usize::MAX, &verdict);
                     feed.set_lost(true);
                 }
             }
             sleep(pause).await;
-            pause = (pause * 2).min(RETRY_PAUSE_MAX);
+            pause = (pause * 2).min(BACKOFF_MAX);
         }
     }
 
-    async fn follow(&mut self, member: &Arc<Member<Pool>>) -> Result<Infallible, Stop> {
-        let silent = || Stop::Failed(format!("no answer within {ANSWER_TIME_MAX:?}"));
+    async fn stream_from(&mut self, member: &Arc<Member<Pool>>) -> Result<Infallible, StreamEnd> {
+        let silent = || StreamEnd::Failed(format!("no answer within {CREATE_TIME_MAX:?}"));
         self.session = Session::default();
         for feed in self.feeds.values() {
             self.session.add(feed);
         }
         let (requests, receiver) = mpsc::channel(FRAMES_MAX);
         // etcd sends the headers only with its first response.
-        self.send(&requests, Instant::now());
+        self.send_requests(&requests, Instant::now());
         let body = body::boxed(StreamBody::new(ReceiverStream::new(receiver)));
         let credentials = self.credentials.iter();
         let mut headers: HeaderMap =
@@ -145,11 +145,12 @@ impl Source {
         if self.hub.upstream.members.targets().len() == 1 {
             headers.insert(HAS_LEADER, HeaderValue::from_static("true"));
         }
-        let method = upstream::method_at("/etcdserverpb.Watch/Watch").expect("it is in the .proto files");
+        let method = upstream::find_method("/etcdserverpb.Watch/Watch").expect("it is in the .proto files");
         let response =
-            timeout(ANSWER_TIME_MAX, Box::pin(self.hub.upstream.send(member, method, headers, body))).await;
-        let response = response.map_err(|_| silent())?.map_err(|error| Stop::Failed(error.reason))?;
-        let mut messages = Messages::new(Reply { response, first: None }, RESPONSE_BYTES_MAX);
+            timeout(CREATE_TIME_MAX, Box::pin(self.hub.upstream.open_stream(member, method, headers, body)))
+                .await;
+        let response = response.map_err(|_| silent())?.map_err(|error| StreamEnd::Failed(error.reason))?;
+        let mut messages = MessageReader::new(Reply { response, first: None }, RESPONSE_BYTES_MAX);
         let (mut active, mut healthy, mut is_lost) = (Instant::now(), Instant::now(), false);
         let mut checks = interval(HEALTH_CHECK_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -158,11 +159,11 @@ impl Source {
             if !is_paused && !self.session.awaits_creation() {
                 active = now;
             } else if is_paused && now - active >= PAUSED_TIME_MAX {
-                return Err(Stop::Paused);
-            } else if now - active >= ANSWER_TIME_MAX {
+                return Err(StreamEnd::Paused);
+            } else if now - active >= CREATE_TIME_MAX {
                 return Err(silent());
             }
-            let is_blocked = !self.send(&requests, now);
+            let is_blocked = !self.send_requests(&requests, now);
             let has_deadline = is_paused || self.session.awaits_creation() || self.session.awaits_progress();
             tokio::select! {
                 biased;
@@ -177,8 +178,8 @@ impl Source {
                 }
                 message = messages.next(), if !is_paused => {
                     let notice = message.and_then(|message| self.session.receive(message, &self.hub));
-                    if let Some((feed, notice)) = notice.map_err(|error| self.stop(member, error))? {
-                        self.react(feed, notice);
+                    if let Some((feed, notice)) = notice.map_err(|error| self.classify_error(member, error))? {
+                        self.on_feed_status(feed, notice);
                     }
                     active = Instant::now();
                     // Readers on this thread get their turn during a long history.
@@ -189,11 +190,15 @@ impl Source {
                 () = sleep(REPEAT_INTERVAL), if has_deadline => {}
             }
         }
-        Err(Stop::Done)
+        Err(StreamEnd::Done)
     }
 
     /// Sends the requests that are due. Returns `false` if they have to wait. If the stream is closed, its response tells why.
-    fn send(&mut self, requests: &mpsc::Sender<Result<Frame<Bytes>, Infallible>>, now: Instant) -> bool {
+    fn send_requests(
+        &mut self,
+        requests: &mpsc::Sender<Result<Frame<Bytes>, Infallible>>,
+        now: Instant,
+    ) -> bool {
         let Ok(place) = requests.try_reserve() else { return false };
         if let Some(due) = self.session.take_requests(now) {
             place.send(Ok(Frame::data(due)));
@@ -210,14 +215,15 @@ impl Source {
             if !self.feeds.is_empty() {
                 return true;
             }
-            if self.sharing == Sharing::Dedicated || self.hub.retire(&self.credentials, &self.changes) {
+            if self.kind == SourceKind::Dedicated || self.hub.retire_source(&self.credentials, &self.changes)
+            {
                 return false;
             }
         }
     }
 
     fn is_paused(&self) -> bool {
-        self.sharing == Sharing::Dedicated && self.feeds.values().all(|feed| feed.can_wait())
+        self.kind == SourceKind::Dedicated && self.feeds.values().all(|feed| feed.can_wait())
     }
 
     async fn wait_for_change(&mut self) {
@@ -233,15 +239,15 @@ impl Source {
         }
     }
 
-    fn apply(&mut self, change: Change) {
+    fn apply(&mut self, change: FeedChange) {
         match change {
-            Change::Added(feed) if feed.is_abandoned() => self.hub.remove(&feed),
-            Change::Added(feed) => {
+            FeedChange::Added(feed) if feed.is_abandoned() => self.hub.remove(&feed),
+            FeedChange::Added(feed) => {
                 self.session.add(&feed);
                 self.feeds.insert(feed.id, feed);
             }
-            Change::Demand(feed) => self.session.update(feed),
-            Change::Abandoned(feed) => {
+            FeedChange::PendingWork(feed) => self.session.update(feed),
+            FeedChange::Abandoned(feed) => {
                 if let Some(feed) = self.detach(feed) {
                     self.hub.remove(&feed);
                 }
@@ -249,50 +255,50 @@ impl Source {
         }
     }
 
-    fn react(&mut self, feed: FeedId, notice: Notice) {
+    fn on_feed_status(&mut self, feed: FeedId, notice: FeedStatus) {
         let sharing = match notice {
-            Notice::Ended(end) => return self.finish(feed, end),
-            Notice::Behind => Sharing::Dedicated,
-            Notice::Idle => self.feeds.get(&feed).map_or(self.sharing, |feed| feed.key.sharing()),
+            FeedStatus::Ended(end) => return self.finish(feed, end),
+            FeedStatus::Behind => SourceKind::Dedicated,
+            FeedStatus::Idle => self.feeds.get(&feed).map_or(self.kind, |feed| feed.key.source_kind()),
         };
-        if sharing != self.sharing
+        if sharing != self.kind
             && let Some(feed) = self.detach(feed)
         {
-            self.hub.assign(&feed, sharing);
+            self.hub.assign_source(&feed, sharing);
         }
     }
 
-    fn detach(&mut self, feed: FeedId) -> Option<Arc<Feed>> {
+    fn detach(&mut self, feed: FeedId) -> Option<Arc<WatchFeed>> {
         self.session.remove(feed);
         self.feeds.remove(&feed)
     }
 
-    fn finish(&mut self, feed: FeedId, end: End) {
+    fn finish(&mut self, feed: FeedId, end: EndReason) {
         if let Some(feed) = self.detach(feed) {
             feed.finish(end);
             self.hub.remove(&feed);
         }
     }
 
-    fn refuse_all(&mut self, error: &RpcError, has_worked: bool) {
-        let end = if has_worked { End::Failed(error.clone()) } else { not_resumed(&error.text) };
+    fn fail_all(&mut self, error: &RpcError, has_worked: bool) {
+        let end = if has_worked { EndReason::Failed(error.clone()) } else { resume_error(&error.text) };
         for (id, feed) in self.feeds.clone() {
-            feed.answer(usize::MAX, &Err(error.clone()));
+            feed.answer_checks(usize::MAX, &Err(error.clone()));
             self.finish(id, end.clone());
         }
     }
 
     /// Decides whether an error concerns the feeds or the member.
-    fn stop(&self, member: &Member<Pool>, error: RpcError) -> Stop {
+    fn classify_error(&self, member: &Member<Pool>, error: RpcError) -> StreamEnd {
         if error.text == NO_LEADER {
-            member.fail_as(Health::NoLeader, NO_LEADER);
+            member.mark_failed(Health::NoLeader, NO_LEADER);
         }
         let concerns_all = match error.code {
             Code::InvalidArgument | Code::Unauthenticated => true,
             // One watch may be the cause. On the next stream, the member judges each by itself.
-            Code::PermissionDenied | Code::ResourceExhausted => self.sharing == Sharing::Dedicated,
+            Code::PermissionDenied | Code::ResourceExhausted => self.kind == SourceKind::Dedicated,
             _ => false,
         };
-        if concerns_all { Stop::Refused(error) } else { Stop::Failed(error.text.into_owned()) }
+        if concerns_all { StreamEnd::Refused(error) } else { StreamEnd::Failed(error.text.into_owned()) }
     }
 }

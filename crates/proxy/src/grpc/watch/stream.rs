@@ -20,8 +20,8 @@ use slab::Slab;
 use tokio::sync::oneshot;
 
 use crate::grpc::upstream::{HAS_LEADER, NO_LEADER};
-use crate::grpc::watch::entry::{Entry, Output};
-use crate::grpc::watch::feed::{End, Inbox, Read, Subscription, Verdict};
+use crate::grpc::watch::entry::{Entry, OutputBuffer};
+use crate::grpc::watch::feed::{CreateResult, EndReason, ReadResult, ReadyQueue, Subscription};
 use crate::grpc::watch::hub::{self, Credentials, Hub, TOO_MANY_FEEDS};
 use crate::request_body::RequestBody;
 
@@ -32,38 +32,38 @@ const PROGRESS_ROUNDS_MAX: u32 = 16;
 /// The id in a refusal, and in the answer to a progress request.
 const NO_WATCH: i64 = -1;
 
-pub(in crate::grpc) struct Stream {
+pub(in crate::grpc) struct ClientStream {
     hub: Arc<Hub>,
     credentials: Credentials,
     requires_leader: bool,
     /// `None` after the last request. The client still gets events.
     requests: Option<RequestBody>,
     reader: Reader,
-    pending: VecDeque<Pending>,
-    watches: Slab<Watch>,
+    pending: VecDeque<PendingRequest>,
+    watches: Slab<ClientWatch>,
     by_id: HashMap<i64, usize>,
     next_id: i64,
-    inbox: Arc<Inbox>,
+    ready_queue: Arc<ReadyQueue>,
     /// Watches that may have something to read.
     ready: VecDeque<usize>,
-    progress: Option<Progress>,
+    progress: Option<PendingProgress>,
     /// That of the last creation or mark.
     header: ResponseHeader,
-    output: Output,
+    output: OutputBuffer,
     /// The status after the output.
     error: Option<RpcError>,
     is_ended: bool,
 }
 
-enum Pending {
+enum PendingRequest {
     /// The place of the watch, the id that the client wants, and the member's answer.
-    Create(usize, i64, oneshot::Receiver<Verdict>),
+    Create(usize, i64, oneshot::Receiver<CreateResult>),
     Refuse(&'static str),
     Cancel(i64),
-    Progress,
+    PendingProgress,
 }
 
-struct Watch {
+struct ClientWatch {
     subscription: Subscription,
     /// `None` until its creation is answered.
     id: Option<i64>,
@@ -77,12 +77,12 @@ struct Watch {
     fragment: bool,
 }
 
-impl Watch {
+impl ClientWatch {
     /// After the error, clients open their stream again, and only the watches that find no room are refused.
     fn subscribe_again(
         &self,
         hub: &Arc<Hub>,
-        inbox: &Arc<Inbox>,
+        inbox: &Arc<ReadyQueue>,
         place: usize,
     ) -> Result<Subscription, RpcError> {
         let subscription = hub.subscribe(&self.subscription.feed.key, self.next, inbox, place);
@@ -91,7 +91,7 @@ impl Watch {
 }
 
 /// A progress request that is not answered.
-struct Progress {
+struct PendingProgress {
     rounds: u32,
     /// A mark has arrived, or a watch has ended.
     may_be_complete: bool,
@@ -99,7 +99,7 @@ struct Progress {
     is_repeated: bool,
 }
 
-impl Stream {
+impl ClientStream {
     pub(in crate::grpc) fn new(
         hub: &Arc<Hub>,
         headers: &HeaderMap,
@@ -116,11 +116,11 @@ impl Stream {
             watches: Slab::new(),
             by_id: HashMap::new(),
             next_id: 0,
-            inbox: Arc::default(),
+            ready_queue: Arc::default(),
             ready: VecDeque::new(),
             progress: None,
             header: ResponseHeader::default(),
-            output: Output::default(),
+            output: OutputBuffer::default(),
             error: None,
             is_ended: false,
         }
@@ -128,7 +128,7 @@ impl Stream {
 
     /// Works until the output is full or nothing is left to do.
     fn advance(&mut self, cx: &mut Context<'_>) -> Result<(), RpcError> {
-        self.inbox.take(&mut self.ready, cx.waker());
+        self.ready_queue.take(&mut self.ready, cx.waker());
         self.read_requests(cx)?;
         let was_full = self.pending.len() >= PENDING_MAX;
         self.answer_requests(cx)?;
@@ -148,11 +148,11 @@ impl Stream {
             if let Some(message) = self.reader.next()? {
                 let pending = match wire::decode::<WatchRequest>(message)?.request_union {
                     Some(RequestUnion::CreateRequest(_)) if self.watches.len() >= self.hub.watches_max => {
-                        Pending::Refuse("kvorum: too many watches on this stream")
+                        PendingRequest::Refuse("kvorum: too many watches on this stream")
                     }
                     Some(RequestUnion::CreateRequest(create)) => self.create(&create),
-                    Some(RequestUnion::CancelRequest(cancel)) => Pending::Cancel(cancel.watch_id),
-                    Some(RequestUnion::ProgressRequest(_)) => Pending::Progress,
+                    Some(RequestUnion::CancelRequest(cancel)) => PendingRequest::Cancel(cancel.watch_id),
+                    Some(RequestUnion::ProgressRequest(_)) => PendingRequest::PendingProgress,
                     None => continue,
                 };
                 self.pending.push_back(pending);
@@ -169,14 +169,15 @@ impl Stream {
         Ok(())
     }
 
-    fn create(&mut self, create: &WatchCreateRequest) -> Pending {
+    fn create(&mut self, create: &WatchCreateRequest) -> PendingRequest {
         let (key, place) = (self.hub.key(&self.credentials, create), self.watches.vacant_key());
-        let Some(subscription) = self.hub.subscribe(&key, create.start_revision, &self.inbox, place) else {
-            return Pending::Refuse(TOO_MANY_FEEDS);
+        let Some(subscription) = self.hub.subscribe(&key, create.start_revision, &self.ready_queue, place)
+        else {
+            return PendingRequest::Refuse(TOO_MANY_FEEDS);
         };
-        let verdict = subscription.check();
+        let verdict = subscription.request_check();
         let WatchCreateRequest { start_revision: next, progress_notify, fragment, watch_id, .. } = *create;
-        self.watches.insert(Watch {
+        self.watches.insert(ClientWatch {
             subscription,
             id: None,
             next,
@@ -185,16 +186,16 @@ impl Stream {
             progress_notify,
             fragment,
         });
-        Pending::Create(place, watch_id, verdict)
+        PendingRequest::Create(place, watch_id, verdict)
     }
 
     fn answer_requests(&mut self, cx: &mut Context<'_>) -> Result<(), RpcError> {
         while let Some(pending) = self.pending.front_mut() {
             match *pending {
-                Pending::Create(place, wanted_id, ref mut verdict) => {
+                PendingRequest::Create(place, wanted_id, ref mut verdict) => {
                     match Pin::new(&mut *verdict).poll(cx) {
                         Poll::Pending => break,
-                        Poll::Ready(Ok(Ok(response))) => self.created(place, wanted_id, response),
+                        Poll::Ready(Ok(Ok(response))) => self.finish_create(place, wanted_id, response),
                         Poll::Ready(Ok(Err(error)))
                             if self.requires_leader && error.text.contains(NO_LEADER) =>
                         {
@@ -204,23 +205,24 @@ impl Stream {
                         // The feed has ended meanwhile, or has lost its member.
                         Poll::Ready(Err(_)) => {
                             let watch = &mut self.watches[place];
-                            watch.subscription = watch.subscribe_again(&self.hub, &self.inbox, place)?;
-                            *verdict = watch.subscription.check();
+                            watch.subscription =
+                                watch.subscribe_again(&self.hub, &self.ready_queue, place)?;
+                            *verdict = watch.subscription.request_check();
                             continue;
                         }
                     }
                 }
-                Pending::Refuse(reason) => self.refuse(reason.to_owned()),
-                Pending::Cancel(id) => {
+                PendingRequest::Refuse(reason) => self.reject_create(reason.to_owned()),
+                PendingRequest::Cancel(id) => {
                     if let Some(&place) = self.by_id.get(&id) {
                         let header = self.watches[place].subscription.header();
                         self.cancel(place, WatchResponse { header, ..Default::default() });
                     }
                 }
-                Pending::Progress => {
+                PendingRequest::PendingProgress => {
                     let is_repeated = self.progress.is_some();
-                    self.progress = Some(Progress { rounds: 0, may_be_complete: true, is_repeated });
-                    self.request_marks();
+                    self.progress = Some(PendingProgress { rounds: 0, may_be_complete: true, is_repeated });
+                    self.request_progress();
                 }
             }
             self.pending.pop_front();
@@ -228,12 +230,12 @@ impl Stream {
         Ok(())
     }
 
-    fn created(&mut self, place: usize, wanted_id: i64, response: WatchResponse) {
+    fn finish_create(&mut self, place: usize, wanted_id: i64, response: WatchResponse) {
         self.header = response.header.unwrap_or_default();
         if response.canceled || wanted_id != 0 && self.by_id.contains_key(&wanted_id) {
             self.watches.remove(place);
             let duplicate = "mvcc: duplicate watch ID provided on the WatchStream";
-            return self.refuse(if response.canceled {
+            return self.reject_create(if response.canceled {
                 response.cancel_reason
             } else {
                 duplicate.to_owned()
@@ -261,7 +263,7 @@ impl Stream {
         });
     }
 
-    fn refuse(&mut self, cancel_reason: String) {
+    fn reject_create(&mut self, cancel_reason: String) {
         let refusal =
             WatchResponse { watch_id: NO_WATCH, created: true, canceled: true, ..Default::default() };
         self.output.put(&WatchResponse { header: Some(self.header), cancel_reason, ..refusal });
@@ -282,7 +284,7 @@ impl Stream {
         let Some(watch) = self.watches.get_mut(place) else { return Ok(()) };
         let Some(id) = watch.id else { return Ok(()) };
         let moved = match watch.subscription.read(watch.next) {
-            Read::Entry(entry, has_more) => {
+            ReadResult::Entry(entry, has_more) => {
                 match *entry {
                     Entry::Events(ref batch) => {
                         self.output.put_events(id, batch, watch.next, watch.fragment);
@@ -299,7 +301,7 @@ impl Stream {
                             });
                         }
                     }
-                    Entry::Mark(ticket, header) if watch.ticket.is_some_and(|own| own <= ticket) => {
+                    Entry::ProgressReply(ticket, header) if watch.ticket.is_some_and(|own| own <= ticket) => {
                         (watch.ticket, watch.synced) = (None, watch.synced.max(header.revision));
                         self.header = header;
                         self.progress.iter_mut().for_each(|progress| progress.may_be_complete = true);
@@ -314,16 +316,16 @@ impl Stream {
                     self.ready.push_back(place);
                     return Ok(());
                 }
-                let mut elders = watch.subscription.feed.elders.iter().filter_map(Weak::upgrade);
-                elders.find_map(|elder| elder.join(watch.next, &self.inbox, place))
+                let mut elders = watch.subscription.feed.older.iter().filter_map(Weak::upgrade);
+                elders.find_map(|elder| elder.subscribe(watch.next, &self.ready_queue, place))
             }
-            Read::Idle { is_lost } if is_lost && self.requires_leader => {
+            ReadResult::Idle { is_lost } if is_lost && self.requires_leader => {
                 return Err(RpcError::new(Code::Unavailable, NO_LEADER));
             }
-            Read::Idle { .. } => None,
-            Read::Elsewhere => Some(watch.subscribe_again(&self.hub, &self.inbox, place)?),
-            Read::End(End::Failed(error)) => return Err(error),
-            Read::End(End::Canceled(response)) => {
+            ReadResult::Idle { .. } => None,
+            ReadResult::Resubscribe => Some(watch.subscribe_again(&self.hub, &self.ready_queue, place)?),
+            ReadResult::EndReason(EndReason::Failed(error)) => return Err(error),
+            ReadResult::EndReason(EndReason::Canceled(response)) => {
                 self.cancel(place, response);
                 return Ok(());
             }
@@ -336,7 +338,7 @@ impl Stream {
         Ok(())
     }
 
-    fn request_marks(&mut self) {
+    fn request_progress(&mut self) {
         for (_, watch) in self.watches.iter_mut().filter(|(_, watch)| watch.id.is_some()) {
             let ticket = watch.subscription.request_progress();
             watch.ticket.get_or_insert(ticket);
@@ -364,12 +366,12 @@ impl Stream {
         progress.rounds += 1;
         if progress.rounds < PROGRESS_ROUNDS_MAX {
             self.progress = Some(progress);
-            self.request_marks();
+            self.request_progress();
         }
     }
 }
 
-impl Body for Stream {
+impl Body for ClientStream {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -388,6 +390,6 @@ impl Body for Stream {
         }
         let Some(error) = self.error.take() else { return Poll::Pending };
         self.is_ended = true;
-        Poll::Ready(Some(Ok(Frame::trailers(wire::status(&error)))))
+        Poll::Ready(Some(Ok(Frame::trailers(wire::status_headers(&error)))))
     }
 }

@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 use stdx::ManualClock;
 use types::LeaseId;
 
-use super::super::everything;
-use super::super::leases::leased;
+use super::super::all_keys;
+use super::super::leases::leased_put;
 use super::*;
 
 async fn keep_alive(member: &Member, ids: &[i64]) -> Vec<i64> {
@@ -14,17 +14,17 @@ async fn keep_alive(member: &Member, ids: &[i64]) -> Vec<i64> {
     member.lease_keep_alive(ids).await.expect("answered").body
 }
 
-async fn is_there(member: &Member) -> bool {
-    !everything(member, Consistency::Linearizable).await.is_empty()
+async fn has_keys(member: &Member) -> bool {
+    !all_keys(member, Consistency::Linearizable).await.is_empty()
 }
 
 #[tokio::test]
-async fn every_member_renews_and_tells_what_is_left() {
-    let cluster = Cluster::of(3).await;
+async fn follower_forwards_keep_alive_and_time_to_live() {
+    let cluster = Cluster::start(3).await;
     let follower = cluster.follower().await;
     let member = cluster.member(follower);
     member.lease_grant(LeaseId(7), 2).await.expect("granted");
-    member.put(leased("a", 7)).await.expect("written");
+    member.put(leased_put("a", 7)).await.expect("written");
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(4) {
         assert_eq!(keep_alive(member, &[7, 8]).await, [2, 0]);
@@ -33,44 +33,44 @@ async fn every_member_renews_and_tells_what_is_left() {
         // Reason to sleep: the interval between keep-alives.
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    assert!(is_there(member).await);
+    assert!(has_keys(member).await);
     let many: Vec<i64> = (0..40_000).collect();
     let times = keep_alive(member, &many).await;
     assert_eq!((times.len(), times[7], times[8]), (40_000, 2, 0));
-    while is_there(member).await {
-        assert!(began.elapsed() < PATIENCE, "it never expires");
+    while has_keys(member).await {
+        assert!(began.elapsed() < TIMEOUT, "it never expires");
         // Reason to sleep: the polling interval.
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     assert_eq!(keep_alive(member, &[7]).await, [0]);
-    cluster.agree().await;
+    cluster.wait_converged().await;
 }
 
 #[tokio::test]
-async fn a_new_leader_begins_with_all_the_time() {
-    let mut cluster = Cluster::of(3).await;
+async fn new_leader_restarts_leases_with_full_ttl() {
+    let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     cluster.member(leader).lease_grant(LeaseId(7), 3).await.expect("granted");
-    cluster.member(leader).put(leased("a", 7)).await.expect("written");
+    cluster.member(leader).put(leased_put("a", 7)).await.expect("written");
     // Reason to sleep: most of the TTL has to pass.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let changed = Instant::now();
     cluster.stop(leader);
     let new = cluster.leader().await;
-    while is_there(cluster.member(new)).await {
-        assert!(changed.elapsed() < PATIENCE, "it never expires");
+    while has_keys(cluster.member(new)).await {
+        assert!(changed.elapsed() < TIMEOUT, "it never expires");
         // Reason to sleep: the polling interval.
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     assert!(changed.elapsed() >= Duration::from_secs(3), "it ended after {:?}", changed.elapsed());
     cluster.restart(leader);
-    cluster.ready(leader).await;
-    cluster.agree().await;
+    cluster.wait_ready(leader).await;
+    cluster.wait_converged().await;
 }
 
 #[tokio::test]
-async fn without_a_leader_nobody_renews() {
-    let mut cluster = Cluster::of(3).await;
+async fn keep_alive_fails_without_leader() {
+    let mut cluster = Cluster::start(3).await;
     let follower = cluster.follower().await;
     cluster.member(follower).lease_grant(LeaseId(7), 60).await.expect("granted");
     for other in (0..3).filter(|number| *number != follower) {
@@ -80,36 +80,36 @@ async fn without_a_leader_nobody_renews() {
     let member = cluster.member(follower);
     until("it knows of no leader", || member.core.shared.leader() == types::MemberId(0)).await;
     let refused = cluster.member(follower).lease_keep_alive(vec![LeaseId(7)]).await;
-    assert_eq!(refused.err(), Some(api::Fault::NoLeader));
+    assert_eq!(refused.err(), Some(api::ApiError::NoLeader));
 }
 
 #[tokio::test]
-async fn a_crowd_ends_at_once_and_writes_go_on() {
-    const CROWD: i64 = 5000;
+async fn mass_lease_expiry_does_not_block_writes() {
+    const LEASES: i64 = 5000;
     static CLOCK: LazyLock<Arc<ManualClock>> = LazyLock::new(|| Arc::new(ManualClock::new(0)));
-    let cluster = Cluster::with(3, |config| Config { clock: CLOCK.clone(), ..config }).await;
+    let cluster = Cluster::start_with(3, |config| Config { clock: CLOCK.clone(), ..config }).await;
     let member = Arc::clone(cluster.member(cluster.follower().await));
     let mut grants = tokio::task::JoinSet::new();
-    for id in 1..=CROWD {
+    for id in 1..=LEASES {
         let member = Arc::clone(&member);
         grants.spawn(async move {
             member.lease_grant(LeaseId(id), 4).await.expect("granted");
             let key = types::Key::new(format!("k{id}").into()).expect("not empty");
-            member.put(types::Put { key, ..leased("k", id) }).await.expect("written");
+            member.put(types::Put { key, ..leased_put("k", id) }).await.expect("written");
         });
     }
     grants.join_all().await;
     let count = || member.core.state.load().leases.len();
-    assert_eq!(count(), CROWD as usize);
+    assert_eq!(count(), LEASES as usize);
     // The benchmark `expiry` measures how much the writes are delayed.
     let began = Instant::now();
     while count() > 0 {
-        assert!(began.elapsed() < PATIENCE, "{} never expire", count());
+        assert!(began.elapsed() < TIMEOUT, "{} never expire", count());
         CLOCK.advance(Duration::from_millis(100));
         member.put(super::super::put("other", "v")).await.expect("written");
         // Reason to sleep: the polling interval.
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    assert_eq!(everything(&member, Consistency::Linearizable).await.len(), 1);
-    cluster.agree().await;
+    assert_eq!(all_keys(&member, Consistency::Linearizable).await.len(), 1);
+    cluster.wait_converged().await;
 }

@@ -1,52 +1,52 @@
 //! Tests watches in a cluster: without a leader, and while a snapshot is installed.
 
-use api::{Fault, Member as _, WatchBody};
+use api::{ApiError, Member as _, WatchBody};
 use types::{KeyRange, MemberId};
 
-use super::catching_up::with_one_away;
-use super::{Cluster, PATIENCE, until};
+use super::snapshots::cluster_with_lagging_member;
+use super::{Cluster, TIMEOUT, until};
 use crate::tests::put;
-use crate::tests::watches::{next, spec};
+use crate::tests::watches::{next_reply, watch_spec};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_that_wants_a_leader_ends_without_one() {
-    let mut cluster = Cluster::of(3).await;
+async fn require_leader_stream_ends_without_leader() {
+    let mut cluster = Cluster::start(3).await;
     let (leader, stays) = (cluster.leader().await, cluster.follower().await);
     let mut wants = cluster.member(stays).watch(true).expect("there is a leader");
     let mut patient = cluster.member(stays).watch(false).expect("opened");
-    wants.create(spec(KeyRange::all(), None));
-    assert!(matches!(next(&mut *wants).await.body, WatchBody::Created));
+    wants.create(watch_spec(KeyRange::all(), None));
+    assert!(matches!(next_reply(&mut *wants).await.body, WatchBody::Created));
     cluster.stop(leader);
     // There soon is another leader, so the stream does not end.
     let heir = cluster.leader().await;
     cluster.member(heir).put(put("a", "1")).await.expect("written");
-    assert!(matches!(next(&mut *wants).await.body, WatchBody::Events { .. }));
+    assert!(matches!(next_reply(&mut *wants).await.body, WatchBody::Events { .. }));
     for other in (0..3).filter(|other| *other != stays && *other != leader) {
         cluster.stop(other);
     }
-    let ended = tokio::time::timeout(PATIENCE, wants.next()).await.expect("it ends");
-    assert_eq!(ended.err(), Some(Fault::NoLeader));
+    let ended = tokio::time::timeout(TIMEOUT, wants.next()).await.expect("it ends");
+    assert_eq!(ended.err(), Some(ApiError::NoLeader));
     until("it knows of no leader", || cluster.member(stays).core.shared.leader() == MemberId(0)).await;
-    assert_eq!(cluster.member(stays).watch(true).err(), Some(Fault::NoLeader));
-    patient.create(spec(KeyRange::all(), Some(2)));
-    assert!(matches!(next(&mut *patient).await.body, WatchBody::Created));
-    assert!(matches!(next(&mut *patient).await.body, WatchBody::Events { .. }));
+    assert_eq!(cluster.member(stays).watch(true).err(), Some(ApiError::NoLeader));
+    patient.create(watch_spec(KeyRange::all(), Some(2)));
+    assert!(matches!(next_reply(&mut *patient).await.body, WatchBody::Created));
+    assert!(matches!(next_reply(&mut *patient).await.body, WatchBody::Events { .. }));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_goes_on_while_a_snapshot_is_installed() {
-    let (mut cluster, slow) = with_one_away().await;
+async fn watch_misses_no_event_during_snapshot_install() {
+    let (mut cluster, slow) = cluster_with_lagging_member().await;
     let leader = cluster.leader().await;
     let newest = cluster.member(leader).header().revision.0;
     cluster.restart(slow);
     let member = cluster.member(slow);
     let mut stream = member.watch(false).expect("opened");
     let begun = member.header().revision.0;
-    stream.create(spec(KeyRange::all(), Some(begun + 1)));
-    stream.create(spec(KeyRange::all(), Some(2)));
+    stream.create(watch_spec(KeyRange::all(), Some(begun + 1)));
+    stream.create(watch_spec(KeyRange::all(), Some(2)));
     let mut expect = [begun + 1, 2];
     while expect.iter().any(|expect| *expect <= newest) {
-        let reply = next(&mut *stream).await;
+        let reply = next_reply(&mut *stream).await;
         let WatchBody::Events { events, .. } = &reply.body else { continue };
         let expect = &mut expect[usize::try_from(reply.id.0).expect("small")];
         for event in events.iter() {
@@ -56,5 +56,5 @@ async fn a_watch_goes_on_while_a_snapshot_is_installed() {
     }
     // It also gets later events.
     cluster.member(leader).put(put("c", "new")).await.expect("written");
-    assert!(matches!(next(&mut *stream).await.body, WatchBody::Events { .. }));
+    assert!(matches!(next_reply(&mut *stream).await.body, WatchBody::Events { .. }));
 }

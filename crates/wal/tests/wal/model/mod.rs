@@ -40,7 +40,7 @@ pub(crate) enum Op {
 
 /// The effect of a single record.
 #[derive(Clone, Debug)]
-pub(crate) enum Step {
+pub(crate) enum RecordEffect {
     Cut(u64),
     Entry(Entry),
     Hard(HardState),
@@ -67,12 +67,12 @@ impl State {
         }
     }
 
-    fn apply(&mut self, step: &Step) {
+    fn apply(&mut self, step: &RecordEffect) {
         match step {
-            Step::Cut(index) => self.entries.truncate((index - self.base.0) as usize),
-            Step::Entry(entry) => self.entries.push(entry.clone()),
-            Step::Hard(hard) => self.hard = *hard,
-            Step::Reset(index, term) => {
+            RecordEffect::Cut(index) => self.entries.truncate((index - self.base.0) as usize),
+            RecordEffect::Entry(entry) => self.entries.push(entry.clone()),
+            RecordEffect::Hard(hard) => self.hard = *hard,
+            RecordEffect::Reset(index, term) => {
                 self.base = (*index, *term);
                 self.entries.clear();
                 self.released = *index;
@@ -121,23 +121,23 @@ impl State {
 }
 
 /// A log and its model.
-pub(crate) struct Run {
+pub(crate) struct ModelRunner {
     pub(crate) wal: Option<Wal>,
     /// The state that the log has acknowledged.
     pub(crate) acked: State,
     /// The records appended since, which are not acknowledged.
-    pub(crate) steps: Vec<Step>,
+    pub(crate) steps: Vec<RecordEffect>,
     pub(crate) batch: Batch,
     pub(crate) unique: u64,
 }
 
-impl Default for Run {
+impl Default for ModelRunner {
     fn default() -> Self {
         Self { wal: None, acked: State::default(), steps: Vec::new(), batch: Batch::new(), unique: 0 }
     }
 }
 
-impl Run {
+impl ModelRunner {
     /// The current state of the log.
     pub(crate) fn state(&self) -> State {
         let mut state = self.acked.clone();
@@ -188,7 +188,7 @@ impl Run {
                 let state = self.state();
                 let (index, term) = (state.last() + ahead, state.term(state.last()) + 1);
                 let hard = HardState { term, vote: 0, commit: index };
-                self.steps.extend([Step::Reset(index, term), Step::Hard(hard)]);
+                self.steps.extend([RecordEffect::Reset(index, term), RecordEffect::Hard(hard)]);
                 self.wal().reset_to(index, term, Some(hard))?;
                 self.acked = self.state();
                 self.steps.clear();
@@ -223,7 +223,7 @@ impl Run {
         let term = state.term(state.last()).max(1) + term_up;
         self.batch.clear();
         if after < state.last() && !sizes.is_empty() {
-            self.steps.push(Step::Cut(after));
+            self.steps.push(RecordEffect::Cut(after));
         }
         for (index, size) in (after + 1..).zip(sizes) {
             self.unique += 1;
@@ -232,12 +232,12 @@ impl Run {
             let kind = (self.unique % 3) as u8;
             self.batch.entry(index, term, kind, &context, &data);
             let entry = Entry { index, term, kind, context: context.into(), data: data.into() };
-            self.steps.push(Step::Entry(entry));
+            self.steps.push(RecordEffect::Entry(entry));
         }
         if hard {
             let hard = HardState { term, vote: self.unique % 4, commit: self.unique };
             self.batch.hard_state(hard);
-            self.steps.push(Step::Hard(hard));
+            self.steps.push(RecordEffect::Hard(hard));
         }
         let mut batch = std::mem::take(&mut self.batch);
         let result = self.wal().append(&mut batch, durability);
@@ -274,6 +274,6 @@ fn random_size(random: &mut StdRng) -> usize {
     }
 }
 
-pub(crate) fn random(seed: u64) -> StdRng {
+pub(crate) fn seeded_rng(seed: u64) -> StdRng {
     StdRng::seed_from_u64(seed)
 }

@@ -7,13 +7,13 @@ use watch::{Body, Reply};
 
 /// All events in order, with previous values, and the current keys.
 #[derive(Default)]
-pub(crate) struct Past {
+pub(crate) struct ModelHistory {
     pub(crate) events: Vec<Event>,
     pub(crate) keys: BTreeMap<Vec<u8>, KeyValue>,
     pub(crate) compacted: u64,
 }
 
-impl Past {
+impl ModelHistory {
     pub(crate) fn put(&mut self, revision: u64, key: &[u8], value: &[u8]) {
         let prev = self.keys.get(key).cloned();
         let kv = KeyValue {
@@ -55,20 +55,20 @@ impl Past {
 }
 
 /// A requested watch and what it received.
-pub(crate) struct Seen {
+pub(crate) struct ModelWatch {
     pub(crate) spec: WatchSpec,
     /// The revision at the time of the request.
-    asked: u64,
+    requested_at: u64,
     /// The first revision that it wants; known once it is created.
     start: Option<u64>,
-    /// The position in `Past::events` up to which it has received everything it wants.
-    place: usize,
+    /// The position in `ModelHistory::events` up to which it has received everything it wants.
+    position: usize,
     /// The revision of the last event that it has received.
     last: u64,
     ended: bool,
 }
 
-impl Seen {
+impl ModelWatch {
     fn wants(&self, event: &Event) -> bool {
         let is_wanted = match event.kind {
             EventKind::Put => !self.spec.without_puts,
@@ -80,12 +80,12 @@ impl Seen {
     }
 
     /// The next event that it should receive.
-    fn next<'p>(&mut self, past: &'p Past) -> Option<&'p Event> {
-        while let Some(event) = past.events.get(self.place) {
+    fn next<'p>(&mut self, past: &'p ModelHistory) -> Option<&'p Event> {
+        while let Some(event) = past.events.get(self.position) {
             if self.wants(event) {
                 return Some(event);
             }
-            self.place += 1;
+            self.position += 1;
         }
         None
     }
@@ -93,9 +93,9 @@ impl Seen {
 
 /// All watches of one stream from the reader's point of view. `Created` replies arrive in the order of the requests.
 #[derive(Default)]
-pub(crate) struct Reader {
-    asked: std::collections::VecDeque<Seen>,
-    watches: BTreeMap<WatchId, Seen>,
+pub(crate) struct StreamChecker {
+    requested: std::collections::VecDeque<ModelWatch>,
+    watches: BTreeMap<WatchId, ModelWatch>,
     pub(crate) counts: Counts,
 }
 
@@ -106,37 +106,48 @@ pub(crate) struct Counts {
     pub(crate) progress: usize,
 }
 
-impl Reader {
-    pub(crate) fn asks(&mut self, spec: WatchSpec, revision: u64) {
-        self.asked.push_back(Seen { spec, asked: revision, start: None, place: 0, last: 0, ended: false });
+impl StreamChecker {
+    pub(crate) fn record_request(&mut self, spec: WatchSpec, revision: u64) {
+        self.requested.push_back(ModelWatch {
+            spec,
+            requested_at: revision,
+            start: None,
+            position: 0,
+            last: 0,
+            ended: false,
+        });
     }
 
     pub(crate) fn ids(&self) -> Vec<WatchId> {
         self.watches.iter().filter(|(_, seen)| !seen.ended).map(|(id, _)| *id).collect()
     }
 
-    pub(crate) fn reads(&mut self, reply: &Reply, past: &Past) {
+    pub(crate) fn check_reply(&mut self, reply: &Reply, past: &ModelHistory) {
         let Reply { id, revision, body } = reply;
         match body {
             Body::Created => {
-                let mut seen = self.asked.pop_front().expect("a pending request");
-                assert!(revision.0 >= seen.asked, "created at {revision}, asked at {}", seen.asked);
+                let mut seen = self.requested.pop_front().expect("a pending request");
+                assert!(
+                    revision.0 >= seen.requested_at,
+                    "created at {revision}, asked at {}",
+                    seen.requested_at
+                );
                 assert!(seen.spec.id.is_none_or(|chosen| chosen == *id));
                 seen.start = Some(seen.spec.start.map_or(revision.0 + 1, |start| start.0));
                 let before = self.watches.insert(*id, seen);
                 assert!(before.is_none_or(|before| before.ended), "{id:?} already exists");
             }
             Body::Refused(why) => {
-                let seen = self.asked.pop_front().expect("a pending request");
+                let seen = self.requested.pop_front().expect("a pending request");
                 let taken =
                     seen.spec.id.is_some_and(|id| self.watches.get(&id).is_some_and(|seen| !seen.ended));
                 assert!(taken || seen.spec.range.is_empty(), "{why}");
             }
-            Body::Canceled { compacted: None } => self.of(*id).ended = true,
+            Body::Canceled { compacted: None } => self.watch_mut(*id).ended = true,
             Body::Canceled { compacted: Some(compacted) } => {
                 self.counts.compacted += 1;
                 assert!(compacted.0 <= past.compacted);
-                let seen = self.of(*id);
+                let seen = self.watch_mut(*id);
                 let at = seen.next(past).map_or(u64::MAX, |event| event.kv.mod_revision.0);
                 let position = seen.start.unwrap_or(0).min(at);
                 assert!(position < compacted.0, "compacted at {compacted}, wants {at}");
@@ -144,11 +155,11 @@ impl Reader {
             }
             Body::Events { events, .. } => {
                 self.counts.events += events.len();
-                let seen = self.of(*id);
+                let seen = self.watch_mut(*id);
                 for event in events.iter() {
                     let expect = seen.next(past).expect("no further event");
-                    same(&event.event, expect, seen.spec.prev_kv, past.compacted);
-                    seen.place += 1;
+                    assert_same_event(&event.event, expect, seen.spec.prev_kv, past.compacted);
+                    seen.position += 1;
                 }
                 let last = events.last().expect("not empty").event.kv.mod_revision;
                 seen.last = last.0;
@@ -176,21 +187,21 @@ impl Reader {
     }
 
     /// Checks that every watch has received everything, once nothing is in flight.
-    pub(crate) fn rests(&mut self, past: &Past) {
-        assert!(self.asked.is_empty(), "a watch was asked for and never answered");
+    pub(crate) fn check_complete(&mut self, past: &ModelHistory) {
+        assert!(self.requested.is_empty(), "a watch was asked for and never answered");
         for (id, seen) in self.watches.iter_mut().filter(|(_, seen)| !seen.ended) {
             assert_eq!(seen.next(past), None, "{id:?} did not receive this event");
         }
     }
 
-    fn of(&mut self, id: WatchId) -> &mut Seen {
+    fn watch_mut(&mut self, id: WatchId) -> &mut ModelWatch {
         let seen = self.watches.get_mut(&id).expect("a watch that was created");
         assert!(!seen.ended, "{id:?} was canceled before");
         seen
     }
 }
 
-fn same(got: &Event, expect: &Event, prev_kv: bool, compacted: u64) {
+fn assert_same_event(got: &Event, expect: &Event, prev_kv: bool, compacted: u64) {
     assert_eq!((got.kind, &got.kv), (expect.kind, &expect.kv));
     match (&got.prev, &expect.prev) {
         (None, Some(_)) if prev_kv => {

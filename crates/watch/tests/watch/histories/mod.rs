@@ -3,25 +3,25 @@
 
 mod chance;
 mod check;
-mod world;
+mod simulation;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-use world::World;
+use simulation::Simulation;
 
 const STEPS: u64 = 150;
 
 #[test]
-fn everybody_gets_everything_once_and_in_order() {
-    histories(0..300);
+fn watches_get_each_event_once_in_order() {
+    run_seeds(0..300);
 }
 
 #[test]
-fn everybody_gets_everything_once_and_in_order_at_length() {
-    histories(300..2_000);
+fn watches_get_each_event_once_in_order_at_length() {
+    run_seeds(300..2_000);
 }
 
-fn histories(seeds: std::ops::Range<u64>) {
+fn run_seeds(seeds: std::ops::Range<u64>) {
     // To repeat a single seed: WATCH_SEED=17.
     let seeds = match std::env::var("WATCH_SEED").ok().and_then(|seed| seed.parse().ok()) {
         Some(seed) => seed..seed + 1,
@@ -30,12 +30,12 @@ fn histories(seeds: std::ops::Range<u64>) {
     let (mut events, mut lagged, mut canceled, mut progress) = (0, 0, 0, 0);
     for seed in seeds {
         let told = catch_unwind(AssertUnwindSafe(|| {
-            let mut world = World::new(seed);
+            let mut world = Simulation::new(seed);
             for _ in 0..STEPS {
                 world.step();
             }
-            world.rest();
-            (world.seen.events, world.lagged, world.seen.compacted, world.seen.progress)
+            world.run_until_idle();
+            (world.counts.events, world.lagged, world.counts.compacted, world.counts.progress)
         }));
         let told = told.unwrap_or_else(|panic| {
             eprintln!("seed {seed}");

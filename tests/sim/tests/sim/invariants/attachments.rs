@@ -1,22 +1,22 @@
 //! Every member has exactly the leases and attached keys that result from the log. This includes members that rebuilt
 //! them from their own rows at a start, or from an installed snapshot.
 
-use apply::Machine;
+use apply::StateMachine;
 
-use super::linearizable::Past;
-use super::{Verdict, require};
+use super::linearizable::WriteOrder;
+use super::{CheckResult, require};
 
 const NAME: &str = "attachments";
 
 /// Compares a member's leases with those that result from the log.
-pub(crate) fn check(place: usize, machine: &Machine, past: &Past) -> Verdict {
+pub(crate) fn check(place: usize, machine: &StateMachine, past: &WriteOrder) -> CheckResult {
     let (leases, model) = (machine.leases(), past.model());
     let (held, wanted) = (leases.ids(), model.leases().collect::<Vec<_>>());
     require(NAME, held == wanted, || {
         format!("member {place} holds leases {held:?}; the log results in {wanted:?}")
     })?;
     for id in held {
-        let (keys, wanted) = (leases.keys(id), model.attached(id));
+        let (keys, wanted) = (leases.keys(id), model.attached_keys(id));
         require(NAME, keys == wanted, || {
             format!("at member {place} {keys:?} are attached to lease {id}; the log results in {wanted:?}")
         })?;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use command::{Command, Outcome};
 use consensus::Change;
 
-use super::{Verdict, Violation, require};
+use super::{CheckResult, Violation, require};
 
 const NAME: &str = "committed";
 
@@ -23,46 +23,50 @@ pub(crate) struct Entry {
     pub(crate) commands: Vec<Command>,
     /// Their outcomes, once a member has applied them.
     pub(crate) outcomes: Option<Vec<Outcome>>,
-    place: usize,
+    node: usize,
 }
 
 /// The committed log.
 #[derive(Default)]
-pub(crate) struct Committed {
+pub(crate) struct CommittedLog {
     entries: BTreeMap<u64, Entry>,
 }
 
-impl Committed {
+impl CommittedLog {
     /// A member received this entry as committed.
-    pub(crate) fn commits(&mut self, place: usize, entry: &consensus::Committed<u64>) -> Verdict {
+    pub(crate) fn check_commit(
+        &mut self,
+        node: usize,
+        entry: &consensus::CommittedEntry<u64>,
+    ) -> CheckResult {
         let (index, term) = (entry.index.0, entry.term.0);
         if let Some(first) = self.entries.get(&index) {
             let same = first.term == term && first.data == entry.data && first.change == entry.change;
             return require(NAME, same, || {
                 format!(
-                    "index {index} is committed with term {} at member {}, and with term {term} at member {place}{}",
+                    "index {index} is committed with term {} at member {}, and with term {term} at member {node}{}",
                     first.term,
-                    first.place,
+                    first.node,
                     if first.term == term { ", with other bytes" } else { "" }
                 )
             });
         }
-        let commands = command::decode_run(entry.data.clone())
+        let commands = command::decode_commands(entry.data.clone())
             .map_err(|error| Violation::new(NAME, format!("entry {index} cannot be read: {error}")))?;
         let data = entry.data.clone();
         let change = entry.change;
-        self.entries.insert(index, Entry { term, data, change, commands, outcomes: None, place });
+        self.entries.insert(index, Entry { term, data, change, commands, outcomes: None, node });
         Ok(())
     }
 
     /// A member leads in a term: it must have the last entry that was committed in an earlier term.
-    pub(crate) fn leads(
+    pub(crate) fn check_leader(
         &self,
         place: usize,
         term: u64,
         first: u64,
         term_at: impl Fn(u64) -> Option<u64>,
-    ) -> Verdict {
+    ) -> CheckResult {
         let older = self.entries.iter().rev().find(|(_, entry)| entry.term < term);
         let Some((index, entry)) = older.filter(|(index, _)| **index >= first) else { return Ok(()) };
         let found = term_at(*index);
@@ -75,7 +79,7 @@ impl Committed {
     }
 
     /// A command was answered: it must be at this position in the log.
-    pub(crate) fn answers(&self, index: u64, number: usize, wanted: &Bytes) -> Verdict {
+    pub(crate) fn check_response(&self, index: u64, number: usize, wanted: &Bytes) -> CheckResult {
         let entry = self.entries.get(&index);
         let stands = entry.and_then(|entry| entry.commands.get(number)).map(Command::encode);
         require(NAME, stands.as_ref() == Some(wanted), || {
@@ -94,7 +98,7 @@ impl Committed {
     }
 
     /// The last index.
-    pub(crate) fn last(&self) -> u64 {
+    pub(crate) fn last_index(&self) -> u64 {
         self.entries.last_key_value().map_or(0, |(index, _)| *index)
     }
 }

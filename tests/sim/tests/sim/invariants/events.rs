@@ -1,19 +1,19 @@
 //! The history by revision, from which watches get their events: it has no gaps after the compacted revision, every
 //! revision changed something, and it is equal at all members.
 
-use apply::Machine;
+use apply::StateMachine;
 use types::{KeyRange, RangeQuery, Revision};
 
-use super::linearizable::Past;
-use super::{Verdict, Violation, require};
+use super::linearizable::WriteOrder;
+use super::{CheckResult, Violation, require};
 
 const NAME: &str = "events";
 
 /// Maximum number of revisions that are checked per member, evenly distributed, including the latest.
-const LOOKS_MAX: u64 = 24;
+const SAMPLES_MAX: u64 = 24;
 
 /// Compares a member's history with the states of the model.
-pub(crate) fn check(place: usize, machine: &Machine, past: &Past) -> Verdict {
+pub(crate) fn check(place: usize, machine: &StateMachine, past: &WriteOrder) -> CheckResult {
     let mvcc = machine.mvcc();
     let (newest, compacted) = (mvcc.revision().0, mvcc.compacted().0);
     require(NAME, newest == past.revision() && compacted == past.model().compacted(), || {
@@ -24,17 +24,17 @@ pub(crate) fn check(place: usize, machine: &Machine, past: &Past) -> Verdict {
         )
     })?;
     let first = compacted.max(1);
-    let step = ((newest - first) / LOOKS_MAX).max(1);
+    let step = ((newest - first) / SAMPLES_MAX).max(1);
     for back in 0..=(newest - first) / step {
         let revision = Revision(newest - back * step);
-        let mut query = RangeQuery::of(KeyRange::all());
+        let mut query = RangeQuery::new(KeyRange::all());
         query.at = Some(revision);
         let (_, reply) = mvcc
             .range(&query)
             .map_err(|error| Violation::new(NAME, format!("member {place}, revision {revision}: {error}")))?;
-        past.shows(NAME, &query.range, revision, &reply.kvs)?;
+        past.check_read(NAME, &query.range, revision, &reply.kvs)?;
         if revision.0 > first {
-            let changed = past.model().at(revision.0) != past.model().at(revision.0 - 1);
+            let changed = past.model().keys_at(revision.0) != past.model().keys_at(revision.0 - 1);
             require(NAME, changed, || format!("revision {revision} changed nothing"))?;
         }
     }

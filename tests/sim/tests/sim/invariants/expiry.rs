@@ -14,26 +14,32 @@ const NAME: &str = "expiry";
 /// Which member proposed which expiry. Their times are unique, because the simulator puts a number into the last
 /// digits.
 #[derive(Default)]
-pub(crate) struct Expiries {
-    proposed: BTreeMap<Timestamp, Proposed>,
+pub(crate) struct ExpiryChecker {
+    proposed: BTreeMap<Timestamp, ExpiryProposal>,
 }
 
-struct Proposed {
-    place: usize,
+struct ExpiryProposal {
+    node: usize,
     term: u64,
     confirmed: bool,
     clock: Timestamp,
 }
 
-impl Expiries {
+impl ExpiryChecker {
     /// A member proposes to expire nodes that are due at `now`.
-    pub(crate) fn proposes(&mut self, place: usize, standing: &RaftState, now: Timestamp, clock: Timestamp) {
+    pub(crate) fn record_proposal(
+        &mut self,
+        node: usize,
+        standing: &RaftState,
+        now: Timestamp,
+        clock: Timestamp,
+    ) {
         let (term, confirmed) = (standing.term.0, standing.confirmed);
-        self.proposed.insert(now, Proposed { place, term, confirmed, clock });
+        self.proposed.insert(now, ExpiryProposal { node, term, confirmed, clock });
     }
 
     /// An entry of `term` was applied; returns the number of expired nodes.
-    pub(crate) fn applied(
+    pub(crate) fn check_applied(
         &self,
         term: u64,
         commands: &[Command],
@@ -42,17 +48,17 @@ impl Expiries {
         let mut expired = 0;
         for (command, outcome) in commands.iter().zip(outcomes) {
             if let Command::V2 { write: Write::Expire { now, .. }, .. } = command {
-                expired += self.expired(term, *now, outcome)?;
+                expired += self.check_expiry(term, *now, outcome)?;
             }
         }
         Ok(expired)
     }
 
-    fn expired(&self, term: u64, now: Timestamp, outcome: &Outcome) -> Result<u64, Violation> {
+    fn check_expiry(&self, term: u64, now: Timestamp, outcome: &Outcome) -> Result<u64, Violation> {
         let found = self.proposed.get(&now);
         require(NAME, found.is_some(), || format!("an unproposed expiry at {now:?} was applied"))?;
         let Some(proposed) = found else { return Ok(0) };
-        let place = proposed.place;
+        let place = proposed.node;
         require(NAME, proposed.confirmed && proposed.term == term, || {
             format!(
                 "member {place} expired nodes in term {term}; when it proposed that, it was in term {} and {}",

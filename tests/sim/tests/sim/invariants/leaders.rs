@@ -4,25 +4,25 @@ use std::collections::BTreeMap;
 
 use consensus::{RaftState, Role};
 
-use super::{Verdict, require};
+use super::{CheckResult, require};
 
 const NAME: &str = "leaders";
 
 /// The leaders, and the highest term of every member.
 #[derive(Default)]
-pub(crate) struct Leaders {
+pub(crate) struct LeaderChecker {
     by_term: BTreeMap<u64, usize>,
     terms: BTreeMap<usize, u64>,
 }
 
-impl Leaders {
+impl LeaderChecker {
     /// The number of terms with a leader.
     pub(crate) fn terms(&self) -> u64 {
         self.by_term.len() as u64
     }
 
     /// Checks the current role and term of a member.
-    pub(crate) fn stands(&mut self, place: usize, standing: &RaftState) -> Verdict {
+    pub(crate) fn check_role(&mut self, place: usize, standing: &RaftState) -> CheckResult {
         let term = standing.term.0;
         if standing.role == Role::Leader {
             let first = *self.by_term.entry(term).or_insert(place);
@@ -34,13 +34,13 @@ impl Leaders {
     }
 
     /// A member sent a message in this term, which it must never forget.
-    pub(crate) fn spoke(&mut self, place: usize, term: u64) {
+    pub(crate) fn record_sent(&mut self, place: usize, term: u64) {
         let known = self.terms.entry(place).or_default();
         *known = term.max(*known);
     }
 
     /// A member starts with this term.
-    pub(crate) fn starts(&self, place: usize, term: u64) -> Verdict {
+    pub(crate) fn check_start(&self, place: usize, term: u64) -> CheckResult {
         let known = self.terms.get(&place).copied().unwrap_or_default();
         require(NAME, known <= term, || {
             format!("member {place} starts in term {term}, but has sent messages in term {known}")

@@ -7,80 +7,90 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use command::{Command, Effect, Outcome};
 use consensus::RaftState;
-use lease::Ending;
+use lease::LeaseRef;
 use types::{Index, LeaseId, Term};
 
-use super::{Verdict, Violation, require};
+use super::{CheckResult, Violation, require};
 use crate::network::Micros;
 
 const NAME: &str = "leases";
 
 /// All leases of a run. Ids are not reused.
-pub(crate) struct Leases {
+pub(crate) struct LeaseChecker {
     /// The highest speed of any clock in the run, in percent of the real time.
     rate_percent_max: u64,
     known: BTreeMap<LeaseId, Lease>,
     /// The first proposal to end a lease, by lease and term.
-    proposed: BTreeMap<(LeaseId, Term), Proposed>,
+    proposed: BTreeMap<(LeaseId, Term), ExpiryProposal>,
     /// Leases that clients have asked to revoke.
-    let_go: BTreeSet<LeaseId>,
+    record_revoke: BTreeSet<LeaseId>,
 }
 
 struct Lease {
-    born: Index,
+    grant_index: Index,
     /// The granted TTL.
-    time: Micros,
+    ttl: Micros,
     /// When the latest acknowledged request was sent.
     sent: Option<Micros>,
     /// When its end was proposed (`None` if a client revoked it), and when that was first applied.
     ended: Option<(Option<Micros>, Micros)>,
 }
 
-struct Proposed {
-    place: usize,
+struct ExpiryProposal {
+    node: usize,
     confirmed: bool,
     at: Micros,
 }
 
-impl Default for Leases {
+impl Default for LeaseChecker {
     fn default() -> Self {
         Self {
             rate_percent_max: 100,
             known: BTreeMap::new(),
             proposed: BTreeMap::new(),
-            let_go: BTreeSet::new(),
+            record_revoke: BTreeSet::new(),
         }
     }
 }
 
-impl Leases {
+impl LeaseChecker {
     /// A clock has a new speed.
-    pub(crate) fn clock_goes(&mut self, rate_percent: u64) {
+    pub(crate) fn record_clock_rate(&mut self, rate_percent: u64) {
         self.rate_percent_max = self.rate_percent_max.max(rate_percent);
     }
 
     /// A client asks to revoke a lease: from now on it may end at any time.
-    pub(crate) fn let_go(&mut self, id: LeaseId) {
-        self.let_go.insert(id);
+    pub(crate) fn record_revoke(&mut self, id: LeaseId) {
+        self.record_revoke.insert(id);
     }
 
     /// A member proposes to end expired leases.
-    pub(crate) fn proposes(&mut self, place: usize, standing: &RaftState, endings: &[Ending], now: Micros) {
+    pub(crate) fn record_proposal(
+        &mut self,
+        node: usize,
+        standing: &RaftState,
+        endings: &[LeaseRef],
+        now: Micros,
+    ) {
         for lease in endings {
             let confirmed = standing.confirmed;
-            self.proposed.entry((lease.id, standing.term)).or_insert(Proposed { place, confirmed, at: now });
+            self.proposed.entry((lease.id, standing.term)).or_insert(ExpiryProposal {
+                node,
+                confirmed,
+                at: now,
+            });
         }
     }
 
     /// A proposal of a member was definitely rejected.
-    pub(crate) fn refused(&mut self, term: Term, endings: &[Ending]) {
+    pub(crate) fn record_rejection(&mut self, term: Term, endings: &[LeaseRef]) {
         for lease in endings {
             self.proposed.remove(&(lease.id, term));
         }
     }
 
     /// An entry of `term` was applied; returns the number of leases that ended with it for the first time.
-    pub(crate) fn applied(
+    pub(crate) fn check_applied(
         &mut self,
         term: u64,
         commands: &[Command],
@@ -92,19 +102,21 @@ impl Leases {
             match (command, &outcome.result) {
                 (_, Ok(Effect::Granted { id, ttl, born })) => {
                     let time = *ttl as u64 * 1_000_000;
-                    let lease = Lease { born: *born, time, sent: None, ended: None };
+                    let lease = Lease { grant_index: *born, ttl: time, sent: None, ended: None };
                     let known = self.known.entry(*id).or_insert(lease);
                     let born = *born;
-                    require(NAME, known.born == born, || format!("lease {id} was granted again at {born}"))?;
+                    require(NAME, known.grant_index == born, || {
+                        format!("lease {id} was granted again at {born}")
+                    })?;
                 }
                 (Command::RevokeLeases(asked), Ok(Effect::Revoked(leases))) => {
                     // Members identify a lease also by the entry that granted it, clients only by its id.
                     let by_client = asked.iter().any(|lease| lease.born.is_none());
                     for (id, _) in leases {
                         let first = if by_client {
-                            self.is_let_go(*id, now)?
+                            self.check_revoked(*id, now)?
                         } else {
-                            self.ends(*id, Term(term), now)?
+                            self.check_expired(*id, Term(term), now)?
                         };
                         ended += u64::from(first);
                     }
@@ -116,7 +128,7 @@ impl Leases {
     }
 
     /// A grant or renewal that a client sent at `sent` was acknowledged.
-    pub(crate) fn acknowledged(&mut self, id: LeaseId, sent: Micros) -> Verdict {
+    pub(crate) fn check_acknowledged(&mut self, id: LeaseId, sent: Micros) -> CheckResult {
         let Some(lease) = self.known.get_mut(&id) else {
             return Err(Violation::new(NAME, format!("lease {id} was acknowledged, but is not in the log")));
         };
@@ -130,8 +142,8 @@ impl Leases {
     }
 
     /// A lease was revoked by a client. Returns whether this is the first member that applies it.
-    fn is_let_go(&mut self, id: LeaseId, now: Micros) -> Result<bool, Violation> {
-        require(NAME, self.let_go.contains(&id), || format!("no client asked to end lease {id}"))?;
+    fn check_revoked(&mut self, id: LeaseId, now: Micros) -> Result<bool, Violation> {
+        require(NAME, self.record_revoke.contains(&id), || format!("no client asked to end lease {id}"))?;
         let Some(lease) = self.known.get_mut(&id) else {
             return Err(Violation::new(NAME, format!("lease {id} ended, but was never granted")));
         };
@@ -141,12 +153,12 @@ impl Leases {
     }
 
     /// A lease expired. Returns whether this is the first member that applies it.
-    fn ends(&mut self, id: LeaseId, term: Term, now: Micros) -> Result<bool, Violation> {
+    fn check_expired(&mut self, id: LeaseId, term: Term, now: Micros) -> Result<bool, Violation> {
         let Some(proposed) = self.proposed.get(&(id, term)) else {
             return Err(Violation::new(NAME, format!("lease {id} ended in {term:?} without a proposal")));
         };
         require(NAME, proposed.confirmed, || {
-            format!("member {} ended lease {id} in {term:?}, in which it was not the leader", proposed.place)
+            format!("member {} ended lease {id} in {term:?}, in which it was not the leader", proposed.node)
         })?;
         let at = proposed.at;
         let Some(lease) = self.known.get_mut(&id) else {
@@ -160,9 +172,9 @@ impl Leases {
 }
 
 impl Lease {
-    fn check(&self, id: LeaseId, rate_percent_max: u64) -> Verdict {
+    fn check(&self, id: LeaseId, rate_percent_max: u64) -> CheckResult {
         // Clocks have a resolution of 1 ms.
-        let time = (self.time - 1000) * 100 / rate_percent_max;
+        let time = (self.ttl - 1000) * 100 / rate_percent_max;
         let (Some(sent), Some((Some(proposed), _))) = (self.sent, self.ended) else { return Ok(()) };
         require(NAME, proposed >= sent + time, || {
             format!(

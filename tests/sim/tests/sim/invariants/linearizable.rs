@@ -10,45 +10,46 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use command::{Effect, Outcome, Refused};
+use command::{CommandError, Effect, Outcome};
 use types::{KeyRange, KeyValue, Revision};
 
-use super::committed::Committed;
-use super::model::{Expected, Model};
-use super::{Verdict, require};
-use crate::history::{Answer, Ask, History, Operation};
+use super::committed::CommittedLog;
+use super::model::{ExpectedResult, Model};
+use super::{CheckResult, require};
+use crate::history::{History, Operation, Request, Response};
 
 const NAME: &str = "linearizable";
 
 /// The order of all writes, and the resulting states.
-pub(crate) struct Past {
+pub(crate) struct WriteOrder {
     model: Model,
     // By operation number.
-    places: BTreeMap<u64, Place>,
+    positions: BTreeMap<u64, WritePosition>,
 }
 
 /// The position of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Place {
+struct WritePosition {
     /// The index of the entry, and the number of the command in it.
     position: (u64, usize),
     /// The revision after the write.
     revision: u64,
-    expected: Expected,
+    expected: ExpectedResult,
 }
 
-impl Past {
+impl WriteOrder {
     /// Finds every write in the log.
-    pub(crate) fn of(history: &History, committed: &Committed) -> Result<Self, super::Violation> {
+    pub(crate) fn new(history: &History, committed: &CommittedLog) -> Result<Self, super::Violation> {
         let numbers: BTreeMap<&Bytes, u64> =
-            (0..history.next()).filter_map(|number| Some((history.data(number)?, number))).collect();
-        let mut past = Self { model: Model::new(), places: BTreeMap::new() };
+            (0..history.next_id()).filter_map(|number| Some((history.data(number)?, number))).collect();
+        let mut past = Self { model: Model::new(), positions: BTreeMap::new() };
         for (index, entry) in committed.entries() {
             for (at, command) in entry.commands.iter().enumerate() {
                 let expected = past.model.apply(*index, command);
-                let place = Place { position: (*index, at), revision: past.model.revision(), expected };
+                let place =
+                    WritePosition { position: (*index, at), revision: past.model.revision(), expected };
                 let Some(number) = numbers.get(&command.encode()) else { continue };
-                let earlier = past.places.insert(*number, place);
+                let earlier = past.positions.insert(*number, place);
                 require(NAME, earlier.is_none(), || {
                     let first = earlier.map(|earlier| earlier.position);
                     format!("operation {number} was executed twice, at {first:?} and at {:?}", place.position)
@@ -69,14 +70,14 @@ impl Past {
     }
 
     /// Checks that a read of `range` at `revision` returned exactly these pairs.
-    pub(crate) fn shows(
+    pub(crate) fn check_read(
         &self,
         property: &'static str,
         range: &KeyRange,
         revision: Revision,
         pairs: &[KeyValue],
-    ) -> Verdict {
-        let state = self.model.at(revision.0);
+    ) -> CheckResult {
+        let state = self.model.keys_at(revision.0);
         require(property, state.is_some(), || format!("a read saw the unknown revision {revision}"))?;
         let Some(state) = state else { return Ok(()) };
         let wanted: Vec<_> = state.iter().filter(|(key, _)| range.contains(key)).collect();
@@ -84,7 +85,7 @@ impl Past {
             && wanted
                 .iter()
                 .zip(pairs)
-                .all(|((key, value), pair)| *key == pair.key.as_ref() && value.is(pair));
+                .all(|((key, value), pair)| *key == pair.key.as_ref() && value.matches(pair));
         require(property, same, || {
             format!("a read at revision {revision} returned {pairs:?}, expected {wanted:?}")
         })
@@ -93,49 +94,49 @@ impl Past {
 
 /// The latest position of all operations that have ended. Operations that begin later must not be placed before it.
 #[derive(Clone, Copy, Debug, Default)]
-struct Ended {
+struct HighWaterMark {
     position: (u64, usize),
     revision: u64,
     v2_index: u64,
 }
 
 /// Checks a whole history.
-pub(crate) fn check(history: &History, past: &Past) -> Verdict {
+pub(crate) fn check(history: &History, past: &WriteOrder) -> CheckResult {
     let mut moments: Vec<(u64, u64, bool)> = Vec::new();
     for (operation, number) in history.operations.iter().zip(0..) {
         moments.push((operation.began, number, true));
         moments.extend(operation.ended.map(|ended| (ended, number, false)));
-        if matches!(operation.answer, Some(Answer::Refused)) {
-            refused(past, number)?;
+        if matches!(operation.response, Some(Response::Refused)) {
+            check_refused(past, number)?;
         }
     }
     moments.sort_unstable();
-    let mut ended = Ended::default();
+    let mut ended = HighWaterMark::default();
     for (_, number, begins) in moments {
         let operation = &history.operations[number as usize];
         if begins {
-            begin(past, number, operation, ended)?;
+            check_begin(past, number, operation, ended)?;
         } else {
-            end(past, number, operation, &mut ended)?;
+            check_end(past, number, operation, &mut ended)?;
         }
     }
     Ok(())
 }
 
 /// An operation must not be placed before those that had ended when it began.
-fn begin(past: &Past, number: u64, operation: &Operation, ended: Ended) -> Verdict {
-    match (&operation.ask, &operation.answer) {
-        (Ask::Linear(_), Some(Answer::Read { revision, v2_index, .. })) => {
+fn check_begin(past: &WriteOrder, number: u64, operation: &Operation, ended: HighWaterMark) -> CheckResult {
+    match (&operation.request, &operation.response) {
+        (Request::LinearRead(_), Some(Response::Read { revision, v2_index, .. })) => {
             require(NAME, revision.0 >= ended.revision && *v2_index >= ended.v2_index, || {
                 format!(
                     "read {number} at member {} saw revision {revision} and v2 index {v2_index}, but when it began \
                      a client had already received revision {} and v2 index {}",
-                    operation.place, ended.revision, ended.v2_index
+                    operation.node, ended.revision, ended.v2_index
                 )
             })
         }
-        (Ask::Write { .. }, _) => {
-            let Some(place) = past.places.get(&number) else { return Ok(()) };
+        (Request::Write { .. }, _) => {
+            let Some(place) = past.positions.get(&number) else { return Ok(()) };
             require(NAME, place.position > ended.position && place.revision >= ended.revision, || {
                 format!("write {number} is at {place:?}, before operations that ended earlier: {ended:?}")
             })
@@ -145,12 +146,17 @@ fn begin(past: &Past, number: u64, operation: &Operation, ended: Ended) -> Verdi
 }
 
 /// Checks that a response matches the order, and updates `ended`.
-fn end(past: &Past, number: u64, operation: &Operation, ended: &mut Ended) -> Verdict {
-    match (&operation.ask, &operation.answer) {
-        (Ask::Write { .. }, Some(Answer::Done(outcome))) => {
-            let place = past.places.get(&number);
+fn check_end(
+    past: &WriteOrder,
+    number: u64,
+    operation: &Operation,
+    ended: &mut HighWaterMark,
+) -> CheckResult {
+    match (&operation.request, &operation.response) {
+        (Request::Write { .. }, Some(Response::Done(outcome))) => {
+            let place = past.positions.get(&number);
             require(NAME, place.is_some(), || {
-                format!("write {number} was acknowledged by member {} and is not in the log", operation.place)
+                format!("write {number} was acknowledged by member {} and is not in the log", operation.node)
             })?;
             let Some(place) = place else { return Ok(()) };
             let fits = outcome.revision.0 == place.revision && is_expected(outcome, place.expected);
@@ -162,8 +168,8 @@ fn end(past: &Past, number: u64, operation: &Operation, ended: &mut Ended) -> Ve
             }
             Ok(())
         }
-        (Ask::Linear(range), Some(Answer::Read { revision, pairs, v2_index })) => {
-            past.shows(NAME, range, *revision, pairs)?;
+        (Request::LinearRead(range), Some(Response::Read { revision, pairs, v2_index })) => {
+            past.check_read(NAME, range, *revision, pairs)?;
             ended.revision = ended.revision.max(revision.0);
             ended.v2_index = ended.v2_index.max(*v2_index);
             Ok(())
@@ -172,26 +178,26 @@ fn end(past: &Past, number: u64, operation: &Operation, ended: &mut Ended) -> Ve
     }
 }
 
-fn refused(past: &Past, number: u64) -> Verdict {
-    let place = past.places.get(&number);
+fn check_refused(past: &WriteOrder, number: u64) -> CheckResult {
+    let place = past.positions.get(&number);
     require(NAME, place.is_none(), || {
         format!("write {number} was reported as not executed, but is at {place:?}")
     })
 }
 
-fn is_expected(outcome: &Outcome, expected: Expected) -> bool {
+fn is_expected(outcome: &Outcome, expected: ExpectedResult) -> bool {
     match (&outcome.result, expected) {
-        (_, Expected::Other)
-        | (Ok(Effect::Put(_)), Expected::Put)
-        | (Ok(Effect::Compact), Expected::Compact(true))
-        | (Ok(Effect::Granted { .. }), Expected::Granted)
-        | (Err(Refused::LeaseNotFound), Expected::Revoked(0) | Expected::Refused)
-        | (Err(Refused::KeyNotFound), Expected::Refused) => true,
-        (Ok(Effect::DeleteRange(reply)), Expected::Deleted(deleted)) => reply.deleted == deleted,
-        (Ok(Effect::Txn(reply)), Expected::Txn(succeeded)) => reply.succeeded == succeeded,
-        (Ok(Effect::Revoked(leases)), Expected::Revoked(many)) => leases.len() == many,
-        (Err(refused), Expected::Compact(false)) => {
-            matches!(refused, Refused::Compacted | Refused::FutureRevision)
+        (_, ExpectedResult::Other)
+        | (Ok(Effect::Put(_)), ExpectedResult::Put)
+        | (Ok(Effect::Compact), ExpectedResult::Compact(true))
+        | (Ok(Effect::Granted { .. }), ExpectedResult::Granted)
+        | (Err(CommandError::LeaseNotFound), ExpectedResult::Revoked(0) | ExpectedResult::Refused)
+        | (Err(CommandError::KeyNotFound), ExpectedResult::Refused) => true,
+        (Ok(Effect::DeleteRange(reply)), ExpectedResult::Deleted(deleted)) => reply.deleted == deleted,
+        (Ok(Effect::Txn(reply)), ExpectedResult::Txn(succeeded)) => reply.succeeded == succeeded,
+        (Ok(Effect::Revoked(leases)), ExpectedResult::Revoked(many)) => leases.len() == many,
+        (Err(refused), ExpectedResult::Compact(false)) => {
+            matches!(refused, CommandError::Compacted | CommandError::FutureRevision)
         }
         _ => false,
     }

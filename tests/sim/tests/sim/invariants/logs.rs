@@ -2,44 +2,44 @@
 
 use std::collections::BTreeMap;
 
-use super::{Verdict, require};
+use super::{CheckResult, require};
 
 const NAME: &str = "logs";
 
 /// Every entry that was ever written.
 #[derive(Default)]
-pub(crate) struct Logs {
-    entries: BTreeMap<(u64, u64), Written>,
+pub(crate) struct LogChecker {
+    entries: BTreeMap<(u64, u64), WrittenEntry>,
 }
 
-struct Written {
+struct WrittenEntry {
     hash: u64,
-    before: Option<u64>,
-    place: usize,
+    prev_term: Option<u64>,
+    node: usize,
 }
 
-impl Logs {
+impl LogChecker {
     /// A member has an entry on disk. `before` is the term of the previous entry, if known. As the same is checked
     /// for that entry, equal previous terms imply equal logs.
-    pub(crate) fn written(
+    pub(crate) fn check_entry(
         &mut self,
-        place: usize,
+        node: usize,
         (index, term): (u64, u64),
-        before: Option<u64>,
+        prev_term: Option<u64>,
         hash: u64,
-    ) -> Verdict {
-        let first = self.entries.entry((index, term)).or_insert(Written { hash, before, place });
+    ) -> CheckResult {
+        let first = self.entries.entry((index, term)).or_insert(WrittenEntry { hash, prev_term, node });
         require(NAME, first.hash == hash, || {
-            format!("entry {index} of term {term} is not the same at members {} and {place}", first.place)
+            format!("entry {index} of term {term} is not the same at members {} and {node}", first.node)
         })?;
-        let agree = first.before.is_none() || before.is_none() || first.before == before;
+        let agree = first.prev_term.is_none() || prev_term.is_none() || first.prev_term == prev_term;
         require(NAME, agree, || {
             format!(
-                "the entry before {index} of term {term} has term {:?} at member {} and {before:?} at member {place}",
-                first.before, first.place
+                "the entry before {index} of term {term} has term {:?} at member {} and {prev_term:?} at member {node}",
+                first.prev_term, first.node
             )
         })?;
-        first.before = first.before.or(before);
+        first.prev_term = first.prev_term.or(prev_term);
         Ok(())
     }
 }

@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use consensus::{Change, ReplicaStatus};
 use types::MemberId;
 
-use super::{Verdict, require};
+use super::{CheckResult, require};
 
 const NAME: &str = "membership";
 
 /// The members after an entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Roll {
+pub(crate) struct MemberSet {
     /// The voting members.
     pub(crate) voters: BTreeSet<MemberId>,
     /// The learners.
@@ -23,37 +23,37 @@ pub(crate) struct Roll {
 
 /// All member lists, by the index of the entry that created them.
 #[derive(Default)]
-pub(crate) struct Membership {
-    rolls: BTreeMap<u64, Roll>,
+pub(crate) struct MembershipChecker {
+    history: BTreeMap<u64, MemberSet>,
 }
 
-impl Membership {
+impl MembershipChecker {
     /// The cluster is created at `index`.
-    pub(crate) fn founded(&mut self, index: u64, voters: impl Iterator<Item = MemberId>) {
-        self.rolls.insert(index, Roll { voters: voters.collect(), ..Roll::default() });
+    pub(crate) fn bootstrap(&mut self, index: u64, voters: impl Iterator<Item = MemberId>) {
+        self.history.insert(index, MemberSet { voters: voters.collect(), ..MemberSet::default() });
     }
 
     /// The member list after the entry at `index`.
-    pub(crate) fn at(&self, index: u64) -> Roll {
-        self.rolls.range(..=index).next_back().map(|(_, roll)| roll.clone()).unwrap_or_default()
+    pub(crate) fn members_at(&self, index: u64) -> MemberSet {
+        self.history.range(..=index).next_back().map(|(_, roll)| roll.clone()).unwrap_or_default()
     }
 
     /// The number of changes.
     pub(crate) fn changes(&self) -> u64 {
-        self.rolls.len() as u64 - 1
+        self.history.len() as u64 - 1
     }
 
     /// The latest member list.
-    pub(crate) fn newest(&self) -> Roll {
-        self.at(u64::MAX)
+    pub(crate) fn newest(&self) -> MemberSet {
+        self.members_at(u64::MAX)
     }
 
     /// The state machine accepted a change in the entry at `index`.
-    pub(crate) fn accepted(&mut self, index: u64, change: Change) -> Verdict {
-        if self.rolls.contains_key(&index) {
+    pub(crate) fn check_change(&mut self, index: u64, change: Change) -> CheckResult {
+        if self.history.contains_key(&index) {
             return Ok(());
         }
-        let mut roll = self.at(index);
+        let mut roll = self.members_at(index);
         let id = change.member();
         require(NAME, !roll.removed.contains(&id), || {
             format!("entry {index} adds member {id} again, which was removed")
@@ -71,13 +71,13 @@ impl Membership {
             format!("entry {index} has the accepted change {change:?}, which changes nothing")
         })?;
         require(NAME, !roll.voters.is_empty(), || format!("entry {index} leaves no voting member"))?;
-        self.rolls.insert(index, roll);
+        self.history.insert(index, roll);
         Ok(())
     }
 
     /// The member list that a member uses after it applied `index`.
-    pub(crate) fn counts(&self, place: usize, index: u64, status: &ReplicaStatus) -> Verdict {
-        let roll = self.at(index);
+    pub(crate) fn check_replica(&self, place: usize, index: u64, status: &ReplicaStatus) -> CheckResult {
+        let roll = self.members_at(index);
         let same = roll.voters.iter().eq(&status.voters) && roll.learners.iter().eq(&status.learners);
         require(NAME, same, || {
             format!(

@@ -1,12 +1,13 @@
 //! The invariants, one file per property. Each check only sees what it is given, and returns an error if that is not
 //! allowed.
 //!
-//! Some are checked during the run ([`leaders`], [`promises`], [`logs`], [`committed`], [`state`], [`expiry`],
+//! Some are checked during the run ([`leaders`], [`durability`], [`logs`], [`committed`], [`state`], [`expiry`],
 //! [`leases`], [`membership`]), others afterwards on the recorded history ([`linearizable`], [`reads`], [`events`],
 //! [`watches`], [`attachments`]).
 
 pub(crate) mod attachments;
 pub(crate) mod committed;
+pub(crate) mod durability;
 pub(crate) mod events;
 pub(crate) mod expiry;
 pub(crate) mod leaders;
@@ -15,7 +16,6 @@ pub(crate) mod linearizable;
 pub(crate) mod logs;
 pub(crate) mod membership;
 pub(crate) mod model;
-pub(crate) mod promises;
 pub(crate) mod reads;
 pub(crate) mod state;
 pub(crate) mod watches;
@@ -28,27 +28,27 @@ pub(crate) struct Violation {
     /// The property: the name of its file, or `start`, `heal`, `panic`.
     pub(crate) property: &'static str,
     /// The details.
-    pub(crate) what: String,
+    pub(crate) details: String,
 }
 
 impl Violation {
     /// Creates a violation of `property`.
     pub(crate) fn new(property: &'static str, what: impl Into<String>) -> Self {
-        Self { property, what: what.into() }
+        Self { property, details: what.into() }
     }
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.property, self.what)
+        write!(f, "{}: {}", self.property, self.details)
     }
 }
 
 /// The result of every check.
-pub(crate) type Verdict = Result<(), Violation>;
+pub(crate) type CheckResult = Result<(), Violation>;
 
 /// Returns a violation of `property` unless `holds`.
-pub(crate) fn require(property: &'static str, holds: bool, what: impl FnOnce() -> String) -> Verdict {
+pub(crate) fn require(property: &'static str, holds: bool, what: impl FnOnce() -> String) -> CheckResult {
     if holds { Ok(()) } else { Err(Violation::new(property, what())) }
 }
 
@@ -56,17 +56,17 @@ pub(crate) fn require(property: &'static str, holds: bool, what: impl FnOnce() -
 #[derive(Default)]
 pub(crate) struct Checks {
     /// One leader per term.
-    pub(crate) leaders: leaders::Leaders,
+    pub(crate) leaders: leaders::LeaderChecker,
     /// Logs match.
-    pub(crate) logs: logs::Logs,
+    pub(crate) logs: logs::LogChecker,
     /// Nothing committed is lost.
-    pub(crate) committed: committed::Committed,
+    pub(crate) committed: committed::CommittedLog,
     /// Equal state at equal index.
-    pub(crate) state: state::States,
+    pub(crate) state: state::StateChecker,
     /// Leases do not end too early, and only by a leader.
-    pub(crate) leases: leases::Leases,
+    pub(crate) leases: leases::LeaseChecker,
     /// v2 nodes do not expire too early, and only by a leader.
-    pub(crate) expiry: expiry::Expiries,
+    pub(crate) expiry: expiry::ExpiryChecker,
     /// One change at a time, and removed members stay removed.
-    pub(crate) membership: membership::Membership,
+    pub(crate) membership: membership::MembershipChecker,
 }

@@ -22,7 +22,7 @@ pub(crate) type Keys = BTreeMap<Vec<u8>, Value>;
 
 /// The expected result of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Expected {
+pub(crate) enum ExpectedResult {
     /// A put.
     Put,
     /// A delete of this many keys.
@@ -67,7 +67,7 @@ impl Model {
     }
 
     /// The keys at a revision.
-    pub(crate) fn at(&self, revision: u64) -> Option<&Keys> {
+    pub(crate) fn keys_at(&self, revision: u64) -> Option<&Keys> {
         self.states.get(revision as usize).map(Rc::as_ref)
     }
 
@@ -77,38 +77,40 @@ impl Model {
     }
 
     /// The keys attached to a lease, sorted.
-    pub(crate) fn attached(&self, lease: LeaseId) -> Vec<&[u8]> {
+    pub(crate) fn attached_keys(&self, lease: LeaseId) -> Vec<&[u8]> {
         let keys = self.newest().iter();
         keys.filter(|(_, value)| value.lease == lease).map(|(key, _)| key.as_slice()).collect()
     }
 
     /// Applies a command of the entry at `index`.
-    pub(crate) fn apply(&mut self, index: u64, command: &Command) -> Expected {
+    pub(crate) fn apply(&mut self, index: u64, command: &Command) -> ExpectedResult {
         match command {
             Command::Put(put) => {
                 let op = TxnOp::Put(put.clone());
-                self.change(|change| if change.may(&op) { change.put(put) } else { Expected::Refused })
+                self.transact(
+                    |change| if change.is_valid(&op) { change.put(put) } else { ExpectedResult::Refused },
+                )
             }
-            Command::DeleteRange(delete) => {
-                self.change(|change| Expected::Deleted(change.delete(|key, _| delete.range.contains(key))))
-            }
-            Command::Txn(txn) => self.change(|change| change.txn(txn)),
+            Command::DeleteRange(delete) => self.transact(|change| {
+                ExpectedResult::Deleted(change.delete(|key, _| delete.range.contains(key)))
+            }),
+            Command::Txn(txn) => self.transact(|change| change.txn(txn)),
             Command::Compact(revision) => {
                 let revision = u64::try_from(*revision).unwrap_or_default();
                 let accepted = revision > self.compacted && revision <= self.revision();
                 if accepted {
                     self.compacted = revision;
                 }
-                Expected::Compact(accepted)
+                ExpectedResult::Compact(accepted)
             }
             Command::GrantLease { id, .. } => {
                 self.leases.insert(*id, index);
-                Expected::Granted
+                ExpectedResult::Granted
             }
             Command::RevokeLeases(leases) => {
-                Expected::Revoked(leases.iter().filter(|lease| self.revoke(lease)).count())
+                ExpectedResult::Revoked(leases.iter().filter(|lease| self.revoke(lease)).count())
             }
-            _ => Expected::Other,
+            _ => ExpectedResult::Other,
         }
     }
 
@@ -118,18 +120,18 @@ impl Model {
         let ends = known.is_some_and(|known| lease.born.is_none_or(|born| born.0 == *known));
         if ends {
             self.leases.remove(&lease.id);
-            self.change(|change| change.delete(|_, value| value.lease == lease.id));
+            self.transact(|change| change.delete(|_, value| value.lease == lease.id));
         }
         ends
     }
 
     /// Executes a change of the keys, which creates at most one revision.
-    fn change<T>(&mut self, does: impl FnOnce(&mut Change<'_>) -> T) -> T {
+    fn transact<T>(&mut self, does: impl FnOnce(&mut PendingTxn<'_>) -> T) -> T {
         let before = Rc::clone(&self.states[self.revision() as usize]);
         let (keys, revision) = ((*before).clone(), self.revision() + 1);
-        let mut change = Change { before: &before, leases: &self.leases, keys, revision, changed: false };
+        let mut change = PendingTxn { before: &before, leases: &self.leases, keys, revision, changed: false };
         let done = does(&mut change);
-        let Change { keys, changed, .. } = change;
+        let PendingTxn { keys, changed, .. } = change;
         if changed {
             self.states.push(Rc::new(keys));
         }
@@ -141,7 +143,7 @@ impl Model {
     }
 }
 
-struct Change<'a> {
+struct PendingTxn<'a> {
     before: &'a Keys,
     leases: &'a BTreeMap<LeaseId, u64>,
     keys: Keys,
@@ -149,16 +151,16 @@ struct Change<'a> {
     changed: bool,
 }
 
-impl Change<'_> {
+impl PendingTxn<'_> {
     /// Whether the keys and leases that the operation needs exist.
-    fn may(&self, op: &TxnOp) -> bool {
+    fn is_valid(&self, op: &TxnOp) -> bool {
         let TxnOp::Put(put) = op else { return true };
         let keeps = put.ignore_value || put.ignore_lease;
         (!keeps || self.before.contains_key(put.key.as_bytes().as_ref()))
             && (!put.lease.is_some() || self.leases.contains_key(&put.lease))
     }
 
-    fn put(&mut self, put: &Put) -> Expected {
+    fn put(&mut self, put: &Put) -> ExpectedResult {
         let before = self.keys.get(put.key.as_bytes().as_ref());
         let kept = |keeps: bool| before.filter(|_| keeps);
         let value = Value {
@@ -170,7 +172,7 @@ impl Change<'_> {
         };
         self.keys.insert(put.key.as_bytes().to_vec(), value);
         self.changed = true;
-        Expected::Put
+        ExpectedResult::Put
     }
 
     fn delete(&mut self, goes: impl Fn(&[u8], &Value) -> bool) -> u64 {
@@ -181,7 +183,7 @@ impl Change<'_> {
         deleted
     }
 
-    fn txn(&mut self, txn: &Txn) -> Expected {
+    fn txn(&mut self, txn: &Txn) -> ExpectedResult {
         let holds = txn.compare.iter().all(|compare| {
             let found = compare.range.as_single().and_then(|key| self.before.get(key.as_ref()));
             let equal = match &compare.target {
@@ -196,8 +198,8 @@ impl Change<'_> {
             }
         });
         let ops = if holds { &txn.success } else { &txn.failure };
-        if !ops.iter().all(|op| self.may(op)) {
-            return Expected::Refused;
+        if !ops.iter().all(|op| self.is_valid(op)) {
+            return ExpectedResult::Refused;
         }
         for op in ops {
             match op {
@@ -207,13 +209,13 @@ impl Change<'_> {
                 TxnOp::Txn(_) => unreachable!("the clients do not nest transactions"),
             }
         }
-        Expected::Txn(holds)
+        ExpectedResult::Txn(holds)
     }
 }
 
 impl Value {
     /// Whether a pair that was read is equal to this value.
-    pub(crate) fn is(&self, pair: &KeyValue) -> bool {
+    pub(crate) fn matches(&self, pair: &KeyValue) -> bool {
         let told = (pair.create_revision.0, pair.mod_revision.0, pair.version);
         self.bytes == pair.value.as_ref()
             && (self.created, self.modified, self.version) == told

@@ -3,26 +3,27 @@
 
 use std::collections::BTreeMap;
 
-use super::linearizable::Past;
-use super::{Verdict, require};
-use crate::history::{Answer, Ask, History};
+use super::linearizable::WriteOrder;
+use super::{CheckResult, require};
+use crate::history::{History, Request, Response};
 
 const NAME: &str = "reads";
 
 /// Compares all serializable reads of a history with the states of the model.
-pub(crate) fn check(history: &History, past: &Past) -> Verdict {
+pub(crate) fn check(history: &History, past: &WriteOrder) -> CheckResult {
     let mut newest: BTreeMap<(usize, u64), u64> = BTreeMap::new();
     let mut reads: Vec<_> = history.operations.iter().filter(|read| read.ended.is_some()).collect();
     reads.sort_by_key(|read| read.ended);
     for read in reads {
-        let (Ask::Serial(range), Some(Answer::Read { revision, pairs, .. })) = (&read.ask, &read.answer)
+        let (Request::SerialRead(range), Some(Response::Read { revision, pairs, .. })) =
+            (&read.request, &read.response)
         else {
             continue;
         };
-        past.shows(NAME, range, *revision, pairs)?;
-        let seen = newest.entry((read.place, read.life)).or_default();
+        past.check_read(NAME, range, *revision, pairs)?;
+        let seen = newest.entry((read.node, read.process)).or_default();
         require(NAME, *seen <= revision.0, || {
-            format!("member {} returned revision {} after {seen}", read.place, revision.0)
+            format!("member {} returned revision {} after {seen}", read.node, revision.0)
         })?;
         *seen = revision.0;
     }

@@ -3,14 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use apply::{Fingerprint, Machine};
+use apply::{Fingerprint, StateMachine};
 use command::Outcome;
 use store::Family;
 use types::v2::{Path, Watch};
 use v2store::HISTORY_EVENTS_MAX;
 
-use super::committed::Committed;
-use super::{Verdict, Violation, logs, require};
+use super::committed::CommittedLog;
+use super::{CheckResult, Violation, logs, require};
 use crate::disk::Row;
 
 const NAME: &str = "state";
@@ -20,20 +20,20 @@ pub(crate) const HASH_EVERY: u64 = 24;
 
 /// The states of all members by index.
 #[derive(Default)]
-pub(crate) struct States {
+pub(crate) struct StateChecker {
     by_index: BTreeMap<u64, (u64, usize)>,
     fingerprints: BTreeMap<u64, (Option<Fingerprint>, usize)>,
 }
 
-impl States {
+impl StateChecker {
     /// A member has this state at this index.
-    pub(crate) fn holds(&mut self, place: usize, index: u64, hash: u64) -> Verdict {
+    pub(crate) fn check_hash(&mut self, place: usize, index: u64, hash: u64) -> CheckResult {
         let (first, who) = *self.by_index.entry(index).or_insert((hash, place));
         require(NAME, first == hash, || format!("members {who} and {place} differ at index {index}"))
     }
 
     /// Compares the member's fingerprint for this index, which members also compare with each other.
-    pub(crate) fn tells(&mut self, place: usize, machine: &Machine) -> Verdict {
+    pub(crate) fn check_fingerprint(&mut self, place: usize, machine: &StateMachine) -> CheckResult {
         let index = machine.position().index;
         let told = machine.fingerprints().at(index);
         require(NAME, told.is_some(), || format!("member {place} has no fingerprint of {index}"))?;
@@ -44,12 +44,12 @@ impl States {
     }
 
     /// A member applied an entry with these outcomes.
-    pub(crate) fn applied(
-        committed: &mut Committed,
+    pub(crate) fn check_outcomes(
+        committed: &mut CommittedLog,
         place: usize,
         index: u64,
         outcomes: &[Outcome],
-    ) -> Verdict {
+    ) -> CheckResult {
         let Some(entry) = committed.entry_mut(index) else {
             return Err(Violation::new(NAME, format!("member {place} applied {index}, never committed")));
         };
@@ -62,27 +62,27 @@ impl States {
 
 /// Keys of rows with v2 events start with this byte. Each row has the events of a batch, and batches differ between
 /// members.
-const EVENTS: u8 = 0;
+const EVENT_ROW_PREFIX: u8 = 0;
 
 /// The complete history of v2 events.
-fn events_of(machine: &Machine) -> String {
+fn v2_events(machine: &StateMachine) -> String {
     let since = machine.v2().index().saturating_sub(HISTORY_EVENTS_MAX - 1).max(1);
     let all = Watch { path: Path::clean("/"), recursive: true, stream: true, since: Some(since) };
     format!("{:?}", machine.v2().seek(&all, since, usize::MAX))
 }
 
 /// A hash of everything that is replicated, given all rows of the store.
-pub(crate) fn hash(machine: &Machine, rows: &[Row]) -> Result<u64, Violation> {
+pub(crate) fn hash(machine: &StateMachine, rows: &[Row]) -> Result<u64, Violation> {
     let kv = machine.mvcc().hash_kv(None).map_err(|error| Violation::new(NAME, error.to_string()))?;
     let kv = format!("{kv:?}");
-    let events = events_of(machine);
+    let events = v2_events(machine);
     let mut parts: Vec<&[u8]> = vec![kv.as_bytes(), events.as_bytes()];
     for (family, key, value) in rows {
         let counts = match family {
             Family::Keys | Family::Revisions => false,
             // Each member sweeps at its own pace.
             Family::Meta => !key.ends_with(b"swept") && !key.ends_with(b"hashed"),
-            Family::V2 => key.first() != Some(&EVENTS),
+            Family::V2 => key.first() != Some(&EVENT_ROW_PREFIX),
             Family::Members => true,
         };
         if counts {

@@ -3,26 +3,28 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use apply::{Entry, Machine, Position};
+use apply::{Entry, Position, StateMachine};
 use bytes::Bytes;
 use command::Command;
-use consensus::{BOOTSTRAP_INDEX, BOOTSTRAP_TERM, Kind, NoSnapshots, Proposal, Replica, ReplicaConfig};
+use consensus::{
+    BOOTSTRAP_INDEX, BOOTSTRAP_TERM, NoSnapshots, Proposal, ProposalKind, Replica, ReplicaConfig,
+};
 use store::{Options, Store};
 use types::v2::{self, Expiry, Path, Timestamp, Write};
 use types::{Index, Key, KeyRange, LeaseId, MemberId, MemberRecord, Put, RangeQuery, Term};
-use wal::double::{DoubleDisk, Loss};
+use wal::sim::{Loss, SimDisk};
 use wal::{Batch, Durability, HardState, Identity, Wal};
 
 const MEMBER: MemberId = MemberId(7);
 /// A small number, so that most commands overwrite a key.
 const KEYS: usize = 5;
 /// The index of an empty v2 keyspace.
-const V2_FIRST: u64 = 3;
+const V2_FIRST_INDEX: u64 = 3;
 
 /// Everything that survives a crash: the disks, and what clients know.
 pub(crate) struct Disks {
     /// The disk of the log.
-    pub(crate) log: DoubleDisk,
+    pub(crate) wal: SimDisk,
     database: Options,
     path: PathBuf,
     /// The values of all acknowledged commands, in order.
@@ -32,9 +34,9 @@ pub(crate) struct Disks {
 /// Why a run ended.
 #[derive(Debug)]
 #[allow(dead_code, reason = "the fields are printed when a test fails")]
-pub(crate) enum Stop {
+pub(crate) enum RunError {
     /// The disk failed because the test cut the power.
-    PowerIsGone,
+    PowerLost,
     /// The member refused to start.
     Refused(String),
 }
@@ -43,7 +45,7 @@ impl Disks {
     /// Empty disks.
     pub(crate) fn new() -> Self {
         Self {
-            log: DoubleDisk::default(),
+            wal: SimDisk::default(),
             database: Options::in_memory(),
             path: PathBuf::from("/db"),
             acknowledged: Vec::new(),
@@ -51,9 +53,9 @@ impl Disks {
     }
 
     /// The disks after a power failure.
-    pub(crate) fn after(&self, loss: Loss) -> Self {
+    pub(crate) fn after_power_loss(&self, loss: Loss) -> Self {
         Self {
-            log: self.log.power_loss(loss),
+            wal: self.wal.power_loss(loss),
             database: self.database.clone(),
             path: self.path.clone(),
             acknowledged: self.acknowledged.clone(),
@@ -62,26 +64,27 @@ impl Disks {
 }
 
 /// A running member, from start to crash.
-pub(crate) struct Life {
+pub(crate) struct Process {
     number: u32,
     wal: Wal,
-    machine: Machine,
+    machine: StateMachine,
     replica: Replica<String, ()>,
     applied: usize,
     acknowledged: Vec<String>,
 }
 
-impl Life {
+impl Process {
     /// Starts a member on `disks` and lets it apply the entries in its log.
-    pub(crate) fn begin(disks: &Disks, number: u32) -> Result<Self, Stop> {
-        let refused = |error: &dyn std::error::Error| Stop::Refused(format!("{error}: {:?}", error.source()));
+    pub(crate) fn start(disks: &Disks, number: u32) -> Result<Self, RunError> {
+        let refused =
+            |error: &dyn std::error::Error| RunError::Refused(format!("{error}: {:?}", error.source()));
         let store = Arc::new(Store::open(&disks.path, &disks.database).map_err(|error| refused(&error))?);
-        let mut machine = Machine::open(store).map_err(|error| refused(&error))?;
+        let mut machine = StateMachine::open(store).map_err(|error| refused(&error))?;
         if machine.position() == Position::default() {
             let position = Position { index: Index(BOOTSTRAP_INDEX), term: Term(BOOTSTRAP_TERM) };
-            machine.bootstrap(position, &[founder()]).map_err(|error| refused(&error))?;
+            machine.bootstrap(position, &[member_record()]).map_err(|error| refused(&error))?;
         }
-        let (wal, hard_state) = open_log(disks)?;
+        let (wal, hard_state) = open_wal(disks)?;
         let config = ReplicaConfig {
             member: MEMBER,
             voters: vec![MEMBER],
@@ -97,30 +100,30 @@ impl Life {
             .map_err(|error| refused(&error))?;
         let acknowledged = disks.acknowledged.clone();
         let mut life = Self { number, wal, machine, replica, applied: 0, acknowledged };
-        life.work()?;
-        life.applied = life.count();
+        life.handle_ready()?;
+        life.applied = life.applied_count();
         Ok(life)
     }
 
     /// Proposes `many` commands at once and processes them.
-    pub(crate) fn propose(&mut self, many: usize) -> Result<(), Stop> {
+    pub(crate) fn propose(&mut self, many: usize) -> Result<(), RunError> {
         let mut proposals = (self.applied..self.applied + many)
             .map(|place| {
                 let value = format!("life {} place {place}", self.number);
-                Proposal { data: command(place, &value).encode(), ticket: value, kind: Kind::Normal }
+                Proposal { data: command(place, &value).encode(), ticket: value, kind: ProposalKind::Normal }
             })
             .collect();
         self.replica.propose(&mut proposals);
-        self.work()
+        self.handle_ready()
     }
 
     /// Flushes the database and releases the log up to that position.
-    pub(crate) fn flush(&mut self) -> Result<(), Stop> {
+    pub(crate) fn flush(&mut self) -> Result<(), RunError> {
         let store = self.machine.store();
-        store.flush().map_err(|error| Stop::Refused(error.to_string()))?;
+        store.flush().map_err(|error| RunError::Refused(error.to_string()))?;
         let flushed =
             Position::load_flushed(store).expect("the row is whole").expect("something was flushed");
-        self.wal.release(flushed.index.0).map_err(|_| Stop::PowerIsGone)
+        self.wal.release(flushed.index.0).map_err(|_| RunError::PowerLost)
     }
 
     /// Checks that the state contains all acknowledged commands, possibly followed by other proposed ones, in order.
@@ -132,16 +135,21 @@ impl Life {
             acknowledged.len()
         );
         let mvcc = self.machine.mvcc();
-        let all = mvcc.range(&RangeQuery::of(KeyRange::all())).expect("readable").1;
+        let all = mvcc.range(&RangeQuery::new(KeyRange::all())).expect("readable").1;
         for pair in all.kvs {
             // The key's revision shows which command wrote it, because commands alternate between v3 and v2.
             let place = usize::try_from(pair.mod_revision.0 - 2).expect("small") * 2;
             let value = String::from_utf8(pair.value.to_vec()).expect("text");
             assert_eq!(pair.key, key(place).into_bytes(), "{note}: place {place}");
-            assert_eq!(place, newest_place(place, self.applied), "{note}: an older value shows at {place}");
+            assert_eq!(
+                place,
+                last_write_to_key(place, self.applied),
+                "{note}: an older value shows at {place}"
+            );
             check_value(&value, place, acknowledged, note);
         }
-        for place in (1..self.applied).step_by(2).filter(|place| *place == newest_place(*place, self.applied))
+        for place in
+            (1..self.applied).step_by(2).filter(|place| *place == last_write_to_key(*place, self.applied))
         {
             let get = v2::Get { path: path(place), recursive: false, sorted: false };
             let event = self
@@ -155,11 +163,11 @@ impl Life {
     }
 
     /// Stops the member and returns the acknowledged commands. The database's in-memory data is lost.
-    pub(crate) fn end(self) -> Vec<String> {
+    pub(crate) fn stop(self) -> Vec<String> {
         self.acknowledged
     }
 
-    fn work(&mut self) -> Result<(), Stop> {
+    fn handle_ready(&mut self) -> Result<(), RunError> {
         while let Some(output) = self.replica.output() {
             let run: Vec<Entry> = output
                 .committed
@@ -174,7 +182,7 @@ impl Life {
             if !run.is_empty() {
                 self.machine.apply(&run).expect("applies");
                 self.replica.applied(self.machine.position().index);
-                self.applied = self.count();
+                self.applied = self.applied_count();
                 // Commands that were proposed earlier and lost are replaced by the ones acknowledged now.
                 let tickets: Vec<String> = output
                     .committed
@@ -195,7 +203,7 @@ impl Life {
             if let Some(append) = output.append {
                 let mut batch = Batch::new();
                 append.write_into(&mut batch);
-                self.wal.append(&mut batch, Durability::Synced).map_err(|_| Stop::PowerIsGone)?;
+                self.wal.append(&mut batch, Durability::Synced).map_err(|_| RunError::PowerLost)?;
                 self.replica.persisted(append.number);
             }
         }
@@ -203,9 +211,9 @@ impl Life {
     }
 
     /// Number of commands applied since the cluster was created, according to both keyspaces.
-    fn count(&self) -> usize {
+    fn applied_count(&self) -> usize {
         let v3 = usize::try_from(self.machine.mvcc().revision().0 - 1).expect("small");
-        let v2 = usize::try_from(self.machine.v2().index() - V2_FIRST).expect("small");
+        let v2 = usize::try_from(self.machine.v2().index() - V2_FIRST_INDEX).expect("small");
         // They alternate, starting with v3. Any other difference is a gap.
         assert!(v3 == v2 || v3 == v2 + 1, "v3 saw {v3} commands and v2 {v2}: they are not a prefix");
         v3 + v2
@@ -213,35 +221,35 @@ impl Life {
 
     fn value_at(&self, place: usize) -> Option<String> {
         let value = if place.is_multiple_of(2) {
-            let mut query = RangeQuery::of(KeyRange::single(key(place)));
+            let mut query = RangeQuery::new(KeyRange::single(key(place)));
             query.at = Some(types::Revision(place as u64 / 2 + 2));
             self.machine.mvcc().range(&query).ok()?.1.kvs.pop()?.value
         } else {
             let get = v2::Get { path: path(place), recursive: false, sorted: false };
             let node = self.machine.v2().get(&get, Timestamp(0)).ok()?.node;
-            (node.modified_index == place as u64 / 2 + 1 + V2_FIRST).then_some(node.value?)?
+            (node.modified_index == place as u64 / 2 + 1 + V2_FIRST_INDEX).then_some(node.value?)?
         };
         String::from_utf8(value.to_vec()).ok()
     }
 }
 
-fn open_log(disks: &Disks) -> Result<(Wal, HardState), Stop> {
+fn open_wal(disks: &Disks) -> Result<(Wal, HardState), RunError> {
     let identity = Identity { cluster: 1, member: MEMBER.0, salt: 3 };
     let config = wal::Config { background: false, segment_bytes: 4096, ..wal::Config::new(identity) };
     let (mut wal, recovered) =
-        Wal::open(Arc::new(disks.log.clone()), &config).map_err(|error| match error {
-            wal::OpenError::Disk(_) => Stop::PowerIsGone,
-            error => Stop::Refused(error.to_string()),
+        Wal::open(Arc::new(disks.wal.clone()), &config).map_err(|error| match error {
+            wal::OpenError::Disk(_) => RunError::PowerLost,
+            error => RunError::Refused(error.to_string()),
         })?;
     if recovered.last_index >= BOOTSTRAP_INDEX {
         return Ok((wal, recovered.hard_state));
     }
     let hard_state = HardState { term: BOOTSTRAP_TERM, vote: 0, commit: BOOTSTRAP_INDEX };
-    wal.reset_to(BOOTSTRAP_INDEX, BOOTSTRAP_TERM, Some(hard_state)).map_err(|_| Stop::PowerIsGone)?;
+    wal.reset_to(BOOTSTRAP_INDEX, BOOTSTRAP_TERM, Some(hard_state)).map_err(|_| RunError::PowerLost)?;
     Ok((wal, hard_state))
 }
 
-fn founder() -> MemberRecord {
+fn member_record() -> MemberRecord {
     MemberRecord {
         id: MEMBER,
         name: "n".to_owned(),
@@ -288,7 +296,7 @@ fn check_value(value: &str, place: usize, acknowledged: &[String], note: &str) {
 }
 
 /// The last position below `applied` that writes the same key in the same keyspace.
-fn newest_place(place: usize, applied: usize) -> usize {
+fn last_write_to_key(place: usize, applied: usize) -> usize {
     let period = 2 * KEYS;
     place + (applied - 1 - place) / period * period
 }

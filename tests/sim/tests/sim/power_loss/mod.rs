@@ -7,13 +7,13 @@
 
 mod member;
 
-use member::{Disks, Life, Stop};
+use member::{Disks, Process, RunError};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use wal::double::Loss;
+use wal::sim::Loss;
 
 /// Steps of a short run: enough for a start, two batches, and a flush between them.
-const SMALL: [Step; 4] = [Step::Propose(2), Step::Flush, Step::Propose(1), Step::Propose(1)];
+const SMALL_HISTORY: [Step; 4] = [Step::Propose(2), Step::Flush, Step::Propose(1), Step::Propose(1)];
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
@@ -23,7 +23,7 @@ enum Step {
     Flush,
 }
 
-fn take(life: &mut Life, step: Step) -> Result<(), Stop> {
+fn run_step(life: &mut Process, step: Step) -> Result<(), RunError> {
     match step {
         Step::Propose(many) => life.propose(many),
         Step::Flush => life.flush(),
@@ -33,17 +33,17 @@ fn take(life: &mut Life, step: Step) -> Result<(), Stop> {
 /// Runs the short history until the power fails at the disk's write number `change`. Returns whether it failed.
 fn small_history(change: u64) -> (Disks, bool) {
     let mut disks = Disks::new();
-    disks.log.cut_power_at(change);
+    disks.wal.cut_power_at(change);
     let mut cut = false;
-    match Life::begin(&disks, 0) {
+    match Process::start(&disks, 0) {
         Ok(mut life) => {
-            for step in SMALL {
-                if take(&mut life, step).is_err() {
+            for step in SMALL_HISTORY {
+                if run_step(&mut life, step).is_err() {
                     cut = true;
                     break;
                 }
             }
-            disks.acknowledged = life.end();
+            disks.acknowledged = life.stop();
         }
         Err(_) => cut = true,
     }
@@ -51,7 +51,7 @@ fn small_history(change: u64) -> (Disks, bool) {
 }
 
 #[test]
-fn small_histories_survive_every_subset_of_what_was_not_synced() {
+fn small_histories_survive_losing_any_unsynced_writes() {
     let mut losses = 0_u64;
     for change in 0.. {
         let (disks, cut) = small_history(change);
@@ -59,12 +59,12 @@ fn small_histories_survive_every_subset_of_what_was_not_synced() {
             assert!(change > 8, "a small history makes more changes than {change}");
             break;
         }
-        let pending = disks.log.pending();
+        let pending = disks.wal.pending();
         assert!(pending < 14, "{pending} changes not synced at {change}: too many for every subset");
         for kept in 0..1_u64 << pending {
             losses += 1;
-            let after = disks.after(Loss::Keep(kept));
-            let mut life = Life::begin(&after, 1).unwrap_or_else(|stop| {
+            let after = disks.after_power_loss(Loss::Keep(kept));
+            let mut life = Process::start(&after, 1).unwrap_or_else(|stop| {
                 panic!("no start after a loss at change {change}, kept {kept:b}: {stop:?}")
             });
             life.check(&disks.acknowledged, &format!("change {change}, kept {kept:b}"));
@@ -75,7 +75,7 @@ fn small_histories_survive_every_subset_of_what_was_not_synced() {
 }
 
 #[test]
-fn long_histories_survive_losses_at_random() {
+fn long_histories_survive_random_power_losses() {
     let first: u64 = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(1);
     for seed in first..first + 150 {
         let mut chance = StdRng::seed_from_u64(seed);
@@ -83,9 +83,9 @@ fn long_histories_survive_losses_at_random() {
         for number in 0..chance.random_range(2..6) {
             let note = format!("SEED={seed}, life {number}");
             if chance.random_bool(0.8) {
-                disks.log.cut_power_at(disks.log.changes() + chance.random_range(0..60));
+                disks.wal.cut_power_at(disks.wal.changes() + chance.random_range(0..60));
             }
-            match Life::begin(&disks, number) {
+            match Process::start(&disks, number) {
                 Ok(mut life) => {
                     life.check(&disks.acknowledged, &note);
                     for _ in 0..chance.random_range(1..40) {
@@ -94,31 +94,32 @@ fn long_histories_survive_losses_at_random() {
                         } else {
                             Step::Propose(chance.random_range(1..8))
                         };
-                        if take(&mut life, step).is_err() {
+                        if run_step(&mut life, step).is_err() {
                             break;
                         }
                     }
-                    disks.acknowledged = life.end();
+                    disks.acknowledged = life.stop();
                 }
-                Err(Stop::PowerIsGone) => {}
+                Err(RunError::PowerLost) => {}
                 Err(stop) => panic!("{note}: {stop:?}"),
             }
             let loss = if chance.random_bool(0.2) { Loss::All } else { Loss::Seed(chance.random()) };
-            disks = disks.after(loss);
+            disks = disks.after_power_loss(loss);
         }
-        let life = Life::begin(&disks, 99).unwrap_or_else(|stop| panic!("SEED={seed}, last start: {stop:?}"));
+        let life =
+            Process::start(&disks, 99).unwrap_or_else(|stop| panic!("SEED={seed}, last start: {stop:?}"));
         life.check(&disks.acknowledged, &format!("SEED={seed}, at the end"));
     }
 }
 
 #[test]
-fn the_checks_see_a_lost_acknowledgement() {
+fn check_detects_lost_acknowledged_write() {
     let mut disks = Disks::new();
-    let mut life = Life::begin(&disks, 0).expect("starts");
+    let mut life = Process::start(&disks, 0).expect("starts");
     life.propose(3).expect("proposed");
-    disks.acknowledged = life.end();
+    disks.acknowledged = life.stop();
     disks.acknowledged.push("a command that was never proposed".to_owned());
-    let life = Life::begin(&disks, 1).expect("starts");
+    let life = Process::start(&disks, 1).expect("starts");
     let seen = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         life.check(&disks.acknowledged, "on purpose");
     }));

@@ -8,42 +8,42 @@ use ::tests::until;
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 
-use crate::storage::LONG;
+use crate::storage::TIMEOUT;
 
 /// The password of root is always the first one.
 pub(super) const PASSWORDS: [&str; 3] = ["first", "second", ""];
 
 /// A client of one member. Only a missing response is an error: a refusal is a response.
-pub(super) struct Api {
+pub(super) struct JsonClient {
     connection: Connection,
     token: Option<String>,
 }
 
-pub(super) fn number(value: &Value) -> i64 {
+pub(super) fn as_number(value: &Value) -> i64 {
     value.as_i64().or_else(|| value.as_str()?.parse().ok()).unwrap_or_default()
 }
 
-fn list(value: &Value) -> Vec<Value> {
+fn as_list(value: &Value) -> Vec<Value> {
     value.as_array().cloned().unwrap_or_default()
 }
 
 fn sorted(value: &Value) -> Vec<String> {
-    let mut items: Vec<_> = list(value).iter().map(Value::to_string).collect();
+    let mut items: Vec<_> = as_list(value).iter().map(Value::to_string).collect();
     items.sort();
     items
 }
 
-impl Api {
+impl JsonClient {
     pub(super) fn new(address: SocketAddr) -> Self {
-        Self { connection: Connection::new(address, LONG), token: None }
+        Self { connection: Connection::new(address, TIMEOUT), token: None }
     }
 
     /// Waits until the member has applied its log, and logs in as root. Alarms keep `/health` from telling that.
-    pub(super) fn wait(address: SocketAddr) -> anyhow::Result<Self> {
-        let ready = until(LONG, || {
+    pub(super) fn wait_ready(address: SocketAddr) -> anyhow::Result<Self> {
+        let ready = until(TIMEOUT, || {
             let mut api = Self::new(address);
             api.log_in("root").ok()?;
-            api.must("maintenance/alarm", &json!({})).ok()?;
+            api.v3_ok("maintenance/alarm", &json!({})).ok()?;
             // etcd has no v2 users until it knows the cluster's version.
             api.v2("GET", "auth/enable", "").ok()?.get("enabled").map(|_| api)
         });
@@ -62,7 +62,7 @@ impl Api {
         if body.starts_with('{') {
             headers.push(("Content-Type".to_owned(), "application/json".to_owned()));
         }
-        let reply = self.connection.ask(&http1::request(method, target, &headers, Some(body.as_bytes())));
+        let reply = self.connection.request(&http1::request(method, target, &headers, Some(body.as_bytes())));
         let reply = reply.with_context(|| format!("{method} {target} {body}"))?;
         Ok(serde_json::from_slice(&reply.body).unwrap_or_default())
     }
@@ -72,7 +72,7 @@ impl Api {
     }
 
     /// Like [`Self::v3`], but a refusal is an error.
-    pub(super) fn must(&mut self, path: &str, body: &Value) -> anyhow::Result<Value> {
+    pub(super) fn v3_ok(&mut self, path: &str, body: &Value) -> anyhow::Result<Value> {
         let reply = self.v3(path, body)?;
         ensure!(reply.is_object() && reply.get("code").is_none(), "{path} {body}: {reply}");
         Ok(reply)
@@ -104,43 +104,43 @@ impl Api {
     }
 
     pub(super) fn add_root(&mut self) -> anyhow::Result<()> {
-        self.must("auth/user/add", &json!({"name": "root", "password": PASSWORDS[0]}))?;
-        self.must("auth/user/grant", &json!({"user": "root", "role": "root"})).map(drop)
+        self.v3_ok("auth/user/add", &json!({"name": "root", "password": PASSWORDS[0]}))?;
+        self.v3_ok("auth/user/grant", &json!({"user": "root", "role": "root"})).map(drop)
     }
 
     /// Everything that clients can see, one item per line. To see it, this disarms alarms and enables authentication.
-    pub(super) fn state(&mut self) -> anyhow::Result<Vec<String>> {
+    pub(super) fn dump_state(&mut self) -> anyhow::Result<Vec<String>> {
         let mut lines = vec![format!("authentication: {}", self.log_in("root")?.is_some())];
-        let alarms = self.must("maintenance/alarm", &json!({}))?;
+        let alarms = self.v3_ok("maintenance/alarm", &json!({}))?;
         lines.push(format!("alarms: {:?}", sorted(&alarms["alarms"])));
-        for mut alarm in list(&alarms["alarms"]) {
+        for mut alarm in as_list(&alarms["alarms"]) {
             alarm["action"] = json!("DEACTIVATE");
-            self.must("maintenance/alarm", &alarm)?;
+            self.v3_ok("maintenance/alarm", &alarm)?;
         }
         lines.extend(self.history()?);
 
-        let mut leases: Vec<_> = list(&self.must("lease/leases", &json!({}))?["leases"])
+        let mut leases: Vec<_> = as_list(&self.v3_ok("lease/leases", &json!({}))?["leases"])
             .iter()
-            .map(|one| number(&one["ID"]))
+            .map(|one| as_number(&one["ID"]))
             .collect();
         leases.sort_unstable();
         for id in leases {
-            let lease = self.must("lease/timetolive", &json!({"ID": id, "keys": true}))?;
+            let lease = self.v3_ok("lease/timetolive", &json!({"ID": id, "keys": true}))?;
             lines.push(format!("lease {id}: {} {:?}", lease["grantedTTL"], sorted(&lease["keys"])));
         }
 
-        for role in list(&self.must("auth/role/list", &json!({}))?["roles"]) {
-            let found = self.must("auth/role/get", &json!({"role": role}))?;
+        for role in as_list(&self.v3_ok("auth/role/list", &json!({}))?["roles"]) {
+            let found = self.v3_ok("auth/role/get", &json!({"role": role}))?;
             lines.push(format!("role {role}: {:?}", sorted(&found["perm"])));
         }
-        let users = list(&self.must("auth/user/list", &json!({}))?["users"]);
+        let users = as_list(&self.v3_ok("auth/user/list", &json!({}))?["users"]);
         for user in &users {
             lines.push(format!(
                 "user {user}: {}",
-                self.must("auth/user/get", &json!({"name": user}))?["roles"]
+                self.v3_ok("auth/user/get", &json!({"name": user}))?["roles"]
             ));
         }
-        self.must("auth/enable", &json!({}))?;
+        self.v3_ok("auth/enable", &json!({}))?;
         for user in users.iter().filter_map(Value::as_str) {
             lines.push(format!("password of {user}: {:?}", self.log_in(user)?));
         }
@@ -157,7 +157,7 @@ impl Api {
     /// All keys at every revision that is not compacted.
     pub(super) fn history(&mut self) -> anyhow::Result<Vec<String>> {
         let all = |revision| json!({"key": base64("\0"), "range_end": base64("\0"), "revision": revision});
-        let newest = number(&self.must("kv/range", &all(0))?["header"]["revision"]);
+        let newest = as_number(&self.v3_ok("kv/range", &all(0))?["header"]["revision"]);
         let mut lines = Vec::new();
         for revision in (1..=newest).rev() {
             let reply = self.v3("kv/range", &all(revision))?;
@@ -174,7 +174,7 @@ impl Api {
 fn v2_nodes(node: &Value, lines: &mut Vec<String>) {
     let fields = ["key", "value", "dir", "expiration", "createdIndex", "modifiedIndex"];
     lines.push(format!("v2 node: {}", fields.map(|field| node[field].to_string()).join(" ")));
-    for child in list(&node["nodes"]) {
+    for child in as_list(&node["nodes"]) {
         v2_nodes(&child, lines);
     }
 }

@@ -4,31 +4,32 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 
-use ::tests::cluster::Settings;
+use ::tests::cluster::ClusterConfig;
 use ::tests::json::base64;
 use ::tests::{Cluster, Program, Release, free_port, until};
 use anyhow::{Context, ensure};
-use etcdfolder::{Digest, EtcdFolder, Import};
+use etcdfolder::{Digest, EtcdDataDir, Import};
 use serde_json::{Value, json};
 use store::{Options, Store};
 use types::Index;
 
-use super::api::Api;
-use super::etcd;
+use super::api::JsonClient;
+use super::start_etcd;
 use super::workload::Workload;
-use crate::storage::LONG;
+use crate::storage::TIMEOUT;
 
 /// etcd keeps this many entries before its snapshot, for members that lag.
 const CATCH_UP_ENTRIES: usize = 5000;
 
-fn import(cluster: &Cluster, number: usize) -> anyhow::Result<Import> {
+fn begin_import(cluster: &Cluster, number: usize) -> anyhow::Result<Import> {
     let store = Arc::new(Store::open(Path::new("/import"), &Options::in_memory())?);
-    Ok(Import::begin(&EtcdFolder::open(&cluster.member(number).data_dir(), None)?, &store)?)
+    Ok(Import::begin(&EtcdDataDir::open(&cluster.member(number).data_dir(), None)?, &store)?)
 }
 
 /// Compares the stopped members at every entry that at least two of them can reach.
 fn ensure_equal_digests(cluster: &Cluster) -> anyhow::Result<()> {
-    let mut imports = (0..3).map(|number| import(cluster, number)).collect::<anyhow::Result<Vec<_>>>()?;
+    let mut imports =
+        (0..3).map(|number| begin_import(cluster, number)).collect::<anyhow::Result<Vec<_>>>()?;
     let starts: Vec<_> = imports.iter().map(|import| import.position().index.0).collect();
     let mut compared = 0;
     for index in starts.iter().copied().min().unwrap_or_default().. {
@@ -55,11 +56,11 @@ fn ensure_equal_digests(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 /// Adds a third member, which gets a snapshot from the leader.
-fn join_late(cluster: &mut Cluster, api: &mut Api) -> anyhow::Result<()> {
-    let address = cluster.member(cluster.leader_of(&[0, 1]).unwrap_or_default()).address();
+fn join_late(cluster: &mut Cluster, api: &mut JsonClient) -> anyhow::Result<()> {
+    let address = cluster.member(cluster.leader_among(&[0, 1]).unwrap_or_default()).address();
     thread::scope(|scope| {
         let fill = move || {
-            let mut api = Api::new(address);
+            let mut api = JsonClient::new(address);
             (0..CATCH_UP_ENTRIES / 8 + 50).try_for_each(|_| api.v2("PUT", "keys/filler", "value=x").map(drop))
         };
         let threads: Vec<_> = (0..8).map(|_| scope.spawn(fill)).collect();
@@ -69,21 +70,21 @@ fn join_late(cluster: &mut Cluster, api: &mut Api) -> anyhow::Result<()> {
     let learner = |url: String| json!({"peerURLs": [url], "isLearner": true});
     // A follower forwards a promotion without the token.
     api.log_in("root")?;
-    api.must("auth/disable", &json!({}))?;
+    api.v3_ok("auth/disable", &json!({}))?;
     api.log_in("root")?;
-    let added = api.must("cluster/member/add", &learner(cluster.member(late).setup.peer_url()))?;
+    let added = api.v3_ok("cluster/member/add", &learner(cluster.member(late).setup.peer_url()))?;
     let second = api.v3("cluster/member/add", &learner(format!("http://127.0.0.1:{}", free_port()?)))?;
     ensure!(second.to_string().contains("too many learner"), "{second}");
     cluster.spawn(late)?;
     let promote = json!({"ID": added["member"]["ID"]});
-    until(LONG, || api.must("cluster/member/promote", &promote).ok()).context("it is not promoted")?;
-    api.must("auth/enable", &json!({}))?;
+    until(TIMEOUT, || api.v3_ok("cluster/member/promote", &promote).ok()).context("it is not promoted")?;
+    api.v3_ok("auth/enable", &json!({}))?;
     cluster.member(late).wait_logged(&["applied snapshot"])
 }
 
 fn ensure_healthy_members_agree(release: Release) -> anyhow::Result<()> {
     let flags = ["--bcrypt-cost=4", "--strict-reconfig-check=false", "--snapshot-count=300"];
-    let mut cluster = Cluster::prepare(&Settings::new(&Program::release(release)?, 2).flags(&flags))?;
+    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::release(release)?, 2).flags(&flags))?;
     for (number, flags) in [
         (0, ["--backend-batch-interval=1h", "--snapshot-count=170"]),
         (1, ["--backend-batch-interval=1ms", "--experimental-compaction-batch-limit=2"]),
@@ -92,13 +93,13 @@ fn ensure_healthy_members_agree(release: Release) -> anyhow::Result<()> {
     }
     cluster.start_all()?;
     let mut workload = Workload::new(1, true);
-    let mut api = Api::wait(cluster.member(0).address())?;
+    let mut api = JsonClient::wait_ready(cluster.member(0).address())?;
     workload.prepare(&mut api)?;
     workload.run(&mut api, 100)?;
     join_late(&mut cluster, &mut api)?;
     for round in 0..3 {
         let addresses = [0, 1, 2].map(|number| cluster.member(number).address());
-        let mut api = Api::wait(addresses[round])?;
+        let mut api = JsonClient::wait_ready(addresses[round])?;
         if round == 2 {
             api.v2("POST", "keys/in-order", "value=x")?;
             workload.v2_auth(&mut api)?;
@@ -106,7 +107,7 @@ fn ensure_healthy_members_agree(release: Release) -> anyhow::Result<()> {
         thread::scope(|scope| {
             for address in addresses {
                 scope.spawn(move || {
-                    let mut api = Api::new(address);
+                    let mut api = JsonClient::new(address);
                     while api.v3("kv/put", &json!({"key": base64("load")})).is_ok()
                         && api.v2("POST", "keys/queue", "value=x&ttl=1").is_ok()
                     {}
@@ -127,24 +128,24 @@ fn ensure_healthy_members_agree(release: Release) -> anyhow::Result<()> {
 
 #[test]
 fn healthy_members_of_3_4_have_equal_digests() -> anyhow::Result<()> {
-    ensure_healthy_members_agree(Release::Debian)
+    ensure_healthy_members_agree(Release::V3_4)
 }
 
 #[test]
 fn healthy_members_of_3_5_have_equal_digests() -> anyhow::Result<()> {
-    ensure_healthy_members_agree(Release::Pypi)
+    ensure_healthy_members_agree(Release::V3_5)
 }
 
 #[test]
 fn import_of_3_4_begins_after_leases_and_compactions_that_its_index_omits() -> anyhow::Result<()> {
-    let (mut cluster, mut api) = etcd(Release::Debian, &[])?;
-    api.must("kv/put", &json!({"key": base64("a")}))?;
-    api.must("lease/grant", &json!({"TTL": 1000}))?;
-    api.must("kv/compaction", &json!({"revision": 2, "physical": true}))?;
+    let (mut cluster, mut api) = start_etcd(Release::V3_4, &[])?;
+    api.v3_ok("kv/put", &json!({"key": base64("a")}))?;
+    api.v3_ok("lease/grant", &json!({"TTL": 1000}))?;
+    api.v3_ok("kv/compaction", &json!({"revision": 2, "physical": true}))?;
     let compaction = cluster.member(0).client()?.status()?.raft_index;
-    api.must("kv/put", &json!({"key": base64("b")}))?;
+    api.v3_ok("kv/put", &json!({"key": base64("b")}))?;
     cluster.member_mut(0).kill()?;
-    let position = import(&cluster, 0)?.position();
+    let position = begin_import(&cluster, 0)?.position();
     ensure!(position.index.0 >= compaction, "{position:?}");
     cluster.done()
 }
@@ -164,15 +165,15 @@ fn digest_with(old: &str, new: &str) -> anyhow::Result<Digest> {
         auth/role/grant {"name": "red", "perm": {"key": "aaaa", "permType": "READ"}}
         v2/keys/_hidden/node value=text
         v2/auth/roles/green {"role": "green", "permissions": {"kv": {"read": ["/some"]}}}"#;
-    let (mut cluster, mut api) = etcd(Release::Pypi, &[])?;
+    let (mut cluster, mut api) = start_etcd(Release::V3_5, &[])?;
     for (path, body) in HISTORY.replace(old, new).lines().filter_map(|line| line.trim().split_once(' ')) {
         match path.strip_prefix("v2/") {
             Some(path) => api.v2("PUT", path, body)?,
-            None => api.must(path, &serde_json::from_str::<Value>(body)?)?,
+            None => api.v3_ok(path, &serde_json::from_str::<Value>(body)?)?,
         };
     }
     cluster.member_mut(0).kill()?;
-    let mut import = import(&cluster, 0)?;
+    let mut import = begin_import(&cluster, 0)?;
     import.advance(Index(u64::MAX))?;
     cluster.done()?;
     Ok(serde_json::from_str(&serde_json::to_string(&import.digest()?)?)?)

@@ -9,34 +9,34 @@ mod workload;
 use std::ops::Range;
 use std::{env, fs};
 
-use ::tests::cluster::Settings;
+use ::tests::cluster::ClusterConfig;
 use ::tests::json::base64;
 use ::tests::{Cluster, Program, Release};
 use anyhow::{Context, ensure};
 use rand::RngExt as _;
 use serde_json::json;
 
-use self::api::{Api, PASSWORDS};
+use self::api::{JsonClient, PASSWORDS};
 use self::workload::Workload;
 use super::copy;
 
 /// One member, which starts quickly, and writes its database only where it must.
-fn etcd(release: Release, flags: &[&str]) -> anyhow::Result<(Cluster, Api)> {
-    let settings = Settings::new(&Program::release(release)?, 1).pace(10, 100);
+fn start_etcd(release: Release, flags: &[&str]) -> anyhow::Result<(Cluster, JsonClient)> {
+    let settings = ClusterConfig::new(&Program::release(release)?, 1).timing(10, 100);
     let cluster =
         Cluster::start(&settings.flags(&["--bcrypt-cost=4", "--backend-batch-interval=1h"]).flags(flags))?;
-    let api = Api::wait(cluster.member(0).address())?;
+    let api = JsonClient::wait_ready(cluster.member(0).address())?;
     Ok((cluster, api))
 }
 
-fn restart(cluster: &mut Cluster) -> anyhow::Result<Api> {
+fn restart(cluster: &mut Cluster) -> anyhow::Result<JsonClient> {
     cluster.spawn(0)?;
-    Api::wait(cluster.member(0).address())
+    JsonClient::wait_ready(cluster.member(0).address())
 }
 
 /// Starts Kvorum on a copy of the stopped member's directory.
-fn swap_copy(etcd: &Cluster) -> anyhow::Result<(Cluster, Api)> {
-    let mut kvorum = Cluster::prepare(&Settings::new(&Program::kvorum()?, 1).pace(10, 100))?;
+fn swap_copy(etcd: &Cluster) -> anyhow::Result<(Cluster, JsonClient)> {
+    let mut kvorum = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1).timing(10, 100))?;
     copy(&etcd.member(0).data_dir(), &kvorum.member(0).data_dir())?;
     let api = restart(&mut kvorum)?;
     Ok((kvorum, api))
@@ -58,14 +58,13 @@ fn ensure_equal(etcd: &[String], kvorum: &[String]) -> anyhow::Result<()> {
 fn check_seed(seed: u64) -> anyhow::Result<()> {
     let mut workload = Workload::new(seed, false);
     let snapshots = format!("--snapshot-count={}", workload.random.random_range(30..600));
-    let (mut cluster, mut api) = etcd(Release::ALL[seed as usize % 2], &[&snapshots])?;
+    let (mut cluster, mut api) = start_etcd(Release::ALL[seed as usize % 2], &[&snapshots])?;
     workload.prepare(&mut api)?;
     let count = workload.random.random_range(0..80);
     workload.run(&mut api, count)?;
 
     // etcd writes its database for many kinds of requests. So most seeds put an earlier one back, as if it had not.
-    let (snap, earlier) =
-        (cluster.member(0).data_dir().join("member/snap"), cluster.folder().join("earlier"));
+    let (snap, earlier) = (cluster.member(0).data_dir().join("member/snap"), cluster.dir().join("earlier"));
     let is_rewound = workload.random.random_ratio(3, 4);
     if is_rewound {
         cluster.member_mut(0).kill()?;
@@ -83,7 +82,10 @@ fn check_seed(seed: u64) -> anyhow::Result<()> {
     }
 
     let (kvorum, mut swapped) = swap_copy(&cluster)?;
-    ensure_equal(&restart(&mut cluster)?.state().context("etcd")?, &swapped.state().context("Kvorum")?)?;
+    ensure_equal(
+        &restart(&mut cluster)?.dump_state().context("etcd")?,
+        &swapped.dump_state().context("Kvorum")?,
+    )?;
     kvorum.done().and(cluster.done())
 }
 
@@ -96,19 +98,19 @@ fn check_seeds(seeds: Range<u64>) -> anyhow::Result<()> {
 }
 
 #[test]
-fn random_history_is_swapped_as_etcd_restarts() -> anyhow::Result<()> {
+fn converted_random_history_matches_etcd() -> anyhow::Result<()> {
     check_seeds(0..6)
 }
 
 #[test]
-fn random_history_is_swapped_as_etcd_restarts_at_length() -> anyhow::Result<()> {
+fn converted_random_history_matches_etcd_at_length() -> anyhow::Result<()> {
     let seeds = env::var("REPLAY_SEEDS").unwrap_or_else(|_| "0..200".to_owned());
     let (first, end) = seeds.split_once("..").context("REPLAY_SEEDS is not a range such as 0..200")?;
     check_seeds(first.parse()?..end.parse()?)
 }
 
 /// Kills etcd. Kvorum must have the keys that it had before that.
-fn ensure_keys_survive(mut cluster: Cluster, mut api: Api) -> anyhow::Result<()> {
+fn ensure_keys_survive(mut cluster: Cluster, mut api: JsonClient) -> anyhow::Result<()> {
     let expected = api.history()?;
     cluster.member_mut(0).kill()?;
     let (kvorum, mut swapped) = swap_copy(&cluster)?;
@@ -119,14 +121,14 @@ fn ensure_keys_survive(mut cluster: Cluster, mut api: Api) -> anyhow::Result<()>
 #[test]
 fn nested_put_that_etcd_acknowledged_under_nospace_is_kept() -> anyhow::Result<()> {
     for release in Release::ALL {
-        let (cluster, mut api) = etcd(release, &["--quota-backend-bytes=1000000"])?;
+        let (cluster, mut api) = start_etcd(release, &["--quota-backend-bytes=1000000"])?;
         // It is refused before the log, and raises the alarm.
         let refused =
             api.v3("kv/put", &json!({"key": base64("large"), "value": base64(&"x".repeat(1_100_000))}))?;
         ensure!(refused.to_string().contains("space exceeded"), "{refused}");
         let put = |key| json!({"success": [{"request_put": {"key": base64(key)}}]});
-        ensure!(api.must("kv/txn", &put("refused")).is_err());
-        api.must("kv/txn", &json!({"success": [{"request_txn": put("nested")}]}))?;
+        ensure!(api.v3_ok("kv/txn", &put("refused")).is_err());
+        api.v3_ok("kv/txn", &json!({"success": [{"request_txn": put("nested")}]}))?;
         ensure_keys_survive(cluster, api)?;
     }
     Ok(())
@@ -135,23 +137,23 @@ fn nested_put_that_etcd_acknowledged_under_nospace_is_kept() -> anyhow::Result<(
 #[test]
 fn single_member_keeps_refusing_transaction_whose_read_failed() -> anyhow::Result<()> {
     for release in Release::ALL {
-        let (cluster, mut api) = etcd(release, &[])?;
+        let (cluster, mut api) = start_etcd(release, &[])?;
         api.add_root()?;
-        api.must("auth/user/add", &json!({"name": "ana", "password": PASSWORDS[0]}))?;
-        api.must("auth/role/add", &json!({"name": "red"}))?;
-        api.must(
+        api.v3_ok("auth/user/add", &json!({"name": "ana", "password": PASSWORDS[0]}))?;
+        api.v3_ok("auth/role/add", &json!({"name": "red"}))?;
+        api.v3_ok(
             "auth/role/grant",
             &json!({"name": "red", "perm": {"key": base64("a"), "permType": "READWRITE"}}),
         )?;
-        api.must("auth/user/grant", &json!({"user": "ana", "role": "red"}))?;
-        api.must("auth/enable", &json!({}))?;
+        api.v3_ok("auth/user/grant", &json!({"user": "ana", "role": "red"}))?;
+        api.v3_ok("auth/enable", &json!({}))?;
         api.log_in("ana")?;
         let put = json!({"key": base64("a")});
         for read in [json!({"key": base64("secret")}), json!({"key": base64("a"), "revision": 99})] {
             let txn = json!({"success": [{"request_range": read}, {"request_put": put}]});
-            ensure!(api.must("kv/txn", &txn).is_err());
+            ensure!(api.v3_ok("kv/txn", &txn).is_err());
         }
-        api.must("kv/put", &put)?;
+        api.v3_ok("kv/put", &put)?;
         api.log_in("root")?;
         ensure_keys_survive(cluster, api)?;
     }
@@ -159,12 +161,12 @@ fn single_member_keeps_refusing_transaction_whose_read_failed() -> anyhow::Resul
 }
 
 #[test]
-fn snapshot_that_the_log_has_not_recorded_is_ignored() -> anyhow::Result<()> {
-    let (mut other, mut api) = etcd(Release::Pypi, &["--snapshot-count=10"])?;
+fn snapshot_that_the_wal_has_not_recorded_is_ignored() -> anyhow::Result<()> {
+    let (mut other, mut api) = start_etcd(Release::V3_5, &["--snapshot-count=10"])?;
     Workload::new(0, true).run(&mut api, 60)?;
     other.member_mut(0).terminate()?;
-    let (cluster, mut api) = etcd(Release::Pypi, &[])?;
-    api.must("kv/put", &json!({"key": base64("own")}))?;
+    let (cluster, mut api) = start_etcd(Release::V3_5, &[])?;
+    api.v3_ok("kv/put", &json!({"key": base64("own")}))?;
     let mut copied = 0;
     for file in fs::read_dir(other.member(0).data_dir().join("member/snap"))? {
         let path = file?.path();

@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
-use super::api::{Api, PASSWORDS, number};
+use super::api::{JsonClient, PASSWORDS, as_number};
 
 const KEYS: [&str; 6] = ["a", "b", "b/1", "c", "d", "e"];
 const USERS: [&str; 2] = ["ana", "bob"];
@@ -50,27 +50,27 @@ impl Workload {
     }
 
     /// Creates users and roles with a few permissions.
-    pub(super) fn prepare(&mut self, api: &mut Api) -> anyhow::Result<()> {
+    pub(super) fn prepare(&mut self, api: &mut JsonClient) -> anyhow::Result<()> {
         api.add_root()?;
         for (user, role) in USERS.into_iter().zip(ROLES) {
-            api.must("auth/user/add", &json!({"name": user, "password": PASSWORDS[0]}))?;
-            api.must("auth/role/add", &json!({"name": role}))?;
-            api.must("auth/user/grant", &json!({"user": user, "role": role}))?;
+            api.v3_ok("auth/user/add", &json!({"name": user, "password": PASSWORDS[0]}))?;
+            api.v3_ok("auth/role/add", &json!({"name": role}))?;
+            api.v3_ok("auth/user/grant", &json!({"user": user, "role": role}))?;
             for _ in 0..3 {
-                api.must("auth/role/grant", &json!({"name": role, "perm": self.permission()}))?;
+                api.v3_ok("auth/role/grant", &json!({"name": role, "perm": self.permission()}))?;
             }
         }
         if self.one_in(2) {
-            api.must("auth/enable", &json!({}))?;
+            api.v3_ok("auth/enable", &json!({}))?;
         }
         Ok(())
     }
 
-    pub(super) fn run(&mut self, api: &mut Api, count: usize) -> anyhow::Result<()> {
+    pub(super) fn run(&mut self, api: &mut JsonClient, count: usize) -> anyhow::Result<()> {
         (0..count).try_for_each(|_| if self.one_in(4) { self.v2(api) } else { self.v3(api) })
     }
 
-    fn v3(&mut self, api: &mut Api) -> anyhow::Result<()> {
+    fn v3(&mut self, api: &mut JsonClient) -> anyhow::Result<()> {
         let user = self.pick(&["root", "root", "root", "root", "ana", "ana", "bob", "nobody"]);
         api.log_in(user)?;
         self.has_open_delete = false;
@@ -96,7 +96,7 @@ impl Workload {
             _ => ("maintenance/alarm", self.alarm()),
         };
         let reply = api.v3(path, &body)?;
-        self.revision = self.revision.max(number(&reply["header"]["revision"]));
+        self.revision = self.revision.max(as_number(&reply["header"]["revision"]));
         Ok(())
     }
 
@@ -214,7 +214,7 @@ impl Workload {
         alarm
     }
 
-    fn v2(&mut self, api: &mut Api) -> anyhow::Result<()> {
+    fn v2(&mut self, api: &mut JsonClient) -> anyhow::Result<()> {
         let method = self.pick(&["PUT", "PUT", "PUT", "PUT", "POST", "DELETE"]);
         let index = format!("prevIndex={}", (self.v2_index - self.random.random_range(0..3)).max(1));
         let condition = self.pick(&["", "", "", "prevExist=true", "prevExist=false", "prevValue=x", &index]);
@@ -227,12 +227,12 @@ impl Workload {
         let (ttl, content) = (self.pick(&["", short, "ttl=5000"]), self.pick(&[content, content, bytes]));
         let reply =
             api.v2(method, &format!("keys/{}?{condition}&{content}&{ttl}", self.pick(&V2_PATHS)), "")?;
-        self.v2_index = self.v2_index.max(number(&reply["node"]["modifiedIndex"]));
+        self.v2_index = self.v2_index.max(as_number(&reply["node"]["modifiedIndex"]));
         Ok(())
     }
 
     /// Changes v2 users and roles. This is slow, because etcd's bcrypt cost is fixed for them.
-    pub(super) fn v2_auth(&mut self, api: &mut Api) -> anyhow::Result<()> {
+    pub(super) fn v2_auth(&mut self, api: &mut JsonClient) -> anyhow::Result<()> {
         let role = json!({"role": "red", "permissions": {"kv": {"read": ["/dir/*"], "write": ["/a"]}}});
         let revoke = json!({"role": "red", "revoke": {"kv": {"write": ["/a"]}}});
         for (method, path, body) in [

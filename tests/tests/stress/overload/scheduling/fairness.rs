@@ -1,6 +1,6 @@
 //! No client and no connection holds all memory, and the operator sees who holds most.
 
-use ::tests::etcdctl::{found_users, kvorumctl};
+use ::tests::etcdctl::{create_users, kvorumctl};
 use ::tests::http2::Connection;
 use ::tests::{queues, until};
 use anyhow::{Context as _, ensure};
@@ -15,7 +15,7 @@ fn stalled_connection_does_not_delay_another_of_its_client() -> anyhow::Result<(
     let server = Server::start()?;
     let stalled = server.stall(&[&server.connect(2)?])?;
     ensure!(used_share(&server)? <= 0.5);
-    is_served(&server, &server.connect(2)?)?;
+    check_served(&server, &server.connect(2)?)?;
     read_lists(stalled)?;
     server.done()
 }
@@ -25,7 +25,7 @@ fn stalled_client_does_not_delay_another_and_is_logged() -> anyhow::Result<()> {
     let server = Server::start()?;
     let (_, stalled) = server.stall_connections(|_| server.connect(2))?;
     ensure!(used_share(&server)? <= 0.75);
-    is_served(&server, &server.connect(3)?)?;
+    check_served(&server, &server.connect(3)?)?;
     ensure_logged(&server, "127.0.0.2")?;
     ensure!(queues::metric(server.address, "oldest_seconds", LARGE)? > 0.0);
     read_lists(stalled)?;
@@ -33,7 +33,7 @@ fn stalled_client_does_not_delay_another_and_is_logged() -> anyhow::Result<()> {
 }
 
 #[test]
-fn listener_for_metrics_shows_the_queues_of_the_clients() -> anyhow::Result<()> {
+fn metrics_listener_shows_client_queues() -> anyhow::Result<()> {
     let monitor = std::net::SocketAddr::from(([127, 0, 0, 1], ::tests::free_port()?));
     let server = Server::with_flags(&[&format!("--listen-metrics-urls=http://{monitor}")])?;
     let stalled = server.stall(&[&server.connect(2)?])?;
@@ -48,7 +48,7 @@ fn two_users_on_one_address_are_two_clients() -> anyhow::Result<()> {
     let (ana, root) = (token(&server, "ana", "word")?, token(&server, "root", "secret")?);
     let connect = |token| server.connect(1)?.with_token(token);
     let (_, stalled) = server.stall_connections(|_| connect(&ana))?;
-    is_served(&server, &connect(&root)?)?;
+    check_served(&server, &connect(&root)?)?;
     ensure_logged(&server, "ana")?;
     read_lists(stalled)?;
     server.done()
@@ -66,7 +66,7 @@ fn one_user_on_several_addresses_is_one_client() -> anyhow::Result<()> {
 }
 
 /// Reads a list while others go on waiting.
-fn is_served(server: &Server, connection: &Connection) -> anyhow::Result<()> {
+fn check_served(server: &Server, connection: &Connection) -> anyhow::Result<()> {
     read_lists(start(connection, "Range", &list(), 1))?;
     server.ensure_waiting(LARGE)
 }
@@ -95,7 +95,7 @@ fn ensure_logged(server: &Server, client: &str) -> anyhow::Result<()> {
 fn with_users() -> anyhow::Result<Server> {
     let server = Server::start()?;
     let endpoints = format!("--endpoints=http://{}", server.address);
-    found_users(|command| kvorumctl(&[&[endpoints.as_str()], command].concat()).map(drop))?;
+    create_users(|command| kvorumctl(&[&[endpoints.as_str()], command].concat()).map(drop))?;
     Ok(server)
 }
 

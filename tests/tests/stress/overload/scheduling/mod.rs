@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use ::tests::client::runtime;
-use ::tests::cluster::{Cluster, Settings};
+use ::tests::cluster::{Cluster, ClusterConfig};
 use ::tests::http2::{Call, Connection};
 use ::tests::{Client, Program, queues};
 use anyhow::{Context as _, ensure};
@@ -27,7 +27,7 @@ const VALUES: usize = 8;
 const VALUE_BYTES: usize = 1_000_000;
 const LARGE: &str = "large-responses";
 /// So many lists are more than the capacity of their queue.
-const HERD: usize = 24;
+const LIST_COUNT: usize = 24;
 const TIMEOUT: Duration = Duration::from_mins(2);
 
 /// A member with large values, whose keys begin with `key-`.
@@ -42,14 +42,14 @@ impl Server {
     }
 
     fn with_flags(flags: &[&str]) -> anyhow::Result<Self> {
-        let cluster = Cluster::start(&Settings::new(&Program::kvorum()?, 1).flags(flags))?;
+        let cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1).flags(flags))?;
         let server = Self { address: cluster.member(0).address(), cluster };
         server.fill("key-")?;
         Ok(server)
     }
 
     fn fill(&self, prefix: &str) -> anyhow::Result<()> {
-        let client = Client::patient(self.address, TIMEOUT)?;
+        let client = Client::with_timeout(self.address, TIMEOUT)?;
         (0..VALUES).try_for_each(|number| client.put(&format!("{prefix}{number}"), &value(number)).map(drop))
     }
 
@@ -60,8 +60,10 @@ impl Server {
 
     /// Sends a herd of lists on each connection, and returns when each list is either answered or waiting.
     fn stall(&self, connections: &[&Connection]) -> anyhow::Result<Vec<Call>> {
-        let calls: Vec<Call> =
-            connections.iter().flat_map(|connection| start(connection, "Range", &list(), HERD)).collect();
+        let calls: Vec<Call> = connections
+            .iter()
+            .flat_map(|connection| start(connection, "Range", &list(), LIST_COUNT))
+            .collect();
         self.wait_settled(LARGE, &calls)?;
         Ok(calls)
     }
@@ -71,7 +73,7 @@ impl Server {
         &self,
         connect: impl Fn(u8) -> anyhow::Result<Connection>,
     ) -> anyhow::Result<(Vec<Connection>, Vec<Call>)> {
-        let connections = (0..HERD as u8).map(connect).collect::<anyhow::Result<Vec<_>>>()?;
+        let connections = (0..LIST_COUNT as u8).map(connect).collect::<anyhow::Result<Vec<_>>>()?;
         let calls: Vec<Call> = connections.iter().flat_map(|one| start(one, "Range", &list(), 1)).collect();
         self.wait_settled(LARGE, &calls)?;
         Ok((connections, calls))
@@ -128,16 +130,16 @@ fn read_all<M: Message + Default + 'static>(
 }
 
 fn read_lists(calls: Vec<Call>) -> anyhow::Result<()> {
-    read_all(calls, is_list)
+    read_all(calls, check_list)
 }
 
 /// Fails unless the parts together have all values.
-fn is_list(parts: Vec<RangeResponse>) -> anyhow::Result<()> {
-    has_values(&parts.into_iter().flat_map(|part| part.kvs).collect::<Vec<_>>(), VALUES)
+fn check_list(parts: Vec<RangeResponse>) -> anyhow::Result<()> {
+    check_values(&parts.into_iter().flat_map(|part| part.kvs).collect::<Vec<_>>(), VALUES)
 }
 
 /// Fails unless these are the first `count` values.
-fn has_values(pairs: &[KeyValue], count: usize) -> anyhow::Result<()> {
+fn check_values(pairs: &[KeyValue], count: usize) -> anyhow::Result<()> {
     ensure!(pairs.len() == count, "{} of {count} keys have arrived", pairs.len());
     ensure!(pairs.iter().enumerate().all(|(number, pair)| pair.value == value(number)), "a value is damaged");
     Ok(())

@@ -23,10 +23,10 @@ use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::waiting::{are_two_values, two_values};
+use super::waiting::{check_two_values, two_values};
 use super::{
-    LARGE, Server, VALUES, get, has_values, list, put, read_all, read_lists, run, start, start_uploads, txn,
-    value,
+    LARGE, Server, VALUES, check_values, get, list, put, read_all, read_lists, run, start, start_uploads,
+    txn, value,
 };
 
 const LEASE_SECONDS: i64 = 600;
@@ -60,7 +60,7 @@ impl QuietClient {
     }
 
     /// Makes each kind of small request, with a short value and with one of 20 kB.
-    pub(super) fn is_served(&mut self) -> anyhow::Result<()> {
+    pub(super) fn check_served(&mut self) -> anyhow::Result<()> {
         run(async {
             let mut kv = KvClient::new(self.connection.clone());
             for value in [10, 20_000].map(|bytes| "s".repeat(bytes)) {
@@ -73,7 +73,13 @@ impl QuietClient {
                 ensure!(
                     matches!(&read.get_ref().responses[0].response, Some(Reply::ResponseRange(range)) if range.count == 1)
                 );
-                ensure!(kv.txn(swap(revision, value.clone())).await.context("txn")?.get_ref().succeeded);
+                ensure!(
+                    kv.txn(compare_and_swap(revision, value.clone()))
+                        .await
+                        .context("txn")?
+                        .get_ref()
+                        .succeeded
+                );
                 self.receive_event(&value).await?;
             }
             let keys = kv.range(RangeRequest { keys_only: true, ..list() }).await.context("list of keys")?;
@@ -96,7 +102,7 @@ impl QuietClient {
 }
 
 /// An update as Kubernetes writes it.
-fn swap(revision: i64, value: String) -> TxnRequest {
+fn compare_and_swap(revision: i64, value: String) -> TxnRequest {
     let unchanged = Compare {
         key: "small".into(),
         target: CompareTarget::Mod.into(),
@@ -108,10 +114,10 @@ fn swap(revision: i64, value: String) -> TxnRequest {
 }
 
 /// Both the streams of `earlier` and new ones work, while `queue` has waiters.
-fn are_served(server: &Server, queue: &str, mut earlier: QuietClient) -> anyhow::Result<()> {
+fn check_all_served(server: &Server, queue: &str, mut earlier: QuietClient) -> anyhow::Result<()> {
     queues::wait_length(server.address, queue, |length| length > 0)?;
-    earlier.is_served()?;
-    QuietClient::start(&earlier.connection)?.is_served()?;
+    earlier.check_served()?;
+    QuietClient::start(&earlier.connection)?.check_served()?;
     server.ensure_waiting(queue)
 }
 
@@ -121,7 +127,7 @@ fn small_requests_pass_waiting_lists_of_their_connection() -> anyhow::Result<()>
     let connection = server.connect(1)?;
     let quiet = QuietClient::start(&connection)?;
     let stalled = server.stall(&[&connection, &server.connect(2)?])?;
-    are_served(&server, LARGE, quiet)?;
+    check_all_served(&server, LARGE, quiet)?;
     read_lists(stalled)?;
     server.done()
 }
@@ -132,8 +138,8 @@ fn small_requests_pass_waiting_range_streams_of_their_connection() -> anyhow::Re
     let connection = server.connect(1)?;
     let quiet = QuietClient::start(&connection)?;
     let stalled = start(&connection, "RangeStream", &two_values(), 200);
-    are_served(&server, LARGE, quiet)?;
-    read_all(stalled, are_two_values)?;
+    check_all_served(&server, LARGE, quiet)?;
+    read_all(stalled, check_two_values)?;
     server.done()
 }
 
@@ -146,7 +152,7 @@ fn small_requests_pass_waiting_uploads_of_their_connection() -> anyhow::Result<(
     let uploads = start_uploads(&connection, UPLOADS);
     // A connection may upload 32 MiB at once.
     queues::wait_length(server.address, "uploads", |length| length >= UPLOADS - 32)?;
-    are_served(&server, "uploads", quiet)?;
+    check_all_served(&server, "uploads", quiet)?;
     read_all(uploads, |_: Vec<PutResponse>| Ok(()))?;
     let written = run(async { Ok(KvClient::new(connection).range(get("upload")).await?.into_inner()) })?;
     ensure!(written.kvs.first().map(|pair| pair.version) == Some(UPLOADS as i64));
@@ -165,22 +171,24 @@ fn writes_with_large_responses_are_answered_while_readers_are_paused() -> anyhow
     let mut kv = KvClient::new(server.connect(4)?).max_decoding_message_size(usize::MAX);
     run(async {
         let request = PutRequest { prev_kv: true, ..put("old-0", value(0)) };
-        has_values(kv.put(request).await.context("put")?.into_inner().prev_kv.as_slice(), 1)?;
+        check_values(kv.put(request).await.context("put")?.into_inner().prev_kv.as_slice(), 1)?;
         let request = txn([Op::RequestPut(put("small", String::new())), Op::RequestRange(list())]);
         let mut reply = kv.txn(request).await.context("txn")?.into_inner();
         let Some(Reply::ResponseRange(range)) = reply.responses.pop().and_then(|reply| reply.response) else {
             bail!("no range");
         };
-        has_values(&range.kvs, VALUES)?;
-        has_values(&kv.delete_range(delete_old()).await.context("delete")?.get_ref().prev_kvs, VALUES)
+        check_values(&range.kvs, VALUES)?;
+        check_values(&kv.delete_range(delete_old()).await.context("delete")?.get_ref().prev_kvs, VALUES)
     })?;
     read_lists(lists)?;
-    read_all(gets, |replies: Vec<RangeResponse>| has_values(&replies.first().context("no message")?.kvs, 1))?;
+    read_all(gets, |replies: Vec<RangeResponse>| {
+        check_values(&replies.first().context("no message")?.kvs, 1)
+    })?;
     server.done()
 }
 
 #[test]
-fn write_of_a_paused_reader_waits_for_its_response_memory_before_it_is_executed() -> anyhow::Result<()> {
+fn write_waits_for_response_memory_before_it_executes() -> anyhow::Result<()> {
     let server = Server::start()?;
     server.fill("old-")?;
     let connection = server.connect(2)?;
@@ -191,7 +199,7 @@ fn write_of_a_paused_reader_waits_for_its_response_memory_before_it_is_executed(
     ensure!(server.cluster.member(0).client()?.get("old-0")?.is_some(), "the waiting write was executed");
     read_lists(lists)?;
     read_all(delete, |replies: Vec<DeleteRangeResponse>| {
-        has_values(&replies.first().context("no message")?.prev_kvs, VALUES)
+        check_values(&replies.first().context("no message")?.prev_kvs, VALUES)
     })?;
     server.done()
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use ::tests::client::runtime;
-use ::tests::http1::Lines;
+use ::tests::http1::LineStream;
 use ::tests::{json, queues, until};
 use anyhow::{Context as _, ensure};
 use proto::etcdserverpb::kv_client::KvClient;
@@ -12,7 +12,7 @@ use proto::etcdserverpb::{PutResponse, RangeResponse};
 use super::small_requests::QuietClient;
 use super::waiting::json_list;
 use super::{
-    HERD, LARGE, Server, TIMEOUT, get, has_values, is_list, list, read_all, read_each, run, start,
+    LARGE, LIST_COUNT, Server, TIMEOUT, check_list, check_values, get, list, read_all, read_each, run, start,
     start_uploads,
 };
 
@@ -20,7 +20,7 @@ use super::{
 const STALL_MIN: Duration = Duration::from_secs(29);
 
 #[test]
-fn stalled_response_is_ended_only_if_others_wait_and_its_connection_goes_on() -> anyhow::Result<()> {
+fn stalled_response_is_evicted_only_if_others_wait() -> anyhow::Result<()> {
     let server = Server::start()?;
     let connection = server.connect(2)?;
     let mut quiet = QuietClient::start(&connection)?;
@@ -33,29 +33,30 @@ fn stalled_response_is_ended_only_if_others_wait_and_its_connection_goes_on() ->
     let slow = runtime().spawn(slow.read_slowly(Duration::from_millis(80)));
     let stalled = server.stall(&[&connection])?;
 
-    until(TIMEOUT, || (ended_count(&server).ok()? > 0).then_some(())).context("no response is ended")?;
+    until(TIMEOUT, || (evicted_count(&server).ok()? > 0).then_some(())).context("no response is ended")?;
     ensure!(began.elapsed() > STALL_MIN, "a response was ended after {:?}", began.elapsed());
-    run(async { is_list(slow.await?.context("the slow reader was ended")?) })?;
-    let (served, ended): (Vec<_>, Vec<_>) = read_each(stalled, is_list)?.into_iter().partition(Result::is_ok);
-    ensure!(!ended.is_empty() && ended.len() == ended_count(&server)?, "ended: {ended:?}");
+    run(async { check_list(slow.await?.context("the slow reader was ended")?) })?;
+    let (served, ended): (Vec<_>, Vec<_>) =
+        read_each(stalled, check_list)?.into_iter().partition(Result::is_ok);
+    ensure!(!ended.is_empty() && ended.len() == evicted_count(&server)?, "ended: {ended:?}");
     ensure!(!served.is_empty(), "the calls that waited were ended too");
     served.into_iter().try_for_each(|result| result?)?;
     read_all(unneeded, |replies: Vec<RangeResponse>| {
-        has_values(&replies.first().context("no message")?.kvs, 1)
+        check_values(&replies.first().context("no message")?.kvs, 1)
     })?;
-    quiet.is_served()?;
+    quiet.check_served()?;
     drop(quiet);
     server.done()
 }
 
 #[test]
-fn stalled_http1_response_is_ended_if_others_wait() -> anyhow::Result<()> {
+fn stalled_http1_response_is_evicted_if_others_wait() -> anyhow::Result<()> {
     let server = Server::start()?;
     let began = Instant::now();
-    let open = |_| Lines::open(server.address, &json_list(&[]), TIMEOUT);
-    let mut stalled = (0..HERD).map(open).collect::<Result<Vec<_>, _>>()?;
+    let open = |_| LineStream::open(server.address, &json_list(&[]), TIMEOUT);
+    let mut stalled = (0..LIST_COUNT).map(open).collect::<Result<Vec<_>, _>>()?;
     queues::wait_length(server.address, LARGE, |length| length > 0)?;
-    until(TIMEOUT, || (ended_count(&server).ok()? > 0).then_some(())).context("no response is ended")?;
+    until(TIMEOUT, || (evicted_count(&server).ok()? > 0).then_some(())).context("no response is ended")?;
     ensure!(began.elapsed() > STALL_MIN, "a response was ended after {:?}", began.elapsed());
     let replies = std::thread::scope(|scope| {
         let readers: Vec<_> = stalled.drain(..).map(|call| scope.spawn(|| call.into_reply())).collect();
@@ -63,34 +64,34 @@ fn stalled_http1_response_is_ended_if_others_wait() -> anyhow::Result<()> {
     });
     // A response that was cut short must not look complete.
     let broken = replies.iter().filter(|reply| reply.is_err()).count();
-    ensure!(broken == ended_count(&server)? && broken < HERD, "{broken} transfers are broken");
+    ensure!(broken == evicted_count(&server)? && broken < LIST_COUNT, "{broken} transfers are broken");
     ensure!(replies.iter().flatten().all(|reply| reply.status == 200 && reply.body.ends_with(b"}")));
     server.done()
 }
 
 #[test]
-fn stalled_upload_is_ended_if_others_wait_and_its_connection_goes_on() -> anyhow::Result<()> {
+fn stalled_upload_is_evicted_but_connection_survives() -> anyhow::Result<()> {
     let server = Server::start()?;
     let connection = server.connect(2)?;
     let mut quiet = QuietClient::start(&connection)?;
     let began = Instant::now();
     let stalled = start_uploads(&connection, 40);
     queues::wait_length(server.address, "uploads", |length| length > 0)?;
-    until(TIMEOUT, || (ended_count(&server).ok()? > 0).then_some(())).context("no upload is ended")?;
+    until(TIMEOUT, || (evicted_count(&server).ok()? > 0).then_some(())).context("no upload is ended")?;
     ensure!(began.elapsed() > STALL_MIN, "an upload was ended after {:?}", began.elapsed());
     let results = read_each(stalled, |_: Vec<PutResponse>| Ok(()))?;
     let served = results.iter().filter(|result| result.is_ok()).count();
-    ensure!(served > 0 && results.len() - served == ended_count(&server)?, "{results:?}");
+    ensure!(served > 0 && results.len() - served == evicted_count(&server)?, "{results:?}");
     let written = run(async { Ok(KvClient::new(connection).range(get("upload")).await?.into_inner()) })?;
     ensure!(
         written.kvs.first().map(|pair| pair.version) == Some(served as i64),
         "a refused put was executed"
     );
-    quiet.is_served()?;
+    quiet.check_served()?;
     drop(quiet);
     server.done()
 }
 
-fn ended_count(server: &Server) -> anyhow::Result<usize> {
+fn evicted_count(server: &Server) -> anyhow::Result<usize> {
     Ok(json::metric(server.address, "kvorum_gateway_limits_total", "\"gave-way\"")? as usize)
 }

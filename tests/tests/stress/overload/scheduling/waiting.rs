@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use ::tests::http1::{self, Lines};
+use ::tests::http1::{self, LineStream};
 use ::tests::http2::Connection;
 use ::tests::json::{self, base64};
 use ::tests::queues;
@@ -19,8 +19,8 @@ use tokio::time::timeout;
 use tonic::Code;
 
 use super::{
-    HERD, LARGE, Server, TIMEOUT, VALUE_BYTES, VALUES, has_values, is_list, list, read_all, read_lists, run,
-    start, txn, value,
+    LARGE, LIST_COUNT, Server, TIMEOUT, VALUE_BYTES, VALUES, check_list, check_values, list, read_all,
+    read_lists, run, start, txn, value,
 };
 
 const STREAMS: usize = 300;
@@ -40,11 +40,11 @@ fn grpc_lists_wait_and_are_all_served() -> anyhow::Result<()> {
 #[test]
 fn read_only_txns_wait_and_are_all_served() -> anyhow::Result<()> {
     let server = Server::start()?;
-    let calls = start(&server.connect(1)?, "Txn", &txn([Op::RequestRange(list())]), HERD);
+    let calls = start(&server.connect(1)?, "Txn", &txn([Op::RequestRange(list())]), LIST_COUNT);
     server.wait_settled(LARGE, &calls)?;
     read_all(calls, |mut replies: Vec<TxnResponse>| {
         match replies.pop().and_then(|mut reply| reply.responses.pop()?.response) {
-            Some(Reply::ResponseRange(range)) => is_list(vec![range]),
+            Some(Reply::ResponseRange(range)) => check_list(vec![range]),
             _ => bail!("no range"),
         }
     })?;
@@ -54,7 +54,7 @@ fn read_only_txns_wait_and_are_all_served() -> anyhow::Result<()> {
 #[test]
 fn json_lists_wait_and_are_all_served() -> anyhow::Result<()> {
     let server = Server::start()?;
-    http1_herd_is_served(&server, &json_list(&[]))?;
+    check_http1_lists_served(&server, &json_list(&[]))?;
     server.done()
 }
 
@@ -66,7 +66,7 @@ fn v2_lists_wait_and_are_all_served() -> anyhow::Result<()> {
         let put = http1::request("PUT", &path, &[], Some(form.as_bytes()));
         ensure!(http1::exchange(server.address, &put, TIMEOUT)?.status == 201);
     }
-    http1_herd_is_served(
+    check_http1_lists_served(
         &server,
         &http1::request("GET", "/v2/keys/dir?recursive=true&sorted=true", &[], None),
     )?;
@@ -74,13 +74,14 @@ fn v2_lists_wait_and_are_all_served() -> anyhow::Result<()> {
 }
 
 /// Each response of a herd must equal that of an idle member.
-fn http1_herd_is_served(server: &Server, request: &[u8]) -> anyhow::Result<()> {
+fn check_http1_lists_served(server: &Server, request: &[u8]) -> anyhow::Result<()> {
     let alone = &http1::exchange(server.address, request, TIMEOUT)?;
     ensure!(alone.status == 200 && alone.body.len() > VALUES * VALUE_BYTES, "{}", alone.status_line);
-    let herd =
-        (0..HERD).map(|_| Lines::open(server.address, request, TIMEOUT)).collect::<Result<Vec<_>, _>>()?;
+    let herd = (0..LIST_COUNT)
+        .map(|_| LineStream::open(server.address, request, TIMEOUT))
+        .collect::<Result<Vec<_>, _>>()?;
     queues::wait_length(server.address, LARGE, |length| length > 0)?;
-    let read = |call: Lines| {
+    let read = |call: LineStream| {
         let reply = call.into_reply()?;
         ensure!(reply.status == 200, "{}", reply.body_text());
         ensure!(reply.body == alone.body, "a list is damaged");
@@ -118,14 +119,14 @@ fn waiting_read_ends_at_its_deadline() -> anyhow::Result<()> {
 }
 
 #[test]
-fn waiting_read_ends_when_its_caller_leaves() -> anyhow::Result<()> {
+fn waiting_read_ends_when_client_disconnects() -> anyhow::Result<()> {
     let server = Server::start()?;
     let (connections, stalled) = server.stall_connections(|_| server.connect(1))?;
     let waiting = queues::length(server.address, LARGE)?;
     let wait_for = |more| queues::wait_length(server.address, LARGE, |length| length == waiting + more);
 
     let cancelled = start(&connections[0], "Range", &list(), 1);
-    let over_http1 = Lines::open(server.address, &json_list(&[]), TIMEOUT)?;
+    let over_http1 = LineStream::open(server.address, &json_list(&[]), TIMEOUT)?;
     let killed = server.connect(1)?;
     let of_killed = start(&killed, "Range", &list(), 1);
     wait_for(3)?;
@@ -148,7 +149,7 @@ fn range_streams_of_one_connection_all_end_with_their_data() -> anyhow::Result<(
     let server = Server::start()?;
     let calls = start(&server.connect(1)?, "RangeStream", &two_values(), STREAMS);
     queues::wait_length(server.address, LARGE, |length| length > 0)?;
-    read_all(calls, are_two_values)?;
+    read_all(calls, check_two_values)?;
     server.done()
 }
 
@@ -163,7 +164,7 @@ fn range_streams_of_one_connection_can_be_read_one_after_the_other() -> anyhow::
         spawn_blocking(move || queues::wait_length(address, LARGE, |length| length > STREAMS / 2)).await??;
         for (number, call) in calls.into_iter().enumerate() {
             let parts = timeout(TIMEOUT, call.read()).await?.with_context(|| format!("stream {number}"))?;
-            are_two_values(parts)?;
+            check_two_values(parts)?;
         }
         anyhow::Ok(())
     })?;
@@ -177,7 +178,7 @@ pub(super) fn two_values() -> RangeRequest {
     RangeRequest { range_end: "key-2".into(), ..list() }
 }
 
-pub(super) fn are_two_values(parts: Vec<RangeStreamResponse>) -> anyhow::Result<()> {
+pub(super) fn check_two_values(parts: Vec<RangeStreamResponse>) -> anyhow::Result<()> {
     let pairs = parts.into_iter().filter_map(|part| part.range_response).flat_map(|part| part.kvs);
-    has_values(&pairs.collect::<Vec<_>>(), 2)
+    check_values(&pairs.collect::<Vec<_>>(), 2)
 }

@@ -10,113 +10,120 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 
-use super::history::{Act, Operation, Outcome};
+use super::history::{OpKind, Operation, Outcome};
 
 /// Statistics of a valid history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Tally {
+pub(crate) struct HistoryStats {
     pub(crate) writes: usize,
     pub(crate) reads: usize,
     pub(crate) unknown: usize,
     /// The number of writes with an unknown outcome whose value was read.
-    pub(crate) turned_up: usize,
+    pub(crate) observed_unknown: usize,
 }
 
 /// A state of one key: the value (`None` after a delete), and the operation that created it.
 #[derive(Clone, Debug)]
-struct State<'a> {
+struct KeyState<'a> {
     value: Option<&'a str>,
-    by: usize,
+    writer: usize,
 }
 
 /// The states of one key by revision.
-type Line<'a> = BTreeMap<i64, State<'a>>;
+type KeyHistory<'a> = BTreeMap<i64, KeyState<'a>>;
 
-struct Check<'a> {
+struct Checker<'a> {
     operations: &'a [Operation],
-    lines: BTreeMap<usize, Line<'a>>,
+    key_histories: BTreeMap<usize, KeyHistory<'a>>,
     /// The operation that created each revision.
     revisions: BTreeMap<i64, usize>,
     /// The operation that writes each value.
     writers: BTreeMap<&'a str, usize>,
     /// Values, by key and revision, that were missing at a later revision without an acknowledged delete.
-    gone: BTreeMap<(usize, i64), i64>,
-    turned_up: BTreeSet<usize>,
+    missing: BTreeMap<(usize, i64), i64>,
+    observed_unknown: BTreeSet<usize>,
 }
 
 /// Fails if the history is not linearizable.
-pub(crate) fn check(operations: &[Operation]) -> anyhow::Result<Tally> {
-    check_beside(operations, 0)
+pub(crate) fn check(operations: &[Operation]) -> anyhow::Result<HistoryStats> {
+    check_with_other_writers(operations, 0)
 }
 
 /// Like [`check`], if other clients have used up to `other_revisions` revisions.
-pub(crate) fn check_beside(operations: &[Operation], other_revisions: usize) -> anyhow::Result<Tally> {
-    let mut check = Check {
+pub(crate) fn check_with_other_writers(
+    operations: &[Operation],
+    other_revisions: usize,
+) -> anyhow::Result<HistoryStats> {
+    let mut check = Checker {
         operations,
-        lines: BTreeMap::new(),
+        key_histories: BTreeMap::new(),
         revisions: BTreeMap::new(),
         writers: BTreeMap::new(),
-        gone: BTreeMap::new(),
-        turned_up: BTreeSet::new(),
+        missing: BTreeMap::new(),
+        observed_unknown: BTreeSet::new(),
     };
     check.place_acknowledged()?;
-    check.place_what_was_read()?;
-    check.reads_agree()?;
-    check.swaps_agree()?;
-    check.removals_suffice()?;
-    check.times_agree()?;
-    check.revisions_suffice(other_revisions)?;
-    Ok(check.tally())
+    check.place_observed()?;
+    check.check_reads()?;
+    check.check_swaps()?;
+    check.check_deletes()?;
+    check.check_real_time_order()?;
+    check.check_revision_gaps(other_revisions)?;
+    Ok(check.stats())
 }
 
-impl<'a> Check<'a> {
+impl<'a> Checker<'a> {
     fn place_acknowledged(&mut self) -> anyhow::Result<()> {
         for (number, operation) in self.operations.iter().enumerate() {
-            let value = match &operation.act {
-                Act::Put(value) | Act::Swap(_, value) => Some(value.as_str()),
-                Act::Get | Act::Delete => None,
+            let value = match &operation.kind {
+                OpKind::Put(value) | OpKind::Swap(_, value) => Some(value.as_str()),
+                OpKind::Get | OpKind::Delete => None,
             };
             if let Some(value) = value {
                 ensure!(self.writers.insert(value, number).is_none(), "the test writes {value} twice");
             }
             if let Outcome::Written(revision) = operation.outcome {
-                self.place(operation.key, revision, State { value, by: number })?;
+                self.place(operation.key, revision, KeyState { value, writer: number })?;
             }
         }
         Ok(())
     }
 
-    fn place(&mut self, key: usize, revision: i64, state: State<'a>) -> anyhow::Result<()> {
-        let by = state.by;
+    fn place(&mut self, key: usize, revision: i64, state: KeyState<'a>) -> anyhow::Result<()> {
+        let by = state.writer;
         if let Some(other) = self.revisions.insert(revision, by) {
-            bail!("revision {revision} was used twice:\n  {:?}\n  {:?}", self.at(other)?, self.at(by)?);
+            bail!(
+                "revision {revision} was used twice:\n  {:?}\n  {:?}",
+                self.operation(other)?,
+                self.operation(by)?
+            );
         }
-        self.lines.entry(key).or_default().insert(revision, state);
+        self.key_histories.entry(key).or_default().insert(revision, state);
         Ok(())
     }
 
     /// Places the values that were read. Each must be known, or come from a write with an unknown outcome.
-    fn place_what_was_read(&mut self) -> anyhow::Result<()> {
+    fn place_observed(&mut self) -> anyhow::Result<()> {
         for operation in self.operations {
             let Outcome::Read(at, Some((value, written))) = &operation.outcome else { continue };
             ensure!(written <= at, "the value has a later revision than the read: {operation:?}");
             let by = self.writers.get(value.as_str()).copied();
             let by = by.with_context(|| format!("the value was never written: {operation:?}"))?;
-            let writer = self.at(by)?;
+            let writer = self.operation(by)?;
             ensure!(writer.key == operation.key, "a value of another key: {operation:?}, {writer:?}");
             ensure!(writer.began <= operation.ended, "read before it was written: {operation:?}, {writer:?}");
-            let known = self.lines.get(&operation.key).and_then(|line| line.get(written));
+            let known = self.key_histories.get(&operation.key).and_then(|line| line.get(written));
             match (&writer.outcome, known) {
                 (_, Some(state)) => {
-                    ensure!(state.by == by, "another value has that revision: {operation:?}, {writer:?}");
+                    ensure!(state.writer == by, "another value has that revision: {operation:?}, {writer:?}");
                 }
                 (Outcome::Unknown, None) => {
-                    ensure!(self.turned_up.insert(by), "written twice: {operation:?}, {writer:?}");
-                    let writer_value = match &writer.act {
-                        Act::Put(value) | Act::Swap(_, value) => value.as_str(),
-                        Act::Get | Act::Delete => bail!("this operation writes nothing: {writer:?}"),
+                    ensure!(self.observed_unknown.insert(by), "written twice: {operation:?}, {writer:?}");
+                    let writer_value = match &writer.kind {
+                        OpKind::Put(value) | OpKind::Swap(_, value) => value.as_str(),
+                        OpKind::Get | OpKind::Delete => bail!("this operation writes nothing: {writer:?}"),
                     };
-                    self.place(operation.key, *written, State { value: Some(writer_value), by })?;
+                    self.place(operation.key, *written, KeyState { value: Some(writer_value), writer: by })?;
                 }
                 _ => bail!("written at another revision: {operation:?}, {writer:?}"),
             }
@@ -125,7 +132,7 @@ impl<'a> Check<'a> {
     }
 
     /// Every read must return the latest state at its revision.
-    fn reads_agree(&mut self) -> anyhow::Result<()> {
+    fn check_reads(&mut self) -> anyhow::Result<()> {
         let mut reads: Vec<(i64, &Operation)> = Vec::new();
         for operation in self.operations {
             if let Outcome::Read(at, _) = operation.outcome {
@@ -135,24 +142,24 @@ impl<'a> Check<'a> {
         reads.sort_by_key(|(at, _)| *at);
         for (at, operation) in reads {
             let Outcome::Read(_, seen) = &operation.outcome else { continue };
-            self.sees(operation, at, seen.as_ref().map(|(_, written)| *written))?;
+            self.check_visible(operation, at, seen.as_ref().map(|(_, written)| *written))?;
         }
         Ok(())
     }
 
     /// Checks that at revision `at`, the operation could see a value written at `seen`, or no value.
-    fn sees(&mut self, operation: &Operation, at: i64, seen: Option<i64>) -> anyhow::Result<()> {
-        let line = self.lines.get(&operation.key);
+    fn check_visible(&mut self, operation: &Operation, at: i64, seen: Option<i64>) -> anyhow::Result<()> {
+        let line = self.key_histories.get(&operation.key);
         let newest = line.and_then(|line| line.range(..=at).next_back());
-        let newest = newest.map(|(written, state)| (*written, state.value.is_some(), state.by));
+        let newest = newest.map(|(written, state)| (*written, state.value.is_some(), state.writer));
         match (seen, newest) {
             (Some(seen), Some((written, true, _))) if seen == written => {
-                let gone = self.gone.get(&(operation.key, written));
+                let gone = self.missing.get(&(operation.key, written));
                 ensure!(gone.is_none(), "the key was missing at {gone:?} and exists again: {operation:?}");
             }
             (None, None | Some((_, false, _))) => {}
             (None, Some((written, true, _))) => {
-                self.gone.entry((operation.key, written)).or_insert(at);
+                self.missing.entry((operation.key, written)).or_insert(at);
             }
             (_, newest) => {
                 let by = newest.and_then(|(_, _, by)| self.operations.get(by));
@@ -163,9 +170,9 @@ impl<'a> Check<'a> {
     }
 
     /// A swap must succeed if it finds the expected revision, and only then.
-    fn swaps_agree(&mut self) -> anyhow::Result<()> {
+    fn check_swaps(&mut self) -> anyhow::Result<()> {
         for operation in self.operations {
-            let (Act::Swap(expected, _), Outcome::Read(_, seen)) = (&operation.act, &operation.outcome)
+            let (OpKind::Swap(expected, _), Outcome::Read(_, seen)) = (&operation.kind, &operation.outcome)
             else {
                 continue;
             };
@@ -175,20 +182,19 @@ impl<'a> Check<'a> {
         let happened: Vec<(i64, usize)> = self.revisions.iter().map(|(at, by)| (*at, *by)).collect();
         for (revision, by) in happened {
             let operation = self.operations.get(by).context("an operation that was placed")?;
-            let Act::Swap(expected, _) = operation.act else { continue };
-            self.sees(operation, revision - 1, (expected != 0).then_some(expected))?;
+            let OpKind::Swap(expected, _) = operation.kind else { continue };
+            self.check_visible(operation, revision - 1, (expected != 0).then_some(expected))?;
         }
         Ok(())
     }
 
     /// Missing values without an acknowledged delete need a delete with an unknown outcome.
-    fn removals_suffice(&self) -> anyhow::Result<()> {
-        for key in self.lines.keys() {
-            let gone = self.gone.keys().filter(|(of, _)| of == key).count();
-            let unknown = self
-                .operations
-                .iter()
-                .filter(|one| one.key == *key && one.act == Act::Delete && one.outcome == Outcome::Unknown);
+    fn check_deletes(&self) -> anyhow::Result<()> {
+        for key in self.key_histories.keys() {
+            let gone = self.missing.keys().filter(|(of, _)| of == key).count();
+            let unknown = self.operations.iter().filter(|one| {
+                one.key == *key && one.kind == OpKind::Delete && one.outcome == Outcome::Unknown
+            });
             let unknown = unknown.count();
             ensure!(gone <= unknown, "key {key} lost {gone} values, but only {unknown} deletes are unknown");
         }
@@ -196,7 +202,7 @@ impl<'a> Check<'a> {
     }
 
     /// An operation that began after another had ended must not precede it.
-    fn times_agree(&self) -> anyhow::Result<()> {
+    fn check_real_time_order(&self) -> anyhow::Result<()> {
         let mut begins: Vec<(Duration, i64, bool, usize)> = Vec::new();
         let mut ends: Vec<(Duration, i64, usize)> = Vec::new();
         for (number, operation) in self.operations.iter().enumerate() {
@@ -213,8 +219,8 @@ impl<'a> Check<'a> {
             }
         }
         for (revision, by) in &self.revisions {
-            if self.turned_up.contains(by) {
-                begins.push((self.at(*by)?.began, *revision, true, *by));
+            if self.observed_unknown.contains(by) {
+                begins.push((self.operation(*by)?.began, *revision, true, *by));
             }
         }
         begins.sort_unstable();
@@ -227,18 +233,23 @@ impl<'a> Check<'a> {
             }
             let Some((before, by)) = newest else { continue };
             let in_order = if is_write { before < at } else { before <= at };
-            ensure!(in_order, "out of order:\n  {:?}\n  and later\n  {:?}", self.at(by)?, self.at(number)?);
+            ensure!(
+                in_order,
+                "out of order:\n  {:?}\n  and later\n  {:?}",
+                self.operation(by)?,
+                self.operation(number)?
+            );
         }
         Ok(())
     }
 
     /// There must not be more missing revisions than writes with an unknown outcome.
-    fn revisions_suffice(&self, other_revisions: usize) -> anyhow::Result<()> {
+    fn check_revision_gaps(&self, other_revisions: usize) -> anyhow::Result<()> {
         let Some((last, _)) = self.revisions.last_key_value() else { return Ok(()) };
         let known = i64::try_from(self.revisions.len()).context("so many revisions")?;
         let missing = last - 1 - known;
         let unknown = self.operations.iter().filter(|one| one.outcome == Outcome::Unknown);
-        let unknown = unknown.filter(|one| one.act != Act::Get).count() - self.turned_up.len();
+        let unknown = unknown.filter(|one| one.kind != OpKind::Get).count() - self.observed_unknown.len();
         ensure!(
             usize::try_from(missing).is_ok_and(|missing| missing <= unknown + other_revisions),
             "{missing} revisions have no known write, but only {unknown} writes have an unknown outcome"
@@ -246,8 +257,9 @@ impl<'a> Check<'a> {
         Ok(())
     }
 
-    fn tally(&self) -> Tally {
-        let mut tally = Tally { turned_up: self.turned_up.len(), ..Tally::default() };
+    fn stats(&self) -> HistoryStats {
+        let mut tally =
+            HistoryStats { observed_unknown: self.observed_unknown.len(), ..HistoryStats::default() };
         for operation in self.operations {
             match operation.outcome {
                 Outcome::Written(_) => tally.writes += 1,
@@ -258,7 +270,7 @@ impl<'a> Check<'a> {
         tally
     }
 
-    fn at(&self, number: usize) -> anyhow::Result<&'a Operation> {
+    fn operation(&self, number: usize) -> anyhow::Result<&'a Operation> {
         self.operations.get(number).context("an operation of the history")
     }
 }

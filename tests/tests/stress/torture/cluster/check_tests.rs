@@ -3,41 +3,41 @@
 use std::time::Duration;
 
 use super::check::check;
-use super::history::{Act, Operation, Outcome};
+use super::history::{OpKind, Operation, Outcome};
 
 /// An operation on key 0 with its start and end in milliseconds.
-fn one(act: Act, outcome: Outcome, began: u64, ended: u64) -> Operation {
+fn operation(kind: OpKind, outcome: Outcome, began: u64, ended: u64) -> Operation {
     let (began, ended) = (Duration::from_millis(began), Duration::from_millis(ended));
-    Operation { client: 0, key: 0, act, outcome, began, ended }
+    Operation { client: 0, key: 0, kind, outcome, began, ended }
 }
 
 fn put(value: &str, at: i64, began: u64, ended: u64) -> Operation {
-    one(Act::Put(value.to_owned()), Outcome::Written(at), began, ended)
+    operation(OpKind::Put(value.to_owned()), Outcome::Written(at), began, ended)
 }
 
 fn lost_put(value: &str, began: u64) -> Operation {
-    one(Act::Put(value.to_owned()), Outcome::Unknown, began, began + 1)
+    operation(OpKind::Put(value.to_owned()), Outcome::Unknown, began, began + 1)
 }
 
 fn swap(expected: i64, value: &str, at: i64, began: u64) -> Operation {
-    one(Act::Swap(expected, value.to_owned()), Outcome::Written(at), began, began + 1)
+    operation(OpKind::Swap(expected, value.to_owned()), Outcome::Written(at), began, began + 1)
 }
 
 fn get(at: i64, seen: Option<(&str, i64)>, began: u64, ended: u64) -> Operation {
     let seen = seen.map(|(value, written)| (value.to_owned(), written));
-    one(Act::Get, Outcome::Read(at, seen), began, ended)
+    operation(OpKind::Get, Outcome::Read(at, seen), began, ended)
 }
 
 fn failed_swap(expected: i64, at: i64, seen: Option<(&str, i64)>, began: u64) -> Operation {
-    Operation { act: Act::Swap(expected, "unwritten".to_owned()), ..get(at, seen, began, began + 1) }
+    Operation { kind: OpKind::Swap(expected, "unwritten".to_owned()), ..get(at, seen, began, began + 1) }
 }
 
 fn remove(outcome: Outcome, began: u64) -> Operation {
-    one(Act::Delete, outcome, began, began + 1)
+    operation(OpKind::Delete, outcome, began, began + 1)
 }
 
 #[test]
-fn what_one_machine_could_do_passes() {
+fn linearizable_histories_pass() {
     let good: [&[Operation]; 8] = [
         &[put("a", 2, 0, 1), failed_swap(0, 2, Some(("a", 2)), 2)],
         &[get(1, None, 0, 1), put("a", 2, 2, 3), get(2, Some(("a", 2)), 4, 5)],
@@ -56,7 +56,7 @@ fn what_one_machine_could_do_passes() {
 }
 
 #[test]
-fn each_kind_of_violation_is_seen() {
+fn each_linearizability_violation_is_detected() {
     let bad: [(&str, &[Operation]); 14] = [
         ("a swap that should have succeeded", &[put("a", 2, 0, 1), failed_swap(2, 2, Some(("a", 2)), 2)]),
         ("a creation that should have succeeded", &[failed_swap(0, 1, None, 0)]),

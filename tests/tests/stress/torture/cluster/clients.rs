@@ -19,8 +19,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinHandle;
 
-use super::events::{part, parts};
-use super::history::{Act, History, Operation, Outcome};
+use super::events::{extra_key, extra_key_count};
+use super::history::{History, OpKind, Operation, Outcome};
 use super::route::Route;
 
 /// Number of clients.
@@ -30,10 +30,10 @@ pub(crate) const CLIENTS: usize = 8;
 pub(crate) const KEYS: usize = 12;
 
 /// Maximum number of additional keys in a transaction.
-const PARTS_MAX: usize = 4;
+const EXTRA_KEYS_MAX: usize = 4;
 
 /// Timeout for a response.
-const PATIENCE: Duration = Duration::from_millis(1500);
+const TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Pause after an error, so that a dead member is not called too often.
 const PAUSE: Duration = Duration::from_millis(25);
@@ -57,18 +57,18 @@ impl Clients {
         let stop = Arc::new(AtomicBool::new(false));
         let mut tasks = Vec::new();
         for number in 0..CLIENTS {
-            let client = One {
+            let client = LoadClient {
                 number,
                 route: route.clone(),
-                connection: KvClient::new(route.connect(number, PATIENCE)?),
-                at: number,
-                chance: StdRng::seed_from_u64(seed.wrapping_add(number as u64)),
-                known: vec![0; KEYS],
+                connection: KvClient::new(route.connect(number, TIMEOUT)?),
+                member: number,
+                rng: StdRng::seed_from_u64(seed.wrapping_add(number as u64)),
+                mod_revisions: vec![0; KEYS],
                 serializable,
                 history: Arc::clone(history),
                 values: Arc::clone(values),
             };
-            tasks.push(client::runtime().spawn(client.work(Arc::clone(&stop))));
+            tasks.push(client::runtime().spawn(client.run(Arc::clone(&stop))));
         }
         Ok(Self { stop, tasks })
     }
@@ -83,96 +83,96 @@ impl Clients {
     }
 }
 
-struct One {
+struct LoadClient {
     number: usize,
     route: Route,
     connection: KvClient<Transport>,
     /// The current member, modulo the number of members.
-    at: usize,
-    chance: StdRng,
+    member: usize,
+    rng: StdRng,
     /// The revision at which each key was last written, as far as known.
-    known: Vec<i64>,
+    mod_revisions: Vec<i64>,
     /// Whether reads are serializable.
     serializable: bool,
     history: Arc<History>,
     values: Arc<AtomicU64>,
 }
 
-impl One {
-    async fn work(mut self, stop: Arc<AtomicBool>) -> anyhow::Result<()> {
+impl LoadClient {
+    async fn run(mut self, stop: Arc<AtomicBool>) -> anyhow::Result<()> {
         while !stop.load(Ordering::Relaxed) {
-            let key = self.chance.random_range(0..KEYS);
-            let act = self.choose(key);
+            let key = self.rng.random_range(0..KEYS);
+            let kind = self.random_request(key);
             let began = self.history.now();
-            let told = self.ask(key, &act).await;
+            let told = self.execute(key, &kind).await;
             let ended = self.history.now();
             let failed = told.is_none();
             let outcome = told.unwrap_or(Outcome::Unknown);
-            self.learn(key, &act, &outcome);
-            self.history.add(Operation { client: self.number, key, act, outcome, began, ended });
+            self.track_revision(key, &kind, &outcome);
+            self.history.add(Operation { client: self.number, key, kind, outcome, began, ended });
             if failed {
                 // Reason to sleep: after an error, the client waits a moment before it tries another member.
                 tokio::time::sleep(PAUSE).await;
             }
-            if failed || self.chance.random_range(0..200) == 0 {
-                self.at += 1;
-                self.connection = KvClient::new(self.route.connect(self.at, PATIENCE)?);
+            if failed || self.rng.random_range(0..200) == 0 {
+                self.member += 1;
+                self.connection = KvClient::new(self.route.connect(self.member, TIMEOUT)?);
             }
         }
         Ok(())
     }
 
-    fn choose(&mut self, key: usize) -> Act {
-        let known = self.known.get(key).copied().unwrap_or_default();
-        match self.chance.random_range(0..20) {
-            0..7 => Act::Put(self.value()),
-            7..12 => Act::Swap(known, self.value()),
-            12 => Act::Delete,
-            _ => Act::Get,
+    fn random_request(&mut self, key: usize) -> OpKind {
+        let known = self.mod_revisions.get(key).copied().unwrap_or_default();
+        match self.rng.random_range(0..20) {
+            0..7 => OpKind::Put(self.unique_value()),
+            7..12 => OpKind::Swap(known, self.unique_value()),
+            12 => OpKind::Delete,
+            _ => OpKind::Get,
         }
     }
 
     /// A unique value. It also contains the number of additional keys that are written with it.
-    fn value(&mut self) -> String {
+    fn unique_value(&mut self) -> String {
         let number = self.values.fetch_add(1, Ordering::Relaxed);
-        match self.chance.random_range(0..10) {
+        match self.rng.random_range(0..10) {
             0..5 => format!("v{number}"),
-            _ => format!("v{number}+{}", self.chance.random_range(1..=PARTS_MAX)),
+            _ => format!("v{number}+{}", self.rng.random_range(1..=EXTRA_KEYS_MAX)),
         }
     }
 
-    fn learn(&mut self, key: usize, act: &Act, outcome: &Outcome) {
+    fn track_revision(&mut self, key: usize, act: &OpKind, outcome: &Outcome) {
         let known = match outcome {
-            Outcome::Written(_) if *act == Act::Delete => 0,
+            Outcome::Written(_) if *act == OpKind::Delete => 0,
             Outcome::Written(at) => *at,
             Outcome::Read(_, seen) => seen.as_ref().map_or(0, |(_, written)| *written),
             Outcome::Unknown => return,
         };
-        if let Some(slot) = self.known.get_mut(key) {
+        if let Some(slot) = self.mod_revisions.get_mut(key) {
             *slot = known;
         }
     }
 
     /// `None` if the outcome is unknown.
-    async fn ask(&mut self, key: usize, act: &Act) -> Option<Outcome> {
+    async fn execute(&mut self, key: usize, act: &OpKind) -> Option<Outcome> {
         let client = &mut self.connection;
         let name = format!("key-{key}");
         match act {
-            Act::Put(value) if parts(value) == 0 => {
+            OpKind::Put(value) if extra_key_count(value) == 0 => {
                 let reply = client.put(put(&name, value)).await.ok()?.into_inner();
                 Some(Outcome::Written(revision(reply.header)?))
             }
-            Act::Put(value) => {
+            OpKind::Put(value) => {
                 let request = TxnRequest { success: puts(&name, value), ..TxnRequest::default() };
                 let reply = client.txn(request).await.ok()?.into_inner();
                 Some(Outcome::Written(revision(reply.header)?))
             }
-            Act::Get => {
+            OpKind::Get => {
                 let request = RangeRequest { serializable: self.serializable, ..range(&name) };
-                read(&client.range(request).await.ok()?.into_inner(), None)
+                read_outcome(&client.range(request).await.ok()?.into_inner(), None)
             }
-            Act::Delete => {
-                let request = TxnRequest { success: removals(&name), ..TxnRequest::default() };
+            OpKind::Delete => {
+                let request = TxnRequest { success: deletes(&name), ..TxnRequest::default() };
                 let reply = client.txn(request).await.ok()?.into_inner();
                 let at = revision(reply.header)?;
                 match reply.responses.first()?.response.as_ref()? {
@@ -180,7 +180,7 @@ impl One {
                     _ => Some(Outcome::Written(at)),
                 }
             }
-            Act::Swap(expected, value) => {
+            OpKind::Swap(expected, value) => {
                 let compare = Compare {
                     result: CompareResult::Equal.into(),
                     target: CompareTarget::Mod.into(),
@@ -199,7 +199,7 @@ impl One {
                     return Some(Outcome::Written(at));
                 }
                 match reply.responses.first()?.response.as_ref()? {
-                    Reply::ResponseRange(range) => read(range, Some(at)),
+                    Reply::ResponseRange(range) => read_outcome(range, Some(at)),
                     _ => None,
                 }
             }
@@ -213,13 +213,13 @@ fn put(key: &str, value: &str) -> PutRequest {
 
 /// Puts the client's key and the additional keys.
 fn puts(key: &str, value: &str) -> Vec<RequestOp> {
-    let others = (0..parts(value)).map(|number| part(key, number));
+    let others = (0..extra_key_count(value)).map(|number| extra_key(key, number));
     let keys = [key.to_owned()].into_iter().chain(others);
     keys.map(|key| RequestOp { request: Some(Op::RequestPut(put(&key, value))) }).collect()
 }
 
 /// Deletes the client's key and all additional keys.
-fn removals(key: &str) -> Vec<RequestOp> {
+fn deletes(key: &str) -> Vec<RequestOp> {
     let one = DeleteRangeRequest { key: key.to_owned().into(), ..DeleteRangeRequest::default() };
     let (start, end) = (format!("{key}/"), format!("{key}0"));
     let others =
@@ -231,7 +231,7 @@ fn range(key: &str) -> RangeRequest {
     RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() }
 }
 
-fn read(reply: &RangeResponse, at: Option<i64>) -> Option<Outcome> {
+fn read_outcome(reply: &RangeResponse, at: Option<i64>) -> Option<Outcome> {
     let at = at.or_else(|| revision(reply.header))?;
     let seen = reply.kvs.first();
     let seen = seen.map(|pair| (String::from_utf8_lossy(&pair.value).into_owned(), pair.mod_revision));

@@ -12,89 +12,91 @@ use anyhow::{Context, ensure};
 use proto::mvccpb::Event;
 use proto::mvccpb::event::EventType;
 
-use super::history::{Act, Operation, Outcome};
+use super::history::{OpKind, Operation, Outcome};
 
 /// The first revision with an event. An empty store is at revision 1.
-const FIRST: i64 = 2;
+const FIRST_REVISION: i64 = 2;
 
 /// An event as received by a watcher.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Seen {
+pub(crate) struct WatchEvent {
     pub(crate) key: String,
     /// `None` for a delete.
     pub(crate) value: Option<String>,
     /// The revision.
-    pub(crate) at: i64,
+    pub(crate) revision: i64,
     /// The revision that created the key, and its version; both are 0 for a delete.
     pub(crate) created: i64,
     pub(crate) version: i64,
     /// The previous value of the key and its revision.
-    pub(crate) before: Option<(String, i64)>,
+    pub(crate) prev: Option<(String, i64)>,
 }
 
-impl Seen {
+impl WatchEvent {
     /// Converts a received event.
-    pub(crate) fn of(event: Event) -> anyhow::Result<Self> {
+    pub(crate) fn from_proto(event: Event) -> anyhow::Result<Self> {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let is_put = event.r#type == i32::from(EventType::Put);
         let pair = event.kv.context("an event without a key")?;
         Ok(Self {
             key: text(&pair.key),
             value: is_put.then(|| text(&pair.value)),
-            at: pair.mod_revision,
+            revision: pair.mod_revision,
             created: pair.create_revision,
             version: pair.version,
-            before: event.prev_kv.map(|before| (text(&before.value), before.mod_revision)),
+            prev: event.prev_kv.map(|before| (text(&before.value), before.mod_revision)),
         })
     }
 }
 
 /// The state of a key: value, revision, create revision, version.
-type Held = (String, i64, i64, i64);
+type KeyState = (String, i64, i64, i64);
 
 /// The number of additional keys that are written with this value.
-pub(crate) fn parts(value: &str) -> usize {
+pub(crate) fn extra_key_count(value: &str) -> usize {
     value.split_once('+').and_then(|(_, parts)| parts.parse().ok()).unwrap_or_default()
 }
 
 /// The name of an additional key that is written together with `key`.
-pub(crate) fn part(key: &str, number: usize) -> String {
+pub(crate) fn extra_key(key: &str, number: usize) -> String {
     format!("{key}/{number}")
 }
 
 /// Fails unless the events contain everything that happened up to `revision`, in order and exactly once.
-pub(crate) fn check(events: &[Seen], revision: i64, operations: &[Operation]) -> anyhow::Result<()> {
-    let mut held: BTreeMap<&str, Held> = BTreeMap::new();
-    let mut by_revision: BTreeMap<i64, &Seen> = BTreeMap::new();
-    for (expected, of_revision) in (FIRST..).zip(events.chunk_by(|one, other| one.at == other.at)) {
+pub(crate) fn check(events: &[WatchEvent], revision: i64, operations: &[Operation]) -> anyhow::Result<()> {
+    let mut held: BTreeMap<&str, KeyState> = BTreeMap::new();
+    let mut by_revision: BTreeMap<i64, &WatchEvent> = BTreeMap::new();
+    for (expected, of_revision) in
+        (FIRST_REVISION..).zip(events.chunk_by(|one, other| one.revision == other.revision))
+    {
         let first = of_revision.first().context("a revision without events")?;
-        ensure!(first.at == expected, "revision {expected} is missing or repeated: {first:?}");
-        let (told, wanted) = (of_revision.iter().map(|event| event.key.clone()), keys(first, &held));
+        ensure!(first.revision == expected, "revision {expected} is missing or repeated: {first:?}");
+        let (told, wanted) = (of_revision.iter().map(|event| event.key.clone()), expected_keys(first, &held));
         ensure!(told.clone().eq(wanted.clone()), "expected {wanted:?}, got {:?}", told.collect::<Vec<_>>());
         for event in of_revision {
             ensure!(event.key.starts_with("key-"), "the event does not match the filter: {event:?}");
             ensure!(event.value == first.value, "{event:?} does not belong to {first:?}");
-            follows(held.get(event.key.as_str()), event)?;
+            check_transition(held.get(event.key.as_str()), event)?;
             match &event.value {
                 Some(value) => {
-                    held.insert(&event.key, (value.clone(), event.at, event.created, event.version));
+                    held.insert(&event.key, (value.clone(), event.revision, event.created, event.version));
                 }
                 None => {
                     held.remove(event.key.as_str());
                 }
             }
         }
-        by_revision.insert(first.at, first);
+        by_revision.insert(first.revision, first);
     }
-    let last = events.last().map_or(FIRST - 1, |event| event.at);
+    let last = events.last().map_or(FIRST_REVISION - 1, |event| event.revision);
     ensure!(last >= revision, "the events end at {last}, but the store is at {revision}");
-    operations.iter().try_for_each(|operation| agrees(&by_revision, operation))
+    operations.iter().try_for_each(|operation| check_write_seen(&by_revision, operation))
 }
 
 /// All keys of a revision whose first event is `first`, in the order in which they were written.
-fn keys(first: &Seen, held: &BTreeMap<&str, Held>) -> Vec<String> {
+fn expected_keys(first: &WatchEvent, held: &BTreeMap<&str, KeyState>) -> Vec<String> {
     let others: Vec<String> = if let Some(value) = &first.value {
-        (0..parts(value)).map(|number| part(&first.key, number)).collect()
+        (0..extra_key_count(value)).map(|number| extra_key(&first.key, number)).collect()
     } else {
         let prefix = format!("{}/", first.key);
         held.keys().filter(|key| key.starts_with(&prefix)).map(|key| (*key).to_owned()).collect()
@@ -103,14 +105,15 @@ fn keys(first: &Seen, held: &BTreeMap<&str, Held>) -> Vec<String> {
 }
 
 /// Checks that an event matches the previous state of the key.
-fn follows(held: Option<&Held>, event: &Seen) -> anyhow::Result<()> {
+fn check_transition(held: Option<&KeyState>, event: &WatchEvent) -> anyhow::Result<()> {
     let before = held.map(|(value, at, _, _)| (value.clone(), *at));
-    ensure!(event.before == before, "the previous value should be {before:?}: {event:?}");
+    ensure!(event.prev == before, "the previous value should be {before:?}: {event:?}");
     if event.value.is_none() {
         ensure!(held.is_some() && event.version == 0 && event.created == 0, "nothing was removed: {event:?}");
         return Ok(());
     }
-    let (created, version) = held.map_or((event.at, 1), |(_, _, created, version)| (*created, version + 1));
+    let (created, version) =
+        held.map_or((event.revision, 1), |(_, _, created, version)| (*created, version + 1));
     ensure!(
         event.created == created && event.version == version,
         "expected create revision {created}, version {version}: {event:?}"
@@ -119,12 +122,12 @@ fn follows(held: Option<&Held>, event: &Seen) -> anyhow::Result<()> {
 }
 
 /// Checks that the watcher received an acknowledged write at its revision.
-fn agrees(events: &BTreeMap<i64, &Seen>, operation: &Operation) -> anyhow::Result<()> {
+fn check_write_seen(events: &BTreeMap<i64, &WatchEvent>, operation: &Operation) -> anyhow::Result<()> {
     let Outcome::Written(at) = operation.outcome else { return Ok(()) };
-    let value = match &operation.act {
-        Act::Put(value) | Act::Swap(_, value) => Some(value.as_str()),
-        Act::Delete => None,
-        Act::Get => return Ok(()),
+    let value = match &operation.kind {
+        OpKind::Put(value) | OpKind::Swap(_, value) => Some(value.as_str()),
+        OpKind::Delete => None,
+        OpKind::Get => return Ok(()),
     };
     let event = events.get(&at).with_context(|| format!("no event for {operation:?}"))?;
     let same = event.key == format!("key-{}", operation.key) && event.value.as_deref() == value;

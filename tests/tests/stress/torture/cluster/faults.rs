@@ -28,9 +28,9 @@ pub(crate) enum Fault {
     /// The leader is paused with SIGSTOP.
     PauseLeader,
     /// One member is isolated: its messages are held back.
-    Part,
+    Partition,
     /// The leader is isolated: its messages are held back.
-    PartLeader,
+    PartitionLeader,
     /// One member is isolated: its connections are closed.
     Cut,
     /// The leader receives no messages.
@@ -55,8 +55,8 @@ pub(super) const ALL: [Fault; 16] = [
     Fault::TerminateLeader,
     Fault::Pause,
     Fault::PauseLeader,
-    Fault::Part,
-    Fault::PartLeader,
+    Fault::Partition,
+    Fault::PartitionLeader,
     Fault::Cut,
     Fault::DeafLeader,
     Fault::MuteLeader,
@@ -67,20 +67,20 @@ pub(super) const ALL: [Fault; 16] = [
 
 impl Fault {
     /// Chooses a random fault.
-    pub(crate) fn any(chance: &mut StdRng) -> Self {
+    pub(crate) fn random(chance: &mut StdRng) -> Self {
         ALL.get(chance.random_range(0..ALL.len())).copied().unwrap_or(Fault::Kill)
     }
 
     /// Causes the fault, waits for one to three election timeouts, and undoes it. Stopped processes are not
     /// restarted.
-    pub(crate) fn happen(self, cluster: &mut Cluster, chance: &mut StdRng) -> anyhow::Result<()> {
+    pub(crate) fn inject(self, cluster: &mut Cluster, chance: &mut StdRng) -> anyhow::Result<()> {
         let some = chance.random_range(0..cluster.len());
         let leader = cluster.leader().unwrap_or(some);
         let one = match self {
             Self::KillLeader
             | Self::TerminateLeader
             | Self::PauseLeader
-            | Self::PartLeader
+            | Self::PartitionLeader
             | Self::DeafLeader
             | Self::MuteLeader => leader,
             _ => some,
@@ -105,8 +105,10 @@ impl Fault {
                 cluster.member_mut(one).wait_ready()?;
             }
             Self::Pause | Self::PauseLeader => cluster.member(one).pause()?,
-            Self::Part | Self::PartLeader => cluster.links().part(&[one], &others, Link::Silent),
-            Self::Cut => cluster.links().part(&[one], &others, Link::Cut),
+            Self::Partition | Self::PartitionLeader => {
+                cluster.links().partition(&[one], &others, Link::Silent);
+            }
+            Self::Cut => cluster.links().partition(&[one], &others, Link::Cut),
             Self::DeafLeader => {
                 for other in &others {
                     cluster.links().set(*other, one, Link::Silent);

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ::tests::cluster::{Injected, Lag, Link, Proxy, ProxyKind, Settings, program};
+use ::tests::cluster::{ClusterConfig, LagInjector, LagKind, Link, Proxy, ProxyKind, program};
 use ::tests::json::{self, base64};
 use ::tests::{Cluster, http1, until};
 use anyhow::{Context as _, ensure};
@@ -16,11 +16,11 @@ use rand::rngs::StdRng;
 use serde_json::json;
 
 use super::clients::Clients;
-use super::lease_holders::{self, EARLY};
-use super::lock_holders::Contest;
-use super::noisy_clients::Load;
+use super::lease_holders::{self, RENEW_MARGIN};
+use super::lock_holders::LockContention;
+use super::noisy_clients::NoiseConfig;
 use super::route::Route;
-use super::{ROUND_WITHIN, Torture, setting};
+use super::{ROUND_TIMEOUT, Torture, env_number};
 
 /// Default number of checked operations.
 const OPERATIONS: u64 = 10_000;
@@ -29,8 +29,8 @@ pub(super) const ELECTION_MS: u64 = 3000;
 /// Each fault must have had an effect after so many attempts.
 const CYCLES_MAX: usize = 5;
 /// The noisy clients write 150 MiB at most.
-const NOISE: Load =
-    Load { burst: 6, bursts_max: 50, pause: Duration::from_secs(2), timeout: Duration::from_secs(10) };
+const NOISE: NoiseConfig =
+    NoiseConfig { burst: 6, bursts_max: 50, pause: Duration::from_secs(2), timeout: Duration::from_secs(10) };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum HalfFailure {
@@ -53,7 +53,7 @@ const ALL: [HalfFailure; 6] = [
 ];
 
 /// What the holders share with the test.
-pub(super) struct Run {
+pub(super) struct RunState {
     pub(super) route: Route,
     pub(super) leader: usize,
     pub(super) members: Vec<SocketAddr>,
@@ -64,7 +64,7 @@ pub(super) struct Run {
     pub(super) fault_ms: AtomicU64,
 }
 
-impl Run {
+impl RunState {
     pub(super) fn new(torture: &Torture, leader: usize) -> Self {
         Self {
             route: torture.route.clone(),
@@ -80,39 +80,40 @@ impl Run {
         self.is_over.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn goes_on(&self) -> bool {
+    pub(super) fn is_active(&self) -> bool {
         !self.is_over.load(Ordering::Relaxed)
     }
 }
 
 #[test]
 fn leases_and_locks_survive_half_failures_needs_cc() -> anyhow::Result<()> {
-    let seed = setting("TORTURE_SEED").unwrap_or_else(rand::random);
-    torture(seed, setting("TORTURE_OPERATIONS").unwrap_or(OPERATIONS), None)
+    let seed = env_number("TORTURE_SEED").unwrap_or_else(rand::random);
+    torture(seed, env_number("TORTURE_OPERATIONS").unwrap_or(OPERATIONS), None)
         .with_context(|| format!("TORTURE_SEED={seed}"))
 }
 
 pub(super) fn torture(seed: u64, operations: u64, proxy: Option<ProxyKind>) -> anyhow::Result<()> {
-    let mut cluster =
-        Cluster::prepare(&Settings::new(&program()?, 3).linked().named().on_disk().pace(100, ELECTION_MS))?;
-    let lag = Lag::build(cluster.folder())?;
+    let mut cluster = Cluster::prepare(
+        &ClusterConfig::new(&program()?, 3).linked().with_hostnames().on_disk().timing(100, ELECTION_MS),
+    )?;
+    let lag = LagInjector::build(cluster.dir())?;
     (0..3).for_each(|number| lag.load(&mut cluster.member_mut(number).setup));
     let proxy = proxy.map(|kind| Proxy::start_with(&mut cluster, kind)).transpose()?;
     cluster.start_all()?;
     let leader = cluster.wait_leader()?;
-    let mut torture = Torture::of(cluster, proxy, seed);
-    torture.watch()?;
-    let (run, contest) = (&Run::new(&torture, leader), &Contest::default());
+    let mut torture = Torture::new(cluster, proxy, seed);
+    torture.start_watchers()?;
+    let (run, contest) = (&RunState::new(&torture, leader), &LockContention::default());
     let clients = Clients::start(&run.route, &torture.history, &torture.values, seed, false)?;
     let noisy = torture.start_noise(NOISE)?;
     // A proxy may choose a follower, whose pause would use up a short margin.
-    let margin = if run.route.proxy.is_some() { EARLY } else { Duration::from_millis(700) };
+    let margin = if run.route.proxy.is_some() { RENEW_MARGIN } else { Duration::from_millis(700) };
     let (renewed, expired) = thread::scope(|scope| {
         let late = scope.spawn(|| lease_holders::renew(run, leader, margin));
-        let forwarded = scope.spawn(|| lease_holders::renew(run, leader + 1, EARLY));
+        let forwarded = scope.spawn(|| lease_holders::renew(run, leader + 1, RENEW_MARGIN));
         let dead = scope.spawn(|| lease_holders::abandon(run));
         let lockers: Vec<_> =
-            (0..4).map(|number| scope.spawn(move || contest.take_part(run, seed ^ number))).collect();
+            (0..4).map(|number| scope.spawn(move || contest.contend(run, seed ^ number))).collect();
         let has_failed = || [&late, &forwarded, &dead].iter().any(|holder| holder.is_finished());
         let faulted = cause_faults(&mut torture, run, leader, operations, has_failed);
         run.end();
@@ -121,17 +122,17 @@ pub(super) fn torture(seed: u64, operations: u64, proxy: Option<ProxyKind>) -> a
         let counts = (late? + forwarded?, dead?);
         faulted.map(|()| counts)
     })?;
-    noisy.map_or(Ok(()), |noisy| torture.note(&noisy.finish()?))?;
+    noisy.map_or(Ok(()), |noisy| torture.record_noise(&noisy.finish()?))?;
     // A write that is forwarded into the partition below would keep its memory for longer than `finish` waits.
     clients.finish()?;
     if run.route.proxy.is_some() {
-        contest.check_departure(run)?;
+        contest.check_cancellation(run)?;
     } else {
-        abandoned_write_stays_away(&mut torture.cluster)?;
+        check_abandoned_write_is_dropped(&mut torture.cluster)?;
     }
     let (locked, departed) = contest.check(run)?;
     // Each call for the lock creates and deletes a key, and there is one write after the partition.
-    torture.whole_and_equal(2 * usize::try_from(locked + departed)? + 1)?;
+    torture.heal_and_check(2 * usize::try_from(locked + departed)? + 1)?;
     ensure!(renewed > 0 && expired > 0 && locked > 0 && departed > 0, "a kind of client did nothing");
     let story = torture.finish()?;
     eprint!("{renewed} renewals, {expired} expiries, {locked} locks, {departed} callers left; {story}");
@@ -141,7 +142,7 @@ pub(super) fn torture(seed: u64, operations: u64, proxy: Option<ProxyKind>) -> a
 /// Causes each fault until it has shown an effect, and goes on until enough operations were acknowledged.
 fn cause_faults(
     torture: &mut Torture,
-    run: &Run,
+    run: &RunState,
     leader: usize,
     operations: u64,
     has_failed: impl Fn() -> bool,
@@ -152,14 +153,14 @@ fn cause_faults(
             break;
         }
         ensure!(ineffective.is_empty() || turn < CYCLES_MAX * ALL.len(), "no effect: {ineffective:?}");
-        let effect_before = fault.effect(run)?;
-        fault.happen(&torture.cluster, run, leader, &mut torture.chance)?;
+        let effect_before = fault.effect_count(run)?;
+        fault.inject(&torture.cluster, run, leader, &mut torture.rng)?;
         let (before, began) = (torture.history.acknowledged(), Instant::now());
         let has_recovered =
             || torture.history.acknowledged() > before + 100 && began.elapsed().as_millis() > 800;
-        until(ROUND_WITHIN, || has_recovered().then_some(()))
+        until(ROUND_TIMEOUT, || has_recovered().then_some(()))
             .with_context(|| format!("stuck after {fault:?}"))?;
-        if fault.effect(run)?.zip(effect_before).is_none_or(|(after, before)| after > before) {
+        if fault.effect_count(run)?.zip(effect_before).is_none_or(|(after, before)| after > before) {
             ineffective.retain(|other| other != fault);
         }
     }
@@ -168,12 +169,12 @@ fn cause_faults(
 
 impl HalfFailure {
     /// A count that the fault raises: of slow syncs, or of lost connections. A pause needs none, as no process can ignore it.
-    fn effect(self, run: &Run) -> anyhow::Result<Option<f64>> {
+    fn effect_count(self, run: &RunState) -> anyhow::Result<Option<f64>> {
         let leader = run.members[run.leader];
         Ok(match self {
             Self::SlowSyncs | Self::SlowLeaderSyncs => {
                 let request = http1::request("GET", "/metrics", &[], None);
-                let page = http1::exchange(leader, &request, ROUND_WITHIN)?.body_text();
+                let page = http1::exchange(leader, &request, ROUND_TIMEOUT)?.body_text();
                 let within = |seconds| {
                     let series = format!("etcd_disk_wal_fsync_duration_seconds_bucket{{le=\"{seconds}\"}} ");
                     let count = page.lines().find_map(|line| line.strip_prefix(&series)?.parse::<f64>().ok());
@@ -191,7 +192,13 @@ impl HalfFailure {
         })
     }
 
-    fn happen(self, cluster: &Cluster, run: &Run, leader: usize, chance: &mut StdRng) -> anyhow::Result<()> {
+    fn inject(
+        self,
+        cluster: &Cluster,
+        run: &RunState,
+        leader: usize,
+        chance: &mut StdRng,
+    ) -> anyhow::Result<()> {
         let (followers, length) = (cluster.others(leader), chance.random_range(700..ELECTION_MS / 2));
         let victims = match self {
             Self::PausedFollowers => followers.clone(),
@@ -204,10 +211,10 @@ impl HalfFailure {
         for lag in [Duration::from_millis(length), Duration::ZERO] {
             for member in victims.iter().map(|number| cluster.member(*number)) {
                 match self {
-                    Self::SlowSyncs | Self::SlowLeaderSyncs => member.inject(Injected::SyncLag, lag)?,
+                    Self::SlowSyncs | Self::SlowLeaderSyncs => member.inject(LagKind::SyncLag, lag)?,
                     Self::SlowLookupsAndBlockedLogs => {
-                        member.inject(Injected::LookupLag, 2 * lag)?;
-                        member.inject(Injected::LogLag, 2 * lag)?;
+                        member.inject(LagKind::LookupLag, 2 * lag)?;
+                        member.inject(LagKind::LogLag, 2 * lag)?;
                         let link = if lag.is_zero() { Link::Open } else { Link::Cut };
                         cluster.links().set_both(followers[0], followers[1], link);
                     }
@@ -223,22 +230,22 @@ impl HalfFailure {
 }
 
 /// Clients of a member without a leader give up, and their writes must not appear when it has one again.
-fn abandoned_write_stays_away(cluster: &mut Cluster) -> anyhow::Result<()> {
+fn check_abandoned_write_is_dropped(cluster: &mut Cluster) -> anyhow::Result<()> {
     let leader = cluster.wait_leader()?;
     let away = cluster.others(leader)[0];
     let (address, client) = (cluster.member(away).address(), cluster.member(away).client()?);
-    cluster.links().part(&[away], &cluster.others(away), Link::Cut);
-    until(ROUND_WITHIN, || (client.status().ok()?.leader == 0).then_some(()))
+    cluster.links().partition(&[away], &cluster.others(away), Link::Cut);
+    until(ROUND_TIMEOUT, || (client.status().ok()?.leader == 0).then_some(()))
         .context("it still has a leader")?;
     let patience = Duration::from_millis(500);
     ensure!(
         json::call_within(address, "kv/put", &json!({"key": base64("abandoned/json")}), patience).is_err()
     );
-    ensure!(::tests::Client::patient(address, patience)?.put("abandoned/grpc", "").is_err());
+    ensure!(::tests::Client::with_timeout(address, patience)?.put("abandoned/grpc", "").is_err());
     // The member has a moment to notice that the second client has left too.
     ensure!(json::call_within(address, "kv/range", &json!({"key": base64("abandoned")}), patience).is_err());
     cluster.links().heal();
-    until(ROUND_WITHIN, || client.put("key-later", "").ok()).context("no write after the partition")?;
+    until(ROUND_TIMEOUT, || client.put("key-later", "").ok()).context("no write after the partition")?;
     let found = client.list("abandoned/")?.kvs;
     ensure!(found.is_empty(), "abandoned writes came back: {found:?}");
     Ok(())

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 /// A request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Act {
+pub(crate) enum OpKind {
     /// Write a unique value.
     Put(String),
     /// Linearizable read.
@@ -34,7 +34,7 @@ pub(crate) struct Operation {
     #[expect(dead_code, reason = "the client is printed when a violation is found")]
     pub(crate) client: usize,
     pub(crate) key: usize,
-    pub(crate) act: Act,
+    pub(crate) kind: OpKind,
     pub(crate) outcome: Outcome,
     /// Time since the start of the history.
     pub(crate) began: Duration,

@@ -9,28 +9,28 @@ use ::tests::keep_alive::KeepAlives;
 use ::tests::{Client, until};
 use anyhow::{Context as _, ensure};
 
-use super::half_failures::Run;
+use super::half_failures::RunState;
 
 const TTL_SECONDS: i64 = 5;
 pub(super) const TTL: Duration = Duration::from_secs(TTL_SECONDS as u64);
 /// A margin that leaves time for a follower that is paused, or for a proxy to leave a member.
-pub(super) const EARLY: Duration = Duration::from_secs(4);
+pub(super) const RENEW_MARGIN: Duration = Duration::from_secs(4);
 /// The leases of one stream, whose ends are spread over the TTL.
 const LEASES: u32 = 20;
 /// Behind a proxy, each renewal may take a connection.
 const LEASES_BEHIND_PROXY: u32 = 2;
 /// What a busy machine may add to the life of a lease.
 const SLACK: Duration = Duration::from_secs(3);
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Renews each lease `margin` before its end, without waiting for answers. Returns the number of renewals.
-pub(super) fn renew(run: &Run, member: usize, margin: Duration) -> anyhow::Result<u64> {
-    let (client, address) = (run.route.client(member, PATIENCE)?, run.route.address(member));
+pub(super) fn renew(run: &RunState, member: usize, margin: Duration) -> anyhow::Result<u64> {
+    let (client, address) = (run.route.client(member, TIMEOUT)?, run.route.address(member));
     let stream = match run.route.proxy {
         None => KeepAlives::open(address)?,
-        Some(ProxyKind::Grpc) => KeepAlives::reopening(address)?,
+        Some(ProxyKind::Grpc) => KeepAlives::open_reconnecting(address)?,
         // The gateway cannot move a stream, and the v2 proxy carries none.
-        Some(ProxyKind::Gateway | ProxyKind::V2) => KeepAlives::json(address),
+        Some(ProxyKind::Gateway | ProxyKind::V2) => KeepAlives::open_json(address),
     };
     let count = if run.route.proxy.is_some() { LEASES_BEHIND_PROXY } else { LEASES };
     // The lease, when it was last asked for, and whether that has always been in time.
@@ -38,11 +38,11 @@ pub(super) fn renew(run: &Run, member: usize, margin: Duration) -> anyhow::Resul
     for _ in 0..count {
         leases.push((Instant::now(), grant(run, &client)?, true));
         stream.send(leases[leases.len() - 1].1)?;
-        stream.answer()?;
+        stream.receive()?;
     }
     run.holders.fetch_add(1, Ordering::Relaxed);
     let (mut sent, mut next) = (Vec::new(), Instant::now());
-    for turn in (0..leases.len()).cycle().take_while(|_| run.goes_on()) {
+    for turn in (0..leases.len()).cycle().take_while(|_| run.is_active()) {
         // Reason to sleep: a renewal matters most shortly before the end.
         thread::sleep(next.saturating_duration_since(Instant::now()));
         next += TTL.saturating_sub(margin) / count;
@@ -54,7 +54,7 @@ pub(super) fn renew(run: &Run, member: usize, margin: Duration) -> anyhow::Resul
     }
     let mut renewed = 0;
     for (id, is_in_time) in sent {
-        let answer = stream.answer()?;
+        let answer = stream.receive()?;
         ensure!(
             answer == (id, TTL_SECONDS) || !is_in_time,
             "lease {id} was renewed in time, and got {answer:?}"
@@ -65,9 +65,9 @@ pub(super) fn renew(run: &Run, member: usize, margin: Duration) -> anyhow::Resul
 }
 
 /// Takes one lease after the other, and lets it end. Returns their number.
-pub(super) fn abandon(run: &Run) -> anyhow::Result<u64> {
-    let (client, mut ended) = (run.route.client(run.leader, PATIENCE)?, 0);
-    while run.goes_on() {
+pub(super) fn abandon(run: &RunState) -> anyhow::Result<u64> {
+    let (client, mut ended) = (run.route.client(run.leader, TIMEOUT)?, 0);
+    while run.is_active() {
         let (asked, term) = (Instant::now(), client.status()?.raft_term);
         let (faults_before_ms, id) = (run.fault_ms.load(Ordering::Relaxed), grant(run, &client)?);
         let (granted, mut seen) = (Instant::now(), Instant::now());
@@ -88,9 +88,9 @@ pub(super) fn abandon(run: &Run) -> anyhow::Result<u64> {
 }
 
 /// A proxy may give up a call at a member that does not answer its probes.
-fn grant(run: &Run, client: &Client) -> anyhow::Result<i64> {
+fn grant(run: &RunState, client: &Client) -> anyhow::Result<i64> {
     match run.route.proxy {
-        None => client.lease(TTL_SECONDS),
-        Some(_) => until(PATIENCE, || client.lease(TTL_SECONDS).ok()).context("no lease is granted"),
+        None => client.grant(TTL_SECONDS),
+        Some(_) => until(TIMEOUT, || client.grant(TTL_SECONDS).ok()).context("no lease is granted"),
     }
 }

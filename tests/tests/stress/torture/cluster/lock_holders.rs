@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ::tests::http1::{self, Lines};
+use ::tests::http1::{self, LineStream};
 use ::tests::json::{self, base64};
 use ::tests::{Client, client, until};
 use anyhow::{Context as _, ensure};
@@ -16,10 +16,10 @@ use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-use super::ROUND_WITHIN;
-use super::half_failures::Run;
+use super::ROUND_TIMEOUT;
+use super::half_failures::RunState;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// The time for a call through a proxy, whose member may be lost.
 const PROXY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The watchers see the keys of the lock, so that each revision has an event.
@@ -28,30 +28,30 @@ const QUEUE: &str = "key-lock/";
 
 /// What the clients know together.
 #[derive(Default)]
-pub(super) struct Contest(Mutex<Ledger>);
+pub(super) struct LockContention(Mutex<LockState>);
 
 #[derive(Default)]
-struct Ledger {
+struct LockState {
     /// The lease that was told that it owns the lock, and has not begun to release it.
     owner: Option<i64>,
     locked: u64,
-    departed: u64,
+    gave_up: u64,
 }
 
-impl Contest {
+impl LockContention {
     /// Locks and unlocks until the run is over. Leases outlive it, so only its member removes the key of a caller.
-    pub(super) fn take_part(&self, run: &Run, seed: u64) -> anyhow::Result<()> {
+    pub(super) fn contend(&self, run: &RunState, seed: u64) -> anyhow::Result<()> {
         let mut chance = StdRng::seed_from_u64(seed);
-        while run.goes_on() {
+        while run.is_active() {
             if run.route.proxy.is_some() {
                 self.contend_through_proxy(run, &mut chance)?;
                 continue;
             }
             let member = run.route.address(chance.random_range(0..run.members.len()));
-            let lease = Client::patient(member, PATIENCE)?.lease(3600)?;
+            let lease = Client::with_timeout(member, TIMEOUT)?.grant(3600)?;
             let body = json!({"name": base64(NAME), "lease": lease}).to_string();
             let request = http1::request("POST", "/v3/lock/lock", &[], Some(body.as_bytes()));
-            let call = Lines::open(member, &request, PATIENCE)?;
+            let call = LineStream::open(member, &request, TIMEOUT)?;
             let Some(held) = self.wait(call, Duration::from_millis(chance.random_range(1..150)))? else {
                 continue;
             };
@@ -62,36 +62,36 @@ impl Contest {
     }
 
     fn hold(&self, lease: i64, chance: &mut StdRng) -> anyhow::Result<()> {
-        let other = self.ledger().owner.replace(lease);
+        let other = self.state().owner.replace(lease);
         ensure!(other.is_none(), "the leases {lease} and {other:?} own the lock");
         // Reason to sleep: others give up meanwhile.
         thread::sleep(Duration::from_millis(chance.random_range(0..80)));
-        let mut ledger = self.ledger();
+        let mut ledger = self.state();
         (ledger.owner, ledger.locked) = (None, ledger.locked + 1);
         Ok(())
     }
 
     /// Behind a proxy, the lock can be granted while the news of a departure is on its way, and a response can be lost.
     /// So each attempt ends with the revocation of its lease.
-    fn contend_through_proxy(&self, run: &Run, chance: &mut StdRng) -> anyhow::Result<()> {
+    fn contend_through_proxy(&self, run: &RunState, chance: &mut StdRng) -> anyhow::Result<()> {
         let (lease, call) = start_lock(run)?;
         let (began, patience) = (Instant::now(), Duration::from_millis(chance.random_range(1..150)));
-        let gives_up = || began.elapsed() > patience && self.ledger().owner.is_some();
+        let gives_up = || began.elapsed() > patience && self.state().owner.is_some();
         until(PROXY_TIMEOUT, || (call.is_finished() || gives_up()).then_some(()));
         call.abort();
         if client::runtime().block_on(call).unwrap_or_default() {
             self.hold(lease, chance)?;
         } else {
-            self.ledger().departed += 1;
+            self.state().gave_up += 1;
         }
         revoke(run, lease)
     }
 
     /// A caller that leaves the proxy must leave the queue, although its lease lives.
-    pub(super) fn check_departure(&self, run: &Run) -> anyhow::Result<()> {
+    pub(super) fn check_cancellation(&self, run: &RunState) -> anyhow::Result<()> {
         let client = Client::new(run.members[run.leader])?;
         let wait_length = |length| {
-            until(PATIENCE, || (client.list(QUEUE).ok()?.kvs.len() == length).then_some(())).with_context(
+            until(TIMEOUT, || (client.list(QUEUE).ok()?.kvs.len() == length).then_some(())).with_context(
                 || format!("the queue does not have {length} callers: {:?}", client.list(QUEUE)),
             )
         };
@@ -101,23 +101,23 @@ impl Contest {
         wait_length(2)?;
         call.abort();
         wait_length(1)?;
-        let mut ledger = self.ledger();
-        (ledger.locked, ledger.departed) = (ledger.locked + 1, ledger.departed + 1);
+        let mut ledger = self.state();
+        (ledger.locked, ledger.gave_up) = (ledger.locked + 1, ledger.gave_up + 1);
         revoke(run, owner)
     }
 
     /// Gives up after `patience`, but only while another client owns the lock: otherwise the answer may be on its way.
-    fn wait(&self, call: Lines, patience: Duration) -> anyhow::Result<Option<Value>> {
+    fn wait(&self, call: LineStream, patience: Duration) -> anyhow::Result<Option<Value>> {
         let mut call = Some(call);
-        let ended = until(PATIENCE, || match call.as_ref()?.is_answered_within(patience) {
+        let ended = until(TIMEOUT, || match call.as_ref()?.wait_first_byte(patience) {
             Err(error) if !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
                 Some(Err(error))
             }
             Ok(()) => Some(Ok(call.take())),
             Err(_) => {
-                let mut ledger = self.ledger();
+                let mut ledger = self.state();
                 ledger.owner?;
-                ledger.departed += 1;
+                ledger.gave_up += 1;
                 call = None;
                 Some(Ok(None))
             }
@@ -131,36 +131,36 @@ impl Contest {
     }
 
     /// Fails if a caller is left in the queue. Returns the numbers of locks, and of callers that gave up.
-    pub(super) fn check(&self, run: &Run) -> anyhow::Result<(u64, u64)> {
+    pub(super) fn check(&self, run: &RunState) -> anyhow::Result<(u64, u64)> {
         let client = Client::new(run.members[run.leader])?;
-        until(PATIENCE, || client.list(QUEUE).ok()?.kvs.is_empty().then_some(()))
+        until(TIMEOUT, || client.list(QUEUE).ok()?.kvs.is_empty().then_some(()))
             .with_context(|| format!("callers that have left are in the queue: {:?}", client.list(QUEUE)))?;
         Ok(self.counts())
     }
 
     pub(super) fn counts(&self) -> (u64, u64) {
-        let ledger = self.ledger();
-        (ledger.locked, ledger.departed)
+        let ledger = self.state();
+        (ledger.locked, ledger.gave_up)
     }
 
-    fn ledger(&self) -> std::sync::MutexGuard<'_, Ledger> {
+    fn state(&self) -> std::sync::MutexGuard<'_, LockState> {
         self.0.lock().expect("nobody panics while holding it")
     }
 }
 
 /// Asks for the lock with a new lease. Returns that, and the call, which tells whether it has succeeded.
-fn start_lock(run: &Run) -> anyhow::Result<(i64, JoinHandle<bool>)> {
-    let lease = until(ROUND_WITHIN, || run.route.client(0, PROXY_TIMEOUT).ok()?.lease(3600).ok());
+fn start_lock(run: &RunState) -> anyhow::Result<(i64, JoinHandle<bool>)> {
+    let lease = until(ROUND_TIMEOUT, || run.route.client(0, PROXY_TIMEOUT).ok()?.grant(3600).ok());
     let lease = lease.context("no lease is granted")?;
-    let mut locks = LockClient::new(run.route.connect(0, PATIENCE)?);
+    let mut locks = LockClient::new(run.route.connect(0, TIMEOUT)?);
     let call = async move { locks.lock(LockRequest { name: NAME.into(), lease }).await.is_ok() };
     Ok((lease, client::runtime().spawn(call)))
 }
 
-fn revoke(run: &Run, lease: i64) -> anyhow::Result<()> {
+fn revoke(run: &RunState, lease: i64) -> anyhow::Result<()> {
     let is_revoked = || match run.route.client(0, PROXY_TIMEOUT).and_then(|client| client.revoke(lease)) {
         Ok(()) => true,
         Err(error) => error.to_string().contains("lease not found"),
     };
-    until(ROUND_WITHIN, || is_revoked().then_some(())).context("a lease cannot be revoked")
+    until(ROUND_TIMEOUT, || is_revoked().then_some(())).context("a lease cannot be revoked")
 }

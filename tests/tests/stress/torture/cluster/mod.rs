@@ -33,17 +33,17 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use ::tests::cluster::{Proxy, ProxyKind, Settings, is_etcd, program};
+use ::tests::cluster::{ClusterConfig, Proxy, ProxyKind, is_etcd, program};
 use ::tests::{Cluster, queues, until};
 use anyhow::{Context, ensure};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use self::check::{check, check_beside};
+use self::check::{check, check_with_other_writers};
 use self::clients::Clients;
 use self::faults::Fault;
 use self::history::History;
-use self::noisy_clients::{Counts, Load, NoisyClients};
+use self::noisy_clients::{NoiseConfig, NoiseStats, NoisyClients};
 use self::route::Route;
 use self::watchers::Watchers;
 
@@ -52,22 +52,26 @@ const ROUNDS: u64 = 6;
 const OPERATIONS: u64 = 6_000;
 
 /// Timeout for the operations of one round.
-const ROUND_WITHIN: Duration = Duration::from_mins(2);
+const ROUND_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The noisy clients write 9 MiB in a round at most.
-const NOISE: Load =
-    Load { burst: 6, bursts_max: 3, pause: Duration::from_millis(700), timeout: Duration::from_secs(3) };
+const NOISE: NoiseConfig = NoiseConfig {
+    burst: 6,
+    bursts_max: 3,
+    pause: Duration::from_millis(700),
+    timeout: Duration::from_secs(3),
+};
 
 /// Behind a proxy, a list has 1 MiB, because each byte is copied three times as often.
-const NOISE_BEHIND_PROXY: Load =
-    Load { burst: 2, bursts_max: 1, pause: Duration::from_secs(1), timeout: Duration::from_secs(5) };
+const NOISE_BEHIND_PROXY: NoiseConfig =
+    NoiseConfig { burst: 2, bursts_max: 1, pause: Duration::from_secs(1), timeout: Duration::from_secs(5) };
 
 /// State that is used in all rounds.
 struct Torture {
     proxy: Option<Proxy>,
     cluster: Cluster,
     route: Route,
-    chance: StdRng,
+    rng: StdRng,
     history: Arc<History>,
     values: Arc<AtomicU64>,
     v2_numbers: Arc<AtomicU64>,
@@ -77,25 +81,25 @@ struct Torture {
     /// The numbers of lists and writes of noisy clients that have succeeded.
     noisy_lists: usize,
     noisy_writes: usize,
-    story: String,
+    report: String,
 }
 
-fn setting(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     env::var(name).ok()?.parse().ok()
 }
 
 #[test]
 fn three_members_survive_random_faults() {
-    let seed = setting("TORTURE_SEED").unwrap_or_else(rand::random);
-    let rounds = setting("TORTURE_ROUNDS").unwrap_or(ROUNDS);
-    let operations = setting("TORTURE_OPERATIONS").unwrap_or(OPERATIONS);
-    let result = Torture::begin(seed).and_then(|mut torture| {
-        torture.watch()?;
+    let seed = env_number("TORTURE_SEED").unwrap_or_else(rand::random);
+    let rounds = env_number("TORTURE_ROUNDS").unwrap_or(ROUNDS);
+    let operations = env_number("TORTURE_OPERATIONS").unwrap_or(OPERATIONS);
+    let result = Torture::start(seed).and_then(|mut torture| {
+        torture.start_watchers()?;
         let ran = (1..=rounds).try_for_each(|round| {
             torture.round(operations / rounds).with_context(|| format!("round {round} of {rounds}"))
         });
         if ran.is_err() {
-            eprintln!("{}", torture.story);
+            eprintln!("{}", torture.report);
         }
         ran.and_then(|()| torture.finish())
     });
@@ -106,25 +110,25 @@ fn three_members_survive_random_faults() {
 }
 
 /// Maximum number of attempts to provoke a stale read by isolating a member.
-const PARTINGS_MAX: usize = 5;
+const PARTITIONS_MAX: usize = 5;
 
 #[test]
-fn the_check_sees_reads_that_ask_no_majority() {
+fn checker_detects_stale_serializable_reads() {
     let caught = serializable_reads_are_caught().unwrap_or_else(|error| panic!("{error:#}"));
     assert!(
         caught,
-        "serializable reads were accepted as linearizable, although a member was isolated {PARTINGS_MAX} times"
+        "serializable reads were accepted as linearizable, although a member was isolated {PARTITIONS_MAX} times"
     );
 }
 
 fn serializable_reads_are_caught() -> anyhow::Result<bool> {
-    let mut torture = Torture::begin(1)?;
+    let mut torture = Torture::start(1)?;
     let mut caught = false;
-    for parting in 0..PARTINGS_MAX {
-        let seed = torture.chance.random();
+    for parting in 0..PARTITIONS_MAX {
+        let seed = torture.rng.random();
         let clients = Clients::start(&torture.route, &torture.history, &torture.values, seed, true)?;
-        torture.answered(torture.history.acknowledged() + 100)?;
-        Fault::Part.happen(&mut torture.cluster, &mut torture.chance)?;
+        torture.wait_acknowledged(torture.history.acknowledged() + 100)?;
+        Fault::Partition.inject(&mut torture.cluster, &mut torture.rng)?;
         torture.cluster.wait_ready()?;
         clients.finish()?;
         if let Err(error) = check(&torture.history.operations()) {
@@ -138,17 +142,17 @@ fn serializable_reads_are_caught() -> anyhow::Result<bool> {
 }
 
 impl Torture {
-    fn begin(seed: u64) -> anyhow::Result<Self> {
-        let cluster = Cluster::start(&Settings::new(&program()?, 3).linked().on_disk().pace(50, 500))?;
-        Ok(Self::of(cluster, None, seed))
+    fn start(seed: u64) -> anyhow::Result<Self> {
+        let cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).linked().on_disk().timing(50, 500))?;
+        Ok(Self::new(cluster, None, seed))
     }
 
-    fn of(cluster: Cluster, proxy: Option<Proxy>, seed: u64) -> Self {
+    fn new(cluster: Cluster, proxy: Option<Proxy>, seed: u64) -> Self {
         Self {
             route: Route::new(&cluster, proxy.as_ref()),
             proxy,
             cluster,
-            chance: StdRng::seed_from_u64(seed),
+            rng: StdRng::seed_from_u64(seed),
             history: Arc::new(History::new()),
             values: Arc::default(),
             v2_numbers: Arc::default(),
@@ -156,12 +160,12 @@ impl Torture {
             watchers: None,
             noisy_lists: 0,
             noisy_writes: 0,
-            story: String::new(),
+            report: String::new(),
         }
     }
 
     /// Starts the watchers, before anything is written.
-    fn watch(&mut self) -> anyhow::Result<()> {
+    fn start_watchers(&mut self) -> anyhow::Result<()> {
         self.watchers = Some(Watchers::start(&self.route)?);
         Ok(())
     }
@@ -171,9 +175,8 @@ impl Torture {
     }
 
     /// Starts the noisy clients, if the route carries them. `load` applies without a proxy.
-    fn start_noise(&mut self, load: Load) -> anyhow::Result<Option<NoisyClients>> {
-        let (seed, load) =
-            (self.chance.random(), if self.proxy.is_some() { NOISE_BEHIND_PROXY } else { load });
+    fn start_noise(&mut self, load: NoiseConfig) -> anyhow::Result<Option<NoisyClients>> {
+        let (seed, load) = (self.rng.random(), if self.proxy.is_some() { NOISE_BEHIND_PROXY } else { load });
         let start = || NoisyClients::start(&self.route.addresses, &self.history, &self.values, seed, load);
         self.route.carries_grpc().then(start).transpose()
     }
@@ -181,7 +184,7 @@ impl Torture {
     /// Causes faults under load until this many more operations have succeeded. Then checks that all data is equal.
     fn round(&mut self, operations: u64) -> anyhow::Result<()> {
         self.under_load(operations, Self::cause_random_faults)?;
-        self.whole_and_equal(0)
+        self.heal_and_check(0)
     }
 
     /// Runs all clients that the route carries during `faults`, and until this many more operations have succeeded.
@@ -191,16 +194,16 @@ impl Torture {
         faults: impl FnOnce(&mut Self) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let before = self.history.acknowledged();
-        let clients = Clients::start(&self.route, &self.history, &self.values, self.chance.random(), false)?;
+        let clients = Clients::start(&self.route, &self.history, &self.values, self.rng.random(), false)?;
         let noisy = self.start_noise(NOISE)?;
         let v2_client = self
             .route
             .carries_http1()
             .then(|| v2::Writer::start(self.route.addresses.clone(), &self.v2_numbers));
-        self.answered(before + operations / 4)?;
+        self.wait_acknowledged(before + operations / 4)?;
         faults(self)?;
-        self.answered(before + operations)?;
-        noisy.map_or(Ok(()), |noisy| self.note(&noisy.finish()?))?;
+        self.wait_acknowledged(before + operations)?;
+        noisy.map_or(Ok(()), |noisy| self.record_noise(&noisy.finish()?))?;
         clients.finish()?;
         self.v2_acknowledged.extend(v2_client.map(v2::Writer::finish).transpose()?.unwrap_or_default());
         Ok(())
@@ -208,29 +211,29 @@ impl Torture {
 
     fn cause_random_faults(&mut self) -> anyhow::Result<()> {
         let faults: Vec<Fault> =
-            (0..self.chance.random_range(1..4)).map(|_| Fault::any(&mut self.chance)).collect();
-        write!(self.story, "  {faults:?}: ")?;
+            (0..self.rng.random_range(1..4)).map(|_| Fault::random(&mut self.rng)).collect();
+        write!(self.report, "  {faults:?}: ")?;
         for fault in faults {
-            fault.happen(&mut self.cluster, &mut self.chance).with_context(|| format!("{fault:?}"))?;
-            if self.chance.random_bool(0.7) {
-                self.start_what_ended()?;
+            fault.inject(&mut self.cluster, &mut self.rng).with_context(|| format!("{fault:?}"))?;
+            if self.rng.random_bool(0.7) {
+                self.restart_stopped()?;
             }
             // The next fault may occur while members recover from the last one, but all must be running.
             let running = (0..3).filter(|number| self.cluster.member_mut(*number).is_running()).count();
             if running < 3 {
-                self.start_what_ended()?;
+                self.restart_stopped()?;
             }
         }
         Ok(())
     }
 
-    fn note(&mut self, counts: &Counts) -> anyhow::Result<()> {
-        let Counts { lists, writes, stalls, errors, first_error } = counts;
+    fn record_noise(&mut self, counts: &NoiseStats) -> anyhow::Result<()> {
+        let NoiseStats { lists, writes, stalls, errors, first_error } = counts;
         (self.noisy_lists, self.noisy_writes) = (self.noisy_lists + lists, self.noisy_writes + writes);
         let first = first_error.as_ref().map(|error| format!(" (first: {error})")).unwrap_or_default();
         let stalls: usize = stalls.iter().sum();
         Ok(write!(
-            self.story,
+            self.report,
             "{lists} lists, {writes} large writes, {stalls} stalls, {errors} errors{first}; "
         )?)
     }
@@ -242,7 +245,7 @@ impl Torture {
         ensure!(
             self.noisy_lists > 0 && self.noisy_writes > 0 || !self.route.carries_grpc(),
             "the noisy clients did nothing:\n{}",
-            self.story
+            self.report
         );
         if !is_etcd(&self.cluster.settings().program) {
             (0..self.cluster.len())
@@ -250,7 +253,7 @@ impl Torture {
         }
         drop(self.proxy);
         self.cluster.done()?;
-        Ok(self.story)
+        Ok(self.report)
     }
 
     /// Fails if there is a proxy, and operations have gone around it. Only the proxy sends to the members' links.
@@ -258,9 +261,9 @@ impl Torture {
         /// Each request has at least two frame headers, the prefix of a message, and a key.
         const REQUEST_BYTES_MIN: u64 = 30;
         let Some(proxy) = &self.proxy else { return Ok(()) };
-        let (operations, forwarded) = (self.history.acknowledged(), proxy.forwarded()?);
+        let (operations, forwarded) = (self.history.acknowledged(), proxy.forwarded_count()?);
         let expected = if proxy.kind == ProxyKind::Gateway { clients::CLIENTS as u64 } else { operations };
-        let bytes = self.cluster.links().outside_bytes();
+        let bytes = self.cluster.links().non_member_bytes();
         ensure!(
             forwarded >= expected && bytes >= operations * REQUEST_BYTES_MIN,
             "for {operations} operations, the proxy counts {forwarded}, and has sent {bytes} bytes"
@@ -269,13 +272,13 @@ impl Torture {
     }
 
     /// Waits until this many operations have succeeded in all. Fails if a thousand take too long.
-    fn answered(&self, goal: u64) -> anyhow::Result<()> {
+    fn wait_acknowledged(&self, goal: u64) -> anyhow::Result<()> {
         while self.history.acknowledged() < goal {
             let next = goal.min(self.history.acknowledged() + 1000);
-            until(ROUND_WITHIN, || (self.history.acknowledged() >= next).then_some(())).with_context(
+            until(ROUND_TIMEOUT, || (self.history.acknowledged() >= next).then_some(())).with_context(
                 || {
                     format!(
-                        "{} operations succeeded within {ROUND_WITHIN:?}, not {next}",
+                        "{} operations succeeded within {ROUND_TIMEOUT:?}, not {next}",
                         self.history.acknowledged()
                     )
                 },
@@ -284,7 +287,7 @@ impl Torture {
         Ok(())
     }
 
-    fn start_what_ended(&mut self) -> anyhow::Result<()> {
+    fn restart_stopped(&mut self) -> anyhow::Result<()> {
         for number in 0..self.cluster.len() {
             if self.cluster.member(number).pid().is_none() {
                 self.cluster.spawn(number)?;
@@ -295,22 +298,23 @@ impl Torture {
         Ok(())
     }
 
-    fn whole_and_equal(&mut self, other_revisions: usize) -> anyhow::Result<()> {
-        self.start_what_ended()?;
+    fn heal_and_check(&mut self, other_revisions: usize) -> anyhow::Result<()> {
+        self.restart_stopped()?;
         self.cluster.links().heal();
         self.cluster.wait_ready()?;
         let (revision, hash) = self.cluster.wait_equal(&[0, 1, 2])?;
-        let v2_keys = v2::equal(&self.cluster, &self.v2_acknowledged)?;
+        let v2_keys = v2::check_equal(&self.cluster, &self.v2_acknowledged)?;
         let operations = self.history.operations();
-        let tally = check_beside(&operations, other_revisions).context("the history is not linearizable")?;
+        let tally = check_with_other_writers(&operations, other_revisions)
+            .context("the history is not linearizable")?;
         let watched =
             self.watchers.as_ref().map(|watchers| watchers.check(revision, &operations)).transpose();
         let resumed = watched.context("a watcher received wrong events")?.unwrap_or_default();
         writeln!(
-            self.story,
+            self.report,
             "{} writes, {} reads, {} unknown ({} turned up); revision {revision}, hash {hash:08x}, {v2_keys} v2 keys; watchers \
              resumed {resumed} times",
-            tally.writes, tally.reads, tally.unknown, tally.turned_up
+            tally.writes, tally.reads, tally.unknown, tally.observed_unknown
         )?;
         Ok(())
     }

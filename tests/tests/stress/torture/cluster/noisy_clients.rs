@@ -24,7 +24,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::clients::{CLIENTS, KEYS};
-use super::history::{Act, History, Operation, Outcome};
+use super::history::{History, OpKind, Operation, Outcome};
 
 /// The numbers of the keys follow those of the other clients. A list has 6 MiB.
 const LARGE_KEYS: std::ops::Range<usize> = KEYS..KEYS + 12;
@@ -35,7 +35,7 @@ const STALLED_LISTS: usize = 20;
 
 /// How much the noisy clients do.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Load {
+pub(super) struct NoiseConfig {
     /// The number of large writes that are sent at once.
     pub(super) burst: usize,
     /// The maximum number of bursts, which limits the size of the database.
@@ -48,7 +48,7 @@ pub(super) struct Load {
 
 /// What the noisy clients have done.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Counts {
+pub(super) struct NoiseStats {
     pub(super) lists: usize,
     pub(super) writes: usize,
     /// How often a client has stalled and then read, cancelled its calls, or closed its connection.
@@ -59,18 +59,18 @@ pub(super) struct Counts {
 
 /// The running clients.
 pub(super) struct NoisyClients {
-    shared: Arc<Shared>,
+    shared: Arc<NoiseState>,
     tasks: JoinSet<anyhow::Result<()>>,
     /// With a thread of their own, they do not delay the other clients inside the test.
     runtime: Runtime,
 }
 
-struct Shared {
+struct NoiseState {
     members: Vec<SocketAddr>,
-    load: Load,
+    load: NoiseConfig,
     history: Arc<History>,
     values: Arc<AtomicU64>,
-    counts: Mutex<Counts>,
+    counts: Mutex<NoiseStats>,
     stop: AtomicBool,
 }
 
@@ -82,7 +82,7 @@ enum Role {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Form {
+enum ListKind {
     Range,
     Sorted,
     Txn,
@@ -90,16 +90,16 @@ enum Form {
 }
 
 /// A list that was sent.
-struct List {
+struct PendingList {
     call: Call,
-    form: Form,
+    kind: ListKind,
     began: Duration,
 }
 
-struct Client {
+struct NoisyClient {
     number: usize,
-    chance: StdRng,
-    shared: Arc<Shared>,
+    rng: StdRng,
+    shared: Arc<NoiseState>,
 }
 
 impl NoisyClients {
@@ -109,10 +109,10 @@ impl NoisyClients {
         history: &Arc<History>,
         values: &Arc<AtomicU64>,
         seed: u64,
-        load: Load,
+        load: NoiseConfig,
     ) -> anyhow::Result<Self> {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(NoiseState {
             members: members.to_vec(),
             load,
             history: Arc::clone(history),
@@ -122,32 +122,32 @@ impl NoisyClients {
         });
         let mut tasks = JoinSet::new();
         for (number, role) in (CLIENTS..).zip([Role::Lister, Role::Lister, Role::Writer, Role::Staller]) {
-            let chance = StdRng::seed_from_u64(seed.wrapping_add(number as u64));
+            let rng = StdRng::seed_from_u64(seed.wrapping_add(number as u64));
             tasks.spawn_on(
-                Client { number, chance, shared: Arc::clone(&shared) }.work(role),
+                NoisyClient { number, rng, shared: Arc::clone(&shared) }.run(role),
                 runtime.handle(),
             );
         }
         Ok(Self { shared, tasks, runtime })
     }
 
-    pub(super) fn counts(&self) -> Counts {
+    pub(super) fn counts(&self) -> NoiseStats {
         self.shared.counts().clone()
     }
 
     /// Stops all clients after their current turn, and closes their connections. Fails if a list was damaged.
-    pub(super) fn finish(self) -> anyhow::Result<Counts> {
+    pub(super) fn finish(self) -> anyhow::Result<NoiseStats> {
         self.shared.stop.store(true, Ordering::Relaxed);
         self.runtime.block_on(self.tasks.join_all()).into_iter().collect::<anyhow::Result<()>>()?;
         Ok(self.shared.counts().clone())
     }
 }
 
-impl Client {
-    async fn work(mut self, role: Role) -> anyhow::Result<()> {
+impl NoisyClient {
+    async fn run(mut self, role: Role) -> anyhow::Result<()> {
         let (shared, load) = (Arc::clone(&self.shared), self.shared.load);
         let turns = if role == Role::Writer { load.bursts_max } else { usize::MAX };
-        let first = self.chance.random_range(0..shared.members.len());
+        let first = self.rng.random_range(0..shared.members.len());
         for turn in (0..turns).take_while(|_| !shared.stop.load(Ordering::Relaxed)) {
             let member = shared.members[(first + turn) % shared.members.len()];
             if let Some(connection) = shared.attempt(Connection::open(self.number as u8, member)).await {
@@ -168,7 +168,7 @@ impl Client {
 
     async fn pause(&mut self) {
         // Reason to sleep: it sets the rate of the load, and the length of a stall.
-        tokio::time::sleep(self.shared.load.pause.mul_f64(self.chance.random_range(0.5..1.5))).await;
+        tokio::time::sleep(self.shared.load.pause.mul_f64(self.rng.random_range(0.5..1.5))).await;
     }
 
     async fn stall(&mut self, connection: &Connection, ending: usize) -> anyhow::Result<()> {
@@ -186,7 +186,7 @@ impl Client {
         Ok(())
     }
 
-    fn start_lists(&mut self, connection: &Connection, count: usize) -> Vec<List> {
+    fn start_lists(&mut self, connection: &Connection, count: usize) -> Vec<PendingList> {
         let range = RangeRequest { key: "large/".into(), range_end: "large0".into(), ..Default::default() };
         let sorted = RangeRequest {
             sort_order: SortOrder::Descend.into(),
@@ -195,23 +195,24 @@ impl Client {
         };
         let txn = txn([Op::RequestRange(range.clone())]);
         let start = |_| {
-            let form = [Form::Range, Form::Sorted, Form::Txn, Form::Stream][self.chance.random_range(0..4)];
+            let kind = [ListKind::Range, ListKind::Sorted, ListKind::Txn, ListKind::Stream]
+                [self.rng.random_range(0..4)];
             let began = self.shared.history.now();
-            let call = match form {
-                Form::Range => connection.start("Range", &range),
-                Form::Sorted => connection.start("Range", &sorted),
-                Form::Txn => connection.start("Txn", &txn),
-                Form::Stream => connection.start("RangeStream", &range),
+            let call = match kind {
+                ListKind::Range => connection.start("Range", &range),
+                ListKind::Sorted => connection.start("Range", &sorted),
+                ListKind::Txn => connection.start("Txn", &txn),
+                ListKind::Stream => connection.start("RangeStream", &range),
             };
-            List { call, form, began }
+            PendingList { call, kind, began }
         };
         (0..count).map(start).collect()
     }
 
-    async fn read_all(&self, lists: Vec<List>) -> anyhow::Result<()> {
-        let read = |list: List| {
+    async fn read_all(&self, lists: Vec<PendingList>) -> anyhow::Result<()> {
+        let read = |list: PendingList| {
             let (shared, client, form, began) =
-                (Arc::clone(&self.shared), self.number, list.form, list.began);
+                (Arc::clone(&self.shared), self.number, list.kind, list.began);
             async move {
                 let Some(parts) = shared.attempt(list.read()).await else { return Ok(()) };
                 shared.record_list(client, began, &parts).with_context(|| format!("a list as {form:?}"))
@@ -234,24 +235,24 @@ impl Client {
                 });
                 let outcome = revision.await.map_or(Outcome::Unknown, Outcome::Written);
                 shared.counts().writes += usize::from(outcome != Outcome::Unknown);
-                let (act, ended) = (Act::Put(name), shared.history.now());
-                shared.history.add_uncounted(Operation { client, key, act, outcome, began, ended });
+                let (kind, ended) = (OpKind::Put(name), shared.history.now());
+                shared.history.add_uncounted(Operation { client, key, kind, outcome, began, ended });
             }
         };
         LARGE_KEYS.cycle().skip(turn * burst).take(burst).map(write).collect::<JoinSet<_>>().join_all().await;
     }
 }
 
-impl List {
+impl PendingList {
     /// The response, in parts if it is a stream.
     async fn read(self) -> anyhow::Result<Vec<RangeResponse>> {
-        match self.form {
-            Form::Range | Form::Sorted => Ok(self.call.read().await?),
-            Form::Stream => {
+        match self.kind {
+            ListKind::Range | ListKind::Sorted => Ok(self.call.read().await?),
+            ListKind::Stream => {
                 let parts = self.call.read::<RangeStreamResponse>().await?;
                 Ok(parts.into_iter().filter_map(|part| part.range_response).collect())
             }
-            Form::Txn => {
+            ListKind::Txn => {
                 let mut reply = self.call.read::<TxnResponse>().await?.pop().context("no message")?;
                 match reply.responses.pop().and_then(|reply| reply.response) {
                     Some(Reply::ResponseRange(range)) => {
@@ -264,8 +265,8 @@ impl List {
     }
 }
 
-impl Shared {
-    fn counts(&self) -> MutexGuard<'_, Counts> {
+impl NoiseState {
+    fn counts(&self) -> MutexGuard<'_, NoiseStats> {
         self.counts.lock().expect("nobody panics while holding it")
     }
 
@@ -293,7 +294,7 @@ impl Shared {
         }
         for key in LARGE_KEYS {
             let outcome = Outcome::Read(revision, found.remove(&format!("large/{key}")));
-            self.history.add_uncounted(Operation { client, key, act: Act::Get, outcome, began, ended });
+            self.history.add_uncounted(Operation { client, key, kind: OpKind::Get, outcome, began, ended });
         }
         ensure!(found.is_empty(), "nobody has written {found:?}");
         self.counts().lists += 1;

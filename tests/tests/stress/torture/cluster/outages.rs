@@ -8,15 +8,15 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ::tests::cluster::{Link, ProxyKind};
-use ::tests::v2::V2;
+use ::tests::v2::V2Client;
 use ::tests::{Client, json, until};
 use anyhow::{Context as _, ensure};
 use rand::seq::IndexedRandom as _;
 
-use super::half_failures::Run;
-use super::lease_holders::{self, EARLY};
+use super::half_failures::RunState;
+use super::lease_holders::{self, RENEW_MARGIN};
 use super::v2_waiter::Waiter;
-use super::{ROUND_WITHIN, Torture};
+use super::{ROUND_TIMEOUT, Torture};
 
 /// With one stream of keep-alives for each member, a proxy that takes turns has one at the member that is lost.
 const HOLDERS: usize = 3;
@@ -36,20 +36,20 @@ pub(super) enum Outage {
 
 impl Outage {
     /// Causes the outage for at least `length`, while leases are held, and undoes it.
-    pub(super) fn happen(
+    pub(super) fn inject(
         self,
         torture: &mut Torture,
         waiter: Option<&Waiter>,
         length: Duration,
     ) -> anyhow::Result<()> {
         let leader = torture.cluster.wait_leader()?;
-        let run = &Run::new(torture, leader);
+        let run = &RunState::new(torture, leader);
         thread::scope(|scope| {
-            let holders = [(); HOLDERS].map(|()| scope.spawn(|| lease_holders::renew(run, 0, EARLY)));
+            let holders = [(); HOLDERS].map(|()| scope.spawn(|| lease_holders::renew(run, 0, RENEW_MARGIN)));
             let lasted =
-                until(ROUND_WITHIN, || (run.holders.load(Ordering::Relaxed) == HOLDERS).then_some(()))
+                until(ROUND_TIMEOUT, || (run.holders.load(Ordering::Relaxed) == HOLDERS).then_some(()))
                     .context("the holders get no leases")
-                    .and_then(|()| self.last(torture, waiter, length));
+                    .and_then(|()| self.sustain(torture, waiter, length));
             run.end();
             let renewed = holders.into_iter().map(|holder| holder.join().expect("no panic"));
             let renewed = renewed.sum::<anyhow::Result<u64>>();
@@ -60,28 +60,29 @@ impl Outage {
         torture.cluster.wait_ready()
     }
 
-    fn last(self, torture: &mut Torture, waiter: Option<&Waiter>, length: Duration) -> anyhow::Result<()> {
+    fn sustain(self, torture: &mut Torture, waiter: Option<&Waiter>, length: Duration) -> anyhow::Result<()> {
         let victim = member_in_use(torture)?;
         let (cluster, began) = (&torture.cluster, Instant::now());
         let others = cluster.others(victim);
         match self {
             Self::Dropped => cluster.links().drop_packets(victim)?,
             Self::Frozen => cluster.member(victim).pause()?,
-            Self::CutOff => cluster.links().part(&[victim], &others, Link::Silent),
+            Self::CutOff => cluster.links().partition(&[victim], &others, Link::Silent),
         }
-        until(ROUND_WITHIN, || self.is_in_effect(torture, victim).then_some(()))
+        until(ROUND_TIMEOUT, || self.is_in_effect(torture, victim).then_some(()))
             .context("it has no effect")?;
-        let leader = cluster.member(cluster.wait_leader_of(&others)?).address();
-        torture.answered(torture.history.acknowledged() + 100)?;
+        let leader = cluster.member(cluster.wait_leader_among(&others)?).address();
+        torture.wait_acknowledged(torture.history.acknowledged() + 100)?;
         // The gateway sees only whether a member accepts connections, and leaves open ones to their clients.
         let is_gateway = torture.route.proxy == Some(ProxyKind::Gateway);
         if !is_gateway || self == Self::Dropped {
             let read = |_| torture.route.client(0, TIMEOUT)?.get("key-0").map(drop);
-            until(ROUND_WITHIN, || (0..READS).try_for_each(read).ok()).context("new calls still fail")?;
+            until(ROUND_TIMEOUT, || (0..READS).try_for_each(read).ok()).context("new calls still fail")?;
         }
         if !is_gateway {
             torture.watchers()?.wait_for(revision(&Client::new(leader)?)?)?;
-            let index = || anyhow::Ok(V2::new(&[leader], TIMEOUT).insist("GET", "/", &[])?.index);
+            let index =
+                || anyhow::Ok(V2Client::new(&[leader], TIMEOUT).request_with_retry("GET", "/", &[])?.index);
             waiter.map_or(Ok(()), |waiter| waiter.wait_for(index()?))?;
         }
         // Reason to sleep: this is the length of the fault.
@@ -91,8 +92,8 @@ impl Outage {
     }
 
     fn is_in_effect(self, torture: &Torture, victim: usize) -> bool {
-        let status =
-            Client::patient(torture.cluster.member(victim).address(), TIMEOUT).and_then(|one| one.status());
+        let status = Client::with_timeout(torture.cluster.member(victim).address(), TIMEOUT)
+            .and_then(|one| one.status());
         let gets_no_answer = |endpoint| {
             TcpStream::connect_timeout(endpoint, TIMEOUT / 5)
                 .is_err_and(|error| error.kind() == ErrorKind::TimedOut)
@@ -110,7 +111,7 @@ impl Outage {
 
 /// The current revision.
 pub(super) fn revision(client: &Client) -> anyhow::Result<i64> {
-    Ok(until(ROUND_WITHIN, || client.list("none").ok()?.header).context("a read fails")?.revision)
+    Ok(until(ROUND_TIMEOUT, || client.list("none").ok()?.header).context("a read fails")?.revision)
 }
 
 /// A member whose loss the proxy has to handle: the one that gets the v2 proxy's requests, or one that has watches.
@@ -124,7 +125,7 @@ fn member_in_use(torture: &mut Torture) -> anyhow::Result<usize> {
     };
     let choose = || {
         let in_use: Vec<usize> = (0..3).filter(|number| is_in_use(number).unwrap_or_default()).collect();
-        in_use.choose(&mut torture.chance).copied()
+        in_use.choose(&mut torture.rng).copied()
     };
-    until(ROUND_WITHIN, choose).context("the proxy uses no member")
+    until(ROUND_TIMEOUT, choose).context("the proxy uses no member")
 }

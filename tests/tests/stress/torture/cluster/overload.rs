@@ -4,21 +4,25 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ::tests::cluster::{Settings, program};
+use ::tests::cluster::{ClusterConfig, program};
 use ::tests::{Cluster, json, queues, until};
 use anyhow::{Context as _, ensure};
 use rand::RngExt as _;
 use serde_json::json;
 
 use super::clients::Clients;
-use super::half_failures::{ELECTION_MS, Run};
+use super::half_failures::{ELECTION_MS, RunState};
 use super::lease_holders::{self, TTL};
-use super::noisy_clients::{Load, NoisyClients};
-use super::{ROUND_WITHIN, Torture, setting};
+use super::noisy_clients::{NoiseConfig, NoisyClients};
+use super::{ROUND_TIMEOUT, Torture, env_number};
 
 /// A burst has 40 MiB, which is more than one connection may upload at once.
-const LOAD: Load =
-    Load { burst: 80, bursts_max: 3, pause: Duration::from_millis(400), timeout: Duration::from_mins(1) };
+const LOAD: NoiseConfig = NoiseConfig {
+    burst: 80,
+    bursts_max: 3,
+    pause: Duration::from_millis(400),
+    timeout: Duration::from_mins(1),
+};
 /// The least number of operations of the quiet clients in a round.
 const OPERATIONS: u64 = 1_000;
 
@@ -29,21 +33,21 @@ fn noisy_clients_cause_no_error_no_lost_lease_and_no_election() -> anyhow::Resul
 
 #[test]
 fn noisy_clients_cause_no_harm_at_length() -> anyhow::Result<()> {
-    run(setting("TORTURE_ROUNDS").unwrap_or(6))
+    run(env_number("TORTURE_ROUNDS").unwrap_or(6))
 }
 
 fn run(rounds: u64) -> anyhow::Result<()> {
-    let seed = setting("TORTURE_SEED").unwrap_or_else(rand::random);
+    let seed = env_number("TORTURE_SEED").unwrap_or_else(rand::random);
     torture(seed, rounds).with_context(|| format!("TORTURE_SEED={seed}"))
 }
 
 fn torture(seed: u64, rounds: u64) -> anyhow::Result<()> {
     let mut cluster =
-        Cluster::start(&Settings::new(&program()?, 3).linked().on_disk().pace(100, ELECTION_MS))?;
+        Cluster::start(&ClusterConfig::new(&program()?, 3).linked().on_disk().timing(100, ELECTION_MS))?;
     let leader = cluster.wait_leader()?;
     let term = cluster.member(leader).client()?.status()?.raft_term;
-    let mut torture = Torture::of(cluster, None, seed);
-    torture.watch()?;
+    let mut torture = Torture::new(cluster, None, seed);
+    torture.start_watchers()?;
     for number in 1..=rounds {
         round(&mut torture, leader).with_context(|| format!("round {number} of {rounds}"))?;
         for member in 0..3 {
@@ -59,7 +63,7 @@ fn torture(seed: u64, rounds: u64) -> anyhow::Result<()> {
 }
 
 fn round(torture: &mut Torture, leader: usize) -> anyhow::Result<()> {
-    let run = &Run::new(torture, leader);
+    let run = &RunState::new(torture, leader);
     let waited = || -> anyhow::Result<Vec<f64>> {
         run.members
             .iter()
@@ -67,7 +71,7 @@ fn round(torture: &mut Torture, leader: usize) -> anyhow::Result<()> {
             .collect()
     };
     let (waited_before, goal) = (waited()?, torture.history.acknowledged() + OPERATIONS);
-    let (history, values, seed) = (&torture.history, &torture.values, torture.chance.random());
+    let (history, values, seed) = (&torture.history, &torture.values, torture.rng.random());
     let clients = Clients::start(&run.route, history, values, seed, false)?;
     let noisy = NoisyClients::start(&run.members, history, values, seed, LOAD)?;
     let began = Instant::now();
@@ -84,7 +88,7 @@ fn round(torture: &mut Torture, leader: usize) -> anyhow::Result<()> {
         // Like etcd's client, the holders renew after a third of the TTL.
         let hold = |member| scope.spawn(move || lease_holders::renew(run, member, TTL * 2 / 3));
         let holders: Vec<_> = (0..run.members.len()).map(hold).collect();
-        let completed = until(ROUND_WITHIN, || (noisy.counts().errors > 0 || is_complete()).then_some(()));
+        let completed = until(ROUND_TIMEOUT, || (noisy.counts().errors > 0 || is_complete()).then_some(()));
         run.end();
         let renewed = holders.into_iter().map(|holder| holder.join().expect("no panic"));
         (completed, renewed.collect::<anyhow::Result<Vec<_>>>())
@@ -96,8 +100,8 @@ fn round(torture: &mut Torture, leader: usize) -> anyhow::Result<()> {
         format!("incomplete: {counts:?}; waited: {:?}, before: {waited_before:?}", waited())
     })?;
     ensure!(!renewed?.contains(&0), "no lease was renewed in time at some member");
-    torture.note(&counts)?;
-    torture.whole_and_equal(0)?;
+    torture.record_noise(&counts)?;
+    torture.heal_and_check(0)?;
     // The watchers have received everything, so the history can go.
     let revision =
         torture.cluster.member(leader).client()?.list("none")?.header.context("no header")?.revision;

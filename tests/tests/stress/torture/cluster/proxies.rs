@@ -6,7 +6,7 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ::tests::cluster::{Proxy, ProxyKind, Settings};
+use ::tests::cluster::{ClusterConfig, Proxy, ProxyKind};
 use ::tests::etcdctl::kvorumctl;
 use ::tests::{Cluster, Program, operator, until};
 use anyhow::{Context as _, ensure};
@@ -14,12 +14,12 @@ use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 
 use super::faults::{self, Fault};
-use super::half_failures::{self, Run};
+use super::half_failures::{self, RunState};
 use super::lease_holders::TTL;
-use super::lock_holders::Contest;
+use super::lock_holders::LockContention;
 use super::outages::{self, Outage};
 use super::v2_waiter::Waiter;
-use super::{ROUND_WITHIN, Torture, setting, watchers};
+use super::{ROUND_TIMEOUT, Torture, env_number, watchers};
 
 /// The least number of checked operations of a short run, and the default for a long one.
 const OPERATIONS_SHORT: u64 = 1_000;
@@ -38,13 +38,13 @@ macro_rules! tests {
 
             #[test]
             fn leases_and_locks_survive_half_failures_needs_cc() -> anyhow::Result<()> {
-                let operations = setting("TORTURE_OPERATIONS").unwrap_or(OPERATIONS_SHORT);
+                let operations = env_number("TORTURE_OPERATIONS").unwrap_or(OPERATIONS_SHORT);
                 with_seed(|seed| half_failures::torture(seed, operations, Some($kind)))
             }
 
             #[test]
             fn clients_survive_faults_at_length() -> anyhow::Result<()> {
-                let operations = setting("TORTURE_OPERATIONS").unwrap_or(OPERATIONS_LONG);
+                let operations = env_number("TORTURE_OPERATIONS").unwrap_or(OPERATIONS_LONG);
                 with_seed(|seed| torture(seed, $kind, operations, true))
             }
         }
@@ -64,24 +64,24 @@ enum Step {
 }
 
 fn with_seed(test: impl FnOnce(u64) -> anyhow::Result<()>) -> anyhow::Result<()> {
-    let seed = setting("TORTURE_SEED").unwrap_or_else(rand::random);
+    let seed = env_number("TORTURE_SEED").unwrap_or_else(rand::random);
     test(seed).with_context(|| format!("TORTURE_SEED={seed}"))
 }
 
 fn torture(seed: u64, kind: ProxyKind, operations: u64, is_long: bool) -> anyhow::Result<()> {
     let began = Instant::now();
-    let mut cluster = Cluster::prepare(&Settings::new(&Program::kvorum()?, 3).linked())?;
+    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 3).linked())?;
     let proxy = Proxy::start_with(&mut cluster, kind)?;
-    let mut torture = Torture::of(cluster, Some(proxy), seed);
-    torture.watch()?;
-    rounds(&mut torture, operations, is_long).inspect_err(|_| eprintln!("{}", torture.story))?;
+    let mut torture = Torture::new(cluster, Some(proxy), seed);
+    torture.start_watchers()?;
+    rounds(&mut torture, operations, is_long).inspect_err(|_| eprintln!("{}", torture.report))?;
     let acknowledged = torture.history.acknowledged();
     eprintln!("{}{acknowledged} operations through {kind:?} in {:.0?}", torture.finish()?, began.elapsed());
     Ok(())
 }
 
 fn rounds(torture: &mut Torture, operations: u64, is_long: bool) -> anyhow::Result<()> {
-    let contest = &Contest::default();
+    let contest = &LockContention::default();
     // A lease can only be lost in an outage that is longer than its TTL. A short run has one of these.
     let long = TTL + Duration::from_secs(1);
     let length = if is_long { long } else { Duration::ZERO };
@@ -92,12 +92,12 @@ fn rounds(torture: &mut Torture, operations: u64, is_long: bool) -> anyhow::Resu
         Step::Outage(Outage::CutOff, long),
     ];
     let mut faults = if is_long { faults::ALL.to_vec() } else { vec![Fault::KillLeader] };
-    faults.shuffle(&mut torture.chance);
+    faults.shuffle(&mut torture.rng);
     let mut faults: Vec<Step> = faults.into_iter().map(Step::Fault).collect();
-    faults.insert(torture.chance.random_range(0..=faults.len()), Step::Compaction);
+    faults.insert(torture.rng.random_range(0..=faults.len()), Step::Compaction);
 
     round(torture, contest, OPERATIONS_SHORT / 5, &[])?;
-    let file = torture.cluster.folder().join("snapshot.db");
+    let file = torture.cluster.dir().join("snapshot.db");
     let endpoint = torture.cluster.member(0).setup.client_url();
     kvorumctl(&["--endpoints", &endpoint, "snapshot", "save", &file.to_string_lossy()])?;
     let (length, v2_acknowledged) = (torture.history.operations().len(), torture.v2_acknowledged.clone());
@@ -110,28 +110,33 @@ fn rounds(torture: &mut Torture, operations: u64, is_long: bool) -> anyhow::Resu
     let new = torture.watchers()?.start_again(&torture.route, revision)?;
     let old = torture.watchers.replace(new).context("no watchers")?;
     ensure!(old.revision() > revision, "the restore has lost no revision");
-    writeln!(torture.story, "  restored revision {revision} at {}", old.revision())?;
+    writeln!(torture.report, "  restored revision {revision} at {}", old.revision())?;
     round(torture, contest, operations / 2, &faults)?;
     let (locked, departed) = contest.counts();
     ensure!(locked > 0 && departed > 0, "{locked} clients got the lock, and {departed} have left");
-    writeln!(torture.story, "  {locked} locks, {departed} callers left")?;
+    writeln!(torture.report, "  {locked} locks, {departed} callers left")?;
     old.finish()
 }
 
 /// Takes the steps under load, goes on until this many operations have succeeded, and checks everything.
-fn round(torture: &mut Torture, contest: &Contest, operations: u64, steps: &[Step]) -> anyhow::Result<()> {
+fn round(
+    torture: &mut Torture,
+    contest: &LockContention,
+    operations: u64,
+    steps: &[Step],
+) -> anyhow::Result<()> {
     let leader = torture.cluster.wait_leader()?;
-    let run = &Run::new(torture, leader);
+    let run = &RunState::new(torture, leader);
     let v2_index = torture.v2_acknowledged.values().copied().max().unwrap_or_default();
-    let waiter = run.route.carries_http1().then(|| Waiter::after(v2_index));
-    let (waiter, seed) = (waiter.as_ref(), torture.chance.random::<u64>());
-    write!(torture.story, "  {steps:?}: ")?;
+    let waiter = run.route.carries_http1().then(|| Waiter::starting_after(v2_index));
+    let (waiter, seed) = (waiter.as_ref(), torture.rng.random::<u64>());
+    write!(torture.report, "  {steps:?}: ")?;
     thread::scope(|scope| {
-        let lockers = (0..3).map(|number| scope.spawn(move || contest.take_part(run, seed ^ number)));
+        let lockers = (0..3).map(|number| scope.spawn(move || contest.contend(run, seed ^ number)));
         let clients: Vec<_> =
             lockers.chain(waiter.map(|waiter| scope.spawn(|| waiter.follow(run)))).collect();
         let take_steps = |torture: &mut Torture| {
-            steps.iter().try_for_each(|step| step.take(torture, waiter).with_context(|| format!("{step:?}")))
+            steps.iter().try_for_each(|step| step.run(torture, waiter).with_context(|| format!("{step:?}")))
         };
         let loaded = torture.under_load(operations, take_steps);
         let loaded =
@@ -140,21 +145,21 @@ fn round(torture: &mut Torture, contest: &Contest, operations: u64, steps: &[Ste
         clients.into_iter().try_for_each(|client| client.join().expect("no panic")).and(loaded)
     })?;
     let (locked, departed) = contest.check(run)?;
-    torture.whole_and_equal(2 * usize::try_from(locked + departed)?)
+    torture.heal_and_check(2 * usize::try_from(locked + departed)?)
 }
 
 impl Step {
-    fn take(self, torture: &mut Torture, waiter: Option<&Waiter>) -> anyhow::Result<()> {
+    fn run(self, torture: &mut Torture, waiter: Option<&Waiter>) -> anyhow::Result<()> {
         match self {
             Self::Fault(fault) => {
-                fault.happen(&mut torture.cluster, &mut torture.chance)?;
-                torture.start_what_ended()?;
+                fault.inject(&mut torture.cluster, &mut torture.rng)?;
+                torture.restart_stopped()?;
                 torture.cluster.wait_ready()?;
             }
-            Self::Outage(outage, length) => outage.happen(torture, waiter, length)?,
+            Self::Outage(outage, length) => outage.inject(torture, waiter, length)?,
             Self::Compaction => compact(torture)?,
         }
-        torture.answered(torture.history.acknowledged() + 100)
+        torture.wait_acknowledged(torture.history.acknowledged() + 100)
     }
 }
 
@@ -166,10 +171,12 @@ fn compact(torture: &Torture) -> anyhow::Result<()> {
     // An attempt that has failed may have been executed.
     let compact =
         || client.compact(revision).map_or_else(|error| error.to_string().contains("compacted"), |()| true);
-    until(ROUND_WITHIN, || compact().then_some(())).context("the compaction fails")?;
-    until(ROUND_WITHIN, || watchers::compact_revision(&torture.route).ok().filter(|found| *found == revision))
-        .map(drop)
-        .with_context(|| format!("a watch from the beginning is not told of the compaction at {revision}"))
+    until(ROUND_TIMEOUT, || compact().then_some(())).context("the compaction fails")?;
+    until(ROUND_TIMEOUT, || {
+        watchers::compact_revision(&torture.route).ok().filter(|found| *found == revision)
+    })
+    .map(drop)
+    .with_context(|| format!("a watch from the beginning is not told of the compaction at {revision}"))
 }
 
 /// Replaces the data of all members. Returns the revision of the snapshot.

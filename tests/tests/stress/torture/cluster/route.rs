@@ -47,6 +47,6 @@ impl Route {
     }
 
     pub(super) fn client(&self, number: usize, timeout: Duration) -> anyhow::Result<Client> {
-        self.connect(number, timeout).map(Client::over)
+        self.connect(number, timeout).map(Client::from_transport)
     }
 }

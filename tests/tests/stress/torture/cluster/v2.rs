@@ -12,13 +12,13 @@ use anyhow::{Context, ensure};
 use serde_json::Value;
 
 /// Timeout for a response.
-const PATIENCE: Duration = Duration::from_millis(1500);
+const TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Pause between two writes.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// Timeout for members to have equal data.
-const EQUAL_WITHIN: Duration = Duration::from_secs(20);
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The running client.
 pub(crate) struct Writer {
@@ -45,10 +45,10 @@ impl Writer {
 }
 
 /// Fails if the members' data stays different, or if an acknowledged key is missing.
-pub(crate) fn equal(cluster: &Cluster, acknowledged: &BTreeMap<String, u64>) -> anyhow::Result<usize> {
+pub(crate) fn check_equal(cluster: &Cluster, acknowledged: &BTreeMap<String, u64>) -> anyhow::Result<usize> {
     let all = || (0..cluster.len()).map(|number| list(cluster.member(number).address()));
     let mut last = String::new();
-    let same = until(EQUAL_WITHIN, || {
+    let same = until(CONVERGE_TIMEOUT, || {
         let mut found = all().collect::<anyhow::Result<Vec<_>>>().ok()?;
         last = format!("{:?}", found.iter().map(BTreeMap::len).collect::<Vec<_>>());
         found.dedup();
@@ -69,7 +69,7 @@ fn write(members: &[SocketAddr], numbers: &AtomicU64, stop: &AtomicBool) -> BTre
     while let Some(address) = member.filter(|_| !stop.load(Ordering::Relaxed)) {
         let key = format!("/torture/{}", numbers.fetch_add(1, Ordering::Relaxed));
         let request = http1::request("PUT", &format!("/v2/keys{key}"), &[], Some(b"value=x"));
-        let reply = http1::exchange(*address, &request, PATIENCE).ok().filter(|reply| reply.status == 201);
+        let reply = http1::exchange(*address, &request, TIMEOUT).ok().filter(|reply| reply.status == 201);
         let index = reply.and_then(|reply| {
             let body: Value = serde_json::from_slice(&reply.body).ok()?;
             body.get("node")?.get("createdIndex")?.as_u64()
@@ -89,7 +89,7 @@ fn write(members: &[SocketAddr], numbers: &AtomicU64, stop: &AtomicBool) -> BTre
 /// The v2 keys of one member.
 fn list(address: SocketAddr) -> anyhow::Result<BTreeMap<String, u64>> {
     let request = http1::request("GET", "/v2/keys/torture?recursive=true", &[], None);
-    let reply = http1::exchange(address, &request, PATIENCE).context("list the v2 keys")?;
+    let reply = http1::exchange(address, &request, TIMEOUT).context("list the v2 keys")?;
     ensure!(matches!(reply.status, 200 | 404), "{}", reply.body_text());
     let body: Value = serde_json::from_slice(&reply.body).context("the list is JSON")?;
     let nodes = body.pointer("/node/nodes").and_then(Value::as_array).into_iter().flatten();

@@ -7,19 +7,19 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ::tests::cluster::ProxyKind;
-use ::tests::http1::{self, Lines};
+use ::tests::http1::{self, LineStream};
 use ::tests::until;
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
-use super::ROUND_WITHIN;
-use super::half_failures::Run;
+use super::ROUND_TIMEOUT;
+use super::half_failures::RunState;
 
 /// After this time without an event, it connects again. Behind the v2 proxy it never does, as the proxy moves the wait.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The error code for an index that is no longer in a member's history.
-const CLEARED: u64 = 401;
+const EVENT_INDEX_CLEARED: u64 = 401;
 
 pub(super) struct Waiter {
     /// It has passed all events up to this index.
@@ -29,13 +29,13 @@ pub(super) struct Waiter {
 }
 
 impl Waiter {
-    pub(super) fn after(index: u64) -> Self {
+    pub(super) fn starting_after(index: u64) -> Self {
         Self { index: AtomicU64::new(index), events: Mutex::new(BTreeMap::from([(index, None)])) }
     }
 
     /// Receives events until the run is over.
-    pub(super) fn follow(&self, run: &Run) -> anyhow::Result<()> {
-        while run.goes_on() {
+    pub(super) fn follow(&self, run: &RunState) -> anyhow::Result<()> {
+        while run.is_active() {
             let next = self.index.load(Ordering::Relaxed) + 1;
             let Some(event) = wait(run, next) else {
                 // Reason to sleep: a proxy without members is not called too often.
@@ -46,7 +46,7 @@ impl Waiter {
                 (Some(index), _) => {
                     (index, Some(event["node"]["key"].as_str().context("no key")?.to_owned()))
                 }
-                (None, Some(index)) if event["errorCode"] == CLEARED => (index, None),
+                (None, Some(index)) if event["errorCode"] == EVENT_INDEX_CLEARED => (index, None),
                 _ => continue,
             };
             ensure!(index >= next, "a wait for index {next} got {event}");
@@ -57,7 +57,7 @@ impl Waiter {
     }
 
     pub(super) fn wait_for(&self, index: u64) -> anyhow::Result<()> {
-        until(ROUND_WITHIN, || (self.index.load(Ordering::Relaxed) >= index).then_some(()))
+        until(ROUND_TIMEOUT, || (self.index.load(Ordering::Relaxed) >= index).then_some(()))
             .with_context(|| format!("the v2 waiter is stuck at {:?}, before {index}", self.index))
     }
 
@@ -76,13 +76,13 @@ impl Waiter {
 }
 
 /// The response to one wait; `None` if it breaks.
-fn wait(run: &Run, index: u64) -> Option<Value> {
+fn wait(run: &RunState, index: u64) -> Option<Value> {
     let target = format!("/v2/keys/torture?wait=true&recursive=true&waitIndex={index}");
     let request = http1::request("GET", &target, &[], None);
-    let mut lines = Lines::open(run.route.address(0), &request, SILENCE_MAX).ok()?;
-    lines.head().ok()?;
+    let mut lines = LineStream::open(run.route.address(0), &request, SILENCE_MAX).ok()?;
+    lines.read_head().ok()?;
     let began = Instant::now();
-    while run.goes_on() && (run.route.proxy == Some(ProxyKind::V2) || began.elapsed() < SILENCE_MAX) {
+    while run.is_active() && (run.route.proxy == Some(ProxyKind::V2) || began.elapsed() < SILENCE_MAX) {
         if let Some(line) = lines.receive_within(POLL_INTERVAL).ok()? {
             return serde_json::from_str(&line).ok();
         }

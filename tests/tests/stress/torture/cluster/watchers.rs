@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::events::{self, Seen};
+use super::events::{self, WatchEvent};
 use super::history::Operation;
 use super::route::Route;
 
@@ -25,33 +25,33 @@ use super::route::Route;
 const WATCHERS: usize = 2;
 
 /// Timeout for the creation of a watch.
-const PATIENCE: Duration = Duration::from_millis(1500);
+const TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// How often a watcher without events checks whether it should stop, and the pause before it reconnects.
-const PACE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// After this many checks without events, a watcher switches to another member, as its own may be isolated. Behind
 /// the gRPC proxy it never does, because the proxy has to move the watch.
 const SILENT_MAX: usize = 15;
 
 /// Timeout for all events to arrive once all members are healthy.
-const CAUGHT_UP_WITHIN: Duration = Duration::from_mins(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The running watchers.
 pub(crate) struct Watchers {
     stop: Arc<AtomicBool>,
-    all: Vec<(Arc<Log>, JoinHandle<()>)>,
+    all: Vec<(Arc<EventLog>, JoinHandle<()>)>,
 }
 
 /// The events that a watcher received.
 #[derive(Debug, Default)]
-struct Log {
-    events: Mutex<Vec<Seen>>,
+struct EventLog {
+    events: Mutex<Vec<WatchEvent>>,
     /// All events up to this revision were received.
     revision: AtomicI64,
     /// Whether the next watch asks for the events after `revision`, and not for those from now on.
     has_start: AtomicBool,
-    wrong: Mutex<Option<String>>,
+    violation: Mutex<Option<String>>,
     resumed: AtomicI64,
 }
 
@@ -64,12 +64,12 @@ impl Watchers {
     /// Starts other watchers for a store that was restored to `revision`.
     pub(super) fn start_again(&self, route: &Route, revision: i64) -> anyhow::Result<Self> {
         let mut events = self.all[0].0.events.lock().expect("no watcher panics").clone();
-        events.retain(|event| event.at <= revision);
+        events.retain(|event| event.revision <= revision);
         Self::start_after(route, &events)
     }
 
     /// Nobody may write until this returns. `earlier` has all events so far.
-    fn start_after(route: &Route, earlier: &[Seen]) -> anyhow::Result<Self> {
+    fn start_after(route: &Route, earlier: &[WatchEvent]) -> anyhow::Result<Self> {
         let stop = Arc::new(AtomicBool::new(false));
         let mut all = Vec::new();
         // The gRPC proxy gets more, which share their watches.
@@ -77,16 +77,20 @@ impl Watchers {
         for number in 0..WATCHERS * factor {
             let has_start = number % 2 == 0;
             let events = if has_start { Vec::new() } else { earlier.to_vec() };
-            let log = Arc::new(Log {
-                revision: events.last().map_or(1, |event| event.at).into(),
+            let log = Arc::new(EventLog {
+                revision: events.last().map_or(1, |event| event.revision).into(),
                 events: events.into(),
                 has_start: has_start.into(),
-                ..Log::default()
+                ..EventLog::default()
             });
-            let one =
-                One { route: route.clone(), at: number, log: Arc::clone(&log), stop: Arc::clone(&stop) };
-            all.push((Arc::clone(&log), client::runtime().spawn(one.work())));
-            until(CAUGHT_UP_WITHIN, || log.has_start.load(Ordering::Relaxed).then_some(()))
+            let one = Watcher {
+                route: route.clone(),
+                member: number,
+                log: Arc::clone(&log),
+                stop: Arc::clone(&stop),
+            };
+            all.push((Arc::clone(&log), client::runtime().spawn(one.run())));
+            until(CATCH_UP_TIMEOUT, || log.has_start.load(Ordering::Relaxed).then_some(()))
                 .context("a watch is not created")?;
         }
         Ok(Self { stop, all })
@@ -100,11 +104,11 @@ impl Watchers {
     /// Waits until all watchers have received everything up to `revision`.
     pub(super) fn wait_for(&self, revision: i64) -> anyhow::Result<()> {
         for (number, (log, _)) in self.all.iter().enumerate() {
-            let caught_up = until(CAUGHT_UP_WITHIN, || {
-                let wrong = log.wrong.lock().expect("no watcher panics").is_some();
+            let caught_up = until(CATCH_UP_TIMEOUT, || {
+                let wrong = log.violation.lock().expect("no watcher panics").is_some();
                 (wrong || log.revision.load(Ordering::Relaxed) >= revision).then_some(())
             });
-            if let Some(wrong) = &*log.wrong.lock().expect("no watcher panics") {
+            if let Some(wrong) = &*log.violation.lock().expect("no watcher panics") {
                 anyhow::bail!("watcher {number}: {wrong}");
             }
             let seen = log.revision.load(Ordering::Relaxed);
@@ -136,36 +140,36 @@ impl Watchers {
     }
 }
 
-struct One {
+struct Watcher {
     route: Route,
     /// The current member, modulo the number of members.
-    at: usize,
-    log: Arc<Log>,
+    member: usize,
+    log: Arc<EventLog>,
     stop: Arc<AtomicBool>,
 }
 
-impl One {
-    async fn work(mut self) {
+impl Watcher {
+    async fn run(mut self) {
         while !self.stop.load(Ordering::Relaxed) {
             // The end of a stream is not an error: the member may have stopped. Wrong events are in the log.
             let _ended = self.follow().await;
-            self.at += 1;
+            self.member += 1;
             self.log.resumed.fetch_add(1, Ordering::Relaxed);
             // Reason to sleep: a dead member is not called too often.
-            tokio::time::sleep(PACE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     async fn follow(&mut self) -> anyhow::Result<()> {
         let has_start = self.log.has_start.load(Ordering::Relaxed);
         let start_revision = if has_start { self.log.revision.load(Ordering::Relaxed) + 1 } else { 0 };
-        let (_requests, mut stream) = open(&self.route, self.at, start_revision).await?;
+        let (_requests, mut stream) = open(&self.route, self.member, start_revision).await?;
         let (mut silent, mut pending) = (0, Vec::new());
         let stays = self.route.proxy == Some(ProxyKind::Grpc);
         while (stays || silent < SILENT_MAX) && !self.stop.load(Ordering::Relaxed) {
-            match tokio::time::timeout(PACE, next(&mut stream)).await {
+            match tokio::time::timeout(POLL_INTERVAL, next(&mut stream)).await {
                 Ok(message) => {
-                    self.take(&mut pending, message?)?;
+                    self.receive(&mut pending, message?)?;
                     silent = 0;
                 }
                 Err(_) => silent += 1,
@@ -175,7 +179,7 @@ impl One {
     }
 
     /// Processes a message. A fragmented one is processed when its last part has arrived.
-    fn take(&self, pending: &mut Vec<Seen>, message: WatchResponse) -> anyhow::Result<()> {
+    fn receive(&self, pending: &mut Vec<WatchEvent>, message: WatchResponse) -> anyhow::Result<()> {
         if message.compact_revision != 0 {
             self.log.fail(format!("it is canceled by a compaction at {}", message.compact_revision));
         }
@@ -188,19 +192,19 @@ impl One {
             self.log.has_start.store(true, Ordering::Relaxed);
         }
         for event in message.events {
-            pending.push(Seen::of(event)?);
+            pending.push(WatchEvent::from_proto(event)?);
         }
         if message.fragment {
             return Ok(());
         }
         // All events of a revision are in one message, so the next message starts with a later revision.
         let mut last = self.log.revision.load(Ordering::Relaxed);
-        for of_revision in pending.chunk_by(|one, other| one.at == other.at) {
+        for of_revision in pending.chunk_by(|one, other| one.revision == other.revision) {
             let Some(first) = of_revision.first() else { continue };
-            if first.at <= last || first.at > header {
+            if first.revision <= last || first.revision > header {
                 self.log.fail(format!("{first:?} came after revision {last}, under a header of {header}"));
             }
-            last = first.at;
+            last = first.revision;
         }
         self.log.events.lock().expect("no watcher panics").append(pending);
         self.log.revision.store(last, Ordering::Relaxed);
@@ -208,9 +212,9 @@ impl One {
     }
 }
 
-impl Log {
+impl EventLog {
     fn fail(&self, reason: String) {
-        self.wrong.lock().expect("no watcher panics").get_or_insert(reason);
+        self.violation.lock().expect("no watcher panics").get_or_insert(reason);
     }
 }
 
@@ -219,7 +223,7 @@ pub(super) fn compact_revision(route: &Route) -> anyhow::Result<i64> {
     client::runtime().block_on(async {
         let (_requests, mut stream) = open(route, 0, 2).await?;
         loop {
-            let message = tokio::time::timeout(PATIENCE, next(&mut stream)).await??;
+            let message = tokio::time::timeout(TIMEOUT, next(&mut stream)).await??;
             if message.canceled || !message.created {
                 return Ok(message.compact_revision);
             }
@@ -242,8 +246,8 @@ async fn open(
         ..WatchCreateRequest::default()
     };
     requests.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).await?;
-    let mut client = WatchClient::new(route.connect(at, PATIENCE)?);
-    let open = tokio::time::timeout(PATIENCE, client.watch(ReceiverStream::new(receiver)));
+    let mut client = WatchClient::new(route.connect(at, TIMEOUT)?);
+    let open = tokio::time::timeout(TIMEOUT, client.watch(ReceiverStream::new(receiver)));
     Ok((requests, open.await.context("no answer")??.into_inner()))
 }
 

@@ -14,18 +14,18 @@ use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use serde_json::json;
 
-use super::owner::Owner;
+use super::owner::KeyOwner;
 use super::session::{Session, V2_ROOT};
 
 const OWNERS: u64 = 32;
 /// Timeout for the operations between two faults.
-const LONG: Duration = Duration::from_mins(5);
+const TIMEOUT: Duration = Duration::from_mins(5);
 /// The pauses of the clients that do not create the load.
 const READ_PAUSE: Duration = Duration::from_millis(5);
 const MAINTENANCE_PAUSE: Duration = Duration::from_millis(700);
 
 #[derive(Default)]
-struct Shared {
+struct LoadState {
     stop: AtomicBool,
     operations: AtomicU64,
     /// The highest v2 index and v3 revision that any member has shown.
@@ -36,7 +36,7 @@ struct Shared {
 /// The running clients.
 pub(crate) struct Load {
     members: Vec<SocketAddr>,
-    shared: Arc<Shared>,
+    shared: Arc<LoadState>,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -44,7 +44,7 @@ impl Load {
     /// Enables authentication and starts the clients; those for single members only with `at_each_member`.
     pub(crate) fn start(cluster: &Cluster, seed: u64, at_each_member: bool) -> anyhow::Result<Self> {
         let members: Vec<_> = (0..cluster.len()).map(|number| cluster.member(number).address()).collect();
-        etcdctl::found_users(|words| cluster.etcdctl(&[0], words).map(drop))?;
+        etcdctl::create_users(|words| cluster.etcdctl(&[0], words).map(drop))?;
         let mut session = Session::new(members.clone(), 0);
         for (method, path, body) in [
             ("PUT", "users/root", r#"{"user":"root","password":"secret"}"#),
@@ -57,7 +57,7 @@ impl Load {
         let mut load = Self { members: members.clone(), shared: Arc::default(), threads: Vec::new() };
         for number in 0..OWNERS {
             let random = StdRng::seed_from_u64(seed.wrapping_add(number));
-            let mut owner = Owner::new(Session::new(members.clone(), number as usize), number, random);
+            let mut owner = KeyOwner::new(Session::new(members.clone(), number as usize), number, random);
             load.repeat(Duration::ZERO, move |is_last| {
                 if is_last { owner.range().and_then(|()| owner.read_v2()) } else { owner.step() }.map(|()| 1)
             });
@@ -74,7 +74,7 @@ impl Load {
                 if !session.is_connected() && TcpStream::connect(address).is_err() {
                     newest = committed;
                 }
-                let checked = visit(&mut session, &mut newest).context(address)?;
+                let checked = probe_member(&mut session, &mut newest).context(address)?;
                 for (committed, seen) in shared.committed.iter().zip(newest) {
                     committed.fetch_max(seen, Ordering::Relaxed);
                 }
@@ -125,7 +125,7 @@ impl Load {
     pub(crate) fn wait_more(&self, count: u64) -> anyhow::Result<()> {
         let goal = self.operations() + count;
         let reached =
-            until(LONG, || self.check().map(|()| (self.operations() >= goal).then_some(())).transpose());
+            until(TIMEOUT, || self.check().map(|()| (self.operations() >= goal).then_some(())).transpose());
         reached.context("the clients make no progress")?
     }
 
@@ -136,7 +136,7 @@ impl Load {
             thread.join().ok().context("a client panicked")?;
         }
         self.check()?;
-        let alarms = Session::new(self.members.clone(), 0).insist("maintenance/alarm", "{}")?;
+        let alarms = Session::new(self.members.clone(), 0).v3_with_retry("maintenance/alarm", "{}")?;
         ensure!(alarms["alarms"].is_null(), "{alarms}");
         Ok(())
     }
@@ -150,15 +150,15 @@ impl Drop for Load {
 
 /// Compacts everything, and defragments one member after the other.
 fn maintain(session: &mut Session) -> anyhow::Result<()> {
-    let now = session.insist("kv/range", r#"{"key":"YQ=="}"#)?;
-    session.insist("kv/compaction", &json!({"revision": now["header"]["revision"]}).to_string())?;
-    session.turn();
+    let now = session.v3_with_retry("kv/range", r#"{"key":"YQ=="}"#)?;
+    session.v3_with_retry("kv/compaction", &json!({"revision": now["header"]["revision"]}).to_string())?;
+    session.next_member();
     session.v3("maintenance/defragment", "{}").map(drop)
 }
 
 /// Reads without a majority, and tries to read and write without credentials. `newest` are the member's highest v2 index
 /// and v3 revision so far.
-fn visit(session: &mut Session, newest: &mut [u64; 2]) -> anyhow::Result<u64> {
+fn probe_member(session: &mut Session, newest: &mut [u64; 2]) -> anyhow::Result<u64> {
     let mut checked = 0;
     let index = session.send("GET", "/v2/keys/none", V2_ROOT, "");
     let index = index.and_then(|reply| reply.header("x-etcd-index")?.parse().ok());

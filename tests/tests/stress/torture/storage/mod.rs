@@ -10,7 +10,7 @@ mod session;
 use std::env;
 use std::time::Duration;
 
-use ::tests::cluster::Settings;
+use ::tests::cluster::ClusterConfig;
 use ::tests::{Cluster, Program, until};
 use anyhow::{Context, ensure};
 use rand::distr::{Alphanumeric, SampleString as _};
@@ -22,18 +22,18 @@ use self::load::Load;
 use self::session::{Session, b64};
 use super::cluster::faults::Fault;
 
-const LONG: Duration = Duration::from_mins(3);
+const TIMEOUT: Duration = Duration::from_mins(3);
 /// The default number of checked operations.
 const OPERATIONS: u64 = 20_000;
 /// The most operations between two rounds of faults.
 const ROUND_OPERATIONS_MAX: u64 = 50_000;
 /// Live keys fill two thirds of the quota.
 const FLAGS: [&str; 3] = ["--quota-backend-bytes=36MiB", "--corrupt-check-time=1s", "--bcrypt-cost=4"];
-const BALLAST_MIB: usize = 24;
+const FILLER_MIB: usize = 24;
 
 /// What brings a member to a failpoint.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Cause {
+enum FailpointTrigger {
     /// The load, up to this many times.
     Load(u32),
     /// Much more log.
@@ -43,19 +43,19 @@ enum Cause {
 }
 
 /// All failpoints, except those of the migration, which a member reaches only once.
-const FAILPOINTS: [(&str, Cause); 12] = [
-    ("before-sync", Cause::Load(500)),
-    ("after-sync", Cause::Load(500)),
-    ("before-apply", Cause::Load(500)),
-    ("after-apply", Cause::Load(500)),
-    ("amid-compaction", Cause::Load(20)),
-    ("amid-defragmentation", Cause::Load(5)),
-    ("before-flush", Cause::Log),
-    ("after-flush", Cause::Log),
-    ("before-log-deletion", Cause::Log),
-    ("after-log-deletion", Cause::Log),
-    ("before-snapshot-install", Cause::Absence),
-    ("after-snapshot-install", Cause::Absence),
+const FAILPOINTS: [(&str, FailpointTrigger); 12] = [
+    ("before-sync", FailpointTrigger::Load(500)),
+    ("after-sync", FailpointTrigger::Load(500)),
+    ("before-apply", FailpointTrigger::Load(500)),
+    ("after-apply", FailpointTrigger::Load(500)),
+    ("amid-compaction", FailpointTrigger::Load(20)),
+    ("amid-defragmentation", FailpointTrigger::Load(5)),
+    ("before-flush", FailpointTrigger::Log),
+    ("after-flush", FailpointTrigger::Log),
+    ("before-log-deletion", FailpointTrigger::Log),
+    ("after-log-deletion", FailpointTrigger::Log),
+    ("before-snapshot-install", FailpointTrigger::Absence),
+    ("after-snapshot-install", FailpointTrigger::Absence),
 ];
 
 #[test]
@@ -69,13 +69,13 @@ fn stored_data_survives_every_failpoint() -> anyhow::Result<()> {
 fn torture(seed: u64, operations: u64) -> anyhow::Result<()> {
     let mut random = StdRng::seed_from_u64(seed);
     let mut cluster =
-        Cluster::prepare(&Settings::new(&Program::kvorum()?, 3).linked().on_disk().flags(&FLAGS))?;
+        Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 3).linked().on_disk().flags(&FLAGS))?;
     (0..2).try_for_each(|number| cluster.spawn(number))?;
     for failpoint in ["before-migration", "after-migration"] {
-        ensure!(crash(&mut cluster, 2, failpoint, 1, |_| Ok(true))?, "{failpoint} was not reached");
+        ensure!(run_until_crash(&mut cluster, 2, failpoint, 1, |_| Ok(true))?, "{failpoint} was not reached");
     }
     cluster.start_all()?;
-    for number in 0..BALLAST_MIB {
+    for number in 0..FILLER_MIB {
         cluster
             .member(0)
             .client()?
@@ -85,11 +85,11 @@ fn torture(seed: u64, operations: u64) -> anyhow::Result<()> {
     let mut rounds = 0;
     while rounds < FAILPOINTS.len() || load.operations() < operations {
         let (failpoint, cause) = FAILPOINTS[rounds % FAILPOINTS.len()];
-        let round = reach(&mut cluster, failpoint, cause, &mut random).and_then(|()| {
+        let round = crash_at_failpoint(&mut cluster, failpoint, cause, &mut random).and_then(|()| {
             // Replacing a member needs a client with credentials; the other torture test does that.
             let fault =
-                std::iter::repeat_with(|| Fault::any(&mut random)).find(|fault| *fault != Fault::Replace);
-            fault.context("a fault")?.happen(&mut cluster, &mut random)?;
+                std::iter::repeat_with(|| Fault::random(&mut random)).find(|fault| *fault != Fault::Replace);
+            fault.context("a fault")?.inject(&mut cluster, &mut random)?;
             cluster.start_all()
         });
         // A client's finding says more than what it has caused.
@@ -104,7 +104,12 @@ fn torture(seed: u64, operations: u64) -> anyhow::Result<()> {
 }
 
 /// Kills a random member, and then has it killed at a failpoint. Starts it again.
-fn reach(cluster: &mut Cluster, failpoint: &str, cause: Cause, random: &mut StdRng) -> anyhow::Result<()> {
+fn crash_at_failpoint(
+    cluster: &mut Cluster,
+    failpoint: &str,
+    cause: FailpointTrigger,
+    random: &mut StdRng,
+) -> anyhow::Result<()> {
     let number = random.random_range(0..cluster.len());
     let others = cluster.others(number).into_iter().map(|other| cluster.member(other).address());
     let mut session = Session::new(others.collect(), 0);
@@ -112,19 +117,19 @@ fn reach(cluster: &mut Cluster, failpoint: &str, cause: Cause, random: &mut StdR
     let filler =
         json!({"failure": [{"request_put": {"key": b64("filler"), "value": b64(&"x".repeat(1 << 20))}}]});
     let filler = filler.to_string();
-    let mut fill_log = |mib| (0..mib).try_for_each(|_| session.insist("kv/txn", &filler).map(drop));
-    let count = if let Cause::Load(most) = cause { random.random_range(1..=most) } else { 1 };
+    let mut fill_log = |mib| (0..mib).try_for_each(|_| session.v3_with_retry("kv/txn", &filler).map(drop));
+    let count = if let FailpointTrigger::Load(most) = cause { random.random_range(1..=most) } else { 1 };
     for attempt in 1..=4 {
         cluster.member_mut(number).kill()?;
-        if cause == Cause::Absence {
+        if cause == FailpointTrigger::Absence {
             fill_log(140 * attempt)?;
         }
         let goes_on = |cluster: &Cluster| match cause {
-            Cause::Load(_) => Ok(true),
-            Cause::Log => fill_log(1).map(|()| true),
-            Cause::Absence => Ok(!cluster.member(number).is_healthy()),
+            FailpointTrigger::Load(_) => Ok(true),
+            FailpointTrigger::Log => fill_log(1).map(|()| true),
+            FailpointTrigger::Absence => Ok(!cluster.member(number).is_healthy()),
         };
-        if crash(cluster, number, failpoint, count, goes_on)? {
+        if run_until_crash(cluster, number, failpoint, count, goes_on)? {
             return cluster.restart(number);
         }
     }
@@ -133,7 +138,7 @@ fn reach(cluster: &mut Cluster, failpoint: &str, cause: Cause, random: &mut StdR
 
 /// Starts a member that dies at the `count`th time that it reaches a failpoint, and waits for that while `goes_on`.
 /// Returns whether it has died.
-fn crash(
+fn run_until_crash(
     cluster: &mut Cluster,
     number: usize,
     failpoint: &str,
@@ -145,7 +150,7 @@ fn crash(
     let logged = cluster.member(number).log().len();
     cluster.spawn(number)?;
     cluster.member_mut(number).setup.environment.clear();
-    let has_died = until(LONG, || {
+    let has_died = until(TIMEOUT, || {
         if !cluster.member_mut(number).is_running() {
             return Some(Ok(true));
         }
@@ -155,7 +160,7 @@ fn crash(
         return Ok(false);
     }
     let member = cluster.member_mut(number);
-    member.wait_ended()?;
+    member.wait_exit()?;
     ensure!(
         member.log()[logged..].contains("reached the failpoint"),
         "it has exited:\n{}",

@@ -14,10 +14,10 @@ use super::session::{Session, b64, text};
 
 const KEYS: u32 = 8;
 
-pub(super) struct Owner {
+pub(super) struct KeyOwner {
     session: Session,
     number: u64,
-    random: StdRng,
+    rng: StdRng,
     /// The number of writes so far, which is the version of the key `count`.
     count: u64,
     /// The other keys with their values, and whether they are attached to the lease.
@@ -27,18 +27,18 @@ pub(super) struct Owner {
     v2_count: u64,
 }
 
-impl Owner {
-    pub(super) fn new(session: Session, number: u64, random: StdRng) -> Self {
-        Self { session, number, random, count: 0, keys: BTreeMap::new(), lease: None, v2_count: 0 }
+impl KeyOwner {
+    pub(super) fn new(session: Session, number: u64, rng: StdRng) -> Self {
+        Self { session, number, rng, count: 0, keys: BTreeMap::new(), lease: None, v2_count: 0 }
     }
 
     /// Executes and checks one operation.
     pub(super) fn step(&mut self) -> anyhow::Result<()> {
         // The member that has acknowledged a write has also applied it; only the others could be stale.
-        if self.random.random_ratio(1, 20) {
-            self.session.turn();
+        if self.rng.random_ratio(1, 20) {
+            self.session.next_member();
         }
-        match self.random.random_range(0..100) {
+        match self.rng.random_range(0..100) {
             0..45 => self.write(),
             45..70 => self.range(),
             70..73 => self.grant_or_revoke(),
@@ -49,10 +49,10 @@ impl Owner {
 
     fn write(&mut self) -> anyhow::Result<()> {
         let counter = b64(&format!("count/{}", self.number));
-        let key = format!("keys/{}/{}", self.number, self.random.random_range(0..KEYS));
+        let key = format!("keys/{}/{}", self.number, self.rng.random_range(0..KEYS));
         let value = self.count.to_string();
-        let lease = self.lease.filter(|_| self.random.random_bool(0.3));
-        let is_put = self.random.random_bool(0.8);
+        let lease = self.lease.filter(|_| self.rng.random_bool(0.3));
+        let is_put = self.rng.random_bool(0.8);
         let change = if is_put {
             json!({"request_put": {"key": b64(&key), "value": b64(&value), "lease": lease.unwrap_or(0).to_string()}})
         } else {
@@ -63,7 +63,7 @@ impl Owner {
             "success": [{"request_put": {"key": counter}}, change],
             "failure": [{"request_range": {"key": counter}}],
         });
-        let reply = self.session.insist("kv/txn", &txn.to_string())?;
+        let reply = self.session.v3_with_retry("kv/txn", &txn.to_string())?;
         self.count += 1;
         let found = &reply["responses"][0]["response_range"]["kvs"][0]["version"];
         let was_repeated = self.session.attempts > 1 && found.as_str() == Some(&self.count.to_string());
@@ -78,7 +78,8 @@ impl Owner {
 
     pub(super) fn range(&mut self) -> anyhow::Result<()> {
         let [key, end] = ['/', '0'].map(|last| b64(&format!("keys/{}{last}", self.number)));
-        let reply = self.session.insist("kv/range", &json!({"key": key, "range_end": end}).to_string())?;
+        let reply =
+            self.session.v3_with_retry("kv/range", &json!({"key": key, "range_end": end}).to_string())?;
         let pair = |pair: &Value| (text(&pair["key"]), (text(&pair["value"]), !pair["lease"].is_null()));
         let found: BTreeMap<_, _> = reply["kvs"].as_array().into_iter().flatten().map(pair).collect();
         ensure!(found == self.keys, "a range returns {found:?}, and not {:?}", self.keys);
@@ -88,10 +89,11 @@ impl Owner {
     fn grant_or_revoke(&mut self) -> anyhow::Result<()> {
         let reply = if let Some(lease) = self.lease.take() {
             self.keys.retain(|_, (_, is_leased)| !*is_leased);
-            self.session.insist("lease/revoke", &json!({"ID": lease.to_string()}).to_string())?
+            self.session.v3_with_retry("lease/revoke", &json!({"ID": lease.to_string()}).to_string())?
         } else {
-            let lease = self.lease.insert(self.random.random_range(1..1 << 62));
-            self.session.insist("lease/grant", &json!({"ID": lease.to_string(), "TTL": 3600}).to_string())?
+            let lease = self.lease.insert(self.rng.random_range(1..1 << 62));
+            self.session
+                .v3_with_retry("lease/grant", &json!({"ID": lease.to_string(), "TTL": 3600}).to_string())?
         };
         ensure!(reply["header"].is_object() || self.session.attempts > 1, "a lease: {reply}");
         Ok(())
@@ -104,7 +106,7 @@ impl Owner {
         };
         self.v2_count += 1;
         let form = format!("value={}&{condition}", self.v2_count);
-        let reply = self.session.insist_v2("PUT", &format!("count/{}", self.number), &form)?;
+        let reply = self.session.v2_with_retry("PUT", &format!("count/{}", self.number), &form)?;
         if reply["node"].is_object() {
             return Ok(());
         }
@@ -113,7 +115,7 @@ impl Owner {
     }
 
     pub(super) fn read_v2(&mut self) -> anyhow::Result<()> {
-        let reply = self.session.insist_v2("GET", &format!("count/{}?quorum=true", self.number), "")?;
+        let reply = self.session.v2_with_retry("GET", &format!("count/{}?quorum=true", self.number), "")?;
         let found = reply["node"]["value"].as_str().unwrap_or("0");
         ensure!(found == self.v2_count.to_string(), "v2 returns {reply}, and not {}", self.v2_count);
         Ok(())

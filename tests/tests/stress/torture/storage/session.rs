@@ -11,13 +11,13 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
 /// Timeout for one response.
-const RESPONSE_WITHIN: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for a request with all of its attempts.
-const ANSWER_WITHIN: Duration = Duration::from_mins(3);
+const RETRY_TIMEOUT: Duration = Duration::from_mins(3);
 /// `root:secret`
 pub(super) const V2_ROOT: &str = "Basic cm9vdDpzZWNyZXQ=";
 /// Errors that are answers, and not failures to answer.
-const ANSWERS: [&str; 3] = ["lease already exists", "requested lease not found", "has been compacted"];
+const FINAL_ERRORS: [&str; 3] = ["lease already exists", "requested lease not found", "has been compacted"];
 
 pub(super) fn b64(text: &str) -> String {
     STANDARD.encode(text)
@@ -31,21 +31,21 @@ pub(super) fn text(field: &Value) -> String {
 
 pub(super) struct Session {
     members: Vec<SocketAddr>,
-    at: usize,
+    current: usize,
     connection: Option<Connection>,
     token: String,
-    /// How often the last request of `insist` was sent. All but the last may have been executed too.
+    /// How often the last request of `v3_with_retry` was sent. All but the last may have been executed too.
     pub(super) attempts: usize,
 }
 
 impl Session {
-    pub(super) fn new(members: Vec<SocketAddr>, at: usize) -> Self {
-        Self { members, at, connection: None, token: String::new(), attempts: 0 }
+    pub(super) fn new(members: Vec<SocketAddr>, current: usize) -> Self {
+        Self { members, current, connection: None, token: String::new(), attempts: 0 }
     }
 
     /// Switches to the next member.
-    pub(super) fn turn(&mut self) {
-        (self.at, self.connection) = (self.at + 1, None);
+    pub(super) fn next_member(&mut self) {
+        (self.current, self.connection) = (self.current + 1, None);
     }
 
     pub(super) fn is_connected(&self) -> bool {
@@ -54,14 +54,14 @@ impl Session {
 
     /// Sends one request. Without a response, or after a server error, the next member is used.
     pub(super) fn send(&mut self, method: &str, path: &str, credentials: &str, body: &str) -> Option<Reply> {
-        let address = self.members[self.at % self.members.len()];
+        let address = self.members[self.current % self.members.len()];
         let header = [("Authorization".to_owned(), credentials.to_owned())];
         let headers = if credentials.is_empty() { &[][..] } else { &header };
         let request = http1::request(method, path, headers, Some(body.as_bytes()));
-        let connection = self.connection.get_or_insert_with(|| Connection::new(address, RESPONSE_WITHIN));
-        let reply = connection.ask(&request).ok().filter(|reply| reply.status < 500);
+        let connection = self.connection.get_or_insert_with(|| Connection::new(address, RESPONSE_TIMEOUT));
+        let reply = connection.request(&request).ok().filter(|reply| reply.status < 500);
         if reply.is_none() {
-            self.turn();
+            self.next_member();
         }
         reply
     }
@@ -73,7 +73,7 @@ impl Session {
         let answer: Value = serde_json::from_slice(&reply.body).with_context(|| reply.body_text())?;
         let error = answer["message"].as_str().unwrap_or_default();
         ensure!(!error.contains("space exceeded") && !error.contains("corrupt"), "{path}: {error}");
-        if reply.status == 200 || ANSWERS.iter().any(|known| error.contains(known)) {
+        if reply.status == 200 || FINAL_ERRORS.iter().any(|known| error.contains(known)) {
             return Ok(Some(answer));
         }
         // A member forgets its tokens with a snapshot or a restart.
@@ -85,25 +85,25 @@ impl Session {
     }
 
     /// Repeats a v3 request until it is answered.
-    pub(super) fn insist(&mut self, path: &str, body: &str) -> anyhow::Result<Value> {
-        self.repeat(path, |session| session.v3(path, body))
+    pub(super) fn v3_with_retry(&mut self, path: &str, body: &str) -> anyhow::Result<Value> {
+        self.retry(path, |session| session.v3(path, body))
     }
 
     /// Repeats a request for a v2 key until it is answered.
-    pub(super) fn insist_v2(&mut self, method: &str, key: &str, form: &str) -> anyhow::Result<Value> {
-        self.repeat(key, |session| {
+    pub(super) fn v2_with_retry(&mut self, method: &str, key: &str, form: &str) -> anyhow::Result<Value> {
+        self.retry(key, |session| {
             let reply = session.send(method, &format!("/v2/keys/{key}"), V2_ROOT, form);
             Ok(reply.map(|reply| serde_json::from_slice(&reply.body)).transpose()?)
         })
     }
 
-    fn repeat(
+    fn retry(
         &mut self,
         what: &str,
         ask: impl Fn(&mut Self) -> anyhow::Result<Option<Value>>,
     ) -> anyhow::Result<Value> {
         self.attempts = 0;
-        let answer = until(ANSWER_WITHIN, || {
+        let answer = until(RETRY_TIMEOUT, || {
             self.attempts += 1;
             ask(self).transpose()
         });

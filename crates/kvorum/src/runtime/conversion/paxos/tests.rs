@@ -4,30 +4,30 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::runtime::conversion::claim::{Ballots, Log};
+use crate::runtime::conversion::claim::{AcceptorState, LogRange};
 
 /// A member, and the digest that its data has at every point.
 #[derive(Clone, Debug)]
 struct Member {
-    claim: Claim<u8>,
+    claim: MemberState<u8>,
     data: u8,
     /// The claims that it has read last.
-    seen: Vec<Claim<u8>>,
-    activated: Option<Accepted>,
+    seen: Vec<MemberState<u8>>,
+    activated: Option<AcceptedResult>,
 }
 
 /// A member of `size` voters, whose log has one term.
 fn member(id: u64, size: u64, data: u8, [applied, committed, last]: [u64; 3]) -> Member {
-    let point = |index| Point { term: 2, index };
+    let point = |index| EntryId { term: 2, index };
     let voters = (0..size).collect();
-    let log = Log {
+    let log = LogRange {
         applied: point(applied),
         terms: Vec::new(),
         committed: point(committed),
         last: point(last),
         voters,
     };
-    let claim = Claim { member: id, log, digests: Vec::new(), ballots: Ballots::default() };
+    let claim = MemberState { member: id, log, digests: Vec::new(), ballots: AcceptorState::default() };
     Member { claim, data, seen: Vec::new(), activated: None }
 }
 
@@ -35,13 +35,13 @@ impl Member {
     /// Takes a step. The id of a result says whose data it has. A fetch fails unless `can_fetch`.
     fn step(&mut self, number: u64, can_fetch: bool) -> Step {
         let next = step(&self.claim, &self.seen);
-        let Claim { digests, ballots, log, member } = &mut self.claim;
+        let MemberState { digests, ballots, log, member } = &mut self.claim;
         match next.clone() {
             Step::Digest(point) => digests.push((point, self.data)),
             Step::Promise(ballot) | Step::Propose(ballot) => ballots.promised = ballot,
             Step::Convert => {
                 let id = number * 10 + *member;
-                ballots.accepted = Some(Accepted { ballot: ballots.promised, id, source: log.clone() });
+                ballots.accepted = Some(AcceptedResult { ballot: ballots.promised, id, source: log.clone() });
             }
             Step::Accept(ballot) => ballots.accepted.as_mut().expect("a result").ballot = ballot,
             Step::Fetch(_, accepted) => ballots.accepted = can_fetch.then_some(accepted),
@@ -53,7 +53,7 @@ impl Member {
 }
 
 /// Lets all members see each other and take steps. Returns whose data is chosen, or the obstacle.
-fn settle(members: &mut [Member]) -> Result<u64, Obstacle> {
+fn run_to_decision(members: &mut [Member]) -> Result<u64, BlockReason> {
     let mut last = Step::Wait;
     for number in 0..200 {
         let at = number % members.len();
@@ -75,28 +75,28 @@ fn most_recent_log_of_an_agreeing_majority_is_chosen() {
         ("a diverged member", &[(0, [5, 5, 7]), (0, [5, 5, 6]), (1, [5, 5, 9])], Ok(0)),
         ("one is far behind", &[(0, [1, 1, 2]), (0, [6, 6, 9]), (0, [6, 6, 8])], Ok(1)),
         ("only a lower point agrees", &[(0, [1, 2, 3]), (0, [2, 6, 9]), (1, [6, 6, 9])], Ok(1)),
-        ("alone", &[(0, [5, 5, 5])], Err(Obstacle::NoMajority)),
-        ("two that differ", &[(0, [5, 5, 5]), (1, [5, 5, 5])], Err(Obstacle::Different)),
-        ("three that differ", &[(0, [5, 5, 5]), (1, [5, 5, 5]), (2, [5, 5, 5])], Err(Obstacle::Different)),
-        ("far apart", &[(0, [1, 1, 2]), (0, [6, 6, 9])], Err(Obstacle::NoCommonPoint)),
-        ("two old copies", &[(0, [2, 2, 2]), (0, [2, 2, 2]), (0, [6, 6, 9])], Err(Obstacle::Committed(2))),
+        ("alone", &[(0, [5, 5, 5])], Err(BlockReason::NoMajority)),
+        ("two that differ", &[(0, [5, 5, 5]), (1, [5, 5, 5])], Err(BlockReason::Different)),
+        ("three that differ", &[(0, [5, 5, 5]), (1, [5, 5, 5]), (2, [5, 5, 5])], Err(BlockReason::Different)),
+        ("far apart", &[(0, [1, 1, 2]), (0, [6, 6, 9])], Err(BlockReason::NoCommonPoint)),
+        ("two old copies", &[(0, [2, 2, 2]), (0, [2, 2, 2]), (0, [6, 6, 9])], Err(BlockReason::Committed(2))),
     ] {
         let mut members: Vec<_> =
             (0..).zip(present).map(|(id, (data, log))| member(id, 3, *data, *log)).collect();
-        assert_eq!(settle(&mut members), expect, "{what}");
+        assert_eq!(run_to_decision(&mut members), expect, "{what}");
     }
 }
 
 #[test]
-fn entries_with_the_same_index_and_another_term_are_no_common_point() {
+fn same_index_with_another_term_is_no_common_entry() {
     let mut members = [member(0, 3, 0, [3, 3, 9]), member(1, 3, 0, [6, 6, 6])];
     members[1].claim.log.applied.term = 3;
     members[1].claim.log.last.term = 3;
     members[1].claim.log.committed.term = 3;
-    assert_eq!(settle(&mut members), Err(Obstacle::NoCommonPoint));
-    members[0].claim.log.terms = vec![Point { term: 3, index: 5 }];
+    assert_eq!(run_to_decision(&mut members), Err(BlockReason::NoCommonPoint));
+    members[0].claim.log.terms = vec![EntryId { term: 3, index: 5 }];
     members[0].claim.log.last.term = 3;
-    assert_eq!(settle(&mut members), Ok(0));
+    assert_eq!(run_to_decision(&mut members), Ok(0));
 }
 
 /// An absent member may have accepted another result with a ballot between the two, which can still be chosen.
@@ -105,15 +105,15 @@ fn majority_with_one_result_but_different_ballots_has_not_chosen() {
     let mut members = [0, 1].map(|id| member(id, 3, 0, [5, 5, 5]));
     for (one, round) in members.iter_mut().zip([1, 3]) {
         let ballot = Ballot { round, member: one.claim.member };
-        let accepted = Accepted { ballot, id: 7, source: one.claim.log.clone() };
-        one.claim.ballots = Ballots { promised: ballot, accepted: Some(accepted) };
+        let accepted = AcceptedResult { ballot, id: 7, source: one.claim.log.clone() };
+        one.claim.ballots = AcceptorState { promised: ballot, accepted: Some(accepted) };
     }
     assert_eq!(step(&members[1].claim, std::slice::from_ref(&members[0].claim)), Step::Wait);
 }
 
 /// Members read outdated claims, are cut off, restart, and fail to fetch. Then one is lost, and the network heals.
 #[test]
-fn one_result_is_chosen_whatever_fails_and_no_member_is_needed() {
+fn one_result_is_chosen_despite_faults_and_a_lost_member() {
     let mut contested = 0;
     for seed in 0..1_000 {
         let mut random = StdRng::seed_from_u64(seed);
@@ -152,7 +152,7 @@ fn one_result_is_chosen_whatever_fails_and_no_member_is_needed() {
         let lost = members.swap_remove(random.random_range(0..members.len()));
         // The others would follow a member that runs.
         if members.iter().all(|one| one.activated.is_none()) {
-            assert!(settle(&mut members).is_ok(), "seed {seed}: {members:#?}");
+            assert!(run_to_decision(&mut members).is_ok(), "seed {seed}: {members:#?}");
         }
         let chosen: Vec<_> = members.iter().chain([&lost]).filter_map(|one| one.activated.as_ref()).collect();
         assert!(chosen.iter().all(|one| one.id == chosen[0].id), "seed {seed}: {chosen:#?}");

@@ -14,28 +14,28 @@ use proto::etcdserverpb::{
 use proto::mvccpb::KeyValue;
 
 use super::source::Entry;
-use crate::failure::Failure;
+use crate::error::CliError;
 
 /// The limits of one transaction, in keys and bytes. etcd's default limit is 128 operations and 1.5 MiB.
-const PIECE_KEYS_MAX: usize = 64;
-const PIECE_BYTES_MAX: usize = 512 << 10;
+const TXN_KEYS_MAX: usize = 64;
+const TXN_BYTES_MAX: usize = 512 << 10;
 /// The number of keys per read.
 const PAGE_KEYS: i64 = 1000;
 
 /// The destination.
-pub(crate) struct Copy<'a> {
+pub(crate) struct Destination<'a> {
     pub(crate) client: &'a Client,
-    pub(crate) patience: Option<Duration>,
+    pub(crate) timeout: Option<Duration>,
     pub(crate) prefix: String,
     /// The time at which the source was read, or slightly earlier.
-    pub(crate) read: Instant,
+    pub(crate) read_at: Instant,
     /// The number of keys written so far.
     pub(crate) written: &'a AtomicUsize,
 }
 
 /// The comparison of the keys to copy with the existing ones.
 #[derive(Debug, Default)]
-pub(crate) struct Standing<'e> {
+pub(crate) struct KeyDiff<'e> {
     /// Keys with the same value, and with or without a lease as required.
     pub(crate) same: usize,
     pub(crate) missing: Vec<&'e Entry>,
@@ -43,14 +43,14 @@ pub(crate) struct Standing<'e> {
     /// source, so they get a new lease.
     pub(crate) expiring: Vec<(&'e Entry, i64)>,
     /// Keys with a different value, and the revision of their last change.
-    pub(crate) others: Vec<(&'e Entry, i64)>,
+    pub(crate) conflicting: Vec<(&'e Entry, i64)>,
 }
 
-impl Copy<'_> {
+impl Destination<'_> {
     /// Compares the entries with the existing keys.
-    pub(crate) async fn look<'e>(&self, entries: &'e [Entry]) -> Result<Standing<'e>, Failure> {
-        let there = self.keys().await?;
-        let mut standing = Standing::default();
+    pub(crate) async fn diff<'e>(&self, entries: &'e [Entry]) -> Result<KeyDiff<'e>, CliError> {
+        let there = self.read_keys().await?;
+        let mut standing = KeyDiff::default();
         for entry in entries {
             match there.get(&entry.key) {
                 None => standing.missing.push(entry),
@@ -58,27 +58,27 @@ impl Copy<'_> {
                     standing.same += 1;
                     standing.expiring.extend(entry.ttl.map(|_| (entry, kv.mod_revision)));
                 }
-                Some(kv) => standing.others.push((entry, kv.mod_revision)),
+                Some(kv) => standing.conflicting.push((entry, kv.mod_revision)),
             }
         }
         Ok(standing)
     }
 
     /// Writes missing keys, and replaces different ones and those that expire. Returns the revision of the last transaction.
-    pub(crate) async fn write(&self, standing: &Standing<'_>) -> Result<i64, Failure> {
+    pub(crate) async fn write(&self, standing: &KeyDiff<'_>) -> Result<i64, CliError> {
         let missing = standing.missing.iter().map(|entry| (*entry, 0));
-        let there = standing.others.iter().chain(&standing.expiring).copied();
+        let there = standing.conflicting.iter().chain(&standing.expiring).copied();
         let all: Vec<(&Entry, i64)> = missing.chain(there).collect();
         let (mut revision, mut rest) = (0, all.as_slice());
         while !rest.is_empty() {
             let mut bytes = 0;
             let fits = |(entry, _): &&(&Entry, i64)| {
                 bytes += entry.key.len() + entry.value.len();
-                bytes <= PIECE_BYTES_MAX
+                bytes <= TXN_BYTES_MAX
             };
-            let length = rest.iter().take(PIECE_KEYS_MAX).take_while(fits).count().max(1);
+            let length = rest.iter().take(TXN_KEYS_MAX).take_while(fits).count().max(1);
             let (piece, later) = rest.split_at(length);
-            revision = self.write_piece(piece).await?;
+            revision = self.write_txn(piece).await?;
             self.written.fetch_add(length, Ordering::Relaxed);
             rest = later;
         }
@@ -87,9 +87,9 @@ impl Copy<'_> {
 
     /// Checks that all keys have the copied values. Returns the number of checked keys, including those that have
     /// expired since.
-    pub(crate) async fn verify(&self, entries: &[Entry]) -> Result<usize, Failure> {
-        let there = self.keys().await?;
-        let is_over = |entry: &Entry| entry.ttl.is_some_and(|ttl| self.left(ttl) <= 0);
+    pub(crate) async fn verify(&self, entries: &[Entry]) -> Result<usize, CliError> {
+        let there = self.read_keys().await?;
+        let is_over = |entry: &Entry| entry.ttl.is_some_and(|ttl| self.remaining_ttl(ttl) <= 0);
         let wrong = entries.iter().filter(|entry| match there.get(&entry.key) {
             Some(kv) => kv.value != entry.value,
             None => !is_over(entry),
@@ -100,11 +100,11 @@ impl Copy<'_> {
             return Ok(entries.len());
         }
         let text = format!("{} keys differ from the copied values: other clients write to them", wrong.len());
-        let details = wrong.into_iter().take(super::NAMED_MAX).collect();
-        Err(Failure { details, ..Failure::error(text) })
+        let details = wrong.into_iter().take(super::LISTED_MAX).collect();
+        Err(CliError { details, ..CliError::error(text) })
     }
 
-    async fn write_piece(&self, piece: &[(&Entry, i64)]) -> Result<i64, Failure> {
+    async fn write_txn(&self, piece: &[(&Entry, i64)]) -> Result<i64, CliError> {
         let mut leases = Vec::new();
         let (mut compare, mut success) = (Vec::new(), Vec::new());
         for (entry, seen) in piece {
@@ -113,37 +113,37 @@ impl Copy<'_> {
                 None => 0,
             };
             leases.push(lease);
-            compare.push(unchanged(entry.key.clone(), *seen));
+            compare.push(compare_unchanged(entry.key.clone(), *seen));
             let (key, value) = (entry.key.clone(), entry.value.clone());
             let put = PutRequest { key, value, lease, ..PutRequest::default() };
             success.push(RequestOp { request: Some(request_op::Request::RequestPut(put)) });
         }
         let request = TxnRequest { compare, success, failure: Vec::new() };
-        let reply = self.client.call(request, self.patience).await?;
+        let reply = self.client.call(request, self.timeout).await?;
         if reply.succeeded {
             return Ok(reply.header.map_or(0, |header| header.revision));
         }
         for id in leases.into_iter().filter(|id| *id != 0) {
-            self.client.call(LeaseRevokeRequest { id }, self.patience).await?;
+            self.client.call(LeaseRevokeRequest { id }, self.timeout).await?;
         }
-        Err(Failure {
+        Err(CliError {
             details: vec!["hint: run it again to continue".to_owned()],
-            ..Failure::error("other clients changed some of the keys during the copy")
+            ..CliError::error("other clients changed some of the keys during the copy")
         })
     }
 
-    async fn grant(&self, ttl: i64) -> Result<i64, Failure> {
-        let request = LeaseGrantRequest { ttl: self.left(ttl).max(1), id: 0 };
-        Ok(self.client.call(request, self.patience).await?.id)
+    async fn grant(&self, ttl: i64) -> Result<i64, CliError> {
+        let request = LeaseGrantRequest { ttl: self.remaining_ttl(ttl).max(1), id: 0 };
+        Ok(self.client.call(request, self.timeout).await?.id)
     }
 
     /// The remaining part of a TTL that was read from the source.
-    fn left(&self, ttl: i64) -> i64 {
-        ttl.saturating_sub(i64::try_from(self.read.elapsed().as_secs()).unwrap_or(i64::MAX))
+    fn remaining_ttl(&self, ttl: i64) -> i64 {
+        ttl.saturating_sub(i64::try_from(self.read_at.elapsed().as_secs()).unwrap_or(i64::MAX))
     }
 
     /// All keys with the prefix.
-    async fn keys(&self) -> Result<BTreeMap<Bytes, KeyValue>, Failure> {
+    async fn read_keys(&self) -> Result<BTreeMap<Bytes, KeyValue>, CliError> {
         let prefix = Bytes::copy_from_slice(self.prefix.as_bytes());
         let range_end = if prefix.is_empty() { Bytes::from_static(b"\0") } else { prefix_end(&prefix) };
         let mut key = if prefix.is_empty() { Bytes::from_static(b"\0") } else { prefix };
@@ -157,7 +157,7 @@ impl Copy<'_> {
                 revision,
                 ..RangeRequest::default()
             };
-            let reply = self.client.call(request, self.patience).await?;
+            let reply = self.client.call(request, self.timeout).await?;
             if revision == 0 {
                 revision = reply.header.map_or(0, |header| header.revision);
             }
@@ -177,7 +177,7 @@ fn is_same(entry: &Entry, kv: &KeyValue) -> bool {
 }
 
 /// A comparison that fails if the key was changed since it was read. A revision of 0 means that it did not exist.
-fn unchanged(key: Bytes, seen: i64) -> Compare {
+fn compare_unchanged(key: Bytes, seen: i64) -> Compare {
     let (target, union) = if seen == 0 {
         (CompareTarget::Create, TargetUnion::CreateRevision(0))
     } else {

@@ -18,16 +18,16 @@ use std::time::Instant;
 use clap::Args;
 use client::Client;
 
-use crate::commands::support::signal::unless_stopped;
-use crate::failure::{Done, Failure, exit};
+use crate::commands::support::signal::run_until_signal;
+use crate::error::{CliError, CliResult, exit};
 use crate::output::print_line;
 use crate::session::{self, Session};
 
-use copy::{Copy, Standing};
+use copy::{Destination, KeyDiff};
 use report::Report;
 
 /// The maximum number of conflicting keys that are listed.
-const NAMED_MAX: usize = 20;
+const LISTED_MAX: usize = 20;
 
 #[derive(Debug, Args)]
 #[command(
@@ -71,15 +71,15 @@ pub(crate) struct Migrate {
 }
 
 impl Migrate {
-    pub(crate) async fn run(self, session: &Session) -> Done {
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
         if let (Some(version), Some(folder)) = (&self.target_version, &self.data_dir) {
-            return version::judge(version, folder);
+            return version::check_target(version, folder);
         }
         let written = AtomicUsize::new(0);
-        unless_stopped(Box::pin(self.copy(session, &written)), || stopped(&written)).await
+        run_until_signal(Box::pin(self.copy(session, &written)), || stopped_message(&written)).await
     }
 
-    async fn copy(&self, session: &Session, written: &AtomicUsize) -> Done {
+    async fn copy(&self, session: &Session, written: &AtomicUsize) -> CliResult {
         let target = if self.dest_endpoints.is_empty() {
             session.client.clone()
         } else {
@@ -87,21 +87,21 @@ impl Migrate {
             Client::new(session::config(&session.globals, endpoints)?)
         };
         let user = self.v2_user.as_deref();
-        let read = Instant::now();
-        let tree = source::read(session, &self.paths, user).await?;
-        let entries = source::entries(&tree, self.prefix.as_bytes());
-        let (client, patience, prefix) = (&target, session.patience(), self.prefix.clone());
-        let copy = Copy { client, patience, prefix, read, written };
-        let standing = copy.look(&entries).await?;
+        let read_at = Instant::now();
+        let tree = source::read_tree(session, &self.paths, user).await?;
+        let entries = source::to_entries(&tree, self.prefix.as_bytes());
+        let (client, timeout, prefix) = (&target, session.timeout(), self.prefix.clone());
+        let copy = Destination { client, timeout, prefix, read_at, written };
+        let standing = copy.diff(&entries).await?;
         let mut report = Report::new(&tree, &self.prefix, &standing);
         if self.dry_run {
-            return self.rehearse(&standing, report, session);
+            return self.print_dry_run(&standing, report, session);
         }
-        if !standing.others.is_empty() && !self.overwrite {
-            return Err(Self::in_the_way(&standing));
+        if !standing.conflicting.is_empty() && !self.overwrite {
+            return Err(Self::conflict_error(&standing));
         }
         report.revision = copy.write(&standing).await.map_err(|mut failure| {
-            failure.details.push(stopped(written));
+            failure.details.push(stopped_message(written));
             failure
         })?;
         report.verified = copy.verify(&entries).await?;
@@ -109,34 +109,34 @@ impl Migrate {
         session.show(&report)
     }
 
-    fn rehearse(&self, standing: &Standing<'_>, mut report: Report, session: &Session) -> Done {
+    fn print_dry_run(&self, standing: &KeyDiff<'_>, mut report: Report, session: &Session) -> CliResult {
         let show = |word: &str, key: &[u8]| print_line(&format!("{word} {}", String::from_utf8_lossy(key)));
         for entry in &standing.missing {
             show("create", &entry.key)?;
         }
-        for (entry, _) in &standing.others {
+        for (entry, _) in &standing.conflicting {
             show(if self.overwrite { "overwrite" } else { "exists" }, &entry.key)?;
         }
         report.dry_run = true;
         session.show(&report)
     }
 
-    fn in_the_way(standing: &Standing<'_>) -> Failure {
-        let count = standing.others.len();
+    fn conflict_error(standing: &KeyDiff<'_>) -> CliError {
+        let count = standing.conflicting.len();
         let text = format!("{count} keys exist with other values; nothing was copied");
         let name = |key: &[u8]| format!("exists: {}", String::from_utf8_lossy(key));
         let mut details: Vec<String> =
-            standing.others.iter().take(NAMED_MAX).map(|(entry, _)| name(&entry.key)).collect();
-        if count > NAMED_MAX {
-            details.push(format!("and {} more", count - NAMED_MAX));
+            standing.conflicting.iter().take(LISTED_MAX).map(|(entry, _)| name(&entry.key)).collect();
+        if count > LISTED_MAX {
+            details.push(format!("and {} more", count - LISTED_MAX));
         }
         details.push("hint: use --overwrite to replace them, or another --prefix".to_owned());
-        Failure { status: exit::ERROR, text: Some(text), details }
+        CliError { status: exit::ERROR, text: Some(text), details }
     }
 }
 
 /// A message about the incomplete copy.
-fn stopped(written: &AtomicUsize) -> String {
+fn stopped_message(written: &AtomicUsize) -> String {
     let written = written.load(Ordering::Relaxed);
     format!("migrate stopped: {written} keys were written, the copy is incomplete; run it again to continue")
 }

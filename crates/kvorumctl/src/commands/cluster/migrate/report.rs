@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::copy::Standing;
+use super::copy::KeyDiff;
 use super::source::Tree;
-use crate::output::{Fields, Output, Shown};
+use crate::output::{Fields, Output, Printable};
 
 /// The report.
 #[derive(Debug)]
@@ -12,7 +12,7 @@ pub(crate) struct Report {
     pub(crate) dry_run: bool,
     pub(crate) files: usize,
     pub(crate) directories: usize,
-    pub(crate) times: usize,
+    pub(crate) with_ttl: usize,
     /// The index of the source when it was read, and after the copy.
     pub(crate) index: u64,
     pub(crate) index_after: u64,
@@ -24,35 +24,35 @@ pub(crate) struct Report {
     pub(crate) revision: i64,
     pub(crate) verified: usize,
     /// Paths whose values are not valid UTF-8, which v2's JSON cannot represent.
-    pub(crate) damaged: Vec<String>,
+    pub(crate) non_utf8: Vec<String>,
 }
 
 impl Report {
-    pub(crate) fn new(tree: &Tree, prefix: &str, standing: &Standing<'_>) -> Self {
-        let (files, directories, times) = tree.count();
+    pub(crate) fn new(tree: &Tree, prefix: &str, standing: &KeyDiff<'_>) -> Self {
+        let (files, directories, with_ttl) = tree.count();
         Self {
             dry_run: false,
             files,
             directories,
-            times,
+            with_ttl,
             index: tree.index,
             index_after: tree.index,
             prefix: prefix.to_owned(),
             created: standing.missing.len(),
-            overwritten: standing.others.len(),
+            overwritten: standing.conflicting.len(),
             same: standing.same,
             revision: 0,
             verified: 0,
-            damaged: tree.damaged(),
+            non_utf8: tree.non_utf8_paths(),
         }
     }
 }
 
-impl Shown for Report {
+impl Printable for Report {
     fn simple(&self, _output: Output) -> Vec<u8> {
-        let Self { files, directories, times, index, prefix, created, overwritten, same, .. } = self;
+        let Self { files, directories, with_ttl, index, prefix, created, overwritten, same, .. } = self;
         let mut lines = vec![format!(
-            "read {files} files and {directories} directories, {times} with a time to live, at index {index}"
+            "read {files} files and {directories} directories, {with_ttl} with a time to live, at index {index}"
         )];
         if self.dry_run {
             lines.push(format!(
@@ -71,7 +71,7 @@ impl Shown for Report {
                 self.index_after
             ));
         }
-        for path in &self.damaged {
+        for path in &self.non_utf8 {
             lines.push(format!("not copied exactly, because its value is not text: {path}"));
         }
         lines.join("\n").into_bytes().into_iter().chain([b'\n']).collect()
@@ -82,7 +82,7 @@ impl Shown for Report {
             "dry_run": self.dry_run,
             "files": self.files,
             "directories": self.directories,
-            "with_ttl": self.times,
+            "with_ttl": self.with_ttl,
             "index": self.index,
             "index_after": self.index_after,
             "prefix": self.prefix,
@@ -91,7 +91,7 @@ impl Shown for Report {
             "same": self.same,
             "revision": self.revision,
             "verified": self.verified,
-            "not_text": self.damaged,
+            "not_text": self.non_utf8,
         })
     }
 
@@ -100,7 +100,7 @@ impl Shown for Report {
         fields.value("DryRun", self.dry_run);
         fields.value("Files", self.files);
         fields.value("Directories", self.directories);
-        fields.value("WithTTL", self.times);
+        fields.value("WithTTL", self.with_ttl);
         fields.value("Index", self.index);
         fields.value("IndexAfter", self.index_after);
         fields.quoted("Prefix", self.prefix.as_bytes());
@@ -109,7 +109,7 @@ impl Shown for Report {
         fields.value("Same", self.same);
         fields.value("Revision", self.revision);
         fields.value("Verified", self.verified);
-        fields.value("NotText", self.damaged.len());
+        fields.value("NotText", self.non_utf8.len());
         fields
     }
 }

@@ -5,13 +5,14 @@ use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-use crate::failure::{Failure, exit};
+use crate::error::{CliError, exit};
 use crate::session::Session;
 
 /// Characters that are not escaped in a URL.
-const OPEN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+const PATH_ESCAPES: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 /// The replacement for invalid UTF-8, which v2's JSON cannot represent.
-const LOST: char = '\u{fffd}';
+const REPLACEMENT_CHAR: char = '\u{fffd}';
 
 /// The nodes that were read.
 #[derive(Debug)]
@@ -42,12 +43,16 @@ pub(crate) struct Entry {
 }
 
 /// Reads the nodes at some paths with their descendants, using linearizable reads.
-pub(crate) async fn read(session: &Session, paths: &[String], user: Option<&str>) -> Result<Tree, Failure> {
+pub(crate) async fn read_tree(
+    session: &Session,
+    paths: &[String],
+    user: Option<&str>,
+) -> Result<Tree, CliError> {
     let mut tree = Tree { index: 0, nodes: Vec::new() };
     for path in paths {
-        let (index, event) = ask(session, path, "?recursive=true&sorted=true&quorum=true", user).await?;
+        let (index, event) = get_v2(session, path, "?recursive=true&sorted=true&quorum=true", user).await?;
         tree.index = if tree.index == 0 { index } else { tree.index };
-        let node = event.get("node").and_then(node).ok_or_else(|| odd(path))?;
+        let node = event.get("node").and_then(parse_node).ok_or_else(|| not_a_node_error(path))?;
         if node.path == "/" || node.path.is_empty() {
             tree.nodes.extend(node.nodes);
         } else {
@@ -58,44 +63,44 @@ pub(crate) async fn read(session: &Session, paths: &[String], user: Option<&str>
 }
 
 /// The current index of the source.
-pub(crate) async fn index(session: &Session, paths: &[String], user: Option<&str>) -> Result<u64, Failure> {
+pub(crate) async fn index(session: &Session, paths: &[String], user: Option<&str>) -> Result<u64, CliError> {
     let path = paths.first().map_or("/", String::as_str);
-    Ok(ask(session, path, "?quorum=true", user).await?.0)
+    Ok(get_v2(session, path, "?quorum=true", user).await?.0)
 }
 
-async fn ask(
+async fn get_v2(
     session: &Session,
     path: &str,
     query: &str,
     user: Option<&str>,
-) -> Result<(u64, Value), Failure> {
+) -> Result<(u64, Value), CliError> {
     let path = path.trim_start_matches('/');
-    let target = format!("/v2/keys/{}{query}", utf8_percent_encode(path, OPEN));
+    let target = format!("/v2/keys/{}{query}", utf8_percent_encode(path, PATH_ESCAPES));
     let basic = user.map(|user| format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(user)));
-    let page = session.client.page(&target, basic.as_deref(), session.patience()).await?;
+    let page = session.client.http_get(&target, basic.as_deref(), session.timeout()).await?;
     let index = page.headers.get("x-etcd-index").and_then(|index| index.to_str().ok()?.parse().ok());
     let body: Option<Value> = serde_json::from_slice(&page.body).ok();
     match (page.status, index, body) {
         (200, Some(index), Some(body)) => Ok((index, body)),
         (status, _, Some(body)) if body["errorCode"].is_number() => {
             let told = |field: &str| body[field].as_str().unwrap_or_default().to_owned();
-            Err(Failure::error(format!("/{path}: {} ({status}): {}", told("message"), told("cause"))))
+            Err(CliError::error(format!("/{path}: {} ({status}): {}", told("message"), told("cause"))))
         }
-        (404, ..) => Err(Failure {
+        (404, ..) => Err(CliError {
             status: exit::ERROR,
             text: Some("the source does not serve v2".to_owned()),
             details: vec!["hint: start etcd with --enable-v2".to_owned()],
         }),
-        (status, ..) => Err(Failure::error(format!("/{path}: the source answers {status}"))),
+        (status, ..) => Err(CliError::error(format!("/{path}: the source answers {status}"))),
     }
 }
 
-fn odd(path: &str) -> Failure {
-    Failure::error(format!("{path}: the source did not answer with a v2 node"))
+fn not_a_node_error(path: &str) -> CliError {
+    CliError::error(format!("{path}: the source did not answer with a v2 node"))
 }
 
 /// Recursive, as deep as the response.
-fn node(told: &Value) -> Option<Node> {
+fn parse_node(told: &Value) -> Option<Node> {
     let nodes = told["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
     let value = told["value"].as_str().map(str::to_owned);
     Some(Node {
@@ -103,22 +108,22 @@ fn node(told: &Value) -> Option<Node> {
         value: if told["dir"].as_bool().unwrap_or(false) { None } else { Some(value?) },
         // v2 omits a TTL of 0, so use the presence of the expiration.
         ttl: told.get("expiration").map(|_| told["ttl"].as_i64().unwrap_or(0)),
-        nodes: nodes.iter().map(node).collect::<Option<_>>()?,
+        nodes: nodes.iter().map(parse_node).collect::<Option<_>>()?,
     })
 }
 
 /// Converts a tree into keys, in order.
-pub(crate) fn entries(tree: &Tree, prefix: &[u8]) -> Vec<Entry> {
+pub(crate) fn to_entries(tree: &Tree, prefix: &[u8]) -> Vec<Entry> {
     let mut entries = Vec::new();
     for node in &tree.nodes {
-        add(node, prefix, None, &mut entries);
+        add_entries(node, prefix, None, &mut entries);
     }
     entries.sort_by(|left, right| left.key.cmp(&right.key));
     entries.dedup_by(|left, right| left.key == right.key);
     entries
 }
 
-fn add(node: &Node, prefix: &[u8], around: Option<i64>, entries: &mut Vec<Entry>) {
+fn add_entries(node: &Node, prefix: &[u8], around: Option<i64>, entries: &mut Vec<Entry>) {
     let ttl = match (node.ttl, around) {
         (Some(own), Some(around)) => Some(own.min(around)),
         (own, around) => own.or(around),
@@ -135,7 +140,7 @@ fn add(node: &Node, prefix: &[u8], around: Option<i64>, entries: &mut Vec<Entry>
         entries.push(Entry { key: key(b"/"), value: Bytes::new(), ttl });
     }
     for child in &node.nodes {
-        add(child, prefix, ttl, entries);
+        add_entries(child, prefix, ttl, entries);
     }
 }
 
@@ -143,7 +148,7 @@ impl Tree {
     /// The number of files, of directories, and of nodes with a TTL.
     pub(crate) fn count(&self) -> (usize, usize, usize) {
         let mut count = (0, 0, 0);
-        self.each(&mut |node| {
+        self.for_each_node(&mut |node| {
             count.0 += usize::from(node.value.is_some());
             count.1 += usize::from(node.value.is_none());
             count.2 += usize::from(node.ttl.is_some());
@@ -152,17 +157,17 @@ impl Tree {
     }
 
     /// The paths of files whose values are not valid UTF-8.
-    pub(crate) fn damaged(&self) -> Vec<String> {
+    pub(crate) fn non_utf8_paths(&self) -> Vec<String> {
         let mut damaged = Vec::new();
-        self.each(&mut |node| {
-            if node.value.as_ref().is_some_and(|value| value.contains(LOST)) {
+        self.for_each_node(&mut |node| {
+            if node.value.as_ref().is_some_and(|value| value.contains(REPLACEMENT_CHAR)) {
                 damaged.push(node.path.clone());
             }
         });
         damaged
     }
 
-    fn each(&self, visit: &mut dyn FnMut(&Node)) {
+    fn for_each_node(&self, visit: &mut dyn FnMut(&Node)) {
         fn descend(node: &Node, visit: &mut dyn FnMut(&Node)) {
             visit(node);
             node.nodes.iter().for_each(|node| descend(node, visit));
@@ -178,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tree_becomes_keys() {
+    fn v2_tree_converts_to_keys_with_inherited_ttls() {
         let root = json!({"dir": true, "nodes": [
             {"key": "/a", "dir": true, "expiration": "x", "ttl": 9, "nodes": [
                 {"key": "/a/b", "value": "1"},
@@ -188,8 +193,8 @@ mod tests {
             {"key": "/e", "dir": true},
             {"key": "/f", "value": ""},
         ]});
-        let tree = Tree { index: 7, nodes: node(&root).expect("a tree").nodes };
-        let entries = entries(&tree, b"/p/");
+        let tree = Tree { index: 7, nodes: parse_node(&root).expect("a tree").nodes };
+        let entries = to_entries(&tree, b"/p/");
         let told: Vec<_> = entries
             .iter()
             .map(|entry| (String::from_utf8_lossy(&entry.key).into_owned(), entry.ttl))
@@ -198,6 +203,6 @@ mod tests {
             [("/p/a/", Some(9)), ("/p/a/b", Some(9)), ("/p/a/c", Some(5)), ("/p/e/", None), ("/p/f", None)];
         assert_eq!(told, expect.map(|(key, ttl)| (key.to_owned(), ttl)));
         assert_eq!(tree.count(), (4, 2, 3));
-        assert!(tree.damaged().is_empty());
+        assert!(tree.non_utf8_paths().is_empty());
     }
 }

@@ -14,9 +14,9 @@ use tokio::task::JoinSet;
 
 use super::Mirror;
 use super::position::Stage;
-use super::write::{Writer, pieces};
-use crate::commands::support::shown::open_range;
-use crate::failure::{Done, Failure};
+use super::write::{Writer, split_txns};
+use crate::commands::support::common::key_range;
+use crate::error::{CliError, CliResult};
 
 /// The number of keys per page: for the first page, and the maximum.
 const PAGE_KEYS: i64 = 100;
@@ -40,12 +40,12 @@ pub(super) struct Page {
 impl Mirror {
     /// Copies all keys and returns their revision. With a position, also deletes keys at the destination that the
     /// source does not have.
-    pub(super) async fn copy(&mut self) -> Result<i64, Failure> {
+    pub(super) async fn copy(&mut self) -> Result<i64, CliError> {
         let (mut key, mut at, mut limit) = (self.range().0, 0, PAGE_KEYS);
         let mut writes = JoinSet::new();
-        self.progress.copies();
+        self.progress.start_copy();
         loop {
-            let page = self.page(key.clone(), at, limit).await?;
+            let page = self.read_page(key.clone(), at, limit).await?;
             if at == 0 && self.position.is_some() {
                 self.write(Vec::new(), Some(Stage::Copying(page.revision))).await?;
             }
@@ -53,12 +53,12 @@ impl Mirror {
             limit = next_limit(&page);
             let mut requests = Vec::new();
             if self.position.is_some() {
-                requests = self.surplus(&key, &page).await?;
+                requests = self.surplus_deletes(&key, &page).await?;
             }
-            requests.extend(page.pairs.iter().filter_map(|pair| self.put(pair)));
-            for piece in pieces(requests, self.operations_max()) {
+            requests.extend(page.pairs.iter().filter_map(|pair| self.put_request(pair)));
+            for piece in split_txns(requests, self.operations_max()) {
                 if writes.len() >= WRITES_MAX {
-                    joined(&mut writes).await?;
+                    join_one(&mut writes).await?;
                 }
                 let mut writer = self.writer();
                 writes.spawn(async move { writer.write(piece, None).await });
@@ -67,33 +67,33 @@ impl Mirror {
             key = next;
         }
         while !writes.is_empty() {
-            joined(&mut writes).await?;
+            join_one(&mut writes).await?;
         }
         self.write(Vec::new(), Some(Stage::At(at))).await?;
         Ok(at)
     }
 
-    async fn page(&self, key: Bytes, at: i64, limit: i64) -> Result<Page, Failure> {
+    async fn read_page(&self, key: Bytes, at: i64, limit: i64) -> Result<Page, CliError> {
         let range_end = self.range().1;
         let request = RangeRequest { key, range_end, limit, revision: at, ..Default::default() };
-        let page = self.insist(&self.source, request).await?;
+        let page = self.call_with_retry(&self.source, request).await?;
         let revision = if at == 0 { page.header.map_or(0, |header| header.revision) } else { at };
-        let next = page.kvs.last().filter(|_| page.more).map(|last| behind(&last.key));
+        let next = page.kvs.last().filter(|_| page.more).map(|last| next_key(&last.key));
         Ok(Page { pairs: page.kvs, revision, next })
     }
 
     /// The deletions of surplus keys at the destination, from `begin` to the start of the next page.
-    async fn surplus(&self, begin: &Bytes, page: &Page) -> Result<Vec<Request>, Failure> {
-        let known: BTreeSet<Bytes> = page.pairs.iter().map(|pair| self.renamed(&pair.key)).collect();
+    async fn surplus_deletes(&self, begin: &Bytes, page: &Page) -> Result<Vec<Request>, CliError> {
+        let known: BTreeSet<Bytes> = page.pairs.iter().map(|pair| self.dest_key(&pair.key)).collect();
         let end = self.target_range().1;
-        let range_end = page.next.as_ref().map_or(end, |next| self.renamed(next));
-        let mut key = self.renamed(begin);
+        let range_end = page.next.as_ref().map_or(end, |next| self.dest_key(next));
+        let mut key = self.dest_key(begin);
         let mut surplus = Vec::new();
         loop {
             let range_end = range_end.clone();
             let limit = PAGE_KEYS_MAX;
             let request = RangeRequest { key, range_end, limit, keys_only: true, ..Default::default() };
-            let there = self.insist(&self.target, request).await?;
+            let there = self.call_with_retry(&self.target, request).await?;
             for pair in &there.kvs {
                 if !known.contains(&pair.key) && !self.is_position(&pair.key) {
                     let key = pair.key.clone();
@@ -102,7 +102,7 @@ impl Mirror {
                 }
             }
             let Some(last) = there.kvs.last().filter(|_| there.more) else { return Ok(surplus) };
-            key = behind(&last.key);
+            key = next_key(&last.key);
         }
     }
 
@@ -114,30 +114,30 @@ impl Mirror {
             "" => flags.prefix.as_str(),
             prefix => prefix,
         };
-        open_range(whole.to_owned().into_bytes().into(), true, false)
+        key_range(whole.to_owned().into_bytes().into(), true, false)
     }
 
     /// A writer that checks the position but does not change it.
     fn writer(&self) -> Writer {
         Writer {
             target: self.target.clone(),
-            patience: self.patience,
+            timeout: self.timeout,
             progress: std::sync::Arc::clone(&self.progress),
             position: self.position.clone(),
         }
     }
 }
 
-async fn joined(writes: &mut JoinSet<Done>) -> Done {
+async fn join_one(writes: &mut JoinSet<CliResult>) -> CliResult {
     match writes.join_next().await {
         Some(Ok(done)) => done,
-        Some(Err(error)) => Err(Failure::error(error.to_string())),
+        Some(Err(error)) => Err(CliError::error(error.to_string())),
         None => Ok(()),
     }
 }
 
 /// The smallest key after `key`.
-pub(super) fn behind(key: &[u8]) -> Bytes {
+pub(super) fn next_key(key: &[u8]) -> Bytes {
     [key, b"\0"].concat().into()
 }
 

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
-use client::{Call, Client, Code, Fault, Watch};
+use client::{Call, Client, ClientError, Code, Watch};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, WatchCreateRequest};
 use proto::mvccpb::event::EventType;
@@ -30,18 +30,18 @@ use tokio::time::{interval, sleep};
 
 use self::position::{Position, Stage};
 use self::progress::Progress;
-use crate::command_line::{duration, number};
-use crate::commands::support::shown::open_range;
-use crate::commands::support::signal::unless_stopped;
-use crate::failure::{Done, Failure, exit};
-use crate::output::say;
+use crate::command_line::{number, parse_duration};
+use crate::commands::support::common::key_range;
+use crate::commands::support::signal::run_until_signal;
+use crate::error::{CliError, CliResult, exit};
+use crate::output::eprint_line;
 use crate::session::{Session, config};
 
 /// The interval of progress requests to the source.
-const ASK: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The pause before a write without a response is repeated. Repeating a write of the mirror is harmless.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug, Args)]
 #[command(
@@ -73,7 +73,7 @@ pub(crate) struct MakeMirror {
     #[arg(long, conflicts_with = "rev")]
     verify: bool,
     /// Interval of progress reports on stderr; 0s turns them off.
-    #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
+    #[arg(long, default_value = "10s", value_parser = parse_duration, value_name = "TIME")]
     progress_every: Duration,
     /// Serve progress and lag as metrics at http://HOST:PORT/metrics.
     #[arg(long, value_name = "HOST:PORT")]
@@ -107,28 +107,28 @@ struct Mirror {
     flags: MakeMirror,
     source: Client,
     target: Client,
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
     progress: Arc<Progress>,
     position: Option<Position>,
 }
 
 impl MakeMirror {
     /// The prefix of the mirrored keys at the destination.
-    fn place(&self) -> &str {
+    fn target_prefix(&self) -> &str {
         if self.dest_prefix.is_empty() && !self.no_dest_prefix { &self.prefix } else { &self.dest_prefix }
     }
 
-    pub(crate) async fn run(self, session: &Session) -> Done {
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
         let [place] = self.args.as_slice() else {
-            return Err(Failure::arguments("make-mirror takes one destination argument"));
+            return Err(CliError::arguments("make-mirror takes one destination argument"));
         };
         if !self.dest_prefix.is_empty() && self.no_dest_prefix {
             let text = "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one";
-            return Err(Failure::arguments(text));
+            return Err(CliError::arguments(text));
         }
         if self.position.is_some() && (self.no_dest_prefix && !self.prefix.is_empty()) {
             let text = "--position needs a separate prefix at the destination: use --dest-prefix";
-            return Err(Failure::arguments(text));
+            return Err(CliError::arguments(text));
         }
         let mut globals = session.globals.clone();
         globals.user = self.dest_user.clone();
@@ -145,7 +145,7 @@ impl MakeMirror {
         let mut mirror = Mirror {
             source: session.client.clone(),
             target,
-            patience: session.patience(),
+            timeout: session.timeout(),
             progress: Arc::clone(&progress),
             position: None,
             flags: self,
@@ -153,25 +153,25 @@ impl MakeMirror {
         if mirror.flags.verify {
             return mirror.verify(session).await;
         }
-        let (source, question) = (mirror.source.clone(), mirror.question());
+        let (source, question) = (mirror.source.clone(), mirror.revision_request());
         let (every, listen) = (mirror.flags.progress_every, mirror.flags.metrics_listen.clone());
         let has_position = mirror.flags.position.is_some();
         let work = async {
-            let served = progress::serve(listen, Arc::clone(&progress));
+            let served = progress::serve_metrics(listen, Arc::clone(&progress));
             tokio::select! {
                 done = Box::pin(mirror.run()) => done,
                 done = progress.report() => done,
-                done = progress.watch(&source, question, every) => done,
+                done = progress.poll_source(&source, question, every) => done,
                 done = served => done,
             }
         };
-        let told = || progress.ended(has_position);
-        let done = Box::pin(unless_stopped(work, told)).await;
+        let told = || progress.stopped_message(has_position);
+        let done = Box::pin(run_until_signal(work, told)).await;
         done.map_err(|mut failure| {
             // If a signal stopped it, the message already contains this.
             if failure.text.is_some() {
                 failure.details.push(if progress.has_begun() {
-                    progress.ended(has_position)
+                    progress.stopped_message(has_position)
                 } else {
                     "nothing was written or deleted at the destination".to_owned()
                 });
@@ -182,9 +182,9 @@ impl MakeMirror {
 }
 
 impl Mirror {
-    async fn run(&mut self) -> Done {
+    async fn run(&mut self) -> CliResult {
         if let Some(key) = self.flags.position.clone() {
-            self.find(&key).await?;
+            self.load_position(&key).await?;
         }
         let mut start = match self.position.as_ref().and_then(Position::revision) {
             Some(revision) => revision + 1,
@@ -192,27 +192,29 @@ impl Mirror {
             None => self.copy().await? + 1,
         };
         while self.follow(start).await? {
-            say("the source has compacted the missing history: copying everything again");
+            eprint_line("the source has compacted the missing history: copying everything again");
             start = self.copy().await? + 1;
         }
         Ok(())
     }
 
     /// Reads the position saved by an earlier run.
-    async fn find(&mut self, key: &str) -> Done {
-        let header = self.source.call(self.question(), self.patience).await?.header.unwrap_or_default();
-        let mut position = Position::new(key, header.cluster_id, &self.flags.prefix, self.flags.place());
-        position.look_up(&self.target, self.patience).await?;
+    async fn load_position(&mut self, key: &str) -> CliResult {
+        let header =
+            self.source.call(self.revision_request(), self.timeout).await?.header.unwrap_or_default();
+        let mut position =
+            Position::new(key, header.cluster_id, &self.flags.prefix, self.flags.target_prefix());
+        position.load(&self.target, self.timeout).await?;
         match position.revision() {
             Some(revision) if revision > header.revision => {
-                return Err(Failure::error(format!(
+                return Err(CliError::error(format!(
                     "the mirror is at revision {revision}, but the source only at {}: the source was restored from a backup. Delete \
                      {key} at the destination to copy everything again",
                     header.revision
                 )));
             }
-            Some(revision) => say(&format!("continuing after revision {revision}")),
-            None => say("no saved position: copying everything"),
+            Some(revision) => eprint_line(&format!("continuing after revision {revision}")),
+            None => eprint_line("no saved position: copying everything"),
         }
         self.position = Some(position);
         Ok(())
@@ -220,22 +222,22 @@ impl Mirror {
 
     /// Mirrors changes from revision `start` on. Returns true if the history was compacted and everything must be
     /// copied again.
-    async fn follow(&mut self, start: i64) -> Result<bool, Failure> {
+    async fn follow(&mut self, start: i64) -> Result<bool, CliError> {
         let (key, range_end) = self.range();
         let create = WatchCreateRequest { key, range_end, start_revision: start, ..Default::default() };
-        let mut watch = Watch::open_behind_events(&self.source, create);
+        let mut watch = Watch::open_ignoring_progress(&self.source, create);
         let asking = watch.progress();
-        let mut ticks = interval(ASK);
-        self.progress.follows(start - 1);
+        let mut ticks = interval(PROGRESS_INTERVAL);
+        self.progress.start_following(start - 1);
         loop {
             let answer = tokio::select! {
                 answer = watch.next() => answer,
                 _ = ticks.tick() => {
-                    asking.ask();
+                    asking.request();
                     continue;
                 }
             };
-            let Some(answer) = answer else { return Err(Failure::error("the watch has ended")) };
+            let Some(answer) = answer else { return Err(CliError::error("the watch has ended")) };
             let answer = answer?;
             if answer.canceled {
                 if answer.compact_revision > 0 && self.position.is_some() {
@@ -243,43 +245,47 @@ impl Mirror {
                 }
                 let compacted = "etcdserver: mvcc: required revision has been compacted";
                 let reason = if answer.compact_revision > 0 { compacted } else { &answer.cancel_reason };
-                return Err(Failure::new(exit::INTERRUPTED, reason));
+                return Err(CliError::new(exit::INTERRUPTED, reason));
             }
             for change in answer.events.chunk_by(|one, next| revision(one) == revision(next)) {
-                let requests = change.iter().filter_map(|event| self.event(event)).collect();
+                let requests = change.iter().filter_map(|event| self.event_request(event)).collect();
                 self.write(requests, change.first().map(|event| Stage::At(revision(event)))).await?;
-                self.progress.came_to(change.first().map_or(0, revision));
+                self.progress.advance_to(change.first().map_or(0, revision));
             }
             if answer.events.is_empty() {
-                self.progress.came_to(answer.header.map_or(0, |header| header.revision));
+                self.progress.advance_to(answer.header.map_or(0, |header| header.revision));
             }
         }
     }
 
     /// A cheap read that returns the current revision of the source. It only needs permissions that the mirror has
     /// anyway.
-    fn question(&self) -> RangeRequest {
+    fn revision_request(&self) -> RangeRequest {
         let prefix = self.flags.prefix.as_bytes();
         let key = if prefix.is_empty() { &b"\0"[..] } else { prefix };
         RangeRequest { key: Bytes::copy_from_slice(key), keys_only: true, ..Default::default() }
     }
 
     fn range(&self) -> (Bytes, Bytes) {
-        open_range(self.flags.prefix.clone().into_bytes().into(), true, false)
+        key_range(self.flags.prefix.clone().into_bytes().into(), true, false)
     }
 
     /// Sends a request. With a position, retries temporary errors until there is a response.
-    async fn insist<C: Call + Clone>(&self, client: &Client, request: C) -> Result<C::Reply, Failure> {
+    async fn call_with_retry<C: Call + Clone>(
+        &self,
+        client: &Client,
+        request: C,
+    ) -> Result<C::Reply, CliError> {
         loop {
-            match client.call(request.clone(), self.patience).await {
-                Err(fault) if self.position.is_some() && passes(&fault) => sleep(PAUSE).await,
+            match client.call(request.clone(), self.timeout).await {
+                Err(fault) if self.position.is_some() && is_transient(&fault) => sleep(RETRY_DELAY).await,
                 answer => return Ok(answer?),
             }
         }
     }
 
     /// The key at the destination.
-    fn renamed(&self, key: &[u8]) -> Bytes {
+    fn dest_key(&self, key: &[u8]) -> Bytes {
         let rest = key.strip_prefix(self.flags.prefix.as_bytes()).unwrap_or(key);
         match self.flags.dest_prefix.as_bytes() {
             [] if self.flags.no_dest_prefix => Bytes::copy_from_slice(rest),
@@ -292,18 +298,18 @@ impl Mirror {
         self.position.as_ref().is_some_and(|position| position.key() == key)
     }
 
-    fn put(&self, pair: &KeyValue) -> Option<Request> {
-        let (key, value) = (self.renamed(&pair.key), pair.value.clone());
+    fn put_request(&self, pair: &KeyValue) -> Option<Request> {
+        let (key, value) = (self.dest_key(&pair.key), pair.value.clone());
         let put = PutRequest { key, value, ..Default::default() };
         (!self.is_position(&put.key)).then_some(Request::RequestPut(put))
     }
 
-    fn event(&self, event: &Event) -> Option<Request> {
+    fn event_request(&self, event: &Event) -> Option<Request> {
         let pair = event.kv.clone().unwrap_or_default();
         match event.r#type() {
-            EventType::Put => self.put(&pair),
+            EventType::Put => self.put_request(&pair),
             EventType::Delete => {
-                let delete = DeleteRangeRequest { key: self.renamed(&pair.key), ..Default::default() };
+                let delete = DeleteRangeRequest { key: self.dest_key(&pair.key), ..Default::default() };
                 (!self.is_position(&delete.key)).then_some(Request::RequestDeleteRange(delete))
             }
         }
@@ -311,9 +317,9 @@ impl Mirror {
 }
 
 /// Whether an error is temporary, such as a missing leader or a lost connection.
-fn passes(fault: &Fault) -> bool {
+fn is_transient(fault: &ClientError) -> bool {
     match fault {
-        Fault::Broken { .. } | Fault::Deadline { .. } | Fault::Cut { .. } => true,
+        ClientError::Broken { .. } | ClientError::Deadline { .. } | ClientError::Cut { .. } => true,
         fault => matches!(fault.code(), Some(Code::Unavailable | Code::ResourceExhausted)),
     }
 }

@@ -12,7 +12,7 @@ use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{Compare, PutRequest, RangeRequest};
 use serde_json::{Value, json};
 
-use crate::failure::Failure;
+use crate::error::CliError;
 
 /// The progress of a mirror.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub(super) struct Position {
     /// The prefix at the destination.
     dest_prefix: String,
     /// The last known value of the key; `None` if it does not exist.
-    held: Option<Bytes>,
+    stored: Option<Bytes>,
     stage: Option<Stage>,
 }
 
@@ -46,7 +46,7 @@ impl Position {
             cluster: format!("{cluster:x}"),
             prefix: prefix.to_owned(),
             dest_prefix: dest_prefix.to_owned(),
-            held: None,
+            stored: None,
             stage: None,
         }
     }
@@ -65,37 +65,33 @@ impl Position {
     }
 
     /// Reads the position from the destination.
-    pub(super) async fn look_up(
-        &mut self,
-        target: &Client,
-        patience: Option<Duration>,
-    ) -> Result<(), Failure> {
-        self.look_up_at(target, patience).await.map(drop)
+    pub(super) async fn load(&mut self, target: &Client, patience: Option<Duration>) -> Result<(), CliError> {
+        self.load_with_revision(target, patience).await.map(drop)
     }
 
     /// Reads the position from the destination. Returns the revision at which it was read.
-    pub(super) async fn look_up_at(
+    pub(super) async fn load_with_revision(
         &mut self,
         target: &Client,
         patience: Option<Duration>,
-    ) -> Result<i64, Failure> {
+    ) -> Result<i64, CliError> {
         let request = RangeRequest { key: self.key.clone(), ..Default::default() };
         let reply = target.call(request, patience).await?;
         let revision = reply.header.map_or(0, |header| header.revision);
         let held = reply.kvs.into_iter().next().map(|pair| pair.value);
-        self.stage = held.as_ref().map(|held| self.read(held)).transpose()?;
-        self.held = held;
+        self.stage = held.as_ref().map(|held| self.decode(held)).transpose()?;
+        self.stored = held;
         Ok(revision)
     }
 
     /// Whether the last known value is this stage.
-    pub(super) fn stands_at(&self, stage: Stage) -> bool {
-        self.held.as_ref() == Some(&self.written(stage))
+    pub(super) fn is_at(&self, stage: Stage) -> bool {
+        self.stored.as_ref() == Some(&self.encode(stage))
     }
 
     /// A comparison that fails if the position was changed by another process.
     pub(super) fn compare(&self) -> Compare {
-        let (target, union) = match &self.held {
+        let (target, union) = match &self.stored {
             Some(held) => (CompareTarget::Value, TargetUnion::Value(held.clone())),
             None => (CompareTarget::Version, TargetUnion::Version(0)),
         };
@@ -112,24 +108,24 @@ impl Position {
     pub(super) fn put(&self, stage: Stage) -> Request {
         Request::RequestPut(PutRequest {
             key: self.key.clone(),
-            value: self.written(stage),
+            value: self.encode(stage),
             ..Default::default()
         })
     }
 
     /// Records that the stage was saved.
-    pub(super) fn went_on(&mut self, stage: Stage) {
-        self.held = Some(self.written(stage));
+    pub(super) fn mark_saved(&mut self, stage: Stage) {
+        self.stored = Some(self.encode(stage));
         self.stage = Some(stage);
     }
 
     /// The error if another process has changed the position.
-    pub(super) fn lost(&self) -> Failure {
+    pub(super) fn conflict_error(&self) -> CliError {
         let key = self.key.escape_ascii();
-        Failure::error(format!("another mirror uses the position {key} at the destination; this one stops"))
+        CliError::error(format!("another mirror uses the position {key} at the destination; this one stops"))
     }
 
-    fn written(&self, stage: Stage) -> Bytes {
+    fn encode(&self, stage: Stage) -> Bytes {
         let (name, revision) = match stage {
             Stage::Copying(revision) => ("copying", revision),
             Stage::At(revision) => ("revision", revision),
@@ -139,7 +135,7 @@ impl Position {
             .into()
     }
 
-    fn read(&self, held: &[u8]) -> Result<Stage, Failure> {
+    fn decode(&self, held: &[u8]) -> Result<Stage, CliError> {
         let key = self.key.escape_ascii().to_string();
         let value: Value = serde_json::from_slice(held).unwrap_or_default();
         let (cluster, prefix) = (value["cluster"].as_str(), value["prefix"].as_str());
@@ -149,12 +145,12 @@ impl Position {
             let text = format!(
                 "{key} at the destination does not contain the position of a mirror: use another key"
             );
-            return Err(Failure::error(text));
+            return Err(CliError::error(text));
         };
         // Missing in positions from before 2026-12-22.
         let dest_prefix = value["destPrefix"].as_str().unwrap_or(&self.dest_prefix);
         if dest_prefix != self.dest_prefix {
-            return Err(Failure::error(format!(
+            return Err(CliError::error(format!(
                 "{key} at the destination is the position of a mirror to {dest_prefix:?}, not to {:?}: use another key, \
                  or delete this one to copy everything again",
                 self.dest_prefix
@@ -163,7 +159,7 @@ impl Position {
         if (cluster, prefix) == (self.cluster.as_str(), self.prefix.as_str()) {
             return Ok(stage);
         }
-        Err(Failure::error(format!(
+        Err(CliError::error(format!(
             "{key} at the destination is the position of another mirror, of {prefix:?} of cluster {cluster}, not of {:?} of {}: \
              use another key, or delete this one to copy everything again",
             self.prefix, self.cluster
@@ -176,18 +172,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_position_belongs_to_one_mirror() {
+    fn position_of_another_mirror_is_refused() {
         let position = Position::new("mirror/app", 0xcafe, "app/", "copy/");
-        let held = position.written(Stage::At(7));
-        assert_eq!(position.read(&held).ok(), Some(Stage::At(7)));
+        let held = position.encode(Stage::At(7));
+        assert_eq!(position.decode(&held).ok(), Some(Stage::At(7)));
         let older = br#"{"cluster":"cafe","prefix":"app/","copying":5}"#;
-        assert_eq!(position.read(older).ok(), Some(Stage::Copying(5)));
+        assert_eq!(position.decode(older).ok(), Some(Stage::Copying(5)));
         for other in [
             Position::new("mirror/app", 0xcafe, "app/", "new/"),
             Position::new("mirror/app", 0xcafe, "", "copy/"),
             Position::new("mirror/app", 1, "app/", "copy/"),
         ] {
-            let refused = other.read(&held).expect_err("another mirror");
+            let refused = other.decode(&held).expect_err("another mirror");
             let text = refused.text.unwrap_or_default();
             assert!(text.contains("delete this one to copy everything again"), "{text}");
         }

@@ -11,19 +11,19 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{interval, timeout};
 
-use crate::failure::{Done, Failure};
-use crate::output::{print_line, say};
+use crate::error::{CliError, CliResult};
+use crate::output::{eprint_line, print_line};
 
 /// The interval for printing the number of keys, as in etcdctl.
-const REPORT: Duration = Duration::from_secs(30);
+const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval and the timeout of requests for the source's revision.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of remembered source revisions. If the lag is longer, at least the age of the oldest one is
 /// reported.
-const LOOKS_MAX: usize = 3600;
+const PENDING_MAX: usize = 3600;
 /// The timeout for a metrics request, and its maximum size in bytes.
-const VISIT: Duration = Duration::from_secs(2);
-const VISIT_BYTES_MAX: usize = 8 * 1024;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+const REQUEST_BYTES_MAX: usize = 8 * 1024;
 
 /// The progress of a mirror.
 #[derive(Debug, Default)]
@@ -31,51 +31,51 @@ pub(super) struct Progress {
     /// The number of keys written or deleted.
     written: AtomicU64,
     /// The number of repeated writes.
-    repeated: AtomicU64,
+    retries: AtomicU64,
     /// The mirrored source revision; 0 until the first copy is complete.
-    at: AtomicI64,
+    revision: AtomicI64,
     /// The last known revision of the source.
-    source: AtomicI64,
+    source_revision: AtomicI64,
     copying: AtomicBool,
     /// Source revisions that are not mirrored yet, in order, with the time at which they were first seen.
-    looks: Mutex<VecDeque<(i64, Instant)>>,
+    pending: Mutex<VecDeque<(i64, Instant)>>,
 }
 
 impl Progress {
     /// Called when a copy starts.
-    pub(super) fn copies(&self) {
+    pub(super) fn start_copy(&self) {
         self.copying.store(true, Ordering::Relaxed);
     }
 
     /// Called when the copy is complete up to `revision` and changes are mirrored from then on.
-    pub(super) fn follows(&self, revision: i64) {
+    pub(super) fn start_following(&self, revision: i64) {
         self.copying.store(false, Ordering::Relaxed);
-        self.came_to(revision);
+        self.advance_to(revision);
     }
 
     /// Called when everything up to `revision` is mirrored.
-    pub(super) fn came_to(&self, revision: i64) {
-        self.at.fetch_max(revision, Ordering::Relaxed);
+    pub(super) fn advance_to(&self, revision: i64) {
+        self.revision.fetch_max(revision, Ordering::Relaxed);
     }
 
     /// Called when keys were written or deleted.
-    pub(super) fn wrote(&self, keys: u64) {
+    pub(super) fn add_written(&self, keys: u64) {
         self.written.fetch_add(keys, Ordering::Relaxed);
     }
 
     /// Called when a write is repeated.
-    pub(super) fn repeats(&self) {
-        self.repeated.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn add_retry(&self) {
+        self.retries.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Whether anything was done.
     pub(super) fn has_begun(&self) -> bool {
-        self.written.load(Ordering::Relaxed) > 0 || self.at.load(Ordering::Relaxed) > 0
+        self.written.load(Ordering::Relaxed) > 0 || self.revision.load(Ordering::Relaxed) > 0
     }
 
     /// A message about the state in which the mirror stopped.
-    pub(super) fn ended(&self, has_position: bool) -> String {
-        let (written, at) = (self.written.load(Ordering::Relaxed), self.at.load(Ordering::Relaxed));
+    pub(super) fn stopped_message(&self, has_position: bool) -> String {
+        let (written, at) = (self.written.load(Ordering::Relaxed), self.revision.load(Ordering::Relaxed));
         let state = if self.copying.load(Ordering::Relaxed) || at == 0 {
             "the copy is incomplete".to_owned()
         } else {
@@ -90,8 +90,8 @@ impl Progress {
     }
 
     /// Prints the number of written keys periodically.
-    pub(super) async fn report(&self) -> Done {
-        let mut ticks = interval(REPORT);
+    pub(super) async fn report(&self) -> CliResult {
+        let mut ticks = interval(REPORT_INTERVAL);
         ticks.tick().await;
         loop {
             ticks.tick().await;
@@ -100,31 +100,38 @@ impl Progress {
     }
 
     /// Requests the revision of the source periodically, and prints the progress.
-    pub(super) async fn watch(&self, source: &Client, question: RangeRequest, every: Duration) -> Done {
-        let mut ticks = interval(LOOK);
+    pub(super) async fn poll_source(
+        &self,
+        source: &Client,
+        question: RangeRequest,
+        every: Duration,
+    ) -> CliResult {
+        let mut ticks = interval(POLL_INTERVAL);
         let (mut said, mut written) = (Instant::now(), 0);
         loop {
             ticks.tick().await;
-            if let Ok(reply) = source.call(question.clone(), Some(LOOK)).await {
-                self.looked(reply.header.map_or(0, |header| header.revision), Instant::now());
+            if let Ok(reply) = source.call(question.clone(), Some(POLL_INTERVAL)).await {
+                self.record_source(reply.header.map_or(0, |header| header.revision), Instant::now());
             }
             if !every.is_zero() && said.elapsed() >= every {
                 let now = self.written.load(Ordering::Relaxed);
                 let rate = (now - written) as f64 / said.elapsed().as_secs_f64();
-                say(&self.line(rate));
+                eprint_line(&self.status_line(rate));
                 (said, written) = (Instant::now(), now);
             }
         }
     }
 
-    fn looked(&self, revision: i64, now: Instant) {
-        self.source.store(revision, Ordering::Relaxed);
-        let mut looks = self.looks.lock().expect("not poisoned");
-        let at = self.at.load(Ordering::Relaxed);
+    fn record_source(&self, revision: i64, now: Instant) {
+        self.source_revision.store(revision, Ordering::Relaxed);
+        let mut looks = self.pending.lock().expect("not poisoned");
+        let at = self.revision.load(Ordering::Relaxed);
         while looks.front().is_some_and(|(revision, _)| *revision <= at) {
             looks.pop_front();
         }
-        if looks.back().is_none_or(|(known, _)| *known < revision) && looks.len() < LOOKS_MAX && revision > at
+        if looks.back().is_none_or(|(known, _)| *known < revision)
+            && looks.len() < PENDING_MAX
+            && revision > at
         {
             looks.push_back((revision, now));
         }
@@ -132,15 +139,15 @@ impl Progress {
 
     /// The lag: the number of missing revisions, and the age of the oldest one.
     fn lag(&self) -> (i64, Duration) {
-        let at = self.at.load(Ordering::Relaxed);
-        let behind = (self.source.load(Ordering::Relaxed) - at).max(0);
-        let looks = self.looks.lock().expect("not poisoned");
+        let at = self.revision.load(Ordering::Relaxed);
+        let behind = (self.source_revision.load(Ordering::Relaxed) - at).max(0);
+        let looks = self.pending.lock().expect("not poisoned");
         let first = looks.iter().find(|(revision, _)| *revision > at);
         (behind, first.map_or(Duration::ZERO, |(_, when)| when.elapsed()))
     }
 
-    fn line(&self, rate: f64) -> String {
-        let (written, at) = (self.written.load(Ordering::Relaxed), self.at.load(Ordering::Relaxed));
+    fn status_line(&self, rate: f64) -> String {
+        let (written, at) = (self.written.load(Ordering::Relaxed), self.revision.load(Ordering::Relaxed));
         if self.copying.load(Ordering::Relaxed) || at == 0 {
             return format!("copying: {written} keys written, {rate:.0} keys/s");
         }
@@ -170,7 +177,7 @@ impl Progress {
                 "repeated_writes_total",
                 "counter",
                 "Writes that were retried.",
-                self.repeated.load(Ordering::Relaxed).to_string(),
+                self.retries.load(Ordering::Relaxed).to_string(),
             ),
             metric(
                 "copying",
@@ -182,13 +189,13 @@ impl Progress {
                 "revision",
                 "gauge",
                 "The source revision up to which everything is mirrored.",
-                self.at.load(Ordering::Relaxed).to_string(),
+                self.revision.load(Ordering::Relaxed).to_string(),
             ),
             metric(
                 "source_revision",
                 "gauge",
                 "The current revision of the source.",
-                self.source.load(Ordering::Relaxed).to_string(),
+                self.source_revision.load(Ordering::Relaxed).to_string(),
             ),
             metric("lag_revisions", "gauge", "Revisions not mirrored yet.", behind.to_string()),
             metric(
@@ -203,24 +210,24 @@ impl Progress {
 }
 
 /// Serves metrics, one request at a time. Never returns, also without an address.
-pub(super) async fn serve(listen: Option<String>, progress: Arc<Progress>) -> Done {
+pub(super) async fn serve_metrics(listen: Option<String>, progress: Arc<Progress>) -> CliResult {
     let Some(place) = listen else { return std::future::pending().await };
     let listener = TcpListener::bind(&place)
         .await
-        .map_err(|error| Failure::io(format!("metrics cannot be served at {place}: {error}")))?;
+        .map_err(|error| CliError::io(format!("metrics cannot be served at {place}: {error}")))?;
     if let Ok(address) = listener.local_addr() {
-        say(&format!("metrics: http://{address}/metrics"));
+        eprint_line(&format!("metrics: http://{address}/metrics"));
     }
     loop {
         // Ignore failed connections: the client will retry.
         let Ok((socket, _)) = listener.accept().await else { continue };
-        let _late = timeout(VISIT, answer(socket, &progress)).await;
+        let _late = timeout(REQUEST_TIMEOUT, handle_request(socket, &progress)).await;
     }
 }
 
-async fn answer(mut socket: TcpStream, progress: &Progress) -> std::io::Result<()> {
+async fn handle_request(mut socket: TcpStream, progress: &Progress) -> std::io::Result<()> {
     let mut said = Vec::new();
-    while !said.windows(4).any(|end| end == b"\r\n\r\n") && said.len() < VISIT_BYTES_MAX {
+    while !said.windows(4).any(|end| end == b"\r\n\r\n") && said.len() < REQUEST_BYTES_MAX {
         if socket.read_buf(&mut said).await? == 0 {
             return Ok(());
         }
@@ -243,18 +250,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_missing_is_as_old_as_the_first_look_at_it() {
+    fn lag_is_age_of_oldest_unmirrored_revision() {
         let (progress, now) = (Progress::default(), Instant::now());
-        progress.follows(10);
-        progress.looked(10, now);
+        progress.start_following(10);
+        progress.record_source(10, now);
         assert_eq!(progress.lag(), (0, Duration::ZERO));
-        progress.looked(12, now.checked_sub(Duration::from_secs(5)).expect("the clock has run that long"));
-        progress.looked(15, now);
+        progress
+            .record_source(12, now.checked_sub(Duration::from_secs(5)).expect("the clock has run that long"));
+        progress.record_source(15, now);
         let (behind, since) = progress.lag();
         assert!(behind == 5 && since >= Duration::from_secs(5), "{behind} {since:?}");
-        progress.came_to(12);
+        progress.advance_to(12);
         assert!(progress.lag().0 == 3 && progress.lag().1 < Duration::from_secs(5));
-        progress.came_to(15);
+        progress.advance_to(15);
         assert_eq!(progress.lag(), (0, Duration::ZERO));
         assert!(progress.metrics().contains("\nkvorumctl_mirror_revision 15\n"));
     }

@@ -11,23 +11,23 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tokio::time::sleep;
 
-use super::copy::behind;
+use super::copy::next_key;
 use super::position::Position;
-use super::{Mirror, PAUSE};
-use crate::failure::{Done, Failure};
+use super::{Mirror, RETRY_DELAY};
+use crate::error::{CliError, CliResult};
 use crate::go;
-use crate::output::{Fields, Output, Shown};
+use crate::output::{Fields, Output, Printable};
 use crate::session::Session;
 
 /// The number of keys per read.
 const PAGE_KEYS: i64 = 256;
 /// The maximum number of differences that are listed.
-const NAMED_MAX: usize = 20;
+const LISTED_MAX: usize = 20;
 /// The number of attempts. A source transaction that exceeds the limits of the destination may be written only partly.
-const LOOKS_MAX: usize = 3;
+const ATTEMPTS_MAX: usize = 3;
 
 /// One side of the comparison, read in order.
-struct End<'a> {
+struct KeyReader<'a> {
     mirror: &'a Mirror,
     client: &'a Client,
     /// The prefix of its keys.
@@ -35,15 +35,15 @@ struct End<'a> {
     /// A key that is not part of the mirror.
     skipped: Option<&'a Bytes>,
     next: Option<Bytes>,
-    until: Bytes,
+    range_end: Bytes,
     page: std::vec::IntoIter<KeyValue>,
-    sum: Sha256,
-    found: Found,
+    hasher: Sha256,
+    summary: KeySummary,
 }
 
 /// The summary of one side.
 #[derive(Clone, Debug, Default)]
-struct Found {
+struct KeySummary {
     revision: i64,
     keys: u64,
     bytes: u64,
@@ -51,34 +51,34 @@ struct Found {
 }
 
 /// The result of a comparison.
-struct Compared {
-    source: Found,
-    target: Found,
+struct Comparison {
+    source: KeySummary,
+    target: KeySummary,
     different: u64,
     /// The first differences, with a description.
-    named: Vec<String>,
+    differences: Vec<String>,
 }
 
 impl Mirror {
     /// Compares both sides and prints the result. Fails if they differ.
-    pub(super) async fn verify(&mut self, session: &Session) -> Done {
+    pub(super) async fn verify(&mut self, session: &Session) -> CliResult {
         if let Some(key) = self.flags.position.clone() {
-            self.find_quietly(&key).await?;
+            self.init_position(&key).await?;
         }
         let mut looks = 1;
         let compared = loop {
             let compared = self.compare().await?;
-            if compared.different == 0 || looks == LOOKS_MAX || self.position.is_none() {
+            if compared.different == 0 || looks == ATTEMPTS_MAX || self.position.is_none() {
                 break compared;
             }
             looks += 1;
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         };
         session.show(&compared)?;
         if compared.different == 0 {
             return Ok(());
         }
-        let mut failure = Failure::error(format!("{} keys differ", compared.different));
+        let mut failure = CliError::error(format!("{} keys differ", compared.different));
         if self.position.is_none() {
             failure.details.push(
                 "hint: if the source is changing, use --position to compare both at the same revision"
@@ -88,24 +88,26 @@ impl Mirror {
         Err(failure)
     }
 
-    async fn find_quietly(&mut self, key: &str) -> Done {
-        let header = self.source.call(self.question(), self.patience).await?.header.unwrap_or_default();
-        self.position = Some(Position::new(key, header.cluster_id, &self.flags.prefix, self.flags.place()));
+    async fn init_position(&mut self, key: &str) -> CliResult {
+        let header =
+            self.source.call(self.revision_request(), self.timeout).await?.header.unwrap_or_default();
+        self.position =
+            Some(Position::new(key, header.cluster_id, &self.flags.prefix, self.flags.target_prefix()));
         Ok(())
     }
 
-    async fn compare(&self) -> Result<Compared, Failure> {
+    async fn compare(&self) -> Result<Comparison, CliError> {
         let (mut source_at, mut target_at) = (0, 0);
         if let Some(position) = &self.position {
             let (mut position, name) = (position.clone(), position.key().escape_ascii().to_string());
-            target_at = position.look_up_at(&self.target, self.patience).await?;
+            target_at = position.load_with_revision(&self.target, self.timeout).await?;
             source_at = position.revision().ok_or_else(|| {
-                Failure::error(format!(
+                CliError::error(format!(
                     "the first copy is not complete yet, so there is nothing to compare (position {name})"
                 ))
             })?;
         }
-        let compacted = |failure: &Failure| {
+        let compacted = |failure: &CliError| {
             failure.text.as_ref().is_some_and(|text| text.contains("required revision has been compacted"))
         };
         match self.compare_at(source_at, target_at).await {
@@ -116,7 +118,7 @@ impl Mirror {
         }
     }
 
-    async fn compare_at(&self, source_at: i64, target_at: i64) -> Result<Compared, Failure> {
+    async fn compare_at(&self, source_at: i64, target_at: i64) -> Result<Comparison, CliError> {
         let skipped = self.position.as_ref().map(Position::key);
         let target_prefix = match self.flags.dest_prefix.as_bytes() {
             [] if self.flags.no_dest_prefix => b"",
@@ -124,14 +126,15 @@ impl Mirror {
             prefix => prefix,
         };
         let mut source =
-            End::new(self, &self.source, self.flags.prefix.as_bytes(), None, self.range(), source_at);
-        let mut target = End::new(self, &self.target, target_prefix, skipped, self.target_range(), target_at);
+            KeyReader::new(self, &self.source, self.flags.prefix.as_bytes(), None, self.range(), source_at);
+        let mut target =
+            KeyReader::new(self, &self.target, target_prefix, skipped, self.target_range(), target_at);
         let (mut here, mut there) = (source.next().await?, target.next().await?);
-        let (mut different, mut named) = (0, Vec::new());
+        let (mut different, mut differences) = (0, Vec::new());
         let mut differs = |key: &[u8], how: &str| {
             different += 1;
-            if named.len() < NAMED_MAX {
-                named.push(format!("{how}: {}", go::quoted(key)));
+            if differences.len() < LISTED_MAX {
+                differences.push(format!("{how}: {}", go::quoted(key)));
             }
         };
         loop {
@@ -156,11 +159,11 @@ impl Mirror {
                 there = target.next().await?;
             }
         }
-        Ok(Compared { source: source.done(), target: target.done(), different, named })
+        Ok(Comparison { source: source.finish(), target: target.finish(), different, differences })
     }
 }
 
-impl<'a> End<'a> {
+impl<'a> KeyReader<'a> {
     fn new(
         mirror: &'a Mirror,
         client: &'a Client,
@@ -169,13 +172,23 @@ impl<'a> End<'a> {
         range: (Bytes, Bytes),
         at: i64,
     ) -> Self {
-        let found = Found { revision: at, ..Found::default() };
+        let summary = KeySummary { revision: at, ..KeySummary::default() };
         let (next, page) = (Some(range.0), Vec::new().into_iter());
-        Self { mirror, client, prefix, skipped, next, until: range.1, page, sum: Sha256::new(), found }
+        Self {
+            mirror,
+            client,
+            prefix,
+            skipped,
+            next,
+            range_end: range.1,
+            page,
+            hasher: Sha256::new(),
+            summary,
+        }
     }
 
     /// The next key without its prefix, and its value.
-    async fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, Failure> {
+    async fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, CliError> {
         loop {
             for pair in self.page.by_ref() {
                 if self.skipped == Some(&pair.key) {
@@ -184,40 +197,40 @@ impl<'a> End<'a> {
                 let rest = pair.key.strip_prefix(self.prefix).unwrap_or(&pair.key);
                 let rest = pair.key.slice_ref(rest);
                 for part in [&rest, &pair.value] {
-                    self.sum.update((part.len() as u64).to_be_bytes());
-                    self.sum.update(part);
-                    self.found.bytes += part.len() as u64;
+                    self.hasher.update((part.len() as u64).to_be_bytes());
+                    self.hasher.update(part);
+                    self.summary.bytes += part.len() as u64;
                 }
-                self.found.keys += 1;
+                self.summary.keys += 1;
                 return Ok(Some((rest, pair.value)));
             }
             let Some(key) = self.next.take() else { return Ok(None) };
             let request = RangeRequest {
                 key,
-                range_end: self.until.clone(),
+                range_end: self.range_end.clone(),
                 limit: PAGE_KEYS,
-                revision: self.found.revision,
+                revision: self.summary.revision,
                 ..Default::default()
             };
-            let reply = self.mirror.insist(self.client, request).await?;
-            if self.found.revision == 0 {
-                self.found.revision = reply.header.map_or(0, |header| header.revision);
+            let reply = self.mirror.call_with_retry(self.client, request).await?;
+            if self.summary.revision == 0 {
+                self.summary.revision = reply.header.map_or(0, |header| header.revision);
             }
-            self.next = reply.kvs.last().filter(|_| reply.more).map(|last| behind(&last.key));
+            self.next = reply.kvs.last().filter(|_| reply.more).map(|last| next_key(&last.key));
             self.page = reply.kvs.into_iter();
         }
     }
 
-    fn done(self) -> Found {
+    fn finish(self) -> KeySummary {
         let sha256 =
-            self.sum.finalize().iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat();
-        Found { sha256, ..self.found }
+            self.hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat();
+        KeySummary { sha256, ..self.summary }
     }
 }
 
-impl Found {
+impl KeySummary {
     fn line(&self, name: &str) -> String {
-        let (size, Self { revision, keys, sha256, .. }) = (go::size(self.bytes), self);
+        let (size, Self { revision, keys, sha256, .. }) = (go::format_size(self.bytes), self);
         format!("{name:<11} {keys} keys, {size}, at revision {revision}, sha256 {sha256}\n")
     }
 
@@ -226,10 +239,10 @@ impl Found {
     }
 }
 
-impl Shown for Compared {
+impl Printable for Comparison {
     fn simple(&self, _output: Output) -> Vec<u8> {
         let verdict = if self.different == 0 { "equal\n" } else { "different\n" };
-        let named = self.named.iter().map(|line| format!("{line}\n")).collect::<Vec<_>>().concat();
+        let named = self.differences.iter().map(|line| format!("{line}\n")).collect::<Vec<_>>().concat();
         (self.source.line("source") + &self.target.line("destination") + &named + verdict).into_bytes()
     }
 
@@ -239,7 +252,7 @@ impl Shown for Compared {
             "source": self.source.json(),
             "destination": self.target.json(),
             "different": self.different,
-            "named": self.named,
+            "named": self.differences,
         })
     }
 

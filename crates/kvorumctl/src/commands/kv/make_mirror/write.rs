@@ -3,39 +3,39 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Client, Fault};
+use client::{Client, ClientError};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{RequestOp, TxnRequest};
 use tokio::time::sleep;
 
 use super::position::{Position, Stage};
 use super::progress::Progress;
-use super::{Mirror, PAUSE, passes};
-use crate::failure::{Done, Failure};
-use crate::output::say;
+use super::{Mirror, RETRY_DELAY, is_transient};
+use crate::error::{CliError, CliResult};
+use crate::output::eprint_line;
 
 /// The maximum size of keys and values in a transaction, in bytes. Members reject requests above 1.5 MiB.
-const PIECE_BYTES_MAX: usize = 1024 * 1024;
+const TXN_BYTES_MAX: usize = 1024 * 1024;
 
 /// The number of failed attempts after which a message is printed.
-const SILENT_TRIES: u32 = 10;
+const WARN_AFTER_TRIES: u32 = 10;
 
 /// Writes transactions, protected by the position if there is one.
 pub(super) struct Writer {
     pub(super) target: Client,
-    pub(super) patience: Option<Duration>,
+    pub(super) timeout: Option<Duration>,
     pub(super) progress: Arc<Progress>,
     pub(super) position: Option<Position>,
 }
 
 /// Splits requests into transactions.
-pub(super) fn pieces(requests: Vec<Request>, operations_max: usize) -> Vec<Vec<Request>> {
+pub(super) fn split_txns(requests: Vec<Request>, operations_max: usize) -> Vec<Vec<Request>> {
     let mut pieces: Vec<Vec<Request>> = Vec::new();
     let mut bytes = 0;
     for request in requests {
-        let size = size(&request);
+        let size = request_bytes(&request);
         match pieces.last_mut() {
-            Some(piece) if piece.len() < operations_max && bytes + size <= PIECE_BYTES_MAX => {
+            Some(piece) if piece.len() < operations_max && bytes + size <= TXN_BYTES_MAX => {
                 bytes += size;
                 piece.push(request);
             }
@@ -48,7 +48,7 @@ pub(super) fn pieces(requests: Vec<Request>, operations_max: usize) -> Vec<Vec<R
     pieces
 }
 
-fn size(request: &Request) -> usize {
+fn request_bytes(request: &Request) -> usize {
     match request {
         Request::RequestPut(put) => put.key.len() + put.value.len(),
         Request::RequestDeleteRange(delete) => delete.key.len(),
@@ -66,12 +66,12 @@ impl Mirror {
     }
 
     /// Writes the requests and waits for confirmation. The last transaction also saves the position `stage`.
-    pub(super) async fn write(&mut self, requests: Vec<Request>, stage: Option<Stage>) -> Done {
-        let mut pieces = pieces(requests, self.operations_max());
+    pub(super) async fn write(&mut self, requests: Vec<Request>, stage: Option<Stage>) -> CliResult {
+        let mut pieces = split_txns(requests, self.operations_max());
         let last = pieces.pop().unwrap_or_default();
         let mut writer = Writer {
             target: self.target.clone(),
-            patience: self.patience,
+            timeout: self.timeout,
             progress: Arc::clone(&self.progress),
             position: self.position.take(),
         };
@@ -89,7 +89,7 @@ impl Mirror {
 
 impl Writer {
     /// Writes one transaction and waits for confirmation.
-    pub(super) async fn write(&mut self, requests: Vec<Request>, stage: Option<Stage>) -> Done {
+    pub(super) async fn write(&mut self, requests: Vec<Request>, stage: Option<Stage>) -> CliResult {
         let count = requests.len() as u64;
         let mut operations = requests;
         let mut compare = Vec::new();
@@ -104,41 +104,41 @@ impl Writer {
         let request = TxnRequest { compare, success, ..Default::default() };
         let mut tries = 0;
         loop {
-            let fault = match self.target.call(request.clone(), self.patience).await {
+            let fault = match self.target.call(request.clone(), self.timeout).await {
                 Ok(reply) if reply.succeeded => break,
                 Ok(_) => None,
                 Err(fault) => Some(fault),
             };
             match (fault, &mut self.position) {
-                (Some(fault @ Fault::Broken { .. }), None) => self.wait(&mut tries, &fault).await,
-                (Some(fault), Some(_)) if passes(&fault) => self.wait(&mut tries, &fault).await,
+                (Some(fault @ ClientError::Broken { .. }), None) => self.back_off(&mut tries, &fault).await,
+                (Some(fault), Some(_)) if is_transient(&fault) => self.back_off(&mut tries, &fault).await,
                 (Some(fault), _) => return Err(fault.into()),
                 // The transaction may have been executed by an earlier attempt whose response was lost.
                 (None, Some(position)) => {
-                    position.look_up(&self.target, self.patience).await?;
-                    if stage.is_some_and(|stage| position.stands_at(stage)) {
+                    position.load(&self.target, self.timeout).await?;
+                    if stage.is_some_and(|stage| position.is_at(stage)) {
                         break;
                     }
-                    return Err(position.lost());
+                    return Err(position.conflict_error());
                 }
-                (None, None) => return Err(Failure::error("a transaction without conditions was refused")),
+                (None, None) => return Err(CliError::error("a transaction without conditions was refused")),
             }
         }
         if let (Some(position), Some(stage)) = (&mut self.position, stage) {
-            position.went_on(stage);
+            position.mark_saved(stage);
         }
-        self.progress.wrote(count);
+        self.progress.add_written(count);
         Ok(())
     }
 
     /// Waits before the next attempt. After several failures, e.g. because the disk is full, prints a message.
-    async fn wait(&self, tries: &mut u32, fault: &Fault) {
-        self.progress.repeats();
+    async fn back_off(&self, tries: &mut u32, fault: &ClientError) {
+        self.progress.add_retry();
         *tries += 1;
-        if *tries == SILENT_TRIES {
-            say(&format!("the destination does not accept writes ({fault}); retrying until it does"));
+        if *tries == WARN_AFTER_TRIES {
+            eprint_line(&format!("the destination does not accept writes ({fault}); retrying until it does"));
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
@@ -149,15 +149,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn transactions_are_neither_too_long_nor_too_large() {
+    fn txns_are_split_by_count_and_size() {
         let put = |bytes: usize| {
             Request::RequestPut(PutRequest { value: vec![0; bytes].into(), ..Default::default() })
         };
         let sizes =
-            |requests: Vec<Request>| -> Vec<usize> { pieces(requests, 3).iter().map(Vec::len).collect() };
+            |requests: Vec<Request>| -> Vec<usize> { split_txns(requests, 3).iter().map(Vec::len).collect() };
         assert_eq!(sizes(vec![put(1); 7]), [3, 3, 1]);
         assert_eq!(sizes(vec![put(600 * 1024); 3]), [1, 1, 1]);
-        assert_eq!(sizes(vec![put(2 * PIECE_BYTES_MAX), put(1)]), [1, 1]);
-        assert!(pieces(Vec::new(), 3).is_empty());
+        assert_eq!(sizes(vec![put(2 * TXN_BYTES_MAX), put(1)]), [1, 1]);
+        assert!(split_txns(Vec::new(), 3).is_empty());
     }
 }

@@ -10,14 +10,14 @@ use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 use tempfile::NamedTempFile;
 
-use super::{end, head, hex, put};
+use super::{header_line, hex, insert_bytes, trailer_line};
 use crate::command_line::number;
-use crate::commands::support::pages::Pages;
+use crate::commands::support::common::key_range;
+use crate::commands::support::pages::RangePager;
 use crate::commands::support::progress;
-use crate::commands::support::shown::open_range;
-use crate::commands::support::signal::unless_stopped;
-use crate::failure::{Done, Failure};
-use crate::output::{print, say};
+use crate::commands::support::signal::run_until_signal;
+use crate::error::{CliError, CliResult};
+use crate::output::{eprint_line, print};
 use crate::session::Session;
 
 #[derive(Debug, Args)]
@@ -46,7 +46,7 @@ enum Sink {
 }
 
 impl Export {
-    pub(crate) async fn run(self, session: &Session) -> Done {
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
         let place = self.file.as_ref().map(|file| file.display().to_string());
         let told = || match &place {
             Some(place) => {
@@ -54,25 +54,25 @@ impl Export {
             }
             None => "export stopped: the output is incomplete and has no last line".to_owned(),
         };
-        unless_stopped(Box::pin(self.write(session)), told).await
+        run_until_signal(Box::pin(self.write(session)), told).await
     }
 
-    async fn write(&self, session: &Session) -> Done {
+    async fn write(&self, session: &Session) -> CliResult {
         let mut sink = Sink::open(self.file.as_deref())?;
-        let range = open_range(self.prefix.clone().into_bytes().into(), true, false);
-        let mut pages = Pages::of(&session.client, range, self.rev, session.patience());
+        let range = key_range(self.prefix.clone().into_bytes().into(), true, false);
+        let mut pages = RangePager::new(&session.client, range, self.rev, session.timeout());
         let (mut sum, mut keys, mut has_head) = (Sha256::new(), 0_u64, false);
-        let bar = progress::counting("keys");
-        while let Some(page) = pages.next().await.map_err(|failure| self.incomplete(failure))? {
+        let bar = progress::counter("keys");
+        while let Some(page) = pages.next().await.map_err(|failure| self.with_incomplete_note(failure))? {
             let mut lines = Vec::new();
             if !has_head {
                 has_head = true;
-                lines.extend(line(&head(pages.cluster, pages.revision, self.prefix.as_bytes())));
+                lines.extend(json_line(&header_line(pages.cluster, pages.revision, self.prefix.as_bytes())));
             }
             for pair in &page {
                 let mut object = Map::new();
-                put(&mut object, "key", &pair.key);
-                put(&mut object, "value", &pair.value);
+                insert_bytes(&mut object, "key", &pair.key);
+                insert_bytes(&mut object, "value", &pair.value);
                 for (name, number) in [
                     ("createRevision", pair.create_revision),
                     ("modRevision", pair.mod_revision),
@@ -83,7 +83,7 @@ impl Export {
                 if pair.lease != 0 {
                     object.insert("lease".to_owned(), format!("{:x}", pair.lease).into());
                 }
-                lines.extend(line(&Value::Object(object)));
+                lines.extend(json_line(&Value::Object(object)));
             }
             sum.update(&lines);
             sink.write(&lines)?;
@@ -91,13 +91,13 @@ impl Export {
             bar.inc(page.len() as u64);
         }
         bar.finish_and_clear();
-        sink.write(&line(&end(keys, &hex(&sum.finalize()))))?;
+        sink.write(&json_line(&trailer_line(keys, &hex(&sum.finalize()))))?;
         sink.finish(self.file.as_deref())?;
-        say(&format!("exported {keys} keys at revision {}", pages.revision));
+        eprint_line(&format!("exported {keys} keys at revision {}", pages.revision));
         Ok(())
     }
 
-    fn incomplete(&self, mut failure: Failure) -> Failure {
+    fn with_incomplete_note(&self, mut failure: CliError) -> CliError {
         failure.details.push(match &self.file {
             Some(file) => format!("{} was not written", file.display()),
             None => "the output is incomplete".to_owned(),
@@ -106,36 +106,36 @@ impl Export {
     }
 }
 
-fn line(value: &Value) -> Vec<u8> {
+fn json_line(value: &Value) -> Vec<u8> {
     format!("{value}\n").into_bytes()
 }
 
-fn failed(path: &Path, error: &std::io::Error) -> Failure {
-    Failure::io(format!("{} was not written: {error}", path.display()))
+fn write_error(path: &Path, error: &std::io::Error) -> CliError {
+    CliError::io(format!("{} was not written: {error}", path.display()))
 }
 
 impl Sink {
-    fn open(file: Option<&Path>) -> Result<Self, Failure> {
+    fn open(file: Option<&Path>) -> Result<Self, CliError> {
         let Some(path) = file else { return Ok(Self::Stdout) };
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let made = NamedTempFile::with_prefix_in(".export-", folder);
-        Ok(Self::File(made.map_err(|error| failed(path, &error))?))
+        Ok(Self::File(made.map_err(|error| write_error(path, &error))?))
     }
 
-    fn write(&mut self, lines: &[u8]) -> Done {
+    fn write(&mut self, lines: &[u8]) -> CliResult {
         match self {
             Self::Stdout => print(lines),
             Self::File(file) => {
                 let done = file.write_all(lines);
-                done.map_err(|error| Failure::io(format!("nothing was exported: {error}")))
+                done.map_err(|error| CliError::io(format!("nothing was exported: {error}")))
             }
         }
     }
 
-    fn finish(self, path: Option<&Path>) -> Done {
+    fn finish(self, path: Option<&Path>) -> CliResult {
         let (Self::File(file), Some(path)) = (self, path) else { return Ok(()) };
-        file.as_file().sync_all().map_err(|error| failed(path, &error))?;
-        file.persist(path).map_err(|error| failed(path, &error.error))?;
+        file.as_file().sync_all().map_err(|error| write_error(path, &error))?;
+        file.persist(path).map_err(|error| write_error(path, &error.error))?;
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! `import`: changes the keys with a prefix to the content of a file, or shows what that would change.
+//! `import_batch`: changes the keys with a prefix to the content of a file, or shows what that would change.
 //!
 //! The file is read twice: first completely, so that nothing is written if it is damaged or incomplete.
 //!
@@ -18,19 +18,19 @@ use proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest,
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::{Entry, Line, hex, read};
-use crate::commands::support::pages::Pages;
+use super::{Entry, Line, hex, parse_line};
+use crate::commands::support::common::key_range;
+use crate::commands::support::pages::RangePager;
 use crate::commands::support::progress;
-use crate::commands::support::shown::open_range;
-use crate::commands::support::signal::unless_stopped;
-use crate::failure::{Done, Failure, exit};
+use crate::commands::support::signal::run_until_signal;
+use crate::error::{CliError, CliResult, exit};
 use crate::go;
-use crate::output::{Fields, Output, Shown, print_line};
+use crate::output::{Fields, Output, Printable, print_line};
 use crate::session::Session;
 
 /// The limits of one transaction, in keys and bytes. Members reject more than 128 operations or 1.5 MiB.
-const PIECE_KEYS_MAX: usize = 100;
-const PIECE_BYTES_MAX: usize = 1024 * 1024;
+const TXN_KEYS_MAX: usize = 100;
+const TXN_BYTES_MAX: usize = 1024 * 1024;
 /// The maximum length of a line in bytes: two values of the maximum size in base64.
 const LINE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// The maximum number of keys in a file that can be remembered for `--delete`, or to find duplicates.
@@ -75,61 +75,65 @@ struct Report {
 }
 
 /// The result of checking a file.
-struct Checked {
+struct FileSummary {
     prefix: Vec<u8>,
     keys: u64,
 }
 
 impl Import {
-    pub(crate) async fn run(self, session: &Session) -> Done {
-        let checked = self.check()?;
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
+        let checked = self.check_file()?;
         let (exported, wanted) = (&checked.prefix[..], self.prefix.as_bytes());
         if self.delete && !exported.starts_with(wanted) && !wanted.starts_with(exported) {
-            return Err(self.failed(format!(
+            return Err(self.file_error(format!(
                 "it contains no keys with the prefix {}, but those with {}, so --delete would delete everything there; \
                  --dest-prefix imports keys under another prefix",
                 go::quoted(wanted),
                 go::quoted(exported)
             )));
         }
-        if self.delete && self.place(exported).is_empty() && !(exported.is_empty() && wanted.is_empty()) {
-            return Err(self
-                .failed("--delete with an empty --dest-prefix would delete all other keys of the cluster"));
+        if self.delete
+            && self.target_prefix(exported).is_empty()
+            && !(exported.is_empty() && wanted.is_empty())
+        {
+            return Err(self.file_error(
+                "--delete with an empty --dest-prefix would delete all other keys of the cluster",
+            ));
         }
         let report = std::sync::Mutex::new(Report { dry_run: self.dry_run, ..Report::default() });
         let held = || report.lock().expect("not poisoned");
-        let told = || format!("import stopped: {}; run it again to continue", held().words());
+        let told = || format!("import stopped: {}; run it again to continue", held().summary());
         let work = async {
-            let result = self.act(session, &checked, &report).await;
+            let result = self.import_all(session, &checked, &report).await;
             result.map_err(|mut failure| {
-                failure.details.push(format!("before that, {}; run it again to continue", held().words()));
+                failure.details.push(format!("before that, {}; run it again to continue", held().summary()));
                 failure
             })?;
             session.show(&*held())
         };
-        unless_stopped(Box::pin(work), told).await
+        run_until_signal(Box::pin(work), told).await
     }
 
-    fn failed(&self, text: impl std::fmt::Display) -> Failure {
-        Failure::new(exit::INVALID_INPUT, format!("{}: {text}; nothing was imported", self.file.display()))
+    fn file_error(&self, text: impl std::fmt::Display) -> CliError {
+        CliError::new(exit::INVALID_INPUT, format!("{}: {text}; nothing was imported", self.file.display()))
     }
 
     /// The lines of the file with their numbers, as `export` wrote them: without what editors and Git may have added.
-    fn lines(&self) -> Result<impl Iterator<Item = Result<(u64, String), Failure>>, Failure> {
-        if !self.file.metadata().map_err(|error| self.failed(error))?.is_file() {
-            return Err(self.failed("it is read twice, so it must be a regular file and not a pipe"));
+    fn lines(&self) -> Result<impl Iterator<Item = Result<(u64, String), CliError>>, CliError> {
+        if !self.file.metadata().map_err(|error| self.file_error(error))?.is_file() {
+            return Err(self.file_error("it is read twice, so it must be a regular file and not a pipe"));
         }
-        let file = File::open(&self.file).map_err(|error| self.failed(error))?;
+        let file = File::open(&self.file).map_err(|error| self.file_error(error))?;
         let (mut reader, mut decoder) = (BufReader::new(file), stdx::LineDecoder::default());
         let lines = std::iter::from_fn(move || {
             decoder.read_line(&mut (&mut reader).take(LINE_BYTES_MAX)).transpose()
         });
         let name = self.file.display().to_string();
         Ok(lines.zip(1..).filter_map(move |(line, number)| {
-            let refused = |why: String| Failure::new(exit::INVALID_INPUT, format!("{name}:{number}: {why}"));
+            let refused = |why: String| CliError::new(exit::INVALID_INPUT, format!("{name}:{number}: {why}"));
             Some(match line {
                 Ok(line) if line.trim().is_empty() => return None,
-                Ok(line) if line.ends_with('\n') || read(&line).is_ok() => {
+                Ok(line) if line.ends_with('\n') || parse_line(&line).is_ok() => {
                     Ok((number, format!("{}\n", line.trim())))
                 }
                 Ok(_) => Err(refused("the line is truncated".to_owned())),
@@ -139,18 +143,22 @@ impl Import {
     }
 
     /// Reads the whole file, so that nothing is written if it is damaged or incomplete.
-    fn check(&self) -> Result<Checked, Failure> {
-        let edited =
-            |what: &str| self.failed(format!("{what}; if you have edited the file, add --skip-hash-check"));
+    fn check_file(&self) -> Result<FileSummary, CliError> {
+        let edited = |what: &str| {
+            self.file_error(format!("{what}; if you have edited the file, add --skip-hash-check"))
+        };
         let (mut sum, mut prefix, mut keys, mut is_whole) = (Sha256::new(), None, 0, false);
         let mut seen = HashMap::new();
         for line in self.lines()? {
             let (number, text) = line?;
-            let parsed = read(&text).map_err(|reason| self.failed(format!("line {number}: {reason}")))?;
+            let parsed =
+                parse_line(&text).map_err(|reason| self.file_error(format!("line {number}: {reason}")))?;
             match parsed {
                 Line::Head { prefix: exported } if prefix.is_none() => prefix = Some(exported),
-                _ if prefix.is_none() => return Err(self.failed("the first line is not an export header")),
-                Line::Head { .. } => return Err(self.failed(format!("line {number} is another header"))),
+                _ if prefix.is_none() => {
+                    return Err(self.file_error("the first line is not an export header"));
+                }
+                Line::Head { .. } => return Err(self.file_error(format!("line {number} is another header"))),
                 _ if is_whole && !self.skip_hash_check => {
                     return Err(edited(&format!("line {number} is after the end")));
                 }
@@ -161,7 +169,7 @@ impl Import {
                         && seen.len() < KEYS_MAX
                         && let Some(first) = seen.insert(key, number)
                     {
-                        return Err(self.failed(format!("lines {first} and {number} have the same key")));
+                        return Err(self.file_error(format!("lines {first} and {number} have the same key")));
                     }
                 }
                 Line::End { keys: count, sha256 } => {
@@ -175,57 +183,62 @@ impl Import {
         }
         // Also with --skip-hash-check: with a file that is cut off, --delete would delete the remaining keys.
         let prefix = prefix.filter(|_| is_whole).ok_or_else(|| {
-            self.failed(
+            self.file_error(
                 "the file is incomplete: its last line is missing. If you have removed it, append {\"end\":true} and add \
                  --skip-hash-check",
             )
         })?;
-        Ok(Checked { prefix, keys })
+        Ok(FileSummary { prefix, keys })
     }
 
     /// The key at the destination, or `None` if it does not have the prefix.
-    fn renamed(&self, key: &[u8]) -> Option<Bytes> {
+    fn dest_key(&self, key: &[u8]) -> Option<Bytes> {
         let rest = key.strip_prefix(self.prefix.as_bytes())?;
         let begin = self.dest_prefix.as_ref().unwrap_or(&self.prefix);
         Some([begin.as_bytes(), rest].concat().into())
     }
 
     /// The prefix at the destination of everything that is imported, from a file with the prefix `exported`.
-    fn place(&self, exported: &[u8]) -> Bytes {
+    fn target_prefix(&self, exported: &[u8]) -> Bytes {
         let wanted = self.prefix.as_bytes();
-        self.renamed(if exported.starts_with(wanted) { exported } else { wanted }).unwrap_or_default()
+        self.dest_key(if exported.starts_with(wanted) { exported } else { wanted }).unwrap_or_default()
     }
 
-    async fn act(&self, session: &Session, checked: &Checked, report: &std::sync::Mutex<Report>) -> Done {
-        let bar = progress::counting("keys");
+    async fn import_all(
+        &self,
+        session: &Session,
+        checked: &FileSummary,
+        report: &std::sync::Mutex<Report>,
+    ) -> CliResult {
+        let bar = progress::counter("keys");
         let (mut piece, mut bytes, mut known) = (Vec::new(), 0, BTreeSet::new());
         let mut keys = 0;
         for line in self.lines()? {
-            let Ok(Line::Key(Entry { key, value })) = read(&line?.1) else { continue };
+            let Ok(Line::Key(Entry { key, value })) = parse_line(&line?.1) else { continue };
             keys += 1;
-            let Some(key) = self.renamed(&key) else { continue };
+            let Some(key) = self.dest_key(&key) else { continue };
             if self.delete {
                 if known.len() >= KEYS_MAX {
-                    return Err(Failure::error(format!(
+                    return Err(CliError::error(format!(
                         "--delete supports at most {KEYS_MAX} keys: import one prefix at a time"
                     )));
                 }
                 known.insert(key.clone());
             }
             let more = key.len() + value.len();
-            if piece.len() >= PIECE_KEYS_MAX || bytes + more > PIECE_BYTES_MAX && !piece.is_empty() {
+            if piece.len() >= TXN_KEYS_MAX || bytes + more > TXN_BYTES_MAX && !piece.is_empty() {
                 bar.inc(piece.len() as u64);
-                self.import(session, std::mem::take(&mut piece), report).await?;
+                self.import_batch(session, std::mem::take(&mut piece), report).await?;
                 bytes = 0;
             }
             bytes += more;
             piece.push((key, Bytes::from(value)));
         }
         if keys != checked.keys {
-            return Err(Failure::error(format!("{} was changed during the import", self.file.display())));
+            return Err(CliError::error(format!("{} was changed during the import", self.file.display())));
         }
         if !piece.is_empty() {
-            self.import(session, piece, report).await?;
+            self.import_batch(session, piece, report).await?;
         }
         if self.delete {
             self.delete_others(session, checked, &known, report).await?;
@@ -235,12 +248,12 @@ impl Import {
     }
 
     /// Compares some keys and writes those that differ.
-    async fn import(
+    async fn import_batch(
         &self,
         session: &Session,
         piece: Vec<(Bytes, Bytes)>,
         report: &std::sync::Mutex<Report>,
-    ) -> Done {
+    ) -> CliResult {
         let look =
             |key: &Bytes| Request::RequestRange(RangeRequest { key: key.clone(), ..Default::default() });
         let looks = piece.iter().map(|(key, _)| RequestOp { request: Some(look(key)) }).collect();
@@ -258,8 +271,8 @@ impl Import {
                 Some(_) => updated += 1,
                 None => created += 1,
             }
-            self.tell(if known.is_some() { '~' } else { '+' }, &key)?;
-            compare.push(unchanged(&key, known.map_or(0, |known| known.mod_revision)));
+            self.print_change(if known.is_some() { '~' } else { '+' }, &key)?;
+            compare.push(compare_unchanged(&key, known.map_or(0, |known| known.mod_revision)));
             let put = PutRequest { key, value, ..Default::default() };
             success.push(RequestOp { request: Some(Request::RequestPut(put)) });
         }
@@ -275,20 +288,20 @@ impl Import {
     async fn delete_others(
         &self,
         session: &Session,
-        checked: &Checked,
+        checked: &FileSummary,
         known: &BTreeSet<Bytes>,
         report: &std::sync::Mutex<Report>,
-    ) -> Done {
-        let begin = self.place(&checked.prefix);
+    ) -> CliResult {
+        let begin = self.target_prefix(&checked.prefix);
         let mut pages =
-            Pages::of(&session.client, open_range(begin, true, false), 0, session.patience()).keys_only();
+            RangePager::new(&session.client, key_range(begin, true, false), 0, session.timeout()).keys_only();
         while let Some(page) = pages.next().await? {
             let others: Vec<_> = page.into_iter().filter(|pair| !known.contains(&pair.key)).collect();
-            for piece in others.chunks(PIECE_KEYS_MAX) {
+            for piece in others.chunks(TXN_KEYS_MAX) {
                 let (mut compare, mut success) = (Vec::new(), Vec::new());
                 for pair in piece {
-                    self.tell('-', &pair.key)?;
-                    compare.push(unchanged(&pair.key, pair.mod_revision));
+                    self.print_change('-', &pair.key)?;
+                    compare.push(compare_unchanged(&pair.key, pair.mod_revision));
                     let delete = DeleteRangeRequest { key: pair.key.clone(), ..Default::default() };
                     success.push(RequestOp { request: Some(Request::RequestDeleteRange(delete)) });
                 }
@@ -302,7 +315,7 @@ impl Import {
     }
 
     /// Prints a change in a dry run.
-    fn tell(&self, sign: char, key: &[u8]) -> Done {
+    fn print_change(&self, sign: char, key: &[u8]) -> CliResult {
         if self.dry_run { print_line(&format!("{sign} {}", go::quoted(key))) } else { Ok(()) }
     }
 
@@ -311,7 +324,7 @@ impl Import {
         session: &Session,
         compare: Vec<Compare>,
         success: Vec<RequestOp>,
-    ) -> Result<i64, Failure> {
+    ) -> Result<i64, CliError> {
         if self.dry_run || success.is_empty() {
             return Ok(0);
         }
@@ -319,12 +332,12 @@ impl Import {
         if reply.succeeded {
             return Ok(reply.header.map_or(0, |header| header.revision));
         }
-        Err(Failure::error("some keys were changed by other clients at the same time and were skipped"))
+        Err(CliError::error("some keys were changed by other clients at the same time and were skipped"))
     }
 }
 
 /// A comparison that fails if the key was changed since it was read. A revision of 0 means that it did not exist.
-fn unchanged(key: &Bytes, seen: i64) -> Compare {
+fn compare_unchanged(key: &Bytes, seen: i64) -> Compare {
     let (target, union) = match seen {
         0 => (CompareTarget::Create, TargetUnion::CreateRevision(0)),
         seen => (CompareTarget::Mod, TargetUnion::ModRevision(seen)),
@@ -339,16 +352,16 @@ fn unchanged(key: &Bytes, seen: i64) -> Compare {
 }
 
 impl Report {
-    fn words(&self) -> String {
+    fn summary(&self) -> String {
         let Self { created, updated, deleted, same, .. } = self;
         let begin = if self.dry_run { "dry run: " } else { "" };
         format!("{begin}{created} created, {updated} updated, {deleted} deleted, {same} unchanged")
     }
 }
 
-impl Shown for Report {
+impl Printable for Report {
     fn simple(&self, _output: Output) -> Vec<u8> {
-        format!("{}\n", self.words()).into_bytes()
+        format!("{}\n", self.summary()).into_bytes()
     }
 
     fn json(&self, _output: Output) -> Value {

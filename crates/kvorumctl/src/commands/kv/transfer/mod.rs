@@ -30,14 +30,14 @@ enum Line {
 }
 
 /// Adds bytes as text, or as base64 under another name if they are not valid UTF-8.
-fn put(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
+fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => object.insert(name.to_owned(), text.into()),
         Err(_) => object.insert(format!("{name}Base64"), STANDARD.encode(bytes).into()),
     };
 }
 
-fn take(object: &Value, name: &str) -> Result<Vec<u8>, String> {
+fn get_bytes(object: &Value, name: &str) -> Result<Vec<u8>, String> {
     match (&object[name], &object[format!("{name}Base64")]) {
         (Value::String(text), Value::Null) => Ok(text.as_bytes().to_vec()),
         (Value::Null, Value::String(encoded)) => STANDARD
@@ -50,35 +50,35 @@ fn take(object: &Value, name: &str) -> Result<Vec<u8>, String> {
 }
 
 /// The first line.
-fn head(cluster: u64, revision: i64, prefix: &[u8]) -> Value {
+fn header_line(cluster: u64, revision: i64, prefix: &[u8]) -> Value {
     let mut object = Map::new();
     object.insert("kvorumExport".to_owned(), VERSION.into());
     object.insert("cluster".to_owned(), format!("{cluster:x}").into());
     object.insert("revision".to_owned(), revision.into());
-    put(&mut object, "prefix", prefix);
+    insert_bytes(&mut object, "prefix", prefix);
     Value::Object(object)
 }
 
 /// The last line.
-fn end(keys: u64, sha256: &str) -> Value {
+fn trailer_line(keys: u64, sha256: &str) -> Value {
     json!({"end": true, "keys": keys, "sha256": sha256})
 }
 
 /// Parses a line. The error is a description for the user.
-fn read(text: &str) -> Result<Line, String> {
+fn parse_line(text: &str) -> Result<Line, String> {
     let value: Value = serde_json::from_str(text).map_err(|error| format!("not valid JSON: {error}"))?;
     if let Some(version) = value.get("kvorumExport") {
         if version.as_u64() != Some(VERSION) {
             return Err(format!("unsupported format {version}; this version reads {VERSION}"));
         }
-        return Ok(Line::Head { prefix: take(&value, "prefix")? });
+        return Ok(Line::Head { prefix: get_bytes(&value, "prefix")? });
     }
     if value["end"].as_bool() == Some(true) {
         let sha256 = value["sha256"].as_str().unwrap_or_default().to_owned();
         return Ok(Line::End { keys: value["keys"].as_u64().unwrap_or_default(), sha256 });
     }
-    let key = Some(take(&value, "key")?).filter(|key| !key.is_empty()).ok_or("the key is empty")?;
-    let value = take(&value, "value")?;
+    let key = Some(get_bytes(&value, "key")?).filter(|key| !key.is_empty()).ok_or("the key is empty")?;
+    let value = get_bytes(&value, "value")?;
     Ok(Line::Key(Entry { key, value }))
 }
 
@@ -92,20 +92,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_come_back_as_they_went() {
+    fn export_lines_round_trip() {
         let mut object = Map::new();
-        put(&mut object, "key", b"a\n\"");
-        put(&mut object, "value", b"\xff\x00");
+        insert_bytes(&mut object, "key", b"a\n\"");
+        insert_bytes(&mut object, "value", b"\xff\x00");
         let line = Value::Object(object).to_string();
         assert_eq!(line, r#"{"key":"a\n\"","valueBase64":"/wA="}"#);
         let entry = Entry { key: b"a\n\"".to_vec(), value: b"\xff\x00".to_vec() };
-        assert_eq!(read(&line), Ok(Line::Key(entry)));
-        assert_eq!(read(&head(7, 3, b"p/").to_string()), Ok(Line::Head { prefix: b"p/".to_vec() }));
+        assert_eq!(parse_line(&line), Ok(Line::Key(entry)));
+        assert_eq!(
+            parse_line(&header_line(7, 3, b"p/").to_string()),
+            Ok(Line::Head { prefix: b"p/".to_vec() })
+        );
         let last = Line::End { keys: 2, sha256: "ab".to_owned() };
-        assert_eq!(read(&end(2, "ab").to_string()), Ok(last));
+        assert_eq!(parse_line(&trailer_line(2, "ab").to_string()), Ok(last));
         for wrong in ["{", "{}", "[]", r#"{"key":"","value":""}"#, r#"{"key":"a"}"#, r#"{"kvorumExport":2}"#]
         {
-            assert!(read(wrong).is_err(), "{wrong}");
+            assert!(parse_line(wrong).is_err(), "{wrong}");
         }
     }
 }

@@ -6,11 +6,11 @@ pub(crate) mod status;
 
 use clap::Subcommand;
 
-use crate::failure::Done;
+use crate::error::CliResult;
 use crate::session::Session;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Snapshot {
+pub(crate) enum SnapshotCommand {
     /// Save a snapshot of a running member to a file.
     Save(save::Save),
     /// Check a snapshot file and summarize its content.
@@ -19,8 +19,8 @@ pub(crate) enum Snapshot {
     Restore(Box<restore::Restore>),
 }
 
-impl Snapshot {
-    pub(crate) async fn run(self, session: &Session) -> Done {
+impl SnapshotCommand {
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
         match self {
             Self::Save(verb) => verb.run(session).await,
             Self::Status(verb) => verb.run(session.output).await,

@@ -4,17 +4,17 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use restore::{
-    Archive, Goal, Origin, Plan, Replayed, RestoreError, Sight, Source, SourceError, check_folder, is_own,
-    restore, restore_folder,
+    Origin, Progress, RecoveryTarget, ReplayReport, RestoreError, RestorePlan, SnapshotSource, SourceError,
+    WalArchive, check_data_dir, is_kvorum_dir, restore, restore_data_dir,
 };
-use stdx::chain;
+use stdx::error_chain;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use types::Revision;
 
-use crate::commands::watched;
-use crate::failure::{Done, Failure, exit};
-use crate::output::{etcd_tool, say};
+use crate::commands::with_progress;
+use crate::error::{CliError, CliResult, exit};
+use crate::output::{eprint_line, etcd_tool};
 
 #[derive(Debug, Args)]
 #[command(
@@ -63,7 +63,7 @@ pub(crate) struct Restore {
     #[arg(long, value_name = "N", requires = "archive_dir", conflicts_with = "to_time")]
     to_revision: Option<u64>,
     /// Replay the archive up to this time, such as 2026-11-22T04:30:00Z. The last second before it may be missing.
-    #[arg(long, value_name = "TIME", requires = "archive_dir", value_parser = moment)]
+    #[arg(long, value_name = "TIME", requires = "archive_dir", value_parser = parse_time)]
     to_time: Option<i64>,
     /// Restore from the data folder of a stopped member, of Kvorum or etcd, instead of a snapshot. Includes v2 data.
     #[arg(long, value_name = "FOLDER")]
@@ -80,45 +80,48 @@ pub(crate) struct Restore {
 }
 
 impl Restore {
-    pub(crate) async fn run(self) -> Done {
+    pub(crate) async fn run(self) -> CliResult {
         let plan = self.plan()?;
         let archive = self.archive();
-        let sight = Sight::default();
+        let sight = Progress::default();
         let (name, (done, plan)) = match (self.from_data_dir, self.args.as_slice()) {
             (Some(folder), []) => {
-                if is_own(&folder) {
+                if is_kvorum_dir(&folder) {
                     // A member that still runs could acknowledge writes that the new cluster lacks.
-                    check_folder(&folder).map_err(|error| refused(&error))?;
+                    check_data_dir(&folder).map_err(|error| error_with_causes(&error))?;
                 }
                 log_step("restoring snapshot", &folder, &plan);
                 let (name, log) = (folder.display().to_string(), self.from_wal_dir);
                 let salvage = self.salvage;
-                let work = move || (restore_folder(&folder, log.as_deref(), salvage, &plan), plan);
-                (name, watched(0, sight, work).await?)
+                let work = move || (restore_data_dir(&folder, log.as_deref(), salvage, &plan), plan);
+                (name, with_progress(0, sight, work).await?)
             }
             (None, names @ ([] | [_])) => {
                 let path = match (names, &archive) {
                     ([name], _) => PathBuf::from(name),
-                    (_, Some(archive)) => archive.base().map_err(|error| refused(&error))?,
-                    _ => return Err(Failure::arguments("snapshot restore requires exactly one argument")),
+                    (_, Some(archive)) => {
+                        archive.base_snapshot().map_err(|error| error_with_causes(&error))?
+                    }
+                    _ => return Err(CliError::arguments("snapshot restore requires exactly one argument")),
                 };
-                let mut source = Source::open(&path, sight.clone()).map_err(|error| refused(&error))?;
+                let mut source =
+                    SnapshotSource::open(&path, sight.clone()).map_err(|error| error_with_causes(&error))?;
                 log_step("restoring snapshot", &path, &plan);
                 // The file is read for its checksum, for its keys, and for its values.
                 let bytes = source.bytes();
                 let work = move || (restore(&mut source, archive.as_ref(), &plan), plan);
-                (path.display().to_string(), watched(bytes * 3, sight, work).await?)
+                (path.display().to_string(), with_progress(bytes * 3, sight, work).await?)
             }
-            _ => return Err(Failure::arguments("snapshot restore requires exactly one argument")),
+            _ => return Err(CliError::arguments("snapshot restore requires exactly one argument")),
         };
         let restored = done.map_err(|error| match &error {
             RestoreError::Source(SourceError::Stopped) => {
                 let text = format!("stopped: nothing was restored, {} is unchanged", plan.data_dir.display());
-                Failure::new(exit::INTERRUPTED, text)
+                CliError::new(exit::INTERRUPTED, text)
             }
-            RestoreError::Taken(_) | RestoreError::LogTaken(_) => refused(&error),
+            RestoreError::Taken(_) | RestoreError::LogTaken(_) => error_with_causes(&error),
             error => {
-                let mut failure = refused(error);
+                let mut failure = error_with_causes(error);
                 failure
                     .details
                     .push(format!("nothing was restored, {} is unchanged", plan.data_dir.display()));
@@ -137,7 +140,7 @@ impl Restore {
             Origin::Replayed(head, _) => head.id.index,
             other => other.position().index,
         };
-        say(&format!(
+        eprint_line(&format!(
             "restored {name} ({origin} at log index {index}) to {}: member {} of the new cluster {}, revision {}",
             plan.data_dir.display(),
             plan.member,
@@ -145,10 +148,10 @@ impl Restore {
             restored.revision,
         ));
         if let Origin::Replayed(_, replayed) = restored.origin {
-            say(&told(replayed));
+            eprint_line(&replay_summary(replayed));
         }
         if restored.alarms > 0 {
-            say(
+            eprint_line(
                 "hint: the snapshot contains active alarms: see `alarm list`, and use `alarm disarm` when all members run",
             );
         }
@@ -156,24 +159,24 @@ impl Restore {
         Ok(())
     }
 
-    fn archive(&self) -> Option<Archive> {
+    fn archive(&self) -> Option<WalArchive> {
         let goal = match (self.to_revision, self.to_time) {
-            (Some(revision), _) => Goal::Revision(Revision(revision)),
-            (None, Some(time)) => Goal::Time(time),
-            (None, None) => Goal::End,
+            (Some(revision), _) => RecoveryTarget::Revision(Revision(revision)),
+            (None, Some(time)) => RecoveryTarget::Time(time),
+            (None, None) => RecoveryTarget::End,
         };
-        self.archive_dir.clone().map(|folder| Archive { folder, goal })
+        self.archive_dir.clone().map(|folder| WalArchive { folder, goal })
     }
 
-    fn plan(&self) -> Result<Plan, Failure> {
+    fn plan(&self) -> Result<RestorePlan, CliError> {
         let missing = match (self.bump_revision, self.mark_compacted) {
-            (Some(0), _) => return Err(Failure::arguments("--bump-revision has to be greater than 0")),
+            (Some(0), _) => return Err(CliError::arguments("--bump-revision has to be greater than 0")),
             (Some(_), false) => Some("mark-compacted"),
             (None, true) => Some("bump-revision"),
             (Some(_), true) | (None, false) => None,
         };
         if let Some(missing) = missing {
-            return Err(Failure::error(format!(
+            return Err(CliError::error(format!(
                 "if any flags in the group [bump-revision mark-compacted] are set they must all be set; missing [{missing}]"
             )));
         }
@@ -183,20 +186,20 @@ impl Restore {
         };
         let log = Some(PathBuf::from(&self.wal_dir))
             .filter(|log| !self.wal_dir.is_empty() && *log != data_dir.join("member/wal"));
-        let plan = Plan::new(
+        let plan = RestorePlan::new(
             data_dir,
             &self.name,
             &self.initial_cluster,
             &self.initial_advertise_peer_urls,
             &self.initial_cluster_token,
         );
-        let plan = plan.map_err(|error| refused(&error))?;
-        Ok(Plan { log, leap: self.bump_revision, skip_hash_check: self.skip_hash_check, ..plan })
+        let plan = plan.map_err(|error| error_with_causes(&error))?;
+        Ok(RestorePlan { log, leap: self.bump_revision, skip_hash_check: self.skip_hash_check, ..plan })
     }
 }
 
 /// Writes one of etcdutl's log lines.
-fn log_step(message: &str, source: &Path, plan: &Plan) {
+fn log_step(message: &str, source: &Path, plan: &RestorePlan) {
     let log = plan.log.clone().unwrap_or_else(|| plan.data_dir.join("member/wal"));
     let snap = plan.data_dir.join("member/snap");
     let [source, log, data, snap] = [source, &log, &plan.data_dir, &snap].map(Path::to_string_lossy);
@@ -207,7 +210,7 @@ fn log_step(message: &str, source: &Path, plan: &Plan) {
 }
 
 /// Describes how far the archive was replayed.
-fn told(replayed: Replayed) -> String {
+fn replay_summary(replayed: ReplayReport) -> String {
     let index = replayed.position.index;
     let when = replayed.wall_ns.and_then(|at| OffsetDateTime::from_unix_timestamp_nanos(at.into()).ok());
     let when = when.and_then(|at| at.format(&Rfc3339).ok());
@@ -219,13 +222,13 @@ fn told(replayed: Replayed) -> String {
 }
 
 /// Parses a time into nanoseconds since 1970-01-01 UTC.
-fn moment(text: &str) -> Result<i64, String> {
+fn parse_time(text: &str) -> Result<i64, String> {
     let time = OffsetDateTime::parse(text, &Rfc3339)
         .map_err(|_| "expected a time such as 2026-11-22T04:30:00Z".to_owned())?;
     i64::try_from(time.unix_timestamp_nanos()).map_err(|_| "the time is out of range".to_owned())
 }
 
 /// An error with its causes.
-fn refused(error: &dyn std::error::Error) -> Failure {
-    Failure::error(chain(error))
+fn error_with_causes(error: &dyn std::error::Error) -> CliError {
+    CliError::error(error_chain(error))
 }

@@ -9,20 +9,20 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use clap::Args;
-use client::Fault;
+use client::ClientError;
 use proto::etcdserverpb::{SnapshotRequest, StatusRequest};
 use sha2::{Digest as _, Sha256};
 
 use crate::commands::support::progress;
-use crate::commands::support::signal::Stop;
-use crate::failure::{Done, Failure, exit};
+use crate::commands::support::signal::StopSignal;
+use crate::error::{CliError, CliResult, exit};
 use crate::go;
 use crate::output::etcd_tool::{self, log_json};
 use crate::output::print_line;
 use crate::session::Session;
 
 /// The size of the checksum at the end, in bytes.
-const SUM_BYTES: usize = 32;
+const CHECKSUM_BYTES: usize = 32;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  kvorumctl --endpoints=127.0.0.1:2379 snapshot save backup.db")]
@@ -32,13 +32,13 @@ pub(crate) struct Save {
 }
 
 impl Save {
-    pub(crate) async fn run(self, session: &Session) -> Done {
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
         let [name] = self.args.as_slice() else {
-            return Err(Failure::arguments("snapshot save expects one argument"));
+            return Err(CliError::arguments("snapshot save expects one argument"));
         };
         let endpoints: Vec<String> = session.client.endpoints().map(ToString::to_string).collect();
         if endpoints.len() != 1 {
-            return Err(Failure::new(
+            return Err(CliError::new(
                 exit::INTERRUPTED,
                 format!(
                     "snapshot must be requested to one selected node, not multiple [{}]",
@@ -46,19 +46,19 @@ impl Save {
                 ),
             ));
         }
-        let mut stop = Stop::listen()?;
-        let mut part = Part::create(Path::new(name))?;
+        let mut stop = StopSignal::listen()?;
+        let mut part = PartFile::create(Path::new(name))?;
         log_json("created temporary db file", &[("path", &part.path.to_string_lossy())]);
         let (endpoint, began) = (endpoints.concat(), Instant::now());
         log_json("fetching snapshot", &[("endpoint", &endpoint)]);
         let version = tokio::select! {
             fetched = fetch(session, &mut part) => fetched?,
-            () = stop.heard() => {
+            () = stop.recv() => {
                 let text = format!("stopped: nothing was saved, {} was removed", part.path.display());
-                return Err(Failure::new(exit::INTERRUPTED, text));
+                return Err(CliError::new(exit::INTERRUPTED, text));
             }
         };
-        let size = go::size(part.bytes);
+        let size = go::format_size(part.bytes);
         part.finish(Path::new(name))?;
         let took = go::duration(began.elapsed());
         log_json(
@@ -75,10 +75,10 @@ impl Save {
 }
 
 /// The incomplete file. It is removed on drop, unless it was finished.
-struct Part {
+struct PartFile {
     path: PathBuf,
     file: File,
-    sum: Sha256,
+    hasher: Sha256,
     /// The last bytes received, which may be the checksum.
     tail: Vec<u8>,
     bytes: u64,
@@ -86,28 +86,31 @@ struct Part {
 }
 
 /// Returns the storage version, which etcd sends since 3.6.
-async fn fetch(session: &Session, part: &mut Part) -> Result<String, Failure> {
+async fn fetch(session: &Session, part: &mut PartFile) -> Result<String, CliError> {
     let interrupted = |fault| {
-        let mut failure = Failure::from(fault).with_status(exit::INTERRUPTED);
+        let mut failure = CliError::from(fault).with_status(exit::INTERRUPTED);
         failure.details.push("nothing was saved".to_owned());
         failure
     };
     // Check quickly whether the member responds. The first byte of a large snapshot takes longer, because the member
     // reads the whole database once to determine the size of the file.
-    if let Err(fault @ (Fault::Deadline { .. } | Fault::Broken { .. })) =
-        session.client.call(StatusRequest {}, session.patience()).await
+    if let Err(fault @ (ClientError::Deadline { .. } | ClientError::Broken { .. })) =
+        session.client.call(StatusRequest {}, session.timeout()).await
     {
         return Err(interrupted(fault));
     }
-    let mut bar = progress::waiting("the member prepares the snapshot");
-    let mut pieces =
-        session.client.ask(SnapshotRequest {}, session.long_patience()).await.map_err(interrupted)?;
+    let mut bar = progress::spinner("the member prepares the snapshot");
+    let mut pieces = session
+        .client
+        .call_streaming(SnapshotRequest {}, session.long_timeout())
+        .await
+        .map_err(interrupted)?;
     let mut version = String::new();
     while let Some(piece) = pieces.next().await {
         let piece = piece.map_err(interrupted)?;
         if part.bytes == 0 {
             bar.finish_and_clear();
-            bar = progress::bytes(0);
+            bar = progress::bytes_bar(0);
         }
         part.write(&piece.blob)?;
         bar.set_length(part.bytes + piece.remaining_bytes);
@@ -118,49 +121,50 @@ async fn fetch(session: &Session, part: &mut Part) -> Result<String, Failure> {
     Ok(version)
 }
 
-impl Part {
-    fn create(name: &Path) -> Result<Self, Failure> {
+impl PartFile {
+    fn create(name: &Path) -> Result<Self, CliError> {
         let path = PathBuf::from(format!("{}.part", name.display()));
         let opened = OpenOptions::new().create(true).write(true).truncate(true).mode(0o600).open(&path);
         let file = opened.map_err(|error| {
-            let text = format!("could not open {0} (open {0}: {1})", path.display(), said(&error));
-            Failure::new(exit::INTERRUPTED, text)
+            let text = format!("could not open {0} (open {0}: {1})", path.display(), go_error_text(&error));
+            CliError::new(exit::INTERRUPTED, text)
         })?;
-        Ok(Self { path, file, sum: Sha256::new(), tail: Vec::new(), bytes: 0, is_finished: false })
+        Ok(Self { path, file, hasher: Sha256::new(), tail: Vec::new(), bytes: 0, is_finished: false })
     }
 
-    fn failed(&self, act: &str, error: &io::Error) -> Failure {
-        let text = format!("could not {act} {} ({}); nothing was saved", self.path.display(), said(error));
-        Failure::new(exit::INTERRUPTED, text)
+    fn io_error(&self, act: &str, error: &io::Error) -> CliError {
+        let text =
+            format!("could not {act} {} ({}); nothing was saved", self.path.display(), go_error_text(error));
+        CliError::new(exit::INTERRUPTED, text)
     }
 
-    fn write(&mut self, piece: &[u8]) -> Done {
-        self.file.write_all(piece).map_err(|error| self.failed("write", &error))?;
+    fn write(&mut self, piece: &[u8]) -> CliResult {
+        self.file.write_all(piece).map_err(|error| self.io_error("write", &error))?;
         self.bytes += piece.len() as u64;
         self.tail.extend_from_slice(piece);
-        let known = self.tail.len().saturating_sub(SUM_BYTES);
-        self.sum.update(self.tail.drain(..known).as_slice());
+        let known = self.tail.len().saturating_sub(CHECKSUM_BYTES);
+        self.hasher.update(self.tail.drain(..known).as_slice());
         Ok(())
     }
 
     /// Verifies the checksum, syncs the file to disk and renames it.
-    fn finish(mut self, name: &Path) -> Done {
-        if self.sum.clone().finalize().as_slice() != self.tail.as_slice() {
+    fn finish(mut self, name: &Path) -> CliResult {
+        if self.hasher.clone().finalize().as_slice() != self.tail.as_slice() {
             let text =
                 format!("sha256 checksum not found or wrong [bytes: {}]; nothing was saved", self.bytes);
-            return Err(Failure::new(exit::INTERRUPTED, text));
+            return Err(CliError::new(exit::INTERRUPTED, text));
         }
-        self.file.sync_all().map_err(|error| self.failed("sync", &error))?;
-        std::fs::rename(&self.path, name).map_err(|error| self.failed("rename", &error))?;
+        self.file.sync_all().map_err(|error| self.io_error("sync", &error))?;
+        std::fs::rename(&self.path, name).map_err(|error| self.io_error("rename", &error))?;
         self.is_finished = true;
         let folder = name.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         File::open(folder).and_then(|folder| folder.sync_all()).map_err(|error| {
-            Failure::io(format!("{} was saved, directory not synced: {error}", name.display()))
+            CliError::io(format!("{} was saved, directory not synced: {error}", name.display()))
         })
     }
 }
 
-impl Drop for Part {
+impl Drop for PartFile {
     fn drop(&mut self) {
         if !self.is_finished {
             // If it cannot be removed, its name shows that it is incomplete.
@@ -170,7 +174,7 @@ impl Drop for Part {
 }
 
 /// The error text of Go.
-fn said(error: &io::Error) -> String {
+fn go_error_text(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::NotFound => "no such file or directory".to_owned(),
         io::ErrorKind::PermissionDenied => "permission denied".to_owned(),

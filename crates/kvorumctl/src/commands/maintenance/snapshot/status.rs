@@ -4,10 +4,10 @@ use clap::Args;
 use restore::{Digest, DigestError, digest};
 use serde_json::{Value, json};
 
-use crate::commands::look_into;
-use crate::failure::{Done, Failure};
+use crate::commands::inspect_snapshot;
+use crate::error::{CliError, CliResult};
 use crate::go;
-use crate::output::{Fields, Output, Shown, Table};
+use crate::output::{Fields, Output, Printable, Table};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  kvorumctl snapshot status backup.db -w table")]
@@ -17,30 +17,30 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    pub(crate) async fn run(self, output: Output) -> Done {
+    pub(crate) async fn run(self, output: Output) -> CliResult {
         let [name] = self.args.as_slice() else {
-            return Err(Failure::arguments("snapshot status requires exactly one argument"));
+            return Err(CliError::arguments("snapshot status requires exactly one argument"));
         };
         // The file is read twice: to check it, and to summarize it.
-        let found = look_into(name, 2, |source, place| {
-            Ok::<_, DigestError>(Found(digest(source, place)?, source.storage_version()?))
+        let found = inspect_snapshot(name, 2, |source, place| {
+            Ok::<_, DigestError>(StatusOutput(digest(source, place)?, source.storage_version()?))
         });
         output.show(&found.await?)
     }
 }
 
 /// The summary, printed like etcdutl. Files from before 3.6 have no storage version, and are shown as they were then.
-struct Found(Digest, Option<String>);
+struct StatusOutput(Digest, Option<String>);
 
-impl Found {
+impl StatusOutput {
     fn cells(&self) -> Vec<String> {
         let Digest { hash, revision, rows, bytes, .. } = &self.0;
-        let cells = [format!("{hash:x}"), revision.to_string(), rows.to_string(), go::size(*bytes)];
+        let cells = [format!("{hash:x}"), revision.to_string(), rows.to_string(), go::format_size(*bytes)];
         cells.into_iter().chain(self.1.clone()).collect()
     }
 }
 
-impl Shown for Found {
+impl Printable for StatusOutput {
     fn simple(&self, _output: Output) -> Vec<u8> {
         (self.cells().join(", ") + "\n").into_bytes()
     }

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::facts::{Facts, Told};
-use super::{Finding, Level};
-use crate::commands::status::reach::Absence;
-use crate::commands::support::metrics::{Metrics, seconds};
+use super::facts::{ClusterFacts, MemberFacts};
+use super::{Finding, Severity};
+use crate::commands::status::locate::PeerState;
+use crate::commands::support::metrics::{Metrics, format_seconds};
 use crate::go;
-use crate::output::counted;
+use crate::output::pluralize;
 use crate::session::Session;
 
 /// The 99th percentile of log syncs, in seconds.
@@ -24,10 +24,10 @@ const CLOCK_BAD: f64 = 30.0;
 const QUOTA_WARNING: f64 = 0.8;
 const QUOTA_BAD: f64 = 0.95;
 /// The amount of free space for which a defragmentation is recommended, in bytes and as a part of the database.
-const SLACK_BYTES: i64 = 100 * 1024 * 1024;
-const SLACK_PART: f64 = 0.5;
+const FREE_BYTES_MIN: i64 = 100 * 1024 * 1024;
+const FREE_RATIO_MIN: f64 = 0.5;
 /// The number of committed entries that a member has not applied yet.
-const BEHIND_WARNING: u64 = 1000;
+const APPLY_LAG_WARNING: u64 = 1000;
 /// The remaining validity of a certificate, in seconds.
 const DAY: i64 = 24 * 3600;
 const CERTIFICATE_WARNING: i64 = 30 * DAY;
@@ -37,36 +37,36 @@ const FILES_WARNING: f64 = 0.8;
 /// The duration of a linearizable read.
 const READ_WARNING: Duration = Duration::from_millis(100);
 /// Leader changes per hour.
-const LEADERS_WARNING: f64 = 3.0;
+const ELECTIONS_WARNING: f64 = 3.0;
 
 /// The findings collected so far.
 struct Findings<'a> {
-    facts: &'a Facts,
+    facts: &'a ClusterFacts,
     all: Vec<Finding>,
 }
 
 /// Evaluates all facts.
-pub(super) fn judge(facts: &Facts, session: &Session) -> Vec<Finding> {
+pub(super) fn evaluate(facts: &ClusterFacts, session: &Session) -> Vec<Finding> {
     let mut findings = Findings { facts, all: Vec::new() };
-    findings.members();
+    findings.check_members();
     // Through a gRPC proxy, there are no members to compare.
     if !facts.members.is_empty() {
-        findings.versions();
-        findings.levels();
-        findings.leaders();
+        findings.check_versions();
+        findings.check_cluster_level();
+        findings.check_leader();
     }
-    findings.alarms();
-    findings.clocks();
-    findings.files();
-    findings.configuration(session);
-    for told in &facts.told {
-        findings.reach(told);
-        findings.room(told);
+    findings.check_alarms();
+    findings.check_clocks();
+    findings.check_local_certs();
+    findings.check_security(session);
+    for told in &facts.probed {
+        findings.check_reachability(told);
+        findings.check_quota(told);
         if let Some(metrics) = &told.metrics {
-            findings.disk(told, metrics);
-            findings.peers(told, metrics);
-            findings.process(told, metrics);
-            findings.certificates(told, metrics);
+            findings.check_disk(told, metrics);
+            findings.check_peers(told, metrics);
+            findings.check_process(told, metrics);
+            findings.check_member_certs(told, metrics);
         }
     }
     findings.all
@@ -78,20 +78,20 @@ fn now() -> i64 {
 }
 
 /// `Fine` below `warning`, `Bad` from `bad` on.
-fn level(value: f64, warning: f64, bad: f64) -> Level {
+fn level(value: f64, warning: f64, bad: f64) -> Severity {
     match value {
-        value if value >= bad => Level::Bad,
-        value if value >= warning => Level::Warning,
-        _ => Level::Fine,
+        value if value >= bad => Severity::Bad,
+        value if value >= warning => Severity::Warning,
+        _ => Severity::Fine,
     }
 }
 
 impl Findings<'_> {
     fn add(
         &mut self,
-        level: Level,
+        level: Severity,
         area: &'static str,
-        told: Option<&Told>,
+        told: Option<&MemberFacts>,
         text: String,
         hint: &'static str,
     ) {
@@ -100,7 +100,7 @@ impl Findings<'_> {
         self.all.push(Finding { level, area, member, text, hint });
     }
 
-    fn members(&mut self) {
+    fn check_members(&mut self) {
         let (all, learners) =
             (self.facts.members.len(), self.facts.members.iter().filter(|member| member.is_learner).count());
         let voters = all - learners;
@@ -111,31 +111,31 @@ impl Findings<'_> {
         let spare = voters.saturating_sub(1) / 2;
         let (level, hint) = match voters {
             1 => (
-                Level::Warning,
+                Severity::Warning,
                 "a single member is a single point of failure; three members survive the loss of one",
             ),
             voters if voters % 2 == 0 => (
-                Level::Warning,
+                Severity::Warning,
                 "an even number of members survives no more failures than one member fewer: add or remove one",
             ),
-            _ if down > 0 => (Level::Warning, "start the members that are down, or replace them"),
-            _ => (Level::Fine, ""),
+            _ if down > 0 => (Severity::Warning, "start the members that are down, or replace them"),
+            _ => (Severity::Fine, ""),
         };
         let text = format!(
             "{}, {}; {down} down; {} more can fail",
-            counted(voters as u64, "voter"),
-            counted(learners as u64, "learner"),
+            pluralize(voters as u64, "voter"),
+            pluralize(learners as u64, "learner"),
             spare.saturating_sub(down)
         );
         self.add(level, "members", None, text, hint);
         // A linearizable read that has succeeded proves a majority.
-        if down > spare && self.facts.told.iter().all(|told| told.read.is_none()) {
+        if down > spare && self.facts.probed.iter().all(|told| told.read_latency.is_none()) {
             let text = format!(
                 "the members that answer have no connection to {down} of {voters} voters: they are no majority, so writes \
                  through them fail"
             );
             self.add(
-                Level::Bad,
+                Severity::Bad,
                 "members",
                 None,
                 text,
@@ -152,7 +152,7 @@ impl Findings<'_> {
         if !unstarted.is_empty() {
             let text = format!("added but never started: {}", unstarted.join(", "));
             self.add(
-                Level::Warning,
+                Severity::Warning,
                 "members",
                 None,
                 text,
@@ -161,10 +161,10 @@ impl Findings<'_> {
         }
     }
 
-    fn versions(&mut self) {
+    fn check_versions(&mut self) {
         let versions: BTreeSet<&str> = self
             .facts
-            .told
+            .probed
             .iter()
             .filter_map(|told| told.status.as_ref())
             .map(|status| status.version.as_str())
@@ -172,11 +172,11 @@ impl Findings<'_> {
         let list = versions.iter().copied().collect::<Vec<_>>().join(", ");
         match versions.len() {
             0 => {}
-            1 => self.add(Level::Fine, "version", None, format!("all members that answer run {list}"), ""),
+            1 => self.add(Severity::Fine, "version", None, format!("all members that answer run {list}"), ""),
             _ => {
                 let text = format!("members run different versions: {list}");
                 self.add(
-                    Level::Warning,
+                    Severity::Warning,
                     "version",
                     None,
                     text,
@@ -186,15 +186,15 @@ impl Findings<'_> {
         }
     }
 
-    fn leaders(&mut self) {
-        let statuses = || self.facts.told.iter().filter_map(|told| told.status.as_ref());
+    fn check_leader(&mut self) {
+        let statuses = || self.facts.probed.iter().filter_map(|told| told.status.as_ref());
         let leaders: BTreeSet<u64> = statuses().map(|status| status.leader).collect();
         let terms: BTreeSet<u64> = statuses().map(|status| status.raft_term).collect();
         match (leaders.len(), leaders.first()) {
             (0, _) => {}
             (1, Some(0)) => {
                 self.add(
-                    Level::Bad,
+                    Severity::Bad,
                     "leader",
                     None,
                     "there is no leader".to_owned(),
@@ -205,7 +205,7 @@ impl Findings<'_> {
                 let named = self.facts.members.iter().find(|member| member.id == *leader);
                 let name = named.map_or_else(|| format!("{leader:x}"), |member| member.name.clone());
                 self.add(
-                    Level::Fine,
+                    Severity::Fine,
                     "leader",
                     None,
                     format!("{name} is the leader; all members that answer agree"),
@@ -216,10 +216,10 @@ impl Findings<'_> {
                 let text = format!(
                     "members disagree about the leader ({} different answers, {})",
                     leaders.len(),
-                    counted(terms.len() as u64, "term")
+                    pluralize(terms.len() as u64, "term")
                 );
                 self.add(
-                    Level::Bad,
+                    Severity::Bad,
                     "leader",
                     None,
                     text,
@@ -229,10 +229,10 @@ impl Findings<'_> {
         }
     }
 
-    fn alarms(&mut self) {
+    fn check_alarms(&mut self) {
         let Some(alarms) = &self.facts.alarms else {
             self.add(
-                Level::Note,
+                Severity::Note,
                 "alarms",
                 None,
                 "unknown: no member with a leader has listed them".to_owned(),
@@ -243,15 +243,15 @@ impl Findings<'_> {
         let alarms: Vec<String> =
             alarms.iter().map(|(member, kind)| format!("{kind} on member {member:x}")).collect();
         if alarms.is_empty() {
-            self.add(Level::Fine, "alarms", None, "none".to_owned(), "");
+            self.add(Severity::Fine, "alarms", None, "none".to_owned(), "");
         } else {
             let hint = "NOSPACE: run `compaction`, `defrag`, then `alarm disarm`. CORRUPT: `endpoint hashkv --cluster` shows which member differs";
-            self.add(Level::Bad, "alarms", None, alarms.join(", "), hint);
+            self.add(Severity::Bad, "alarms", None, alarms.join(", "), hint);
         }
     }
 
-    fn clocks(&mut self) {
-        let ahead: Vec<f64> = self.facts.told.iter().filter_map(|told| told.ahead_seconds).collect();
+    fn check_clocks(&mut self) {
+        let ahead: Vec<f64> = self.facts.probed.iter().filter_map(|told| told.clock_offset).collect();
         let (Some(least), Some(most)) =
             (ahead.iter().copied().reduce(f64::min), ahead.iter().copied().reduce(f64::max))
         else {
@@ -273,20 +273,20 @@ impl Findings<'_> {
         let here = if least.abs() > most.abs() { least } else { most };
         if here.abs() >= CLOCK_WARNING {
             let text = format!("the clock of this machine differs from theirs by {:.0} s", here.abs());
-            self.add(Level::Note, "clock", None, text, "");
+            self.add(Severity::Note, "clock", None, text, "");
         }
     }
 
-    fn files(&mut self) {
+    fn check_local_certs(&mut self) {
         let files = &self.facts.files;
-        let found: Vec<(Level, String)> = files
+        let found: Vec<(Severity, String)> = files
             .iter()
             .map(|(flag, path, end)| match end {
                 Ok(end) => {
-                    let (level, words) = until(*end);
+                    let (level, words) = rate_expiry(*end);
                     (level, format!("{flag} {}: {words}", path.display()))
                 }
-                Err(reason) => (Level::Bad, format!("{flag} {}: {reason}", path.display())),
+                Err(reason) => (Severity::Bad, format!("{flag} {}: {reason}", path.display())),
             })
             .collect();
         for (level, text) in found {
@@ -301,8 +301,8 @@ impl Findings<'_> {
     }
 
     /// Kvorum's own version and level. Members of version 0.1, and of etcd, report neither.
-    fn levels(&mut self) {
-        for told in &self.facts.told {
+    fn check_cluster_level(&mut self) {
+        for told in &self.facts.probed {
             let Some(metrics) = &told.metrics else { continue };
             let (Some(cluster), Some(supported)) =
                 (metrics.sum("kvorum_cluster_level"), metrics.sum("kvorum_supported_level"))
@@ -315,35 +315,36 @@ impl Findings<'_> {
                 format!("Kvorum {version} supports level {supported}; the cluster is at level {cluster}");
             let (level, hint) = if cluster < supported {
                 (
-                    Level::Note,
+                    Severity::Note,
                     "the level rises when all members run and support it; until then each can go back",
                 )
             } else {
-                (Level::Fine, "")
+                (Severity::Fine, "")
             };
             self.add(level, "version", Some(told), text, hint);
         }
     }
 
-    fn configuration(&mut self, session: &Session) {
-        let metrics = self.facts.told.iter().filter_map(|told| told.metrics.as_ref());
+    fn check_security(&mut self, session: &Session) {
+        let metrics = self.facts.probed.iter().filter_map(|told| told.metrics.as_ref());
         if metrics.filter_map(|metrics| metrics.sum("kvorum_api_without_auth")).any(|open| open > 0.0) {
             let text =
                 "only one of v2 and v3 requires authentication: the other is open to everybody".to_owned();
             self.add(
-                Level::Warning,
+                Severity::Warning,
                 "config",
                 None,
                 text,
                 "enable it for both, or start with --enable-v2=false",
             );
         }
-        let open = self.facts.told.iter().filter(|told| !told.secure).count();
-        let remote = self.facts.told.iter().filter(|told| !told.secure && !is_local(&told.place)).count();
+        let open = self.facts.probed.iter().filter(|told| !told.secure).count();
+        let remote =
+            self.facts.probed.iter().filter(|told| !told.secure && !is_local(&told.endpoint)).count();
         if remote > 0 {
             let text = format!("client connections to {remote} members are not encrypted");
             self.add(
-                Level::Warning,
+                Severity::Warning,
                 "config",
                 None,
                 text,
@@ -351,7 +352,7 @@ impl Findings<'_> {
             );
         } else if open > 0 {
             self.add(
-                Level::Note,
+                Severity::Note,
                 "config",
                 None,
                 "client connections are not encrypted; all are local".to_owned(),
@@ -363,7 +364,7 @@ impl Findings<'_> {
         if open_peers > 0 {
             let text = format!("connections between members are not encrypted ({open_peers} peer URLs)");
             self.add(
-                Level::Warning,
+                Severity::Warning,
                 "config",
                 None,
                 text,
@@ -372,59 +373,75 @@ impl Findings<'_> {
         }
         if session.globals.insecure_skip_tls_verify {
             let text = "--insecure-skip-tls-verify: the identity of servers is not checked".to_owned();
-            self.add(Level::Warning, "config", None, text, "use --cacert instead");
+            self.add(Severity::Warning, "config", None, text, "use --cacert instead");
         }
     }
 
-    fn reach(&mut self, told: &Told) {
-        if let Some(reason) = &told.silent {
+    fn check_reachability(&mut self, told: &MemberFacts) {
+        if let Some(reason) = &told.error {
             let (level, known, hint) = match self.facts.absence(told.id) {
-                Absence::Down => (
-                    Level::Bad,
+                PeerState::Down => (
+                    Severity::Bad,
                     "is down or cut off: no other member is connected to it, and it does not answer",
                     "check that it is running, and that the other members can reach its peer URL",
                 ),
-                Absence::Unreachable => (
-                    Level::Warning,
+                PeerState::Unreachable => (
+                    Severity::Warning,
                     "is connected to the cluster, but not reachable from here, so it was not checked",
                     "add an address that works from here to --endpoints, or correct its --advertise-client-urls",
                 ),
-                Absence::Unknown => {
-                    (Level::Warning, "may be down, or not reachable from here", "check that it is running")
+                PeerState::Unknown => {
+                    (Severity::Warning, "may be down, or not reachable from here", "check that it is running")
                 }
             };
-            self.add(level, "reach", Some(told), format!("{known} ({}: {reason})", told.place), hint);
+            self.add(level, "reach", Some(told), format!("{known} ({}: {reason})", told.endpoint), hint);
             return;
         }
         let Some(status) = &told.status else { return };
         let way = told.round_trip.unwrap_or_default().as_secs_f64();
-        match (told.read, &told.read_failed) {
+        match (told.read_latency, &told.read_error) {
             (_, Some(reason)) => {
-                let text = format!("answers in {}, but linearizable reads fail: {reason}", seconds(way));
-                self.add(Level::Bad, "reach", Some(told), text, "the member has no contact with the leader");
+                let text =
+                    format!("answers in {}, but linearizable reads fail: {reason}", format_seconds(way));
+                self.add(
+                    Severity::Bad,
+                    "reach",
+                    Some(told),
+                    text,
+                    "the member has no contact with the leader",
+                );
             }
             (Some(read), None) => {
-                let level = if read >= READ_WARNING { Level::Warning } else { Level::Fine };
-                let text =
-                    format!("round trip {}, linearizable read {}", seconds(way), seconds(read.as_secs_f64()));
+                let level = if read >= READ_WARNING { Severity::Warning } else { Severity::Fine };
+                let text = format!(
+                    "round trip {}, linearizable read {}",
+                    format_seconds(way),
+                    format_seconds(read.as_secs_f64())
+                );
                 self.add(level, "reach", Some(told), text, "slow disk, or slow network between the members");
             }
             (None, None) => {}
         }
         let behind = status.raft_index.saturating_sub(status.raft_applied_index);
-        if behind >= BEHIND_WARNING {
+        if behind >= APPLY_LAG_WARNING {
             let text = format!("{behind} committed log entries are not applied yet");
-            self.add(Level::Warning, "raft", Some(told), text, "the disk or CPU of this member is too slow");
+            self.add(
+                Severity::Warning,
+                "raft",
+                Some(told),
+                text,
+                "the disk or CPU of this member is too slow",
+            );
         }
         if status.is_learner {
-            self.add(Level::Note, "raft", Some(told), "learner: does not vote".to_owned(), "");
+            self.add(Severity::Note, "raft", Some(told), "learner: does not vote".to_owned(), "");
         }
         for error in &status.errors {
-            self.add(Level::Bad, "raft", Some(told), error.clone(), "");
+            self.add(Severity::Bad, "raft", Some(told), error.clone(), "");
         }
     }
 
-    fn room(&mut self, told: &Told) {
+    fn check_quota(&mut self, told: &MemberFacts) {
         let Some(status) = &told.status else { return };
         let reported =
             told.metrics.as_ref().and_then(|metrics| metrics.sum("etcd_server_quota_backend_bytes"));
@@ -436,41 +453,41 @@ impl Findings<'_> {
             let part = size as f64 / quota;
             let text = format!(
                 "{} of {} ({:.0} %)",
-                go::size(size.unsigned_abs()),
-                go::size(quota as u64),
+                go::format_size(size.unsigned_abs()),
+                go::format_size(quota as u64),
                 part * 100.0
             );
-            let hint = if slack as f64 > size as f64 * SLACK_PART {
+            let hint = if slack as f64 > size as f64 * FREE_RATIO_MIN {
                 "more than half is free space: `defrag` returns it to the disk"
             } else {
                 "compact old revisions, delete keys, or raise --quota-backend-bytes; `keys stat` shows what is large"
             };
             self.add(level(part, QUOTA_WARNING, QUOTA_BAD), "quota", Some(told), text, hint);
         }
-        if used > 0 && slack > SLACK_BYTES && slack as f64 > size as f64 * SLACK_PART {
+        if used > 0 && slack > FREE_BYTES_MIN && slack as f64 > size as f64 * FREE_RATIO_MIN {
             let text = format!(
                 "{} of {} are free space",
-                go::size(slack.unsigned_abs()),
-                go::size(size.unsigned_abs())
+                go::format_size(slack.unsigned_abs()),
+                go::format_size(size.unsigned_abs())
             );
-            self.add(Level::Note, "quota", Some(told), text + "; `defrag` returns it to the disk", "");
+            self.add(Severity::Note, "quota", Some(told), text + "; `defrag` returns it to the disk", "");
         }
     }
 
-    fn disk(&mut self, told: &Told, metrics: &Metrics) {
+    fn check_disk(&mut self, told: &MemberFacts, metrics: &Metrics) {
         let Some(sync) = metrics.quantile("etcd_disk_wal_fsync_duration_seconds", 0.99) else { return };
         let commit = metrics.quantile("etcd_disk_backend_commit_duration_seconds", 0.99);
         let commit =
-            commit.map(|commit| format!(", database commits {}", seconds(commit))).unwrap_or_default();
-        let text = format!("99th percentile since start: log syncs {}{commit}", seconds(sync));
+            commit.map(|commit| format!(", database commits {}", format_seconds(commit))).unwrap_or_default();
+        let text = format!("99th percentile since start: log syncs {}{commit}", format_seconds(sync));
         let hint =
             "use a fast SSD, with no other programs writing to it; --wal-dir puts the log on its own disk";
         self.add(level(sync, SYNC_WARNING, SYNC_BAD), "disk", Some(told), text, hint);
     }
 
-    fn peers(&mut self, told: &Told, metrics: &Metrics) {
+    fn check_peers(&mut self, told: &MemberFacts, metrics: &Metrics) {
         if let Some(way) = metrics.quantile("etcd_network_peer_round_trip_time_seconds", 0.99) {
-            let text = format!("99th percentile of round trips to other members: {}", seconds(way));
+            let text = format!("99th percentile of round trips to other members: {}", format_seconds(way));
             let hint =
                 "set --heartbeat-interval to about the round trip, and --election-timeout to ten times that";
             self.add(level(way, PEER_WARNING, PEER_BAD), "network", Some(told), text, hint);
@@ -478,10 +495,10 @@ impl Findings<'_> {
         let uptime = metrics.sum("process_start_time_seconds").map_or(0.0, |start| now() as f64 - start);
         let hours = (uptime / 3600.0).max(1.0);
         let changes = metrics.sum("etcd_server_leader_changes_seen_total").unwrap_or(0.0);
-        if changes / hours > LEADERS_WARNING {
+        if changes / hours > ELECTIONS_WARNING {
             let text = format!("{changes:.0} leader changes in {hours:.1} hours");
             self.add(
-                Level::Warning,
+                Severity::Warning,
                 "leader",
                 Some(told),
                 text,
@@ -491,7 +508,7 @@ impl Findings<'_> {
         let failed = metrics.sum("etcd_server_proposals_failed_total").unwrap_or(0.0);
         if failed > 0.0 {
             self.add(
-                Level::Note,
+                Severity::Note,
                 "raft",
                 Some(told),
                 format!("{failed:.0} proposals failed since start"),
@@ -500,22 +517,24 @@ impl Findings<'_> {
         }
     }
 
-    fn process(&mut self, told: &Told, metrics: &Metrics) {
+    fn check_process(&mut self, told: &MemberFacts, metrics: &Metrics) {
         let either = |one: &str, other: &str| metrics.sum(one).or_else(|| metrics.sum(other));
         let used = either("process_open_fds", "os_fd_used");
         let limit = either("process_max_fds", "os_fd_limit").filter(|limit| *limit > 0.0);
         if let Some((used, limit)) = used.zip(limit) {
-            let level = if used / limit >= FILES_WARNING { Level::Warning } else { Level::Fine };
+            let level = if used / limit >= FILES_WARNING { Severity::Warning } else { Severity::Fine };
             let memory = metrics.sum("process_resident_memory_bytes").unwrap_or(0.0);
-            let text =
-                format!("{used:.0} of {limit:.0} files open, {} of memory used", go::size(memory as u64));
+            let text = format!(
+                "{used:.0} of {limit:.0} files open, {} of memory used",
+                go::format_size(memory as u64)
+            );
             self.add(level, "process", Some(told), text, "raise LimitNOFILE in its systemd unit");
         }
     }
 
-    fn certificates(&mut self, told: &Told, metrics: &Metrics) {
+    fn check_member_certs(&mut self, told: &MemberFacts, metrics: &Metrics) {
         for (labels, end) in metrics.labelled("kvorum_tls_certificate_not_after_seconds") {
-            let (level, words) = until(end as i64);
+            let (level, words) = rate_expiry(end as i64);
             let what = labels.replace('"', "").replace(',', " ");
             self.add(
                 level,
@@ -535,12 +554,12 @@ fn is_local(place: &str) -> bool {
 }
 
 /// Evaluates the end of the validity of a certificate.
-fn until(end: i64) -> (Level, String) {
+fn rate_expiry(end: i64) -> (Severity, String) {
     let left = end - now();
     let level = match left {
-        left if left < CERTIFICATE_BAD => Level::Bad,
-        left if left < CERTIFICATE_WARNING => Level::Warning,
-        _ => Level::Fine,
+        left if left < CERTIFICATE_BAD => Severity::Bad,
+        left if left < CERTIFICATE_WARNING => Severity::Warning,
+        _ => Severity::Fine,
     };
     let days = left / DAY;
     let words = if left < 0 { "expired".to_owned() } else { format!("valid for {days} days") };

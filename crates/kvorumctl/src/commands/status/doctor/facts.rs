@@ -10,57 +10,60 @@ use time::PrimitiveDateTime;
 use time::macros::format_description;
 use tokio::task::JoinSet;
 
-use crate::commands::status::reach::{self, Absence, Place};
+use crate::commands::status::locate::{self, MemberEndpoint, PeerState};
 use crate::commands::support::metrics::{self, Metrics};
 use crate::session::Session;
 
 /// The number of requests for measuring the round trip.
-const ASKS: usize = 5;
+const RTT_SAMPLES: usize = 5;
 
 /// The facts about one member.
 #[derive(Debug, Default)]
-pub(super) struct Told {
+pub(super) struct MemberFacts {
     pub(super) id: u64,
     pub(super) name: String,
-    pub(super) place: String,
+    pub(super) endpoint: String,
     pub(super) secure: bool,
     /// The error, if the member does not respond.
-    pub(super) silent: Option<String>,
+    pub(super) error: Option<String>,
     pub(super) status: Option<StatusResponse>,
     /// The median round trip of several requests.
     pub(super) round_trip: Option<Duration>,
     /// The duration of a linearizable read.
-    pub(super) read: Option<Duration>,
-    pub(super) read_failed: Option<String>,
+    pub(super) read_latency: Option<Duration>,
+    pub(super) read_error: Option<String>,
     pub(super) metrics: Option<Metrics>,
     /// The clock of the member minus the local clock, in seconds. HTTP dates have a resolution of one second.
-    pub(super) ahead_seconds: Option<f64>,
+    pub(super) clock_offset: Option<f64>,
 }
 
 /// All collected facts.
 #[derive(Debug, Default)]
-pub(super) struct Facts {
+pub(super) struct ClusterFacts {
     pub(super) members: Vec<Member>,
-    pub(super) told: Vec<Told>,
+    pub(super) probed: Vec<MemberFacts>,
     /// The active alarms by member ID; `None` if they could not be read.
     pub(super) alarms: Option<Vec<(u64, String)>>,
     /// The certificate files given by flags, each with the end of its validity or an error.
     pub(super) files: Vec<(&'static str, PathBuf, Result<i64, String>)>,
 }
 
-impl Facts {
+impl ClusterFacts {
     /// What is known without a member.
     pub(super) fn local(session: &Session) -> Self {
         Self { files: files(session), ..Self::default() }
     }
 
-    pub(super) async fn gather(session: &Session, members: Vec<Member>, places: Vec<Place>) -> Self {
+    pub(super) async fn gather(session: &Session, members: Vec<Member>, places: Vec<MemberEndpoint>) -> Self {
         let mut facts = Self { members, ..Self::local(session) };
         // Listing alarms needs a leader.
         let led = places.iter().find(|place| place.status.as_ref().is_ok_and(|status| status.leader != 0));
         if let Some(place) = led
-            && let Ok(answer) =
-                session.client.only(&place.endpoint).call(AlarmRequest::default(), session.patience()).await
+            && let Ok(answer) = session
+                .client
+                .for_endpoint(&place.endpoint)
+                .call(AlarmRequest::default(), session.timeout())
+                .await
         {
             let word =
                 |kind: i32| AlarmType::try_from(kind).map_or("of an unknown kind", |kind| kind.as_str_name());
@@ -70,32 +73,37 @@ impl Facts {
         let mut asked = JoinSet::new();
         for place in places {
             let secure = place.endpoint.is_secure(session.client.prefers_tls());
-            asked.spawn(ask(session.client.only(&place.endpoint), place, secure, session.patience()));
+            asked.spawn(probe_member(
+                session.client.for_endpoint(&place.endpoint),
+                place,
+                secure,
+                session.timeout(),
+            ));
         }
-        facts.told = asked.join_all().await;
-        facts.told.sort_by(|one, other| one.name.cmp(&other.name));
+        facts.probed = asked.join_all().await;
+        facts.probed.sort_by(|one, other| one.name.cmp(&other.name));
         facts
     }
 
     /// What the others know about a member that does not answer.
-    pub(super) fn absence(&self, member: u64) -> Absence {
-        Absence::of(member, self.told.iter().filter_map(|told| told.metrics.as_ref()))
+    pub(super) fn absence(&self, member: u64) -> PeerState {
+        PeerState::from_metrics(member, self.probed.iter().filter_map(|told| told.metrics.as_ref()))
     }
 
     /// The number of voters that neither answer nor are connected to one that does.
     pub(super) fn voters_down(&self) -> usize {
-        let answers = |id| self.told.iter().any(|told| told.id == id && told.silent.is_none());
+        let answers = |id| self.probed.iter().any(|told| told.id == id && told.error.is_none());
         let voters = self.members.iter().filter(|member| !member.is_learner);
-        voters.filter(|member| !answers(member.id) && self.absence(member.id) == Absence::Down).count()
+        voters.filter(|member| !answers(member.id) && self.absence(member.id) == PeerState::Down).count()
     }
 
     pub(super) fn json(&self) -> Value {
         let seconds = |time: Option<Duration>| time.map(|time| time.as_secs_f64());
-        let one = |told: &Told| {
+        let one = |told: &MemberFacts| {
             let status = told.status.as_ref();
             json!({
                 "name": told.name,
-                "endpoint": told.place,
+                "endpoint": told.endpoint,
                 "version": status.map(|status| status.version.clone()),
                 "leader": status.map(|status| format!("{:x}", status.leader)),
                 "raftTerm": status.map(|status| status.raft_term),
@@ -105,61 +113,69 @@ impl Facts {
                 "dbSizeInUse": status.map(|status| status.db_size_in_use),
                 "learner": status.map(|status| status.is_learner),
                 "roundTripSeconds": seconds(told.round_trip),
-                "readSeconds": seconds(told.read),
-                "clockAheadSeconds": told.ahead_seconds,
-                "error": told.silent,
+                "readSeconds": seconds(told.read_latency),
+                "clockAheadSeconds": told.clock_offset,
+                "error": told.error,
             })
         };
-        self.told.iter().map(one).collect()
+        self.probed.iter().map(one).collect()
     }
 }
 
-async fn ask(client: Client, place: Place, secure: bool, patience: Option<Duration>) -> Told {
+async fn probe_member(
+    client: Client,
+    place: MemberEndpoint,
+    secure: bool,
+    patience: Option<Duration>,
+) -> MemberFacts {
     let (id, name) = (place.member.id, place.name());
-    let mut told = Told { id, name, place: place.endpoint.to_string(), secure, ..Told::default() };
+    let mut told =
+        MemberFacts { id, name, endpoint: place.endpoint.to_string(), secure, ..MemberFacts::default() };
     match place.status {
         Ok(status) => told.status = Some(status),
-        Err(reason) => return Told { silent: Some(reason), ..told },
+        Err(reason) => return MemberFacts { error: Some(reason), ..told },
     }
     let mut ways = Vec::new();
-    for _ in 0..ASKS {
+    for _ in 0..RTT_SAMPLES {
         let begun = Instant::now();
         match client.call(StatusRequest {}, patience).await {
             // Through a proxy, another member may answer.
             Ok(status) if status.header.is_some_and(|header| header.member_id != id) => {}
             Ok(status) => told.status = Some(status),
             Err(fault) => {
-                told.silent = Some(reach::reason(&fault));
+                told.error = Some(locate::error_reason(&fault));
                 return told;
             }
         }
         ways.push(begun.elapsed());
     }
     ways.sort_unstable();
-    told.round_trip = ways.get(ASKS / 2).copied();
+    told.round_trip = ways.get(RTT_SAMPLES / 2).copied();
     let begun = Instant::now();
     let key = bytes::Bytes::from_static(b"health");
     match client.call(RangeRequest { key, count_only: true, ..Default::default() }, patience).await {
-        Ok(_) => told.read = Some(begun.elapsed()),
+        Ok(_) => told.read_latency = Some(begun.elapsed()),
         // The request was rejected after the leader had confirmed it, so the duration counts.
-        Err(fault) if fault.to_string().contains("permission denied") => told.read = Some(begun.elapsed()),
-        Err(fault) => told.read_failed = Some(fault.to_string()),
+        Err(fault) if fault.to_string().contains("permission denied") => {
+            told.read_latency = Some(begun.elapsed());
+        }
+        Err(fault) => told.read_error = Some(fault.to_string()),
     }
     let (asked, clock) = (Instant::now(), SystemTime::now());
     let fetched = metrics::fetch(&client, &place.endpoint, patience).await;
-    if let Some((metrics, page)) = fetched.filter(|(metrics, _)| reach::are_of(metrics, id)) {
-        let date = page.headers.get("date").and_then(|date| date.to_str().ok()).and_then(moment);
+    if let Some((metrics, page)) = fetched.filter(|(metrics, _)| locate::is_from_member(metrics, id)) {
+        let date = page.headers.get("date").and_then(|date| date.to_str().ok()).and_then(parse_http_date);
         let ours = clock + asked.elapsed() / 2;
         let ours = ours.duration_since(SystemTime::UNIX_EPOCH).map_or(0.0, |since| since.as_secs_f64());
         // The date has no fractions; assume the middle of the second.
-        told.ahead_seconds = date.map(|date| date as f64 + 0.5 - ours);
+        told.clock_offset = date.map(|date| date as f64 + 0.5 - ours);
         told.metrics = Some(metrics);
     }
     told
 }
 
 /// Parses an HTTP date into seconds since 1970.
-fn moment(text: &str) -> Option<i64> {
+fn parse_http_date(text: &str) -> Option<i64> {
     let form = format_description!(
         "[weekday repr:short], [day] [month repr:short] [year] [hour]:[minute]:[second] GMT"
     );
@@ -172,7 +188,7 @@ fn files(session: &Session) -> Vec<(&'static str, PathBuf, Result<i64, String>)>
     let named = named.into_iter().filter_map(|(flag, file)| Some((flag, PathBuf::from(file.as_ref()?))));
     named
         .map(|(flag, path)| {
-            let dates = tls::not_after(&path).map_err(|error| stdx::chain(&error));
+            let dates = tls::not_after(&path).map_err(|error| stdx::error_chain(&error));
             let first = dates.and_then(|dates| {
                 dates
                     .into_iter()
@@ -188,9 +204,9 @@ fn files(session: &Session) -> Vec<(&'static str, PathBuf, Result<i64, String>)>
 #[cfg(test)]
 mod tests {
     #[test]
-    fn dates_of_http_are_read() {
-        assert_eq!(super::moment("Thu, 01 Jan 1970 00:01:00 GMT"), Some(60));
-        assert_eq!(super::moment("Sun, 22 Nov 2026 04:21:24 GMT"), Some(1_795_321_284));
-        assert_eq!(super::moment("yesterday"), None);
+    fn http_dates_are_parsed() {
+        assert_eq!(super::parse_http_date("Thu, 01 Jan 1970 00:01:00 GMT"), Some(60));
+        assert_eq!(super::parse_http_date("Sun, 22 Nov 2026 04:21:24 GMT"), Some(1_795_321_284));
+        assert_eq!(super::parse_http_date("yesterday"), None);
     }
 }

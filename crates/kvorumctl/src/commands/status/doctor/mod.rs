@@ -11,12 +11,12 @@ use clap::Args;
 use proto::etcdserverpb::Member;
 use serde_json::{Value, json};
 
-use crate::commands::status::reach::{self, Located, Place};
-use crate::failure::{Done, Failure, exit};
-use crate::output::{Fields, Output, Shown, Table, counted, wrapped};
+use crate::commands::status::locate::{self, MemberEndpoint, Topology};
+use crate::error::{CliError, CliResult, exit};
+use crate::output::{Fields, Output, Printable, Table, pluralize, wrap_words};
 use crate::session::Session;
 
-use facts::Facts;
+use facts::ClusterFacts;
 
 #[derive(Debug, Args)]
 #[command(
@@ -33,7 +33,7 @@ pub(crate) struct Doctor {
 
 /// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Level {
+enum Severity {
     Fine,
     Note,
     Warning,
@@ -43,7 +43,7 @@ enum Level {
 /// A finding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Finding {
-    level: Level,
+    level: Severity,
     /// The area, such as `disk` or `clock`.
     area: &'static str,
     /// The member, or empty if it concerns the whole cluster.
@@ -55,36 +55,36 @@ struct Finding {
 /// The complete report.
 struct Diagnosis {
     findings: Vec<Finding>,
-    facts: Facts,
+    facts: ClusterFacts,
     /// The width for output in columns.
     columns: usize,
 }
 
 impl Doctor {
-    pub(crate) async fn run(self, session: &Session) -> Done {
-        let (facts, mut findings) = match reach::locate(session, self.given_only).await {
-            Ok(Located::Members(members, places)) => {
-                (Facts::gather(session, members, places).await, Vec::new())
+    pub(crate) async fn run(self, session: &Session) -> CliResult {
+        let (facts, mut findings) = match locate::locate(session, self.given_only).await {
+            Ok(Topology::Members(members, places)) => {
+                (ClusterFacts::gather(session, members, places).await, Vec::new())
             }
-            Ok(Located::Proxy(endpoint, status)) => {
+            Ok(Topology::Proxy(endpoint, status)) => {
                 let finding = Finding {
-                    level: Level::Warning,
+                    level: Severity::Warning,
                     area: "members",
                     member: String::new(),
-                    text: format!("{}: only what it forwards was checked", reach::proxy_text(&endpoint)),
-                    hint: Some(reach::PROXY_HINT.to_owned()),
+                    text: format!("{}: only what it forwards was checked", locate::proxy_text(&endpoint)),
+                    hint: Some(locate::PROXY_HINT.to_owned()),
                 };
-                let place = Place { member: Member::default(), endpoint, status: Ok(*status) };
-                (Facts::gather(session, Vec::new(), vec![place]).await, vec![finding])
+                let place = MemberEndpoint { member: Member::default(), endpoint, status: Ok(*status) };
+                (ClusterFacts::gather(session, Vec::new(), vec![place]).await, vec![finding])
             }
-            Err(failure) => (Facts::local(session), vec![Finding::of(failure)]),
+            Err(failure) => (ClusterFacts::local(session), vec![Finding::from_error(failure)]),
         };
-        findings.extend(checks::judge(&facts, session));
+        findings.extend(checks::evaluate(&facts, session));
         findings.sort_by(|one, next| next.level.cmp(&one.level).then_with(|| one.area.cmp(next.area)));
         let diagnosis = Diagnosis { findings, facts, columns: session.columns() };
         session.show(&diagnosis)?;
         match diagnosis.verdict() {
-            Level::Bad => Err(Failure::silent(exit::ERROR)),
+            Severity::Bad => Err(CliError::silent(exit::ERROR)),
             _ => Ok(()),
         }
     }
@@ -92,12 +92,12 @@ impl Doctor {
 
 impl Finding {
     /// Nothing is known about the cluster.
-    fn of(failure: Failure) -> Self {
+    fn from_error(failure: CliError) -> Self {
         let hint = failure.details.iter().find_map(|line| line.strip_prefix("hint: ")).map(str::to_owned);
         let causes = failure.details.into_iter().filter(|line| !line.starts_with("hint: "));
         let text = failure.text.into_iter().chain(causes).collect::<Vec<_>>().join("; ");
         Self {
-            level: Level::Bad,
+            level: Severity::Bad,
             area: "reach",
             member: String::new(),
             text: format!("cannot check the cluster: {text}"),
@@ -106,8 +106,8 @@ impl Finding {
     }
 }
 
-impl Level {
-    fn word(self) -> &'static str {
+impl Severity {
+    fn as_str(self) -> &'static str {
         match self {
             Self::Fine => "ok",
             Self::Note => "note",
@@ -118,32 +118,32 @@ impl Level {
 }
 
 impl Diagnosis {
-    fn verdict(&self) -> Level {
-        self.findings.iter().map(|finding| finding.level).max().unwrap_or(Level::Fine)
+    fn verdict(&self) -> Severity {
+        self.findings.iter().map(|finding| finding.level).max().unwrap_or(Severity::Fine)
     }
 
-    fn count(&self, level: Level) -> usize {
+    fn count(&self, level: Severity) -> usize {
         self.findings.iter().filter(|finding| finding.level == level).count()
     }
 }
 
-impl Shown for Diagnosis {
+impl Printable for Diagnosis {
     fn simple(&self, _output: Output) -> Vec<u8> {
         let mut text = String::new();
         for Finding { level, area, member, text: what, hint } in &self.findings {
             let member = if member.is_empty() { String::new() } else { format!("{member}: ") };
-            let begin = format!("{:<8} {area:<9} ", level.word());
-            text += &wrapped(&begin, &format!("{member}{what}"), self.columns);
-            if let Some(hint) = hint.as_ref().filter(|_| *level > Level::Note) {
-                text += &wrapped(&" ".repeat(begin.len()), &format!("hint: {hint}"), self.columns);
+            let begin = format!("{:<8} {area:<9} ", level.as_str());
+            text += &wrap_words(&begin, &format!("{member}{what}"), self.columns);
+            if let Some(hint) = hint.as_ref().filter(|_| *level > Severity::Note) {
+                text += &wrap_words(&" ".repeat(begin.len()), &format!("hint: {hint}"), self.columns);
             }
         }
         let _ = writeln!(
             text,
             "\n{} bad, {}, {} fine",
-            self.count(Level::Bad),
-            counted(self.count(Level::Warning) as u64, "warning"),
-            self.count(Level::Fine) + self.count(Level::Note)
+            self.count(Severity::Bad),
+            pluralize(self.count(Severity::Warning) as u64, "warning"),
+            self.count(Severity::Fine) + self.count(Severity::Note)
         );
         text.into_bytes()
     }
@@ -151,7 +151,7 @@ impl Shown for Diagnosis {
     fn json(&self, _output: Output) -> Value {
         let finding = |finding: &Finding| {
             json!({
-                "level": finding.level.word(),
+                "level": finding.level.as_str(),
                 "area": finding.area,
                 "member": finding.member,
                 "text": finding.text,
@@ -159,22 +159,22 @@ impl Shown for Diagnosis {
             })
         };
         json!({
-            "verdict": self.verdict().word(),
+            "verdict": self.verdict().as_str(),
             "findings": self.findings.iter().map(finding).collect::<Value>(),
             "members": self.facts.json(),
         })
     }
 
-    fn lines(&self, output: Output) -> Vec<Value> {
+    fn json_lines(&self, output: Output) -> Vec<Value> {
         self.json(output)["findings"].as_array().cloned().unwrap_or_default()
     }
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::default();
-        fields.quoted("Verdict", self.verdict().word().as_bytes());
+        fields.quoted("Verdict", self.verdict().as_str().as_bytes());
         for finding in &self.findings {
-            fields.gap();
-            fields.quoted("Level", finding.level.word().as_bytes());
+            fields.blank_line();
+            fields.quoted("Level", finding.level.as_str().as_bytes());
             fields.quoted("Area", finding.area.as_bytes());
             fields.quoted("Member", finding.member.as_bytes());
             fields.quoted("Text", finding.text.as_bytes());
@@ -185,7 +185,7 @@ impl Shown for Diagnosis {
     fn table(&self, _output: Output) -> Option<Table> {
         let mut table = Table::new(&["level", "area", "member", "finding"]);
         for finding in &self.findings {
-            let level = finding.level.word().to_owned();
+            let level = finding.level.as_str().to_owned();
             table.row(vec![level, finding.area.to_owned(), finding.member.clone(), finding.text.clone()]);
         }
         Some(table)

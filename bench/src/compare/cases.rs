@@ -1,0 +1,168 @@
+//! The measurements for single servers and clusters, in groups. Each group starts with an empty data folder.
+
+use crate::workload::LoadKind;
+
+/// Where the clients of a cluster connect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Routing {
+    /// All to the leader, or to the single server.
+    Leader,
+    /// Distributed over all members, like etcd's client. A single client uses a follower.
+    Spread,
+}
+
+/// A workload with a number of clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LoadCase {
+    /// The workload.
+    pub(super) kind: LoadKind,
+    /// Number of concurrent clients.
+    pub(super) clients: usize,
+    /// Number of keys. A range returns all of them.
+    pub(super) keys: u64,
+    /// Size of a value in bytes.
+    pub(super) value_bytes: usize,
+    /// Where the clients connect; `None` for single servers.
+    pub(super) routing: Option<Routing>,
+    /// Whether one follower is slow. It has no clients.
+    pub(super) slow: bool,
+}
+
+impl LoadCase {
+    /// A measurement of a single server.
+    pub(super) const fn new(kind: LoadKind, clients: usize) -> Self {
+        Self { kind, clients, keys: 10_000, value_bytes: 256, routing: None, slow: false }
+    }
+
+    /// A measurement of a cluster.
+    pub(super) const fn for_cluster(kind: LoadKind, clients: usize, place: Routing) -> Self {
+        Self { routing: Some(place), ..Self::new(kind, clients) }
+    }
+
+    const fn slow(kind: LoadKind, clients: usize, place: Routing) -> Self {
+        Self { slow: true, ..Self::for_cluster(kind, clients, place) }
+    }
+
+    /// Its name in tables.
+    pub(super) fn label(&self) -> String {
+        let place = match (self.routing, self.clients) {
+            (None, _) => "",
+            (Some(Routing::Leader), _) => " at the leader",
+            (Some(Routing::Spread), 1) => " at a follower",
+            (Some(Routing::Spread), _) => " spread",
+        };
+        let slow = if self.slow { ", one follower slow" } else { "" };
+        let plural = if self.clients == 1 { "" } else { "s" };
+        format!("{}, {} client{plural}{place}{slow}", self.kind.name(), self.clients)
+    }
+}
+
+/// Measurements that share a data folder.
+pub(super) struct Group {
+    /// The name on the command line.
+    pub(super) name: &'static str,
+    /// Reads of prepared keys come first.
+    pub(super) cases: &'static [LoadCase],
+}
+
+/// The group with many keys, which is measured separately.
+pub(super) const MILLION: &str = "million";
+
+/// All other groups.
+pub(super) const GROUPS: [Group; 5] = [
+    Group {
+        name: "put",
+        cases: &[
+            LoadCase::new(LoadKind::Put, 1),
+            LoadCase::new(LoadKind::Put, 16),
+            LoadCase::new(LoadKind::Put, 64),
+            LoadCase::new(LoadKind::Put, 256),
+            LoadCase::new(LoadKind::Put, 1000),
+        ],
+    },
+    Group {
+        name: "read",
+        cases: &[
+            LoadCase::new(LoadKind::Get, 64),
+            LoadCase::new(LoadKind::Get, 256),
+            LoadCase::new(LoadKind::GetSerializable, 64),
+            LoadCase::new(LoadKind::GetSerializable, 256),
+            LoadCase::new(LoadKind::Range, 4),
+        ],
+    },
+    Group { name: "txn", cases: &[LoadCase::new(LoadKind::Cas, 64)] },
+    Group {
+        name: "json",
+        cases: &[LoadCase::new(LoadKind::JsonRange, 64), LoadCase::new(LoadKind::JsonPut, 64)],
+    },
+    // v2 keeps everything in memory, and etcd copies it into each snapshot. A thousand keys is a typical number.
+    Group {
+        name: "v2",
+        cases: &[
+            LoadCase { keys: 1000, ..LoadCase::new(LoadKind::V2Get, 64) },
+            LoadCase { keys: 1000, ..LoadCase::new(LoadKind::V2Put, 64) },
+            LoadCase::new(LoadKind::V2Cas, 64),
+            LoadCase::new(LoadKind::V2Post, 64),
+        ],
+    },
+];
+
+/// The group in which a member joins a cluster with many keys, which is measured separately.
+pub(super) const JOIN: &str = "join";
+
+/// All other groups of clusters.
+pub(super) const CLUSTER_GROUPS: [Group; 3] = [
+    Group {
+        name: "put",
+        cases: &[
+            LoadCase::for_cluster(LoadKind::Put, 1, Routing::Leader),
+            LoadCase::for_cluster(LoadKind::Put, 1, Routing::Spread),
+            LoadCase::for_cluster(LoadKind::Put, 64, Routing::Leader),
+            LoadCase::for_cluster(LoadKind::Put, 64, Routing::Spread),
+            LoadCase::for_cluster(LoadKind::Put, 1000, Routing::Leader),
+            LoadCase::for_cluster(LoadKind::Put, 1000, Routing::Spread),
+        ],
+    },
+    Group {
+        name: "read",
+        cases: &[
+            LoadCase::for_cluster(LoadKind::Get, 64, Routing::Leader),
+            LoadCase::for_cluster(LoadKind::Get, 64, Routing::Spread),
+        ],
+    },
+    Group {
+        name: "slow",
+        cases: &[
+            LoadCase::slow(LoadKind::Get, 64, Routing::Spread),
+            LoadCase::slow(LoadKind::Put, 64, Routing::Spread),
+            LoadCase::slow(LoadKind::Put, 1000, Routing::Leader),
+        ],
+    },
+];
+
+/// The order of `count` systems in round `turn`, so that each is first equally often.
+pub(super) fn system_order(count: usize, turn: usize) -> impl Iterator<Item = usize> {
+    (0..count).map(move |at| (at + turn) % count)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_system_goes_first_equally_often() {
+        let orders: Vec<Vec<usize>> = (0..3).map(|turn| system_order(3, turn).collect()).collect();
+        assert_eq!(orders, [[0, 1, 2], [1, 2, 0], [2, 0, 1]]);
+        assert_eq!(system_order(0, 5).count(), 0);
+    }
+
+    #[test]
+    fn case_labels_are_unique() {
+        let mut labels: Vec<String> =
+            GROUPS.iter().chain(&CLUSTER_GROUPS).flat_map(|group| group.cases).map(LoadCase::label).collect();
+        let count = labels.len();
+        labels.sort();
+        labels.dedup();
+        assert_eq!(labels.len(), count);
+    }
+}

@@ -1,0 +1,228 @@
+//! Errors that clients see. Texts and codes are exactly etcd's, because its Go client maps errors by their text.
+
+use std::fmt;
+
+/// The gRPC status codes used by [`ApiError`], with their numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Code {
+    /// The caller canceled the call.
+    Canceled = 1,
+    /// No other code fits.
+    Unknown = 2,
+    /// The request is invalid, regardless of the state.
+    InvalidArgument = 3,
+    /// The caller's deadline expired.
+    DeadlineExceeded = 4,
+    /// The requested object does not exist.
+    NotFound = 5,
+    /// The caller may not do this.
+    PermissionDenied = 7,
+    /// A limit was reached.
+    ResourceExhausted = 8,
+    /// The current state does not allow the operation.
+    FailedPrecondition = 9,
+    /// The revision is outside of the available history.
+    OutOfRange = 11,
+    /// This member does not support the operation.
+    Unimplemented = 12,
+    /// An internal error of the member.
+    Internal = 13,
+    /// Temporarily unavailable; the client can retry.
+    Unavailable = 14,
+    /// Data is damaged.
+    DataLoss = 15,
+    /// The caller is not authenticated.
+    Unauthenticated = 16,
+}
+
+macro_rules! faults {
+    ($($(#[$doc:meta])* $name:ident = $code:ident, $text:literal;)*) => {
+        /// Every error that a member can return to a client.
+        #[derive(Clone, Debug, PartialEq, Eq)]
+        pub enum ApiError {
+            $($(#[$doc])* $name,)*
+            /// An internal error of this member, described by the text, which is logged and sent to the caller.
+            Broken(String),
+        }
+
+        impl ApiError {
+            /// The gRPC status code.
+            pub fn code(&self) -> Code {
+                match self {
+                    $(Self::$name => Code::$code,)*
+                    Self::Broken(_) => Code::Unknown,
+                }
+            }
+
+            /// The error text as sent to the client.
+            pub fn text(&self) -> &str {
+                match self {
+                    $(Self::$name => $text,)*
+                    Self::Broken(text) => text,
+                }
+            }
+        }
+    };
+}
+
+faults! {
+    /// The key in the request is empty.
+    EmptyKey = InvalidArgument, "etcdserver: key is not provided";
+    /// A put with `ignore_value` or `ignore_lease` for a missing key, or an empty operation in a transaction.
+    KeyNotFound = InvalidArgument, "etcdserver: key not found";
+    /// A put has both a value and `ignore_value`.
+    ValueProvided = InvalidArgument, "etcdserver: value is provided";
+    /// A put has both a lease and `ignore_lease`.
+    LeaseProvided = InvalidArgument, "etcdserver: lease is provided";
+    /// The transaction has more compares or operations than allowed.
+    TooManyOps = InvalidArgument, "etcdserver: too many operations in txn request";
+    /// One branch of a transaction writes the same key twice.
+    DuplicateKey = InvalidArgument, "etcdserver: duplicate key given in txn request";
+    /// The sort order or sort target is unknown.
+    InvalidSortOption = InvalidArgument, "etcdserver: invalid sort option";
+    /// The encoded request exceeds the size limit.
+    RequestTooLarge = InvalidArgument, "etcdserver: request is too large";
+    /// The revision has been compacted.
+    Compacted = OutOfRange, "etcdserver: mvcc: required revision has been compacted";
+    /// The revision has not been reached yet.
+    FutureRevision = OutOfRange, "etcdserver: mvcc: required revision is a future revision";
+    /// The database has reached its quota, or the disk is almost full.
+    NoSpace = ResourceExhausted, "etcdserver: mvcc: database space exceeded";
+    /// The lease of a put does not exist.
+    LeaseNotFound = NotFound, "etcdserver: requested lease not found";
+    /// A lease with the requested id exists already.
+    LeaseExists = FailedPrecondition, "etcdserver: lease already exists";
+    /// The TTL of a lease exceeds 9,000,000,000 seconds.
+    LeaseTtlTooLarge = OutOfRange, "etcdserver: too large lease TTL";
+    /// The maximum number of leases is reached. etcd has no such limit.
+    TooManyLeases = ResourceExhausted, "kvorum: too many leases";
+    /// The request was executed, but there is no memory for its response. It may have been a write, so the text must not
+    /// sound as if it had been refused.
+    Unsent = ResourceExhausted,
+        "kvorum: the request was executed, but there is no memory for its large response; read less at once, or raise \
+         --response-memory";
+    /// There is no leader.
+    NoLeader = Unavailable, "etcdserver: no leader";
+    /// The leader changed while the request was in progress. A read can be retried.
+    LeaderChanged = Unavailable, "etcdserver: leader changed";
+    /// This member is shutting down.
+    Stopped = Unavailable, "etcdserver: server stopped";
+    /// The request timed out. It may have been executed, or may still be.
+    TimedOut = Unavailable, "etcdserver: request timed out";
+    /// As [`ApiError::TimedOut`], for a request that started shortly before the current leader was elected.
+    TimedOutLeaderFailed = Unavailable, "etcdserver: request timed out, possibly due to previous leader failure";
+    /// As [`ApiError::TimedOut`], while this member had no connection to a majority.
+    TimedOutConnectionLost = Unavailable, "etcdserver: request timed out, possibly due to connection lost";
+    /// The member has too many requests in progress; the client should retry later.
+    TooManyRequests = Unknown, "etcdserver: too many requests";
+    /// The data of the members differs; this member has stopped serving requests.
+    Corrupt = DataLoss, "etcdserver: corrupt cluster";
+    /// The peer URLs are invalid or missing.
+    BadMemberUrls = InvalidArgument, "etcdserver: given member URLs are invalid";
+    /// A member with this id exists already.
+    MemberExists = FailedPrecondition, "etcdserver: member ID already exist";
+    /// Another member has one of these peer URLs.
+    PeerUrlExists = FailedPrecondition, "etcdserver: Peer URLs already exists";
+    /// No member has this id.
+    MemberNotFound = NotFound, "etcdserver: member not found";
+    /// The member with this id was removed and cannot return. v3 uses the same error as for an unknown member.
+    MemberRemoved = NotFound, "etcdserver: member not found";
+    /// Only a learner can be promoted.
+    MemberNotLearner = FailedPrecondition, "etcdserver: can only promote a learner member";
+    /// The learner is still missing too much of the log.
+    LearnerNotReady = FailedPrecondition,
+        "etcdserver: can only promote a learner member which is in sync with leader";
+    /// The maximum number of learners is reached.
+    TooManyLearners = FailedPrecondition, "etcdserver: too many learner members in cluster";
+    /// After the change there would be no majority of started members. etcd's own code for this error does not reach
+    /// the client either.
+    NotEnoughStarted = Unknown,
+        "etcdserver: re-configuration failed due to not enough started members";
+    /// After the change there would be no majority of reachable members.
+    Unhealthy = Unavailable, "etcdserver: unhealthy cluster";
+    /// Another membership change is in progress. In etcd, the second change times out.
+    ChangePending = Unavailable, "kvorum: another membership change is in progress";
+    /// Only the leader can execute the request.
+    NotLeader = FailedPrecondition, "etcdserver: not leader";
+    /// The new leader is not a voting member, or is unreachable.
+    BadTransferee = FailedPrecondition, "etcdserver: bad leader transferee";
+    /// The leader transfer did not finish in time. It may still succeed.
+    TransferTimedOut = Unknown, "etcdserver: request timed out, leader transfer took too long";
+    /// A range stream only supports the order of keys.
+    StreamSorted = Unimplemented, "RangeStream does not support custom sort orders";
+    /// A range stream does not support revision filters.
+    StreamFiltered = Unimplemented, "RangeStream does not support revision filters";
+    /// The version for a downgrade is malformed.
+    BadVersion = InvalidArgument, "etcdserver: wrong downgrade target version format";
+    /// A downgrade to this version is not possible.
+    BadDowngrade = InvalidArgument, "etcdserver: invalid downgrade target version";
+    /// No downgrade is in progress.
+    NoDowngrade = FailedPrecondition, "etcdserver: no inflight downgrade job";
+    /// The lease expired while its client waited for a lock.
+    SessionExpired = Unknown, "mutex: session is expired";
+    /// The caller does not lead the election, or its lease ended while it waited.
+    NotElected = Unknown, "election: not leader";
+    /// The election has no leader.
+    NoElectedLeader = Unknown, "election: no leader";
+    /// The member can no longer observe the election.
+    ObserveClosed = Unknown, "election: observe closed early";
+    /// A request to an election lacks the `leader` field.
+    MissingLeaderKey = Unknown, "\"leader\" field must be provided";
+    /// The user root does not exist. Without it, nobody could disable authentication again.
+    RootUserMissing = FailedPrecondition, "etcdserver: root user does not exist";
+    /// The user root does not have the role root.
+    RootRoleMissing = FailedPrecondition, "etcdserver: root user does not have root role";
+    /// A user with this name exists already.
+    UserExists = FailedPrecondition, "etcdserver: user name already exists";
+    /// The user name is empty, or authentication is enabled and the caller sent no credentials.
+    UserEmpty = InvalidArgument, "etcdserver: user name is empty";
+    /// The user does not exist.
+    UserNotFound = FailedPrecondition, "etcdserver: user name not found";
+    /// A role with this name exists already.
+    RoleExists = FailedPrecondition, "etcdserver: role name already exists";
+    /// The role does not exist.
+    RoleNotFound = FailedPrecondition, "etcdserver: role name not found";
+    /// The role name is empty.
+    RoleEmpty = InvalidArgument, "etcdserver: role name is empty";
+    /// The user does not exist, or the password is wrong.
+    AuthFailed = InvalidArgument,
+        "etcdserver: authentication failed, invalid user ID or password";
+    /// A password was sent for a user without a password. etcd has no specific code for this error.
+    NoPasswordUser = Unknown,
+        "auth: authentication failed, password was given for no password user";
+    /// The permission is missing in the request.
+    PermissionNotGiven = InvalidArgument, "etcdserver: permission not given";
+    /// The caller's roles do not allow the operation.
+    PermissionDenied = PermissionDenied, "etcdserver: permission denied";
+    /// The user does not have the role.
+    RoleNotGranted = FailedPrecondition, "etcdserver: role is not granted to the user";
+    /// The role does not have the permission.
+    PermissionNotGranted = FailedPrecondition,
+        "etcdserver: permission is not granted to the role";
+    /// A token was requested while authentication is disabled.
+    AuthNotEnabled = FailedPrecondition, "etcdserver: authentication is not enabled";
+    /// The token is invalid or has expired.
+    InvalidAuthToken = Unauthenticated, "etcdserver: invalid auth token";
+    /// The change would remove the last user with full access, or the range of a permission is invalid.
+    InvalidAuthManagement = InvalidArgument, "etcdserver: invalid auth management";
+    /// Users or roles were changed after the token was issued.
+    AuthOldRevision = InvalidArgument, "etcdserver: revision of auth store is old";
+    /// This member cannot issue tokens: it has only the key that verifies them.
+    VerifyOnly = Unknown, "auth: token signing attempted with verify-only key";
+    /// bcrypt uses only the first 72 bytes of a password.
+    PasswordTooLong = Unknown, "bcrypt: password length exceeds 72 bytes";
+    /// The maximum number of users or roles is reached. etcd has no such limit.
+    TooManyUsers = ResourceExhausted, "kvorum: too many users or roles";
+    /// This member does not support the call.
+    Unserved = Unimplemented, "kvorum: not supported";
+    /// This member is a learner, which only supports a few calls.
+    LearnerUnsupported = FailedPrecondition, "etcdserver: rpc not supported for learner";
+}
+
+impl fmt::Display for ApiError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.text())
+    }
+}
+
+impl std::error::Error for ApiError {}

@@ -1,0 +1,81 @@
+//! Authorization of commands. It is checked when a command is applied, so that all earlier changes count.
+//!
+//! The order of the checks is etcd's, so that the error is the same if several of them fail.
+
+use auth::{Auth, Permissions};
+use command::Command;
+use lease::Leases;
+use types::{AuthChange, AuthOpError, Author, DeleteRange, KeyRange, LeaseId, Put, Txn, TxnOp};
+
+/// Checks whether `author` may execute this command now.
+pub fn authorize(
+    auth: &Auth,
+    leases: &Leases,
+    author: &Author,
+    command: &Command,
+) -> Result<(), AuthOpError> {
+    if !auth.is_enabled() {
+        return Ok(());
+    }
+    match command {
+        Command::Put(put) => authorize_put(&auth.authorize(author)?, leases, put),
+        Command::DeleteRange(delete) => authorize_delete(&auth.authorize(author)?, delete),
+        Command::Txn(txn) => authorize_txn(&auth.authorize(author)?, leases, txn),
+        Command::GrantLease { .. } => auth.require_user(author),
+        Command::RevokeLeases(revoked) => {
+            auth.require_user(author)?;
+            revoked.iter().try_for_each(|lease| authorize_revoke(auth, leases, author, lease.id))
+        }
+        // A request for a token follows a password check, and is not authenticated yet. The others are internal
+        // commands, which clients cannot send, and those of v2, which has its own users.
+        Command::Auth(AuthChange::Authenticate { .. })
+        | Command::SetMember(_)
+        | Command::CheckpointLeases(_)
+        | Command::V2 { .. }
+        | Command::V2Auth(_)
+        | Command::BridgedV2 { .. }
+        | Command::ExpireBridged { .. } => Ok(()),
+        Command::Compact(_)
+        | Command::Auth(_)
+        | Command::Alarm { .. }
+        | Command::AddMember(_)
+        | Command::PromoteMember(_)
+        | Command::RemoveMember(_)
+        | Command::UpdateMember { .. } => auth.require_root(author),
+    }
+}
+
+/// Checks whether a transaction may be executed: both branches, whichever of them will run.
+// The depth is limited, because that of transactions is.
+pub fn authorize_txn(permissions: &Permissions, leases: &Leases, txn: &Txn) -> Result<(), AuthOpError> {
+    txn.compare.iter().try_for_each(|compare| permissions.read(&compare.range))?;
+    txn.success.iter().chain(&txn.failure).try_for_each(|op| match op {
+        TxnOp::Range(query) => permissions.read(&query.range),
+        TxnOp::Put(put) => authorize_put(permissions, leases, put),
+        TxnOp::Delete(delete) => authorize_delete(permissions, delete),
+        TxnOp::Txn(inner) => authorize_txn(permissions, leases, inner),
+    })
+}
+
+fn authorize_put(permissions: &Permissions, leases: &Leases, put: &Put) -> Result<(), AuthOpError> {
+    let range = || KeyRange::single(put.key.clone());
+    permissions.write(&range())?;
+    // When the lease ends, all its keys are deleted. So the user must be allowed to write all of them.
+    if put.lease != LeaseId::NONE && !leases.all_keys(put.lease, |key| permissions.writes(key)) {
+        return Err(AuthOpError::Denied);
+    }
+    if put.prev_kv { permissions.read(&range()) } else { Ok(()) }
+}
+
+fn authorize_delete(permissions: &Permissions, delete: &DeleteRange) -> Result<(), AuthOpError> {
+    permissions.write(&delete.range)?;
+    if delete.prev_kv { permissions.read(&delete.range) } else { Ok(()) }
+}
+
+fn authorize_revoke(auth: &Auth, leases: &Leases, author: &Author, id: LeaseId) -> Result<(), AuthOpError> {
+    if leases.key_count(id) == 0 || auth.require_root(author).is_ok() {
+        return Ok(());
+    }
+    let permissions = auth.authorize(author)?;
+    if leases.all_keys(id, |key| permissions.writes(key)) { Ok(()) } else { Err(AuthOpError::Denied) }
+}

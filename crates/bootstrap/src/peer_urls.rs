@@ -1,0 +1,40 @@
+//! Compares peer URLs as etcd does: a name and one of its addresses mean the same member.
+
+use members::{InitialCluster, MemberUrl};
+
+use crate::{BootstrapParams, ClusterSource};
+
+/// Makes the advertised URLs of `plan` those in the list of initial members, where both mean the same.
+pub async fn align_own_urls(plan: &mut BootstrapParams) {
+    let ClusterSource::List(list) = &plan.source else { return };
+    let Ok(cluster) = InitialCluster::parse(list) else { return };
+    let listed: Vec<String> =
+        cluster.peer_urls(&plan.name).into_iter().flatten().map(ToString::to_string).collect();
+    for url in &mut plan.peer_urls {
+        if let Some(Ok(same)) =
+            find_equivalent(url.as_str(), &listed).await.map(|same| MemberUrl::parse(same))
+        {
+            *url = same;
+        }
+    }
+}
+
+/// The one of `candidates` that is `url`, or else one with the same scheme and port, and an address in common.
+pub(crate) async fn find_equivalent<'a>(url: &str, candidates: &'a [String]) -> Option<&'a String> {
+    if let Some(same) = candidates.iter().find(|candidate| *candidate == url) {
+        return Some(same);
+    }
+    let url = MemberUrl::parse(url).ok().filter(|url| !url.scheme().is_file())?;
+    let port = |url: &MemberUrl| url.address().rsplit(':').next().map(str::to_owned);
+    for candidate in candidates {
+        let Ok(other) = MemberUrl::parse(candidate) else { continue };
+        if other.scheme() == url.scheme() && port(&other) == port(&url) {
+            let these = dial::addresses_of(url.host()).await.ok()?;
+            let those = dial::addresses_of(other.host()).await.unwrap_or_default();
+            if these.iter().any(|address| those.contains(address)) {
+                return Some(candidate);
+            }
+        }
+    }
+    None
+}

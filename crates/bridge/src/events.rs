@@ -1,0 +1,282 @@
+//! Converts changes of v3 keys into v2 events, both for new changes and from the history.
+//!
+//! A change made by a v2 write is reported as that write; a change made by a v3 client is reported as `set` or
+//! `delete`. All changes of a revision share its index and are reported in order.
+//!
+//! INVARIANT: the same events are reported live and later from the history, except for the times of leases that have
+//! ended since.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lease::Leases;
+use mvcc::{Change, Changes, Mvcc, Note, ReadError};
+use types::v2::{Action, Event, Node as Told, Path, Timestamp, V2Error, code};
+use types::{EventKind, KeyValue, Revision};
+
+use crate::layout::{Layout, NodePath, is_below, truncate_path};
+use crate::note::EventHint;
+use crate::tree::{Directory, directory_node, file_node};
+
+/// The limits of one read of the history, in changes and bytes. The last revision is completed, unless it deletes a range.
+pub const SEEK_CHANGES_MAX: usize = 256;
+const SEEK_BYTES_MAX: usize = 4 << 20;
+
+/// Converts changes into events.
+#[derive(Clone, Copy)]
+pub struct EventBuilder<'a> {
+    /// The mapping between keys and the tree.
+    pub layout: &'a Layout,
+    /// The keyspace.
+    pub mvcc: &'a Mvcc,
+    /// The leases, for expirations.
+    pub leases: &'a Leases,
+    /// The time for which remaining TTLs are computed.
+    pub now: Timestamp,
+}
+
+/// A part of the event history, filtered for a watch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PastEvents {
+    /// The matching events, in order.
+    pub events: Vec<Arc<Event>>,
+    /// The index at which to continue.
+    pub next: u64,
+    /// The number of events at exactly that index that were already returned.
+    pub told: usize,
+    /// The index of the keyspace at the time of the call.
+    pub index: u64,
+}
+
+/// An event without its previous node, which may have to be looked up.
+struct PartialEvent<'c> {
+    event: Event,
+    change: &'c Change,
+    path: Path,
+    marker: bool,
+    /// Whether the event has a previous node.
+    replaces: bool,
+}
+
+impl EventBuilder<'_> {
+    /// Passes the events of newly published changes for which `wanted` is true to `tell`, in order and in small portions:
+    /// each one has the previous value of its key.
+    pub fn events(
+        &self,
+        changes: &Changes,
+        wanted: &dyn Fn(&Event) -> bool,
+        tell: &mut dyn FnMut(&[Arc<Event>]),
+    ) -> Result<(), ReadError> {
+        const BATCH_EVENTS: usize = 64;
+        let mut events = Vec::new();
+        for revision in changes.list.chunk_by(same_revision) {
+            for draft in
+                self.partial_events(revision, revision).into_iter().filter(|draft| wanted(&draft.event))
+            {
+                events.push(Arc::new(self.finish(draft)?));
+                if events.len() >= BATCH_EVENTS {
+                    tell(&events);
+                    events.clear();
+                }
+            }
+        }
+        if !events.is_empty() {
+            tell(&events);
+        }
+        Ok(())
+    }
+
+    /// Returns up to `events_max` past events for which `wanted` is true, from one part of the history that starts at
+    /// index `since`, without the first `told` events at that index. Fails with error 401 if `since` is compacted.
+    pub fn seek(
+        &self,
+        since: u64,
+        told: usize,
+        events_max: usize,
+        wanted: &dyn Fn(&Event) -> bool,
+    ) -> Result<Result<PastEvents, V2Error>, ReadError> {
+        Ok(self.read(since, 0, told, events_max, wanted, |_| false)?.map(|(missed, _)| missed))
+    }
+
+    /// Like [`Self::seek`], at a cost that does not depend on the size of a revision. `told` counts from the change
+    /// number `first` at `since`, and [`PastEvents::told`] from the number that is returned.
+    pub fn seek_from(
+        &self,
+        since: u64,
+        first: u32,
+        told: usize,
+        events_max: usize,
+        wanted: &dyn Fn(&Event) -> bool,
+    ) -> Result<Result<(PastEvents, u32), V2Error>, ReadError> {
+        // The changes of a v2 write share one event.
+        let is_plain_delete =
+            |change: &Change| change.kind() == EventKind::Delete && change.note() == Note::default();
+        self.read(since, first, told, events_max, wanted, is_plain_delete)
+    }
+
+    fn read(
+        &self,
+        since: u64,
+        first: u32,
+        told: usize,
+        events_max: usize,
+        wanted: &dyn Fn(&Event) -> bool,
+        may_stop: fn(&Change) -> bool,
+    ) -> Result<Result<(PastEvents, u32), V2Error>, ReadError> {
+        let index = self.mvcc.revision().0;
+        let read = || {
+            let (piece, next_first) =
+                self.mvcc.change_keys(Revision(since), first, SEEK_CHANGES_MAX, SEEK_BYTES_MAX, may_stop)?;
+            let (mut events, mut bytes, mut skipped) = (Vec::new(), 0, told);
+            for changes in piece.list.chunk_by(same_revision) {
+                let at = changes.first().map_or(since, |change| change.revision().0);
+                let first = if at == since { first } else { 0 };
+                let is_part = first > 0 || at > piece.until.0;
+                let whole = if is_part { self.revision_changes(changes)? } else { None };
+                let drafts = self.partial_events(changes, whole.as_deref().unwrap_or(changes));
+                for (number, draft) in drafts.into_iter().filter(|draft| wanted(&draft.event)).enumerate() {
+                    if at == since && skipped > 0 {
+                        skipped -= 1;
+                    } else if events.len() >= events_max || bytes >= SEEK_BYTES_MAX {
+                        return Ok((PastEvents { events, next: at, told: number, index }, first));
+                    } else {
+                        let event = self.finish(draft)?;
+                        bytes += event.value_bytes();
+                        events.push(Arc::new(event));
+                    }
+                }
+            }
+            let next = piece.until.0 + 1;
+            Ok((
+                PastEvents { events, next, told: if next == since { skipped } else { 0 }, index },
+                next_first,
+            ))
+        };
+        match read() {
+            Err(ReadError::Compacted) => {
+                let cause =
+                    format!("the requested history has been cleared [{}/{since}]", self.mvcc.compacted().0);
+                Ok(Err(V2Error { code: code::HISTORY_CLEARED, cause, index }))
+            }
+            read => read.map(Ok),
+        }
+    }
+
+    /// All changes of a revision, if this part of it writes a marker: its event depends on the others.
+    fn revision_changes(&self, part: &[Change]) -> Result<Option<Vec<Change>>, ReadError> {
+        let writes_marker = |change: &&Change| {
+            change.kind() == EventKind::Put
+                && self.layout.parse_key(change.key()).is_some_and(|place| place.marker)
+        };
+        let whole =
+            |change: &Change| Ok(self.mvcc.change_keys(change.revision(), 0, 1, 1, |_| false)?.0.list);
+        part.iter().find(writes_marker).map(whole).transpose()
+    }
+
+    /// The events of some changes of one revision.
+    fn partial_events<'c>(&self, changes: &'c [Change], revision: &[Change]) -> Vec<PartialEvent<'c>> {
+        let mut drafts: Vec<PartialEvent<'c>> = Vec::new();
+        for change in changes {
+            let Some(NodePath { path, marker }) = self.layout.parse_key(change.key()) else { continue };
+            let draft = match EventHint::from_note(change.note()) {
+                EventHint::Silent => continue,
+                EventHint::Directory(action, depth) => {
+                    let path = truncate_path(&path, depth);
+                    // One event for the whole directory.
+                    if drafts.last().is_some_and(|last| last.event.action == action && last.path == path) {
+                        continue;
+                    }
+                    delete_event(action, change, path, true)
+                }
+                EventHint::Node(action) => match change.kind() {
+                    EventKind::Put => self.put_event(action, change, path, marker),
+                    EventKind::Delete => delete_event(action, change, path, marker),
+                },
+                EventHint::Plain
+                    if marker
+                        && change.kind() == EventKind::Put
+                        && self.is_implied_marker(&path, revision) =>
+                {
+                    continue;
+                }
+                EventHint::Plain => match change.kind() {
+                    EventKind::Put => self.put_event(Action::Set, change, path, marker),
+                    EventKind::Delete => delete_event(Action::Delete, change, path, marker),
+                },
+            };
+            drafts.push(draft);
+        }
+        drafts
+    }
+
+    /// Whether the same revision also writes something into the directory, so that its marker needs no event.
+    fn is_implied_marker(&self, directory: &Path, changes: &[Change]) -> bool {
+        let written = changes.iter().filter(|change| change.kind() == EventKind::Put);
+        written
+            .filter_map(|change| self.layout.parse_key(change.key()))
+            .any(|place| is_below(&place.path, directory))
+    }
+
+    fn put_event<'c>(
+        &self,
+        action: Action,
+        change: &'c Change,
+        path: Path,
+        marker: bool,
+    ) -> PartialEvent<'c> {
+        let kv = change.to_kv(Bytes::new(), change.value().clone());
+        let node = self.response_node(&path, marker, kv);
+        let replaces = action != Action::Create && !change.is_creation();
+        let index = change.revision().0;
+        // A directory without a marker existed before.
+        let prev_node = (action == Action::Update && !replaces).then(|| Told {
+            key: path.as_str().to_owned(),
+            dir: true,
+            ..Told::default()
+        });
+        let event = Event { action, node, prev_node, index, refresh: false };
+        PartialEvent { event, change, path, marker, replaces }
+    }
+
+    /// Adds the previous node, and the value of a change from the history.
+    fn finish(&self, draft: PartialEvent<'_>) -> Result<Event, ReadError> {
+        let PartialEvent { mut event, change, path, marker, replaces } = draft;
+        if !change.is_loaded() {
+            let change = self.mvcc.load(change)?;
+            event.node =
+                self.response_node(&path, marker, change.to_kv(Bytes::new(), change.value().clone()));
+        }
+        if !replaces {
+            return Ok(event);
+        }
+        if let Some(before) = self.mvcc.previous(change)? {
+            if change.kind() == EventKind::Delete {
+                event.node.created_index = before.create_revision.0;
+            }
+            event.prev_node = Some(self.response_node(&path, marker, before));
+        }
+        Ok(event)
+    }
+
+    fn response_node(&self, path: &Path, marker: bool, kv: KeyValue) -> Told {
+        if !marker {
+            return file_node(path, &kv, self.leases, self.now);
+        }
+        let directory = Directory { marker: Some(kv), ..Directory::default() };
+        directory_node(path, &directory, self.leases, self.now)
+    }
+}
+
+fn delete_event(action: Action, change: &Change, path: Path, marker: bool) -> PartialEvent<'_> {
+    let index = change.revision().0;
+    let key = path.as_str().to_owned();
+    let node = Told { key: key.clone(), dir: marker, modified_index: index, ..Told::default() };
+    // Watchers need to know whether a directory was removed.
+    let prev_node = Some(Told { key, dir: marker, ..Told::default() });
+    let event = Event { action, node, prev_node, index, refresh: false };
+    PartialEvent { event, change, path, marker, replaces: true }
+}
+
+fn same_revision(left: &Change, right: &Change) -> bool {
+    left.revision() == right.revision()
+}

@@ -1,0 +1,195 @@
+//! Reads all entries after a given index, from as many files as necessary.
+//!
+//! The files can overlap: after a restart of a member, or if several members share the directory. Each entry is
+//! returned once.
+//!
+//! Only the files of one history are read. Those of versions before 0.3 name none, and can contain both what a cluster
+//! wrote after `--force-new-cluster` and what the lost members wrote. As in Raft, entries with the same index and term
+//! have the same history.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use types::{ClusterId, FORCED_TERMS, HistoryId, Index, MemberId, Term};
+
+use crate::file_names::{LogFile, log_files};
+use crate::format::Chunk;
+use crate::reader::{ReadError, Reader};
+
+/// An iteration over the entries of an archive; see the module documentation.
+#[derive(Debug)]
+pub struct EntryCursor {
+    cluster: ClusterId,
+    history: Option<HistoryId>,
+    files: VecDeque<LogFile>,
+    file: Option<Reader>,
+    next: Index,
+    // The term of the entry before `next`, and the members whose files contain it, as far as they were read.
+    term: Term,
+    holders: BTreeSet<MemberId>,
+    // The error that ended the last file early. It does not matter if another file has the missing entries.
+    last_error: Option<ReadError>,
+}
+
+/// Why the iteration cannot continue.
+#[derive(Debug, thiserror::Error)]
+pub enum CursorError {
+    /// The directory cannot be read.
+    #[error("cannot read the folder {path}")]
+    Folder {
+        /// The directory.
+        path: PathBuf,
+        /// The cause.
+        #[source]
+        source: io::Error,
+    },
+    /// A file cannot be read.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    /// The next entries are from after a start with `--force-new-cluster`, the previous ones perhaps not from before it.
+    #[error(
+        "the cluster was started with --force-new-cluster after entry {}: specify a snapshot from after that, or an \
+         earlier target", .0.0
+    )]
+    Forced(Index),
+    /// No file has the next entries.
+    #[error("the archive has a gap: entries {} to {} are missing", .from.0, .until.0)]
+    Gap {
+        /// The first missing entry.
+        from: Index,
+        /// The last missing entry.
+        until: Index,
+        /// The error of a file that may have had them.
+        #[source]
+        cause: Option<ReadError>,
+    },
+}
+
+impl EntryCursor {
+    /// Like [`Self::in_history`], for files that name no history.
+    pub fn new(folder: &Path, cluster: ClusterId, after: Index, term: Term) -> Result<Self, CursorError> {
+        Self::in_history(folder, cluster, None, after, term)
+    }
+
+    /// Iterates over the entries of `cluster` and `history` in `folder` that come after the entry `after` with this term.
+    pub fn in_history(
+        folder: &Path,
+        cluster: ClusterId,
+        history: Option<HistoryId>,
+        after: Index,
+        term: Term,
+    ) -> Result<Self, CursorError> {
+        let failed = |source| CursorError::Folder { path: folder.to_owned(), source };
+        let files = log_files(folder).map_err(failed)?.into();
+        let next = Index(after.0 + 1);
+        Ok(Self {
+            cluster,
+            history,
+            files,
+            file: None,
+            next,
+            term,
+            holders: BTreeSet::new(),
+            last_error: None,
+        })
+    }
+
+    /// Continues with the files of `history`, because the last entry gave the history this id.
+    pub fn switch_history(&mut self, history: HistoryId) {
+        self.history = Some(history);
+    }
+
+    /// The next chunk, without entries that were already returned; `None` at the end.
+    pub fn next_chunk(&mut self) -> Result<Option<Chunk>, CursorError> {
+        loop {
+            let Some(reader) = &mut self.file else {
+                if self.open_next()? {
+                    continue;
+                }
+                return Ok(None);
+            };
+            match reader.next_chunk() {
+                Ok(Some(mut chunk)) => {
+                    let member = reader.header().member;
+                    if !self.has_same_history(&chunk, member)? {
+                        self.file = None;
+                        continue;
+                    }
+                    chunk.entries.retain(|entry| entry.index >= self.next);
+                    let (Some(first), Some(last)) = (chunk.entries.first(), chunk.entries.last()) else {
+                        continue;
+                    };
+                    if first.index > self.next {
+                        return Err(self.gap_error(first.index));
+                    }
+                    (self.next, self.term) = (Index(last.index.0 + 1), last.term);
+                    self.holders = BTreeSet::from([member]);
+                    self.last_error = None;
+                    return Ok(Some(chunk));
+                }
+                Ok(None) => self.file = None,
+                Err(error) => {
+                    self.file = None;
+                    // A file that was cut off is normal, so it must not hide the damage in another one.
+                    if !matches!((&error, &self.last_error), (ReadError::CutOff { .. }, Some(_))) {
+                        self.last_error = Some(error);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Whether a chunk has the same history as the entries so far. In a history, terms never decrease.
+    fn has_same_history(&mut self, chunk: &Chunk, member: MemberId) -> Result<bool, CursorError> {
+        let is_forced = |term: Term| term.0 >= self.term.0.saturating_add(FORCED_TERMS);
+        for entry in &chunk.entries {
+            if entry.index < self.next {
+                if entry.term > self.term {
+                    let fork = CursorError::Forced(Index(entry.index.0 - 1));
+                    return if is_forced(entry.term) { Err(fork) } else { Ok(false) };
+                }
+                if entry.index.0 + 1 == self.next.0 {
+                    if entry.term != self.term {
+                        return Ok(false);
+                    }
+                    self.holders.insert(member);
+                }
+                continue;
+            }
+            // Only a member that was forced has the entries on both sides.
+            let is_strange = !self.holders.is_empty() && !self.holders.contains(&member);
+            if entry.index == self.next && is_forced(entry.term) && is_strange {
+                return Err(CursorError::Forced(Index(entry.index.0 - 1)));
+            }
+            return Ok(entry.term >= self.term);
+        }
+        Ok(true)
+    }
+
+    /// Opens the next file that may have the next entries. Returns false if there is none.
+    fn open_next(&mut self) -> Result<bool, CursorError> {
+        let Some(file) = self.files.pop_front() else {
+            // A truncated last file is a normal end: its writer was stopped.
+            return match self.last_error.take() {
+                None | Some(ReadError::CutOff { .. }) => Ok(false),
+                Some(error) => Err(error.into()),
+            };
+        };
+        if file.history() != self.history {
+            return Ok(true);
+        }
+        match Reader::open(&file.path) {
+            Ok(reader) if reader.header().cluster != self.cluster => {}
+            Ok(reader) => self.file = Some(reader),
+            // The disk was full when it was created, so it never got an entry.
+            Err(ReadError::Foreign(path)) if fs::metadata(&path).is_ok_and(|found| found.len() == 0) => {}
+            Err(error) => self.last_error = Some(error),
+        }
+        Ok(true)
+    }
+
+    fn gap_error(&mut self, until: Index) -> CursorError {
+        CursorError::Gap { from: self.next, until: Index(until.0 - 1), cause: self.last_error.take() }
+    }
+}

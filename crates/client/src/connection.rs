@@ -1,0 +1,250 @@
+//! A connection to one endpoint.
+//!
+//! INVARIANT: if a broken connection returns a request unsent, it was not sent.
+
+use std::error::Error;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use hyper::body::Incoming;
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::UnixStream;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+use tonic::body::Body;
+
+use crate::Config;
+use crate::endpoint::{Address, Endpoint};
+use crate::error::{ConnectionError, root_cause};
+
+/// The transport of a connection.
+pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Transport for S {}
+
+/// The HTTP/2 flow control window for each stream and for the connection, in bytes. Large enough for large responses.
+const WINDOW_BYTES: u32 = 4 * 1024 * 1024;
+
+/// The minimum interval of keepalive pings. Members close connections with more frequent ones; Go's client has the same
+/// minimum.
+const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
+
+/// An HTTP/2 connection, which may have been closed.
+#[derive(Clone, Debug)]
+pub(crate) struct Connection {
+    sender: http2::SendRequest<Body>,
+}
+
+impl Connection {
+    /// Opens a connection.
+    pub(crate) async fn open(endpoint: &Endpoint, config: &Config) -> Result<Self, String> {
+        Ok(Self { sender: open_http2(endpoint, config, |_| ()).await? })
+    }
+
+    /// Whether the connection accepts requests.
+    pub(crate) fn is_open(&self) -> bool {
+        !self.sender.is_closed()
+    }
+}
+
+/// Opens an HTTP/2 connection to a member that answers. `tune` can change the settings.
+pub async fn open_http2<B>(
+    endpoint: &Endpoint,
+    config: &Config,
+    tune: impl FnOnce(&mut http2::Builder<TokioExecutor>),
+) -> Result<http2::SendRequest<B>, String>
+where
+    B: hyper::body::Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + Unpin + 'static,
+{
+    let shake = async {
+        let stream =
+            connect(endpoint, config, Protocol::Grpc).await.map_err(|error| format!("connect: {error}"))?;
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        builder
+            .timer(TokioTimer::new())
+            .initial_stream_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(WINDOW_BYTES);
+        if !config.keepalive_time.is_zero() {
+            builder
+                .keep_alive_interval(config.keepalive_time.max(PING_INTERVAL_MIN))
+                .keep_alive_timeout(config.keepalive_timeout)
+                .keep_alive_while_idle(false);
+        }
+        tune(&mut builder);
+        let (heard, greeting) = oneshot::channel();
+        let stream = TokioIo::new(FirstReadNotifier { stream, first_read: Some(heard) });
+        let (sender, connection) = builder.handshake(stream).await.map_err(|error| root_cause(&error))?;
+        // If the connection fails, the pending requests return the error.
+        tokio::spawn(async move { drop(connection.await) });
+        // The kernel also accepts connections for a process that hangs. But a member speaks first.
+        greeting.await.map_err(|_| "connect: the connection was closed".to_owned())?;
+        Ok(sender)
+    };
+    with_dial_timeout(endpoint, config, Box::pin(shake)).await
+}
+
+/// Opens the transport for HTTP/1.
+pub async fn open_http1(endpoint: &Endpoint, config: &Config) -> Result<Box<dyn Transport>, String> {
+    open(endpoint, config, Protocol::Http1).await
+}
+
+/// Opens the socket of an endpoint, without TLS whatever its scheme is.
+pub async fn open_socket(endpoint: &Endpoint, config: &Config) -> Result<Box<dyn Transport>, String> {
+    open(endpoint, config, Protocol::Opaque).await
+}
+
+async fn open(endpoint: &Endpoint, config: &Config, inside: Protocol) -> Result<Box<dyn Transport>, String> {
+    let opening =
+        async { connect(endpoint, config, inside).await.map_err(|error| format!("connect: {error}")) };
+    with_dial_timeout(endpoint, config, Box::pin(opening)).await
+}
+
+/// Applies the timeout for opening a connection, after the lookup.
+async fn with_dial_timeout<T>(
+    endpoint: &Endpoint,
+    config: &Config,
+    opening: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
+    prefetch_dns(endpoint).await;
+    let within = config.dial_timeout;
+    if within.is_zero() {
+        return opening.await;
+    }
+    timeout(within, opening).await.map_err(|_| format!("connect: no answer within {within:?}"))?
+}
+
+/// A stream that reports when the first bytes arrive.
+struct FirstReadNotifier {
+    stream: Box<dyn Transport>,
+    first_read: Option<oneshot::Sender<()>>,
+}
+
+impl AsyncRead for FirstReadNotifier {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        let read = Pin::new(&mut self.stream).poll_read(context, buffer);
+        if buffer.filled().len() > before
+            && let Some(heard) = self.first_read.take()
+        {
+            // Nobody waits any more if the time is over.
+            let _ = heard.send(());
+        }
+        read
+    }
+}
+
+impl AsyncWrite for FirstReadNotifier {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        pieces: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(context, pieces)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+/// The protocol on a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Protocol {
+    /// gRPC over HTTP/2.
+    Grpc,
+    /// HTTP/1.1.
+    Http1,
+    /// Whatever somebody else sends, which may be TLS.
+    Opaque,
+}
+
+/// When the kernel first checks a silent connection, and then at which interval. The same as in etcdctl.
+const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
+
+/// Whether something accepts connections at this endpoint, within `patience`.
+pub async fn is_listening(endpoint: &Endpoint, patience: Duration) -> bool {
+    prefetch_dns(endpoint).await;
+    let opened = async {
+        match endpoint.address() {
+            Address::Tcp(host) => dial::connect(host).await.map(drop),
+            Address::Unix(path) => UnixStream::connect(path).await.map(drop),
+        }
+    };
+    timeout(patience, opened).await.is_ok_and(|opened| opened.is_ok())
+}
+
+/// Looks up the host of an endpoint, so that this does not count towards the time for connecting.
+pub(crate) async fn prefetch_dns(endpoint: &Endpoint) {
+    if let Address::Tcp(_) = endpoint.address() {
+        dial::prefetch(endpoint.host()).await;
+    }
+}
+
+/// Opens the transport to an endpoint.
+async fn connect(endpoint: &Endpoint, config: &Config, inside: Protocol) -> io::Result<Box<dyn Transport>> {
+    let socket: Box<dyn Transport> = match endpoint.address() {
+        Address::Tcp(host) => {
+            let socket = dial::connect(host).await?;
+            socket.set_nodelay(true)?;
+            // Otherwise, a client that only waits would not notice that the machine of the member is gone.
+            let keepalive = TcpKeepalive::new().with_time(TCP_KEEPALIVE).with_interval(TCP_KEEPALIVE);
+            SockRef::from(&socket).set_tcp_keepalive(&keepalive)?;
+            Box::new(socket)
+        }
+        Address::Unix(path) => Box::new(UnixStream::connect(path).await?),
+    };
+    if inside == Protocol::Opaque || !endpoint.is_secure(config.prefers_tls) {
+        return Ok(socket);
+    }
+    let Some(tls) = &config.tls else { return Err(io::Error::other("TLS is not configured")) };
+    let tls = if inside == Protocol::Grpc { &tls.grpc } else { &tls.http1 };
+    Ok(Box::new(tls.connect_stream(endpoint.host(), socket).await?))
+}
+
+impl tower::Service<http::Request<Body>> for Connection {
+    type Response = http::Response<Incoming>;
+    type Error = ConnectionError;
+    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, ConnectionError>> + Send>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), ConnectionError>> {
+        self.sender
+            .poll_ready(context)
+            .map_err(|cause| ConnectionError { sent: false, cause: Arc::new(cause) })
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let sending = self.sender.try_send_request(request);
+        Box::pin(async move {
+            sending.await.map_err(|mut error| {
+                let sent = error.take_message().is_none();
+                ConnectionError { sent, cause: Arc::new(error.into_error()) }
+            })
+        })
+    }
+}

@@ -1,0 +1,151 @@
+//! Plain HTTP requests, as used for the v2 API. Each request uses its own connection.
+//!
+//! hyper speaks the protocol. The pooled client of hyper-util is not used: a write must go over a new connection, so that
+//! a failure tells whether it may have been received.
+//!
+//! INVARIANT: responses larger than the configured limit are rejected.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
+use http::{HeaderMap, Method, Request};
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::endpoint::Endpoint;
+use crate::error::{ClientError, EndpointFailure, root_cause};
+use crate::{Client, Config, connection};
+
+/// An HTTP response.
+#[derive(Debug)]
+pub struct HttpResponse {
+    /// The status code.
+    pub status: u16,
+    /// The headers.
+    pub headers: HeaderMap,
+    /// The complete body.
+    pub body: Bytes,
+}
+
+/// An HTTP request.
+#[derive(Clone, Debug)]
+pub struct HttpRequest {
+    /// The method. Requests other than `GET` may change data.
+    pub method: Method,
+    /// The path with the query.
+    pub path: String,
+    /// The value of the `Authorization` header.
+    pub authorization: Option<String>,
+    /// The type of the body, if any.
+    pub content_type: Option<&'static str>,
+    /// The body; may be empty.
+    pub body: Bytes,
+}
+
+impl HttpRequest {
+    /// A `GET` request.
+    pub fn get(path: &str) -> Self {
+        Self {
+            method: Method::GET,
+            path: path.to_owned(),
+            authorization: None,
+            content_type: None,
+            body: Bytes::new(),
+        }
+    }
+}
+
+/// Why an endpoint did not respond.
+struct SendError {
+    reason: String,
+    /// Whether the request may have been received.
+    sent: bool,
+}
+
+impl Client {
+    /// Sends a `GET` request for `path` (including the query), trying each endpoint once until one responds.
+    /// `authorization` is the value of the `Authorization` header.
+    pub async fn http_get(
+        &self,
+        path: &str,
+        authorization: Option<&str>,
+        patience: Option<Duration>,
+    ) -> Result<HttpResponse, ClientError> {
+        let request =
+            HttpRequest { authorization: authorization.map(str::to_owned), ..HttpRequest::get(path) };
+        self.http_request(&request, patience).await
+    }
+
+    /// Sends a request, trying each endpoint once until one responds. If it responds to a `GET` with a server error, the others
+    /// are tried as well. A request other than `GET` is not repeated if it
+    /// may have been received.
+    pub async fn http_request(
+        &self,
+        request: &HttpRequest,
+        patience: Option<Duration>,
+    ) -> Result<HttpResponse, ClientError> {
+        let (mut failures, mut broken) = (Vec::new(), None);
+        for endpoint in self.endpoints() {
+            connection::prefetch_dns(endpoint).await;
+            let asked = send_request(endpoint, self.config(), request);
+            let asked = match patience {
+                Some(patience) => {
+                    let late =
+                        |_| Err(SendError { reason: format!("no answer within {patience:?}"), sent: true });
+                    timeout(patience, asked).await.unwrap_or_else(late)
+                }
+                None => asked.await,
+            };
+            match asked {
+                // As in Go's client for v2: another member may be better off.
+                Ok(page) if page.status >= 500 && request.method == Method::GET => {
+                    broken.get_or_insert(page);
+                }
+                Ok(page) => return Ok(page),
+                Err(silence) => {
+                    let failure = EndpointFailure { place: endpoint.to_string(), reason: silence.reason };
+                    if silence.sent && request.method != Method::GET {
+                        return Err(ClientError::Broken { failure });
+                    }
+                    failures.push(failure);
+                }
+            }
+        }
+        broken.ok_or(ClientError::Deadline { failures, may_have_happened: false })
+    }
+}
+
+async fn send_request(
+    endpoint: &Endpoint,
+    config: &Config,
+    wanted: &HttpRequest,
+) -> Result<HttpResponse, SendError> {
+    let unsent = |reason| SendError { reason, sent: false };
+    let lost = |reason| SendError { reason, sent: true };
+    let stream = connection::open_http1(endpoint, config).await.map_err(unsent)?;
+    let shaken = http1::handshake(TokioIo::new(stream)).await;
+    let (mut requests, connection) = shaken.map_err(|error| unsent(root_cause(&error)))?;
+    let mut request = Request::builder()
+        .method(wanted.method.clone())
+        .uri(wanted.path.as_str())
+        .header(HOST, endpoint.authority());
+    if let Some(authorization) = &wanted.authorization {
+        request = request.header(AUTHORIZATION, authorization);
+    }
+    if let Some(kind) = wanted.content_type {
+        request = request.header(CONTENT_TYPE, kind);
+    }
+    let request = request.body(Full::new(wanted.body.clone())).map_err(|error| unsent(error.to_string()))?;
+    // The connection task is aborted when this function ends or is canceled.
+    let mut tasks = JoinSet::new();
+    tasks.spawn(connection);
+    let response = requests.send_request(request).await.map_err(|error| lost(root_cause(&error)))?;
+    let (head, body) = response.into_parts();
+    let body = Limited::new(body, config.reply_bytes_max).collect().await;
+    let body = body.map_err(|error| lost(error.to_string()))?.to_bytes();
+    Ok(HttpResponse { status: head.status.as_u16(), headers: head.headers, body })
+}

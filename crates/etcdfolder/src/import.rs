@@ -1,0 +1,350 @@
+//! The import itself: first the database, then the v2 tree of the snapshot, then the log.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use apply::{Entry as OurEntry, Position, StateMachine};
+use bolt::{BoltError, ReadAt, Reader};
+use bytes::Bytes;
+use command::Command;
+use etcdfile::ImportError;
+use store::{Store, StoreError};
+use types::v2::{Get, Timestamp, Write};
+use types::{Author, Index, Term};
+use v2auth::V2Auth;
+
+use crate::applier::{Applier, Verdict, changes_keys};
+use crate::data_dir::EtcdDataDir;
+use crate::digest::Digest;
+use crate::log::{EtcdWal, WalError};
+use crate::messages::{Entry, InternalRequest};
+use crate::request::{self, Request, V2Effect};
+use crate::snapshot;
+use crate::summary::Membership;
+use crate::users::Users;
+use crate::v2_tree::{self, TreeError};
+use crate::version::Version;
+
+/// Why an import failed. Any data written so far must be discarded.
+#[derive(Debug, thiserror::Error)]
+pub enum DirImportError {
+    /// A file cannot be read.
+    #[error("cannot read {path}")]
+    Io {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        #[source]
+        source: io::Error,
+    },
+    /// etcd's database cannot be read.
+    #[error("cannot read its database")]
+    File(#[from] BoltError),
+    /// etcd's database cannot be imported.
+    #[error("cannot import its database")]
+    Intake(#[from] ImportError),
+    /// A snapshot was received from another member, but its database is missing.
+    #[error(
+        "its database ends at entry {database}, before its snapshot at entry {snapshot}, and {missing} does not exist"
+    )]
+    Older {
+        /// The last entry applied to the database.
+        database: u64,
+        /// The last entry in the snapshot.
+        snapshot: u64,
+        /// The missing database of the snapshot.
+        missing: PathBuf,
+    },
+    /// The end of the log is missing.
+    #[error("its log ends at entry {log}, but its database already contains entry {database}")]
+    Short {
+        /// The last entry in the log.
+        log: u64,
+        /// The last entry applied to the database.
+        database: u64,
+    },
+    /// The log cannot be read.
+    #[error(transparent)]
+    Log(#[from] WalError),
+    /// An entry cannot be decoded by this version.
+    #[error("entry {0} of its log cannot be decoded")]
+    Entry(u64),
+    /// The v2 tree cannot be imported.
+    #[error(transparent)]
+    Tree(#[from] TreeError),
+    /// A v2 user or role is invalid.
+    #[error("the v2 user or role {0} is invalid")]
+    User(String),
+    /// The new database cannot be written.
+    #[error("cannot write the database")]
+    Store(#[from] StoreError),
+    /// The v2 keyspace cannot be written.
+    #[error("cannot write the v2 keyspace")]
+    V2(#[from] v2store::OpenError),
+    /// The v2 users cannot be written.
+    #[error("cannot write the v2 users")]
+    V2Auth(#[from] v2auth::OpenError),
+    /// The state machine cannot be opened.
+    #[error("cannot open the state")]
+    State(#[from] apply::OpenError),
+    /// An entry cannot be applied.
+    #[error("cannot apply its log")]
+    Apply(#[from] apply::ApplyError),
+}
+
+/// The open database file and its size.
+struct Database<'a>(&'a File, u64);
+
+impl<'a> Database<'a> {
+    fn open(path: &std::path::Path, file: &'a File) -> Result<Reader<Self>, DirImportError> {
+        let about = file.metadata().map_err(|source| DirImportError::Io { path: path.to_owned(), source })?;
+        Ok(Reader::open(Self(file, about.len()))?)
+    }
+}
+
+impl ReadAt for Database<'_> {
+    fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
+        self.0.read_exact_at(into, offset)
+    }
+
+    fn bytes(&self) -> u64 {
+        self.1
+    }
+}
+
+/// Imports `folder` into an empty store, durably. Returns the last applied position.
+pub fn import_dir(folder: &EtcdDataDir, store: &Arc<Store>) -> Result<Position, DirImportError> {
+    Import::begin(folder, store)?.finish()
+}
+
+/// An import that can pause at an entry of the log. The store is complete only after [`Import::finish`].
+pub struct Import {
+    machine: StateMachine,
+    applier: Applier,
+    users: Users,
+    membership: Membership,
+    wal: EtcdWal,
+    /// The index of the entry before the first one of `log`.
+    snapshot: u64,
+    /// The oldest version of etcd that can have written the database.
+    database_version: Version,
+    /// The last file of the log, for errors.
+    wal_path: PathBuf,
+}
+
+impl Import {
+    /// Imports the database, the v2 tree, and the entries that the database already has, into an empty store.
+    pub fn begin(folder: &EtcdDataDir, store: &Arc<Store>) -> Result<Self, DirImportError> {
+        let (found, wal) = snapshot::load_with_wal(folder)?;
+        let (path, file) = open_database(folder, found.index)?;
+        let database = Database::open(&path, &file)?;
+        let applied = etcdfile::consistent_index(&database)?.0.max(found.index);
+        let last = found.index + wal.len() as u64;
+        if last < applied {
+            return Err(DirImportError::Short { log: last, database: applied });
+        }
+        let taken = etcdfile::import_etcd(&database, store)?;
+        // The database has a term since 3.5, also while the cluster still has an older version.
+        let by_term = if taken.term == Term::default() { Version::default() } else { Version::V3_5 };
+        let mut users = Users::default();
+        let mut batch = store.batch();
+        v2_tree::stage(&found.json, &mut users, &mut batch)?;
+        store.write(batch)?;
+        let machine = StateMachine::open(Arc::clone(store))?;
+        let mut import = Self {
+            applier: Applier::open(&machine)?,
+            machine,
+            users,
+            membership: Membership::from_snapshot(&found.json)?,
+            wal,
+            snapshot: found.index,
+            database_version: Version::parse(&etcdfile::cluster_version(&database)?).max(by_term),
+            wal_path: folder.segments.last().cloned().unwrap_or_default(),
+        };
+
+        // The v2 tree is as old as the snapshot, so it needs the entries that the database already contains.
+        let mut position = Position { index: Index(found.index), term: Term(found.term) };
+        while position.index.0 < applied
+            && let Some(entry) = import.entry_after(position.index)?
+        {
+            import.apply_v2(&entry)?;
+            position = Position { index: Index(entry.index), term: Term(entry.term) };
+        }
+        import.machine.bootstrap(position, &[])?;
+        if import.version() < Version::V3_5 {
+            import.advance(import.last_in_database()?)?;
+        }
+        Ok(import)
+    }
+
+    /// The last entry that was applied. After [`Import::begin`], the last one that etcd's database or snapshot has.
+    pub fn position(&self) -> Position {
+        self.machine.position()
+    }
+
+    /// Replays the log up to the entry `to`, or to its end if that comes first.
+    pub fn advance(&mut self, to: Index) -> Result<(), DirImportError> {
+        while self.position().index < to
+            && let Some(entry) = self.entry_after(self.position().index)?
+        {
+            let data = match self.apply_v2(&entry)? {
+                Some(request) => self.replay_v3(*request, Index(entry.index))?,
+                None => Bytes::new(),
+            };
+            let (index, term) = (Index(entry.index), Term(entry.term));
+            self.machine.apply([&OurEntry { index, term, data, awaited: Vec::new() }])?;
+        }
+        Ok(())
+    }
+
+    /// The digest of the state at [`Import::position`]. It reads all keys with their history once.
+    pub fn digest(&self) -> Result<Digest, DirImportError> {
+        Digest::compute(&self.machine, self.applier.auth(), &self.users)
+    }
+
+    /// Replays the rest of the log, and makes everything durable. Returns the last applied position.
+    pub fn finish(mut self) -> Result<Position, DirImportError> {
+        self.advance(Index(u64::MAX))?;
+        let store = self.machine.store();
+        let auth = V2Auth::open(store)?;
+        let mut batch = store.batch();
+        self.users.stage(&auth, &mut batch).map_err(DirImportError::User)?;
+        self.applier.stage_alarms(&self.machine, &mut batch);
+        store.write(batch)?;
+        store.flush()?;
+        Ok(self.position())
+    }
+
+    fn entry_after(&self, index: Index) -> Result<Option<Entry>, WalError> {
+        self.wal.entry(usize::try_from(index.0 - self.snapshot).unwrap_or(usize::MAX))
+    }
+
+    fn version(&self) -> Version {
+        self.database_version.max(self.membership.version())
+    }
+
+    /// Applies an entry to the v2 tree, which includes the members. Returns a v3 request, which does not concern it.
+    fn apply_v2(&mut self, entry: &Entry) -> Result<Option<Box<InternalRequest>>, DirImportError> {
+        let request = match request::decode(entry).ok_or(DirImportError::Entry(entry.index))? {
+            Request::V3(request) => return Ok(Some(request)),
+            Request::V2(request) => request,
+        };
+        let (store, v2) = (self.machine.store(), self.machine.v2());
+        let mut batch = store.batch();
+        match request {
+            V2Effect::Keys(write, now)
+                if self.version() >= Version::V3_5 && self.updates_directory(&write, now) => {}
+            V2Effect::Keys(write, now) => drop(v2.apply(&write, now, &mut batch)),
+            V2Effect::Users(path, request) => v2.skip_indexes(u64::from(self.users.apply(&path, &request))),
+            V2Effect::Cluster => {
+                v2.skip_indexes(self.membership.apply(entry).ok_or(DirImportError::Entry(entry.index))?);
+            }
+            V2Effect::Nothing => return Ok(None),
+        }
+        v2.stage(&mut batch);
+        store.write(batch)?;
+        Ok(None)
+    }
+
+    /// etcd refuses this since 3.5.
+    fn updates_directory(&self, write: &Write, now: Timestamp) -> bool {
+        let Write::Update { path, .. } = write else { return false };
+        let get = Get { path: path.clone(), recursive: false, sorted: false };
+        self.machine.v2().get(&get, now).is_ok_and(|event| event.node.dir)
+    }
+
+    fn command(&self, request: InternalRequest, index: Index) -> Option<(Command, Author)> {
+        let origin = request::Origin {
+            cluster: self.wal.identity.cluster,
+            index,
+            version: self.version(),
+            has_peers: self.membership.len() > 1,
+        };
+        let author = request::author(&request);
+        let born = |id| self.machine.leases().get(id).map(|terms| terms.born);
+        Some((request::convert_v3(request, &origin, born)?, author))
+    }
+
+    /// Returns what is left for the state machine to execute.
+    fn replay_v3(&mut self, request: InternalRequest, index: Index) -> Result<Bytes, DirImportError> {
+        let Some((command, author)) = self.command(request, index) else { return Ok(Bytes::new()) };
+        let version = self.version();
+        match self.applier.check_request(&self.machine, &command, &author, version) {
+            Verdict::Executed => {
+                let rest = self.applier.apply(self.machine.store(), command, index, version)?;
+                Ok(rest.map_or_else(Bytes::new, |command| command.encode_by(&Author::Member)))
+            }
+            Verdict::DependsOnRelease if changes_keys(&self.machine, &command)? => {
+                let text = format!(
+                    "entry {index} is a transaction without full permission, which some patch releases of etcd execute \
+                     and others deny, and the files do not name the release: start that etcd once, write any key, \
+                     stop it with SIGTERM, and import again"
+                );
+                Err(DirImportError::Io { path: self.wal_path.clone(), source: io::Error::other(text) })
+            }
+            Verdict::Refused | Verdict::DependsOnRelease => Ok(Bytes::new()),
+        }
+    }
+
+    /// etcd 3.4 saves its consistent index only with changes of keys, users and roles. So its database can have the
+    /// effects of later entries, up to the next change of keys. Returns the last entry whose effect it has.
+    fn last_in_database(&self) -> Result<Index, DirImportError> {
+        let machine = &self.machine;
+        let (mut index, mut last) = (self.position().index, self.position().index);
+        while let Some(entry) = self.entry_after(index)? {
+            index = Index(entry.index);
+            let Some(Request::V3(request)) = request::decode(&entry) else { continue };
+            // These are saved with their index, and hashing a password is slow.
+            if request.user_add.is_some() || request.user_password.is_some() {
+                continue;
+            }
+            let Some((command, author)) = self.command(*request, index) else { continue };
+            let has_effect = match &command {
+                Command::GrantLease { id, .. } => machine.leases().contains(*id),
+                Command::RevokeLeases(leases) => {
+                    !leases.iter().any(|lease| machine.leases().contains(lease.id))
+                }
+                Command::Compact(revision) => u64::try_from(*revision) == Ok(machine.mvcc().compacted().0),
+                Command::Auth(types::AuthChange::Enable) => self.applier.auth().is_enabled(),
+                _ => false,
+            };
+            if has_effect {
+                last = index;
+            } else if self.applier.check_request(machine, &command, &author, self.version())
+                == Verdict::Executed
+                && changes_keys(machine, &command)?
+            {
+                break;
+            }
+        }
+        Ok(last)
+    }
+}
+
+/// The index that the database has saved, or `snapshot` if that is later.
+pub(crate) fn applied_index(folder: &EtcdDataDir, snapshot: u64) -> Result<Index, DirImportError> {
+    let (path, file) = open_database(folder, snapshot)?;
+    Ok(etcdfile::consistent_index(&Database::open(&path, &file)?)?.max(Index(snapshot)))
+}
+
+/// Opens the database that includes the entry `snapshot`.
+fn open_database(folder: &EtcdDataDir, snapshot: u64) -> Result<(PathBuf, File), DirImportError> {
+    let (path, file) = &folder.database;
+    let database = etcdfile::consistent_index(&Database::open(path, file)?)?.0;
+    // In the second case, etcd received the database from another member, but stopped before putting it in place.
+    let path = if database >= snapshot {
+        path.clone()
+    } else {
+        folder.snap.join(format!("{snapshot:016x}.snap.db"))
+    };
+    match File::open(&path) {
+        Ok(file) => Ok((path, file)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound && database < snapshot => {
+            Err(DirImportError::Older { database, snapshot, missing: path })
+        }
+        Err(source) => Err(DirImportError::Io { path, source }),
+    }
+}

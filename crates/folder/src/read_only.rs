@@ -1,0 +1,91 @@
+//! Read-only access to the data directory of a stopped member.
+//!
+//! INVARIANT: nothing is created, written or removed, not even the content of the lock file.
+
+use std::fs::{File, TryLockError};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use crate::{
+    ControlData, DataDirError, Generations, LOCK_FILE, WAL_MARKER, io_error, lock_holder, read_format,
+    refuse_foreign_data,
+};
+
+/// A data directory in which no member can start until this value is dropped. Several processes can have one.
+#[derive(Debug)]
+pub struct ReadOnlyDataDir {
+    member: PathBuf,
+    default_wal: Option<PathBuf>,
+    _lock: Option<File>,
+}
+
+/// Opens the data directory at `path`.
+pub fn open_read_only(path: &Path) -> Result<ReadOnlyDataDir, DataDirError> {
+    let absent = || DataDirError::Absent { path: path.to_owned() };
+    match std::fs::metadata(path) {
+        Ok(found) if !found.is_dir() => return Err(DataDirError::NotAFolder { path: path.to_owned() }),
+        Ok(_) => {}
+        Err(error) if error.kind() == ErrorKind::NotFound => return Err(absent()),
+        Err(error) => return Err(io_error("read the data directory", path)(error)),
+    }
+    let member = crate::member_dir(path);
+    if !member.is_dir() {
+        return Err(absent());
+    }
+    refuse_foreign_data(path, &member)?;
+    let lock = lock_shared(path, &member)?;
+    if read_format(path, &member)?.is_none() {
+        return Err(absent());
+    }
+    Ok(ReadOnlyDataDir { member, default_wal: crate::nested::default_wal(path), _lock: lock })
+}
+
+impl ReadOnlyDataDir {
+    /// The directory with the log, the databases and the metadata files.
+    pub fn member(&self) -> &Path {
+        &self.member
+    }
+
+    /// The directory of the log.
+    pub fn wal(&self) -> PathBuf {
+        self.find_wal(None)
+    }
+
+    /// The directory of the log for a start with `wanted` as `--wal-dir`: that one, if the log was moved there.
+    pub fn find_wal(&self, wanted: Option<&Path>) -> PathBuf {
+        crate::wal_dir::find(&self.member, wanted.or(self.default_wal.as_deref()))
+    }
+
+    /// Whether a log was completely created here.
+    pub fn had_wal(&self) -> bool {
+        self.member.join(WAL_MARKER).exists()
+    }
+
+    /// The content of the control file, if there is one.
+    pub fn control(&self) -> Result<Option<ControlData>, DataDirError> {
+        ControlData::read(&self.member)
+    }
+
+    /// The databases.
+    pub fn generations(&self) -> Generations {
+        Generations::new(self.member.clone())
+    }
+}
+
+/// Takes a shared lock, so that no member can start. If the lock file does not exist, as in some copies, no lock is
+/// needed.
+fn lock_shared(path: &Path, member: &Path) -> Result<Option<File>, DataDirError> {
+    let at = member.join(LOCK_FILE);
+    let lock = match File::open(&at) {
+        Ok(lock) => lock,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(io_error("open the lock file", &at)(error)),
+    };
+    match lock.try_lock_shared() {
+        Ok(()) => Ok(Some(lock)),
+        Err(TryLockError::WouldBlock) => {
+            Err(DataDirError::InUse { path: path.to_owned(), holder: lock_holder(&at) })
+        }
+        Err(TryLockError::Error(error)) => Err(io_error("lock the file", &at)(error)),
+    }
+}

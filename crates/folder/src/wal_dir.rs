@@ -1,0 +1,114 @@
+//! The directory of the log: `member/wal`, or with `--wal-dir` the target of that link.
+//!
+//! INVARIANT: two data directories never write to one log. The link is changed only to this member's own log.
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use crate::{
+    CONVERTED_WAL, ControlData, DataDirError, WAL_MARKER, create_dir, create_dir_synced, io_error,
+    is_empty_dir,
+};
+
+/// `wanted`, or the directory below it that a conversion has created. The link `at` tells its name.
+fn converted_wal_dir(at: &Path, wanted: &Path) -> PathBuf {
+    let target = fs::read_link(at).unwrap_or_default();
+    let name = target.file_name().filter(|name| name.to_string_lossy().starts_with(CONVERTED_WAL));
+    let below = wanted.join(name.unwrap_or(CONVERTED_WAL.as_ref()));
+    if wal::read_identity(wanted).is_none() && wal::read_identity(&below).is_some() {
+        below
+    } else {
+        wanted.to_owned()
+    }
+}
+
+/// Where the log of the directory `member` is, for a start with `wanted` as `--wal-dir`. Changes nothing.
+pub(crate) fn find(member: &Path, wanted: Option<&Path>) -> PathBuf {
+    let at = member.join("wal");
+    let has_moved = |wanted: &PathBuf| {
+        let is_own_folder = !at.is_symlink() && !is_empty_dir(&at).unwrap_or(true);
+        let identity = wal::read_identity(wanted);
+        let is_ours = match ControlData::read(member) {
+            Ok(Some(control)) => identity == Some(control.identity),
+            // The check before a start still compares the log with the database.
+            _ => identity.is_some() && at.is_symlink() && !at.exists(),
+        };
+        is_ours && !is_own_folder && !is_same_file(&at, wanted)
+    };
+    wanted.map(|wanted| converted_wal_dir(&at, wanted)).filter(has_moved).unwrap_or_else(|| at.clone())
+}
+
+/// Creates or links the directory of the log, and locks it.
+pub(crate) fn open(path: &Path, member: &Path, wanted: Option<&Path>) -> Result<File, DataDirError> {
+    let (at, log) = (member.join("wal"), find(member, wanted));
+    refuse_copy(path, member, &log)?;
+    let has_log = member.join(WAL_MARKER).exists();
+    if log != at {
+        let target = log.canonicalize().map_err(io_error("find the directory", &log))?;
+        // It is a link, an empty directory or nothing. Whatever stays in the way makes the new link fail.
+        drop(fs::remove_file(&at).or_else(|_| fs::remove_dir_all(&at)));
+        std::os::unix::fs::symlink(target, &at).map_err(io_error("create the link", &at))?;
+    } else if at.is_symlink() && !at.exists() {
+        return Err(DataDirError::LogGone { path: fs::read_link(&at).unwrap_or(at) });
+    } else if let Some(wanted) = wanted {
+        // A restore leaves a log, but not its mark.
+        let is_begun = has_log || wal::read_identity(&at).is_some();
+        link(&at, &if is_begun { converted_wal_dir(&at, wanted) } else { wanted.to_owned() }, has_log)?;
+    }
+    create_dir(&at)?;
+    if has_log && is_empty_dir(&at).map_err(io_error("read the directory", &at))? {
+        return Err(DataDirError::LogGone { path: at.canonicalize().unwrap_or(at) });
+    }
+    let lock = File::open(&at).map_err(io_error("open the directory", &at))?;
+    match lock.try_lock() {
+        Err(TryLockError::WouldBlock) => {
+            Err(DataDirError::Locked { path: at.canonicalize().unwrap_or(at), holder: String::new() })
+        }
+        // Some network file systems lock no directories. The data directory has its own lock.
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(lock),
+    }
+}
+
+/// Fails if `member` is a copy whose original still uses `log`. If the original is gone, it was moved.
+fn refuse_copy(path: &Path, member: &Path, log: &Path) -> Result<(), DataDirError> {
+    let Some(ControlData { place, .. }) = ControlData::read(member)? else { return Ok(()) };
+    if is_same_file(&place, member) || !is_same_file(&place.join("wal"), log) {
+        return Ok(());
+    }
+    let text = format!(
+        "it is a copy of {}, and shares its log in {}: copy the log too, and name that copy with --wal-dir",
+        place.parent().unwrap_or(&place).display(),
+        log.canonicalize().unwrap_or_default().display()
+    );
+    Err(io_error("use the data directory", path)(io::Error::other(text)))
+}
+
+/// Makes `at` a link to the directory for a new log, unless it already is.
+fn link(at: &Path, log: &Path, has_log: bool) -> Result<(), DataDirError> {
+    create_dir_synced(log)?;
+    let wanted = log.canonicalize().map_err(io_error("find the directory", log))?;
+    if let Ok(found) = at.canonicalize() {
+        if found == wanted {
+            return Ok(());
+        }
+        // This succeeds only if the directory is empty, which means that an earlier start did not complete.
+        let elsewhere = |_| DataDirError::LogElsewhere { wanted: wanted.clone(), found, at: at.to_owned() };
+        fs::remove_dir(at).map_err(elsewhere)?;
+    }
+    if !is_empty_dir(&wanted).map_err(io_error("read the directory", &wanted))? {
+        return Err(if has_log {
+            DataDirError::LogUnlinked { path: wanted, at: at.to_owned() }
+        } else {
+            DataDirError::LogInTheWay { path: wanted }
+        });
+    }
+    std::os::unix::fs::symlink(&wanted, at).map_err(io_error("create the link", at))
+}
+
+/// Whether both paths lead to one file or directory, also through a bind mount.
+pub fn is_same_file(one: &Path, other: &Path) -> bool {
+    let id = |path: &Path| fs::metadata(path).ok().map(|about| (about.dev(), about.ino()));
+    id(one).is_some_and(|one| Some(one) == id(other))
+}

@@ -1,0 +1,247 @@
+//! Finds the endpoint at which each member answers, and what is known about one that does not.
+//!
+//! INVARIANT: a member counts as down only on the word of a member that answers. Its client URLs may just not be reachable
+//! from here.
+//! INVARIANT: a proxy is not taken for a member.
+
+use std::time::Duration;
+
+use client::{ClientError, Config, Endpoint};
+use proto::etcdserverpb::{Member, MemberListRequest, StatusRequest, StatusResponse};
+use tokio::task::JoinSet;
+
+use crate::commands::support::metrics::{self, Metrics};
+use crate::error::CliError;
+use crate::session::Session;
+
+/// A member, and where it answers or was expected to.
+#[derive(Clone, Debug)]
+pub(super) struct MemberEndpoint {
+    pub(super) member: Member,
+    pub(super) endpoint: Endpoint,
+    /// Its status, or why there is none.
+    pub(super) status: Result<StatusResponse, String>,
+}
+
+/// What the given endpoints lead to.
+pub(super) enum Topology {
+    /// All members, and the places of those that have started.
+    Members(Vec<Member>, Vec<MemberEndpoint>),
+    /// Only a gRPC proxy, whose member list names proxies. The status is that of any member behind it.
+    Proxy(Endpoint, Box<StatusResponse>),
+}
+
+/// What the members that answer know about one that does not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PeerState {
+    /// None of them is connected to it.
+    Down,
+    /// One of them is connected to it.
+    Unreachable,
+    /// None of them has told.
+    Unknown,
+}
+
+impl PeerState {
+    pub(super) fn from_metrics<'a>(member: u64, metrics: impl Iterator<Item = &'a Metrics>) -> Self {
+        let remote = format!("Remote=\"{member:x}\"");
+        let is_connected = |metrics: &Metrics| {
+            let peers = metrics.labelled("etcd_network_active_peers");
+            peers.iter().any(|(labels, active)| labels.contains(&remote) && *active > 0.0)
+        };
+        match metrics.map(is_connected).max() {
+            Some(true) => Self::Unreachable,
+            Some(false) => Self::Down,
+            None => Self::Unknown,
+        }
+    }
+
+    pub(super) fn as_str(self) -> &'static str {
+        match self {
+            Self::Down => "down",
+            Self::Unreachable => "unreachable",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+impl MemberEndpoint {
+    pub(super) fn name(&self) -> String {
+        if self.member.name.is_empty() { self.endpoint.to_string() } else { self.member.name.clone() }
+    }
+}
+
+/// The role of a member that answers.
+pub(super) fn role(status: &StatusResponse) -> &'static str {
+    match status.header.map(|header| header.member_id) {
+        _ if status.leader == 0 => "no leader",
+        Some(id) if id == status.leader => "leader",
+        _ if status.is_learner => "learner",
+        _ => "follower",
+    }
+}
+
+/// The client waits for an endpoint that refuses connections, in case it starts. This does not.
+async fn connect(endpoint: &Endpoint, dial_timeout: Duration) -> Result<(), String> {
+    client::open_socket(endpoint, &Config { dial_timeout, ..Config::default() }).await.map(drop)
+}
+
+/// Asks one endpoint for its status.
+pub(super) fn status(
+    session: &Session,
+    endpoint: &Endpoint,
+) -> impl Future<Output = Result<StatusResponse, ClientError>> + use<> {
+    let (client, endpoint) = (session.client.for_endpoint(endpoint), endpoint.clone());
+    let (dial_timeout, patience) = (session.globals.dial_timeout, session.timeout());
+    async move {
+        connect(&endpoint, dial_timeout).await.map_err(|reason| {
+            let failures = vec![client::EndpointFailure { place: endpoint.to_string(), reason }];
+            ClientError::Deadline { failures, may_have_happened: false }
+        })?;
+        client.call(StatusRequest {}, patience).await
+    }
+}
+
+/// The reason of the endpoint, if it is known.
+pub(super) fn error_reason(fault: &ClientError) -> String {
+    fault.failures().first().map_or_else(|| fault.to_string(), |failure| failure.reason.clone())
+}
+
+type StatusResults = Vec<(Endpoint, Result<StatusResponse, ClientError>)>;
+
+async fn status_of_all(session: &Session, endpoints: Vec<Endpoint>) -> StatusResults {
+    let mut asked = JoinSet::new();
+    for (at, endpoint) in endpoints.into_iter().enumerate() {
+        let status = status(session, &endpoint);
+        asked.spawn(async move { (at, endpoint, status.await) });
+    }
+    let mut answers = asked.join_all().await;
+    answers.sort_by_key(|(at, ..)| *at);
+    answers.into_iter().map(|(_, endpoint, status)| (endpoint, status)).collect()
+}
+
+/// What to do about [`Topology::Proxy`].
+pub(super) const PROXY_HINT: &str = "add the client URL of a member to --endpoints";
+
+pub(super) fn proxy_text(endpoint: &Endpoint) -> String {
+    format!("{endpoint} is a gRPC proxy, which does not name the members")
+}
+
+/// Like [`locate`], for commands that show nothing but members.
+pub(super) async fn locate_members(
+    session: &Session,
+) -> Result<(Vec<Member>, Vec<MemberEndpoint>), CliError> {
+    match locate(session, false).await? {
+        Topology::Members(members, places) => Ok((members, places)),
+        Topology::Proxy(endpoint, _) => Err(CliError {
+            details: vec![format!("hint: {PROXY_HINT}")],
+            ..CliError::error(proxy_text(&endpoint))
+        }),
+    }
+}
+
+/// Whether these can be the metrics of `member`. Through a proxy, they may be another one's.
+pub(super) fn is_from_member(metrics: &Metrics, member: u64) -> bool {
+    let ids = metrics.labelled("etcd_server_id");
+    ids.is_empty() || ids.iter().any(|(labels, _)| labels.contains(&format!("\"{member:x}\"")))
+}
+
+/// Whether others than `member` can answer at `endpoint`: it is a gRPC proxy, or its connections go to members in turn.
+async fn is_proxy(session: &Session, endpoint: &Endpoint, member: u64) -> bool {
+    let page = session.client.for_endpoint(endpoint).http_get("/proxy/health", None, session.timeout()).await;
+    if page.is_ok_and(|page| page.body.starts_with(b"{\"health\"")) {
+        return true;
+    }
+    for _ in 0..2 {
+        let fetched = metrics::fetch(&session.client, endpoint, session.timeout()).await;
+        if fetched.is_some_and(|(metrics, _)| !is_from_member(&metrics, member)) {
+            return true;
+        }
+    }
+    false
+}
+
+/// With `given_only`, other endpoints than the given ones are not tried. Fails if none of the given ones answers.
+pub(super) async fn locate(session: &Session, given_only: bool) -> Result<Topology, CliError> {
+    let mut answers = status_of_all(session, session.client.endpoints().cloned().collect()).await;
+    let (mut list, mut proxy) = (None, None);
+    for (endpoint, status) in &answers {
+        let Ok(status) = status else { continue };
+        // The list that a member has needs no leader.
+        let request = MemberListRequest { linearizable: false };
+        let listed = session.client.for_endpoint(endpoint).call(request, session.timeout()).await?;
+        // Proxies have no ID.
+        if listed.members.iter().any(|member| member.id != 0) {
+            list = Some(listed);
+            break;
+        }
+        proxy.get_or_insert_with(|| Topology::Proxy(endpoint.clone(), Box::new(status.clone())));
+    }
+    let Some(list) = list else { return proxy.ok_or_else(|| unreachable_error(answers)) };
+    let urls = |member: &Member| {
+        member.client_ur_ls.iter().filter_map(|url| Endpoint::parse(url).ok()).collect::<Vec<_>>()
+    };
+    let is_from = |member: &Member, status: &StatusResponse| {
+        status.header.is_some_and(|header| header.member_id == member.id)
+    };
+    let found = |member: &Member, answers: &StatusResults| {
+        answers.iter().position(|(_, status)| status.as_ref().is_ok_and(|status| is_from(member, status)))
+    };
+    // A proxy is the place of a member only if that has no other.
+    let mut proxied = StatusResults::new();
+    for (endpoint, status) in std::mem::take(&mut answers) {
+        let is_advertised = list.members.iter().flat_map(urls).any(|url| is_same_endpoint(&url, &endpoint));
+        let header = status.as_ref().ok().and_then(|status| status.header);
+        let is_proxied = match header.filter(|_| !is_advertised && list.members.len() > 1) {
+            Some(header) => is_proxy(session, &endpoint, header.member_id).await,
+            None => false,
+        };
+        if is_proxied { &mut proxied } else { &mut answers }.push((endpoint, status));
+    }
+    if !given_only {
+        let missing = list.members.iter().filter(|member| found(member, &answers).is_none()).flat_map(urls);
+        let new = missing.filter(|url| answers.iter().all(|(known, _)| known != url)).collect();
+        answers.extend(status_of_all(session, new).await);
+    }
+    answers.extend(proxied);
+    let place = |member: &Member| {
+        let advertised = || {
+            answers
+                .iter()
+                .position(|(endpoint, _)| urls(member).iter().any(|url| is_same_endpoint(url, endpoint)))
+        };
+        let (endpoint, status) = answers[found(member, &answers).or_else(advertised)?].clone();
+        let status = match status {
+            Ok(status) if is_from(member, &status) => Ok(status),
+            Ok(_) => Err("another member answers there".to_owned()),
+            Err(fault) => Err(error_reason(&fault)),
+        };
+        Some(MemberEndpoint { member: member.clone(), endpoint, status })
+    };
+    let mut places: Vec<MemberEndpoint> = list.members.iter().filter_map(place).collect();
+    places.sort_by_key(MemberEndpoint::name);
+    Ok(Topology::Members(list.members, places))
+}
+
+/// A given endpoint may lack the scheme.
+fn is_same_endpoint(url: &Endpoint, endpoint: &Endpoint) -> bool {
+    url == endpoint || url.as_str().split_once("://").is_some_and(|(_, address)| address == endpoint.as_str())
+}
+
+/// A member's own refusal says more than the endpoints that cannot be reached.
+fn unreachable_error(answers: StatusResults) -> CliError {
+    let faults: Vec<ClientError> = answers.into_iter().filter_map(|(_, status)| status.err()).collect();
+    if let Some(refusal) = faults.iter().find(|fault| fault.code().is_some()) {
+        return refusal.clone().into();
+    }
+    let failures = faults.iter().flat_map(ClientError::failures).cloned().collect();
+    let details = CliError::from(ClientError::Deadline { failures, may_have_happened: false }).details;
+    let text = match faults
+        .iter()
+        .find(|fault| matches!(fault, ClientError::Credentials(_)) && fault.failures().is_empty())
+    {
+        Some(_) => "the login got no answer; it needs a leader",
+        None => "no member answers",
+    };
+    CliError { details, ..CliError::error(text) }
+}

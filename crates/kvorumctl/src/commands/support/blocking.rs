@@ -1,0 +1,49 @@
+//! Long operations on files: run in a separate thread with a progress bar, and can be canceled by a signal.
+
+use std::error::Error;
+use std::path::Path;
+
+use restore::{Progress, SnapshotSource};
+use stdx::error_chain;
+
+use crate::commands::support::progress::{self, DRAW_INTERVAL};
+use crate::commands::support::signal::StopSignal;
+use crate::error::{CliError, exit};
+
+/// Runs `work`, which reads `bytes` in total (0 if unknown) and reports its progress in `sight`. A signal cancels it,
+/// and then this function waits until `work` has cleaned up.
+pub(crate) async fn with_progress<T: Send + 'static>(
+    bytes: u64,
+    sight: Progress,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, CliError> {
+    let mut stop = StopSignal::listen()?;
+    let mut working = tokio::task::spawn_blocking(work);
+    let bar = if bytes == 0 { progress::spinner("working") } else { progress::bytes_bar(bytes) };
+    let mut draws = tokio::time::interval(DRAW_INTERVAL);
+    let done = loop {
+        tokio::select! {
+            done = &mut working => break done,
+            () = stop.recv() => sight.stop(),
+            _ = draws.tick() => bar.set_position(sight.read_bytes()),
+        }
+    };
+    bar.finish_and_clear();
+    done.map_err(|error| CliError::new(exit::ERROR, format!("the operation did not finish: {error}")))
+}
+
+/// Runs `look` on a snapshot file, which it reads `times` times. It gets a temporary directory for unpacked files.
+pub(crate) async fn inspect_snapshot<T: Send + 'static, E: Error + Send + 'static>(
+    name: &str,
+    times: u64,
+    look: impl FnOnce(&mut SnapshotSource, &Path) -> Result<T, E> + Send + 'static,
+) -> Result<T, CliError> {
+    let sight = Progress::default();
+    let mut source = SnapshotSource::open(Path::new(name), sight.clone())
+        .map_err(|error| CliError::error(error_chain(&error)))?;
+    let bytes = source.bytes();
+    let place = tempfile::tempdir()
+        .map_err(|error| CliError::io(format!("cannot create a temporary directory: {error}")))?;
+    let found = with_progress(bytes * times, sight, move || look(&mut source, place.path())).await?;
+    found.map_err(|error| CliError::error(error_chain(&error)))
+}

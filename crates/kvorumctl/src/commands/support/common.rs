@@ -1,0 +1,141 @@
+//! Common code for arguments and output of several commands.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+
+use bytes::Bytes;
+use client::prefix_end;
+use prost::Message;
+use proto::etcdserverpb::ResponseHeader;
+use proto::mvccpb::KeyValue;
+use serde_json::Value;
+
+use crate::error::CliError;
+use crate::output::{Fields, Output, Printable, message};
+
+/// A key and its value, each on its own line.
+pub(crate) fn format_pair(output: Output, pair: &KeyValue) -> Vec<u8> {
+    let mut text = output.bytes(&pair.key);
+    text.push(b'\n');
+    text.extend(format_value(output, pair));
+    text
+}
+
+/// A value on its own line.
+pub(crate) fn format_value(output: Output, pair: &KeyValue) -> Vec<u8> {
+    let mut text = output.bytes(&pair.value);
+    text.push(b'\n');
+    text
+}
+
+/// A key or a value from the command line, which may be any bytes.
+pub(crate) fn arg_bytes(word: OsString) -> Bytes {
+    word.into_vec().into()
+}
+
+/// The key and range end for the arguments of `get` and `del`.
+pub(crate) fn parse_range(
+    verb: &str,
+    args: Vec<OsString>,
+    prefix: bool,
+    from_key: bool,
+) -> Result<(Bytes, Bytes), CliError> {
+    if prefix && from_key {
+        return Err(CliError::arguments(
+            "`--prefix` and `--from-key` cannot be set at the same time, choose one",
+        ));
+    }
+    let mut args = args.into_iter().map(arg_bytes);
+    let words = (args.next(), args.next(), args.next());
+    // Like etcdctl, `get` ignores further arguments.
+    let (Some(key), end) = (match words {
+        (key, end, None) => (key, end),
+        (key, end, Some(_)) if verb == "get" => (key, end),
+        _ => (None, None),
+    }) else {
+        return Err(CliError::arguments(format!(
+            "{verb} command needs one argument as key and an optional argument as range_end"
+        )));
+    };
+    Ok(match end {
+        Some(_) if prefix || from_key => {
+            return Err(CliError::arguments(
+                "too many arguments, only accept one argument when `--prefix` or `--from-key` is set",
+            ));
+        }
+        Some(end) => (key, end),
+        None => key_range(key, prefix, from_key),
+    })
+}
+
+/// A single key, all keys with a prefix, or all keys from this one on. An empty key stands for the first possible key.
+pub(crate) fn key_range(key: Bytes, prefix: bool, from_key: bool) -> (Bytes, Bytes) {
+    let everything = Bytes::from_static(b"\0");
+    match (prefix || from_key, key.is_empty()) {
+        (true, true) => (everything.clone(), everything),
+        (true, false) if prefix => {
+            let end = prefix_end(&key);
+            (key, end)
+        }
+        (true, false) => (key, everything),
+        (false, _) => (key, Bytes::new()),
+    }
+}
+
+/// A result for which the format `simple` is a sentence.
+pub(crate) struct TextReply {
+    sentence: String,
+    json: Value,
+    arg_bytes: Vec<u8>,
+    header: Option<ResponseHeader>,
+    fields: Fields,
+}
+
+impl TextReply {
+    /// The sentence, and the name and content of the message.
+    pub(crate) fn new(
+        sentence: impl Into<String>,
+        name: &str,
+        header: Option<ResponseHeader>,
+        answer: &impl Message,
+    ) -> Self {
+        let (json, arg_bytes) = (message(name, answer), answer.encode_to_vec());
+        Self { sentence: sentence.into(), json, arg_bytes, header, fields: Fields::default() }
+    }
+
+    /// Adds fields.
+    pub(crate) fn with_fields(
+        mut self,
+        name: &'static str,
+        values: impl IntoIterator<Item = Vec<u8>>,
+    ) -> Self {
+        values.into_iter().for_each(|value| self.fields.quoted(name, &value));
+        self
+    }
+
+    /// Adds one field with several values.
+    pub(crate) fn with_list(mut self, name: &'static str, values: &[String]) -> Self {
+        self.fields.list(name, values);
+        self
+    }
+}
+
+impl Printable for TextReply {
+    fn simple(&self, _output: Output) -> Vec<u8> {
+        if self.sentence.is_empty() { Vec::new() } else { format!("{}\n", self.sentence).into_bytes() }
+    }
+
+    fn json(&self, _output: Output) -> Value {
+        self.json.clone()
+    }
+
+    fn fields(&self, _output: Output) -> Fields {
+        let mut fields = Fields::from_header(self.header.as_ref());
+        fields.append(&self.fields);
+        fields
+    }
+
+    fn protobuf(&self) -> Option<Vec<u8>> {
+        Some(self.arg_bytes.clone())
+    }
+}

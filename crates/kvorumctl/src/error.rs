@@ -1,0 +1,185 @@
+//! Errors of commands: the exit code and message of etcdctl, with additional hints.
+
+use std::fmt::Write as _;
+
+use client::ClientError;
+
+/// Exit codes, as in etcdctl.
+pub(crate) mod exit {
+    /// A member returned an error, or did not respond.
+    pub(crate) const ERROR: u8 = 1;
+    /// The connection or the authentication failed.
+    pub(crate) const BAD_CONNECTION: u8 = 2;
+    /// The input is invalid.
+    pub(crate) const INVALID_INPUT: u8 = 3;
+    /// An output format or option is not supported.
+    pub(crate) const BAD_FEATURE: u8 = 4;
+    /// The command was interrupted.
+    pub(crate) const INTERRUPTED: u8 = 5;
+    /// Reading or writing a file or stream failed.
+    pub(crate) const IO: u8 = 6;
+    /// The arguments are invalid.
+    pub(crate) const BAD_ARGUMENTS: u8 = 128;
+}
+
+const NO_CLIENT_PORT: &str = "the endpoint answers, but does not serve the v3 API";
+
+/// An error message and the exit code.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct CliError {
+    pub(crate) status: u8,
+    /// Printed after `Error: `. Without it, no such line is printed.
+    pub(crate) text: Option<String>,
+    /// Further lines.
+    pub(crate) details: Vec<String>,
+}
+
+/// The result of a command.
+pub(crate) type CliResult = Result<(), CliError>;
+
+impl CliError {
+    pub(crate) fn new(status: u8, text: impl Into<String>) -> Self {
+        Self { status, text: Some(text.into()), details: Vec::new() }
+    }
+
+    /// An error whose message was already printed.
+    pub(crate) fn silent(status: u8) -> Self {
+        Self { status, text: None, details: Vec::new() }
+    }
+
+    pub(crate) fn arguments(text: impl Into<String>) -> Self {
+        Self::new(exit::BAD_ARGUMENTS, text)
+    }
+
+    pub(crate) fn error(text: impl Into<String>) -> Self {
+        Self::new(exit::ERROR, text)
+    }
+
+    pub(crate) fn io(text: impl Into<String>) -> Self {
+        Self::new(exit::IO, text)
+    }
+
+    /// Replaces the exit code.
+    pub(crate) fn with_status(self, status: u8) -> Self {
+        Self { status, ..self }
+    }
+
+    /// Embeds the message in a sentence, in place of `{}`.
+    pub(crate) fn wrap(self, sentence: &str) -> Self {
+        let text = self.text.map(|text| sentence.replacen("{}", &text, 1));
+        Self { text, ..self }
+    }
+
+    /// The text for stderr.
+    pub(crate) fn to_text(&self) -> String {
+        let mut lines = String::new();
+        if let Some(text) = &self.text {
+            let _ = writeln!(lines, "Error: {text}");
+        }
+        for detail in &self.details {
+            let _ = writeln!(lines, "{detail}");
+        }
+        lines
+    }
+}
+
+impl From<ClientError> for CliError {
+    fn from(fault: ClientError) -> Self {
+        let status =
+            if matches!(fault, ClientError::Credentials(_)) { exit::BAD_CONNECTION } else { exit::ERROR };
+        let text = etcdctl_message(&fault);
+        let mut details: Vec<String> = fault
+            .failures()
+            .iter()
+            .map(|failure| format!("endpoint {}: {}", failure.place, failure.reason))
+            .collect();
+        if matches!(fault, ClientError::Deadline { may_have_happened: true, .. }) {
+            details.push("the request may have been executed".to_owned());
+        }
+        details.extend(hint(&fault, &text).map(|hint| format!("hint: {hint}")));
+        Self { status, text: Some(text), details }
+    }
+}
+
+/// The message in etcdctl's format. Errors unknown to etcdctl are printed as gRPC errors.
+fn etcdctl_message(fault: &ClientError) -> String {
+    match fault {
+        ClientError::Refused(status) if status.message().ends_with("status: 404 Not Found") => {
+            NO_CLIENT_PORT.to_owned()
+        }
+        ClientError::Refused(status) if !status.message().starts_with("etcdserver: ") => {
+            format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
+        }
+        ClientError::Credentials(fault) => etcdctl_message(fault),
+        fault => fault.to_string(),
+    }
+}
+
+const PEER_PORT_HINT: &str =
+    "this looks like a peer port (2380) or a metrics port: use the client port, usually 2379";
+
+/// A hint for an endpoint that was reached, but with which no connection came about.
+fn connection_hint(failure: &client::EndpointFailure) -> Option<&'static str> {
+    let has = |words: &[&str]| words.iter().any(|word| failure.reason.contains(word));
+    let was_closed = has(&["connect: the connection was closed", "connect: Connection reset"]);
+    Some(match () {
+        () if has(&["InvalidContentType", "handshake eof"]) => {
+            "this port does not use TLS: use http://, and leave out --cacert, --cert and --key"
+        }
+        () if has(&["unknown authority"]) => {
+            "name the CA that has signed the member's certificate with --cacert"
+        }
+        () if has(&["certificate is valid for"]) => {
+            "use a name that the certificate has, or create one with this name"
+        }
+        () if has(&["remote error: tls", "CertificateRequired"])
+            || was_closed && failure.place.starts_with("https") =>
+        {
+            "the member requires a client certificate from a CA that it trusts: use --cert and --key"
+        }
+        () if was_closed => "this port seems to require TLS: use https://, with --cacert",
+        () if has(&["frame with invalid size"]) => PEER_PORT_HINT,
+        () => return None,
+    })
+}
+
+/// A hint for solving the problem.
+fn hint(fault: &ClientError, text: &str) -> Option<&'static str> {
+    const HINTS: [(&str, &str); 11] = [
+        (NO_CLIENT_PORT, PEER_PORT_HINT),
+        (
+            "database space exceeded",
+            "the database is full: compact old revisions (`compaction REVISION`), then `defrag` and `alarm disarm`",
+        ),
+        (
+            "required revision has been compacted",
+            "older revisions were compacted: use a newer one, or leave out --rev",
+        ),
+        (
+            "required revision is a future revision",
+            "the cluster has not reached that revision: `endpoint status -w fields` shows where it is",
+        ),
+        (
+            "trying to send message larger than max",
+            "use smaller values, or raise --max-request-bytes, here and on every member, and --max-send-bytes on a proxy",
+        ),
+        ("user name is empty", "authentication is on: use --user NAME[:PASSWORD]"),
+        ("permission denied", "`user get NAME --detail` shows what the user may do"),
+        ("authentication failed", "check --user and --password"),
+        (
+            "no leader",
+            "more than half of the members must be running: check with `endpoint health --cluster`",
+        ),
+        ("too many requests", "the cluster is overloaded: try again, or send fewer requests at a time"),
+        ("requested lease not found", "the lease has expired or never existed: `lease list` shows all"),
+    ];
+    if let Some(hint) = fault.failures().iter().find_map(connection_hint) {
+        return Some(hint);
+    }
+    if matches!(fault, ClientError::Deadline { failures, .. } if !failures.is_empty()) {
+        return Some(
+            "is a member running there? Set its address with --endpoints; wait longer with --command-timeout",
+        );
+    }
+    HINTS.iter().find(|(part, _)| text.contains(part)).map(|(_, hint)| *hint)
+}

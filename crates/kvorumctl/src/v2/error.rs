@@ -1,0 +1,60 @@
+//! Errors of v2 commands. Their exit codes and messages differ from v3.
+
+use client::ClientError;
+use serde_json::Value;
+
+use crate::error::{CliError, exit};
+
+/// A member returned an error, or none responded.
+pub(super) const EXIT_SERVER: u8 = 4;
+/// No member responded to a request for the list of members.
+pub(super) const EXIT_CONNECTION: u8 = 2;
+/// At least one member is unhealthy.
+pub(super) const EXIT_UNHEALTHY: u8 = 5;
+
+/// Invalid arguments.
+pub(super) fn usage_error(text: &str) -> CliError {
+    CliError::error(format!(" {text}"))
+}
+
+/// Converts an error into a message without the prefix `Error:`.
+pub(super) fn without_prefix(failure: CliError) -> CliError {
+    let details = failure.text.into_iter().chain(failure.details).collect();
+    CliError { status: exit::ERROR, text: None, details }
+}
+
+/// A message without the prefix `Error:`.
+pub(super) fn plain_error(text: impl Into<String>) -> CliError {
+    CliError { status: exit::ERROR, text: None, details: vec![text.into()] }
+}
+
+/// An error returned for a request about keys.
+pub(super) fn key_error(body: &Value) -> CliError {
+    let text = |field: &str| body[field].as_str().unwrap_or_default();
+    let number = |field: &str| body[field].as_u64().unwrap_or_default();
+    let sentence =
+        format!(" {}: {} ({}) [{}]", number("errorCode"), text("message"), text("cause"), number("index"));
+    CliError::new(EXIT_SERVER, sentence)
+}
+
+/// No endpoint responded; lists the failure of each.
+pub(super) fn unavailable_error(fault: &ClientError, status: u8) -> CliError {
+    if fault.failures().is_empty() || matches!(fault, ClientError::Broken { .. }) {
+        let details =
+            fault.failures().iter().map(|failure| format!("endpoint {}: {}", failure.place, failure.reason));
+        return CliError { status, text: Some(format!(" {fault}")), details: details.collect() };
+    }
+    let reasons = fault.failures().iter().enumerate().map(|(at, failure)| {
+        let host = failure.place.rsplit('/').next().unwrap_or_default();
+        let reason = if failure.reason.contains("onnection refused") {
+            format!("dial tcp {host}: connect: connection refused")
+        } else {
+            format!("{host}: {}", failure.reason)
+        };
+        format!("error #{at}: {reason}")
+    });
+    let reasons: Vec<String> = reasons.collect();
+    let text = format!(" client: etcd cluster is unavailable or misconfigured; {}", reasons.join("; "));
+    let details = std::iter::once(String::new()).chain(reasons).collect();
+    CliError { status, text: Some(text), details }
+}

@@ -1,0 +1,225 @@
+//! Requests to the v2 API: endpoints, authentication and responses.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use client::{Client, ClientError, Config, Endpoint, HttpRequest, HttpResponse, Method, Tls, TlsFiles};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::Value;
+
+use super::Globals;
+use super::error::{self, usage_error};
+use super::output::Format;
+use crate::error::{CliError, exit};
+use crate::output::eprint_line;
+
+/// The default endpoints.
+const DEFAULT_ENDPOINTS: [&str; 2] = ["http://127.0.0.1:2379", "http://127.0.0.1:4001"];
+
+/// Characters that are not escaped in a path.
+const PATH_ESCAPES: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+/// Characters that are not escaped in a form.
+const FORM_ESCAPES: &AsciiSet = &PATH_ESCAPES.add(b'/');
+
+/// One run of the program.
+pub(super) struct V2Session {
+    pub(super) client: Client,
+    pub(super) format: Format,
+    authorization: Option<String>,
+    timeout: Duration,
+    debug: bool,
+}
+
+/// The body of a request.
+pub(super) enum Body {
+    Empty,
+    Form(Vec<(&'static str, String)>),
+    Json(Value),
+}
+
+/// A response. The body is null if it is not JSON.
+pub(super) struct Reply {
+    pub(super) status: u16,
+    /// The current index of the keyspace.
+    pub(super) index: u64,
+    pub(super) body: Value,
+}
+
+impl V2Session {
+    /// Determines the endpoints.
+    pub(super) async fn open(
+        globals: &Globals,
+        environment: &BTreeMap<String, String>,
+    ) -> Result<Self, CliError> {
+        let variable = |name: &str| {
+            let named = |prefix: &str| environment.get(&format!("{prefix}{name}"));
+            crate::environment::PREFIXES.iter().find_map(|prefix| named(prefix)).cloned()
+        };
+        let given = |flag: &Option<String>, name: &str| flag.clone().or_else(|| variable(name));
+        let mut endpoints = globals.endpoints.clone();
+        if endpoints.is_empty() {
+            let listed = variable("ENDPOINTS").or_else(|| variable("ENDPOINT")).or_else(|| variable("PEERS"));
+            endpoints =
+                listed.map(|listed| listed.split(',').map(str::to_owned).collect()).unwrap_or_default();
+        }
+        if let Some(domain) =
+            given(&globals.discovery_srv, "DISCOVERY_SRV").filter(|domain| !domain.is_empty())
+        {
+            endpoints =
+                client::discover(&domain, "").await.map_err(|error| usage_error(&error.to_string()))?;
+            if !globals.insecure_discovery {
+                endpoints.retain(|endpoint| endpoint.starts_with("https"));
+            }
+        }
+        if endpoints.is_empty() {
+            endpoints = DEFAULT_ENDPOINTS.map(str::to_owned).to_vec();
+        }
+        let file = |flag: &Option<String>, name| {
+            given(flag, name).filter(|file| !file.is_empty()).map(PathBuf::from)
+        };
+        let pair = file(&globals.cert_file, "CERT_FILE").zip(file(&globals.key_file, "KEY_FILE"));
+        let files =
+            TlsFiles { cacert: file(&globals.ca_file, "CA_FILE"), pair, blindly: false, server_name: None };
+        let mut wire = Self {
+            client: Client::new(config(&endpoints, &files, globals)?),
+            format: Format::from_name(&globals.output),
+            authorization: None,
+            timeout: globals.timeout,
+            debug: globals.debug,
+        };
+        if !globals.no_sync {
+            let members = wire
+                .members()
+                .await
+                .map_err(|fault| error::unavailable_error(&fault, error::EXIT_CONNECTION))?;
+            let urls: Vec<String> =
+                members.iter().flat_map(|member| string_list(&member["clientURLs"])).collect();
+            if !urls.is_empty() {
+                wire.client = Client::new(config(&urls, &files, globals)?);
+            }
+        }
+        if wire.debug {
+            let urls: Vec<String> = wire.client.endpoints().map(ToString::to_string).collect();
+            eprint_line(&format!("Cluster-Endpoints: {}", urls.join(", ")));
+        }
+        let user = given(&globals.username, "USERNAME").filter(|user| !user.is_empty());
+        wire.authorization =
+            user.map(|user| basic_auth(&user, given(&globals.password, "PASSWORD"))).transpose()?;
+        Ok(wire)
+    }
+
+    /// The members known to the cluster. Empty if the endpoint is not a member, such as a proxy.
+    pub(super) async fn members(&self) -> Result<Vec<Value>, ClientError> {
+        let page = self.client.http_request(&HttpRequest::get("/v2/members"), Some(self.timeout)).await?;
+        let body: Value = serde_json::from_slice(&page.body).unwrap_or_default();
+        Ok(body["members"].as_array().cloned().unwrap_or_default())
+    }
+
+    /// Sends a request with the timeout of a single request.
+    pub(super) async fn send(&self, method: Method, path: &str, body: Body) -> Result<Reply, CliError> {
+        self.send_with_timeout(method, path, body, Some(self.timeout)).await
+    }
+
+    /// Sends a request with a timeout; `None` means no limit.
+    pub(super) async fn send_with_timeout(
+        &self,
+        method: Method,
+        path: &str,
+        body: Body,
+        patience: Option<Duration>,
+    ) -> Result<Reply, CliError> {
+        let (content_type, bytes) = match body {
+            Body::Empty => (None, Vec::new()),
+            Body::Form(fields) => {
+                (Some("application/x-www-form-urlencoded"), encode_form(&fields).into_bytes())
+            }
+            Body::Json(value) => (Some("application/json"), value.to_string().into_bytes()),
+        };
+        self.print_curl(&method, path);
+        let request = HttpRequest {
+            method,
+            path: path.to_owned(),
+            authorization: self.authorization.clone(),
+            content_type,
+            body: bytes.into(),
+        };
+        let asked = self.client.http_request(&request, patience).await;
+        Ok(parse_reply(&asked.map_err(|fault| error::unavailable_error(&fault, error::EXIT_SERVER))?))
+    }
+
+    /// Prints the equivalent curl command. The body is omitted, since it may contain a password.
+    fn print_curl(&self, method: &Method, path: &str) {
+        if self.debug {
+            let at = self.client.endpoints().next().map(ToString::to_string).unwrap_or_default();
+            eprint_line(&format!("cURL Command: curl -X {method} {at}{path}"));
+        }
+    }
+}
+
+fn parse_reply(page: &HttpResponse) -> Reply {
+    let index = page.headers.get("x-etcd-index").and_then(|index| index.to_str().ok()?.parse().ok());
+    Reply {
+        status: page.status,
+        index: index.unwrap_or_default(),
+        body: serde_json::from_slice(&page.body).unwrap_or_default(),
+    }
+}
+
+fn config(endpoints: &[String], files: &TlsFiles, globals: &Globals) -> Result<Config, CliError> {
+    let endpoints: Vec<Endpoint> = endpoints
+        .iter()
+        .filter(|text| !text.is_empty())
+        .map(|text| Endpoint::parse(text))
+        .collect::<Result<_, _>>()
+        .map_err(|error| usage_error(&error.to_string()))?;
+    if endpoints.is_empty() {
+        return Err(usage_error("no endpoint is given"));
+    }
+    let prefers_tls = *files != TlsFiles::default();
+    let needs_tls = endpoints.iter().any(|endpoint| endpoint.is_secure(prefers_tls));
+    let refused =
+        |error: &dyn std::error::Error| CliError::new(exit::ERROR, format!(" {}", stdx::error_chain(error)));
+    let tls = if needs_tls { Some(Tls::new(files).map_err(|error| refused(&error))?) } else { None };
+    Ok(Config { tls, prefers_tls, endpoints, dial_timeout: globals.timeout, ..Config::default() })
+}
+
+fn basic_auth(user: &str, password: Option<String>) -> Result<String, CliError> {
+    let told = match (user.split_once(':'), password) {
+        (Some(_), _) => user.to_owned(),
+        (None, Some(password)) => format!("{user}:{password}"),
+        (None, None) => format!("{user}:{}", crate::commands::support::password::prompt("Password: ")?),
+    };
+    Ok(format!("Basic {}", STANDARD.encode(told)))
+}
+
+fn encode_form(fields: &[(&'static str, String)]) -> String {
+    let field =
+        |(name, value): &(&str, String)| format!("{name}={}", utf8_percent_encode(value, FORM_ESCAPES));
+    fields.iter().map(field).collect::<Vec<_>>().join("&")
+}
+
+/// The path of a key with a query.
+pub(super) fn key_path(key: &str, query: &[(&'static str, String)]) -> String {
+    // As in Go's client. A slash at the end stays, because permissions may depend on it.
+    let clean = types::v2::Path::clean(key);
+    let clean = clean.as_str().trim_start_matches('/');
+    let slash = if key.ends_with('/') && !clean.is_empty() { "/" } else { "" };
+    let path = format!("{}{slash}", utf8_percent_encode(clean, PATH_ESCAPES));
+    let query = encode_form(query);
+    if query.is_empty() { format!("/v2/keys/{path}") } else { format!("/v2/keys/{path}?{query}") }
+}
+
+/// The path of a named object.
+pub(super) fn named_path(folder: &str, name: &str) -> String {
+    format!("{folder}/{}", utf8_percent_encode(name, FORM_ESCAPES))
+}
+
+/// The strings in a list.
+pub(super) fn string_list(list: &Value) -> Vec<String> {
+    let list = list.as_array().map(Vec::as_slice).unwrap_or_default();
+    list.iter().filter_map(Value::as_str).map(str::to_owned).collect()
+}

@@ -1,0 +1,48 @@
+//! The memory for the rows of a response, while it is built.
+
+use std::cell::Cell;
+
+use crate::ReadError;
+
+/// The number of bytes that may still be added to a response. It is used up when none is left.
+pub(crate) struct ResponseBudget {
+    left: Cell<usize>,
+    /// A range with a limit may return fewer pairs instead of an error.
+    may_truncate: bool,
+}
+
+impl ResponseBudget {
+    pub(crate) fn new(bytes: usize) -> Self {
+        Self { left: Cell::new(bytes), may_truncate: false }
+    }
+
+    pub(crate) fn truncating(bytes: usize) -> Self {
+        Self { may_truncate: true, ..Self::new(bytes) }
+    }
+
+    /// Whether the result so far is to be returned.
+    pub(crate) fn should_truncate(&self) -> bool {
+        self.may_truncate && self.is_used_up()
+    }
+
+    pub(crate) fn unlimited() -> Self {
+        Self::new(usize::MAX)
+    }
+
+    pub(crate) fn left(&self) -> usize {
+        self.left.get()
+    }
+
+    pub(crate) fn is_used_up(&self) -> bool {
+        self.left() == 0
+    }
+
+    /// Returns an error if it is used up.
+    pub(crate) fn check(&self) -> Result<(), ReadError> {
+        if self.is_used_up() { Err(ReadError::TooLarge) } else { Ok(()) }
+    }
+
+    pub(crate) fn take(&self, bytes: usize) {
+        self.left.set(self.left().saturating_sub(bytes));
+    }
+}

@@ -1,0 +1,255 @@
+//! Exports and imports the history: every version, in the order of the changes.
+//!
+//! An import accepts versions in any order. Which version followed which is determined at the end, from the order of
+//! keys.
+
+use std::ops::ControlFlow;
+
+use store::{Batch, Family, ReadSnapshot, Span, Store};
+use types::{LeaseId, Revision};
+
+use crate::row::{self, ChangeKind, Event, Note, Position, Record};
+use crate::{Damage, OpenError};
+
+/// A batch is written when it has reached this size in bytes.
+const BATCH_BYTES: usize = 1 << 20;
+/// The number of versions that an export reads at once. Each may have a value of the maximum size.
+const EXPORT_BATCH_MAX: usize = 64;
+
+/// A version of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Version<'a> {
+    /// The revision of the request that made it.
+    pub main: u64,
+    /// The number of the change within that request.
+    pub sub: u32,
+    /// The key.
+    pub key: &'a [u8],
+    /// The content, or `None` for a deletion.
+    pub held: Option<VersionData<'a>>,
+}
+
+impl<'a> Version<'a> {
+    pub(crate) fn record(&self) -> Record<'a> {
+        match self.held {
+            Some(VersionData { create, version, lease, value }) => {
+                let kind = if version == 1 { ChangeKind::Created } else { ChangeKind::Updated };
+                Record { kind, create, version, lease, value }
+            }
+            None => Record { kind: ChangeKind::Deleted, create: 0, version: 0, lease: 0, value: &[] },
+        }
+    }
+}
+
+/// The content of a version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct VersionData<'a> {
+    /// The create revision of the key.
+    pub create: u64,
+    /// The number of writes since then.
+    pub version: u64,
+    /// The lease, or 0.
+    pub lease: i64,
+    /// The value.
+    pub value: &'a [u8],
+}
+
+/// Imports a history into an empty store. It is durable only after the store has been flushed. For versions in the order
+/// of their changes, [`crate::BulkImporter`] is much faster.
+pub struct Importer<'s> {
+    store: &'s Store,
+    batch: Batch<'s>,
+    bytes: usize,
+    row_key: Vec<u8>,
+    record: Vec<u8>,
+}
+
+impl<'s> Importer<'s> {
+    /// Starts an import.
+    pub fn new(store: &'s Store) -> Self {
+        Self { store, batch: store.batch(), bytes: 0, row_key: Vec::new(), record: Vec::new() }
+    }
+
+    /// Adds the row of a version. The row of its change is added by [`Importer::finish_with_changes`], or by the caller.
+    pub fn add(&mut self, version: &Version<'_>) -> Result<(), OpenError> {
+        let position = Position::new(version.main, version.sub);
+        row::row_key(version.key, position, &mut self.row_key);
+        version.record().encode(&self.row_key, &mut self.record);
+        self.batch.put(Family::Keys, &self.row_key, &self.record);
+        self.bytes += self.row_key.len() + self.record.len();
+        self.write_if_full(BATCH_BYTES)
+    }
+
+    /// Writes the remaining rows.
+    pub fn finish(mut self) -> Result<(), OpenError> {
+        self.write_if_full(0)
+    }
+
+    /// Writes the remaining rows, the rows of all changes, and the revisions of the keyspace. Calls `leased` for every
+    /// live key that is attached to a lease.
+    pub fn finish_with_changes(
+        mut self,
+        revision: Revision,
+        compacted: Option<Revision>,
+        leased: &mut dyn FnMut(LeaseId),
+    ) -> Result<(), OpenError> {
+        self.write_if_full(0)?;
+        let moment = self.store.snapshot();
+        let mut cursor = moment.scan_bulk(Family::Keys, &Span::default());
+        let (mut prefix, mut key) = (Vec::new(), Vec::new());
+        // The previous row, whose predecessor comes next, if it has one.
+        let mut newer: Option<(Position, ChangeKind)> = None;
+        while let Some((row_key, record)) = cursor.row() {
+            let (position, record) = (row::position_of(row_key)?, Record::decode(row_key, record)?);
+            let is_next = row::prefix_of(row_key)? != prefix;
+            if let Some((at, kind)) = newer.take() {
+                self.put_change(at, kind, if is_next { Position::default() } else { position }, &key)?;
+            }
+            if is_next {
+                prefix.clear();
+                prefix.extend_from_slice(row::prefix_of(row_key)?);
+                row::unescape(&prefix, &mut key)?;
+                if record.lease != 0 {
+                    leased(LeaseId(record.lease));
+                }
+            }
+            newer = Some((position, record.kind));
+            cursor.step();
+        }
+        cursor.finish()?;
+        if let Some((at, kind)) = newer {
+            self.put_change(at, kind, Position::default(), &key)?;
+        }
+        stage_revisions(revision, compacted, &mut self.batch);
+        self.write_if_full(0)
+    }
+
+    fn put_change(
+        &mut self,
+        at: Position,
+        kind: ChangeKind,
+        replaced: Position,
+        key: &[u8],
+    ) -> Result<(), OpenError> {
+        let row_key = at.to_row_key();
+        Event { kind, replaced, note: Note::default(), key }.encode(&row_key, &mut self.record);
+        self.batch.put(Family::Revisions, &row_key, &self.record);
+        self.bytes += row_key.len() + self.record.len();
+        self.write_if_full(BATCH_BYTES)
+    }
+
+    fn write_if_full(&mut self, bytes_min: usize) -> Result<(), OpenError> {
+        if self.bytes >= bytes_min {
+            self.store.write(std::mem::replace(&mut self.batch, self.store.batch()))?;
+            self.bytes = 0;
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn stage_revisions(revision: Revision, compacted: Option<Revision>, batch: &mut Batch<'_>) {
+    for (name, number) in [(row::META_REVISION, Some(revision)), (row::META_COMPACTED, compacted)] {
+        if let Some(Revision(number)) = number {
+            batch.put(Family::Meta, name, &row::encode_numbers(name, &[number]));
+        }
+    }
+}
+
+/// The revisions of the keyspace in a store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RevisionState {
+    /// The revision of the last change.
+    pub revision: Revision,
+    /// The compacted revision.
+    pub compacted: Option<Revision>,
+    /// Whether all rows that the compaction makes unreadable have been deleted.
+    pub is_swept: bool,
+}
+
+/// Reads the revisions of the keyspace in a store that is not being written.
+pub fn read_revision_state(store: &Store) -> Result<RevisionState, OpenError> {
+    let number = |name: &[u8]| -> Result<Option<u64>, OpenError> {
+        let Some(record) = store.get(Family::Meta, name)? else { return Ok(None) };
+        let [number] = row::decode_numbers(name, &record)?;
+        Ok(Some(number))
+    };
+    let compacted = number(row::META_COMPACTED)?.map(Revision);
+    let is_swept = match store.get(Family::Meta, row::META_SWEPT)? {
+        None => compacted.is_none(),
+        Some(record) => {
+            let [target, main, _] = row::decode_numbers(row::META_SWEPT, &record)?;
+            compacted.is_none_or(|compacted| target == compacted.0 && main > compacted.0)
+        }
+    };
+    let revision = number(row::META_REVISION)?.map_or(Revision::FIRST, Revision);
+    Ok(RevisionState { revision, compacted, is_swept })
+}
+
+/// Visits every version in a store that is not being written, in the order of the changes, until `visit` breaks.
+pub fn each_version<B>(
+    store: &Store,
+    visit: &mut dyn FnMut(&Version<'_>) -> ControlFlow<B>,
+) -> Result<ControlFlow<B>, OpenError> {
+    let moment = store.snapshot();
+    let mut cursor = moment.scan_bulk(Family::Revisions, &Span::default());
+    let mut changes: Vec<(Position, ChangeKind, Vec<u8>)> = Vec::new();
+    loop {
+        changes.clear();
+        while changes.len() < EXPORT_BATCH_MAX
+            && let Some((row_key, record)) = cursor.row()
+        {
+            let (position, event) = Event::decode(row_key, record)?;
+            changes.push((position, event.kind, event.key.to_vec()));
+            cursor.step();
+        }
+        if changes.is_empty() {
+            cursor.finish()?;
+            return Ok(ControlFlow::Continue(()));
+        }
+        if let ControlFlow::Break(found) = visit_all(&moment, &changes, visit)? {
+            return Ok(ControlFlow::Break(found));
+        }
+    }
+}
+
+/// Reads the rows of these changes together.
+fn visit_all<B>(
+    moment: &ReadSnapshot<'_>,
+    changes: &[(Position, ChangeKind, Vec<u8>)],
+    visit: &mut dyn FnMut(&Version<'_>) -> ControlFlow<B>,
+) -> Result<ControlFlow<B>, OpenError> {
+    let held = changes.iter().enumerate().filter(|(_, (_, kind, _))| *kind != ChangeKind::Deleted);
+    let mut wanted: Vec<(Vec<u8>, usize)> = held
+        .map(|(at, (position, _, key))| {
+            let mut row_key = Vec::new();
+            row::row_key(key, *position, &mut row_key);
+            (row_key, at)
+        })
+        .collect();
+    wanted.sort_unstable();
+    let (row_keys, places): (Vec<Vec<u8>>, Vec<usize>) = wanted.into_iter().unzip();
+    let mut found: Vec<Option<(&Vec<u8>, store::Pinned<'_>)>> = Vec::new();
+    found.resize_with(changes.len(), || None);
+    for ((record, row_key), at) in
+        moment.get_many(Family::Keys, &row_keys)?.into_iter().zip(&row_keys).zip(places)
+    {
+        let record = record.ok_or_else(|| Damage::missing(Family::Keys, row_key))?;
+        if let Some(place) = found.get_mut(at) {
+            *place = Some((row_key, record));
+        }
+    }
+    for ((position, _, key), row) in changes.iter().zip(&found) {
+        let held = match row {
+            None => None,
+            Some((row_key, record)) => {
+                let Record { create, version, lease, value, .. } = Record::decode(row_key, record)?;
+                Some(VersionData { create, version, lease, value })
+            }
+        };
+        let version = Version { main: position.main, sub: position.sub, key, held };
+        if let ControlFlow::Break(found) = visit(&version) {
+            return Ok(ControlFlow::Break(found));
+        }
+    }
+    Ok(ControlFlow::Continue(()))
+}

@@ -1,0 +1,327 @@
+//! Creates the data directory.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use apply::{Position, RestoreClusterError, StateMachine};
+use etcdfile::ImportError;
+use etcdfolder::EtcdDataDir;
+use folder::DataDirError;
+use snap::{SnapshotHeader, unpack, verify};
+use store::{Options, Store, StoreError};
+use types::{ClusterId, FORCED_TERMS, Index, Revision, Term};
+use wal::{HardState, Identity, Wal};
+
+use crate::source::FileFormat;
+use crate::{
+    ArchiveError, ReplayReport, RestorePlan, SnapshotSource, SourceError, WalArchive, from_data_dir,
+};
+
+/// The temporary directory inside the data directory in which the new files are prepared.
+const TEMP_DIR: &str = "restore.tmp";
+/// The temporary directory of the imported database, inside the directory for snapshots.
+const RECEIVED: &str = "restore.recv";
+/// The only entry of a data directory.
+const MEMBER: &str = "member";
+/// Memory for the database while it is changed, in bytes.
+const MEMORY_BYTES: usize = 64 << 20;
+
+/// Where the log of every restored cluster begins, so that members whose snapshots end at different entries agree. The
+/// index is beyond that of an empty founder, which therefore gets a snapshot, and the term makes it lose elections.
+const RESTORED_POSITION: Position =
+    Position { index: Index(consensus::BOOTSTRAP_INDEX + 1), term: Term(FORCED_TERMS) };
+
+/// The result of a restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RestoreReport {
+    /// The source of the data.
+    pub origin: Origin,
+    /// The new revision of the v3 keyspace.
+    pub revision: Revision,
+    /// The number of active alarms.
+    pub alarms: usize,
+}
+
+/// The source of the restored data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// A snapshot of Kvorum, with its header.
+    Kvorum(SnapshotHeader),
+    /// A snapshot or data directory of etcd, up to this entry of its log.
+    Etcd(Position),
+    /// A snapshot of Kvorum, continued with an archive.
+    Replayed(SnapshotHeader, ReplayReport),
+    /// The data directory of a stopped Kvorum member: its cluster ID, if the log contains it, and the last entry.
+    Stopped(Option<ClusterId>, Position),
+}
+
+impl Origin {
+    /// The last entry included in the data.
+    pub fn position(&self) -> Position {
+        match self {
+            Self::Kvorum(head) => Position { index: head.id.index, term: head.id.term },
+            Self::Etcd(position) | Self::Stopped(_, position) => *position,
+            Self::Replayed(_, replayed) => replayed.position,
+        }
+    }
+}
+
+/// Why a restore failed. All created files have been removed.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// The file cannot be used.
+    #[error(transparent)]
+    Source(#[from] SourceError),
+    /// The data directory exists and is not empty.
+    #[error("data-dir {0:?} not empty or could not be read")]
+    Taken(PathBuf),
+    /// The directory of the log exists and is not empty.
+    #[error("wal-dir {0:?} not empty or could not be read")]
+    LogTaken(PathBuf),
+    /// The new data directory cannot be created.
+    #[error(transparent)]
+    Folder(#[from] DataDirError),
+    /// An I/O error in the new data directory.
+    #[error("cannot write to {path}")]
+    Disk {
+        /// The data directory.
+        path: PathBuf,
+        /// The cause.
+        #[source]
+        source: io::Error,
+    },
+    /// The new database cannot be changed.
+    #[error("cannot change the database of the snapshot")]
+    Store(#[from] StoreError),
+    /// The state in the database cannot be read.
+    #[error("cannot read the data in the snapshot")]
+    State(#[from] apply::OpenError),
+    /// An etcd database file cannot be imported.
+    #[error("cannot import the etcd database")]
+    Intake(#[source] ImportError),
+    /// An etcd data directory cannot be used.
+    #[error(transparent)]
+    EtcdFolder(#[from] etcdfolder::DataDirError),
+    /// An etcd data directory cannot be imported.
+    #[error("cannot import etcd's data directory")]
+    Take(#[from] etcdfolder::DirImportError),
+    /// The archive cannot be used.
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    /// An entry of the archive cannot be applied.
+    #[error("cannot apply the entries of the archive")]
+    Apply(#[from] apply::ApplyError),
+    /// The log of a Kvorum data directory is damaged.
+    #[error(
+        "the log of {} is damaged: `kvorum verify --data-dir {}` shows where; --salvage restores everything before the \
+         damage and loses the rest", path.display(), path.display()
+    )]
+    OwnLog {
+        /// The data directory.
+        path: PathBuf,
+        /// The kind of damage.
+        #[source]
+        source: wal::OpenError,
+    },
+    /// A Kvorum data directory has no log.
+    #[error("there is no log in {}: --salvage restores only the database, without later writes", .0.display())]
+    NoLog(PathBuf),
+    /// The entries between the database and the log of a Kvorum data directory are missing.
+    #[error(
+        "the log begins at entry {first}, but the database ends at {applied}: --salvage restores only the database"
+    )]
+    Hole {
+        /// The first entry of the log.
+        first: u64,
+        /// The last entry applied to the database.
+        applied: u64,
+    },
+    /// An entry in the log of a Kvorum data directory cannot be read.
+    #[error("cannot read the log of the data directory; --salvage restores everything before the damage")]
+    OwnEntries(#[source] wal::ReadError),
+    /// The membership cannot be replaced.
+    #[error("cannot create a cluster from the snapshot")]
+    Refound(#[from] RestoreClusterError),
+    /// The new log cannot be opened.
+    #[error("cannot open the new log")]
+    Log(#[from] wal::OpenError),
+    /// The new log cannot be written.
+    #[error("cannot create the log")]
+    Begin(#[from] wal::AppendError),
+    /// The header of the snapshot does not match its database.
+    #[error("the header of the snapshot says that it ends at {told:?}, but it ends at {found:?}")]
+    Mixed {
+        /// The last entry according to the header.
+        told: Position,
+        /// The last entry applied to the database.
+        found: Position,
+    },
+}
+
+/// Creates the data directory of `plan` from a snapshot, optionally continued with an archive.
+pub fn restore(
+    source: &mut SnapshotSource,
+    archive: Option<&WalArchive>,
+    plan: &RestorePlan,
+) -> Result<RestoreReport, RestoreError> {
+    let ground = TargetDirs::check_empty(plan)?;
+    match source.format() {
+        FileFormat::Archive => drop(source.read_archive(|archive| verify(archive))?),
+        FileFormat::Bolt => source.check_bolt(plan.skip_hash_check)?,
+    }
+    create_or_clean_up(ground, plan, |received| {
+        let origin = match source.format() {
+            FileFormat::Archive => import_archive(source, received, plan)?,
+            FileFormat::Bolt => source.import_bolt(received)?,
+        };
+        archive.map_or(Ok(origin), |archive| archive.replay(received, origin, source))
+    })
+}
+
+/// Creates the data directory of `plan` from that of a stopped Kvorum or etcd member. `log` is the directory of a
+/// log that is stored elsewhere. With `salvage`, the intact part of a damaged Kvorum log is used.
+pub fn restore_data_dir(
+    folder: &Path,
+    log: Option<&Path>,
+    salvage: bool,
+    plan: &RestorePlan,
+) -> Result<RestoreReport, RestoreError> {
+    let ground = TargetDirs::check_empty(plan)?;
+    if from_data_dir::is_kvorum_dir(folder) {
+        return create_or_clean_up(ground, plan, |received| {
+            from_data_dir::import_dir(folder, log, salvage, received)
+        });
+    }
+    let folder = EtcdDataDir::open(folder, log)?;
+    create_or_clean_up(ground, plan, |received| {
+        let position = etcdfolder::import_dir(&folder, &Arc::new(open_store(received)?))?;
+        Ok(Origin::Etcd(position))
+    })
+}
+
+fn create_or_clean_up(
+    ground: TargetDirs,
+    plan: &RestorePlan,
+    take: impl FnOnce(&Path) -> Result<Origin, RestoreError>,
+) -> Result<RestoreReport, RestoreError> {
+    let draft = plan.data_dir.join(TEMP_DIR);
+    let made = create_data_dir(take, plan, &draft);
+    if made.is_err() {
+        ground.clean_up(&draft, plan);
+    }
+    made
+}
+
+/// Which of the target directories do not exist yet. The others are empty.
+#[derive(Clone, Copy)]
+struct TargetDirs {
+    is_new: bool,
+    is_new_wal: bool,
+}
+
+impl TargetDirs {
+    /// Fails if one of the directories contains anything.
+    fn check_empty(plan: &RestorePlan) -> Result<Self, RestoreError> {
+        let is_new =
+            is_missing_dir(&plan.data_dir).ok_or_else(|| RestoreError::Taken(plan.data_dir.clone()))?;
+        let is_new_wal = match &plan.log {
+            Some(log) => is_missing_dir(log).ok_or_else(|| RestoreError::LogTaken(log.clone()))?,
+            None => false,
+        };
+        Ok(Self { is_new, is_new_wal })
+    }
+
+    /// Removes everything that was created. Files that cannot be removed are recognizable as incomplete by their name.
+    fn clean_up(self, draft: &Path, plan: &RestorePlan) {
+        for entry in plan.log.iter().filter_map(|log| fs::read_dir(log).ok()).flatten().flatten() {
+            let _left = fs::remove_file(entry.path());
+        }
+        if let Some(log) = plan.log.as_ref().filter(|_| self.is_new_wal) {
+            let _left = fs::remove_dir(log);
+        }
+        let _left = fs::remove_dir_all(draft);
+        if self.is_new {
+            let _left = fs::remove_dir(&plan.data_dir);
+        }
+    }
+}
+
+/// Whether the directory has to be created; `None` if it exists and is not empty, or cannot be read.
+fn is_missing_dir(path: &Path) -> Option<bool> {
+    match folder::is_empty_dir(path) {
+        Ok(true) => Some(false),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Some(true),
+        Ok(false) | Err(_) => None,
+    }
+}
+
+fn import_archive(
+    source: &mut SnapshotSource,
+    received: &Path,
+    plan: &RestorePlan,
+) -> Result<Origin, RestoreError> {
+    let head = source.read_archive(|archive| unpack(archive, received)).map_err(|error| match error {
+        // The source was readable in the first pass, so this is a write error.
+        SourceError::Io { source, .. } => RestoreError::Disk { path: plan.data_dir.clone(), source },
+        other => other.into(),
+    })?;
+    Ok(Origin::Kvorum(head))
+}
+
+/// Creates the data directory. `take` must create a database in the given directory, which does not exist yet.
+fn create_data_dir(
+    take: impl FnOnce(&Path) -> Result<Origin, RestoreError>,
+    plan: &RestorePlan,
+    draft: &Path,
+) -> Result<RestoreReport, RestoreError> {
+    let on_disk = |source| RestoreError::Disk { path: plan.data_dir.clone(), source };
+    let folder = folder::open_with_wal(draft, plan.log.as_deref())?;
+    let generations = folder.generations();
+    let received = generations.snap().join(RECEIVED);
+    let origin = take(&received)?;
+    let database = generations.adopt(&received, RESTORED_POSITION.index)?;
+    let restored = reset_membership(&database, origin, plan)?;
+    generations.activate(RESTORED_POSITION)?;
+    create_wal(folder.wal(), plan)?;
+    drop(folder);
+    fs::rename(draft.join(MEMBER), plan.data_dir.join(MEMBER)).map_err(on_disk)?;
+    folder::sync(&plan.data_dir)?;
+    fs::remove_dir(draft).map_err(on_disk)?;
+    Ok(restored)
+}
+
+/// Replaces the membership and the position in the database.
+fn reset_membership(
+    database: &Path,
+    origin: Origin,
+    plan: &RestorePlan,
+) -> Result<RestoreReport, RestoreError> {
+    let mut machine = StateMachine::open(Arc::new(open_store(database)?))?;
+    let (told, found) = (origin.position(), machine.position());
+    if told != found {
+        return Err(RestoreError::Mixed { told, found });
+    }
+    machine.restore_cluster(&plan.members, plan.leap)?;
+    let restored =
+        RestoreReport { origin, revision: machine.mvcc().revision(), alarms: machine.alarms().list().len() };
+    let failed = |error| RestoreError::Disk { path: plan.data_dir.clone(), source: io::Error::other(error) };
+    machine.rebase(RESTORED_POSITION).map_err(failed)?;
+    Ok(restored)
+}
+
+/// Opens a database for writing.
+pub(crate) fn open_store(database: &Path) -> Result<Store, StoreError> {
+    Store::open(database, &Options { memory_bytes: MEMORY_BYTES, ..Options::default() })
+}
+
+/// Creates an empty log that continues after [`RESTORED_POSITION`].
+fn create_wal(path: PathBuf, plan: &RestorePlan) -> Result<(), RestoreError> {
+    let identity = Identity { cluster: plan.cluster.0, member: plan.member.0, salt: rand::random() };
+    let (mut wal, _) = Wal::open(Arc::new(wal::OsDisk::new(path)), &wal::Config::new(identity))?;
+    let (index, term) = (RESTORED_POSITION.index.0, RESTORED_POSITION.term.0);
+    let hard_state = HardState { term, vote: 0, commit: index };
+    wal.reset_to(index, term, Some(hard_state))?;
+    Ok(())
+}

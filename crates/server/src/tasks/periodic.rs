@@ -1,0 +1,260 @@
+//! Work that depends on the time. On the leader: removing expired v2 nodes, raising the cluster's level, comparing the
+//! members regularly, and compacting old history. On every member: publishing its name and URLs, comparing its data after the start, and
+//! stopping after it was removed.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use command::{Command, CommandError, Outcome};
+use consensus::{Mailbox, ProposalKind, ProposeError};
+use quota::{Compactor, Retention};
+use stdx::Clock;
+use tokio::sync::oneshot;
+use tokio::sync::oneshot::error::TryRecvError;
+use types::v2::{Timestamp, Write};
+use types::{LEVEL, MemberId, MemberRecord, Revision};
+
+use crate::node::Node;
+use crate::raft::job::BackgroundJob;
+use crate::state::status::StopReason;
+use crate::state::ticket::WriteTicket;
+use crate::tasks::corrupt_check::HASH_LEVEL;
+
+/// The interval between two rounds, unless a v2 node expires earlier. etcd checks v2 nodes twice a second.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval while nodes are being removed.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(2);
+/// v2 nodes that are removed by one log entry. Other requests get their turn between two entries.
+const EXPIRED_NODES_MAX: usize = 4096;
+/// Such entries in flight: while one is applied, the next is on its way to the other members and their disks.
+const EXPIRY_ENTRIES_MAX: usize = 3;
+/// The interval until this member is published, so that a start waits no longer than that.
+const FAST_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// A proposal without an outcome after this time is made again.
+const PROPOSE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a removed member keeps running, as in etcd: the others learn from it that its removal is committed.
+const REMOVAL_GRACE: Duration = Duration::from_secs(1);
+
+/// The configuration of the timekeeper.
+pub(crate) struct PeriodicConfig {
+    pub(crate) clock: Arc<dyn Clock>,
+    /// What is published about this member.
+    pub(crate) this_member: MemberRecord,
+    pub(crate) background_jobs: Arc<Mailbox<BackgroundJob>>,
+    /// How often the leader compares the members' fingerprints.
+    pub(crate) compare_every: Duration,
+    /// How often it has them compare their content.
+    pub(crate) hash_every: Duration,
+    /// How much history is kept.
+    pub(crate) retention: Retention,
+}
+
+/// Runs until `stop` is closed. Nothing is ever sent to it.
+pub(crate) fn run(core: &Node, config: &PeriodicConfig, stop: &Mailbox<()>) {
+    let started = config.clock.now();
+    let mut keeper = PeriodicTasks {
+        core,
+        started,
+        compactor: Compactor::new(config.retention, Duration::ZERO, core.state.load().mvcc.revision()),
+        compacting: None,
+        config,
+        this_member: &config.this_member,
+        publishing: None,
+        expiring: Vec::new(),
+        removed_at: None,
+        compared: None,
+        stepped: None,
+    };
+    let mut nothing = Vec::new();
+    let mut next = Instant::now();
+    while stop.take(&mut nothing, Some(next)) {
+        let is_known = keeper.publish_member();
+        let due_in = keeper.expire_v2_nodes().min(keeper.auto_compact());
+        keeper.stop_if_removed();
+        if is_known {
+            keeper.upgrade_or_hash();
+            keeper.schedule_corrupt_check();
+        }
+        next = Instant::now() + due_in.min(if is_known { POLL_INTERVAL } else { FAST_POLL_INTERVAL });
+    }
+}
+
+/// The time of a proposal, and the channel for its outcome.
+type PendingProposal = (Instant, oneshot::Receiver<Result<Outcome, ProposeError>>);
+
+struct PeriodicTasks<'a> {
+    core: &'a Node,
+    started: Instant,
+    compactor: Compactor,
+    // The revision of the current compaction, and its proposal.
+    compacting: Option<(Revision, PendingProposal)>,
+    config: &'a PeriodicConfig,
+    this_member: &'a MemberRecord,
+    publishing: Option<PendingProposal>,
+    expiring: Vec<PendingProposal>,
+    removed_at: Option<Instant>,
+    compared: Option<Instant>,
+    // When a higher level or a hash check was last asked for.
+    stepped: Option<Instant>,
+}
+
+impl PeriodicTasks<'_> {
+    /// Publishes this member's name and client URLs through the leader. Returns whether the cluster knows them.
+    fn publish_member(&mut self) -> bool {
+        let is_told = |known: &MemberRecord| {
+            known.name == self.this_member.name
+                && known.client_urls == self.this_member.client_urls
+                && !apply::ConversionMark::is_awaited(&self.core.state.load().store, known.id)
+        };
+        // A member that was removed, or is not added yet, publishes nothing.
+        let known = self.core.state.load().members.get(self.this_member.id);
+        if known.as_ref().is_none_or(is_told) {
+            self.publishing = None;
+            return known.is_some();
+        }
+        // A joining member only knows itself from its flags until it has heard from the cluster.
+        if self.core.shared.leader() == MemberId(0) || has_pending(&mut self.publishing) {
+            return false;
+        }
+        let (reply, outcome) = oneshot::channel();
+        let command = Command::SetMember(self.this_member.clone());
+        self.core.propose_background(&command, ProposalKind::Normal, WriteTicket::with_reply(reply));
+        self.publishing = Some((Instant::now(), outcome));
+        false
+    }
+
+    /// On the leader, tries to raise the cluster's level, and asks for a hash check when one is due.
+    fn upgrade_or_hash(&mut self) {
+        let (core, duties) = (self.core, self.config);
+        if !core.shared.is_confirmed_leader()
+            || self.stepped.is_some_and(|at| at.elapsed() < PROPOSE_RETRY_INTERVAL.min(duties.hash_every))
+        {
+            return;
+        }
+        let replicated = core.state.load();
+        let level = replicated.level();
+        if level < LEVEL
+            && duties.background_jobs.is_empty()
+            && core.transport.peers().iter().all(|peer| peer.connected_since.is_some())
+        {
+            // The queue is closed only when the member stops.
+            let _ = duties.background_jobs.put(BackgroundJob::NegotiateLevel);
+            self.stepped = Some(Instant::now());
+        }
+        if level >= HASH_LEVEL
+            && replicated.members.list().len() > 1
+            && duties.background_jobs.is_empty()
+            && core.content_hashes.is_due(duties.hash_every, replicated.mvcc.compacted())
+        {
+            core.propose_encoded(command::encode_hash_check());
+            self.stepped = Some(Instant::now());
+        }
+    }
+
+    /// Starts comparisons: of this member once there is a leader, and regularly of all while it is the leader.
+    fn schedule_corrupt_check(&mut self) {
+        if self.core.shared.leader() == MemberId(0) {
+            return;
+        }
+        let job = match self.compared {
+            None => BackgroundJob::CompareSelf,
+            Some(last)
+                if self.core.shared.is_confirmed_leader() && last.elapsed() > self.config.compare_every =>
+            {
+                BackgroundJob::CompareAll
+            }
+            Some(_) => return,
+        };
+        self.compared = Some(Instant::now());
+        // One at a time: the work that is already waiting may take long.
+        if self.config.background_jobs.is_empty() {
+            // The queue is closed only when the member stops.
+            let _ = self.config.background_jobs.put(job);
+        } else if matches!(job, BackgroundJob::CompareSelf) {
+            self.compared = None;
+        }
+    }
+
+    /// On the leader, removes expired nodes step by step. Returns when to check again.
+    fn expire_v2_nodes(&mut self) -> Duration {
+        let shared = &self.core.shared;
+        if !shared.is_confirmed_leader() {
+            self.expiring.clear();
+            return Duration::MAX;
+        }
+        self.expiring.retain_mut(is_pending);
+        let now = Timestamp(self.config.clock.wall_ns());
+        let replicated = self.core.state.load();
+        // The entries in flight remove the first of the nodes that are counted here.
+        let due = replicated.v2.count_due(now, EXPIRED_NODES_MAX * EXPIRY_ENTRIES_MAX);
+        let wanted = due.div_ceil(EXPIRED_NODES_MAX);
+        let term = shared.term();
+        for _ in self.expiring.len()..wanted {
+            // Dropped if this member is no longer the leader when it reaches the log: the next leader does the same.
+            let (reply, outcome) = oneshot::channel();
+            let write = Write::Expire { now, nodes_max: EXPIRED_NODES_MAX as u64 };
+            let command = Command::V2 { write, now };
+            self.core.propose_background(&command, ProposalKind::Chore(term), WriteTicket::with_reply(reply));
+            self.expiring.push((Instant::now(), outcome));
+        }
+        if !self.expiring.is_empty() {
+            return EXPIRY_INTERVAL;
+        }
+        let Some(next) = replicated.v2.next_expiry() else { return Duration::MAX };
+        let left_ns = u64::try_from(next.0.saturating_sub(now.0)).unwrap_or(0);
+        Duration::from_nanos(left_ns).max(EXPIRY_INTERVAL)
+    }
+
+    /// On the leader, compacts history that is old enough. Returns when to check again.
+    fn auto_compact(&mut self) -> Duration {
+        let now = self.config.clock.now().saturating_duration_since(self.started);
+        let shared = &self.core.shared;
+        if let Some((target, (since, outcome))) = &mut self.compacting {
+            let told = match outcome.try_recv() {
+                Err(TryRecvError::Empty) if since.elapsed() < PROPOSE_RETRY_INTERVAL => {
+                    return FAST_POLL_INTERVAL;
+                }
+                told => told,
+            };
+            let result = told.ok().and_then(Result::ok).map(|outcome| outcome.result);
+            if let Some(Ok(_) | Err(CommandError::Compacted)) = result {
+                tracing::info!(revision = target.0, took = ?since.elapsed(), "completed auto compaction");
+                self.compactor.record_compaction(now, *target);
+            } else {
+                tracing::warn!(revision = target.0, "failed auto compaction; trying again");
+            }
+            self.compacting = None;
+        }
+        let revision = self.core.state.load().mvcc.revision();
+        if let Some(target) = self.compactor.check(now, revision, shared.is_confirmed_leader()) {
+            tracing::info!(revision = target.0, "starting auto compaction");
+            let (reply, outcome) = oneshot::channel();
+            // Dropped if this member is no longer the leader when it reaches the log: the next leader does the same.
+            let kind = ProposalKind::Chore(shared.term());
+            self.core.propose_background(
+                &Command::Compact(target.to_wire()),
+                kind,
+                WriteTicket::with_reply(reply),
+            );
+            self.compacting = Some((target, (Instant::now(), outcome)));
+            return FAST_POLL_INTERVAL;
+        }
+        self.compactor.due_in(now)
+    }
+
+    fn stop_if_removed(&mut self) {
+        if self.core.shared.is_removed()
+            && self.removed_at.get_or_insert_with(Instant::now).elapsed() > REMOVAL_GRACE
+        {
+            self.core.shared.end(StopReason::Removed);
+        }
+    }
+}
+
+fn has_pending(proposed: &mut Option<PendingProposal>) -> bool {
+    proposed.as_mut().is_some_and(is_pending)
+}
+
+fn is_pending((since, outcome): &mut PendingProposal) -> bool {
+    matches!(outcome.try_recv(), Err(TryRecvError::Empty)) && since.elapsed() < PROPOSE_RETRY_INTERVAL
+}

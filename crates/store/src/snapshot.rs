@@ -1,0 +1,81 @@
+//! Consistent reads: a snapshot of the database, unaffected by later writes.
+
+use rocksdb::{ReadOptions, Snapshot};
+
+use crate::{Cursor, Direction, Family, Pinned, Span, Store, StoreError};
+
+/// The read-ahead of a scan over all rows, in bytes.
+const READ_AHEAD_BYTES: usize = 2 << 20;
+
+/// A snapshot of the database. All reads through it see the same state.
+pub struct ReadSnapshot<'a> {
+    store: &'a Store,
+    // `None` in a frozen store, which has its own.
+    snapshot: Option<Snapshot<'a>>,
+}
+
+impl<'a> ReadSnapshot<'a> {
+    pub(crate) fn new(store: &'a Store) -> Self {
+        Self { store, snapshot: store.frozen.is_none().then(|| store.database().snapshot()) }
+    }
+
+    /// The value of `key` in this snapshot.
+    pub fn get(&self, family: Family, key: &[u8]) -> Result<Option<Pinned<'_>>, StoreError> {
+        let read = self.read_options();
+        self.store
+            .database()
+            .get_pinned_cf_opt(self.store.cf_handle(family), key, &read)
+            .map_err(StoreError::Read)
+    }
+
+    /// The values of several keys, which must be in ascending order. Cheaper than reading them one by one.
+    pub fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Pinned<'_>>>, StoreError> {
+        debug_assert!(keys.is_sorted(), "keys must be in ascending order");
+        let (database, family) = (self.store.database(), self.store.cf_handle(family));
+        let values = database.batched_multi_get_cf_opt(family, keys, true, &self.read_options());
+        values.into_iter().map(|value| value.map_err(StoreError::Read)).collect()
+    }
+
+    /// Iterates over the rows of a span in key order.
+    pub fn scan(&self, family: Family, span: &Span, direction: Direction) -> Cursor<'_> {
+        Cursor::new(self.store.database(), self.store.cf_handle(family), span, direction, self.read_options())
+    }
+
+    /// Like [`ReadSnapshot::scan`] forward, for a one-time scan of many rows: it reads far ahead and does not fill the cache.
+    pub fn scan_bulk(&self, family: Family, span: &Span) -> Cursor<'_> {
+        let mut read = self.read_options();
+        read.fill_cache(false);
+        read.set_readahead_size(READ_AHEAD_BYTES);
+        let (database, handle) = (self.store.database(), self.store.cf_handle(family));
+        Cursor::new(database, handle, span, Direction::Forward, read)
+    }
+
+    /// Like [`ReadSnapshot::scan`] forward, for rows that are read only once: they are not added to the cache.
+    pub fn scan_once(&self, family: Family, span: &Span) -> Cursor<'_> {
+        let mut read = self.read_options();
+        read.fill_cache(false);
+        Cursor::new(self.store.database(), self.store.cf_handle(family), span, Direction::Forward, read)
+    }
+
+    /// Like [`ReadSnapshot::scan`], but the cursor gives up when it would have to skip more than `dead_max` consecutive rows
+    /// that were removed but not yet dropped by RocksDB; see [`Cursor::hit_skip_limit`]. After a seek it can be used again.
+    pub fn scan_within(
+        &self,
+        family: Family,
+        span: &Span,
+        direction: Direction,
+        dead_max: u64,
+    ) -> Cursor<'_> {
+        let mut read = self.read_options();
+        read.set_max_skippable_internal_keys(dead_max);
+        Cursor::new(self.store.database(), self.store.cf_handle(family), span, direction, read)
+    }
+
+    fn read_options(&self) -> ReadOptions {
+        let mut read = self.store.read_options();
+        if let Some(snapshot) = &self.snapshot {
+            read.set_snapshot(snapshot);
+        }
+        read
+    }
+}

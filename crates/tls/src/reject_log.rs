@@ -1,0 +1,78 @@
+//! Logs rejected connections, with a limit on the number of lines per second.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::PortKind;
+
+/// Maximum number of lines per second. Further ones are counted, and the next line reports their number.
+const LINES_MAX: u32 = 10;
+
+/// The rate limit of one listener.
+#[derive(Debug)]
+pub(crate) struct RejectLog {
+    side: PortKind,
+    window: Mutex<RateWindow>,
+}
+
+#[derive(Debug)]
+struct RateWindow {
+    began: Instant,
+    lines: u32,
+    suppressed: u64,
+}
+
+impl RejectLog {
+    pub(crate) fn new(side: PortKind) -> Self {
+        Self { side, window: Mutex::new(RateWindow { began: Instant::now(), lines: 0, suppressed: 0 }) }
+    }
+
+    /// Logs a rejected connection, in etcd's words.
+    pub(crate) fn log(&self, remote: SocketAddr, server_name: &str, error: &str) {
+        let Some(suppressed) = self.admit_line() else { return };
+        let of = self.side.label();
+        if suppressed == 0 {
+            tracing::warn!(
+                { "remote-addr" } = %remote, { "server-name" } = server_name, listener = of, error,
+                "rejected connection on {of} endpoint"
+            );
+        } else {
+            tracing::warn!(
+                { "remote-addr" } = %remote, { "server-name" } = server_name, listener = of, error,
+                { "suppressed-lines" } = suppressed, "rejected connection on {of} endpoint"
+            );
+        }
+    }
+
+    /// The number of lines suppressed since the last one, or `None` if this line must be suppressed too.
+    fn admit_line(&self) -> Option<u64> {
+        let mut second = self.window.lock();
+        if second.began.elapsed() >= Duration::from_secs(1) {
+            (second.began, second.lines) = (Instant::now(), 0);
+        }
+        if second.lines >= LINES_MAX {
+            second.suppressed += 1;
+            return None;
+        }
+        second.lines += 1;
+        Some(std::mem::take(&mut second.suppressed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejection_flood_is_rate_limited_and_counted() {
+        let refusals = RejectLog::new(PortKind::Client);
+        let told = (0..1000).filter_map(|_| refusals.admit_line()).count();
+        // On a very slow machine it may take more than a second.
+        assert!((10..100).contains(&told), "{told}");
+        refusals.window.lock().began -= Duration::from_secs(2);
+        assert!(refusals.admit_line().is_some_and(|suppressed| suppressed > 0));
+        assert_eq!(refusals.admit_line(), Some(0));
+    }
+}

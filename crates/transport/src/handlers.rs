@@ -1,0 +1,325 @@
+//! The HTTP requests that the peer port answers: `/version` and `/members` as in etcd, and fingerprints and snapshots
+//! for members of this cluster.
+//!
+//! | path | response |
+//! |---|---|
+//! | `/kvorum/fingerprint?index=N` | the fingerprint at index N, as a decimal number |
+//! | `/kvorum/conversion` | for anybody: whether the data was converted from etcd's, and who is awaited |
+//! | `POST /kvorum/leases` | the leader's response to the inquiry in the body |
+//! | `/kvorum/snapshot/ID` | the manifest of a snapshot |
+//! | `/kvorum/snapshot/ID/FILE?offset=N` | a file from offset N on, in frames |
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::header::{ALLOW, CONTENT_TYPE, HeaderName, HeaderValue};
+use http::{Method, Response, StatusCode, request};
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::time::timeout;
+use types::{Index, MemberId, MemberRecord};
+
+use crate::frame::FrameEncoder;
+use crate::peer_headers::{self, HandshakeError};
+use crate::port::InboundConn;
+use crate::response_body::{ResponseBody, WRITE_TIMEOUT};
+use crate::transport::TransportState;
+
+/// Files are read and sent in pieces of this size, in bytes.
+const CHUNK_BYTES: usize = 1 << 20;
+/// Maximum number of pieces that are read ahead.
+const CHUNKS_MAX: usize = 2;
+
+/// Maximum size of an inquiry and of its response, in bytes.
+pub const INQUIRY_BYTES_MAX: usize = 256 << 10;
+/// The path for inquiries.
+pub(crate) const INQUIRY_PATH: &str = "/kvorum/leases";
+
+/// The path at which members that start on etcd's data find out whether it was converted.
+pub const CONVERSION_PATH: &str = "/kvorum/conversion";
+const JSON: &str = "application/json";
+const PLAIN: &str = "text/plain; charset=utf-8";
+
+/// A member in the JSON format of etcd's peer port.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct MemberJson {
+    pub(crate) id: u64,
+    #[serde(rename = "peerURLs", default)]
+    pub(crate) peer_urls: Option<Vec<String>>,
+    #[serde(rename = "isLearner", default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) learner: bool,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) name: String,
+    #[serde(rename = "clientURLs", default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) client_urls: Vec<String>,
+}
+
+impl From<MemberRecord> for MemberJson {
+    fn from(member: MemberRecord) -> Self {
+        Self {
+            id: member.id.0,
+            peer_urls: Some(member.peer_urls),
+            learner: member.learner,
+            name: member.name,
+            client_urls: member.client_urls,
+        }
+    }
+}
+
+/// Answers a GET request.
+pub(crate) async fn handle_get(
+    shared: &Arc<TransportState>,
+    visit: &InboundConn,
+    request: &request::Parts,
+) -> Response<ResponseBody> {
+    let path = request.uri.path();
+    let is_get = request.method == Method::GET;
+    match path {
+        "/version" | "/members" if !is_get => not_allowed("GET"),
+        "/version" => version(shared, visit, request),
+        "/members" => with_cluster_id(
+            shared,
+            text_response(StatusCode::OK, JSON, members_json(shared.peer_api.members())),
+        ),
+        CONVERSION_PATH => {
+            let (id, awaited) = shared.peer_api.conversion().unzip();
+            let awaited: Vec<u64> = awaited.into_iter().flatten().map(|member| member.0).collect();
+            let converted = shared.peer_api.converted().map(|index| index.0);
+            let json = serde_json::json!({ "converted": converted, "id": id, "awaited": awaited });
+            with_cluster_id(shared, text_response(StatusCode::OK, JSON, json.to_string()))
+        }
+        "/raft" if request.method != Method::POST => not_allowed("POST"),
+        _ if path == "/raft" || path.starts_with("/raft/") => reject_etcd_peer(shared, request),
+        _ => match path.strip_prefix("/kvorum/") {
+            None => not_found("404 page not found"),
+            Some(_) if !is_get => error_response(StatusCode::BAD_REQUEST, "a stream needs HTTP/2 and a lane"),
+            Some(path) => {
+                let visitor = match shared.check_request(request) {
+                    Ok(visitor) => visitor.member,
+                    Err(refusal) => return reject_response(shared, &refusal),
+                };
+                visit.is_member();
+                handle_member_get(shared, visitor, path, request.uri.query().unwrap_or_default()).await
+            }
+        },
+    }
+}
+
+/// Answers an inquiry.
+pub(crate) async fn handle_inquiry(
+    shared: &Arc<TransportState>,
+    visit: &InboundConn,
+    request: &request::Parts,
+    body: Incoming,
+) -> Response<ResponseBody> {
+    if let Err(refusal) = shared.check_request(request) {
+        return reject_response(shared, &refusal);
+    }
+    visit.is_member();
+    let Ok(question) = Limited::new(body, INQUIRY_BYTES_MAX).collect().await else {
+        return error_response(StatusCode::BAD_REQUEST, "the body is not valid, or too long");
+    };
+    match shared.peer_api.inquire(question.to_bytes()).await {
+        Some(answer) => text_response(StatusCode::OK, "application/octet-stream", answer),
+        None => error_response(StatusCode::SERVICE_UNAVAILABLE, "this member cannot answer now"),
+    }
+}
+
+/// An error response with the cluster id, as in etcd.
+pub(crate) fn reject_response(shared: &TransportState, refusal: &HandshakeError) -> Response<ResponseBody> {
+    with_cluster_id(shared, error_response(refusal.status(), &refusal.to_string()))
+}
+
+fn version(shared: &TransportState, visit: &InboundConn, request: &request::Parts) -> Response<ResponseBody> {
+    let mut response = text_response(StatusCode::OK, JSON, shared.peer_api.version());
+    if peer_headers::check(request, &shared.config, |member| shared.peer_api.is_removed(member)).is_ok() {
+        visit.is_member();
+        response.headers_mut().insert(peer_headers::TIME, crate::clock_probe::wall_ms().into());
+    }
+    response
+}
+
+/// The response at `/members`.
+pub fn members_json(members: Vec<MemberRecord>) -> String {
+    let members: Vec<MemberJson> = members.into_iter().map(MemberJson::from).collect();
+    serde_json::to_string(&members).unwrap_or_default() + "\n"
+}
+
+/// Answers a member that runs etcd, with the only two errors that it understands.
+fn reject_etcd_peer(shared: &TransportState, request: &request::Parts) -> Response<ResponseBody> {
+    let is_foreign =
+        peer_headers::cluster_id(&request.headers).is_some_and(|cluster| cluster != shared.config.cluster);
+    // Only to log the reason.
+    let _ = shared.check_request(request);
+    let sentence = if is_foreign { "cluster ID mismatch" } else { "incompatible version" };
+    with_cluster_id(shared, error_response(StatusCode::PRECONDITION_FAILED, sentence))
+}
+
+async fn handle_member_get(
+    shared: &Arc<TransportState>,
+    member: MemberId,
+    path: &str,
+    query: &str,
+) -> Response<ResponseBody> {
+    let mut steps = path.splitn(3, '/');
+    match (steps.next(), steps.next(), steps.next()) {
+        (Some(kind @ ("fingerprint" | "hash")), None, None) => {
+            let fingerprint = query_number(query, "index").map(Index).and_then(|index| match kind {
+                "hash" => shared.peer_api.content_hash(index),
+                _ => shared.peer_api.fingerprint(index),
+            });
+            match fingerprint {
+                Some(fingerprint) => text_response(StatusCode::OK, PLAIN, format!("{fingerprint}\n")),
+                None => not_found("no fingerprint at this index"),
+            }
+        }
+        (Some("snapshot"), Some(id), file_response) => {
+            let Ok(place) = Arc::clone(&shared.fetches).try_acquire_owned() else {
+                return error_response(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    "too many concurrent requests for snapshots",
+                );
+            };
+            match file_response {
+                None => manifest(shared, member, id.to_owned()).await,
+                Some(file_response) => {
+                    let offset = query_number(query, "offset").unwrap_or(0);
+                    let (shared, id, file_response) =
+                        (Arc::clone(shared), id.to_owned(), file_response.to_owned());
+                    let source = SnapshotFile { shared, member, id, file_response };
+                    self::file_response(source, offset, place).await
+                }
+            }
+        }
+        _ => not_found("404 page not found"),
+    }
+}
+
+async fn manifest(shared: &Arc<TransportState>, visitor: MemberId, id: String) -> Response<ResponseBody> {
+    let peer_api = Arc::clone(&shared.peer_api);
+    match flatten_join(shared.handle.spawn_blocking(move || peer_api.snapshot(visitor, &id)).await) {
+        Ok(Some(manifest)) => text_response(StatusCode::OK, "application/octet-stream", manifest),
+        Ok(None) => not_found("no such snapshot"),
+        Err(error) => error_response(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
+    }
+}
+
+struct SnapshotFile {
+    shared: Arc<TransportState>,
+    member: MemberId,
+    id: String,
+    file_response: String,
+}
+
+impl SnapshotFile {
+    async fn read(self, offset: u64) -> (Self, io::Result<Option<Bytes>>) {
+        let handle = self.shared.handle.clone();
+        let (peer_api, id, file) =
+            (Arc::clone(&self.shared.peer_api), self.id.clone(), self.file_response.clone());
+        let visitor = self.member;
+        let read = move || peer_api.snapshot_piece(visitor, &id, &file, offset, CHUNK_BYTES);
+        (self, flatten_join(handle.spawn_blocking(read).await))
+    }
+}
+
+async fn file_response(
+    source: SnapshotFile,
+    offset: u64,
+    place: OwnedSemaphorePermit,
+) -> Response<ResponseBody> {
+    let (source, first) = source.read(offset).await;
+    match first {
+        Ok(Some(first)) => {
+            let (pieces, receiver) = mpsc::channel(CHUNKS_MAX);
+            let shared = Arc::clone(&source.shared);
+            let stop = shared.stop.child_token();
+            let task = async move {
+                stop.run_until_cancelled(send_file(source, offset, first, pieces)).await;
+                drop(place);
+            };
+            shared.tasks.spawn_on(task, &shared.handle);
+            typed_response("application/octet-stream", ResponseBody::Chunks(receiver))
+        }
+        Ok(None) => not_found("no such file"),
+        Err(error) => error_response(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
+    }
+}
+
+/// Sends a file in frames of one piece each, until its end or until the client is gone.
+async fn send_file(
+    mut source: SnapshotFile,
+    mut offset: u64,
+    mut piece: Bytes,
+    pieces: mpsc::Sender<io::Result<Bytes>>,
+) {
+    let mut packer = FrameEncoder::default();
+    while !piece.is_empty() {
+        offset += piece.len() as u64;
+        packer.push(piece);
+        for packed in packer.chunks() {
+            if !matches!(timeout(WRITE_TIMEOUT, pieces.send(Ok(packed))).await, Ok(Ok(()))) {
+                return;
+            }
+        }
+        let (back, next) = source.read(offset).await;
+        source = back;
+        piece = match next {
+            Ok(next) => next.unwrap_or_default(),
+            Err(error) => {
+                tracing::warn!(%error, snapshot = source.id, file = source.file_response, "cannot read a snapshot");
+                // This fails if the client is gone.
+                let _ = pieces.try_send(Err(error));
+                return;
+            }
+        };
+    }
+}
+
+/// The value of a numeric query parameter.
+fn query_number(query: &str, name: &str) -> Option<u64> {
+    let value = query.split('&').filter_map(|pair| pair.split_once('=')).find(|(key, _)| *key == name);
+    value.and_then(|(_, value)| value.parse().ok())
+}
+
+fn flatten_join<T>(outcome: Result<io::Result<T>, tokio::task::JoinError>) -> io::Result<T> {
+    outcome.unwrap_or_else(|error| Err(io::Error::other(error)))
+}
+
+fn not_allowed(allowed: &'static str) -> Response<ResponseBody> {
+    let mut response = error_response(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
+    response.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
+    response
+}
+
+fn not_found(what: &str) -> Response<ResponseBody> {
+    error_response(StatusCode::NOT_FOUND, what)
+}
+
+/// An error in the format of Go's HTTP server.
+fn error_response(status: StatusCode, sentence: &str) -> Response<ResponseBody> {
+    let mut response = text_response(status, PLAIN, format!("{sentence}\n"));
+    let nosniff = HeaderValue::from_static("nosniff");
+    response.headers_mut().insert(HeaderName::from_static("x-content-type-options"), nosniff);
+    response
+}
+
+fn text_response(status: StatusCode, kind: &'static str, text: impl Into<Bytes>) -> Response<ResponseBody> {
+    let mut response = typed_response(kind, ResponseBody::text(text));
+    *response.status_mut() = status;
+    response
+}
+
+fn typed_response(kind: &'static str, reply: ResponseBody) -> Response<ResponseBody> {
+    let mut response = Response::new(reply);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
+}
+
+fn with_cluster_id(shared: &TransportState, mut response: Response<ResponseBody>) -> Response<ResponseBody> {
+    let cluster = HeaderValue::from_str(&shared.config.cluster.to_string()).expect("hexadecimal");
+    response.headers_mut().insert(peer_headers::CLUSTER, cluster);
+    response
+}

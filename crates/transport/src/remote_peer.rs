@@ -1,0 +1,174 @@
+//! The transport's state for one peer: its URLs, its send queues and the connection status.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+use types::MemberId;
+
+use crate::pool::Pool;
+use crate::queue::SendQueue;
+use crate::{Channel, Config, PeerHealth};
+
+/// A peer. It exists as long as its sender tasks run.
+#[derive(Debug)]
+pub(crate) struct RemotePeer {
+    pub(crate) id: MemberId,
+    urls: Mutex<Arc<[String]>>,
+    /// The URLs that the peer reported when it last connected.
+    reported: Mutex<Vec<String>>,
+    vital: SendQueue,
+    bulk: SendQueue,
+    status: Mutex<ConnectionStatus>,
+    /// Whether the peer is in the configured list. Otherwise it is known only because it has connected.
+    configured: AtomicBool,
+    pub(crate) sent_bytes: AtomicU64,
+    pub(crate) received_bytes: AtomicU64,
+    losses: AtomicU64,
+    /// Notified when the peer is reachable, so that a pause before the next connection attempt can end.
+    pub(crate) retry_now: Notify,
+    pub(crate) stop: CancellationToken,
+}
+
+#[derive(Debug, Default)]
+struct ConnectionStatus {
+    connected_since: Option<Instant>,
+    round_trip: Option<Duration>,
+    clock_offset_seconds: f64,
+    /// The connections for requests. They are dropped with the vital lane: what broke that has broken them too.
+    pool: Option<Pool>,
+    /// The reason of the last failure, which is already logged.
+    last_error: Option<String>,
+}
+
+impl RemotePeer {
+    pub(crate) fn new(
+        id: MemberId,
+        urls: &[String],
+        invited: bool,
+        config: &Config,
+        stop: CancellationToken,
+    ) -> Self {
+        Self {
+            id,
+            urls: Mutex::new(urls.into()),
+            reported: Mutex::default(),
+            vital: SendQueue::new(config.queue_bytes_max),
+            bulk: SendQueue::new(config.queue_bytes_max),
+            status: Mutex::default(),
+            configured: AtomicBool::new(invited),
+            sent_bytes: AtomicU64::new(0),
+            received_bytes: AtomicU64::new(0),
+            losses: AtomicU64::new(0),
+            retry_now: Notify::new(),
+            stop,
+        }
+    }
+
+    pub(crate) fn queue(&self, lane: Channel) -> &SendQueue {
+        match lane {
+            Channel::Vital => &self.vital,
+            Channel::Bulk => &self.bulk,
+        }
+    }
+
+    /// The URLs to try: the configured ones, and then those that the peer reported. It may have moved while this member
+    /// was away, which this member learns only from the log that it needs the peer for.
+    pub(crate) fn urls(&self) -> Vec<String> {
+        let mut urls = self.urls.lock().to_vec();
+        let reported = self.reported.lock();
+        urls.extend(reported.iter().filter(|url| !urls.contains(url)).cloned().collect::<Vec<_>>());
+        urls
+    }
+
+    /// The peer has connected, and reports these URLs.
+    pub(crate) fn on_inbound_stream(&self, reported: &[String]) {
+        reported.clone_into(&mut self.reported.lock());
+        self.retry_now.notify_waiters();
+    }
+
+    /// Adds the peer to the configured list, with these URLs.
+    pub(crate) fn configure(&self, urls: &[String]) {
+        self.configured.store(true, Ordering::Relaxed);
+        let mut known = self.urls.lock();
+        if known[..] != *urls {
+            *known = urls.into();
+            drop(known);
+            self.retry_now.notify_waiters();
+        }
+    }
+
+    pub(crate) fn is_configured(&self) -> bool {
+        self.configured.load(Ordering::Relaxed)
+    }
+
+    /// A stream to the peer was established.
+    pub(crate) fn on_stream_opened(&self, lane: Channel) {
+        self.queue(lane).open();
+        if lane == Channel::Vital {
+            let mut standing = self.status.lock();
+            standing.connected_since = Some(Instant::now());
+            standing.last_error = None;
+            drop(standing);
+            tracing::info!({ "remote-peer-id" } = %self.id, "peer became active");
+            // Start scripts wait for this line.
+            tracing::info!({ "remote-peer-id" } = %self.id, "established TCP streaming connection with remote peer");
+        }
+    }
+
+    /// The stream to the peer has ended, or could not be established. Returns whether there was one.
+    pub(crate) fn on_stream_closed(&self, lane: Channel) -> bool {
+        if lane == Channel::Vital {
+            let mut standing = self.status.lock();
+            self.losses.fetch_add(standing.connected_since.is_some().into(), Ordering::Relaxed);
+            *standing =
+                ConnectionStatus { last_error: standing.last_error.take(), ..ConnectionStatus::default() };
+        }
+        let queue = self.queue(lane);
+        let was_open = queue.is_open();
+        queue.close();
+        was_open
+    }
+
+    /// Logs why there is no stream, unless the reason is the same as before.
+    pub(crate) fn log_failure(&self, reason: &str) {
+        let mut standing = self.status.lock();
+        if standing.last_error.as_deref() != Some(reason) {
+            standing.last_error = Some(reason.to_owned());
+            drop(standing);
+            tracing::warn!({ "remote-peer-id" } = %self.id, error = reason, "peer became inactive");
+        }
+    }
+
+    pub(crate) fn set_round_trip(&self, round_trip: Duration) {
+        self.status.lock().round_trip = Some(round_trip);
+    }
+
+    pub(crate) fn pool(&self, create: impl FnOnce() -> Pool) -> Pool {
+        self.status.lock().pool.get_or_insert_with(create).clone()
+    }
+
+    pub(crate) fn set_clock_offset(&self, seconds: f64) {
+        self.status.lock().clock_offset_seconds = seconds;
+    }
+
+    pub(crate) fn clock_offset_seconds(&self) -> f64 {
+        self.status.lock().clock_offset_seconds
+    }
+
+    pub(crate) fn health(&self) -> PeerHealth {
+        let standing = self.status.lock();
+        PeerHealth {
+            id: self.id,
+            connected_since: standing.connected_since,
+            round_trip: standing.round_trip,
+            sent_bytes: self.sent_bytes.load(Ordering::Relaxed),
+            received_bytes: self.received_bytes.load(Ordering::Relaxed),
+            losses: self.losses.load(Ordering::Relaxed),
+            dropped_frames: self.vital.dropped() + self.bulk.dropped(),
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! Writes v2 nodes into a store whose v2 keyspace is not open, and reads them back, for imports.
+
+use bytes::Bytes;
+use store::{Batch, Family, Span, Store};
+use types::v2::{Path, Timestamp};
+
+use crate::load::{OpenError, damaged};
+use crate::node::{Content, Node};
+use crate::record;
+use crate::row::{self, RowWriter};
+
+/// Stages a node; without a value it is a directory. The indexes are those of its creation and of its last change.
+pub fn stage_node(
+    path: &Path,
+    (created_index, modified_index): (u64, u64),
+    expiration: Option<Timestamp>,
+    value: Option<Bytes>,
+    batch: &mut Batch<'_>,
+) {
+    let content = value.map_or_else(Content::empty_directory, Content::File);
+    RowWriter::new(batch).put(path.as_str(), &Node { created_index, modified_index, expiration, content });
+}
+
+/// Visits the path, expiration and value of every stored node, including hidden ones. A directory has no value.
+pub fn each_node(
+    store: &Store,
+    visit: &mut impl FnMut(&str, Option<Timestamp>, Option<&[u8]>),
+) -> Result<(), OpenError> {
+    let moment = store.snapshot();
+    let mut cursor = moment.scan_once(Family::V2, &Span { lower: Some(record::END.to_vec()), upper: None });
+    while let Some((key, bytes)) = cursor.row() {
+        let path = row::decode_key(key).map_err(|damage| damaged(key, damage))?;
+        let node = row::decode(key, bytes).map_err(|damage| damaged(key, damage))?;
+        let value = if let Content::File(value) = &node.content { Some(&value[..]) } else { None };
+        visit(path, node.expiration, value);
+        cursor.step();
+    }
+    Ok(cursor.finish()?)
+}
+
+/// Stages the index of the last change.
+pub fn stage_index(index: u64, batch: &mut Batch<'_>) {
+    RowWriter::new(batch).put_index(index);
+}

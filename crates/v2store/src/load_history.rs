@@ -1,0 +1,109 @@
+//! Loads and validates the event history.
+//!
+//! The value that an event wrote to a file is stored elsewhere: with the next event of the file, in the tree, or next
+//! to the events of the batch that removed the file with its directory.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use store::{Direction, Family, Span, Store};
+use types::v2::{Event, Path};
+
+use crate::INDEX_FIRST;
+use crate::history::{EventRow, History};
+use crate::keyspace::Keyspace;
+use crate::legacy_events;
+use crate::load::{OpenError, damaged};
+use crate::node::Content;
+use crate::record::{self, END};
+use crate::row::{self, Damage};
+
+/// The events as read from disk, in order.
+#[derive(Default)]
+struct StoredEvents {
+    rows: Vec<(EventRow, Vec<Event>)>,
+    kept: BTreeMap<u64, Bytes>,
+}
+
+/// Loads the history, which must end at the keyspace's index. If the database was written by a version without history,
+/// the history starts after the current index.
+pub(crate) fn history(store: &Store, keyspace: &Keyspace) -> Result<History, OpenError> {
+    let mut past = read(store)?;
+    // Rows of the old format are sorted by slot, not by index.
+    past.rows.sort_by_key(|(_, events)| events.first().map(|event| event.index));
+    let index = keyspace.index();
+    let mut history = match past.rows.first().and_then(|(_, events)| events.first()) {
+        Some(first) if first.index > INDEX_FIRST + 1 => History::cleared(first.index - 1),
+        None if index > INDEX_FIRST => History::cleared(index),
+        _ => History::new(index),
+    };
+    let events = || past.rows.iter().flat_map(|(_, events)| events);
+    let is_torn = events().zip(events().skip(1)).any(|(one, next)| one.index + 1 != next.index);
+    if is_torn || events().last().is_some_and(|last| last.index != index) {
+        return Err(damaged(row::INDEX_KEY, Damage::Index));
+    }
+    past.find_values(keyspace)?;
+    for (place, events) in past.rows {
+        history.restore(place, events);
+    }
+    Ok(history)
+}
+
+fn read(store: &Store) -> Result<StoredEvents, OpenError> {
+    let mut past = StoredEvents::default();
+    let rows = Span { lower: None, upper: Some(END.to_vec()) };
+    let mut cursor = store.scan(Family::V2, &rows, Direction::Forward);
+    while let Some((key, bytes)) = cursor.row() {
+        past.add_row(key, bytes).map_err(|damage| damaged(key, damage))?;
+        cursor.step();
+    }
+    cursor.finish()?;
+    Ok(past)
+}
+
+impl StoredEvents {
+    fn add_row(&mut self, key: &[u8], row: &[u8]) -> Result<(), Damage> {
+        if key.len() == legacy_events::KEY_BYTES {
+            let event = row::decode_legacy_event(key, row)?;
+            if legacy_events::key(event.index) != key {
+                return Err(Damage::Index);
+            }
+            self.rows.push((EventRow::Slot(event.index), vec![event]));
+            return Ok(());
+        }
+        let record = row::decode_events(key, row)?;
+        let first = record.events.first().ok_or(Damage::Short)?.index;
+        self.rows.push((EventRow::Batch(first), record.events));
+        self.kept.extend(record.kept);
+        Ok(())
+    }
+
+    /// Fills in the values, from the last event to the first, so that the following event is already known.
+    fn find_values(&mut self, keyspace: &Keyspace) -> Result<(), OpenError> {
+        let mut followed: BTreeMap<String, (u64, Bytes)> = BTreeMap::new();
+        for event in self.rows.iter_mut().rev().flat_map(|(_, events)| events.iter_mut().rev()) {
+            if record::leaves_file(event) && event.node.value.is_none() {
+                let next = followed.get(&event.node.key).filter(|(index, _)| *index == event.index);
+                let value = next.map(|(_, value)| value).or_else(|| self.kept.get(&event.index)).cloned();
+                let value = value.or_else(|| value_in_tree(keyspace, event));
+                let lost = || damaged(&record::key(event.index), Damage::Lost);
+                event.node.value = Some(value.ok_or_else(lost)?);
+            }
+            if let Some(before) = &event.prev_node
+                && let Some(value) = &before.value
+            {
+                followed.insert(event.node.key.clone(), (before.modified_index, value.clone()));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The value of the event's node in the tree, if no later event changed it.
+fn value_in_tree(keyspace: &Keyspace, event: &Event) -> Option<Bytes> {
+    let node = keyspace.find(&Path::clean(&event.node.key)).ok()?;
+    match &node.content {
+        Content::File(value) if node.modified_index == event.index => Some(value.clone()),
+        _ => None,
+    }
+}

@@ -1,0 +1,151 @@
+//! Takes in the body of a unary request, no faster than there is memory for it.
+//!
+//! The beginning is backlog. For the rest, the request waits in the queue for uploads and reads nothing meanwhile, so that
+//! flow control stops its client. A client that only announces a large body thus reserves nothing.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use admission::{MemoryCharge, Permit, Queue, Request};
+use bytes::Bytes;
+use hyper::body::Body as HttpBody;
+use tokio::time::{Instant, timeout_at};
+
+use crate::context::GatewayState;
+
+/// A body of up to this size never waits. It is also what counts as progress.
+pub(crate) const STEP_BYTES: usize = 64 * 1024;
+/// How often a stalled upload looks whether others wait.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Why a body could not be read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BodyError {
+    /// The body exceeds the size limit.
+    TooLarge,
+    /// The body did not arrive in time.
+    TooSlow,
+    /// Its part of the queue is full, or it has stalled while others were waiting.
+    TooMany,
+    /// The client disconnected, or the body is invalid.
+    Broken,
+}
+
+/// The memory of one body. It is kept until the request is answered, like the data.
+#[derive(Default)]
+pub(crate) struct BodyReceiver {
+    received: usize,
+    backlog: Option<MemoryCharge>,
+    permit: Option<Permit>,
+    /// When it began to wait for the current step, and what it had received by then.
+    step: Option<(Instant, usize)>,
+}
+
+impl BodyReceiver {
+    /// Whether [`Self::reserve`] must be called before more is read.
+    pub(crate) fn needs_permit(&self) -> bool {
+        self.received > STEP_BYTES && self.permit.is_none()
+    }
+
+    pub(crate) fn has_permit(&self) -> bool {
+        self.permit.is_some()
+    }
+
+    /// Waits for memory for a body of `bytes`.
+    pub(crate) async fn reserve(&mut self, shared: &GatewayState, bytes: usize) -> Result<(), BodyError> {
+        let Some(request) = Request::current() else { return Ok(()) };
+        // The queue counts what it has received, and what HTTP/2 lets its client send meanwhile.
+        let held = bytes.min(self.received + shared.limits.stream_window_bytes as usize);
+        self.backlog = None;
+        let permit = request.acquire_holding(Queue::Uploads, bytes, |_| held).await;
+        (self.permit, self.step) = (Some(permit.map_err(|_| BodyError::TooMany)?), None);
+        Ok(())
+    }
+
+    /// The next data that is not empty; `None` at the end.
+    pub(crate) async fn next_chunk<B>(
+        &mut self,
+        shared: &GatewayState,
+        body: &mut B,
+    ) -> Result<Option<Bytes>, BodyError>
+    where
+        B: HttpBody<Data = Bytes> + Unpin + Send,
+    {
+        // Most bodies have arrived already, and need neither a timer nor a charge.
+        let data = match poll_fn(|cx| Poll::Ready(poll_data(body, cx))).await {
+            Poll::Ready(data) => data?,
+            Poll::Pending => Box::pin(self.wait_for_data(shared, body)).await?,
+        };
+        self.received += data.as_ref().map_or(0, Bytes::len);
+        Ok(data)
+    }
+
+    /// Marks the body as complete, with `bytes` of memory.
+    pub(crate) fn finish(&mut self, bytes: usize) {
+        self.backlog = None;
+        self.permit.iter_mut().for_each(|permit| permit.shrink_to(bytes));
+        Request::with_current(|request| request.count_received(bytes));
+    }
+
+    /// Turns its memory into backlog, for a call that may wait for ever.
+    pub(crate) fn release_permit(&mut self) {
+        if let (Some(permit), Some(request)) = (self.permit.take(), Request::current()) {
+            self.backlog = Some(request.new_charge().sibling(permit.amount()));
+        }
+    }
+
+    async fn wait_for_data<B>(
+        &mut self,
+        shared: &GatewayState,
+        body: &mut B,
+    ) -> Result<Option<Bytes>, BodyError>
+    where
+        B: HttpBody<Data = Bytes> + Unpin + Send,
+    {
+        if self.permit.is_none() && self.received > 0 {
+            let charge = |request: Arc<Request>| request.new_charge();
+            let backlog =
+                self.backlog.get_or_insert_with(|| Request::current().map(charge).unwrap_or_default());
+            if backlog.is_excessive() {
+                shared.metrics.limits.upload_bytes.increment(1);
+                return Err(BodyError::TooMany);
+            }
+            backlog.resize(self.received);
+        }
+        let step = self.step.filter(|(_, before)| self.received < before + STEP_BYTES);
+        let (since, _) = *self.step.insert(step.unwrap_or((Instant::now(), self.received)));
+        let end = since + shared.limits.body_time_max;
+        let mut check = since + shared.limits.arriving_patience;
+        loop {
+            if let Ok(data) = timeout_at(check.min(end), poll_fn(|cx| poll_data(body, cx))).await {
+                return data;
+            }
+            if check >= end {
+                shared.metrics.limits.slow_body.increment(1);
+                return Err(BodyError::TooSlow);
+            }
+            if self.permit.as_ref().is_some_and(Permit::has_waiters) {
+                shared.metrics.limits.evicted.increment(1);
+                return Err(BodyError::TooMany);
+            }
+            check = Instant::now() + STALL_CHECK_INTERVAL;
+        }
+    }
+}
+
+fn poll_data<B>(body: &mut B, cx: &mut std::task::Context<'_>) -> Poll<Result<Option<Bytes>, BodyError>>
+where
+    B: HttpBody<Data = Bytes> + Unpin,
+{
+    while let Some(frame) = std::task::ready!(Pin::new(&mut *body).poll_frame(cx)) {
+        if let Ok(data) = frame.map_err(|_| BodyError::Broken)?.into_data()
+            && !data.is_empty()
+        {
+            return Poll::Ready(Ok(Some(data)));
+        }
+    }
+    Poll::Ready(Ok(None))
+}

@@ -1,0 +1,411 @@
+//! Encodes a large response piece by piece, as its client takes it. So it never exists twice, its memory shrinks while it
+//! is sent, and no step delays the other connections of a lane.
+//!
+//! INVARIANT: the pieces together equal the encoding of the whole response.
+//! INVARIANT: a piece keeps no other memory alive.
+
+use std::any::Any;
+use std::collections::VecDeque;
+use std::mem::{replace, take};
+
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint};
+use proto::etcdserverpb::response_op::Response;
+use proto::etcdserverpb::{
+    DeleteRangeResponse, PutResponse, RangeResponse, RangeStreamResponse, TxnResponse,
+};
+use proto::mvccpb::KeyValue;
+
+use crate::body::transfer::{CHUNK_BYTES, ChunkSource};
+use crate::codec::grpc_frame;
+use crate::codec::json_codec::{self, JsonCodec};
+use crate::status::RpcError;
+
+/// A piece may grow by a pair of this size. A larger one is cut.
+const PAIR_BYTES_MAX: usize = 16 * 1024;
+
+/// Stands for a list of pairs while the rest of a response becomes JSON. No key has a negative version, and keys and values
+/// are base64, so its text occurs nowhere else.
+const PLACEHOLDER_VERSION: i64 = -1;
+const PLACEHOLDER_JSON: &str = r#"{"version":"-1"}"#;
+
+/// What is left of a response.
+#[derive(Debug, Default)]
+pub(crate) struct ChunkedResponse {
+    segments: VecDeque<Segment>,
+    memory_bytes: usize,
+}
+
+#[derive(Debug)]
+enum Segment {
+    /// Encoded bytes, and their length at first.
+    Encoded(Bytes, usize),
+    /// Pairs, their format, and their number at first.
+    Pairs(std::vec::IntoIter<KeyValue>, Format, usize),
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Format {
+    /// As the field with this number.
+    Protobuf(u32),
+    /// With commas between them.
+    Json,
+}
+
+impl ChunkedResponse {
+    /// A gRPC message of `length` bytes with its prefix. Returns the message if it has no list of pairs.
+    pub(crate) fn from_grpc<A: Message + 'static>(mut message: A, length: usize) -> Result<Self, A> {
+        let mut pieces = Self::default();
+        let mut prefix = BytesMut::new();
+        grpc_frame::put_prefix(&mut prefix, length);
+        pieces.push(prefix.freeze());
+        let any: &mut dyn Any = &mut message;
+        if let Some(response) = take_response(any) {
+            pieces.push_response(response);
+        } else if let Some(RangeStreamResponse { range_response: Some(range) }) = any.downcast_mut() {
+            pieces.push_field_head(1, range.encoded_len());
+            pieces.push_response(Response::ResponseRange(take(range)));
+        } else {
+            return Err(message);
+        }
+        Ok(pieces)
+    }
+
+    /// A message as JSON. Returns the message if it has no list of pairs.
+    pub(crate) fn from_json<A: Message + 'static>(
+        mut message: A,
+        form: &JsonCodec,
+    ) -> Result<Result<Self, A>, RpcError> {
+        let Some(mut response) = take_response(&mut message) else { return Ok(Err(message)) };
+        let mut lists = Vec::new();
+        take_lists(&mut response, &mut lists);
+        let text = match &response {
+            Response::ResponseRange(range) => form.encode(range),
+            Response::ResponsePut(put) => form.encode(put),
+            Response::ResponseDeleteRange(delete) => form.encode(delete),
+            Response::ResponseTxn(txn) => form.encode(txn),
+        }?;
+        let (mut pieces, mut lists) = (Self::default(), lists.into_iter());
+        for between in String::from_utf8_lossy(&text).split(PLACEHOLDER_JSON) {
+            pieces.push(Bytes::copy_from_slice(between.as_bytes()));
+            pieces.push_pairs(lists.next().unwrap_or_default(), Format::Json);
+        }
+        Ok(Ok(pieces))
+    }
+
+    /// The length of all pieces of a new JSON response.
+    pub(crate) fn json_length(&self) -> usize {
+        let length = |segment: &Segment| match segment {
+            Segment::Encoded(encoded, _) => encoded.len(),
+            Segment::Pairs(pairs, _, count) => {
+                pairs.as_slice().iter().map(json_codec::key_value_length).sum::<usize>() + count - 1
+            }
+        };
+        self.segments.iter().map(length).sum()
+    }
+
+    fn push(&mut self, encoded: Bytes) {
+        if !encoded.is_empty() {
+            self.memory_bytes += encoded.len();
+            let length = encoded.len();
+            self.segments.push_back(Segment::Encoded(encoded, length));
+        }
+    }
+
+    fn push_pairs(&mut self, pairs: Vec<KeyValue>, format: Format) {
+        if !pairs.is_empty() {
+            self.memory_bytes += size_of_val(pairs.as_slice()) + pairs.iter().map(data_bytes).sum::<usize>();
+            let count = pairs.len();
+            self.segments.push_back(Segment::Pairs(pairs.into_iter(), format, count));
+        }
+    }
+
+    fn push_field_head(&mut self, field: u32, length: usize) {
+        let mut head = BytesMut::new();
+        put_field_head(&mut head, field, length);
+        self.push(head.freeze());
+    }
+
+    /// A message is the sequence of its fields, so the encodings of its parts can be joined.
+    fn push_response(&mut self, response: Response) {
+        match response {
+            Response::ResponseRange(RangeResponse { header, kvs, more, count }) => {
+                self.push(RangeResponse { header, ..Default::default() }.encode_to_vec().into());
+                self.push_pairs(kvs, Format::Protobuf(2));
+                self.push(RangeResponse { more, count, ..Default::default() }.encode_to_vec().into());
+            }
+            Response::ResponsePut(mut put) => {
+                let pairs = Vec::from_iter(put.prev_kv.take());
+                self.push(put.encode_to_vec().into());
+                self.push_pairs(pairs, Format::Protobuf(2));
+            }
+            Response::ResponseDeleteRange(mut delete) => {
+                let pairs = take(&mut delete.prev_kvs);
+                self.push(delete.encode_to_vec().into());
+                self.push_pairs(pairs, Format::Protobuf(3));
+            }
+            Response::ResponseTxn(mut txn) => {
+                let ops = take(&mut txn.responses);
+                self.push(txn.encode_to_vec().into());
+                for op in ops {
+                    self.push_field_head(3, op.encoded_len());
+                    let Some(response) = op.response else { continue };
+                    let (field, length) = match &response {
+                        Response::ResponseRange(range) => (1, range.encoded_len()),
+                        Response::ResponsePut(put) => (2, put.encoded_len()),
+                        Response::ResponseDeleteRange(delete) => (3, delete.encoded_len()),
+                        Response::ResponseTxn(txn) => (4, txn.encoded_len()),
+                    };
+                    self.push_field_head(field, length);
+                    self.push_response(response);
+                }
+            }
+        }
+    }
+
+    /// Writes a pair that may not fit into the piece. What is large of it becomes the next segments.
+    fn put_large_pair(&mut self, out: &mut BytesMut, pair: KeyValue, format: Format) {
+        const KEY: u32 = 1;
+        const VALUE: u32 = 5;
+        let mut parts = Self::default();
+        match format {
+            Format::Json => {
+                let mut text = BytesMut::with_capacity(data_bytes(&pair) / 3 * 4 + 256);
+                json_codec::put_key_value(&mut text, &pair);
+                parts.push(text.freeze());
+            }
+            Format::Protobuf(field) => {
+                put_field_head(out, field, pair.encoded_len());
+                let KeyValue { key, create_revision, mod_revision, version, value, lease } = pair;
+                let between = KeyValue { create_revision, mod_revision, version, ..Default::default() };
+                for (field, data, after) in
+                    [(KEY, key, between), (VALUE, value, KeyValue { lease, ..Default::default() })]
+                {
+                    if !data.is_empty() {
+                        parts.push_field_head(field, data.len());
+                        parts.push(data);
+                    }
+                    parts.push(after.encode_to_vec().into());
+                }
+            }
+        }
+        self.memory_bytes += parts.memory_bytes;
+        parts.segments.into_iter().rev().for_each(|segment| self.segments.push_front(segment));
+    }
+}
+
+impl ChunkSource for ChunkedResponse {
+    fn memory_bytes(&self) -> usize {
+        self.memory_bytes
+    }
+
+    fn is_empty(&self) -> bool {
+        self.segments.is_empty()
+    }
+}
+
+impl Iterator for ChunkedResponse {
+    type Item = Bytes;
+
+    fn next(&mut self) -> Option<Bytes> {
+        self.segments.front()?;
+        let mut out = BytesMut::with_capacity((CHUNK_BYTES + PAIR_BYTES_MAX / 2).min(self.memory_bytes));
+        while out.len() < CHUNK_BYTES {
+            match self.segments.front_mut() {
+                None => break,
+                Some(Segment::Encoded(rest, length)) => {
+                    let taken = rest.len().min(CHUNK_BYTES - out.len());
+                    out.put_slice(&rest[..taken]);
+                    rest.advance(taken);
+                    if rest.is_empty() {
+                        self.memory_bytes -= *length;
+                        self.segments.pop_front();
+                    }
+                }
+                Some(Segment::Pairs(rest, format, count)) => {
+                    let (format, is_first) = (*format, rest.len() == *count);
+                    let pair = rest.next().expect("an empty list is removed");
+                    self.memory_bytes -= data_bytes(&pair);
+                    if rest.len() == 0 {
+                        self.memory_bytes -= *count * size_of::<KeyValue>();
+                        self.segments.pop_front();
+                    }
+                    if matches!(format, Format::Json) && !is_first {
+                        out.put_u8(b',');
+                    }
+                    match format {
+                        _ if data_bytes(&pair) > PAIR_BYTES_MAX => {
+                            self.put_large_pair(&mut out, pair, format);
+                        }
+                        Format::Json => json_codec::put_key_value(&mut out, &pair),
+                        Format::Protobuf(field) => prost::encoding::message::encode(field, &pair, &mut out),
+                    }
+                }
+            }
+        }
+        Some(out.freeze())
+    }
+}
+
+/// A whole gRPC message with its prefix. The length of a compressed one is known only at its end, so it cannot be sent in
+/// pieces, but it is compressed from them.
+pub(crate) fn encode_frame<A: Message + 'static>(mut message: A, gzip: bool) -> Bytes {
+    let mut out = BytesMut::new();
+    if gzip {
+        let length = message.encoded_len();
+        message = match ChunkedResponse::from_grpc(message, length) {
+            Ok(mut pieces) => {
+                pieces.segments.pop_front();
+                return grpc_frame::compressed_frame(pieces);
+            }
+            Err(message) => message,
+        };
+    }
+    grpc_frame::put_message(&mut out, &message, gzip);
+    out.freeze()
+}
+
+fn data_bytes(pair: &KeyValue) -> usize {
+    pair.key.len() + pair.value.len()
+}
+
+fn put_field_head(out: &mut BytesMut, field: u32, length: usize) {
+    encode_key(field, WireType::LengthDelimited, out);
+    encode_varint(length as u64, out);
+}
+
+/// Takes the content of a message, if it is a response of the KV service with pairs.
+fn take_response(message: &mut dyn Any) -> Option<Response> {
+    (message.downcast_mut::<RangeResponse>().map(take).map(Response::ResponseRange))
+        .or_else(|| message.downcast_mut::<TxnResponse>().map(take).map(Response::ResponseTxn))
+        .or_else(|| message.downcast_mut::<PutResponse>().map(take).map(Response::ResponsePut))
+        .or_else(|| {
+            message.downcast_mut::<DeleteRangeResponse>().map(take).map(Response::ResponseDeleteRange)
+        })
+}
+
+/// Moves the pairs of a response to `lists`, in the order of its encoding, and leaves a placeholder for each list.
+fn take_lists(response: &mut Response, lists: &mut Vec<Vec<KeyValue>>) {
+    let placeholder = KeyValue { version: PLACEHOLDER_VERSION, ..Default::default() };
+    match response {
+        Response::ResponseRange(RangeResponse { kvs, .. })
+        | Response::ResponseDeleteRange(DeleteRangeResponse { prev_kvs: kvs, .. }) => {
+            if !kvs.is_empty() {
+                lists.push(replace(kvs, vec![placeholder]));
+            }
+        }
+        Response::ResponsePut(put) => {
+            lists.extend(put.prev_kv.as_mut().map(|pair| vec![replace(pair, placeholder)]));
+        }
+        Response::ResponseTxn(txn) => {
+            txn.responses
+                .iter_mut()
+                .filter_map(|op| op.response.as_mut())
+                .for_each(|inner| take_lists(inner, lists));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+    use proto::etcdserverpb::{ResponseHeader, ResponseOp};
+
+    use super::*;
+    use crate::rpc::Rpc;
+
+    const HEADER: Option<ResponseHeader> =
+        Some(ResponseHeader { cluster_id: 1, member_id: 2, revision: 3, raft_term: 4 });
+
+    fn any_pairs() -> impl Strategy<Value = Vec<KeyValue>> {
+        let data = || {
+            prop::sample::select(vec![0, 1, 100, PAIR_BYTES_MAX, 2 * CHUNK_BYTES])
+                .prop_map(|length| vec![7; length])
+        };
+        let pair = (data(), data(), 0..2_i64).prop_map(|(key, value, number)| KeyValue {
+            key: key.into(),
+            create_revision: number,
+            mod_revision: 300,
+            version: number,
+            value: value.into(),
+            lease: -number,
+        });
+        prop::collection::vec(pair, 0..4)
+    }
+
+    fn any_response() -> impl Strategy<Value = Response> {
+        let leaves = prop_oneof![
+            any_pairs().prop_map(|kvs| Response::ResponseRange(RangeResponse {
+                header: HEADER,
+                kvs,
+                more: true,
+                count: 5
+            })),
+            any_pairs().prop_map(|mut kvs| Response::ResponsePut(PutResponse {
+                header: HEADER,
+                prev_kv: kvs.pop()
+            })),
+            any_pairs().prop_map(|prev_kvs| {
+                Response::ResponseDeleteRange(DeleteRangeResponse { header: HEADER, deleted: 2, prev_kvs })
+            }),
+        ];
+        leaves.prop_recursive(2, 8, 3, |inner| {
+            prop::collection::vec(inner, 0..4).prop_map(|all| {
+                let responses =
+                    all.into_iter().map(|response| ResponseOp { response: Some(response) }).collect();
+                Response::ResponseTxn(TxnResponse { header: HEADER, succeeded: true, responses })
+            })
+        })
+    }
+
+    fn join_chunks(mut pieces: ChunkedResponse) -> Vec<u8> {
+        let all: Vec<Bytes> = pieces.by_ref().collect();
+        assert!(all.iter().all(|piece| (1..=CHUNK_BYTES + 2 * PAIR_BYTES_MAX).contains(&piece.len())));
+        assert_eq!(pieces.memory_bytes(), 0);
+        all.concat()
+    }
+
+    fn check_grpc(message: &(impl Message + Clone + std::fmt::Debug + 'static)) {
+        let mut whole = BytesMut::new();
+        grpc_frame::put_message(&mut whole, message, false);
+        assert!(
+            join_chunks(
+                ChunkedResponse::from_grpc(message.clone(), message.encoded_len()).expect("it has pairs")
+            ) == whole
+        );
+        let mut reader = grpc_frame::Reader::new(usize::MAX, grpc_frame::Encoding::Gzip);
+        reader.push(encode_frame(message.clone(), true));
+        assert!(reader.next().expect("it is valid") == Some(message.encode_to_vec().into()));
+    }
+
+    fn check_grpc_and_json(rpc: Rpc, message: &(impl Message + Clone + std::fmt::Debug + 'static)) {
+        check_grpc(message);
+        let pieces = ChunkedResponse::from_json(message.clone(), JsonCodec::for_rpc(rpc))
+            .expect("it is valid")
+            .expect("it has pairs");
+        let whole = JsonCodec::for_rpc(rpc).encode(message).expect("it is valid");
+        assert_eq!(pieces.json_length(), whole.len());
+        assert!(join_chunks(pieces) == whole);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            cases: 64, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Default::default()
+        })]
+
+        #[test]
+        fn joined_chunks_equal_unchunked_encoding(response in any_response()) {
+            match response {
+                Response::ResponseRange(range) => {
+                    check_grpc_and_json(Rpc::Range, &range);
+                    check_grpc(&RangeStreamResponse { range_response: Some(range) });
+                }
+                Response::ResponsePut(put) => check_grpc_and_json(Rpc::Put, &put),
+                Response::ResponseDeleteRange(delete) => check_grpc_and_json(Rpc::DeleteRange, &delete),
+                Response::ResponseTxn(txn) => check_grpc_and_json(Rpc::Txn, &txn),
+            }
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Messages in protobuf's JSON format: with the field names of the .proto files, 64-bit numbers as strings, bytes in
+//! base64, and without default values.
+
+use std::collections::BTreeSet;
+use std::sync::{LazyLock, OnceLock};
+
+use api::Code;
+use bytes::{Bytes, BytesMut};
+use prost::Message;
+use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor};
+use proto::mvccpb::KeyValue;
+
+use crate::codec::{json_base64, json_transcode};
+use crate::descriptors::POOL;
+use crate::rpc::Rpc;
+use crate::status::RpcError;
+
+/// The message types of one call.
+#[derive(Clone, Debug)]
+pub(crate) struct JsonCodec {
+    request: MessageDescriptor,
+    /// The layout of the response, for [`json_transcode::put_json`].
+    response: usize,
+    bytes_fields: OnceLock<BTreeSet<String>>,
+}
+
+/// The message types of all calls, by their numbers.
+static CODECS: LazyLock<Vec<JsonCodec>> =
+    LazyLock::new(|| Rpc::ALL.iter().map(|rpc| JsonCodec::build(*rpc)).collect());
+
+impl JsonCodec {
+    /// The message types of a call. The first use takes several milliseconds.
+    pub(crate) fn for_rpc(rpc: Rpc) -> &'static Self {
+        &CODECS[rpc as usize]
+    }
+
+    fn build(rpc: Rpc) -> Self {
+        let (service, method) = rpc.names();
+        let service = POOL.get_service_by_name(service).expect("the services are built in");
+        let method = service.methods().find(|known| known.name() == method).expect("a known method");
+        Self {
+            request: method.input(),
+            response: json_transcode::layout_index(&method.output()),
+            bytes_fields: OnceLock::new(),
+        }
+    }
+
+    /// Parses a request body. An empty body and `null` are the empty message.
+    pub(crate) fn decode<Q: Message + Default>(&self, body: &[u8]) -> Result<Q, RpcError> {
+        let body = body.trim_ascii();
+        if body.is_empty() || body.starts_with(b"null") {
+            return Ok(Q::default());
+        }
+        self.parse(body)?.transcode_to().map_err(|error| invalid_argument(&error))
+    }
+
+    /// Parses a JSON object.
+    pub(crate) fn parse(&self, object: &[u8]) -> Result<DynamicMessage, RpcError> {
+        self.parse_strictly(object).or_else(|error| {
+            let fields = self.bytes_fields.get_or_init(|| json_base64::bytes_fields(&self.request));
+            self.parse_strictly(&json_base64::without_line_breaks(object, fields).ok_or(error)?)
+        })
+    }
+
+    fn parse_strictly(&self, object: &[u8]) -> Result<DynamicMessage, RpcError> {
+        let options = DeserializeOptions::new().deny_unknown_fields(false);
+        let mut source = serde_json::Deserializer::from_slice(object);
+        DynamicMessage::deserialize_with_options(self.request.clone(), &mut source, &options)
+            .map_err(|error| invalid_argument(&error))
+    }
+
+    /// The empty message.
+    pub(crate) fn empty_request(&self) -> DynamicMessage {
+        DynamicMessage::new(self.request.clone())
+    }
+
+    /// Encodes a response.
+    pub(crate) fn encode(&self, message: &impl Message) -> Result<Bytes, RpcError> {
+        let mut text = BytesMut::new();
+        self.encode_to(&mut text, message)?;
+        Ok(text.freeze())
+    }
+
+    fn encode_to(&self, out: &mut BytesMut, message: &impl Message) -> Result<(), RpcError> {
+        const OVERHEAD_BYTES: usize = 256;
+        let encoded = message.encode_to_vec();
+        // Most of it is base64.
+        out.reserve(encoded.len() / 3 * 4 + OVERHEAD_BYTES);
+        json_transcode::put_json(out, self.response, &encoded)
+            .ok_or_else(|| RpcError::new(Code::Internal, "the response cannot be converted to JSON"))
+    }
+}
+
+/// Appends a pair.
+pub(crate) fn put_key_value(out: &mut BytesMut, pair: &KeyValue) {
+    static LAYOUT: LazyLock<usize> = LazyLock::new(|| {
+        json_transcode::layout_index(
+            &POOL.get_message_by_name("mvccpb.KeyValue").expect("the messages are built in"),
+        )
+    });
+    json_transcode::put_json(out, *LAYOUT, &pair.encode_to_vec()).expect("a pair has the layout of its type");
+}
+
+/// The length of what [`put_key_value`] appends.
+pub(crate) fn key_value_length(pair: &KeyValue) -> usize {
+    let base64 = |bytes: &Bytes| bytes.len().div_ceil(3) * 4;
+    let decimal = |number: i64| {
+        number.unsigned_abs().checked_ilog10().map_or(0, |log| log as usize + 1) + usize::from(number < 0)
+    };
+    let fields = [
+        ("key", base64(&pair.key)),
+        ("create_revision", decimal(pair.create_revision)),
+        ("mod_revision", decimal(pair.mod_revision)),
+        ("version", decimal(pair.version)),
+        ("value", base64(&pair.value)),
+        ("lease", decimal(pair.lease)),
+    ];
+    // Empty fields are left out. A comma or the closing brace follows each of the others.
+    let written = fields
+        .iter()
+        .filter(|(_, length)| *length > 0)
+        .map(|(name, length)| name.len() + length + r#""":"","#.len());
+    "{".len() + written.sum::<usize>().max("}".len())
+}
+
+fn invalid_argument(error: &dyn std::fmt::Display) -> RpcError {
+    RpcError::new(Code::InvalidArgument, error.to_string())
+}
+
+/// Encodes the responses of a stream, one per line.
+#[derive(Clone, Debug)]
+pub(crate) struct LineEncoder(pub(crate) &'static JsonCodec);
+
+impl LineEncoder {
+    /// Appends a response.
+    pub(crate) fn put_line(&self, out: &mut BytesMut, answer: &impl Message) -> Result<(), RpcError> {
+        out.extend_from_slice(br#"{"result":"#);
+        self.0.encode_to(out, answer)?;
+        out.extend_from_slice(b"}\n");
+        Ok(())
+    }
+}

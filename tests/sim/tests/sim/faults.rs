@@ -1,0 +1,244 @@
+//! Faults caused by operators, machines and networks.
+
+use std::sync::atomic::Ordering;
+
+use command::Command;
+use consensus::{Change, Proposal, ProposalKind};
+use types::{AlarmKind, MemberId, MemberRecord};
+use wal::sim::Loss;
+
+use crate::history::Request;
+use crate::invariants::CheckResult;
+use crate::member::{MemberState, member_id, member_record, node_index};
+use crate::plan::{Fault, NetworkQuality, TICK};
+use crate::world::{Event, World};
+
+impl World {
+    /// Causes one fault, and schedules the next.
+    pub(crate) fn inject_fault(&mut self) -> CheckResult {
+        if self.healing {
+            return Ok(());
+        }
+        let gap = self.chance.between(1, self.plan.fault_gap);
+        self.schedule(gap, Event::Fault);
+        let trouble = self.plan.random_fault(&mut self.chance);
+        let place = self.random_member();
+        self.trace.log(self.now, || format!("trouble: {trouble:?} ({place})"));
+        match trouble {
+            Fault::Network => self.network.quality = NetworkQuality::random(&mut self.chance),
+            Fault::Partition => self.partition(),
+            Fault::OneWay => {
+                let other = self.random_member();
+                self.network.set_link(place, other, false);
+            }
+            Fault::Heal => self.network.heal(),
+            Fault::PowerLoss => self.lose_power(place),
+            Fault::PowerLossSoon => {
+                let changes = self.members[place].wal_disk.changes() + self.chance.below(12);
+                self.members[place].wal_disk.cut_power_at(changes);
+            }
+            Fault::Kill => self.kill(place),
+            Fault::Blackout => {
+                for place in 0..self.members.len() {
+                    self.lose_power(place);
+                }
+            }
+            Fault::Pause => {
+                let long = *self.chance.pick(&[5, 20, 60]);
+                self.members[place].paused_until = self.now + self.chance.between(1, long * TICK);
+            }
+            Fault::ClockRate => {
+                let percent = *self.chance.pick(&[70, 85, 100, 100, 115, 140]);
+                let wall_percent = *self.chance.pick(&[0, 50, 100, 100, percent, 200]);
+                self.members[place].clock.set_rates(self.now, percent, wall_percent);
+                self.checks.leases.record_clock_rate(percent);
+            }
+            Fault::ClockJump => {
+                let by_ms = *self.chance.pick(&[-5000, -300, 300, 5000, 60_000]);
+                self.members[place].clock.jump(by_ms);
+            }
+            Fault::SlowDisk => {
+                self.members[place].disk_time = *self.chance.pick(&[200, 500, TICK, 10 * TICK, 40 * TICK]);
+            }
+            Fault::SlowApply => {
+                self.members[place].apply_time = *self.chance.pick(&[0, 0, TICK, 20 * TICK, 80 * TICK]);
+            }
+            Fault::FullDisk => {
+                self.members[place].disk_faults.full.store(true, Ordering::Relaxed);
+                let long = self.chance.between(5, 60) * TICK;
+                self.schedule(long, Event::FreeDisk(place));
+            }
+            Fault::FailedSync => {
+                let sync = self.members[place].wal_disk.writes_and_syncs().1;
+                self.members[place].wal_disk.fail_sync(sync);
+            }
+            Fault::Transfer => return self.transfer_leadership(),
+            Fault::Membership => return self.change_membership(),
+            Fault::Compaction => return self.compact(place),
+            Fault::Flush => return self.flush_if_running(place),
+        }
+        Ok(())
+    }
+
+    fn random_member(&mut self) -> usize {
+        let taken: Vec<usize> = self.active_members();
+        *self.chance.pick(&taken)
+    }
+
+    /// The members that are running or should be.
+    pub(crate) fn active_members(&self) -> Vec<usize> {
+        let is_taken = |place: &usize| matches!(self.members[*place].state, MemberState::Active { .. });
+        let taken: Vec<usize> = (0..self.members.len()).filter(is_taken).collect();
+        if taken.is_empty() { vec![0] } else { taken }
+    }
+
+    /// Disconnects some members from the others, in one or both directions.
+    fn partition(&mut self) {
+        let side = self.chance.next();
+        let way = self.chance.below(4);
+        for from in 0..self.members.len() {
+            for to in 0..self.members.len() {
+                let (here, there) = (side >> from & 1, side >> to & 1);
+                let cut = match way {
+                    0 => here > there,
+                    1 => here < there,
+                    _ => here != there,
+                };
+                if cut {
+                    self.network.set_link(from, to, false);
+                }
+            }
+        }
+    }
+
+    fn lose_power(&mut self, place: usize) {
+        if self.members[place].process.is_none() {
+            return;
+        }
+        let loss = match self.chance.below(4) {
+            0 => Loss::All,
+            1 => Loss::Nothing,
+            _ => Loss::Seed(self.chance.next()),
+        };
+        self.crash(place, Some(loss));
+    }
+
+    fn kill(&mut self, place: usize) {
+        if self.members[place].process.is_some() {
+            self.crash(place, None);
+        }
+    }
+
+    /// The leader transfers leadership to a random member.
+    fn transfer_leadership(&mut self) -> CheckResult {
+        let target = self.random_member();
+        let id = self.members[target].id;
+        for place in 0..self.members.len() {
+            if let Some(life) = &mut self.members[place].process {
+                life.replica.transfer_leadership(id);
+            }
+            self.handle_ready(place)?;
+        }
+        Ok(())
+    }
+
+    fn compact(&mut self, place: usize) -> CheckResult {
+        let Some(life) = &self.members[place].process else { return Ok(()) };
+        let revision = life.machine.mvcc().revision().0;
+        let back = self.chance.below(20);
+        let revision = revision.saturating_sub(back);
+        // Each revision is requested only once, so that each command can be found in the log.
+        if revision <= self.compacted {
+            return Ok(());
+        }
+        self.compacted = revision;
+        self.submit(place, Request::write(&Command::Compact(revision as i64)))?;
+        self.handle_ready(place)
+    }
+
+    fn flush_if_running(&mut self, place: usize) -> CheckResult {
+        if self.members[place].process.is_none() {
+            return Ok(());
+        }
+        self.flush(place)?;
+        self.handle_ready(place)
+    }
+
+    /// Requests a membership change from a random member, usually a valid one.
+    fn change_membership(&mut self) -> CheckResult {
+        let place = self.random_member();
+        if self.members[place].process.is_none() {
+            return Ok(());
+        }
+        let (command, kind) = if self.chance.happens(250) {
+            (self.random_member_update(), ProposalKind::Normal)
+        } else {
+            let Some((command, change)) = self.random_change() else { return Ok(()) };
+            (command, ProposalKind::Change(change))
+        };
+        self.trace.log(self.now, || format!("{place}    is asked for {command:?}"));
+        // These commands are not searched in the log, so they may repeat.
+        let proposal = Proposal { data: command.encode(), ticket: u64::MAX, kind };
+        if let Some(life) = &mut self.members[place].process {
+            life.replica.propose(&mut vec![proposal]);
+        }
+        self.handle_ready(place)
+    }
+
+    /// A command that changes the member list, but not the votes.
+    fn random_member_update(&mut self) -> Command {
+        let place = self.chance.place(self.members.len());
+        let id = member_id(place);
+        match self.chance.below(3) {
+            0 => Command::SetMember(MemberRecord { name: "said".to_owned(), ..member_record(place, false) }),
+            1 => {
+                let peer_urls = vec![format!("http://10.1.0.{place}:{}", self.chance.between(2380, 2382))];
+                Command::UpdateMember { id, peer_urls }
+            }
+            _ => Command::Alarm { raise: self.chance.happens(500), member: id, kind: AlarmKind::Corrupt },
+        }
+    }
+
+    fn random_change(&mut self) -> Option<(Command, Change)> {
+        let roll = self.checks.membership.newest();
+        let voters: Vec<MemberId> = roll.voters.iter().copied().collect();
+        let everybody: Vec<MemberId> = roll.voters.iter().chain(&roll.learners).copied().collect();
+        let drawn = self.chance.below(10);
+        if drawn < 4 {
+            let learner = drawn < 3;
+            // Sometimes choose a removed member, which must be rejected.
+            let removed: Vec<usize> = roll.removed.iter().map(|id| node_index(*id)).collect();
+            let place = if !removed.is_empty() && self.chance.happens(200) {
+                *self.chance.pick(&removed)
+            } else {
+                self.members.iter().position(|member| member.state == MemberState::Unused)?
+            };
+            let id = member_id(place);
+            let change = if learner { Change::AddLearner(id) } else { Change::AddVoter(id) };
+            return Some((Command::AddMember(member_record(place, learner)), change));
+        }
+        if drawn < 7 {
+            let id = *self.chance.pick(if roll.learners.is_empty() { &voters } else { &everybody });
+            let id = roll.learners.first().copied().unwrap_or(id);
+            return Some((Command::PromoteMember(id), Change::Promote(id)));
+        }
+        if voters.len() < 3 && !self.chance.happens(150) {
+            return None;
+        }
+        let id = *self.chance.pick(&everybody);
+        Some((Command::RemoveMember(id), Change::Remove(id)))
+    }
+
+    /// A member was added: it can be started now, and gets the current member list.
+    pub(crate) fn on_member_added(&mut self, change: Change) {
+        let (Change::AddVoter(id) | Change::AddLearner(id)) = change else { return };
+        let place = node_index(id);
+        if self.members[place].state != MemberState::Unused {
+            return;
+        }
+        let peers = self.checks.membership.newest().voters.into_iter().filter(|voter| *voter != id).collect();
+        self.members[place].state = MemberState::Active { peers };
+        let delay = self.chance.between(1, 30 * TICK);
+        self.schedule(delay, Event::Start(place));
+    }
+}

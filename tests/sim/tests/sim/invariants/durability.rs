@@ -1,0 +1,58 @@
+//! When a message is sent, everything that it promises is on the sender's disk: its term (including its vote), and
+//! the entries that it acknowledges. Only a leader may send entries that are not on its own disk yet.
+
+use consensus::Envelope;
+use wal::Wal;
+
+use super::{CheckResult, require};
+
+const NAME: &str = "promises";
+
+/// The promises of a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct DurabilityClaim {
+    term: u64,
+    acknowledged: Option<u64>,
+}
+
+/// Reads the promises of a message; `None` if there are none, as in a pre-vote request.
+pub(crate) fn parse_claim(envelope: &Envelope) -> Option<DurabilityClaim> {
+    let words = envelope.describe();
+    let number = |name: &str| {
+        let rest = words.split_once(name)?.1;
+        rest.split(' ').next()?.parse::<u64>().ok()
+    };
+    let kind = words.split(' ').next()?;
+    let rejects = words.contains(" rejected");
+    match kind {
+        "RequestVote" | "Append" | "Heartbeat" | "HeartbeatResponse" => {
+            Some(DurabilityClaim { term: number("term=")?, acknowledged: None })
+        }
+        "RequestVoteResponse" => Some(DurabilityClaim { term: number("term=")?, acknowledged: None }),
+        "AppendResponse" => {
+            let acknowledged = if rejects { None } else { number("index=") };
+            Some(DurabilityClaim { term: number("term=")?, acknowledged })
+        }
+        _ => None,
+    }
+}
+
+impl DurabilityClaim {
+    /// Its term.
+    pub(crate) fn term(self) -> u64 {
+        self.term
+    }
+
+    /// Checks that the promises survive a power failure.
+    pub(crate) fn check(self, place: usize, wal: &Wal) -> CheckResult {
+        let (term, last) = (wal.hard_state().term, wal.last_index());
+        require(NAME, self.term <= term, || {
+            format!("member {place} sends a message in term {}, but has only term {term} on disk", self.term)
+        })?;
+        // Entries acknowledged in an older term were on disk, but a later leader may have replaced them since.
+        let acknowledged = self.acknowledged.filter(|_| self.term == term).unwrap_or_default();
+        require(NAME, acknowledged <= last, || {
+            format!("member {place} acknowledges index {acknowledged}, but its log ends at {last} on disk")
+        })
+    }
+}

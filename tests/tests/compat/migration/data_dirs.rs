@@ -1,0 +1,166 @@
+//! Converts the data directory of a stopped etcd with v2 keys and users, including entries that are only in its log.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use ::tests::v2::V2Client;
+use ::tests::{Cluster, Release, http1};
+use anyhow::{Context, ensure};
+
+use crate::migration::data::{Dataset, check_auth, dump_state, fill, first_difference, hashes, leases};
+use crate::migration::system::ServerKind;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Creates v2 nodes of all kinds, and users.
+fn fill_v2(address: SocketAddr) -> anyhow::Result<()> {
+    let mut v2 = V2Client::new(&[address], TIMEOUT);
+    for number in 0..300 {
+        v2.request_with_retry("PUT", &format!("/tree/{}/{number}", number % 7), &[("value", "some")])?;
+    }
+    for number in 0..20 {
+        v2.request_with_retry("POST", "/queue", &[("value", "job")])?;
+        v2.request_with_retry("PUT", &format!("/later/{number}"), &[("value", "x"), ("ttl", "7200")])?;
+    }
+    v2.request_with_retry("PUT", "/_hidden/a", &[("value", "1")])?;
+    // The second attempt fails, because the directory exists.
+    v2.request("PUT", "/gone/soon", &[("dir", "true"), ("ttl", "3600")])?;
+    v2.request_with_retry("PUT", "/tree/1/1", &[("value", "swapped"), ("prevValue", "some")])?;
+    v2.request_with_retry("PUT", "/tree/1/8", &[("value", "there"), ("prevExist", "true")])?;
+    v2.request_with_retry("DELETE", "/tree/2?recursive=true", &[])?;
+    v2.request("PUT", "/tree/3/3", &[("value", "no"), ("prevValue", "other")])?;
+    Ok(())
+}
+
+fn fill_v2_users(address: SocketAddr) -> anyhow::Result<()> {
+    for (path, body) in [
+        ("roles/reader", r#"{"role":"reader","permissions":{"kv":{"read":["/tree/*"],"write":[]}}}"#),
+        ("users/root", r#"{"user":"root","password":"secret"}"#),
+        ("users/ana", r#"{"user":"ana","password":"word","roles":["reader"]}"#),
+    ] {
+        let request = http1::request("PUT", &format!("/v2/auth/{path}"), &[], Some(body.as_bytes()));
+        let reply = http1::exchange(address, &request, TIMEOUT)?;
+        ensure!(reply.status < 300, "{path}: {}", reply.body_text());
+    }
+    Ok(())
+}
+
+/// Response bodies and indexes, without the remaining TTL, which depends on the clock.
+fn dump_v2(address: SocketAddr) -> anyhow::Result<String> {
+    let mut image = String::new();
+    for target in [
+        "/v2/keys/?recursive=true&sorted=true",
+        "/v2/keys/_hidden?recursive=true&sorted=true",
+        "/v2/auth/users/ana",
+        "/v2/auth/roles/reader",
+        "/v2/auth/enable",
+    ] {
+        let reply = http1::exchange(address, &http1::request("GET", target, &[], None), TIMEOUT)?;
+        let mut body = reply.body_text();
+        while let Some(at) = body.find("\"ttl\":") {
+            let end =
+                body.get(at..).and_then(|rest| rest.find(',')).context("the ttl is not the last field")?;
+            body.replace_range(at..=at.saturating_add(end), "");
+        }
+        let index = reply.header("x-etcd-index").unwrap_or_default();
+        let line = format!("{target} {} {index} {body}\n", reply.status);
+        image.push_str(&line);
+    }
+    Ok(image)
+}
+
+fn convert_and_start(folder: &Path) -> anyhow::Result<Cluster> {
+    let mut kvorum = Cluster::prepare(&ServerKind::Kvorum.settings()?)?;
+    let setup = kvorum.member(0).setup.clone();
+    restore_from_dir(
+        folder,
+        &[
+            &format!("--name={}", setup.name),
+            &format!("--initial-cluster={}", setup.initial_cluster),
+            &format!("--initial-advertise-peer-urls={}", setup.peer_url()),
+            &format!("--data-dir={}", kvorum.member(0).data_dir().display()),
+        ],
+    )?;
+    kvorum.start_all()?;
+    Ok(kvorum)
+}
+
+fn restore_from_dir(folder: &Path, flags: &[&str]) -> anyhow::Result<String> {
+    let from = format!("--from-data-dir={}", folder.display());
+    ServerKind::Kvorum.run_cli(&[&["snapshot", "restore", &from], flags].concat())
+}
+
+/// Checks that `folder` is rejected for this reason, and that no files are left behind.
+fn ensure_refused(folder: &Path, reason: &str) -> anyhow::Result<()> {
+    let target = folder.with_extension("refused");
+    let refused = restore_from_dir(folder, &[&format!("--data-dir={}", target.display())]).expect_err(reason);
+    ensure!(refused.to_string().contains(reason), "{refused}");
+    ensure!(!target.exists(), "{} was left", target.display());
+    Ok(())
+}
+
+/// Flips a bit of an entry in the middle of the log, checks that the error is detected, and restores the bit.
+fn ensure_wal_damage_detected(folder: &Path) -> anyhow::Result<()> {
+    let segment = fs::read_dir(folder.join("member/wal"))?
+        .filter_map(|entry| entry.ok().map(|entry| entry.path()))
+        .filter(|path| path.extension().is_some_and(|end| end == "wal"))
+        .min()
+        .context("a file of the log")?;
+    let whole = fs::read(&segment)?;
+    let mut bad = whole.clone();
+    let middle = whole.windows(7).position(|window| window == b"/tree/5").context("an entry")?;
+    *bad.get_mut(middle).context("a byte")? ^= 1;
+    fs::write(&segment, bad)?;
+    ensure_refused(folder, "a checksum does not match")?;
+    fs::write(&segment, whole)?;
+    Ok(())
+}
+
+fn check_conversion(release: Release) -> anyhow::Result<()> {
+    let mut etcd = Cluster::start(&ServerKind::Etcd(release).settings()?)?;
+    let address = etcd.member(0).address();
+    fill_v2(address)?;
+    let filled: Dataset = fill(&etcd)?;
+    fill_v2_users(address)?;
+    // The last writes are only in the log.
+    fill_v2(address)?;
+    crate::migration::data::ctl(&etcd, &[crate::migration::data::ROOT, "put", "key/last", "in the log"])?;
+    let (expected, leased) = (dump_state(&etcd, &filled)?, leases(&etcd)?);
+    let (expected_v2, hashed) = (dump_v2(address)?, hashes(&etcd, &filled)?);
+    let folder = etcd.member(0).data_dir();
+    ensure_refused(&folder, "is in use: stop etcd first")?;
+    // Like a power failure: data that is not in the database is in the log.
+    etcd.member_mut(0).kill()?;
+    ensure_wal_damage_detected(&folder)?;
+    let began = Instant::now();
+    let kvorum = convert_and_start(&folder)?;
+    eprintln!("{} was converted and started: {:.1} s", release.version(), began.elapsed().as_secs_f64());
+    let found = dump_state(&kvorum, &filled)?;
+    ensure!(found == expected, "{:?}", first_difference(&found, &expected));
+    ensure!(leases(&kvorum)? == leased, "leases");
+    // After restoring our snapshot, etcd calculates the same hashes of the history.
+    let saved = ServerKind::Etcd(release).save(&kvorum, "kvorum.db")?;
+    let back = ServerKind::Etcd(release).restore_and_start(&saved, &[])?;
+    ensure!(hashes(&back, &filled)? == hashed, "hashes");
+    back.done()?;
+    let found_v2 = dump_v2(kvorum.member(0).address())?;
+    ensure!(found_v2 == expected_v2, "{:?}", first_difference(&found_v2, &expected_v2));
+    check_auth(&kvorum)?;
+    // The converted cluster accepts writes.
+    let mut v2 = V2Client::new(&[kvorum.member(0).address()], TIMEOUT);
+    v2.request_with_retry("PUT", "/tree/1/1", &[("value", "here")])?;
+    kvorum.done()?;
+    etcd.done()
+}
+
+#[test]
+fn etcd_3_4_data_dir_converts_without_loss() -> anyhow::Result<()> {
+    check_conversion(Release::V3_4)
+}
+
+#[test]
+fn etcd_3_5_data_dir_converts_without_loss() -> anyhow::Result<()> {
+    check_conversion(Release::V3_5)
+}

@@ -1,0 +1,77 @@
+//! A member whose data differs from the others' is detected, stops serving clients, and is rebuilt with the steps in
+//! docs/operations/storage.md.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ::tests::cluster::{ClusterConfig, Writer};
+use ::tests::{Cluster, operator, until};
+use anyhow::{Context, ensure};
+use bytes::Bytes;
+use types::{Key, LeaseId, Put};
+
+/// A timeout that covers an election.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Writes a key into the database of a stopped member, bypassing its log.
+fn insert_key_offline(database: &Path) -> anyhow::Result<()> {
+    let store = Arc::new(store::Store::open(database, &store::Options::default())?);
+    let machine = apply::StateMachine::open(Arc::clone(&store))?;
+    let mut writer = machine.mvcc().begin();
+    let key = Key::new(Bytes::from_static(b"ghost")).context("a key")?;
+    let value = Bytes::from_static(b"?");
+    writer.put(&Put {
+        key,
+        value,
+        lease: LeaseId::default(),
+        prev_kv: false,
+        ignore_value: false,
+        ignore_lease: false,
+    })?;
+    let mut batch = store.batch();
+    writer.stage(&mut batch);
+    store.write(batch)?;
+    writer.publish();
+    store.flush()?;
+    Ok(())
+}
+
+#[test]
+fn diverged_member_raises_corrupt_alarm_and_is_rebuilt() -> anyhow::Result<()> {
+    let program = ::tests::Program::kvorum()?;
+    let settings = ClusterConfig::new(&program, 3).flags(&["--experimental-corrupt-check-time=1s"]);
+    let mut cluster = Cluster::start(&settings)?;
+    let writer = Writer::start(cluster.member(0).address(), "k", TIMEOUT)?;
+    writer.wait_more(100)?;
+    cluster.wait_equal(&[0, 1, 2])?;
+    cluster.member_mut(2).terminate()?;
+    insert_key_offline(&cluster.member(2).data_dir().join("member/db"))?;
+    cluster.spawn(2)?;
+    let told = until(TIMEOUT, || {
+        let alarms = cluster.etcdctl(&[0], &["alarm", "list"]).ok()?;
+        alarms.contains("CORRUPT").then_some(alarms)
+    });
+    let alarms = told.with_context(|| format!("no alarm was raised\n{}", cluster.logs()))?;
+    let id = operator::member_id(&cluster, &[0], &cluster.member(2).setup.name)?;
+    ensure!(alarms.contains(&id.to_string()), "{id} is wrong, and not: {alarms}");
+    ensure!(alarms.lines().count() == 1, "another member has an alarm too: {alarms}");
+    cluster.member(2).wait_logged(&["data differs from the others"])?;
+    let refused = cluster.member(2).client()?.put("x", "1").err().context("it takes writes")?;
+    ensure!(format!("{refused:#}").contains("corrupt"), "{refused:#}");
+    ensure!(cluster.member(2).client()?.get_local("ghost").is_err(), "it returns a value never written");
+    writer.wait_more(50)?;
+
+    cluster.member_mut(2).terminate()?;
+    operator::replace(&mut cluster, 2)?;
+    cluster.member_mut(2).wait_ready()?;
+    cluster.etcdctl(&[0], &["alarm", "disarm"])?;
+    ensure!(cluster.etcdctl(&[0], &["alarm", "list"])?.trim().is_empty(), "the alarm is still active");
+    writer.wait_more(50)?;
+    let report = writer.finish()?;
+    report.check_no_failures()?;
+    report.check(&cluster.member(2).client()?)?;
+    cluster.wait_equal(&[0, 1, 2])?;
+    ensure!(cluster.member(2).client()?.get("ghost")?.is_none(), "the wrong key still exists");
+    cluster.done()
+}

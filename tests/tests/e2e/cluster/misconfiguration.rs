@@ -1,0 +1,110 @@
+//! Operator mistakes: each leads to a message that names the mistake, and none harms the cluster.
+
+use ::tests::cluster::{ClusterConfig, is_etcd, program};
+use ::tests::{Cluster, operator};
+use anyhow::ensure;
+
+/// Fails unless member `number` exits with an error status and one of these messages.
+fn expect_exit(cluster: &mut Cluster, number: usize, words: &[&str]) -> anyhow::Result<()> {
+    let status = cluster.member_mut(number).wait_exit()?;
+    ensure!(!status.success(), "it exited with {status}");
+    ensure!(!cluster.member(number).log().contains("panicked"), "{}", cluster.member(number).log_tail());
+    cluster.member(number).wait_logged(words)
+}
+
+#[test]
+fn peer_url_missing_from_initial_cluster_is_refused() -> anyhow::Result<()> {
+    let mut cluster = Cluster::prepare(&ClusterConfig::new(&program()?, 3))?;
+    cluster.member_mut(0).setup.advertised_port = cluster.member(1).setup.peer_port;
+    cluster.spawn(0)?;
+    expect_exit(&mut cluster, 0, &["but missing from --initial-advertise-peer-urls"])?;
+    cluster.done()
+}
+
+#[test]
+fn duplicate_peer_url_is_refused() -> anyhow::Result<()> {
+    let mut cluster = Cluster::prepare(&ClusterConfig::new(&program()?, 2))?;
+    let url = cluster.member(0).setup.peer_url();
+    cluster.member_mut(0).setup.initial_cluster = format!("m1={url},m2={url}");
+    cluster.spawn(0)?;
+    expect_exit(&mut cluster, 0, &["has duplicate url", "duplicate"])?;
+    cluster.done()
+}
+
+#[test]
+fn join_without_member_add_is_refused() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 1))?;
+    let stranger = cluster.add_process("existing")?;
+    cluster.spawn(stranger)?;
+    expect_exit(&mut cluster, stranger, &["member count is unequal"])?;
+    ensure!(cluster.member(0).is_healthy(), "the cluster is not healthy");
+    cluster.done()
+}
+
+#[test]
+fn removed_member_cannot_rejoin() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
+    let id = cluster.member(2).client()?.id()?;
+    cluster.member_mut(2).kill()?;
+    operator::remove(&cluster, &[0, 1], id)?;
+    cluster.spawn(2)?;
+    cluster.member(2).wait_logged(&["removed"])?;
+    ensure!(!cluster.member(2).is_healthy(), "a removed member serves");
+    cluster.member(0).client()?.put("k", "1")?;
+    ensure!(cluster.member(0).client()?.members()?.len() == 2, "the removed member is in the list again");
+    cluster.done()
+}
+
+#[test]
+fn data_dir_of_another_cluster_is_refused() -> anyhow::Result<()> {
+    let settings = ClusterConfig::new(&program()?, 1);
+    let mut foreign = Cluster::prepare(&settings)?;
+    foreign.member_mut(0).setup.token = "another".to_owned();
+    foreign.start_all()?;
+    foreign.member(0).client()?.put("k", "foreign")?;
+    foreign.member_mut(0).terminate()?;
+
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
+    cluster.member_mut(2).terminate()?;
+    cluster.member(2).wipe()?;
+    copy(&foreign.member(0).data_dir(), &cluster.member(2).data_dir())?;
+    cluster.spawn(2)?;
+    if is_etcd(&program()?) {
+        // etcd accepts the folder and serves its content, separate from the cluster.
+        cluster.member(0).wait_logged(&["cluster ID mismatch"])?;
+    } else {
+        expect_exit(&mut cluster, 2, &["the data directory belongs to another cluster"])?;
+    }
+    ensure!(cluster.member(0).client()?.get("k")?.is_none(), "the cluster has data of the other cluster");
+    foreign.done()?;
+    cluster.done()
+}
+
+#[test]
+fn peer_of_another_cluster_is_rejected_and_logged() -> anyhow::Result<()> {
+    const ALREADY_RUNNING: &str = "a cluster without this member is already running";
+    let mut cluster = Cluster::prepare(&ClusterConfig::new(&program()?, 3))?;
+    cluster.member_mut(2).setup.token = "another".to_owned();
+    for number in 0..3 {
+        cluster.spawn(number)?;
+    }
+    cluster.member_mut(0).wait_ready()?;
+    // If it starts late, it finds a cluster that does not have it.
+    cluster.member(2).wait_logged(&["cluster ID mismatch", ALREADY_RUNNING])?;
+    let told =
+        |cluster: &Cluster, number: usize| cluster.member(number).log().contains("cluster ID mismatch");
+    let both = ::tests::until(std::time::Duration::from_secs(10), || {
+        (told(&cluster, 0) || told(&cluster, 1) || cluster.member(2).log().contains(ALREADY_RUNNING))
+            .then_some(())
+    });
+    ensure!(both.is_some(), "no member logs the connection of a foreign member:\n{}", cluster.logs());
+    ensure!(!cluster.member(2).is_healthy(), "the foreign member is healthy");
+    cluster.member(0).client()?.put("k", "1")?;
+    cluster.done()
+}
+
+fn copy(from: &std::path::Path, to: &std::path::Path) -> anyhow::Result<()> {
+    let status = std::process::Command::new("cp").arg("-a").arg(from).arg(to).status()?;
+    ensure!(status.success(), "cp exited with {status}");
+    Ok(())
+}

@@ -1,0 +1,79 @@
+//! A slow disk: its member lags behind, even as the leader, but nothing waits for it while a majority has faster
+//! disks.
+
+use std::time::Duration;
+
+use ::tests::cluster::{ClusterConfig, LagInjector, Writer};
+use ::tests::{Cluster, http1};
+use anyhow::{Context, ensure};
+
+/// A timeout that covers an election.
+const TIMEOUT: Duration = Duration::from_secs(15);
+/// Delay of each sync.
+const SYNC_DELAY: Duration = Duration::from_millis(200);
+/// Number of sequential writes by one client.
+const WRITES: u64 = 200;
+
+/// Three members, the last one with a slow disk.
+fn with_slow_disk() -> anyhow::Result<Cluster> {
+    let program = ::tests::Program::kvorum()?;
+    let mut cluster = Cluster::prepare(&ClusterConfig::new(&program, 3))?;
+    let lag = LagInjector::build(cluster.dir())?;
+    lag.delay_syncs(&mut cluster.member_mut(2).setup, SYNC_DELAY);
+    cluster.start_all()?;
+    Ok(cluster)
+}
+
+/// How often the slow member has synced its log.
+fn sync_count(cluster: &Cluster) -> anyhow::Result<u64> {
+    let request = http1::request("GET", "/metrics", &[], None);
+    let metrics = http1::exchange(cluster.member(2).address(), &request, TIMEOUT)?.body_text();
+    let count =
+        metrics.lines().find_map(|line| line.strip_prefix("etcd_disk_wal_fsync_duration_seconds_count "));
+    Ok(count.context("the number of syncs")?.parse()?)
+}
+
+fn lead(cluster: &mut Cluster, number: usize) -> anyhow::Result<()> {
+    let leader = cluster.wait_leader()?;
+    if leader != number {
+        let id = format!("{:x}", cluster.member(number).client()?.id()?);
+        cluster.etcdctl(&[leader], &["move-leader", &id])?;
+    }
+    ensure!(cluster.wait_leader()? == number, "leadership was not transferred");
+    Ok(())
+}
+
+/// Writes through member 0 while `leader` leads. Writes must not wait for the slow disk, and its member must not be
+/// considered dead.
+fn write_past_the_slow_disk(leader: usize) -> anyhow::Result<()> {
+    let mut cluster = with_slow_disk()?;
+    lead(&mut cluster, leader)?;
+    let term = cluster.member(0).client()?.status()?.raft_term;
+    let writer = Writer::start(cluster.member(0).address(), "k", TIMEOUT)?;
+    let before = sync_count(&cluster)?;
+    writer.wait_more(WRITES)?;
+    let synced = sync_count(&cluster)? - before;
+    let report = writer.finish()?;
+    // The writes are sequential, so each one that waits for the slow disk needs a sync of its own.
+    ensure!(synced < WRITES / 2, "{WRITES} writes waited for {synced} syncs of the slow disk");
+    report.check_no_failures()?;
+    cluster.wait_equal(&[0, 1, 2])?;
+    report.check(&cluster.member(2).client()?)?;
+    ensure!(cluster.wait_leader()? == leader, "the slow disk led to another leader");
+    ensure!(cluster.member(0).client()?.status()?.raft_term == term, "the slow disk caused elections");
+    // It lags behind, and loses nothing when it is killed now.
+    cluster.member_mut(2).kill()?;
+    cluster.restart(2)?;
+    cluster.wait_equal(&[0, 1, 2])?;
+    cluster.done()
+}
+
+#[test]
+fn slow_follower_disk_delays_no_write_needs_cc() -> anyhow::Result<()> {
+    write_past_the_slow_disk(0)
+}
+
+#[test]
+fn slow_leader_disk_delays_no_write_needs_cc() -> anyhow::Result<()> {
+    write_past_the_slow_disk(2)
+}

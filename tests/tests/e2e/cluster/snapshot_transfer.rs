@@ -1,0 +1,99 @@
+//! The transfer of a snapshot is resumed after the connection broke or the receiving process was killed.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use ::tests::cluster::{ClusterConfig, Link};
+use ::tests::{Cluster, operator, until};
+use anyhow::{Context, ensure};
+use rand::distr::{Alphanumeric, SampleString as _};
+
+/// Timeout of each step, even on a busy machine.
+const TIMEOUT: Duration = Duration::from_mins(1);
+/// Number of values. They are random, so that compression hardly reduces them.
+const VALUES: usize = 40;
+const VALUE_BYTES: usize = 512 << 10;
+/// How much must be received before the interruption.
+const PARTIAL_BYTES: u64 = 3 << 20;
+/// Delay for every 64 KiB: the whole transfer takes about five seconds.
+const SLOW_LINK: Link = Link::Slow(Duration::from_millis(15));
+
+/// A new member that was added but not started, with a slow link to the leader.
+struct SlowJoin {
+    cluster: Cluster,
+    leader: usize,
+    newcomer: usize,
+}
+
+fn prepare_join() -> anyhow::Result<SlowJoin> {
+    let program = ::tests::Program::kvorum()?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program, 3).linked())?;
+    let leader = cluster.wait_leader()?;
+    let client = cluster.member(leader).client()?;
+    for number in 0..VALUES {
+        let value = Alphanumeric.sample_string(&mut rand::rng(), VALUE_BYTES);
+        client.put(&format!("k{number}"), &value)?;
+    }
+    let newcomer = operator::register_member(&mut cluster, &[leader], &[])?;
+    cluster.links().set_both(leader, newcomer, SLOW_LINK);
+    Ok(SlowJoin { cluster, leader, newcomer })
+}
+
+impl SlowJoin {
+    /// Waits until a part of the snapshot is received, but not all of it.
+    fn wait_partial(&self) -> anyhow::Result<()> {
+        let folder = self.cluster.member(self.newcomer).data_dir().join("member/snap");
+        let amid = until(TIMEOUT, || (received_bytes(&folder) >= PARTIAL_BYTES).then_some(()));
+        amid.with_context(|| format!("no snapshot arrives\n{}", self.cluster.logs()))?;
+        ensure!(!self.log().contains("fetched a snapshot"), "the transfer was not interrupted");
+        Ok(())
+    }
+
+    fn log(&self) -> String {
+        self.cluster.member(self.newcomer).log()
+    }
+
+    /// Checks that the transfer was resumed and completed.
+    fn finish(mut self) -> anyhow::Result<()> {
+        self.cluster.member_mut(self.newcomer).wait_ready()?;
+        let log = self.log();
+        let resumed = log.lines().find(|line| line.contains("resuming the transfer of a snapshot"));
+        let resumed = resumed.with_context(|| format!("the transfer started from the beginning:\n{log}"))?;
+        let there: serde_json::Value = serde_json::from_str(resumed).context("a line of JSON")?;
+        let there = there["there"].as_u64().context("how much was there")?;
+        ensure!(there >= PARTIAL_BYTES - (1 << 20), "it discarded received data: {resumed}");
+        self.cluster.wait_equal(&[0, 1, 2, self.newcomer])?;
+        self.cluster.done()
+    }
+}
+
+/// Bytes of snapshots received so far.
+fn received_bytes(snap: &Path) -> u64 {
+    let folders = fs::read_dir(snap).into_iter().flatten().flatten();
+    let receiving = folders.filter(|folder| folder.path().extension().is_some_and(|end| end == "recv"));
+    let files = receiving.filter_map(|folder| fs::read_dir(folder.path()).ok()).flatten().flatten();
+    files.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
+}
+
+#[test]
+fn transfer_resumes_after_a_broken_connection() -> anyhow::Result<()> {
+    let mut scene = prepare_join()?;
+    scene.cluster.spawn(scene.newcomer)?;
+    scene.wait_partial()?;
+    scene.cluster.links().set_both(scene.leader, scene.newcomer, Link::Cut);
+    scene.cluster.member(scene.newcomer).wait_logged(&["the transfer of the snapshot was interrupted"])?;
+    scene.cluster.links().set_both(scene.leader, scene.newcomer, Link::Open);
+    scene.finish()
+}
+
+#[test]
+fn transfer_resumes_after_the_receiver_is_killed() -> anyhow::Result<()> {
+    let mut scene = prepare_join()?;
+    scene.cluster.spawn(scene.newcomer)?;
+    scene.wait_partial()?;
+    scene.cluster.member_mut(scene.newcomer).kill()?;
+    scene.cluster.links().set_both(scene.leader, scene.newcomer, Link::Open);
+    scene.cluster.spawn(scene.newcomer)?;
+    scene.finish()
+}

@@ -1,0 +1,91 @@
+//! `doctor`, `top` and `status` say only what they know, and errors name their real cause.
+
+use ::tests::cluster::ClusterConfig;
+use ::tests::{Cluster, Program, etcdctl, until};
+use anyhow::{Context, ensure};
+
+use crate::kvorumctl::{DEAD_URL, TIMEOUT, TestMember, run_with, stderr, stdout};
+
+/// Both outputs, on one line.
+fn output_of(endpoint: &str, words: &[&str]) -> String {
+    let output = run_with(words, &[("ETCDCTL_ENDPOINTS", endpoint)]).expect("it runs");
+    (stdout(&output) + &stderr(&output)).split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+fn wait_output(endpoint: &str, words: &[&str], wanted: &str) -> anyhow::Result<String> {
+    let found = until(TIMEOUT, || Some(output_of(endpoint, words)).filter(|text| text.contains(wanted)));
+    found.with_context(|| format!("{words:?} lacks {wanted:?}: {}", output_of(endpoint, words)))
+}
+
+#[test]
+fn doctor_distinguishes_unreachable_down_and_no_quorum() -> anyhow::Result<()> {
+    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 3))?;
+    let url = cluster.member(0).setup.client_url();
+    // As in a container, one advertised URL leads to the asked member itself, and the other one nowhere.
+    for (number, advertised) in [(1, url.as_str()), (2, DEAD_URL)] {
+        cluster.member_mut(number).setup.flags.push(format!("--advertise-client-urls={advertised}"));
+    }
+    cluster.start_all()?;
+    let well = wait_output(&url, &["doctor"], "0 down; 1 more can fail")?;
+    ensure!(well.contains("m3: is connected to the cluster, but not reachable from here"), "{well}");
+    ensure!(!well.contains("no majority"), "{well}");
+    wait_output(&url, &["top", "--once"], "m2 unreachable")?;
+
+    cluster.member_mut(2).kill()?;
+    let degraded = wait_output(&url, &["doctor"], "m3: is down or cut off")?;
+    ensure!(degraded.contains("1 down; 0 more can fail") && !degraded.contains("no majority"), "{degraded}");
+    wait_output(&url, &["top", "--once"], "m3 down")?;
+    cluster.member_mut(1).kill()?;
+    wait_output(&url, &["status"], "no leader")?;
+    wait_output(&url, &["--command-timeout=2s", "doctor"], "they are no majority")?;
+    cluster.done()
+}
+
+#[test]
+fn refused_connections_missing_logins_and_wrong_ports_are_named() -> anyhow::Result<()> {
+    let member = TestMember::start()?;
+    let (url, peer) = (member.url(), member.member().setup.peer_url());
+    for (endpoint, words, wanted) in [
+        (peer.as_str(), &["get", "k"][..], "looks like a peer port"),
+        (&url.replace("http", "https"), &["status"], "this port does not use TLS"),
+        (DEAD_URL, &["delete", "k"], "did you mean del?"),
+        (DEAD_URL, &["gte", "k"], "did you mean get?"),
+        (DEAD_URL, &["grant"], "did you mean lease grant?"),
+        (DEAD_URL, &["--version"], "kvorumctl version: "),
+    ] {
+        wait_output(endpoint, words, wanted)?;
+    }
+    etcdctl::create_users(|words| etcdctl::run(&url, words).map(drop))?;
+    for command in ["doctor", "top", "status"] {
+        // Without a time limit, this returns only if it does not wait for the endpoint.
+        wait_output(DEAD_URL, &["--command-timeout=0", command], "Connection refused")?;
+        let denied = wait_output(&url, &[command], "use --user")?;
+        ensure!(!denied.contains("answer"), "{denied}");
+    }
+    member.finish()
+}
+
+#[test]
+fn ls_put_ttl_and_member_names_as_arguments_work() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3))?;
+    let leader = cluster.wait_leader()?;
+    let (url, client) = (cluster.member(leader).setup.client_url(), cluster.member(leader).client()?);
+    for key in
+        (0..250).map(|number| format!("a/many/{number}")).chain(["a/many0", "a/one", "b"].map(String::from))
+    {
+        client.put(&key, "two\nlines")?;
+    }
+    ensure!(output_of(&url, &["ls"]) == "a/ b" && output_of(&url, &["ls", "a/"]) == "a/many/ a/many0 a/one");
+    ensure!(output_of(&url, &["get", "b", "-w", "table"]).contains(r#"| b | "two\nlines" | 1 |"#));
+    ensure!(output_of(&url, &["lease", "grant", "1m30s"]).contains("TTL(90s)"));
+    ensure!(output_of(&url, &["put", "brief", "x", "--ttl=2s"]) == "OK");
+    until(TIMEOUT, || client.get("brief").ok().filter(Option::is_none)).context("it does not expire")?;
+
+    let other = cluster.member(cluster.others(leader)[0]);
+    let (id, all) =
+        (other.client()?.id()?, (0..3).map(|at| cluster.member(at).setup.client_url()).collect::<Vec<_>>());
+    wait_output(&all.join(","), &["move-leader", &other.setup.name], &format!("to {id:x}"))?;
+    let (former, removed) = (&cluster.member(leader).setup.name, format!("{:x} removed", client.id()?));
+    wait_output(&other.setup.client_url(), &["member", "remove", former], &removed)?;
+    cluster.done()
+}

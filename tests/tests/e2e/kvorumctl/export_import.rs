@@ -1,0 +1,241 @@
+//! `export` and `import`.
+
+use std::fs;
+use std::io::Write as _;
+
+use ::tests::Client;
+use anyhow::{Context, ensure};
+
+use crate::kvorumctl::{TestMember, stderr, stdout};
+
+#[test]
+fn import_restores_exported_keys() -> anyhow::Result<()> {
+    let member = TestMember::start()?;
+    let client = member.client()?;
+    for number in 0..450 {
+        client.put(&format!("out/{number:04}"), &format!("value {number}"))?;
+    }
+    let folder = tempfile::tempdir()?;
+    let path = |name: &str| folder.path().join(name).display().to_string();
+    let bytes = folder.path().join("bytes");
+    fs::write(&bytes, b"\xff\x00\n")?;
+    ensure!(
+        member.run(&["put", "out/words", "two\nlines \"quoted\""])?.status.success(),
+        "a value with a line feed was not written"
+    );
+    let revision = client.put("out/last", "x")?;
+    let file = path("out.jsonl");
+    let done = member.run(&["export", "--prefix", "out/", &file])?;
+    ensure!(done.status.success() && stderr(&done).contains("exported 452 keys"), "{done:?}");
+    ensure!(fs::read_dir(folder.path())?.count() == 2, "other files are left behind");
+
+    // Later changes: one key is created, one updated, one deleted.
+    client.put("out/more", "x")?;
+    client.put("out/0007", "other")?;
+    client.delete("out/0008")?;
+    let rehearsed = member.run(&["import", "--dry-run", "--delete", &file])?;
+    let said = stdout(&rehearsed);
+    for line in [
+        "~ \"out/0007\"",
+        "+ \"out/0008\"",
+        "- \"out/more\"",
+        "dry run: 1 created, 1 updated, 1 deleted, 450 unchanged",
+    ] {
+        ensure!(said.contains(line), "{line} is not in {rehearsed:?}");
+    }
+    ensure!(
+        !said.contains("value") && client.get("out/0007")?.as_deref() == Some("other"),
+        "a dry run shows values or changes keys"
+    );
+    let done = member.run(&["import", "--delete", "-w", "json", &file])?;
+    let report: serde_json::Value = serde_json::from_slice(&done.stdout)?;
+    ensure!((report["created"] == 1) && (report["updated"] == 1) && (report["deleted"] == 1), "{report}");
+    ensure!(
+        client.get("out/0007")?.as_deref() == Some("value 7") && client.get("out/more")?.is_none(),
+        "the old state was not restored"
+    );
+    let again = member.run(&["import", "--delete", &file])?;
+    ensure!(stdout(&again).starts_with("0 created, 0 updated, 0 deleted, 452 unchanged"), "{again:?}");
+
+    check_streamed_get(&member, &client)?;
+
+    check_wrong_prefixes_and_large_values(&member, &client, &file, &path("large.jsonl"))?;
+
+    // Import under another prefix, and export an old revision.
+    ensure!(
+        member.run(&["import", "--prefix", "out/", "--dest-prefix", "in/", &file])?.status.success(),
+        "the import failed"
+    );
+    ensure!(client.list("in/")?.kvs.len() == 452, "keys are missing");
+    ensure!(client.get("in/words")?.as_deref() == Some("two\nlines \"quoted\""), "the value has changed");
+    let old = member.run(&["export", "--prefix", "out/", "--rev", &(revision - 1).to_string()])?;
+    ensure!(
+        stdout(&old).lines().count() == 451 + 2 && !stdout(&old).contains("out/last"),
+        "the export does not have one key less, and two extra lines"
+    );
+    member.finish()
+}
+
+fn check_wrong_prefixes_and_large_values(
+    member: &TestMember,
+    client: &Client,
+    file: &str,
+    large: &str,
+) -> anyhow::Result<()> {
+    // Somebody meant --dest-prefix.
+    client.put("precious/1", "x")?;
+    let refused = member.run(&["import", "--delete", "--prefix", "precious/", file])?;
+    ensure!(
+        !refused.status.success() && stderr(&refused).contains("--dest-prefix"),
+        "other keys would be deleted: {refused:?}"
+    );
+    // A variable for the prefix was not set.
+    let refused = member.run(&["import", "--delete", "--prefix", "out/", "--dest-prefix", "", file])?;
+    ensure!(
+        !refused.status.success() && stderr(&refused).contains("all other keys"),
+        "everything else would be deleted: {refused:?}"
+    );
+    ensure!(client.get("precious/1")?.is_some(), "other keys were deleted");
+
+    // Large values, of which two do not fit into one request.
+    for name in ["large/1", "large/2"] {
+        client.put(name, &"x".repeat(900_000))?;
+    }
+    ensure!(member.run(&["export", "--prefix", "large/", large])?.status.success(), "not exported");
+    let done = member.run(&["import", "--dest-prefix", "copied/", "--prefix", "large/", large])?;
+    ensure!(stdout(&done).starts_with("2 created"), "{done:?}");
+    Ok(())
+}
+
+/// `get --stream` reads large results in parts, and must print the same as without `--stream`.
+fn check_streamed_get(member: &TestMember, client: &Client) -> anyhow::Result<()> {
+    for number in 0..700 {
+        client.put(&format!("out/more/{number}"), "x")?;
+    }
+    let (whole, pieces) = (["get", "out/", "--prefix"], ["get", "out/", "--prefix", "--stream"]);
+    ensure!(
+        stdout(&member.run(&whole)?) == stdout(&member.run(&pieces)?)
+            && member.run(&pieces)?.status.success(),
+        "the output differs"
+    );
+    let some = member.run(&[
+        "get",
+        "out/",
+        "--prefix",
+        "--stream",
+        "--limit",
+        "1100",
+        "--keys-only",
+        "-w",
+        "jsonl",
+    ])?;
+    ensure!(stdout(&some).lines().count() == 1100, "the limit is not respected");
+    ensure!(member.run(&["del", "out/more/", "--prefix"])?.status.success(), "the keys were not deleted");
+    Ok(())
+}
+
+#[test]
+fn import_refuses_damaged_or_truncated_file() -> anyhow::Result<()> {
+    let member = TestMember::start()?;
+    let client = member.client()?;
+    for number in 0..5 {
+        client.put(&format!("torn/{number}"), "x")?;
+    }
+    let whole = stdout(&member.run(&["export", "--prefix", "torn/"])?);
+    client.delete("torn/0")?;
+    let folder = tempfile::tempdir()?;
+    let lines: Vec<&str> = whole.lines().collect();
+    ensure!(lines.len() == 7, "{whole}");
+    let without = |at: usize| -> String {
+        lines
+            .iter()
+            .enumerate()
+            .filter(|(line, _)| *line != at)
+            .map(|(_, line)| format!("{line}\n"))
+            .collect::<Vec<_>>()
+            .concat()
+    };
+    let cases = [
+        ("its last line is missing", without(6)),
+        ("the line is truncated", whole.get(..whole.len() - 3).context("it is longer")?.to_owned()),
+        ("first line", without(0)),
+        ("checksum", without(3)),
+        ("checksum", whole.replace("\"value\":\"x\"", "\"value\":\"y\"")),
+        ("not valid JSON", whole.replace("\"torn/2\"", "torn/2")),
+        ("after the end", format!("{whole}{}\n", lines[1])),
+    ];
+    for (reason, text) in cases {
+        let path = folder.path().join("file");
+        fs::File::create(&path)?.write_all(text.as_bytes())?;
+        let refused = member.run(&["import", &path.display().to_string()])?;
+        let said = stderr(&refused);
+        ensure!(refused.status.code() == Some(3) && said.contains(reason), "{reason}: {refused:?}");
+        ensure!(client.get("torn/0")?.is_none(), "{reason}: nothing was imported");
+    }
+    // What editors and Git do to a file is no damage.
+    let crlf = whole.replace('\n', "\r\n");
+    let utf_16 = format!("\u{feff}{crlf}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let texts = [
+        format!("\u{feff}{crlf}\r\n"),
+        crlf,
+        whole.replace('\n', "\r"),
+        format!("\n{}", whole.replace('\n', " \n\n")),
+        whole.trim_end().to_owned(),
+    ];
+    for text in texts.map(String::into_bytes).into_iter().chain([utf_16]) {
+        let path = folder.path().join("file");
+        fs::write(&path, &text)?;
+        let imported = member.run(&["import", &path.display().to_string()])?;
+        ensure!(imported.status.success() && client.get("torn/0")?.is_some(), "{text:?}: {imported:?}");
+        client.delete("torn/0")?;
+    }
+    member.finish()
+}
+
+#[test]
+fn edited_export_is_imported_with_the_flag_that_the_error_names() -> anyhow::Result<()> {
+    let member = TestMember::start()?;
+    let client = member.client()?;
+    for key in ["app/changed", "app/kept", "app/removed", "other"] {
+        client.put(key, "old")?;
+    }
+    let whole = stdout(&member.run(&["export", "--prefix", "app/"])?);
+    let [head, changed, kept, _, end] = whole.lines().collect::<Vec<_>>()[..] else {
+        anyhow::bail!("{whole}")
+    };
+    let changed = changed.replace("old", "new");
+    let folder = tempfile::tempdir()?;
+    let path = folder.path().join("file").display().to_string();
+    let import = |lines: &[&str], flags: &[&str]| {
+        fs::write(&path, lines.join("\n"))?;
+        member.run(&[&["import", "--delete", &path], flags].concat())
+    };
+    let edited = [head, &changed, "", kept, end, r#"{"key": "app/added", "value": "1"}"#];
+    let refused = import(&edited, &[])?;
+    ensure!(
+        refused.status.code() == Some(3) && stderr(&refused).contains("add --skip-hash-check"),
+        "{refused:?}"
+    );
+    for (lines, reason) in [
+        ([head, &changed, kept, ""], "its last line is missing"),
+        ([head, &changed, &changed, end], "lines 2 and 3 have the same key"),
+        ([r#"{"kvorumExport":1}"#, &changed, kept, end], "line 1: the prefix is missing"),
+        ([head, &changed, r#"{"key":"app/n","value":1}"#, end], "line 3: the value must be a string"),
+        ([head, &changed, r#"{"key":"app/n","value":"","valueBase64":"/w=="}"#, end], "remove one"),
+    ] {
+        let refused = import(&lines, &["--skip-hash-check"])?;
+        ensure!(
+            refused.status.code() == Some(3) && stderr(&refused).contains(reason),
+            "{reason}: {refused:?}"
+        );
+    }
+    let pipe = folder.path().join("pipe").display().to_string();
+    ensure!(std::process::Command::new("mkfifo").arg(&pipe).status()?.success());
+    ensure!(stderr(&member.run(&["import", "--delete", &pipe])?).contains("must be a regular file"));
+
+    let done = import(&edited, &["--skip-hash-check"])?;
+    ensure!(stdout(&done) == "1 created, 1 updated, 1 deleted, 1 unchanged\n", "{done:?}");
+    let all = stdout(&member.run(&["get", "", "--prefix"])?);
+    ensure!(all == "app/added\n1\napp/changed\nnew\napp/kept\nold\nother\nold\n", "{all}");
+    member.finish()
+}

@@ -1,0 +1,278 @@
+//! `kvorum verify` on data folders of stopped members: intact ones, and copies with a flipped bit in each kind of
+//! file. Also the recovery steps that it prints.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use ::tests::cluster::ClusterConfig;
+use ::tests::etcdctl::kvorumctl;
+use ::tests::{Cluster, Program};
+use anyhow::{Context, ensure};
+use serde_json::Value;
+use snap::{ArchiveFiles, SnapshotHeader, SnapshotId};
+use types::{ClusterId, Index, MemberId, Revision, Term};
+
+use crate::snapshots::state::{ROOT, ctl, dump_state, hash, populate};
+
+/// The exit status and report of `kvorum verify` for a folder.
+fn verify(folder: &Path) -> anyhow::Result<(i32, Value)> {
+    let output = Command::new(Program::kvorum()?.path)
+        .env_clear()
+        .args(["verify", "--write-out=json", "--data-dir"])
+        .arg(folder)
+        .output()?;
+    let status = output.status.code().context("it ends by itself")?;
+    let said = String::from_utf8_lossy(&output.stdout);
+    let complained = String::from_utf8_lossy(&output.stderr).into_owned();
+    Ok((status, if said.is_empty() { complained.into() } else { serde_json::from_str(&said)? }))
+}
+
+/// All files in a folder, by their relative paths.
+fn read_files(folder: &Path) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
+    let mut found = BTreeMap::new();
+    let mut folders = vec![folder.to_owned()];
+    while let Some(at) = folders.pop() {
+        for entry in fs::read_dir(at)? {
+            let path = entry?.path();
+            if path.is_dir() {
+                folders.push(path);
+            } else {
+                found.insert(path.strip_prefix(folder)?.display().to_string(), fs::read(&path)?);
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// A stopped member that was restored from a snapshot, with data of every kind in its database, and more in its log.
+fn stopped_member() -> anyhow::Result<(Cluster, String, (i64, u32))> {
+    let first = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?;
+    populate(&first, 0)?;
+    let file = first.dir().join("whole.db").display().to_string();
+    ctl(&first, &[0], &[ROOT, "snapshot", "save", &file])?;
+    let mut cluster = crate::snapshots::automatic::restore_and_start(&[&file])?;
+    first.done()?;
+    for number in 0..20 {
+        ctl(&cluster, &[0], &[ROOT, "put", &format!("later-{number}"), "x"])?;
+    }
+    let (shown, hashed) = (dump_state(&cluster, 0)?, hash(&cluster, 0)?);
+    let (status, said) = verify(&cluster.member(0).data_dir())?;
+    ensure!(status == 2 && said.as_str().is_some_and(|said| said.contains("is in use by")), "{said}");
+    cluster.member_mut(0).kill()?;
+    Ok((cluster, shown, hashed))
+}
+
+/// A copy of a data folder, which a test can damage.
+struct DataDirCopy {
+    folder: tempfile::TempDir,
+}
+
+impl DataDirCopy {
+    fn new(whole: &BTreeMap<String, Vec<u8>>) -> anyhow::Result<Self> {
+        let folder = tempfile::tempdir()?;
+        for (name, bytes) in whole {
+            let path = folder.path().join(name);
+            fs::create_dir_all(path.parent().context("below")?)?;
+            fs::write(path, bytes)?;
+        }
+        Ok(Self { folder })
+    }
+
+    fn path(&self) -> PathBuf {
+        self.folder.path().to_owned()
+    }
+
+    fn flip_bit(&self, name: &str, at: usize) -> anyhow::Result<()> {
+        let path = self.folder.path().join(name);
+        let mut bytes = fs::read(&path)?;
+        *bytes.get_mut(at).with_context(|| format!("{name} has no byte {at}"))? ^= 1;
+        Ok(fs::write(path, bytes)?)
+    }
+}
+
+/// Checks that the report names this part and file as damaged.
+fn ensure_reported(copy: &DataDirCopy, part: &str, file: &str) -> anyhow::Result<Value> {
+    let (status, said) = verify(&copy.path())?;
+    ensure!(status == 1 && said["whole"] == false, "{file}: {status} {said}");
+    let damages = said["damages"].as_array().context("a list")?;
+    let is_it = |damage: &Value| {
+        damage["part"] == part && damage["file"].as_str().is_some_and(|told| told.starts_with(file))
+    };
+    ensure!(damages.iter().any(is_it), "{part} {file}: {said}");
+    ensure!(said["waysOut"].as_array().is_some_and(|ways| !ways.is_empty()), "{said}");
+    Ok(said)
+}
+
+#[test]
+fn verify_reports_damage_in_every_kind_of_file() -> anyhow::Result<()> {
+    let (cluster, ..) = stopped_member()?;
+    let folder = cluster.member(0).data_dir();
+    let whole = read_files(&folder)?;
+    let (status, said) = verify(&folder)?;
+    ensure!(status == 0 && said["whole"] == true, "{said}");
+    ensure!(said["database"]["rows"]["v2"].as_u64() > Some(100), "the v2 tree was not read: {said}");
+    ensure!(said["database"]["rows"]["keys"].as_u64() > Some(60), "and v3: {said}");
+    ensure!(read_files(&folder)? == whole, "verify has changed files");
+
+    let named = |end: &str| whole.keys().filter(|name| name.ends_with(end)).cloned().collect::<Vec<_>>();
+    let database =
+        named(".sst").first().and_then(|name| name.rsplit_once('/')).context("files")?.0.to_owned();
+    let manifest = named("").into_iter().find(|name| name.contains("/MANIFEST-")).context("a manifest")?;
+    let mut cases = vec![
+        ("folder", "member/format".to_owned(), 0, "member/format".to_owned()),
+        ("folder", "member/current".to_owned(), 20, "member/current".to_owned()),
+        ("log", "member/wal/meta".to_owned(), 30, "member/wal/meta".to_owned()),
+        ("log", "member/wal/00000001.seg".to_owned(), 100, "member/wal/00000001.seg".to_owned()),
+        ("database", manifest, 40, database.clone()),
+        ("database", format!("{database}/CURRENT"), 3, database.clone()),
+    ];
+    ensure!(named(".sst").len() >= 4, "expected a file for each column family: {:?}", named(".sst"));
+    for name in named(".sst") {
+        cases.push(("database", name.clone(), 10, name));
+    }
+    for (part, name, at, told) in cases {
+        let copy = DataDirCopy::new(&whole)?;
+        copy.flip_bit(&name, at)?;
+        ensure_reported(&copy, part, &told)?;
+    }
+    // Missing files.
+    for (part, name, told) in [
+        ("database", named(".sst")[0].clone(), database.as_str()),
+        ("log", "member/wal/00000001.seg".to_owned(), "member/wal"),
+        ("log", "member/wal/meta".to_owned(), "member/wal"),
+    ] {
+        let copy = DataDirCopy::new(&whole)?;
+        fs::remove_file(copy.path().join(&name))?;
+        ensure_reported(&copy, part, told)?;
+    }
+    // A log that does not match the database.
+    let copy = DataDirCopy::new(&whole)?;
+    fs::remove_dir_all(copy.path().join("member/wal"))?;
+    fs::create_dir(copy.path().join("member/wal"))?;
+    ensure_reported(&copy, "log", "member/wal")?;
+
+    let (status, said) = verify(&folder.join("nowhere"))?;
+    ensure!(
+        status == 2 && said.as_str().is_some_and(|said| said.contains("there is no member data")),
+        "{said}"
+    );
+    cluster.done()
+}
+
+#[test]
+fn salvage_restores_data_up_to_the_wal_damage() -> anyhow::Result<()> {
+    let (cluster, shown, hashed) = stopped_member()?;
+    let folder = cluster.member(0).data_dir();
+    let whole = read_files(&folder)?;
+    let from = |path: &Path| format!("--from-data-dir={}", path.display());
+
+    // An intact folder can be restored directly, and the folder of a stopped member can be backed up.
+    let copy = crate::snapshots::automatic::restore_and_start(&[&from(&folder)])?;
+    ensure!(hash(&copy, 0)? == hashed, "the hash differs");
+    ensure!(dump_state(&copy, 0)? == shown, "other data differs");
+    copy.done()?;
+    let kept = cluster.dir().join("backup");
+    let words = ["backup".to_owned(), format!("--data-dir={}", folder.display())];
+    let words = [&words[0], &words[1], &format!("--backup-dir={}", kept.display())];
+    kvorumctl(&words.map(String::as_str))?;
+    let refused = kvorumctl(&words.map(String::as_str)).err().context("no error")?.to_string();
+    ensure!(refused.contains("not empty"), "{refused}");
+    let (status, said) = verify(&kept)?;
+    ensure!(status == 0 && said["database"]["revision"] == hashed.0, "{said}");
+    let target = kept.display().to_string();
+    let said = kvorumctl(&["migrate", "--data-dir", &target, "--target-version=3.6"])?;
+    ensure!(said.starts_with("nothing to do: "), "{said}");
+
+    // Damages a log record that is followed by others.
+    let copy = DataDirCopy::new(&whole)?;
+    let log = whole.get("member/wal/00000001.seg").context("a segment")?;
+    let at = log.windows(7).position(|text| text == b"later-9").context("the record of that put")?;
+    copy.flip_bit("member/wal/00000001.seg", at)?;
+    let said = ensure_reported(&copy, "log", "member/wal/00000001.seg")?;
+    let way = said["waysOut"].as_array().into_iter().flatten().find_map(|way| {
+        way["command"].as_str().filter(|command| command.contains("--salvage")).map(str::to_owned)
+    });
+    let way = way.with_context(|| format!("no recovery step: {said}"))?;
+    ensure!(way.contains("--name ") && way.contains("--initial-cluster "), "{way}");
+    let target = cluster.dir().join("salvaged").display().to_string();
+    let words: Vec<String> = way.replace("NEW-DIR", &target).split(' ').skip(1).map(str::to_owned).collect();
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    let without: Vec<&str> = words.iter().copied().filter(|word| *word != "--salvage").collect();
+    let refused = kvorumctl(&without).err().context("the damage is ignored")?.to_string();
+    ensure!(refused.contains("kvorum verify") && !Path::new(&target).exists(), "{refused}");
+    kvorumctl(&words)?;
+    let (status, said) = verify(Path::new(&target))?;
+    ensure!(status == 0, "{said}");
+    ensure!(said["database"]["revision"] == hashed.0 - 11, "data before the damage is missing: {said}");
+    cluster.done()
+}
+
+#[test]
+fn restore_from_data_dir_keeps_the_last_acknowledged_write() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3))?;
+    let leader = cluster.wait_leader()?;
+    let client = cluster.member(leader).client()?;
+    for number in 0..10 {
+        client.put(&format!("key-{number}"), "x")?;
+    }
+    // The power fails everywhere, and only one disk survives.
+    for number in 0..3 {
+        cluster.member_mut(number).kill()?;
+    }
+    let from = format!("--from-data-dir={}", cluster.member(leader).data_dir().display());
+    let restored = crate::snapshots::automatic::restore_and_start(&[&from])?;
+    ensure!(restored.member(0).client()?.get("key-9")?.as_deref() == Some("x"), "the last write is lost");
+    restored.done()?;
+    cluster.done()
+}
+
+/// Versions before 2026-11-22 saved the files of the database. Such snapshots must still be restored.
+#[test]
+fn legacy_snapshot_archive_is_restored() -> anyhow::Result<()> {
+    let cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?;
+    populate(&cluster, 0)?;
+    let (shown, hashed) = (dump_state(&cluster, 0)?, hash(&cluster, 0)?);
+    let at = |name: &str| cluster.dir().join(name);
+    let new = at("new.db").display().to_string();
+    ctl(&cluster, &[0], &[ROOT, "snapshot", "save", &new])?;
+    // Pack the database like the old version.
+    let folder = at("unpacked").display().to_string();
+    kvorumctl(&["snapshot", "restore", &new, "--data-dir", &folder])?;
+    let (_, said) = verify(&at("unpacked"))?;
+    let number = |value: &Value| value.as_u64().with_context(|| format!("a number in {said}"));
+    let database = at("unpacked").join(said["database"]["path"].as_str().context("a path")?);
+    for entry in fs::read_dir(&database)? {
+        let path = entry?.path();
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        if name.starts_with("LO") {
+            fs::remove_file(path)?;
+        }
+    }
+    let head = SnapshotHeader {
+        cluster: ClusterId(7),
+        member: MemberId(9),
+        id: SnapshotId {
+            index: Index(number(&said["database"]["appliedIndex"])?),
+            term: Term(number(&said["database"]["appliedTerm"])?),
+        },
+        revision: Revision(number(&said["database"]["revision"])?),
+    };
+    let mut writer = ArchiveFiles::take(database)?.pack(head);
+    let mut bytes = Vec::new();
+    while let Some(chunk) = writer.next_chunk()? {
+        bytes.extend_from_slice(&chunk);
+    }
+    let old = at("old.db").display().to_string();
+    fs::write(&old, bytes)?;
+    let said: Value = serde_json::from_str(&kvorumctl(&["snapshot", "status", &old, "-w", "json"])?)?;
+    ensure!(said["revision"] == hashed.0, "{said}");
+    let said: Value = serde_json::from_str(&kvorumctl(&["hashkv", &old, "-w", "json"])?)?;
+    ensure!(said["hash"] == hashed.1 && said["hashRevision"] == hashed.0, "{said}");
+    let copy = crate::snapshots::automatic::restore_and_start(&[&old])?;
+    ensure!(hash(&copy, 0)? == hashed, "the hash differs");
+    ensure!(dump_state(&copy, 0)? == shown, "other data differs");
+    copy.done()?;
+    cluster.done()
+}

@@ -1,0 +1,93 @@
+//! The corruption checks find a member whose stored content differs, although it applied the same entries.
+
+use ::tests::cluster::ClusterConfig;
+use ::tests::v2::V2Client;
+use ::tests::{Cluster, Program, http1, operator, until};
+use anyhow::{Context, ensure};
+use store::{Direction, Family, Options, Span, Store};
+
+use super::TIMEOUT;
+
+/// Three members with every kind of content. The last one is stopped, and has lost its first row with this prefix.
+fn cluster_missing_row(family: Family, prefix: &[u8], flags: &[&str]) -> anyhow::Result<Cluster> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3).flags(flags))?;
+    let (client, address) = (cluster.member(0).client()?, cluster.member(0).address());
+    // Raising the level is followed by a check, which must be over before the row is lost.
+    let hashed = || {
+        let metrics =
+            http1::exchange(address, &http1::request("GET", "/metrics", &[], None), TIMEOUT).ok()?;
+        metrics.body_text().contains("kvorum_cluster_level 3").then_some(())
+    };
+    until(TIMEOUT, hashed).context("the level is not raised")?;
+    client.put("key", "value")?;
+    client.grant(3600)?;
+    V2Client::new(&[address], TIMEOUT).request_with_retry("PUT", "/node", &[("value", "x")])?;
+    cluster.etcdctl(&[0], &["role", "add", "reader"])?;
+    cluster.member(2).client()?.get("key")?;
+    cluster.member_mut(2).terminate()?;
+    let store = Store::open(&cluster.member(2).data_dir().join("member/db"), &Options::default())?;
+    let span = Span { lower: Some(prefix.to_vec()), upper: None };
+    let key = store.scan(family, &span, Direction::Forward).key().map(<[u8]>::to_vec);
+    let mut batch = store.batch();
+    batch.delete(family, &key.filter(|key| key.starts_with(prefix)).context("there is such a row")?);
+    store.write(batch)?;
+    store.flush()?;
+    Ok(cluster)
+}
+
+fn wait_corrupt_alarm(cluster: Cluster) -> anyhow::Result<()> {
+    let alarms =
+        until(TIMEOUT, || cluster.etcdctl(&[0], &["alarm", "list"]).ok().filter(|alarms| !alarms.is_empty()));
+    let id = operator::member_id(&cluster, &[0], &cluster.member(2).setup.name)?;
+    ensure!(alarms.as_deref().map(str::trim) == Some(&format!("memberID:{id} alarm:CORRUPT")), "{alarms:?}");
+    cluster.done()
+}
+
+#[test]
+fn periodic_check_finds_a_lost_key() -> anyhow::Result<()> {
+    let mut cluster = cluster_missing_row(Family::Keys, b"key", &["--corrupt-check-time=500ms"])?;
+    cluster.spawn(2)?;
+    wait_corrupt_alarm(cluster)
+}
+
+#[test]
+fn initial_check_finds_a_lost_role_before_any_client_is_served() -> anyhow::Result<()> {
+    let mut cluster =
+        cluster_missing_row(Family::Meta, b"auth/role/", &["--feature-gates=InitialCorruptCheck=true"])?;
+    cluster.spawn(2)?;
+    let request = http1::request("GET", "/v2/keys/node", &[], None);
+    let first = until(TIMEOUT, || http1::exchange(cluster.member(2).address(), &request, TIMEOUT).ok());
+    let first = first.context("no response")?.body_text();
+    ensure!(first.contains("corrupt"), "{first}");
+    wait_corrupt_alarm(cluster)
+}
+
+#[test]
+fn check_after_a_compaction_finds_a_lost_lease() -> anyhow::Result<()> {
+    let flags = ["--feature-gates=CompactHashCheck=true", "--compact-hash-check-time=100ms"];
+    let mut cluster = cluster_missing_row(Family::Meta, b"lease/", &flags)?;
+    cluster.restart(2)?;
+    cluster.etcdctl(&[0], &["compact", "2"])?;
+    wait_corrupt_alarm(cluster)
+}
+
+#[test]
+fn hash_at_a_revision_survives_its_compaction_and_a_restart() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?;
+    for revision in [4, 7] {
+        let client = cluster.member(0).client()?;
+        // More than one step of the hash that precedes the sweep.
+        ["a", "b", "a"].iter().try_for_each(|key| client.put(key, &"x".repeat(700_000)).map(drop))?;
+        let hash = |cluster: &Cluster| {
+            let reply = cluster.member(0).client()?.hash_kv(revision)?;
+            anyhow::Ok((reply.hash, reply.compact_revision))
+        };
+        let before = hash(&cluster)?;
+        cluster.etcdctl(&[0], &["compact", "--physical", &revision.to_string()])?;
+        ensure!(hash(&cluster)? == before, "at {revision}");
+        cluster.member_mut(0).terminate()?;
+        cluster.restart(0)?;
+        ensure!(hash(&cluster)? == before, "at {revision}, after a restart");
+    }
+    cluster.done()
+}
