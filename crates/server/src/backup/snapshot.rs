@@ -21,7 +21,7 @@ use async_trait::async_trait;
 use bolt::{FileLayout, Writer};
 use bytes::{Bytes, BytesMut};
 use sha2::{Digest, Sha256};
-use snap::{ArchiveFiles, SnapshotHeader, SnapshotId};
+use snap::{SnapshotHeader, SnapshotId};
 use stdx::error_chain;
 use store::{Options, Store};
 use telemetry::Histogram;
@@ -127,7 +127,17 @@ pub(crate) struct DbCopy {
     pub(crate) head: SnapshotHeader,
     pub(crate) history: History,
     measured: FileLayout,
-    _files: Option<ArchiveFiles>,
+    _files: Option<CheckpointDir>,
+}
+
+/// A directory that is deleted when this is dropped.
+struct CheckpointDir(PathBuf);
+
+impl Drop for CheckpointDir {
+    fn drop(&mut self) {
+        // If this fails, the next start removes the rest.
+        let _ = std::fs::remove_dir_all(&self.0);
+    }
 }
 
 /// Fixes the current state. If the disk has room, its files are linked into `folder`, which must not exist yet.
@@ -156,14 +166,11 @@ pub(crate) fn copy_database(
 }
 
 /// Flushes the database, links its files into `folder`, and opens them.
-fn checkpoint(store: &Store, folder: PathBuf) -> Result<(Store, ArchiveFiles), String> {
-    let copied = store.checkpoint(&folder).map_err(|error| error_chain(&error));
-    // From here on, the folder is deleted whatever fails.
-    let files = ArchiveFiles::take(folder).map_err(|error| error_chain(&error));
-    copied?;
-    let files = files?;
+fn checkpoint(store: &Store, folder: PathBuf) -> Result<(Store, CheckpointDir), String> {
+    let files = CheckpointDir(folder);
+    store.checkpoint(&files.0).map_err(|error| error_chain(&error))?;
     let options = Options { memory_bytes: EXPORT_CACHE_BYTES, ..Options::default() };
-    let store = Store::open_to_read(files.folder(), &options).map_err(|error| error_chain(&error))?;
+    let store = Store::open_to_read(&files.0, &options).map_err(|error| error_chain(&error))?;
     Ok((store, files))
 }
 
