@@ -6,7 +6,6 @@
 use store::{Batch, Direction, Family, Span, Store, StoreError};
 use types::{Index, MemberId};
 
-const INDEX_ROW: &[u8] = b"convert/index";
 const ID_ROW: &[u8] = b"convert/id";
 /// Followed by a member id. The content hash leaves out `apply/`, so a version that never deletes these rows still agrees.
 const AWAITED_PREFIX: &[u8] = b"apply/awaited/";
@@ -24,6 +23,9 @@ pub struct ConversionMark {
 }
 
 impl ConversionMark {
+    /// The row in the family `Meta` that has `index`. Only converted data has it.
+    pub const INDEX_ROW: &[u8] = b"convert/index";
+
     /// A mark with these values.
     pub fn new(index: Index, id: Option<u64>, awaited: Vec<MemberId>) -> Self {
         Self { index, id, awaited }
@@ -33,7 +35,7 @@ impl ConversionMark {
     pub fn load(store: &Store) -> Result<Option<Self>, StoreError> {
         let number = |bytes: &[u8]| bytes.try_into().ok().map(u64::from_be_bytes);
         let read = |row| Ok::<_, StoreError>(store.get(Family::Meta, row)?.and_then(|value| number(&value)));
-        let Some(index) = read(INDEX_ROW)? else { return Ok(None) };
+        let Some(index) = read(Self::INDEX_ROW)? else { return Ok(None) };
         let span = Span { lower: Some(AWAITED_PREFIX.to_vec()), upper: None };
         let (mut cursor, mut awaited) = (store.scan(Family::Meta, &span, Direction::Forward), Vec::new());
         while let Some(id) = cursor.row().and_then(|(key, _)| number(key.strip_prefix(AWAITED_PREFIX)?)) {
@@ -51,7 +53,7 @@ impl ConversionMark {
 
     /// Adds the rows to `batch`.
     pub fn stage(&self, batch: &mut Batch<'_>) {
-        batch.put(Family::Meta, INDEX_ROW, &self.index.0.to_be_bytes());
+        batch.put(Family::Meta, Self::INDEX_ROW, &self.index.0.to_be_bytes());
         if let Some(id) = self.id {
             batch.put(Family::Meta, ID_ROW, &id.to_be_bytes());
         }

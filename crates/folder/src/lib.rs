@@ -37,7 +37,7 @@ pub use wal_dir::is_same_file;
 pub const FORMAT: u32 = types::LEVEL;
 
 /// The row in the family `Meta` that has the last entry of etcd's log, in data that was converted from its directory.
-pub const CONVERTED_ROW: &[u8] = b"convert/index";
+pub const CONVERTED_ROW: &[u8] = apply::ConversionMark::INDEX_ROW;
 /// After a conversion, `--wal-dir` still has etcd's log, and ours is in this directory below it.
 pub const CONVERTED_WAL: &str = "kvorum";
 /// A conversion keeps etcd's files in a directory whose name starts like this.

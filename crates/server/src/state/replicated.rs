@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use apply::{Fingerprints, StateMachine};
+use apply::{ConversionMark, Fingerprints, StateMachine};
 use arc_swap::{ArcSwap, Guard};
 use auth::Auth;
 use lease::Leases;
@@ -36,7 +36,8 @@ pub(crate) struct CurrentState(ArcSwap<ReplicatedState>);
 impl ReplicatedState {
     pub(crate) fn new(machine: &StateMachine) -> Arc<Self> {
         // If the row cannot be read, the next read of another one reports the damage.
-        let is_from_etcd = matches!(machine.store().get(Family::Meta, folder::CONVERTED_ROW), Ok(Some(_)));
+        let is_from_etcd =
+            matches!(machine.store().get(Family::Meta, ConversionMark::INDEX_ROW), Ok(Some(_)));
         Arc::new(Self {
             imported_v2_bytes: if is_from_etcd { machine.v2().node_bytes() as u64 } else { 0 },
             store: Arc::clone(machine.store()),
