@@ -1,11 +1,12 @@
 //! Small additions to the standard library: a replaceable clock, errors with their causes, messages of panics, Go's
-//! duration format, text in any Unicode encoding, and batched wakeups of tasks.
+//! duration format, durable file writes, text in any Unicode encoding, and batched wakeups of tasks.
 //!
 //! Code that reads the time gets an `Arc<dyn Clock>`, so that tests can control it.
 
 mod chain;
 mod clock;
 mod duration;
+mod fs;
 mod local_waker;
 mod panic;
 mod text;
@@ -13,7 +14,8 @@ mod wake_batch;
 
 pub use chain::error_chain;
 pub use clock::{Clock, ManualClock, SystemClock};
-pub use duration::parse_duration;
+pub use duration::{format_duration, parse_duration};
+pub use fs::{sync_path, write_atomic};
 pub use local_waker::LocalWaker;
 pub use panic::panic_text;
 pub use text::{LineDecoder, decode_text};
