@@ -34,6 +34,7 @@ pub use cluster::Cluster;
 pub use markdown::{Table, table_after};
 pub use node::{Node, Program, Release};
 pub use port::free_port;
+pub use process::Process;
 pub use transport::Transport;
 pub use wait::until;
 

@@ -1,16 +1,16 @@
-//! A single server process, Kvorum or etcd, started with the same flags and its own folder and ports.
+//! The server programs, Kvorum and etcd, and a single server with its own directory and ports.
 
 use std::net::SocketAddr;
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::{env, thread};
 
 use anyhow::{Context, ensure};
-use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::port;
-use crate::process::Process;
+use crate::process::{Process, url_flags};
 use crate::wait::{TIMEOUT, until};
 
 /// Maximum number of starts, each with new ports, if another process takes a port first.
@@ -128,32 +128,45 @@ pub fn cache_dir() -> anyhow::Result<PathBuf> {
     named.or_else(usual).context("neither KVORUM_CACHE nor a home folder is known")
 }
 
-/// A server with its folder and two ports. Dropping it stops the process and deletes the folder. If the test failed,
-/// the log is printed first.
+/// A server with a temporary directory and two ports. Dropping it kills the process and deletes the directory. If the
+/// test has panicked, the log is printed first.
 #[derive(Debug)]
 pub struct Node {
+    /// The port for clients.
+    pub client_port: u16,
+    /// The port for other members.
+    pub peer_port: u16,
+    /// The flags for its next start.
+    pub flags: Vec<String>,
     process: Process,
-    folder: TempDir,
-    client_port: u16,
-    peer_port: u16,
-    flags: Vec<String>,
+    // Declared after the process, which must be killed before its files are deleted.
+    _dir: TempDir,
 }
 
 impl Node {
-    /// Starts a server with an empty folder and waits until it is ready. `flags` are added to the usual ones.
+    /// Creates a server without starting it. `flags` gets its client port and its peer port.
+    pub fn new(
+        program: &Program,
+        name: &str,
+        flags: impl FnOnce(u16, u16) -> Vec<String>,
+    ) -> anyhow::Result<Self> {
+        let (client_port, peer_port) = port::free_pair().context("find free ports")?;
+        let dir = tempfile::Builder::new().prefix("kvorum-test-").tempdir().context("make a directory")?;
+        let process = Process::new(name, program.clone(), dir.path().to_owned());
+        Ok(Self { client_port, peer_port, flags: flags(client_port, peer_port), process, _dir: dir })
+    }
+
+    /// Starts a cluster of one member with plain HTTP, and waits until it is ready. `flags` are added to the usual ones.
     pub fn start(program: &Program, flags: &[&str]) -> anyhow::Result<Self> {
         let mut last = None;
         for _ in 0..STARTS_MAX {
-            let (client_port, peer_port) = port::free_pair().context("find free ports")?;
-            let folder =
-                tempfile::Builder::new().prefix("kvorum-test-").tempdir().context("make a folder")?;
-            let mut node = Self {
-                process: Process::new("it", program.clone(), folder.path().to_owned()),
-                folder,
-                client_port,
-                peer_port,
-                flags: flags.iter().map(ToString::to_string).collect(),
-            };
+            let mut node = Self::new(program, "default", |client_port, peer_port| {
+                let peer_url = format!("http://127.0.0.1:{peer_port}");
+                let mut all = url_flags(client_port, peer_port, &peer_url);
+                all.push(format!("--initial-cluster=default={peer_url}"));
+                all.extend(flags.iter().map(ToString::to_string));
+                all
+            })?;
             match node.restart() {
                 Ok(()) => return Ok(node),
                 Err(error) => last = Some(error),
@@ -172,19 +185,9 @@ impl Node {
         format!("http://{}", self.address())
     }
 
-    /// The port for other members.
-    pub fn peer_port(&self) -> u16 {
-        self.peer_port
-    }
-
-    /// The folder with its data.
-    pub fn data_dir(&self) -> PathBuf {
-        self.folder.path().join("data")
-    }
-
-    /// Whether it is Kvorum or etcd.
-    pub fn flavor(&self) -> Flavor {
-        self.process.program().flavor
+    /// The URL for clients, if its flags enable TLS.
+    pub fn https_url(&self) -> String {
+        format!("https://{}", self.address())
     }
 
     /// Starts the process with the existing data and waits until it is ready.
@@ -195,52 +198,33 @@ impl Node {
 
     /// Starts the process without waiting.
     pub fn spawn(&mut self) -> anyhow::Result<()> {
-        let (client, peer) = (self.url(), format!("http://127.0.0.1:{}", self.peer_port));
-        let flags = [
-            ("--name", "default"),
-            ("--data-dir", "data"),
-            ("--listen-client-urls", &client),
-            ("--advertise-client-urls", &client),
-            ("--listen-peer-urls", &peer),
-            ("--initial-advertise-peer-urls", &peer),
-            ("--initial-cluster", &format!("default={peer}")),
-        ];
-        self.process.spawn(&flags, &self.flags, &[])
+        self.process.launch(&self.flags, &[])
     }
 
-    /// Waits until it reports that it is healthy and knows the cluster version.
+    /// Waits until it reports over plain HTTP that it is healthy and knows the cluster version.
     pub fn wait_ready(&mut self) -> anyhow::Result<()> {
-        let address = self.address();
-        self.process.wait_ready(address)
+        self.process.wait_healthy(self.address())
     }
+}
 
-    /// Kills the process with SIGKILL.
-    pub fn kill(&mut self) -> anyhow::Result<()> {
-        self.process.kill()
+impl Deref for Node {
+    type Target = Process;
+
+    fn deref(&self) -> &Process {
+        &self.process
     }
+}
 
-    /// Sends SIGTERM, waits until the process exits, and returns its status.
-    pub fn terminate(&mut self) -> anyhow::Result<ExitStatus> {
-        self.process.signal(Signal::TERM)?;
-        self.process.wait_exit()
-    }
-
-    /// Whether the process is running.
-    pub fn is_running(&mut self) -> bool {
-        self.process.is_running()
-    }
-
-    /// The last lines of the log.
-    pub fn log_tail(&self) -> String {
-        self.process.log_tail()
+impl DerefMut for Node {
+    fn deref_mut(&mut self) -> &mut Process {
+        &mut self.process
     }
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
         if thread::panicking() {
-            let program = self.process.program().path.display();
-            eprintln!("the log of {program} ends with:\n{}", self.log_tail());
+            eprintln!("the log of {} ({:?}) ends with:\n{}", self.name, self.flavor(), self.log_tail());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A server process on this machine: its folder and log, how it starts and stops.
+//! Starts and stops a server process, and reads its log.
 //!
 //! INVARIANT: every process started here is stopped here, by its process id, regardless of how the test ends.
 
@@ -16,60 +16,58 @@ use crate::http1;
 use crate::node::{Flavor, Program};
 use crate::wait::{TIMEOUT, until};
 
-/// A server process; see the module documentation.
+/// A Kvorum or etcd process. [`crate::Node`] and [`crate::cluster::Member`] add ports and flags to it.
 #[derive(Debug)]
-pub(crate) struct Process {
-    name: String,
-    program: Program,
+pub struct Process {
+    /// `--name`.
+    pub name: String,
+    /// The program for its next start.
+    pub program: Program,
     dir: PathBuf,
     child: Option<Child>,
 }
 
 impl Process {
-    /// Creates a process without starting it. All its files are in `folder`. `name` is used in messages.
+    /// Creates a process without starting it. All its files are in `dir`.
     pub(crate) fn new(name: &str, program: Program, dir: PathBuf) -> Self {
         Self { name: name.to_owned(), program, dir, child: None }
     }
 
-    /// Its program.
-    pub(crate) fn program(&self) -> &Program {
-        &self.program
-    }
-
     /// Uses another program from the next start on.
-    pub(crate) fn set_program(&mut self, program: Program) {
-        self.program = program;
+    pub fn set_program(&mut self, program: &Program) {
+        self.program = program.clone();
     }
 
-    /// The folder of its log and data.
-    pub(crate) fn dir(&self) -> &Path {
+    /// Whether it is Kvorum or etcd.
+    pub fn flavor(&self) -> Flavor {
+        self.program.flavor
+    }
+
+    /// Its working directory, which contains its log and data.
+    pub fn dir(&self) -> &Path {
         &self.dir
     }
 
     /// The process id, if it is running.
-    pub(crate) fn id(&self) -> Option<u32> {
+    pub fn pid(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
     }
 
-    /// Starts it with these flags, the flags that all test servers have, and `more`. Does not wait.
-    pub(crate) fn spawn(
+    /// Starts it with the flags that all test servers have, followed by `flags`. Does not wait.
+    pub(crate) fn launch(
         &mut self,
-        flags: &[(&str, &str)],
-        more: &[String],
+        flags: &[String],
         environment: &[(String, String)],
     ) -> anyhow::Result<()> {
         ensure!(self.child.is_none(), "{} is already running", self.name);
         let log = File::options().create(true).append(true).open(self.log_path()).context("open the log")?;
         let mut command = Command::new(&self.program.path);
-        for (flag, value) in flags {
-            command.args([flag, value]);
-        }
-        command.arg("--enable-v2=true");
+        command.args(["--name", &self.name, "--data-dir", "data", "--enable-v2=true"]);
         if self.program.flavor == Flavor::Etcd {
             command.args(["--logger=zap", "--log-outputs=stderr"]);
         }
         let child = command
-            .args(more)
+            .args(flags)
             .env_remove("ETCD_BINARY")
             .envs(environment.iter().map(|(name, value)| (name, value)))
             .current_dir(&self.dir)
@@ -83,7 +81,7 @@ impl Process {
     }
 
     /// Waits until it reports that it is healthy (it has a leader and can read) and knows the cluster version.
-    pub(crate) fn wait_ready(&mut self, address: SocketAddr) -> anyhow::Result<()> {
+    pub(crate) fn wait_healthy(&mut self, address: SocketAddr) -> anyhow::Result<()> {
         let mut ended = None;
         let ready = until(TIMEOUT, || {
             ended = self.child.as_mut().and_then(|child| child.try_wait().ok().flatten());
@@ -99,7 +97,7 @@ impl Process {
     }
 
     /// Waits until it exits; returns its status.
-    pub(crate) fn wait_exit(&mut self) -> anyhow::Result<ExitStatus> {
+    pub fn wait_exit(&mut self) -> anyhow::Result<ExitStatus> {
         let child = self.child.as_mut().context("it is not running")?;
         let status = until(TIMEOUT, || child.try_wait().ok().flatten());
         let status = status.with_context(|| {
@@ -110,7 +108,7 @@ impl Process {
     }
 
     /// Kills it with SIGKILL, also when it is paused.
-    pub(crate) fn kill(&mut self) -> anyhow::Result<()> {
+    pub fn kill(&mut self) -> anyhow::Result<()> {
         let mut child = self.child.take().with_context(|| format!("{} is not running", self.name))?;
         child.kill().context("kill -9")?;
         child.wait().context("wait for the killed process")?;
@@ -118,29 +116,73 @@ impl Process {
     }
 
     /// Sends it a signal.
-    pub(crate) fn signal(&self, signal: Signal) -> anyhow::Result<()> {
+    fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         let child = self.child.as_ref().with_context(|| format!("{} is not running", self.name))?;
         let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw).context("a process id")?;
         kill_process(pid, signal).context("send a signal")
     }
 
     /// Whether it is running.
-    pub(crate) fn is_running(&mut self) -> bool {
+    pub fn is_running(&mut self) -> bool {
         self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
     /// The complete log.
-    pub(crate) fn log(&self) -> String {
+    pub fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(self.log_path()).unwrap_or_default()).into_owned()
     }
 
     /// The last lines of the log.
-    pub(crate) fn log_tail(&self) -> String {
+    pub fn log_tail(&self) -> String {
         const LINES_MAX: usize = 40;
         let text = self.log();
         let lines: Vec<&str> = text.lines().collect();
         let last = lines.get(lines.len().saturating_sub(LINES_MAX)..).unwrap_or_default();
         format!("    {}", last.join("\n    "))
+    }
+
+    /// The folder with its data.
+    pub fn data_dir(&self) -> PathBuf {
+        self.dir.join("data")
+    }
+
+    /// Sends SIGTERM without waiting.
+    pub fn send_sigterm(&self) -> anyhow::Result<()> {
+        self.signal(Signal::TERM)
+    }
+
+    /// Sends SIGTERM and waits until the process exits.
+    pub fn terminate(&mut self) -> anyhow::Result<ExitStatus> {
+        self.send_sigterm()?;
+        self.wait_exit()
+    }
+
+    /// Pauses the process (SIGSTOP): its sockets stay open, but it does nothing.
+    pub fn pause(&self) -> anyhow::Result<()> {
+        self.signal(Signal::STOP)
+    }
+
+    /// Resumes a paused process (SIGCONT).
+    pub fn resume(&self) -> anyhow::Result<()> {
+        self.signal(Signal::CONT)
+    }
+
+    /// Waits until the log contains one of these texts. Quotes may be escaped in the log.
+    pub fn wait_logged(&self, words: &[&str]) -> anyhow::Result<()> {
+        let found = until(TIMEOUT, || {
+            let log = self.log().replace("\\\"", "\"");
+            words.iter().any(|word| log.contains(word)).then_some(())
+        });
+        found.with_context(|| {
+            format!("{} never logged one of {words:?}; its log:\n{}", self.name, self.log_tail())
+        })
+    }
+
+    /// Waits for a log line that contains all of these texts, and returns it.
+    pub fn wait_log_line(&self, words: &[&str]) -> anyhow::Result<String> {
+        let has_all = |line: &&str| words.iter().all(|word| line.contains(word));
+        until(2 * TIMEOUT, || self.log().lines().find(has_all).map(str::to_owned))
+            .with_context(|| format!("no line of {} has {words:?}:\n{}", self.name, self.log()))
     }
 
     fn log_path(&self) -> PathBuf {
@@ -163,4 +205,14 @@ pub(crate) fn is_healthy(address: SocketAddr) -> bool {
     };
     let healthy = get("/health").is_ok_and(|reply| reply.status == 200);
     healthy && get("/version").is_ok_and(|reply| !reply.body_text().contains("not_decided"))
+}
+
+/// The flags for plain HTTP on these loopback ports. `peer_url` is advertised to other members.
+pub(crate) fn url_flags(client_port: u16, peer_port: u16, peer_url: &str) -> Vec<String> {
+    vec![
+        format!("--listen-client-urls=http://127.0.0.1:{client_port}"),
+        format!("--advertise-client-urls=http://127.0.0.1:{client_port}"),
+        format!("--listen-peer-urls=http://127.0.0.1:{peer_port}"),
+        format!("--initial-advertise-peer-urls={peer_url}"),
+    ]
 }

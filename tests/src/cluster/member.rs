@@ -3,18 +3,16 @@
 use std::fs;
 use std::io;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::process::ExitStatus;
+use std::ops::{Deref, DerefMut};
+use std::path::PathBuf;
 
 use anyhow::Context;
-use rustix::process::Signal;
 use time::OffsetDateTime;
 use time::format_description::well_known::Iso8601;
 
 use crate::client::Client;
-use crate::node::{Flavor, Program};
-use crate::process::{Process, is_healthy};
-use crate::wait::{TIMEOUT, until};
+use crate::node::Program;
+use crate::process::{Process, is_healthy, url_flags};
 
 /// The settings for the next start of a member. Tests change them as an operator would change a unit file.
 #[derive(Clone, Debug)]
@@ -79,45 +77,18 @@ impl Member {
         Client::new(self.address())
     }
 
-    /// The folder with its data.
-    pub fn data_dir(&self) -> PathBuf {
-        self.dir().join("data")
-    }
-
-    /// Uses another program from the next start on.
-    pub fn set_program(&mut self, program: &Program) {
-        self.process.set_program(program.clone());
-    }
-
-    /// Whether it is Kvorum or etcd.
-    pub fn flavor(&self) -> Flavor {
-        self.process.program().flavor
-    }
-
-    /// The process id, if it is running.
-    pub fn pid(&self) -> Option<u32> {
-        self.process.id()
-    }
-
     /// Starts the process without waiting.
     pub fn spawn(&mut self) -> anyhow::Result<()> {
         let setup = &self.setup;
-        let (client, peer) = (setup.client_url(), setup.peer_url());
-        let listen_peer = format!("http://127.0.0.1:{}", setup.peer_port);
-        let mut flags = vec![
-            ("--name", setup.name.as_str()),
-            ("--data-dir", "data"),
-            ("--listen-client-urls", &client),
-            ("--advertise-client-urls", &client),
-            ("--listen-peer-urls", &listen_peer),
-            ("--initial-advertise-peer-urls", &peer),
-            ("--initial-cluster-state", setup.state),
-            ("--initial-cluster-token", &setup.token),
-        ];
+        let mut flags = url_flags(setup.client_port, setup.peer_port, &setup.peer_url());
+        flags.push(format!("--initial-cluster-state={}", setup.state));
+        flags.push(format!("--initial-cluster-token={}", setup.token));
         if !setup.initial_cluster.is_empty() {
-            flags.push(("--initial-cluster", &setup.initial_cluster));
+            flags.push(format!("--initial-cluster={}", setup.initial_cluster));
         }
-        self.process.spawn(&flags, &setup.flags, &setup.environment)
+        flags.extend_from_slice(&setup.flags);
+        self.process.name.clone_from(&setup.name);
+        self.process.launch(&flags, &setup.environment)
     }
 
     /// Starts the process and waits until it is ready.
@@ -129,7 +100,7 @@ impl Member {
     /// Waits until it reports that it is healthy (it has a leader and can read) and knows the cluster version.
     pub fn wait_ready(&mut self) -> anyhow::Result<()> {
         let address = self.address();
-        self.process.wait_ready(address)
+        self.wait_healthy(address)
     }
 
     /// Whether it currently reports that it is healthy.
@@ -137,45 +108,9 @@ impl Member {
         is_healthy(self.address())
     }
 
-    /// Waits until the process exits; returns its status.
-    pub fn wait_exit(&mut self) -> anyhow::Result<ExitStatus> {
-        self.process.wait_exit()
-    }
-
-    /// Kills the process with SIGKILL, also when it is paused.
-    pub fn kill(&mut self) -> anyhow::Result<()> {
-        self.process.kill()
-    }
-
-    /// Sends SIGTERM without waiting.
-    pub fn send_sigterm(&self) -> anyhow::Result<()> {
-        self.process.signal(Signal::TERM)
-    }
-
-    /// Sends SIGTERM and waits until the process exits.
-    pub fn terminate(&mut self) -> anyhow::Result<ExitStatus> {
-        self.send_sigterm()?;
-        self.wait_exit()
-    }
-
-    /// Pauses the process (SIGSTOP): its sockets stay open, but it does nothing.
-    pub fn pause(&self) -> anyhow::Result<()> {
-        self.process.signal(Signal::STOP)
-    }
-
-    /// Resumes a paused process (SIGCONT).
-    pub fn resume(&self) -> anyhow::Result<()> {
-        self.process.signal(Signal::CONT)
-    }
-
     /// Delays something from now on, if [`super::LagInjector`] is loaded.
     pub fn inject(&self, what: super::LagKind, by: std::time::Duration) -> anyhow::Result<()> {
         Ok(fs::write(self.dir().join(format!("{what:?}")), by.as_millis().to_string())?)
-    }
-
-    /// Whether the process is running.
-    pub fn is_running(&mut self) -> bool {
-        self.process.is_running()
     }
 
     /// Deletes its data, as if it had a new disk.
@@ -186,27 +121,6 @@ impl Member {
             }
             _ => Ok(()),
         }
-    }
-
-    /// The complete log.
-    pub fn log(&self) -> String {
-        self.process.log()
-    }
-
-    /// The last lines of the log.
-    pub fn log_tail(&self) -> String {
-        self.process.log_tail()
-    }
-
-    /// Waits until the log contains one of these texts. Quotes may be escaped in the log.
-    pub fn wait_logged(&self, words: &[&str]) -> anyhow::Result<()> {
-        let found = until(TIMEOUT, || {
-            let log = self.log().replace("\\\"", "\"");
-            words.iter().any(|word| log.contains(word)).then_some(())
-        });
-        found.with_context(|| {
-            format!("{} never logged one of {words:?}; its log:\n{}", self.setup.name, self.log_tail())
-        })
     }
 
     /// The time of the first log line that contains `text`.
@@ -222,9 +136,18 @@ impl Member {
     pub fn has_truncated_wal(&self) -> bool {
         !self.data_dir().join("member/wal/00000001.seg").exists()
     }
+}
 
-    /// The folder of the member, with its log and data.
-    pub fn dir(&self) -> &Path {
-        self.process.dir()
+impl Deref for Member {
+    type Target = Process;
+
+    fn deref(&self) -> &Process {
+        &self.process
+    }
+}
+
+impl DerefMut for Member {
+    fn deref_mut(&mut self) -> &mut Process {
+        &mut self.process
     }
 }

@@ -102,7 +102,7 @@ fn normalize(node: &Node, output: &str) -> ComparableResponse {
     let lines: Vec<String> = output.lines().map(normalize_line).collect();
     let mut answer = ComparableResponse::default();
     answer.add("body", &lines.join("\n"));
-    answer.normalise((node.address().port(), node.peer_port()));
+    answer.normalise((node.address().port(), node.peer_port));
     answer
 }
 

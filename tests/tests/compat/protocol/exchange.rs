@@ -25,9 +25,9 @@ struct Placeholders(BTreeMap<String, String>);
 
 impl Placeholders {
     fn new(node: &Node) -> Self {
-        let url = format!("http://127.0.0.1:{}", node.peer_port());
+        let url = format!("http://127.0.0.1:{}", node.peer_port);
         let id = members::member_id(&[url], "etcd-cluster");
-        let mut names = Self(BTreeMap::from([("peer".to_owned(), node.peer_port().to_string())]));
+        let mut names = Self(BTreeMap::from([("peer".to_owned(), node.peer_port.to_string())]));
         names.set_id(("member", "member-hex"), id);
         names
     }
@@ -137,7 +137,7 @@ fn send_step(
         answer.rewrite("body", without_spaces);
     }
     names.capture(step.body.as_deref(), answer.part("body"));
-    answer.normalise((node.address().port(), node.peer_port()));
+    answer.normalise((node.address().port(), node.peer_port));
     for (name, id) in names.0.iter().filter(|(name, _)| *name != "peer") {
         answer.mask("body", id, &format!("<{name}>"));
     }

@@ -148,7 +148,7 @@ fn start_node() -> anyhow::Result<Node> {
 }
 
 fn peer_url(node: &Node) -> String {
-    format!("http://127.0.0.1:{}", node.peer_port())
+    format!("http://127.0.0.1:{}", node.peer_port)
 }
 
 fn http(address: SocketAddr, method: &str, target: &str) -> anyhow::Result<http1::Reply> {

@@ -72,7 +72,7 @@ pub(crate) fn attack(
     target: &AttackTarget,
     scale: AttackScale,
 ) -> anyhow::Result<(AttackReport, Vec<TcpStream>)> {
-    runtime().block_on(run(target.port, Arc::clone(&target.tls), scale))
+    runtime().block_on(run(target.node.client_port, Arc::clone(&target.tls), scale))
 }
 
 async fn run(

@@ -45,7 +45,7 @@ fn member_serves_good_client_under_attack() -> anyhow::Result<()> {
     let (told, half_open) = attack::attack(&target, scale)?;
     let memory = target.memory_peak()?;
     eprintln!("{scale:?}: {told:?}, memory at most {} MiB", memory >> 20);
-    ensure!(target.is_running(), "the member has exited:\n{}", target.log());
+    ensure!(target.node.is_running(), "the member has exited:\n{}", target.node.log());
     ensure!(memory < MEMORY_MAX, "{} MiB", memory >> 20);
     ensure!(target.election_count()? <= before, "there was an election");
     ensure!(told.good_failed == 0, "{} requests of the well-behaved client failed", told.good_failed);

@@ -1,18 +1,12 @@
 //! The member that is attacked, with certificates created by `kvorumctl tls init`.
-//!
-//! INVARIANT: every process started here is stopped here, by its process id, regardless of how the test ends.
 
-use std::fs::{self, File};
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use telemetry::Registry;
-use tempfile::TempDir;
-use tests::free_port;
-use tests::{Program, client, etcdctl, until};
+use tests::{Node, Program, client, etcdctl, until};
 use tls::{AllowedNames, CertPair, Client, ClientSettings, PortKind, Protocol, Trust};
 
 use crate::overload::connection::TlsConnection;
@@ -21,41 +15,25 @@ const START_PATIENCE: Duration = Duration::from_secs(40);
 
 /// The attacked member; see the module documentation.
 pub(crate) struct AttackTarget {
-    pub(crate) port: u16,
+    pub(crate) node: Node,
     pub(crate) tls: Arc<Client>,
-    folder: TempDir,
-    child: Child,
 }
 
 impl AttackTarget {
     pub(crate) fn start() -> anyhow::Result<Self> {
-        let folder = tempfile::Builder::new().prefix("kvorum-hostile-").tempdir()?;
-        let certs = folder.path().join("certs");
-        let words = ["tls", "init", "--hosts", "127.0.0.1", "--dir"];
-        let made = Command::new(etcdctl::kvorumctl_path()?).args(words).arg(&certs).output()?;
-        ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+        let mut node = Node::new(&Program::kvorum()?, "default", |client, peer| {
+            let (url, peer) = (format!("https://127.0.0.1:{client}"), format!("http://127.0.0.1:{peer}"));
+            let flags = format!(
+                "--listen-client-urls={url} --advertise-client-urls={url} --listen-peer-urls={peer} \
+                 --initial-advertise-peer-urls={peer} --initial-cluster=default={peer} --client-cert-auth \
+                 --cert-file=certs/server.pem --key-file=certs/server-key.pem --trusted-ca-file=certs/ca.pem"
+            );
+            flags.split(' ').map(str::to_owned).collect()
+        })?;
+        let certs = node.dir().join("certs");
+        etcdctl::kvorumctl(&["tls", "init", "--hosts", "127.0.0.1", "--dir", &certs.to_string_lossy()])?;
+        node.spawn()?;
         let file = |name: &str| certs.join(name);
-        let (port, peer_port) = (free_port()?, free_port()?);
-        let (url, peer) = (format!("https://127.0.0.1:{port}"), format!("http://127.0.0.1:{peer_port}"));
-        let log = File::create(folder.path().join("log"))?;
-        let child = Command::new(Program::kvorum()?.path)
-            .args(["--data-dir", "data", "--client-cert-auth"])
-            .args(["--listen-client-urls", &url, "--advertise-client-urls", &url])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-            .args(["--initial-cluster", &format!("default={peer}")])
-            .args([
-                PathBuf::from("--cert-file"),
-                file("server.pem"),
-                "--key-file".into(),
-                file("server-key.pem"),
-            ])
-            .args([PathBuf::from("--trusted-ca-file"), file("ca.pem")])
-            .current_dir(folder.path())
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()
-            .context("start kvorum")?;
         let settings = ClientSettings {
             side: PortKind::Client,
             pair: Some(CertPair { cert: file("client.pem"), key: file("client-key.pem") }),
@@ -66,16 +44,16 @@ impl AttackTarget {
             inside: Vec::new(),
         };
         let tls = Client::new(settings, &Registry::new())?;
-        let target = Self { port, tls, folder, child };
+        let target = Self { node, tls };
         let healthy = || target.get("/health").ok().filter(|body| body.contains("true"));
-        ensure!(until(START_PATIENCE, healthy).is_some(), "it is not ready:\n{}", target.log());
+        ensure!(until(START_PATIENCE, healthy).is_some(), "it is not ready:\n{}", target.node.log());
         Ok(target)
     }
 
     /// Sends a GET request on a new connection.
     pub(crate) fn get(&self, path: &str) -> anyhow::Result<String> {
         client::runtime().block_on(async {
-            let mut line = TlsConnection::open(self.port, &self.tls).await?;
+            let mut line = TlsConnection::open(self.node.client_port, &self.tls).await?;
             Ok(line.request("GET", path, b"").await?.1)
         })
     }
@@ -93,22 +71,7 @@ impl AttackTarget {
 
     /// Its peak memory in bytes.
     pub(crate) fn memory_peak(&self) -> anyhow::Result<u64> {
-        memory_peak(self.child.id())
-    }
-
-    pub(crate) fn is_running(&mut self) -> bool {
-        matches!(self.child.try_wait(), Ok(None))
-    }
-
-    pub(crate) fn log(&self) -> String {
-        fs::read_to_string(self.folder.path().join("log")).unwrap_or_default()
-    }
-}
-
-impl Drop for AttackTarget {
-    fn drop(&mut self) {
-        drop(self.child.kill());
-        drop(self.child.wait());
+        memory_peak(self.node.pid().context("the member is not running")?)
     }
 }
 
