@@ -14,7 +14,7 @@ const PLACEHOLDER: char = '…';
 pub(crate) const TEXTS_MIN: usize = 400;
 
 /// Code that precedes a message.
-const MESSAGE_MARKERS: [&str; 5] = ["#[error(", "warn!(", "error!(", ".fail(format!(", "Refusal::new("];
+const MESSAGE_MARKERS: [&str; 4] = ["#[error(", "warn!(", "error!(", ".fail(format!("];
 
 /// Finds texts that are not listed, and listed texts that are not in the code.
 pub(crate) fn findings(document: &str, sources: &[Source], texts_min: usize) -> Vec<Finding> {

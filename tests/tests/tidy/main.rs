@@ -12,7 +12,7 @@ mod names;
 mod sources;
 mod tree;
 
-use tree::{Finding, Tree};
+use tree::{Finding, Source, Tree};
 
 fn assert_no_findings(findings: &[Finding]) {
     let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
@@ -59,8 +59,12 @@ fn subsystems_import_only_lower_ones() {
 }
 
 #[test]
-fn every_name_in_the_architecture_exists() {
-    let document =
-        std::fs::read_to_string(::tests::root().join("docs/ARCHITECTURE.md")).expect("it can be read");
-    assert_no_findings(&names::findings(&document, &read_tree().sources));
+fn every_name_in_the_design_docs_exists() {
+    let (root, sources) = (::tests::root(), read_tree().sources);
+    let decisions = std::fs::read_dir(root.join("docs/decisions")).expect("it can be listed");
+    let decisions = decisions.map(|entry| entry.expect("an entry").path());
+    for path in decisions.chain(["docs/ARCHITECTURE.md", "docs/FORMATS.md"].map(|path| root.join(path))) {
+        let text = std::fs::read_to_string(&path).expect("it can be read");
+        assert_no_findings(&names::findings(&Source { path: path.display().to_string(), text }, &sources));
+    }
 }

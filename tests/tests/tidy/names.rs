@@ -1,58 +1,91 @@
-//! The paths, files and functions that ARCHITECTURE names exist.
+//! The paths, files and functions that the docs name exist.
+//!
+//! In `crate::module::Item::member`, the modules are a path from the crate's root. The item may be in any file below the last
+//! module, and the member must belong to it.
 
 use crate::tree::{Finding, Source};
 
 /// Checks each `crate::path`, and each row that has a file followed by its functions.
-pub(crate) fn findings(document: &str, sources: &[Source]) -> Vec<Finding> {
+pub(crate) fn findings(document: &Source, sources: &[Source]) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for (line, text) in (1..).zip(document.lines()) {
+    for (line, text) in (1..).zip(document.text.lines()) {
         let mut file = None;
         for name in text.split('`').skip(1).step_by(2) {
+            let words: Vec<&str> = name.split("::").collect();
             let exists = if std::path::Path::new(name).extension().is_some_and(|extension| extension == "rs")
             {
-                file = sources.iter().find(|source| source.path == name);
-                file.is_some()
+                let found = sources.iter().find(|source| source.path == name);
+                file = found.filter(|_| text.starts_with('|'));
+                found.is_some()
             } else if let Some(file) = file {
-                name.split("::").all(|word| has_word(&file.text, word))
-            } else if let Some((krate, path)) = name.split_once("::") {
-                let folders = [format!("crates/{krate}/src/"), format!("{krate}/src/")];
-                let own = || {
-                    sources
-                        .iter()
-                        .filter(|source| folders.iter().any(|folder| source.path.starts_with(folder)))
-                };
-                path.split("::").all(|word| own().any(|source| declares(&source.text, word)))
+                has_item(&[file], &words)
+            } else if let [krate, path @ ..] = &words[..]
+                && !path.is_empty()
+                && name.starts_with(char::is_alphabetic)
+            {
+                [format!("crates/{krate}/src"), format!("{krate}/src")]
+                    .iter()
+                    .any(|root| has_path(root, path, sources))
             } else {
                 true
             };
             if !exists {
-                findings.push(Finding::new("docs/ARCHITECTURE.md", line, format!("`{name}` does not exist")));
+                findings.push(Finding::new(&document.path, line, format!("`{name}` does not exist")));
             }
         }
     }
     findings
 }
 
-fn has_word(text: &str, word: &str) -> bool {
-    text.split(|char: char| !char.is_alphanumeric() && char != '_').any(|found| found == word)
+/// Whether `path` exists below the module whose files begin with `module`.
+fn has_path(module: &str, path: &[&str], sources: &[Source]) -> bool {
+    let is_inside = |source: &&Source| {
+        source.path.strip_prefix(module).is_some_and(|rest| rest == ".rs" || rest.starts_with('/'))
+    };
+    let files: Vec<&Source> = sources.iter().filter(is_inside).collect();
+    let Some((first, rest)) = path.split_first() else { return !files.is_empty() };
+    has_path(&format!("{module}/{first}"), rest, sources) || has_item(&files, path)
+}
+
+/// Whether `files` declare an item, or a type with that member.
+fn has_item(files: &[&Source], path: &[&str]) -> bool {
+    match path {
+        [item] => files.iter().any(|file| declares(&file.text, item)),
+        [owner, member] => files.iter().flat_map(|file| file.text.split("\n}")).any(|block| {
+            let is_header = |line: &&str| line.starts_with("impl") || declares(line, owner);
+            block.lines().filter(is_header).any(|line| identifiers(line).any(|word| word == *owner))
+                && declares(block, member)
+        }),
+        _ => false,
+    }
+}
+
+fn identifiers(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|char: char| !char.is_alphanumeric() && char != '_')
 }
 
 fn declares(text: &str, name: &str) -> bool {
-    let follows = |kind: &&str| {
-        let start = format!("{kind} {name}");
-        text.split(&start)
-            .skip(1)
-            .any(|rest| !rest.starts_with(|char: char| char.is_alphanumeric() || char == '_'))
-    };
-    ["mod", "fn", "struct", "enum", "trait", "type", "const"].iter().any(follows)
+    let is_keyword = |word| ["fn", "struct", "enum", "trait", "type", "const"].contains(&word);
+    let mut code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+    code.any(|line| {
+        identifiers(line)
+            .zip(identifiers(line).skip(1))
+            .any(|(first, second)| is_keyword(first) && second == name)
+    })
 }
 
 #[test]
-fn missing_modules_files_and_functions_are_found() {
-    let sources = [Source { path: "crates/a/src/lib.rs".to_owned(), text: "mod b;\nfn run() {}".to_owned() }];
-    assert_eq!(findings("`a::b::run` `--flag`\n| `crates/a/src/lib.rs` | `run` |", &sources).len(), 0);
-    assert_eq!(
-        findings("`a::room` `c::b`\n`gone.rs`\n| `crates/a/src/lib.rs` | `walk` |", &sources).len(),
-        4
-    );
+fn only_existing_paths_files_and_functions_pass() {
+    let source = |path: &str, text: &str| Source { path: path.to_owned(), text: text.to_owned() };
+    let sources = [
+        source("crates/a/src/b.rs", "struct B;\nimpl B {\n    fn run() {}\n}\n// fn walk\nfn free() {}"),
+        source("crates/a/src/c/d.rs", "struct D;"),
+    ];
+    let count = |text: &str| findings(&source("doc.md", text), &sources).len();
+    assert_eq!(count("`a::b::B::run` `a::B::run` `a::c::d` `a::c::D` `a::b::free` `--flag`"), 0);
+    assert_eq!(count("| `crates/a/src/b.rs` | `free`, `B::run` |"), 0);
+    for wrong in ["a::d", "a::c::B", "a::b::c", "a::D::run", "a::B::free", "a::b::walk", "z::b", "gone.rs"] {
+        assert_eq!(count(&format!("`{wrong}`")), 1, "{wrong}");
+    }
+    assert_eq!(count("| `crates/a/src/b.rs` | `walk`, `D` |"), 2);
 }
