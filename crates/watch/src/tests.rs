@@ -1,31 +1,23 @@
 //! Tests of the index with thousands of ranges: it finds the right watches, without visiting all of them.
 
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use types::{KeyRange, RangeEnd};
 
 use crate::index::Index;
 
-/// A deterministic pseudo-random generator.
-struct Chance(u64);
+fn random_key(rng: &mut StdRng) -> Vec<u8> {
+    (0..=rng.random_range(0..3)).map(|_| b'a' + rng.random_range(0..6)).collect()
+}
 
-impl Chance {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % bound
-    }
-
-    fn key(&mut self) -> Vec<u8> {
-        (0..=self.below(3)).map(|_| b'a' + self.below(6) as u8).collect()
-    }
-
-    fn range(&mut self) -> KeyRange {
-        let start = self.key();
-        let end = match self.below(8) {
-            0 => RangeEnd::Unbounded,
-            1 | 2 => RangeEnd::Single,
-            _ => RangeEnd::Before(self.key().into()),
-        };
-        KeyRange { start: start.into(), end }
-    }
+fn random_range(rng: &mut StdRng) -> KeyRange {
+    let start = random_key(rng);
+    let end = match rng.random_range(0..8) {
+        0 => RangeEnd::Unbounded,
+        1 | 2 => RangeEnd::Single,
+        _ => RangeEnd::Before(random_key(rng).into()),
+    };
+    KeyRange { start: start.into(), end }
 }
 
 /// The index, and a plain list with the same content.
@@ -67,18 +59,18 @@ impl IndexWithModel {
 #[test]
 fn index_agrees_with_linear_search() {
     for seed in 0..40 {
-        let mut chance = Chance(seed);
+        let rng = &mut StdRng::seed_from_u64(seed);
         let mut pair = IndexWithModel::default();
         for step in 0..1_000 {
-            match chance.below(5) {
+            match rng.random_range(0..5) {
                 0 | 1 => {
-                    let range = chance.range();
+                    let range = random_range(rng);
                     if !range.is_empty() {
                         pair.insert(range);
                     }
                 }
-                2 if !pair.list.is_empty() => pair.remove(chance.below(pair.list.len() as u64) as usize),
-                _ => pair.check(&chance.key()),
+                2 if !pair.list.is_empty() => pair.remove(rng.random_range(0..pair.list.len())),
+                _ => pair.check(&random_key(rng)),
             }
             // Occasionally shrink the index.
             if step % 400 == 399 {

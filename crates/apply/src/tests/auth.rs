@@ -2,7 +2,9 @@
 
 use ::auth::Auth;
 use command::AuthoredCommand;
-use proptest::test_runner::{RngAlgorithm, TestRng};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
 use types::{
     Access, AuthChange, AuthOpError, Author, Compare, CompareResult, CompareTarget, Identity, Permission,
     RangeEnd, RangeQuery,
@@ -19,41 +21,22 @@ const COMBINATIONS_PER_SETUP: usize = 400;
 const USERS: [&str; 4] = ["alice", "bob", "carol", "dave"];
 const ROLES: [&str; 4] = ["r1", "r2", "r3", "r4"];
 
-struct Chance(TestRng);
+fn random_name(rng: &mut StdRng) -> Bytes {
+    (0..rng.random_range(1..=2)).map(|_| rng.random_range(b'a'..=b'd')).collect()
+}
 
-impl Chance {
-    fn below(&mut self, bound: usize) -> usize {
-        use proptest::prelude::Rng as _;
-        (self.0.next_u64() % bound as u64) as usize
-    }
+fn random_wire_range(rng: &mut StdRng) -> (Bytes, Bytes) {
+    let end = match rng.random_range(0..4) {
+        0 => Bytes::new(),
+        1 => Bytes::from_static(b"\0"),
+        _ => random_name(rng),
+    };
+    (random_name(rng), end)
+}
 
-    fn one<'a, T>(&mut self, of: &'a [T]) -> &'a T {
-        &of[self.below(of.len())]
-    }
-
-    fn happens(&mut self, of: usize) -> bool {
-        self.below(of) == 0
-    }
-
-    fn name(&mut self) -> Bytes {
-        let letters = b"abcd";
-        let length = 1 + self.below(2);
-        (0..length).map(|_| letters[self.below(letters.len())]).collect::<Vec<u8>>().into()
-    }
-
-    fn wire_range(&mut self) -> (Bytes, Bytes) {
-        let end = match self.below(4) {
-            0 => Bytes::new(),
-            1 => Bytes::from_static(b"\0"),
-            _ => self.name(),
-        };
-        (self.name(), end)
-    }
-
-    fn range(&mut self) -> KeyRange {
-        let (key, end) = self.wire_range();
-        KeyRange::from_wire(Key::new(key).expect("not empty"), end)
-    }
+fn random_range(rng: &mut StdRng) -> KeyRange {
+    let (key, end) = random_wire_range(rng);
+    KeyRange::from_wire(Key::new(key).expect("not empty"), end)
 }
 
 /// Every key at which a range of the names above can begin, and so at least one between any two boundaries.
@@ -164,58 +147,60 @@ impl Model {
     }
 }
 
-fn random_put(chance: &mut Chance, lease: LeaseId) -> Put {
+fn random_put(rng: &mut StdRng, lease: LeaseId) -> Put {
     Put {
-        key: Key::new(chance.name()).expect("not empty"),
+        key: Key::new(random_name(rng)).expect("not empty"),
         value: Bytes::new(),
         lease,
-        prev_kv: chance.happens(2),
+        prev_kv: rng.random_ratio(1, 2),
         ignore_value: false,
         ignore_lease: false,
     }
 }
 
-fn random_txn(chance: &mut Chance, depth: usize) -> Txn {
-    let compares = chance.below(2);
+fn random_txn(rng: &mut StdRng, depth: usize) -> Txn {
+    let compares = rng.random_range(0..2);
     let compare = (0..compares).map(|_| Compare {
-        range: chance.range(),
+        range: random_range(rng),
         result: CompareResult::Equal,
         target: CompareTarget::Version(0),
     });
     let compare = compare.collect();
     let mut branch = || -> Vec<TxnOp> {
-        let count = chance.below(3);
-        let mut op = || match chance.below(if depth == 0 { 3 } else { 4 }) {
-            0 => TxnOp::Range(RangeQuery::new(chance.range())),
+        let count = rng.random_range(0..3);
+        let mut op = || match rng.random_range(0..if depth == 0 { 3 } else { 4 }) {
+            0 => TxnOp::Range(RangeQuery::new(random_range(rng))),
             1 => {
-                let lease = LeaseId(chance.below(4) as i64);
-                TxnOp::Put(random_put(chance, lease))
+                let lease = LeaseId(rng.random_range(0..4));
+                TxnOp::Put(random_put(rng, lease))
             }
-            2 => TxnOp::Delete(DeleteRange { range: chance.range(), prev_kv: chance.happens(2) }),
-            _ => TxnOp::Txn(random_txn(chance, depth - 1)),
+            2 => TxnOp::Delete(DeleteRange { range: random_range(rng), prev_kv: rng.random_ratio(1, 2) }),
+            _ => TxnOp::Txn(random_txn(rng, depth - 1)),
         };
         (0..count).map(|_| op()).collect()
     };
     Txn { compare, success: branch(), failure: branch() }
 }
 
-fn random_command(chance: &mut Chance) -> Command {
-    match chance.below(14) {
+fn random_command(rng: &mut StdRng) -> Command {
+    match rng.random_range(0..14) {
         0..=3 => {
-            let lease = LeaseId(chance.below(4) as i64);
-            Command::Put(random_put(chance, lease))
+            let lease = LeaseId(rng.random_range(0..4));
+            Command::Put(random_put(rng, lease))
         }
-        4..=6 => Command::DeleteRange(DeleteRange { range: chance.range(), prev_kv: chance.happens(2) }),
-        7..=8 => Command::Txn(random_txn(chance, 2)),
+        4..=6 => {
+            Command::DeleteRange(DeleteRange { range: random_range(rng), prev_kv: rng.random_ratio(1, 2) })
+        }
+        7..=8 => Command::Txn(random_txn(rng, 2)),
         9 => {
             let revoke = |id: usize| Revocation { id: LeaseId(id as i64), born: None };
-            let count = 1 + chance.below(2);
-            Command::RevokeLeases((0..count).map(|_| revoke(chance.below(4))).collect())
+            let count = 1 + rng.random_range(0..2);
+            Command::RevokeLeases((0..count).map(|_| revoke(rng.random_range(0..4))).collect())
         }
         10 => Command::GrantLease { id: LeaseId(9), ttl: 1 },
         11 => Command::Compact(1),
-        12 => alarm(chance.happens(2), 1, AlarmKind::NoSpace),
-        _ => match chance.below(4) {
+        12 => alarm(rng.random_ratio(1, 2), 1, AlarmKind::NoSpace),
+        _ => match rng.random_range(0..4) {
             0 => Command::AddMember(member(7, "x")),
             1 => Command::RemoveMember(MemberId(2)),
             2 => Command::Auth(AuthChange::AddRole { name: "x".into() }),
@@ -229,15 +214,15 @@ fn random_command(chance: &mut Chance) -> Command {
     }
 }
 
-fn random_author(chance: &mut Chance, revision: u64) -> Author {
-    match chance.below(10) {
+fn random_author(rng: &mut StdRng, revision: u64) -> Author {
+    match rng.random_range(0..10) {
         0 => Author::Nobody,
         1 => Author::Member,
         2 => Author::User(Identity { user: "unknown".into(), revision }),
         3 => Author::User(Identity { user: "root".into(), revision }),
         _ => {
-            let revision = if chance.happens(8) { revision - 1 } else { revision };
-            Author::User(Identity { user: (*chance.one(&USERS)).to_owned(), revision })
+            let revision = if rng.random_ratio(1, 8) { revision - 1 } else { revision };
+            Author::User(Identity { user: (*USERS.choose(rng).expect("not empty")).to_owned(), revision })
         }
     }
 }
@@ -255,15 +240,15 @@ fn change_auth(machine: &mut StateMachine, change: AuthChange) -> Result<Effect,
 }
 
 /// A machine with random users, roles, permissions and leases, and the corresponding model.
-fn random_accounts(chance: &mut Chance, machine: &mut StateMachine) -> Model {
+fn random_accounts(rng: &mut StdRng, machine: &mut StateMachine) -> Model {
     let mut users: Vec<(String, ModelUser)> =
         vec![("root".into(), ModelUser { is_root: true, ..ModelUser::default() })];
     let mut roles: Vec<(&str, Vec<Permission>)> = ROLES.iter().map(|role| (*role, Vec::new())).collect();
     for (role, permissions) in &mut roles {
         change_auth(machine, AuthChange::AddRole { name: (*role).into() }).expect("new");
-        for _ in 0..chance.below(4) {
-            let (key, range_end) = chance.wire_range();
-            let access = *chance.one(&[Access::Read, Access::Write, Access::ReadWrite]);
+        for _ in 0..rng.random_range(0..4) {
+            let (key, range_end) = random_wire_range(rng);
+            let access = *[Access::Read, Access::Write, Access::ReadWrite].choose(rng).expect("not empty");
             let permission = Permission { access, key, range_end };
             let role = (*role).to_owned();
             let granted =
@@ -284,7 +269,7 @@ fn random_accounts(chance: &mut Chance, machine: &mut StateMachine) -> Model {
         change_auth(machine, AuthChange::AddUser { name: user.into(), hash: None }).expect("new");
         let mut known = ModelUser::default();
         for (role, permissions) in &roles {
-            if chance.happens(2) {
+            if rng.random_ratio(1, 2) {
                 change_auth(machine, AuthChange::GrantRole { user: user.into(), role: (*role).into() })
                     .expect("both exist");
                 known.permissions.extend(permissions.iter().cloned());
@@ -299,13 +284,13 @@ fn random_accounts(chance: &mut Chance, machine: &mut StateMachine) -> Model {
     Model { users, revision: machine.auth().revision(), keys: all_keys(), leases: Vec::new() }
 }
 
-fn attach_random_keys(machine: &mut StateMachine, chance: &mut Chance) -> Vec<(LeaseId, Vec<Vec<u8>>)> {
+fn attach_random_keys(machine: &mut StateMachine, rng: &mut StdRng) -> Vec<(LeaseId, Vec<Vec<u8>>)> {
     let mut leases = Vec::new();
     for id in 1..4 {
         let mut commands = vec![Command::GrantLease { id: LeaseId(id), ttl: 9 }];
         let mut keys: Vec<Vec<u8>> = Vec::new();
-        for _ in 0..chance.below(3) {
-            let put = random_put(chance, LeaseId(id));
+        for _ in 0..rng.random_range(0..3) {
+            let put = random_put(rng, LeaseId(id));
             let key = put.key.as_bytes().to_vec();
             // A key is attached to one lease only.
             let taken = leases.iter().any(|(_, keys): &(LeaseId, Vec<Vec<u8>>)| keys.contains(&key));
@@ -322,17 +307,17 @@ fn attach_random_keys(machine: &mut StateMachine, chance: &mut Chance) -> Vec<(L
 
 #[test]
 fn authorization_agrees_with_per_key_model() {
-    let mut chance = Chance(TestRng::deterministic_rng(RngAlgorithm::ChaCha));
+    let rng = &mut StdRng::seed_from_u64(0);
     let (mut allowed, mut refused) = (0, 0);
     while allowed + refused < COMBINATIONS {
         let options = Options::in_memory();
         let mut machine = bootstrapped("/guarded", &options);
-        let leases = attach_random_keys(&mut machine, &mut chance);
-        let model = Model { leases, ..random_accounts(&mut chance, &mut machine) };
+        let leases = attach_random_keys(&mut machine, rng);
+        let model = Model { leases, ..random_accounts(rng, &mut machine) };
         let auth: &Auth = machine.auth();
         for _ in 0..COMBINATIONS_PER_SETUP {
-            let command = random_command(&mut chance);
-            let author = random_author(&mut chance, model.revision);
+            let command = random_command(rng);
+            let author = random_author(rng, model.revision);
             let expect = model.permits(&author, &command);
             let got = authorize::authorize(auth, machine.leases(), &author, &command);
             assert_eq!(got.is_ok(), expect, "{author:?} sends {command:?}: {got:?}");
@@ -346,7 +331,7 @@ fn authorization_agrees_with_per_key_model() {
 fn users_and_roles_survive_restart() {
     let options = Options::in_memory();
     let mut machine = bootstrapped("/kept", &options);
-    let model = random_accounts(&mut Chance(TestRng::deterministic_rng(RngAlgorithm::ChaCha)), &mut machine);
+    let model = random_accounts(&mut StdRng::seed_from_u64(0), &mut machine);
     let kept = |machine: &StateMachine| {
         let auth = machine.auth();
         let rights = ["root", "alice", "bob", "carol", "dave"].map(|user| auth.rights(user));

@@ -2,28 +2,16 @@
 //! checks that there is one leader per term, that logs match, that no command is executed twice or after it was
 //! refused, and that no read is stale.
 
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use types::MemberId;
 
 use super::sim_cluster::SimCluster;
 use crate::{Change, Membership, ProposalKind, Role};
 
-/// A random number generator that can be repeated from a seed.
-struct Chance(u64);
-
-impl Chance {
-    fn below(&mut self, limit: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % limit
-    }
-
-    fn one_in(&mut self, many: u64) -> bool {
-        self.below(many) == 0
-    }
-}
-
 struct FaultRun {
     net: SimCluster,
-    chance: Chance,
+    rng: StdRng,
     number: u64,
     joined: u64,
     removed: Vec<u64>,
@@ -33,12 +21,12 @@ impl FaultRun {
     fn new(seed: u64) -> Self {
         let mut net = SimCluster::new(3);
         net.stop_recording();
-        Self { net, chance: Chance(seed ^ 0x5eed), number: 0, joined: 3, removed: Vec::new() }
+        Self { net, rng: StdRng::seed_from_u64(seed ^ 0x5eed), number: 0, joined: 3, removed: Vec::new() }
     }
 
     fn random_member(&mut self) -> u64 {
         let ids: Vec<_> = self.net.nodes.keys().copied().collect();
-        ids[self.chance.below(ids.len() as u64) as usize]
+        ids[self.rng.random_range(0..ids.len())]
     }
 
     fn is_running(&self, id: u64) -> bool {
@@ -53,7 +41,7 @@ impl FaultRun {
 
     fn step(&mut self) {
         let id = self.random_member();
-        match self.chance.below(40) {
+        match self.rng.random_range(0..40) {
             0 => self.net.crash(id),
             1..4 if self.net.nodes[&id].replica.is_none() => self.net.start(id),
             4 => self.update_node(id, |node| node.paused = true),
@@ -92,13 +80,13 @@ impl FaultRun {
                 self.net.write_one_if_running(id);
             }
             32 if self.is_running(id) => {
-                let full = self.chance.one_in(3);
+                let full = self.rng.random_ratio(1, 3);
                 self.net.replica(id).set_disk_full(full);
             }
             _ => self.net.tick_once(),
         }
         self.net.drain_all();
-        for _ in 0..self.chance.below(12) {
+        for _ in 0..self.rng.random_range(0..12) {
             self.deliver_one();
         }
     }
@@ -113,17 +101,17 @@ impl FaultRun {
         if waiting == 0 {
             return;
         }
-        let at = if self.chance.one_in(4) { self.chance.below(waiting.min(8)) } else { 0 };
+        let at = if self.rng.random_ratio(1, 4) { self.rng.random_range(0..waiting.min(8)) } else { 0 };
         let Some(envelope) = self.net.in_flight.remove(at as usize) else { return };
-        if self.chance.one_in(20) {
+        if self.rng.random_ratio(1, 20) {
             // The second assumption is usually wrong.
-            let gone = self.chance.one_in(2);
+            let gone = self.rng.random_ratio(1, 2);
             return self.net.replica_if_running(envelope.from.0, |replica| {
                 if gone { replica.report_peer_down(envelope.to) } else { replica.unreachable(envelope.to) }
             });
         }
-        if self.chance.one_in(20) {
-            let later = self.chance.below(waiting) as usize;
+        if self.rng.random_ratio(1, 20) {
+            let later = self.rng.random_range(0..waiting) as usize;
             self.net.in_flight.insert(later, envelope.clone());
         }
         self.net.deliver(&envelope);
@@ -134,20 +122,24 @@ impl FaultRun {
     fn change_members(&mut self, id: u64) {
         let status = self.net.replica(id).status();
         let name = self.next_command();
-        let change = match self.chance.below(4) {
+        let change = match self.rng.random_range(0..4) {
             0 if status.voters.len() + status.learners.len() < 5 && self.joined < 12 => {
                 self.joined += 1;
                 let others: Vec<_> = status.voters.iter().map(|member| member.0).collect();
                 self.net.join(self.joined, &others);
                 let member = MemberId(self.joined);
-                if self.chance.one_in(2) { Change::AddLearner(member) } else { Change::AddVoter(member) }
+                if self.rng.random_ratio(1, 2) {
+                    Change::AddLearner(member)
+                } else {
+                    Change::AddVoter(member)
+                }
             }
             1 if status.voters.len() > 2 => {
-                let member = status.voters[self.chance.below(status.voters.len() as u64) as usize];
+                let member = status.voters[self.rng.random_range(0..status.voters.len())];
                 Change::Remove(member)
             }
             _ => match status.learners.first() {
-                Some(learner) if self.chance.one_in(2) => Change::Promote(*learner),
+                Some(learner) if self.rng.random_ratio(1, 2) => Change::Promote(*learner),
                 Some(learner) => Change::Remove(*learner),
                 None => return,
             },

@@ -1,8 +1,8 @@
 //! Random histories, applied to both the keyspace and the model: every response, every error and all readable state
 //! must be equal, also after restarts at random points. A failure prints the seed of its history.
 
-use rand::rngs::SmallRng;
-use rand::{RngExt, SeedableRng};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use types::v2::{Condition, Expiry, Get, Path, Timestamp, Write};
 
 use super::model::Model;
@@ -10,10 +10,6 @@ use super::{Fixture, after_ms};
 
 /// One of this many histories closes and reopens its database at a random point.
 const RESTARTS_EVERY: u64 = 100;
-
-struct Chance {
-    rng: SmallRng,
-}
 
 #[test]
 fn random_histories_agree_with_the_model() {
@@ -47,17 +43,17 @@ fn run_histories(seeds: std::ops::Range<u64>) {
 
 /// Runs one history. Returns how many writes succeeded and how many were refused.
 fn run_history(seed: u64, bench: &mut Fixture) -> [usize; 2] {
-    let mut chance = Chance { rng: SmallRng::seed_from_u64(seed) };
+    let rng = &mut StdRng::seed_from_u64(seed);
     let mut model = Model::new();
     let (mut now_ms, mut counts) = (0, [0; 2]);
-    let length = chance.below(40) + 5;
+    let length = rng.random_range(0..40) + 5;
     let mut past = Vec::new();
-    let restart_at = chance.below(length);
+    let restart_at = rng.random_range(0..length);
     for step in 0..length {
-        now_ms += chance.below(900) as i64;
+        now_ms += rng.random_range(0..900);
         let now = after_ms(now_ms);
-        let size = chance.of(&[1, 1, 2, 5]);
-        let writes: Vec<Write> = (0..size).map(|_| chance.write(now, model.index)).collect();
+        let size = pick(rng, &[1, 1, 2, 5]);
+        let writes: Vec<Write> = (0..size).map(|_| random_write(rng, now, model.index)).collect();
         let outcomes = bench.apply_all(&writes, now);
         for (write, outcome) in writes.iter().zip(outcomes) {
             let expect = model.apply(write, now);
@@ -68,12 +64,12 @@ fn run_history(seed: u64, bench: &mut Fixture) -> [usize; 2] {
         if step == restart_at && seed.is_multiple_of(RESTARTS_EVERY) {
             bench.restart();
             assert_matches_model(bench, &model, now);
-        } else if chance.below(12) == 0 {
+        } else if rng.random_ratio(1, 12) {
             bench.reload();
             assert_matches_model(bench, &model, now);
             assert_eq!(bench.history(), (1, past.clone()), "step {step}");
         }
-        let get = Get { path: chance.path(), recursive: chance.coin(), sorted: chance.coin() };
+        let get = Get { path: random_path(rng), recursive: rng.random(), sorted: rng.random() };
         assert_eq!(bench.v2.get(&get, now), model.get(&get, now), "step {step}: {get:?}");
         assert_eq!((bench.v2.index(), bench.v2.next_expiry()), (model.index, model.next_expiry()));
     }
@@ -95,67 +91,53 @@ fn assert_matches_model(bench: &Fixture, model: &Model, now: Timestamp) {
     assert_eq!((bench.v2.index(), bench.v2.next_expiry()), (model.index, model.next_expiry()));
 }
 
-impl Chance {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.rng.random_range(0..bound)
-    }
+fn pick<T: Copy>(rng: &mut StdRng, choices: &[T]) -> T {
+    choices[rng.random_range(0..choices.len())]
+}
 
-    fn coin(&mut self) -> bool {
-        self.below(2) == 0
+fn random_path(rng: &mut StdRng) -> Path {
+    if rng.random_ratio(1, 40) {
+        return Path::clean("/");
     }
+    let depth = pick(rng, &[1, 1, 2, 2, 3, 4]);
+    let names: Vec<&str> = (0..depth).map(|_| pick(rng, &["a", "a", "b", "a-", "a0", "_h", "ä"])).collect();
+    Path::clean(&names.join("/"))
+}
 
-    fn rarely(&mut self) -> bool {
-        self.below(8) == 0
+fn random_expiry(rng: &mut StdRng, now: Timestamp) -> Expiry {
+    match rng.random_range(0..8) {
+        0..5 => Expiry::Never,
+        // The year 1970: means "never" for a new node, but "expired" for an existing one.
+        5 if rng.random_ratio(1, 8) => Expiry::At(Timestamp(1)),
+        _ => Expiry::after(now, rng.random_range(0..6)),
     }
+}
 
-    fn of<T: Copy>(&mut self, choices: &[T]) -> T {
-        choices[self.below(choices.len() as u64) as usize]
+fn random_condition(rng: &mut StdRng, index: u64) -> Condition {
+    let value = pick(rng, &["1", "2"]);
+    let index = (index + 1).saturating_sub(rng.random_range(0..8));
+    match rng.random_range(0..3) {
+        0 => Condition { prev_value: Some(value.into()), prev_index: None },
+        1 => Condition { prev_value: None, prev_index: Some(index) },
+        _ => Condition { prev_value: Some(value.into()), prev_index: Some(index) },
     }
+}
 
-    fn path(&mut self) -> Path {
-        if self.below(40) == 0 {
-            return Path::clean("/");
+fn random_write(rng: &mut StdRng, now: Timestamp, index: u64) -> Write {
+    let path = random_path(rng);
+    let value = bytes::Bytes::from_static(pick(rng, &["", "1", "1", "2"]).as_bytes());
+    let expiry = random_expiry(rng, now);
+    let (dir, refresh) = (rng.random_ratio(1, 8), rng.random_ratio(1, 8));
+    match rng.random_range(0..16) {
+        0..5 => Write::Set { path, value, dir, expiry, refresh },
+        5..7 => Write::Create { path, value, dir, expiry, in_order: false },
+        7 => Write::Create { path, value, dir, expiry, in_order: true },
+        8..10 => Write::Update { path, value, expiry, refresh },
+        10..12 => {
+            Write::CompareAndSwap { path, condition: random_condition(rng, index), value, expiry, refresh }
         }
-        let depth = self.of(&[1, 1, 2, 2, 3, 4]);
-        let names: Vec<&str> = (0..depth).map(|_| self.of(&["a", "a", "b", "a-", "a0", "_h", "ä"])).collect();
-        Path::clean(&names.join("/"))
-    }
-
-    fn expiry(&mut self, now: Timestamp) -> Expiry {
-        match self.below(8) {
-            0..5 => Expiry::Never,
-            // The year 1970: means "never" for a new node, but "expired" for an existing one.
-            5 if self.rarely() => Expiry::At(Timestamp(1)),
-            _ => Expiry::after(now, self.below(6)),
-        }
-    }
-
-    fn condition(&mut self, index: u64) -> Condition {
-        let value = self.of(&["1", "2"]);
-        let index = (index + 1).saturating_sub(self.below(8));
-        match self.below(3) {
-            0 => Condition { prev_value: Some(value.into()), prev_index: None },
-            1 => Condition { prev_value: None, prev_index: Some(index) },
-            _ => Condition { prev_value: Some(value.into()), prev_index: Some(index) },
-        }
-    }
-
-    fn write(&mut self, now: Timestamp, index: u64) -> Write {
-        let path = self.path();
-        let value = bytes::Bytes::from_static(self.of(&["", "1", "1", "2"]).as_bytes());
-        let expiry = self.expiry(now);
-        let (dir, refresh) = (self.rarely(), self.rarely());
-        match self.below(16) {
-            0..5 => Write::Set { path, value, dir, expiry, refresh },
-            5..7 => Write::Create { path, value, dir, expiry, in_order: false },
-            7 => Write::Create { path, value, dir, expiry, in_order: true },
-            8..10 => Write::Update { path, value, expiry, refresh },
-            10..12 => {
-                Write::CompareAndSwap { path, condition: self.condition(index), value, expiry, refresh }
-            }
-            12 => Write::CompareAndDelete { path, condition: self.condition(index) },
-            13..15 => Write::Delete { path, dir: self.coin(), recursive: self.coin() },
-            _ => Write::Expire { now, nodes_max: u64::MAX },
-        }
+        12 => Write::CompareAndDelete { path, condition: random_condition(rng, index) },
+        13..15 => Write::Delete { path, dir: rng.random(), recursive: rng.random() },
+        _ => Write::Expire { now, nodes_max: u64::MAX },
     }
 }

@@ -4,6 +4,7 @@
 use apply::{AppliedBatch, Entry, StateMachine};
 use command::{Command, Outcome, decode_commands};
 use consensus::{Change, CommittedEntry, Proposal, ProposalKind, ReadyReads};
+use rand::RngExt as _;
 use types::v2::{Expiry, Timestamp, Write};
 use types::{DeleteRange, KeyRange, LeaseId, RangeEnd, RangeQuery};
 
@@ -211,7 +212,7 @@ impl World {
     /// Planted fault: applies other entries than those committed.
     fn corrupt_entries(&mut self, place: usize, run: &mut [CommittedEntry<u64>]) {
         let clock = self.members[place].clock.wall(self.now);
-        let skips = self.planted == Some(PlantedBug::SkipEntry) && self.chance.happens(20);
+        let skips = self.planted == Some(PlantedBug::SkipEntry) && self.rng.random_bool(0.02);
         if skips && let Some(entry) = run.last_mut() {
             entry.data = bytes::Bytes::new();
             entry.tickets.clear();

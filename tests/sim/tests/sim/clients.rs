@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use command::{Command, Outcome};
 use consensus::{Proposal, ProposalKind, Role};
+use rand::RngExt as _;
 use types::v2::{self, Expiry, Path, Timestamp};
 use types::{
     Compare, CompareResult, CompareTarget, DeleteRange, Key, KeyRange, LeaseId, Put, RangeEnd, RangeQuery,
@@ -18,6 +19,7 @@ use crate::invariants::CheckResult;
 use crate::member::MemberState;
 use crate::plan::TICK;
 use crate::planted::PlantedBug;
+use crate::random::{pick, weighted_index};
 use crate::world::{Event, World};
 
 /// Maximum number of keys that one transaction writes.
@@ -39,19 +41,19 @@ impl World {
             return Ok(());
         }
         let Some(place) = self.pick_client_member(client) else {
-            let delay = self.chance.between(1, 5 * TICK);
+            let delay = self.rng.random_range(1..=5 * TICK);
             self.schedule(delay, Event::ClientStep(client));
             return Ok(());
         };
         let ask = self.random_request(client, place);
         let operation = self.submit(place, ask)?;
         if self.history.is_answered(operation) {
-            let delay = self.chance.between(1, self.plan.think_time);
+            let delay = self.rng.random_range(1..=self.plan.think_time);
             self.schedule(delay, Event::ClientStep(client));
             return Ok(());
         }
         self.clients[client].pending = Some(operation);
-        let patience = self.chance.between(5, 60) * TICK;
+        let patience = self.rng.random_range(5..=60) * TICK;
         self.schedule(patience, Event::Timeout { client, operation });
         self.handle_ready(place)
     }
@@ -66,8 +68,8 @@ impl World {
         if up.is_empty() {
             return None;
         }
-        if self.chance.happens(200) || !up.contains(&self.clients[client].member) {
-            self.clients[client].member = *self.chance.pick(&up);
+        if self.rng.random_bool(0.2) || !up.contains(&self.clients[client].member) {
+            self.clients[client].member = pick(&mut self.rng, &up);
         }
         Some(self.clients[client].member)
     }
@@ -129,7 +131,7 @@ impl World {
         for pair in pairs {
             known.revisions.insert(pair.key.to_vec(), pair.mod_revision.0);
         }
-        let delay = self.chance.between(1, self.plan.think_time);
+        let delay = self.rng.random_range(1..=self.plan.think_time);
         self.schedule(delay, Event::ClientStep(client));
     }
 
@@ -140,7 +142,7 @@ impl World {
         }
         if self.clients[client].pending == Some(operation) {
             self.clients[client].pending = None;
-            let delay = self.chance.between(1, self.plan.think_time);
+            let delay = self.rng.random_range(1..=self.plan.think_time);
             self.schedule(delay, Event::ClientStep(client));
         }
     }
@@ -149,7 +151,7 @@ impl World {
     fn random_request(&mut self, client: usize, place: usize) -> Request {
         let number = self.history.next_id();
         let key = self.random_key();
-        match self.chance.weighted(&[30, 6, 10, 12, 22, 10, 12, 4, 3]) {
+        match weighted_index(&mut self.rng, &[30, 6, 10, 12, 22, 10, 12, 4, 3]) {
             0 => Request::write(&Command::Put(self.with_random_lease(new_put(&key, number)))),
             1 => Request::write(&Command::DeleteRange(delete(&key, number))),
             2 => Request::write(&Command::Txn(self.random_txn(number))),
@@ -166,16 +168,16 @@ impl World {
     /// A transaction with several keys. It may not write the same key twice. The first operation is a put, which
     /// makes its bytes unique.
     fn random_txn(&mut self, number: u64) -> Txn {
-        let first = self.chance.below(self.plan.keys);
-        let many = self.chance.between(2, KEYS_MAX).min(self.plan.keys);
+        let first = self.rng.random_range(0..self.plan.keys);
+        let many = self.rng.random_range(2..=KEYS_MAX).min(self.plan.keys);
         let mut ops = Vec::new();
         for at in 0..many {
             let key = format!("k{}", (first + at) % self.plan.keys);
-            let op = if at > 0 && self.chance.happens(300) {
+            let op = if at > 0 && self.rng.random_bool(0.3) {
                 TxnOp::Delete(delete(&key, number))
             } else {
                 let mut put = self.with_random_lease(new_put(&key, number));
-                if at > 0 && self.chance.happens(60) {
+                if at > 0 && self.rng.random_bool(0.06) {
                     (put.ignore_value, put.value) = (true, Bytes::new());
                 }
                 TxnOp::Put(put)
@@ -187,32 +189,32 @@ impl World {
 
     /// A put that attaches its key to a lease, keeps the lease, or detaches the key.
     fn with_random_lease(&mut self, mut put: Put) -> Put {
-        if self.chance.happens(60) {
+        if self.rng.random_bool(0.06) {
             put.ignore_lease = true;
-        } else if self.chance.happens(500) {
+        } else if self.rng.random_bool(0.5) {
             put.lease = self.random_lease();
         }
         put
     }
 
     fn random_key(&mut self) -> String {
-        format!("k{}", self.chance.below(self.plan.keys))
+        format!("k{}", self.rng.random_range(0..self.plan.keys))
     }
 
     fn random_range(&mut self, key: &str) -> KeyRange {
-        if self.chance.happens(500) { KeyRange::all() } else { KeyRange::single(new_key(key)) }
+        if self.rng.random_bool(0.5) { KeyRange::all() } else { KeyRange::single(new_key(key)) }
     }
 
     fn random_v2_request(&mut self, place: usize, number: u64, kind: usize) -> Request {
         let now = self.members[place].clock.wall(self.now);
         // The last digits make a delete unique.
         let now = Timestamp(now.0 - now.0 % 1_000_000 + number as i64);
-        let path = Path::clean(&format!("/n{}", self.chance.below(self.plan.keys)));
+        let path = Path::clean(&format!("/n{}", self.rng.random_range(0..self.plan.keys)));
         let value = unique_value(number);
         let write = match kind {
             6 => {
-                let expiry = if self.chance.happens(600) {
-                    Expiry::At(Timestamp(now.0 + self.chance.between(20, 2000) as i64 * 1_000_000))
+                let expiry = if self.rng.random_bool(0.6) {
+                    Expiry::At(Timestamp(now.0 + self.rng.random_range(20..=2000) * 1_000_000))
                 } else {
                     Expiry::Never
                 };

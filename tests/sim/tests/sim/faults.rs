@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use command::Command;
 use consensus::{Change, Proposal, ProposalKind};
+use rand::RngExt as _;
 use types::{AlarmKind, MemberId, MemberRecord};
 use wal::sim::Loss;
 
@@ -11,6 +12,7 @@ use crate::history::Request;
 use crate::invariants::CheckResult;
 use crate::member::{MemberState, member_id, member_record, node_index};
 use crate::plan::{Fault, NetworkQuality, TICK};
+use crate::random::pick;
 use crate::world::{Event, World};
 
 impl World {
@@ -19,13 +21,13 @@ impl World {
         if self.healing {
             return Ok(());
         }
-        let gap = self.chance.between(1, self.plan.fault_gap);
+        let gap = self.rng.random_range(1..=self.plan.fault_gap);
         self.schedule(gap, Event::Fault);
-        let trouble = self.plan.random_fault(&mut self.chance);
+        let trouble = self.plan.random_fault(&mut self.rng);
         let place = self.random_member();
         self.trace.log(self.now, || format!("trouble: {trouble:?} ({place})"));
         match trouble {
-            Fault::Network => self.network.quality = NetworkQuality::random(&mut self.chance),
+            Fault::Network => self.network.quality = NetworkQuality::random(&mut self.rng),
             Fault::Partition => self.partition(),
             Fault::OneWay => {
                 let other = self.random_member();
@@ -34,7 +36,7 @@ impl World {
             Fault::Heal => self.network.heal(),
             Fault::PowerLoss => self.lose_power(place),
             Fault::PowerLossSoon => {
-                let changes = self.members[place].wal_disk.changes() + self.chance.below(12);
+                let changes = self.members[place].wal_disk.changes() + self.rng.random_range(0..12);
                 self.members[place].wal_disk.cut_power_at(changes);
             }
             Fault::Kill => self.kill(place),
@@ -44,28 +46,28 @@ impl World {
                 }
             }
             Fault::Pause => {
-                let long = *self.chance.pick(&[5, 20, 60]);
-                self.members[place].paused_until = self.now + self.chance.between(1, long * TICK);
+                let long = pick(&mut self.rng, &[5, 20, 60]);
+                self.members[place].paused_until = self.now + self.rng.random_range(1..=long * TICK);
             }
             Fault::ClockRate => {
-                let percent = *self.chance.pick(&[70, 85, 100, 100, 115, 140]);
-                let wall_percent = *self.chance.pick(&[0, 50, 100, 100, percent, 200]);
+                let percent = pick(&mut self.rng, &[70, 85, 100, 100, 115, 140]);
+                let wall_percent = pick(&mut self.rng, &[0, 50, 100, 100, percent, 200]);
                 self.members[place].clock.set_rates(self.now, percent, wall_percent);
                 self.checks.leases.record_clock_rate(percent);
             }
             Fault::ClockJump => {
-                let by_ms = *self.chance.pick(&[-5000, -300, 300, 5000, 60_000]);
+                let by_ms = pick(&mut self.rng, &[-5000, -300, 300, 5000, 60_000]);
                 self.members[place].clock.jump(by_ms);
             }
             Fault::SlowDisk => {
-                self.members[place].disk_time = *self.chance.pick(&[200, 500, TICK, 10 * TICK, 40 * TICK]);
+                self.members[place].disk_time = pick(&mut self.rng, &[200, 500, TICK, 10 * TICK, 40 * TICK]);
             }
             Fault::SlowApply => {
-                self.members[place].apply_time = *self.chance.pick(&[0, 0, TICK, 20 * TICK, 80 * TICK]);
+                self.members[place].apply_time = pick(&mut self.rng, &[0, 0, TICK, 20 * TICK, 80 * TICK]);
             }
             Fault::FullDisk => {
                 self.members[place].disk_faults.full.store(true, Ordering::Relaxed);
-                let long = self.chance.between(5, 60) * TICK;
+                let long = self.rng.random_range(5..=60) * TICK;
                 self.schedule(long, Event::FreeDisk(place));
             }
             Fault::FailedSync => {
@@ -82,7 +84,7 @@ impl World {
 
     fn random_member(&mut self) -> usize {
         let taken: Vec<usize> = self.active_members();
-        *self.chance.pick(&taken)
+        pick(&mut self.rng, &taken)
     }
 
     /// The members that are running or should be.
@@ -94,8 +96,8 @@ impl World {
 
     /// Disconnects some members from the others, in one or both directions.
     fn partition(&mut self) {
-        let side = self.chance.next();
-        let way = self.chance.below(4);
+        let side = self.rng.random::<u64>();
+        let way = self.rng.random_range(0..4);
         for from in 0..self.members.len() {
             for to in 0..self.members.len() {
                 let (here, there) = (side >> from & 1, side >> to & 1);
@@ -115,10 +117,10 @@ impl World {
         if self.members[place].process.is_none() {
             return;
         }
-        let loss = match self.chance.below(4) {
+        let loss = match self.rng.random_range(0..4) {
             0 => Loss::All,
             1 => Loss::Nothing,
-            _ => Loss::Seed(self.chance.next()),
+            _ => Loss::Seed(self.rng.random()),
         };
         self.crash(place, Some(loss));
     }
@@ -145,7 +147,7 @@ impl World {
     fn compact(&mut self, place: usize) -> CheckResult {
         let Some(life) = &self.members[place].process else { return Ok(()) };
         let revision = life.machine.mvcc().revision().0;
-        let back = self.chance.below(20);
+        let back = self.rng.random_range(0..20);
         let revision = revision.saturating_sub(back);
         // Each revision is requested only once, so that each command can be found in the log.
         if revision <= self.compacted {
@@ -170,7 +172,7 @@ impl World {
         if self.members[place].process.is_none() {
             return Ok(());
         }
-        let (command, kind) = if self.chance.happens(250) {
+        let (command, kind) = if self.rng.random_bool(0.25) {
             (self.random_member_update(), ProposalKind::Normal)
         } else {
             let Some((command, change)) = self.random_change() else { return Ok(()) };
@@ -187,15 +189,15 @@ impl World {
 
     /// A command that changes the member list, but not the votes.
     fn random_member_update(&mut self) -> Command {
-        let place = self.chance.place(self.members.len());
+        let place = self.rng.random_range(0..self.members.len());
         let id = member_id(place);
-        match self.chance.below(3) {
+        match self.rng.random_range(0..3) {
             0 => Command::SetMember(MemberRecord { name: "said".to_owned(), ..member_record(place, false) }),
             1 => {
-                let peer_urls = vec![format!("http://10.1.0.{place}:{}", self.chance.between(2380, 2382))];
+                let peer_urls = vec![format!("http://10.1.0.{place}:{}", self.rng.random_range(2380..=2382))];
                 Command::UpdateMember { id, peer_urls }
             }
-            _ => Command::Alarm { raise: self.chance.happens(500), member: id, kind: AlarmKind::Corrupt },
+            _ => Command::Alarm { raise: self.rng.random_bool(0.5), member: id, kind: AlarmKind::Corrupt },
         }
     }
 
@@ -203,13 +205,13 @@ impl World {
         let roll = self.checks.membership.newest();
         let voters: Vec<MemberId> = roll.voters.iter().copied().collect();
         let everybody: Vec<MemberId> = roll.voters.iter().chain(&roll.learners).copied().collect();
-        let drawn = self.chance.below(10);
+        let drawn = self.rng.random_range(0..10);
         if drawn < 4 {
             let learner = drawn < 3;
             // Sometimes choose a removed member, which must be rejected.
             let removed: Vec<usize> = roll.removed.iter().map(|id| node_index(*id)).collect();
-            let place = if !removed.is_empty() && self.chance.happens(200) {
-                *self.chance.pick(&removed)
+            let place = if !removed.is_empty() && self.rng.random_bool(0.2) {
+                pick(&mut self.rng, &removed)
             } else {
                 self.members.iter().position(|member| member.state == MemberState::Unused)?
             };
@@ -218,14 +220,14 @@ impl World {
             return Some((Command::AddMember(member_record(place, learner)), change));
         }
         if drawn < 7 {
-            let id = *self.chance.pick(if roll.learners.is_empty() { &voters } else { &everybody });
+            let id = pick(&mut self.rng, if roll.learners.is_empty() { &voters } else { &everybody });
             let id = roll.learners.first().copied().unwrap_or(id);
             return Some((Command::PromoteMember(id), Change::Promote(id)));
         }
-        if voters.len() < 3 && !self.chance.happens(150) {
+        if voters.len() < 3 && !self.rng.random_bool(0.15) {
             return None;
         }
-        let id = *self.chance.pick(&everybody);
+        let id = pick(&mut self.rng, &everybody);
         Some((Command::RemoveMember(id), Change::Remove(id)))
     }
 
@@ -238,7 +240,7 @@ impl World {
         }
         let peers = self.checks.membership.newest().voters.into_iter().filter(|voter| *voter != id).collect();
         self.members[place].state = MemberState::Active { peers };
-        let delay = self.chance.between(1, 30 * TICK);
+        let delay = self.rng.random_range(1..=30 * TICK);
         self.schedule(delay, Event::Start(place));
     }
 }

@@ -6,15 +6,17 @@ use std::collections::BTreeMap;
 use command::{Command, Effect, Revocation};
 use consensus::{Proposal, ProposalKind};
 use lease::{BatchLimit, LeaseInfo, LeaseRef, Lessor, Renewal};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use types::{Index, LeaseId, MemberId, Term};
 
-use crate::chance::Chance;
 use crate::history::{Request, Response};
 use crate::invariants::CheckResult;
 use crate::member::{MemberState, node_index};
 use crate::network::Micros;
 use crate::plan::TICK;
 use crate::planted::PlantedBug;
+use crate::random::pick;
 use crate::world::{Event, World};
 
 /// Tickets from this number on belong to leases, and are not in the history.
@@ -41,7 +43,7 @@ impl LessorState {
 
 /// The clients' knowledge of leases.
 pub(crate) struct LeaseClients {
-    chance: Chance,
+    rng: StdRng,
     next_id: i64,
     next_ticket: u64,
     held: Vec<LeaseId>,
@@ -56,7 +58,7 @@ pub(crate) struct LeaseClients {
 impl LeaseClients {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
-            chance: Chance::new(seed ^ 0x1ea5_e000),
+            rng: StdRng::seed_from_u64(seed ^ 0x1ea5_e000),
             next_id: 1,
             next_ticket: LEASE_TICKETS,
             held: Vec::new(),
@@ -78,7 +80,7 @@ impl World {
         if self.clients_stopped {
             return Ok(());
         }
-        let delay = self.leasing.chance.between(TICK, 4 * TICK);
+        let delay = self.leasing.rng.random_range(TICK..=4 * TICK);
         self.schedule(delay, Event::Lease);
         let now = self.now;
         self.leasing.grants.retain(|_, sent| *sent + TIMEOUT > now);
@@ -92,11 +94,11 @@ impl World {
         if up.is_empty() {
             return Ok(());
         }
-        let place = *self.leasing.chance.pick(&up);
+        let place = pick(&mut self.leasing.rng, &up);
         if self.leasing.held.len() + self.leasing.grants.len() < HELD_MAX {
             let id = LeaseId(self.leasing.next_id);
             self.leasing.next_id += 1;
-            let ttl = self.leasing.chance.between(1, 2) as i64;
+            let ttl = self.leasing.rng.random_range(1..=2);
             let operation = self.submit(place, Request::write(&Command::GrantLease { id, ttl }))?;
             self.leasing.grants.insert(operation, now);
             return self.handle_ready(place);
@@ -104,13 +106,13 @@ impl World {
         if self.leasing.held.is_empty() {
             return Ok(());
         }
-        let at = self.leasing.chance.place(self.leasing.held.len());
-        if self.leasing.chance.happens(60) {
+        let at = self.leasing.rng.random_range(0..self.leasing.held.len());
+        if self.leasing.rng.random_bool(0.06) {
             // The client stops renewing it, so that it expires.
             self.leasing.held.remove(at);
             return Ok(());
         }
-        if self.leasing.chance.happens(20) {
+        if self.leasing.rng.random_bool(0.02) {
             let id = self.leasing.held.remove(at);
             self.checks.leases.record_revoke(id);
             let revocation = Revocation { id, born: None };
@@ -119,13 +121,13 @@ impl World {
         }
         let id = self.leasing.held[at];
         // Some leases are renewed just often enough.
-        if id.0 % 2 == 0 && self.leasing.chance.happens(600) {
+        if id.0 % 2 == 0 && self.leasing.rng.random_bool(0.6) {
             return Ok(());
         }
         let ticket = self.leasing.new_ticket();
         self.leasing.renewals.insert(ticket, (id, now));
         let home = id.0 as usize % self.leasing.members.len();
-        if self.leasing.chance.happens(100) || !up.contains(&self.leasing.members[home]) {
+        if self.leasing.rng.random_bool(0.1) || !up.contains(&self.leasing.members[home]) {
             self.leasing.members[home] = place;
         }
         self.forward_renewal(self.leasing.members[home], ticket)
@@ -134,10 +136,10 @@ impl World {
     /// Chooses a lease for a key: usually one that is held, sometimes one that has ended or does not exist yet.
     pub(crate) fn random_lease(&mut self) -> LeaseId {
         let leasing = &mut self.leasing;
-        if leasing.held.is_empty() || leasing.chance.happens(50) {
-            return LeaseId(leasing.chance.between(1, leasing.next_id as u64) as i64);
+        if leasing.held.is_empty() || leasing.rng.random_bool(0.05) {
+            return LeaseId(leasing.rng.random_range(1..=leasing.next_id as u64) as i64);
         }
-        *leasing.chance.pick(&leasing.held)
+        pick(&mut leasing.rng, &leasing.held)
     }
 
     /// Forwards a renewal to the member's current leader.
@@ -151,7 +153,7 @@ impl World {
         if leader == place {
             return self.renew(place, ticket);
         }
-        let delay = self.leasing.chance.between(20, 3 * TICK);
+        let delay = self.leasing.rng.random_range(20..=3 * TICK);
         if self.network.is_connected(place, leader) && self.members.get(leader).is_some() {
             self.schedule(delay, Event::Renew { node: leader, ticket });
         }
@@ -191,7 +193,7 @@ impl World {
         match renewal {
             Renewal::Renewed(_) => {
                 self.stats.renewed += 1;
-                if self.leasing.chance.happens(200) {
+                if self.leasing.rng.random_bool(0.2) {
                     // The client stops right after the response.
                     self.leasing.held.retain(|held| *held != id);
                 }

@@ -5,7 +5,6 @@
 //! its whole trace. `SIM_PLANTED=SkipEntry` plants a fault.
 
 mod applying;
-mod chance;
 mod clients;
 mod clock;
 mod disk;
@@ -19,6 +18,7 @@ mod network;
 mod plan;
 mod planted;
 mod power_loss;
+mod random;
 mod ready;
 mod runner;
 mod storing;

@@ -3,8 +3,9 @@
 //! Only raft messages are duplicated. Forwarded requests are not, because a stream never delivers data twice.
 
 use bytes::Bytes;
+use rand::RngExt as _;
+use rand::rngs::StdRng;
 
-use crate::chance::Chance;
 use crate::plan::NetworkQuality;
 
 /// Real time in microseconds since the start of the run.
@@ -30,16 +31,16 @@ pub(crate) struct Network {
     members: usize,
     // By sender and receiver.
     cut: Vec<bool>,
-    chance: Chance,
+    rng: StdRng,
     /// The current quality of the network.
     pub(crate) quality: NetworkQuality,
 }
 
 impl Network {
     /// All members are connected.
-    pub(crate) fn new(members: usize, chance: Chance) -> Self {
+    pub(crate) fn new(members: usize, rng: StdRng) -> Self {
         let cut = vec![false; members * members];
-        Self { members, cut, chance, quality: NetworkQuality::PERFECT }
+        Self { members, cut, rng, quality: NetworkQuality::PERFECT }
     }
 
     /// Whether messages from `from` reach `to`.
@@ -59,11 +60,11 @@ impl Network {
 
     /// Returns the delays after which a message arrives: none if it is lost, two if it is duplicated.
     pub(crate) fn delays(&mut self, parcel: &Packet) -> Vec<Micros> {
-        if !self.is_connected(parcel.from, parcel.to) || self.chance.happens(self.quality.lost) {
+        if !self.is_connected(parcel.from, parcel.to) || self.rng.random_ratio(self.quality.lost, 1000) {
             return Vec::new();
         }
         let mut delays = vec![self.delay()];
-        if parcel.raft && self.chance.happens(self.quality.duplicated) {
+        if parcel.raft && self.rng.random_ratio(self.quality.duplicated, 1000) {
             delays.push(self.delay());
         }
         delays
@@ -72,9 +73,9 @@ impl Network {
     /// Returns a random delay.
     pub(crate) fn delay(&mut self) -> Micros {
         let weather = self.quality;
-        if self.chance.happens(weather.late) {
-            return self.chance.between(weather.delay_max, weather.late_max);
+        if self.rng.random_ratio(weather.late, 1000) {
+            return self.rng.random_range(weather.delay_max..=weather.late_max);
         }
-        self.chance.between(100, weather.delay_max)
+        self.rng.random_range(100..=weather.delay_max)
     }
 }

@@ -3,8 +3,11 @@
 //!
 //! Every seed excludes some kinds of faults, so that bugs that only appear without them can be found too.
 
-use crate::chance::Chance;
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+
 use crate::network::Micros;
+use crate::random::{pick, weighted_index};
 
 /// The duration of a tick if the clock runs correctly.
 pub(crate) const TICK: Micros = 10_000;
@@ -15,11 +18,11 @@ pub(crate) const ELECTION_TICKS: u64 = 10;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NetworkQuality {
     /// Lost messages.
-    pub(crate) lost: u64,
+    pub(crate) lost: u32,
     /// Duplicated messages.
-    pub(crate) duplicated: u64,
+    pub(crate) duplicated: u32,
     /// Unusually slow messages.
-    pub(crate) late: u64,
+    pub(crate) late: u32,
     /// Maximum delay.
     pub(crate) delay_max: Micros,
     /// Maximum delay of slow messages.
@@ -32,15 +35,16 @@ impl NetworkQuality {
         Self { lost: 0, duplicated: 0, late: 0, delay_max: TICK / 10, late_max: TICK / 10 };
 
     /// Chooses random parameters.
-    pub(crate) fn random(chance: &mut Chance) -> Self {
-        let often = |chance: &mut Chance, max: u64| if chance.happens(500) { chance.below(max) } else { 0 };
-        let delay_max = *chance.pick(&[TICK / 10, TICK / 2, TICK, 3 * TICK]);
+    pub(crate) fn random(rng: &mut StdRng) -> Self {
+        let often =
+            |rng: &mut StdRng, max: u32| if rng.random_bool(0.5) { rng.random_range(0..max) } else { 0 };
+        let delay_max = pick(rng, &[TICK / 10, TICK / 2, TICK, 3 * TICK]);
         Self {
-            lost: often(chance, 150),
-            duplicated: often(chance, 200),
-            late: often(chance, 100),
+            lost: often(rng, 150),
+            duplicated: often(rng, 200),
+            late: often(rng, 100),
             delay_max,
-            late_max: delay_max + chance.between(TICK, 40 * TICK),
+            late_max: delay_max + rng.random_range(TICK..=40 * TICK),
         }
     }
 }
@@ -136,27 +140,27 @@ pub(crate) struct RunPlan {
 
 impl RunPlan {
     /// Chooses random parameters.
-    pub(crate) fn random(chance: &mut Chance) -> Self {
-        let initial_nodes = *chance.pick(&[3, 3, 3, 4, 5]);
+    pub(crate) fn random(rng: &mut StdRng) -> Self {
+        let initial_nodes = pick(rng, &[3, 3, 3, 4, 5]);
         let weights = FAULTS
             .iter()
-            .map(|(_, weight)| if chance.happens(300) { 0 } else { weight * chance.between(1, 3) })
+            .map(|(_, weight)| if rng.random_bool(0.3) { 0 } else { weight * rng.random_range(1..=3) })
             .collect();
         Self {
             initial_nodes,
             nodes_max: initial_nodes + 3,
-            clients: chance.between(2, 5) as usize,
-            keys: chance.between(2, 8),
-            fault_time: chance.between(250, 600) * TICK,
-            fault_gap: chance.between(8, 60) * TICK,
-            think_time: chance.between(1, 8) * TICK,
-            flush_gap: chance.between(20, 150) * TICK,
+            clients: rng.random_range(2..=5),
+            keys: rng.random_range(2..=8),
+            fault_time: rng.random_range(250..=600) * TICK,
+            fault_gap: rng.random_range(8..=60) * TICK,
+            think_time: rng.random_range(1..=8) * TICK,
+            flush_gap: rng.random_range(20..=150) * TICK,
             weights,
         }
     }
 
     /// Chooses the next fault.
-    pub(crate) fn random_fault(&self, chance: &mut Chance) -> Fault {
-        FAULTS[chance.weighted(&self.weights)].0
+    pub(crate) fn random_fault(&self, rng: &mut StdRng) -> Fault {
+        FAULTS[weighted_index(rng, &self.weights)].0
     }
 }

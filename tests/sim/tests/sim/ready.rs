@@ -1,6 +1,7 @@
 //! Processes the output of a member's replica.
 
 use consensus::{Append, CommittedEntry, ProposeError, Role, SnapshotOffer};
+use rand::RngExt as _;
 
 use crate::history::Response;
 use crate::invariants::{CheckResult, Violation};
@@ -77,7 +78,7 @@ impl World {
         }
         life.writes_in_flight = life.writing.len();
         let (number, time) = (life.number, member.disk_time);
-        let delay = self.chance.between(20, time);
+        let delay = self.rng.random_range(20..=time);
         self.schedule(delay, Event::Written { node, process: number });
     }
 
@@ -98,7 +99,7 @@ impl World {
         life.applying.extend(entries);
         if !life.apply_scheduled {
             life.apply_scheduled = true;
-            let delay: Micros = self.chance.between(0, apply_time);
+            let delay: Micros = self.rng.random_range(0..=apply_time);
             self.schedule(delay, Event::Apply { node, process: number });
         }
         Ok(())
@@ -132,11 +133,11 @@ impl World {
         let number = life.number;
         for fetch in life.replica.fetches() {
             let reading =
-                if self.chance.happens(500) { LogRead::Pending(fetch) } else { LogRead::Done(fetch.run()) };
+                if self.rng.random_bool(0.5) { LogRead::Pending(fetch) } else { LogRead::Done(fetch.run()) };
             if let Some(life) = &mut self.members[node].process {
                 life.log_reads.push_back(reading);
             }
-            let delay = self.chance.between(20, time);
+            let delay = self.rng.random_range(20..=time);
             self.schedule(delay, Event::LogRead { node, process: number });
         }
     }
@@ -158,7 +159,7 @@ impl World {
         self.trace.log(self.now, || {
             format!("{node}    fetches the snapshot of {} from {:?}", offer.mark.index, offer.from)
         });
-        let delay = self.chance.between(1, 20 * TICK);
+        let delay = self.rng.random_range(1..=20 * TICK);
         self.schedule(delay, Event::Fetched { node, process: number, offer });
     }
 }

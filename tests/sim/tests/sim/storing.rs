@@ -8,11 +8,12 @@ use std::sync::Arc;
 use apply::{Position, StateMachine};
 use bytes::Bytes;
 use consensus::{Append, CommittedEntry, DriverError, SnapshotMeta, SnapshotOffer, persist};
+use rand::RngExt as _;
+use rand::rngs::StdRng;
 use store::Family;
 use wal::sim::Loss;
 use wal::{AppendError, Batch};
 
-use crate::chance::Chance;
 use crate::disk::{PooledStore, Row, Rows, read_rows};
 use crate::invariants::{CheckResult, Violation, logs, state};
 use crate::member::{FlushedState, Process, node_index};
@@ -69,7 +70,7 @@ impl World {
     /// A disk operation failed. If the disk is full or a sync failed, the process exits, otherwise it loses power.
     fn on_disk_error(&mut self, place: usize) {
         let full = self.members[place].disk_faults.full.load(std::sync::atomic::Ordering::Relaxed);
-        let loss = Loss::Seed(self.chance.next());
+        let loss = Loss::Seed(self.rng.random());
         self.crash(place, (!full).then_some(loss));
     }
 
@@ -81,7 +82,7 @@ impl World {
         let mut installer = SnapshotInstaller {
             node,
             planted: self.planted,
-            chance: &mut self.chance,
+            rng: &mut self.rng,
             crashes: !self.healing,
             flushed: &mut member.flushed,
             machine: &mut life.machine,
@@ -161,7 +162,7 @@ impl World {
         if planted == Some(PlantedBug::ReleaseTooFar) {
             upto = life.machine.position().index.0;
         }
-        if self.chance.happens(200) && !self.healing {
+        if self.rng.random_bool(0.2) && !self.healing {
             // Withdraw an old offer. Without faults, a member may be fetching it, so it is kept: a member that always
             // receives new snapshots never learns the result of its writes.
             life.snapshots.withdraw();
@@ -195,9 +196,9 @@ impl World {
 
     /// Periodic tasks of a member.
     pub(crate) fn run_maintenance(&mut self, node: usize, process: u64) -> CheckResult {
-        let delay = self.chance.between(1, self.plan.flush_gap);
+        let delay = self.rng.random_range(1..=self.plan.flush_gap);
         self.schedule(delay, Event::Maintenance { node, process });
-        if self.chance.happens(300) {
+        if self.rng.random_bool(0.3) {
             self.flush(node)?;
         } else {
             self.release_wal(node);
@@ -213,7 +214,7 @@ impl World {
 struct SnapshotInstaller<'a> {
     node: usize,
     planted: Option<PlantedBug>,
-    chance: &'a mut Chance,
+    rng: &'a mut StdRng,
     crashes: bool,
     flushed: &'a mut FlushedState,
     machine: &'a mut StateMachine,
@@ -267,7 +268,7 @@ impl SnapshotInstaller<'_> {
 
     /// A point where the member may lose power.
     fn crash_point(&mut self) -> Result<(), String> {
-        if self.crashes && self.chance.happens(120) { Err("power is gone".to_owned()) } else { Ok(()) }
+        if self.crashes && self.rng.random_bool(0.12) { Err("power is gone".to_owned()) } else { Ok(()) }
     }
 }
 

@@ -7,15 +7,17 @@ use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use mvcc::{Changes, Mvcc};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use types::{KeyRange, RangeEnd, Revision, WatchId, WatchSpec};
 use watch::{Body, FetchedHistory, HistoryFetch, Hub, Limits, Outbox, Reply, StreamId, TakeResult};
 
-use crate::chance::Chance;
 use crate::invariants::watches::WatchMessage;
 use crate::invariants::{CheckResult, Violation};
 use crate::member::{MemberState, error_chain};
 use crate::plan::TICK;
 use crate::planted::PlantedBug;
+use crate::random::pick;
 use crate::world::{Event, World};
 
 /// Number of watchers, each with a stream of two watches.
@@ -134,15 +136,15 @@ pub(crate) struct Watcher {
 /// All watchers, with separate random numbers, so that they do not affect the rest of the run.
 pub(crate) struct Watchers {
     all: Vec<Watcher>,
-    chance: Chance,
+    rng: StdRng,
     streams: u64,
 }
 
 impl Watchers {
     pub(crate) fn new(seed: u64) -> Self {
-        let mut chance = Chance::new(seed ^ 0x7761_7463_6865_7273);
-        let all = (0..WATCHERS).map(|_| Watcher::new(&mut chance)).collect();
-        Self { all, chance, streams: 0 }
+        let mut rng = StdRng::seed_from_u64(seed ^ 0x7761_7463_6865_7273);
+        let all = (0..WATCHERS).map(|_| Watcher::new(&mut rng)).collect();
+        Self { all, rng, streams: 0 }
     }
 
     /// The messages that each watch received, in order.
@@ -153,16 +155,16 @@ impl Watchers {
 }
 
 impl Watcher {
-    fn new(chance: &mut Chance) -> Self {
+    fn new(rng: &mut StdRng) -> Self {
         let mut part = || {
             // The clients' keys are k0, k1 and so on.
-            let start = vec![b'k', b'0' + chance.below(4) as u8];
-            let range = match chance.below(3) {
+            let start = vec![b'k', b'0' + rng.random_range(0..4)];
+            let range = match rng.random_range(0..3) {
                 0 => KeyRange::all(),
                 1 => KeyRange { start: start.into(), end: RangeEnd::Single },
                 _ => KeyRange { start: start.into(), end: RangeEnd::Before("k5".into()) },
             };
-            WatchState { range, prev_kv: chance.happens(500), next: None, received: Vec::new() }
+            WatchState { range, prev_kv: rng.random_bool(0.5), next: None, received: Vec::new() }
         };
         let watches = [part(), part()];
         Self { member: None, stream: StreamId(0), outbox: Arc::default(), watches }
@@ -236,14 +238,14 @@ fn split_last_event(reply: Reply) -> Vec<Reply> {
 impl World {
     /// Hubs process their messages, and watchers read.
     pub(crate) fn step_watches(&mut self) -> CheckResult {
-        let delay = self.watchers.chance.between(1, 2 * TICK);
+        let delay = self.watchers.rng.random_range(1..=2 * TICK);
         self.schedule(delay, Event::Watch);
         for member in &mut self.members {
             let Some(life) = &mut member.process else { continue };
-            for _ in 0..self.watchers.chance.below(5) {
+            for _ in 0..self.watchers.rng.random_range(0..5) {
                 life.watches.step()?;
             }
-            if self.watchers.chance.happens(500) {
+            if self.watchers.rng.random_bool(0.5) {
                 life.watches.read_history();
             }
         }
@@ -280,16 +282,16 @@ impl World {
     }
 
     fn step_watcher(&mut self, at: usize) -> CheckResult {
-        let chance = &mut self.watchers.chance;
-        if chance.happens(10) {
+        let rng = &mut self.watchers.rng;
+        if rng.random_bool(0.01) {
             self.disconnect_watcher(at);
         }
         let anywhere: Vec<usize> = (0..self.members.len()).collect();
         self.connect_watcher(at, &anywhere);
-        if self.watchers.chance.happens(150) {
+        if self.watchers.rng.random_bool(0.15) {
             self.request_progress(at);
         }
-        if self.watchers.chance.happens(300) {
+        if self.watchers.rng.random_bool(0.3) {
             self.poll_watcher(at)?;
         }
         Ok(())
@@ -310,7 +312,7 @@ impl World {
         if watchers.all[at].member.is_some_and(|home| homes.contains(&home)) || homes.is_empty() {
             return false;
         }
-        let home = *watchers.chance.pick(&homes);
+        let home = pick(&mut watchers.rng, &homes);
         watchers.streams += 1;
         let watcher = &mut watchers.all[at];
         (watcher.member, watcher.stream) = (Some(home), StreamId(watchers.streams));

@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, BinaryHeap};
 
 use bytes::Bytes;
 use consensus::{BOOTSTRAP_INDEX, Envelope, SnapshotOffer};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use wal::sim::Loss;
 
-use crate::chance::Chance;
 use crate::clients::Client;
 use crate::disk::Rows;
 use crate::history::History;
@@ -20,6 +21,7 @@ use crate::member::{FlushedState, Member, MemberState, StartError, member_id, no
 use crate::network::{Micros, Network, Packet};
 use crate::plan::{RunPlan, TICK};
 use crate::planted::{PlantedBug, with_sequence};
+use crate::random::pick;
 use crate::trace::Trace;
 use crate::watching::Watchers;
 use types::MemberId;
@@ -137,7 +139,7 @@ pub(crate) struct World {
     pub(crate) planted: Option<PlantedBug>,
     pub(crate) plan: RunPlan,
     pub(crate) now: Micros,
-    pub(crate) chance: Chance,
+    pub(crate) rng: StdRng,
     pub(crate) members: Vec<Member>,
     pub(crate) network: Network,
     pub(crate) clients: Vec<Client>,
@@ -164,8 +166,8 @@ pub(crate) struct World {
 impl World {
     /// Prepares the run of a seed.
     pub(crate) fn new(seed: u64, planted: Option<PlantedBug>, traced: bool) -> Result<Self, Violation> {
-        let mut chance = Chance::new(seed);
-        let plan = RunPlan::random(&mut chance);
+        let mut rng = StdRng::seed_from_u64(seed);
+        let plan = RunPlan::random(&mut rng);
         let files = FlushedState::bootstrap(plan.initial_nodes)?;
         let members: Vec<Member> = (0..plan.nodes_max)
             .map(|place| {
@@ -182,9 +184,9 @@ impl World {
             seed,
             planted,
             now: 0,
-            network: Network::new(plan.nodes_max, chance.branch()),
+            network: Network::new(plan.nodes_max, StdRng::from_rng(&mut rng)),
             clients: (0..plan.clients).map(|_| Client::default()).collect(),
-            chance,
+            rng,
             members,
             history: History::default(),
             checks,
@@ -221,11 +223,11 @@ impl World {
     /// Executes the whole run.
     pub(crate) fn run(&mut self) -> CheckResult {
         for place in 0..self.plan.initial_nodes {
-            let at = self.chance.below(3 * TICK);
+            let at = self.rng.random_range(0..3 * TICK);
             self.schedule_at(at, Event::Start(place));
         }
         for client in 0..self.clients.len() {
-            let at = self.chance.between(10, 30) * TICK;
+            let at = self.rng.random_range(10..=30) * TICK;
             self.schedule_at(at, Event::ClientStep(client));
         }
         self.schedule_at(15 * TICK, Event::Fault);
@@ -303,7 +305,7 @@ impl World {
             process.replica.tick();
         }
         self.schedule(tick, Event::Tick { node, process });
-        if self.chance.happens(150) {
+        if self.rng.random_bool(0.15) {
             self.make_snapshot(node)?;
             self.expire_v2_nodes(node);
         }
@@ -418,7 +420,7 @@ impl World {
             format!("{from} -> {to}  {}{fate}", envelope.describe())
         });
         if delays.is_empty()
-            && self.chance.happens(300)
+            && self.rng.random_bool(0.3)
             && let Some(life) = &mut self.members[from].process
         {
             life.replica.unreachable(envelope.to);
@@ -441,7 +443,7 @@ impl World {
             Ok(()) => {}
             Err(StartError::Disk) => {
                 self.trace.log(self.now, || format!("{node} does not start: its disk fails"));
-                let loss = Loss::Seed(self.chance.next());
+                let loss = Loss::Seed(self.rng.random());
                 self.crash(node, Some(loss));
                 return Ok(());
             }
@@ -459,7 +461,7 @@ impl World {
         if !self.skip_internal_checks {
             self.checks.leaders.check_start(node, term)?;
         }
-        let (tick, chores) = (self.chance.below(TICK), self.chance.below(self.plan.flush_gap));
+        let (tick, chores) = (self.rng.random_range(0..TICK), self.rng.random_range(0..self.plan.flush_gap));
         self.schedule(tick, Event::Tick { node, process: number });
         self.schedule(chores, Event::Maintenance { node, process: number });
         self.handle_ready(node)
@@ -475,8 +477,8 @@ impl World {
             let log = self.members[place].wal_disk.clone();
             self.members[1 - place].wal_disk = log;
         }
-        let soon = if self.healing { 5 } else { *self.chance.pick(&[2, 10, 40, 120]) };
-        let delay = self.chance.between(1, soon * TICK);
+        let soon = if self.healing { 5 } else { pick(&mut self.rng, &[2, 10, 40, 120]) };
+        let delay = self.rng.random_range(1..=soon * TICK);
         self.schedule(delay, Event::Start(place));
     }
 }

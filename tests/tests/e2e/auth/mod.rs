@@ -3,7 +3,7 @@
 
 mod advisories;
 mod caller;
-mod chance;
+mod generator;
 mod hashed_password;
 mod jwt;
 mod members;

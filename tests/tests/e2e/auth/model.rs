@@ -11,10 +11,13 @@ use ::tests::{Cluster, client, grpc, http1};
 use anyhow::{Context, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 use crate::auth::caller::{CallResult, TIMEOUT, User, bytes, header, json_path, parse_grpc, parse_json};
-use crate::auth::chance::Chance;
+use crate::auth::generator::{random_name, random_range};
 use crate::auth::model_v2;
 use crate::auth::permissions::{Grant, KeySpan, ModelUser};
 
@@ -153,7 +156,7 @@ impl TestMember {
     }
 
     /// Gives all users new roles, and creates leases with keys.
-    fn assign_roles(&mut self, chance: &mut Chance, round: usize) -> anyhow::Result<()> {
+    fn assign_roles(&mut self, rng: &mut StdRng, round: usize) -> anyhow::Result<()> {
         let old = self.as_root("Auth/RoleList", &json!({}))?;
         for role in old["roles"].as_array().into_iter().flatten() {
             self.as_root("Auth/RoleDelete", &json!({"role": role}))?;
@@ -163,12 +166,12 @@ impl TestMember {
             let role = format!("r{round}-{number}");
             self.as_root("Auth/RoleAdd", &json!({"name": role}))?;
             let mut grants = Vec::new();
-            for _ in 0..chance.below(4) {
-                let span = chance.range();
+            for _ in 0..rng.random_range(0..4) {
+                let span = random_range(rng);
                 if !span.end.is_empty() && span.end != "\0" && span.end <= span.key {
                     continue;
                 }
-                let kind = *chance.one(&["READ", "WRITE", "READWRITE"]);
+                let kind = *["READ", "WRITE", "READWRITE"].choose(rng).expect("not empty");
                 let perm = json!({"permType": kind, "key": bytes(&span.key), "range_end": bytes(&span.end)});
                 self.as_root("Auth/RoleGrantPermission", &json!({"name": role, "perm": perm}))?;
                 grants.retain(|old: &Grant| old.span.key != span.key || old.span.end != span.end);
@@ -180,7 +183,7 @@ impl TestMember {
         for name in USERS {
             let mut known = ModelUser { name: name.to_owned(), ..ModelUser::default() };
             for (role, grants) in &roles {
-                if chance.happens(2) {
+                if rng.random_ratio(1, 2) {
                     self.as_root("Auth/UserGrantRole", &json!({"user": name, "role": role}))?;
                     known.roles.push(role.clone());
                     known.grants.extend(grants.iter().cloned());
@@ -188,10 +191,10 @@ impl TestMember {
             }
             self.users.push((known, User::log_in(self.root.address, name, name)?));
         }
-        self.create_leases(chance)
+        self.create_leases(rng)
     }
 
-    fn create_leases(&mut self, chance: &mut Chance) -> anyhow::Result<()> {
+    fn create_leases(&mut self, rng: &mut StdRng) -> anyhow::Result<()> {
         for lease in std::mem::take(&mut self.leases) {
             // The lease may already be revoked.
             let root = self.root.clone();
@@ -200,8 +203,8 @@ impl TestMember {
         for _ in 0..3 {
             let said = self.as_root("Lease/LeaseGrant", &json!({"TTL": 100_000}))?;
             let lease: i64 = said["ID"].as_str().context("an id")?.parse()?;
-            for _ in 0..chance.below(3) {
-                let put = json!({"key": bytes(&chance.name()), "value": bytes("v"), "lease": lease});
+            for _ in 0..rng.random_range(0..3) {
+                let put = json!({"key": bytes(&random_name(rng)), "value": bytes("v"), "lease": lease});
                 self.as_root("KV/Put", &put)?;
             }
             self.leases.push(lease);
@@ -224,10 +227,11 @@ impl TestMember {
         Ok(needs)
     }
 
-    fn random_put(&mut self, chance: &mut Chance, needs: &mut Vec<(bool, KeySpan)>) -> anyhow::Result<Value> {
-        let span = KeySpan { key: chance.name(), end: String::new() };
-        let prev_kv = chance.happens(3);
-        let lease = if chance.happens(4) { self.leases[chance.below(self.leases.len())] } else { 0 };
+    fn random_put(&mut self, rng: &mut StdRng, needs: &mut Vec<(bool, KeySpan)>) -> anyhow::Result<Value> {
+        let span = KeySpan { key: random_name(rng), end: String::new() };
+        let prev_kv = rng.random_ratio(1, 3);
+        let lease =
+            if rng.random_ratio(1, 4) { self.leases[rng.random_range(0..self.leases.len())] } else { 0 };
         let put = json!({"key": bytes(&span.key), "value": bytes("v"), "prev_kv": prev_kv, "lease": lease});
         if prev_kv {
             needs.push((false, span.clone()));
@@ -241,13 +245,13 @@ impl TestMember {
 
     fn random_txn(
         &mut self,
-        chance: &mut Chance,
+        rng: &mut StdRng,
         depth: usize,
         needs: &mut Vec<(bool, KeySpan)>,
     ) -> anyhow::Result<Value> {
         let mut compares = Vec::new();
-        for _ in 0..chance.below(2) {
-            let span = chance.range();
+        for _ in 0..rng.random_range(0..2) {
+            let span = random_range(rng);
             let mut compare = span.to_json();
             compare["target"] = "VERSION".into();
             compares.push(compare);
@@ -255,21 +259,21 @@ impl TestMember {
         }
         let mut branches = [Vec::new(), Vec::new()];
         for branch in &mut branches {
-            for _ in 0..chance.below(3) {
-                branch.push(match chance.below(if depth == 0 { 3 } else { 4 }) {
+            for _ in 0..rng.random_range(0..3) {
+                branch.push(match rng.random_range(0..if depth == 0 { 3 } else { 4 }) {
                     0 => {
-                        let span = chance.range();
+                        let span = random_range(rng);
                         let wire = json!({"request_range": span.to_json()});
                         needs.push((false, span));
                         wire
                     }
-                    1 => json!({"request_put": self.random_put(chance, needs)?}),
+                    1 => json!({"request_put": self.random_put(rng, needs)?}),
                     2 => {
-                        let (wire, mut need) = random_delete(chance);
+                        let (wire, mut need) = random_delete(rng);
                         needs.append(&mut need);
                         json!({"request_delete_range": wire})
                     }
-                    _ => json!({"request_txn": self.random_txn(chance, depth - 1, needs)?}),
+                    _ => json!({"request_txn": self.random_txn(rng, depth - 1, needs)?}),
                 });
             }
         }
@@ -277,29 +281,29 @@ impl TestMember {
         Ok(json!({"compare": compares, "success": success, "failure": failure}))
     }
 
-    fn random_call(&mut self, chance: &mut Chance, who: &Identity) -> anyhow::Result<RandomCall> {
-        let lease = self.leases[chance.below(self.leases.len())];
+    fn random_call(&mut self, rng: &mut StdRng, who: &Identity) -> anyhow::Result<RandomCall> {
+        let lease = self.leases[rng.random_range(0..self.leases.len())];
         let all = self.leases.clone();
         let call = |method, body, need| RandomCall { method, body, need, may_write: false };
         let change = |method, body, need| RandomCall { method, body, need, may_write: true };
-        Ok(match chance.below(23) {
+        Ok(match rng.random_range(0..23) {
             0..=3 => {
-                let span = chance.range();
+                let span = random_range(rng);
                 let mut wire = span.to_json();
-                wire["serializable"] = chance.happens(2).into();
+                wire["serializable"] = rng.random_ratio(1, 2).into();
                 call("KV/Range", wire, Requirement::Keys(vec![(false, span)]))
             }
             4..=6 => {
                 let mut needs = Vec::new();
-                change("KV/Put", self.random_put(chance, &mut needs)?, Requirement::Keys(needs))
+                change("KV/Put", self.random_put(rng, &mut needs)?, Requirement::Keys(needs))
             }
             7..=8 => {
-                let (wire, needs) = random_delete(chance);
+                let (wire, needs) = random_delete(rng);
                 change("KV/DeleteRange", wire, Requirement::Keys(needs))
             }
             9..=13 => {
                 let mut needs = Vec::new();
-                change("KV/Txn", self.random_txn(chance, 2, &mut needs)?, Requirement::Keys(needs))
+                change("KV/Txn", self.random_txn(rng, 2, &mut needs)?, Requirement::Keys(needs))
             }
             14 => call("Lease/LeaseTimeToLive", json!({"ID": lease}), Requirement::Nothing),
             15 => {
@@ -311,28 +315,28 @@ impl TestMember {
                 json!({"ID": lease}),
                 Requirement::Keys(self.lease_keys(&[lease], true)?),
             ),
-            17 if chance.happens(3) => change(
+            17 if rng.random_ratio(1, 3) => change(
                 "Lease/LeaseRevoke",
                 json!({"ID": lease}),
                 Requirement::Keys(self.lease_keys(&[lease], true)?),
             ),
             17 => call("Lease/LeaseLeases", json!({}), Requirement::Keys(self.lease_keys(&all, false)?)),
             18 => {
-                let name = chance.name();
+                let name = random_name(rng);
                 let span = KeySpan { key: format!("{name}/"), end: format!("{name}0") };
                 call("Election/Leader", json!({"name": bytes(&name)}), Requirement::Keys(vec![(false, span)]))
             }
             19 => {
-                let span = KeySpan { key: chance.name(), end: String::new() };
+                let span = KeySpan { key: random_name(rng), end: String::new() };
                 change("Lock/Unlock", json!({"key": bytes(&span.key)}), Requirement::Keys(vec![(true, span)]))
             }
             20 => {
-                let span = chance.range();
+                let span = random_range(rng);
                 call("KV/RangeStream", span.to_json(), Requirement::Keys(vec![(false, span)]))
             }
             21 => {
-                let name = (*chance.one(&USERS)).to_owned();
-                match chance.below(6) {
+                let name = (*USERS.choose(rng).expect("not empty")).to_owned();
+                match rng.random_range(0..6) {
                     0 => call("Auth/UserGet", json!({"name": name}), Requirement::User(name)),
                     1 => {
                         let role = self.users.iter().flat_map(|(known, _)| &known.roles).next().cloned();
@@ -346,30 +350,30 @@ impl TestMember {
                 }
             }
             _ => {
-                let (method, body) = random_root_call(chance, matches!(who, Identity::Root));
+                let (method, body) = random_root_call(rng, matches!(who, Identity::Root));
                 call(method, body, Requirement::Root)
             }
         })
     }
 
     /// Makes a random call, and checks the verdict and the results.
-    fn check(&mut self, chance: &mut Chance) -> anyhow::Result<Verdict> {
+    fn check(&mut self, rng: &mut StdRng) -> anyhow::Result<Verdict> {
         let address = self.root.address;
-        let (who, user) = match chance.below(12) {
+        let (who, user) = match rng.random_range(0..12) {
             0 => (Identity::Root, self.root.clone()),
             1 => (Identity::Anonymous, User::anonymous(address)),
             2 => (Identity::BadToken, User { address, token: Some("ghostInTheShell1.7".to_owned()) }),
             _ => {
-                let (known, user) = chance.one(&self.users).clone();
+                let (known, user) = self.users.choose(rng).expect("not empty").clone();
                 (Identity::User(known), user)
             }
         };
-        let call = self.random_call(chance, &who)?;
+        let call = self.random_call(rng, &who)?;
         let expected = expected_verdict(&who, &call.need);
         // Streaming responses have another format in JSON, so these methods are called over gRPC.
         let streams =
             ["Lease/LeaseKeepAlive", "KV/RangeStream", "Maintenance/Snapshot"].contains(&call.method);
-        let said = if streams || chance.happens(2) {
+        let said = if streams || rng.random_ratio(1, 2) {
             self.over_grpc(&user, call.method, &call.body)
         } else {
             self.over_json(&user, call.method, &call.body)
@@ -408,13 +412,13 @@ impl TestMember {
     }
 
     /// Starts a watch as a random user. Its first response contains the verdict.
-    fn check_watch(&mut self, chance: &mut Chance) -> anyhow::Result<Verdict> {
-        let (known, user) = chance.one(&self.users).clone();
-        let span = chance.range();
+    fn check_watch(&mut self, rng: &mut StdRng) -> anyhow::Result<Verdict> {
+        let (known, user) = self.users.choose(rng).expect("not empty").clone();
+        let span = random_range(rng);
         let expected =
             expected_verdict(&Identity::User(known.clone()), &Requirement::Keys(vec![(false, span.clone())]));
         let create = json!({"create_request": span.to_json()});
-        let body = if chance.happens(2) {
+        let body = if rng.random_ratio(1, 2) {
             let method = grpc::method("Watch/Watch").context("a method")?;
             let message = grpc::encode(method.input(), &create.to_string())?;
             let first = client::runtime().block_on(async {
@@ -452,8 +456,8 @@ impl Identity {
     }
 }
 
-fn random_delete(chance: &mut Chance) -> (Value, Vec<(bool, KeySpan)>) {
-    let (span, prev_kv) = (chance.range(), chance.happens(2));
+fn random_delete(rng: &mut StdRng) -> (Value, Vec<(bool, KeySpan)>) {
+    let (span, prev_kv) = (random_range(rng), rng.random_ratio(1, 2));
     let mut wire = span.to_json();
     wire["prev_kv"] = prev_kv.into();
     let mut needs = vec![(true, span.clone())];
@@ -464,7 +468,7 @@ fn random_delete(chance: &mut Chance) -> (Value, Vec<(bool, KeySpan)>) {
 }
 
 /// Requests that only root may make. As root, only those without effects are used.
-fn random_root_call(chance: &mut Chance, is_root: bool) -> (&'static str, Value) {
+fn random_root_call(rng: &mut StdRng, is_root: bool) -> (&'static str, Value) {
     let harmless = [
         ("Auth/UserList", json!({})),
         ("Auth/RoleList", json!({})),
@@ -499,7 +503,7 @@ fn random_root_call(chance: &mut Chance, is_root: bool) -> (&'static str, Value)
     if !is_root {
         all.extend(harmful);
     }
-    chance.one(&all).clone()
+    all.choose(rng).expect("not empty").clone()
 }
 
 fn revision(body: &Value) -> Option<i64> {
@@ -528,7 +532,7 @@ fn random_calls_are_authorized_as_the_model_predicts() -> anyhow::Result<()> {
     let combinations = number("AUTH_COMBINATIONS", COMBINATIONS);
     let seed = number("AUTH_SEED", 6);
     eprintln!("AUTH_SEED={seed} AUTH_COMBINATIONS={combinations}");
-    let mut chance = Chance(seed as u64);
+    let rng = &mut StdRng::seed_from_u64(seed as u64);
     let cluster = Cluster::start(
         &ClusterConfig::new(&program()?, 1).flags(&["--bcrypt-cost=4", "--auth-token-ttl=36000"]),
     )?;
@@ -537,13 +541,13 @@ fn random_calls_are_authorized_as_the_model_predicts() -> anyhow::Result<()> {
     let mut counts = [0_usize; 4];
     for tried in 0..combinations {
         if tried % CALLS_PER_ROUND == 0 {
-            member.assign_roles(&mut chance, tried / CALLS_PER_ROUND)?;
-            v2.assign_roles(&mut chance, tried / CALLS_PER_ROUND)?;
+            member.assign_roles(rng, tried / CALLS_PER_ROUND)?;
+            v2.assign_roles(rng, tried / CALLS_PER_ROUND)?;
         }
-        let verdict = match chance.below(20) {
-            0 => member.check_watch(&mut chance),
-            1..=4 => v2.check(&mut chance),
-            _ => member.check(&mut chance),
+        let verdict = match rng.random_range(0..20) {
+            0 => member.check_watch(rng),
+            1..=4 => v2.check(rng),
+            _ => member.check(rng),
         };
         let verdict = verdict.with_context(|| format!("combination {tried} of seed {seed}"))?;
         counts[verdict as usize] += 1;

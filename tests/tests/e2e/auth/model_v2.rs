@@ -5,10 +5,12 @@ use std::net::SocketAddr;
 
 use ::tests::http1;
 use anyhow::ensure;
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
 use serde_json::json;
 
 use crate::auth::caller::TIMEOUT;
-use crate::auth::chance::Chance;
 use crate::auth::model::{Verdict, basic_auth};
 
 const USERS: [&str; 2] = ["ann", "bea"];
@@ -30,19 +32,20 @@ pub(crate) struct TestMember {
 }
 
 /// A path with up to three components.
-fn random_path(chance: &mut Chance) -> String {
-    (0..=chance.below(2)).map(|_| *chance.one(&["/a", "/b", "/ab"])).collect()
+fn random_path(rng: &mut StdRng) -> String {
+    (0..=rng.random_range(0..2)).map(|_| *["/a", "/b", "/ab"].choose(rng).expect("not empty")).collect()
 }
 
-fn random_patterns(chance: &mut Chance) -> Patterns {
-    let some: BTreeSet<String> =
-        (0..chance.below(3)).map(|_| random_path(chance) + *chance.one(&["", "*", "/*"])).collect();
+fn random_patterns(rng: &mut StdRng) -> Patterns {
+    let some: BTreeSet<String> = (0..rng.random_range(0..3))
+        .map(|_| random_path(rng) + *["", "*", "/*"].choose(rng).expect("not empty"))
+        .collect();
     some.into_iter().collect()
 }
 
 impl Role {
-    fn random(chance: &mut Chance) -> Self {
-        Self { read: random_patterns(chance), write: random_patterns(chance) }
+    fn random(rng: &mut StdRng) -> Self {
+        Self { read: random_patterns(rng), write: random_patterns(rng) }
     }
 
     fn permits(&self, write: bool, recursive: bool, key: &str) -> bool {
@@ -80,16 +83,16 @@ impl TestMember {
     }
 
     /// Gives all users new roles.
-    pub(crate) fn assign_roles(&mut self, chance: &mut Chance, round: usize) -> anyhow::Result<()> {
+    pub(crate) fn assign_roles(&mut self, rng: &mut StdRng, round: usize) -> anyhow::Result<()> {
         let old = std::mem::take(&mut self.guest);
-        self.guest = Role::random(chance);
+        self.guest = Role::random(rng);
         let taken = json!({"kv": {"read": old.read, "write": old.write}});
         let given = json!({"kv": {"read": self.guest.read, "write": self.guest.write}});
         self.change_role("guest", "revoke", &taken)?;
         self.change_role("guest", "grant", &given)?;
         self.users.clear();
         for name in USERS {
-            let role = Role::random(chance);
+            let role = Role::random(rng);
             let own = format!("{name}{round}");
             let made = json!({"role": own, "permissions": {"kv": {"read": role.read, "write": role.write}}});
             self.as_root(&format!("roles/{own}"), &made.to_string())?;
@@ -110,19 +113,19 @@ impl TestMember {
     }
 
     /// Makes a random request, and checks whether it was denied.
-    pub(crate) fn check(&mut self, chance: &mut Chance) -> anyhow::Result<Verdict> {
-        let (who, role, proof, verdict) = match chance.below(8) {
+    pub(crate) fn check(&mut self, rng: &mut StdRng) -> anyhow::Result<Verdict> {
+        let (who, role, proof, verdict) = match rng.random_range(0..8) {
             0 => ("root", None, basic_auth("root", "root"), Verdict::Served),
             1 => ("a stranger", None, basic_auth("ann", "wrong"), Verdict::BadToken),
             2 | 3 => ("a guest", Some(self.guest.clone()), Vec::new(), Verdict::NoName),
             _ => {
-                let (name, role) = chance.one(&self.users).clone();
+                let (name, role) = self.users.choose(rng).expect("not empty").clone();
                 (name, Some(role), basic_auth(name, name), Verdict::Denied)
             }
         };
-        let (write, recursive) = (chance.happens(2), chance.happens(3));
-        let key = random_path(chance);
-        let (method, body) = match (write, chance.below(3)) {
+        let (write, recursive) = (rng.random_ratio(1, 2), rng.random_ratio(1, 3));
+        let key = random_path(rng);
+        let (method, body) = match (write, rng.random_range(0..3)) {
             (false, _) => ("GET", None),
             (true, 0) => ("DELETE", None),
             (true, 1) => ("POST", Some(&b"value=1"[..])),

@@ -1,6 +1,8 @@
 //! Random requests, the same for the same seed.
 
 use bytes::Bytes;
+use rand::RngExt as _;
+use rand::rngs::StdRng;
 use types::{
     Compare, CompareResult, CompareTarget, DeleteRange, Key, KeyRange, LeaseId, Put, RangeEnd, RangeQuery,
     Revision, RevisionBounds, SortOrder, SortTarget, Txn, TxnOp,
@@ -12,54 +14,40 @@ use crate::histories::model::Request;
 const KEYS: [&[u8]; 9] = [b"\0", b"\0\0", b"a", b"a\0", b"a\0\xff", b"a\x01", b"ab", b"b", b"\xff\xff"];
 const VALUES: [&[u8]; 4] = [b"", b"1", b"2", b"a longer value, so that the sizes differ"];
 
-/// splitmix64.
-pub(crate) struct Chance(pub(crate) u64);
+fn pick<T: Copy>(rng: &mut StdRng, choices: &[T]) -> T {
+    choices[rng.random_range(0..choices.len())]
+}
 
-impl Chance {
-    pub(crate) fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut bits = self.0;
-        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (bits ^ (bits >> 31)) % end
-    }
+fn random_key(rng: &mut StdRng) -> Bytes {
+    Bytes::from_static(pick(rng, &KEYS))
+}
 
-    pub(crate) fn one_in(&mut self, n: u64) -> bool {
-        self.below(n) == 0
-    }
+fn random_range(rng: &mut StdRng) -> KeyRange {
+    let end = match rng.random_range(0..10) {
+        0..4 => RangeEnd::Single,
+        4..8 => RangeEnd::Before(random_key(rng)),
+        _ => RangeEnd::Unbounded,
+    };
+    KeyRange { start: random_key(rng), end }
+}
 
-    fn pick<T: Copy>(&mut self, from: &[T]) -> T {
-        from[self.below(from.len() as u64) as usize]
-    }
+fn random_revision(rng: &mut StdRng, now: u64) -> Revision {
+    Revision(rng.random_range(0..now + 2))
+}
 
-    fn key(&mut self) -> Bytes {
-        Bytes::from_static(self.pick(&KEYS))
-    }
+fn random_bounds(rng: &mut StdRng, now: u64) -> RevisionBounds {
+    let mut bound = || rng.random_ratio(1, 5).then(|| random_revision(rng, now));
+    RevisionBounds { min: bound(), max: bound() }
+}
 
-    pub(crate) fn range(&mut self) -> KeyRange {
-        let end = match self.below(10) {
-            0..4 => RangeEnd::Single,
-            4..8 => RangeEnd::Before(self.key()),
-            _ => RangeEnd::Unbounded,
-        };
-        KeyRange { start: self.key(), end }
-    }
-
-    fn revision(&mut self, now: u64) -> Revision {
-        Revision(self.below(now + 2))
-    }
-
-    fn bounds(&mut self, now: u64) -> RevisionBounds {
-        let mut bound = || self.one_in(5).then(|| self.revision(now));
-        RevisionBounds { min: bound(), max: bound() }
-    }
-
-    pub(crate) fn query(&mut self, now: u64) -> RangeQuery {
-        let mut query = RangeQuery::new(self.range());
-        query.limit = if self.one_in(2) { self.below(5) } else { 0 };
-        query.at = self.one_in(2).then(|| self.revision(now)).filter(|at| at.0 > 0);
-        query.order = self.pick(&[SortOrder::None, SortOrder::None, SortOrder::Ascend, SortOrder::Descend]);
-        query.target = self.pick(&[
+pub(crate) fn random_query(rng: &mut StdRng, now: u64) -> RangeQuery {
+    let mut query = RangeQuery::new(random_range(rng));
+    query.limit = if rng.random_ratio(1, 2) { rng.random_range(0..5) } else { 0 };
+    query.at = rng.random_ratio(1, 2).then(|| random_revision(rng, now)).filter(|at| at.0 > 0);
+    query.order = pick(rng, &[SortOrder::None, SortOrder::None, SortOrder::Ascend, SortOrder::Descend]);
+    query.target = pick(
+        rng,
+        &[
             SortTarget::Key,
             SortTarget::Key,
             SortTarget::Key,
@@ -67,81 +55,80 @@ impl Chance {
             SortTarget::Create,
             SortTarget::Mod,
             SortTarget::Value,
-        ]);
-        query.keys_only = self.one_in(4);
-        query.count_only = self.one_in(8);
-        if self.one_in(3) {
-            query.mod_bounds = self.bounds(now);
-            query.create_bounds = self.bounds(now);
-        }
-        query
+        ],
+    );
+    query.keys_only = rng.random_ratio(1, 4);
+    query.count_only = rng.random_ratio(1, 8);
+    if rng.random_ratio(1, 3) {
+        query.mod_bounds = random_bounds(rng, now);
+        query.create_bounds = random_bounds(rng, now);
     }
+    query
+}
 
-    fn put(&mut self) -> Put {
-        Put {
-            key: Key::new(self.key()).expect("no key above is empty"),
-            value: Bytes::from_static(self.pick(&VALUES)),
-            lease: LeaseId(if self.one_in(4) { self.below(3) as i64 } else { 0 }),
-            prev_kv: self.one_in(2),
-            ignore_value: self.one_in(8),
-            ignore_lease: self.one_in(8),
-        }
+fn random_put(rng: &mut StdRng) -> Put {
+    Put {
+        key: Key::new(random_key(rng)).expect("no key above is empty"),
+        value: Bytes::from_static(pick(rng, &VALUES)),
+        lease: LeaseId(if rng.random_ratio(1, 4) { rng.random_range(0..3) } else { 0 }),
+        prev_kv: rng.random_ratio(1, 2),
+        ignore_value: rng.random_ratio(1, 8),
+        ignore_lease: rng.random_ratio(1, 8),
     }
+}
 
-    fn delete(&mut self) -> DeleteRange {
-        DeleteRange { range: self.range(), prev_kv: self.one_in(2) }
+fn random_delete(rng: &mut StdRng) -> DeleteRange {
+    DeleteRange { range: random_range(rng), prev_kv: rng.random_ratio(1, 2) }
+}
+
+fn random_compare(rng: &mut StdRng, now: u64) -> Compare {
+    let number = rng.random_range(0..now + 2) as i64 - 1;
+    let target = match rng.random_range(0..5) {
+        0 => CompareTarget::Version(number.min(3)),
+        1 => CompareTarget::Create(number),
+        2 => CompareTarget::Mod(number),
+        3 => CompareTarget::Value(Bytes::from_static(pick(rng, &VALUES))),
+        _ => CompareTarget::Lease(number.min(2)),
+    };
+    let result = pick(
+        rng,
+        &[CompareResult::Equal, CompareResult::Greater, CompareResult::Less, CompareResult::NotEqual],
+    );
+    Compare { range: random_range(rng), result, target }
+}
+
+fn random_compares(rng: &mut StdRng, now: u64) -> Vec<Compare> {
+    (0..rng.random_range(0..3)).map(|_| random_compare(rng, now)).collect()
+}
+
+/// The API rejects duplicate keys. They are allowed here, and the transaction must still be atomic.
+fn random_txn(rng: &mut StdRng, now: u64, depth: u32) -> Txn {
+    let compare = random_compares(rng, now);
+    let mut branch =
+        || -> Vec<TxnOp> { (0..rng.random_range(0..4)).map(|_| random_op(rng, now, depth)).collect() };
+    Txn { compare, success: branch(), failure: branch() }
+}
+
+pub(crate) fn random_read_txn(rng: &mut StdRng, now: u64) -> Txn {
+    let compare = random_compares(rng, now);
+    let mut branch = || (0..rng.random_range(0..3)).map(|_| TxnOp::Range(random_query(rng, now))).collect();
+    Txn { compare, success: branch(), failure: branch() }
+}
+
+fn random_op(rng: &mut StdRng, now: u64, depth: u32) -> TxnOp {
+    match rng.random_range(0..8) {
+        0 | 1 => TxnOp::Range(random_query(rng, now)),
+        2 if depth > 0 => TxnOp::Txn(random_txn(rng, now, depth - 1)),
+        2..4 => TxnOp::Delete(random_delete(rng)),
+        _ => TxnOp::Put(random_put(rng)),
     }
+}
 
-    fn compare(&mut self, now: u64) -> Compare {
-        let number = self.below(now + 2) as i64 - 1;
-        let target = match self.below(5) {
-            0 => CompareTarget::Version(number.min(3)),
-            1 => CompareTarget::Create(number),
-            2 => CompareTarget::Mod(number),
-            3 => CompareTarget::Value(Bytes::from_static(self.pick(&VALUES))),
-            _ => CompareTarget::Lease(number.min(2)),
-        };
-        let result = self.pick(&[
-            CompareResult::Equal,
-            CompareResult::Greater,
-            CompareResult::Less,
-            CompareResult::NotEqual,
-        ]);
-        Compare { range: self.range(), result, target }
-    }
-
-    fn compares(&mut self, now: u64) -> Vec<Compare> {
-        (0..self.below(3)).map(|_| self.compare(now)).collect()
-    }
-
-    /// The API rejects duplicate keys. They are allowed here, and the transaction must still be atomic.
-    pub(crate) fn txn(&mut self, now: u64, depth: u32) -> Txn {
-        let compare = self.compares(now);
-        let mut branch = || -> Vec<TxnOp> { (0..self.below(4)).map(|_| self.op(now, depth)).collect() };
-        Txn { compare, success: branch(), failure: branch() }
-    }
-
-    pub(crate) fn read_txn(&mut self, now: u64) -> Txn {
-        let compare = self.compares(now);
-        let mut branch = || (0..self.below(3)).map(|_| TxnOp::Range(self.query(now))).collect();
-        Txn { compare, success: branch(), failure: branch() }
-    }
-
-    fn op(&mut self, now: u64, depth: u32) -> TxnOp {
-        match self.below(8) {
-            0 | 1 => TxnOp::Range(self.query(now)),
-            2 if depth > 0 => TxnOp::Txn(self.txn(now, depth - 1)),
-            2..4 => TxnOp::Delete(self.delete()),
-            _ => TxnOp::Put(self.put()),
-        }
-    }
-
-    pub(crate) fn request(&mut self, now: u64) -> Request {
-        match self.below(16) {
-            0..7 => Request::Put(self.put()),
-            7..10 => Request::Delete(self.delete()),
-            10..15 => Request::Txn(self.txn(now, 2)),
-            _ => Request::Compact(self.below(now + 3) as i64 - 1),
-        }
+pub(crate) fn random_request(rng: &mut StdRng, now: u64) -> Request {
+    match rng.random_range(0..16) {
+        0..7 => Request::Put(random_put(rng)),
+        7..10 => Request::Delete(random_delete(rng)),
+        10..15 => Request::Txn(random_txn(rng, now, 2)),
+        _ => Request::Compact(rng.random_range(0..now + 3) as i64 - 1),
     }
 }

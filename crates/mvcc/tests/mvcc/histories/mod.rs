@@ -9,9 +9,11 @@ mod model;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use generator::Chance;
+use generator::{random_query, random_read_txn, random_request};
 use model::{Model, Reply, Request};
 use mvcc::{IndexPart, KeyInventory, Mvcc, ReadError, RequestError, WriteError, Writer};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use store::{Family, Options, Store};
 use types::{RangeQuery, Revision};
 
@@ -92,7 +94,7 @@ impl Member {
     }
 
     /// Loses all unflushed data. The log is replayed from there, in different batches, and must give the same answers.
-    fn crash(&mut self, chance: &mut Chance) {
+    fn crash(&mut self, rng: &mut StdRng) {
         self.mvcc = None;
         self.open();
         let applied = self
@@ -103,7 +105,7 @@ impl Member {
         let lost: Vec<_> = self.log.drain(applied..).collect();
         let mut lost = lost.into_iter().peekable();
         while lost.peek().is_some() {
-            let run: Vec<_> = lost.by_ref().take(1 + chance.below(4) as usize).collect();
+            let run: Vec<_> = lost.by_ref().take(1 + rng.random_range(0..4)).collect();
             let requests: Vec<Request> = run.iter().map(|(request, _)| request.clone()).collect();
             let replies = self.write(&requests, |_| {});
             for ((request, before), again) in run.into_iter().zip(replies) {
@@ -163,10 +165,11 @@ fn check_read(member: &Member, model: &Model, query: &RangeQuery) {
 }
 
 /// Applies a few requests in one batch, or drops the writer without publishing.
-fn step_write(member: &mut Member, model: &mut Model, chance: &mut Chance) {
-    let requests: Vec<Request> = (0..=chance.below(4)).map(|_| chance.request(model.revision)).collect();
+fn step_write(member: &mut Member, model: &mut Model, rng: &mut StdRng) {
+    let requests: Vec<Request> =
+        (0..=rng.random_range(0..4)).map(|_| random_request(rng, model.revision)).collect();
     let published = model.clone();
-    if chance.one_in(8) {
+    if rng.random_ratio(1, 8) {
         let mut writer = member.mvcc().begin();
         for request in &requests {
             let _ = apply(&mut writer, request);
@@ -180,7 +183,7 @@ fn step_write(member: &mut Member, model: &mut Model, chance: &mut Chance) {
         states.push(model.clone());
     }
     let mut states = states.iter();
-    let queries = [chance.query(model.revision), chance.query(model.revision)];
+    let queries = [random_query(rng, model.revision), random_query(rng, model.revision)];
     let replies = member.write(&requests, |writer| {
         let state = states.next().expect("one for each request");
         assert_eq!(writer.revision().0, state.revision);
@@ -198,20 +201,20 @@ fn step_write(member: &mut Member, model: &mut Model, chance: &mut Chance) {
     assert!(published.revision <= model.revision);
 }
 
-fn step(member: &mut Member, model: &mut Model, chance: &mut Chance) {
-    match chance.below(22) {
-        0..8 => step_write(member, model, chance),
-        8..14 => check_read(member, model, &chance.query(model.revision)),
+fn step(member: &mut Member, model: &mut Model, rng: &mut StdRng) {
+    match rng.random_range(0..22) {
+        0..8 => step_write(member, model, rng),
+        8..14 => check_read(member, model, &random_query(rng, model.revision)),
         14 => {
-            let txn = chance.read_txn(model.revision);
+            let txn = random_read_txn(rng, model.revision);
             let expect = model.read_txn(&txn).map(|reply| (Revision(model.revision), reply));
             assert_eq!(member.mvcc().read_txn(&txn, usize::MAX).map_err(request_error), expect, "{txn:?}");
         }
         15..18 => {
-            member.mvcc().sweep(1 + chance.below(6) as usize).expect("sweep");
+            member.mvcc().sweep(1 + rng.random_range(0..6)).expect("sweep");
         }
         18 => member.reopen(),
-        20.. => member.dump_index(1 + chance.below(5) as usize),
+        20.. => member.dump_index(1 + rng.random_range(0..5)),
         _ => member.store().flush().expect("flush"),
     }
 }
@@ -248,20 +251,20 @@ fn check_all(member: &Member, model: &Model, mut twin: Option<&mut Member>) {
 }
 
 fn run_history(options: &Options, seed: u64) {
-    let mut chance = Chance(seed);
+    let rng = &mut StdRng::seed_from_u64(seed);
     let mut model = Model::new();
     let mut member = Member::new(options, format!("/member/{seed}"));
-    let steps = 5 + chance.below(40);
+    let steps = 5 + rng.random_range(0..40);
     // Opening a store costs more than everything else, so only one history in four has a crash.
-    let crash_at = chance.one_in(4).then(|| chance.below(steps));
+    let crash_at = rng.random_ratio(1, 4).then(|| rng.random_range(0..steps));
     for number in 0..steps {
-        step(&mut member, &mut model, &mut chance);
+        step(&mut member, &mut model, rng);
         if crash_at == Some(number) {
-            member.crash(&mut chance);
+            member.crash(rng);
         }
     }
     // One in three has a twin that never sweeps, to compare hashes with.
-    let mut twin = chance.one_in(3).then(|| Member::new(options, format!("/twin/{seed}")));
+    let mut twin = rng.random_ratio(1, 3).then(|| Member::new(options, format!("/twin/{seed}")));
     check_all(&member, &model, twin.as_mut());
 }
 

@@ -1,7 +1,6 @@
 //! Thousands of random histories against a naive model: watches with random ranges, filters and starts, slow readers,
 //! tiny limits, compactions, changes that never reach the hub, restarts, and snapshots that replace the keyspace.
 
-mod chance;
 mod check;
 mod simulation;
 

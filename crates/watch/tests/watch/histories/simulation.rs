@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use mvcc::{Changes, Mvcc};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use store::{Direction, Family, Options, Span, Store};
 use types::{DeleteRange, Key, KeyRange, LeaseId, Put, RangeEnd, Revision, Txn, TxnOp, WatchId, WatchSpec};
 use watch::{FetchedHistory, HistoryFetch, Hub, Limits, Outbox, StreamId, TakeResult};
 
-use crate::histories::chance::Chance;
 use crate::histories::check::{Counts, ModelHistory, StreamChecker};
 
 enum HubInput {
@@ -31,11 +32,11 @@ struct Client {
     outbox: Arc<Outbox>,
     reader: StreamChecker,
     // Reads in one of this many steps.
-    read_interval: u64,
+    read_interval: u32,
 }
 
 pub(crate) struct Simulation {
-    chance: Chance,
+    rng: StdRng,
     store: Arc<Store>,
     mvcc: Arc<Mvcc>,
     hub: Hub,
@@ -61,21 +62,21 @@ fn put(key: &[u8], value: Bytes) -> Put {
 
 impl Simulation {
     pub(crate) fn new(seed: u64) -> Self {
-        let mut chance = Chance::new(seed + 1);
+        let mut rng = StdRng::seed_from_u64(seed);
         let store = open();
         let mvcc = Arc::new(Mvcc::open(Arc::clone(&store)).expect("open"));
         let limits = Limits {
-            replies_max: 1 + chance.below(4) as usize,
-            bytes_max: 1 + chance.below(2_000) as usize,
-            piece_changes_max: 1 + chance.below(8) as usize,
-            piece_bytes_max: 1 + chance.below(100) as usize,
-            join_revisions_max: chance.below(4),
+            replies_max: 1 + rng.random_range(0..4),
+            bytes_max: 1 + rng.random_range(0..2_000),
+            piece_changes_max: 1 + rng.random_range(0..8),
+            piece_bytes_max: 1 + rng.random_range(0..100),
+            join_revisions_max: rng.random_range(0..4),
             progress_every: Duration::from_secs(5),
             ..Limits::default()
         };
         let hub = Hub::new(Arc::clone(&mvcc), limits);
         let mut world = Self {
-            chance,
+            rng,
             store,
             mvcc,
             hub,
@@ -94,7 +95,7 @@ impl Simulation {
     }
 
     pub(crate) fn step(&mut self) {
-        match self.chance.below(100) {
+        match self.rng.random_range(0..100) {
             0..35 => self.write(),
             35..37 => self.compact(),
             40..50 => self.create(),
@@ -104,17 +105,17 @@ impl Simulation {
             60 => self.disconnect(),
             61 => self.restart(),
             62 => self.install_snapshot(),
-            63..75 => self.now += Duration::from_millis(self.chance.below(1_000)),
+            63..75 => self.now += Duration::from_millis(self.rng.random_range(0..1_000)),
             _ => {}
         }
-        for _ in 0..self.chance.below(4) {
+        for _ in 0..self.rng.random_range(0..4) {
             self.deliver_input();
         }
-        if self.chance.one_in(2) {
+        if self.rng.random_ratio(1, 2) {
             self.read_history();
         }
         for at in 0..self.clients.len() {
-            if self.chance.one_in(self.clients[at].read_interval) {
+            if self.rng.random_ratio(1, self.clients[at].read_interval) {
                 self.read(at);
             }
         }
@@ -205,7 +206,7 @@ impl Simulation {
         if self.clients.is_empty() {
             return;
         }
-        if self.chance.one_in(20) {
+        if self.rng.random_ratio(1, 20) {
             self.in_flight.push_back(HubInput::Lost);
         } else {
             self.in_flight.push_back(HubInput::Changes(changes));
@@ -216,14 +217,14 @@ impl Simulation {
     fn write_txns(&mut self) -> Changes {
         let mvcc = Arc::clone(&self.mvcc);
         let mut writer = mvcc.begin();
-        for _ in 0..=self.chance.below(3) {
+        for _ in 0..=self.rng.random_range(0..3) {
             let revision = writer.revision().0 + 1;
             let mut txn = Txn::default();
-            for number in 0..=self.chance.below(3) {
+            for number in 0..=self.rng.random_range(0..3) {
                 // Each operation uses different keys, so that the order of operations is the order of events.
-                let key = vec![b'a' + number as u8, b'0' + self.chance.below(3) as u8];
-                if self.chance.one_in(3) {
-                    let end = Bytes::from(vec![b'a' + number as u8, b'0' + self.chance.below(5) as u8]);
+                let key = vec![b'a' + number, b'0' + self.rng.random_range(0..3)];
+                if self.rng.random_ratio(1, 3) {
+                    let end = Bytes::from(vec![b'a' + number, b'0' + self.rng.random_range(0..5)]);
                     let start = Key::new(key.clone().into()).expect("not empty");
                     let range = KeyRange::from_wire(start, end);
                     let doomed: Vec<Vec<u8>> =
@@ -233,7 +234,7 @@ impl Simulation {
                     }
                     txn.success.push(TxnOp::Delete(DeleteRange { range, prev_kv: false }));
                 } else {
-                    let value = vec![b'v'; self.chance.below(40) as usize];
+                    let value = vec![b'v'; self.rng.random_range(0..40)];
                     self.model.put(revision, &key, &value);
                     txn.success.push(TxnOp::Put(put(&key, value.into())));
                 }
@@ -248,7 +249,7 @@ impl Simulation {
 
     fn compact(&mut self) {
         let mvcc = Arc::clone(&self.mvcc);
-        let target = mvcc.revision().0.saturating_sub(self.chance.below(8));
+        let target = mvcc.revision().0.saturating_sub(self.rng.random_range(0..8));
         let mut writer = mvcc.begin();
         if writer.compact(target as i64).is_ok() {
             let mut batch = self.store.batch();
@@ -259,20 +260,20 @@ impl Simulation {
         } else {
             drop(writer);
         }
-        mvcc.sweep(self.chance.below(20) as usize).expect("swept");
+        mvcc.sweep(self.rng.random_range(0..20)).expect("swept");
     }
 
     fn connect(&mut self) {
         self.streams += 1;
         let (id, outbox) = (StreamId(self.streams), Arc::new(Outbox::default()));
         self.hub.open(id, Arc::clone(&outbox), false);
-        let read_interval = [1, 1, 3, 20][self.chance.below(4) as usize];
+        let read_interval = [1, 1, 3, 20][self.rng.random_range(0..4)];
         self.clients.push(Client { id, outbox, reader: StreamChecker::default(), read_interval });
     }
 
     fn disconnect(&mut self) {
         if !self.clients.is_empty() {
-            let at = self.chance.below(self.clients.len() as u64) as usize;
+            let at = self.rng.random_range(0..self.clients.len());
             self.close_client(at);
         }
     }
@@ -287,36 +288,36 @@ impl Simulation {
     }
 
     fn random_client(&mut self) -> Option<usize> {
-        (!self.clients.is_empty()).then(|| self.chance.below(self.clients.len() as u64) as usize)
+        (!self.clients.is_empty()).then(|| self.rng.random_range(0..self.clients.len()))
     }
 
     fn create(&mut self) {
         let Some(at) = self.random_client() else { return };
         let current = self.mvcc.revision().0;
-        let start = match self.chance.below(3) {
+        let start = match self.rng.random_range(0..3) {
             0 => None,
-            1 => Some(Revision(1 + self.chance.below(current + 6))),
-            _ => Some(Revision(current.saturating_sub(self.chance.below(10)).max(1))),
+            1 => Some(Revision(1 + self.rng.random_range(0..current + 6))),
+            _ => Some(Revision(current.saturating_sub(self.rng.random_range(0..10)).max(1))),
         };
-        let start_key = vec![b'a' + self.chance.below(4) as u8, b'0' + self.chance.below(4) as u8];
-        let range = match self.chance.below(4) {
+        let start_key = vec![b'a' + self.rng.random_range(0..4), b'0' + self.rng.random_range(0..4)];
+        let range = match self.rng.random_range(0..4) {
             0 => KeyRange::single(Key::new(start_key.into()).expect("not empty")),
             1 => KeyRange::all(),
             2 => KeyRange { start: start_key.into(), end: RangeEnd::Unbounded },
             _ => {
-                let end = vec![b'a' + self.chance.below(5) as u8, b'0' + self.chance.below(4) as u8];
+                let end = vec![b'a' + self.rng.random_range(0..5), b'0' + self.rng.random_range(0..4)];
                 KeyRange { start: start_key.into(), end: RangeEnd::Before(end.into()) }
             }
         };
         let spec = WatchSpec {
             range,
             start,
-            progress_notify: self.chance.one_in(3),
-            without_puts: self.chance.one_in(5),
-            without_deletes: self.chance.one_in(5),
-            prev_kv: self.chance.one_in(2),
-            fragment: self.chance.one_in(5),
-            id: self.chance.one_in(6).then(|| WatchId(self.chance.below(6) as i64)),
+            progress_notify: self.rng.random_ratio(1, 3),
+            without_puts: self.rng.random_ratio(1, 5),
+            without_deletes: self.rng.random_ratio(1, 5),
+            prev_kv: self.rng.random_ratio(1, 2),
+            fragment: self.rng.random_ratio(1, 5),
+            id: self.rng.random_ratio(1, 6).then(|| WatchId(self.rng.random_range(0..6))),
         };
         let client = &mut self.clients[at];
         client.reader.record_request(spec.clone(), current);
@@ -327,7 +328,7 @@ impl Simulation {
         let Some(at) = self.random_client() else { return };
         let ids = self.clients[at].reader.ids();
         if !ids.is_empty() {
-            let id = ids[self.chance.below(ids.len() as u64) as usize];
+            let id = ids[self.rng.random_range(0..ids.len())];
             self.in_flight.push_back(HubInput::Cancel(self.clients[at].id, id));
         }
     }
@@ -363,9 +364,9 @@ impl Simulation {
         store.write(batch).expect("written");
         self.store = Arc::clone(&store);
         self.mvcc = Arc::new(Mvcc::open(store).expect("open"));
-        for _ in 0..self.chance.below(6) {
+        for _ in 0..self.rng.random_range(0..6) {
             self.write_txns();
-            if self.chance.one_in(4) {
+            if self.rng.random_ratio(1, 4) {
                 self.compact();
             }
         }
