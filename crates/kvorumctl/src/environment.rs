@@ -11,7 +11,7 @@ use clap::error::ErrorKind as ClapError;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
 
-use crate::commands::local::context::{self, Contexts};
+use crate::contexts::{self, Contexts};
 use crate::error::CliError;
 
 /// The prefixes of variables, by precedence.
@@ -108,14 +108,14 @@ pub(crate) fn context_args(
             variable.0
         )));
     }
-    let Some(path) = context::path(environment) else { return Ok(Vec::new()) };
+    let Some(path) = contexts::path(environment) else { return Ok(Vec::new()) };
     // After `sudo -u`, HOME may still be that of another user.
     let is_hidden = || File::open(&path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
     if named.is_none() && is_hidden() {
         return Ok(Vec::new());
     }
     let contexts = Contexts::read(&path)?;
-    let Some(name) = named.as_deref().or(contexts.current()) else { return Ok(Vec::new()) };
+    let Some(name) = named.as_deref().or(contexts.current.as_deref()) else { return Ok(Vec::new()) };
     let known = |flag: &str| command.get_arguments().any(|arg| arg.get_long() == Some(flag));
     // These flags belong together and must come from the same source.
     let together: [&[&str]; 3] = [&places, &["user", "password", "auth-jwt-token"], &["cert", "key"]];

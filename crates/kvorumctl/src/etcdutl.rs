@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use clap::{Args, Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::arg_order::subcommands_first;
-use crate::command_line::{with_examples, with_go_flags};
+use crate::command_line::with_examples;
 use crate::commands::cluster::migrate;
 use crate::commands::local::completion;
 use crate::commands::local::version;
@@ -18,9 +18,11 @@ use crate::commands::maintenance::defrag;
 use crate::commands::maintenance::hashkv;
 use crate::commands::maintenance::snapshot;
 use crate::error::{CliError, CliResult};
+use crate::flags::with_go_flags;
 use crate::help::with_help;
+use crate::invocation::{Invocation, block_on, print_details_first};
 use crate::output::Output;
-use crate::program::{Invocation, block_on, help_or_error, print_details_first};
+use crate::usage::help_or_error;
 
 /// The program name that selects this tool.
 pub(crate) const NAME: &str = "etcdutl";

@@ -7,12 +7,17 @@
 mod arg_order;
 mod command_line;
 mod commands;
+mod contexts;
 mod environment;
 mod error;
 mod etcdutl;
+mod flags;
 mod go;
 mod help;
+mod invocation;
 mod output;
+mod password;
 pub mod program;
 mod session;
+mod usage;
 mod v2;

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use client::{Call, Client, Config, Credentials, Endpoint, Tls, TlsFiles};
 
-use crate::command_line::Globals;
 use crate::environment;
 use crate::error::{CliError, CliResult, exit};
+use crate::flags::Globals;
 use crate::output::{Output, Printable, columns, eprint_line};
 
 /// The default timeout of short commands.
@@ -84,7 +84,7 @@ impl Session {
 
     /// The path of the file with the contexts.
     pub(crate) fn contexts_path(&self) -> Option<PathBuf> {
-        crate::commands::local::context::path(&self.environment)
+        crate::contexts::path(&self.environment)
     }
 
     /// Prints a result in the selected format.
@@ -184,7 +184,7 @@ fn credentials(globals: &Globals) -> Result<Option<Credentials>, CliError> {
     let (name, password) = match (password, user.split_once(':')) {
         (Some(password), _) => (user, password.clone()),
         (None, Some((name, password))) => (name, password.to_owned()),
-        (None, None) => (user, crate::commands::support::password::prompt("Password: ")?),
+        (None, None) => (user, crate::password::prompt("Password: ")?),
     };
     Ok(Some(Credentials { name: name.to_owned(), password }))
 }

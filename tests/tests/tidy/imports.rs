@@ -3,7 +3,7 @@
 use crate::tree::{Finding, Source};
 
 /// The top-level modules of each crate. Each may use only those before it.
-const ORDERS: [(&str, &str); 4] = [
+const ORDERS: [(&str, &str); 5] = [
     (
         "crates/server/src/",
         "config metrics state storage auth lease watch raft node tasks backup member service bootstrap",
@@ -11,13 +11,18 @@ const ORDERS: [(&str, &str); 4] = [
     (
         "gateway/src/",
         "cors descriptors rpc shutdown status limits metrics conn context body codec stream v3 grpc json v2 router \
-         server",
+         server deprecated",
     ),
     (
         "crates/consensus/src/",
         "logger mailbox proposal snapshot status message entry_context storage replica driver deprecated",
     ),
     ("crates/kvorum/src/", "flags config runtime proxy demo commands deprecated"),
+    (
+        "crates/kvorumctl/src/",
+        "go error output password help usage flags invocation deprecated contexts environment session commands \
+         command_line arg_order etcdutl v2 program",
+    ),
 ];
 
 /// Finds the imports that lead upwards, and the modules that have no place.

@@ -9,7 +9,7 @@ pub(crate) mod maintenance;
 pub(crate) mod status;
 pub(crate) mod support;
 
-use clap::Subcommand;
+use clap::{Command, Subcommand};
 
 use self::auth::{enable, role, user};
 use self::cluster::{downgrade, member, migrate, move_leader};
@@ -18,11 +18,8 @@ use self::kv::{compaction, del, get, keys, ls, make_mirror, put, transfer, txn, 
 use self::local::{completion, context, man, options, tls, version};
 use self::maintenance::{alarm, backup, defrag, hashkv, snapshot};
 use self::status::{check, doctor, endpoint, overview, top};
-use crate::command_line::command;
-use crate::error::{CliError, CliResult};
+use crate::error::CliResult;
 use crate::session::Session;
-
-pub(crate) use support::blocking::{inspect_snapshot, with_progress};
 
 /// The commands.
 #[derive(Debug, Subcommand)]
@@ -133,7 +130,8 @@ impl CliCommand {
         )
     }
 
-    pub(crate) async fn run(self, session: &Session) -> CliResult {
+    /// `definition` builds the whole command line for a program name, for `completion` and `man`.
+    pub(crate) async fn run(self, session: &Session, definition: fn(&str) -> Command) -> CliResult {
         match self {
             Self::Put(action) => action.run(session).await,
             Self::Get(action) => action.run(session).await,
@@ -163,8 +161,8 @@ impl CliCommand {
             Self::Check(action) => action.run(session).await,
             Self::Tls(action) => action.run(session),
             Self::Version(_) => version::Version::run(session.name),
-            Self::Completion(action) => action.run(command(session.name)),
-            Self::Man(action) => action.run(session),
+            Self::Completion(action) => action.run(definition(session.name)),
+            Self::Man(action) => action.run(definition(session.name), session.name),
             Self::Options(_) => options::Options::run(session),
             Self::Context(action) => action.run(session),
             Self::Export(action) => action.run(session).await,
@@ -174,17 +172,4 @@ impl CliCommand {
             Self::Top(action) => action.run(session).await,
         }
     }
-}
-
-/// The only argument, or an error with the text `otherwise`.
-fn single_arg(args: &[String], otherwise: &str) -> Result<String, CliError> {
-    match args {
-        [word] => Ok(word.clone()),
-        _ => Err(CliError::arguments(otherwise)),
-    }
-}
-
-/// Converts strings to bytes.
-fn names(names: &[String]) -> Vec<Vec<u8>> {
-    names.iter().map(|name| name.clone().into_bytes()).collect()
 }

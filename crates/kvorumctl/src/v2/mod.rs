@@ -3,6 +3,7 @@
 //! It is a separate command line that uses the same client library.
 
 mod error;
+mod flags;
 mod health;
 mod keys;
 mod members;
@@ -16,16 +17,17 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 
 use clap::error::ErrorKind;
-use clap::{Args, Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use clap::{Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-use crate::command_line::{parse_duration, with_go_flags};
 use crate::commands::local::version;
 use crate::commands::maintenance::backup;
 use crate::error::{CliError, CliResult, exit};
+use crate::flags::with_go_flags;
 use crate::help::{print_if_help, strip_bool_values, with_help};
+use crate::invocation::{Invocation, block_on};
 use crate::output::{eprint_line, print, print_line};
-use crate::program::{Invocation, block_on};
 
+use flags::Globals;
 use session::V2Session;
 
 /// The command line for `ETCDCTL_API=2`.
@@ -44,54 +46,6 @@ struct CommandLine {
     globals: Globals,
     #[command(subcommand)]
     verb: Option<V2Command>,
-}
-
-/// The flags that all commands share.
-#[derive(Clone, Debug, Args)]
-#[allow(clippy::struct_excessive_bools, reason = "each is a separate flag")]
-pub(crate) struct Globals {
-    /// Print each request on stderr.
-    #[arg(long)]
-    debug: bool,
-    /// Use only the given endpoints, not those that the cluster announces.
-    #[arg(long)]
-    no_sync: bool,
-    /// Output format: simple, extended or json.
-    #[arg(short = 'o', long, default_value = "simple", value_name = "FORM")]
-    output: String,
-    /// Domain to look up endpoints in, by its DNS SRV records.
-    #[arg(short = 'D', long, value_name = "DOMAIN")]
-    discovery_srv: Option<String>,
-    /// Accept SRV records of endpoints without TLS.
-    #[arg(long)]
-    insecure_discovery: bool,
-    /// Members to connect to.
-    #[arg(long, visible_aliases = ["endpoint", "peers"], short_alias = 'C', value_delimiter = ',', value_name = "URLS")]
-    endpoints: Vec<String>,
-    /// Client certificate.
-    #[arg(long, value_name = "FILE")]
-    cert_file: Option<String>,
-    /// Private key of the client certificate.
-    #[arg(long, value_name = "FILE")]
-    key_file: Option<String>,
-    /// CA certificates that the server's certificate must be signed by.
-    #[arg(long, value_name = "FILE")]
-    ca_file: Option<String>,
-    /// User to authenticate as. Without a password, it asks for one.
-    #[arg(short = 'u', long, value_name = "NAME[:PASSWORD]")]
-    username: Option<String>,
-    /// Password of that user.
-    #[arg(long, value_name = "PASSWORD")]
-    password: Option<String>,
-    /// Timeout of one request.
-    #[arg(long, default_value = "2s", value_parser = parse_duration, value_name = "TIME")]
-    timeout: std::time::Duration,
-    /// Timeout of a command, except for watches.
-    #[arg(long, default_value = "5s", value_parser = parse_duration, value_name = "TIME")]
-    total_timeout: std::time::Duration,
-    /// Print the version.
-    #[arg(short = 'v', long)]
-    version: bool,
 }
 
 /// The commands.
@@ -256,7 +210,7 @@ fn help_or_error(table: &Command, error: &clap::Error) -> CliResult {
             details: vec![format!("No help topic for '{word}'")],
         });
     }
-    let refusal = crate::program::usage_error(table, error);
+    let refusal = crate::usage::usage_error(table, error);
     let text = refusal.text.unwrap_or_default();
     let details = std::iter::once(text).chain(refusal.details).collect();
     Err(CliError { status: exit::ERROR, text: None, details })

@@ -10,8 +10,8 @@ use client::{Client, ClientError, Config, Endpoint, HttpRequest, HttpResponse, M
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-use super::Globals;
 use super::error::{self, usage_error};
+use super::flags::Globals;
 use super::output::Format;
 use crate::error::{CliError, exit};
 use crate::output::eprint_line;
@@ -191,7 +191,7 @@ fn basic_auth(user: &str, password: Option<String>) -> Result<String, CliError> 
     let told = match (user.split_once(':'), password) {
         (Some(_), _) => user.to_owned(),
         (None, Some(password)) => format!("{user}:{password}"),
-        (None, None) => format!("{user}:{}", crate::commands::support::password::prompt("Password: ")?),
+        (None, None) => format!("{user}:{}", crate::password::prompt("Password: ")?),
     };
     Ok(format!("Basic {}", STANDARD.encode(told)))
 }

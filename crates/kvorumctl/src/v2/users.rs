@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use super::error::plain_error;
 use super::output::str_field;
 use super::session::{Body, Reply, V2Session, named_path, string_list};
-use crate::commands::support::password;
 use crate::error::{CliError, CliResult};
 use crate::output::{print, print_line};
+use crate::password;
 
 const USERS_PATH: &str = "/v2/auth/users";
 

@@ -13,8 +13,7 @@ use proto::etcdserverpb::{
 use serde_json::Value;
 use std::ffi::OsString;
 
-use crate::commands::single_arg;
-use crate::commands::support::common::{self, TextReply, key_range};
+use crate::commands::support::common::{self, TextReply, key_range, single_arg};
 use crate::error::{CliError, CliResult};
 use crate::output::{Fields, Output, Printable, message};
 use crate::session::Session;

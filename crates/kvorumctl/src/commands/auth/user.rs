@@ -8,12 +8,10 @@ use proto::etcdserverpb::{
 };
 
 use crate::commands::auth::role::RoleOutput;
-use crate::commands::names;
-use crate::commands::single_arg;
-use crate::commands::support::common::TextReply;
-use crate::commands::support::password;
+use crate::commands::support::common::{TextReply, single_arg};
 use crate::error::{CliError, CliResult};
 use crate::output::print_line;
+use crate::password;
 use crate::session::Session;
 
 #[derive(Debug, Subcommand)]
@@ -110,7 +108,7 @@ impl UserCommand {
                 let answer = session.call(AuthUserListRequest {}).await?;
                 let kind = "etcdserverpb.AuthUserListResponse";
                 let told = TextReply::new(answer.users.join("\n"), kind, answer.header, &answer);
-                session.show(&told.with_fields("User", names(&answer.users)))
+                session.show(&told.with_fields("User", as_bytes(&answer.users)))
             }
             Self::Passwd(verb) => {
                 let name = single_arg(&verb.args, "user passwd command requires user name as its argument")?;
@@ -198,5 +196,10 @@ async fn get(session: &Session, verb: &GetUser) -> CliResult {
     let roles = roles.concat();
     let kind = "etcdserverpb.AuthUserGetResponse";
     let told = TextReply::new(format!("User: {name}\nRoles:{roles}"), kind, answer.header, &answer);
-    session.show(&told.with_fields("Role", names(&answer.roles)))
+    session.show(&told.with_fields("Role", as_bytes(&answer.roles)))
+}
+
+/// Converts strings to bytes.
+fn as_bytes(names: &[String]) -> Vec<Vec<u8>> {
+    names.iter().map(|name| name.clone().into_bytes()).collect()
 }

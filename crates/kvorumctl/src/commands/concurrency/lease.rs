@@ -95,7 +95,7 @@ fn lease_id_arg(args: &[String], words: &str) -> Result<i64, CliError> {
 
 async fn grant(session: &Session, args: &[String]) -> CliResult {
     let [ttl] = args else { return Err(CliError::arguments("lease grant command needs TTL argument")) };
-    let ttl = crate::command_line::parse_seconds(ttl)
+    let ttl = crate::flags::parse_seconds(ttl)
         .map_err(|reason| CliError::arguments(format!("bad TTL ({reason})")))?;
     let granted = session.call(LeaseGrantRequest { ttl, id: 0 }).await;
     session.show(&granted.map_err(|failure| failure.wrap("failed to grant lease ({})"))?)

@@ -9,10 +9,10 @@ use client::{KeepAlive, KeepAliveEvent};
 use proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, RangeRequest};
 use proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 
-use crate::command_line::parse_seconds;
 use crate::commands::support::common;
 use crate::commands::support::signal::StopSignal;
 use crate::error::{CliError, CliResult, exit};
+use crate::flags::parse_seconds;
 use crate::session::Session;
 
 /// The timeout for revoking the lease at the end.

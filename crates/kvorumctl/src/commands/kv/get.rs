@@ -8,7 +8,6 @@ use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use serde_json::Value;
 
-use crate::command_line::number;
 use crate::commands::support::common;
 use crate::error::{CliError, CliResult, exit};
 use crate::go;
@@ -35,7 +34,7 @@ pub(crate) struct Get {
     #[arg(long, default_value = "", value_name = "TARGET", hide_default_value = true)]
     sort_by: String,
     /// Maximum number of keys; 0 means all.
-    #[arg(long, default_value = "0", value_parser = number, allow_negative_numbers = true, value_name = "COUNT")]
+    #[arg(long, default_value = "0", value_parser = go::parse_int, allow_negative_numbers = true, value_name = "COUNT")]
     limit: i64,
     /// Get all keys with this prefix.
     #[arg(long)]
@@ -44,7 +43,7 @@ pub(crate) struct Get {
     #[arg(long)]
     from_key: bool,
     /// Read the state at this revision; 0 means the latest.
-    #[arg(long, default_value = "0", value_parser = number, allow_negative_numbers = true, value_name = "REVISION")]
+    #[arg(long, default_value = "0", value_parser = go::parse_int, allow_negative_numbers = true, value_name = "REVISION")]
     rev: i64,
     /// Print keys without values.
     #[arg(long)]
@@ -56,16 +55,16 @@ pub(crate) struct Get {
     #[arg(long)]
     print_value_only: bool,
     /// Only keys created at this revision or later.
-    #[arg(long, default_value = "0", value_parser = number, value_name = "REVISION", hide_default_value = true)]
+    #[arg(long, default_value = "0", value_parser = go::parse_int, value_name = "REVISION", hide_default_value = true)]
     min_create_rev: i64,
     /// Only keys created at this revision or earlier.
-    #[arg(long, default_value = "0", value_parser = number, value_name = "REVISION", hide_default_value = true)]
+    #[arg(long, default_value = "0", value_parser = go::parse_int, value_name = "REVISION", hide_default_value = true)]
     max_create_rev: i64,
     /// Only keys last changed at this revision or later.
-    #[arg(long, default_value = "0", value_parser = number, value_name = "REVISION", hide_default_value = true)]
+    #[arg(long, default_value = "0", value_parser = go::parse_int, value_name = "REVISION", hide_default_value = true)]
     min_mod_rev: i64,
     /// Only keys last changed at this revision or earlier.
-    #[arg(long, default_value = "0", value_parser = number, value_name = "REVISION", hide_default_value = true)]
+    #[arg(long, default_value = "0", value_parser = go::parse_int, value_name = "REVISION", hide_default_value = true)]
     max_mod_rev: i64,
     /// Read a large range in pages and print each as it arrives; needs `-w simple` or `-w jsonl`.
     #[arg(long)]

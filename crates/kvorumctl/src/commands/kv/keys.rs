@@ -7,7 +7,6 @@ use clap::{Args, Subcommand};
 use proto::mvccpb::KeyValue;
 use serde_json::{Value, json};
 
-use crate::command_line::number;
 use crate::commands::support::common::key_range;
 use crate::commands::support::pages::RangePager;
 use crate::commands::support::progress;
@@ -48,7 +47,7 @@ pub(crate) struct Stat {
     #[arg(long, default_value_t = 0, value_name = "COUNT")]
     limit: usize,
     /// Read the state at this revision; 0 means the latest.
-    #[arg(long, default_value = "0", value_parser = number, value_name = "REVISION")]
+    #[arg(long, default_value = "0", value_parser = go::parse_int, value_name = "REVISION")]
     rev: i64,
 }
 

@@ -9,9 +9,9 @@ use prost::Message as _;
 use proto::etcdserverpb::{LeaseGrantRequest, PutRequest, PutResponse};
 use serde_json::Value;
 
-use crate::command_line::parse_seconds;
 use crate::commands::support::common;
 use crate::error::{CliError, CliResult, exit};
+use crate::flags::parse_seconds;
 use crate::go;
 use crate::output::{Fields, Output, Printable, message};
 use crate::session::Session;

@@ -3,7 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
-use clap::{Args, FromArgMatches as _};
+use clap::{Args, Command, FromArgMatches as _};
 use prost::Message as _;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
@@ -16,6 +16,7 @@ use crate::commands::kv::del;
 use crate::commands::kv::get;
 use crate::commands::kv::put;
 use crate::error::{CliError, CliResult, exit};
+use crate::flags::with_go_flags;
 use crate::go;
 use crate::output::{Fields, Output, Printable, message, print_line};
 use crate::session::Session;
@@ -122,8 +123,7 @@ fn parse_request(line: &str) -> Result<RequestOp, String> {
     let words = go::split_words(line).filter(|words| words.len() > 1);
     let words = words.ok_or_else(|| format!("invalid txn compare request: {line}"))?;
     let invalid = || format!("invalid txn request: {line}");
-    let matches =
-        crate::command_line::request_command().try_get_matches_from(words).map_err(|_| invalid())?;
+    let matches = request_command().try_get_matches_from(words).map_err(|_| invalid())?;
     let said = |failure: CliError| failure.text.unwrap_or_default();
     let request = match matches.subcommand() {
         Some(("put", matches)) => {
@@ -182,6 +182,16 @@ impl Printable for TxnResponse {
     fn protobuf(&self) -> Option<Vec<u8>> {
         Some(self.encode_to_vec())
     }
+}
+
+/// The syntax of a request in a transaction.
+fn request_command() -> Command {
+    let all = Command::new("txn").no_binary_name(true).disable_help_flag(true).subcommand_required(true);
+    with_go_flags(all.subcommands([
+        put::Put::augment_args(Command::new("put")),
+        get::Get::augment_args(Command::new("get")),
+        del::Del::augment_args(Command::new("del")),
+    ]))
 }
 
 #[cfg(test)]

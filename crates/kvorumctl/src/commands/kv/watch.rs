@@ -16,11 +16,11 @@ use serde_json::{Map, Value};
 use tokio::sync::mpsc;
 use tokio::time::interval;
 
-use crate::command_line::{number, with_go_flags};
 use crate::commands::concurrency::lock::execute;
 use crate::commands::support::common;
 use crate::commands::support::signal::run_until_signal;
 use crate::error::{CliError, CliResult, exit};
+use crate::flags::with_go_flags;
 use crate::go;
 use crate::output::{Fields, Output, Printable, eprint_line, message, pluralize, print_line};
 use crate::session::Session;
@@ -53,7 +53,7 @@ pub(crate) struct WatchArgs {
     #[arg(long)]
     prefix: bool,
     /// Start at this revision; 0 means now.
-    #[arg(long, default_value = "0", value_parser = number, allow_negative_numbers = true, value_name = "REVISION")]
+    #[arg(long, default_value = "0", value_parser = go::parse_int, allow_negative_numbers = true, value_name = "REVISION")]
     rev: i64,
     /// Print the previous key and value, too.
     #[arg(long)]
@@ -275,7 +275,7 @@ fn parse_line(words: &[OsString]) -> Result<WatchArgs, CliError> {
     let line = table
         .try_get_matches_from_mut(words)
         .and_then(|matches| InteractiveLine::from_arg_matches(&matches))
-        .map_err(|error| crate::program::usage_error(&table, &error).with_status(exit::BAD_ARGUMENTS))?;
+        .map_err(|error| crate::usage::usage_error(&table, &error).with_status(exit::BAD_ARGUMENTS))?;
     Ok(line.watch)
 }
 

@@ -5,10 +5,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Command};
 
-use crate::command_line::command;
 use crate::error::{CliError, CliResult};
 use crate::output::{print, print_line};
-use crate::session::Session;
 
 #[derive(Debug, Args)]
 #[command(
@@ -21,14 +19,13 @@ pub(crate) struct Man {
 }
 
 impl Man {
-    pub(crate) fn run(self, session: &Session) -> CliResult {
-        let mut table = command(session.name);
+    pub(crate) fn run(self, mut table: Command, name: &str) -> CliResult {
         table.build();
-        let Some(folder) = self.dir else { return print(&render_page(&table, session.name)?) };
+        let Some(folder) = self.dir else { return print(&render_page(&table, name)?) };
         let failed = |error: std::io::Error| CliError::io(format!("{}: {error}", folder.display()));
         fs::create_dir_all(&folder).map_err(failed)?;
         let mut pages = Vec::new();
-        collect_pages(&table, session.name, &mut pages)?;
+        collect_pages(&table, name, &mut pages)?;
         for (name, page) in &pages {
             fs::write(folder.join(format!("{name}.1")), page).map_err(failed)?;
         }

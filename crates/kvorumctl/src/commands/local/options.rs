@@ -1,18 +1,23 @@
 //! `options`: prints the flags that all commands share.
 
-use clap::Args;
+use clap::{Args, Command};
 
-use crate::command_line::globals;
 use crate::error::CliResult;
+use crate::flags::{Globals, with_go_flags};
 use crate::output::print;
 use crate::session::Session;
+
+const ENV_HELP: &str = "Each can also be set by an\nenvironment variable: --endpoints by ETCDCTL_ENDPOINTS or KVORUMCTL_ENDPOINTS.";
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {}
 
 impl Options {
     pub(crate) fn run(session: &Session) -> CliResult {
-        let mut table = globals(session.name);
+        let table = Globals::augment_args(Command::new("options").disable_help_flag(true));
+        let template =
+            format!("All commands of {} share these flags. {ENV_HELP}\n\n{{options}}", session.name);
+        let mut table = with_go_flags(table).help_template(template);
         print(table.render_help().to_string().as_bytes())
     }
 }

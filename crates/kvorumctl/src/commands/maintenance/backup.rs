@@ -7,7 +7,7 @@ use clap::Args;
 use restore::{Progress, RestoreError, RestorePlan, is_kvorum_dir, member_of, restore_data_dir};
 use stdx::error_chain;
 
-use crate::commands::with_progress;
+use crate::commands::support::blocking::with_progress;
 use crate::error::{CliError, CliResult};
 use crate::output::eprint_line;
 

@@ -11,8 +11,8 @@ use restore::{Progress, defragment};
 use stdx::error_chain;
 
 use crate::commands::status::endpoint::endpoints;
+use crate::commands::support::blocking::with_progress;
 use crate::commands::support::signal::run_until_signal;
-use crate::commands::with_progress;
 use crate::error::{CliError, CliResult, exit};
 use crate::go;
 use crate::output::{eprint_line, etcd_tool, print_line};

@@ -6,7 +6,7 @@ use restore::{FileHash, hash_file};
 use serde_json::{Value, json};
 use types::Revision;
 
-use crate::commands::inspect_snapshot;
+use crate::commands::support::blocking::inspect_snapshot;
 use crate::error::{CliError, CliResult};
 use crate::output::{Fields, Output, Printable, Table};
 

@@ -10,7 +10,6 @@ use proto::etcdserverpb::{
 };
 use serde_json::{Map, Value};
 
-use crate::command_line::number;
 use crate::error::{CliError, CliResult, exit};
 use crate::go;
 use crate::output::{Fields, Output, Printable, Table, eprint_line, etcd_tool, message};
@@ -34,7 +33,7 @@ enum EndpointCommand {
     /// Show the hash of the key history, to compare members.
     Hashkv {
         /// Hash up to this revision; 0 means the latest.
-        #[arg(long, default_value = "0", value_parser = number, value_name = "REVISION")]
+        #[arg(long, default_value = "0", value_parser = go::parse_int, value_name = "REVISION")]
         rev: i64,
     },
 }

@@ -16,13 +16,13 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::command_line::parse_duration;
 use crate::commands::status::load::{self, ClusterLoad};
 use crate::commands::status::locate::{self, MemberEndpoint, PeerState};
 use crate::commands::support::keyboard;
 use crate::commands::support::metrics::{self, Metrics, format_seconds};
 use crate::commands::support::signal::StopSignal;
 use crate::error::{CliError, CliResult};
+use crate::flags::parse_duration;
 use crate::go;
 use crate::output::{Fields, Output, Printable, pluralize, print};
 use crate::session::Session;

@@ -82,6 +82,14 @@ pub(crate) fn key_range(key: Bytes, prefix: bool, from_key: bool) -> (Bytes, Byt
     }
 }
 
+/// The only argument, or an error with the text `otherwise`.
+pub(crate) fn single_arg(args: &[String], otherwise: &str) -> Result<String, CliError> {
+    match args {
+        [word] => Ok(word.clone()),
+        _ => Err(CliError::arguments(otherwise)),
+    }
+}
+
 /// A result for which the format `simple` is a sentence.
 pub(crate) struct TextReply {
     sentence: String,

@@ -5,6 +5,5 @@ pub(crate) mod common;
 pub(crate) mod keyboard;
 pub(crate) mod metrics;
 pub(crate) mod pages;
-pub(crate) mod password;
 pub(crate) mod progress;
 pub(crate) mod signal;

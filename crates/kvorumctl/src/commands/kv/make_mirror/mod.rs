@@ -30,10 +30,11 @@ use tokio::time::{interval, sleep};
 
 use self::position::{Position, Stage};
 use self::progress::Progress;
-use crate::command_line::{number, parse_duration};
 use crate::commands::support::common::key_range;
 use crate::commands::support::signal::run_until_signal;
 use crate::error::{CliError, CliResult, exit};
+use crate::flags::parse_duration;
+use crate::go;
 use crate::output::eprint_line;
 use crate::session::{Session, config};
 
@@ -63,7 +64,7 @@ pub(crate) struct MakeMirror {
     #[arg(long)]
     no_dest_prefix: bool,
     /// Only mirror changes from this revision on; copy nothing first.
-    #[arg(long, default_value = "0", value_parser = number, value_name = "REVISION")]
+    #[arg(long, default_value = "0", value_parser = go::parse_int, value_name = "REVISION")]
     rev: i64,
     /// Save the position in this key at the destination, and continue from it after a restart. Also deletes keys at the
     /// destination that the source does not have.

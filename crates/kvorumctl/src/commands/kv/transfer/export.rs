@@ -11,12 +11,12 @@ use sha2::{Digest as _, Sha256};
 use tempfile::NamedTempFile;
 
 use super::{header_line, hex, insert_bytes, trailer_line};
-use crate::command_line::number;
 use crate::commands::support::common::key_range;
 use crate::commands::support::pages::RangePager;
 use crate::commands::support::progress;
 use crate::commands::support::signal::run_until_signal;
 use crate::error::{CliError, CliResult};
+use crate::go;
 use crate::output::{eprint_line, print};
 use crate::session::Session;
 
@@ -34,7 +34,7 @@ pub(crate) struct Export {
     #[arg(long, default_value = "", hide_default_value = true, value_name = "PREFIX")]
     prefix: String,
     /// Export the state at this revision; 0 means the latest.
-    #[arg(long, default_value = "0", value_parser = number, value_name = "REVISION")]
+    #[arg(long, default_value = "0", value_parser = go::parse_int, value_name = "REVISION")]
     rev: i64,
 }
 

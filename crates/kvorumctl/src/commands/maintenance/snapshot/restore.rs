@@ -12,7 +12,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use types::Revision;
 
-use crate::commands::with_progress;
+use crate::commands::support::blocking::with_progress;
 use crate::error::{CliError, CliResult, exit};
 use crate::output::{eprint_line, etcd_tool};
 

@@ -4,7 +4,7 @@ use clap::Args;
 use restore::{Digest, DigestError, digest};
 use serde_json::{Value, json};
 
-use crate::commands::inspect_snapshot;
+use crate::commands::support::blocking::inspect_snapshot;
 use crate::error::{CliError, CliResult};
 use crate::go;
 use crate::output::{Fields, Output, Printable, Table};
