@@ -19,6 +19,9 @@ use crate::session::Session;
 use crate::usage::help_or_error;
 use crate::v2;
 
+#[doc(hidden)]
+#[expect(deprecated, reason = "its released path")]
+pub use crate::deprecated::World;
 pub use crate::invocation::Invocation;
 
 /// Given flags by name.
