@@ -1,7 +1,9 @@
 //! Table tests of bootstrapping and its errors, with minimal fake members, discovery service and DNS server. Tests with
 //! real ones are in tests/tests/e2e/bootstrap.
 
-use std::collections::BTreeMap;
+#[path = "../../client/src/fake_dns.rs"]
+mod fake_dns;
+
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
@@ -9,7 +11,7 @@ use hyper::body::Bytes;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
-use tokio::net::{TcpListener, UdpSocket};
+use tokio::net::TcpListener;
 
 use super::*;
 
@@ -322,81 +324,21 @@ async fn discovery_errors_are_reported_with_their_cause() {
     }
 }
 
-/// Starts a DNS server with these records: SRV records as `port target`, and addresses.
-async fn name_server(records: &'static [(&'static str, &'static [&'static str])]) -> SocketAddr {
-    let records: BTreeMap<&str, &[&str]> = records.iter().copied().collect();
-    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
-    let address = socket.local_addr().expect("an address");
-    tokio::spawn(async move {
-        let mut buffer = [0; 1500];
-        while let Ok((length, from)) = socket.recv_from(&mut buffer).await {
-            let answer = answer(&records, &buffer[..length]);
-            socket.send_to(&answer, from).await.expect("sent");
-        }
-    });
-    address
-}
-
-const TYPE_A: u16 = 1;
-const TYPE_SRV: u16 = 33;
-
-fn answer(records: &BTreeMap<&str, &[&str]>, query: &[u8]) -> Vec<u8> {
-    let (mut name, mut at) = (String::new(), 12);
-    while query[at] != 0 {
-        let end = at + 1 + usize::from(query[at]);
-        name.push_str(std::str::from_utf8(&query[at + 1..end]).expect("ASCII"));
-        name.push('.');
-        at = end;
-    }
-    let kind = u16::from_be_bytes([query[at + 1], query[at + 2]]);
-    let values = records.get(name.to_lowercase().trim_end_matches('.')).copied().unwrap_or_default();
-    let mut rows = Vec::new();
-    for value in values {
-        let data = match (value.split_once(' '), kind) {
-            (Some((port, target)), TYPE_SRV) => {
-                let mut data = vec![0, 0, 0, 0];
-                data.extend(port.parse::<u16>().expect("a port").to_be_bytes());
-                for label in target.split('.') {
-                    data.push(label.len() as u8);
-                    data.extend(label.bytes());
-                }
-                data.push(0);
-                data
-            }
-            (None, TYPE_A) => value.parse::<Ipv4Addr>().expect("an address").octets().to_vec(),
-            _ => continue,
-        };
-        // A pointer to the name in the question, the type, the class, and a TTL of one minute.
-        rows.push(
-            [
-                &[0xc0, 12],
-                &kind.to_be_bytes()[..],
-                &[0, 1, 0, 0, 0, 60],
-                &(data.len() as u16).to_be_bytes(),
-                &data,
-            ]
-            .concat(),
-        );
-    }
-    let known = if values.is_empty() { 3 } else { 0 };
-    let counts = [0, 1, 0, rows.len() as u8, 0, 0, 0, 0];
-    [&query[..2], &[0x81, 0x80 | known], &counts, &query[12..at + 5], &rows.concat()].concat()
-}
-
 #[tokio::test]
 async fn srv_records_give_the_initial_cluster() {
-    let server = name_server(&[
-        ("_etcd-server._tcp.good.test", &["2 me.good.test", "1 one.good.test", "3 three.good.test"]),
-        ("_etcd-server-blue._tcp.good.test", &["2 me.good.test"]),
-        ("_etcd-server._tcp.strange.test", &["1 one.good.test"]),
-        ("_etcd-server-ssl._tcp.secure.test", &["1 one.good.test"]),
-        ("_etcd-server._tcp.lost.test", &["1 nowhere.test"]),
-        ("_etcd-server._tcp.partial.test", &["2 me.good.test", "1 nowhere.test"]),
-        ("me.good.test", &["127.0.0.1"]),
-        ("one.good.test", &["127.0.0.11"]),
-        ("three.good.test", &["127.0.0.13"]),
-    ])
-    .await;
+    let zone = "_etcd-server._tcp.good.test SRV 0 2 me.good.test
+        _etcd-server._tcp.good.test SRV 0 1 one.good.test
+        _etcd-server._tcp.good.test SRV 0 3 three.good.test
+        _etcd-server-blue._tcp.good.test SRV 0 2 me.good.test
+        _etcd-server._tcp.strange.test SRV 0 1 one.good.test
+        _etcd-server-ssl._tcp.secure.test SRV 0 1 one.good.test
+        _etcd-server._tcp.lost.test SRV 0 1 nowhere.test
+        _etcd-server._tcp.partial.test SRV 0 2 me.good.test
+        _etcd-server._tcp.partial.test SRV 0 1 nowhere.test
+        me.good.test A 127.0.0.1
+        one.good.test A 127.0.0.11
+        three.good.test A 127.0.0.13";
+    let server = fake_dns::start((Ipv4Addr::LOCALHOST, 0), zone).expect("a port");
     let look = async |domain: &str, suffix: &str| {
         let plan = BootstrapParams { name_server: Some(server), ..params(OWN_URL, ClusterSource::Alone) };
         srv::look_up(&plan, domain, suffix)

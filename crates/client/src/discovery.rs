@@ -89,57 +89,19 @@ mod tests {
 
     use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolverConfig};
     use hickory_resolver::net::runtime::TokioRuntimeProvider;
-    use tokio::net::UdpSocket;
 
     use super::*;
+    use crate::fake_dns;
 
-    /// A name in DNS wire format.
-    fn wire(name: &str) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        for label in name.split('.') {
-            bytes.push(label.len() as u8);
-            bytes.extend(label.bytes());
-        }
-        bytes.push(0);
-        bytes
-    }
-
-    /// A DNS server that returns the given records, and NXDOMAIN for other names.
-    async fn serve(socket: UdpSocket, records: Vec<(&'static str, u16, &'static str)>) {
-        let mut buffer = [0; 1500];
-        while let Ok((length, from)) = socket.recv_from(&mut buffer).await {
-            let question = buffer.get(..length).unwrap_or_default();
-            let end = question.iter().skip(12).position(|byte| *byte == 0).map_or(length, |at| 12 + at + 5);
-            let name = question.get(12..end.saturating_sub(4)).unwrap_or_default();
-            let found: Vec<_> = records.iter().filter(|(service, ..)| wire(service) == name).collect();
-            let mut answer = question.get(..2).unwrap_or_default().to_vec();
-            answer.extend(if found.is_empty() { [0x81, 0x83] } else { [0x81, 0x80] });
-            answer.extend([0, 1, 0, found.len() as u8, 0, 0, 0, 0]);
-            answer.extend(question.get(12..end).unwrap_or_default());
-            for (_, port, target) in found {
-                let target = wire(target);
-                // A pointer to the name in the question; type SRV, class IN, TTL 60 seconds.
-                answer.extend([0xc0, 12, 0, 33, 0, 1, 0, 0, 0, 60, 0, (6 + target.len()) as u8]);
-                answer.extend([0, 0, 0, 0]);
-                answer.extend(port.to_be_bytes());
-                answer.extend(target);
-            }
-            drop(socket.send_to(&answer, from).await);
-        }
-    }
+    const ZONE: &str = "_etcd-client._tcp.example.test SRV 0 2379 a.example.test
+        _etcd-client-ssl._tcp.example.test SRV 0 2380 b.example.test
+        _etcd-client-old._tcp.example.test SRV 0 4001 c.example.test";
 
     async fn check(suffix: &str, expect: Result<&[&str], &str>) {
-        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
-        let mut way = ConnectionConfig::udp();
-        way.port = socket.local_addr().expect("bound").port();
-        let records = vec![
-            ("_etcd-client._tcp.example.test", 2379, "a.example.test"),
-            ("_etcd-client-ssl._tcp.example.test", 2380, "b.example.test"),
-            ("_etcd-client-old._tcp.example.test", 4001, "c.example.test"),
-        ];
-        let server = tokio::spawn(serve(socket, records));
-        let place = NameServerConfig::new(Ipv4Addr::LOCALHOST.into(), true, vec![way]);
-        let config = ResolverConfig::from_parts(None, Vec::new(), vec![place]);
+        let mut udp = ConnectionConfig::udp();
+        udp.port = fake_dns::start((Ipv4Addr::LOCALHOST, 0), ZONE).expect("a port").port();
+        let server = NameServerConfig::new(Ipv4Addr::LOCALHOST.into(), true, vec![udp]);
+        let config = ResolverConfig::from_parts(None, Vec::new(), vec![server]);
         let resolver = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default()).build();
         let found = query_srv(&resolver.expect("well-formed"), "etcd-client", "example.test", suffix).await;
         match (found, expect) {
@@ -151,7 +113,6 @@ mod tests {
             (Err(error), Err(expect)) => assert!(error.to_string().contains(expect), "{error}"),
             (found, expect) => panic!("{found:?} {expect:?}"),
         }
-        server.abort();
     }
 
     #[tokio::test]

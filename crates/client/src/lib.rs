@@ -15,6 +15,8 @@ mod connection;
 mod discovery;
 mod endpoint;
 mod error;
+#[cfg(test)]
+mod fake_dns;
 mod http1;
 mod lease;
 mod range;

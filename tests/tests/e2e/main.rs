@@ -7,6 +7,7 @@ mod deployments;
 mod first_use;
 mod kvorumctl;
 mod manual;
+mod name_server;
 mod observability;
 mod proxy;
 mod quota;
