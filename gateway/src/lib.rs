@@ -41,9 +41,14 @@ mod router;
 
 mod server;
 
+#[doc(hidden)]
+mod deprecated;
+
 pub use conn::listener::Listener;
 pub use context::Connection;
 pub use cors::CorsConfig;
+#[doc(hidden)]
+pub use deprecated::*;
 pub use limits::Limits;
 pub use server::Gateway;
 
@@ -53,6 +58,8 @@ pub mod wire {
     pub use crate::codec::grpc_status::{STATUS, status_headers};
     pub use crate::conn::authority::AuthorityFixer;
     pub use crate::conn::request_target::RequestLine;
+    #[doc(hidden)]
+    pub use crate::deprecated::wire::*;
     pub use crate::router::is_console_path;
     pub use crate::status::RpcError;
 }

@@ -12,6 +12,8 @@ mod call;
 mod client;
 mod config;
 mod connection;
+#[doc(hidden)]
+mod deprecated;
 mod discovery;
 mod endpoint;
 mod error;
@@ -28,6 +30,8 @@ pub use call::Call;
 pub use client::Client;
 pub use config::{Config, Credentials, Tls, TlsFiles};
 pub use connection::{Transport, is_listening, open_http1, open_http2, open_socket};
+#[doc(hidden)]
+pub use deprecated::*;
 pub use discovery::{DiscoveryError, SrvRecord, discover, srv_records};
 pub use endpoint::{Endpoint, EndpointError};
 pub use error::{ClientError, EndpointFailure};
