@@ -4,6 +4,8 @@
 //! writes are only retried if they were certainly not sent. Watches resume after the last delivered event, and leases
 //! are kept alive through any endpoint that responds.
 //!
+//! `examples/basics.rs` shows put, get, watch and leases: `cargo run -p client --example basics -- 127.0.0.1:2379`.
+//!
 //! The crate does not read the environment, files or arguments, and prints nothing.
 //!
 //! INVARIANT: a write that may have reached a member is never sent again.
