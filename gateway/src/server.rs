@@ -43,7 +43,7 @@ use crate::router;
 use crate::rpc::Rpc;
 use crate::shutdown::Shutdown;
 use crate::status::RpcError;
-use crate::v3::unary::BoxFuture;
+use crate::v3::dispatch::BoxFuture;
 
 /// The pause after a failed accept (usually because there are too few file descriptors).
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);

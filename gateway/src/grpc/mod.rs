@@ -20,8 +20,8 @@ use crate::rpc::Rpc;
 use crate::shutdown::Shutdown;
 use crate::status::RpcError;
 use crate::stream::{RequestReader, ResponseFormat, ResponseWriter, SendHead, StreamBody, StreamCall};
+use crate::v3::dispatch::{BoxFuture, with_unary};
 use crate::v3::streams;
-use crate::v3::unary::{BoxFuture, with_unary};
 
 /// The compression of messages.
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");

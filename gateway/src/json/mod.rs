@@ -34,8 +34,8 @@ use crate::shutdown::Shutdown;
 use crate::status::RpcError;
 use crate::stream;
 use crate::stream::{RequestReader, ResponseWriter, SendHead, StreamBody};
+use crate::v3::dispatch::{BoxFuture, with_unary};
 use crate::v3::streams;
-use crate::v3::unary::{BoxFuture, with_unary};
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 

@@ -3,6 +3,7 @@
 pub(crate) mod auth;
 pub(crate) mod cluster;
 pub(crate) mod convert;
+pub(crate) mod dispatch;
 pub(crate) mod health;
 pub(crate) mod lease;
 pub(crate) mod lock;

@@ -1,4 +1,4 @@
-//! The gRPC proxy. Watches are shared (`watch`), and the member list names proxies (`directory`). All other calls are
+//! The gRPC proxy. Watches are shared (`watch`), and the member list names proxies (`member_list`). All other calls are
 //! forwarded with the caller's own metadata, and decoded only for a namespace.
 
 mod keep_alive;
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use api::Code;
 use bytes::Bytes;
-use gateway::wire::{self, Encoding, PREFIX_BYTES, Reader, RpcError};
+use gateway::wire::{Encoding, PREFIX_BYTES, Reader, RpcError};
 use http::{HeaderMap, Request, Response, StatusCode};
 use proto::{Method, etcdserverpb as pb};
 use telemetry::Registry;
@@ -93,7 +93,9 @@ impl GrpcProxy {
         port: Port,
         monitor: Option<Port>,
     ) -> Result<(), EndpointsError> {
-        let upstream = Arc::new(Upstream::new(&self, server.limits()));
+        let upstream =
+            Upstream::new(self.client, self.has_certificate, self.pings_when_idle, server.limits());
+        let upstream = Arc::new(upstream);
         upstream.members.set(self.endpoints.find().await?);
         let monitored = Arc::clone(&upstream);
         tokio::spawn(async move {
@@ -260,21 +262,4 @@ fn too_large_error(bytes: usize, bytes_max: usize) -> RpcError {
         Code::ResourceExhausted,
         format!("trying to send message larger than max ({bytes} vs. {bytes_max})"),
     )
-}
-
-/// The status in the headers or trailers that end a call: `None` if there is none, and an error unless it is OK.
-fn parse_status(headers: &HeaderMap) -> Option<Result<(), RpcError>> {
-    let code = match headers.get(wire::STATUS)?.as_bytes() {
-        b"0" => return Some(Ok(())),
-        b"3" => Code::InvalidArgument,
-        b"7" => Code::PermissionDenied,
-        b"8" => Code::ResourceExhausted,
-        b"12" => Code::Unimplemented,
-        b"14" => Code::Unavailable,
-        b"16" => Code::Unauthenticated,
-        // The proxy does not tell the others apart. Callers get the member's own headers.
-        _ => Code::Internal,
-    };
-    let text = headers.get("grpc-message").map(http::HeaderValue::as_bytes).unwrap_or_default();
-    Some(Err(RpcError::new(code, percent_encoding::percent_decode(text).decode_utf8_lossy().into_owned())))
 }

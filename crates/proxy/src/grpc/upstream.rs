@@ -23,7 +23,6 @@ use crate::body::{self, Body};
 use crate::grpc::pool::{Pool, StreamSlot};
 use crate::grpc::relay::add_frame_prefix;
 pub(super) use crate::grpc::response_body::ResponseBody;
-use crate::grpc::{GrpcProxy, parse_status};
 use crate::loop_detection::{LOOP_ERROR, ViaHeader};
 use crate::members::{self, Health, Member, Members};
 
@@ -100,6 +99,23 @@ impl Reply {
     }
 }
 
+/// The status in the headers or trailers that end a call: `None` if there is none, and an error unless it is OK.
+fn parse_status(headers: &HeaderMap) -> Option<Result<(), RpcError>> {
+    let code = match headers.get(wire::STATUS)?.as_bytes() {
+        b"0" => return Some(Ok(())),
+        b"3" => Code::InvalidArgument,
+        b"7" => Code::PermissionDenied,
+        b"8" => Code::ResourceExhausted,
+        b"12" => Code::Unimplemented,
+        b"14" => Code::Unavailable,
+        b"16" => Code::Unauthenticated,
+        // The proxy does not tell the others apart. Callers get the member's own headers.
+        _ => Code::Internal,
+    };
+    let text = headers.get("grpc-message").map(HeaderValue::as_bytes).unwrap_or_default();
+    Some(Err(RpcError::new(code, percent_encoding::percent_decode(text).decode_utf8_lossy().into_owned())))
+}
+
 /// Why a member gave no response.
 pub(super) struct SendError {
     pub(super) reason: String,
@@ -140,13 +156,18 @@ pub(super) fn unreachable_error(failures: &[String]) -> RpcError {
 }
 
 impl Upstream {
-    pub(super) fn new(settings: &GrpcProxy, limits: &Limits) -> Self {
+    pub(super) fn new(
+        config: client::Config,
+        has_certificate: bool,
+        pings_when_idle: bool,
+        limits: &Limits,
+    ) -> Self {
         Self {
             members: Members::new(FAILURE_WAIT),
-            config: settings.client.clone(),
+            config,
             via: ViaHeader::new(),
-            has_certificate: settings.has_certificate,
-            pings_when_idle: settings.pings_when_idle,
+            has_certificate,
+            pings_when_idle,
             limits: *limits,
         }
     }
