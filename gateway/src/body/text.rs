@@ -1,18 +1,26 @@
-//! Errors as plain text, in the format of Go's HTTP server.
+//! Responses with a fixed body, and errors as plain text in the format of Go's HTTP server.
 
+use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{Response, StatusCode};
 
 use crate::body::Body;
 
 /// `text/plain`, as Go writes it.
-pub(crate) const TEXT_PLAIN: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
+pub(crate) const TEXT_PLAIN: &str = "text/plain; charset=utf-8";
+pub(crate) const JSON: &str = "application/json";
+
+/// A response with status 200.
+pub(crate) fn ok(content_type: &'static str, body: impl Into<Bytes>) -> Response<Body> {
+    let mut response = Response::new(Body::from_bytes(body));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+}
 
 /// An error in the format of Go's `http.Error`.
 pub(crate) fn error(status: StatusCode, text: &str) -> Response<Body> {
-    let mut response = Response::new(Body::from_bytes(format!("{text}\n")));
+    let mut response = ok(TEXT_PLAIN, format!("{text}\n"));
     *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, TEXT_PLAIN);
     let nosniff = HeaderValue::from_static("nosniff");
     response.headers_mut().insert(HeaderName::from_static("x-content-type-options"), nosniff);
     response

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use api::{Code, Consistency};
 use http::header::{
-    ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, ORIGIN,
+    ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderName, HeaderValue, LOCATION, ORIGIN,
     REFERRER_POLICY, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
 };
 use http::{Method, Request, Response, StatusCode};
@@ -147,7 +147,7 @@ fn serve_file(name: &str) -> Response<Body> {
         Some("svg") => "image/svg+xml",
         _ => "text/javascript; charset=utf-8",
     };
-    with_content_type(Body::from_bytes(*content), kind)
+    text::ok(kind, *content)
 }
 
 /// What the console must know before a login.
@@ -158,7 +158,7 @@ fn session_info(shared: &GatewayState, connection: &Connection, unlisted: Option
         "certificate": connection.peer_name.as_deref(),
         "unlistedCertificate": unlisted,
     });
-    with_content_type(Body::from_bytes(session.to_string()), "application/json")
+    text::ok(text::JSON, session.to_string())
 }
 
 /// For everybody who may list the members.
@@ -172,11 +172,5 @@ async fn member_reports(
     shared.authenticated_member(caller).members(Consistency::Serializable).await?;
     let one = |report: api::MemberReport| json!({ "id": report.id.0.to_string(), "version": report.version, "applied": report.applied.map(|index| index.0) });
     let all: Value = shared.member.reports().await.into_iter().map(one).collect();
-    Ok(with_content_type(Body::from_bytes(all.to_string()), "application/json"))
-}
-
-fn with_content_type(body: Body, kind: &'static str) -> Response<Body> {
-    let mut response = Response::new(body);
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
-    response
+    Ok(text::ok(text::JSON, all.to_string()))
 }

@@ -6,10 +6,9 @@ use std::fmt::Write as _;
 
 use api::{Member, ProgressState, RaftRole, RaftStats};
 use http::Response;
-use http::header::{CONTENT_TYPE, HeaderValue};
 use telemetry::ProcessStats;
 
-use crate::body::Body;
+use crate::body::{Body, text};
 use crate::v2::response::write_string;
 
 /// Shown instead of a password.
@@ -20,11 +19,7 @@ const SECRET_FLAG_SUFFIXES: [&str; 3] = ["password", "discovery-user", "discover
 
 /// Returns the current values.
 pub(crate) fn handle(member: &dyn Member) -> Response<Body> {
-    let mut response =
-        Response::new(Body::from_bytes(render(&ProcessStats::read(), member.raft_stats().as_ref())));
-    let json = HeaderValue::from_static("application/json; charset=utf-8");
-    response.headers_mut().insert(CONTENT_TYPE, json);
-    response
+    text::ok("application/json; charset=utf-8", render(&ProcessStats::read(), member.raft_stats().as_ref()))
 }
 
 fn render(process: &ProcessStats, raft: Option<&RaftStats>) -> String {

@@ -6,13 +6,13 @@ pub(crate) mod probes;
 
 use std::sync::Arc;
 
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, LOCATION};
+use http::header::{CONTENT_LENGTH, HeaderValue, LOCATION};
 use http::{Method, Request, Response, StatusCode, Version};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
 use crate::body::Body;
 use crate::body::request::RequestBody;
-use crate::body::text::{TEXT_PLAIN, error, not_found};
+use crate::body::text::{TEXT_PLAIN, error, not_found, ok};
 use crate::context::{Connection, GatewayState};
 use crate::cors::CorsConfig;
 use crate::grpc;
@@ -253,9 +253,7 @@ fn redirect(request: &Request<()>, path: &[u8]) -> Response<Body> {
             .replace('>', "&gt;")
             .replace('"', "&#34;")
             .replace('\'', "&#39;");
-        response = Response::new(Body::from_bytes(format!("<a href=\"{shown}\">Moved Permanently</a>.\n\n")));
-        let html = HeaderValue::from_static("text/html; charset=utf-8");
-        response.headers_mut().insert(CONTENT_TYPE, html);
+        response = ok("text/html; charset=utf-8", format!("<a href=\"{shown}\">Moved Permanently</a>.\n\n"));
     }
     *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
     if let Ok(location) = HeaderValue::from_str(&location) {
@@ -278,9 +276,8 @@ pub(crate) fn too_many_requests<B>(request: &Request<B>) -> Response<Body> {
 
 /// Go's response to a malformed request.
 fn bad_request() -> Response<Body> {
-    let mut response = Response::new(Body::from_bytes("400 Bad Request"));
+    let mut response = ok(TEXT_PLAIN, "400 Bad Request");
     *response.status_mut() = StatusCode::BAD_REQUEST;
-    response.headers_mut().insert(CONTENT_TYPE, TEXT_PLAIN);
     response
 }
 

@@ -4,11 +4,10 @@ use std::sync::LazyLock;
 
 use api::{ApiError, Consistency, Member, Reply, Status};
 use bytes::Bytes;
-use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use tracing::{error, warn};
 
-use crate::body::text::TEXT_PLAIN;
+use crate::body::text::{JSON, TEXT_PLAIN};
 use crate::body::{Body, text};
 use crate::context::GatewayState;
 use crate::json::openapi;
@@ -32,7 +31,7 @@ pub(crate) async fn handle(shared: &GatewayState, path: &str, request: &Request<
         Route::Version => version(),
         Route::DebugVars => expvar::handle(shared.member.as_ref()),
         Route::Health => health(shared, &query).await,
-        Route::ApiSpec(text) => api_spec(text),
+        Route::ApiSpec(spec) => text::ok(JSON, Bytes::clone(spec)),
         Route::Probe(probe) => probe.handle(shared, &query).await,
     }
 }
@@ -42,8 +41,10 @@ pub(crate) async fn handle(shared: &GatewayState, path: &str, request: &Request<
 pub(crate) fn handle_while_starting<B>(shared: &GatewayState, request: &Request<B>) -> Response<Body> {
     match Route::find(request.uri().path()) {
         Some(Route::Metrics) => metrics(shared.registry.render()),
-        Some(Route::Probe(Probe { kind: "livez", .. })) => text_response("ok\n"),
-        Some(Route::Health) if is_serializable(&Form::from_query(request.uri())) => text_response(HEALTHY),
+        Some(Route::Probe(Probe { kind: "livez", .. })) => text::ok(TEXT_PLAIN, "ok\n"),
+        Some(Route::Health) if is_serializable(&Form::from_query(request.uri())) => {
+            text::ok(TEXT_PLAIN, HEALTHY)
+        }
         Some(Route::Health) => {
             text::error(StatusCode::SERVICE_UNAVAILABLE, r#"{"health":"false","reason":"STARTING"}"#)
         }
@@ -53,12 +54,6 @@ pub(crate) fn handle_while_starting<B>(shared: &GatewayState, request: &Request<
 
 fn is_serializable(query: &Form) -> bool {
     query.first("serializable").is_some_and(|value| value == "true")
-}
-
-fn text_response(text: &'static str) -> Response<Body> {
-    let mut response = Response::new(Body::from_bytes(text));
-    response.headers_mut().insert(CONTENT_TYPE, TEXT_PLAIN);
-    response
 }
 
 #[derive(Clone, Copy)]
@@ -85,25 +80,14 @@ impl Route {
     }
 }
 
-fn metrics(text: String) -> Response<Body> {
-    let mut response = Response::new(Body::from_bytes(text));
-    let text = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-    response.headers_mut().insert(CONTENT_TYPE, text);
-    response
+fn metrics(body: String) -> Response<Body> {
+    text::ok("text/plain; version=0.0.4; charset=utf-8", body)
 }
 
 fn version() -> Response<Body> {
     let (server, cluster, storage) = (api::version::SERVER, api::version::CLUSTER, api::version::STORAGE);
     let body = format!(r#"{{"etcdserver":"{server}","etcdcluster":"{cluster}","storage":"{storage}"}}"#);
-    let mut response = Response::new(Body::from_bytes(body));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    response
-}
-
-fn api_spec(text: &Bytes) -> Response<Body> {
-    let mut response = Response::new(Body::from_bytes(text.clone()));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    response
+    text::ok(JSON, body)
 }
 
 /// `/health`: checks the alarms that the query does not exclude, then the member itself.
@@ -117,7 +101,7 @@ async fn health(shared: &GatewayState, query: &Form) -> Response<Body> {
     match result {
         Ok(()) => {
             shared.metrics.health_success.increment(1);
-            text_response(HEALTHY)
+            text::ok(TEXT_PLAIN, HEALTHY)
         }
         Err(reason) => {
             shared.metrics.health_failures.increment(1);
@@ -251,10 +235,7 @@ impl Probe {
             return text::error(StatusCode::SERVICE_UNAVAILABLE, &lines);
         }
         let shown = if query.first("verbose").is_some() { lines } else { String::new() };
-        let mut response = Response::new(Body::from_bytes(shown + "ok\n"));
-        response.headers_mut().insert(CONTENT_TYPE, TEXT_PLAIN);
-        let nosniff = HeaderValue::from_static("nosniff");
-        response.headers_mut().insert(HeaderName::from_static("x-content-type-options"), nosniff);
-        response
+        // The same headers as for a failure.
+        text::error(StatusCode::OK, &(shown + "ok"))
     }
 }

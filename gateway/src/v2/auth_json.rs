@@ -5,7 +5,7 @@ use serde_json::Value;
 use types::Secret;
 use types::v2auth::{Rights, Role, User};
 
-use crate::v2::response::write_string;
+use crate::v2::response::{self, write_string};
 
 /// A user in a request.
 #[derive(Debug, Default)]
@@ -66,7 +66,7 @@ pub(crate) fn write_user(out: &mut String, user: &User) {
     out.push_str("{\"user\":");
     write_string(out, user.name.as_bytes());
     out.push_str(",\"roles\":");
-    write_list(out, user.roles.as_deref());
+    write_strings(out, user.roles.as_deref());
     out.push('}');
 }
 
@@ -86,22 +86,15 @@ pub(crate) fn write_role(out: &mut String, role: &Role) {
     out.push_str("{\"role\":");
     write_string(out, role.name.as_bytes());
     out.push_str(",\"permissions\":{\"kv\":{\"read\":");
-    write_list(out, role.rights.read.as_deref());
+    write_strings(out, role.rights.read.as_deref());
     out.push_str(",\"write\":");
-    write_list(out, role.rights.write.as_deref());
+    write_strings(out, role.rights.write.as_deref());
     out.push_str("}}}");
 }
 
-fn write_list(out: &mut String, list: Option<&[String]>) {
+fn write_strings(out: &mut String, list: Option<&[String]>) {
     let Some(list) = list else { return out.push_str("null") };
-    out.push('[');
-    for (at, text) in list.iter().enumerate() {
-        if at > 0 {
-            out.push(',');
-        }
-        write_string(out, text.as_bytes());
-    }
-    out.push(']');
+    response::write_list(out, list, |out, text| write_string(out, text.as_bytes()));
 }
 
 /// The first value in a body.

@@ -1,13 +1,11 @@
 //! Errors of `/v2/members` and `/v2/auth`: a status and a message in JSON.
 
 use api::ApiError;
-use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Response, StatusCode};
 
 use crate::body::Body;
+use crate::body::text::{JSON, ok};
 use crate::v2::response::write_string;
-
-const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// An error with its HTTP status.
 pub(super) struct HttpError {
@@ -40,8 +38,7 @@ impl HttpError {
 
 /// A response with this JSON body.
 pub(super) fn json_response(status: StatusCode, text: String) -> Response<Body> {
-    let mut response = Response::new(Body::from_bytes(text));
+    let mut response = ok(JSON, text);
     *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, JSON);
     response
 }

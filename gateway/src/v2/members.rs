@@ -1,7 +1,7 @@
 //! The cluster's members in v2: `/v2/members` and `/v2/machines`, with etcd's error texts.
 
 use api::{ApiError, Consistency};
-use http::header::{ALLOW, CONTENT_TYPE, HeaderName, HeaderValue};
+use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use serde_json::Value;
 use types::v2auth::Access;
@@ -13,7 +13,7 @@ use crate::body::text::TEXT_PLAIN;
 use crate::body::{Body, text};
 use crate::context::{Connection, GatewayState};
 use crate::v2::error::{HttpError, json_response};
-use crate::v2::response::write_string;
+use crate::v2::response::{add_cluster_id, write_list, write_string};
 use crate::v2::{JSON_BYTES_MAX, basic_auth, users};
 
 fn no_such_member(id: &str) -> HttpError {
@@ -57,9 +57,7 @@ pub(crate) async fn handle(
         }
         _ => remove(shared, rest).await.unwrap_or_else(HttpError::into_response),
     };
-    let id = HeaderValue::from_str(&shared.member.header().cluster.to_string())
-        .expect("hexadecimal digits are visible ASCII");
-    response.headers_mut().insert(HeaderName::from_static("x-etcd-cluster-id"), id);
+    add_cluster_id(response.headers_mut(), shared.member.header().cluster);
     response
 }
 
@@ -78,9 +76,7 @@ pub(crate) async fn handle_machines(shared: &GatewayState, method: &Method) -> R
         |reply| reply.body.into_iter().flat_map(|member| member.client_urls).collect(),
     );
     urls.sort_unstable();
-    let mut response = Response::new(Body::from_bytes(urls.join(", ")));
-    response.headers_mut().insert(CONTENT_TYPE, TEXT_PLAIN);
-    response
+    text::ok(TEXT_PLAIN, urls.join(", "))
 }
 
 async fn get(shared: &GatewayState, rest: &str) -> Result<Response<Body>, HttpError> {
@@ -236,17 +232,6 @@ fn write_member(out: &mut String, member: &MemberRecord) {
     out.push_str(",\"clientURLs\":");
     write_list(out, &member.client_urls, |out, url| write_string(out, url.as_bytes()));
     out.push('}');
-}
-
-fn write_list<T>(out: &mut String, items: &[T], write: impl Fn(&mut String, &T)) {
-    out.push('[');
-    for (at, item) in items.iter().enumerate() {
-        if at > 0 {
-            out.push(',');
-        }
-        write(out, item);
-    }
-    out.push(']');
 }
 
 fn no_content() -> Response<Body> {

@@ -94,9 +94,13 @@ pub(crate) fn error_response(cluster: ClusterId, refusal: &V2Error) -> Response<
 
 fn add_common_headers(headers: &mut HeaderMap, cluster: ClusterId, index: u64) {
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    add_cluster_id(headers, cluster);
+    headers.insert(X_ETCD_INDEX, HeaderValue::from(index));
+}
+
+pub(super) fn add_cluster_id(headers: &mut HeaderMap, cluster: ClusterId) {
     let id = HeaderValue::from_str(&cluster.to_string()).expect("hexadecimal digits are visible ASCII");
     headers.insert(X_ETCD_CLUSTER_ID, id);
-    headers.insert(X_ETCD_INDEX, HeaderValue::from(index));
 }
 
 /// Whether the node was created: always for `create`, and for a `set` that replaced nothing.
@@ -211,6 +215,18 @@ impl<'a> JsonObject<'a> {
 pub(super) fn format_timestamp(time: Timestamp) -> Option<String> {
     let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(time.0)).ok()?;
     time.format(&Rfc3339).ok()
+}
+
+/// Writes a JSON array.
+pub(super) fn write_list<T>(out: &mut String, items: &[T], write: impl Fn(&mut String, &T)) {
+    out.push('[');
+    for (at, item) in items.iter().enumerate() {
+        if at > 0 {
+            out.push(',');
+        }
+        write(out, item);
+    }
+    out.push(']');
 }
 
 /// Writes a string with the escapes of Go's encoder. Each byte that is not valid UTF-8 becomes U+FFFD.

@@ -1,16 +1,15 @@
 //! `/v2/stats/self`, `/v2/stats/leader` and `/v2/stats/store`, in etcd's JSON format.
 
 use std::fmt::Write as _;
-use std::time::Duration;
 
 use api::{AppendRates, KeyspaceStats, OpCounts, PeerStats, RaftRole, Stats};
-use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Response, StatusCode};
 use types::MemberId;
 use types::v2::Timestamp;
 
 use crate::body::{Body, text};
 use crate::context::GatewayState;
+use crate::v2::error::json_response;
 use crate::v2::response::{format_timestamp, write_string};
 
 /// Answers a request below `/v2/stats/`.
@@ -28,10 +27,7 @@ pub(crate) fn handle(shared: &GatewayState, which: &str, method: &Method) -> Res
         _ if stats.stand == RaftRole::Leader => (StatusCode::OK, leader_json(stats.id, &stats.peers)),
         _ => (StatusCode::FORBIDDEN, r#"{"message":"not current leader"}"#.to_owned()),
     };
-    let mut response = Response::new(Body::from_bytes(text));
-    *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    response
+    json_response(status, text)
 }
 
 fn self_json(stats: &Stats, (sent, received): (AppendRates, AppendRates)) -> String {
@@ -58,7 +54,7 @@ fn self_json(stats: &Stats, (sent, received): (AppendRates, AppendRates)) -> Str
          \"recvAppendRequestCnt\":{}{},\"sendAppendRequestCnt\":{}{}}}",
         stats.id,
         time(stats.started),
-        duration(stats.leader_uptime),
+        stdx::format_duration(stats.leader_uptime),
         stats.appends_received,
         rates_json("recv", received),
         stats.appends_sent,
@@ -116,50 +112,13 @@ fn store_json(stats: &KeyspaceStats) -> String {
     out
 }
 
-/// Formats a duration like Go: `1h2m3.5s`, `1.5ms`.
-fn duration(time: Duration) -> String {
-    let trimmed = |number: String| match number.split_once('.') {
-        Some(_) => number.trim_end_matches('0').trim_end_matches('.').to_owned(),
-        None => number,
-    };
-    let nanos = time.as_nanos();
-    match nanos {
-        0 => "0s".to_owned(),
-        1..1_000 => format!("{nanos}ns"),
-        1_000..1_000_000 => trimmed(format!("{}.{:03}", nanos / 1_000, nanos % 1_000)) + "\u{b5}s",
-        1_000_000..1_000_000_000 => trimmed(format!("{}.{:06}", nanos / 1_000_000, nanos % 1_000_000)) + "ms",
-        _ => {
-            let (minutes, seconds) = (time.as_secs() / 60, time.as_secs() % 60);
-            let seconds = trimmed(format!("{seconds}.{:09}", time.subsec_nanos())) + "s";
-            match (minutes / 60, minutes % 60) {
-                (0, 0) => seconds,
-                (0, minutes) => format!("{minutes}m{seconds}"),
-                (hours, minutes) => format!("{hours}h{minutes}m{seconds}"),
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use api::Latency;
 
     use super::*;
-
-    #[test]
-    fn durations_are_written_as_go_does() {
-        for (nanos, expect) in [
-            (0, "0s"),
-            (7, "7ns"),
-            (1_500, "1.5\u{b5}s"),
-            (2_000_000, "2ms"),
-            (6_281_581_274, "6.281581274s"),
-            (63_000_000_000, "1m3s"),
-            (3_600_000_000_000, "1h0m0s"),
-        ] {
-            assert_eq!(duration(Duration::from_nanos(nanos)), expect);
-        }
-    }
 
     #[test]
     fn stats_json_matches_etcd() {

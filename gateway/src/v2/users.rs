@@ -1,7 +1,6 @@
 //! `/v2/auth`: the state of authentication, users and roles, with etcd's error texts.
 
 use api::V2Auth;
-use http::header::{HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use types::Secret;
 use types::v2auth::{Access, Change, ChangeResult, Role, User, V2AuthError};
@@ -11,7 +10,7 @@ use crate::body::{Body, text};
 use crate::context::{Connection, GatewayState};
 use crate::v2::auth_json::{RoleRequest, UserRequest, write_role, write_user, write_user_with_roles};
 use crate::v2::error::{HttpError, json_response};
-use crate::v2::{JSON_BYTES_MAX, basic_auth};
+use crate::v2::{JSON_BYTES_MAX, basic_auth, response};
 
 /// The subject of a request.
 enum Resource {
@@ -62,9 +61,7 @@ pub(crate) async fn handle(
         _ => remove(auth, subject).await,
     };
     let mut response = done.unwrap_or_else(HttpError::into_response);
-    let id = HeaderValue::from_str(&shared.member.header().cluster.to_string())
-        .expect("hexadecimal digits are visible ASCII");
-    response.headers_mut().insert(HeaderName::from_static("x-etcd-cluster-id"), id);
+    response::add_cluster_id(response.headers_mut(), shared.member.header().cluster);
     response
 }
 
@@ -241,11 +238,7 @@ fn write_list<T>(out: &mut String, items: &[T], write: impl Fn(&mut String, &T))
     if items.is_empty() {
         return out.push_str("null");
     }
-    for (at, item) in items.iter().enumerate() {
-        out.push(if at == 0 { '[' } else { ',' });
-        write(out, item);
-    }
-    out.push(']');
+    response::write_list(out, items, write);
 }
 
 fn bad_request(message: &str) -> HttpError {

@@ -16,17 +16,17 @@ use types::MemberId;
 use crate::TestGateway;
 use gateway::Limits;
 
-async fn channel(door: &TestGateway) -> Channel {
+pub(crate) async fn channel(door: &TestGateway) -> Channel {
     let endpoint = Endpoint::from_shared(format!("http://{}", door.address)).expect("an address");
     endpoint.connect().await.expect("connected")
 }
 
-fn put(key: &str, bytes: usize) -> pb::PutRequest {
-    pb::PutRequest { key: key.to_owned().into(), value: vec![b'v'; bytes].into(), ..Default::default() }
+pub(crate) fn code_and_text(status: &Status) -> (Code, &str) {
+    (status.code(), status.message())
 }
 
-fn code_and_text(status: &Status) -> (Code, &str) {
-    (status.code(), status.message())
+fn put(key: &str, bytes: usize) -> pb::PutRequest {
+    pb::PutRequest { key: key.to_owned().into(), value: vec![b'v'; bytes].into(), ..Default::default() }
 }
 
 #[tokio::test]

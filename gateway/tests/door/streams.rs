@@ -20,19 +20,15 @@ use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 use types::MemberId;
 
 use crate::TestGateway;
 use crate::fake::HEADER;
 use crate::fake_watches::put_event;
+use crate::grpc::{channel, code_and_text};
 use gateway::Limits;
-
-async fn channel(door: &TestGateway) -> Channel {
-    let endpoint = Endpoint::from_shared(format!("http://{}", door.address)).expect("an address");
-    endpoint.connect().await.expect("connected")
-}
 
 fn create(key: &str) -> pb::WatchCreateRequest {
     pb::WatchCreateRequest { key: key.to_owned().into(), ..Default::default() }
@@ -57,10 +53,6 @@ async fn next_message<T>(answers: &mut Streaming<T>) -> T {
 
 async fn final_status<T: std::fmt::Debug>(answers: &mut Streaming<T>) -> Status {
     answers.message().await.expect_err("an error")
-}
-
-fn code_and_text(status: &Status) -> (Code, &str) {
-    (status.code(), status.message())
 }
 
 fn events(id: i64, count: usize, bytes: usize, fragment: bool) -> WatchReply {
